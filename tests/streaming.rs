@@ -481,6 +481,35 @@ fn a_quick_answer_is_one_message_and_a_large_one_comes_in_packets() {
     assert_eq!(packets.iter().map(|packet| packet.traces.len()).sum::<usize>() as u64, TRACES);
 }
 
+#[test]
+fn a_query_that_is_too_long_is_refused_over_grpc_too() {
+    let server =
+        Server::start(json!({ "query_frontend": { "max_query_expression_size_bytes": 30 } }));
+    let grpc = server.client().addresses.grpc;
+    let filter = "{ name = `more than thirty bytes` }";
+    let range = range_request(&format!("{filter} | rate()"));
+    let instant = QueryInstantRequest {
+        query: range.query.clone(),
+        start: range.start,
+        end: range.end,
+        ..Default::default()
+    };
+    let search = SearchRequest { query: filter.into(), ..search_request() };
+    let answers = wait(async {
+        let mut querier = querier(grpc).await;
+        [
+            async { to_the_end(querier.search(of_tenant(search)).await?).await }.await,
+            async { to_the_end(querier.metrics_query_range(of_tenant(range)).await?).await }.await,
+            async { to_the_end(querier.metrics_query_instant(of_tenant(instant)).await?).await }
+                .await,
+        ]
+    });
+    for status in answers.map(Result::unwrap_err) {
+        assert_eq!(status.code(), tonic::Code::InvalidArgument);
+        assert!(status.message().contains("maximum size of 30 bytes"), "{status}");
+    }
+}
+
 /// Blocks that the bundled dataset is cut into: each is at least one row group.
 const BLOCKS: usize = 6;
 const DATASET: &str = "onlineboutique";

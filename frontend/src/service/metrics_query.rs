@@ -130,6 +130,7 @@ impl Frontend {
         input: &MetricsInput,
         is_range: bool,
     ) -> Result<Vec<Hint>> {
+        self.check_query_size(&input.query)?;
         let settings = &self.settings;
         if input.start >= input.end {
             return Err(Error::invalid("end must be greater than start"));
