@@ -86,8 +86,8 @@ impl Default for FrontendSettings {
 }
 
 impl FrontendSettings {
-    /// Checks for values with which every query would fail. Errors: `Invalid`, with the name of the
-    /// key.
+    /// Checks that the settings are within their limits and do not contradict each other.
+    /// Errors: `Invalid`, with the name of the key.
     pub fn validate(&self) -> Result<()> {
         let search = &self.search;
         if self.max_concurrent_queries == 0 {
@@ -162,7 +162,7 @@ pub struct MetricsSettings {
     /// The longest time window. 0 means no limit.
     #[serde(with = "go_duration")]
     pub max_duration: Duration,
-    /// The most steps in a window. 0 means no limit.
+    /// The most steps in the window of a request that names its `step`. 0 means no limit.
     pub max_intervals: u64,
     /// The most series in an answer. 0 means no limit.
     pub max_response_series: u32,

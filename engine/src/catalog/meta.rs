@@ -30,7 +30,7 @@ pub const PARTS_FORMAT: &str = "skein1-parts";
 pub const DATA_NAME: &str = "data.parquet";
 /// The name of a block's index.
 pub const INDEX_NAME: &str = "index";
-/// The name of the meta of a live block.
+/// The name of a block's meta, until the block is marked as compacted.
 pub const META_NAME: &str = "meta.json";
 /// The name of the meta of a replaced or expired block.
 pub const COMPACTED_META_NAME: &str = "meta.compacted.json";

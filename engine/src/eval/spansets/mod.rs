@@ -1,7 +1,8 @@
 //! Runs spanset pipelines over the traces of one row group.
 //!
 //! Filters are evaluated once, to bits over all rows. The other stages work trace by trace on
-//! ascending lists of rows, and only on traces in which a filter of the first stage matched a span.
+//! ascending lists of rows. If the pipeline begins with filters, these stages skip the traces in
+//! which none of those filters matched a span.
 //!
 //! | module | owns |
 //! |---|---|
