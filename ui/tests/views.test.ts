@@ -4,7 +4,7 @@ import { tableFromArrays, tableToIPC } from "@uwdata/flechette";
 import { searchOf } from "../app/ask/traceql.ts";
 import { around, boxes, merged, ofWays } from "../app/flame/tree.ts";
 import { exporter, reached } from "../app/home/welcome.tsx";
-import { forgetZeros, isDuration, mean, read, stepOf } from "../app/metrics/data.ts";
+import { forgetZeros, hasFalseZeros, isDuration, mean, read, stepOf } from "../app/metrics/data.ts";
 import { isMetrics, placeOf } from "../app/parts/goto.tsx";
 import { bytes, shareOf } from "../app/parts/progress.tsx";
 import { valueMarks } from "../app/parts/timeplot.tsx";
@@ -290,6 +290,10 @@ test("times without requests do not lower a quantile", () => {
   forgetZeros(series);
   assert.ok(Math.abs(mean(series[0].values) - 0.3) < 1e-9);
   assert.equal(mean(series[1].values), 0);
+  assert.ok(hasFalseZeros("{ } | quantile_over_time(span.retries, .5)"));
+  assert.ok(hasFalseZeros("{ } | quantile_over_time(duration, .5) with (exact=true)"));
+  assert.ok(!hasFalseZeros("{ } | quantile_over_time(span.retries, .5) with (exact=true)"));
+  assert.ok(!hasFalseZeros("{ } | rate()"));
 });
 
 test("marks of a short time show seconds", () => {

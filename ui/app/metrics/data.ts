@@ -69,8 +69,13 @@ export async function query(
     exemplars: String(exemplars),
   });
   const answer = read(await json<Sent>(`/api/metrics/query_range?${parameters}`, signal));
-  if (/\bquantile_over_time\b/.test(text)) forgetZeros(answer.series);
+  if (hasFalseZeros(text)) forgetZeros(answer.series);
   return answer;
+}
+
+/** Returns true if a 0 in the answer stands for no spans. An exact quantile of an attribute can really be 0. */
+export function hasFalseZeros(query: string): boolean {
+  return /\bquantile_over_time\b/.test(query) && (isDuration(query) || !/\bexact\s*=\s*true\b/.test(query));
 }
 
 /** The API sends 0 as the quantile of an interval without spans. As a value it would lower the mean. */
@@ -79,6 +84,7 @@ export function forgetZeros(series: Series[]) {
     if (!values.some((value) => value > 0)) continue;
     for (let at = 0; at < values.length; at++) if (values[at] === 0) values[at] = Number.NaN;
   }
+  series.sort((a, b) => mean(b.values) - mean(a.values));
 }
 
 const BOUND = "__bound";
