@@ -2,7 +2,11 @@
 
 use std::{
     fs::File,
-    io::{self, IsTerminal, Write},
+    io::{
+        self,
+        ErrorKind::{QuotaExceeded, StorageFull},
+        IsTerminal, Write,
+    },
     path::{Path, PathBuf},
 };
 
@@ -77,7 +81,7 @@ impl Output {
             |error: io::Error| Error::unavailable(format!("writing to {name}")).with_source(error);
         let known = std::fs::symlink_metadata(&path).ok();
         // Write to all else directly: to pipes, to devices such as /dev/null, and through links.
-        let is_plain = known.as_ref().is_none_or(|known| known.is_file());
+        let is_plain = is_plain_file(&path);
         if is_plain && known.is_some() {
             // A file that is protected stays as it is, although its folder would let it be
             // replaced.
@@ -87,14 +91,19 @@ impl Output {
             let part = format!("{}.{}.part", file.display(), std::process::id());
             path.with_file_name(part)
         });
-        // In some folders, only the file itself may be written.
-        if let Some(part) = part
-            && let Ok(file) = File::create(&part)
-        {
-            if let Some(known) = known {
-                std::fs::set_permissions(&part, known.permissions()).map_err(failed)?;
+        match part.map(|part| (File::create(&part), part)) {
+            Some((Ok(file), part)) => {
+                if let Some(known) = known {
+                    std::fs::set_permissions(&part, known.permissions()).map_err(failed)?;
+                }
+                return Ok(Self { target: Box::new(file), name, unfinished: Some((part, path)) });
             }
-            return Ok(Self { target: Box::new(file), name, unfinished: Some((part, path)) });
+            // Without room, writing the file itself would destroy the old one and then fail too.
+            Some((Err(error), _)) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
+                return Err(failed(error));
+            }
+            // In some folders, only the file itself may be written.
+            _ => {}
         }
         let file = File::create(path).map_err(failed)?;
         Ok(Self { target: Box::new(file), name, unfinished: None })
@@ -122,6 +131,12 @@ impl Output {
             }
         }
     }
+}
+
+/// Returns true if `path` is an ordinary file or does not exist. Such a file is first written under
+/// another name, see [`Output`].
+pub fn is_plain_file(path: &Path) -> bool {
+    std::fs::symlink_metadata(path).ok().is_none_or(|known| known.is_file())
 }
 
 /// Writes `text` to standard output. Unlike `print!` this does not panic if nobody reads it.

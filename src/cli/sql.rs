@@ -101,7 +101,9 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
         }
         statement => statement.to_owned(),
     };
-    if arguments.output.is_none() {
+    // Only a plain file leaves a part to remove. A pipe may block for ever, and then only the
+    // system's own handling of Ctrl-C ends the process.
+    if !arguments.output.as_deref().is_some_and(output::is_plain_file) {
         return show(arguments, statement).await;
     }
     tokio::select! {

@@ -190,6 +190,13 @@ impl Frame {
         self.memory.grow(bytes)
     }
 
+    /// Runs `compute`. If it fails, releases the memory that it has reserved with
+    /// [`hold`](Self::hold), so that a second attempt does not count this memory twice.
+    pub fn attempt<T>(&self, compute: impl FnOnce() -> Result<T>) -> Result<T> {
+        let before = self.memory.bytes();
+        compute().or_else(|error| self.memory.settle(before).and(Err(error)))
+    }
+
     /// Returns the columns of `needs` that the source has and the frame has not loaded.
     fn missing(&self, needs: &ColumnNeeds) -> (Vec<Column>, Vec<EventColumn>) {
         let is_missing = |column: &Column| {

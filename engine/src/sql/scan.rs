@@ -429,7 +429,8 @@ fn batches(
     let left = scan.limit.unwrap_or(usize::MAX);
     let compute = move |LaterRows { frame, group, selected, first }: &LaterRows| {
         let watch = Stopwatch::start();
-        let all = scan.batch(frame, *group, selected, &schema, partition.pool())?;
+        let pool = partition.pool();
+        let all = frame.attempt(|| scan.batch(frame, *group, selected, &schema, pool))?;
         let later = all.slice(*first, all.num_rows() - first);
         partition.metrics.busy(watch.elapsed());
         partition.metrics.output(later.num_rows());
