@@ -2,7 +2,7 @@
 
 import { useLayoutEffect, useState } from "preact/hooks";
 import { range } from "./time.ts";
-import { change, type Place, parse, print } from "./url.ts";
+import { change, originAfter, type Place, parse, print } from "./url.ts";
 
 let current = parse(new URL(location.href));
 const listeners = new Set<() => void>();
@@ -18,9 +18,14 @@ export function place(): Place {
   return current;
 }
 
+/** The address of the page from which the reader came to this trace. Each step of the history keeps its own. */
+export function cameFrom(): string | null {
+  return history.state;
+}
+
 /** Opens a page. Searches, pages and traces are steps of the history. */
 export function open(next: Place) {
-  history.pushState(null, "", print(next));
+  history.pushState(originAfter(current, cameFrom()), "", print(next));
   changed();
   scrollTo(0, 0);
 }
@@ -29,7 +34,7 @@ export function open(next: Place) {
 export function adjust(params: Record<string, string>) {
   const next = print(change(current, params));
   if (next !== location.pathname + location.search + location.hash) {
-    history.replaceState(null, "", next);
+    history.replaceState(cameFrom(), "", next);
     changed();
   }
 }

@@ -69,3 +69,8 @@ export function change(place: Place, params: Record<string, string>): Place {
   const changed = Object.entries({ ...place.params, ...params }).filter(([, value]) => value !== "");
   return { ...place, params: Object.fromEntries(changed) };
 }
+
+/** The address that a trace leads back to if it is opened from `from`. One trace passes its `origin` on to the next. */
+export function originAfter(from: Place, origin: string | null): string | null {
+  return from.page === "trace" ? origin : print(from);
+}

@@ -10,18 +10,18 @@ import { bytes, shareOf } from "../app/parts/progress.tsx";
 import { valueMarks } from "../app/parts/timeplot.tsx";
 import { slower } from "../app/search/causes.tsx";
 import { parseBox, printBox } from "../app/search/data.ts";
-import { changeOf } from "../app/services/data.ts";
+import { changeOf, comparisonText } from "../app/services/data.ts";
 import { BOX, layout } from "../app/services/layout.ts";
 import { chartsOf, linesOf } from "../app/sql/chart.tsx";
 import { Result } from "../app/sql/result.ts";
 import { withTimes } from "../app/sql/statement.ts";
 import { markText } from "../app/time.ts";
-import { differing, pairsOf } from "../app/trace/compare.ts";
+import { differing, pairsOf, workText } from "../app/trace/compare.ts";
 import { callsOf, groupsOf } from "../app/trace/groups.ts";
 import type { Spans } from "../app/trace/spans.ts";
 import { treeOf } from "../app/trace/tree.ts";
-import { parse } from "../app/url.ts";
-import { sums } from "../app/views/engine.tsx";
+import { originAfter, parse } from "../app/url.ts";
+import { configText, sums } from "../app/views/engine.tsx";
 import { spansOf } from "./spans.ts";
 
 /** A shop that asks the database `queries` times, 10 ms each. */
@@ -133,11 +133,40 @@ test("services stand right of their callers, and no two on the same place", () =
 test("a call changed if it is slower by half, or fails more often for certain", () => {
   const figures = { client: "a", server: "b", calls: 1000, errors: 0, p50: 1, p95: 100, p99: 1 };
   assert.equal(changeOf(figures, { ...figures, p95: 60 }, true).change, "slower");
-  assert.equal(changeOf(figures, { ...figures, p95: 90 }, true).change, "");
+  assert.equal(changeOf(figures, { ...figures, p95: 90 }, true).change, "same");
   assert.equal(changeOf({ ...figures, errors: 50 }, figures, true).change, "errors");
-  assert.equal(changeOf({ ...figures, errors: 2 }, figures, true).change, "");
+  assert.equal(changeOf({ ...figures, errors: 2 }, figures, true).change, "same");
   assert.equal(changeOf(figures, undefined, true).change, "new");
   assert.equal(changeOf(figures, undefined, false).change, "", "nothing is known of the time before");
+});
+
+test("a call is not called the same if the time before has almost no data", () => {
+  const figures = { client: "a", server: "b", calls: 9000, errors: 0, p50: 1, p95: 100, p99: 1 };
+  for (const calls of [5, 50]) assert.equal(changeOf(figures, { ...figures, calls }, false).change, "");
+  assert.equal(changeOf(figures, { ...figures, calls: 50, p95: 10 }, false).change, "slower");
+  assert.equal(comparisonText([{ change: "" }], "T"), "too few calls to compare with the time before (T)");
+  assert.equal(comparisonText([{ change: "same" }], "T"), "none changed compared with the time before (T)");
+  assert.match(comparisonText([{ change: "new" }, { change: "" }], "T"), /^1 changed .*; 1 with too few calls/);
+});
+
+test("one span beside many shows its number", () => {
+  assert.equal(workText(402, 402 * 8.7e6, 1), "402 × 8.7 ms");
+  assert.equal(workText(1, 7.6e6, 402), "1 × 7.6 ms");
+  assert.equal(workText(1, 7.6e6, 1), "7.6 ms");
+  assert.equal(workText(0, 0, 3), "none");
+});
+
+test("a trace leads back to the page that opened it, also after other traces", () => {
+  const at = (path: string) => parse(new URL(path, "http://localhost:3200"));
+  const search = "/ui/search?q=x&sel=1";
+  assert.equal(originAfter(at(search), "/ui/"), search);
+  assert.equal(originAfter(at("/ui/trace/ab"), search), search);
+  assert.equal(originAfter(at("/ui/trace/ab"), null), null);
+});
+
+test("a configuration without changes is told in words", () => {
+  assert.match(configText("GET /status/config\n{}\n"), /^Nothing/);
+  assert.equal(configText("GET /status/config\n---\na: {}\n"), "a: {}");
 });
 
 const label = (key: string, value: string | number) => ({

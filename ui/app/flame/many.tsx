@@ -19,7 +19,7 @@ FROM span_tree(${text(query)}, ${within(range)}) GROUP BY 1 ORDER BY total DESC 
 }
 
 export function FlameOfMany({ query, range }: { query: string; range: Range }) {
-  const { tenant } = usePlace().params;
+  const { tenant, sel } = usePlace().params;
   const [nodes, setNodes] = useState<Merged | null>(null);
   const [problem, setProblem] = useState("");
   useEffect(() => {
@@ -52,8 +52,8 @@ export function FlameOfMany({ query, range }: { query: string; range: Range }) {
       <header class="plot-head">
         <h2>Flame graph</h2>
         <span class="quiet">
-          all spans of the traces that match, by the way from the root: {duration(nodes[0].weight)} of work in{" "}
-          {count(nodes.length - 1)} places
+          all spans of all traces that match{sel && ", selected or not"}, by the way from the root:{" "}
+          {duration(nodes[0].weight)} of work in {count(nodes.length - 1)} places
         </span>
         <span class="grow" />
         <Take statement={() => statement(query, range)} name="ways" />

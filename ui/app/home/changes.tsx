@@ -93,9 +93,14 @@ export function Changes({ found: { value, problem }, services, utc, part, messag
               <span class="soft">{shortened(change.name, Math.max(14, 38 - change.service.length))}</span>
             </p>
             <p class={change.kind}>
-              {change.kind === "slower"
-                ? `p95 ${duration(change.after)}, was ${duration(change.before)}`
-                : `${percent(change.after)} errors, ${change.before > 0 ? `were ${percent(change.before)}` : "none before"}`}
+              {change.kind === "slower" ? `p95 ${duration(change.after)}` : `${percent(change.after)} errors`},{" "}
+              <span class="figure">
+                {change.kind === "slower"
+                  ? `was ${duration(change.before)}`
+                  : change.before > 0
+                    ? `were ${percent(change.before)}`
+                    : "none before"}
+              </span>
             </p>
             <p class="quiet">
               since {clock(change.since, utc)}

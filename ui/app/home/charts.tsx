@@ -1,6 +1,7 @@
 // Requests, errors and durations of all services over time.
 
 import { Line } from "../parts/line.tsx";
+import { sum } from "../stats/change.ts";
 import { clock, count, duration, percent, type Range } from "../time.ts";
 import { BINS, type Explained, type Service } from "./data.ts";
 import { rate } from "./names.ts";
@@ -18,23 +19,21 @@ export function Charts({ services, changes, within, utc }: ChartsProps) {
     Array.from({ length: BINS }, (_, bin) => services.reduce((sum, service) => sum + of(service)[bin], 0));
   const calls = overTime(({ callsOverTime }) => callsOverTime);
   const failed = overTime(({ errorsOverTime }) => errorsOverTime);
-  const [allCalls, allFailed] = [calls, failed].map((values) => values.reduce((sum, value) => sum + value, 0));
   const shares = calls.map((calls, bin) => (calls > 0 ? failed[bin] / calls : 0));
   const changeOf = (kind: Explained["kind"], service?: string) =>
     changes.find((change) => change.kind === kind && change.since > 0 && (!service || change.service === service));
   const cutOf = (change?: Explained) =>
     change && Math.round(((change.since - within.from) / (within.to - within.from)) * BINS);
-  const before = (values: number[], cut: number | undefined) =>
-    values.slice(0, cut ?? 0).reduce((sum, value) => sum + value, 0);
   const [first] = services;
   const [failing, slower] = [changeOf("errors"), changeOf("slower", first.name)];
   const cut = cutOf(failing);
-  const earlier = before(failed, cut) / Math.max(1, before(calls, cut));
+  const share = (from?: number, to?: number) =>
+    percent(sum(failed.slice(from, to)) / Math.max(1, sum(calls.slice(from, to))));
   return (
     <section class="card charts" aria-label="All services">
       <Chart
         title="Requests"
-        value={rate(allCalls / seconds)}
+        value={rate(sum(calls) / seconds)}
         note={`to ${count(services.length)} services`}
         values={calls.map((calls) => calls / (seconds / BINS))}
         show={rate}
@@ -43,8 +42,8 @@ export function Charts({ services, changes, within, utc }: ChartsProps) {
       />
       <Chart
         title="Errors"
-        value={percent(allFailed / Math.max(1, allCalls))}
-        note={failing ? `${percent(earlier)} before ${clock(failing.since, utc)}` : "of requests"}
+        value={share(cut)}
+        note={failing ? `of all requests since ${clock(failing.since, utc)}, were ${share(0, cut)}` : "of all requests"}
         values={shares}
         show={percent}
         cut={cut}
@@ -54,8 +53,9 @@ export function Charts({ services, changes, within, utc }: ChartsProps) {
       />
       <Chart
         title={`Duration of ${first.name || "(no service)"}`}
-        value={`p95 ${duration(first.p95)}`}
-        note={slower ? `${duration(slower.before)} before ${clock(slower.since, utc)}` : ""}
+        value={`p95 ${duration(slower?.after ?? first.p95)}`}
+        // A change belongs to one operation, while the line shows the whole service.
+        note={slower ? `since ${clock(slower.since, utc)} in ${slower.name}` : "over the whole time"}
         values={first.p95OverTime}
         hasGaps
         show={duration}
@@ -86,7 +86,7 @@ function Chart({ title, value, note, values, show, cut, kind, within, utc, hasGa
   const at = cut === undefined ? 0 : cut / (values.length - 1);
   return (
     <div class="chart">
-      <p>
+      <p title={note}>
         {title} <b>{value}</b> <span class="quiet">{note}</span>
       </p>
       <div class="plot-area">

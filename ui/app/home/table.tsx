@@ -52,7 +52,7 @@ export function Services({ services, changes, paths, within }: ServicesProps) {
   const columns: Column<Service>[] = [
     {
       key: "service",
-      name: "Service",
+      name: "Service, whole time range",
       value: ({ name }) => name,
       cell: ({ name }) => (
         <a class="cover" href={print(go(place, "search", { q: `{ resource.service.name = ${quote(name)} }` }))}>

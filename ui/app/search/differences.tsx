@@ -112,7 +112,7 @@ function Numbers({ larger, selected, others, values }: NonNullable<Difference["n
         </b>
       </p>
       <p class="value">
-        median <b>{short(selected)}</b>, else {short(others)}
+        median <b>{short(selected)}</b>, <span class="figure">else {short(others)}</span>
       </p>
       <figure>
         <Histogram values={values} first={first} last={last} />

@@ -151,7 +151,9 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
   return (
     <section class="card list" aria-label={areTraces ? "Traces" : "Spans"}>
       <header>
-        <h2>{areTraces ? "Traces" : box ? "Selected spans" : "Spans"}</h2>
+        <h2>
+          {areTraces ? (place.params.sel ? "All traces, selected or not" : "Traces") : box ? "Selected spans" : "Spans"}
+        </h2>
         <span class="quiet">
           {rows && `${count(rows.length)}${matches === null ? "" : ` of ${count(matches)}`}, ${orderName}`}
         </span>

@@ -21,7 +21,7 @@ export interface Layout<T extends Call> {
   height: number;
 }
 
-export const BOX = { width: 172, height: 40, gapX: 84, gapY: 18 };
+export const BOX = { width: 180, height: 40, gapX: 76, gapY: 18 };
 const SWEEPS = 12;
 
 /** A service, or a bend of a line that passes this column. */

@@ -131,7 +131,7 @@ export function failing(operation: Operation): Change | null {
   return best;
 }
 
-function sum(values: number[]): number {
+export function sum(values: number[]): number {
   return values.reduce((sum, value) => sum + value, 0);
 }
 

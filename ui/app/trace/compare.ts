@@ -1,6 +1,7 @@
 // Two traces side by side: operations that are reached on the same way stand in one row.
 
 import type { Merged, Node } from "../flame/tree.ts";
+import { count, duration } from "../time.ts";
 
 export interface Pair {
   /** The operation in this trace; null if it is only in the other one. */
@@ -51,4 +52,13 @@ export function differing(pairs: Pair[], share: number): Pair[] {
     for (let depth = pair.depth; depth >= 0 && !wanted[above[depth]]; depth--) wanted[above[depth]] = 1;
   });
   return pairs.filter((_, at) => wanted[at] === 1);
+}
+
+/**
+ * The time of an operation in one trace, beside `others` spans of it in another trace. If either has several spans,
+ * both show their number: "402 × 8.7 ms instead of 7.6 ms" would read as if each span had become slower.
+ */
+export function workText(spans: number, nanos: number, others: number): string {
+  if (spans === 0) return "none";
+  return Math.max(spans, others) > 1 ? `${count(spans)} × ${duration(nanos / spans)}` : duration(nanos);
 }

@@ -6,7 +6,7 @@ import { merged, type Node } from "../flame/tree.ts";
 import { adjust, usePlace } from "../place.ts";
 import { clock, count, duration } from "../time.ts";
 import { go, print } from "../url.ts";
-import { differing, type Pair, pairsOf } from "./compare.ts";
+import { differing, type Pair, pairsOf, workText } from "./compare.ts";
 import { Spans } from "./spans.ts";
 import { spansStatement } from "./statement.ts";
 import { type Tree, treeOf } from "./tree.ts";
@@ -113,8 +113,8 @@ function Row({ pair: { own, other, depth, longer }, most, hasShorter, colourOf }
         {(depth === 0 || either.parent?.service !== either.service) && <b>{either.service.slice(0, 80)} </b>}
         {either.name.slice(0, 160) || "(no name)"}
       </td>
-      <td class="num">{own ? figures(own) : <span class="quiet">gone</span>}</td>
-      <td class="num">{other ? figures(other) : <span class="slower">new</span>}</td>
+      <td class="num">{own ? figures(own, other) : <span class="quiet">gone</span>}</td>
+      <td class="num">{other ? figures(other, own) : <span class="slower">new</span>}</td>
       <td class={`num ${longer > 0 ? "slower" : "quiet"}`}>
         {longer < 0 ? "−" : "+"}
         {duration(Math.abs(longer))}
@@ -129,10 +129,10 @@ function Row({ pair: { own, other, depth, longer }, most, hasShorter, colourOf }
   );
 }
 
-function figures({ spans, total }: Node) {
+function figures({ spans, total }: Node, other: Node | null) {
   return (
     <>
-      {spans > 1 && <span class="quiet">{count(spans)} × </span>}
+      {Math.max(spans, other?.spans ?? 0) > 1 && <span class="quiet">{count(spans)} × </span>}
       {duration(total / spans)}
     </>
   );
@@ -149,14 +149,14 @@ function Sentence({ spans, other, pairs }: { spans: Spans; other: Spans; pairs: 
       {duration(Math.abs(longer))} {longer > 0 ? "longer" : "shorter"} than the other
       {either && (
         <>
-          , most of it in <b>{either.name.slice(0, 100)}</b>: {callsText(first.own)} instead of {callsText(first.other)}
+          , most of it in <b>{either.name.slice(0, 100)}</b>: {callsText(first.own, first.other)} instead of{" "}
+          {callsText(first.other, first.own)}
         </>
       )}
     </h2>
   );
 }
 
-function callsText(node: Node | null): string {
-  if (!node) return "none";
-  return node.spans === 1 ? duration(node.self) : `${count(node.spans)} × ${duration(node.self / node.spans)}`;
+function callsText(node: Node | null, other: Node | null): string {
+  return workText(node?.spans ?? 0, node?.self ?? 0, other?.spans ?? 0);
 }

@@ -44,13 +44,12 @@ export function TraceTable({ loaded: { id, spans }, colourOf, select }: TablePro
     figure("spans", "Spans"),
     figure("total", "Total"),
     figure("self", "Own work"),
+    figure("path", "On the path"),
     {
-      ...figure("path", "On the path"),
-      cell: (group) => (
-        <>
-          {duration(group.path)} {path > 0 && <span class="quiet">{percent(group.path / path)}</span>}
-        </>
-      ),
+      ...figure("path", "Share of the path"),
+      key: "share",
+      cell: (group) => percent(group.path / Math.max(1, path)),
+      tone: () => "quiet",
     },
     { ...figure("errors", "Errors"), tone: ({ errors }) => (errors > 0 ? "bad" : "") },
   ];

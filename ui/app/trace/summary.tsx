@@ -6,7 +6,7 @@ import { text } from "../ask/sql.ts";
 import { isVague } from "../home/names.ts";
 import { useKeys } from "../keys.ts";
 import { Copy } from "../parts/copy.tsx";
-import { adjust, open, usePlace } from "../place.ts";
+import { adjust, cameFrom, open, usePlace } from "../place.ts";
 import { latestResult } from "../search/result.ts";
 import { clock, count, duration } from "../time.ts";
 import { change, go, parse, print } from "../url.ts";
@@ -179,13 +179,15 @@ function CompareWith() {
   );
 }
 
-/** The link back to the search from which the reader came, or to the first page. */
+/** The link back to the page from which the reader came, or to the first page. */
 function Back() {
   const place = usePlace();
-  const href = latestResult()?.url ?? print(go(place, "home"));
-  useKeys({ Escape: () => open(parse(new URL(href, location.href))) });
+  const href = cameFrom() ?? print(go(place, "home"));
+  const back = parse(new URL(href, location.href));
+  const label = back.page === "search" ? "Back to the search" : "Back";
+  useKeys({ Escape: () => open(back) });
   return (
-    <a class="quiet back" href={href} aria-label="Back to the search">
+    <a class="quiet back" href={href} aria-label={label} title={label}>
       ←
     </a>
   );
@@ -194,7 +196,9 @@ function Back() {
 /** The traces before and after this one in the result of the search. */
 function Neighbours({ id }: { id: string }) {
   const place = usePlace();
-  const traces = latestResult()?.traces ?? [];
+  const result = latestResult();
+  // An earlier search may have found this trace too, but the reader did not come from there.
+  const traces = result?.url === cameFrom() ? result.traces : [];
   const at = traces.indexOf(id);
   const step = (by: number) => {
     const next = traces[at + by];

@@ -4,8 +4,9 @@ import { useEffect, useState } from "preact/hooks";
 import { type Row, sql } from "../ask/api.ts";
 import { text, time } from "../ask/sql.ts";
 import { open, place } from "../place.ts";
-import { clock, count, duration } from "../time.ts";
+import { clock, duration } from "../time.ts";
 import { change, go, print } from "../url.ts";
+import { workText } from "./compare.ts";
 import type { Spans } from "./spans.ts";
 
 const HOUR_MS = 3_600_000;
@@ -125,8 +126,9 @@ export function UsualOne({ traceId, spans }: { traceId: string; spans: Spans }) 
               <tr key={keyOf(own)}>
                 <th scope="row">{own.name.slice(0, 100)}</th>
                 <td>
-                  <span class="figure">{work(own)}</span> <span class="quiet">instead of</span>{" "}
-                  <span class="figure">{work(other)}</span>
+                  <span class="figure">{workText(own.spans, own.nanos, other.spans)}</span>{" "}
+                  <span class="quiet">instead of</span>{" "}
+                  <span class="figure">{workText(other.spans, other.nanos, own.spans)}</span>
                 </td>
               </tr>
             ))}
@@ -143,9 +145,4 @@ export function UsualOne({ traceId, spans }: { traceId: string; spans: Spans }) 
       </div>
     </aside>
   );
-}
-
-function work({ spans, nanos }: Work): string {
-  if (spans === 0) return "none";
-  return spans === 1 ? duration(nanos) : `${count(spans)} × ${duration(nanos / spans)}`;
 }

@@ -41,13 +41,17 @@ export function Why({
             onClick={() => select(group.span)}
           >
             <i style={{ background: colour(loaded.spans.service[group.span]) }} />
-            <b>{percent(group.path / total)}</b> {label(group)} <span>{group.service}</span>
+            <span>
+              <b>{percent(group.path / total)}</b> {label(group)} <span class="quiet">{group.service}</span>
+            </span>
           </button>
         ))}
         {others >= total / 100 && (
-          <div style={{ flexGrow: others / total }}>
+          <div style={{ flexGrow: others / total }} title={`${percent(others / total)} others`}>
             <i />
-            <b>{percent(others / total)}</b> others
+            <span>
+              <b>{percent(others / total)}</b> others
+            </span>
           </div>
         )}
       </div>

@@ -315,6 +315,12 @@ export function sums(text: string): Map<string, number> {
   return found;
 }
 
+/** The keys in an answer of `/status/config?mode=diff`. YAML writes `{}` if there are none. */
+export function configText(answer: string): string {
+  const keys = answer.replace(/^GET .*\n(---\n)?/, "").trim();
+  return keys === "" || keys === "{}" ? "Nothing: all keys have their defaults." : keys;
+}
+
 function Now() {
   const [seen, setSeen] = useState<{ ms: number; values: number[] }[]>([]);
   const [changed, setChanged] = useState<string | null>(null);
@@ -365,9 +371,7 @@ function Now() {
           <header>
             <h2>What the configuration changes</h2>
           </header>
-          <pre class="config">
-            {changed.replace(/^GET .*\n(---\n)?/, "").trim() || "Nothing: all keys have their defaults."}
-          </pre>
+          <pre class="config">{configText(changed)}</pre>
         </section>
       )}
     </>

@@ -174,6 +174,7 @@ export function Search() {
                         utc={utc}
                         select={select}
                         open={(trace, span) => {
+                          // A point has no neighbours, unlike a row of the table.
                           keepResult({ url: print(place), traces: [] });
                           open(go(place, "trace", { span }, trace));
                         }}

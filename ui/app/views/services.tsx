@@ -8,9 +8,17 @@ import { Ask } from "../parts/ask.tsx";
 import { type Column, Table } from "../parts/table.tsx";
 import { Take } from "../parts/take.tsx";
 import { adjust, open, usePlace } from "../place.ts";
-import { type Graph as Calls, graphStatement, type Pair, pairs } from "../services/data.ts";
+import {
+  CALLS_MIN,
+  type Graph as Calls,
+  comparisonText,
+  graphStatement,
+  isChanged,
+  type Pair,
+  pairs,
+} from "../services/data.ts";
 import { Graph } from "../services/graph.tsx";
-import { count, duration, percent, range, rangeName } from "../time.ts";
+import { clock, count, duration, percent, range, rangeName } from "../time.ts";
 import { change, go, type Place, print } from "../url.ts";
 
 /** Larger graphs show nothing; they begin as a table. */
@@ -43,7 +51,7 @@ export function Services() {
   const all = found?.pairs ?? [];
   const shown = focus ? all.filter(({ client, server }) => client === focus || server === focus) : all;
   const services = new Set(shown.flatMap(({ client, server }) => [client, server]));
-  const changed = all.filter(({ change }) => change !== "");
+  const earlier = found ? [found.earlier.from, found.earlier.to].map((ms) => clock(ms, place.params.tz === "utc")) : [];
   return (
     <div class="page">
       <h1 class="hidden">Services</h1>
@@ -72,13 +80,7 @@ export function Services() {
                 </>
               )}
             </span>
-            <span class={changed.length > 0 ? "slower" : "quiet"}>
-              {changed.length > 0
-                ? `${changed.length} changed since the time before`
-                : found?.hasBefore
-                  ? "as in the same length of time before"
-                  : "nothing is known of the time before"}
-            </span>
+            <span class={shown.some(isChanged) ? "slower" : "quiet"}>{comparisonText(shown, earlier.join(" – "))}</span>
             {focus && (
               <button class="link" type="button" onClick={() => adjust({ focus: "" })}>
                 Show all services
@@ -100,7 +102,7 @@ export function Services() {
               neighbours.
             </p>
           )}
-          <Pairs pairs={shown} hasBefore={found?.hasBefore ?? false} />
+          <Pairs pairs={shown} />
         </>
       )}
     </div>
@@ -113,7 +115,7 @@ function callOf(place: Place, { client, server, change }: Pair): string {
   return print(go(place, "search", { q: `{ ${service(client)} } > { ${service(server)}${failed} }` }));
 }
 
-function Pairs({ pairs, hasBefore }: { pairs: Pair[]; hasBefore: boolean }) {
+function Pairs({ pairs }: { pairs: Pair[] }) {
   const place = usePlace();
   const service = (key: "client" | "server", name: string): Column<Pair> => ({
     key,
@@ -162,8 +164,8 @@ function Pairs({ pairs, hasBefore }: { pairs: Pair[]; hasBefore: boolean }) {
       key: "change",
       name: "Since the time before",
       value: ({ change }) => change,
-      cell: (pair) => (hasBefore ? changeText(pair) : "–"),
-      tone: ({ change }) => (change === "errors" ? "errors" : change ? "slower" : "quiet"),
+      cell: changeText,
+      tone: (pair) => (pair.change === "errors" ? "errors" : isChanged(pair) ? "slower" : "quiet"),
     },
     {
       key: "spans",
@@ -192,7 +194,8 @@ function Pairs({ pairs, hasBefore }: { pairs: Pair[]; hasBefore: boolean }) {
   );
 }
 
-function changeText({ change, before }: Pair): string {
+function changeText({ change, before, calls }: Pair): string {
+  if (change === "") return calls < CALLS_MIN ? "too few calls" : "too few calls before";
   if (change === "new") return "new";
   if (change === "slower") return `p95 was ${duration(before)}`;
   return change === "errors" ? `${percent(before)} errors before` : "the same";
