@@ -8,13 +8,15 @@ import re
 import time
 import warnings
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-from . import comparison, errors, outgoing, times, values
+from . import comparison, errors, outgoing, quantiles, times, values
 from .access import Access
 from .tables import Table, arrow_of
 from .times import Duration, Time, seconds_of
@@ -26,6 +28,12 @@ DEFAULT_URL = "http://localhost:3200"
 _WITHOUT_UNIT = re.compile(
     r"(?<![\w.])(?:\w+:)?(?:duration|traceDuration|timeSinceStart)\s*(?:[<>]=?|!?=)\s*(?!0+(?:\.0*)?(?![\d.]))\d{1,6}(?:\.\d+)?(?![\w.])"
 )
+#: The server's advice for a query in the wrong language, and the same advice for Python.
+_ADVICE = {
+    "TraceQL goes to `skein query` and /api/search": "TraceQL goes to the methods traceql() and metrics()",
+    "`skein sql` and /api/sql take it": "the method sql() takes it",
+}
+_NO_LENGTH = "the window has no length, because start and end are the same moment: a date is its midnight, so for a whole day pass the next day as the end"
 
 
 def connect(
@@ -84,12 +92,14 @@ class Client:
         Values are numbers, text, times (without a zone they are UTC) and durations, which become nanoseconds, as columns of `spans` have them. Tables
         and functions are in docs/sql.md. All rows are held in memory. If they do not fit, use `sql_batches`.
         """
-        schema, batches = self._transport.batches(statement, parameters)
-        return _plain(pa.Table.from_batches(list(batches), schema))
+        with _advice_for_python():
+            schema, batches = self._transport.batches(statement, parameters)
+        return _with_sorted_dictionaries(_plain(pa.Table.from_batches(list(batches), schema)))
 
     def sql_batches(self, statement: str, parameters: Parameters | None = None) -> Iterator[pa.RecordBatch]:
         """Returns the same rows batch by batch, as the server makes them. Dropping the iterator stops the statement."""
-        return self._transport.batches(statement, parameters)[1]
+        with _advice_for_python():
+            return self._transport.batches(statement, parameters)[1]
 
     def traceql(
         self,
@@ -108,25 +118,33 @@ class Client:
             warnings.warn(f"{condition} is about nanoseconds: write the unit too, such as 100ms or 1.5s", stacklevel=2)
         newest = "" if limit is None else f" ORDER BY start_time DESC LIMIT {int(limit)}"
         try:
-            return self.sql(f"SELECT {_columns(columns)} FROM traceql({_arguments(query, start, end)}){newest}")
+            found = self.sql(f"SELECT {_columns(columns)} FROM traceql({_arguments(query, start, end)}){newest}")
         except errors.InvalidRequest as problem:
             # The server names its function for SQL.
             raise errors.InvalidRequest(str(problem).replace("traceql_metrics()", "metrics()")) from None
+        # Only warn: such a window is a valid way to find the traces that were running at one moment.
+        if found.num_rows == 0 and start is not None and end is not None and times.is_same(start, end):
+            warnings.warn(_NO_LENGTH, stacklevel=2)
+        return found
 
     def metrics(self, query: str, start: Time | None = None, end: Time | None = None, step: float | str | timedelta | None = None) -> pa.Table:
         """Returns the series of a TraceQL metrics query, with one row per series and interval of `step` (seconds, text such as `"1m"`, or a `timedelta`).
 
         Has `time` (the end of the interval), a column for each label of `by`, and `value`; some queries have more, see docs/sql.md. Without `step`, there is
         one interval from `start` to `end`, or to now. Without `start`, it begins with the oldest span. `compare` ranks the answer of a `compare()`.
+
+        An interval without spans has no row for quantiles of a duration; with `exact=true`, for attributes and in arithmetic its quantile is 0 instead.
         """
         if "quantile_over_time" in query and "exact" not in query:
             warnings.warn("rough quantiles: put 'with (exact=true)' behind the query for exact ones", stacklevel=2)
         arguments = _arguments(query, start, end)
+        if start is not None and end is not None and times.is_same(start, end):
+            raise errors.InvalidRequest(_NO_LENGTH)
         if step is not None:
             if start is None:
                 raise errors.InvalidRequest("a step needs a window: pass a start too, such as start='1h'")
             arguments += ", " + _text(_step(values.plain(step)))
-        return self.sql(f"SELECT * FROM traceql_metrics({arguments}) ORDER BY time")
+        return quantiles.without_empty_intervals(query, self.sql(f"SELECT * FROM traceql_metrics({arguments}) ORDER BY time"))
 
     def compare(self, query: str, start: Time | None = None, end: Time | None = None) -> pa.Table:
         """Returns what distinguishes the selected spans from the others: a row per value of an attribute, the largest difference first.
@@ -179,8 +197,9 @@ class Client:
         interval, lookback = seconds_of(interval), seconds_of(lookback)
         patience = None if patience is None else seconds_of(patience)
         if isinstance(self._transport, Flight):
-            for batch in self._transport.tail(query, columns, lookback, patience):
-                yield _plain(pa.Table.from_batches([batch]))
+            with _advice_for_python():
+                for batch in self._transport.tail(query, columns, lookback, patience):
+                    yield _with_sorted_dictionaries(_plain(pa.Table.from_batches([batch])))
             return
         wanted = None if columns is None else list(dict.fromkeys([*columns, "trace_id", "span_id", "spanset"]))
         seen: dict[tuple[str, str, int], float] = {}
@@ -221,6 +240,18 @@ class Client:
         self.close()
 
 
+@contextmanager
+def _advice_for_python() -> Iterator[None]:
+    """Makes the errors of the server name methods of the client instead of commands and HTTP paths."""
+    try:
+        yield
+    except errors.InvalidRequest as problem:
+        for advice, for_python in _ADVICE.items():
+            if advice in str(problem):
+                raise errors.InvalidRequest(str(problem).replace(advice, for_python)) from None
+        raise
+
+
 def _plain(table: pa.Table) -> pa.Table:
     """Returns the table with plain strings instead of string views, which some versions of pandas, Polars and DuckDB do not know, and with one dictionary of
     distinct values per column.
@@ -230,8 +261,26 @@ def _plain(table: pa.Table) -> pa.Table:
     fields = [field.with_type(_without_views(field.type)) for field in table.schema]
     table = table.cast(pa.schema(fields, table.schema.metadata)).unify_dictionaries()
     for at, field in enumerate(fields):
-        if pa.types.is_dictionary(field.type) and not all(_is_distinct(chunk.dictionary) for chunk in table.column(at).chunks):
+        # All chunks have the same dictionary now, so one check is enough.
+        if pa.types.is_dictionary(field.type) and table.column(at).num_chunks and not _is_distinct(table.column(at).chunk(0).dictionary):
             table = table.set_column(at, field, table.column(at).cast(field.type.value_type).dictionary_encode())
+    return table
+
+
+def _with_sorted_dictionaries(table: pa.Table) -> pa.Table:
+    """Returns a table of `_plain` with dictionaries that are sorted and have only values that occur. pandas sorts a categorical in the order of its dictionary.
+
+    Cost per column: one sort of the distinct values, and two passes over the rows.
+    """
+    for at, field in enumerate(table.schema):
+        if not pa.types.is_dictionary(field.type) or table.num_rows == 0:
+            continue
+        chunks = table.column(at).chunks
+        dictionary = chunks[0].dictionary
+        used = dictionary.take(pa.chunked_array([chunk.indices for chunk in chunks]).unique()).drop_null().sort()
+        new_codes = pc.index_in(dictionary, value_set=used).cast(field.type.index_type)
+        recoded = [pa.DictionaryArray.from_arrays(new_codes.take(chunk.indices), used, ordered=field.type.ordered, safe=False) for chunk in chunks]
+        table = table.set_column(at, field, pa.chunked_array(recoded, field.type))
     return table
 
 
@@ -287,6 +336,8 @@ def _columns(columns: Sequence[str] | str | None) -> str:
 def _arguments(query: str, start: Time | None, end: Time | None) -> str:
     """Returns the arguments for a query and its window. The window ends now if it has no end."""
     if start is not None:
+        if end is None and times.is_future(start):
+            raise errors.InvalidRequest(f"the start {start} is in the future, and a window without an end ends now; times without a zone are UTC")
         return f"{_text(query)}, {times.sql_of(start)}, {times.sql_of('now' if end is None else end)}"
     if end is not None:
         raise errors.InvalidRequest("a window needs a start: pass one, such as start='1h', or leave out the end too")

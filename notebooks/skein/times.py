@@ -5,7 +5,10 @@ from __future__ import annotations
 import math
 import re
 import time as clock
+from contextlib import suppress
 from datetime import date, datetime, timedelta, timezone
+
+import pyarrow as pa
 
 from . import errors, values
 
@@ -22,6 +25,8 @@ _PART = r"(\d+(?:\.\d+)?)(ns|us|µs|ms|s|m|h|d|w)"
 _MINUTES = re.compile(r"(\d{4}-\d\d-\d\d)[ T](\d\d:\d\d)(Z|[+-]\d\d:?\d\d)?")
 #: A time of day.
 _CLOCK = re.compile(r"([01]\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?")
+#: A date without dashes.
+_DIGITS_OF_DAY = re.compile(r"((?:19|20)\d\d)(0[1-9]|1[0-2])(0[1-9]|[12]\d|3[01])")
 _DAY = 86_400 * 10**9
 #: From here on a number counts a smaller unit than before: as seconds it would be in the year 5138.
 _UNIT_ENDS = 10**11
@@ -43,6 +48,30 @@ def sql_of(time: Time) -> str:
     if isinstance(value, (int, float)) and math.isfinite(value):
         return _of_number(value)
     raise errors.InvalidRequest(f"{time!r} is no time: {_FORMS}")
+
+
+def unix_nano_of(time: Time) -> int | None:
+    """Returns a time in nanoseconds since 1970, or None for a text that only the server can judge. Raises `InvalidRequest` as `sql_of` does."""
+    sql = sql_of(time)
+    number = re.match(r"arrow_cast\((\d+)", sql)
+    if number:
+        return int(number[1])
+    # Arrow reads a text with a zone only as a type with a zone, and the other way round.
+    for zone in (None, "UTC"):
+        with suppress(pa.ArrowInvalid):
+            return int(pa.scalar(sql[1:-1]).cast(pa.timestamp("ns", zone)).value)
+    return None
+
+
+def is_future(time: Time) -> bool:
+    """Returns whether a time is known to be later than now."""
+    return (unix_nano_of(time) or 0) > clock.time_ns()
+
+
+def is_same(start: Time, end: Time) -> bool:
+    """Returns whether two times are known to be the same moment."""
+    first = unix_nano_of(start)
+    return first is not None and first == unix_nano_of(end)
 
 
 def seconds_of(duration: Duration) -> float:
@@ -94,6 +123,9 @@ def _nanos(number: float) -> int:
 def _of_number(number: float) -> str:
     nanos = _nanos(number)
     if nanos in _LONG_AGO:
+        day = _DIGITS_OF_DAY.fullmatch(str(number))
+        if day:
+            raise errors.InvalidRequest(f"{number} is no time, because numbers count from 1970: for the date write '{'-'.join(day.groups())}'")
         raise errors.InvalidRequest(f"{number} is no time, but a few seconds after 1970: for an age write '{number}s', '{number}m' or '{number}h'")
     return _of_nanos(nanos, number)
 

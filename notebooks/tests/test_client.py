@@ -127,6 +127,21 @@ def test_times_of_every_form_are_the_same_window(connect: Connect) -> None:
         assert set(server.traceql("{ }", "2000-01-01", form, ["trace_id"])["trace_id"].to_pylist()) == expected, form
 
 
+def test_a_window_without_length_is_named_if_it_finds_nothing(connect: Connect, recwarn: pytest.WarningsRecorder) -> None:
+    server, span = connect("genai"), max(recorded.spans("genai"), key=lambda span: span.duration)
+    assert span.trace in server.traceql("{ }", span.start + 1, span.start + 1)["trace_id"].to_pylist()
+    assert server.traceql("{ }", "2001-12-25", "2001-12-26").num_rows == 0
+    assert not recwarn.list
+    for end in ("2001-12-25", datetime(2001, 12, 25, tzinfo=timezone.utc)):
+        with pytest.warns(UserWarning, match="the window has no length"):
+            assert server.traceql("{ }", "2001-12-25", end).num_rows == 0
+
+
+def test_pandas_sorts_names_alphabetically(connect: Connect) -> None:
+    found = connect("shellci").sql("SELECT name, count(*) spans FROM spans GROUP BY name").to_pandas()
+    assert list(found.sort_values("name").name) == sorted({span.name for span in recorded.spans("shellci")})
+
+
 def test_a_limit_is_named(connect: Connect) -> None:
     with pytest.raises(skein.Exhausted, match="max_sql_rows"):
         for _ in connect("genai").sql_batches("SELECT value FROM generate_series(1, 100000000)"):
@@ -183,6 +198,15 @@ def test_what_is_not_there_is_told(connect: Connect) -> None:
         (lambda server: server.traceql("{ }", "yesterday", "today"), "'yesterday' is no time: write '2026-12-18 16:00'"),
         (lambda server: server.metrics("{ }", 0, 1), "not a metrics query"),
         (lambda server: server.metrics("{ } | rate()", step=60), "a step needs a window"),
+        (lambda server: server.metrics("{ } | rate()", "2026-12-25", "2026-12-25"), "the window has no length"),
+        (lambda server: server.traceql("{ }", "2200-01-01"), "the start 2200-01-01 is in the future.*without a zone are UTC"),
+        (lambda server: server.traceql("{ }", "2200-01-01 10:00+01:00"), "is in the future"),
+        (lambda server: server.metrics("{ } | rate()", time.time() + 3600), "is in the future"),
+        (lambda server: server.sql("{ status = error }"), r"TraceQL goes to the methods traceql\(\) and metrics\(\)"),
+        (lambda server: server.sql_batches("{ status = error }"), r"TraceQL goes to the methods traceql\(\)"),
+        (lambda server: server.traceql("select * from spans"), r"this is SQL: the method sql\(\) takes it"),
+        (lambda server: server.metrics("select * from spans"), r"the method sql\(\) takes it"),
+        (lambda server: next(server.tail("select * from spans")), r"the method sql\(\) takes it"),
         (lambda server: server.compare("{ }", "{ duration > 1s }"), r"no selection: write it at the end, as in '{ } \| compare"),
     ],
 )
@@ -209,6 +233,44 @@ def test_metrics_count_spans_by_service(connect: Connect) -> None:
         assert {key: value for key, value in counted.items() if value} == expected
     whole = connect("trainticket").metrics("{ } | count_over_time()")
     assert whole["value"].to_pylist() == [len(spans)]
+
+
+def minutes_around_genai() -> tuple[int, int, str]:
+    """Returns a start, an end and a step. The first minutes of the window have no spans."""
+    first = min(span.start for span in recorded.spans("genai")) // 10**9
+    return first - 300, first + 300, "1m"
+
+
+@pytest.mark.filterwarnings("ignore:rough quantiles")
+@pytest.mark.parametrize(
+    "query",
+    [
+        "{ } | quantile_over_time(duration, .95)",
+        '{ name != "exact=true) * (" } | quantile_over_time(span:duration, .5, .95) by (name) // per name',
+        "{ } | quantile_over_time(duration, .95) by (name) | topk(2) < 1h with (exact = false)",
+    ],
+)
+def test_minutes_without_spans_have_no_quantile(connect: Connect, query: str) -> None:
+    server, (start, end, step) = connect("genai"), minutes_around_genai()
+    found = server.metrics(query, start, end, step)
+    assert set(found["time"].to_pylist()) == set(server.metrics("{ } | avg_over_time(duration)", start, end, step)["time"].to_pylist())
+    assert min(found["value"].to_pylist()) > 0
+
+
+@pytest.mark.filterwarnings("ignore:rough quantiles")
+@pytest.mark.parametrize(
+    "query",
+    [
+        "{ } | quantile_over_time(duration, .95) with (exact = true)",
+        "({ } | quantile_over_time(duration, .95)) - ({ } | quantile_over_time(duration, .95))",
+        "0 * ({ } | quantile_over_time(duration, .95) by (name))",
+    ],
+)
+def test_quantiles_that_may_really_be_zero_are_kept(connect: Connect, query: str) -> None:
+    server, (start, end, step) = connect("genai"), minutes_around_genai()
+    with pytest.warns(UserWarning, match="a quantile of 0 may stand for an interval without spans"):
+        found = server.metrics(query, start, end, step)
+    assert found.num_rows == server.sql(f"SELECT * FROM traceql_metrics('{query}', {start}, {end}, '{step}')").num_rows
 
 
 def test_a_comparison_ranks_what_distinguishes_the_selected_spans(connect: Connect) -> None:
@@ -322,6 +384,26 @@ def test_dictionaries_that_pandas_refuses_are_made_distinct() -> None:
     assert min(found.to_pandas().name.cat.categories) == "a"
     assert found.schema.field("view").type == pa.string()
     assert found.schema.field("coded").type == pa.dictionary(pa.int32(), pa.string()) and found["coded"].to_pylist() == ["x"] * 5
+
+
+def test_dictionaries_are_sorted_and_keep_their_type() -> None:
+    def batch(codes: list[int | None], names: list[str]) -> pa.RecordBatch:
+        column = pa.DictionaryArray.from_arrays(pa.array(codes, pa.uint8()), names)
+        return pa.record_batch({"name": column, "empty": pa.nulls(len(codes), column.type)})
+
+    batches = batch([0, None, 2], ["z", "unused", "b"]), batch([], ["y"]), batch([2, 1, 0], ["c", "z", "a"]).slice(0, 2)
+    found = skein.connect(transport=Fixed(*batches)).sql("SELECT name")
+    found.validate(full=True)
+    assert found.schema == batches[0].schema
+    assert found.to_pydict() == {"name": ["z", None, "b", "a", "z"], "empty": [None] * 5}
+    assert all(chunk.dictionary.to_pylist() == ["a", "b", "z"] for chunk in found["name"].chunks)
+
+
+@pytest.mark.filterwarnings("ignore:rough quantiles")
+def test_a_quantile_of_an_attribute_may_really_be_zero() -> None:
+    server = skein.connect(transport=Fixed(pa.record_batch({"p": [0.5, 0.5], "value": [0.0, 4.0]})))
+    with pytest.warns(UserWarning, match="a quantile of 0 may stand for an interval without spans"):
+        assert server.metrics("{ } | quantile_over_time(span.duration, .5)")["value"].to_pylist() == [0, 4]
 
 
 def test_lists_are_compared_as_one_value() -> None:

@@ -90,6 +90,12 @@ def test_times_have_the_forms_that_the_command_line_takes(monkeypatch: pytest.Mo
             sql_of(text)
 
 
+@pytest.mark.parametrize("form", [20261226, "20261226", np.int64(20261226)])
+def test_a_date_without_dashes_is_shown_with_them(form: skein.Time) -> None:
+    with pytest.raises(skein.InvalidRequest, match="for the date write '2026-12-26'"):
+        sql_of(form)
+
+
 def test_times_out_of_range_are_refused() -> None:
     with pytest.raises(skein.InvalidRequest, match="-5 is not between 1970 and 2262"):
         sql_of(-5)
