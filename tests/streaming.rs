@@ -488,12 +488,8 @@ fn a_query_that_is_too_long_is_refused_over_grpc_too() {
     let grpc = server.client().addresses.grpc;
     let filter = "{ name = `more than thirty bytes` }";
     let range = range_request(&format!("{filter} | rate()"));
-    let instant = QueryInstantRequest {
-        query: range.query.clone(),
-        start: range.start,
-        end: range.end,
-        ..Default::default()
-    };
+    let instant =
+        QueryInstantRequest { query: range.query.clone(), start: range.start, end: range.end };
     let search = SearchRequest { query: filter.into(), ..search_request() };
     let answers = wait(async {
         let mut querier = querier(grpc).await;
