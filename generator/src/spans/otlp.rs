@@ -38,8 +38,17 @@ impl Reader<'_> {
     /// Appends the spans of a request. Spans with an id that is zero or has a wrong length are left
     /// out. Errors: the first fault of the request. The spans before it stay.
     pub fn read_request(&mut self, request: &[u8]) -> Result<(), DecodeError> {
+        load_into_cache(request);
         walk_request(request, &mut Walk { reader: self, resource: 0, scratch: Vec::new() })
     }
+}
+
+/// Reads one byte of each cache line of `bytes`. Another thread has received the request, so it is
+/// not in this CPU's cache. The walk learns the place of a field only from the field before it, and
+/// would wait for one line after the other. These reads wait for many lines at the same time.
+fn load_into_cache(bytes: &[u8]) {
+    const LINE_BYTES: usize = 64;
+    std::hint::black_box(bytes.iter().step_by(LINE_BYTES).fold(0, |all, byte| all ^ byte));
 }
 
 impl Visitor for Walk<'_, '_> {
