@@ -1,6 +1,6 @@
 //! Answers of metrics queries: a row for each series with its plot; a larger plot for a single one.
 
-use std::{fmt::Write, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fmt::Write, sync::Arc, time::Duration};
 
 use arrow::{
     array::{ArrayRef, Float64Array, StringArray, TimestampNanosecondArray},
@@ -214,10 +214,11 @@ fn plots(answer: &Value, metrics: &MetricsExpr, limit: Option<u32>, screen: Scre
     let (Some(start), Some(end)) = (times().min(), times().max()) else {
         return "no span matches in this time\n".to_owned();
     };
+    let intervals = intervals_of(times().collect());
     if let [only] = series.as_slice()
         && only.points.len() > 1
     {
-        return chart(only, unit, (start, end), screen);
+        return chart(only, unit, (start, end, intervals), screen);
     }
     let shown = screen.rows(limit, SHOWN_MAX);
     let keys = keys_of(&series);
@@ -249,14 +250,16 @@ fn plots(answer: &Value, metrics: &MetricsExpr, limit: Option<u32>, screen: Scre
         heading.push(("value", Align::Right));
     }
     let is_narrow = screen.width.is_some_and(|width| width < NARROW_WIDTH);
-    let plot_width = if is_narrow { NARROW_PLOT_WIDTH } else { PLOT_WIDTH };
+    // All rows have the same width, also those with gaps. Otherwise a column would stand for
+    // another time in each row.
+    let plot_width = intervals.min(if is_narrow { NARROW_PLOT_WIDTH } else { PLOT_WIDTH });
     let row = |series: &Series| {
         let mut row: Vec<String> = keys.iter().map(|key| label(series, key)).collect();
         let latest = series.finite().last().unwrap_or(f64::NAN);
         if has_plot {
             row.extend([series.mean(), series.highest(), latest].map(|value| unit.shown(value)));
-            let width = series.points.len().min(plot_width);
-            row.push(plot::line(&plot::parts(&series.points, start, end, width), series.highest()));
+            let parts = plot::parts(&series.points, start, end, plot_width);
+            row.push(plot::line(&parts, series.highest()));
         } else {
             row.push(unit.shown(latest));
         }
@@ -287,14 +290,23 @@ fn plots(answer: &Value, metrics: &MetricsExpr, limit: Option<u32>, screen: Scre
     out
 }
 
-/// Returns a plot of one series that is large enough to read values from it.
-fn chart(series: &Series, unit: Unit, (start, end): (u64, u64), screen: Screen) -> String {
+/// Returns the number of intervals from the first to the last of `times`, including those without a
+/// value. The shortest distance between two times counts as the length of an interval.
+fn intervals_of(times: BTreeSet<u64>) -> usize {
+    let distances = || times.iter().zip(times.iter().skip(1)).map(|(time, next)| next - time);
+    distances().min().map_or(1, |step| ((distances().sum::<u64>() + step / 2) / step) as usize + 1)
+}
+
+/// Returns a plot of one series that is large enough to read values from it. `axis` has the first
+/// and the last time, and the number of intervals.
+fn chart(series: &Series, unit: Unit, axis: (u64, u64, usize), screen: Screen) -> String {
+    let (start, end, intervals) = axis;
     let highest = series.highest();
     let (top, bottom) = (unit.shown(highest), unit.shown(0.0));
     let margin = top.chars().count().max(bottom.chars().count());
     let width = screen.width.unwrap_or(80).saturating_sub(margin + 3).clamp(10, CHART_WIDTH_MAX);
     // All points of the plot have the same width.
-    let parts = plot::parts(&series.points, start, end, series.points.len().min(width));
+    let parts = plot::parts(&series.points, start, end, intervals.min(width));
     let stretched: Vec<Option<f64>> =
         parts.iter().flat_map(|part| std::iter::repeat_n(*part, width / parts.len())).collect();
     let mut out = String::new();
@@ -415,6 +427,22 @@ mod tests {
         let zeros = self::answer(&[("", &[0.0, 0.0])]);
         assert!(lines("{ } | rate()", &zeros, None, None)[0].contains("no span"));
         assert!(lines("{ } | max_over_time(span.retries)", &zeros, None, None).len() > 1);
+    }
+
+    #[test]
+    fn series_with_gaps_share_one_time_axis() {
+        let series = |name: &str, minutes: &[u64]| {
+            let sample =
+                |at: &u64| json!({ "timestampMs": (at * MINUTE_MS).to_string(), "value": 1 });
+            let label = json!({ "key": "name", "value": { "stringValue": name } });
+            json!({ "labels": [label], "samples": minutes.iter().map(sample).collect::<Vec<_>>() })
+        };
+        let query = "{ } | max_over_time(span.retries) by (name)";
+        let answer = json!({ "series": [series("a", &[0, 1, 5]), series("b", &[5])] });
+        let shown = lines(query, &answer, Some(100), None);
+        assert!(shown[1].ends_with("1  ██   █") && shown[2].ends_with("1       █"), "{shown:?}");
+        let shown = lines(query, &json!({ "series": [series("a", &[0, 1, 5])] }), Some(16), None);
+        assert_eq!(shown[1], "1 │████      ██", "{shown:?}");
     }
 
     #[test]

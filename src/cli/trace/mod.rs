@@ -59,6 +59,9 @@ pub struct Arguments {
     /// Print the trace as the server's JSON, which `skein load` takes.
     #[arg(long, conflicts_with_all = ["verbose", "all"])]
     json: bool,
+    /// How the trace is shown; json is the same as --json.
+    #[arg(long, value_parser = ["table", "json"], conflicts_with = "json")]
+    format: Option<String>,
 }
 
 /// Returns the digits of a trace id in any form in which tools show it: a UUID, `0x…`, the header
@@ -85,7 +88,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     let arguments = Arguments { id: digits_of(&arguments.id), ..arguments };
     let window = arguments.window.times()?;
     let api = arguments.server.api()?;
-    if arguments.json {
+    if arguments.json || arguments.format.as_deref() == Some("json") {
         let body = fetch(&api, &arguments.id, window, "application/json").await?;
         output::print(&format!("{}\n", String::from_utf8_lossy(&body)))?;
         return Ok(ExitCode::SUCCESS);
