@@ -1,6 +1,8 @@
 //! Reads `distributor.receivers`, which has the form of the `receivers` section in the
 //! OpenTelemetry Collector.
 
+mod endpoints;
+
 use std::time::Duration;
 
 use serde_yaml_ng::Value;
@@ -251,18 +253,7 @@ pub(super) fn read(receivers: &Value, text: &str, findings: &mut Findings) -> Re
             }
         }
     }
-    let ReceiverSettings { otlp, jaeger, zipkin, opencensus } = &settings;
-    let is_received = otlp.grpc_endpoint.is_some()
-        || otlp.http_endpoint.is_some()
-        || jaeger.grpc.is_some()
-        || jaeger.thrift_http.is_some()
-        || jaeger.thrift_compact.is_some()
-        || jaeger.thrift_binary.is_some()
-        || zipkin.is_some()
-        || opencensus.is_some();
-    if !is_received {
-        findings.warnings.push("distributor.receivers: nothing is received".to_owned());
-    }
+    findings.warnings.extend(endpoints::faults(&settings));
     settings
 }
 
@@ -521,6 +512,29 @@ mod tests {
         let since = "zipkin: {parse_string_tags: true, protocols: {http: {endpoint: ':9'}}}";
         let since = zipkin(since);
         assert_eq!((since.endpoint.as_str(), since.parse_string_tags), (":9", true));
+    }
+
+    #[test]
+    fn endpoints_on_which_nothing_can_listen_are_named() {
+        let warnings = |http: &str| {
+            let text = format!("otlp: {{protocols: {{grpc: , http: {{endpoint: '{http}'}}}}}}");
+            check(&text).1.warnings.join("\n")
+        };
+        for wrong in ["4318", "http://0.0.0.0:4318", "localhost", "0.0.0.0:4318/v1/traces"] {
+            let found = warnings(wrong);
+            assert!(found.contains("otlp http") && found.contains("HOST:PORT"), "{wrong}: {found}");
+        }
+        for taken in ["localhost:4317", "0.0.0.0:4317", ":4317", "[::]:4317"] {
+            let found = warnings(taken);
+            assert!(found.contains("otlp grpc and otlp http both"), "{taken}: {found}");
+        }
+        for right in ["0.0.0.0:4318", ":4318", "[::1]:4318", "other:4317"] {
+            assert_eq!(warnings(right), "", "{right}");
+        }
+        let udp =
+            "zipkin: {endpoint: ':9'}\njaeger: {protocols: {thrift_binary: {endpoint: ':9'}}}";
+        let free = "otlp: {protocols: {grpc: {endpoint: ':0'}, http: {endpoint: ':0'}}}";
+        assert!(check(udp).1.warnings.is_empty() && check(free).1.warnings.is_empty());
     }
 
     #[test]
