@@ -9,6 +9,9 @@
 //! - Scopes may have their names from before OTLP 0.16: `instrumentationLibrarySpans` and
 //!   `instrumentationLibrary`.
 //!
+//! Unlike in Tempo, `resourceSpans` may be called `batches`, as in a trace that the query API has
+//! returned. Otherwise the spans of such a file would be skipped without a word.
+//!
 //! Objects and arrays may be nested 127 deep. This is the limit of the JSON library, which keeps
 //! the recursion within a thread's stack. It is enough for 25 levels of attribute values. Unknown
 //! fields may be nested deeper.
@@ -153,7 +156,7 @@ macro_rules! message {
     };
 }
 
-message!(ExportTraceServiceRequest { "resourceSpans" "resource_spans" => resource_spans: List<ResourceSpans> });
+message!(ExportTraceServiceRequest { "resourceSpans" "resource_spans" "batches" => resource_spans: List<ResourceSpans> });
 message!(ResourceSpans {
     "resource" => resource: Maybe<Resource>,
     "scopeSpans" "scope_spans" "instrumentationLibrarySpans" "instrumentation_library_spans" => scope_spans: List<ScopeSpans>,
