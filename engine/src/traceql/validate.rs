@@ -232,7 +232,7 @@ fn operand_types(
     if !types.0.goes_with(types.1) {
         return Err(Error::invalid(format!(
             "binary operations must operate on the same type: {whole}{}",
-            quotes_hint(types.0, rhs).or_else(|| quotes_hint(types.1, lhs)).unwrap_or_default()
+            type_hint(types.0, rhs).or_else(|| type_hint(types.1, lhs)).unwrap_or_default()
         )));
     }
     let (lhs, rhs) = types;
@@ -242,12 +242,24 @@ fn operand_types(
     Ok((lhs, rhs))
 }
 
-/// Returns the advice for an error message if `operand` is text where a constant such as `error` or
-/// `5s` is needed.
-fn quotes_hint(other: Type, operand: &FieldExpr) -> Option<String> {
-    let FieldExpr::Literal(Static::String(text)) = operand else { return None };
-    matches!(other, Type::Status | Type::Kind | Type::Duration | Type::Bool)
-        .then(|| format!(" (write {text} without quotes)"))
+/// Returns the advice for an error message if `operand` is a text or a number where a constant of
+/// the type `other` is needed, such as `error` or `5s`.
+fn type_hint(other: Type, operand: &FieldExpr) -> Option<String> {
+    let FieldExpr::Literal(literal) = operand else { return None };
+    let advice = match (other, literal) {
+        (Type::Status | Type::Kind | Type::Duration | Type::Bool, Static::String(text)) => {
+            format!("write {text} without quotes")
+        }
+        (Type::Status, Static::Int(100..=599)) => "status is error, ok or unset; the code of HTTP \
+            is span.http.response.status_code or span.http.status_code"
+            .to_owned(),
+        (Type::Status, Static::Int(_)) => "status is error, ok or unset".to_owned(),
+        (Type::Kind, Static::Int(_)) => {
+            "kind is server, client, producer, consumer, internal or unspecified".to_owned()
+        }
+        _ => return None,
+    };
+    Some(format!(" ({advice})"))
 }
 
 fn check_metrics(metrics: &MetricsExpr, combined: bool) -> Result<()> {

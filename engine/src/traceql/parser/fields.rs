@@ -202,6 +202,10 @@ impl Parser<'_> {
                 (Some(scope), None) => format!("did you mean {scope}.{name}?"),
                 (None, None) => format!("an attribute begins with its scope: did you mean .{word}.{name}, span.{word}.{name} or resource.{word}.{name}?"),
             },
+            (_, None) if is_word && behind.starts_with('-') => {
+                let text = self.source[*start..].split(|c| !is_name_char(c)).next().unwrap_or(word);
+                format!("did you mean the string \"{text}\"?")
+            }
             (word, None) if is_word => match synonyms::field(word).or_else(|| nearest(word, field_words())) {
                 Some(near) => format!("did you mean {near}?"),
                 None => format!("did you mean .{word}, span.{word}, resource.{word} or the string \"{word}\"?"),

@@ -41,6 +41,19 @@ fn syntax_errors_begin_as_in_tempo() {
 }
 
 #[test]
+fn codes_and_words_without_quotes_get_advice() {
+    for (query, advice) in [
+        ("{ status = 500 }", "span.http.status_code"),
+        ("{ 2 = status }", "(status is error, ok or unset)"),
+        ("{ kind = 2 }", "(kind is server, client"),
+        ("{ resource.service.name = ts-order-service }", "the string \"ts-order-service\"?"),
+    ] {
+        let error = parse(query).unwrap_err().to_string();
+        assert!(error.contains(advice), "{query}: {error}");
+    }
+}
+
+#[test]
 fn validation_errors_have_the_text_of_tempo() {
     check(
         "{ status = \"error\" }",
