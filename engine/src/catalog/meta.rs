@@ -138,6 +138,9 @@ pub struct BlockMeta {
     pub data_bytes: u64,
     /// The size of the Parquet footer. With it, one request fetches the whole footer.
     pub footer_bytes: u32,
+    /// The size of a copy of the index that lies in the data file, right before the footer. Small
+    /// blocks have one, so that one request opens them. 0 if there is no copy.
+    pub index_copy_bytes: u32,
     /// The number of row groups in the data file.
     pub row_groups: u32,
     /// The number of bloom filter objects, `bloom-0` to `bloom-(n-1)`.
@@ -187,6 +190,7 @@ impl BlockMeta {
             total_spans: 0,
             data_bytes: 0,
             footer_bytes: 0,
+            index_copy_bytes: 0,
             row_groups: 0,
             bloom_shards: 0,
             compaction_level: 0,
@@ -243,6 +247,8 @@ struct MetaJson {
     min_start_unix_nano: u64,
     max_end_unix_nano: u64,
     row_groups: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    index_copy_size: Option<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     replaces: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -263,6 +269,7 @@ impl From<BlockMeta> for MetaJson {
             min_start_unix_nano: meta.min_start_unix_nano,
             max_end_unix_nano: meta.max_end_unix_nano,
             row_groups: meta.row_groups,
+            index_copy_size: Some(meta.index_copy_bytes).filter(|&bytes| bytes > 0),
             replaces: meta.replaces.iter().map(BlockId::to_string).collect(),
             wal: meta.wal,
             parts: meta.parts.iter().map(BlockId::to_string).collect(),
@@ -286,6 +293,7 @@ impl TryFrom<MetaJson> for BlockMeta {
             })?,
             total_spans: json.total_spans,
             row_groups: json.row_groups,
+            index_copy_bytes: json.index_copy_size.unwrap_or(0),
             replaces: ids(&json.replaces)?,
             wal: json.wal,
             parts: ids(&json.parts)?,

@@ -80,7 +80,7 @@ pub fn all_names(sources: &[SourceRef]) -> NamesByScope {
 }
 
 fn table_keys(table: &Shared) -> impl Iterator<Item = String> + '_ {
-    (0..table.len()).flat_map(|id| table.attributes(id).keys().map(|key| key.to_string()))
+    table.keys().iter().map(|key| key.to_string())
 }
 
 impl Window {

@@ -5,14 +5,13 @@
 //! attributes as values for queries.
 
 use std::{
+    collections::BTreeSet,
     mem::{Discriminant, discriminant},
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU32, Ordering::Relaxed},
-    },
+    sync::{Arc, OnceLock},
 };
 
 use hashbrown::HashMap;
+use parking_lot::Mutex;
 use skein_proto::otlp::{common::v1::InstrumentationScope, resource::v1::Resource};
 
 use super::{
@@ -92,9 +91,12 @@ pub type Attributes = HashMap<Box<str>, Value, foldhash::fast::FixedState>;
 /// The start and end of a slice of an entry.
 type Place = (u32, u32);
 
-/// How often single attributes are searched in the messages before all attributes are parsed. Most
-/// queries need one or two of them, but a block that many queries read is faster when it has all.
-const SEARCHES_MAX: u32 = 16;
+/// How many keys are searched in the messages one by one before all attributes are parsed. Queries
+/// need only a few keys, and all attributes take several times the memory of the messages.
+const SEARCHED_KEYS_MAX: usize = 16;
+
+/// The estimated memory per entry besides its message: its place, and the values of a few keys.
+const ENTRY_BYTES: usize = 256;
 
 /// An immutable table of shared messages.
 #[derive(Debug, Default)]
@@ -103,7 +105,10 @@ pub struct Shared {
     entries: Vec<Box<[u8]>>,
     /// The attributes of each entry. Parsed when first needed.
     attributes: OnceLock<Vec<Attributes>>,
-    searches: AtomicU32,
+    /// The value of every entry, for the keys that were searched in the messages.
+    searched: Mutex<HashMap<Box<str>, Vec<Value>>>,
+    /// The keys of all entries. Collected when first needed.
+    keys: OnceLock<BTreeSet<Box<str>>>,
     /// The name and version of each scope. Parsed when first needed.
     names: OnceLock<Vec<(Value, Value)>>,
     /// The place of the message (None if there is none) and of the schema URL in each entry.
@@ -139,14 +144,39 @@ impl Shared {
         self.names.get_or_init(|| self.messages().map(scope_names).collect())
     }
 
-    /// Searches the messages for `key` and returns its value for every entry. Returns None if all
-    /// attributes are parsed already or should be.
+    /// Returns the value of `key` for every entry. The messages are searched once per key. Returns
+    /// None for a new key if all attributes are parsed already or should be.
     fn search(&self, key: &str) -> Option<Vec<Value>> {
-        let is_parsed = self.attributes.get().is_some();
-        if is_parsed || self.searches.fetch_add(1, Relaxed) >= SEARCHES_MAX {
+        let mut searched = self.searched.lock();
+        if let Some(values) = searched.get(key) {
+            return Some(values.clone());
+        }
+        if self.attributes.get().is_some() || searched.len() >= SEARCHED_KEYS_MAX {
             return None;
         }
-        Some(self.messages().map(|message| attribute_of(self.kind, message, key)).collect())
+        let values: Vec<Value> =
+            self.messages().map(|message| attribute_of(self.kind, message, key)).collect();
+        searched.insert(key.into(), values.clone());
+        Some(values)
+    }
+
+    /// Estimates the memory of the table as long as not all attributes are parsed.
+    pub fn memory_bytes(&self) -> usize {
+        self.entries.iter().map(|entry| entry.len() + ENTRY_BYTES).sum()
+    }
+
+    /// Returns the keys for which some entry has a value. Cost: the first call reads all messages.
+    pub fn keys(&self) -> &BTreeSet<Box<str>> {
+        self.keys.get_or_init(|| {
+            let mut keys = BTreeSet::new();
+            for pair in self.messages().flat_map(|message| pairs_of(self.kind, message)) {
+                let key = utf8(pair.key);
+                if !keys.contains(&*key) && value_of(&pair) != Value::Nil {
+                    keys.insert(key.into());
+                }
+            }
+            keys
+        })
     }
 
     /// Returns the number of entries.
@@ -181,9 +211,11 @@ impl Shared {
     /// attributes of all entries.
     pub fn examples(&self) -> &[(Box<str>, Value)] {
         self.examples.get_or_init(|| {
+            // Do not keep the parsed attributes: the first SQL statement asks all blocks for this.
+            let parsed: Vec<Attributes> =
+                self.messages().map(|message| attributes_of(self.kind, message)).collect();
             let mut known: HashMap<(&str, Discriminant<Value>, bool), &Value> = HashMap::new();
-            let values =
-                self.all_attributes().iter().flatten().filter(|(_, value)| **value != Value::Nil);
+            let values = parsed.iter().flatten().filter(|(_, value)| **value != Value::Nil);
             values.for_each(|(key, value)| {
                 known
                     .entry((key, discriminant(value.single()), value != value.single()))
@@ -199,7 +231,7 @@ impl Shared {
     }
 
     /// Returns true if at least one entry has `key` and every such entry has a single text for it.
-    /// Cost: searches all messages for the key. After several searches, it reads
+    /// Cost: searches all messages for the key, once. After many other keys, it reads
     /// [`examples`](Self::examples) instead, whose first call parses all messages.
     pub fn only_texts(&self, key: &str) -> bool {
         if let Some(values) = self.search(key) {
@@ -212,11 +244,6 @@ impl Shared {
         let mut of_key =
             examples[from..].iter().take_while(|(known, _)| **known == *key).peekable();
         of_key.peek().is_some() && of_key.all(|(_, value)| matches!(value, Value::String(_)))
-    }
-
-    /// Returns true if an entry has `key`.
-    pub fn has(&self, key: &str) -> bool {
-        self.all_attributes().iter().any(|attributes| attributes.contains_key(key))
     }
 
     /// Returns the name of every scope. Scopes without a name give an empty text.
@@ -375,8 +402,14 @@ mod tests {
             assert_eq!(searched, Some(parsed), "{key}");
             assert!(!only_texts, "{key}");
         }
-        (0..SEARCHES_MAX).for_each(|_| drop(table.values_of("a")));
-        assert!(table.attributes.get().is_some(), "a table that is often searched is parsed");
+        (0..100).for_each(|_| drop(table.values_of("a")));
+        assert_eq!(table.keys().iter().map(|key| &**key).collect::<Vec<_>>(), ["a", "b"]);
+        assert!(!table.examples().is_empty());
+        assert!(table.attributes.get().is_none(), "usual questions keep no parsed attributes");
+
+        let table = Shared::new(SharedKind::Resource, table.entries().to_vec());
+        (0..=SEARCHED_KEYS_MAX).for_each(|key| drop(table.values_of(&key.to_string())));
+        assert!(table.attributes.get().is_some(), "after many keys, all attributes are parsed");
         assert_eq!(table.values_of("b")[2], Value::Int(2));
         assert!(!table.only_texts("a") && !table.only_texts("b"));
     }

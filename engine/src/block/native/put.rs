@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
 
-use super::writer::BlockObjects;
+use super::{reader::TAIL_BYTES, writer::BlockObjects};
 use crate::{
     catalog::meta::{BlockMeta, DATA_NAME, INDEX_NAME, bloom_name},
     error::{Error, Result},
@@ -16,15 +16,23 @@ use crate::{
 /// The number of objects that are written at the same time.
 const PUTS_AT_ONCE: usize = 4;
 
+/// A block of at most this size is small. In a bucket, its requests cost more than its bytes. So its
+/// data file also has a copy of the index, and queries fetch this file whole.
+pub const SMALL_BLOCK_BYTES: u64 = 256 << 10;
+
 /// Writes every object except `meta.json`. Returns the block's meta; the caller fills in its
 /// creation time, log ranges and level. Errors: those of the store.
 pub async fn put_block(
     store: &dyn ObjectStore,
     tenant: &TenantId,
     id: BlockId,
-    objects: BlockObjects,
+    mut objects: BlockObjects,
 ) -> Result<BlockMeta> {
     let mut meta = BlockMeta::new(id, tenant.clone());
+    if let Some(data) = with_index_copy(&objects) {
+        objects.data = data;
+        meta.index_copy_bytes = objects.index.len() as u32;
+    }
     meta.min_start_unix_nano = objects.start_unix_nano;
     meta.max_end_unix_nano = objects.end_unix_nano.max(objects.start_unix_nano);
     meta.total_traces = objects.traces as u64;
@@ -54,4 +62,17 @@ pub async fn put_block(
     });
     stream::iter(puts).buffer_unordered(PUTS_AT_ONCE).try_collect::<Vec<_>>().await?;
     Ok(meta)
+}
+
+/// Returns the data file with a copy of the index before its footer, or None if the block is not
+/// small. Readers of Parquet skip the copy, because the footer does not point to it. The object
+/// `index` is written all the same, since earlier versions read only this one.
+fn with_index_copy(objects: &BlockObjects) -> Option<Bytes> {
+    let BlockObjects { data, index, footer_bytes, .. } = objects;
+    if (data.len() + index.len()) as u64 > SMALL_BLOCK_BYTES {
+        return None;
+    }
+    let footer_start = data.len().checked_sub(footer_bytes + TAIL_BYTES as usize)?;
+    let (columns, footer) = data.split_at(footer_start);
+    Some([columns, index, footer].concat().into())
 }

@@ -12,6 +12,7 @@ use arrow::{
     datatypes::{Field, FieldRef, Schema},
     record_batch::{RecordBatch, RecordBatchOptions},
 };
+use bytes::Bytes;
 use object_store::{ObjectStore, ObjectStoreExt};
 use parquet::{
     arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions},
@@ -34,7 +35,7 @@ use crate::{
 };
 
 /// The length of the footer and the magic bytes, at the end of a Parquet file.
-const TAIL_BYTES: u64 = 8;
+pub(super) const TAIL_BYTES: u64 = 8;
 
 /// If the store is slow, columns up to this size are read without asking their bloom filter first.
 const SMALL_COLUMN_BYTES: i64 = 64 << 10;
@@ -79,23 +80,12 @@ pub struct BlockReader {
 }
 
 impl BlockReader {
-    /// Opens a block. Cost: two requests, and some milliseconds of parsing for a wide footer.
+    /// Opens a block. Cost: one or two requests, and some milliseconds of parsing for a wide footer.
     /// Errors: `Data` if the objects are damaged, otherwise those of the store.
     pub async fn open(store: Arc<dyn ObjectStore>, meta: Arc<BlockMeta>) -> Result<Self> {
         let doing = || format!("opening block {} of tenant {}", meta.id, meta.tenant);
-        let footer_start =
-            meta.data_bytes.saturating_sub(u64::from(meta.footer_bytes) + TAIL_BYTES);
-        let data_path = meta.object_path(DATA_NAME);
-        let index_path = meta.object_path(INDEX_NAME);
-        let (footer, index) = futures::try_join!(
-            async {
-                store
-                    .get_range(&data_path, footer_start..meta.data_bytes.saturating_sub(TAIL_BYTES))
-                    .await
-            },
-            async { store.get(&index_path).await?.bytes().await }
-        )
-        .map_err(|e| Error::from(e).context(doing()))?;
+        let (footer, index) =
+            footer_and_index(&*store, &meta).await.map_err(|e| e.context(doing()))?;
         let parse = || -> Result<_> {
             let footer = Arc::new(ParquetMetaDataReader::decode_metadata(&footer)?);
             let parquet = ArrowReaderMetadata::try_new(footer, ArrowReaderOptions::new())?;
@@ -153,7 +143,8 @@ impl BlockReader {
     pub fn memory_bytes(&self) -> usize {
         self.parquet.metadata().memory_size()
             + self.index.traces.memory_bytes()
-            + self.index.resources.len() * 1024
+            + self.index.resources.memory_bytes()
+            + self.index.scopes.memory_bytes()
     }
 
     /// Reads `columns` of row group `group`, and returns them with the number of bytes fetched.
@@ -427,6 +418,22 @@ impl BlockReader {
         let texts = FetchedColumns::new(&self.parquet, group, rows, input).dictionary(leaf);
         Ok(texts.map_err(|e| e.context(doing()))?.map(|texts| (texts, read)))
     }
+}
+
+/// Fetches the footer and the index of a block. If the data file has a copy of the index, one
+/// request fetches both. Otherwise two requests are sent at the same time.
+async fn footer_and_index(store: &dyn ObjectStore, meta: &BlockMeta) -> Result<(Bytes, Bytes)> {
+    let end = meta.data_bytes.saturating_sub(TAIL_BYTES);
+    let start = end.saturating_sub(u64::from(meta.footer_bytes) + u64::from(meta.index_copy_bytes));
+    let data_path = meta.object_path(DATA_NAME);
+    let tail = store.get_range(&data_path, start..end);
+    if meta.index_copy_bytes == 0 {
+        let index = async { store.get(&meta.object_path(INDEX_NAME)).await?.bytes().await };
+        return Ok(futures::try_join!(tail, index)?);
+    }
+    let mut footer = tail.await?;
+    let index = footer.split_to(footer.len().min(meta.index_copy_bytes as usize));
+    Ok((footer, index))
 }
 
 /// Returns `batch` with more columns of the same length.

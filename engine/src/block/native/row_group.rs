@@ -10,7 +10,7 @@ use arrow::{
     buffer::{BooleanBuffer, OffsetBuffer},
     compute::filter,
     datatypes::{DataType, Field, FieldRef, Fields, Schema},
-    record_batch::RecordBatch,
+    record_batch::{RecordBatch, RecordBatchOptions},
 };
 use parquet::{
     arrow::{
@@ -96,7 +96,11 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
         chosen: Option<&[Range<usize>]>,
     ) -> Result<RecordBatch> {
         if leaves.is_empty() {
-            return self.by_library(leaves, chosen);
+            // The library would convert the whole schema only to count the rows.
+            let rows = chosen.map_or(self.rows, |chosen| chosen.iter().map(Range::len).sum());
+            let schema = Schema::empty().with_metadata(self.parquet.schema().metadata().clone());
+            let options = RecordBatchOptions::new().with_row_count(Some(rows));
+            return Ok(RecordBatch::try_new_with_options(Arc::new(schema), Vec::new(), &options)?);
         }
         let keep = chosen.map(|chosen| bits_of(chosen.iter().cloned(), self.rows));
         let (mut roots, mut others) = (BTreeMap::<usize, Root>::new(), Vec::new());

@@ -227,7 +227,8 @@ impl TempoBlock {
     pub fn memory_bytes(&self) -> usize {
         self.file.as_ref().map_or(0, TempoFile::memory_bytes)
             + self.index().traces.memory_bytes()
-            + self.index().resources.len() * 1024
+            + self.index().resources.memory_bytes()
+            + self.index().scopes.memory_bytes()
             + self.meta.total_spans as usize * layout::SPAN_BYTES
     }
 
