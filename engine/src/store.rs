@@ -47,8 +47,8 @@ use object_store::{
 };
 use requests::Connector;
 pub use settings::{
-    AzureSettings, Backend, DiskCacheSettings, GcsSettings, LocalSettings, S3EncryptionSettings,
-    S3Settings, Secret, StorageSettings,
+    AzureSettings, Backend, DiskCacheSettings, GcsSettings, LocalSettings, MemoryCacheSettings,
+    S3EncryptionSettings, S3Settings, Secret, StorageSettings,
 };
 pub use upload::UploadingStore;
 

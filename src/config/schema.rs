@@ -456,6 +456,7 @@ const TRACE_STORAGE: Node = Section(&[
     ("gcs", GCS),
     ("azure", AZURE),
     ("disk_cache", Section(&[("path", Key(Text)), ("max_bytes", Key(Integer))])),
+    ("memory_cache", Section(&[("blocks_bytes blooms_bytes spans_bytes", Key(Integer))])),
     (
         "wal",
         Section(&[

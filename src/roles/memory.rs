@@ -1,4 +1,4 @@
-//! Decides how much memory the queries of this process may take.
+//! Decides how much memory the queries and the open blocks of this process may take.
 
 use std::{
     fs,
@@ -10,6 +10,14 @@ const UNKNOWN_BYTES: u64 = 4 << 30;
 /// The memory is divided by this number to get the default for queries. The rest is for live spans,
 /// caches and compaction.
 const QUERY_MEMORY_DIVISOR: u64 = 2;
+/// The memory is divided by this number to get the default for open blocks. With 16 GiB, this is
+/// enough for some 700 full blocks.
+const BLOCKS_MEMORY_DIVISOR: u64 = 16;
+
+/// Returns a sixteenth of the memory of the container or machine.
+pub fn blocks_bytes() -> u64 {
+    memory_bytes(Path::new("/")).unwrap_or(UNKNOWN_BYTES) / BLOCKS_MEMORY_DIVISOR
+}
 
 /// Returns `set`, or half of the memory of the container or machine if `set` is 0.
 pub fn query_bytes(set: u64) -> usize {

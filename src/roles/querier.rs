@@ -70,12 +70,19 @@ pub fn engine(shared: &Shared, storage: &Storage, live: Arc<dyn LiveSpans>) -> R
 
 fn engine_settings(shared: &Shared) -> EngineSettings {
     let settings = &shared.settings.query_frontend;
-    let is_local = shared.settings.storage.trace.store.backend == Backend::Local;
+    let store = &shared.settings.storage.trace.store;
+    let (is_local, caches) = (store.backend == Backend::Local, store.memory_cache);
+    let defaults = EngineSettings::default();
+    let or = |set: u64, default: u64| if set > 0 { set } else { default };
+    let blocks_bytes = memory::blocks_bytes().max(defaults.block_cache_bytes);
     EngineSettings {
+        block_cache_bytes: or(caches.blocks_bytes, blocks_bytes),
+        bloom_cache_bytes: or(caches.blooms_bytes, defaults.bloom_cache_bytes),
+        memory_source_bytes: or(caches.spans_bytes, defaults.memory_source_bytes),
         query_memory_bytes: memory::query_bytes(settings.max_memory_bytes),
         partial_cache_bytes: settings.metrics.partial_cache_bytes,
         bytes_per_wait: if is_local { 0 } else { BYTES_PER_WAIT },
-        ..EngineSettings::default()
+        ..defaults
     }
 }
 

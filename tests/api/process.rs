@@ -91,6 +91,20 @@ fn a_flush_makes_blocks_and_keeps_answers() {
 }
 
 #[test]
+fn a_cache_that_is_too_small_for_the_blocks_shows_in_a_metric() {
+    let cache = json!({ "blocks_bytes": 1, "blooms_bytes": 1, "spans_bytes": 1 });
+    let server = Server::start(json!({ "storage": { "trace": { "memory_cache": cache } } }));
+    let client = server.client();
+    load(client, TENANT);
+    client.flush();
+    until("an evicted block", PATIENCE, || {
+        let found = wait(client.search(TENANT, "{}", (START_SECONDS - 10, START_SECONDS + 100), 1));
+        assert_eq!(found.json()["traces"].as_array().unwrap().len(), 2);
+        client.metric("skein_block_cache_evictions_total").unwrap() > 0.0
+    });
+}
+
+#[test]
 fn shutdown_by_http_flushes_and_ends_well() {
     for path in ["/shutdown", "/ingester/shutdown"] {
         let mut server = Server::start(crate::harness::nothing_is_cut());

@@ -43,8 +43,9 @@ use super::{
     trace::trace_in,
 };
 use crate::{
+    block::native::put::SMALL_BLOCK_BYTES,
     catalog::{Catalog, meta::BlockMeta},
-    error::Result,
+    error::{Error, Result},
     memory::{Pool, QueryMemory, Reservation},
     plan::{
         lower::{SearchPlan, lower_search},
@@ -106,7 +107,7 @@ impl Default for EngineSettings {
             partitions,
             query_memory_bytes: 2 << 30,
             bytes_per_wait: 0,
-            small_block_bytes: 256 << 10,
+            small_block_bytes: SMALL_BLOCK_BYTES,
         }
     }
 }
@@ -114,6 +115,9 @@ impl Default for EngineSettings {
 /// After the start, scattered traces are merged before a query asks for them. This is the pause
 /// between opening the newest blocks and merging.
 const PAUSE_BEFORE_MERGING: Duration = Duration::from_millis(500);
+
+/// The most memory that blocks take which are opened before a query asks for them.
+const WARM_BYTES_MAX: u64 = 128 << 20;
 
 /// Answers queries over the blocks of a store and the live spans of this process.
 #[derive(Debug)]
@@ -156,6 +160,10 @@ impl Engine {
     /// Registers the engine's counters in `registry`. Errors: `Internal` if they are registered
     /// already.
     pub fn register(&self, registry: &Registry) -> Result<()> {
+        let evictions = Box::new(self.core.block_evictions.clone());
+        registry.register(evictions).map_err(|e| {
+            Error::internal("registering the metric of the cache of blocks").with_source(e)
+        })?;
         self.core.partials.register(registry)
     }
 
@@ -196,8 +204,9 @@ impl Engine {
     }
 
     /// Opens the newest blocks of all tenants before the first query, until they fill half of the
-    /// cache for opened blocks. If all blocks of a tenant are open then, its scattered traces are
-    /// merged too. Failures are only logged: the query that needs the block will try again.
+    /// cache for opened blocks, or 128 MiB. If all blocks of a tenant are open then, its scattered
+    /// traces are merged too. Failures are only logged: the query that needs the block will try
+    /// again.
     pub async fn warm(&self) {
         let opened = self.open_newest().await;
         // Queries that arrive right after the start merge the traces that they need themselves, and
@@ -225,7 +234,8 @@ impl Engine {
         // read far more than the cache holds. So start with one and double the number.
         let mut rest = metas.as_slice();
         let mut together = 1;
-        while !rest.is_empty() && bytes < self.settings.block_cache_bytes / 2 {
+        let bytes_max = WARM_BYTES_MAX.min(self.settings.block_cache_bytes / 2);
+        while !rest.is_empty() && bytes < bytes_max {
             let (some, later) = rest.split_at(together.min(rest.len()));
             (rest, together) = (later, (together * 2).min(sources::REQUESTS_AT_ONCE / 2));
             let opening = some.iter().map(|meta| self.core.open(meta));

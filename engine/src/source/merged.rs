@@ -25,6 +25,7 @@ use arrow::{
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use hashbrown::HashMap;
+use parking_lot::Mutex;
 
 use super::{
     MemorySource, SourceRef, SpanSource,
@@ -79,6 +80,9 @@ const SPAN_BYTES: usize = 128;
 /// How many row groups are read at the same time.
 const READS_AT_ONCE: usize = 64;
 
+/// For how many keys a source remembers whether they may occur without a column.
+const REST_ANSWERS_MAX: usize = 256;
+
 /// Scattered traces, merged.
 #[derive(Debug)]
 pub struct MergedSource {
@@ -112,6 +116,9 @@ pub struct MergedSpans {
     /// other queries wait and then find the columns in the cache.
     turns: Vec<tokio::sync::Mutex<()>>,
     columns: ColumnCache,
+    /// The last answers of `rest_may_have`. A query asks for each row group, and there may be a
+    /// thousand parts to look at.
+    rest_answers: Mutex<HashMap<(RestScope, Box<str>), bool>>,
 }
 
 /// A source from which traces were merged. `attributes` has an entry for each attribute column of
@@ -228,6 +235,7 @@ impl MergedSource {
             pieces: fixed.groups.iter().map(|_| OnceLock::new()).collect(),
             turns: fixed.groups.iter().map(|_| tokio::sync::Mutex::default()).collect(),
             columns: columns.clone(),
+            rest_answers: Mutex::default(),
             fixed,
         };
         memory.settle(spans.memory_bytes())?;
@@ -502,7 +510,12 @@ impl SpanSource for MergedSource {
     }
 
     fn rest_may_have(&self, scope: RestScope, key: &str) -> bool {
-        self.view.part_sources().any(|source| source.rest_may_have(scope, key))
+        let mut answers = self.view.spans.rest_answers.lock();
+        if answers.len() >= REST_ANSWERS_MAX {
+            answers.clear();
+        }
+        let ask = || self.view.part_sources().any(|source| source.rest_may_have(scope, key));
+        *answers.entry((scope, key.into())).or_insert_with(ask)
     }
 
     fn rest_keys(&self, scope: RestScope) -> BTreeSet<Box<str>> {

@@ -624,7 +624,7 @@ impl AttributeCounts {
 }
 
 /// Selects the attributes without a column: those of spans, events or links.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[allow(missing_docs)]
 pub enum RestScope {
     Span,

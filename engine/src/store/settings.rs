@@ -80,6 +80,8 @@ pub struct StorageSettings {
     pub azure: AzureSettings,
     /// The cache on the disk for blocks that are read over the network.
     pub disk_cache: DiskCacheSettings,
+    /// The sizes of the caches in memory.
+    pub memory_cache: MemoryCacheSettings,
     /// How often the store is listed to find blocks that other processes wrote. 0 means 5 minutes.
     #[serde(with = "go_duration")]
     pub blocklist_poll: Duration,
@@ -102,6 +104,7 @@ impl Default for StorageSettings {
             gcs: GcsSettings::default(),
             azure: AzureSettings::default(),
             disk_cache: DiskCacheSettings::default(),
+            memory_cache: MemoryCacheSettings::default(),
             blocklist_poll: BLOCKLIST_POLL,
             blocklist_poll_concurrency: BLOCKLIST_POLL_CONCURRENCY,
             blocklist_poll_tenant_concurrency: 0,
@@ -226,6 +229,19 @@ pub struct DiskCacheSettings {
     /// The most bytes. 0 turns the cache off. If it is not set, the limit is 10 GB or a tenth of
     /// the free disk, whichever is less.
     pub max_bytes: Option<u64>,
+}
+
+/// `storage.trace.memory_cache`: the most bytes of each cache in memory. 0 stands for the default.
+/// Tempo does not have this key.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct MemoryCacheSettings {
+    /// For open blocks: their indexes and footers, and small blocks of a bucket whole.
+    pub blocks_bytes: u64,
+    /// For the bloom filters of trace ids.
+    pub blooms_bytes: u64,
+    /// For live spans in block order. Merged traces may take as much again.
+    pub spans_bytes: u64,
 }
 
 /// `storage.trace.local`: a folder of this machine.

@@ -11,10 +11,11 @@ use std::{
 };
 
 use async_trait::async_trait;
-use futures::{StreamExt, TryStreamExt, future::try_join_all, stream};
+use futures::{StreamExt, TryFutureExt, TryStreamExt, future::try_join_all, stream};
 use moka::{policy::EvictionPolicy, sync::Cache};
 use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory};
 use parking_lot::Mutex;
+use prometheus::IntCounter;
 use tokio::sync::OnceCell;
 
 use super::{EngineSettings, merged_traces::MergedTraces};
@@ -43,9 +44,12 @@ use crate::{
     time::Window,
 };
 
-/// How many blocks are opened, bloom filters fetched and sources read at the same time. Stores
-/// answer many requests as quickly as one.
+/// How many sources are read at the same time. Stores answer many requests as quickly as one.
 pub(super) const REQUESTS_AT_ONCE: usize = 128;
+
+/// The most requests that wait for an answer while blocks are opened or their bloom filters are
+/// fetched. Each takes a connection, and by default a process may have 1,024 open files.
+const CONNECTIONS_MAX: usize = 2 * REQUESTS_AT_ONCE;
 
 /// How far outside a query's window other spans of its traces are searched for.
 pub(super) const SLACK_SECONDS: u32 = 3600;
@@ -60,6 +64,8 @@ pub(super) struct Core {
     pub(super) catalog: Arc<Catalog>,
     pub(super) live: Arc<dyn LiveSpans>,
     pub(super) blocks: Cache<BlockId, Arc<OpenBlock>>,
+    /// Counts the blocks that had no room in `blocks`.
+    pub(super) block_evictions: IntCounter,
     /// Blocks that are being opened. A second query that needs such a block waits for the same
     /// requests.
     opening: Mutex<HashMap<BlockId, Arc<OnceCell<Arc<OpenBlock>>>>>,
@@ -103,6 +109,10 @@ impl Core {
             let data = if is_in_memory { block.meta().data_bytes as usize } else { 0 };
             u32::try_from(block.memory_bytes() + data)
         };
+        let help = "Open blocks that were dropped from memory to make room";
+        let block_evictions = IntCounter::new("skein_block_cache_evictions_total", help)
+            .expect("the name is that of a metric");
+        let evictions = block_evictions.clone();
         Self {
             store,
             catalog,
@@ -110,7 +120,9 @@ impl Core {
             blocks: Cache::builder()
                 .weigher(move |_, block| bytes_of(block).unwrap_or(u32::MAX))
                 .max_capacity(settings.block_cache_bytes)
+                .eviction_listener(move |_, _, cause| evictions.inc_by(cause.was_evicted().into()))
                 .build(),
+            block_evictions,
             opening: Mutex::default(),
             blooms: Cache::builder()
                 .weigher(|_, (_, bytes)| *bytes)
@@ -139,8 +151,8 @@ impl Core {
     }
 
     /// Opens a block. If another query is opening it already, waits for that. If the block cannot
-    /// be read and queries may go on without it, returns a block without spans. Cost: two requests
-    /// at the same time, or none if the block is in the cache or left out. Errors: those of
+    /// be read and queries may go on without it, returns a block without spans. Cost: one request,
+    /// or two at the same time. None if the block is in the cache or left out. Errors: those of
     /// [`OpenBlock::open`].
     pub(super) async fn open(&self, meta: &Arc<BlockMeta>) -> Result<Arc<OpenBlock>> {
         let nothing = || Arc::new(OpenBlock::Tempo(TempoBlock::unreadable(meta)));
@@ -192,9 +204,11 @@ impl Core {
     /// Opens many blocks at the same time. Those that cannot be read are missing in the result.
     /// Errors: those of [`open`](Self::open).
     pub(super) async fn open_all(&self, metas: &[Arc<BlockMeta>]) -> Result<Vec<Arc<OpenBlock>>> {
-        let opening: Vec<_> = metas.iter().map(|meta| self.open(meta)).collect();
-        let mut blocks: Vec<Arc<OpenBlock>> =
-            stream::iter(opening).buffered(REQUESTS_AT_ONCE).try_collect().await?;
+        // A block without a copy of its index takes two connections.
+        let double = metas.iter().filter(|meta| meta.index_copy_bytes == 0).count();
+        let at_once = CONNECTIONS_MAX - double.min(CONNECTIONS_MAX / 2);
+        let opening = metas.iter().map(|meta| self.open(meta)).collect();
+        let mut blocks = all_in_order(opening, at_once).await?;
         // Drop the blocks that cannot be read. Otherwise the caches of scattered traces would
         // remember that such a block has no spans, even after it was restored.
         blocks.retain(|block| block.is_readable());
@@ -211,8 +225,7 @@ impl Core {
     ) -> Result<Vec<Arc<BlockMeta>>> {
         let metas: Vec<_> = metas.iter().filter(|meta| !self.catalog.is_left_out(meta)).collect();
         let asking: Vec<_> = metas.iter().map(|meta| self.may_hold(meta, id, metrics)).collect();
-        let answers: Vec<bool> =
-            stream::iter(asking).buffered(REQUESTS_AT_ONCE).try_collect().await?;
+        let answers = all_in_order(asking, CONNECTIONS_MAX).await?;
         Ok(metas
             .into_iter()
             .zip(answers)
@@ -352,8 +365,7 @@ impl Core {
         let mut sources: Vec<SourceRef> =
             blocks.into_iter().filter(has_trace).map(|block| block as SourceRef).collect();
         let reading: Vec<_> = unopened.iter().map(|meta| self.trace_of_tempo(meta, id)).collect();
-        let found: Vec<Option<SourceRef>> =
-            stream::iter(reading).buffered(REQUESTS_AT_ONCE).try_collect().await?;
+        let found = all_in_order(reading, REQUESTS_AT_ONCE).await?;
         sources.extend(found.into_iter().flatten());
         Ok(sources)
     }
@@ -381,10 +393,25 @@ impl Core {
     }
 }
 
+/// Runs `at_once` of `tasks` at the same time and returns their results in the order of the tasks.
+/// The next task starts when any one ends. With `buffered`, one slow request would keep all later
+/// ones from starting. Errors: the first that occurs.
+async fn all_in_order<T>(
+    tasks: Vec<impl Future<Output = Result<T>>>,
+    at_once: usize,
+) -> Result<Vec<T>> {
+    let numbered: Vec<_> =
+        tasks.into_iter().zip(0..).map(|(task, at)| task.map_ok(move |done| (at, done))).collect();
+    let mut results: Vec<(usize, T)> =
+        stream::iter(numbered).buffer_unordered(at_once).try_collect().await?;
+    results.sort_unstable_by_key(|(at, _)| *at);
+    Ok(results.into_iter().map(|(_, result)| result).collect())
+}
+
 /// Fetches the objects of a block that its readers need. Returns a store that has them in memory.
 async fn fetched(store: &dyn ObjectStore, block: &BlockMeta) -> Result<Arc<dyn ObjectStore>> {
-    let names: &[&str] =
-        if block.tempo.is_some() { &[DATA_NAME] } else { &[DATA_NAME, INDEX_NAME] };
+    let needs_index = block.tempo.is_none() && block.index_copy_bytes == 0;
+    let names: &[&str] = if needs_index { &[DATA_NAME, INDEX_NAME] } else { &[DATA_NAME] };
     let in_memory = InMemory::new();
     let fetching = names.iter().map(|name| async {
         let path = block.object_path(name);

@@ -24,7 +24,10 @@ use skein_proto::otlp::common::v1::{AnyValue, KeyValue, any_value};
 
 use super::*;
 use crate::{
-    block::native::{put::put_block, writer::write_block},
+    block::{
+        native::{put::put_block, writer::write_block},
+        open_block::OpenBlock,
+    },
     catalog::{
         CatalogMetrics,
         meta::{DATA_NAME, INDEX_NAME, META_NAME},
@@ -479,20 +482,45 @@ async fn many_small_blocks_take_few_rounds_and_stay_within_memory() {
         format!("{:?}", engine.metrics(&tenant, request, None).await.unwrap().series)
     };
     let (expected, traffic) = store.during(ask(&engine(1 << 30, 1 << 20))).await;
-    // The blocks are fetched whole in two rounds of requests, because at most 128 of the 160 are
-    // fetched at the same time. The query asks the store for nothing else.
-    assert!(traffic.chain.len() <= 2, "{:?}", traffic.chain);
+    // One request fetches a block whole, and all 160 are sent at the same time. The query asks the
+    // store for nothing else.
+    assert_eq!(
+        (traffic.requests, traffic.chain.len()),
+        (BLOCKS as usize, 1),
+        "{:?}",
+        traffic.chain
+    );
 
     let wide = engine(1 << 30, 0);
     let (answer, traffic) = store.during(ask(&wide)).await;
     assert_eq!(answer, expected);
-    // The blocks are opened in two rounds of requests. Their row groups take two more, since the
-    // query needs all. The test allows one round more than these four.
-    assert!(traffic.chain.len() <= 5, "{:?}", traffic.chain);
+    // The blocks are opened in one round of requests. Their row groups take two more, since the
+    // query needs all. The test allows one round more than these three.
+    assert!(traffic.chain.len() <= 4, "{:?}", traffic.chain);
     let limit = wide.memory().peak() / 4;
     let tight = engine(limit, 0);
     assert_eq!(ask(&tight).await, expected);
     assert!(tight.memory().peak() <= limit, "{} of {limit}", tight.memory().peak());
+}
+
+/// Earlier versions ignore the copy of the index, and leave it out when they write the meta again.
+#[tokio::test]
+async fn a_small_block_opens_with_either_of_its_two_indexes() {
+    let (store, tenant) = (Arc::new(InMemory::new()), TenantId::single());
+    let objects = write_block(&OrderedSpans::of(spans(0), ColumnPolicy::BLOCK)).unwrap();
+    let (spans, traces) = (objects.spans, objects.traces);
+    let meta = put_block(&*store, &tenant, BlockId::random(), objects).await.unwrap();
+    let stored: BlockMeta = serde_json::from_slice(&serde_json::to_vec(&meta).unwrap()).unwrap();
+    let read = async |meta: BlockMeta| {
+        let block = OpenBlock::open(store.clone(), Arc::new(meta)).await?;
+        let (batch, _) = block.read(0, &block.schema().columns(), &[], None).await?;
+        Ok::<_, Error>((batch.num_rows(), block.index().traces.ids().len()))
+    };
+    let without_copy = BlockMeta { index_copy_bytes: 0, ..meta.clone() };
+    assert_eq!(read(without_copy.clone()).await.unwrap(), (spans, traces));
+    store.delete(&meta.object_path(INDEX_NAME)).await.unwrap();
+    assert_eq!(read(stored).await.unwrap(), (spans, traces));
+    assert_eq!(read(without_copy).await.unwrap_err().kind(), ErrorKind::NotFound);
 }
 
 #[tokio::test]
@@ -526,7 +554,7 @@ async fn blocks_are_opened_ahead_of_queries_the_newest_first() {
         "traces may lie in blocks that are not open"
     );
 
-    world.store.delete(&newest.object_path(INDEX_NAME)).await.unwrap();
+    world.store.delete(&newest.object_path(DATA_NAME)).await.unwrap();
     let damaged = world.limited(1 << 30);
     damaged.warm().await;
     assert_eq!(opened(&damaged), [metas[0].id], "the others are opened all the same");
