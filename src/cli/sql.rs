@@ -101,8 +101,8 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
         }
         statement => statement.to_owned(),
     };
-    // Only a plain file leaves a part to remove. A pipe may block for ever, and then only the
-    // system's own handling of Ctrl-C ends the process.
+    // Catch Ctrl-C only for a plain file, whose temporary `.part` file must be removed. A pipe may
+    // block for ever, and then only the system's own handling of Ctrl-C ends the process.
     if !arguments.output.as_deref().is_some_and(output::is_plain_file) {
         return show(arguments, statement).await;
     }

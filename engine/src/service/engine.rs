@@ -116,7 +116,7 @@ impl Default for EngineSettings {
 /// between opening the newest blocks and merging.
 const PAUSE_BEFORE_MERGING: Duration = Duration::from_millis(500);
 
-/// The most memory that blocks take which are opened before a query asks for them.
+/// The memory limit for the blocks that are opened before the first query.
 const WARM_BYTES_MAX: u64 = 128 << 20;
 
 /// Answers queries over the blocks of a store and the live spans of this process.

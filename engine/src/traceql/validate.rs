@@ -250,7 +250,7 @@ fn type_hint(other: Type, operand: &FieldExpr) -> Option<String> {
         (Type::Status | Type::Kind | Type::Duration | Type::Bool, Static::String(text)) => {
             format!("write {text} without quotes")
         }
-        (Type::Status, Static::Int(100..=599)) => "status is error, ok or unset; the code of HTTP \
+        (Type::Status, Static::Int(100..=599)) => "status is error, ok or unset; the HTTP status \
             is span.http.response.status_code or span.http.status_code"
             .to_owned(),
         (Type::Status, Static::Int(_)) => "status is error, ok or unset".to_owned(),

@@ -9,8 +9,8 @@
 //! - Scopes may have their names from before OTLP 0.16: `instrumentationLibrarySpans` and
 //!   `instrumentationLibrary`.
 //!
-//! Unlike in Tempo, `resourceSpans` may be called `batches`, as in a trace that the query API has
-//! returned. Otherwise the spans of such a file would be skipped without a word.
+//! Unlike in Tempo, `resourceSpans` may be called `batches`, as in an answer of `/api/traces/ID`.
+//! Otherwise the spans of such a file would be skipped without a word.
 //!
 //! Objects and arrays may be nested 127 deep. This is the limit of the JSON library, which keeps
 //! the recursion within a thread's stack. It is enough for 25 levels of attribute values. Unknown

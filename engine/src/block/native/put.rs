@@ -66,7 +66,7 @@ pub async fn put_block(
 
 /// Returns the data file with a copy of the index before its footer, or None if the block is not
 /// small. Readers of Parquet skip the copy, because the footer does not point to it. The object
-/// `index` is written all the same, since earlier versions read only this one.
+/// `index` is still written, because earlier versions do not read the copy.
 fn with_index_copy(objects: &BlockObjects) -> Option<Bytes> {
     let BlockObjects { data, index, footer_bytes, .. } = objects;
     if (data.len() + index.len()) as u64 > SMALL_BLOCK_BYTES {
