@@ -54,6 +54,11 @@ const QUEUE_BYTES_MAX: usize = 256 << 20;
 /// How often the thread does its periodic work ([`Worker::tick`]).
 const TICK: Duration = Duration::from_secs(1);
 
+/// When no request is left, the thread lets the next ones gather for this time. Between two single
+/// requests, other threads push its series out of the CPU's caches. Counting many requests in a row
+/// takes a quarter less CPU time.
+const GATHERING: Duration = Duration::from_millis(50);
+
 /// The folder with the queues of all tenants, in `metrics_generator.storage.path`.
 const QUEUES: &str = "remote-write";
 
@@ -354,9 +359,14 @@ impl Worker {
                 Ok(Command::Count { tenant, payload }) => {
                     let working = Stopwatch::start();
                     self.count(&tenant, &payload);
-                    self.queued_bytes.fetch_sub(payload.bytes(), Ordering::Relaxed);
+                    let bytes = payload.bytes();
+                    drop(payload);
+                    let is_last = self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed) == bytes;
                     let nanos = working.elapsed().as_nanos();
                     self.metrics.busy_nanos.inc_by(u64::try_from(nanos).unwrap_or(u64::MAX));
+                    if is_last {
+                        std::thread::park_timeout(GATHERING);
+                    }
                 }
                 Ok(Command::Show { tenant, reply }) => {
                     // An error means that the client left.
