@@ -252,8 +252,7 @@ pub struct MetadataMetrics {
         i64,
     >,
 }
-/// A TraceQL metrics query over a range. Times are Unix nanoseconds; fields 7 to 15 belong to
-/// Tempo's internal jobs.
+/// A TraceQL metrics query over a range. Times are Unix nanoseconds; fields 7 to 15 belong to Tempo's internal jobs.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueryRangeRequest {
     #[prost(string, tag = "1")]
@@ -528,8 +527,7 @@ pub mod streaming_querier_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Queries whose answers come in pieces. Every method takes one request and sends at least one
-    /// message, the last of which is complete.
+    /// Queries whose answers come in pieces. Every method takes one request and sends at least one message, the last of which is complete.
     #[derive(Debug, Clone)]
     pub struct StreamingQuerierClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -796,8 +794,7 @@ pub mod streaming_querier_server {
         clippy::let_unit_value,
     )]
     use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with
-    /// StreamingQuerierServer.
+    /// Generated trait containing gRPC methods that should be implemented for use with StreamingQuerierServer.
     #[async_trait]
     pub trait StreamingQuerier: std::marker::Send + std::marker::Sync + 'static {
         /// Server streaming response type for the Search method.
@@ -889,8 +886,7 @@ pub mod streaming_querier_server {
             tonic::Status,
         >;
     }
-    /// Queries whose answers come in pieces. Every method takes one request and sends at least one
-    /// message, the last of which is complete.
+    /// Queries whose answers come in pieces. Every method takes one request and sends at least one message, the last of which is complete.
     #[derive(Debug)]
     pub struct StreamingQuerierServer<T> {
         inner: Arc<T>,
@@ -1377,8 +1373,7 @@ pub struct CompactionDetail {
     /// In the answer to Next, the id that the merged block must get.
     #[prost(string, repeated, tag = "2")]
     pub output: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The blocks that the merged block replaces: the inputs, and others that may have the same
-    /// spans.
+    /// The blocks that the merged block replaces: the inputs, and others that may have the same spans.
     #[prost(string, repeated, tag = "100")]
     pub replaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1619,8 +1614,7 @@ pub mod backend_scheduler_server {
         clippy::let_unit_value,
     )]
     use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with
-    /// BackendSchedulerServer.
+    /// Generated trait containing gRPC methods that should be implemented for use with BackendSchedulerServer.
     #[async_trait]
     pub trait BackendScheduler: std::marker::Send + std::marker::Sync + 'static {
         /// Returns a job for a worker. NOT_FOUND if there is none.
