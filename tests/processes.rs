@@ -213,6 +213,31 @@ fn a_cluster_answers_like_one_process() {
 }
 
 #[test]
+fn workers_merge_blocks_for_a_scheduler_in_another_process() {
+    let numbers = ["--ingesters", "2", "--queriers", "1", "--distributors", "1", "--workers", "2"];
+    let often = ["--config", "compactor: {compaction: {compaction_cycle: 1s}}"];
+    let cluster = Processes::start(&[&numbers[..], &often].concat());
+    let client = cluster.client();
+    load(client.addresses.otlp_http);
+    let all = spans(&client);
+    assert!(all > 10_000.0, "{all}");
+    for name in ["ingester-0", "ingester-1"] {
+        let to = cluster.at(name, "http");
+        let flushed = wait(client.try_request(to, "POST", "/flush", &[], &[], Vec::new()));
+        assert_eq!(flushed.unwrap().status, 204, "{name}");
+    }
+    let merged_by = |name: &str| {
+        let worker = Client::new(Addresses { http: cluster.at(name, "http"), ..client.addresses });
+        worker.metric("tempodb_compaction_blocks_total").unwrap_or(0.0)
+    };
+    until("a merge", PATIENCE, || {
+        merged_by("backend-worker-0") + merged_by("backend-worker-1") >= 2.0
+    });
+    assert_eq!(spans(&client), all);
+    assert!(cluster.stop(), "every process ends well");
+}
+
+#[test]
 fn a_killed_ingester_loses_and_doubles_nothing() {
     let cluster = Processes::start(&["--ingesters", "3", "--queriers", "1", "--distributors", "1"]);
     let client = cluster.client();

@@ -46,6 +46,10 @@ pub struct Arguments {
     /// Processes that answer the query API.
     #[arg(long, default_value_t = 1)]
     frontends: usize,
+    /// Processes that merge blocks, with one more as their scheduler. With 0, a single compactor
+    /// does both.
+    #[arg(long, default_value_t = 0)]
+    workers: usize,
     /// The port of the first query-frontend. 0 means a free one.
     #[arg(long, default_value_t = 0)]
     port: u16,
@@ -116,7 +120,8 @@ pub fn run(arguments: Arguments) -> Result<ExitCode> {
 /// Starts all processes and returns when each is ready. Errors: `Unavailable` as soon as one of
 /// them ends.
 fn start_all(arguments: &Arguments, members: &Members) -> Result<()> {
-    let Arguments { dir, distributors, ingesters, queriers, frontends, port, config } = arguments;
+    let Arguments { dir, distributors, ingesters, queriers, frontends, workers, port, config } =
+        arguments;
     fs::create_dir_all(dir).map_err(doing("creating the folder"))?;
     let dir = dir.canonicalize().map_err(doing("opening the folder"))?;
     let groups = [
@@ -124,7 +129,8 @@ fn start_all(arguments: &Arguments, members: &Members) -> Result<()> {
         ("distributor", *distributors),
         ("querier", *queriers),
         ("query-frontend", *frontends),
-        ("compactor", 1),
+        (if *workers == 0 { "compactor" } else { "backend-scheduler" }, 1),
+        ("backend-worker", *workers),
     ];
     output::print(
         "skein: ingesters wait 15 s before they take spans, so that all processes know them\n",
@@ -336,7 +342,15 @@ fn start(dir: &Path, name: String, text: &str, sender: mpsc::Sender<Message>) ->
 
 /// Asks the processes to stop, those that receive spans first, and waits for each.
 fn stop(members: Vec<Member>) -> Result<ExitCode> {
-    let order = ["distributor", "query-frontend", "querier", "compactor", "ingester"];
+    let order = [
+        "distributor",
+        "query-frontend",
+        "querier",
+        "backend-worker",
+        "backend-scheduler",
+        "compactor",
+        "ingester",
+    ];
     let place = |member: &Member| {
         order.iter().position(|target| member.name.starts_with(target)).unwrap_or(order.len())
     };
