@@ -29,6 +29,10 @@ use crate::{
 /// An open block. Its index and the footer of its data file are in memory, so a query fetches only
 /// the columns that it needs. All queries share the open block through a cache.
 #[derive(Debug)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "always behind an Arc, and far smaller than its index"
+)]
 pub enum OpenBlock {
     /// A block of our own format.
     Native(BlockReader),

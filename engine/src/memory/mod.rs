@@ -7,6 +7,7 @@
 //! not part of the pool, since they have limits of their own.
 
 pub mod buffers;
+pub mod interner;
 
 use std::sync::{
     Arc,

@@ -63,9 +63,7 @@ impl SharedTable {
         if let Some(snapshot) = &self.snapshot {
             return snapshot.clone();
         }
-        let entries = (0..self.pool.len() as u32)
-            .map(|id| self.pool.get(id).to_vec().into_boxed_slice())
-            .collect();
+        let entries = (0..self.pool.len() as u32).map(|id| Arc::from(self.pool.get(id))).collect();
         let snapshot = Arc::new(Shared::new(self.kind, entries));
         self.snapshot = Some(snapshot.clone());
         snapshot
@@ -102,7 +100,7 @@ const ENTRY_BYTES: usize = 256;
 #[derive(Debug, Default)]
 pub struct Shared {
     kind: SharedKind,
-    entries: Vec<Box<[u8]>>,
+    entries: Vec<Arc<[u8]>>,
     /// The attributes of each entry. Parsed when first needed.
     attributes: OnceLock<Vec<Attributes>>,
     /// The value of every entry, for the keys that were searched in the messages.
@@ -119,7 +117,7 @@ pub struct Shared {
 impl Shared {
     /// Reads entries in the stored form. Damaged entries become empty messages; the checksums of
     /// stored tables were compared before.
-    pub fn new(kind: SharedKind, entries: Vec<Box<[u8]>>) -> Self {
+    pub fn new(kind: SharedKind, entries: Vec<Arc<[u8]>>) -> Self {
         let mut table = Self { kind, entries, ..Self::default() };
         for entry in &table.entries {
             let (message, schema_url) = split(entry);
@@ -190,7 +188,7 @@ impl Shared {
     }
 
     /// Returns the entries in the stored form.
-    pub fn entries(&self) -> &[Box<[u8]>] {
+    pub fn entries(&self) -> &[Arc<[u8]>] {
         &self.entries
     }
 
@@ -387,7 +385,7 @@ mod tests {
             let mut entry = Vec::new();
             let resource = Resource { attributes, ..Default::default() };
             write_shared(&mut entry, Some(&resource.encode_to_vec()), b"");
-            entry.into_boxed_slice()
+            Arc::from(entry)
         });
         let table = Shared::new(SharedKind::Resource, entries.collect());
         for key in ["a", "b", "c"] {

@@ -5,13 +5,19 @@
 //! The object is a table of compressed sections, each with a checksum. See "index" in
 //! `engine/FORMAT.md`.
 
-use std::{collections::BTreeSet, ops::Range, sync::OnceLock};
+use std::{
+    collections::BTreeSet,
+    ops::{Deref, Range},
+    sync::{Arc, LazyLock, OnceLock},
+};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::pages::decompressed;
 use crate::{
     error::{Error, Result},
+    memory::interner::Interner,
     spans::{
         otlp::wire::{read_varint, write_varint},
         shared::{Shared, SharedKind},
@@ -39,6 +45,10 @@ const SPAN_REST_KEYS: u32 = 5;
 const EVENT_REST_KEYS: u32 = 6;
 const LINK_KEYS: u32 = 7;
 const TRACE_STARTS: u32 = 8;
+
+/// The resources and scopes of all open blocks. Those of one tenant are nearly the same in each
+/// block, and are the largest part of the index of a small block.
+static ENTRIES: LazyLock<Interner<[u8]>> = LazyLock::new(Interner::default);
 
 /// The rows and times of one row group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -228,11 +238,57 @@ impl TraceCursor<'_> {
     }
 }
 
+/// The resources of a block. They are unpacked when they are first needed, because many queries
+/// need none, or only those of a few blocks.
+#[derive(Debug)]
+pub struct Resources {
+    /// The compressed section, until it is unpacked. Its checksum was compared.
+    packed: Mutex<Bytes>,
+    /// The length of the unpacked section.
+    bytes: usize,
+    table: OnceLock<Shared>,
+}
+
+impl Resources {
+    /// Returns the table. If it cannot be unpacked although its checksum is right, it is empty, and
+    /// queries fail at the first span that refers to it.
+    pub fn unpacked(&self) -> &Shared {
+        self.table.get_or_init(|| {
+            let packed = std::mem::take(&mut *self.packed.lock());
+            let entries = unpack(RESOURCES, &packed, SECTION_BYTES_MAX as usize)
+                .and_then(|section| parse_entries(&section))
+                .inspect_err(
+                    |error| tracing::error!(%error, "the resources of a block are damaged"),
+                );
+            Shared::new(SharedKind::Resource, entries.unwrap_or_default())
+        })
+    }
+
+    /// Estimates the memory of the unpacked table, as if it shared no entry with other blocks.
+    pub fn memory_bytes(&self) -> usize {
+        self.table.get().map_or(self.bytes + self.bytes / 4, Shared::memory_bytes)
+    }
+}
+
+impl From<Shared> for Resources {
+    fn from(table: Shared) -> Self {
+        Self { packed: Mutex::default(), bytes: 0, table: table.into() }
+    }
+}
+
+impl Deref for Resources {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        self.unpacked()
+    }
+}
+
 /// A block's index in memory.
 #[derive(Debug)]
 #[allow(missing_docs)]
 pub struct BlockIndex {
-    pub resources: Shared,
+    pub resources: Resources,
     pub scopes: Shared,
     pub traces: TraceIndex,
     pub row_groups: Vec<RowGroup>,
@@ -274,18 +330,18 @@ impl BlockIndex {
     }
 
     /// Decodes the object `index` of a block. Errors: `Data` for any damage.
-    pub fn parse(bytes: &[u8]) -> Result<Self> {
+    pub fn parse(bytes: &Bytes) -> Result<Self> {
         let sections = Sections::parse(bytes)?;
         let keys = |kind| -> Result<BTreeSet<Box<str>>> {
-            let strings = parse_strings(&sections.get(kind)?)?;
-            Ok(strings
-                .into_iter()
-                .map(|key| String::from_utf8_lossy(&key).into_owned().into_boxed_str())
-                .collect())
+            let section = sections.get(kind)?;
+            let keys = parse_strings(&section)?.into_iter();
+            Ok(keys.map(|key| String::from_utf8_lossy(key).into()).collect())
         };
+        let (packed, unpacked_bytes) = sections.packed(RESOURCES)?;
+        let packed = Mutex::new(bytes.slice_ref(packed));
         Ok(Self {
-            resources: Shared::new(SharedKind::Resource, parse_strings(&sections.get(RESOURCES)?)?),
-            scopes: Shared::new(SharedKind::Scope, parse_strings(&sections.get(SCOPES)?)?),
+            resources: Resources { packed, bytes: unpacked_bytes, table: OnceLock::new() },
+            scopes: Shared::new(SharedKind::Scope, parse_entries(&sections.get(SCOPES)?)?),
             traces: parse_traces(&sections.get(TRACES)?, &sections.get(TRACE_STARTS)?)?,
             row_groups: parse_row_groups(&sections.get(ROW_GROUPS)?)?,
             span_rest_keys: keys(SPAN_REST_KEYS)?,
@@ -350,6 +406,12 @@ impl<'a> Sections<'a> {
     }
 
     fn get(&self, kind: u32) -> Result<Bytes> {
+        let (packed, unpacked_bytes) = self.packed(kind)?;
+        unpack(kind, packed, unpacked_bytes)
+    }
+
+    /// Returns a compressed section after comparing its checksum, and its length when unpacked.
+    fn packed(&self, kind: u32) -> Result<(&'a [u8], usize)> {
         for entry in (0..self.count).map(|at| HEADER_BYTES + at * ENTRY_BYTES) {
             if u32_at(self.bytes, entry)? != kind {
                 continue;
@@ -370,11 +432,14 @@ impl<'a> Sections<'a> {
             if crc32fast::hash(packed) != checksum || raw_length > SECTION_BYTES_MAX {
                 return Err(damaged(&format!("section {kind} has a wrong checksum")));
             }
-            return decompressed(packed, raw_length as usize)
-                .map_err(|e| damaged(&format!("section {kind}")).with_source(e));
+            return Ok((packed, raw_length as usize));
         }
         Err(damaged(&format!("section {kind} is missing")))
     }
+}
+
+fn unpack(kind: u32, packed: &[u8], bytes_max: usize) -> Result<Bytes> {
+    decompressed(packed, bytes_max).map_err(|e| damaged(&format!("section {kind}")).with_source(e))
 }
 
 fn strings<'a>(strings: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
@@ -413,7 +478,12 @@ fn parse_deltas(mut bytes: &[u8], count: usize) -> Result<Vec<i64>> {
     }
 }
 
-fn parse_strings(mut bytes: &[u8]) -> Result<Vec<Box<[u8]>>> {
+/// Parses a table of resources or scopes. Entries that another open block has too are shared.
+fn parse_entries(bytes: &[u8]) -> Result<Vec<Arc<[u8]>>> {
+    Ok(parse_strings(bytes)?.into_iter().map(|entry| ENTRIES.intern(entry)).collect())
+}
+
+fn parse_strings(mut bytes: &[u8]) -> Result<Vec<&[u8]>> {
     let mut out = Vec::new();
     while !bytes.is_empty() {
         let (length, used) = read_varint(bytes).map_err(|e| damaged("a string").with_source(e))?;
@@ -421,9 +491,7 @@ fn parse_strings(mut bytes: &[u8]) -> Result<Vec<Box<[u8]>>> {
             .ok()
             .and_then(|length| used.checked_add(length))
             .ok_or_else(|| damaged("a string is too long"))?;
-        out.push(
-            bytes.get(used..end).ok_or_else(|| damaged("a string ends beyond its section"))?.into(),
-        );
+        out.push(bytes.get(used..end).ok_or_else(|| damaged("a string ends beyond its section"))?);
         bytes = &bytes[end..];
     }
     Ok(out)
@@ -503,8 +571,9 @@ mod tests {
         BlockIndex {
             resources: Shared::new(
                 SharedKind::Resource,
-                vec![b"\x0a\x00".to_vec().into(), Box::default()],
-            ),
+                vec![b"\x0a\x00".to_vec().into(), Arc::default()],
+            )
+            .into(),
             scopes: Shared::new(SharedKind::Scope, vec![]),
             traces: TraceIndex::of(&traces),
             row_groups: vec![RowGroup {
@@ -531,6 +600,15 @@ mod tests {
         assert_eq!(read.row_groups, written.row_groups);
         assert_eq!(read.span_rest_keys, written.span_rest_keys);
         assert_eq!(read.link_keys, written.link_keys);
+    }
+
+    #[test]
+    fn resources_are_unpacked_on_demand_and_shared_between_blocks() {
+        let bytes = sample().write().unwrap();
+        let [one, other] = [(); 2].map(|()| BlockIndex::parse(&bytes).unwrap().resources);
+        assert!(one.memory_bytes() > 0 && one.table.get().is_none());
+        assert!(Arc::ptr_eq(&one.entries()[0], &other.entries()[0]));
+        assert!(one.packed.lock().is_empty(), "the encoded index can be freed");
     }
 
     #[test]
@@ -602,12 +680,14 @@ mod tests {
     fn every_truncation_and_every_flipped_byte_is_noticed_or_harmless() {
         let bytes = sample().write().unwrap();
         for length in 0..bytes.len() {
-            assert!(BlockIndex::parse(&bytes[..length]).is_err(), "cut to {length}");
+            assert!(BlockIndex::parse(&bytes.slice(..length)).is_err(), "cut to {length}");
         }
         for at in 0..bytes.len() {
             let mut damaged = bytes.to_vec();
             damaged[at] ^= 0x55;
-            drop(BlockIndex::parse(&damaged));
+            if let Ok(index) = BlockIndex::parse(&damaged.into()) {
+                assert_eq!(index.resources.entries(), sample().resources.entries(), "byte {at}");
+            }
         }
     }
 }

@@ -8,6 +8,7 @@
 //! | [`writer`] | encodes ordered spans as the objects of a block |
 //! | [`put`] | writes the objects to the store |
 //! | [`reader`] | fetches columns of row groups and decodes them |
+//! | `footer` | the parsed footer; blocks with the same columns share their schemas |
 //! | [`index`] | the `index` object: resources, scopes, rows of traces, row groups |
 //! | [`bloom`] | the `bloom-N` objects: which traces a block may have |
 //! | `row_group` | the columns of a fetched row group as one batch |
@@ -16,6 +17,7 @@
 
 pub mod bloom;
 pub mod decode;
+mod footer;
 pub mod index;
 mod pages;
 pub mod put;

@@ -2,7 +2,6 @@
 //! columns and row groups that they need, one ranged request per row group.
 
 use std::{
-    collections::HashMap,
     ops::{Range, RangeInclusive},
     sync::Arc,
 };
@@ -15,14 +14,15 @@ use arrow::{
 use bytes::Bytes;
 use object_store::{ObjectStore, ObjectStoreExt};
 use parquet::{
-    arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions},
     basic::{Encoding, Type as PhysicalType},
     bloom_filter::Sbbf,
-    file::{metadata::ParquetMetaDataReader, statistics::Statistics},
+    file::statistics::Statistics,
 };
 
 use super::{
+    footer::Footer,
     index::BlockIndex,
+    put::SMALL_BLOCK_BYTES,
     row_group::{FetchedColumns, known_presence},
     writer::rows_of,
 };
@@ -64,12 +64,8 @@ impl ColumnSize {
 pub struct BlockReader {
     meta: Arc<BlockMeta>,
     store: Arc<dyn ObjectStore>,
-    parquet: ArrowReaderMetadata,
-    schema: SpanSchema,
+    footer: Footer,
     index: BlockIndex,
-    /// The number of each leaf column by its path: the name of the column, and within events and
-    /// links the name of the field. For other columns, the second part is empty.
-    leaves: HashMap<(String, String), usize>,
     /// The memory reserved for the objects of the block, if they are in memory for one query. In a
     /// cluster, live spans come from ingesters as such a block. Otherwise this is an empty
     /// reservation.
@@ -86,24 +82,18 @@ impl BlockReader {
         let doing = || format!("opening block {} of tenant {}", meta.id, meta.tenant);
         let (footer, index) =
             footer_and_index(&*store, &meta).await.map_err(|e| e.context(doing()))?;
-        let parse = || -> Result<_> {
-            let footer = Arc::new(ParquetMetaDataReader::decode_metadata(&footer)?);
-            let parquet = ArrowReaderMetadata::try_new(footer, ArrowReaderOptions::new())?;
-            let schema = SpanSchema::from_arrow(parquet.schema())?;
-            Ok((parquet, schema, BlockIndex::parse(&index)?))
-        };
-        let (parquet, schema, index) = parse().map_err(|e| e.context(doing()))?;
-        if parquet.metadata().num_row_groups() != index.row_groups.len() {
+        let parse = || -> Result<_> { Ok((Footer::parse(&footer)?, BlockIndex::parse(&index)?)) };
+        let (footer, index) = parse().map_err(|e| e.context(doing()))?;
+        if footer.metadata.num_row_groups() != index.row_groups.len() {
             return Err(Error::data("footer and index name different row groups").context(doing()));
         }
-        let leaves = parquet.parquet_schema().columns().iter().enumerate().map(|(at, leaf)| {
-            let parts = leaf.path().parts();
-            let part = if parts.len() > 1 { parts[parts.len() - 1].clone() } else { String::new() };
-            ((parts[0].clone(), part), at)
-        });
-        let leaves = leaves.collect();
+        // Packed resources keep the whole encoded index in memory, and that of a large block is
+        // larger than its resources.
+        if meta.data_bytes > SMALL_BLOCK_BYTES {
+            index.resources.unpacked();
+        }
         let _memory = Reservation::default();
-        Ok(Self { meta, store, parquet, schema, index, leaves, _memory, bytes_per_wait: 0 })
+        Ok(Self { meta, store, footer, index, _memory, bytes_per_wait: 0 })
     }
 
     /// Ties `memory` to this reader. It is the reservation for the objects of a block that lies in
@@ -131,7 +121,7 @@ impl BlockReader {
 
     /// Returns the columns of the block.
     pub fn schema(&self) -> &SpanSchema {
-        &self.schema
+        self.footer.span_schema()
     }
 
     /// Returns the index of the block.
@@ -141,7 +131,7 @@ impl BlockReader {
 
     /// Estimates the memory of the footer and the index.
     pub fn memory_bytes(&self) -> usize {
-        self.parquet.metadata().memory_size()
+        self.footer.metadata.memory_size()
             + self.index.traces.memory_bytes()
             + self.index.resources.memory_bytes()
             + self.index.scopes.memory_bytes()
@@ -164,7 +154,7 @@ impl BlockReader {
             (self.leaves_of(&self.in_file(columns), events), self.presences_of(columns));
         let starts = self.starts_of(columns, group, rows);
         let total = self.index.row_groups[group].rows as usize;
-        let chunks = self.parquet.metadata().row_group(group).columns();
+        let chunks = self.footer.metadata.row_group(group).columns();
         let looked_at = presences
             .iter()
             .map(|(_, leaf)| leaf)
@@ -187,7 +177,7 @@ impl BlockReader {
             ranges: ranges.into_iter().zip(fetched).collect(),
             length: self.meta.data_bytes,
         };
-        let columns = FetchedColumns::new(&self.parquet, group, total, input);
+        let columns = self.fetched_columns(group, input);
         let decoded = || -> Result<RecordBatch> {
             let batch = columns.decode(&leaves, rows)?;
             let presence = |(field, leaf): &(Field, usize)| -> Result<(FieldRef, ArrayRef)> {
@@ -199,6 +189,20 @@ impl BlockReader {
             )
         };
         Ok((decoded().map_err(|e| e.context(doing()))?, bytes))
+    }
+
+    fn fetched_columns(
+        &self,
+        group: usize,
+        input: FetchedRanges,
+    ) -> FetchedColumns<'_, FetchedRanges> {
+        let rows = self.index.row_groups[group].rows as usize;
+        FetchedColumns::new((&self.footer.metadata, self.footer.arrow_schema()), group, rows, input)
+    }
+
+    /// Returns the number of the leaf column of `column`, which must not be a column of lists.
+    fn leaf_of(&self, column: Column) -> Option<usize> {
+        self.footer.leaf(self.schema().field(column, &[]).name(), "")
     }
 
     /// Returns those of `columns` that must be read from the file.
@@ -227,7 +231,7 @@ impl BlockReader {
             self.index.traces.add_starts(all.start + rows.start..all.start + rows.end, &mut starts)
         });
         Some((
-            Arc::new(self.schema.field(Column::TraceStart, &[])),
+            Arc::new(self.schema().field(Column::TraceStart, &[])),
             Arc::new(Int64Array::from(starts)),
         ))
     }
@@ -235,12 +239,10 @@ impl BlockReader {
     /// Returns the requested columns that only tell whether spans have an attribute, each with the
     /// leaf column of this attribute.
     fn presences_of(&self, columns: &[Column]) -> Vec<(Field, usize)> {
-        let leaf = |at: u32| {
-            self.leaves
-                .get(&(self.schema.field(Column::Attribute(at), &[]).name().clone(), String::new()))
-        };
         let presence = |&column: &Column| match column {
-            Column::Presence(at) => Some((self.schema.field(column, &[]), *leaf(at)?)),
+            Column::Presence(at) => {
+                Some((self.schema().field(column, &[]), self.leaf_of(Column::Attribute(at))?))
+            }
             _ => None,
         };
         columns.iter().filter_map(presence).collect()
@@ -257,7 +259,7 @@ impl BlockReader {
     ) -> usize {
         let all = self.index.row_groups[group].rows.max(1) as usize;
         let chosen = rows.map_or(all, |rows| rows.iter().map(ExactSizeIterator::len).sum());
-        let chunks = self.parquet.metadata().row_group(group).columns();
+        let chunks = self.footer.metadata.row_group(group).columns();
         let stored = |leaf: usize| usize::try_from(chunks[leaf].uncompressed_size()).unwrap_or(0);
         let bytes = |leaf: usize| {
             let chunk = &chunks[leaf];
@@ -296,21 +298,20 @@ impl BlockReader {
     fn leaves_of(&self, columns: &[Column], events: &[EventColumn]) -> Vec<usize> {
         let mut leaves = Vec::new();
         for &column in columns {
-            let field = self.schema.field(column, events);
             match column {
                 Column::Events => {
-                    let parts = self.schema.event_fields(events);
-                    leaves.extend(parts.iter().filter_map(|part| {
-                        self.leaves.get(&("events".to_owned(), part.name().clone()))
-                    }));
+                    let parts = self.schema().event_fields(events);
+                    leaves.extend(
+                        parts.iter().filter_map(|part| self.footer.leaf("events", part.name())),
+                    );
                 }
                 Column::Links => leaves.extend(
-                    ["trace_id_high", "trace_id_low", "span_id", "other"].iter().filter_map(
-                        |part| self.leaves.get(&("links".to_owned(), (*part).to_owned())),
-                    ),
+                    ["trace_id_high", "trace_id_low", "span_id", "other"]
+                        .iter()
+                        .filter_map(|part| self.footer.leaf("links", part)),
                 ),
                 Column::Presence(_) => {}
-                _ => leaves.extend(self.leaves.get(&(field.name().clone(), String::new()))),
+                _ => leaves.extend(self.leaf_of(column)),
             }
         }
         leaves.sort_unstable();
@@ -323,8 +324,8 @@ impl BlockReader {
     pub fn column_size(&self, column: Column, events: &[EventColumn]) -> ColumnSize {
         let leaves = self.leaves_of(&[column], events);
         let chunks = self
-            .parquet
-            .metadata()
+            .footer
+            .metadata
             .row_groups()
             .iter()
             .flat_map(|group| leaves.iter().map(|&leaf| group.column(leaf)));
@@ -341,9 +342,8 @@ impl BlockReader {
     /// Returns the smallest and the largest number in an integer column of row group `group`,
     /// according to its statistics. Returns None if there are no statistics.
     pub fn int_range(&self, group: usize, column: Column) -> Option<RangeInclusive<i64>> {
-        let name = self.schema.field(column, &[]).name().clone();
-        let leaf = *self.leaves.get(&(name, String::new()))?;
-        match self.parquet.metadata().row_group(group).columns()[leaf].statistics()? {
+        let leaf = self.leaf_of(column)?;
+        match self.footer.metadata.row_group(group).columns()[leaf].statistics()? {
             Statistics::Int32(numbers) => {
                 Some(i64::from(*numbers.min_opt()?)..=i64::from(*numbers.max_opt()?))
             }
@@ -363,9 +363,8 @@ impl BlockReader {
         column: Column,
         text: &str,
     ) -> Result<(bool, u64)> {
-        let name = self.schema.field(column, &[]).name().clone();
-        let Some(&leaf) = self.leaves.get(&(name, String::new())) else { return Ok((false, 0)) };
-        let chunk = &self.parquet.metadata().row_group(group).columns()[leaf];
+        let Some(leaf) = self.leaf_of(column) else { return Ok((false, 0)) };
+        let chunk = &self.footer.metadata.row_group(group).columns()[leaf];
         if let Some(statistics) = chunk.statistics()
             && statistics.null_count_opt().is_some_and(|nulls| nulls == chunk.num_values() as u64)
         {
@@ -395,9 +394,8 @@ impl BlockReader {
         group: usize,
         column: Column,
     ) -> Result<Option<(StringArray, u64)>> {
-        let name = self.schema.field(column, &[]).name().clone();
-        let Some(&leaf) = self.leaves.get(&(name, String::new())) else { return Ok(None) };
-        let chunk = self.parquet.metadata().row_group(group).column(leaf);
+        let Some(leaf) = self.leaf_of(column) else { return Ok(None) };
+        let chunk = self.footer.metadata.row_group(group).column(leaf);
         let is_code =
             |encoding| matches!(encoding, Encoding::RLE_DICTIONARY | Encoding::PLAIN_DICTIONARY);
         let has_only_codes =
@@ -414,8 +412,7 @@ impl BlockReader {
         let bytes = bytes.map_err(|e| Error::from(e).context(doing()))?;
         let read = bytes.len() as u64;
         let input = FetchedRanges { ranges: vec![(range, bytes)], length: self.meta.data_bytes };
-        let rows = self.index.row_groups[group].rows as usize;
-        let texts = FetchedColumns::new(&self.parquet, group, rows, input).dictionary(leaf);
+        let texts = self.fetched_columns(group, input).dictionary(leaf);
         Ok(texts.map_err(|e| e.context(doing()))?.map(|texts| (texts, read)))
     }
 }

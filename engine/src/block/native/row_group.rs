@@ -15,10 +15,13 @@ use arrow::{
 use parquet::{
     arrow::{
         ProjectionMask,
-        arrow_reader::{ArrowReaderMetadata, ParquetRecordBatchReader, RowSelection},
+        arrow_reader::{ParquetRecordBatchReader, RowSelection},
         parquet_to_arrow_field_levels,
     },
-    file::{metadata::ColumnChunkMetaData, reader::ChunkReader},
+    file::{
+        metadata::{ColumnChunkMetaData, ParquetMetaData},
+        reader::ChunkReader,
+    },
     schema::types::SchemaDescriptor,
 };
 
@@ -34,7 +37,7 @@ const LONG_BYTES: i64 = 256 << 10;
 
 /// The fetched columns of a row group.
 pub(super) struct FetchedColumns<'a, R> {
-    parquet: &'a ArrowReaderMetadata,
+    arrow_schema: &'a Schema,
     row_group: FetchedRowGroup<'a, R>,
     rows: usize,
     long_bytes: i64,
@@ -71,18 +74,14 @@ impl Root {
 impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
     /// Prepares the columns of row group `group`, which has `rows` rows.
     pub(super) fn new(
-        parquet: &'a ArrowReaderMetadata,
+        (metadata, arrow_schema): (&'a ParquetMetaData, &'a Schema),
         group: usize,
         rows: usize,
         input: R,
     ) -> Self {
         Self {
-            parquet,
-            row_group: FetchedRowGroup {
-                metadata: parquet.metadata(),
-                group,
-                input: Arc::new(input),
-            },
+            arrow_schema,
+            row_group: FetchedRowGroup { metadata, group, input: Arc::new(input) },
             rows,
             long_bytes: LONG_BYTES,
         }
@@ -98,7 +97,7 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
         if leaves.is_empty() {
             // The library would convert the whole schema only to count the rows.
             let rows = chosen.map_or(self.rows, |chosen| chosen.iter().map(Range::len).sum());
-            let schema = Schema::empty().with_metadata(self.parquet.schema().metadata().clone());
+            let schema = Schema::empty().with_metadata(self.arrow_schema.metadata().clone());
             let options = RecordBatchOptions::new().with_row_count(Some(rows));
             return Ok(RecordBatch::try_new_with_options(Arc::new(schema), Vec::new(), &options)?);
         }
@@ -129,7 +128,7 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
             .collect::<Result<Vec<_>>>()?;
         let (fields, arrays): (Vec<_>, Vec<_>) = columns.into_iter().unzip();
         Ok(RecordBatch::try_new(
-            Arc::new(Schema::new_with_metadata(fields, self.parquet.schema().metadata().clone())),
+            Arc::new(Schema::new_with_metadata(fields, self.arrow_schema.metadata().clone())),
             arrays,
         )?)
     }
@@ -214,9 +213,9 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
         let chunk = self.chunk(leaf);
         let known = |encoding| LeafPages::knows(field.data_type(), encoding);
         // `page_encoding_stats_mask` lists data pages only; `encodings` also has the dictionary
-        // page.
+        // page. If data pages have several encodings, the dictionary grew too large.
         let may_be_known = match chunk.page_encoding_stats_mask() {
-            Some(pages) => pages.encodings().all(known),
+            Some(pages) => pages.encodings().count() <= 1 && pages.encodings().all(known),
             None => chunk.encodings().any(known),
         };
         if !may_be_known {
@@ -230,7 +229,7 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
 
     /// Returns the Arrow field of a leaf column. Within lists this is a field of their structs.
     fn field(&self, leaf: usize) -> Result<&FieldRef> {
-        let root = &self.parquet.schema().fields()[self.schema().get_column_root_idx(leaf)];
+        let root = &self.arrow_schema.fields()[self.schema().get_column_root_idx(leaf)];
         let described = self.schema().column(leaf);
         match parts(root) {
             None => Ok(root),
@@ -252,7 +251,7 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
     ) -> Result<()> {
         for &leaf in others {
             let at = self.schema().get_column_root_idx(leaf);
-            let name = self.parquet.schema().field(at).name();
+            let name = self.arrow_schema.field(at).name();
             let missing = || {
                 Error::data(format!("column {} was not decoded", self.schema().column(leaf).path()))
             };
@@ -283,7 +282,7 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
         root: Root,
         keep: Option<&BooleanBuffer>,
     ) -> Result<(FieldRef, ArrayRef)> {
-        let field = &self.parquet.schema().fields()[at];
+        let field = &self.arrow_schema.fields()[at];
         let (Some(lists), DataType::List(item)) = (root.lists, field.data_type()) else {
             let array = root
                 .by_library
@@ -314,11 +313,8 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
 
     fn by_library(&self, leaves: &[usize], chosen: Option<&[Range<usize>]>) -> Result<RecordBatch> {
         let mask = ProjectionMask::leaves(self.schema(), leaves.iter().copied());
-        let levels = parquet_to_arrow_field_levels(
-            self.schema(),
-            mask,
-            Some(self.parquet.schema().fields()),
-        )?;
+        let levels =
+            parquet_to_arrow_field_levels(self.schema(), mask, Some(self.arrow_schema.fields()))?;
         let selection = chosen
             .map(|rows| RowSelection::from_consecutive_ranges(rows.iter().cloned(), self.rows));
         let mut reader = ParquetRecordBatchReader::try_new_with_row_groups(

@@ -8,6 +8,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     ops::Range,
+    sync::Arc,
 };
 
 use arrow::{
@@ -439,7 +440,7 @@ impl<'a> Collector<'a> {
         schema.event_dropped = file.has_more_than_zeros(&format!("{event}.DroppedAttributesCount"));
         schema.event_rest = !self.events.rest.is_empty();
         let index = BlockIndex {
-            resources: self.resources.finish(),
+            resources: self.resources.finish().into(),
             scopes: self.scopes.finish(),
             traces: TraceIndex::of(&self.traces),
             row_groups: self.row_groups,
@@ -589,9 +590,9 @@ impl Table {
     }
 
     fn finish(self) -> Shared {
-        let mut entries = vec![Box::default(); self.by_entry.len()];
+        let mut entries = vec![Arc::default(); self.by_entry.len()];
         for (entry, number) in self.by_entry {
-            entries[number as usize] = entry.into_boxed_slice();
+            entries[number as usize] = entry.into();
         }
         Shared::new(self.kind, entries)
     }

@@ -1,6 +1,8 @@
 //! Converts rows of the span table back to OTLP, as `ResourceSpans`. Queries for whole traces
 //! answer with these messages.
 
+use std::{collections::HashMap, sync::Arc};
+
 use arrow::{
     array::{Array, ListArray},
     record_batch::RecordBatch,
@@ -23,12 +25,15 @@ use crate::{
     stop,
 };
 
+/// A resource or a scope in its stored form.
+type Entry = Arc<[u8]>;
+
 /// Groups spans by resource and scope. Both stay in order of their first span.
 #[derive(Debug, Default)]
 pub struct TraceAssembler {
     resource_spans: Vec<ResourceSpans>,
-    by_shared: std::collections::HashMap<(Vec<u8>, Vec<u8>), (usize, usize)>,
-    by_resource: std::collections::HashMap<Vec<u8>, usize>,
+    by_shared: HashMap<(Entry, Entry), (usize, usize)>,
+    by_resource: HashMap<Entry, usize>,
 }
 
 impl TraceAssembler {
@@ -71,8 +76,7 @@ impl TraceAssembler {
                 .cloned()
                 .ok_or_else(|| Error::data(format!("shared entry {id} is missing")))
         };
-        let (resource_key, scope_key) =
-            (entry(resources, resource)?.into_vec(), entry(scopes, scope)?.into_vec());
+        let (resource_key, scope_key) = (entry(resources, resource)?, entry(scopes, scope)?);
         let all = &mut self.resource_spans;
         let at = *self.by_resource.entry(resource_key.clone()).or_insert_with(|| {
             let schema_url = String::from_utf8_lossy(resources.schema_url(resource)).into_owned();

@@ -3,12 +3,12 @@
 //! several: one for their names, one for their times, and so on.
 //!
 //! This replaces the Parquet library's readers for the encodings that nearly all columns of a block
-//! have: dictionary codes, bits, texts with lengths, and integers as differences. Most attributes
-//! are on few spans, so most columns are long runs of nulls. The library handles levels one by one,
-//! pads the values, checks every key again, and skips rows range by range. This module handles
-//! levels run by run, copies bit-packed levels into Arrow's validity bits, and unpacks only wanted
-//! values. The library still reads all other encodings (random numbers, dictionaries that grew too
-//! large).
+//! have: dictionary codes, bits, texts with lengths, and integers, whole or as differences. Most
+//! attributes are on few spans, so most columns are long runs of nulls. The library handles levels
+//! one by one, pads the values, checks every key again, and skips rows range by range. This module
+//! handles levels run by run, copies bit-packed levels into Arrow's validity bits, and unpacks only
+//! wanted values. The library still reads all other encodings, such as dictionaries that grew too
+//! large.
 //!
 //! | module | job |
 //! |---|---|
@@ -16,12 +16,14 @@
 //! | `runs` | Parquet's mix of repeated and bit-packed runs |
 //! | `bits` | bit sets for present and wanted entries |
 //! | `values` | dictionary codes and bits; builds the arrays |
+//! | `numbers` | integers stored with all their bytes |
 //! | `deltas` | integers stored as differences |
 //! | `texts` | texts stored with their lengths |
 
 mod bits;
 mod deltas;
 mod levels;
+mod numbers;
 mod runs;
 mod texts;
 mod values;
@@ -48,6 +50,7 @@ use self::{
     bits::{Bits, pick},
     deltas::integers,
     levels::{Entries, Levels},
+    numbers::{Order, whole},
     runs::damaged,
     texts::texts,
     values::{PageValues, Wanted, booleans, coded, dictionary_texts},
@@ -60,6 +63,7 @@ enum Form {
     Bits,
     Texts,
     Deltas,
+    Whole(Order),
 }
 
 /// The pages of a leaf column. Its levels are decoded, its values are not.
@@ -191,6 +195,7 @@ impl LeafPages {
             Form::Bits => Ok(Arc::new(booleans(&self.pages, &wanted)?)),
             Form::Texts => texts(&self.kind, &self.pages, &wanted),
             Form::Deltas => Ok(Arc::new(integers(&self.pages, &wanted)?)),
+            Form::Whole(order) => whole(&self.kind, order, &self.pages, &wanted),
         }
     }
 }
@@ -254,6 +259,10 @@ fn form_of(kind: &DataType, encoding: Encoding) -> Option<Form> {
         }
         (Encoding::PLAIN, DataType::Boolean) => Some(Form::Bits),
         (Encoding::DELTA_BINARY_PACKED, DataType::Int64) => Some(Form::Deltas),
+        (Encoding::PLAIN, DataType::Int32 | DataType::Int64) => Some(Form::Whole(Order::ByNumber)),
+        (Encoding::BYTE_STREAM_SPLIT, DataType::Int32 | DataType::Int64) => {
+            Some(Form::Whole(Order::ByByte))
+        }
         _ => None,
     }
 }

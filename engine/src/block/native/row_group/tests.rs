@@ -14,7 +14,10 @@ use arrow::{
 };
 use bytes::Bytes;
 use parquet::{
-    arrow::{ArrowWriter, arrow_reader::ArrowReaderOptions},
+    arrow::{
+        ArrowWriter,
+        arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions},
+    },
     basic::{Compression, Encoding, ZstdLevel},
     file::properties::WriterProperties,
     schema::types::ColumnPath,
@@ -108,13 +111,18 @@ fn array(kind: usize, nullable: bool, numbers: &[Option<u32>]) -> (DataType, Arr
         ),
         5 => Arc::new(texts().collect::<StringArray>()),
         6 => Arc::new(texts().collect::<StringViewArray>()),
-        DELTAS => Arc::new(filled.iter().map(|number| number.map(wide)).collect::<Int64Array>()),
+        DELTAS | 9 | 10 => {
+            Arc::new(filled.iter().map(|number| number.map(wide)).collect::<Int64Array>())
+        }
+        11 | 12 => Arc::new(
+            filled.iter().map(|number| number.map(|n| wide(n) as i32)).collect::<Int32Array>(),
+        ),
         _ => Arc::new(texts().map(|text| text.map(String::into_bytes)).collect::<BinaryArray>()),
     };
     (array.data_type().clone(), array)
 }
 
-const KINDS: usize = 9;
+const KINDS: usize = 13;
 
 /// The number of the type in [`array`] whose values are stored as differences.
 const DELTAS: usize = 8;
@@ -228,10 +236,16 @@ impl File {
             (*kind, ColumnPath::new(path.to_vec()))
         });
         for (kind, path) in flat.chain(listed) {
-            if kind == DELTAS {
+            let encoding = match kind {
+                DELTAS => Some(Encoding::DELTA_BINARY_PACKED),
+                9 | 11 => Some(Encoding::PLAIN),
+                10 | 12 => Some(Encoding::BYTE_STREAM_SPLIT),
+                _ => None,
+            };
+            if let Some(encoding) = encoding {
                 properties = properties
                     .set_column_dictionary_enabled(path.clone(), false)
-                    .set_column_encoding(path.clone(), Encoding::DELTA_BINARY_PACKED);
+                    .set_column_encoding(path.clone(), encoding);
             }
             if kind == 6 || (self.plain_texts && matches!(kind, 5 | 7)) {
                 properties = properties
@@ -252,7 +266,8 @@ fn agrees(file: &File, chosen: &[Range<usize>]) -> Result<(), TestCaseError> {
     let bytes = file.bytes();
     let parquet = ArrowReaderMetadata::load(&bytes, ArrowReaderOptions::new()).unwrap();
     let leaves: Vec<usize> = (0..parquet.parquet_schema().num_columns()).collect();
-    let mut columns = FetchedColumns::new(&parquet, 0, file.lists.len(), bytes);
+    let mut columns =
+        FetchedColumns::new((parquet.metadata(), parquet.schema()), 0, file.lists.len(), bytes);
     for leaves in [&leaves[..], &leaves[1..], &leaves[..1]] {
         let (ours, library) =
             (columns.decode(leaves, None).unwrap(), columns.by_library(leaves, None).unwrap());
@@ -307,7 +322,12 @@ fn does_no_harm(
     }
     let columns = FetchedColumns {
         long_bytes: 0,
-        ..FetchedColumns::new(&parquet, 0, file.lists.len(), Bytes::from(bytes))
+        ..FetchedColumns::new(
+            (parquet.metadata(), parquet.schema()),
+            0,
+            file.lists.len(),
+            Bytes::from(bytes),
+        )
     };
     let chosen_rows = ranges_of(chosen);
     for leaf in 0..chunks.len() {
@@ -384,7 +404,8 @@ fn presence_of_values_reads_only_levels() {
     let mut damaged = bytes.to_vec();
     let (start, length) = parquet.metadata().row_group(0).column(0).byte_range();
     damaged[(start + length / 2) as usize..(start + length) as usize].fill(0xff);
-    let columns = FetchedColumns::new(&parquet, 0, ROWS, Bytes::from(damaged));
+    let columns =
+        FetchedColumns::new((parquet.metadata(), parquet.schema()), 0, ROWS, Bytes::from(damaged));
     assert!(columns.decode(&[0], None).is_err());
     for leaf in 0..2 {
         let expected = BooleanArray::from_iter(numbers.iter().map(|number| Some(number.is_some())));
@@ -400,7 +421,7 @@ fn all_types_are_decoded_here() {
     let columns = (0..KINDS).map(|kind| (kind, true, numbers.clone())).collect::<Vec<_>>();
     let bytes = File::usual(columns.clone(), columns, vec![1; 1000]).bytes();
     let parquet = ArrowReaderMetadata::load(&bytes, ArrowReaderOptions::new()).unwrap();
-    let decoder = FetchedColumns::new(&parquet, 0, 1000, bytes);
+    let decoder = FetchedColumns::new((parquet.metadata(), parquet.schema()), 0, 1000, bytes);
     for kind in 0..KINDS {
         for leaf in [kind, KINDS + kind] {
             assert!(decoder.read_leaf(leaf, true, Part::All).unwrap().is_some(), "leaf {leaf}");

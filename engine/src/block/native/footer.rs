@@ -1,0 +1,101 @@
+//! The parsed footer of a block's Parquet file.
+//!
+//! Most blocks of a tenant have the same columns. So everything that follows from the columns alone
+//! is computed once and shared by all open blocks that have them.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, LazyLock},
+};
+
+use arrow::datatypes::SchemaRef;
+use parquet::{
+    arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions},
+    file::metadata::{FileMetaData, KeyValue, ParquetMetaData, ParquetMetaDataReader},
+    schema::types::SchemaDescPtr,
+};
+
+use crate::{error::Result, memory::interner::Interner, spans::schema::SpanSchema};
+
+/// The layouts of all open blocks.
+static LAYOUTS: LazyLock<Interner<Layout>> = LazyLock::new(Interner::default);
+
+/// A parsed footer.
+#[derive(Debug)]
+pub(super) struct Footer {
+    /// The row groups, with the place and the statistics of each column.
+    pub(super) metadata: ParquetMetaData,
+    layout: Arc<Layout>,
+}
+
+/// The columns of a file, in the forms in which readers need them.
+#[derive(Debug)]
+struct Layout {
+    /// The Parquet schema and the key-value pairs of the footer. The other fields follow from them.
+    stored: (SchemaDescPtr, Option<Vec<KeyValue>>),
+    arrow: SchemaRef,
+    spans: SpanSchema,
+    /// The number of each leaf column by its path: the name of the column, and within events and
+    /// links the name of the field. For other columns, the second part is empty.
+    leaves: HashMap<(String, String), usize>,
+}
+
+impl Layout {
+    /// Returns the layout of a file. Errors: `Data` if the file has no spans.
+    fn of(metadata: &Arc<ParquetMetaData>) -> Result<Arc<Self>> {
+        let file = metadata.file_metadata();
+        let (schema, pairs) = (file.schema_descr_ptr(), file.key_value_metadata());
+        // One of the values is the encoded Arrow schema.
+        let key: Vec<_> = pairs.into_iter().flatten().map(|pair| &pair.value).collect();
+        let is_same = |known: &Self| {
+            known.stored.1.as_ref() == pairs && known.stored.0.root_schema() == schema.root_schema()
+        };
+        if let Some(known) = LAYOUTS.find(&key, is_same) {
+            return Ok(known);
+        }
+        let parquet = ArrowReaderMetadata::try_new(metadata.clone(), ArrowReaderOptions::new())?;
+        let leaves = schema.columns().iter().enumerate().map(|(at, leaf)| {
+            let parts = leaf.path().parts();
+            let part = if parts.len() > 1 { parts[parts.len() - 1].clone() } else { String::new() };
+            ((parts[0].clone(), part), at)
+        });
+        let layout = Arc::new(Self {
+            leaves: leaves.collect(),
+            spans: SpanSchema::from_arrow(parquet.schema())?,
+            arrow: parquet.schema().clone(),
+            stored: (schema, pairs.cloned()),
+        });
+        LAYOUTS.add(&key, &layout);
+        Ok(layout)
+    }
+}
+
+impl Footer {
+    /// Parses a footer without its last eight bytes. Errors: `Data`.
+    pub(super) fn parse(bytes: &[u8]) -> Result<Self> {
+        let metadata = Arc::new(ParquetMetaDataReader::decode_metadata(bytes)?);
+        let layout = Layout::of(&metadata)?;
+        // Keep no copy of the key-value pairs: they are half of the footer of a small block.
+        let file = metadata.file_metadata();
+        let (schema, orders) = (file.schema_descr_ptr(), file.column_orders().cloned());
+        let file = FileMetaData::new(file.version(), file.num_rows(), None, None, schema, orders);
+        let groups = Arc::unwrap_or_clone(metadata).into_builder().take_row_groups();
+        Ok(Self { metadata: ParquetMetaData::new(file, groups), layout })
+    }
+
+    /// Returns the columns as an Arrow schema.
+    pub(super) fn arrow_schema(&self) -> &SchemaRef {
+        &self.layout.arrow
+    }
+
+    /// Returns the columns as those of a span table.
+    pub(super) fn span_schema(&self) -> &SpanSchema {
+        &self.layout.spans
+    }
+
+    /// Returns the number of a leaf column. `part` is the name of a field within events or links,
+    /// and empty for other columns.
+    pub(super) fn leaf(&self, column: &str, part: &str) -> Option<usize> {
+        self.layout.leaves.get(&(column.to_owned(), part.to_owned())).copied()
+    }
+}
