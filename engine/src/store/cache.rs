@@ -197,7 +197,10 @@ impl DiskCache {
         };
         let writer = std::thread::Builder::new().name("disk-cache".into()).spawn({
             let files = files.clone();
-            move || files.write_all(&receiver)
+            move || {
+                yield_to_queries();
+                files.write_all(&receiver);
+            }
         });
         if let Err(error) = writer {
             tracing::warn!(%error, "there is no disk cache, as its thread cannot be started");
@@ -529,6 +532,18 @@ struct CachedFile {
 
 fn unix_nano(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, crate::clock::nanos)
+}
+
+/// Lowers the priority of the calling thread. A query that reads many blocks for the first time needs
+/// all processors, and the cache can be filled after it.
+fn yield_to_queries() {
+    // On other systems, `nice` affects the whole process.
+    #[cfg(target_os = "linux")]
+    #[allow(unsafe_code)]
+    // SAFETY: `nice` only takes a number. If it fails, the priority stays as it is.
+    unsafe {
+        libc::nice(15);
+    }
 }
 
 /// Lets only the user of the process read the folder, because spans may be confidential.
