@@ -22,6 +22,9 @@ pub const CALLS: [Column; 2] = [Column::ParentDistance, Column::Service];
 /// The connection type of producers and consumers.
 const MESSAGING: &str = "messaging_system";
 
+/// The number for spans without a service.
+const NO_SERVICE: u32 = u32::MAX;
+
 /// Returns true if both spans have a service, and not the same one.
 fn are_different(client: Option<u32>, server: Option<u32>) -> bool {
     client.is_some() && server.is_some() && client != server
@@ -58,12 +61,15 @@ impl<'a> Calls<'a> {
     /// Returns for each span whether it enters its service: its parent is missing or of another
     /// service. Errors: `Exhausted`.
     pub fn entries(&self) -> Result<BooleanArray> {
-        self.frame.hold(self.frame.len() * size_of::<Option<u32>>())?;
+        self.frame.hold(self.frame.len() * size_of::<u32>())?;
         // The service of a span is needed for the span itself and for each of its children. So look
         // it up only once.
-        let services: Vec<_> = (0..self.frame.len()).map(|row| self.services.code(row)).collect();
+        let services = self.services.codes(NO_SERVICE);
+        // Without branches, because the processor cannot predict which spans are entries.
         let is_entry = |row: usize| {
-            self.parent(row).is_none_or(|parent| are_different(services[parent], services[row]))
+            let distance = self.distance[row].max(0) as usize;
+            let (own, caller) = (services[row], services[row - distance]);
+            (distance == 0) | ((own != caller) & (own != NO_SERVICE) & (caller != NO_SERVICE))
         };
         Ok(BooleanArray::new(BooleanBuffer::collect_bool(self.frame.len(), is_entry), None))
     }

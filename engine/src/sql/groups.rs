@@ -171,6 +171,17 @@ impl ServiceCodes {
         Ok(Self { keys, of_key: values.iter().map(number).collect(), names })
     }
 
+    /// Returns the number of the service of each row, or `missing` if it has no service.
+    pub fn codes(&self, missing: u32) -> Vec<u32> {
+        // The key of a null may be any number.
+        let code = |&key: &i32| self.of_key.get(key as usize).copied().unwrap_or(missing);
+        let mut codes: Vec<u32> = self.keys.values().iter().map(code).collect();
+        if let Some(nulls) = self.keys.nulls() {
+            (!nulls.inner()).set_indices().for_each(|row| codes[row] = missing);
+        }
+        codes
+    }
+
     /// Returns the number of the service of `row`.
     pub fn code(&self, row: usize) -> Option<u32> {
         self.keys.is_valid(row).then(|| self.of_key[self.keys.value(row) as usize])

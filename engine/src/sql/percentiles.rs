@@ -29,6 +29,8 @@ use datafusion::{
 
 /// How many values a group collects before they go into its digest.
 const VALUES_MAX: usize = 4096;
+/// Fewer values than this are sorted faster by comparing them.
+const RADIX_VALUES_MIN: usize = 256;
 
 /// Replaces `approx_percentile_cont()` in a session that has its default features.
 pub(super) fn estimate_fast(mut builder: SessionStateBuilder) -> SessionStateBuilder {
@@ -163,10 +165,41 @@ fn sort(values: &mut [f64]) {
     // returns the double.
     let ordered = |bits: i64| bits ^ (((bits >> 63) as u64) >> 1) as i64;
     let mut keys: Vec<i64> = values.iter().map(|v| ordered(v.to_bits() as i64)).collect();
-    keys.sort_unstable();
+    sort_integers(&mut keys);
     for (value, key) in values.iter_mut().zip(keys) {
         *value = f64::from_bits(ordered(key) as u64);
     }
+}
+
+/// Sorts integers. A radix sort by the 16 highest bits in which they differ brings nearly all to
+/// their place, and only those that agree in these bits are compared.
+fn sort_integers(keys: &mut [i64]) {
+    let (Some(&least), Some(&most)) = (keys.iter().min(), keys.iter().max()) else { return };
+    if keys.len() < RADIX_VALUES_MIN || least == most {
+        return keys.sort_unstable();
+    }
+    let shift = most.abs_diff(least).ilog2().saturating_sub(15);
+    let digits = |key: &i64| ((key.abs_diff(least) >> shift) as u16).to_le_bytes();
+    let mut places = [[0; 256]; 2];
+    for [low, high] in keys.iter().map(digits) {
+        places[0][usize::from(low)] += 1;
+        places[1][usize::from(high)] += 1;
+    }
+    let mut pass = |digit: usize, from: &[i64], to: &mut [i64]| {
+        let (places, mut next) = (&mut places[digit], 0);
+        for place in places.iter_mut() {
+            next += std::mem::replace(place, next);
+        }
+        for key in from {
+            let place = &mut places[usize::from(digits(key)[digit])];
+            to[*place] = *key;
+            *place += 1;
+        }
+    };
+    let mut by_low_digit = vec![0; keys.len()];
+    pass(0, keys, &mut by_low_digit);
+    pass(1, &by_low_digit, keys);
+    keys.chunk_by_mut(|one, next| digits(one) == digits(next)).for_each(<[i64]>::sort_unstable);
 }
 
 /// Returns the digests as the columns that [`Accumulator::state`] describes.
@@ -303,6 +336,22 @@ mod tests {
         sort(&mut found);
         expected.sort_by(f64::total_cmp);
         assert_eq!(found.map(f64::to_bits), expected.map(f64::to_bits));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn integers_of_any_spread_are_sorted(
+            mut keys in proptest::collection::vec(proptest::num::i64::ANY, 0..3 * RADIX_VALUES_MIN),
+            shift in 0..64_u32,
+            outlier in proptest::option::of(proptest::num::i64::ANY),
+        ) {
+            keys.iter_mut().for_each(|key| *key >>= shift);
+            keys.extend(outlier);
+            let mut expected = keys.clone();
+            expected.sort_unstable();
+            sort_integers(&mut keys);
+            proptest::prop_assert_eq!(keys, expected);
+        }
     }
 
     /// Durations of `groups` groups in several partitions and batches. Each seventh is missing.
