@@ -473,6 +473,10 @@ impl Trial {
             count(&ledger.refused),
             count(&ledger.slowest_millis),
         );
+        if !ledger.wrong.lock().unwrap().is_empty() {
+            // The text of an internal error is only in the log of the process.
+            self.fleet.errors().iter().for_each(|line| println!("{line}"));
+        }
         findings.equal("parts of logs that are left", Vec::new(), left);
         findings.equal("wrong answers", &Vec::new(), &*ledger.wrong.lock().unwrap());
         findings.holds("load", closed.len() > 20 && count(&ledger.answered) > 20, || {

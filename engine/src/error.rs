@@ -176,32 +176,38 @@ impl From<Error> for DataFusionError {
     }
 }
 
-/// If a DataFusion error carries an error of the engine, returns that one. Any other error becomes
-/// `Exhausted` if memory ran out, and `Internal` otherwise: here DataFusion runs plans that contain
-/// no text of a user. Errors of SQL statements, which do, are classified in `sql/error.rs`.
+/// If a DataFusion error carries an error of the engine, however deep, returns that one. Any other
+/// error becomes `Exhausted` if memory ran out, `Unavailable` if a task was ended because the
+/// process stops, and `Internal` otherwise: here DataFusion runs plans that contain no text of a
+/// user. Errors of SQL statements, which do, are classified in `sql/error.rs`.
 impl From<DataFusionError> for Error {
     fn from(error: DataFusionError) -> Self {
-        match error {
-            DataFusionError::External(inner) => match inner.downcast::<Error>() {
-                Ok(own) => *own,
-                Err(inner) => Self::internal("executing a plan").with_source(inner),
+        let error = match error {
+            DataFusionError::External(inner) => match inner.downcast::<Self>() {
+                Ok(own) => return *own,
+                Err(inner) => DataFusionError::External(inner),
             },
-            DataFusionError::Context(_, inner) => Self::from(*inner),
-            DataFusionError::Shared(inner) => match inner.as_ref() {
-                DataFusionError::External(external) => match external.downcast_ref::<Self>() {
-                    Some(own) => Self::new(own.kind(), own.to_string()),
-                    None => Self::internal(external.to_string()),
-                },
-                DataFusionError::ResourcesExhausted(message) => {
-                    Self::new(ErrorKind::Exhausted, message.clone())
-                }
-                other => Self::internal(other.to_string()),
-            },
-            DataFusionError::ResourcesExhausted(message) => {
-                Self::new(ErrorKind::Exhausted, message)
-            }
-            other => Self::internal("executing a plan").with_source(other),
+            DataFusionError::Context(_, inner) => return Self::from(*inner),
+            other => other,
+        };
+        let outermost: &(dyn std::error::Error + 'static) = &error;
+        let mut causes = std::iter::successors(Some(outermost), |cause| cause.source());
+        let known = causes.find_map(with_kind);
+        known.unwrap_or_else(|| Self::internal("executing a plan").with_source(error))
+    }
+}
+
+/// Returns a copy of an error inside a DataFusion error, if its kind is known.
+fn with_kind(cause: &(dyn std::error::Error + 'static)) -> Option<Error> {
+    if let Some(own) = cause.downcast_ref::<Error>() {
+        return Some(Error::new(own.kind(), own.to_string()));
+    }
+    match cause.downcast_ref()? {
+        DataFusionError::ResourcesExhausted(message) => Some(Error::exhausted(message.clone())),
+        DataFusionError::ExecutionJoin(task) if task.is_cancelled() => {
+            Some(Error::unavailable("the process that ran the query is stopping"))
         }
+        _ => None,
     }
 }
 
@@ -236,6 +242,29 @@ mod tests {
         assert_eq!(error.to_string(), "listing blocks: connection refused");
         let outer = Error::unavailable("polling").with_source(error);
         assert_eq!(outer.to_string(), "polling: listing blocks: connection refused");
+    }
+
+    #[test]
+    fn kinds_survive_any_wrapping_by_datafusion() {
+        let wrappers: [fn(DataFusionError) -> DataFusionError; 5] = [
+            |inner| DataFusionError::Shared(inner.into()),
+            |inner| inner.context("repartitioning"),
+            |inner| DataFusionError::Collection(vec![inner]),
+            |inner| DataFusionError::External(inner.into()),
+            |inner| arrow::error::ArrowError::ExternalError(inner.into()).into(),
+        ];
+        for (outer, inner) in wrappers.iter().flat_map(|outer| wrappers.map(|inner| (outer, inner)))
+        {
+            let wrapped = |error| Error::from(outer(inner(error)));
+            let away = wrapped(Error::unavailable("worker a").into());
+            assert_eq!((away.kind(), away.message()), (ErrorKind::Unavailable, "worker a"));
+            let full = wrapped(DataFusionError::ResourcesExhausted("a sort".into()));
+            assert_eq!((full.kind(), full.message()), (ErrorKind::Exhausted, "a sort"));
+            assert_eq!(
+                wrapped(DataFusionError::Internal("a bug".into())).kind(),
+                ErrorKind::Internal
+            );
+        }
     }
 
     #[test]

@@ -179,6 +179,16 @@ impl Fleet {
         running.map(|member| member.name.clone()).collect()
     }
 
+    /// Returns the errors that the processes have logged, each with the name of its process.
+    pub fn errors(&self) -> Vec<String> {
+        let of_member = |Member { name, .. }: &Member| {
+            let log = std::fs::read_to_string(self.dir.join(format!("{name}.log"))).unwrap();
+            let is_error = |line: &&str| line.contains(" ERROR ") || line.contains("panicked");
+            log.lines().filter(is_error).map(|line| format!("{name}: {line}")).collect::<Vec<_>>()
+        };
+        self.members.iter().flat_map(of_member).collect()
+    }
+
     /// Starts processes again that ended because the store refused them at their start, as a
     /// service manager does. Panics if one ended in another way.
     pub fn restart_refused(&mut self) {

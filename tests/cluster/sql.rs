@@ -53,6 +53,22 @@ async fn rows(sql: &dyn SqlService, statement: &str) -> Vec<String> {
 }
 
 #[tokio::test]
+async fn a_statement_that_fails_in_a_worker_is_the_users_mistake() {
+    let cluster = TestCluster::start(live(), blocks()).await;
+    for (statement, says) in [
+        ("SELECT sum(duration_nanos / (child_count - child_count)) FROM spans", "Divide by zero"),
+        ("SELECT count(*) FROM spans WHERE name ~ concat('(', name)", "did not compile"),
+        ("SELECT name, max(CAST(name AS INT)) FROM spans GROUP BY 1", "is no number"),
+    ] {
+        let prepared = cluster.coordinator.prepare(&TenantId::single(), statement).await.unwrap();
+        let run = async { prepared.run(None).await?.batches.try_collect::<Vec<_>>().await };
+        let error = run.await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Invalid, "{statement}: {error}");
+        assert!(error.to_string().contains(says), "{statement}: {error}");
+    }
+}
+
+#[tokio::test]
 async fn rows_of_sql_equal_those_of_one_process() {
     let (cluster, one) =
         (TestCluster::start(live(), blocks()).await, one_process(live(), blocks()).await);

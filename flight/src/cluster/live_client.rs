@@ -291,6 +291,11 @@ impl Pieces {
             .map_err(|e| e.context(format_args!("worker {}", self.worker)))
     }
 
+    /// Returns the error for an answer that ends too early, as when the worker stops.
+    fn cut_short(&self) -> Error {
+        Error::unavailable(format!("worker {}: its answer ends too early", self.worker))
+    }
+
     fn damaged(&self, what: &str) -> Error {
         Error::internal(format!("worker {}: {what}", self.worker))
     }
@@ -337,7 +342,7 @@ async fn read_block(
     pool: &Pool,
 ) -> Result<(Option<SourceRef>, Vec<BlockId>)> {
     let Some(first) = pieces.next::<BlockPiece>().await? else {
-        return Err(pieces.damaged("an answer without a beginning"));
+        return Err(pieces.cut_short());
     };
     let recent_blocks = block_ids_from_bytes(&first.recent_blocks)?;
     let Some(header) = first.header else { return Ok((None, recent_blocks)) };
@@ -355,7 +360,7 @@ async fn read_block(
         }
     }
     if data.len() as u64 != header.data_bytes || index.len() as u64 != header.index_bytes {
-        return Err(pieces.damaged("a block is smaller than announced"));
+        return Err(pieces.cut_short());
     }
     let source = open(header, data.freeze(), index.freeze(), tenant, memory).await?;
     Ok((Some(source), recent_blocks))

@@ -6,7 +6,10 @@
 use std::{fmt, sync::Arc};
 
 use datafusion::{
-    common::{DataFusionError, Result, internal_datafusion_err, tree_node::TreeNodeRecursion},
+    common::{
+        DataFusionError, Result, internal_datafusion_err,
+        tree_node::{TreeNode, TreeNodeRecursion},
+    },
     execution::TaskContext,
     physical_expr::PhysicalExpr,
     physical_plan::{
@@ -17,7 +20,11 @@ use datafusion::{
 };
 use datafusion_distributed::{WorkerPlanRewriteEvent, WorkerPlanRewriteEventResponse};
 use futures::TryStreamExt;
-use skein_engine::error::{Error, ErrorKind};
+use skein_engine::{
+    error::{Error, ErrorKind},
+    plan::share::ShareExec,
+    sql::error::sql_error,
+};
 
 use crate::status::{kind_of_name, name_of_kind};
 
@@ -25,14 +32,13 @@ use crate::status::{kind_of_name, name_of_kind};
 const MARK: &str = "skein-error/";
 
 /// Writes the kind of `error` into its text.
-fn to_coordinator(error: DataFusionError) -> DataFusionError {
-    let error = Error::from(error);
+fn to_coordinator(error: Error) -> DataFusionError {
     let text = format!("{MARK}{}/{error}", name_of_kind(error.kind()));
     Error::new(error.kind(), text).into()
 }
 
 /// Converts an error that came from `worker` to an error of the engine. It has the kind that the
-/// worker wrote, or `Unavailable` if the connection has failed.
+/// worker wrote, or `Unavailable` if the connection has failed or the plan has not arrived.
 pub(crate) fn from_peer(worker: &str, error: &DataFusionError) -> DataFusionError {
     let (kind, message) = classify(error);
     Error::new(kind, message).context(format_args!("worker {worker}")).into()
@@ -65,6 +71,9 @@ fn classify(error: &DataFusionError) -> (ErrorKind, String) {
             marked(&text).unwrap_or((ErrorKind::Internal, text))
         }
         DataFusionError::ResourcesExhausted(message) => (ErrorKind::Exhausted, message.clone()),
+        // The errors of a running plan are marked, so this one is from datafusion-distributed. Plan
+        // and start are two calls, and a worker may get only the start, or get the plan too late.
+        DataFusionError::Execution(message) => (ErrorKind::Unavailable, message.clone()),
         other => (ErrorKind::Internal, other.to_string()),
     }
 }
@@ -78,37 +87,48 @@ fn marked(text: &str) -> Option<(ErrorKind, String)> {
 /// Wraps the plan that a worker is about to run, so that its errors keep their kind. This is a
 /// handler for datafusion-distributed.
 pub fn keep_kinds(event: WorkerPlanRewriteEvent) -> Result<WorkerPlanRewriteEventResponse> {
-    Ok(WorkerPlanRewriteEventResponse::new(Arc::new(MarkedErrorsExec(event.plan))))
+    // Only TraceQL has shares. In a part of a SQL statement, the user's text may cause an error of
+    // DataFusion, such as a division by zero.
+    let is_traceql = event.plan.exists(|node| Ok(node.is::<ShareExec>()))?;
+    let convert = if is_traceql { Error::from } else { sql_error };
+    Ok(WorkerPlanRewriteEventResponse::new(Arc::new(MarkedErrorsExec {
+        node: event.plan,
+        convert,
+    })))
 }
 
 /// Marks the errors of a node with their kind. In printed plans it looks like the wrapped node.
 #[derive(Debug)]
-struct MarkedErrorsExec(Arc<dyn ExecutionPlan>);
+struct MarkedErrorsExec {
+    node: Arc<dyn ExecutionPlan>,
+    /// Decides the kind of an error.
+    convert: fn(DataFusionError) -> Error,
+}
 
 impl DisplayAs for MarkedErrorsExec {
     fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt_as(format, f)
+        self.node.fmt_as(format, f)
     }
 }
 
 impl ExecutionPlan for MarkedErrorsExec {
     fn name(&self) -> &str {
-        self.0.name()
+        self.node.name()
     }
 
     fn properties(&self) -> &Arc<PlanProperties> {
-        self.0.properties()
+        self.node.properties()
     }
 
     fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        self.0.children()
+        self.node.children()
     }
 
     fn apply_expressions(
         &self,
         visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
-        self.0.apply_expressions(visit)
+        self.node.apply_expressions(visit)
     }
 
     fn replace_children(
@@ -116,15 +136,15 @@ impl ExecutionPlan for MarkedErrorsExec {
         children: Vec<Arc<dyn ExecutionPlan>>,
         options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        if children.len() != self.0.children().len() {
+        if children.len() != self.node.children().len() {
             return Err(internal_datafusion_err!(
                 "{} has {} inputs, not {}",
                 self.name(),
-                self.0.children().len(),
+                self.node.children().len(),
                 children.len()
             ));
         }
-        Ok(Arc::new(Self(self.0.clone().replace_children(children, options)?)))
+        Ok(Arc::new(Self { node: self.node.clone().replace_children(children, options)?, ..*self }))
     }
 
     fn with_new_children(
@@ -142,17 +162,21 @@ impl ExecutionPlan for MarkedErrorsExec {
         partition: usize,
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
-        let stream = self.0.execute(partition, context).map_err(to_coordinator)?;
-        Ok(Box::pin(RecordBatchStreamAdapter::new(stream.schema(), stream.map_err(to_coordinator))))
+        let convert = self.convert;
+        let mark = move |error| to_coordinator(convert(error));
+        let stream = self.node.execute(partition, context).map_err(mark)?;
+        Ok(Box::pin(RecordBatchStreamAdapter::new(stream.schema(), stream.map_err(mark))))
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
-        self.0.metrics()
+        self.node.metrics()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use datafusion_distributed::{ExecuteTaskRequest, ProducerHead, TaskKey, Worker};
+
     use super::*;
 
     /// Returns an error as it is after its way through datafusion-distributed.
@@ -168,16 +192,31 @@ mod tests {
         for kind in
             [ErrorKind::Unavailable, ErrorKind::Data, ErrorKind::Exhausted, ErrorKind::Invalid]
         {
-            let first = from_peer(
-                "http://a:1",
-                &carried(to_coordinator(Error::new(kind, "block b").into())),
-            );
-            let error = Error::from(from_peer("http://c:1", &carried(to_coordinator(first))));
+            let first =
+                from_peer("http://a:1", &carried(to_coordinator(Error::new(kind, "block b"))));
+            let error =
+                Error::from(from_peer("http://c:1", &carried(to_coordinator(first.into()))));
             assert_eq!(
                 (error.kind(), error.message()),
                 (kind, "worker http://c:1: worker http://a:1: block b")
             );
         }
+    }
+
+    /// Takes ten seconds, for which datafusion-distributed waits for the plan.
+    #[tokio::test]
+    async fn a_worker_that_never_got_its_plan_is_unavailable() {
+        let request = ExecuteTaskRequest {
+            task_key: TaskKey { query_id: Default::default(), stage_id: 1, task_number: 0 },
+            target_partition_start: 0,
+            target_partition_end: 1,
+            producer_head: ProducerHead::None,
+        };
+        let Err(error) = Worker::default().execute_task(request).await else {
+            panic!("a task ran without a plan")
+        };
+        let error = Error::from(from_peer("w", &carried(error)));
+        assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     }
 
     #[test]
@@ -196,7 +235,7 @@ mod tests {
             ErrorKind::Unavailable,
         );
         check(DataFusionError::External("skein-error/WORSE/x".into()), ErrorKind::Internal);
-        check(DataFusionError::Execution("x".into()), ErrorKind::Internal);
+        check(DataFusionError::Internal("x".into()), ErrorKind::Internal);
         check(DataFusionError::ResourcesExhausted("x".into()), ErrorKind::Exhausted);
     }
 }

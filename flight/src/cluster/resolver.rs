@@ -23,8 +23,9 @@ use skein_engine::{
     tenant::TenantId,
 };
 
-/// The number of sources that are opened at the same time.
-const OPENS_AT_ONCE: usize = 8;
+/// The number of sources that are opened at the same time. A bucket answers many requests as quickly
+/// as one.
+const OPENS_AT_ONCE: usize = 128;
 
 /// Opens the sources of a plan, including live spans of other workers.
 #[derive(Debug)]
