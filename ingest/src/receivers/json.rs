@@ -9,8 +9,9 @@
 //! - Scopes may have their names from before OTLP 0.16: `instrumentationLibrarySpans` and
 //!   `instrumentationLibrary`.
 //!
-//! Unlike in Tempo, `resourceSpans` may be called `batches`, as in an answer of `/api/traces/ID`.
-//! Otherwise the spans of such a file would be skipped without a word.
+//! Unlike in Tempo, `resourceSpans` may be called `batches`, as in an answer of `/api/traces/ID`,
+//! or lie within `trace`, as in one of `/api/v2/traces/ID`. Otherwise the spans of such a file would
+//! be skipped without a word.
 //!
 //! Objects and arrays may be nested 127 deep. This is the limit of the JSON library, which keeps
 //! the recursion within a thread's stack. It is enough for 25 levels of attribute values. Unknown
@@ -61,13 +62,21 @@ const BASE64_URL: GeneralPurpose = GeneralPurpose::new(
 pub fn to_protobuf(body: &[u8]) -> Result<Bytes> {
     // Files written by Windows programs, posted as they are, begin with a byte-order mark.
     let body = fractions_as_text(body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body));
-    let mut deserializer = serde_json::Deserializer::from_slice(&body);
-    let request = Json::<ExportTraceServiceRequest>::deserialize(&mut deserializer)
-        .and_then(|request| deserializer.end().map(|()| request.0));
-    match request {
-        Ok(request) => Ok(request.encode_to_vec().into()),
-        Err(error) => Err(Error::invalid("malformed OTLP JSON").with_source(error)),
+    let Json(mut request): Json<ExportTraceServiceRequest> = serde_json::from_slice(&body)
+        .map_err(|error| Error::invalid("malformed OTLP JSON").with_source(error))?;
+    // In any other request, `trace` is an unknown field and may hold anything.
+    if request.resource_spans.is_empty()
+        && let Ok(Json(SavedTrace { trace: Some(trace) })) = serde_json::from_slice(&body)
+    {
+        request = trace;
     }
+    Ok(request.encode_to_vec().into())
+}
+
+/// An answer of `/api/v2/traces/ID`.
+#[derive(Default)]
+struct SavedTrace {
+    trace: Option<ExportTraceServiceRequest>,
 }
 
 /// A number with at most this many digits, and perhaps a sign, always fits into 64 bits.
@@ -157,6 +166,7 @@ macro_rules! message {
 }
 
 message!(ExportTraceServiceRequest { "resourceSpans" "resource_spans" "batches" => resource_spans: List<ResourceSpans> });
+message!(SavedTrace { "trace" => trace: Maybe<ExportTraceServiceRequest> });
 message!(ResourceSpans {
     "resource" => resource: Maybe<Resource>,
     "scopeSpans" "scope_spans" "instrumentationLibrarySpans" "instrumentation_library_spans" => scope_spans: List<ScopeSpans>,

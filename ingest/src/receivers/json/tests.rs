@@ -98,8 +98,14 @@ fn scopes_may_have_their_former_names_and_files_a_byte_order_mark() {
 #[test]
 fn a_trace_from_the_query_api_is_read() {
     let resources = json!([{"scopeSpans": [{"spans": [{"name": "s"}]}]}]);
-    let saved = read(&json!({"batches": resources})).unwrap();
-    assert_eq!(saved.resource_spans[0].scope_spans[0].spans[0].name, "s");
+    for saved in [
+        json!({"batches": resources}),
+        json!({"trace": {"resourceSpans": resources}, "metrics": {}}),
+        json!({"resourceSpans": resources, "trace": {}}),
+    ] {
+        let request = read(&saved).unwrap();
+        assert_eq!(request.resource_spans[0].scope_spans[0].spans[0].name, "s", "{saved}");
+    }
 }
 
 #[test]
