@@ -11,13 +11,14 @@ use std::{
 };
 
 use clap::Args;
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 use skein_engine::{
     clock::{Clock, Stopwatch, SystemClock},
     error::{Error, ErrorKind, Result},
 };
+use tokio::sync::Semaphore;
 
 use super::{
     access::{Access, AccessArguments, without_password},
@@ -32,6 +33,9 @@ const ENDPOINT_VARIABLE: &str = "SKEIN_OTLP_URL";
 const ENDPOINT_DEFAULT: &str = "http://127.0.0.1:4318";
 /// Largest request. Receivers take 4 MiB over gRPC unless they are told otherwise.
 const REQUEST_BYTES_MAX: usize = 4_000_000;
+/// A cluster answers only after its log is in the bucket, a tenth of a second later. So small
+/// requests must be sent many at a time. Large ones must not, or they would run into rate limits.
+const AT_ONCE_DEFAULT: AtOnce = AtOnce { requests: 64, bytes: 2 * REQUEST_BYTES_MAX as u32 };
 /// The most bytes of pipes and standard input that are kept in memory, if the input must be read
 /// twice.
 const KEPT_BYTES_MAX: usize = 1 << 30;
@@ -40,6 +44,19 @@ const SHOWN_MISTAKES_MAX: usize = 10;
 /// Metrics queries without times read only this much of the latest time.
 const OLD: Duration = Duration::from_secs(3600);
 const DAY_NANOS: u64 = 86_400_000_000_000;
+
+/// The most requests that wait for their answers, and their greatest size together.
+#[derive(Clone, Copy)]
+struct AtOnce {
+    requests: usize,
+    bytes: u32,
+}
+
+impl AtOnce {
+    fn requests(requests: usize) -> Self {
+        Self { requests: requests.max(1), bytes: u32::MAX }
+    }
+}
 
 /// Arguments of `skein load`.
 #[derive(Args)]
@@ -65,9 +82,9 @@ pub struct Arguments {
     /// span ends now, and the traces get new ids. So the same file can be loaded again and again.
     #[arg(long)]
     shift_to_now: bool,
-    /// Requests at the same time.
-    #[arg(long, default_value_t = 2)]
-    connections: usize,
+    /// Requests at the same time. Default: up to 64, with 8 MB together.
+    #[arg(long)]
+    connections: Option<usize>,
     /// Compression of requests.
     #[arg(long, value_enum, default_value_t)]
     compress: Compression,
@@ -142,7 +159,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     let summary = send_all(
         &sender,
         payloads,
-        arguments.connections,
+        arguments.connections.map_or(AT_ONCE_DEFAULT, AtOnce::requests),
         arguments.rate,
         renewal,
         &wrong,
@@ -410,7 +427,16 @@ pub async fn send(
     renewal: Option<Renewal>,
     report: &(dyn Fn(&Summary) + Sync),
 ) -> Result<Summary> {
-    send_all(sender, payloads, connections, rate, renewal, &|_, error| Err(error), report).await
+    send_all(
+        sender,
+        payloads,
+        AtOnce::requests(connections),
+        rate,
+        renewal,
+        &|_, error| Err(error),
+        report,
+    )
+    .await
 }
 
 /// Works like [`send`]. If a request or some of its spans are refused for good, `refused` decides
@@ -418,7 +444,7 @@ pub async fn send(
 async fn send_all(
     sender: &Sender,
     payloads: impl Iterator<Item = Result<Payload>>,
-    connections: usize,
+    at_once: AtOnce,
     rate: Option<u64>,
     renewal: Option<Renewal>,
     refused: &(dyn Fn(&Payload, Error) -> Result<()> + Sync),
@@ -433,7 +459,8 @@ async fn send_all(
         });
         let due = rate.map(|rate| Duration::from_secs_f64(scheduled as f64 / rate.max(1) as f64));
         scheduled += payload.as_ref().map_or(0, Payload::span_count);
-        async move {
+        let bytes = payload.as_ref().map_or(0, Payload::len).min(at_once.bytes as usize);
+        let sending = async move {
             let payload = payload?;
             if let Some(wait) = due.and_then(|due| due.checked_sub(watch.elapsed())) {
                 otlp::pause(wait).await;
@@ -451,8 +478,10 @@ async fn send_all(
                 refused(&payload, Error::invalid(why))?;
             }
             Ok(Some((payload.span_count(), payload.len() as u64, sent)))
-        }
+        };
+        (bytes as u32, sending)
     });
+    let room = &Semaphore::new(at_once.bytes as usize);
     let none = Summary {
         spans: 0,
         rejected_spans: 0,
@@ -462,7 +491,9 @@ async fn send_all(
         elapsed: Duration::ZERO,
     };
     futures::stream::iter(sends)
-        .buffer_unordered(connections.max(1))
+        .then(|(bytes, sending)| async move { (room.acquire_many(bytes).await, sending) })
+        .map(|(taken, sending)| sending.inspect(move |_| drop(taken)))
+        .buffer_unordered(at_once.requests)
         .try_fold(none, |mut summary, sent| {
             if let Some((spans, bytes, sent)) = sent {
                 summary.spans += spans.saturating_sub(sent.rejected_spans);
