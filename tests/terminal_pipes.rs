@@ -151,6 +151,26 @@ fn every_kind_of_query_has_every_format() {
 }
 
 #[test]
+fn data_formats_say_what_is_left_out() {
+    let shop = Shop::start();
+    let spans = (3..8).map(|id| otlp::span([1; 16], id, 1, "SELECT", START, MILLI)).collect();
+    let request = otlp::request("till", spans);
+    wait(shop.0.client().send(Transport::Grpc, Compression::None, TENANT, &request)).unwrap();
+    for format in ["csv", "json", "arrow"] {
+        let said = |arguments: &[&str]| {
+            stderr(&shop.run(&[&["query", "--format", format], arguments].concat()))
+        };
+        let few_spans = said(&["{ }"]);
+        assert!(few_spans.contains("lacks 3 matching spans (--spss)"), "{format}: {few_spans}");
+        let few_traces = said(&["{ }", "--limit=1", "--spss=9"]);
+        assert!(few_traces.contains("the newest 1 trace (--limit)"), "{format}: {few_traces}");
+        assert_eq!(said(&["{ }", "--spss=9"]), "", "{format}");
+    }
+    let empty = stderr(&shop.run(&["query", r#"{ name =~ "cart" }"#, "--format=csv"]));
+    assert!(empty.contains("compares the whole text"), "{empty}");
+}
+
+#[test]
 fn a_match_has_its_name_and_the_reason_of_its_failure() {
     let shop = Shop::start();
     let text = shop.succeed(&["query", "{ status = error }"]);

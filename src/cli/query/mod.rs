@@ -166,14 +166,50 @@ impl Question {
             .collect())
     }
 
-    /// Asks and returns the answer as columns. Errors: as [`table`](Self::table).
-    async fn batch(&self, api: &Api) -> Result<RecordBatch> {
+    /// Returns the reason why `answer` is empty or has an empty column, or None if it is not or no
+    /// reason is found.
+    async fn advice(&self, api: &Api, query: &Query, answer: &Value) -> Option<String> {
+        // If the query found nothing, the table is a single line without a heading.
+        if self.render(query, answer, Screen::PLAIN).lines().count() > 1 {
+            return absence::unknown_attribute(api, self, query, answer).await;
+        }
+        match api.advice_without_spans().await {
+            Some(advice) => Some(advice),
+            None => absence::reason(api, self).await,
+        }
+    }
+
+    /// Asks and returns the answer in `format`. Remarks about it go to standard error. Errors: as
+    /// [`table`](Self::table).
+    async fn formatted(&self, api: &Api, format: Format, screen: Screen) -> Result<Vec<u8>> {
         let query = traceql::parse(&self.query)?;
-        let answer = self.answer(api, &query).await?;
-        match kind_of(&query) {
+        let (answer, json) = match format {
+            Format::Json => {
+                let json = self.json(api).await?;
+                (parsed(&json)?, json)
+            }
+            _ => (self.answer(api, &query).await?, Bytes::new()),
+        };
+        // JSON is for programs, which would only wait longer for advice.
+        let advice = match format {
+            Format::Json => None,
+            _ => self.advice(api, &query, &answer).await,
+        };
+        // A table says in its own lines what it leaves out.
+        let cut = search::left_out(&answer, self.limit).filter(|_| format != Format::Table);
+        for remark in advice.into_iter().chain(cut) {
+            eprintln!("skein: {remark}");
+        }
+        let batch = || match kind_of(&query) {
             Kind::Search => search::batch(&answer),
             Kind::Series => series::batch(&answer),
             Kind::Comparison => comparison::batch(&answer, &query),
+        };
+        match format {
+            Format::Table => Ok(self.render(&query, &answer, screen).into_bytes()),
+            Format::Json => Ok([&json[..], b"\n"].concat()),
+            Format::Csv => csv(&batch()?),
+            Format::Arrow => arrow_stream(&batch()?),
         }
     }
 
@@ -279,32 +315,9 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     if format == Format::Arrow && arguments.output.is_none() {
         output::refuse_terminal("arrow")?;
     }
-    let shown = match (arguments.explain, format) {
-        (Some(how), _) => question.explain(&api, how).await?.to_vec(),
-        (None, Format::Table) => {
-            let query = traceql::parse(&question.query)?;
-            let answer = question.answer(&api, &query).await?;
-            let table = question.render(&query, &answer, screen);
-            // If the query found nothing, the table is a single line without a heading.
-            let advice = match table.lines().count() {
-                1 => match api.advice_without_spans().await {
-                    Some(advice) => Some(advice),
-                    None => absence::reason(&api, &question).await,
-                },
-                _ => absence::unknown_attribute(&api, &question, &query, &answer).await,
-            };
-            if let Some(advice) = advice {
-                eprintln!("skein: {advice}");
-            }
-            table.into_bytes()
-        }
-        (None, Format::Json) => {
-            let mut json = question.json(&api).await?.to_vec();
-            json.push(b'\n');
-            json
-        }
-        (None, Format::Csv) => csv(&question.batch(&api).await?)?,
-        (None, Format::Arrow) => arrow_stream(&question.batch(&api).await?)?,
+    let shown = match arguments.explain {
+        Some(how) => question.explain(&api, how).await?.to_vec(),
+        None => question.formatted(&api, format, screen).await?,
     };
     output::warn_of_file_name::<Format>(arguments.output.as_deref());
     let mut out = Output::open(arguments.output)?;

@@ -257,6 +257,23 @@ pub fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: Screen)
     out
 }
 
+/// Returns a remark if `limit` or the limit of spans per spanset may have kept matches out of
+/// `answer`.
+pub fn left_out(answer: &Value, limit: Option<u32>) -> Option<String> {
+    let traces = matches(answer);
+    let mut remarks = Vec::new();
+    if !traces.is_empty() && traces.len() >= limit.unwrap_or(LIMIT_DEFAULT) as usize {
+        let newest = table::count(traces.len() as u64, "trace");
+        remarks.push(format!("there may be more than the newest {newest} (--limit)"));
+    }
+    let more: u64 = traces.iter().map(|(_, more)| more).sum();
+    if more > 0 {
+        remarks.push(format!("the answer lacks {} (--spss)", table::count(more, "matching span")));
+    }
+    let all = "For all matches: skein sql \"SELECT * FROM traceql('QUERY')\"";
+    (!remarks.is_empty()).then(|| format!("{}. {all}", remarks.join(", and ")))
+}
+
 /// Returns a row for each matching span, with a column for each attribute that the answer has. Such
 /// a column has the type of its values, or text if they differ.
 pub fn batch(answer: &Value) -> Result<RecordBatch> {
