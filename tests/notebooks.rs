@@ -101,6 +101,14 @@ fn the_package_is_typed() {
 }
 
 #[test]
+fn the_package_passes_its_linter() {
+    let Some(package) = Package::install("the_package_passes_its_linter") else { return };
+    let mut command = package.python_command();
+    command.args(["-m", "ruff", "check", "--no-cache", "."]).current_dir(notebooks());
+    package.check("ruff", &mut command);
+}
+
+#[test]
 fn the_package_does_not_send_derived_columns() {
     let source = std::fs::read_to_string(notebooks().join("skein/outgoing.py")).unwrap();
     let (_, list) = source.split_once("DERIVED = (").unwrap();

@@ -12,7 +12,7 @@ use crate::harness::{PATIENCE, until};
 use crate::ports::free_port;
 
 /// The Python packages that the tests need, with the versions for which the tests were written.
-const PYTHON_PACKAGES: [&str; 18] = [
+const PYTHON_PACKAGES: [&str; 19] = [
     "moto[server]==5.2.5",
     "pyarrow==26.0.1",
     "duckdb==2.0.0",
@@ -30,6 +30,7 @@ const PYTHON_PACKAGES: [&str; 18] = [
     "opentelemetry-proto==1.45.2",
     "pytest==9.2.0",
     "mypy==2.4.1",
+    "ruff==0.17.8",
     "flit_core==4.2.0",
     // Exporters.
     "opentelemetry-exporter-otlp-proto-grpc==1.45.2",

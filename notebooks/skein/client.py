@@ -7,8 +7,8 @@ import os
 import re
 import time
 import warnings
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from . import comparison, errors, outgoing, quantiles, times, values
+from . import absence, comparison, errors, outgoing, quantiles, times, values
 from .access import Access
 from .tables import Table, arrow_of
 from .times import Duration, Time, seconds_of
@@ -112,20 +112,39 @@ class Client:
         """Returns the spans that a TraceQL search finds, one row per span: all matches, or the newest `limit` of them.
 
         Has all columns of `spans` (or those named in `columns`) and `spanset`, the number of the spanset in its trace. With `start`, only traces that
-        overlap the window from there to `end`, or to now: `start="1h"` is the last hour.
+        overlap the window from there to `end`, or to now: `start="1h"` is the last hour. If nothing matches because of a wrong name or text, a warning
+        says what was probably meant; finding that takes a few more searches.
         """
-        for condition in _WITHOUT_UNIT.findall(query):
-            warnings.warn(f"{condition} is about nanoseconds: write the unit too, such as 100ms or 1.5s", stacklevel=2)
+        _warn_of_units(query)
+        found = self._matches(query, start, end, columns, limit)
+        if found.num_rows > 0 or limit == 0:
+            return found
+        if start is not None and end is not None and times.is_same(start, end):
+            # Only warn: such a window is a valid way to find the traces that were running at one moment.
+            warnings.warn(_NO_LENGTH, stacklevel=2)
+        else:
+            self._warn(lambda spans: absence.reason(query, spans), start, end)
+        return found
+
+    def _matches(self, query: str, start: Time | None, end: Time | None, columns: Sequence[str] | str | None, limit: int | None = None) -> pa.Table:
         newest = "" if limit is None else f" ORDER BY start_time DESC LIMIT {int(limit)}"
         try:
-            found = self.sql(f"SELECT {_columns(columns)} FROM traceql({_arguments(query, start, end)}){newest}")
+            return self.sql(f"SELECT {_columns(columns)} FROM traceql({_arguments(query, start, end)}){newest}")
         except errors.InvalidRequest as problem:
             # The server names its function for SQL.
             raise errors.InvalidRequest(str(problem).replace("traceql_metrics()", "metrics()")) from None
-        # Only warn: such a window is a valid way to find the traces that were running at one moment.
-        if found.num_rows == 0 and start is not None and end is not None and times.is_same(start, end):
-            warnings.warn(_NO_LENGTH, stacklevel=2)
-        return found
+
+    def _warn(self, advice_of: Callable[[absence.Spans], str | None], start: Time | None, end: Time | None) -> None:
+        """Warns the caller's caller, if `advice_of` finds a mistake by looking at the spans from `start` to `end`."""
+
+        def have(condition: str) -> bool:
+            return len(self.sql(f"SELECT 1 FROM traceql({_arguments('{ ' + condition + ' }', start, end)}) LIMIT 1")) > 0
+
+        # The answer is there already. It must not be lost because the search for advice fails.
+        with suppress(errors.SkeinError):
+            advice = advice_of(absence.Spans(have, lambda: self.sql("SELECT * FROM spans LIMIT 0").column_names))
+            if advice:
+                warnings.warn(advice, stacklevel=3)
 
     def metrics(self, query: str, start: Time | None = None, end: Time | None = None, step: float | str | timedelta | None = None) -> pa.Table:
         """Returns the series of a TraceQL metrics query, with one row per series and interval of `step` (seconds, text such as `"1m"`, or a `timedelta`).
@@ -144,7 +163,13 @@ class Client:
             if start is None:
                 raise errors.InvalidRequest("a step needs a window: pass a start too, such as start='1h'")
             arguments += ", " + _text(_step(values.plain(step)))
-        return quantiles.without_empty_intervals(query, self.sql(f"SELECT * FROM traceql_metrics({arguments}) ORDER BY time"))
+        _warn_of_units(query)
+        found = self.sql(f"SELECT * FROM traceql_metrics({arguments}) ORDER BY time")
+        if not pc.any(pc.not_equal(found["value"], 0)).as_py():
+            self._warn(lambda spans: absence.reason(query, spans), start, end)
+        elif empty := [name for name in found.column_names if found[name].null_count == found.num_rows]:
+            self._warn(lambda spans: absence.unknown_attribute(empty, spans), start, end)
+        return quantiles.without_empty_intervals(query, found)
 
     def compare(self, query: str, start: Time | None = None, end: Time | None = None) -> pa.Table:
         """Returns what distinguishes the selected spans from the others: a row per value of an attribute, the largest difference first.
@@ -201,12 +226,13 @@ class Client:
                 for batch in self._transport.tail(query, columns, lookback, patience):
                     yield _with_sorted_dictionaries(_plain(pa.Table.from_batches([batch])))
             return
+        _warn_of_units(query)
         wanted = None if columns is None else list(dict.fromkeys([*columns, "trace_id", "span_id", "spanset"]))
         seen: dict[tuple[str, str, int], float] = {}
         last_match = time.monotonic()
         while patience is None or time.monotonic() - last_match <= patience:
             asked, now = time.monotonic(), time.time()
-            found = self.traceql(query, now - lookback, now + 1, wanted)
+            found = self._matches(query, now - lookback, now + 1, wanted)
             ids = list(zip(*(found.column(name).to_pylist() for name in ("trace_id", "span_id", "spanset"))))
             new = [at for at, id in enumerate(ids) if id not in seen]
             seen.update((id, asked) for id in ids)
@@ -250,6 +276,12 @@ def _advice_for_python() -> Iterator[None]:
             if advice in str(problem):
                 raise errors.InvalidRequest(str(problem).replace(advice, for_python)) from None
         raise
+
+
+def _warn_of_units(query: str) -> None:
+    """Warns the caller's caller of durations without a unit."""
+    for condition in _WITHOUT_UNIT.findall(query):
+        warnings.warn(f"{condition} is about nanoseconds: write the unit too, such as 100ms or 1.5s", stacklevel=3)
 
 
 def _plain(table: pa.Table) -> pa.Table:

@@ -18,7 +18,7 @@ class Nothing:
     """A server without spans."""
 
     def batches(self, sql: str, parameters: Parameters | None) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
-        return pa.schema([]), iter(())
+        return pa.schema([("value", pa.float64())]), iter(())
 
     def write(self, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> int:
         return 0
@@ -27,8 +27,16 @@ class Nothing:
         pass
 
 
+class OneRow(Nothing):
+    """A server that answers each question with one row."""
+
+    def batches(self, sql: str, parameters: Parameters | None) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
+        row = pa.record_batch({"value": [1.0]})
+        return row.schema, iter([row])
+
+
 def test_a_duration_without_a_unit_is_named(recwarn: pytest.WarningsRecorder) -> None:
-    client = skein.Client(Nothing())
+    client = skein.Client(OneRow())
     for meant in ("{ duration > 100ms }", "{ duration > 0 }", "{ duration > 2000000000 }", "{ span.duration > 100 }", "{ duration > 1.5s }"):
         client.traceql(meant)
     assert not recwarn.list
@@ -38,7 +46,7 @@ def test_a_duration_without_a_unit_is_named(recwarn: pytest.WarningsRecorder) ->
 
 
 def test_rough_quantiles_are_named(recwarn: pytest.WarningsRecorder) -> None:
-    client = skein.Client(Nothing())
+    client = skein.Client(OneRow())
     quantile = "{ } | quantile_over_time(duration, .95)"
     client.metrics(f"{quantile} with (exact=true)")
     assert not recwarn.list

@@ -1,0 +1,80 @@
+"""Finds out why a TraceQL query matches nothing: an attribute that no span has, or a text that is only a part of the stored ones."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+
+#: The most fields of a query that are looked at. Each costs a few searches.
+_FIELDS_MAX = 4
+_TEXT = r'"(?:[^"\\]|\\.)*"|`[^`]*`'
+_ATTRIBUTE = r"(?:span|resource|event|link|instrumentation)?\.[A-Za-z_][\w.\-/]*"
+_INTRINSIC = r"(?:\w+:)?(?:name|rootName|rootService|rootServiceName|statusMessage)"
+#: A field, with the text that it is compared with, if any. Other texts and comments match too, so that nothing in them is taken for a field.
+_FIELD = re.compile(rf"{_TEXT}|//[^\n]*|(?<![\w.:])(?P<field>{_ATTRIBUTE}|{_INTRINSIC})(?![\w.\"])(?:\s*(?P<op>=~|=)\s*(?P<text>{_TEXT}))?")
+_SCOPES = ("resource", "span", "event")
+
+
+@dataclass(frozen=True)
+class Spans:
+    """The spans in the time range of a query."""
+
+    #: Returns true if a span meets a TraceQL condition.
+    have: Callable[[str], bool]
+    #: Returns the columns of `spans`. Attributes are among them, with their scopes.
+    columns: Callable[[], Sequence[str]]
+
+
+def reason(query: str, spans: Spans) -> str | None:
+    """Returns the first mistake in `query` that keeps it from matching, with what was probably meant. Returns None if none is found."""
+    if not spans.have("true"):
+        return "there are no spans in this time; sql('SELECT min(start_time), max(end_time) FROM spans') tells when there are some"
+    for found in _fields(query):
+        field, text = found["field"], found["text"]
+        if "." in field and not spans.have(f"{field} != nil"):
+            return _unknown(field, spans)
+        if text and not spans.have(found[0]):
+            return _other_text(field, found["op"], text, spans)
+    return None
+
+
+def unknown_attribute(fields: Sequence[str], spans: Spans) -> str | None:
+    """Returns advice on the first of `fields` that is an attribute which no span has, or None if there is no such field."""
+    attributes = [field for field in fields if re.fullmatch(_ATTRIBUTE, field)][:_FIELDS_MAX]
+    return next((_unknown(field, spans) for field in attributes if not spans.have(f"{field} != nil")), None)
+
+
+def _fields(query: str) -> Iterator[re.Match[str]]:
+    fields = (found for found in _FIELD.finditer(query) if found["field"])
+    return (found for found, _ in zip(fields, range(_FIELDS_MAX)))
+
+
+def _unknown(field: str, spans: Spans) -> str:
+    name = field.partition(".")[2]
+    in_other_scopes = (f"{scope}.{name}" for scope in _SCOPES)
+    meant = next((other for other in in_other_scopes if other != field and spans.have(f"{other} != nil")), None)
+    if meant is None:
+        attributes = [column for column in spans.columns() if "." in column and column != field]
+        meant = next(iter(difflib.get_close_matches(field, attributes, 1, 0.75)), None)
+    return f"no span has the attribute {field}" + (f": did you mean {meant}?" if meant else "")
+
+
+def _other_text(field: str, op: str, text: str, spans: Spans) -> str:
+    """Returns advice on a comparison that no span meets. `text` has its quotes."""
+    missing = f"no span has {field} {op} {text}"
+    quote, inner = text[0], text[1:-1]
+    if op == "=~":
+        inner = inner.removeprefix("^").removesuffix("$")
+        pattern = f"({inner})" if "|" in inner else inner
+    elif "\\" in inner:
+        return missing
+    else:
+        # Brackets need no backslash, which the two kinds of quotes would read differently.
+        pattern = re.sub(r"[.+*?(){}|$]", r"[\g<0>]", inner)
+    for candidate in (f".*{pattern}.*", f"(?i).*{pattern}.*"):
+        condition = f"{field} =~ {quote}{candidate}{quote}"
+        if spans.have(condition):
+            return f"{missing}, because {op} compares the whole text and its case: did you mean {condition}?"
+    return missing

@@ -1,0 +1,44 @@
+"""Tests that an empty answer comes with its reason."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+import pytest
+
+import skein
+
+Connect = Callable[[str], skein.Client]
+
+
+@pytest.mark.parametrize(
+    ("query", "advice"),
+    [
+        ('{ name =~ "travel" }', 'did you mean name =~ ".*travel.*"?'),
+        ("{ kind = server && name =~ `^TRAVEL|nothing$` }", "did you mean name =~ `(?i).*(TRAVEL|nothing).*`?"),
+        ('{ resource.service.name = "travel-service" }', 'did you mean resource.service.name =~ ".*travel-service.*"?'),
+        ('{ span.service.name = "ts-travel-service" }', "no span has the attribute span.service.name: did you mean resource.service.name?"),
+        ('{ resource.servce.name = "ts-travel-service" }', "did you mean resource.service.name?"),
+        ('{ name = "a (span.wrong) name" }', 'no span has name = "a (span.wrong) name"'),
+    ],
+)
+def test_a_search_that_finds_nothing_names_its_mistake(connect: Connect, query: str, advice: str) -> None:
+    with pytest.warns(UserWarning, match=re.escape(advice) + "$"):
+        assert connect("trainticket").traceql(query).num_rows == 0
+
+
+def test_a_right_search_that_finds_nothing_has_no_warning(connect: Connect, recwarn: pytest.WarningsRecorder) -> None:
+    assert connect("trainticket").traceql('{ resource.service.name = "ts-travel-service" && duration > 1000h }').num_rows == 0
+    assert not [warning for warning in recwarn if warning.category is UserWarning]
+
+
+def test_a_time_without_spans_is_named(connect: Connect) -> None:
+    with pytest.warns(UserWarning, match="there are no spans in this time"):
+        connect("trainticket").traceql("{ }", "2001-01-01", "2001-01-02")
+
+
+@pytest.mark.parametrize("query", ['{ span.service.name = "ts-travel-service" } | rate()', "{ } | rate() by (span.service.name)"])
+def test_metrics_name_an_attribute_that_no_span_has(connect: Connect, query: str) -> None:
+    with pytest.warns(UserWarning, match="did you mean resource.service.name"):
+        connect("trainticket").metrics(query)
