@@ -16,6 +16,8 @@ const ROUNDS = Number(process.env.ROUNDS ?? 10);
 const SPANS = Number(process.env.SPANS ?? 2_000_000);
 /** Spans in a second of the shop for each checkout in it, with the pages that belong to it. */
 const SPANS_OF_CHECKOUT = 80;
+/** The time that the browser gets to open an empty page, and to end the one before it. */
+const SETTLE_MS = 1000;
 const ARGS = ["--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update"];
 const PARTS = process.argv.slice(2);
 const isWanted = (part) => PARTS.length === 0 || PARTS.includes(part);
@@ -79,13 +81,15 @@ async function newPage() {
   const page = await browser.newPage({ viewport: { width: 1440, height: 900 } });
   // A busy machine shall give bad figures, not none.
   page.setDefaultTimeout(180_000);
+  // A new page has a profile and processes of its own. Starting them is no part of loading an address.
+  await page.waitForTimeout(SETTLE_MS);
   return page;
 }
 
 /** Medians of when the signs are there after a page was opened by a browser that has none of its files. */
-async function opened(path, signs, rounds = ROUNDS) {
+async function opened(path, signs) {
   const found = [];
-  for (let round = 0; round < rounds; round++) {
+  for (let round = 0; round < ROUNDS; round++) {
     const page = await newPage();
     await page.addInitScript(watch, signs);
     await page.goto(server + path);
@@ -180,11 +184,11 @@ async function measureSearch() {
   await page.close();
 }
 
-async function measureTrace(count, most, rounds = ROUNDS) {
+async function measureTrace(count, most) {
   const traceId = roll.hex(32);
   await send(receiver, nightlyRun(roll, { start: now - 3 * 3_600_000, traceId, count }));
   const signs = { rows: ".row:not([hidden])", all: ".legend", headline: ".why h2" };
-  const seen = await opened(`/ui/trace/${traceId}`, signs, rounds);
+  const seen = await opened(`/ui/trace/${traceId}`, signs);
   const name = `trace of ${count.toLocaleString("en-US")} spans`;
   if (most.headline) tell(`${name}: link to headline`, seen.headline, most.headline);
   if (most.rows) tell(`${name}: first rows`, seen.rows, most.rows);
@@ -256,7 +260,7 @@ try {
     await measureTrace(300, { headline: 200 });
     await measureTrace(100_000, { rows: 250, all: 600 });
   }
-  if (isWanted("large")) await measureUse(await measureTrace(1_000_000, { rows: 400, all: 3000 }, 3));
+  if (isWanted("large")) await measureUse(await measureTrace(1_000_000, { rows: 400, all: 3000 }));
   console.log(`\nload ${loadavg()[0].toFixed(1)}`);
 } finally {
   await browser.close();

@@ -258,6 +258,16 @@ test("a mistake is mended with what the server suggests, functions included", as
   await page.getByRole("region", { name: "Query 1" }).getByRole("region", { name: "Series" }).waitFor();
 });
 
+test("the table of traces follows the selection", async () => {
+  const failed = "0,8000000000000000,0,8000000000000000,error";
+  await open(`/ui/search?as=traces&sel=${failed}&sort=error_count`);
+  const traces = page.getByRole("region", { name: "Traces" });
+  await traces.getByRole("heading", { name: "Traces of selected spans" }).waitFor();
+  // Traces without errors would come first.
+  const errors = traces.locator("tbody tr").first().getByRole("cell").nth(5);
+  assert.ok(Number(await errors.innerText()) > 0);
+});
+
 test("a drag zooms a plot, and a series leads to its spans", async () => {
   await open("/ui/search?as=series");
   const series = page.getByRole("region", { name: "Series" });

@@ -110,29 +110,36 @@ export interface Overview {
 
 /** If requests fill less than this part of the time, the page shows that part alone. */
 const SPARSE = 1 / 3;
+/** If requests fill less than this part of the time, changes are looked for again, in that part alone. */
+const FULL = 0.9;
 
 /**
- * Asks for all that the first page shows, and passes on each answer when it comes. After the services the other
- * questions are sent at once, so that the server works while the browser draws. Under `name`, the server can be asked
- * for the cost of the first statement while it runs.
+ * Asks for all that the first page shows, and passes on each answer when it comes. Changes need two statements in a
+ * row, so they are asked for at the start. After the services the other questions are sent at once, so that the server
+ * works while the browser draws. Under `name`, the server can be asked for the cost of the first statement while it
+ * runs.
  */
 export async function askAll(asked: Range, signal: AbortSignal, name: string, show: (part: Overview) => void) {
-  const all = await services(asked, signal, name);
+  // Without these answers, their parts of the page stay empty.
+  const ignore = () => {};
+  const asking = services(asked, signal, name);
+  const early = changed(asked, signal);
+  early.catch(ignore);
+  const all = await asking;
   if (all.length === 0) {
     show({ services: all, latest: await latest(signal), problem: "" });
     return;
   }
   // A new server has seen some minutes of the hour: changes are looked for there, and lines show them.
   const busy = filled(all, asked);
-  const isSparse = busy.to - busy.from < SPARSE * (asked.to - asked.from);
+  const share = (busy.to - busy.from) / (asked.to - asked.from);
+  const isSparse = share < SPARSE;
   const within = isSparse ? busy : asked;
   const near = isSparse ? services(busy, signal) : all;
-  changed(busy, signal).then(
+  (share < FULL ? changed(busy, signal) : early).then(
     (changes) => show({ changes, changesProblem: "" }),
     (error) => show({ changesProblem: problemText(error) }),
   );
-  // Without these answers, their parts of the page stay empty.
-  const ignore = () => {};
   critical(within, signal).then((paths) => show({ paths }), ignore);
   slowest(within, signal).then((slow) => show({ slow }), ignore);
   errors(within, signal).then((failed) => show({ failed }), ignore);

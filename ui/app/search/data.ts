@@ -58,6 +58,11 @@ function matches(query: string, range: Range): string {
   return `(SELECT * FROM traceql(${text(query)}, ${times(range)}) WHERE start_time >= ${time(range.from)} AND start_time < ${time(range.to)})`;
 }
 
+/** The matches in a selection, or all if there is none, as the end of a statement. */
+function selected(query: string, range: Range, box: Box | null): string {
+  return matches(query, range) + (box ? ` WHERE ${inBox(box)}` : "");
+}
+
 export interface Points {
   length: number;
   /** Unix milliseconds. */
@@ -166,16 +171,15 @@ export async function rowsStatement(
 ): Promise<string> {
   const all = [...new Set([...FIXED, ...columns, order.column])];
   const list = await Promise.all(all.map(async (column) => `${await expression(column)} AS ${name(column)}`));
-  const where = box ? ` WHERE ${inBox(box)}` : "";
   const direction = order.isDescending ? "DESC" : "ASC";
-  return `SELECT ${list.join(", ")}, span_id FROM ${matches(query, range)}${where}
+  return `SELECT ${list.join(", ")}, span_id FROM ${selected(query, range, box)}
 ORDER BY ${name(order.column)} ${direction} NULLS LAST, span_id LIMIT ${limit}`;
 }
 
-export function tracesStatement(query: string, range: Range, order: Order, limit: number): string {
+export function tracesStatement(query: string, range: Range, box: Box | null, order: Order, limit: number): string {
   const columns = "trace_id, root_service_name, root_name, start_time, duration_nanos, span_count, error_count";
   const direction = order.isDescending ? "DESC" : "ASC";
-  return `SELECT ${columns} FROM traces WHERE trace_id IN (SELECT trace_id FROM ${matches(query, range)})
+  return `SELECT ${columns} FROM traces WHERE trace_id IN (SELECT trace_id FROM ${selected(query, range, box)})
 ORDER BY ${name(order.column)} ${direction} NULLS LAST, trace_id LIMIT ${limit}`;
 }
 

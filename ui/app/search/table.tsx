@@ -76,7 +76,8 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
     if (chosen.length === 0 && keptColumns(service)) adjust({ cols: keptColumns(service) });
   }, []);
 
-  const matches = !total ? null : areTraces ? total.traces : box ? countIn(total, box) : total.spans;
+  // The cells of a plot do not tell how many traces a selection has.
+  const matches = total && (areTraces ? (box ? null : total.traces) : box ? countIn(total, box) : total.spans);
   const longest = Math.max(...(rows ?? []).map((row) => Number(row.duration_nanos)), 1);
   const traceOf = (row: Row) =>
     go(place, "trace", areTraces ? {} : { span: String(row.span_id) }, String(row.trace_id));
@@ -151,9 +152,7 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
   return (
     <section class="card list" aria-label={areTraces ? "Traces" : "Spans"}>
       <header>
-        <h2>
-          {areTraces ? (place.params.sel ? "All traces, selected or not" : "Traces") : box ? "Selected spans" : "Spans"}
-        </h2>
+        <h2>{areTraces ? (box ? "Traces of selected spans" : "Traces") : box ? "Selected spans" : "Spans"}</h2>
         <span class="quiet">
           {rows && `${count(rows.length)}${matches === null ? "" : ` of ${count(matches)}`}, ${orderName}`}
         </span>

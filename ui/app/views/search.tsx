@@ -113,7 +113,7 @@ export function Search() {
   const order = parseOrder(place.params.sort ?? SLOWEST_FIRST);
   const statement = (limit: number) =>
     as === "traces"
-      ? Promise.resolve(tracesStatement(query, within, order, limit))
+      ? Promise.resolve(tracesStatement(query, within, box, order, limit))
       : rowsStatement(query, within, box, attributesAmong(columnsOf(chosen, named)), order, limit);
   return (
     <div class={`search${isBusy ? " waiting" : ""}`}>
@@ -198,7 +198,7 @@ export function Search() {
                 query={query}
                 range={within}
                 total={found}
-                box={as === "spans" ? box : null}
+                box={box}
                 order={order}
                 chosen={chosen}
                 named={named}
