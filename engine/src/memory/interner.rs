@@ -14,8 +14,9 @@ const SWEEP_VALUES_MIN: usize = 1024;
 
 /// Finds a value that is equal to a new one and still in use, so that both users can share it.
 ///
-/// The interner keeps no value alive. It forgets dropped values whenever the number of its values
-/// has doubled.
+/// A value is dropped with its last user. But its own bytes, such as those of a slice, are freed
+/// only when the interner looks for dropped values. It does so whenever the number of its
+/// values has doubled.
 #[derive(Debug)]
 pub struct Interner<T: ?Sized> {
     hasher: RandomState,

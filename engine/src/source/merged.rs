@@ -193,8 +193,6 @@ impl MergedSource {
                     let metrics = ScanMetrics::default();
                     let needs: (&[Column], &[EventColumn]) = (&FIRST_COLUMNS, &[]);
                     let rows = read_ranges(&source, &ranges, needs, &metrics, &held).await?;
-                    // Unpack the resources in this task. Below, one thread would do it for all.
-                    source.resources();
                     Ok((rows, metrics.snapshot()))
                 })
             })

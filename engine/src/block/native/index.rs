@@ -7,12 +7,11 @@
 
 use std::{
     collections::BTreeSet,
-    ops::{Deref, Range},
+    ops::Range,
     sync::{Arc, LazyLock, OnceLock},
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::pages::decompressed;
 use crate::{
@@ -238,57 +237,11 @@ impl TraceCursor<'_> {
     }
 }
 
-/// The resources of a block. They are unpacked when they are first needed, because many queries
-/// need none, or only those of a few blocks.
-#[derive(Debug)]
-pub struct Resources {
-    /// The compressed section, until it is unpacked. Its checksum was compared.
-    packed: Mutex<Bytes>,
-    /// The length of the unpacked section.
-    bytes: usize,
-    table: OnceLock<Shared>,
-}
-
-impl Resources {
-    /// Returns the table. If it cannot be unpacked although its checksum is right, it is empty, and
-    /// queries fail at the first span that refers to it.
-    pub fn unpacked(&self) -> &Shared {
-        self.table.get_or_init(|| {
-            let packed = std::mem::take(&mut *self.packed.lock());
-            let entries = unpack(RESOURCES, &packed, SECTION_BYTES_MAX as usize)
-                .and_then(|section| parse_entries(&section))
-                .inspect_err(
-                    |error| tracing::error!(%error, "the resources of a block are damaged"),
-                );
-            Shared::new(SharedKind::Resource, entries.unwrap_or_default())
-        })
-    }
-
-    /// Estimates the memory of the unpacked table, as if it shared no entry with other blocks.
-    pub fn memory_bytes(&self) -> usize {
-        self.table.get().map_or(self.bytes + self.bytes / 4, Shared::memory_bytes)
-    }
-}
-
-impl From<Shared> for Resources {
-    fn from(table: Shared) -> Self {
-        Self { packed: Mutex::default(), bytes: 0, table: table.into() }
-    }
-}
-
-impl Deref for Resources {
-    type Target = Shared;
-
-    fn deref(&self) -> &Shared {
-        self.unpacked()
-    }
-}
-
 /// A block's index in memory.
 #[derive(Debug)]
 #[allow(missing_docs)]
 pub struct BlockIndex {
-    pub resources: Resources,
+    pub resources: Shared,
     pub scopes: Shared,
     pub traces: TraceIndex,
     pub row_groups: Vec<RowGroup>,
@@ -330,17 +283,15 @@ impl BlockIndex {
     }
 
     /// Decodes the object `index` of a block. Errors: `Data` for any damage.
-    pub fn parse(bytes: &Bytes) -> Result<Self> {
+    pub fn parse(bytes: &[u8]) -> Result<Self> {
         let sections = Sections::parse(bytes)?;
         let keys = |kind| -> Result<BTreeSet<Box<str>>> {
             let section = sections.get(kind)?;
             let keys = parse_strings(&section)?.into_iter();
             Ok(keys.map(|key| String::from_utf8_lossy(key).into()).collect())
         };
-        let (packed, unpacked_bytes) = sections.packed(RESOURCES)?;
-        let packed = Mutex::new(bytes.slice_ref(packed));
         Ok(Self {
-            resources: Resources { packed, bytes: unpacked_bytes, table: OnceLock::new() },
+            resources: Shared::new(SharedKind::Resource, parse_entries(&sections.get(RESOURCES)?)?),
             scopes: Shared::new(SharedKind::Scope, parse_entries(&sections.get(SCOPES)?)?),
             traces: parse_traces(&sections.get(TRACES)?, &sections.get(TRACE_STARTS)?)?,
             row_groups: parse_row_groups(&sections.get(ROW_GROUPS)?)?,
@@ -406,12 +357,6 @@ impl<'a> Sections<'a> {
     }
 
     fn get(&self, kind: u32) -> Result<Bytes> {
-        let (packed, unpacked_bytes) = self.packed(kind)?;
-        unpack(kind, packed, unpacked_bytes)
-    }
-
-    /// Returns a compressed section after comparing its checksum, and its length when unpacked.
-    fn packed(&self, kind: u32) -> Result<(&'a [u8], usize)> {
         for entry in (0..self.count).map(|at| HEADER_BYTES + at * ENTRY_BYTES) {
             if u32_at(self.bytes, entry)? != kind {
                 continue;
@@ -432,14 +377,11 @@ impl<'a> Sections<'a> {
             if crc32fast::hash(packed) != checksum || raw_length > SECTION_BYTES_MAX {
                 return Err(damaged(&format!("section {kind} has a wrong checksum")));
             }
-            return Ok((packed, raw_length as usize));
+            return decompressed(packed, raw_length as usize)
+                .map_err(|e| damaged(&format!("section {kind}")).with_source(e));
         }
         Err(damaged(&format!("section {kind} is missing")))
     }
-}
-
-fn unpack(kind: u32, packed: &[u8], bytes_max: usize) -> Result<Bytes> {
-    decompressed(packed, bytes_max).map_err(|e| damaged(&format!("section {kind}")).with_source(e))
 }
 
 fn strings<'a>(strings: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
@@ -572,8 +514,7 @@ mod tests {
             resources: Shared::new(
                 SharedKind::Resource,
                 vec![b"\x0a\x00".to_vec().into(), Arc::default()],
-            )
-            .into(),
+            ),
             scopes: Shared::new(SharedKind::Scope, vec![]),
             traces: TraceIndex::of(&traces),
             row_groups: vec![RowGroup {
@@ -603,12 +544,10 @@ mod tests {
     }
 
     #[test]
-    fn resources_are_unpacked_on_demand_and_shared_between_blocks() {
+    fn resources_are_shared_between_blocks() {
         let bytes = sample().write().unwrap();
         let [one, other] = [(); 2].map(|()| BlockIndex::parse(&bytes).unwrap().resources);
-        assert!(one.memory_bytes() > 0 && one.table.get().is_none());
         assert!(Arc::ptr_eq(&one.entries()[0], &other.entries()[0]));
-        assert!(one.packed.lock().is_empty(), "the encoded index can be freed");
     }
 
     #[test]
@@ -680,12 +619,12 @@ mod tests {
     fn every_truncation_and_every_flipped_byte_is_noticed_or_harmless() {
         let bytes = sample().write().unwrap();
         for length in 0..bytes.len() {
-            assert!(BlockIndex::parse(&bytes.slice(..length)).is_err(), "cut to {length}");
+            assert!(BlockIndex::parse(&bytes[..length]).is_err(), "cut to {length}");
         }
         for at in 0..bytes.len() {
             let mut damaged = bytes.to_vec();
             damaged[at] ^= 0x55;
-            if let Ok(index) = BlockIndex::parse(&damaged.into()) {
+            if let Ok(index) = BlockIndex::parse(&damaged) {
                 assert_eq!(index.resources.entries(), sample().resources.entries(), "byte {at}");
             }
         }

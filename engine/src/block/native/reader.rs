@@ -22,7 +22,6 @@ use parquet::{
 use super::{
     footer::Footer,
     index::BlockIndex,
-    put::SMALL_BLOCK_BYTES,
     row_group::{FetchedColumns, known_presence},
     writer::rows_of,
 };
@@ -86,11 +85,6 @@ impl BlockReader {
         let (footer, index) = parse().map_err(|e| e.context(doing()))?;
         if footer.metadata.num_row_groups() != index.row_groups.len() {
             return Err(Error::data("footer and index name different row groups").context(doing()));
-        }
-        // Packed resources keep the whole encoded index in memory, and that of a large block is
-        // larger than its resources.
-        if meta.data_bytes > SMALL_BLOCK_BYTES {
-            index.resources.unpacked();
         }
         let _memory = Reservation::default();
         Ok(Self { meta, store, footer, index, _memory, bytes_per_wait: 0 })
