@@ -1,8 +1,9 @@
 //! The error type of the engine. Callers decide by [`Error::kind`], never by the text.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use datafusion::common::DataFusionError;
+use tokio::task::JoinError;
 
 /// The result of an engine call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -202,13 +203,21 @@ fn with_kind(cause: &(dyn std::error::Error + 'static)) -> Option<Error> {
     if let Some(own) = cause.downcast_ref::<Error>() {
         return Some(Error::new(own.kind(), own.to_string()));
     }
+    if failed_task(cause).is_some_and(JoinError::is_cancelled) {
+        return Some(Error::unavailable("the process that ran the query is stopping"));
+    }
     match cause.downcast_ref()? {
         DataFusionError::ResourcesExhausted(message) => Some(Error::exhausted(message.clone())),
-        DataFusionError::ExecutionJoin(task) if task.is_cancelled() => {
-            Some(Error::unavailable("the process that ran the query is stopping"))
-        }
         _ => None,
     }
+}
+
+/// Returns `error` as that of a task that has panicked or was cancelled, if it is one. DataFusion
+/// puts it into an `Arc` if several partitions get it.
+pub(crate) fn failed_task<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> Option<&'a JoinError> {
+    error.downcast_ref().or_else(|| error.downcast_ref::<Arc<JoinError>>().map(Arc::as_ref))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use datafusion::common::{Column, DataFusionError, SchemaError};
 use super::advice::advice;
 use crate::{
     clock::{nanos, parse_duration},
-    error::{Error, ErrorKind},
+    error::{Error, ErrorKind, failed_task},
 };
 
 /// Converts an error of planning or running a user's statement.
@@ -214,12 +214,14 @@ fn kind_of(error: &DataFusionError) -> Option<ErrorKind> {
     }
 }
 
-/// Returns the kind of an error inside another one. Our own errors have a kind. Others come from
-/// libraries that parse user input, such as regular expressions.
+/// Returns the kind of an error inside another one. Our own errors have a kind, and a failed task is
+/// never the user's fault. Others come from libraries that parse user input, such as regular
+/// expressions.
 fn kind_of_source(source: &(dyn std::error::Error + Send + Sync + 'static)) -> Option<ErrorKind> {
     match (source.downcast_ref::<Error>(), source.downcast_ref::<DataFusionError>()) {
         (Some(error), _) => Some(error.kind()),
         (_, Some(error)) => kind_of(error),
+        _ if failed_task(source).is_some() => None,
         _ => Some(ErrorKind::Invalid),
     }
 }
@@ -285,6 +287,18 @@ mod tests {
             "too big",
         );
         check(DataFusionError::Internal("a bug".into()), ErrorKind::Internal, "");
+    }
+
+    #[tokio::test]
+    async fn a_failed_task_is_not_the_users_mistake() {
+        let cancelled = tokio::spawn(std::future::pending::<()>());
+        cancelled.abort();
+        let panicked = tokio::spawn(async { panic!("a bug") });
+        for (task, kind) in [(cancelled, ErrorKind::Unavailable), (panicked, ErrorKind::Internal)] {
+            let Err(error) = task.await else { panic!("the task has not failed") };
+            let error = DataFusionError::External(Box::new(std::sync::Arc::new(error)));
+            assert_eq!(sql_error(error.context("Join Error")).kind(), kind);
+        }
     }
 
     #[test]
