@@ -151,6 +151,43 @@ fn every_kind_of_query_has_every_format() {
 }
 
 #[test]
+fn a_tenant_that_the_server_ignores_is_named_once() {
+    let shop = Shop::with(json!({ "multitenancy_enabled": false }));
+    let addresses = shop.0.client().addresses;
+    let file = harness::tests_dir().join("data/nodedb.otlp.zst");
+    let file = file.to_str().unwrap();
+    for arguments in [
+        &["query", "{ }"][..],
+        &["sql", "SELECT count(*) FROM spans"],
+        &["load", file, "--url", &format!("http://{}", addresses.otlp_http)],
+        &["load", file, "--url", &format!("grpc://{}", addresses.otlp_grpc)],
+    ] {
+        let said = stderr(&shop.run(arguments));
+        assert_eq!(said.matches("has no tenants, so 'shop' is ignored").count(), 1, "{said}");
+    }
+    assert_eq!(stderr(&Shop::start().run(&["query", "{ }"])), "");
+}
+
+#[test]
+fn a_negated_pattern_that_excludes_nothing_is_named() {
+    let shop = Shop::start();
+    let said = stderr(&shop.run(&["query", r#"{ name !~ "cart" }"#]));
+    assert!(said.contains(r#"did you mean name !~ ".*cart.*"?"#), "{said}");
+    assert_eq!(stderr(&shop.run(&["query", r#"{ name !~ ".*cart" && name !~ "health" }"#])), "");
+}
+
+#[test]
+fn intervals_without_spans_have_no_quantile() {
+    let shop = Shop::start();
+    for hint in ["", " with (exact=true)"] {
+        let query = format!("{{ }} | quantile_over_time(duration, .95){hint}");
+        let csv =
+            shop.succeed(&[&["query", &query, "--step=10s", "--format=csv"][..], &WINDOW].concat());
+        assert_eq!(csv.lines().count(), 3, "a heading and two spans: {csv}");
+    }
+}
+
+#[test]
 fn data_formats_say_what_is_left_out() {
     let shop = Shop::start();
     let spans = (3..8).map(|id| otlp::span([1; 16], id, 1, "SELECT", START, MILLI)).collect();

@@ -22,6 +22,7 @@ impl Frontend {
             connections: Some(self.metrics.connections.clone()),
             tls: None,
             gate: None,
+            ignores_tenants: !self.multitenancy_enabled,
         }
     }
 }

@@ -8,7 +8,7 @@ use std::{
 use axum::{
     Router,
     body::{Body, HttpBody},
-    http::{HeaderMap, Request, Response, Version, header, request::Parts},
+    http::{HeaderMap, HeaderValue, Request, Response, Version, header, request::Parts},
 };
 use hyper::body::Incoming;
 use hyper_util::{
@@ -26,7 +26,10 @@ use tokio::{
 use tokio_rustls::server::TlsStream;
 use tower::ServiceExt;
 
-use crate::tls::Tls;
+use crate::{
+    tenant::{TENANT_HEADER, TENANT_IGNORED_HEADER},
+    tls::Tls,
+};
 
 /// The pause after the system could not accept a connection, for example because it has no more
 /// file handles.
@@ -83,6 +86,9 @@ pub struct ServeOptions {
     pub tls: Option<Arc<Tls>>,
     /// Decides which requests may pass. None lets all of them pass.
     pub gate: Option<Arc<dyn Gate>>,
+    /// True if multi-tenancy is off. Then the answer to a request that names a tenant has the header
+    /// [`TENANT_IGNORED_HEADER`].
+    pub ignores_tenants: bool,
 }
 
 impl Default for ServeOptions {
@@ -99,6 +105,7 @@ impl Default for ServeOptions {
             connections: None,
             tls: None,
             gate: None,
+            ignores_tenants: false,
         }
     }
 }
@@ -201,9 +208,20 @@ pub async fn serve(
         let counted = options.connections.clone().map(Counted::new);
         let (builder, routers) = (builder.clone(), routers.clone());
         let other_end = Client { address: client, speaks_tls: options.tls.is_some() };
+        let ignores_tenants = options.ignores_tenants;
         let service =
             TowerToHyperService::new(tower::service_fn(move |request: Request<Incoming>| {
-                routers.clone().answer(request.map(Body::new), other_end)
+                let is_ignored = ignores_tenants && request.headers().contains_key(TENANT_HEADER);
+                let answering = routers.clone().answer(request.map(Body::new), other_end);
+                async move {
+                    let Ok(mut answer) = answering.await;
+                    if is_ignored {
+                        answer
+                            .headers_mut()
+                            .insert(TENANT_IGNORED_HEADER, HeaderValue::from_static("true"));
+                    }
+                    Ok::<_, Infallible>(answer)
+                }
             }));
         let (watcher, tls, mut stopped) =
             (graceful.watcher(), options.tls.clone(), stopped.clone());

@@ -14,6 +14,10 @@ use skein_engine::{
 /// The name of the header, and of the gRPC metadata key, with the tenants.
 pub const TENANT_HEADER: &str = "x-scope-orgid";
 
+/// The header of an answer that says that the tenant of the request was ignored, because
+/// multi-tenancy is off. Our own clients then warn their users.
+pub const TENANT_IGNORED_HEADER: &str = "x-skein-tenant-ignored";
+
 /// The message of the error if a request must name its tenant and does not. Tempo has the same.
 pub const NO_TENANT: &str = "no org id";
 

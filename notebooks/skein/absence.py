@@ -1,4 +1,7 @@
-"""Finds out why a TraceQL query matches nothing: an attribute that no span has, or a text that is only a part of the stored ones."""
+"""Finds out why a TraceQL query matches nothing: an attribute that no span has, or a text that is only a part of the stored ones.
+
+Also finds patterns after `!~` that exclude nothing, for the same reason.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +13,14 @@ from dataclasses import dataclass
 #: The most fields of a query that are looked at. Each costs a few searches.
 _FIELDS_MAX = 4
 _TEXT = r'"(?:[^"\\]|\\.)*"|`[^`]*`'
-_ATTRIBUTE = r"(?:span|resource|event|link|instrumentation)?\.[A-Za-z_][\w.\-/]*"
-_INTRINSIC = r"(?:\w+:)?(?:name|rootName|rootService|rootServiceName|statusMessage)"
+_COMMENT = r"//[^\n]*|/\*[\s\S]*?\*/"
+#: The name of an attribute ends only at white space and at these signs, and may have parts in quotes. `.95` is a number.
+_ATTRIBUTE = r'(?:(?:span|resource|event|link|instrumentation)\.|\.(?!\d))(?:[^\s{}()=~!<>&|^,"]|"(?:[^"\\]|\\.)*")+'
+_INTRINSIC = r"(?:\w+:)?(?:name|rootName|rootService|rootServiceName|statusMessage)\b"
 #: A field, with the text that it is compared with, if any. Other texts and comments match too, so that nothing in them is taken for a field.
-_FIELD = re.compile(rf"{_TEXT}|//[^\n]*|(?<![\w.:])(?P<field>{_ATTRIBUTE}|{_INTRINSIC})(?![\w.\"])(?:\s*(?P<op>=~|=)\s*(?P<text>{_TEXT}))?")
+_FIELD = re.compile(rf"{_TEXT}|{_COMMENT}|(?<![\w.:])(?P<field>{_ATTRIBUTE}|{_INTRINSIC})(?:\s*(?P<op>=~|!~|=)\s*(?P<text>{_TEXT}))?")
+#: With alternatives and negations, a query can match although no span meets one of its conditions.
+_ALTERNATIVE_OR_NEGATION = re.compile(r"\|\||!\s*\(|![<>]|!~\s*[{(]|(?<![!<>])=\s*nil\b")
 _SCOPES = ("resource", "span", "event")
 
 
@@ -31,12 +38,23 @@ def reason(query: str, spans: Spans) -> str | None:
     """Returns the first mistake in `query` that keeps it from matching, with what was probably meant. Returns None if none is found."""
     if not spans.have("true"):
         return "there are no spans in this time; sql('SELECT min(start_time), max(end_time) FROM spans') tells when there are some"
+    if _ALTERNATIVE_OR_NEGATION.search(re.sub(f"{_TEXT}|{_COMMENT}", "", query)):
+        return None
     for found in _fields(query):
         field, text = found["field"], found["text"]
         if "." in field and not spans.have(f"{field} != nil"):
             return _unknown(field, spans)
-        if text and not spans.have(found[0]):
+        if text and found["op"] != "!~" and not spans.have(found[0]):
             return _other_text(field, found["op"], text, spans)
+    return None
+
+
+def idle_negation(query: str, spans: Spans) -> str | None:
+    """Returns advice on a condition with `!~` whose pattern matches no whole text, but parts of some. Costs nothing if `query` has no `!~`."""
+    for found in _fields(query):
+        field, text = found["field"], found["text"]
+        if found["op"] == "!~" and not spans.have(f"{field} =~ {text}") and (near := _near_pattern(field, "=~", text, spans)):
+            return f"{field} !~ {text} excludes nothing, because !~ compares the whole text and its case: did you mean {field} !~ {near}?"
     return None
 
 
@@ -63,18 +81,20 @@ def _unknown(field: str, spans: Spans) -> str:
 
 def _other_text(field: str, op: str, text: str, spans: Spans) -> str:
     """Returns advice on a comparison that no span meets. `text` has its quotes."""
-    missing = f"no span has {field} {op} {text}"
+    near = _near_pattern(field, op, text, spans)
+    return f"no span has {field} {op} {text}" + (f", because {op} compares the whole text and its case: did you mean {field} =~ {near}?" if near else "")
+
+
+def _near_pattern(field: str, op: str, text: str, spans: Spans) -> str | None:
+    """Returns a pattern in quotes that finds `text` in the middle of a value of `field`, or in another case. Returns None if no span has such a value."""
     quote, inner = text[0], text[1:-1]
     if op == "=~":
         inner = inner.removeprefix("^").removesuffix("$")
         pattern = f"({inner})" if "|" in inner else inner
     elif "\\" in inner:
-        return missing
+        return None
     else:
         # Brackets need no backslash, which the two kinds of quotes would read differently.
         pattern = re.sub(r"[.+*?(){}|$]", r"[\g<0>]", inner)
-    for candidate in (f".*{pattern}.*", f"(?i).*{pattern}.*"):
-        condition = f"{field} =~ {quote}{candidate}{quote}"
-        if spans.have(condition):
-            return f"{missing}, because {op} compares the whole text and its case: did you mean {condition}?"
-    return missing
+    candidates = (f"{quote}{flags}.*{pattern}.*{quote}" for flags in ("", "(?i)"))
+    return next((candidate for candidate in candidates if spans.have(f"{field} =~ {candidate}")), None)

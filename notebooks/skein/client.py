@@ -118,8 +118,8 @@ class Client:
         _warn_of_units(query)
         found = self._matches(query, start, end, columns, limit)
         if found.num_rows > 0 or limit == 0:
-            return found
-        if start is not None and end is not None and times.is_same(start, end):
+            self._warn(lambda spans: absence.idle_negation(query, spans), start, end)
+        elif start is not None and end is not None and times.is_same(start, end):
             # Only warn: such a window is a valid way to find the traces that were running at one moment.
             warnings.warn(_NO_LENGTH, stacklevel=2)
         else:
@@ -152,7 +152,7 @@ class Client:
         Has `time` (the end of the interval), a column for each label of `by`, and `value`; some queries have more, see docs/sql.md. Without `step`, there is
         one interval from `start` to `end`, or to now. Without `start`, it begins with the oldest span. `compare` ranks the answer of a `compare()`.
 
-        An interval without spans has no row for quantiles of a duration; with `exact=true`, for attributes and in arithmetic its quantile is 0 instead.
+        An interval without spans has no row for quantiles. Only in arithmetic with rough quantiles, it counts as 0.
         """
         if "quantile_over_time" in query and "exact" not in query:
             warnings.warn("rough quantiles: put 'with (exact=true)' behind the query for exact ones", stacklevel=2)
@@ -169,6 +169,8 @@ class Client:
             self._warn(lambda spans: absence.reason(query, spans), start, end)
         elif empty := [name for name in found.column_names if found[name].null_count == found.num_rows]:
             self._warn(lambda spans: absence.unknown_attribute(empty, spans), start, end)
+        else:
+            self._warn(lambda spans: absence.idle_negation(query, spans), start, end)
         return quantiles.without_empty_intervals(query, found)
 
     def compare(self, query: str, start: Time | None = None, end: Time | None = None) -> pa.Table:

@@ -10,6 +10,7 @@ import threading
 import urllib.error
 import urllib.parse
 import urllib.request
+import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -22,6 +23,8 @@ from .access import Access, without_user
 from .values import Parameters
 
 ARROW_STREAM = "application/vnd.apache.arrow.stream"
+#: The header of answers from a server without multi-tenancy, if the request has named a tenant.
+_TENANT_IGNORED = "x-skein-tenant-ignored"
 
 
 _Answer = TypeVar("_Answer")
@@ -137,6 +140,8 @@ class Http:
     def _open(self, sql: str, parameters: Parameters | None) -> tuple[http.client.HTTPResponse, Any]:
         request = urllib.request.Request(self._url, _ticket("query", sql, parameters), self._headers)
         response: http.client.HTTPResponse = urllib.request.urlopen(request, timeout=self._timeout, context=self._tls)
+        if _TENANT_IGNORED in response.headers:
+            _warn_of_ignored_tenant(self._tenant)
         return response, pa.ipc.open_stream(response)
 
     def _read(self, sql: str, response: http.client.HTTPResponse, reader: Any) -> Iterator[pa.RecordBatch]:
@@ -190,6 +195,25 @@ class Http:
         """Does nothing: no connection outlives its statement."""
 
 
+def _warn_of_ignored_tenant(tenant: str | None) -> None:
+    """Warns from this line, so that Python shows the warning once and not for each statement."""
+    warnings.warn(f"this server has no tenants, so {tenant!r} is ignored and all spans are together; see multitenancy_enabled", stacklevel=1)
+
+
+def _header_watch(flight: Any, seen: set[str]) -> Any:
+    """Returns middleware for a Flight client that adds the names of all headers of answers to `seen`."""
+
+    class Watch(flight.ClientMiddleware):  # type: ignore[misc]
+        def received_headers(self, headers: dict[str, Any]) -> None:
+            seen.update(headers)
+
+    class Factory(flight.ClientMiddlewareFactory):  # type: ignore[misc]
+        def start_call(self, info: Any) -> Watch:
+            return Watch()
+
+    return Factory()
+
+
 def _tls_reason(problem: ssl.SSLError | str) -> str:
     """Returns the reason why a connection with TLS failed, and the solution."""
     text = str(problem)
@@ -236,7 +260,9 @@ class Flight:
         self._endless = flight.FlightCallOptions(headers=headers)
         # Arrow knows no other name for gRPC over TLS.
         address = re.sub("^grpcs:", "grpc+tls:", url)
-        self._client = flight.FlightClient(address, **(access.flight_tls() if address.startswith("grpc+tls:") else {}))
+        self._seen_headers: set[str] = set()
+        middleware = [] if access.tenant is None else [_header_watch(flight, self._seen_headers)]
+        self._client = flight.FlightClient(address, middleware=middleware, **(access.flight_tls() if address.startswith("grpc+tls:") else {}))
 
     def batches(self, sql: str, parameters: Parameters | None) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
         ticket = self._flight.Ticket(_ticket("sql", sql, parameters))
@@ -313,6 +339,8 @@ class Flight:
             yield
         except pa.ArrowException as problem:
             raise self._explain(problem) from None
+        if _TENANT_IGNORED in self._seen_headers:
+            _warn_of_ignored_tenant(self._tenant)
 
     def _explain(self, problem: Exception) -> errors.SkeinError:
         text = _AROUND.sub("", str(problem))

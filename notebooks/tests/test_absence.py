@@ -20,6 +20,8 @@ Connect = Callable[[str], skein.Client]
         ('{ resource.service.name = "travel-service" }', 'did you mean resource.service.name =~ ".*travel-service.*"?'),
         ('{ span.service.name = "ts-travel-service" }', "no span has the attribute span.service.name: did you mean resource.service.name?"),
         ('{ resource.servce.name = "ts-travel-service" }', "did you mean resource.service.name?"),
+        ('{ span.db:table = "x" }', "no span has the attribute span.db:table"),
+        ('{ span."k8s".2x-name = "x" }', 'no span has the attribute span."k8s".2x-name'),
         ('{ name = "a (span.wrong) name" }', 'no span has name = "a (span.wrong) name"'),
     ],
 )
@@ -28,9 +30,18 @@ def test_a_search_that_finds_nothing_names_its_mistake(connect: Connect, query: 
         assert connect("trainticket").traceql(query).num_rows == 0
 
 
-def test_a_right_search_that_finds_nothing_has_no_warning(connect: Connect, recwarn: pytest.WarningsRecorder) -> None:
-    assert connect("trainticket").traceql('{ resource.service.name = "ts-travel-service" && duration > 1000h }').num_rows == 0
+@pytest.mark.parametrize("condition", ['resource.service.name = "ts-travel-service"', "span.old = nil", '!(name = "health")', '/* span.old = "x" */ true'])
+def test_a_right_search_that_finds_nothing_has_no_warning(connect: Connect, recwarn: pytest.WarningsRecorder, condition: str) -> None:
+    assert connect("trainticket").traceql(f"{{ {condition} && duration > 1000h }}").num_rows == 0
     assert not [warning for warning in recwarn if warning.category is UserWarning]
+
+
+def test_a_negated_pattern_that_excludes_nothing_is_named(connect: Connect, recwarn: pytest.WarningsRecorder) -> None:
+    server = connect("trainticket")
+    server.traceql('{ name !~ ".*api.*" && name !~ "no such name" }', limit=1)
+    assert not [warning for warning in recwarn if warning.category is UserWarning]
+    with pytest.warns(UserWarning, match=re.escape('did you mean name !~ ".*api.*"?')):
+        server.traceql('{ name !~ "api" }', limit=1)
 
 
 def test_a_time_without_spans_is_named(connect: Connect) -> None:

@@ -130,7 +130,6 @@ def test_times_of_every_form_are_the_same_window(connect: Connect) -> None:
 def test_a_window_without_length_is_named_if_it_finds_nothing(connect: Connect, recwarn: pytest.WarningsRecorder) -> None:
     server, span = connect("genai"), max(recorded.spans("genai"), key=lambda span: span.duration)
     assert span.trace in server.traceql("{ }", span.start + 1, span.start + 1)["trace_id"].to_pylist()
-    assert server.traceql("{ }", "2001-12-25", "2001-12-26").num_rows == 0
     assert not recwarn.list
     for end in ("2001-12-25", datetime(2001, 12, 25, tzinfo=timezone.utc)):
         with pytest.warns(UserWarning, match="the window has no length"):
@@ -246,6 +245,7 @@ def minutes_around_genai() -> tuple[int, int, str]:
     "query",
     [
         "{ } | quantile_over_time(duration, .95)",
+        "{ } | quantile_over_time(duration, .95) with (exact = true)",
         '{ name != "exact=true) * (" } | quantile_over_time(span:duration, .5, .95) by (name) // per name',
         "{ } | quantile_over_time(duration, .95) by (name) | topk(2) < 1h with (exact = false)",
     ],
@@ -261,7 +261,6 @@ def test_minutes_without_spans_have_no_quantile(connect: Connect, query: str) ->
 @pytest.mark.parametrize(
     "query",
     [
-        "{ } | quantile_over_time(duration, .95) with (exact = true)",
         "({ } | quantile_over_time(duration, .95)) - ({ } | quantile_over_time(duration, .95))",
         "0 * ({ } | quantile_over_time(duration, .95) by (name))",
     ],

@@ -189,6 +189,9 @@ class Seen(flight.ServerMiddleware):  # type: ignore[misc]
     def __init__(self, headers: dict[str, list[str]]) -> None:
         self.headers = headers
 
+    def sending_headers(self) -> dict[str, str]:
+        return {"x-skein-tenant-ignored": "true"} if self.headers.get("x-scope-orgid") == ["ignored"] else {}
+
 
 class Headers(flight.ServerMiddlewareFactory):  # type: ignore[misc]
     def start_call(self, info: Any, headers: dict[str, list[str]]) -> Seen:
@@ -217,6 +220,19 @@ def test_flight_sends_statement_parameters_tenant_and_token() -> None:
         ticket, headers = server.tickets[0]
     assert ticket == {"sql": "SELECT $x", "parameters": {"x": 1}}
     assert (headers["x-scope-orgid"], headers["authorization"]) == (["shop"], ["Bearer secret"])
+
+
+def test_a_tenant_that_the_server_ignores_is_named() -> None:
+    def answer(handler: BaseHTTPRequestHandler) -> None:
+        handler.send_response(200)
+        handler.send_header("X-Skein-Tenant-Ignored", "true")
+        handler.end_headers()
+        handler.wfile.write(stream(TABLE))
+
+    with http_server(answer) as (url, _), FlightServer(lambda: flight.RecordBatchStream(TABLE)) as server:
+        for address in (url, f"grpc://127.0.0.1:{server.port}"):
+            with skein.connect(address, tenant="ignored") as client, pytest.warns(UserWarning, match="has no tenants, so 'ignored' is ignored"):
+                assert client.sql("SELECT 1") == TABLE
 
 
 @pytest.mark.parametrize("when", [raising, breaking_off])

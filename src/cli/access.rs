@@ -144,6 +144,21 @@ impl Access {
         Ok(Self { own, ..self })
     }
 
+    /// Warns once if the headers of an answer say that the server has ignored the tenant.
+    pub fn warn_if_tenant_is_ignored(&self, answer: &reqwest::header::HeaderMap) {
+        static WARNED: std::sync::Once = std::sync::Once::new();
+        if let Some(tenant) = &self.tenant
+            && answer.contains_key(skein_net::tenant::TENANT_IGNORED_HEADER)
+        {
+            WARNED.call_once(|| {
+                eprintln!(
+                    "skein: this server has no tenants, so '{tenant}' is ignored and all spans are together. \
+                     A server with multitenancy_enabled: true keeps them apart."
+                );
+            });
+        }
+    }
+
     /// Returns the headers that every request has.
     pub fn headers(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let tenant = self.tenant.as_deref().map(|tenant| ("x-scope-orgid", tenant));

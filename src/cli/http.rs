@@ -203,6 +203,7 @@ impl Api {
         let away = |error: reqwest::Error| self.unreachable(&error);
         let response = request.send().await.map_err(away)?;
         let status = response.status();
+        self.access.warn_if_tenant_is_ignored(response.headers());
         if status.is_success() {
             return Ok(Answer { response, url: self.shown_url() });
         }

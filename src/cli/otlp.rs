@@ -402,6 +402,7 @@ impl Sender {
         }
         let response = request.send().await.map_err(|error| self.unreachable(&error))?;
         let status = response.status();
+        self.access.warn_if_tenant_is_ignored(response.headers());
         // Reading to the end lets the connection be used again.
         let answer = response.bytes().await.map_err(|error| self.unreachable(&error))?;
         if status.is_success() {
@@ -436,26 +437,28 @@ impl Sender {
         let path = PathAndQuery::from_static(
             "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
         );
-        client.unary(request, path, RawCodec).await.map(tonic::Response::into_inner).map_err(
-            |status| {
-                use tonic::Code::{
-                    Aborted, DeadlineExceeded, PermissionDenied, ResourceExhausted,
-                    Unauthenticated, Unavailable, Unimplemented, Unknown,
-                };
-                let kind = match status.code() {
-                    // If there was no connection, the status has another error as its source.
-                    Unavailable | Unknown if status.source().is_some() => {
-                        return self.unreachable(&status);
-                    }
-                    ResourceExhausted => ErrorKind::Exhausted,
-                    Unavailable | Aborted | DeadlineExceeded | Unknown => ErrorKind::Unavailable,
-                    Unauthenticated | PermissionDenied => ErrorKind::Denied,
-                    Unimplemented => ErrorKind::NotFound,
-                    _ => ErrorKind::Invalid,
-                };
-                self.refused(kind, &format!("{:?}", status.code()), status.message())
-            },
-        )
+        let body = |answer: tonic::Response<Bytes>| {
+            self.access.warn_if_tenant_is_ignored(answer.metadata().as_ref());
+            answer.into_inner()
+        };
+        client.unary(request, path, RawCodec).await.map(body).map_err(|status| {
+            use tonic::Code::{
+                Aborted, DeadlineExceeded, PermissionDenied, ResourceExhausted, Unauthenticated,
+                Unavailable, Unimplemented, Unknown,
+            };
+            let kind = match status.code() {
+                // If there was no connection, the status has another error as its source.
+                Unavailable | Unknown if status.source().is_some() => {
+                    return self.unreachable(&status);
+                }
+                ResourceExhausted => ErrorKind::Exhausted,
+                Unavailable | Aborted | DeadlineExceeded | Unknown => ErrorKind::Unavailable,
+                Unauthenticated | PermissionDenied => ErrorKind::Denied,
+                Unimplemented => ErrorKind::NotFound,
+                _ => ErrorKind::Invalid,
+            };
+            self.refused(kind, &format!("{:?}", status.code()), status.message())
+        })
     }
 
     /// Returns the error for an endpoint that gave no answer.

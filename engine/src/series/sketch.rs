@@ -47,7 +47,7 @@ pub fn value_of(key: i32) -> f64 {
     }
 }
 
-/// Returns the value of rank `⌈q·n⌉` (the first for q = 0) of `n` values, or 0 if there are none.
+/// Returns the value of rank `⌈q·n⌉` (the first for q = 0) of `n` values, or NaN if there are none.
 /// The buckets must ascend.
 pub fn quantile_of(q: f64, buckets: &[(i32, Weight)]) -> f64 {
     let total: u128 = buckets.iter().map(|(_, weight)| weight.0).sum();
@@ -63,7 +63,7 @@ pub fn quantile_of(q: f64, buckets: &[(i32, Weight)]) -> f64 {
             return value_of(*key);
         }
     }
-    0.0
+    f64::NAN
 }
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn quantiles_of_few_values() {
-        assert_eq!(quantile_of(0.5, &[]), 0.0);
+        assert!(quantile_of(0.5, &[]).is_nan());
         check(0.5, &[0.0]);
         check(0.0, &[-7.0, 3.0]);
         check(1.0, &[-7.0, 3.0]);

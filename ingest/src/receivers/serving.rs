@@ -36,6 +36,7 @@ pub(super) struct Port {
     sockets: Vec<TcpListener>,
     tls: Option<Arc<Tls>>,
     access: Option<Arc<Access>>,
+    ignores_tenants: bool,
 }
 
 impl Port {
@@ -53,7 +54,13 @@ impl Port {
         let listeners = skein_net::listen(endpoint).await;
         let Listeners { address, sockets } =
             listeners.map_err(|error| Error::unavailable(error.to_string()))?;
-        Ok(Self { address, sockets, tls, access: receiver.access.clone() })
+        Ok(Self {
+            address,
+            sockets,
+            tls,
+            access: receiver.access.clone(),
+            ignores_tenants: !receiver.multitenancy_enabled,
+        })
     }
 }
 
@@ -120,9 +127,9 @@ async fn serve(
     options: ServeOptions,
     stopped: watch::Receiver<bool>,
 ) -> Result<()> {
-    let Port { address, sockets, tls, access } = port;
+    let Port { address, sockets, tls, access, ignores_tenants } = port;
     let gate = access.map(|access| Arc::new(access.guard(need)) as Arc<dyn Gate>);
-    let options = ServeOptions { tls, gate, ..options };
+    let options = ServeOptions { tls, gate, ignores_tenants, ..options };
     let served = try_join_all(sockets.into_iter().map(|listener| {
         let stop = signal(stopped.clone());
         skein_net::serve(listener, router.clone(), None, options.clone(), stop)

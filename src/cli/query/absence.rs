@@ -1,5 +1,6 @@
 //! Why a query found nothing: matches of another time, or the first condition that no span meets,
-//! with the name or value that was probably meant. Also names attributes that leave a column empty.
+//! with the name or value that was probably meant. Also names attributes that leave a column empty,
+//! and patterns after `!~` that exclude nothing.
 
 use std::time::Duration;
 
@@ -76,6 +77,31 @@ pub async fn unknown_attribute(
     let field = empty_columns(query, answer).into_iter().next()?;
     let meant = meant(api, question.window, field.clone());
     tokio::time::timeout(PATIENCE, meant).await.ok().flatten()
+}
+
+/// Returns advice on a condition with `!~` whose pattern matches no whole text, but parts of some.
+pub async fn idle_negation(api: &Api, question: &Question, query: &Query) -> Option<String> {
+    let pipeline = match &query.body {
+        QueryBody::Search(pipeline) => pipeline,
+        QueryBody::Metrics(metrics) => pipeline_of(metrics)?,
+    };
+    let advice = async {
+        for condition in conditions_of(pipeline).into_iter().take(CONDITIONS_MAX) {
+            let FieldExpr::Match { negated: true, pattern, .. } = condition else { continue };
+            let Some((field, _)) = comparison(condition) else { continue };
+            let values = stored_values(api, question.window, field).await?;
+            let regex = traceql::compile_pattern(pattern).ok()?;
+            if !values.iter().any(|value| regex.is_match(&value.text))
+                && let Some(near) = other_pattern(pattern, &values)
+            {
+                return Some(format!(
+                    "{condition} excludes nothing, because !~ compares the whole text: did you mean {field} !~ {near:?}?"
+                ));
+            }
+        }
+        None
+    };
+    tokio::time::timeout(PATIENCE, advice).await.ok().flatten()
 }
 
 /// Returns the attributes that `query` groups by or selects, and that have no value in `answer`.
@@ -240,15 +266,7 @@ async fn meant(
     if let FieldRef::Intrinsic(Intrinsic::Status | Intrinsic::Kind) = field {
         return other_word(api, window, field, &condition).await;
     }
-    let mut parameters = Vec::new();
-    if let (Some(start), end) = window {
-        let end = end.unwrap_or_else(|| SystemClock.now_unix_nano());
-        parameters.push(("start", format_rfc3339(start)));
-        parameters.push(("end", format_rfc3339(end)));
-    }
-    let path = format!("/api/v2/search/tag/{}/values", escaped(&field.to_string()));
-    let answer = parsed(&api.get(&path, &parameters, "application/json").await.ok()?).ok()?;
-    let values: Vec<StoredValue> = list(&answer, "tagValues").iter().map(StoredValue::of).collect();
+    let values = stored_values(api, window, field).await?;
     if !values.is_empty() {
         return match &condition {
             FieldExpr::Match { negated: false, pattern, .. } => other_pattern(pattern, &values)
@@ -260,11 +278,31 @@ async fn meant(
     }
     let FieldRef::Attribute { name, .. } = field else { return None };
     let path = "/api/v2/search/tags";
-    let answer = parsed(&api.get(path, &parameters, "application/json").await.ok()?).ok()?;
+    let answer =
+        parsed(&api.get(path, &parameters_of(window), "application/json").await.ok()?).ok()?;
     Some(match other_name(&field.to_string(), name, &names(&answer)) {
         Some(near) => format!("no span has the attribute {field}: did you mean {near}?"),
         None => format!("no span has the attribute {field}"),
     })
+}
+
+/// Returns the values that spans have for `field`, or None if the server does not answer.
+async fn stored_values(
+    api: &Api,
+    window: (Option<u64>, Option<u64>),
+    field: &FieldRef,
+) -> Option<Vec<StoredValue>> {
+    let path = format!("/api/v2/search/tag/{}/values", escaped(&field.to_string()));
+    let answer =
+        parsed(&api.get(&path, &parameters_of(window), "application/json").await.ok()?).ok()?;
+    Some(list(&answer, "tagValues").iter().map(StoredValue::of).collect())
+}
+
+/// Returns a window as parameters of the tag API, which takes no end without a start.
+fn parameters_of(window: (Option<u64>, Option<u64>)) -> Vec<(&'static str, String)> {
+    let (Some(start), end) = window else { return Vec::new() };
+    let end = end.unwrap_or_else(|| SystemClock.now_unix_nano());
+    vec![("start", format_rfc3339(start)), ("end", format_rfc3339(end))]
 }
 
 /// Explains why no span meets `condition`, which is about `status` or `kind`. Names the words that

@@ -166,12 +166,15 @@ impl Question {
             .collect())
     }
 
-    /// Returns the reason why `answer` is empty or has an empty column, or None if it is not or no
-    /// reason is found.
+    /// Returns the reason why `answer` is empty, has an empty column, or has spans that the query
+    /// was meant to exclude. Returns None if no such mistake is found.
     async fn advice(&self, api: &Api, query: &Query, answer: &Value) -> Option<String> {
         // If the query found nothing, the table is a single line without a heading.
         if self.render(query, answer, Screen::PLAIN).lines().count() > 1 {
-            return absence::unknown_attribute(api, self, query, answer).await;
+            return match absence::unknown_attribute(api, self, query, answer).await {
+                None => absence::idle_negation(api, self, query).await,
+                advice => advice,
+            };
         }
         match api.advice_without_spans().await {
             Some(advice) => Some(advice),
@@ -202,7 +205,7 @@ impl Question {
         }
         let batch = || match kind_of(&query) {
             Kind::Search => search::batch(&answer),
-            Kind::Series => series::batch(&answer),
+            Kind::Series => series::batch(&answer, &query),
             Kind::Comparison => comparison::batch(&answer, &query),
         };
         match format {

@@ -11,7 +11,9 @@ use serde_json::Value;
 use skein_engine::{
     clock::format_duration,
     error::{Error, Result},
-    traceql::{FieldRef, Intrinsic, MetricsExpr, MetricsFunction, OverTime, Query, QueryBody},
+    traceql::{
+        FieldRef, Hint, Intrinsic, MetricsExpr, MetricsFunction, OverTime, Query, QueryBody, Static,
+    },
 };
 
 use super::{
@@ -53,13 +55,11 @@ impl Series {
         bucket.and_then(|(_, value)| value.as_f64())
     }
 
-    /// Treats zeros as missing values, unless all values are zero. The API returns 0 as the
-    /// quantile of an interval without spans, and this would lower the mean.
+    /// Treats zeros as missing values. The API returns 0 as the rough quantile of an interval without
+    /// spans, as Tempo does, and this would lower the mean. No other rough quantile is 0.
     fn forget_zeros(&mut self) {
-        if self.points.iter().any(|(_, value)| *value != 0.0) {
-            for (_, value) in self.points.iter_mut().filter(|(_, value)| *value == 0.0) {
-                *value = f64::NAN;
-            }
+        for (_, value) in self.points.iter_mut().filter(|(_, value)| *value == 0.0) {
+            *value = f64::NAN;
         }
     }
 
@@ -169,10 +169,7 @@ fn clock(unix_nano: u64, length_nanos: u64) -> String {
 /// or which time a count covers.
 pub fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: Screen) -> String {
     let QueryBody::Metrics(metrics) = &query.body else { return String::new() };
-    let mut shown = plots(answer, metrics, limit, screen);
-    let is_quantile =
-        matches!(function_of(metrics), Some(MetricsFunction::QuantileOverTime { .. }));
-    let is_exact = query.hints.iter().any(|hint| hint.name == "exact");
+    let mut shown = plots(answer, (metrics, has_rough_quantiles(query)), limit, screen);
     if let Some(MetricsFunction::CountOverTime { .. }) = function_of(metrics)
         && screen.width.is_some()
         && let Some(interval) = interval_of(answer)
@@ -181,11 +178,19 @@ pub fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: Screen)
         shown.push_str(&format!("each value counts the spans of {}\n", format_duration(interval)));
     }
     // An answer without series is a single line.
-    if is_quantile && !is_exact && screen.width.is_some() && shown.lines().count() > 1 {
+    if has_rough_quantiles(query) && screen.width.is_some() && shown.lines().count() > 1 {
         shown
             .push_str("rough quantiles: put 'with (exact=true)' behind the query for exact ones\n");
     }
     shown
+}
+
+/// Returns true if the values of `query` are quantiles from buckets by powers of two.
+fn has_rough_quantiles(query: &Query) -> bool {
+    let QueryBody::Metrics(metrics) = &query.body else { return false };
+    let is_exact = |hint: &Hint| hint.name == "exact" && hint.value == Static::Bool(true);
+    matches!(function_of(metrics), Some(MetricsFunction::QuantileOverTime { .. }))
+        && !query.hints.iter().any(is_exact)
 }
 
 /// Returns the time between two values of a series. None if no series has two.
@@ -195,13 +200,16 @@ fn interval_of(answer: &Value) -> Option<Duration> {
     Some(Duration::from_nanos(points[1].0.abs_diff(points[0].0)))
 }
 
-fn plots(answer: &Value, metrics: &MetricsExpr, limit: Option<u32>, screen: Screen) -> String {
+fn plots(
+    answer: &Value,
+    (metrics, is_rough): (&MetricsExpr, bool),
+    limit: Option<u32>,
+    screen: Screen,
+) -> String {
     let unit = Unit::of(metrics);
     let mut series = series_of(answer);
     match function_of(metrics) {
-        Some(MetricsFunction::QuantileOverTime { .. }) => {
-            series.iter_mut().for_each(Series::forget_zeros);
-        }
+        _ if is_rough => series.iter_mut().for_each(Series::forget_zeros),
         // Without a grouping, the answer has a series of zeros even if no span matches.
         Some(MetricsFunction::Rate { .. } | MetricsFunction::CountOverTime { .. }) => {
             series.retain(|series| series.highest() > 0.0);
@@ -337,11 +345,15 @@ fn chart(series: &Series, unit: Unit, axis: (u64, u64, usize), screen: Screen) -
 }
 
 /// Returns a row for each point of each series: its time, its labels as text, its value.
-pub fn batch(answer: &Value) -> Result<RecordBatch> {
-    let series = series_of(answer);
+pub fn batch(answer: &Value, query: &Query) -> Result<RecordBatch> {
+    let mut series = series_of(answer);
+    if has_rough_quantiles(query) {
+        series.iter_mut().for_each(Series::forget_zeros);
+    }
     let mut points: Vec<(u64, f64, &Series)> = series
         .iter()
         .flat_map(|series| series.points.iter().map(move |(time, value)| (*time, *value, series)))
+        .filter(|(_, value, _)| !value.is_nan())
         .collect();
     points.sort_by_key(|(time, ..)| *time);
     let times = points.iter().map(|(time, ..)| *time as i64);
@@ -488,7 +500,13 @@ mod tests {
 
     #[test]
     fn points_are_rows_of_data() {
-        let batch = batch(&answer(&[("shop", &[0.0, 1.0]), ("till", &[3.0, 4.0])])).unwrap();
+        let answer = answer(&[("shop", &[0.0, 1.0]), ("till", &[3.0, 4.0])]);
+        let batch_of =
+            |query: &str| batch(&answer, &skein_engine::traceql::parse(query).unwrap()).unwrap();
+        let quantiles = "{ } | quantile_over_time(duration, .9)";
+        assert_eq!(batch_of(quantiles).num_rows(), 3, "a rough quantile of 0 is no value");
+        assert_eq!(batch_of(&format!("{quantiles} with (exact=true)")).num_rows(), 4);
+        let batch = batch_of("{ } | rate()");
         let services = batch.column_by_name("resource.service.name").unwrap().as_string::<i32>();
         let values = batch.column_by_name("value").unwrap();
         let values = values.as_primitive::<arrow::datatypes::Float64Type>();
