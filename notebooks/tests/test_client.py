@@ -399,10 +399,11 @@ def test_dictionaries_are_sorted_and_keep_their_type() -> None:
 
 
 @pytest.mark.filterwarnings("ignore:rough quantiles")
-def test_a_quantile_of_an_attribute_may_really_be_zero() -> None:
+def test_only_an_exact_quantile_may_really_be_zero() -> None:
     server = skein.connect(transport=Fixed(pa.record_batch({"p": [0.5, 0.5], "value": [0.0, 4.0]})))
-    with pytest.warns(UserWarning, match="a quantile of 0 may stand for an interval without spans"):
-        assert server.metrics("{ } | quantile_over_time(span.duration, .5)")["value"].to_pylist() == [0, 4]
+    query = "{ } | quantile_over_time(span.retries, .5)"
+    assert server.metrics(f"{query} with (exact=true)")["value"].to_pylist() == [0, 4]
+    assert server.metrics(query)["value"].to_pylist() == [4], "rough quantiles begin at 2"
 
 
 def test_lists_are_compared_as_one_value() -> None:
