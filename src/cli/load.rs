@@ -33,7 +33,7 @@ const ENDPOINT_VARIABLE: &str = "SKEIN_OTLP_URL";
 const ENDPOINT_DEFAULT: &str = "http://127.0.0.1:4318";
 /// Largest request. Receivers take 4 MiB over gRPC unless they are told otherwise.
 const REQUEST_BYTES_MAX: usize = 4_000_000;
-/// A cluster answers only after its log is in the bucket, a tenth of a second later. So small
+/// A cluster answers only after writing its log, which it does five times a second. So small
 /// requests must be sent many at a time. Large ones must not, or they would run into rate limits.
 const AT_ONCE_DEFAULT: AtOnce = AtOnce { requests: 64, bytes: 2 * REQUEST_BYTES_MAX as u32 };
 /// The most bytes of pipes and standard input that are kept in memory, if the input must be read

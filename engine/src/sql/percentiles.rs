@@ -29,7 +29,8 @@ use datafusion::{
 
 /// How many values a group collects before they go into its digest.
 const VALUES_MAX: usize = 4096;
-/// Fewer values than this are sorted faster by comparing them.
+/// Fewer values than this are sorted by comparing them, because a radix sort has 512 counters to
+/// prepare.
 const RADIX_VALUES_MIN: usize = 256;
 
 /// Replaces `approx_percentile_cont()` in a session that has its default features.
