@@ -144,6 +144,9 @@ fn every_kind_of_query_has_every_format() {
         let stream = datafusion::arrow::ipc::reader::StreamReader::try_new(&*arrow.stdout, None);
         let rows: usize = stream.unwrap().map(|batch| batch.unwrap().num_rows()).sum();
         assert_eq!(rows + 1, csv.lines().count(), "{arguments:?}");
+        let file = bytes::Bytes::from(shop.run(&of("parquet")).stdout);
+        let parquet = parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder::try_new(file);
+        assert_eq!(parquet.unwrap().metadata().file_metadata().num_rows(), rows as i64);
         assert!(shop.succeed(&of("table")).lines().count() > 1, "{arguments:?}");
     }
     let values = shop.succeed(&[series, &["--format=csv"][..]].concat());
@@ -174,6 +177,14 @@ fn a_negated_pattern_that_excludes_nothing_is_named() {
     let said = stderr(&shop.run(&["query", r#"{ name !~ "cart" }"#]));
     assert!(said.contains(r#"did you mean name !~ ".*cart.*"?"#), "{said}");
     assert_eq!(stderr(&shop.run(&["query", r#"{ name !~ ".*cart" && name !~ "health" }"#])), "");
+}
+
+#[test]
+fn days_are_said_to_have_the_date_of_their_end() {
+    let days = ["--start=2023-11-14", "--end=2023-11-15", "--step=1d", "--format=csv"];
+    let output = Shop::start().run(&[&["query", "{ } | count_over_time()"][..], &days].concat());
+    assert!(stdout(&output).contains("2023-11-15T00:00:00Z,2"), "{}", stdout(&output));
+    assert!(stderr(&output).contains("the date of the next one"), "{}", stderr(&output));
 }
 
 #[test]
@@ -335,7 +346,10 @@ fn an_answer_that_a_limit_ends_names_the_limit() {
     let text = complaint(&mut shop.command(&["sql", statement, "--format=csv"]));
     assert!(text.contains("max_sql_rows"), "{text}");
     let text = complaint(&mut shop.command(&["query", "{ } | rate()", "--start=1d"]));
-    assert!(text.ends_with("(the server's setting query_frontend.metrics.max_duration)"), "{text}");
+    assert!(
+        text.contains("setting query_frontend.metrics.max_duration; traceql_metrics()"),
+        "{text}"
+    );
     // `--start=3h` asks for exactly the longest range that is allowed. The range must not grow
     // while the request is on its way to the server.
     shop.succeed(&["query", "{ } | rate()", "--start=3h"]);
@@ -344,7 +358,9 @@ fn an_answer_that_a_limit_ends_names_the_limit() {
 #[test]
 fn a_table_of_sql_is_bounded() {
     let shop = Shop::start();
-    let text = shop.succeed(&["sql", "SELECT value FROM generate_series(1, 5000)"]);
+    let output = shop.run(&["sql", "SELECT value FROM generate_series(1, 5000)"]);
+    assert!(stderr(&output).contains("only the first rows"), "{}", stderr(&output));
+    let text = stdout(&output);
     assert_eq!(text.lines().count(), 1_002, "a heading, the rows and what is missing");
     assert_eq!(text.lines().last(), Some("the first 1,000 rows; --format csv has everything"));
     let all = shop.succeed(&["sql", "SELECT value FROM generate_series(1, 5000)", "--format=csv"]);

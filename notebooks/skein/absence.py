@@ -64,6 +64,13 @@ def unknown_attribute(fields: Sequence[str], spans: Spans) -> str | None:
     return next((_unknown(field, spans) for field in attributes if not spans.have(f"{field} != nil")), None)
 
 
+def selected(query: str) -> list[str]:
+    """Returns the attributes in the `select(…)` of `query`, each once, as they are written."""
+    bare = re.sub(f"({_ATTRIBUTE})|{_TEXT}|{_COMMENT}", lambda found: found[1] or " ", query)
+    fields = (field.strip() for fields in re.findall(r"\|\s*select\s*\(([^()]*)\)", bare) for field in fields.split(","))
+    return list(dict.fromkeys(field for field in fields if re.fullmatch(_ATTRIBUTE, field)))
+
+
 def _fields(query: str) -> Iterator[re.Match[str]]:
     fields = (found for found in _FIELD.finditer(query) if found["field"])
     return (found for found, _ in zip(fields, range(_FIELDS_MAX)))

@@ -33,6 +33,7 @@ _ADVICE = {
     "TraceQL goes to `skein query` and /api/search": "TraceQL goes to the methods traceql() and metrics()",
     "`skein sql` and /api/sql take it": "the method sql() takes it",
 }
+_DAY_SECONDS = 86_400
 _NO_LENGTH = "the window has no length, because start and end are the same moment: a date is its midnight, so for a whole day pass the next day as the end"
 
 
@@ -111,12 +112,13 @@ class Client:
     ) -> pa.Table:
         """Returns the spans that a TraceQL search finds, one row per span: all matches, or the newest `limit` of them.
 
-        Has all columns of `spans` (or those named in `columns`) and `spanset`, the number of the spanset in its trace. With `start`, only traces that
+        Has all columns of `spans` (or those named in `columns`) and `spanset`, the number of the spanset in its trace. An attribute in `select(…)`
+        that `spans` lacks is added as text. With `start`, only traces that
         overlap the window from there to `end`, or to now: `start="1h"` is the last hour. If nothing matches because of a wrong name or text, a warning
         says what was probably meant; finding that takes a few more searches.
         """
         _warn_of_units(query)
-        found = self._matches(query, start, end, columns, limit)
+        found = self._matches(query, start, end, _columns(columns) + ("" if columns else self._selected(query)), limit)
         if found.num_rows > 0 or limit == 0:
             self._warn(lambda spans: absence.idle_negation(query, spans), start, end)
         elif start is not None and end is not None and times.is_same(start, end):
@@ -126,10 +128,25 @@ class Client:
             self._warn(lambda spans: absence.reason(query, spans), start, end)
         return found
 
-    def _matches(self, query: str, start: Time | None, end: Time | None, columns: Sequence[str] | str | None, limit: int | None = None) -> pa.Table:
+    def _selected(self, query: str) -> str:
+        """Returns SQL for the attributes that `query` selects and that have no column, each after a comma. Warns of those that a row of a span cannot have."""
+        fields = absence.selected(query)
+        known = self.sql("SELECT * FROM spans LIMIT 0").column_names if fields else []
+        added = ""
+        for field in fields:
+            name = field.replace('"', "")
+            scope = name.partition(".")[0]
+            if scope in ("event", "link"):
+                join = f"SELECT * FROM {scope}s JOIN traceql('…') USING (trace_id, span_id)"
+                warnings.warn(f"a span may have many {scope}s, so {field} is a column of the table {scope}s: sql({join!r})", stacklevel=3)
+            elif name not in known and scope in ("span", "resource", ""):
+                added += f", attr({_text(name.removeprefix('.'))}) AS {_columns(name)}"
+        return added
+
+    def _matches(self, query: str, start: Time | None, end: Time | None, columns: str, limit: int | None = None) -> pa.Table:
         newest = "" if limit is None else f" ORDER BY start_time DESC LIMIT {int(limit)}"
         try:
-            return self.sql(f"SELECT {_columns(columns)} FROM traceql({_arguments(query, start, end)}){newest}")
+            return self.sql(f"SELECT {columns} FROM traceql({_arguments(query, start, end)}){newest}")
         except errors.InvalidRequest as problem:
             # The server names its function for SQL.
             raise errors.InvalidRequest(str(problem).replace("traceql_metrics()", "metrics()")) from None
@@ -171,6 +188,8 @@ class Client:
             self._warn(lambda spans: absence.unknown_attribute(empty, spans), start, end)
         else:
             self._warn(lambda spans: absence.idle_negation(query, spans), start, end)
+        if step is not None and _is_a_day_or_more(step):
+            warnings.warn("time is the end of each interval, so a day has the date of the next one; subtract the step to get its start", stacklevel=2)
         return quantiles.without_empty_intervals(query, found)
 
     def compare(self, query: str, start: Time | None = None, end: Time | None = None) -> pa.Table:
@@ -234,7 +253,7 @@ class Client:
         last_match = time.monotonic()
         while patience is None or time.monotonic() - last_match <= patience:
             asked, now = time.monotonic(), time.time()
-            found = self._matches(query, now - lookback, now + 1, wanted)
+            found = self._matches(query, now - lookback, now + 1, _columns(wanted))
             ids = list(zip(*(found.column(name).to_pylist() for name in ("trace_id", "span_id", "spanset"))))
             new = [at for at, id in enumerate(ids) if id not in seen]
             seen.update((id, asked) for id in ids)
@@ -333,9 +352,17 @@ def _without_empty_attributes(table: pa.Table) -> pa.Table:
     return table.select([name for name in table.column_names if "." not in name or table.column(name).null_count < table.num_rows])
 
 
+def _is_a_day_or_more(step: Duration) -> bool:
+    try:
+        return seconds_of(step) >= _DAY_SECONDS
+    except errors.InvalidRequest:
+        # The server knows more forms of a step.
+        return False
+
+
 def _step(step: Any) -> str:
     if isinstance(step, str):
-        return step
+        return times.short_units(step)
     return f"{values.nanos(step) if isinstance(step, timedelta) else round(step * 1e9)}ns"
 
 

@@ -21,6 +21,8 @@ Duration = float | str | timedelta
 _FORMS = "write '2026-12-18 16:00', RFC 3339 such as '2026-12-18T16:00:00Z', an age such as '1h', 'now', or Unix seconds"
 _UNITS = {"ns": 1, "us": 1_000, "µs": 1_000, "ms": 10**6, "s": 10**9, "m": 60 * 10**9, "h": 3_600 * 10**9, "d": 86_400 * 10**9, "w": 604_800 * 10**9}
 _PART = r"(\d+(?:\.\d+)?)(ns|us|µs|ms|s|m|h|d|w)"
+#: Units as pandas and people spell them. `M` is missing because it means months in pandas.
+_SPELLED = {"s": "S|secs?|seconds?", "m": "T|mins?|minutes?", "h": "H|hrs?|hours?", "d": "D|days?", "w": "W|weeks?"}
 #: A date and a time of day without seconds, which SQL wants to have.
 _MINUTES = re.compile(r"(\d{4}-\d\d-\d\d)[ T](\d\d:\d\d)(Z|[+-]\d\d:?\d\d)?")
 #: A time of day.
@@ -79,11 +81,19 @@ def seconds_of(duration: Duration) -> float:
     value = values.plain(duration)
     if isinstance(value, timedelta):
         return values.nanos(value) / 10**9
-    if isinstance(value, str) and re.fullmatch(f"({_PART})+", value.strip()):
-        return _nanos_in(value) / 10**9
+    if isinstance(value, str) and re.fullmatch(f"({_PART})+", short_units(value)):
+        return _nanos_in(short_units(value)) / 10**9
     if isinstance(value, (int, float)):
         return value
     raise errors.InvalidRequest(f"{duration!r} is no duration: write seconds, text such as '5m', or a timedelta")
+
+
+def short_units(text: str) -> str:
+    """Returns a duration with the units of TraceQL: `5min` and `5 minutes` become `5m`. Returns other texts as they are."""
+    short = text.strip()
+    for unit, spellings in _SPELLED.items():
+        short = re.sub(rf"(?<=\d) ?(?:{unit}|{spellings})(?![A-Za-z]) ?", unit, short)
+    return short if re.fullmatch(f"({_PART})+", short) else text
 
 
 def _nanos_in(parts: str) -> float:

@@ -44,6 +44,23 @@ def test_a_negated_pattern_that_excludes_nothing_is_named(connect: Connect, recw
         server.traceql('{ name !~ "api" }', limit=1)
 
 
+def test_selected_attributes_get_a_column_or_a_warning(connect: Connect) -> None:
+    server = connect("shellci")
+    columns = server.sql("SELECT * FROM spans LIMIT 0").column_names
+    rare = "span.http.response.header.x-ratelimit-remaining"
+    assert rare not in columns
+    found = server.traceql(f"{{ {rare} != nil }} | select({rare}, resource.service.name, name)")
+    assert found.column_names == [*columns, "spanset", rare]
+    assert found.num_rows > 0 and found[rare].null_count == 0
+    with pytest.warns(UserWarning, match="event.log.message is a column of the table events"):
+        server.traceql("{ } | select(event.log.message)", limit=1)
+
+
+def test_days_are_said_to_have_the_date_of_their_end(connect: Connect) -> None:
+    with pytest.warns(UserWarning, match="a day has the date of the next one"):
+        connect("shellci").metrics("{ } | count_over_time()", "2024-09-16", "2024-09-18", "1d")
+
+
 def test_a_time_without_spans_is_named(connect: Connect) -> None:
     with pytest.warns(UserWarning, match="there are no spans in this time"):
         connect("trainticket").traceql("{ }", "2001-01-01", "2001-01-02")

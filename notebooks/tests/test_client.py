@@ -224,7 +224,7 @@ def test_metrics_count_spans_by_service(connect: Connect) -> None:
     first = min(span.start for span in spans) // 60_000_000_000 * 60
     last = max(span.end for span in spans) // 60_000_000_000 * 60 + 60
     expected = Counter((span.service, -(-span.start // 60_000_000_000) * 60) for span in spans)
-    for step in (60, "1m", timedelta(minutes=1)):
+    for step in (60, "1m", "1min", "60 seconds", timedelta(minutes=1)):
         found = connect("trainticket").metrics("{ } | count_over_time() by (resource.service.name)", first, last, step)
         assert found.column_names == ["time", "resource.service.name", "value"]
         times = found["time"].cast(pa.timestamp("s", "UTC")).cast(pa.int64()).to_pylist()

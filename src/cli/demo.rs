@@ -153,6 +153,9 @@ fn settings(arguments: &Arguments) -> Result<Loaded> {
     // Never delete old blocks: the sample is loaded only once, and must still be there when the
     // demo is started again.
     settings.compactor.compaction.block_retention = Duration::ZERO;
+    // Recorded traces that are loaded later may cover months.
+    settings.query_frontend.metrics.max_duration = Duration::ZERO;
+    settings.query_frontend.search.max_duration = Duration::ZERO;
     settings.ui.questions = PAGE_QUESTIONS
         .map(|(text, query)| skein_ui::Question { text: text.into(), query: query.into() })
         .to_vec();

@@ -278,6 +278,9 @@ impl Api {
                     format!("{} answered {status} without a word", self.shown_url())
                 }
                 _ => match LIMITS.iter().find(|(part, _)| text.contains(part)) {
+                    Some((_, key)) if key.ends_with("metrics.max_duration") => format!(
+                        "{text} (the server's setting {key}; traceql_metrics() in skein sql takes any window)"
+                    ),
                     Some((_, key)) => format!("{text} (the server's setting {key})"),
                     None => text.to_owned(),
                 },

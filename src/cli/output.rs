@@ -34,7 +34,7 @@ pub fn refuse_terminal(format: &str) -> Result<()> {
 const SPREADSHEETS: [&str; 5] = ["numbers", "ods", "tsv", "xls", "xlsx"];
 
 /// Warns if the `file` of `--output` has a misleading name: that of a format, which `-o json`
-/// chooses in other programs, or one with the ending of a format that the command does not write.
+/// chooses in other programs, or one with the ending of a spreadsheet.
 pub fn warn_of_file_name<F: ValueEnum>(file: Option<&Path>) {
     let Some(name) = file.and_then(Path::to_str) else { return };
     if F::from_str(name, true).is_ok() {
@@ -46,9 +46,6 @@ pub fn warn_of_file_name<F: ValueEnum>(file: Option<&Path>) {
         |(_, ending): (&str, &str)| SPREADSHEETS.contains(&ending.to_lowercase().as_str());
     if name.rsplit_once('.').is_some_and(is_spreadsheet) {
         eprintln!("skein: {name} has only text; for a spreadsheet, let its name end in .csv");
-    }
-    if name.to_lowercase().ends_with(".parquet") && F::from_str("parquet", true).is_err() {
-        eprintln!("skein: {name} is no Parquet file; only skein sql writes that format");
     }
 }
 

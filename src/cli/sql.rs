@@ -135,6 +135,11 @@ async fn show(arguments: Arguments, statement: String) -> Result<ExitCode> {
                 }
                 Ok(())
             }
+            // In a file or a pipe, nobody sees the last line of the table, which says the same.
+            Ok(rows) if rows > ROWS_MAX && screen.width.is_none() => {
+                eprintln!("skein: a table has only the first rows; --format csv has all");
+                Ok(())
+            }
             shown => shown.map(drop),
         },
         _ => copy(&mut answer, &mut out).await,

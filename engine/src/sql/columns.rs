@@ -31,7 +31,7 @@ use crate::{
     source::SourceRef,
     spans::{
         columns::AttributeType,
-        schema::{AttributeField, Column, EventColumn, TextForm},
+        schema::{AttributeField, Column, EventColumn, RestScope, TextForm},
         shared::Shared,
         value::Value,
     },
@@ -195,9 +195,22 @@ impl SqlColumn {
     }
 
     /// Returns the column of an attribute of the span or, if it has none, of its resource. Values
-    /// of any type are text. In SQL this is `attr('key')`.
-    pub fn rare(key: &str) -> Self {
-        let field = FieldRef::Attribute { scope: AttributeScope::Any, name: key.to_owned() };
+    /// of any type are text. In SQL this is `attr('key')`. The key may begin with its scope, as the
+    /// name of a column does, unless `sources` have an attribute of this very name (`span.kind`).
+    pub fn rare(key: &str, sources: &[SourceRef]) -> Self {
+        let has_key = |source: &SourceRef| {
+            source.schema().attribute_columns(key).next().is_some()
+                || source.rest_may_have(RestScope::Span, key)
+                || source.resources().keys().contains(key)
+        };
+        let scoped = match key.split_once('.') {
+            Some(("span", name)) => Some((AttributeScope::Span, name)),
+            Some(("resource", name)) => Some((AttributeScope::Resource, name)),
+            _ => None,
+        };
+        let scoped = scoped.filter(|_| !sources.iter().any(has_key));
+        let (scope, name) = scoped.unwrap_or((AttributeScope::Any, key));
+        let field = FieldRef::Attribute { scope, name: name.to_owned() };
         Self::new(rare_name(key), SqlType::Text, Content::Field(field), true)
     }
 

@@ -123,11 +123,19 @@ fn unknown_column(error: &DataFusionError) -> Option<String> {
         Some(_) => String::new(),
         None => format!(". Text stands in single quotes: '{name}'"),
     };
-    let advice = match name.strip_prefix("span.") {
-        Some(key) => {
+    let has_scope = |scope: &str| {
+        valid_fields
+            .iter()
+            .any(|field| field.name.split_once('.').is_some_and(|(own, _)| own == scope))
+    };
+    let advice = match name.split_once('.') {
+        Some(("span", key)) => {
             format!(". An attribute that few spans have has no column: write attr('{key}')")
         }
-        None => quotes,
+        Some((scope @ ("event" | "link"), _)) if !has_scope(scope) => {
+            format!(". Attributes of {scope}s are columns of the table {scope}s")
+        }
+        _ => quotes,
     };
     Some(format!("there is no column \"{name}\": {near}{advice}"))
 }

@@ -533,7 +533,7 @@ async fn add_tables(
 ) -> Result<HashSet<String>> {
     let sources = parts.sources.sources().await?;
     let mut spans = columns::span_columns(sources);
-    spans.extend(rare.iter().map(|key| SqlColumn::rare(key)));
+    spans.extend(rare.iter().map(|key| SqlColumn::rare(key, sources)));
     let table = |level, columns| Arc::new(SqlTable::new(parts.sources.clone(), level, columns));
     let schema = Arc::new(MemorySchemaProvider::new());
     let add = |name: &str, table| {

@@ -266,6 +266,11 @@ async fn attributes_are_columns_with_their_types() {
     )
     .await;
     check("SELECT count(*) FROM spans WHERE attr('service.name') = 'cart'", &["2"]).await;
+    check("SELECT count(*) FROM spans WHERE attr('resource.service.name') = 'cart'", &["2"]).await;
+    check("SELECT count(attr('span.list')), count(attr('resource.list')) FROM spans", &["1 0"])
+        .await;
+    let refusal = refused(r#"SELECT "event.message" FROM spans"#).await;
+    assert!(refusal.contains("columns of the table events"), "{refusal}");
 }
 
 #[tokio::test]

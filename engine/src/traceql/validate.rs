@@ -247,6 +247,9 @@ fn operand_types(
 fn type_hint(other: Type, operand: &FieldExpr) -> Option<String> {
     let FieldExpr::Literal(literal) = operand else { return None };
     let advice = match (other, literal) {
+        (Type::Bool, Static::String(text)) if !matches!(&**text, "true" | "false") => {
+            "each side of || and && needs a comparison of its own".to_owned()
+        }
         (Type::Status | Type::Kind | Type::Duration | Type::Bool, Static::String(text)) => {
             format!("write {text} without quotes")
         }

@@ -16,14 +16,15 @@ mod plot;
 mod search;
 mod series;
 
-use std::{path::PathBuf, process::ExitCode};
+use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 use arrow::{ipc::writer::StreamWriter, record_batch::RecordBatch};
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
+use parquet::arrow::ArrowWriter;
 use serde_json::Value;
 use skein_engine::{
-    clock::{Clock, SystemClock, format_rfc3339},
+    clock::{Clock, SystemClock, format_rfc3339, parse_duration},
     error::{Error, Result},
     traceql::{self, MetricsExpr, MetricsFunction, Query, QueryBody, TRACE_ID_DIGITS},
 };
@@ -82,6 +83,8 @@ enum Format {
     Csv,
     /// An Arrow IPC stream.
     Arrow,
+    /// A Parquet file.
+    Parquet,
 }
 
 /// How a plan is shown.
@@ -126,6 +129,8 @@ fn kind_of(query: &Query) -> Kind {
         QueryBody::Metrics(_) => Kind::Series,
     }
 }
+
+const DAY: Duration = Duration::from_secs(86_400);
 
 /// How far a search without an end looks into the future, for spans of clocks that are ahead.
 const AHEAD_NANOS: u64 = 3_600_000_000_000;
@@ -200,7 +205,12 @@ impl Question {
         };
         // A table says in its own lines what it leaves out.
         let cut = search::left_out(&answer, self.limit).filter(|_| format != Format::Table);
-        for remark in advice.into_iter().chain(cut) {
+        let step = self.step.as_deref().and_then(parse_duration);
+        let days = step.filter(|step| *step >= DAY && matches!(kind_of(&query), Kind::Series));
+        let days = days.map(|_| {
+            "each time is the end of its interval, so a day has the date of the next one".to_owned()
+        });
+        for remark in advice.into_iter().chain(cut).chain(days) {
             eprintln!("skein: {remark}");
         }
         let batch = || match kind_of(&query) {
@@ -213,6 +223,7 @@ impl Question {
             Format::Json => Ok([&json[..], b"\n"].concat()),
             Format::Csv => csv(&batch()?),
             Format::Arrow => arrow_stream(&batch()?),
+            Format::Parquet => parquet_file(&batch()?),
         }
     }
 
@@ -315,8 +326,8 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
         None => Screen::of_stdout(),
     };
     let format = format_for(arguments.format, arguments.output.as_deref());
-    if format == Format::Arrow && arguments.output.is_none() {
-        output::refuse_terminal("arrow")?;
+    if let (Format::Arrow | Format::Parquet, None) = (format, &arguments.output) {
+        output::refuse_terminal(if format == Format::Arrow { "arrow" } else { "parquet" })?;
     }
     let shown = match arguments.explain {
         Some(how) => question.explain(&api, how).await?.to_vec(),
@@ -338,6 +349,14 @@ fn csv(batch: &RecordBatch) -> Result<Vec<u8>> {
 fn arrow_stream(batch: &RecordBatch) -> Result<Vec<u8>> {
     let failed = |error: arrow::error::ArrowError| Error::from(error).context("writing Arrow");
     let mut writer = StreamWriter::try_new(Vec::new(), &batch.schema()).map_err(failed)?;
+    writer.write(batch).map_err(failed)?;
+    writer.into_inner().map_err(failed)
+}
+
+fn parquet_file(batch: &RecordBatch) -> Result<Vec<u8>> {
+    let failed =
+        |error: parquet::errors::ParquetError| Error::from(error).context("writing Parquet");
+    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), None).map_err(failed)?;
     writer.write(batch).map_err(failed)?;
     writer.into_inner().map_err(failed)
 }

@@ -63,6 +63,10 @@ fn validation_errors_have_the_text_of_tempo() {
         "{ duration > \"5s\" }",
         "!binary operations must operate on the same type: duration > `5s` (write 5s without quotes)",
     );
+    check(
+        "{ name = \"a\" || \"b\" }",
+        "!binary operations must operate on the same type: (name = `a`) || `b` (each side of || and && needs a comparison of its own)",
+    );
     check("{ 1 + true = 2 }", "!binary operations must operate on the same type: 1 + true");
     check(
         "{ .a } | avg(name) > 1",
