@@ -188,6 +188,27 @@ fn days_are_said_to_have_the_date_of_their_end() {
 }
 
 #[test]
+fn counts_from_before_the_start_are_named() {
+    let shop = Shop::start();
+    let said = |query: &str, start: &str| {
+        stderr(&shop.run(&["query", query, start, "--end=2023-11-14 22:20", "--step=1m"]))
+    };
+    let late = said("{ } | count_over_time()", "--start=2023-11-14 22:14");
+    assert!(late.contains("begins at 2023-11-14 22:13:00, before --start"), "{late}");
+    assert_eq!(said("{ } | count_over_time()", "--start=2023-11-14 22:13"), "");
+    assert_eq!(said("{ } | rate()", "--start=2023-11-14 22:14"), "");
+}
+
+#[test]
+fn a_division_of_whole_numbers_has_a_warning() {
+    let shop = Shop::start();
+    let output = shop.run(&["sql", "SELECT 1 / count(*) AS share FROM spans", "--format=csv"]);
+    assert_eq!(stdout(&output), "share\n0\n");
+    assert!(stderr(&output).contains("drops the fraction"), "{}", stderr(&output));
+    assert_eq!(stderr(&shop.run(&["sql", "SELECT 1.0 / count(*) FROM spans"])), "");
+}
+
+#[test]
 fn intervals_without_spans_have_no_quantile() {
     let shop = Shop::start();
     for hint in ["", " with (exact=true)"] {

@@ -9,6 +9,7 @@ import difflib
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 
 #: The most fields of a query that are looked at. Each costs a few searches.
 _FIELDS_MAX = 4
@@ -30,6 +31,8 @@ class Spans:
 
     #: Returns true if a span meets a TraceQL condition.
     have: Callable[[str], bool]
+    #: Returns the start of a span that meets a condition, whatever its time. Returns None if there is none, or if the query has no time range.
+    at_another_time: Callable[[str], datetime | None]
     #: Returns the columns of `spans`. Attributes are among them, with their scopes.
     columns: Callable[[], Sequence[str]]
 
@@ -45,7 +48,7 @@ def reason(query: str, spans: Spans) -> str | None:
         if "." in field and not spans.have(f"{field} != nil"):
             return _unknown(field, spans)
         if text and found["op"] != "!~" and not spans.have(found[0]):
-            return _other_text(field, found["op"], text, spans)
+            return _other_time(found[0], spans) or _other_text(field, found["op"], text, spans)
     return None
 
 
@@ -76,7 +79,17 @@ def _fields(query: str) -> Iterator[re.Match[str]]:
     return (found for found, _ in zip(fields, range(_FIELDS_MAX)))
 
 
+def _other_time(condition: str, spans: Spans) -> str | None:
+    """Returns advice on a condition that only spans outside the time range meet."""
+    time = spans.at_another_time(condition)
+    if time is None:
+        return None
+    return f"no span in this time has {condition}, but spans of another time do, such as {time:%Y-%m-%d %H:%M}: change start and end, or leave them out"
+
+
 def _unknown(field: str, spans: Spans) -> str:
+    if advice := _other_time(f"{field} != nil", spans):
+        return advice
     name = field.partition(".")[2]
     in_other_scopes = (f"{scope}.{name}" for scope in _SCOPES)
     meant = next((other for other in in_other_scopes if other != field and spans.have(f"{other} != nil")), None)

@@ -9,18 +9,18 @@ import time
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from . import absence, comparison, errors, outgoing, quantiles, times, values
+from . import absence, comparison, errors, intervals, outgoing, quantiles, times, values
 from .access import Access
 from .tables import Table, arrow_of
 from .times import Duration, Time, seconds_of
-from .transport import Flight, Transport, open_transport
+from .transport import WARNING, Flight, Transport, open_transport
 from .values import Parameters
 
 DEFAULT_URL = "http://localhost:3200"
@@ -33,7 +33,6 @@ _ADVICE = {
     "TraceQL goes to `skein query` and /api/search": "TraceQL goes to the methods traceql() and metrics()",
     "`skein sql` and /api/sql take it": "the method sql() takes it",
 }
-_DAY_SECONDS = 86_400
 _NO_LENGTH = "the window has no length, because start and end are the same moment: a date is its midnight, so for a whole day pass the next day as the end"
 
 
@@ -93,14 +92,22 @@ class Client:
         Values are numbers, text, times (without a zone they are UTC) and durations, which become nanoseconds, as columns of `spans` have them. Tables
         and functions are in docs/sql.md. All rows are held in memory. If they do not fit, use `sql_batches`.
         """
-        with _advice_for_python():
-            schema, batches = self._transport.batches(statement, parameters)
+        schema, batches = self._batches(statement, parameters)
         return _with_sorted_dictionaries(_plain(pa.Table.from_batches(list(batches), schema)))
 
     def sql_batches(self, statement: str, parameters: Parameters | None = None) -> Iterator[pa.RecordBatch]:
         """Returns the same rows batch by batch, as the server makes them. Dropping the iterator stops the statement."""
+        return self._batches(statement, parameters)[1]
+
+    def _batches(self, statement: str, parameters: Parameters | None) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
+        """Runs a statement. Passes the server's warning about it to the caller's caller."""
         with _advice_for_python():
-            return self._transport.batches(statement, parameters)[1]
+            schema, batches = self._transport.batches(statement, parameters)
+        metadata = dict(schema.metadata or {})
+        if warning := metadata.pop(WARNING.encode(), None):
+            warnings.warn(warning.decode(), stacklevel=3)
+            schema = schema.with_metadata(metadata)
+        return schema, batches
 
     def traceql(
         self,
@@ -113,12 +120,11 @@ class Client:
         """Returns the spans that a TraceQL search finds, one row per span: all matches, or the newest `limit` of them.
 
         Has all columns of `spans` (or those named in `columns`) and `spanset`, the number of the spanset in its trace. An attribute in `select(…)`
-        that `spans` lacks is added as text. With `start`, only traces that
-        overlap the window from there to `end`, or to now: `start="1h"` is the last hour. If nothing matches because of a wrong name or text, a warning
-        says what was probably meant; finding that takes a few more searches.
+        that `spans` lacks is added as text. With `start`, only traces that overlap the window from there to `end`, or to now: `start="1h"` is the last
+        hour. If nothing matches because of a wrong name, text or time, a warning says what was probably meant; finding that takes a few more searches.
         """
         _warn_of_units(query)
-        found = self._matches(query, start, end, _columns(columns) + ("" if columns else self._selected(query)), limit)
+        found = self._matches(query, start, end, self._with_selected(query) if columns is None else _columns(columns), limit)
         if found.num_rows > 0 or limit == 0:
             self._warn(lambda spans: absence.idle_negation(query, spans), start, end)
         elif start is not None and end is not None and times.is_same(start, end):
@@ -128,8 +134,8 @@ class Client:
             self._warn(lambda spans: absence.reason(query, spans), start, end)
         return found
 
-    def _selected(self, query: str) -> str:
-        """Returns SQL for the attributes that `query` selects and that have no column, each after a comma. Warns of those that a row of a span cannot have."""
+    def _with_selected(self, query: str) -> str:
+        """Returns SQL for all columns, and for the attributes that `query` selects and that have no column. Warns of those that a row of a span cannot have."""
         fields = absence.selected(query)
         known = self.sql("SELECT * FROM spans LIMIT 0").column_names if fields else []
         added = ""
@@ -141,7 +147,8 @@ class Client:
                 warnings.warn(f"a span may have many {scope}s, so {field} is a column of the table {scope}s: sql({join!r})", stacklevel=3)
             elif name not in known and scope in ("span", "resource", ""):
                 added += f", attr({_text(name.removeprefix('.'))}) AS {_columns(name)}"
-        return added
+        # Name the columns: `*` would return the results of attr() a second time.
+        return _columns([*known, "spanset"]) + added if added else "*"
 
     def _matches(self, query: str, start: Time | None, end: Time | None, columns: str, limit: int | None = None) -> pa.Table:
         newest = "" if limit is None else f" ORDER BY start_time DESC LIMIT {int(limit)}"
@@ -157,9 +164,15 @@ class Client:
         def have(condition: str) -> bool:
             return len(self.sql(f"SELECT 1 FROM traceql({_arguments('{ ' + condition + ' }', start, end)}) LIMIT 1")) > 0
 
+        def at_another_time(condition: str) -> datetime | None:
+            if start is None:
+                return None
+            found = self.sql(f"SELECT date_trunc('second', start_time) FROM traceql({_text('{ ' + condition + ' }')}) LIMIT 1")
+            return found[0][0].as_py() if found.num_rows else None
+
         # The answer is there already. It must not be lost because the search for advice fails.
         with suppress(errors.SkeinError):
-            advice = advice_of(absence.Spans(have, lambda: self.sql("SELECT * FROM spans LIMIT 0").column_names))
+            advice = advice_of(absence.Spans(have, at_another_time, lambda: self.sql("SELECT * FROM spans LIMIT 0").column_names))
             if advice:
                 warnings.warn(advice, stacklevel=3)
 
@@ -169,6 +182,7 @@ class Client:
         Has `time` (the end of the interval), a column for each label of `by`, and `value`; some queries have more, see docs/sql.md. Without `step`, there is
         one interval from `start` to `end`, or to now. Without `start`, it begins with the oldest span. `compare` ranks the answer of a `compare()`.
 
+        Intervals end at multiples of `step`, as in Grafana. The first one ends at or before `start`, so its spans are from before the window.
         An interval without spans has no row for quantiles. Only in arithmetic with rough quantiles, it counts as 0.
         """
         if "quantile_over_time" in query and "exact" not in query:
@@ -178,7 +192,7 @@ class Client:
             raise errors.InvalidRequest(_NO_LENGTH)
         if step is not None:
             if start is None:
-                raise errors.InvalidRequest("a step needs a window: pass a start too, such as start='1h'")
+                raise errors.InvalidRequest("a step needs a window: pass a start too, such as start='1h', or a start and an end for recorded spans")
             arguments += ", " + _text(_step(values.plain(step)))
         _warn_of_units(query)
         found = self.sql(f"SELECT * FROM traceql_metrics({arguments}) ORDER BY time")
@@ -188,8 +202,9 @@ class Client:
             self._warn(lambda spans: absence.unknown_attribute(empty, spans), start, end)
         else:
             self._warn(lambda spans: absence.idle_negation(query, spans), start, end)
-        if step is not None and _is_a_day_or_more(step):
-            warnings.warn("time is the end of each interval, so a day has the date of the next one; subtract the step to get its start", stacklevel=2)
+        if start is not None and step is not None:
+            for remark in intervals.remarks(query, found, start, step):
+                warnings.warn(remark, stacklevel=2)
         return quantiles.without_empty_intervals(query, found)
 
     def compare(self, query: str, start: Time | None = None, end: Time | None = None) -> pa.Table:
@@ -350,14 +365,6 @@ def _is_distinct(values: pa.Array) -> bool:
 def _without_empty_attributes(table: pa.Table) -> pa.Table:
     """Returns the table without attributes that no row has. A trace has only a few of all attributes of its tenant."""
     return table.select([name for name in table.column_names if "." not in name or table.column(name).null_count < table.num_rows])
-
-
-def _is_a_day_or_more(step: Duration) -> bool:
-    try:
-        return seconds_of(step) >= _DAY_SECONDS
-    except errors.InvalidRequest:
-        # The server knows more forms of a step.
-        return False
 
 
 def _step(step: Any) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -71,7 +72,19 @@ def frames(spans: Table) -> dict[Path, Frame]:
 
     Per trace: sums are divided by the number of traces. Raises `InvalidRequest` if a column is missing.
     """
-    return _frames(spans_of(spans))
+    return _frames(_whole_traces(spans))
+
+
+def _whole_traces(spans: Table) -> list[Span]:
+    """Returns the spans as `spans_of` does. Warns the caller's caller if children are missing, because their time would count as that of their parents."""
+    ordered = spans_of(spans)
+    if parents := sum(span.lacks_children for span in ordered):
+        warnings.warn(
+            f"the table lacks children of {parents} of its {len(ordered)} spans, so their time counts for the parents. A search returns only its matches; "
+            "sql(\"SELECT * FROM critical_path('{ … }')\") returns all spans of their traces",
+            stacklevel=3,
+        )
+    return ordered
 
 
 def _frames(ordered: list[Span]) -> dict[Path, Frame]:
@@ -114,7 +127,7 @@ def flame_graph(spans: Table, ax: Any = None) -> Any:
     their path, joined by ` > `, as `gid`. Gives matplotlib's `Axes`. The title counts spans whose parent is not there: a search finds single spans, and
     `SELECT * FROM critical_path('{ … }')` all spans of their traces.
     """
-    ordered = spans_of(spans)
+    ordered = _whole_traces(spans)
     found = _frames(ordered)
     widths = {path: frame.passed_nanos for path, frame in found.items()}
     color_of = colors.of_services(frame.service for frame in found.values())
@@ -134,7 +147,7 @@ def flame_diff(before: Table, after: Table, ax: Any = None) -> FlameDiff:
 
     Gives `(Axes, changes)`.
     """
-    old, new = frames(before), frames(after)
+    old, new = _frames(_whole_traces(before)), _frames(_whole_traces(after))
     changes = {path: (new[path].self_nanos if path in new else 0.0) - (old[path].self_nanos if path in old else 0.0) for path in {**old, **new}}
     largest = max((abs(change) for change in changes.values()), default=0.0) or 1.0
     widths = {path: frame.total_nanos for path, frame in new.items()}

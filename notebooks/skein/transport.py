@@ -25,6 +25,8 @@ from .values import Parameters
 ARROW_STREAM = "application/vnd.apache.arrow.stream"
 #: The header of answers from a server without multi-tenancy, if the request has named a tenant.
 _TENANT_IGNORED = "x-skein-tenant-ignored"
+#: The server's warning about a statement. Over HTTP this is a header. All transports return it under this key in the metadata of the schema.
+WARNING = "x-skein-warning"
 
 
 _Answer = TypeVar("_Answer")
@@ -135,7 +137,10 @@ class Http:
     def batches(self, sql: str, parameters: Parameters | None) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
         with self._explained(sql):
             response, reader = self._open(sql, parameters)
-        return reader.schema, self._read(sql, response, reader)
+        schema = reader.schema
+        if WARNING in response.headers:
+            schema = schema.with_metadata({**(schema.metadata or {}), WARNING: response.headers[WARNING]})
+        return schema, self._read(sql, response, reader)
 
     def _open(self, sql: str, parameters: Parameters | None) -> tuple[http.client.HTTPResponse, Any]:
         request = urllib.request.Request(self._url, _ticket("query", sql, parameters), self._headers)

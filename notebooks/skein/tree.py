@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
@@ -29,6 +30,8 @@ class Span:
     parent_span_id: str | None = None
     #: 0 for a root and for a span whose parent is not there.
     depth: int = 0
+    #: True if the server knows children of this span that the table lacks.
+    lacks_children: bool = False
     #: By start.
     children: list[Span] = field(default_factory=list, repr=False)
 
@@ -115,7 +118,7 @@ def _by_start(span: Span) -> tuple[int, str]:
 
 
 def _read(table: Table) -> Iterator[Span]:
-    found = arrow_of(table, [*_NEEDED, "status"])
+    found = arrow_of(table, [*_NEEDED, "status", "child_count"])
     missing = [name for name in _NEEDED if name not in found.column_names]
     if missing:
         raise errors.InvalidRequest(f"the table lacks {', '.join(missing)}: select them too, or all with SELECT *")
@@ -124,8 +127,12 @@ def _read(table: Table) -> Iterator[Span]:
     # A span without an end has no duration, and pandas makes fractions of whole numbers where one is missing.
     columns["duration_nanos"] = _cast(columns, "duration_nanos", pa.int64()).fill_null(0)
     statuses = columns["status"].to_pylist() if "status" in columns else ["unset"] * found.num_rows
-    for trace_id, span_id, parent, name, start, duration, service, status in zip(*(columns[name].to_pylist() for name in _NEEDED), statuses):
-        yield Span(trace_id, span_id, name, service or "", status, start, duration, parent or None)
+    child_counts = columns["child_count"].to_pylist() if "child_count" in columns else [0] * found.num_rows
+    needed = {name: columns[name].to_pylist() for name in _NEEDED}
+    present = Counter(zip(needed["trace_id"], needed["parent_span_id"]))
+    for trace_id, span_id, parent, name, start, duration, service, status, children in zip(*needed.values(), statuses, child_counts):
+        lacks_children = (children or 0) > present[trace_id, span_id]
+        yield Span(trace_id, span_id, name, service or "", status, start, duration, parent or None, lacks_children=lacks_children)
 
 
 def _cast(columns: dict[str, pa.ChunkedArray], name: str, kind: pa.DataType) -> pa.ChunkedArray:

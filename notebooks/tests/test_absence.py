@@ -1,4 +1,4 @@
-"""Tests that an empty answer comes with its reason."""
+"""Tests that an empty or misleading answer comes with a warning."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+import recorded
 import skein
 
 Connect = Callable[[str], skein.Client]
@@ -59,6 +60,37 @@ def test_selected_attributes_get_a_column_or_a_warning(connect: Connect) -> None
 def test_days_are_said_to_have_the_date_of_their_end(connect: Connect) -> None:
     with pytest.warns(UserWarning, match="a day has the date of the next one"):
         connect("shellci").metrics("{ } | count_over_time()", "2024-09-16", "2024-09-18", "1d")
+
+
+def test_counts_from_before_the_start_are_named(connect: Connect, recwarn: pytest.WarningsRecorder) -> None:
+    server, first = connect("trainticket"), min(span.start for span in recorded.spans("trainticket")) // 60_000_000_000 * 60
+    server.metrics("{ } | count_over_time()", first, first + 600, "1m")
+    server.metrics("{ } | rate()", first + 60, first + 600, "1m")
+    assert not [warning for warning in recwarn if warning.category is UserWarning]
+    with pytest.warns(UserWarning, match="before the start, so the sum of all rows is too high"):
+        server.metrics("{ } | count_over_time()", first + 60, first + 600, "1m")
+
+
+def test_a_division_of_whole_numbers_has_a_warning(connect: Connect) -> None:
+    with pytest.warns(UserWarning, match="drops the fraction") as seen:
+        found = connect("trainticket").sql("SELECT 1 / count(*) AS share FROM spans")
+    assert (found.to_pylist(), seen[0].filename) == ([{"share": 0}], __file__)
+    assert not found.schema.metadata
+
+
+def test_a_right_name_that_only_another_time_has_is_not_called_wrong(connect: Connect) -> None:
+    first = min(recorded.spans("shellci"), key=lambda span: span.start).start // 10**9
+    for condition in ('resource.service.name = "renovate"', "span.http.response.header.x-ratelimit-remaining != nil"):
+        with pytest.warns(UserWarning, match=f"no span in this time has {re.escape(condition)}, but spans of another time do"):
+            connect("shellci").traceql(f"{{ {condition} }}", first, first + 1)
+
+
+def test_a_flame_graph_of_matches_says_that_children_are_missing(connect: Connect, recwarn: pytest.WarningsRecorder) -> None:
+    server, query = connect("trainticket"), "{ nestedSetParent < 0 && duration > 1s }"
+    skein.flame_graph(server.sql(f"SELECT * FROM critical_path('{query}')"))
+    assert not [warning for warning in recwarn if warning.category is UserWarning]
+    with pytest.warns(UserWarning, match="the table lacks children"):
+        skein.flame_graph(server.traceql(query))
 
 
 def test_a_time_without_spans_is_named(connect: Connect) -> None:

@@ -296,6 +296,11 @@ pub struct Answer {
 }
 
 impl Answer {
+    /// Returns the server's warning about the SQL statement that this answers.
+    pub fn warning(&self) -> Option<&str> {
+        self.response.headers().get(skein_engine::sql::WARNING_KEY)?.to_str().ok()
+    }
+
     /// Returns the next piece; None at the end. Errors: `Unavailable` when the answer breaks off.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         self.response.chunk().await.map_err(|error| {

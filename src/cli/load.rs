@@ -79,7 +79,7 @@ pub struct Arguments {
     #[command(flatten)]
     access: AccessArguments,
     /// Send the spans as if they were new: all times are moved by the same amount, so that the last
-    /// span ends now, and the traces get new ids. So the same file can be loaded again and again.
+    /// span ends now, and the traces get new ids. So each such load adds another copy of the file.
     #[arg(long)]
     shift_to_now: bool,
     /// Requests at the same time. Default: up to 64, with 8 MB together.
@@ -255,7 +255,7 @@ fn hint_for_old_spans(times: SpanTimes) -> Option<String> {
     let days = if from == last { from.clone() } else { format!("{from} to {last}") };
     Some(format!(
         "these spans are of {days}: find them with --start {from} --end {to}.\n\
-         To see recorded spans as if they were new, load them with --shift-to-now."
+         --shift-to-now would add a second copy that ends now; queries without times would count both."
     ))
 }
 

@@ -126,6 +126,9 @@ async fn show(arguments: Arguments, statement: String) -> Result<ExitCode> {
     output::warn_of_file_name::<Format>(arguments.output.as_deref());
     let body = json!({ "query": statement, "parameters": parameters });
     let mut answer = api.post_json("/api/sql", &body, format.content_type()).await?;
+    if let Some(warning) = answer.warning() {
+        eprintln!("skein: {warning}");
+    }
     let mut out = Output::open(arguments.output)?;
     let shown = match format {
         Format::Table => match show_table(&mut answer, &mut out, screen).await {

@@ -4,16 +4,16 @@ import { useLayoutEffect, useState } from "preact/hooks";
 
 type More = typeof import("./more.ts");
 
-let more: Promise<More> | undefined;
+let loaded: More | null = null;
 
-export function loadMore(): Promise<More> {
-  more ??= import("./more.ts");
-  return more;
+export async function loadMore(): Promise<More> {
+  loaded = await import("./more.ts");
+  return loaded;
 }
 
 /** Returns the other views, or null until they are loaded. Loads them only if `isNeeded` is true. */
 export function useMore(isNeeded: boolean): { more: More | null; problem: boolean } {
-  const [state, setState] = useState<{ more: More | null; problem: boolean }>({ more: null, problem: false });
+  const [state, setState] = useState<{ more: More | null; problem: boolean }>({ more: loaded, problem: false });
   useLayoutEffect(() => {
     if (!isNeeded || state.more) return;
     loadMore().then(

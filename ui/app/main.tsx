@@ -30,13 +30,11 @@ const PAGES: [Page, string][] = [
   ["engine", "Engine"],
 ];
 
-// An address without a time zone has that of the reader.
-if (!here().params.tz) adjust({ tz: remembered("tz") });
-
 // The server looks for the trace while the browser loads the view that shows it.
 if (here().page === "trace") sendEarly(spansStatement(here().trace));
-// Start to load the other views now, and not only after the frame of the page is drawn.
-if (!FIRST[here().page]) loadMore().catch(() => {});
+
+// An address without a time zone has that of the reader.
+if (!here().params.tz) adjust({ tz: remembered("tz") });
 
 function Frame() {
   const place = usePlace();
@@ -146,5 +144,7 @@ function focusMain(event: Event) {
   document.getElementById("main")?.focus();
 }
 
-const root = document.getElementById("root");
-if (root) render(<Frame />, root);
+const draw = () => render(<Frame />, document.getElementById("root") as HTMLElement);
+// Wait for the view. A picture of the frame without it would only delay the first picture with it.
+if (FIRST[here().page]) draw();
+else loadMore().then(draw, draw);

@@ -299,6 +299,11 @@ test("services: a graph, its neighbours, and the calls behind a line", async () 
   await page.locator("tbody", { hasText: "Stock/Reserve" }).waitFor();
 });
 
+test("SQL shows the server's warning about a statement", async () => {
+  await open(`/ui/sql?q=${encodeURIComponent("SELECT errors / spans FROM services")}`);
+  await page.getByText("drops the fraction").waitFor();
+});
+
 test("SQL with keys alone: run, read, open the trace", async () => {
   await open("/ui/sql");
   await page.getByRole("table", { name: "Rows of the answer" }).getByText("pricing").waitFor();

@@ -34,6 +34,7 @@
 //! | `distinct` | dictionaries without repeated values, for rows that are sent as Arrow |
 //! | `limits`, `statements` | limits of a statement; functions and statements that are refused |
 //! | `error`, `advice` | errors of DataFusion in our own kinds, with advice for the user |
+//! | `warning` | valid statements that probably compute something else than was meant |
 //!
 //! Tails, which run a search again and again as a statement, are in
 //! [`service::tail`](crate::service::tail).
@@ -67,7 +68,9 @@ pub mod table;
 mod tests;
 pub mod tree;
 mod utc;
+mod warning;
 pub mod write;
 
 pub use self::limits::SqlLimits;
 pub use self::session::{SqlCost, SqlRows, SqlStatement};
+pub use self::warning::WARNING_KEY;

@@ -57,6 +57,7 @@ use super::{
     system,
     table::SqlTable,
     utc,
+    warning::warning_of,
 };
 use crate::{
     error::{Error, Result},
@@ -336,6 +337,12 @@ impl SqlStatement {
             return Ok(1);
         }
         Ok(parts_of(&self.clone().physical(parameters).await?, spans))
+    }
+
+    /// Returns a warning for the user if the statement probably computes something else than was
+    /// meant.
+    pub fn warning(&self) -> Option<&'static str> {
+        warning_of(&self.plan)
     }
 
     /// Returns the columns of the rows.

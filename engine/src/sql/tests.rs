@@ -246,6 +246,28 @@ async fn spans_that_enter_a_service_are_roots_and_calls_from_others() {
 }
 
 #[tokio::test]
+async fn a_division_that_drops_a_fraction_unasked_has_a_warning() {
+    let engine = engine(2).await;
+    for (statement, has_warning) in [
+        ("SELECT errors / spans FROM services", true),
+        ("SELECT 100 * count(*) FILTER (WHERE status = 'error') / count(*) FROM spans", true),
+        ("SELECT avg(duration_nanos / 1000000) FROM spans", true),
+        ("SELECT CAST(errors / spans AS DOUBLE) FROM services", true),
+        ("SELECT errors / spans * 100.0 FROM services", true),
+        ("SELECT 1 WHERE 0 < (SELECT max(errors / spans) FROM services)", true),
+        ("SELECT * FROM services", false),
+        ("SELECT 1.0 * errors / spans FROM services", false),
+        ("SELECT avg(duration_nanos) / 1000000, max(duration_nanos / 1e6) FROM spans", false),
+        ("SELECT floor(duration_nanos / 10), CAST(duration_nanos / 10 AS INT) FROM spans", false),
+        ("SELECT duration_nanos / 10 * 10 AS bin, count(*) FROM spans GROUP BY 1", false),
+        ("SELECT duration_nanos / $1 FROM spans", false),
+    ] {
+        let prepared = engine.prepare(&TenantId::single(), statement).await.unwrap();
+        assert_eq!(prepared.warning().is_some(), has_warning, "{statement}");
+    }
+}
+
+#[tokio::test]
 async fn attributes_are_columns_with_their_types() {
     check("SELECT sum(\"span.code\") FROM spans WHERE \"span.code\" >= 404", &["904"]).await;
     check("SELECT \"resource.service.name\" AS service, count(*), max(\"span.ratio\") FROM spans GROUP BY 1 ORDER BY 1", &["cart 2 ", "shop 2 0.5"])

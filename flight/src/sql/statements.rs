@@ -4,7 +4,7 @@
 //! and returns tickets for it. All tickets of an answer read the same snapshot, however late the
 //! client uses them. A ticket can be used several times.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow_flight::{
     FlightData, FlightDescriptor, FlightEndpoint, FlightInfo, Ticket,
@@ -19,8 +19,7 @@ use futures::{
 use prost::Message;
 use skein_engine::{
     error::{Error, ErrorKind, Result},
-    sql::SqlStatement,
-    tenant::TenantId,
+    sql::{SqlStatement, WARNING_KEY},
 };
 use tonic::Status;
 
@@ -140,12 +139,12 @@ impl FlightSql {
             }
         };
         let encoding = encoding.with_announced(waiting.columns);
-        let messages =
-            self.rows_of(&caller.tenant, statement, waiting.parameters.clone(), encoding).await?;
-        Ok(waiting.cancellable(messages))
+        let rows = self.backend.run(&caller.tenant, statement, waiting.parameters.clone()).await?;
+        Ok(waiting.cancellable(encoding.messages(&rows.schema, rows.batches)))
     }
 
-    /// Plans and runs a statement without a ticket. Errors: those of planning and running.
+    /// Plans and runs a statement without a ticket. No schema was announced for it, so the metadata
+    /// of its schema can carry a warning. Errors: those of planning and running.
     pub(crate) async fn rows_of_statement(
         &self,
         caller: &Caller,
@@ -153,18 +152,11 @@ impl FlightSql {
         encoding: Encoding,
     ) -> Result<Messages<FlightData>> {
         let planned = self.backend.prepare(&caller.tenant, &statement.text).await?;
-        self.rows_of(&caller.tenant, planned, statement.parameters, encoding).await
-    }
-
-    async fn rows_of(
-        &self,
-        tenant: &TenantId,
-        statement: SqlStatement,
-        parameters: Option<ParamValues>,
-        encoding: Encoding,
-    ) -> Result<Messages<FlightData>> {
-        let rows = self.backend.run(tenant, statement, parameters).await?;
-        Ok(encoding.messages(&rows.schema, rows.batches))
+        let warning = planned.warning();
+        let rows = self.backend.run(&caller.tenant, planned, statement.parameters).await?;
+        let mut schema = Arc::unwrap_or_clone(rows.schema);
+        schema.metadata.extend(warning.map(|text| (WARNING_KEY.to_owned(), text.to_owned())));
+        Ok(encoding.messages(&schema, rows.batches))
     }
 
     /// Removes the statement of a ticket and ends its streams. Errors: `NotFound`, `Invalid`.

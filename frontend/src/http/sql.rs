@@ -18,7 +18,7 @@ use serde_json::Value;
 use skein_engine::{
     error::{Error, Result},
     sql::{
-        SqlCost, SqlRows, placeholders,
+        SqlCost, SqlRows, WARNING_KEY, placeholders,
         write::{RowFormat, RowWriter},
     },
 };
@@ -82,7 +82,7 @@ pub(super) async fn sql(
         None => format_of(&headers)?,
     };
     let name = name_in(&headers)?;
-    let (rows, turn) = frontend.sql(&tenants, &input.query, &input.parameters).await?;
+    let (rows, turn, warning) = frontend.sql(&tenants, &input.query, &input.parameters).await?;
     let named = match (name, tenants.ids()) {
         (Some(name), [tenant]) => {
             Some(frontend.named_queries.begin(tenant, name, rows.cost.clone()))
@@ -95,6 +95,9 @@ pub(super) async fn sql(
     // code.
     let (first, rest) = piece(writing).await?;
     let mut answer = answer(content_type, format, first, rest);
+    if let Some(warning) = warning {
+        answer.headers_mut().insert(WARNING_KEY, HeaderValue::from_static(warning));
+    }
     if let Some(file) = params.get("name") {
         answer
             .headers_mut()
@@ -121,9 +124,14 @@ fn attachment(file: &str) -> Option<HeaderValue> {
 }
 
 impl Frontend {
-    /// Waits for a turn in the queue and starts the statement. Errors: `Invalid` for several
-    /// tenants, and the errors of the statement.
-    async fn sql(&self, tenants: &Tenants, query: &str, given: &Value) -> Result<(SqlRows, Turn)> {
+    /// Waits for a turn in the queue and starts the statement. Also returns its warning, if it has
+    /// one. Errors: `Invalid` for several tenants, and the errors of the statement.
+    async fn sql(
+        &self,
+        tenants: &Tenants,
+        query: &str,
+        given: &Value,
+    ) -> Result<(SqlRows, Turn, Option<&'static str>)> {
         let [tenant] = tenants.ids() else {
             return Err(Error::invalid(format!(
                 "SQL is asked of one tenant at a time, not of {}",
@@ -133,7 +141,8 @@ impl Frontend {
         let (query, given) = placeholders::bound(query, given)?;
         let turn = self.queue.admit(&tenants.name()).await?;
         let statement = self.sql.prepare(tenant, &query).await?;
-        Ok((statement.run(given).await?, turn))
+        let warning = statement.warning();
+        Ok((statement.run(given).await?, turn, warning))
     }
 }
 

@@ -16,7 +16,7 @@ mod plot;
 mod search;
 mod series;
 
-use std::{path::PathBuf, process::ExitCode, time::Duration};
+use std::{path::PathBuf, process::ExitCode};
 
 use arrow::{ipc::writer::StreamWriter, record_batch::RecordBatch};
 use bytes::Bytes;
@@ -130,8 +130,6 @@ fn kind_of(query: &Query) -> Kind {
     }
 }
 
-const DAY: Duration = Duration::from_secs(86_400);
-
 /// How far a search without an end looks into the future, for spans of clocks that are ahead.
 const AHEAD_NANOS: u64 = 3_600_000_000_000;
 
@@ -205,12 +203,11 @@ impl Question {
         };
         // A table says in its own lines what it leaves out.
         let cut = search::left_out(&answer, self.limit).filter(|_| format != Format::Table);
-        let step = self.step.as_deref().and_then(parse_duration);
-        let days = step.filter(|step| *step >= DAY && matches!(kind_of(&query), Kind::Series));
-        let days = days.map(|_| {
-            "each time is the end of its interval, so a day has the date of the next one".to_owned()
-        });
-        for remark in advice.into_iter().chain(cut).chain(days) {
+        let intervals = match (kind_of(&query), self.step.as_deref().and_then(parse_duration)) {
+            (Kind::Series, Some(step)) => series::remarks(&answer, &query, self.window.0, step),
+            _ => Vec::new(),
+        };
+        for remark in advice.into_iter().chain(cut).chain(intervals) {
             eprintln!("skein: {remark}");
         }
         let batch = || match kind_of(&query) {

@@ -185,6 +185,34 @@ pub fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: Screen)
     shown
 }
 
+/// Returns remarks on intervals of `step` that would mislead a reader who takes them for the window
+/// from `start`, cut into pieces.
+pub fn remarks(answer: &Value, query: &Query, start: Option<u64>, step: Duration) -> Vec<String> {
+    let QueryBody::Metrics(metrics) = &query.body else { return Vec::new() };
+    let step_nanos = u64::try_from(step.as_nanos()).unwrap_or(u64::MAX);
+    let mut remarks = Vec::new();
+    if step_nanos >= DAY_NANOS {
+        let days = "each time is the end of its interval, so a day has the date of the next one";
+        remarks.push(days.to_owned());
+    }
+    let is_added_up = matches!(
+        function_of(metrics),
+        Some(
+            MetricsFunction::CountOverTime { .. }
+                | MetricsFunction::OverTime { function: OverTime::Sum | OverTime::Histogram, .. }
+        )
+    );
+    let points = series_of(answer).into_iter().flat_map(|series| series.points);
+    let first_end = points.filter(|(_, value)| value.abs() > 0.0).map(|(end, _)| end).min();
+    if let Some(end) = first_end.filter(|end| is_added_up && Some(*end) <= start) {
+        remarks.push(format!(
+            "the first interval begins at {}, before --start, so the sum of all values is too high",
+            table::seconds(end.saturating_sub(step_nanos))
+        ));
+    }
+    remarks
+}
+
 /// Returns true if the values of `query` are quantiles from buckets by powers of two.
 fn has_rough_quantiles(query: &Query) -> bool {
     let QueryBody::Metrics(metrics) = &query.body else { return false };

@@ -158,14 +158,15 @@ function answerTo(statement: string, signal?: AbortSignal, name?: string): Promi
 
 /**
  * Runs a statement and passes its rows on as they come. The next rows are read when `rows` is done with
- * these. An answer that breaks off is an error; the rows that came before it were passed on.
+ * these. An answer that breaks off is an error; the rows that came before it were passed on. Returns the
+ * headers of the answer.
  */
 export function sqlRows(
   statement: string,
   rows: (table: Table) => unknown,
   signal?: AbortSignal,
   name?: string,
-): Promise<void> {
+): Promise<Headers> {
   const send = () => answerTo(statement, signal, name);
   return inTurn(signal, send, async (answer) => {
     const pieces = new ArrowPieces();
@@ -180,6 +181,7 @@ export function sqlRows(
     // The answer has no rows, but the table still shows its columns.
     const empty = hasRows ? undefined : pieces.empty();
     if (empty) await rows(empty);
+    return answer.headers;
   });
 }
 

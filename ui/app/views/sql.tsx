@@ -30,6 +30,8 @@ interface Answer {
   isWhole: boolean;
   cost: Cost | null;
   problem: string;
+  /** The server's warning about the statement. */
+  warning?: string | null;
 }
 
 export function Sql() {
@@ -55,8 +57,8 @@ export function Sql() {
     let drawn = began;
     setRunning({ name, stop });
     setPlan(null);
-    const end = (problem: string, found: Cost | null) => {
-      setAnswer({ result, isWhole: problem === "", cost: found, problem });
+    const end = (problem: string, found: Cost | null, warning?: string | null) => {
+      setAnswer({ result, isWhole: problem === "", cost: found, problem, warning });
       setTook(performance.now() - began);
       setRunning(null);
     };
@@ -69,7 +71,7 @@ export function Sql() {
       redraw({});
     };
     sqlRows(asked, add, stop.signal, name).then(
-      async () => end("", await cost(name)),
+      async (headers) => end("", await cost(name), headers.get("X-Skein-Warning")),
       (error) => {
         if (result.length >= ROWS_MAX) {
           end(`These are the first ${count(result.length)} rows. Export has all.`, null);
@@ -155,6 +157,11 @@ export function Sql() {
               </button>
               <pre>{plan}</pre>
             </section>
+          )}
+          {answer?.warning && (
+            <p class="notice" role="status">
+              {answer.warning}
+            </p>
           )}
           {answer?.problem && (
             <pre class="notice bad" role="alert">
