@@ -528,7 +528,12 @@ fn the_days_of_old_spans_begin_with_the_first_span() {
     let spans = [8_u64, 0, 3]
         .map(|days| otlp::span(TRACE, days + 1, 0, "x", start + days * 86_400_000_000_000, 1_000));
     let request = otlp::request("shop", spans.to_vec());
-    let output = loader.load("shop", &loader.write("old", &request.encode_to_vec()));
+    let file = loader.write("old", &request.encode_to_vec());
+    let url = format!("http://{}", loader.client().addresses.otlp_http);
+    let shift = ["load", "--shift-to-now", "--tenant", "new", "--url", &url];
+    let shifted = Command::new(harness::binary()).args(shift).arg(&file).output().unwrap();
+    assert!(stderr(&shifted).contains("only the last ones are new"), "{}", stderr(&shifted));
+    let output = loader.load("shop", &file);
     let expected = "these spans are of 2023-11-14 to 2023-11-22: find them with --start 2023-11-14 --end 2023-11-23.";
     assert!(stderr(&output).contains(expected), "{}", stderr(&output));
 }

@@ -84,6 +84,10 @@ fn an_empty_answer_suggests_a_correction() {
             "{ status = error }",
             "no span has status = error: all have unset. Requests with an HTTP error: { span.http.status_code >= 400 }",
         ),
+        (
+            "{ span.http.status_code =~ \"4..\" }",
+            "span.http.status_code is not text, so no pattern matches: compare it with =, < or >",
+        ),
         ("{ status = ok }", "no span has status = ok: all have unset"),
         ("{ name = \"GET *\" }", "= knows no wildcards: did you mean name =~ \"GET .*\"?"),
     ] {
@@ -99,13 +103,16 @@ fn an_empty_answer_suggests_a_correction() {
     let output = shop.run(&[&["query", "{ kind = server } | rate()"][..], &window].concat());
     assert_eq!(stderr(&output), "skein: no span has kind = server: all have internal\n");
 
-    let older = "skein: the newest match is older: --start '2023-11-14 22:13:20'";
+    let older = "skein: the newest match is older:";
     let search = shop.run(&["query", "{ name = \"pay\" }", "--start", "1h"]);
-    assert_eq!(stderr(&search), format!("{older} finds it\n"));
+    assert_eq!(stderr(&search), format!("{older} --start '2023-11-14 22:13:20' finds it\n"));
     let metric = shop.run(&["query", "{ name = \"pay\" } | rate()"]);
-    assert_eq!(stderr(&metric), format!("{older} --end '2023-11-14 23:13:20' finds it\n"));
+    assert_eq!(
+        stderr(&metric),
+        format!("{older} --start '2023-11-14 21:14:00' --end '2023-11-14 22:14:00' finds it\n")
+    );
     // The advised command works.
-    let advised = ["--start", "2023-11-14 22:13:20", "--end", "2023-11-14 23:13:20"];
+    let advised = ["--start", "2023-11-14 21:14:00", "--end", "2023-11-14 22:14:00"];
     let output = shop.run(&[&["query", "{ name = \"pay\" } | rate()"][..], &advised].concat());
     assert!(stdout(&output).contains("highest"), "{}", stdout(&output));
 }

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 
 use serde_json::{Value, json};
-use skein_proto::otlp::trace::v1::Status;
+use skein_proto::otlp::{common::v1::any_value, trace::v1::Status};
 
 use crate::cli::{stderr, stdout};
 use crate::harness::{self, Compression, Server, Transport, nothing_is_cut, wait};
@@ -188,15 +188,52 @@ fn days_are_said_to_have_the_date_of_their_end() {
 }
 
 #[test]
-fn counts_from_before_the_start_are_named() {
+fn counts_from_outside_the_window_are_named_and_instant_has_none() {
     let shop = Shop::start();
-    let said = |query: &str, start: &str| {
-        stderr(&shop.run(&["query", query, start, "--end=2023-11-14 22:20", "--step=1m"]))
+    let count = |start: &str, how: &str| {
+        let window = [start, "--end=2023-11-14 22:20", "--format=csv", how];
+        shop.run(&[&["query", "{ } | count_over_time()"][..], &window].concat())
     };
-    let late = said("{ } | count_over_time()", "--start=2023-11-14 22:14");
-    assert!(late.contains("begins at 2023-11-14 22:13:00, before --start"), "{late}");
-    assert_eq!(said("{ } | count_over_time()", "--start=2023-11-14 22:13"), "");
-    assert_eq!(said("{ } | rate()", "--start=2023-11-14 22:14"), "");
+    let late = stderr(&count("--start=2023-11-14 22:14", "--step=1m"));
+    assert!(late.contains("of 2023-11-14 22:13:00 to 2023-11-14 22:15:00, more than"), "{late}");
+    assert_eq!(stderr(&count("--start=2023-11-14 22:13", "--step=1m")), "");
+    for (start, spans) in [("--start=2023-11-14 22:13", 2), ("--start=2023-11-14 22:14", 1)] {
+        let expected = format!("time,value\n2023-11-14T22:20:00Z,{spans}.0\n");
+        assert_eq!(stdout(&count(start, "--instant")), expected);
+    }
+}
+
+#[test]
+fn a_pipe_gets_the_notes_of_a_metric_on_standard_error() {
+    let query = ["query", "{ } | quantile_over_time(duration, .9)"];
+    let output = Shop::start().run(&[&query[..], &WINDOW].concat());
+    let (table, notes) = (stdout(&output), stderr(&output));
+    assert!(notes.contains("rough quantiles") && notes.contains("--instant"), "{notes}");
+    assert!(!table.contains("rough"), "{table}");
+}
+
+#[test]
+fn matches_beyond_the_longest_search_are_named() {
+    let shop = Shop::with(json!({ "query_frontend": { "search": { "max_duration": "168h" } } }));
+    let query = ["query", "{ name = \"GET /cart\" }"];
+    let window = ["--start", "2023-11-14 21:14:00", "--end", "2023-11-14 22:14:00"];
+    let expected = format!("search.max_duration): --start '{}' --end '{}'", window[1], window[3]);
+    let said = stderr(&shop.run(&query));
+    assert!(said.contains(&expected), "{said}");
+    assert!(shop.succeed(&[&query[..], &window].concat()).contains("GET /cart"));
+}
+
+#[test]
+fn failed_requests_without_an_http_code_are_named() {
+    let shop = Shop::start();
+    let mut spans = [3, 4].map(|id| otlp::span([id; 16], 1, 0, "GET /pay", START, MILLI));
+    spans[0].attributes =
+        vec![otlp::attribute("http.status_code", any_value::Value::IntValue(200))];
+    (spans[1].kind, spans[1].status) = (2, Some(Status { code: 2, message: String::new() }));
+    let request = otlp::request("till", spans.to_vec());
+    wait(shop.0.client().send(Transport::Grpc, Compression::None, TENANT, &request)).unwrap();
+    let said = stderr(&shop.run(&["query", "{ span.http.status_code = 500 }"]));
+    assert!(said.contains("have no HTTP code: status = error finds them"), "{said}");
 }
 
 #[test]

@@ -182,7 +182,7 @@ class Client:
         Has `time` (the end of the interval), a column for each label of `by`, and `value`; some queries have more, see docs/sql.md. Without `step`, there is
         one interval from `start` to `end`, or to now. Without `start`, it begins with the oldest span. `compare` ranks the answer of a `compare()`.
 
-        Intervals end at multiples of `step`, as in Grafana. The first one ends at or before `start`, so its spans are from before the window.
+        Intervals end at multiples of `step`, as in Grafana. So the first and the last one can have spans from outside the window.
         An interval without spans has no row for quantiles. Only in arithmetic with rough quantiles, it counts as 0.
         """
         if "quantile_over_time" in query and "exact" not in query:
@@ -203,7 +203,7 @@ class Client:
         else:
             self._warn(lambda spans: absence.idle_negation(query, spans), start, end)
         if start is not None and step is not None:
-            for remark in intervals.remarks(query, found, start, step):
+            for remark in intervals.remarks(query, found, start, end, step):
                 warnings.warn(remark, stacklevel=2)
         return quantiles.without_empty_intervals(query, found)
 

@@ -17,8 +17,8 @@ _DAY_SECONDS = 86_400
 _SUMS = re.compile(r"\|\s*(?:count|sum|histogram)_over_time\s*\(")
 
 
-def remarks(query: str, series: pa.Table, start: Time, step: Duration) -> Iterator[str]:
-    """Returns the remarks on `series`, which is the answer to `query` from `start` in intervals of `step`."""
+def remarks(query: str, series: pa.Table, start: Time, end: Time | None, step: Duration) -> Iterator[str]:
+    """Returns the remarks on `series`, which is the answer to `query` from `start` to `end` in intervals of `step`."""
     try:
         seconds = times.seconds_of(step)
     except errors.InvalidRequest:
@@ -26,7 +26,10 @@ def remarks(query: str, series: pa.Table, start: Time, step: Duration) -> Iterat
         return
     if seconds >= _DAY_SECONDS:
         yield "time is the end of each interval, so a day has the date of the next one; subtract the step to get its start"
-    first_end = pc.min(series["time"].filter(pc.not_equal(series["value"], 0)))
-    if _SUMS.search(query) and first_end.is_valid and first_end.value <= (times.unix_nano_of(start) or 0):
-        begin = datetime.fromtimestamp(first_end.value / 1e9 - seconds, timezone.utc)
-        yield f"the first interval begins at {begin:%Y-%m-%d %H:%M:%S}, before the start, so the sum of all rows is too high; without a step it is exact"
+    ends = series["time"].filter(pc.not_equal(series["value"], 0))
+    if not _SUMS.search(query) or len(ends) == 0:
+        return
+    begin, last = pc.min(ends).value - round(seconds * 1e9), pc.max(ends).value
+    if begin < (times.unix_nano_of(start) or 0) or (end is not None and last > (times.unix_nano_of(end) or last)):
+        covered = " to ".join(f"{datetime.fromtimestamp(time / 1e9, timezone.utc):%Y-%m-%d %H:%M:%S}" for time in (begin, last))
+        yield f"steps end at multiples of their length, so the values are of {covered}, more than was asked for; without a step they keep to the window"

@@ -62,13 +62,15 @@ def test_days_are_said_to_have_the_date_of_their_end(connect: Connect) -> None:
         connect("shellci").metrics("{ } | count_over_time()", "2024-09-16", "2024-09-18", "1d")
 
 
-def test_counts_from_before_the_start_are_named(connect: Connect, recwarn: pytest.WarningsRecorder) -> None:
+def test_counts_from_outside_the_window_are_named(connect: Connect, recwarn: pytest.WarningsRecorder) -> None:
     server, first = connect("trainticket"), min(span.start for span in recorded.spans("trainticket")) // 60_000_000_000 * 60
     server.metrics("{ } | count_over_time()", first, first + 600, "1m")
     server.metrics("{ } | rate()", first + 60, first + 600, "1m")
     assert not [warning for warning in recwarn if warning.category is UserWarning]
-    with pytest.warns(UserWarning, match="before the start, so the sum of all rows is too high"):
+    with pytest.warns(UserWarning, match="more than was asked for"):
         server.metrics("{ } | count_over_time()", first + 60, first + 600, "1m")
+    with pytest.warns(UserWarning, match="more than was asked for"):
+        server.metrics("{ } | count_over_time()", first, first + 90, "1m")
 
 
 def test_a_division_of_whole_numbers_has_a_warning(connect: Connect) -> None:

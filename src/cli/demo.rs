@@ -155,7 +155,6 @@ fn settings(arguments: &Arguments) -> Result<Loaded> {
     settings.compactor.compaction.block_retention = Duration::ZERO;
     // Recorded traces that are loaded later may cover months.
     settings.query_frontend.metrics.max_duration = Duration::ZERO;
-    settings.query_frontend.search.max_duration = Duration::ZERO;
     settings.ui.questions = PAGE_QUESTIONS
         .map(|(text, query)| skein_ui::Question { text: text.into(), query: query.into() })
         .to_vec();
@@ -216,6 +215,7 @@ async fn answer_questions(api: &Api, url: &str, port: u16, (start, end): (u64, u
         limit: Some(limit),
         spans_per_spanset: Some(1),
         step: Some("10s".to_owned()),
+        ..Question::default()
     };
     let (program, place) = (program(), place(url, port, (start, end)));
     let ask = |words: &str, query: &str| {

@@ -184,9 +184,11 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     let mistakes = report.mistakes.load(Relaxed);
     if summary.requests > 0 {
         output::print(&format!("{summary}\n"))?;
-        if renewal.is_none()
-            && let Some(hint) = times.lock().and_then(hint_for_old_spans)
-        {
+        let hint = match renewal {
+            Some(renewal) => times.lock().and_then(|times| hint_for_shifted_spans(times, renewal)),
+            None => times.lock().and_then(hint_for_old_spans),
+        };
+        if let Some(hint) = hint {
             eprintln!("skein: {hint}");
         }
     }
@@ -257,6 +259,18 @@ fn hint_for_old_spans(times: SpanTimes) -> Option<String> {
         "these spans are of {days}: find them with --start {from} --end {to}.\n\
          --shift-to-now would add a second copy that ends now; queries without times would count both."
     ))
+}
+
+/// Returns a remark if spans with these times are still old after `renewal` has moved them.
+fn hint_for_shifted_spans(times: SpanTimes, renewal: Renewal) -> Option<String> {
+    let shifted = |time: u64| time.saturating_add_signed(renewal.nanos);
+    is_old(shifted(times.first_end)).then(|| {
+        format!(
+            "all spans were moved by the same amount, so only the last ones are new: the first is of {}. \
+             Files of different times are moved separately if each is loaded on its own.",
+            table::seconds(shifted(times.first_start))
+        )
+    })
 }
 
 /// Splits a request that receivers would refuse for its size.

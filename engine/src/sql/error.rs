@@ -59,7 +59,7 @@ fn plain(text: &str) -> String {
                 .iter()
                 .any(|unit| fault.contains(&format!("found: {unit} at Line")));
             let advice = if is_age {
-                ". An age is written INTERVAL '1 hour'"
+                ". A duration is a number of nanoseconds, such as 1e9. An age is written INTERVAL '1 hour'"
             } else if fault.contains("found: { at Line: 1, Column: 1") {
                 ". TraceQL goes to `skein query` and /api/search, or stands in a function: SELECT * FROM traceql('{ … }')"
             } else {

@@ -1,6 +1,6 @@
 //! `SqlMetricsExec` returns the samples of a TraceQL metrics query as rows.
 
-use std::{fmt, sync::Arc};
+use std::{collections::HashMap, fmt, mem::discriminant, sync::Arc};
 
 use arrow::{
     array::{ArrayRef, Float64Array, Float64Builder, StringViewBuilder, TimestampNanosecondArray},
@@ -185,6 +185,32 @@ impl Labelled for Series {
     }
 }
 
+/// Changes the values of label `key` that have the same text as a value of another type. 200 stays
+/// the whole number, the fraction becomes `200.0`, and the text `"200"`. Otherwise rows of different
+/// series would have the same labels.
+fn show_types(series: &mut [Series], key: &str) {
+    let labels = series.iter_mut().flat_map(|series| &mut series.labels);
+    let values = labels.filter(|label| label.key == key).filter_map(|label| label.value.as_mut());
+    let mut by_text: HashMap<String, Vec<&mut OtlpValue>> = HashMap::new();
+    for value in values {
+        by_text.entry(label_text(Some(value))).or_default().extend(value.value.as_mut());
+    }
+    for alike in by_text.into_values() {
+        if alike.windows(2).all(|pair| discriminant(&*pair[0]) == discriminant(&*pair[1])) {
+            continue;
+        }
+        for value in alike {
+            match value {
+                OtlpValue::DoubleValue(number) => {
+                    *value = OtlpValue::StringValue(format!("{number:?}"))
+                }
+                OtlpValue::StringValue(text) => *text = format!("\"{text}\""),
+                _ => {}
+            }
+        }
+    }
+}
+
 /// A point of a series.
 #[derive(Debug, Clone, Copy)]
 struct Sample<'a> {
@@ -220,7 +246,7 @@ impl SqlMetrics {
         pool: &Pool,
     ) -> Result<RecordBatch> {
         let watch = Stopwatch::start();
-        let FoundSeries { series, stats, .. } = metrics_over(
+        let FoundSeries { mut series, stats, .. } = metrics_over(
             self.sources.together().await?,
             &self.request,
             None,
@@ -229,6 +255,11 @@ impl SqlMetrics {
         )
         .await?;
         metrics.add(&stats);
+        for column in &self.columns {
+            if let MetricsColumn::Label(key) = column {
+                show_types(&mut series, key);
+            }
+        }
         let points = series.iter().flat_map(|series| {
             series.values.iter().enumerate().map(move |(interval, &value)| Sample {
                 series,

@@ -16,15 +16,19 @@ use datafusion::{
     },
 };
 
-use crate::traceql::{SPAN_ID_DIGITS, TRACE_ID_DIGITS, padded_id};
+use crate::{
+    spans::arrow::{KINDS, STATUSES},
+    traceql::{SPAN_ID_DIGITS, TRACE_ID_DIGITS, padded_id},
+};
 
 /// How the values of a column are written.
 #[derive(Debug, Clone, Copy)]
 enum Spelling {
     /// This many hexadecimal digits.
     Id(usize),
-    /// A word in small letters. The name in OTLP has this prefix before the word.
-    Word(&'static str),
+    /// One of these words in small letters, or any word if the list is empty. The name in OTLP has
+    /// the prefix before the word.
+    Word(&'static str, &'static [&'static str]),
 }
 
 /// The columns whose values are always written in the same way. A statement may write such a value
@@ -35,8 +39,8 @@ const COLUMNS: [(&str, Spelling); 7] = [
     ("parent_span_id", Spelling::Id(SPAN_ID_DIGITS)),
     ("linked_trace_id", Spelling::Id(TRACE_ID_DIGITS)),
     ("linked_span_id", Spelling::Id(SPAN_ID_DIGITS)),
-    ("kind", Spelling::Word("span_kind_")),
-    ("status", Spelling::Word("status_code_")),
+    ("kind", Spelling::Word("span_kind_", &KINDS)),
+    ("status", Spelling::Word("status_code_", &STATUSES)),
 ];
 
 /// If `plan` compares a column of [`COLUMNS`] with a constant, changes the constant to the spelling
@@ -71,6 +75,23 @@ fn with_spelling(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     })
 }
 
+/// Returns true if `expr` of `plan` asks whether a kind or status equals a text that is none.
+pub(super) fn is_unknown_word(expr: &Expr, plan: &LogicalPlan) -> bool {
+    let constants: Vec<&Expr> = match expr {
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq | Operator::NotEq, right }) => {
+            vec![left, right]
+        }
+        Expr::InList(InList { list, .. }) => list.iter().collect(),
+        _ => return false,
+    };
+    let spelling = compared_columns(expr).find_map(|column| spelling_in(plan, column));
+    let Some(Spelling::Word(_, words @ [_, ..])) = spelling else { return false };
+    constants.into_iter().filter_map(Expr::as_literal).any(|value| {
+        let word = spelled_value(value.clone(), spelling);
+        word.try_as_str().flatten().is_some_and(|word| !words.contains(&word))
+    })
+}
+
 /// Returns the columns that `expr` itself compares.
 fn compared_columns(expr: &Expr) -> impl Iterator<Item = &Column> {
     let sides = match expr {
@@ -95,6 +116,12 @@ fn spelling_in(plan: &LogicalPlan, column: &Column) -> Option<Spelling> {
 fn spelling_of(plan: &LogicalPlan, column: &Column) -> Option<Spelling> {
     let place = || plan.schema().maybe_index_of_column(column);
     match plan {
+        // The kind of a function is not that of a span.
+        LogicalPlan::TableScan(scan)
+            if scan.table_name.table() == "functions" && column.name == "kind" =>
+        {
+            Some(Spelling::Word("", &[]))
+        }
         LogicalPlan::TableScan(_) => {
             COLUMNS.iter().find(|(name, _)| *name == column.name).map(|(_, spelling)| *spelling)
         }
@@ -173,7 +200,7 @@ fn spelled(expr: Expr, spelling: Option<Spelling>) -> Expr {
 fn spelled_value(value: ScalarValue, spelling: Option<Spelling>) -> ScalarValue {
     let spell = |text: String| match spelling {
         Some(Spelling::Id(digits)) => padded_id(&text, digits).unwrap_or(text),
-        Some(Spelling::Word(prefix)) => {
+        Some(Spelling::Word(prefix, _)) => {
             let word = text.to_ascii_lowercase();
             word.strip_prefix(prefix).map(str::to_owned).unwrap_or(word)
         }

@@ -246,7 +246,7 @@ async fn spans_that_enter_a_service_are_roots_and_calls_from_others() {
 }
 
 #[tokio::test]
-async fn a_division_that_drops_a_fraction_unasked_has_a_warning() {
+async fn dropped_fractions_and_unknown_words_have_a_warning() {
     let engine = engine(2).await;
     for (statement, has_warning) in [
         ("SELECT errors / spans FROM services", true),
@@ -255,6 +255,11 @@ async fn a_division_that_drops_a_fraction_unasked_has_a_warning() {
         ("SELECT CAST(errors / spans AS DOUBLE) FROM services", true),
         ("SELECT errors / spans * 100.0 FROM services", true),
         ("SELECT 1 WHERE 0 < (SELECT max(errors / spans) FROM services)", true),
+        ("SELECT count(*) FILTER (WHERE status = 'failed') FROM spans", true),
+        ("SELECT name FROM spans WHERE kind IN ('server', 'entry')", true),
+        ("SELECT name FROM spans WHERE status = 'STATUS_CODE_ERROR' AND kind <> 'Client'", false),
+        ("SELECT * FROM (SELECT name AS status FROM spans) WHERE status = 'failed'", false),
+        ("SELECT * FROM system.functions WHERE kind = 'table'", false),
         ("SELECT * FROM services", false),
         ("SELECT 1.0 * errors / spans FROM services", false),
         ("SELECT avg(duration_nanos) / 1000000, max(duration_nanos / 1e6) FROM spans", false),
@@ -265,6 +270,19 @@ async fn a_division_that_drops_a_fraction_unasked_has_a_warning() {
         let prepared = engine.prepare(&TenantId::single(), statement).await.unwrap();
         assert_eq!(prepared.warning().is_some(), has_warning, "{statement}");
     }
+}
+
+#[tokio::test]
+async fn labels_of_different_types_have_different_texts() {
+    let span =
+        |id, code| Span { id, attributes: vec![pair("code", code)], ..spans().swap_remove(0) };
+    let codes = [Otlp::IntValue(200), Otlp::DoubleValue(200.0), text("200"), text("404")];
+    let spans: Vec<Span> = (1..).zip(codes).map(|(id, code)| span(id, code)).collect();
+    let statement = "SELECT \"span.code\" FROM traceql_metrics('{ } | count_over_time() by (span.code)') ORDER BY 1";
+    let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+    let engine = engine_with(Arc::new(InMemory::new()), catalog, Some(set_of(&spans)));
+    let found = rows(&engine, statement).await.unwrap();
+    assert_eq!(found, ["\"200\"", "200", "200.0", "404"]);
 }
 
 #[tokio::test]

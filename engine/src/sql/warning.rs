@@ -8,6 +8,8 @@ use datafusion::{
     logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, utils::merge_schema},
 };
 
+use super::spelling::is_unknown_word;
+
 /// The header of an HTTP answer that has a warning. Over Arrow Flight, this is a key in the metadata
 /// of the schema.
 pub const WARNING_KEY: &str = "x-skein-warning";
@@ -16,16 +18,23 @@ pub const WARNING_KEY: &str = "x-skein-warning";
 const WHOLE_DIVISION: &str = "/ between whole numbers drops the fraction, so 1 / 2 is 0: write 1.0 * a / b to keep it, \
      or floor(a / b) if that is meant";
 
+const UNKNOWN_WORD: &str = "no span has this status or kind: a status is 'error', 'ok' or 'unset', \
+     and a kind is 'server', 'client', 'internal', 'producer', 'consumer' or 'unspecified'";
+
 /// Returns the warning for `plan`, if it has one. The text is ASCII, so that it fits into a header.
 pub(super) fn warning_of(plan: &LogicalPlan) -> Option<&'static str> {
-    let mut is_found = false;
+    let mut warning = None;
     let search = plan.apply_with_subqueries(|node| {
         node.apply_expressions(|expr| {
-            is_found = drops_a_fraction(expr, node)?;
-            Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+            if drops_a_fraction(expr, node)? {
+                warning = Some(WHOLE_DIVISION);
+            } else if expr.exists(|part| Ok(is_unknown_word(part, node)))? {
+                warning = Some(UNKNOWN_WORD);
+            }
+            Ok(TreeNodeRecursion::Continue)
         })
     });
-    (search.is_ok() && is_found).then_some(WHOLE_DIVISION)
+    search.ok().and(warning)
 }
 
 /// Returns true if `expr` of `node` divides whole numbers, and does not show that it wants a whole

@@ -34,7 +34,8 @@ const LISTED_MAX: usize = 5;
 /// The greatest width at which a value is shown.
 const LISTED_WIDTH_MAX: usize = 40;
 /// The length of the window of a metrics query without a start.
-const METRICS_NANOS: u64 = 3_600_000_000_000;
+const METRICS_NANOS: u64 = 3_600 * SECOND_NANOS;
+const SECOND_NANOS: u64 = 1_000_000_000;
 
 /// The words for `status` and `kind` in TraceQL.
 const STATUSES: [&str; 3] = ["ok", "unset", "error"];
@@ -63,7 +64,9 @@ const RENAMED: &[(&str, &str)] = &[
 
 /// Returns the reason why `question` has an empty answer, or None if none is found soon.
 pub async fn reason(api: &Api, question: &Question) -> Option<String> {
-    tokio::time::timeout(PATIENCE, find(api, question)).await.ok().flatten()
+    let reason = tokio::time::timeout(PATIENCE, find(api, question)).await.ok().flatten()?;
+    let crashed = tokio::time::timeout(PATIENCE, crashed_requests(api, question)).await;
+    Some(reason + crashed.ok().flatten().unwrap_or_default())
 }
 
 /// Returns advice on an attribute in `by (…)` or `select(…)` that no span in `answer` has, if no
@@ -144,19 +147,8 @@ async fn find(api: &Api, question: &Question) -> Option<String> {
         let end = end.unwrap_or_else(|| SystemClock.now_unix_nano());
         start = Some(end.saturating_sub(METRICS_NANOS));
     }
-    let asked = |query: String, window| Question {
-        query,
-        window,
-        limit: Some(1),
-        spans_per_spanset: Some(1),
-        step: None,
-    };
-    if start.is_some() {
-        let before = asked(pipeline.to_string(), (None, start));
-        let answer = parsed(&before.search(api, &before.query).await.ok()?).ok()?;
-        if let Some(newest) = list(&answer, "traces").first() {
-            return Some(advice_for_time(integer(newest, "startTimeUnixNano"), is_metric));
-        }
+    if let Some(advice) = other_time(api, pipeline, start, is_metric).await {
+        return Some(advice);
     }
     let measured = match &query.body {
         QueryBody::Metrics(metrics) => function_of(metrics).and_then(measured_field),
@@ -174,7 +166,7 @@ async fn find(api: &Api, question: &Question) -> Option<String> {
         return meant(api, (start, end), (*only).clone()).await;
     }
     for condition in conditions.iter().take(CONDITIONS_MAX) {
-        let alone = asked(format!("{{ {condition} }}"), (start, end));
+        let alone = newest(format!("{{ {condition} }}"), (start, end));
         if alone.trace_ids(api).await.ok()?.is_empty() {
             let reason = meant(api, (start, end), (*condition).clone()).await;
             return Some(reason.unwrap_or_else(|| format!("no span has {condition}")));
@@ -209,12 +201,66 @@ fn measured_field(function: &MetricsFunction) -> Option<&FieldRef> {
     }
 }
 
-fn advice_for_time(newest_unix_nano: u64, is_metric: bool) -> String {
-    let from = table::seconds(newest_unix_nano);
-    let to = table::seconds(newest_unix_nano + METRICS_NANOS);
-    // Without an end, a metrics query goes up to now. This may be longer than the server allows.
-    let end = if is_metric { format!(" --end '{to}'") } else { String::new() };
-    format!("the newest match is older: --start '{from}'{end} finds it")
+/// Returns the search for the newest trace that `query` finds.
+fn newest(query: String, window: (Option<u64>, Option<u64>)) -> Question {
+    Question { query, window, limit: Some(1), spans_per_spanset: Some(1), ..Question::default() }
+}
+
+async fn has_match(api: &Api, query: String, window: (Option<u64>, Option<u64>)) -> bool {
+    newest(query, window).trace_ids(api).await.is_ok_and(|found| !found.is_empty())
+}
+
+/// Returns a further sentence if `question` asks for an HTTP code, and failed requests have none.
+/// Some frameworks record no code if the application throws an exception.
+async fn crashed_requests(api: &Api, question: &Question) -> Option<&'static str> {
+    let code = HTTP_CODES.into_iter().find(|code| question.query.contains(code))?;
+    let crashed = format!("{{ kind = server && status = error && {code} = nil }}");
+    let is_missed = has_match(api, crashed, question.window).await
+        && has_match(api, format!("{{ {code} != nil }}"), question.window).await;
+    is_missed.then_some(". Some failed requests have no HTTP code: status = error finds them")
+}
+
+/// Returns advice if `pipeline` has matches that are older than the query has looked for. Without a
+/// `start`, the query has looked as far back as the server allows.
+async fn other_time(
+    api: &Api,
+    pipeline: &Pipeline,
+    start: Option<u64>,
+    is_metric: bool,
+) -> Option<String> {
+    let all_time = newest("{ false }".to_owned(), (Some(SECOND_NANOS), None));
+    if all_time.trace_ids(api).await.is_ok() {
+        let before = newest(pipeline.to_string(), (None, Some(start?)));
+        let answer = parsed(&before.search(api, &before.query).await.ok()?).ok()?;
+        let time = integer(list(&answer, "traces").first()?, "startTimeUnixNano");
+        // Without an end, a metrics query goes up to now. This may be longer than the server allows.
+        let window = match is_metric {
+            true => hour_up_to(time),
+            false => format!("--start '{}'", table::seconds(time)),
+        };
+        return Some(format!("the newest match is older: {window} finds it"));
+    }
+    // The server limits the window of searches, but not that of SQL.
+    let statement = format!(
+        "SELECT CAST(max(start_time) AS BIGINT) AS time FROM traceql('{}') WHERE CAST(start_time AS BIGINT) < {}",
+        pipeline.to_string().replace('\'', "''"),
+        start.unwrap_or_else(|| SystemClock.now_unix_nano())
+    );
+    let asked = serde_json::json!({ "query": statement });
+    let answer = api.post_json("/api/sql", &asked, "application/json").await.ok()?;
+    let time = parsed(&answer.whole().await.ok()?).ok()?.get(0)?.get("time")?.as_u64()?;
+    let limit = match start {
+        None => " than this server looks back (query_frontend.search.max_duration)",
+        Some(_) => "",
+    };
+    Some(format!("the newest match is older{limit}: {} finds it", hour_up_to(time)))
+}
+
+/// Returns the arguments for the hour that ends with the minute of `unix_nano`.
+fn hour_up_to(unix_nano: u64) -> String {
+    let end = (unix_nano + 1).next_multiple_of(60 * SECOND_NANOS);
+    let start = end.saturating_sub(METRICS_NANOS);
+    format!("--start '{}' --end '{}'", table::seconds(start), table::seconds(end))
 }
 
 /// Returns the conditions that must all be met, though not always by the same span.
@@ -269,6 +315,9 @@ async fn meant(
     let values = stored_values(api, window, field).await?;
     if !values.is_empty() {
         return match &condition {
+            FieldExpr::Match { .. } if values.iter().all(|value| !value.is_text) => Some(format!(
+                "{field} is not text, so no pattern matches: compare it with =, < or >"
+            )),
             FieldExpr::Match { negated: false, pattern, .. } => other_pattern(pattern, &values)
                 .map(|near| {
                     format!("=~ compares the whole text: did you mean {field} =~ {near:?}?")
@@ -318,11 +367,7 @@ async fn other_word(
         FieldRef::Intrinsic(Intrinsic::Status) => &STATUSES,
         _ => &KINDS,
     };
-    let finds = async |query: String| {
-        let question =
-            Question { query, window, limit: Some(1), spans_per_spanset: Some(1), step: None };
-        question.trace_ids(api).await.is_ok_and(|found| !found.is_empty())
-    };
+    let finds = async |query: String| has_match(api, query, window).await;
     let is_there =
         join_all(words.iter().map(|word| finds(format!("{{ {field} = {word} }}")))).await;
     let there: Vec<&str> = words

@@ -5,6 +5,7 @@
 //! | [`search`] | searches: a row for each matching span |
 //! | [`series`] | metrics queries: a row and a plot for each series |
 //! | [`comparison`] | `compare()`: the attributes that differ most |
+//! | [`notes`] | what the values of a metrics query are of |
 //! | [`plot`] | the plots |
 //! | [`absence`] | why an answer is empty |
 //! | [`answer`] | reads the JSON of answers |
@@ -12,6 +13,7 @@
 mod absence;
 mod answer;
 mod comparison;
+mod notes;
 mod plot;
 mod search;
 mod series;
@@ -42,7 +44,8 @@ use super::{
 pub struct Arguments {
     /// The TraceQL query: a search such as '{ status = error && duration > 1s }', a metric such as
     /// '{ } | rate() by (resource.service.name)', or a comparison such as
-    /// '{ } | compare({ status = error })'.
+    /// '{ } | compare({ status = error })'. Without --start, a search goes back as far as the
+    /// server allows, and the others one hour.
     query: String,
     #[command(flatten)]
     server: ServerArguments,
@@ -58,6 +61,9 @@ pub struct Arguments {
     /// Length of the intervals of a metric, such as 1m.
     #[arg(long)]
     step: Option<String>,
+    /// One value per series of a metric for exactly the window, such as the number of errors in it.
+    #[arg(long, alias = "total", conflicts_with = "step")]
+    instant: bool,
     /// How to show the answer. Default: the ending of the file of --output, or else a table. In a
     /// pipe a table has all rows and whole cells.
     #[arg(long, value_enum, ignore_case = true)]
@@ -110,6 +116,10 @@ pub struct Question {
     pub spans_per_spanset: Option<u32>,
     /// Length of the intervals of a metric; the server's choice when None.
     pub step: Option<String>,
+    /// True if a metric has one value per series, for the whole window.
+    pub is_instant: bool,
+    /// True if the end of `window` is the time of the question, and not the user's choice.
+    pub ends_now: bool,
 }
 
 /// The kind of a query's answer.
@@ -138,17 +148,56 @@ impl Question {
     /// the server.
     pub async fn table(&self, api: &Api, screen: Screen) -> Result<String> {
         let query = traceql::parse(&self.query)?;
-        Ok(self.render(&query, &self.answer(api, &query).await?, screen))
+        Ok(self.with_notes(&query, &self.answer(api, &query).await?, screen))
+    }
+
+    /// Returns the table. In a terminal its notes stand below it.
+    fn with_notes(&self, query: &Query, answer: &Value, screen: Screen) -> String {
+        let mut table = self.render(query, answer, screen);
+        if screen.width.is_some() {
+            table.extend(
+                self.notes(query, answer, Format::Table).iter().flat_map(|note| [note, "\n"]),
+            );
+        }
+        table
+    }
+
+    /// Returns the notes on the values of a metric, when they are shown in `format`.
+    fn notes(&self, query: &Query, answer: &Value, format: Format) -> Vec<String> {
+        if !matches!(kind_of(query), Kind::Series) || format == Format::Json {
+            return Vec::new();
+        }
+        let mut notes = Vec::new();
+        if format == Format::Table {
+            notes = notes::of_table(answer, query, SystemClock.now_unix_nano());
+        }
+        notes.extend(notes::of_values(answer, query));
+        notes
+    }
+
+    /// Returns the notes on the step, if the user has chosen one for a metric.
+    fn notes_of_step(&self, query: &Query, answer: &Value) -> Vec<String> {
+        let window = (self.window.0, self.window.1.filter(|_| !self.ends_now));
+        match (kind_of(query), self.step.as_deref().and_then(parse_duration)) {
+            (Kind::Series, Some(step)) => notes::of_step(answer, query, window, step),
+            _ => Vec::new(),
+        }
     }
 
     /// Asks for everything that [`render`](Self::render) shows. This may be more than the query
     /// itself selects.
     async fn answer(&self, api: &Api, query: &Query) -> Result<Value> {
-        parsed(&match kind_of(query) {
-            Kind::Search => self.search(api, &search::with_details(query)).await?,
-            Kind::Series => self.series(api).await?,
-            Kind::Comparison => self.instant(api, comparison::with_all_values(query)).await?,
-        })
+        match kind_of(query) {
+            Kind::Search => parsed(&self.search(api, &search::with_details(query)).await?),
+            Kind::Series if self.is_instant => {
+                let end = self.window.1.unwrap_or_else(|| SystemClock.now_unix_nano());
+                Ok(series::as_range(parsed(&self.instant(api, self.query.clone()).await?)?, end))
+            }
+            Kind::Series => parsed(&self.series(api).await?),
+            Kind::Comparison => {
+                parsed(&self.instant(api, comparison::with_all_values(query)).await?)
+            }
+        }
     }
 
     fn render(&self, query: &Query, answer: &Value, screen: Screen) -> String {
@@ -203,11 +252,11 @@ impl Question {
         };
         // A table says in its own lines what it leaves out.
         let cut = search::left_out(&answer, self.limit).filter(|_| format != Format::Table);
-        let intervals = match (kind_of(&query), self.step.as_deref().and_then(parse_duration)) {
-            (Kind::Series, Some(step)) => series::remarks(&answer, &query, self.window.0, step),
-            _ => Vec::new(),
-        };
-        for remark in advice.into_iter().chain(cut).chain(intervals) {
+        let mut notes = self.notes_of_step(&query, &answer);
+        if format != Format::Table || screen.width.is_none() {
+            notes.extend(self.notes(&query, &answer, format));
+        }
+        for remark in advice.into_iter().chain(cut).chain(notes) {
             eprintln!("skein: {remark}");
         }
         let batch = || match kind_of(&query) {
@@ -216,7 +265,7 @@ impl Question {
             Kind::Comparison => comparison::batch(&answer, &query),
         };
         match format {
-            Format::Table => Ok(self.render(&query, &answer, screen).into_bytes()),
+            Format::Table => Ok(self.with_notes(&query, &answer, screen).into_bytes()),
             Format::Json => Ok([&json[..], b"\n"].concat()),
             Format::Csv => csv(&batch()?),
             Format::Arrow => arrow_stream(&batch()?),
@@ -228,8 +277,8 @@ impl Question {
     async fn json(&self, api: &Api) -> Result<Bytes> {
         match kind_of(&traceql::parse(&self.query)?) {
             Kind::Search => self.search(api, &self.query).await,
-            Kind::Series => self.series(api).await,
-            Kind::Comparison => self.instant(api, self.query.clone()).await,
+            Kind::Series if !self.is_instant => self.series(api).await,
+            Kind::Series | Kind::Comparison => self.instant(api, self.query.clone()).await,
         }
     }
 
@@ -291,6 +340,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     let (start, mut end) = arguments.window.times_at(now)?;
     let is_metric = traceql::parse(&arguments.query)
         .is_ok_and(|query| !matches!(kind_of(&query), Kind::Search));
+    let ends_now = end.is_none();
     if is_metric && start.is_some() {
         // If the window ended when the server reads the request, `--start 1d` would be longer than
         // a limit of 24 hours. A search may look into the future, see `AHEAD_NANOS`.
@@ -302,6 +352,8 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
         limit: arguments.limit,
         spans_per_spanset: arguments.spss,
         step: arguments.step,
+        is_instant: arguments.instant,
+        ends_now,
     };
     if is_trace_id(&question.query) {
         return Err(Error::invalid(format!(

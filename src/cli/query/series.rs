@@ -1,15 +1,19 @@
 //! Answers of metrics queries: a row for each series with its plot; a larger plot for a single one.
 
-use std::{collections::BTreeSet, fmt::Write, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write,
+    sync::Arc,
+    time::Duration,
+};
 
 use arrow::{
     array::{ArrayRef, Float64Array, StringArray, TimestampNanosecondArray},
     datatypes::{Field, Schema},
     record_batch::RecordBatch,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 use skein_engine::{
-    clock::format_duration,
     error::{Error, Result},
     traceql::{
         FieldRef, Hint, Intrinsic, MetricsExpr, MetricsFunction, OverTime, Query, QueryBody, Static,
@@ -17,7 +21,7 @@ use skein_engine::{
 };
 
 use super::{
-    answer::{attributes, float, integer, list, shown},
+    answer::{attributes, float, integer, list, shown, text},
     plot,
 };
 use crate::cli::table::{self, Align, Screen};
@@ -35,13 +39,13 @@ const CHART_HEIGHT: usize = 6;
 const NAME_LABEL: &str = "__name__";
 /// The label with the upper end of a histogram's bucket.
 const BUCKET_LABEL: &str = "__bucket";
-const DAY_NANOS: u64 = 86_400_000_000_000;
+pub const DAY_NANOS: u64 = 86_400_000_000_000;
 
 /// One series of an answer.
-struct Series {
+pub struct Series {
     labels: Vec<(String, Value)>,
     /// Unix nanoseconds and values.
-    points: Vec<(u64, f64)>,
+    pub points: Vec<(u64, f64)>,
 }
 
 impl Series {
@@ -76,7 +80,7 @@ impl Series {
     }
 }
 
-fn series_of(answer: &Value) -> Vec<Series> {
+pub fn series_of(answer: &Value) -> Vec<Series> {
     let of = |series: &Value| Series {
         labels: attributes(series, "labels")
             .into_iter()
@@ -87,7 +91,33 @@ fn series_of(answer: &Value) -> Vec<Series> {
             .map(|sample| (integer(sample, "timestampMs") * 1_000_000, float(sample, "value")))
             .collect(),
     };
-    list(answer, "series").iter().map(of).collect()
+    let mut series: Vec<Series> = list(answer, "series").iter().map(of).collect();
+    show_types(&mut series, answer);
+    series
+}
+
+/// Changes labels that would look like another value of the same key: 200 stays the whole number,
+/// the fraction becomes 200.0, and the text "200". `series` are those of `answer`.
+fn show_types(series: &mut [Series], answer: &Value) {
+    let type_of = |label: &Value| Some(label.get("value")?.as_object()?.keys().next()?.clone());
+    let mut labels = Vec::new();
+    for (series, json) in series.iter_mut().zip(list(answer, "series")) {
+        let types = list(json, "labels").iter().filter(|label| text(label, "key") != NAME_LABEL);
+        labels.extend(series.labels.iter_mut().zip(types.map(type_of)));
+    }
+    let mut types: BTreeMap<(String, String), BTreeSet<Option<String>>> = BTreeMap::new();
+    for ((key, value), kind) in &labels {
+        types.entry((key.clone(), shown(value))).or_default().insert(kind.clone());
+    }
+    for ((key, value), kind) in labels {
+        match kind.filter(|_| types[&(key.clone(), shown(value))].len() > 1).as_deref() {
+            Some("doubleValue") => {
+                *value = format!("{:?}", value.as_f64().unwrap_or(f64::NAN)).into()
+            }
+            Some("stringValue") => *value = value.to_string().into(),
+            _ => {}
+        }
+    }
 }
 
 /// Returns the keys of all labels, in the order of the answer.
@@ -165,56 +195,24 @@ fn clock(unix_nano: u64, length_nanos: u64) -> String {
     text.get(if length_nanos < DAY_NANOS { 11..16 } else { 5..16 }).unwrap_or(&text).to_owned()
 }
 
-/// Returns the series, highest first. In a terminal, a note says if the quantiles are rough ones,
-/// or which time a count covers.
+/// Returns the series, highest first.
 pub fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: Screen) -> String {
     let QueryBody::Metrics(metrics) = &query.body else { return String::new() };
-    let mut shown = plots(answer, (metrics, has_rough_quantiles(query)), limit, screen);
-    if let Some(MetricsFunction::CountOverTime { .. }) = function_of(metrics)
-        && screen.width.is_some()
-        && let Some(interval) = interval_of(answer)
-        && shown.lines().count() > 1
-    {
-        shown.push_str(&format!("each value counts the spans of {}\n", format_duration(interval)));
-    }
-    // An answer without series is a single line.
-    if has_rough_quantiles(query) && screen.width.is_some() && shown.lines().count() > 1 {
-        shown
-            .push_str("rough quantiles: put 'with (exact=true)' behind the query for exact ones\n");
-    }
-    shown
+    plots(answer, (metrics, has_rough_quantiles(query)), limit, screen)
 }
 
-/// Returns remarks on intervals of `step` that would mislead a reader who takes them for the window
-/// from `start`, cut into pieces.
-pub fn remarks(answer: &Value, query: &Query, start: Option<u64>, step: Duration) -> Vec<String> {
-    let QueryBody::Metrics(metrics) = &query.body else { return Vec::new() };
-    let step_nanos = u64::try_from(step.as_nanos()).unwrap_or(u64::MAX);
-    let mut remarks = Vec::new();
-    if step_nanos >= DAY_NANOS {
-        let days = "each time is the end of its interval, so a day has the date of the next one";
-        remarks.push(days.to_owned());
+/// Returns the answer of an instant query in the form of a range query: each series has one sample,
+/// at the end of the window.
+pub fn as_range(mut instant: Value, end_unix_nano: u64) -> Value {
+    for series in instant.get_mut("series").and_then(Value::as_array_mut).into_iter().flatten() {
+        let value = series.get("value").cloned().unwrap_or(Value::from(0));
+        series["samples"] = json!([{ "timestampMs": end_unix_nano / 1_000_000, "value": value }]);
     }
-    let is_added_up = matches!(
-        function_of(metrics),
-        Some(
-            MetricsFunction::CountOverTime { .. }
-                | MetricsFunction::OverTime { function: OverTime::Sum | OverTime::Histogram, .. }
-        )
-    );
-    let points = series_of(answer).into_iter().flat_map(|series| series.points);
-    let first_end = points.filter(|(_, value)| value.abs() > 0.0).map(|(end, _)| end).min();
-    if let Some(end) = first_end.filter(|end| is_added_up && Some(*end) <= start) {
-        remarks.push(format!(
-            "the first interval begins at {}, before --start, so the sum of all values is too high",
-            table::seconds(end.saturating_sub(step_nanos))
-        ));
-    }
-    remarks
+    instant
 }
 
 /// Returns true if the values of `query` are quantiles from buckets by powers of two.
-fn has_rough_quantiles(query: &Query) -> bool {
+pub fn has_rough_quantiles(query: &Query) -> bool {
     let QueryBody::Metrics(metrics) = &query.body else { return false };
     let is_exact = |hint: &Hint| hint.name == "exact" && hint.value == Static::Bool(true);
     matches!(function_of(metrics), Some(MetricsFunction::QuantileOverTime { .. }))
@@ -222,7 +220,7 @@ fn has_rough_quantiles(query: &Query) -> bool {
 }
 
 /// Returns the time between two values of a series. None if no series has two.
-fn interval_of(answer: &Value) -> Option<Duration> {
+pub fn interval_of(answer: &Value) -> Option<Duration> {
     let series = series_of(answer);
     let points = &series.iter().find(|series| series.points.len() > 1)?.points;
     Some(Duration::from_nanos(points[1].0.abs_diff(points[0].0)))
@@ -411,7 +409,6 @@ pub fn batch(answer: &Value, query: &Query) -> Result<RecordBatch> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use arrow::array::AsArray;
-    use serde_json::json;
     use skein_engine::traceql::parse;
 
     use super::*;
@@ -453,20 +450,29 @@ mod tests {
                 "resource.service.name     mean  highest   latest  00:00–00:02 UTC",
                 "shop                    1.50 s   2.00 s   2.00 s   ▄█",
                 "till                   3.00 ms  4.00 ms  2.00 ms  █ ▄",
-                "rough quantiles: put 'with (exact=true)' behind the query for exact ones",
             ]
         );
-        let exact = lines(&format!("{query} with (exact=true)"), &answer, Some(100), None);
-        assert_eq!(exact.len(), 3, "{exact:?}");
         let rates = lines("{ } | rate() by (resource.service.name)", &answer, None, None);
         assert!(rates[1].contains(" 1/s ") && rates[1].contains(" 2/s "), "{rates:?}");
         let none = json!({ "series": [] });
         assert!(lines("{ } | rate()", &none, None, None)[0].contains("no span"));
-        let counts = lines("{ } | count_over_time()", &answer, Some(100), None);
-        assert!(counts.last().unwrap().starts_with("each value counts the spans of 1m"));
         let zeros = self::answer(&[("", &[0.0, 0.0])]);
         assert!(lines("{ } | rate()", &zeros, None, None)[0].contains("no span"));
         assert!(lines("{ } | max_over_time(span.retries)", &zeros, None, None).len() > 1);
+    }
+
+    #[test]
+    fn values_of_different_types_look_different() {
+        let series = |value: Value| json!({ "labels": [{ "key": "span.code", "value": value }] });
+        let values = [
+            json!({ "intValue": "200" }),
+            json!({ "doubleValue": 200 }),
+            json!({ "stringValue": "200" }),
+            json!({ "stringValue": "404" }),
+        ];
+        let found = series_of(&json!({ "series": values.map(series) }));
+        let labels: Vec<String> = found.iter().map(|series| series.label("span.code")).collect();
+        assert_eq!(labels, ["200", "200.0", "\"200\"", "404"]);
     }
 
     #[test]

@@ -114,10 +114,9 @@ const SPARSE = 1 / 3;
 const FULL = 0.9;
 
 /**
- * Asks for all that the first page shows, and passes on each answer when it comes. Changes need two statements in a
- * row, so they are asked for at the start. After the services the other questions are sent at once, so that the server
- * works while the browser draws. Under `name`, the server can be asked for the cost of the first statement while it
- * runs.
+ * Asks for all that the first page shows, and passes on each answer when it comes. All questions are asked at the
+ * start, so that the server also works while the browser draws. They are sent in this order, four at a time. Under
+ * `name`, the server can be asked for the cost of the first statement while it runs.
  */
 export async function askAll(asked: Range, signal: AbortSignal, name: string, show: (part: Overview) => void) {
   // Without these answers, their parts of the page stay empty.
@@ -125,6 +124,9 @@ export async function askAll(asked: Range, signal: AbortSignal, name: string, sh
   const asking = services(asked, signal, name);
   const early = changed(asked, signal);
   early.catch(ignore);
+  critical(asked, signal).then((paths) => show({ paths }), ignore);
+  slowest(asked, signal).then((slow) => show({ slow }), ignore);
+  errors(asked, signal).then((failed) => show({ failed }), ignore);
   const all = await asking;
   if (all.length === 0) {
     show({ services: all, latest: await latest(signal), problem: "" });
@@ -140,9 +142,6 @@ export async function askAll(asked: Range, signal: AbortSignal, name: string, sh
     (changes) => show({ changes, changesProblem: "" }),
     (error) => show({ changesProblem: problemText(error) }),
   );
-  critical(within, signal).then((paths) => show({ paths }), ignore);
-  slowest(within, signal).then((slow) => show({ slow }), ignore);
-  errors(within, signal).then((failed) => show({ failed }), ignore);
   show({ services: await near, within, part: isSparse ? busy : null, latest: undefined, problem: "" });
 }
 

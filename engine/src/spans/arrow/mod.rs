@@ -91,9 +91,10 @@ const KNOWN: &str = "trace_id, span_id, parent_span_id, name, kind, start_time, 
                      attributes as \"resource.<key>\", \"instrumentation.<key>\", \"span.<key>\"";
 
 /// The names of span kinds. The position of a name is the number of the kind in OTLP.
-const KINDS: [&str; 6] = ["unspecified", "internal", "server", "client", "producer", "consumer"];
+pub(crate) const KINDS: [&str; 6] =
+    ["unspecified", "internal", "server", "client", "producer", "consumer"];
 /// The names of status codes. The position of a name is the number of the code in OTLP.
-const STATUSES: [&str; 3] = ["unset", "ok", "error"];
+pub(crate) const STATUSES: [&str; 3] = ["unset", "ok", "error"];
 
 /// The integer columns that most spans lack, in the order of [`RARE`](super::schema::RARE).
 const RARE_INTS: [&str; 4] =

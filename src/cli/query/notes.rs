@@ -1,0 +1,151 @@
+//! Notes on the answer of a metrics query, where its numbers may be taken for something else.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use skein_engine::{
+    clock::format_duration,
+    traceql::{MetricsFunction, OverTime, Query, QueryBody},
+};
+
+use super::series::{DAY_NANOS, function_of, has_rough_quantiles, interval_of, series_of};
+use crate::cli::table;
+
+/// What the values of a function mean over several intervals.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Values {
+    /// Counts and sums. Readers add them up.
+    Sums,
+    Rates,
+    /// Averages and quantiles. Their mean is not the average or quantile of all spans.
+    Averages,
+    Others,
+}
+
+impl Values {
+    fn of(query: &Query) -> Self {
+        let QueryBody::Metrics(metrics) = &query.body else { return Self::Others };
+        match function_of(metrics) {
+            Some(MetricsFunction::CountOverTime { .. }) => Self::Sums,
+            Some(MetricsFunction::Rate { .. }) => Self::Rates,
+            Some(MetricsFunction::QuantileOverTime { .. }) => Self::Averages,
+            Some(MetricsFunction::OverTime { function, .. }) => match function {
+                OverTime::Sum | OverTime::Histogram => Self::Sums,
+                OverTime::Avg => Self::Averages,
+                OverTime::Min | OverTime::Max => Self::Others,
+            },
+            _ => Self::Others,
+        }
+    }
+}
+
+/// Returns the ends of the first and the last interval with a value other than 0, or None if there
+/// is no such interval.
+fn filled_ends(answer: &Value) -> Option<(u64, u64)> {
+    let points = series_of(answer).into_iter().flat_map(|series| series.points);
+    let ends: Vec<u64> =
+        points.filter(|(_, value)| value.abs() > 0.0).map(|(end, _)| end).collect();
+    ends.iter().copied().min().zip(ends.iter().copied().max())
+}
+
+/// Returns the notes on the values, which hold for every format.
+pub fn of_values(answer: &Value, query: &Query) -> Option<String> {
+    let text = "rough quantiles: put 'with (exact=true)' behind the query for exact ones";
+    (has_rough_quantiles(query) && filled_ends(answer).is_some()).then(|| text.to_owned())
+}
+
+/// Returns the notes on the mean, highest and latest value that a table shows at the time `now`.
+pub fn of_table(answer: &Value, query: &Query, now_unix_nano: u64) -> Vec<String> {
+    let (Some(interval), Some((_, last))) = (interval_of(answer), filled_ends(answer)) else {
+        return Vec::new();
+    };
+    let (values, interval) = (Values::of(query), format_duration(interval));
+    let whole = match values {
+        Values::Sums => Some(format!("each value is for {interval}")),
+        Values::Averages => Some(format!("mean and highest are of steps of {interval}")),
+        Values::Rates | Values::Others => None,
+    };
+    let whole = whole.map(|text| format!("{text}; --instant has one value for all spans"));
+    let is_growing = matches!(values, Values::Sums | Values::Rates) && last > now_unix_nano;
+    let growing =
+        is_growing.then(|| "the latest value is too low: its step is not over".to_owned());
+    whole.into_iter().chain(growing).collect()
+}
+
+/// Returns the notes on a `step` that the user has chosen. `window` has the start and the end, if
+/// the user has named them.
+pub fn of_step(
+    answer: &Value,
+    query: &Query,
+    (start, end): (Option<u64>, Option<u64>),
+    step: Duration,
+) -> Vec<String> {
+    let Some((first, last)) = filled_ends(answer) else { return Vec::new() };
+    let step = u64::try_from(step.as_nanos()).unwrap_or(u64::MAX);
+    let mut notes = Vec::new();
+    if step >= DAY_NANOS {
+        let days = "each time is the end of its interval, so a day has the date of the next one";
+        notes.push(days.to_owned());
+    }
+    let begin = first.saturating_sub(step);
+    let outside = start.map_or(0, |start| start.saturating_sub(begin))
+        + end.map_or(0, |end| last.saturating_sub(end));
+    // A plot of many steps can bear one step more. A sum cannot.
+    let bearable = if Values::of(query) == Values::Sums { 0 } else { (last - begin) / 4 };
+    if outside > bearable {
+        notes.push(format!(
+            "steps end at multiples of their length, so the values are of {} to {}, \
+             more than was asked for; --instant keeps to the window",
+            table::seconds(begin),
+            table::seconds(last)
+        ));
+    }
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+    use skein_engine::traceql::parse;
+
+    use super::*;
+
+    const MINUTE: u64 = 60_000_000_000;
+
+    /// Returns an answer with one series. Its first interval ends one minute after 1970 began.
+    fn answer(values: &[f64]) -> Value {
+        let sample =
+            |(value, at): (&f64, u64)| json!({ "timestampMs": at * 60_000, "value": value });
+        json!({ "series": [{ "samples": values.iter().zip(1..).map(sample).collect::<Vec<_>>() }] })
+    }
+
+    #[test]
+    fn a_table_says_what_its_mean_is_of() {
+        let notes = |function: &str, now: u64| {
+            of_table(&answer(&[1.0, 2.0]), &parse(&format!("{{ }} | {function}")).unwrap(), now)
+        };
+        let (later, meanwhile) = (2 * MINUTE, 2 * MINUTE - 1);
+        assert!(notes("count_over_time()", later)[0].starts_with("each value is for 1m"));
+        assert!(notes("avg_over_time(duration)", later)[0].starts_with("mean and highest are of"));
+        assert!(notes("rate()", later).is_empty());
+        assert!(notes("rate()", meanwhile)[0].starts_with("the latest value is too low"));
+        assert!(notes("max_over_time(duration)", meanwhile).is_empty());
+    }
+
+    #[test]
+    fn steps_that_reach_beyond_the_window_are_named() {
+        let is_named = |function: &str, values: &[f64], start: u64, end: Option<u64>| {
+            let query = parse(&format!("{{ }} | {function}")).unwrap();
+            let step = Duration::from_secs(60);
+            !of_step(&answer(values), &query, (Some(start), end), step).is_empty()
+        };
+        let (count, full) = ("count_over_time()", [1.0; 10]);
+        assert!(is_named(count, &full, MINUTE, None));
+        assert!(is_named(count, &full, 0, Some(10 * MINUTE - 1)));
+        assert!(!is_named(count, &full, 0, Some(10 * MINUTE)));
+        assert!(!is_named(count, &[0.0, 1.0, 0.0], MINUTE, Some(2 * MINUTE)));
+        assert!(!is_named("rate()", &full, MINUTE, None));
+        assert!(is_named("rate()", &[1.0; 3], MINUTE, Some(2 * MINUTE)));
+    }
+}
