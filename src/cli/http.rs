@@ -176,7 +176,7 @@ impl Api {
         Some(format!(
             "{whose} {}. Applications send theirs with OTEL_EXPORTER_OTLP_ENDPOINT={receiver} \
              OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf, 'skein load FILE' sends recorded ones, and 'skein demo' starts a server with a recorded shop. \
-             If this one should have blocks already, its log says at the start why it finds none.",
+             If this one should have blocks already, its log says at the start where it has looked, and why it finds none.",
             self.shown_url()
         ))
     }

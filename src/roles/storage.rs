@@ -42,7 +42,11 @@ pub async fn open(shared: &Shared) -> Result<Storage> {
     let catalog = Arc::new(catalog);
     let poller = Arc::new(Poller::new(store.clone(), catalog.clone(), settings));
     let report = poller.poll_once().await?;
+    // A relative path leads to another folder if the server is started elsewhere.
+    let folder = std::path::absolute(&settings.local.path).ok();
+    let folder = folder.filter(|_| settings.backend == Backend::Local);
     tracing::info!(
+        folder = folder.as_ref().map(|folder| tracing::field::display(folder.display())),
         tenants = report.tenants,
         unreadable_blocks = report.unreadable_blocks,
         "storage opened"

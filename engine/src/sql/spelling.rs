@@ -75,7 +75,7 @@ fn with_spelling(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     })
 }
 
-/// Returns true if `expr` of `plan` asks whether a kind or status equals a text that is none.
+/// Returns true if `expr` of `plan` compares a kind or status with a text that is not one of its values.
 pub(super) fn is_unknown_word(expr: &Expr, plan: &LogicalPlan) -> bool {
     let constants: Vec<&Expr> = match expr {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq | Operator::NotEq, right }) => {

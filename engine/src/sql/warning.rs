@@ -76,6 +76,7 @@ fn wants_a_whole_number(expr: &Expr) -> bool {
     match expr {
         Expr::ScalarFunction(call) => matches!(call.name(), "floor" | "trunc"),
         Expr::Cast(cast) => cast.field.data_type().is_integer(),
+        Expr::TryCast(cast) => cast.field.data_type().is_integer(),
         Expr::BinaryExpr(BinaryExpr { op: Operator::Modulo, .. }) => true,
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Multiply, right }) => {
             division(left).is_some_and(|division| division.right == *right)

@@ -230,9 +230,10 @@ fn operand_types(
 ) -> Result<(Type, Type)> {
     let types = (type_of(lhs)?, type_of(rhs)?);
     if !types.0.goes_with(types.1) {
+        let hint = type_hint(whole, types.0, rhs).or_else(|| type_hint(whole, types.1, lhs));
         return Err(Error::invalid(format!(
             "binary operations must operate on the same type: {whole}{}",
-            type_hint(types.0, rhs).or_else(|| type_hint(types.1, lhs)).unwrap_or_default()
+            hint.unwrap_or_default()
         )));
     }
     let (lhs, rhs) = types;
@@ -242,12 +243,15 @@ fn operand_types(
     Ok((lhs, rhs))
 }
 
-/// Returns the advice for an error message if `operand` is a text or a number where a constant of
-/// the type `other` is needed, such as `error` or `5s`.
-fn type_hint(other: Type, operand: &FieldExpr) -> Option<String> {
+/// Returns the advice for an error message if `operand` of `whole` is a text or a number where a
+/// constant of the type `other` is needed, such as `error` or `5s`.
+fn type_hint(whole: &FieldExpr, other: Type, operand: &FieldExpr) -> Option<String> {
     let FieldExpr::Literal(literal) = operand else { return None };
     let advice = match (other, literal) {
-        (Type::Bool, Static::String(text)) if !matches!(&**text, "true" | "false") => {
+        (Type::Bool, Static::String(text))
+            if matches!(whole, FieldExpr::And(..) | FieldExpr::Or(..))
+                && !matches!(&**text, "true" | "false") =>
+        {
             "each side of || and && needs a comparison of its own".to_owned()
         }
         (Type::Status | Type::Kind | Type::Duration | Type::Bool, Static::String(text)) => {

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use serde_json::Value;
 use skein_engine::{
     clock::{Clock, SystemClock, format_rfc3339},
+    error::ErrorKind,
     traceql::{
         self, CompareOp, FieldExpr, FieldRef, Form, Intrinsic, MetricsExpr, MetricsFunction,
         Pipeline, Query, QueryBody, SpansetExpr, SpansetOp, Stage, Static,
@@ -147,7 +148,9 @@ async fn find(api: &Api, question: &Question) -> Option<String> {
         let end = end.unwrap_or_else(|| SystemClock.now_unix_nano());
         start = Some(end.saturating_sub(METRICS_NANOS));
     }
-    if let Some(advice) = other_time(api, pipeline, start, is_metric).await {
+    // A look at all time can be slow. Leave time for the other reasons.
+    let older = other_time(api, pipeline, (start, end), is_metric);
+    if let Ok(Some(advice)) = tokio::time::timeout(PATIENCE * 3 / 4, older).await {
         return Some(advice);
     }
     let measured = match &query.body {
@@ -225,18 +228,21 @@ async fn crashed_requests(api: &Api, question: &Question) -> Option<&'static str
 async fn other_time(
     api: &Api,
     pipeline: &Pipeline,
-    start: Option<u64>,
+    (start, end): (Option<u64>, Option<u64>),
     is_metric: bool,
 ) -> Option<String> {
     let all_time = newest("{ false }".to_owned(), (Some(SECOND_NANOS), None));
-    if all_time.trace_ids(api).await.is_ok() {
+    let is_limited =
+        all_time.trace_ids(api).await.is_err_and(|error| error.kind() == ErrorKind::Invalid);
+    if !is_limited {
         let before = newest(pipeline.to_string(), (None, Some(start?)));
         let answer = parsed(&before.search(api, &before.query).await.ok()?).ok()?;
-        let time = integer(list(&answer, "traces").first()?, "startTimeUnixNano");
+        let trace = list(&answer, "traces").first()?;
+        let span = list(list(trace, "spanSets").first()?, "spans").first()?;
         // Without an end, a metrics query goes up to now. This may be longer than the server allows.
         let window = match is_metric {
-            true => hour_up_to(time),
-            false => format!("--start '{}'", table::seconds(time)),
+            true => hour_up_to(integer(span, "startTimeUnixNano")),
+            false => format!("--start '{}'", table::seconds(integer(trace, "startTimeUnixNano"))),
         };
         return Some(format!("the newest match is older: {window} finds it"));
     }
@@ -244,7 +250,7 @@ async fn other_time(
     let statement = format!(
         "SELECT CAST(max(start_time) AS BIGINT) AS time FROM traceql('{}') WHERE CAST(start_time AS BIGINT) < {}",
         pipeline.to_string().replace('\'', "''"),
-        start.unwrap_or_else(|| SystemClock.now_unix_nano())
+        start.or(end).unwrap_or_else(|| SystemClock.now_unix_nano())
     );
     let asked = serde_json::json!({ "query": statement });
     let answer = api.post_json("/api/sql", &asked, "application/json").await.ok()?;

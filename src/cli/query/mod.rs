@@ -5,7 +5,7 @@
 //! | [`search`] | searches: a row for each matching span |
 //! | [`series`] | metrics queries: a row and a plot for each series |
 //! | [`comparison`] | `compare()`: the attributes that differ most |
-//! | [`notes`] | what the values of a metrics query are of |
+//! | [`notes`] | notes on the values of a metrics query |
 //! | [`plot`] | the plots |
 //! | [`absence`] | why an answer is empty |
 //! | [`answer`] | reads the JSON of answers |
@@ -18,7 +18,7 @@ mod plot;
 mod search;
 mod series;
 
-use std::{path::PathBuf, process::ExitCode};
+use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 use arrow::{ipc::writer::StreamWriter, record_batch::RecordBatch};
 use bytes::Bytes;
@@ -164,7 +164,7 @@ impl Question {
 
     /// Returns the notes on the values of a metric, when they are shown in `format`.
     fn notes(&self, query: &Query, answer: &Value, format: Format) -> Vec<String> {
-        if !matches!(kind_of(query), Kind::Series) || format == Format::Json {
+        if !matches!(kind_of(query), Kind::Series) {
             return Vec::new();
         }
         let mut notes = Vec::new();
@@ -178,7 +178,10 @@ impl Question {
     /// Returns the notes on the step, if the user has chosen one for a metric.
     fn notes_of_step(&self, query: &Query, answer: &Value) -> Vec<String> {
         let window = (self.window.0, self.window.1.filter(|_| !self.ends_now));
-        match (kind_of(query), self.step.as_deref().and_then(parse_duration)) {
+        let seconds = |step: &str| Duration::try_from_secs_f64(step.parse().ok()?).ok();
+        let step =
+            self.step.as_deref().and_then(|step| seconds(step).or_else(|| parse_duration(step)));
+        match (kind_of(query), step) {
             (Kind::Series, Some(step)) => notes::of_step(answer, query, window, step),
             _ => Vec::new(),
         }
@@ -252,10 +255,13 @@ impl Question {
         };
         // A table says in its own lines what it leaves out.
         let cut = search::left_out(&answer, self.limit).filter(|_| format != Format::Table);
-        let mut notes = self.notes_of_step(&query, &answer);
-        if format != Format::Table || screen.width.is_none() {
-            notes.extend(self.notes(&query, &answer, format));
-        }
+        let notes = match format {
+            Format::Json => Vec::new(),
+            Format::Table if screen.width.is_some() => self.notes_of_step(&query, &answer),
+            _ => {
+                [self.notes_of_step(&query, &answer), self.notes(&query, &answer, format)].concat()
+            }
+        };
         for remark in advice.into_iter().chain(cut).chain(notes) {
             eprintln!("skein: {remark}");
         }
@@ -340,6 +346,11 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     let (start, mut end) = arguments.window.times_at(now)?;
     let is_metric = traceql::parse(&arguments.query)
         .is_ok_and(|query| !matches!(kind_of(&query), Kind::Search));
+    if arguments.instant && !is_metric && traceql::parse(&arguments.query).is_ok() {
+        return Err(Error::invalid(
+            "--instant is for metrics: to count the matches, add '| count_over_time()' to the query",
+        ));
+    }
     let ends_now = end.is_none();
     if is_metric && start.is_some() {
         // If the window ended when the server reads the request, `--start 1d` would be longer than

@@ -3,12 +3,9 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use skein_engine::{
-    clock::format_duration,
-    traceql::{MetricsFunction, OverTime, Query, QueryBody},
-};
+use skein_engine::traceql::{MetricsFunction, OverTime, Query, QueryBody};
 
-use super::series::{DAY_NANOS, function_of, has_rough_quantiles, interval_of, series_of};
+use super::series::{DAY_NANOS, function_of, has_rough_quantiles, series_of};
 use crate::cli::table;
 
 /// What the values of a function mean over several intervals.
@@ -48,7 +45,7 @@ fn filled_ends(answer: &Value) -> Option<(u64, u64)> {
     ends.iter().copied().min().zip(ends.iter().copied().max())
 }
 
-/// Returns the notes on the values, which hold for every format.
+/// Returns the note on the values themselves, whether they stand in a table or in a file.
 pub fn of_values(answer: &Value, query: &Query) -> Option<String> {
     let text = "rough quantiles: put 'with (exact=true)' behind the query for exact ones";
     (has_rough_quantiles(query) && filled_ends(answer).is_some()).then(|| text.to_owned())
@@ -56,16 +53,18 @@ pub fn of_values(answer: &Value, query: &Query) -> Option<String> {
 
 /// Returns the notes on the mean, highest and latest value that a table shows at the time `now`.
 pub fn of_table(answer: &Value, query: &Query, now_unix_nano: u64) -> Vec<String> {
-    let (Some(interval), Some((_, last))) = (interval_of(answer), filled_ends(answer)) else {
-        return Vec::new();
-    };
-    let (values, interval) = (Values::of(query), format_duration(interval));
+    let has_steps = series_of(answer).iter().any(|series| series.points.len() > 1);
+    let Some((_, last)) = filled_ends(answer).filter(|_| has_steps) else { return Vec::new() };
+    let values = Values::of(query);
     let whole = match values {
-        Values::Sums => Some(format!("each value is for {interval}")),
-        Values::Averages => Some(format!("mean and highest are of steps of {interval}")),
+        Values::Sums => {
+            Some("values are per step; --instant gives the total of each series".to_owned())
+        }
+        Values::Averages => Some(
+            "mean and highest compare steps; --instant gives the value over all spans".to_owned(),
+        ),
         Values::Rates | Values::Others => None,
     };
-    let whole = whole.map(|text| format!("{text}; --instant has one value for all spans"));
     let is_growing = matches!(values, Values::Sums | Values::Rates) && last > now_unix_nano;
     let growing =
         is_growing.then(|| "the latest value is too low: its step is not over".to_owned());
@@ -126,8 +125,8 @@ mod tests {
             of_table(&answer(&[1.0, 2.0]), &parse(&format!("{{ }} | {function}")).unwrap(), now)
         };
         let (later, meanwhile) = (2 * MINUTE, 2 * MINUTE - 1);
-        assert!(notes("count_over_time()", later)[0].starts_with("each value is for 1m"));
-        assert!(notes("avg_over_time(duration)", later)[0].starts_with("mean and highest are of"));
+        assert!(notes("count_over_time()", later)[0].starts_with("values are per step"));
+        assert!(notes("avg_over_time(duration)", later)[0].starts_with("mean and highest compare"));
         assert!(notes("rate()", later).is_empty());
         assert!(notes("rate()", meanwhile)[0].starts_with("the latest value is too low"));
         assert!(notes("max_over_time(duration)", meanwhile).is_empty());

@@ -219,13 +219,6 @@ pub fn has_rough_quantiles(query: &Query) -> bool {
         && !query.hints.iter().any(is_exact)
 }
 
-/// Returns the time between two values of a series. None if no series has two.
-pub fn interval_of(answer: &Value) -> Option<Duration> {
-    let series = series_of(answer);
-    let points = &series.iter().find(|series| series.points.len() > 1)?.points;
-    Some(Duration::from_nanos(points[1].0.abs_diff(points[0].0)))
-}
-
 fn plots(
     answer: &Value,
     (metrics, is_rough): (&MetricsExpr, bool),

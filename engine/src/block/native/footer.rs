@@ -99,3 +99,46 @@ impl Footer {
         self.layout.leaves.get(&(column.to_owned(), part.to_owned())).copied()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::{
+        block::native::{reader::TAIL_BYTES, writer::write_block},
+        spans::{
+            builder::{SpanBuilder, SpanFields},
+            gather::OrderedSpans,
+            schema::ColumnPolicy,
+        },
+    };
+
+    /// Returns the footer of a block with `spans` spans. Events add columns.
+    fn footer(spans: u64, has_events: bool) -> Footer {
+        let mut builder = SpanBuilder::default();
+        for number in 1..=spans {
+            let (resource, scope) = (builder.resource(None, b""), builder.scope(None, b""));
+            builder.begin_span();
+            if has_events {
+                builder.begin_event();
+                builder.finish_event(1, b"event", 0);
+            }
+            let (trace_id, span_id) = ([1; 16], number.to_be_bytes());
+            let times =
+                SpanFields { start_unix_nano: 1, end_unix_nano: 2, ..SpanFields::default() };
+            builder.finish_span(resource, scope, &SpanFields { trace_id, span_id, ..times });
+        }
+        let block =
+            write_block(&OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK)).unwrap();
+        let end = block.data.len() - TAIL_BYTES as usize;
+        Footer::parse(&block.data[end - block.footer_bytes..end]).unwrap()
+    }
+
+    #[test]
+    fn only_blocks_with_the_same_columns_share_a_layout() {
+        let (one, two, with_events) = (footer(1, false), footer(2, false), footer(1, true));
+        assert!(Arc::ptr_eq(&one.layout, &two.layout));
+        assert_eq!([&one, &two].map(|footer| footer.metadata.row_group(0).num_rows()), [1, 2]);
+        assert!(!Arc::ptr_eq(&one.layout, &with_events.layout));
+    }
+}
