@@ -15,7 +15,7 @@ use super::spelling::is_unknown_word;
 pub const WARNING_KEY: &str = "x-skein-warning";
 
 /// pandas, Polars and DuckDB keep the fraction, so their users get an error rate of 0 here.
-const WHOLE_DIVISION: &str = "/ between whole numbers drops the fraction, so 1 / 2 is 0: write 1.0 * a / b to keep it, \
+const WHOLE_DIVISION: &str = "dividing whole numbers drops the fraction, so 1 / 2 is 0: write 1.0 * a / b to keep it, \
      or floor(a / b) if that is meant";
 
 const UNKNOWN_WORD: &str = "no span has this status or kind: a status is 'error', 'ok' or 'unset', \

@@ -1,6 +1,6 @@
 // The graph of services: boxes from left to right by who calls whom, lines as wide as their calls.
 
-import { useMemo } from "preact/hooks";
+import { useLayoutEffect, useMemo, useRef } from "preact/hooks";
 import { count, duration, percent } from "../time.ts";
 import type { Pair } from "./data.ts";
 import { BOX, type Layout, layout, type Point } from "./layout.ts";
@@ -9,6 +9,8 @@ import { BOX, type Layout, layout, type Point } from "./layout.ts";
 const SCALE_MIN = 0.72;
 /** Pixels of the line with most calls. */
 const LINE_MAX = 9;
+/** A narrower graph shows only two columns at a time. */
+const NARROW_MAX = 500;
 
 interface Props {
   pairs: Pair[];
@@ -25,10 +27,18 @@ export function Graph({ pairs, focus, hrefOf, choose }: Props) {
   const wide = ({ calls }: Pair) => 1.2 + LINE_MAX * Math.sqrt(calls / most);
   const callers = new Map<string, Pair[]>();
   for (const pair of pairs) callers.set(pair.server, [...(callers.get(pair.server) ?? []), pair]);
+  const region = useRef<HTMLDivElement>(null);
+  // The first columns often have one service each, so a phone would show a nearly empty box. Begin at the fullest.
+  useLayoutEffect(() => {
+    const element = region.current;
+    if (!element || element.clientWidth >= NARROW_MAX) return;
+    const right = (fullestColumn(drawn) + BOX.width + 4) * (element.scrollWidth / (drawn.width + 4));
+    element.scrollLeft = right - element.clientWidth;
+  }, [drawn]);
   return (
     <section class="card graph" aria-label="Who calls whom">
       {/* biome-ignore lint/a11y/noNoninteractiveTabindex: a region that scrolls must be reached by keys. */}
-      <div class="scroll" tabIndex={0} role="region" aria-label="Graph. The table below has the same.">
+      <div ref={region} class="scroll" tabIndex={0} role="region" aria-label="Graph. The table below has the same.">
         <svg
           width={drawn.width + 4}
           height={drawn.height + 8}
@@ -70,6 +80,13 @@ export function Graph({ pairs, focus, hrefOf, choose }: Props) {
       </div>
     </section>
   );
+}
+
+/** Returns the left edge of the column with the most services. */
+function fullestColumn({ services }: Layout<Pair>): number {
+  const counts = new Map<number, number>();
+  for (const { x } of services.values()) counts.set(x, (counts.get(x) ?? 0) + 1);
+  return [...counts].sort((a, b) => b[1] - a[1])[0]?.[0] ?? 0;
 }
 
 /** A smooth line from left to right through the points. A call back to the left goes below. */
