@@ -204,6 +204,18 @@ fn counts_from_outside_the_window_are_named_and_instant_has_none() {
 }
 
 #[test]
+fn an_answer_without_times_says_that_it_is_of_one_hour() {
+    let shop = Shop::start();
+    for query in
+        [&["{ } | count_over_time()", "--instant"][..], &["{ } | compare({ status = error })"]]
+    {
+        let said = |window: &[&str]| stderr(&shop.run(&[&["query"][..], query, window].concat()));
+        assert!(said(&WINDOW[2..]).contains("only the spans of the hour before --end count"));
+        assert_eq!(said(&WINDOW), "");
+    }
+}
+
+#[test]
 fn a_pipe_gets_the_notes_of_a_metric_on_standard_error() {
     let query = ["query", "{ } | quantile_over_time(duration, .9)"];
     let output = Shop::start().run(&[&query[..], &WINDOW].concat());

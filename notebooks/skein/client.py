@@ -179,8 +179,8 @@ class Client:
     def metrics(self, query: str, start: Time | None = None, end: Time | None = None, step: float | str | timedelta | None = None) -> pa.Table:
         """Returns the series of a TraceQL metrics query, with one row per series and interval of `step` (seconds, text such as `"1m"`, or a `timedelta`).
 
-        Has `time` (the end of the interval), a column for each label of `by`, and `value`; some queries have more, see docs/sql.md. Without `step`, there is
-        one interval from `start` to `end`, or to now. Without `start`, it begins with the oldest span. `compare` ranks the answer of a `compare()`.
+        Has `time` (the end of the interval), a column for each label of `by`, and `value` (durations are in seconds); some queries have more, see docs/sql.md.
+        Without `step`, there is one interval from `start` to `end`, or to now. Without `start`, it begins with the oldest span. `compare` ranks the answer of a `compare()`.
 
         Intervals end at multiples of `step`, as in Grafana. So the first and the last one can have spans from outside the window.
         An interval without spans has no row for quantiles. Only in arithmetic with rough quantiles, it counts as 0.

@@ -164,14 +164,23 @@ impl Question {
 
     /// Returns the notes on the values of a metric, when they are shown in `format`.
     fn notes(&self, query: &Query, answer: &Value, format: Format) -> Vec<String> {
-        if !matches!(kind_of(query), Kind::Series) {
-            return Vec::new();
-        }
         let mut notes = Vec::new();
-        if format == Format::Table {
-            notes = notes::of_table(answer, query, SystemClock.now_unix_nano());
+        let has_no_times = match kind_of(query) {
+            Kind::Search => return notes,
+            Kind::Comparison => true,
+            Kind::Series => {
+                if format == Format::Table {
+                    notes = notes::of_table(answer, query, SystemClock.now_unix_nano());
+                }
+                notes.extend(notes::of_values(answer, query));
+                self.is_instant
+            }
+        };
+        if has_no_times && self.window.0.is_none() && !self.is_empty(query, answer) {
+            let hour = if self.window.1.is_some() { "hour before --end" } else { "last hour" };
+            notes
+                .push(format!("only the spans of the {hour} count; --start names an earlier time"));
         }
-        notes.extend(notes::of_values(answer, query));
         notes
     }
 
@@ -206,9 +215,17 @@ impl Question {
     fn render(&self, query: &Query, answer: &Value, screen: Screen) -> String {
         match kind_of(query) {
             Kind::Search => search::render(answer, query, self.limit, screen),
-            Kind::Series => series::render(answer, query, self.limit, screen),
+            Kind::Series => {
+                let settled_end = notes::settled_end(answer, query, SystemClock.now_unix_nano());
+                series::render(answer, (query, settled_end), self.limit, screen)
+            }
             Kind::Comparison => comparison::render(answer, query, self.limit, screen),
         }
+    }
+
+    /// Returns true if the query found nothing. Then its table is a single line without a heading.
+    fn is_empty(&self, query: &Query, answer: &Value) -> bool {
+        self.render(query, answer, Screen::PLAIN).lines().count() <= 1
     }
 
     /// Returns the ids of the traces that a search finds, newest first. Errors: as
@@ -224,8 +241,7 @@ impl Question {
     /// Returns the reason why `answer` is empty, has an empty column, or has spans that the query
     /// was meant to exclude. Returns None if no such mistake is found.
     async fn advice(&self, api: &Api, query: &Query, answer: &Value) -> Option<String> {
-        // If the query found nothing, the table is a single line without a heading.
-        if self.render(query, answer, Screen::PLAIN).lines().count() > 1 {
+        if !self.is_empty(query, answer) {
             return match absence::unknown_attribute(api, self, query, answer).await {
                 None => absence::idle_negation(api, self, query).await,
                 advice => advice,

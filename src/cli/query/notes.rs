@@ -5,10 +5,14 @@ use std::time::Duration;
 use serde_json::Value;
 use skein_engine::traceql::{MetricsFunction, OverTime, Query, QueryBody};
 
-use super::series::{DAY_NANOS, function_of, has_rough_quantiles, series_of};
+use super::series::{DAY_NANOS, function_of, has_rough_quantiles, is_chosen_per_step, series_of};
 use crate::cli::table;
 
-/// What the values of a function mean over several intervals.
+/// How long spans usually take to arrive. SDKs send a batch every five seconds, and a collector may
+/// add its own wait.
+const ARRIVAL_NANOS: u64 = 10_000_000_000;
+
+/// The meaning of a function's values over several intervals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Values {
     /// Counts and sums. Readers add them up.
@@ -51,24 +55,36 @@ pub fn of_values(answer: &Value, query: &Query) -> Option<String> {
     (has_rough_quantiles(query) && filled_ends(answer).is_some()).then(|| text.to_owned())
 }
 
+/// Returns the end of the last step whose spans have arrived at the time `now`, if later steps of a
+/// count or rate are still growing. Their values would look like a drop of the traffic.
+pub fn settled_end(answer: &Value, query: &Query, now_unix_nano: u64) -> Option<u64> {
+    let points = series_of(answer).into_iter().flat_map(|series| series.points);
+    let (settled, growing): (Vec<u64>, Vec<u64>) =
+        points.map(|(end, _)| end).partition(|end| end + ARRIVAL_NANOS <= now_unix_nano);
+    let can_grow = matches!(Values::of(query), Values::Sums | Values::Rates);
+    settled.into_iter().max().filter(|_| can_grow && !growing.is_empty())
+}
+
 /// Returns the notes on the mean, highest and latest value that a table shows at the time `now`.
 pub fn of_table(answer: &Value, query: &Query, now_unix_nano: u64) -> Vec<String> {
     let has_steps = series_of(answer).iter().any(|series| series.points.len() > 1);
-    let Some((_, last)) = filled_ends(answer).filter(|_| has_steps) else { return Vec::new() };
-    let values = Values::of(query);
-    let whole = match values {
-        Values::Sums => {
-            Some("values are per step; --instant gives the total of each series".to_owned())
+    if !has_steps || filled_ends(answer).is_none() {
+        return Vec::new();
+    }
+    let whole = match Values::of(query) {
+        _ if is_chosen_per_step(query) => {
+            Some("a series counts only in steps that chose it; --instant chooses over the window")
         }
-        Values::Averages => Some(
-            "mean and highest compare steps; --instant gives the value over all spans".to_owned(),
-        ),
+        Values::Sums => Some("values are per step; --instant gives the total of each series"),
+        Values::Averages => {
+            Some("mean and highest compare steps; --instant gives the value over all spans")
+        }
         Values::Rates | Values::Others => None,
     };
-    let is_growing = matches!(values, Values::Sums | Values::Rates) && last > now_unix_nano;
-    let growing =
-        is_growing.then(|| "the latest value is too low: its step is not over".to_owned());
-    whole.into_iter().chain(growing).collect()
+    let latest = settled_end(answer, query, now_unix_nano).map(|end| {
+        format!("latest is the step up to {}; newer spans are still arriving", table::seconds(end))
+    });
+    whole.map(str::to_owned).into_iter().chain(latest).collect()
 }
 
 /// Returns the notes on a `step` that the user has chosen. `window` has the start and the end, if
@@ -124,11 +140,12 @@ mod tests {
         let notes = |function: &str, now: u64| {
             of_table(&answer(&[1.0, 2.0]), &parse(&format!("{{ }} | {function}")).unwrap(), now)
         };
-        let (later, meanwhile) = (2 * MINUTE, 2 * MINUTE - 1);
+        let (later, meanwhile) = (3 * MINUTE, 2 * MINUTE + 1);
         assert!(notes("count_over_time()", later)[0].starts_with("values are per step"));
         assert!(notes("avg_over_time(duration)", later)[0].starts_with("mean and highest compare"));
         assert!(notes("rate()", later).is_empty());
-        assert!(notes("rate()", meanwhile)[0].starts_with("the latest value is too low"));
+        assert!(notes("rate()", meanwhile)[0].contains("up to 1970-01-01 00:01:00;"));
+        assert!(notes("rate() | topk(1)", later)[0].contains("only in steps that chose it"));
         assert!(notes("max_over_time(duration)", meanwhile).is_empty());
     }
 

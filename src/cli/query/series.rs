@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write,
+    ops::RangeInclusive,
     sync::Arc,
     time::Duration,
 };
@@ -69,6 +70,13 @@ impl Series {
 
     fn finite(&self) -> impl Iterator<Item = f64> + '_ {
         self.points.iter().map(|(_, value)| *value).filter(|value| value.is_finite())
+    }
+
+    /// Returns the last value of a step that ends within `ends`, or NaN if there is none.
+    fn last_in(&self, ends: &RangeInclusive<u64>) -> f64 {
+        let found =
+            self.points.iter().rfind(|(end, value)| ends.contains(end) && value.is_finite());
+        found.map_or(f64::NAN, |(_, value)| *value)
     }
 
     fn highest(&self) -> f64 {
@@ -195,10 +203,10 @@ fn clock(unix_nano: u64, length_nanos: u64) -> String {
     text.get(if length_nanos < DAY_NANOS { 11..16 } else { 5..16 }).unwrap_or(&text).to_owned()
 }
 
-/// Returns the series, highest first.
-pub fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: Screen) -> String {
-    let QueryBody::Metrics(metrics) = &query.body else { return String::new() };
-    plots(answer, (metrics, has_rough_quantiles(query)), limit, screen)
+/// Returns true if `query` keeps some series in each step, as `topk` and comparisons do. In other
+/// steps a series has no value.
+pub fn is_chosen_per_step(query: &Query) -> bool {
+    matches!(&query.body, QueryBody::Metrics(MetricsExpr::SecondStages { .. }))
 }
 
 /// Returns the answer of an instant query in the form of a range query: each series has one sample,
@@ -219,16 +227,18 @@ pub fn has_rough_quantiles(query: &Query) -> bool {
         && !query.hints.iter().any(is_exact)
 }
 
-fn plots(
+/// Returns the series, highest first. With a `settled_end`, later steps do not count as the latest.
+pub fn render(
     answer: &Value,
-    (metrics, is_rough): (&MetricsExpr, bool),
+    (query, settled_end): (&Query, Option<u64>),
     limit: Option<u32>,
     screen: Screen,
 ) -> String {
+    let QueryBody::Metrics(metrics) = &query.body else { return String::new() };
     let unit = Unit::of(metrics);
     let mut series = series_of(answer);
     match function_of(metrics) {
-        _ if is_rough => series.iter_mut().for_each(Series::forget_zeros),
+        _ if has_rough_quantiles(query) => series.iter_mut().for_each(Series::forget_zeros),
         // Without a grouping, the answer has a series of zeros even if no span matches.
         Some(MetricsFunction::Rate { .. } | MetricsFunction::CountOverTime { .. }) => {
             series.retain(|series| series.highest() > 0.0);
@@ -242,10 +252,14 @@ fn plots(
         return "no span matches in this time\n".to_owned();
     };
     let intervals = intervals_of(times().collect());
+    let latest_end = settled_end.unwrap_or(end);
+    // If a series was not chosen in the latest step, an earlier value would look like a current one.
+    let latest_ends = if is_chosen_per_step(query) { latest_end } else { 0 }..=latest_end;
+    let latest_of = |series: &Series| series.last_in(&latest_ends);
     if let [only] = series.as_slice()
         && only.points.len() > 1
     {
-        return chart(only, unit, (start, end, intervals), screen);
+        return chart((only, latest_of(only)), unit, (start, end, intervals), screen);
     }
     let shown = screen.rows(limit, SHOWN_MAX);
     let keys = keys_of(&series);
@@ -282,13 +296,14 @@ fn plots(
     let plot_width = intervals.min(if is_narrow { NARROW_PLOT_WIDTH } else { PLOT_WIDTH });
     let row = |series: &Series| {
         let mut row: Vec<String> = keys.iter().map(|key| label(series, key)).collect();
-        let latest = series.finite().last().unwrap_or(f64::NAN);
         if has_plot {
-            row.extend([series.mean(), series.highest(), latest].map(|value| unit.shown(value)));
+            row.extend(
+                [series.mean(), series.highest(), latest_of(series)].map(|value| unit.shown(value)),
+            );
             let parts = plot::parts(&series.points, start, end, plot_width);
             row.push(plot::line(&parts, series.highest()));
         } else {
-            row.push(unit.shown(latest));
+            row.push(unit.shown(series.highest()));
         }
         row
     };
@@ -326,7 +341,12 @@ fn intervals_of(times: BTreeSet<u64>) -> usize {
 
 /// Returns a plot of one series that is large enough to read values from it. `axis` has the first
 /// and the last time, and the number of intervals.
-fn chart(series: &Series, unit: Unit, axis: (u64, u64, usize), screen: Screen) -> String {
+fn chart(
+    (series, latest): (&Series, f64),
+    unit: Unit,
+    axis: (u64, u64, usize),
+    screen: Screen,
+) -> String {
     let (start, end, intervals) = axis;
     let highest = series.highest();
     let (top, bottom) = (unit.shown(highest), unit.shown(0.0));
@@ -353,7 +373,6 @@ fn chart(series: &Series, unit: Unit, axis: (u64, u64, usize), screen: Screen) -
     let (from, to) = (clock(start, end - start), clock(end, end - start));
     let gap = stretched.len().saturating_sub(from.len() + to.len() + 4).max(1);
     let _ = writeln!(out, "{:margin$}  {from}{}{to} UTC", "", " ".repeat(gap));
-    let latest = series.finite().last().unwrap_or(f64::NAN);
     let _ = writeln!(
         out,
         "mean {}, highest {top}, latest {}",
@@ -429,7 +448,8 @@ mod tests {
     }
 
     fn lines(query: &str, answer: &Value, width: Option<usize>, limit: Option<u32>) -> Vec<String> {
-        let text = render(answer, &parse(query).unwrap(), limit, Screen { width, colour: false });
+        let text =
+            render(answer, (&parse(query).unwrap(), None), limit, Screen { width, colour: false });
         text.lines().map(str::to_owned).collect()
     }
 
@@ -452,6 +472,18 @@ mod tests {
         let zeros = self::answer(&[("", &[0.0, 0.0])]);
         assert!(lines("{ } | rate()", &zeros, None, None)[0].contains("no span"));
         assert!(lines("{ } | max_over_time(span.retries)", &zeros, None, None).len() > 1);
+    }
+
+    #[test]
+    fn the_latest_value_is_of_a_settled_step_and_never_stale() {
+        let rates = answer(&[("shop", &[7.0, 8.0, 0.0])]);
+        let query = parse("{ } | rate()").unwrap();
+        let shown = render(&rates, (&query, Some(60_000_000_000)), None, Screen::PLAIN);
+        assert!(shown.ends_with("latest 8/s\n"), "{shown}");
+        let chosen = answer(&[("shop", &[7.0, 8.0]), ("till", &[1.0, 2.0, 3.0])]);
+        let shown = lines("{ } | rate() by (resource.service.name) | topk(1)", &chosen, None, None);
+        let latest = |line: &String| line.split_whitespace().nth(3).map(str::to_owned);
+        assert_eq!(shown[1..].iter().filter_map(latest).collect::<Vec<_>>(), ["-", "3/s"]);
     }
 
     #[test]

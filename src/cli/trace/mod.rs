@@ -4,8 +4,10 @@
 //! |---|---|
 //! | [`tree`] | the spans as a tree, with self times and the critical path |
 //! | [`lines`] | which spans share a line, and which lines are shown |
-//! | [`picture`] | draws them |
+//! | [`calls`] | the statements and URLs behind a slow operation |
+//! | [`picture`] | draws the lines |
 
+mod calls;
 mod lines;
 mod picture;
 mod tree;

@@ -15,6 +15,7 @@ use skein_proto::otlp::{
 use unicode_width::UnicodeWidthStr;
 
 use super::{
+    calls::slowest_call,
     lines::{self, Line},
     tree::{self, Node},
 };
@@ -26,8 +27,6 @@ const LINES_MAX: usize = 100;
 /// must have.
 const CAUSES_MAX: usize = 3;
 const CAUSE_SHARE_MIN: f64 = 0.05;
-/// Attributes that say which call a span is, if its name is only `SELECT` or `GET`.
-const CALL_KEYS: [&str; 4] = ["db.query.text", "db.statement", "url.full", "http.url"];
 /// The column of the names of slow operations.
 const CAUSE_INDENT: usize = 19;
 /// Width of a column of times.
@@ -114,10 +113,11 @@ pub fn render(resource_spans: &[ResourceSpans], style: Style) -> String {
     for note in notes {
         let _ = writeln!(out, "{}", style.screen.dim(&note));
     }
-    if let [only] = &nodes[..]
-        && only.span.kind == SpanKind::Server as i32
-        && only.length() >= LONG_REQUEST_NANOS
-    {
+    let is_mostly_own = |node: &Node<'_>| {
+        node.span.kind == SpanKind::Server as i32
+            && node.self_nanos >= LONG_REQUEST_NANOS.max((end - start) / 10 * 9)
+    };
+    if nodes.iter().any(is_mostly_own) {
         for line in in_lines(NO_CALLS, style.screen.width) {
             let _ = writeln!(out, "{}", style.screen.dim(&line));
         }
@@ -127,8 +127,8 @@ pub fn render(resource_spans: &[ResourceSpans], style: Style) -> String {
 
 /// A request of this length has usually called something.
 const LONG_REQUEST_NANOS: u64 = 50_000_000;
-/// The advice for a trace that consists of one long request.
-const NO_CALLS: &str = "No call was recorded in this request. Calls of databases and services that are not recorded count as its own time: put a span around them.";
+/// The advice for a trace whose time is nearly all the self time of one long request.
+const NO_CALLS: &str = "No recorded call explains the time of this request. Calls of databases and services that are not recorded count as its own time: put a span around them.";
 
 /// Returns a text with the operations whose own time takes most of the critical path. Returns an
 /// empty text if there are none, or if the trace has only one span.
@@ -159,34 +159,6 @@ fn causes(nodes: &[Node<'_>], screen: Screen) -> String {
         }
     }
     out
-}
-
-/// Returns the statement or URL that took most of the time of an operation, and how often it was
-/// called. Returns None if the spans have none, or if their name says the same.
-fn slowest_call(nodes: &[Node<'_>], service: &str, name: &str) -> Option<String> {
-    let mut calls: HashMap<&str, (u64, u64)> = HashMap::new();
-    for node in nodes.iter().filter(|node| node.service == service && node.span.name == name) {
-        let value = |key: &&str| {
-            let found = node.span.attributes.iter().find(|attribute| attribute.key == **key)?;
-            match found.value.as_ref()?.value.as_ref()? {
-                Value::StringValue(text) => Some(text.trim()).filter(|text| !text.is_empty()),
-                _ => None,
-            }
-        };
-        if let Some(text) = CALL_KEYS.iter().find_map(value) {
-            let (nanos, count) = calls.entry(text).or_default();
-            *nanos += node.critical_nanos;
-            *count += 1;
-        }
-    }
-    let (text, (_, count)) =
-        calls.into_iter().max_by_key(|(text, (nanos, _))| (*nanos, Reverse(*text)))?;
-    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    match count {
-        _ if text == name => None,
-        1 => Some(text),
-        _ => Some(format!("{} × {text}", grouped(count))),
-    }
 }
 
 /// Returns a text that says how many spans are not shown, and how to see them.

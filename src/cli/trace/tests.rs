@@ -258,8 +258,8 @@ fn a_slow_operation_names_its_statement() {
         lines[causes + 1..causes + 7],
         [
             " 80.0 ms     80 %  shop · select",
-            "                   20 × select sum(price) from items [2J",
-            "                   where order_id = ?",
+            "                   60.0 ms in 20 × select sum(price) from",
+            "                   items [2J where order_id = ?",
             " 11.0 ms     11 %  shop · GET /orders",
             " 9.00 ms      9 %  shop · GET",
             "                   http://till/pay",
@@ -268,14 +268,29 @@ fn a_slow_operation_names_its_statement() {
 }
 
 #[test]
-fn a_long_request_without_calls_says_that_they_may_be_missing() {
-    let request = |end| {
-        let kind = SpanKind::Server as i32;
-        let trace = [of_service("shop", vec![Span { kind, ..span(1, 0, 0, end, "GET") }])];
-        render(&trace, terminal(200, Detail::Summary))
+fn urls_that_differ_only_in_their_ids_count_together() {
+    let get = |id: u64, start: u64, end: u64, url: &str| Span {
+        attributes: vec![string("url.full", url)],
+        ..span(id, 1, start, end, "GET")
     };
-    assert!(request(700).contains("put a span around them"));
-    assert!(!request(40).contains("put a span around them"));
+    let mut spans = vec![span(1, 0, 0, 115, "GET /cart"), get(2, 100, 115, "http://till:80/rates")];
+    spans.extend((0..10).map(|at| {
+        get(10 + at, 10 * at, 10 * at + 10, &format!("http://till:80/v1/shipping/{at}?at={at}"))
+    }));
+    let text = render(&[of_service("shop", spans)], terminal(200, Detail::Summary));
+    assert!(text.contains(" 100 ms in 10 × http://till:80/v1/shipping/*?*\n"), "{text}");
+}
+
+#[test]
+fn a_long_request_without_calls_says_that_they_may_be_missing() {
+    let has_advice = |end, call: Option<u64>| {
+        let mut spans = vec![Span { kind: SpanKind::Server as i32, ..span(1, 0, 0, end, "GET") }];
+        spans.extend(call.map(|end| span(2, 1, 0, end, "select")));
+        let text = render(&[of_service("shop", spans)], terminal(200, Detail::Summary));
+        text.contains("put a span around them")
+    };
+    assert!(has_advice(700, None) && has_advice(700, Some(1)));
+    assert!(!has_advice(40, None) && !has_advice(700, Some(300)));
 }
 
 #[test]

@@ -29,7 +29,7 @@ type Figures = Omit<Pair, "change" | "before">;
 
 export function graphStatement(query: string, range: Range): string {
   return `SELECT client, server, sum(calls) AS calls, sum(errors) AS errors, max(p50_nanos) AS p50, max(p95_nanos) AS p95,
-  max(p99_nanos) AS p99 FROM service_graph(${query ? text(query) : "NULL"}, ${within(range)}) GROUP BY 1, 2`;
+  max(p99_nanos) AS p99 FROM service_graph(${query ? text(query) : "NULL"}, ${within(range)}) GROUP BY 1, 2 ORDER BY 1, 2`;
 }
 
 async function graph(query: string, range: Range, signal: AbortSignal): Promise<Figures[]> {
