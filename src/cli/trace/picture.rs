@@ -113,11 +113,9 @@ pub fn render(resource_spans: &[ResourceSpans], style: Style) -> String {
     for note in notes {
         let _ = writeln!(out, "{}", style.screen.dim(&note));
     }
-    let is_mostly_own = |node: &Node<'_>| {
-        node.span.kind == SpanKind::Server as i32
-            && node.self_nanos >= LONG_REQUEST_NANOS.max((end - start) / 10 * 9)
-    };
-    if nodes.iter().any(is_mostly_own) {
+    let requests = nodes.iter().filter(|node| node.span.kind == SpanKind::Server as i32);
+    let unexplained: u64 = requests.map(|node| node.critical_nanos).sum();
+    if unexplained >= LONG_REQUEST_NANOS.max((end - start) / 3 * 2) {
         for line in in_lines(NO_CALLS, style.screen.width) {
             let _ = writeln!(out, "{}", style.screen.dim(&line));
         }
@@ -127,8 +125,8 @@ pub fn render(resource_spans: &[ResourceSpans], style: Style) -> String {
 
 /// A request of this length has usually called something.
 const LONG_REQUEST_NANOS: u64 = 50_000_000;
-/// The advice for a trace whose time is nearly all the self time of one long request.
-const NO_CALLS: &str = "No recorded call explains the time of this request. Calls of databases and services that are not recorded count as its own time: put a span around them.";
+/// The advice for a trace in which the self time of requests takes two thirds or more.
+const NO_CALLS: &str = "Most of the time is in no recorded call. Calls of databases and services that are not recorded count as the self time of their request: put a span around them.";
 
 /// Returns a text with the operations whose own time takes most of the critical path. Returns an
 /// empty text if there are none, or if the trace has only one span.

@@ -289,7 +289,7 @@ fn a_long_request_without_calls_says_that_they_may_be_missing() {
         let text = render(&[of_service("shop", spans)], terminal(200, Detail::Summary));
         text.contains("put a span around them")
     };
-    assert!(has_advice(700, None) && has_advice(700, Some(1)));
+    assert!(has_advice(700, None) && has_advice(700, Some(200)));
     assert!(!has_advice(40, None) && !has_advice(700, Some(300)));
 }
 
