@@ -116,7 +116,7 @@ fn spelling_in(plan: &LogicalPlan, column: &Column) -> Option<Spelling> {
 fn spelling_of(plan: &LogicalPlan, column: &Column) -> Option<Spelling> {
     let place = || plan.schema().maybe_index_of_column(column);
     match plan {
-        // The kind of a function is not that of a span.
+        // The column `kind` of `system.functions` has other words than a span's kind.
         LogicalPlan::TableScan(scan)
             if scan.table_name.table() == "functions" && column.name == "kind" =>
         {
