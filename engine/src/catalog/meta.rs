@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use object_store::{ObjectStore, ObjectStoreExt, path::Path};
@@ -145,6 +146,9 @@ pub struct BlockMeta {
     pub row_groups: u32,
     /// The number of bloom filter objects, `bloom-0` to `bloom-(n-1)`.
     pub bloom_shards: u32,
+    /// A copy of `bloom-0`. Small blocks have one, so that a look-up by trace id skips them without
+    /// a request.
+    pub bloom_copy: Option<Bytes>,
     /// 0 for a block from an ingester. A merged block has one more than the highest level of its
     /// inputs.
     pub compaction_level: u32,
@@ -193,6 +197,7 @@ impl BlockMeta {
             index_copy_bytes: 0,
             row_groups: 0,
             bloom_shards: 0,
+            bloom_copy: None,
             compaction_level: 0,
             replication_factor: 0,
             replaces: Vec::new(),
@@ -249,6 +254,8 @@ struct MetaJson {
     row_groups: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     index_copy_size: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    bloom_copy: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     replaces: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -270,6 +277,7 @@ impl From<BlockMeta> for MetaJson {
             max_end_unix_nano: meta.max_end_unix_nano,
             row_groups: meta.row_groups,
             index_copy_size: Some(meta.index_copy_bytes).filter(|&bytes| bytes > 0),
+            bloom_copy: meta.bloom_copy.map(|bytes| BASE64.encode(bytes)),
             replaces: meta.replaces.iter().map(BlockId::to_string).collect(),
             wal: meta.wal,
             parts: meta.parts.iter().map(BlockId::to_string).collect(),
@@ -294,6 +302,8 @@ impl TryFrom<MetaJson> for BlockMeta {
             total_spans: json.total_spans,
             row_groups: json.row_groups,
             index_copy_bytes: json.index_copy_size.unwrap_or(0),
+            // A damaged copy must not hide the block: the object `bloom-0` has the same bytes.
+            bloom_copy: json.bloom_copy.and_then(|text| BASE64.decode(text).ok()).map(Bytes::from),
             replaces: ids(&json.replaces)?,
             wal: json.wal,
             parts: ids(&json.parts)?,

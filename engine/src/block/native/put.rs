@@ -17,8 +17,13 @@ use crate::{
 const PUTS_AT_ONCE: usize = 4;
 
 /// A block of at most this size is small. In a bucket, its requests cost more than its bytes. So its
-/// data file also has a copy of the index, and queries fetch this file whole.
+/// data file also has a copy of the index, and queries fetch this file whole. Its meta has a copy of
+/// the bloom filter.
 pub const SMALL_BLOCK_BYTES: u64 = 256 << 10;
+
+/// The largest bloom filter that is copied into a meta, enough for some 800 traces. Every process
+/// reads all metas when it starts, and keeps them in memory.
+const BLOOM_COPY_BYTES_MAX: usize = 1100;
 
 /// Writes every object except `meta.json`. Returns the block's meta; the caller fills in its
 /// creation time, log ranges and level. Errors: those of the store.
@@ -32,6 +37,11 @@ pub async fn put_block(
     if let Some(data) = with_index_copy(&objects) {
         objects.data = data;
         meta.index_copy_bytes = objects.index.len() as u32;
+        if let [bloom] = objects.blooms.as_slice()
+            && bloom.len() <= BLOOM_COPY_BYTES_MAX
+        {
+            meta.bloom_copy = Some(Bytes::copy_from_slice(bloom));
+        }
     }
     meta.min_start_unix_nano = objects.start_unix_nano;
     meta.max_end_unix_nano = objects.end_unix_nano.max(objects.start_unix_nano);

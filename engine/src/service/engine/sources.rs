@@ -242,6 +242,9 @@ impl Core {
         if meta.bloom_shards == 0 {
             return Ok(true);
         }
+        if let Some(Ok(bloom)) = meta.bloom_copy.as_ref().map(|copy| Bloom::parse(meta, copy)) {
+            return Ok(bloom.may_contain(id));
+        }
         let shard = Bloom::shard_of(meta, id);
         if let Some((bloom, _)) = self.blooms.get(&(meta.id, shard)) {
             return Ok(bloom.may_contain(id));

@@ -524,6 +524,28 @@ async fn a_small_block_opens_with_either_of_its_two_indexes() {
 }
 
 #[tokio::test]
+async fn small_blocks_without_a_trace_are_skipped_without_a_request() {
+    let store = Arc::new(SlowStore::new(Arc::new(InMemory::new()), Delay::Rounds));
+    let objects = write_block(&OrderedSpans::of(spans(0), ColumnPolicy::BLOCK)).unwrap();
+    let meta = put_block(&*store, &TenantId::single(), BlockId::random(), objects).await.unwrap();
+    let json = serde_json::to_string(&meta).unwrap();
+    let has = async |json: &str, trace: u64| {
+        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+        let live = Arc::new(Live(BlockId::random(), spans(2)));
+        let engine = Engine::new(store.clone(), catalog, live, EngineSettings::default());
+        let metas = [Arc::new(serde_json::from_str(json).unwrap())];
+        let (id, metrics) = (TraceId(u128::from(trace).to_be_bytes()), ScanMetrics::default());
+        let (found, traffic) = store.during(engine.core.candidates(&metas, id, &metrics)).await;
+        (found.unwrap().len() == 1, traffic.requests)
+    };
+    assert_eq!([has(&json, SPLIT).await, has(&json, LIVE).await], [(true, 0), (false, 0)]);
+    // Earlier versions write no copy of the filter. A damaged copy counts as none.
+    for json in [json.replace("bloomCopy", "unknown"), json.replace(r#"Copy":""#, r#"Copy":"?"#)] {
+        assert_eq!([has(&json, SPLIT).await, has(&json, LIVE).await], [(true, 1), (false, 1)]);
+    }
+}
+
+#[tokio::test]
 async fn blocks_are_opened_ahead_of_queries_the_newest_first() {
     let world = World::new().await;
     let opened = |engine: &Engine| {

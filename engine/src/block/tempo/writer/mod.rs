@@ -77,6 +77,7 @@ impl TempoObjects {
             index_copy_bytes: 0,
             row_groups: self.row_groups,
             bloom_shards: self.blooms.len() as u32,
+            bloom_copy: None,
             replication_factor,
             replaces: Vec::new(),
             wal: Vec::new(),
