@@ -21,7 +21,8 @@
 //! | `metrics_scan` | the samples of a TraceQL metrics query as rows |
 //! | `pushdown` | SQL filters as time windows, trace ids and TraceQL filters |
 //! | `spelling` | finding ids, kinds and statuses that a statement writes in another way |
-//! | `functions` | table functions, and `attr()` |
+//! | `functions` | table functions, `attr()`, and the functions of sketches |
+//! | `sketch` | summaries of numbers that can be merged, for percentiles |
 //! | `system` | the tables of the schema `system` |
 //! | `grouping` | faster `GROUP BY` for texts |
 //! | `distinct_counts` | faster `count(DISTINCT …)` of texts with `GROUP BY` |
@@ -60,6 +61,7 @@ pub mod pushdown;
 mod running;
 pub mod scan;
 pub mod session;
+mod sketch;
 mod spelling;
 mod statements;
 pub mod system;

@@ -503,7 +503,7 @@ fn empty_context(
     let builder = builder
         .with_optimizer_rule(Arc::new(DistinctCounts))
         .with_physical_optimizer_rule(Arc::new(GroupByCodes));
-    let builder = statements::make_harmless(faster(builder), memory);
+    let builder = statements::make_harmless(with_own_functions(builder), memory);
     let builder = match &parts.distribution {
         Some(Distribution(distributed)) => distributed(builder),
         None => builder,
@@ -511,10 +511,10 @@ fn empty_context(
     SessionContext::new_with_state(builder.build())
 }
 
-/// Replaces functions of DataFusion by faster ones. They return the same values, or estimates that
-/// are as good.
-fn faster(builder: SessionStateBuilder) -> SessionStateBuilder {
-    percentiles::estimate_fast(utc::truncate_fast(builder))
+/// Adds the functions of sketches, and replaces functions of DataFusion by faster ones. Those return
+/// the same values, or estimates that are as good.
+fn with_own_functions(builder: SessionStateBuilder) -> SessionStateBuilder {
+    functions::with_sketches(percentiles::estimate_fast(utc::truncate_fast(builder)))
 }
 
 /// Adds the functions that statements may call to the session of a worker, which runs parts of the
@@ -522,7 +522,7 @@ fn faster(builder: SessionStateBuilder) -> SessionStateBuilder {
 /// their results.
 pub fn with_statement_functions(builder: SessionStateBuilder, pool: Pool) -> SessionStateBuilder {
     let memory = Arc::new(OnceLock::from(pool));
-    let mut builder = statements::make_harmless(faster(builder), &memory);
+    let mut builder = statements::make_harmless(with_own_functions(builder), &memory);
     builder
         .scalar_functions()
         .get_or_insert_default()

@@ -531,6 +531,52 @@ async fn recent_queries_are_a_table() {
     );
 }
 
+/// The numbers from 1 to 1,000, in ten groups of a hundred.
+const HUNDREDS: &str = "(SELECT value, (value - 1) / 100 AS hundred FROM generate_series(1, 1000))";
+
+#[tokio::test]
+async fn sketches_of_groups_merge_to_the_percentiles_of_all() {
+    let groups =
+        format!("(SELECT hundred, percentile_sketch(value) AS s FROM {HUNDREDS} GROUP BY 1)");
+    let is_near = |sketch: &str, share: f64, expected: &str| {
+        format!("abs(sketch_percentile({sketch}, {share}) / ({expected}) - 1) <= 0.005")
+    };
+    let of_each = is_near("s", 0.5, "hundred * 100 + 50");
+    check(&format!("SELECT count(*) FROM {groups} WHERE {of_each}"), &["10"]).await;
+    let of_all = is_near("percentile_sketch(s)", 0.95, "950");
+    check(&format!("SELECT {of_all} FROM {groups}"), &["true"]).await;
+    let rolled_up = is_near("percentile_sketch(s)", 0.9, "coalesce(hundred * 100 + 90, 900)");
+    let statement = format!("SELECT {rolled_up} FROM {groups} GROUP BY ROLLUP (hundred)");
+    check(&statement, &["true"; 11]).await;
+    let so_far = is_near("percentile_sketch(s) OVER (ORDER BY hundred)", 0.5, "hundred * 50 + 50");
+    check(&format!("SELECT {so_far} FROM {groups}"), &["true"; 10]).await;
+}
+
+#[tokio::test]
+async fn sketches_leave_out_nulls_and_filtered_rows() {
+    let statement = format!(
+        "SELECT sketch_percentile(percentile_sketch(nullif(value, 1)) FILTER (WHERE value < 3), 0) \
+         FROM {HUNDREDS} WHERE value <= 200 GROUP BY hundred ORDER BY hundred"
+    );
+    check(&statement, &["2.0", ""]).await;
+    check("SELECT percentile_sketch(duration_nanos) IS NULL FROM spans WHERE false", &["true"])
+        .await;
+}
+
+#[tokio::test]
+async fn wrong_uses_of_sketches_name_the_fix() {
+    for (call, advice) in [
+        ("percentile_sketch(name)", "takes one number or sketch"),
+        ("sketch_percentile(duration_nanos, 0.5)", "takes a sketch and a share"),
+        ("sketch_percentile(percentile_sketch(duration_nanos), 95)", "from 0 to 1"),
+        ("sketch_percentile(X'0102', 0.5)", "make one with percentile_sketch()"),
+        ("percentile_sketch(X'0102')", "make one with percentile_sketch()"),
+    ] {
+        let refusal = refused(&format!("SELECT {call} FROM spans")).await;
+        assert!(refusal.contains(advice), "{call}: {refusal}");
+    }
+}
+
 #[tokio::test]
 async fn functions_are_described() {
     let unlisted = "SELECT routine_name FROM information_schema.routines WHERE function_type = 'TABLE' AND routine_name NOT IN ('generate_series', 'range') \

@@ -6,12 +6,11 @@ use arrow::datatypes::DataType;
 use datafusion::{
     common::{Result, plan_err},
     logical_expr::{
-        ColumnarValue, DocSection, Documentation, ScalarFunctionArgs, ScalarUDFImpl, Signature,
-        Volatility,
+        ColumnarValue, Documentation, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility,
     },
 };
 
-use crate::sql::{columns::SqlType, system::described};
+use crate::sql::{columns::SqlType, system::documentation};
 
 const NAME: &str = "attr";
 
@@ -25,17 +24,9 @@ pub(crate) struct AttrFunction {
 impl AttrFunction {
     /// Creates the function.
     pub(crate) fn new() -> Self {
-        let documentation = described(NAME).map(|it| {
-            Documentation::builder(
-                DocSection { label: "Traces", ..DocSection::default() },
-                it.description,
-                "attr('key')",
-            )
-            .build()
-        });
         Self {
             signature: Signature::exact(vec![DataType::Utf8], Volatility::Immutable),
-            documentation,
+            documentation: documentation(NAME),
         }
     }
 }

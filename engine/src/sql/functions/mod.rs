@@ -1,8 +1,10 @@
-//! The table functions, one per file, and `attr()`.
+//! The functions that Skein adds to those of DataFusion, one per file.
 
 mod arguments;
 mod attr;
+mod percentile_sketch;
 mod service_graph;
+mod sketch_percentile;
 mod trace;
 mod traceql;
 mod traceql_metrics;
@@ -10,7 +12,11 @@ mod traces;
 
 use std::sync::Arc;
 
-use datafusion::{logical_expr::ScalarUDF, prelude::SessionContext};
+use datafusion::{
+    execution::SessionStateBuilder,
+    logical_expr::{AggregateUDF, ScalarUDF},
+    prelude::SessionContext,
+};
 
 use super::{columns::SqlColumn, session::SessionParts};
 
@@ -23,7 +29,16 @@ pub(super) fn attr() -> ScalarUDF {
     ScalarUDF::new_from_impl(attr::AttrFunction::new())
 }
 
-/// Registers the functions in `context`. They read the sources of `parts`, whose traces lie in
+/// Adds the functions that make and read sketches to a session.
+pub(super) fn with_sketches(mut builder: SessionStateBuilder) -> SessionStateBuilder {
+    let make = AggregateUDF::new_from_impl(percentile_sketch::PercentileSketch::new());
+    let read = ScalarUDF::new_from_impl(sketch_percentile::SketchPercentile::new());
+    builder.aggregate_functions().get_or_insert_default().push(Arc::new(make));
+    builder.scalar_functions().get_or_insert_default().push(Arc::new(read));
+    builder
+}
+
+/// Registers `attr()` and the table functions in `context`. They read the sources of `parts`, whose traces lie in
 /// `times` and whose spans have the columns `spans`.
 pub(crate) fn register(
     context: &SessionContext,

@@ -1,20 +1,21 @@
 //! `system.functions`: our own functions. Those of DataFusion are in `information_schema.routines`.
 
 use arrow::{array::ArrayRef, datatypes::Field};
+use datafusion::logical_expr::{DocSection, Documentation};
 
 use super::{text_field, texts};
 
 /// The documentation of a function.
 #[derive(Debug)]
-pub(crate) struct Described {
-    pub(crate) name: &'static str,
+struct Described {
+    name: &'static str,
     kind: &'static str,
-    pub(crate) arguments: &'static str,
-    pub(crate) description: &'static str,
-    pub(crate) example: &'static str,
+    arguments: &'static str,
+    description: &'static str,
+    example: &'static str,
 }
 
-const FUNCTIONS: [Described; 7] = [
+const FUNCTIONS: [Described; 9] = [
     Described {
         name: "attr",
         kind: "scalar",
@@ -31,11 +32,25 @@ const FUNCTIONS: [Described; 7] = [
         example: "SELECT \"resource.service.name\", name, sum(critical_path_nanos) AS nanos FROM critical_path('{ status = error }') GROUP BY 1, 2 ORDER BY 3 DESC",
     },
     Described {
+        name: "percentile_sketch",
+        kind: "aggregate",
+        arguments: "number or sketch",
+        description: "A sketch of the numbers, or of the numbers of all sketches. sketch_percentile() reads percentiles from it.",
+        example: "SELECT sketch_percentile(percentile_sketch(sketch), 0.95) FROM (SELECT percentile_sketch(duration_nanos) AS sketch FROM spans GROUP BY name)",
+    },
+    Described {
         name: "service_graph",
         kind: "table",
         arguments: "[query or trace id [, start, end]]",
         description: "Which service calls which, with calls, errors and quantiles of the time that calls take.",
         example: "SELECT client, server, calls, errors, p99_nanos FROM service_graph() ORDER BY calls DESC",
+    },
+    Described {
+        name: "sketch_percentile",
+        kind: "scalar",
+        arguments: "sketch, share",
+        description: "A percentile of the numbers in a sketch, within 0.5 % of the true one.",
+        example: "SELECT name, sketch_percentile(percentile_sketch(duration_nanos), 0.99) FROM spans GROUP BY 1",
     },
     Described {
         name: "span_tree",
@@ -68,8 +83,11 @@ const FUNCTIONS: [Described; 7] = [
 ];
 
 /// Returns the documentation of the function `name`.
-pub(crate) fn described(name: &str) -> Option<&'static Described> {
-    FUNCTIONS.iter().find(|function| function.name == name)
+pub(crate) fn documentation(name: &str) -> Option<Documentation> {
+    let function = FUNCTIONS.iter().find(|function| function.name == name)?;
+    let section = DocSection { label: "Traces", ..DocSection::default() };
+    let syntax = format!("{name}({})", function.arguments);
+    Some(Documentation::builder(section, function.description, syntax).build())
 }
 
 pub(super) fn fields() -> Vec<Field> {

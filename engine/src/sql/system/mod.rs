@@ -22,7 +22,7 @@ use datafusion::{
     physical_plan::ExecutionPlan,
 };
 
-pub(crate) use self::functions::described;
+pub(crate) use self::functions::documentation;
 use super::columns::{SqlType, UTC};
 use crate::{error::Result, query::history::QueryLog, source::set::SourceSet, tenant::TenantId};
 

@@ -1,0 +1,206 @@
+//! [`Sketch`]: a short summary of numbers that SQL can merge and take percentiles of.
+//!
+//! It has the buckets of exact TraceQL quantiles, see [`series::sketch`](crate::series::sketch), so
+//! both languages give the same percentiles. As a value of SQL, a sketch is these bytes:
+//!
+//! | bytes | content |
+//! |---|---|
+//! | 1 | [`VERSION`] |
+//! | 8 + 8 | the least and the greatest number, as little-endian doubles |
+//! | the rest | two varints per bucket, ascending: the distance from the key before, and the count |
+
+use crate::{
+    series::{
+        estimate::Weight,
+        sketch::{key_of, quantile_of},
+    },
+    spans::otlp::wire::{read_varint, write_varint},
+};
+
+/// The first byte of an encoded sketch.
+const VERSION: u8 = 1;
+/// The key from which the distance of the first bucket counts. No bucket has this key.
+const BEFORE_ALL_KEYS: i32 = i32::MIN;
+/// New buckets are joined with equal ones only when there are at least this many.
+const UNJOINED_MIN: usize = 1024;
+/// If there are at most this many possible keys per bucket, buckets are joined in an array that has
+/// a counter for each key. That is several times faster than sorting.
+const KEYS_PER_BUCKET_MAX: usize = 16;
+
+/// Counts numbers by logarithmic buckets.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Sketch {
+    least: f64,
+    greatest: f64,
+    /// Keys with their counts. The first `joined` ascend. Later ones may repeat a key.
+    buckets: Vec<(i32, u64)>,
+    joined: usize,
+}
+
+impl Default for Sketch {
+    fn default() -> Self {
+        Self { least: f64::INFINITY, greatest: f64::NEG_INFINITY, buckets: Vec::new(), joined: 0 }
+    }
+}
+
+impl Sketch {
+    /// Counts a number. NaN is left out.
+    pub(super) fn add(&mut self, number: f64) {
+        let Some(key) = key_of(number) else { return };
+        (self.least, self.greatest) = (self.least.min(number), self.greatest.max(number));
+        self.buckets.push((key, 1));
+        self.join_if_many();
+    }
+
+    /// Counts all numbers of an encoded sketch. Returns None if `bytes` are no sketch. Then some of
+    /// them may have been counted.
+    pub(super) fn add_encoded(&mut self, bytes: &[u8]) -> Option<()> {
+        let (least, rest) = bytes.strip_prefix(&[VERSION])?.split_first_chunk()?;
+        let (greatest, mut rest) = rest.split_first_chunk()?;
+        self.least = self.least.min(f64::from_le_bytes(*least));
+        self.greatest = self.greatest.max(f64::from_le_bytes(*greatest));
+        let was_empty = self.buckets.is_empty();
+        let mut key = BEFORE_ALL_KEYS;
+        while !rest.is_empty() {
+            let distance = u32::try_from(take_varint(&mut rest)?).ok()?;
+            key = key.checked_add_unsigned(distance).filter(|_| distance > 0)?;
+            self.buckets.push((key, take_varint(&mut rest)?));
+        }
+        if was_empty {
+            self.joined = self.buckets.len();
+        }
+        self.join_if_many();
+        Some(())
+    }
+
+    /// Returns the bytes of the sketch, or None if it has no numbers.
+    pub(super) fn encode(&mut self) -> Option<Vec<u8>> {
+        self.join();
+        self.buckets.first()?;
+        let mut bytes =
+            [&[VERSION][..], &self.least.to_le_bytes(), &self.greatest.to_le_bytes()].concat();
+        let mut before = BEFORE_ALL_KEYS;
+        for &(key, count) in &self.buckets {
+            write_varint(&mut bytes, key.abs_diff(before).into());
+            write_varint(&mut bytes, count);
+            before = key;
+        }
+        Some(bytes)
+    }
+
+    /// Estimates the number of rank `⌈share·n⌉` among the `n` numbers. Returns None if there are
+    /// none.
+    pub(super) fn percentile(&mut self, share: f64) -> Option<f64> {
+        self.join();
+        let weighted = |&(key, count): &(i32, u64)| (key, Weight::ONE.times(count));
+        let found = quantile_of(share, &self.buckets.iter().map(weighted).collect::<Vec<_>>());
+        // The middle of a bucket may lie beyond all numbers, for example if they are all the same.
+        (!found.is_nan()).then(|| found.max(self.least).min(self.greatest))
+    }
+
+    /// Returns the memory of the buckets.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.buckets.capacity() * size_of::<(i32, u64)>()
+    }
+
+    fn join_if_many(&mut self) {
+        if self.buckets.len() >= UNJOINED_MIN + 2 * self.joined {
+            self.join();
+        }
+    }
+
+    /// Sorts the buckets and adds up those with the same key.
+    fn join(&mut self) {
+        if self.joined == self.buckets.len() {
+            return;
+        }
+        let keys = || self.buckets.iter().map(|(key, _)| *key);
+        let (Some(first), Some(last)) = (keys().min(), keys().max()) else { return };
+        if (last.abs_diff(first) as usize) < KEYS_PER_BUCKET_MAX * self.buckets.len() {
+            let mut counts = vec![0_u64; last.abs_diff(first) as usize + 1];
+            for (key, count) in self.buckets.drain(..) {
+                let sum = &mut counts[key.abs_diff(first) as usize];
+                *sum = sum.saturating_add(count);
+            }
+            self.buckets.extend((first..=last).zip(counts).filter(|(_, count)| *count > 0));
+        } else {
+            self.buckets.sort_unstable();
+            self.buckets.dedup_by(|(key, count), (known, sum)| {
+                if key == known {
+                    *sum = sum.saturating_add(*count);
+                }
+                key == known
+            });
+        }
+        self.joined = self.buckets.len();
+    }
+}
+
+/// Reads a varint and removes it from the start of `bytes`.
+fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let (number, used) = read_varint(bytes).ok()?;
+    *bytes = &bytes[used..];
+    Some(number)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+    use crate::series::sketch::RELATIVE_ERROR;
+
+    fn sketch_of(numbers: &[f64]) -> Sketch {
+        let mut sketch = Sketch::default();
+        numbers.iter().for_each(|&number| sketch.add(number));
+        sketch
+    }
+
+    /// Numbers whose keys lie close together, or far apart.
+    fn any_numbers() -> impl Strategy<Value = Vec<f64>> {
+        let wide = prop_oneof![Just(0.0), -1e12..1e12, -1e-9..1e-9, Just(f64::MAX)];
+        prop_oneof![vec(1e6..1e8, 1..3 * UNJOINED_MIN), vec(wide, 1..3 * UNJOINED_MIN)]
+    }
+
+    proptest! {
+        #[test]
+        fn merged_parts_are_the_sketch_of_all(numbers in any_numbers(), length in 1..2000_usize) {
+            let mut merged = Sketch::default();
+            for part in numbers.chunks(length) {
+                merged.add_encoded(&sketch_of(part).encode().unwrap()).unwrap();
+            }
+            prop_assert_eq!(merged.encode(), sketch_of(&numbers).encode());
+        }
+
+        #[test]
+        fn percentiles_are_within_the_error(mut numbers in any_numbers(), percent in 0..=100_usize) {
+            let found = sketch_of(&numbers).percentile(percent as f64 / 100.0).unwrap();
+            numbers.sort_by(f64::total_cmp);
+            let expected = numbers[(percent * numbers.len()).div_ceil(100).max(1) - 1];
+            let error = expected.abs() * RELATIVE_ERROR * (1.0 + 1e-9);
+            prop_assert!((found - expected).abs() <= error, "{found}, not {expected}");
+        }
+
+        #[test]
+        fn any_bytes_are_refused_or_give_a_sketch(rest in vec(any::<u8>(), 0..60)) {
+            let mut sketch = sketch_of(&[1.0]);
+            if sketch.add_encoded(&[&[VERSION][..], &rest].concat()).is_some() {
+                prop_assert!(sketch.percentile(0.5).is_some() && sketch.encode().is_some());
+            }
+        }
+    }
+
+    #[test]
+    fn equal_numbers_come_back_exactly_and_nan_is_left_out() {
+        assert_eq!(sketch_of(&[1e8, f64::NAN, 1e8]).percentile(0.5), Some(1e8));
+        let mut empty = sketch_of(&[f64::NAN]);
+        assert_eq!((empty.percentile(0.5), empty.encode()), (None, None));
+    }
+
+    #[test]
+    fn memory_does_not_grow_with_the_numbers() {
+        let numbers: Vec<f64> = (0..1_000_000).map(|at| f64::from(1000 + at % 1000)).collect();
+        assert!(sketch_of(&numbers).memory_bytes() <= 64 << 10);
+    }
+}
