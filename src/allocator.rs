@@ -15,12 +15,16 @@ pub fn keep_freed_memory() {
         /// Allocations from this size on get a mapping of their own, which is returned when they
         /// are freed. This is the largest value that glibc accepts.
         const OWN_MAPPING_BYTES: i32 = 32 << 20;
+        /// An arena grows by this much more than is asked for. Each step is a system call that
+        /// stops the page faults of all threads. Pages that are not used take no memory.
+        const GROWTH_BYTES: i32 = 8 << 20;
         // SAFETY: mallopt takes two numbers, and no other thread is running yet. If it refuses a
         // value, the default stays.
         #[allow(unsafe_code)]
         unsafe {
             libc::mallopt(libc::M_TRIM_THRESHOLD, KEPT_BYTES);
             libc::mallopt(libc::M_MMAP_THRESHOLD, OWN_MAPPING_BYTES);
+            libc::mallopt(libc::M_TOP_PAD, GROWTH_BYTES);
         }
     }
 }

@@ -11,6 +11,7 @@ use std::{
 
 use arrow::{array::Array, buffer::BooleanBuffer};
 use futures::{FutureExt, future::BoxFuture};
+use hashbrown::HashSet;
 use skein_proto::tempo::TagValue;
 
 use crate::{
@@ -318,10 +319,16 @@ fn to_tag_value((kind, value): (&'static str, String)) -> TagValue {
     TagValue { r#type: kind.to_owned(), value }
 }
 
+/// The most texts that [`FoundValues`] keeps twice. If there are more, they seldom recur.
+const KNOWN_TEXTS_MAX: usize = 4096;
+
 /// Distinct values by type and text, and the memory that they take until they are sent.
 #[derive(Default)]
 pub struct FoundValues {
     values: BTreeSet<(&'static str, String)>,
+    /// Some of the texts in `values`. Most texts recur in each row group, and this finds them
+    /// without a copy.
+    known_texts: HashSet<Box<str>>,
     bytes: usize,
 }
 
@@ -337,6 +344,17 @@ impl FoundValues {
                     self.bytes += bytes;
                 }
             }
+        }
+    }
+
+    fn note_text(&mut self, text: &str) {
+        if self.known_texts.contains(text) {
+            return;
+        }
+        self.note(&Value::from(text));
+        if self.known_texts.len() < KNOWN_TEXTS_MAX {
+            self.known_texts.insert(text.into());
+            self.bytes += size_of::<Box<str>>() + text.len();
         }
     }
 
@@ -443,7 +461,7 @@ fn note_distinct(found: &mut FoundValues, vector: &Vector, rows: &BooleanBuffer)
             used.iter()
                 .enumerate()
                 .filter(|(_, used)| **used)
-                .for_each(|(key, _)| found.note(&Value::from(values.value(key))));
+                .for_each(|(key, _)| found.note_text(values.value(key)));
         }
         vector => rows.set_indices().for_each(|row| found.note(&vector.get(row))),
     }

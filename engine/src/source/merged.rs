@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use super::{
     MemorySource, SourceRef, SpanSource,
     memory::select_rows,
-    scattered::{append, merge_traces, ranges_of, read_ranges},
+    scattered::{WantedTraces, append, merge_traces, read_ranges},
     stats::ScanMetrics,
 };
 use crate::{
@@ -116,6 +116,8 @@ pub struct MergedSpans {
     /// other queries wait and then find the columns in the cache.
     turns: Vec<tokio::sync::Mutex<()>>,
     columns: ColumnCache,
+    /// The largest [`SpanSource::bytes_per_wait`] of the parts.
+    bytes_per_wait: usize,
     /// The last answers of `rest_may_have`. A query asks for each row group, and there may be a
     /// thousand parts to look at.
     rest_answers: Mutex<HashMap<(RestScope, Box<str>), bool>>,
@@ -177,10 +179,10 @@ impl MergedSource {
         pool: &Pool,
     ) -> Result<(Self, BTreeSet<u128>)> {
         let memory = Reservation::new("traces that lie in several places", pool);
-        let ids: Vec<u128> = ids.iter().copied().collect();
+        let wanted = WantedTraces::new(ids.iter().copied().collect());
         let own: Vec<(usize, Vec<Range<usize>>)> = sources
             .iter()
-            .map(|source| ranges_of(&ids, source))
+            .map(|source| wanted.rows_in(source))
             .enumerate()
             .filter(|(_, ranges)| !ranges.is_empty())
             .collect();
@@ -193,6 +195,9 @@ impl MergedSource {
                     let metrics = ScanMetrics::default();
                     let needs: (&[Column], &[EventColumn]) = (&FIRST_COLUMNS, &[]);
                     let rows = read_ranges(&source, &ranges, needs, &metrics, &held).await?;
+                    // A block unpacks its resources at their first use. Let that happen here, on
+                    // all CPUs, and not in the loop below.
+                    source.resources();
                     Ok((rows, metrics.snapshot()))
                 })
             })
@@ -235,6 +240,11 @@ impl MergedSource {
             pieces: fixed.groups.iter().map(|_| OnceLock::new()).collect(),
             turns: fixed.groups.iter().map(|_| tokio::sync::Mutex::default()).collect(),
             columns: columns.clone(),
+            bytes_per_wait: own
+                .iter()
+                .map(|(at, _)| sources[*at].bytes_per_wait())
+                .max()
+                .unwrap_or(0),
             rest_answers: Mutex::default(),
             fixed,
         };
@@ -574,7 +584,7 @@ impl SpanSource for MergedSource {
     }
 
     fn bytes_per_wait(&self) -> usize {
-        self.view.part_sources().map(|source| source.bytes_per_wait()).max().unwrap_or(0)
+        self.view.spans.bytes_per_wait
     }
 }
 

@@ -2,10 +2,15 @@
 //! a source of their own, and the other sources leave them out. This keeps invariant EX-1 of
 //! [`source`](super).
 
-use std::{collections::BTreeSet, ops::Range, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    ops::Range,
+    sync::{Arc, OnceLock},
+};
 
 use arrow::record_batch::RecordBatch;
 use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
+use hashbrown::HashSet;
 
 use super::{MemorySource, SourceRef, set::of_row_group, stats::ScanMetrics};
 use crate::{
@@ -139,13 +144,45 @@ async fn rows_of_traces(
 
 /// Returns the rows of the traces `ids` in `source`, one range per trace, ascending. `ids` must
 /// ascend.
-pub(super) fn ranges_of(ids: &[u128], source: &SourceRef) -> Vec<Range<usize>> {
+fn ranges_of(ids: &[u128], source: &SourceRef) -> Vec<Range<usize>> {
     let mut own = BTreeSet::new();
     add_common(ids, source.traces().ids(), &mut own);
     let mut ranges: Vec<Range<usize>> =
         own.into_iter().filter_map(|id| source.traces().rows_of(id)).collect();
     ranges.sort_by_key(|range| range.start);
     ranges
+}
+
+/// Traces that are looked for in many sources.
+#[derive(Debug)]
+pub(super) struct WantedTraces {
+    ids: Vec<u128>,
+    /// The same ids. Collected when first needed.
+    hashed: OnceLock<HashSet<u128>>,
+}
+
+impl WantedTraces {
+    /// If a source has more than this many traces per wanted one, searching for the wanted ones is
+    /// faster than testing each trace of the source.
+    const TRACES_PER_WANTED_MAX: usize = 8;
+
+    /// Takes ascending ids.
+    pub(super) fn new(ids: Vec<u128>) -> Self {
+        Self { ids, hashed: OnceLock::new() }
+    }
+
+    /// Returns the rows of the traces in `source`, one range per trace, ascending.
+    pub(super) fn rows_in(&self, source: &SourceRef) -> Vec<Range<usize>> {
+        let traces = source.traces();
+        if traces.ids().len() > Self::TRACES_PER_WANTED_MAX * self.ids.len() {
+            return ranges_of(&self.ids, source);
+        }
+        let hashed = self.hashed.get_or_init(|| self.ids.iter().copied().collect());
+        let mut ranges: Vec<Range<usize>> =
+            traces.all().filter(|(id, _)| hashed.contains(id)).map(|(_, rows)| rows).collect();
+        ranges.sort_unstable_by_key(|range| range.start);
+        ranges
+    }
 }
 
 /// Reads columns of the rows `ranges` of `source`, one batch per row group. Each range must lie in

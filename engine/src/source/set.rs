@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
-use super::{SourceRef, scattered::ranges_of, stats::ScanMetrics};
+use super::{SourceRef, scattered::WantedTraces, stats::ScanMetrics};
 use crate::{
     block::native::index::RowGroup,
     error::Result,
@@ -99,8 +99,8 @@ pub struct SourceSet {
     resolver: Arc<dyn SourceResolver>,
     opened: OnceCell<Vec<SourceRef>>,
     /// The traces that blocks and live spans skip, because they are read elsewhere: `left_out` and
-    /// those of merged sources. Ascending. Computed when first needed.
-    skipped_traces: OnceLock<Vec<u128>>,
+    /// those of merged sources. Computed when first needed.
+    skipped_traces: OnceLock<WantedTraces>,
     /// The rows that each source skips. Computed when first needed.
     skipped_rows: Vec<OnceLock<Vec<Range<usize>>>>,
     /// The counters of opening the sources.
@@ -211,24 +211,24 @@ impl SourceSet {
             if is_merged {
                 // `left_out` is only about blocks and live spans, so do not look for it in a merged
                 // source.
-                return ranges_of(&ids_of(&self.names[at + 1..], &[]), source);
+                return traces_of(&self.names[at + 1..], &[]).rows_in(source);
             }
             // All merged sources stand after the blocks and live spans. So every block and live
             // source leaves out the same traces, and their list is made only once.
-            let elsewhere = self.skipped_traces.get_or_init(|| ids_of(&self.names, &self.left_out));
-            ranges_of(elsewhere, source)
+            let elsewhere =
+                self.skipped_traces.get_or_init(|| traces_of(&self.names, &self.left_out));
+            elsewhere.rows_in(source)
         })
     }
 }
 
-/// Returns the ids of the traces that the merged sources among `names` have, and those in `others`,
-/// ascending and each once.
-fn ids_of(names: &[SourceName], others: &[TraceId]) -> Vec<u128> {
+/// Returns the traces that the merged sources among `names` have, and those in `others`.
+fn traces_of(names: &[SourceName], others: &[TraceId]) -> WantedTraces {
     let merged = names.iter().filter_map(SourceName::merged_traces).flatten();
     let mut ids: Vec<u128> = merged.chain(others).map(|id| u128::from_be_bytes(id.0)).collect();
     ids.sort_unstable();
     ids.dedup();
-    ids
+    WantedTraces::new(ids)
 }
 
 /// Shows the numbers of blocks, of live generations, and of traces in merged sources.

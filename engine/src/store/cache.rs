@@ -223,9 +223,9 @@ impl DiskCache {
 
     /// Returns the ranges that are cached, and None for the others.
     async fn read(&self, name: &str, ranges: Vec<Range<u64>>) -> Vec<Option<Bytes>> {
-        let (files, name, count) = (self.files.clone(), name.to_owned(), ranges.len());
-        let read = tokio::task::spawn_blocking(move || files.read(&name, &ranges));
-        let found = read.await.unwrap_or_else(|_| vec![None; count]);
+        let count = ranges.len();
+        let found = self.read_file(name, move |files, name| files.read(name, &ranges)).await;
+        let found = found.unwrap_or_else(|| vec![None; count]);
         self.count(&found);
         found
     }
@@ -238,11 +238,26 @@ impl DiskCache {
         name: &str,
         range: Option<GetRange>,
     ) -> Option<(Range<u64>, u64, Bytes)> {
-        let (files, name) = (self.files.clone(), name.to_owned());
-        let read = tokio::task::spawn_blocking(move || files.read_object(&name, range));
-        let found = read.await.ok().flatten();
+        let read = self.read_file(name, move |files, name| files.read_object(name, range));
+        let found = read.await.flatten();
         self.count(&[found.as_ref().map(|(_, _, bytes)| bytes.clone())]);
         found
+    }
+
+    /// Runs `read` on a thread that may wait for the disk. Returns None if the file does not exist.
+    async fn read_file<T: Send + 'static>(
+        &self,
+        name: &str,
+        read: impl FnOnce(&Files, &str) -> T + Send + 'static,
+    ) -> Option<T> {
+        // A first query misses hundreds of files at once. Starting a thread for each would cost more
+        // than this look-up, which the system mostly answers from memory.
+        if !self.files.folder.join(name).exists() {
+            self.files.known.lock().remove(name);
+            return None;
+        }
+        let (files, name) = (self.files.clone(), name.to_owned());
+        tokio::task::spawn_blocking(move || read(&files, &name)).await.ok()
     }
 
     fn count(&self, found: &[Option<Bytes>]) {

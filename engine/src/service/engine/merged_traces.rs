@@ -12,12 +12,13 @@
 //!   block, and these are not cached yet.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{BTreeSet, HashSet},
     hash::BuildHasher,
     sync::Arc,
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
+use hashbrown::HashMap;
 use moka::{policy::EvictionPolicy, sync::Cache};
 
 use super::sources::{Core, REQUESTS_AT_ONCE, source_bytes, weight};
@@ -214,12 +215,14 @@ fn places_with(
 /// Returns the blocks of each trace that is scattered over `blocks`.
 fn places_of(blocks: &[Arc<OpenBlock>]) -> HashMap<u128, Vec<BlockId>> {
     let lists: Vec<&[u128]> = blocks.iter().map(|block| block.index().traces.ids()).collect();
-    let ids: Vec<u128> = ids_in_several(&lists).into_iter().collect();
-    let mut places: HashMap<u128, Vec<BlockId>> = HashMap::with_capacity(ids.len());
-    for block in blocks {
-        let mut own = BTreeSet::new();
-        add_common(&ids, block.index().traces.ids(), &mut own);
-        own.into_iter().for_each(|id| places.entry(id).or_default().push(block.meta().id));
+    let mut places: HashMap<u128, Vec<BlockId>> =
+        ids_in_several(&lists).into_iter().map(|id| (id, Vec::new())).collect();
+    for (block, ids) in blocks.iter().zip(lists) {
+        for id in ids {
+            if let Some(places) = places.get_mut(id) {
+                places.push(block.meta().id);
+            }
+        }
     }
     places
 }

@@ -1,0 +1,54 @@
+//! [`LazyTable`]: the resources of a block, which are unpacked when a query first needs them.
+
+use std::{fmt, ops::Deref, sync::LazyLock};
+
+use crate::spans::shared::Shared;
+
+/// A table takes about this many halves of the bytes of its entries: it also keeps their places, and
+/// the values of a few keys.
+const MEMORY_HALVES: usize = 3;
+
+/// A [`Shared`] that is made at its first use.
+pub struct LazyTable {
+    table: LazyLock<Shared, Box<dyn FnOnce() -> Shared + Send>>,
+    memory_bytes: usize,
+}
+
+impl LazyTable {
+    /// Returns the table that `unpack` makes. Its entries have `entry_bytes` together.
+    pub(super) fn unpacked_by(
+        entry_bytes: usize,
+        unpack: impl FnOnce() -> Shared + Send + 'static,
+    ) -> Self {
+        Self {
+            table: LazyLock::new(Box::new(unpack)),
+            memory_bytes: entry_bytes * MEMORY_HALVES / 2,
+        }
+    }
+
+    /// Estimates the memory of the unpacked table, without unpacking it.
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+}
+
+impl From<Shared> for LazyTable {
+    fn from(table: Shared) -> Self {
+        let memory_bytes = table.memory_bytes();
+        Self { table: LazyLock::new(Box::new(|| table)), memory_bytes }
+    }
+}
+
+impl Deref for LazyTable {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.table
+    }
+}
+
+impl fmt::Debug for LazyTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.table.fmt(f)
+    }
+}
