@@ -58,6 +58,7 @@ pub const PATHS: &[(&str, &str, Needs)] = &[
     ("/ui", "/ui", AnyKey),
     ("/ui/", "/ui/", AnyKey),
     ("/ui/search", "/ui/search", AnyKey),
+    ("/ui/trace/{id}", "/ui/trace/1", AnyKey),
     ("/ui/{*path}", "/ui/sql", AnyKey),
     ("/trace/{id}", "/trace/1", AnyKey),
     ("/api/echo", "/api/echo", AnyKey),

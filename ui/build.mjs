@@ -9,24 +9,29 @@ const isDev = process.argv.includes("--dev");
 const folder = new URL(isDev ? "./dev/" : "./dist/", import.meta.url);
 
 await rm(folder, { recursive: true, force: true });
-const result = await build({
+const common = {
   absWorkingDir: new URL(".", import.meta.url).pathname,
-  entryPoints: ["app/main.tsx", "app/style.css"],
   outdir: folder.pathname,
   bundle: true,
-  format: "esm",
   target: ["chrome120", "firefox120", "safari17"],
   charset: "utf8",
+  entryNames: "[name]-[hash]",
+  minify: !isDev,
+  legalComments: "none",
+};
+// No module: a browser would run that only after it has loaded the style sheet.
+await build({ ...common, entryPoints: ["app/early.ts"], format: "iife" });
+const result = await build({
+  ...common,
+  entryPoints: ["app/main.tsx", "app/style.css"],
+  format: "esm",
   // flechette reads geometries with this package; spans have none.
   alias: { "@uwdata/wk-geojson": "./app/ask/no-geometry.ts" },
   jsx: "automatic",
   jsxImportSource: "preact",
   // Put the code that several views need into a file of its own, which all of them load.
   splitting: true,
-  entryNames: "[name]-[hash]",
   chunkNames: "[name]-[hash]",
-  minify: !isDev,
-  legalComments: "none",
   metafile: true,
 });
 const built = Object.entries(result.metafile.outputs);

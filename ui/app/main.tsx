@@ -2,7 +2,7 @@
 
 import { type ComponentType, render } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { KEY_REFUSED, sendEarly } from "./ask/api.ts";
+import { KEY_REFUSED } from "./ask/api.ts";
 import { useKeys } from "./keys.ts";
 import { loadMore, Outdated, useMore } from "./later.tsx";
 import { remembered } from "./memory.ts";
@@ -11,7 +11,6 @@ import { Help } from "./parts/help.tsx";
 import { TimeRange } from "./parts/range.tsx";
 import { adjust, place as here, usePlace } from "./place.ts";
 import { settings } from "./settings.ts";
-import { spansStatement } from "./trace/statement.ts";
 import { go, type Page, print } from "./url.ts";
 import { Home } from "./views/home.tsx";
 import { Search } from "./views/search.tsx";
@@ -29,9 +28,6 @@ const PAGES: [Page, string][] = [
   ["sql", "SQL"],
   ["engine", "Engine"],
 ];
-
-// The server looks for the trace while the browser loads the view that shows it.
-if (here().page === "trace") sendEarly(spansStatement(here().trace));
 
 // An address without a time zone has that of the reader.
 if (!here().params.tz) adjust({ tz: remembered("tz") });

@@ -14,12 +14,16 @@ use std::io::Read;
 
 use axum::{
     Router,
+    body::Bytes,
     extract::{Path, Request},
-    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
+    http::{HeaderMap, HeaderName, StatusCode, header},
     response::{IntoResponse, Redirect, Response},
     routing::{any, get},
 };
-use flate2::read::GzDecoder;
+use flate2::{
+    Compression,
+    read::{GzDecoder, GzEncoder},
+};
 use serde::{Deserialize, Serialize};
 use tower::ServiceExt;
 
@@ -115,12 +119,16 @@ pub struct About {
 pub fn router(about: &About, api: Router) -> Router {
     let first = index(about);
     let others = with_other_views(&first);
-    let answer = |index: String| get(move || async move { page(index) });
+    let answer = |index: String| {
+        let gzip = packed(&index);
+        get(move |headers: HeaderMap| async move { page(gzip, &headers) })
+    };
     let root = api.clone();
     Router::new()
         .route("/ui", get(|| async { Redirect::permanent("/ui/") }))
         .route("/ui/", answer(first.clone()))
         .route("/ui/search", answer(first))
+        .route("/ui/trace/{id}", answer(with_early_question(&others)))
         .route("/ui/{*path}", answer(others))
         .route("/ui/assets/{name}", get(asset))
         .route("/trace/{id}", get(trace))
@@ -138,24 +146,53 @@ fn index(about: &About) -> String {
 /// Returns `index` with a link to the script that has all views but the home page and the search.
 /// Browsers then load it beside the first script, and not after they have run that.
 fn with_other_views(index: &str) -> String {
-    let Some(file) = FILES.iter().find(|file| file.name.starts_with("more-")) else {
-        return index.to_owned();
-    };
-    let link = format!("<link rel=\"modulepreload\" href=\"/ui/assets/{}\">\n</head>", file.name);
-    index.replace("</head>", &link)
+    let Some(path) = asset_path("more-") else { return index.to_owned() };
+    index.replace("</head>", &format!("<link rel=\"modulepreload\" href=\"{path}\">\n</head>"))
 }
 
-fn page(index: String) -> Response {
+/// Returns `index` with the small script that asks for the spans of a trace. It stands before the
+/// style sheet, because a later script would wait for that.
+fn with_early_question(index: &str) -> String {
+    const STYLE: &str = "<link rel=\"stylesheet\"";
+    let Some(path) = asset_path("early-") else { return index.to_owned() };
+    index.replace(STYLE, &format!("<script src=\"{path}\"></script>\n{STYLE}"))
+}
+
+/// Returns the path of the file whose name begins with `start` and ends with a hash.
+fn asset_path(start: &str) -> Option<String> {
+    let file = FILES.iter().find(|file| file.name.starts_with(start))?;
+    Some(format!("/ui/assets/{}", file.name))
+}
+
+fn packed(text: &str) -> Bytes {
+    let mut gzip = Vec::new();
+    let mut encoder = GzEncoder::new(text.as_bytes(), Compression::best());
+    encoder.read_to_end(&mut gzip).expect("reading from memory does not fail");
+    gzip.into()
+}
+
+/// Answers with a file, which is unpacked if the request does not accept gzip.
+fn file_answer(gzip: Bytes, request: &HeaderMap) -> Result<Response, StatusCode> {
+    let common = [(header::VARY, "accept-encoding"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    let accepted = request.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
+    if accepted.is_some_and(|codings| codings.contains("gzip")) {
+        return Ok((common, [(header::CONTENT_ENCODING, "gzip")], gzip).into_response());
+    }
+    let mut plain = Vec::new();
+    let read = GzDecoder::new(&*gzip).read_to_end(&mut plain);
+    read.map(|_| (common, plain).into_response()).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+}
+
+fn page(index_gzip: Bytes, request: &HeaderMap) -> Response {
     let headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
         (header::CACHE_CONTROL, "no-cache"),
         (header::CONTENT_SECURITY_POLICY, POLICY),
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         // Addresses of the page have queries in them.
         (header::REFERRER_POLICY, "no-referrer"),
         (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
     ];
-    (headers, index).into_response()
+    file_answer(index_gzip, request).map(|file| (headers, file)).into_response()
 }
 
 async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
@@ -168,26 +205,11 @@ async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
         Some((_, "txt")) => "text/plain; charset=utf-8",
         _ => "application/octet-stream",
     };
-    let accepted = headers.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
-    let mut response = if accepted.is_some_and(|codings| codings.contains("gzip")) {
-        ([(header::CONTENT_ENCODING, "gzip")], file.gzip).into_response()
-    } else {
-        let mut plain = Vec::new();
-        match GzDecoder::new(file.gzip).read_to_end(&mut plain) {
-            Ok(_) => plain.into_response(),
-            Err(_) => return StatusCode::INTERNAL_SERVER_ERROR.into_response(),
-        }
-    };
     let fixed = [
         (header::CONTENT_TYPE, content_type),
         (header::CACHE_CONTROL, "public, max-age=31536000, immutable"),
-        (header::VARY, "accept-encoding"),
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
-    for (name, value) in fixed {
-        response.headers_mut().insert(name, HeaderValue::from_static(value));
-    }
-    response
+    file_answer(Bytes::from_static(file.gzip), &headers).map(|file| (fixed, file)).into_response()
 }
 
 async fn trace(Path(id): Path<String>) -> Response {
@@ -281,6 +303,16 @@ mod tests {
         for (path, is_wanted) in [("/ui/", false), ("/ui/search", false), ("/ui/trace/1", true)] {
             let page = ask(path, &[]).await.body;
             assert_eq!(page.contains("/ui/assets/more-"), is_wanted, "{path}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_the_page_of_a_trace_asks_before_its_style_is_loaded() {
+        let page = ask("/ui/trace/1", &[]).await.body;
+        let places = ["id=\"settings\"", "/ui/assets/early-", "stylesheet"].map(|it| page.find(it));
+        assert!(places[0].is_some() && places.is_sorted(), "{page}");
+        for path in ["/ui/", "/ui/sql", "/ui/trace/"] {
+            assert!(!ask(path, &[]).await.body.contains("/ui/assets/early-"), "{path}");
         }
     }
 

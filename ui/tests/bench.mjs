@@ -11,13 +11,15 @@ import { cpus, loadavg } from "node:os";
 import { chromium } from "playwright-core";
 import { startServer } from "./server.mjs";
 import { dice, hour, nightlyRun, send } from "./shop.mjs";
+import { openUnwatched, SETTLE_MS } from "./unwatched.mjs";
 
 const ROUNDS = Number(process.env.ROUNDS ?? 10);
 const SPANS = Number(process.env.SPANS ?? 2_000_000);
 /** Spans in a second of the shop for each checkout in it, with the pages that belong to it. */
 const SPANS_OF_CHECKOUT = 80;
-/** The time that the browser gets to open an empty page, and to end the one before it. */
-const SETTLE_MS = 1000;
+/** The longest time that a page may take. A busy machine shall give bad figures, not none. */
+const PATIENCE_MS = 180_000;
+const VIEWPORT = { width: 1440, height: 900 };
 const ARGS = ["--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update"];
 const PARTS = process.argv.slice(2);
 const isWanted = (part) => PARTS.length === 0 || PARTS.includes(part);
@@ -50,52 +52,56 @@ async function timeOf(statement) {
   return median(found);
 }
 
-/** Runs in the page: notes when an element with each sign is there first. */
-function watch(signs) {
-  globalThis.seen = {};
-  const look = () => {
-    for (const [name, sign] of Object.entries(signs)) {
-      if (!globalThis.seen[name] && document.querySelector(sign)) globalThis.seen[name] = performance.now();
-    }
-    requestAnimationFrame(look);
-  };
-  requestAnimationFrame(look);
+/**
+ * Runs in the page: defines `whenThere(sign)`, which returns the time of the first frame that has an element with this
+ * sign. It waits for changes of the page. Looking in every frame would take processor time from the page.
+ */
+function defineWhenThere() {
+  globalThis.whenThere = (sign) =>
+    new Promise((found) => {
+      const observer = new MutationObserver(() => {
+        if (!document.querySelector(sign)) return;
+        observer.disconnect();
+        requestAnimationFrame(() => found(performance.now()));
+      });
+      observer.observe(document, { subtree: true, childList: true, attributes: true });
+    });
+}
+
+/** Runs in the page: returns when an element with each sign is there first, or nothing if that takes too long. */
+function watch(signs, patienceMs) {
+  const times = Object.entries(signs).map(async ([name, sign]) => [name, await globalThis.whenThere(sign)]);
+  return Promise.race([Promise.all(times).then(Object.fromEntries), new Promise((end) => setTimeout(end, patienceMs))]);
 }
 
 /** Runs in the page: measures from the next key or click until an element with the sign is there. */
 function clock(sign) {
-  globalThis.took = undefined;
-  const kinds = ["keydown", "click"];
-  const start = (event) => {
-    for (const kind of kinds) removeEventListener(kind, start, true);
-    const look = () => {
-      if (document.querySelector(sign)) globalThis.took = performance.now() - event.timeStamp;
-      else requestAnimationFrame(look);
+  globalThis.took = new Promise((found) => {
+    const kinds = ["keydown", "click"];
+    const start = async (event) => {
+      for (const kind of kinds) removeEventListener(kind, start, true);
+      found((await globalThis.whenThere(sign)) - event.timeStamp);
     };
-    requestAnimationFrame(look);
-  };
-  for (const kind of kinds) addEventListener(kind, start, true);
+    for (const kind of kinds) addEventListener(kind, start, true);
+  });
 }
 
 async function newPage() {
-  const page = await browser.newPage({ viewport: { width: 1440, height: 900 } });
-  // A busy machine shall give bad figures, not none.
-  page.setDefaultTimeout(180_000);
-  // A new page has a profile and processes of its own. Starting them is no part of loading an address.
+  const page = await browser.newPage({ viewport: VIEWPORT });
+  page.setDefaultTimeout(PATIENCE_MS);
+  await page.addInitScript(defineWhenThere);
   await page.waitForTimeout(SETTLE_MS);
   return page;
 }
 
 /** Medians of when the signs are there after a page was opened by a browser that has none of its files. */
 async function opened(path, signs) {
+  const script = `(${defineWhenThere})(); globalThis.result = (${watch})(${JSON.stringify(signs)}, ${PATIENCE_MS});`;
   const found = [];
   for (let round = 0; round < ROUNDS; round++) {
-    const page = await newPage();
-    await page.addInitScript(watch, signs);
-    await page.goto(server + path);
-    await page.waitForFunction((count) => Object.keys(globalThis.seen).length === count, Object.keys(signs).length);
-    found.push(await page.evaluate(() => globalThis.seen));
-    await page.close();
+    const seen = await openUnwatched(browser, server + path, VIEWPORT, script);
+    if (!seen) throw new Error(`${path} does not show all of ${Object.values(signs).join(", ")}`);
+    found.push(seen);
   }
   return Object.fromEntries(Object.keys(signs).map((name) => [name, median(found.map((seen) => seen[name]))]));
 }
@@ -107,7 +113,7 @@ async function until(page, sign, prepare, act) {
     await prepare(round);
     await page.evaluate(clock, sign);
     await act();
-    found.push(await (await page.waitForFunction(() => globalThis.took)).jsonValue());
+    found.push(await page.evaluate(() => globalThis.took));
   }
   return median(found);
 }

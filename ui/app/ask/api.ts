@@ -2,6 +2,7 @@
 
 import type { Table } from "@uwdata/flechette";
 import { settings } from "../settings.ts";
+import { request, requestRows, tenant } from "./request.ts";
 import { ArrowPieces } from "./stream.ts";
 
 /** Browsers open six connections to a server; two stay free for what the reader does next. */
@@ -17,9 +18,6 @@ export class Refused extends Error {
   }
 }
 
-/** On the same machine, compressing an answer takes longer than sending it, so do not ask for compression. */
-const isNear = /^(localhost|127\.|\[::1\])/.test(location.hostname);
-
 let running = 0;
 const waiting: (() => void)[] = [];
 
@@ -33,16 +31,14 @@ function leave() {
   waiting.shift()?.();
 }
 
-export function tenant(): string {
-  return new URLSearchParams(location.search).get("tenant") ?? "";
+function send(path: string, init: RequestInit): Promise<Response> {
+  return accepted(request(path, init), init.signal);
 }
 
-async function send(path: string, request: RequestInit): Promise<Response> {
-  const headers = new Headers(request.headers);
-  if (tenant()) headers.set("X-Scope-OrgID", tenant());
-  if (isNear) headers.set("X-Skein-Compression", "none");
-  const answer = await fetch(settings.api_prefix + path, { ...request, headers }).catch((error) => {
-    if (request.signal?.aborted) throw error;
+/** Returns the answer if it is no error. */
+async function accepted(asked: Promise<Response>, signal?: AbortSignal | null): Promise<Response> {
+  const answer = await asked.catch((error) => {
+    if (signal?.aborted) throw error;
     throw new Refused(0, "The server does not answer.");
   });
   if (!answer.ok) throw await refused(answer);
@@ -58,8 +54,8 @@ async function refused(answer: Response): Promise<Refused> {
   return new Refused(answer.status, (await answer.text()).trim() || answer.statusText);
 }
 
-function ask<T>(path: string, request: RequestInit, read: (answer: Response) => Promise<T>): Promise<T> {
-  return inTurn(request.signal, () => send(path, request), read);
+function ask<T>(path: string, init: RequestInit, read: (answer: Response) => Promise<T>): Promise<T> {
+  return inTurn(init.signal, () => send(path, init), read);
 }
 
 async function inTurn<T>(
@@ -127,33 +123,13 @@ export async function plainText(path: string, signal?: AbortSignal): Promise<str
   return answer.text();
 }
 
-function sendStatement(statement: string, signal?: AbortSignal, name?: string): Promise<Response> {
-  const headers: Record<string, string> = {
-    Accept: "application/vnd.apache.arrow.stream",
-    "Content-Type": "application/sql",
-  };
-  if (name) headers["X-Skein-Query"] = name;
-  return send("/api/sql", { method: "POST", body: statement, headers, signal });
-}
-
-/** A statement that is on its way before anybody waits for its answer. */
-let early: { statement: string; stop: AbortController; answer: Promise<Response> } | undefined;
-
-/** Sends a statement that {@link sqlRows} will run as soon as its view is loaded. */
-export function sendEarly(statement: string) {
-  const stop = new AbortController();
-  const answer = sendStatement(statement, stop.signal);
-  // The view shows the error.
-  answer.catch(() => {});
-  early = { statement, stop, answer };
-}
-
+/** Sends a statement, unless it is on its way already. */
 function answerTo(statement: string, signal?: AbortSignal, name?: string): Promise<Response> {
-  if (early?.statement !== statement) return sendStatement(statement, signal, name);
-  const { stop, answer } = early;
-  early = undefined;
-  signal?.addEventListener("abort", () => stop.abort());
-  return answer;
+  const early = globalThis.earlyStatement;
+  if (early?.statement !== statement) return requestRows(statement, signal, name);
+  globalThis.earlyStatement = undefined;
+  signal?.addEventListener("abort", () => early.stop.abort());
+  return early.answer;
 }
 
 /**
@@ -167,7 +143,7 @@ export function sqlRows(
   signal?: AbortSignal,
   name?: string,
 ): Promise<Headers> {
-  const send = () => answerTo(statement, signal, name);
+  const send = () => accepted(answerTo(statement, signal, name), signal);
   return inTurn(signal, send, async (answer) => {
     const pieces = new ArrowPieces();
     let hasRows = false;

@@ -47,22 +47,30 @@ const quantile = (share: number) => `approx_percentile_cont(duration_nanos, ${sh
 const ERRORS = "count(*) FILTER (WHERE status = 'error') AS errors";
 const SERVICE = `coalesce("resource.service.name", '') AS service`;
 
-/** Requests, errors and durations by service. */
+const SKETCH = "percentile_sketch(duration_nanos)";
+
+/** The columns `p50`, `p95` and `p99` of a sketch. */
+function percentiles(sketch: string): string {
+  return [50, 95, 99].map((percent) => `sketch_percentile(${sketch}, ${percent / 100}) AS p${percent}`).join(", ");
+}
+
+/** Requests, errors and durations by service, for the reader to copy. */
 export function totalsStatement(range: Range): string {
-  return `SELECT ${SERVICE}, count(*) AS calls, ${ERRORS}, ${quantile(0.5)} AS p50, ${quantile(0.95)} AS p95,
-  ${quantile(0.99)} AS p99 FROM ${entries(range)} GROUP BY 1`;
+  return `SELECT ${SERVICE}, count(*) AS calls, ${ERRORS},
+  ${percentiles(SKETCH)} FROM ${entries(range)} GROUP BY 1`;
 }
 
 /** Returns the services. Under `name`, the server can be asked for the cost of the statement while it runs. */
 async function services(range: Range, signal: AbortSignal, name?: string): Promise<Service[]> {
-  const [totals, bins] = await Promise.all([
-    sql(totalsStatement(range), signal, name),
-    sql(
-      `SELECT ${SERVICE}, ${part(range, BINS)} AS bin, count(*) AS calls, ${ERRORS}, ${quantile(0.95)} AS p95
-       FROM ${entries(range)} GROUP BY 1, 2`,
-      signal,
-    ),
-  ]);
+  // The spans are read once: the row of a service, which has no bin, is added up from its bins.
+  const rows = await sql(
+    `SELECT service, bin, sum(calls) AS calls, sum(errors) AS errors, ${percentiles("percentile_sketch(sketch)")}
+FROM (SELECT ${SERVICE}, ${part(range, BINS)} AS bin, count(*) AS calls, ${ERRORS}, ${SKETCH} AS sketch FROM ${entries(range)} GROUP BY 1, 2)
+GROUP BY service, ROLLUP (bin)`,
+    signal,
+    name,
+  );
+  const totals = rows.filter(({ bin }) => bin === null);
   const zeros = () => new Array<number>(BINS).fill(0);
   const all = totals.map(
     (row): Service => ({
@@ -78,10 +86,10 @@ async function services(range: Range, signal: AbortSignal, name?: string): Promi
     }),
   );
   const byName = new Map(all.map((service) => [service.name, service]));
-  for (const row of bins) {
+  for (const row of rows) {
     const service = byName.get(String(row.service));
     const at = partOf(range, BINS, row.bin);
-    if (!service) continue;
+    if (!service || row.bin === null) continue;
     service.callsOverTime[at] += Number(row.calls);
     service.errorsOverTime[at] += Number(row.errors);
     service.p95OverTime[at] = Number(row.p95 ?? 0);

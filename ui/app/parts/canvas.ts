@@ -21,14 +21,15 @@ export function useCanvas(): { canvas: RefObject<HTMLCanvasElement | null>; widt
 }
 
 /**
- * Draws after each change, and when the colours change. This happens before the browser shows the page,
- * so that a click never meets an old picture.
+ * Draws after each change of `inputs`, or of anything if there are none, and when the colours change. This happens
+ * before the browser shows the page, so that a click never meets an old picture.
  */
 export function useDrawing(
   canvas: RefObject<HTMLCanvasElement | null>,
   width: number,
   height: number,
   draw: (context: CanvasRenderingContext2D) => void,
+  inputs?: unknown[],
 ) {
   useLayoutEffect(() => {
     const paint = () => {
@@ -41,7 +42,7 @@ export function useDrawing(
     paint();
     addEventListener("colours", paint);
     return () => removeEventListener("colours", paint);
-  });
+  }, inputs);
 }
 
 /** The font of the page in another size. */

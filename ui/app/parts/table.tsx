@@ -1,7 +1,7 @@
 // A table whose columns sort. The order is in the address, so that a colleague sees the same.
 
 import type { ComponentChildren, CSSProperties } from "preact";
-import { useState } from "preact/hooks";
+import { useMemo, useState } from "preact/hooks";
 import { adjust, usePlace } from "../place.ts";
 import { count } from "../time.ts";
 import { follow, moved, useWidths } from "./columns.ts";
@@ -65,6 +65,24 @@ export function Table<Row>(props: Props<Row>) {
     const width = arrange && widths[key] ? `${widths[key]}px` : "";
     return width ? { width, minWidth: width, maxWidth: width } : undefined;
   };
+  const body = useMemo(
+    () =>
+      ordered.slice(0, limit).map((row) => (
+        <tr
+          key={keyOf(row)}
+          onPointerEnter={near && (() => near(row))}
+          onFocusIn={near && (() => near(row))}
+          onFocusOut={near && (() => near(null))}
+        >
+          {columns.map((column) => (
+            <td key={column.key} class={classOf(column, row)} style={styleOf(column)}>
+              {column.cell(row)}
+            </td>
+          ))}
+        </tr>
+      )),
+    [ordered, limit, columns, widths, near],
+  );
   return (
     <>
       {/* biome-ignore lint/a11y/noNoninteractiveTabindex: a region that scrolls must be reached by keys. */}
@@ -91,22 +109,7 @@ export function Table<Row>(props: Props<Row>) {
               ))}
             </tr>
           </thead>
-          <tbody onPointerLeave={() => near?.(null)}>
-            {ordered.slice(0, limit).map((row) => (
-              <tr
-                key={keyOf(row)}
-                onPointerEnter={near && (() => near(row))}
-                onFocusIn={near && (() => near(row))}
-                onFocusOut={near && (() => near(null))}
-              >
-                {columns.map((column) => (
-                  <td key={column.key} class={classOf(column, row)} style={styleOf(column)}>
-                    {column.cell(row)}
-                  </td>
-                ))}
-              </tr>
-            ))}
-          </tbody>
+          <tbody onPointerLeave={() => near?.(null)}>{body}</tbody>
         </table>
       </div>
       {ordered.length > limit && (

@@ -1,7 +1,8 @@
 // The menu with which a reader copies or saves what a view shows: as link, SQL, curl command, notebook cell or file.
 
 import { useState } from "preact/hooks";
-import { download, problemText, sql, tenant } from "../ask/api.ts";
+import { download, problemText, sql } from "../ask/api.ts";
+import { tenant } from "../ask/request.ts";
 import { linkHere } from "../place.ts";
 import { settings } from "../settings.ts";
 

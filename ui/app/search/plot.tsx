@@ -68,7 +68,8 @@ export function Plot({ found, range, box, utc, select, open }: Props) {
   const shown = dragged ?? box;
   const scale = scaleOf(found, range, width);
 
-  useDrawing(canvas, width, HEIGHT, (context) => paint(context, scale, found, range, shown, utc, hovered));
+  const inputs = [width, found, range, shown, utc, hovered];
+  useDrawing(canvas, width, HEIGHT, (context) => paint(context, scale, found, range, shown, utc, hovered), inputs);
 
   const between = ([x, y]: [number, number], [otherX, otherY]: [number, number]): Box => {
     const inside = (value: number, from: number, to: number) => Math.max(from, Math.min(value, to));

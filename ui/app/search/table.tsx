@@ -1,6 +1,6 @@
 // The matches as a table: any attribute is a column, and a sort is over all matches.
 
-import { useEffect, useLayoutEffect, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { problemText, type Row, sql } from "../ask/api.ts";
 import { attribute, quote } from "../ask/traceql.ts";
 import { AddColumn } from "../parts/addcolumn.tsx";
@@ -41,12 +41,16 @@ interface RowsProps {
 
 export function Rows({ query, range, total, box, order, chosen, named, statement, asked, filter, utc }: RowsProps) {
   const place = usePlace();
-  const [limit, setLimit] = useState(FIRST_ROWS);
-  const [rows, setRows] = useState<Row[] | null>(null);
+  const [wanted, setWanted] = useState({ query, limit: FIRST_ROWS });
+  const limit = wanted.query === query ? wanted.limit : FIRST_ROWS;
+  // The rows of the query before stay until the new ones are there, so that the page does not flash.
+  const [answer, setAnswer] = useState<{ query: string; rows?: Row[] }>({ query });
+  const { rows } = answer;
+  const isOld = answer.query !== query;
   const [problem, setProblem] = useState("");
   const areTraces = place.params.as === "traces";
   const columns = columnsOf(chosen, named);
-  const question = JSON.stringify([box, order, attributesAmong(columns).sort(), limit, areTraces]);
+  const question = JSON.stringify([query, box, order, attributesAmong(columns).sort(), limit, areTraces]);
   // `question` and `range` contain everything that the rows depend on. Ask before the browser draws, so that the
   // server works meanwhile.
   useLayoutEffect(() => {
@@ -55,12 +59,14 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
       .then((text) => sql(text, stop.signal))
       .then(
         (rows) => {
-          setRows(rows);
+          setAnswer({ query, rows });
           setProblem("");
           rowsShown = limit;
         },
         (error) => {
-          if (!stop.signal.aborted) setProblem(problemText(error));
+          if (stop.signal.aborted) return;
+          setProblem(problemText(error));
+          if (isOld) setAnswer({ query });
         },
       );
     asked(end);
@@ -74,7 +80,7 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
   };
   useEffect(() => {
     if (chosen.length === 0 && keptColumns(service)) adjust({ cols: keptColumns(service) });
-  }, []);
+  }, [query]);
 
   // The cells of a plot do not tell how many traces a selection has.
   const matches = total && (areTraces ? (box ? null : total.traces) : box ? countIn(total, box) : total.spans);
@@ -147,10 +153,17 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
       cell: (row) => <Value column={key} value={row[key]} filter={filter} />,
       remove: named.includes(key) ? undefined : () => choose(chosen.filter((other) => other !== key)),
     });
+  // Old rows keep their columns. Then the table is not drawn again, and the new question is sent sooner.
+  const shown = useRef<Column<Row>[]>([]);
+  if (!isOld) {
+    shown.current = areTraces
+      ? ofTraces
+      : columns.map((key) => ofSpans.find((column) => column.key === key) ?? ofAttribute(key));
+  }
   const orderName =
     order.column === "duration_nanos" ? (order.isDescending ? "slowest first" : "fastest first") : `by ${order.column}`;
   return (
-    <section class="card list" aria-label={areTraces ? "Traces" : "Spans"}>
+    <section class={`card list${isOld ? " busy" : ""}`} aria-label={areTraces ? "Traces" : "Spans"} aria-busy={isOld}>
       <header>
         <h2>{areTraces ? (box ? "Traces of selected spans" : "Traces") : box ? "Selected spans" : "Spans"}</h2>
         <span class="quiet">
@@ -161,10 +174,9 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
       </header>
       {problem && <pre class="notice bad">{problem}</pre>}
       <Table
+        key={answer.query}
         label="Rows"
-        columns={
-          areTraces ? ofTraces : columns.map((key) => ofSpans.find((column) => column.key === key) ?? ofAttribute(key))
-        }
+        columns={shown.current}
         rows={rows ?? []}
         keyOf={(row) => `${row.trace_id}${row.span_id}`}
         order={SLOWEST_FIRST}
@@ -173,7 +185,11 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
         arrange={areTraces ? undefined : choose}
       />
       {rows && rows.length >= limit && rows.length < (matches ?? ROWS_MAX) && (
-        <button class="btn more-rows" type="button" onClick={() => setLimit(Math.min(ROWS_MAX, limit + MORE_ROWS))}>
+        <button
+          class="btn more-rows"
+          type="button"
+          onClick={() => setWanted({ query, limit: Math.min(ROWS_MAX, limit + MORE_ROWS) })}
+        >
           Show {MORE_ROWS} more
         </button>
       )}

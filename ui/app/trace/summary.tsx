@@ -196,7 +196,7 @@ function Back() {
 /** The traces before and after this one in the result of the search. */
 function Neighbours({ id }: { id: string }) {
   const place = usePlace();
-  const result = latestResult();
+  const result = cameFrom() ? latestResult() : null;
   // An earlier search may have found this trace too, but the reader did not come from there.
   const traces = result?.url === cameFrom() ? result.traces : [];
   const at = traces.indexOf(id);

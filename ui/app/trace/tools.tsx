@@ -1,6 +1,6 @@
 // The tools of the waterfall: finding, zooming, and going from span to span, with the mouse and with keys.
 
-import { useEffect, useMemo, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { sql } from "../ask/api.ts";
 import { text } from "../ask/sql.ts";
 import { useKeys } from "../keys.ts";
@@ -46,7 +46,8 @@ export function Tools({ loaded, view, selected, select }: ToolsProps) {
       found: found?.marks ?? null,
       events: loaded.events,
     });
-  useEffect(show, [loaded, found]);
+  // Otherwise the first picture would have the grey rows of a trace that is still loading.
+  useLayoutEffect(show, [loaded, found]);
   useEffect(() => view.focus(), [loaded.spans]);
   // The rows of the whole trace are there only now, so scroll to the selected one again.
   useEffect(() => {

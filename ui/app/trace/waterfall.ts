@@ -54,6 +54,8 @@ export class Waterfall {
   private readonly scroller = element("div", "rows");
   private readonly observer = new ResizeObserver(() => this.draw());
   private frame = 0;
+  /** The times and the width for which the ruler has its texts. */
+  private rulerFor = "";
   private selected = -1;
   private from = 0;
   private to = 1;
@@ -122,11 +124,11 @@ export class Waterfall {
   }
 
   /** The pixels above the first visible row, of all rows as if there were no bound. */
-  private get offset(): number {
-    const { scrollTop, clientHeight } = this.scroller;
+  private offsetOf(scrollTop: number, height: number): number {
     const all = this.rowCount * this.size.row;
-    if (all <= HEIGHT_MAX) return scrollTop;
-    return (scrollTop / (HEIGHT_MAX - clientHeight)) * (all - clientHeight);
+    const offset = all <= HEIGHT_MAX ? scrollTop : (scrollTop / (HEIGHT_MAX - height)) * (all - height);
+    // After rows were folded, `scrollTop` may lie beyond the last one.
+    return Math.max(0, Math.min(offset, all - height));
   }
 
   private scrollTo(row: number) {
@@ -134,7 +136,7 @@ export class Waterfall {
     const all = this.rowCount * this.size.row;
     this.spacer.style.height = `${Math.min(all, HEIGHT_MAX)}px`;
     const top = row * this.size.row;
-    let offset = this.offset;
+    let offset = this.offsetOf(this.scroller.scrollTop, clientHeight);
     if (top >= offset && top + this.size.row <= offset + clientHeight) return;
     // Also show some rows before the span, seen in the direction of scrolling.
     offset = top < offset ? top - 3 * this.size.row : top + 4 * this.size.row - clientHeight;
@@ -158,7 +160,8 @@ export class Waterfall {
     this.frame = 0;
     const model = this.model;
     if (!model) return;
-    const { clientWidth: width, clientHeight: height } = this.scroller;
+    // Read all sizes first. After a change of the elements, the browser would lay them out again to answer.
+    const { clientWidth: width, clientHeight: height, scrollTop } = this.scroller;
     const isNarrow = width < NARROW_MAX;
     this.host.classList.toggle("narrow", isNarrow);
     this.size = isNarrow ? { row: 44, name: 24, bar: 25 } : { row: 25, name: 25, bar: 6 };
@@ -169,8 +172,9 @@ export class Waterfall {
     const context = canvasOf(this.canvas, width, height);
     if (!context) return;
     this.paintRuler(context, width, height);
-    const first = Math.floor(this.offset / this.size.row);
-    const shift = first * this.size.row - this.offset;
+    const offset = this.offsetOf(scrollTop, height);
+    const first = Math.floor(offset / this.size.row);
+    const shift = first * this.size.row - offset;
     const visible = Math.min(this.rowCount - first, Math.ceil(height / this.size.row) + 1);
     for (let at = 0; at < visible; at++) {
       const span = model.rows ? model.rows.spans[first + at] : first + at;
@@ -194,6 +198,11 @@ export class Waterfall {
     const base = this.model?.spans.from ?? 0;
     const room = width - this.barLeft - LABEL;
     const marks = ticks(this.from - base, this.to - base, Math.max(1, Math.floor(room / 96)));
+    context.fillStyle = colours().hair;
+    for (const mark of marks) context.fillRect(Math.round(this.x(mark + base, width)), 0, 1, height);
+    const view = `${this.from} ${this.to} ${base} ${width}`;
+    if (view === this.rulerFor) return;
+    this.rulerFor = view;
     const texts = marks.map((at) => {
       const text = element("span");
       text.textContent = roundText(at);
@@ -203,8 +212,6 @@ export class Waterfall {
     const title = element("b");
     title.textContent = "Service and operation";
     this.ruler.replaceChildren(title, ...texts);
-    context.fillStyle = colours().hair;
-    for (const mark of marks) context.fillRect(Math.round(this.x(mark + base, width)), 0, 1, height);
   }
 
   private fill(
@@ -450,7 +457,9 @@ function element(tag: string, className = ""): HTMLElement {
 
 /** Elements without a text take no room. */
 function write(to: HTMLElement, text: string) {
-  if (to.textContent !== text) to.textContent = text;
+  // Changing the text that is there costs less than replacing it.
+  if (!to.firstChild) to.append(text);
+  else if (to.firstChild.nodeValue !== text) to.firstChild.nodeValue = text;
   to.hidden = text === "";
 }
 

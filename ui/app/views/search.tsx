@@ -7,6 +7,7 @@ import { useKeys } from "../keys.ts";
 import { Outdated, useMore } from "../later.tsx";
 import { remember, remembered } from "../memory.ts";
 import { Ask } from "../parts/ask.tsx";
+import { nextFrame } from "../parts/frame.ts";
 import { costText, Waiting } from "../parts/progress.tsx";
 import { parseOrder } from "../parts/table.tsx";
 import { Tabs } from "../parts/tabs.tsx";
@@ -77,8 +78,8 @@ export function Search() {
       stop.abort();
       setBusy(false);
     };
-    // The first rows are what the reader waits for. Points need as much of the server.
-    const turn = Promise.race([rowsEnd.current, new Promise((go) => setTimeout(go, ROWS_FIRST_MS))]);
+    // The reader waits for the first rows, and the points take as much work. So let the rows be drawn first.
+    const turn = Promise.race([rowsEnd.current.then(nextFrame), new Promise((go) => setTimeout(go, ROWS_FIRST_MS))]);
     const found = turn.then(() => find(query, within, stop.signal, name));
     found.then(
       (answer) => {
@@ -194,7 +195,7 @@ export function Search() {
                 )}
               </div>
               <Rows
-                key={`${as} ${query}`}
+                key={as}
                 query={query}
                 range={within}
                 total={found}

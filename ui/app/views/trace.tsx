@@ -29,6 +29,8 @@ import { go } from "../url.ts";
 
 /** The longest time for which spans are read without showing them. */
 const DRAW_MS = 200;
+/** If the first part of an answer has this many spans, more parts are likely to follow. */
+const LARGE_SPANS = 4096;
 
 type State =
   | { kind: "loading"; count: number }
@@ -88,18 +90,23 @@ export function TraceView() {
       const events = await eventsOf(id, spans, stop.signal).catch(() => null);
       if (!stop.signal.aborted && events?.size) setState({ kind: "shown", loaded: { ...whole, events } });
     };
-    let [drawn, pause] = [0, 0];
+    // A large trace comes faster than it can be read. Its first spans are drawn at once, later ones less and less often.
+    let [drawnSpans, drawnAt, pause] = [0, 0, 0];
+    const drawSoFar = async () => {
+      drawnSpans = spans.length;
+      setState({ kind: "loading", count: spans.length });
+      // Preact draws in a microtask. Until then the waterfall may be hidden, and has no size.
+      await Promise.resolve();
+      view.drawNow();
+      await nextFrame();
+      drawnAt = performance.now();
+      pause = Math.min(DRAW_MS, 2 * pause + 10);
+    };
     const add = async (table: Parameters<Spans["add"]>[0]) => {
-      // A large trace comes faster than it can be read: what is there is drawn at once, and then less and less often.
-      if (spans.length > 0 && performance.now() - drawn >= pause) {
-        setState({ kind: "loading", count: spans.length });
-        view.drawNow();
-        await nextFrame();
-        drawn = performance.now();
-        pause = Math.min(DRAW_MS, 2 * pause + 10);
-      }
+      if (spans.length > drawnSpans && performance.now() - drawnAt >= pause) await drawSoFar();
       spans.add(table);
       draw();
+      if (drawnSpans === 0 && spans.length >= LARGE_SPANS) await drawSoFar();
     };
     sqlRows(spansStatement(id), add, stop.signal).then(
       () => finish(""),
@@ -112,6 +119,8 @@ export function TraceView() {
   }, [id, place.params.tenant, attempt]);
 
   const loaded = state.kind === "shown" ? state.loaded : undefined;
+  // An empty waterfall says nothing, and drawing it would delay the first picture with spans.
+  const hasRows = state.kind === "shown" || (state.kind === "loading" && state.count > 0);
   const { view = WATERFALL, vs = "" } = place.params;
   /** Selects a span, and puts it into the address. */
   const choose = (span: number) => {
@@ -144,10 +153,7 @@ export function TraceView() {
         </p>
       )}
       {loaded && vs && <Compared spans={loaded.spans} tree={loaded.tree} other={vs} colourOf={colourByName} />}
-      <div
-        class={`wrap${view === WATERFALL ? "" : " alone"}`}
-        hidden={state.kind === "none" || state.kind === "failed" || vs !== ""}
-      >
+      <div class={`wrap${view === WATERFALL ? "" : " alone"}`} hidden={!hasRows || vs !== ""}>
         <section class="card waterfall" aria-label={VIEWS.find(([key]) => key === view)?.[1] ?? "Waterfall"}>
           {loaded && view !== WATERFALL && (
             <div class="tools">
