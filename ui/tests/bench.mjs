@@ -19,6 +19,8 @@ const SPANS = Number(process.env.SPANS ?? 2_000_000);
 const SPANS_OF_CHECKOUT = 80;
 /** The longest time that a page may take. A busy machine shall give bad figures, not none. */
 const PATIENCE_MS = 180_000;
+/** The time between two keys of a reader. */
+const KEY_PAUSE_MS = 200;
 const VIEWPORT = { width: 1440, height: 900 };
 const ARGS = ["--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update"];
 const PARTS = process.argv.slice(2);
@@ -112,6 +114,7 @@ async function until(page, sign, prepare, act) {
   for (let round = 0; round < ROUNDS; round++) {
     await prepare(round);
     await page.evaluate(clock, sign);
+    await page.waitForTimeout(KEY_PAUSE_MS);
     await act();
     found.push(await page.evaluate(() => globalThis.took));
   }
@@ -202,18 +205,29 @@ async function measureTrace(count, most) {
   return traceId;
 }
 
-/** Runs in the page: scrolls, and returns how long each frame took. */
+/** Runs in the page: scrolls, and returns how long each frame took, and how long the page's script ran in it. */
 async function scroll() {
   const element = document.querySelector(".rows");
-  const frames = [];
+  const [frames, scripts] = [[], []];
+  const nextFrame = requestAnimationFrame;
+  globalThis.requestAnimationFrame = (draw) =>
+    nextFrame((time) => {
+      const began = performance.now();
+      draw(time);
+      scripts.push(performance.now() - began);
+    });
   let last = performance.now();
   for (let frame = 0; frame < 240; frame++) {
-    element.scrollTop += frame % 10 === 9 ? 20_000 : 130;
-    await new Promise(requestAnimationFrame);
+    // At the end, start from the top again. A frame that does not scroll has nothing to do.
+    const next = element.scrollTop + (frame % 10 === 9 ? 20_000 : 130);
+    element.scrollTop = next % (element.scrollHeight - element.clientHeight);
+    await new Promise(nextFrame);
     frames.push(performance.now() - last);
     last = performance.now();
   }
-  return frames;
+  globalThis.requestAnimationFrame = nextFrame;
+  if (scripts.length < frames.length / 2) throw new Error("the page did not draw while it was scrolled");
+  return { frames, scripts };
 }
 
 /** Runs in the page: folds alike spans and shows them again, and returns how long each took. */
@@ -232,20 +246,14 @@ async function fold() {
 async function measureUse(id) {
   const page = await newPage();
   const session = await page.context().newCDPSession(page);
-  await session.send("Performance.enable");
   const blank = await memory();
   await page.goto(`${server}/ui/trace/${id}`);
   await page.locator(".legend").waitFor();
   await session.send("HeapProfiler.collectGarbage");
   tell("its memory in the tab", (await memory()) - blank, 250, "MB");
   await page.keyboard.press("x");
-  const script = async () => {
-    const { metrics } = await session.send("Performance.getMetrics");
-    return 1000 * metrics.find(({ name }) => name === "ScriptDuration").value;
-  };
-  const began = await script();
-  const frames = await page.evaluate(scroll);
-  tell("scrolling it: script a frame", ((await script()) - began) / frames.length, 2);
+  const { frames, scripts } = await page.evaluate(scroll);
+  tell("scrolling it: script a frame", median(scripts), 2);
   tell("frames over 50 ms", frames.filter((ms) => ms > 50).length, 0, "");
   tell("elements on the page", await page.locator("*").count(), 1500, "");
   tell("folding or unfolding all of it", median(await page.evaluate(fold)), 50);

@@ -227,6 +227,46 @@ test("a trace of 100,000 spans scrolls, with few elements", async () => {
   assert.ok((await page.locator("*").count()) < 1500);
 });
 
+test("after scrolling, the rows are those that a new drawing shows", async () => {
+  await open(`/ui/trace/${ids.large}`);
+  await page.locator(".beside").waitFor();
+  await page.keyboard.press("x");
+  for (const pixels of [130, 25, 400, -60, -300, 10, 5000, -1_000_000]) {
+    const [scrolled, drawn] = await page.evaluate(async (pixels) => {
+      const rows = async () => {
+        for (const _ of [1, 2]) await new Promise(requestAnimationFrame);
+        const all = [...document.querySelectorAll(".row:not([hidden])")];
+        return all.map((row) => `${row.ariaRowIndex} ${row.style.transform} ${row.textContent}`);
+      };
+      document.querySelector(".rows").scrollTop += pixels;
+      const scrolled = await rows();
+      dispatchEvent(new Event("colours"));
+      return [scrolled, await rows()];
+    }, pixels);
+    assert.ok(drawn.length > 10);
+    assert.deepEqual(scrolled, drawn, `after ${pixels} pixels`);
+  }
+});
+
+test("the rows of a search stay until those of the next one are there", async () => {
+  await open(`/ui/search?q=${encodeURIComponent('{ name = "Pricing/Quote" }')}`);
+  const name = page.locator("tbody .cover").first();
+  await page.locator(".search:not(.waiting)").waitFor();
+  let release;
+  const isReleased = new Promise((go) => {
+    release = go;
+  });
+  await page.route("**/api/sql", (route) => isReleased.then(() => route.continue()));
+  await page.getByRole("textbox", { name: "TraceQL" }).fill('{ name = "POST /checkout" }');
+  await page.keyboard.press("Enter");
+  await page.locator(".list[aria-busy=true]").waitFor();
+  assert.equal(await name.textContent(), "Pricing/Quote");
+  release();
+  await page.locator(".list[aria-busy=false]").waitFor();
+  assert.equal(await name.textContent(), "POST /checkout");
+  await page.unrouteAll({ behavior: "wait" });
+});
+
 test("the spans of a trace come in the order in which the page draws them", async () => {
   const body = `SELECT ordinal FROM span_tree('${ids.large}')`;
   const rows = await (await fetch(`${server}/api/sql`, { method: "POST", body })).json();

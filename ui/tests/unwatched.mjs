@@ -1,8 +1,8 @@
 // Opens an address in a tab that Playwright does not control. In its own tabs, Playwright records each request with its
 // body. That makes a large trace a fifth slower than it is for a reader.
 
-/** The time that the browser gets to open an empty tab, and to end the one before it. */
-export const SETTLE_MS = 1000;
+/** The time that the browser gets to open an empty tab, and to end the one before it. That takes two cores a second. */
+export const SETTLE_MS = 2000;
 
 /**
  * Opens `url` in a new tab of `browser`, with a profile that has none of the page's files. `script` runs before the

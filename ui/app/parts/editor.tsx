@@ -26,6 +26,8 @@ export function Editor({ value, range, change, run, label = "TraceQL" }: Props) 
   const [problem, setProblem] = useState<Problem | null>(null);
   const [caret, setCaret] = useState<number | null>(null);
   const caretAfter = useRef<number | null>(null);
+  /** The text in which the latest check found no problem. */
+  const accepted = useRef("");
 
   // A change of the value moves the caret to the end: put it back behind what was inserted, before the
   // next key arrives.
@@ -40,10 +42,13 @@ export function Editor({ value, range, change, run, label = "TraceQL" }: Props) 
       setProblem(null);
       return;
     }
+    // Enter takes the caret away. Another check would only delay the search.
+    if (caret === null && value === accepted.current) return;
     const stop = new AbortController();
     let pause: ReturnType<typeof setTimeout>;
     const ask = async () => {
       const { problem, expected } = await check(value, caret ?? value.length, stop.signal);
+      accepted.current = problem ? "" : value;
       if (problem) pause = setTimeout(() => setProblem(problem), PROBLEM_PAUSE_MS);
       else setProblem(null);
       const isWanted = caret !== null && expected && isHelpful(expected, value);

@@ -53,6 +53,8 @@ export class Waterfall {
   private readonly spacer = element("div", "spacer");
   private readonly scroller = element("div", "rows");
   private readonly observer = new ResizeObserver(() => this.draw());
+  /** The rows that the first elements of the pool show. None if anything but the scroll position has changed. */
+  private filled = { first: 0, count: 0 };
   private frame = 0;
   /** The times and the width for which the ruler has its texts. */
   private rulerFor = "";
@@ -80,7 +82,7 @@ export class Waterfall {
     this.scroller.append(this.spacer);
     this.ruler.setAttribute("aria-hidden", "true");
     host.append(this.ruler, this.scroller);
-    this.scroller.addEventListener("scroll", () => this.draw(), { passive: true });
+    this.scroller.addEventListener("scroll", () => this.paintSoon(), { passive: true });
     this.layer.addEventListener("click", (event) => this.click(event));
     this.layer.addEventListener("dblclick", (event) => this.toggleAt(event));
     this.observer.observe(this.scroller);
@@ -145,10 +147,16 @@ export class Waterfall {
       all <= HEIGHT_MAX ? offset : (offset / (all - clientHeight)) * (HEIGHT_MAX - clientHeight);
   }
 
+  /** Draws everything anew. */
   readonly draw = () => {
+    this.filled = { first: 0, count: 0 };
+    this.paintSoon();
+  };
+
+  private paintSoon() {
     if (this.frame) return;
     this.frame = requestAnimationFrame(() => this.paint());
-  };
+  }
 
   /** Draws now, for the next picture that the browser shows. */
   drawNow() {
@@ -176,16 +184,36 @@ export class Waterfall {
     const first = Math.floor(offset / this.size.row);
     const shift = first * this.size.row - offset;
     const visible = Math.min(this.rowCount - first, Math.ceil(height / this.size.row) + 1);
+    const [keptFrom, keptTo] = this.keepRows(first, visible);
     for (let at = 0; at < visible; at++) {
       const span = model.rows ? model.rows.spans[first + at] : first + at;
       const top = Math.round(at * this.size.row + shift);
-      this.fill(this.elements(at), model, span, first + at, top, width);
+      const elements = this.elements(at);
+      elements.row.style.transform = `translateY(${top}px)`;
+      if (at < keptFrom || at >= keptTo) this.fill(elements, model, span, first + at, width);
       this.paintRow(context, model, span, top, width);
     }
     for (let at = Math.max(0, visible); at < this.pool.length; at++) this.pool[at].row.hidden = true;
     const active = model.rows && this.selected >= 0 ? model.rows.rowOf(this.selected) - first : -1;
-    if (active >= 0 && active < visible) this.scroller.setAttribute("aria-activedescendant", `row${active}`);
+    if (active >= 0 && active < visible) this.scroller.setAttribute("aria-activedescendant", this.pool[active].row.id);
     else this.scroller.removeAttribute("aria-activedescendant");
+  }
+
+  /**
+   * Prepares the pool for `count` rows from `first` on. Elements of rows that were scrolled out of sight go to the other
+   * end. Returns the part of the pool that shows the right rows already.
+   */
+  private keepRows(first: number, count: number): [number, number] {
+    const moved = first - this.filled.first;
+    const canKeep = count === this.filled.count && Math.abs(moved) < count;
+    this.filled = { first, count };
+    if (!canKeep) return [0, 0];
+    const gone = this.pool.splice(moved > 0 ? 0 : count + moved, Math.abs(moved));
+    const at = moved > 0 ? count - moved : 0;
+    // Screen readers follow the order of the elements.
+    (this.pool[at - 1]?.row ?? this.canvas).after(...gone.map(({ row }) => row));
+    this.pool.splice(at, 0, ...gone);
+    return [Math.max(0, -moved), Math.min(count, count - moved)];
   }
 
   /** Pixels of a time from the left edge of the row. */
@@ -219,7 +247,6 @@ export class Waterfall {
     { spans, tree, rows, colourOf, found }: Model,
     span: number,
     row: number,
-    top: number,
     width: number,
   ) {
     const members = rows?.members(span) ?? 1;
@@ -227,7 +254,6 @@ export class Waterfall {
     const isOpen = rows?.isOpen(span) ?? true;
     const hasChildren = rows?.hasChildren(span) ?? false;
     to.row.hidden = false;
-    to.row.style.transform = `translateY(${top}px)`;
     to.row.dataset.span = String(span);
     to.row.setAttribute("aria-rowindex", String(row + 1));
     to.row.setAttribute("aria-level", String(spans.depth[span] + 1));

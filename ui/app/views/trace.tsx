@@ -67,7 +67,6 @@ export function TraceView() {
       if (loaded) adjust({ span: spans.spanId(span), open: loaded.rows.changes });
     });
     waterfall.current = view;
-    const draw = () => view.show({ spans, colourOf: () => "var(--s7)", found: null });
     const finish = async (broken: string) => {
       if (stop.signal.aborted) return;
       if (spans.length === 0) {
@@ -90,22 +89,21 @@ export function TraceView() {
       const events = await eventsOf(id, spans, stop.signal).catch(() => null);
       if (!stop.signal.aborted && events?.size) setState({ kind: "shown", loaded: { ...whole, events } });
     };
-    // A large trace comes faster than it can be read. Its first spans are drawn at once, later ones less and less often.
-    let [drawnSpans, drawnAt, pause] = [0, 0, 0];
+    // A large trace comes faster than it can be read. Its first spans are drawn at once, later ones after each pause.
+    let [drawnSpans, drawnAt] = [0, Number.NEGATIVE_INFINITY];
     const drawSoFar = async () => {
       drawnSpans = spans.length;
       setState({ kind: "loading", count: spans.length });
       // Preact draws in a microtask. Until then the waterfall may be hidden, and has no size.
       await Promise.resolve();
+      view.show({ spans, colourOf: () => "var(--s7)", found: null });
       view.drawNow();
       await nextFrame();
       drawnAt = performance.now();
-      pause = Math.min(DRAW_MS, 2 * pause + 10);
     };
     const add = async (table: Parameters<Spans["add"]>[0]) => {
-      if (spans.length > drawnSpans && performance.now() - drawnAt >= pause) await drawSoFar();
+      if (spans.length > drawnSpans && performance.now() - drawnAt >= DRAW_MS) await drawSoFar();
       spans.add(table);
-      draw();
       if (drawnSpans === 0 && spans.length >= LARGE_SPANS) await drawSoFar();
     };
     sqlRows(spansStatement(id), add, stop.signal).then(

@@ -4,9 +4,9 @@ use std::{fmt, ops::Deref, sync::LazyLock};
 
 use crate::spans::shared::Shared;
 
-/// A table takes about this many halves of the bytes of its entries: it also keeps their places, and
-/// the values of a few keys.
-const MEMORY_HALVES: usize = 3;
+/// The memory of a table, in per cent of the bytes of its entries. A table also keeps the places of
+/// the entries, and the values of a few keys.
+const MEMORY_PERCENT: usize = 150;
 
 /// A [`Shared`] that is made at its first use.
 pub struct LazyTable {
@@ -22,7 +22,7 @@ impl LazyTable {
     ) -> Self {
         Self {
             table: LazyLock::new(Box::new(unpack)),
-            memory_bytes: entry_bytes * MEMORY_HALVES / 2,
+            memory_bytes: entry_bytes * MEMORY_PERCENT / 100,
         }
     }
 
