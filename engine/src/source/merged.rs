@@ -195,9 +195,6 @@ impl MergedSource {
                     let metrics = ScanMetrics::default();
                     let needs: (&[Column], &[EventColumn]) = (&FIRST_COLUMNS, &[]);
                     let rows = read_ranges(&source, &ranges, needs, &metrics, &held).await?;
-                    // A block unpacks its resources at their first use. Let that happen here, on
-                    // all CPUs, and not in the loop below.
-                    source.resources();
                     Ok((rows, metrics.snapshot()))
                 })
             })

@@ -12,9 +12,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use zstd::zstd_safe;
 
-use super::{lazy_table::LazyTable, pages::decompressed};
+use super::pages::decompressed;
 use crate::{
     error::{Error, Result},
     memory::interner::Interner,
@@ -247,7 +246,7 @@ impl TraceCursor<'_> {
 #[derive(Debug)]
 #[allow(missing_docs)]
 pub struct BlockIndex {
-    pub resources: LazyTable,
+    pub resources: Shared,
     pub scopes: Shared,
     pub traces: TraceIndex,
     pub row_groups: Vec<RowGroup>,
@@ -297,7 +296,7 @@ impl BlockIndex {
             Ok(keys.map(|key| String::from_utf8_lossy(key).into()).collect())
         };
         Ok(Self {
-            resources: packed_resources(sections.packed(RESOURCES)?),
+            resources: Shared::new(SharedKind::Resource, parse_entries(&sections.get(RESOURCES)?)?),
             scopes: Shared::new(SharedKind::Scope, parse_entries(&sections.get(SCOPES)?)?),
             traces: parse_traces(&sections.get(TRACES)?, &sections.get(TRACE_STARTS)?)?,
             row_groups: parse_row_groups(&sections.get(ROW_GROUPS)?)?,
@@ -362,16 +361,7 @@ impl<'a> Sections<'a> {
         }
     }
 
-    /// Returns a section, unpacked. Errors: `Data`.
     fn get(&self, kind: u32) -> Result<Bytes> {
-        let (packed, raw_length) = self.packed(kind)?;
-        decompressed(packed, raw_length)
-            .map_err(|e| damaged(&format!("section {kind}")).with_source(e))
-    }
-
-    /// Returns a section as it is stored, and its unpacked length. Both are checked, so the section
-    /// is as it was written. Errors: `Data`.
-    fn packed(&self, kind: u32) -> Result<(&'a [u8], usize)> {
         for entry in (0..self.count).map(|at| HEADER_BYTES + at * ENTRY_BYTES) {
             if u32_at(self.bytes, entry)? != kind {
                 continue;
@@ -392,11 +382,8 @@ impl<'a> Sections<'a> {
             if crc32fast::hash(packed) != checksum || raw_length > SECTION_BYTES_MAX {
                 return Err(damaged(&format!("section {kind} has a wrong checksum")));
             }
-            // The checksum does not cover the table of sections, but the frame has the length too.
-            if zstd_safe::get_frame_content_size(packed).ok().flatten() != Some(raw_length) {
-                return Err(damaged(&format!("section {kind} has a wrong length")));
-            }
-            return Ok((packed, raw_length as usize));
+            return decompressed(packed, raw_length as usize)
+                .map_err(|e| damaged(&format!("section {kind}")).with_source(e));
         }
         Err(damaged(&format!("section {kind} is missing")))
     }
@@ -436,18 +423,6 @@ fn parse_deltas(mut bytes: &[u8], count: usize) -> Result<Vec<i64>> {
     } else {
         Err(damaged("there are not as many starts as traces"))
     }
-}
-
-/// Returns the resources of a checked section. They are the largest part of the index of a small
-/// block, and many queries need none.
-fn packed_resources((packed, raw_length): (&[u8], usize)) -> LazyTable {
-    let packed = packed.to_vec();
-    LazyTable::unpacked_by(raw_length, move || {
-        let raw = decompressed(&packed, raw_length).map_err(Error::from);
-        let entries = raw.and_then(|raw| parse_entries(&raw));
-        let entries = entries.expect("the checksum shows that the section is as it was written");
-        Shared::new(SharedKind::Resource, entries)
-    })
 }
 
 /// Parses a table of resources or scopes. Entries that another open block has too are shared.
@@ -544,8 +519,7 @@ mod tests {
             resources: Shared::new(
                 SharedKind::Resource,
                 vec![b"\x0a\x00".to_vec().into(), Arc::default()],
-            )
-            .into(),
+            ),
             scopes: Shared::new(SharedKind::Scope, vec![]),
             traces: TraceIndex::of(&traces),
             row_groups: vec![RowGroup {

@@ -10,7 +10,6 @@
 //! | [`reader`] | fetches columns of row groups and decodes them |
 //! | `footer` | the parsed footer; blocks with the same columns share their schemas |
 //! | [`index`] | the `index` object: resources, scopes, rows of traces, row groups |
-//! | [`lazy_table`] | the resources of an index, which are unpacked when first needed |
 //! | [`bloom`] | the `bloom-N` objects: which traces a block may have |
 //! | `row_group` | the columns of a fetched row group as one batch |
 //! | `pages` | decompresses the pages of a row group |
@@ -20,7 +19,6 @@ pub mod bloom;
 pub mod decode;
 mod footer;
 pub mod index;
-pub mod lazy_table;
 mod pages;
 pub mod put;
 pub mod reader;

@@ -122,7 +122,7 @@ fn finish(
     let start_unix_nano = groups.iter().map(|group| group.trace_start_min).min().unwrap_or(0);
     let end_unix_nano = groups.iter().map(|group| group.trace_end_max).max().unwrap_or(0);
     let index = BlockIndex {
-        resources: Shared::new(SharedKind::Resource, spans.set.resources.entries().to_vec()).into(),
+        resources: Shared::new(SharedKind::Resource, spans.set.resources.entries().to_vec()),
         scopes: Shared::new(SharedKind::Scope, spans.set.scopes.entries().to_vec()),
         traces: TraceIndex::of(traces),
         row_groups: groups,

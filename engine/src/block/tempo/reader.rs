@@ -133,7 +133,7 @@ impl TempoBlock {
     /// go on with the other blocks.
     pub fn unreadable(meta: &Arc<BlockMeta>) -> Self {
         let index = BlockIndex {
-            resources: Shared::new(SharedKind::Resource, Vec::new()).into(),
+            resources: Shared::new(SharedKind::Resource, Vec::new()),
             scopes: Shared::new(SharedKind::Scope, Vec::new()),
             traces: TraceIndex::of(&[]),
             row_groups: Vec::new(),
