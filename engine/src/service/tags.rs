@@ -319,7 +319,7 @@ fn to_tag_value((kind, value): (&'static str, String)) -> TagValue {
     TagValue { r#type: kind.to_owned(), value }
 }
 
-/// The most texts that [`FoundValues`] keeps twice. If there are more, they seldom recur.
+/// The most entries of `known_texts` in [`FoundValues`]. Among more distinct texts, few repeat.
 const KNOWN_TEXTS_MAX: usize = 4096;
 
 /// Distinct values by type and text, and the memory that they take until they are sent.

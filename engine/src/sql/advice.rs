@@ -42,6 +42,7 @@ const NEARNESS_MIN: f64 = 0.6;
 pub(super) fn advice(text: &str) -> Option<String> {
     unknown_function(text)
         .or_else(|| wrong_arguments(text))
+        .or_else(|| refused_types(text))
         .or_else(|| wrong_step(text))
         .or_else(|| wrong_operands(text).map(str::to_owned))
 }
@@ -73,6 +74,15 @@ fn wrong_arguments(text: &str) -> Option<String> {
         ""
     };
     Some(format!("there is no {call}, but {forms}{count}"))
+}
+
+/// Returns the message of one of our own functions that refuses the types of its arguments.
+/// DataFusion wraps the message in two sentences about its internals.
+fn refused_types(text: &str) -> Option<String> {
+    let (_, rest) =
+        text.split_once("user-defined coercion failed with: Error during planning: ")?;
+    let (message, _) = rest.split_once(". No function matches")?;
+    message.contains("() takes ").then(|| message.to_owned())
 }
 
 /// Returns the message for a `date_trunc()` with a step that it does not know, such as 5 minutes.

@@ -511,8 +511,8 @@ fn empty_context(
     SessionContext::new_with_state(builder.build())
 }
 
-/// Adds the functions of sketches, and replaces functions of DataFusion by faster ones. Those return
-/// the same values, or estimates that are as good.
+/// Adds the functions of sketches, and replaces functions of DataFusion by faster ones. The
+/// replacements return the same values, or estimates that are as good.
 fn with_own_functions(builder: SessionStateBuilder) -> SessionStateBuilder {
     functions::with_sketches(percentiles::estimate_fast(utc::truncate_fast(builder)))
 }

@@ -1,7 +1,7 @@
 //! [`Sketch`]: a short summary of numbers that SQL can merge and take percentiles of.
 //!
-//! It has the buckets of exact TraceQL quantiles, see [`series::sketch`](crate::series::sketch), so
-//! both languages give the same percentiles. As a value of SQL, a sketch is these bytes:
+//! It has the buckets of exact TraceQL quantiles, see [`series::sketch`](crate::series::sketch). As
+//! a value of SQL, a sketch is these bytes:
 //!
 //! | bytes | content |
 //! |---|---|

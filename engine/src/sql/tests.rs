@@ -573,7 +573,7 @@ async fn wrong_uses_of_sketches_name_the_fix() {
         ("percentile_sketch(X'0102')", "make one with percentile_sketch()"),
     ] {
         let refusal = refused(&format!("SELECT {call} FROM spans")).await;
-        assert!(refusal.contains(advice), "{call}: {refusal}");
+        assert!(refusal.contains(advice) && !refusal.contains("coercion"), "{call}: {refusal}");
     }
 }
 

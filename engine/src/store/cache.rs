@@ -252,8 +252,8 @@ impl DiskCache {
     ) -> Option<T> {
         // A first query misses hundreds of files at once. Starting a thread for each would cost more
         // than this look-up, which the system mostly answers from memory.
-        if !self.files.folder.join(name).exists() {
-            self.files.known.lock().remove(name);
+        let is_known = self.files.known.lock().contains_key(name);
+        if !is_known && !self.files.folder.join(name).exists() {
             return None;
         }
         let (files, name) = (self.files.clone(), name.to_owned());
