@@ -19,7 +19,7 @@ const common = {
   minify: !isDev,
   legalComments: "none",
 };
-// No module: a browser would run that only after it has loaded the style sheet.
+// Build a classic script. A module would wait for the style sheet.
 await build({ ...common, entryPoints: ["app/early.ts"], format: "iife" });
 const result = await build({
   ...common,

@@ -43,11 +43,13 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
   const place = usePlace();
   const [wanted, setWanted] = useState({ query, limit: FIRST_ROWS });
   const limit = wanted.query === query ? wanted.limit : FIRST_ROWS;
-  // The rows of the query before stay until the new ones are there, so that the page does not flash.
-  const [answer, setAnswer] = useState<{ query: string; rows?: Row[] }>({ query });
-  const { rows } = answer;
+  // The previous query's rows stay until the new ones are there, so that the page does not flash.
+  const [answer, setAnswer] = useState<{ query: string; rows?: Row[]; problem?: string }>({ query });
+  const { rows, problem } = answer;
   const isOld = answer.query !== query;
-  const [problem, setProblem] = useState("");
+  // A click on a value of an old row adds to the query that the reader sees now.
+  const latestFilter = useRef(filter);
+  latestFilter.current = filter;
   const areTraces = place.params.as === "traces";
   const columns = columnsOf(chosen, named);
   const question = JSON.stringify([query, box, order, attributesAmong(columns).sort(), limit, areTraces]);
@@ -60,13 +62,11 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
       .then(
         (rows) => {
           setAnswer({ query, rows });
-          setProblem("");
           rowsShown = limit;
         },
         (error) => {
           if (stop.signal.aborted) return;
-          setProblem(problemText(error));
-          if (isOld) setAnswer({ query });
+          setAnswer({ query, rows: isOld ? undefined : rows, problem: problemText(error) });
         },
       );
     asked(end);
@@ -79,6 +79,7 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
     adjust({ cols: columns.join(",") });
   };
   useEffect(() => {
+    if (wanted.limit !== limit) setWanted({ query, limit });
     if (chosen.length === 0 && keptColumns(service)) adjust({ cols: keptColumns(service) });
   }, [query]);
 
@@ -150,7 +151,7 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
   ];
   const ofAttribute = (key: string): Column<Row> =>
     plain(key, key.replace(/^(span|resource)\./, ""), {
-      cell: (row) => <Value column={key} value={row[key]} filter={filter} />,
+      cell: (row) => <Value column={key} value={row[key]} filter={(term) => latestFilter.current(term)} />,
       remove: named.includes(key) ? undefined : () => choose(chosen.filter((other) => other !== key)),
     });
   // Old rows keep their columns. Then the table is not drawn again, and the new question is sent sooner.
@@ -172,7 +173,7 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
         <span class="grow" />
         {!areTraces && <AddColumn add={(name) => choose([...new Set([...chosen, name])])} />}
       </header>
-      {problem && <pre class="notice bad">{problem}</pre>}
+      {problem && !isOld && <pre class="notice bad">{problem}</pre>}
       <Table
         key={answer.query}
         label="Rows"

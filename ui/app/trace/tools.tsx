@@ -46,14 +46,14 @@ export function Tools({ loaded, view, selected, select }: ToolsProps) {
       found: found?.marks ?? null,
       events: loaded.events,
     });
-  // Otherwise the first picture would have the grey rows of a trace that is still loading.
+  // Use layout effects, or the first frame shows the rows and times of a trace that is still loading.
   useLayoutEffect(show, [loaded, found]);
+  useLayoutEffect(() => view.zoom(...zoom), [zoom, view]);
   useEffect(() => view.focus(), [loaded.spans]);
   // The rows of the whole trace are there only now, so scroll to the selected one again.
   useEffect(() => {
     if (selected >= 0) view.select(selected);
   }, [loaded.spans, selected]);
-  useEffect(() => view.zoom(...zoom), [zoom, view]);
   useEffect(() => {
     const draw = () => {
       if (map.current) drawMinimap(map.current, spans, tree, zoom, (service) => loaded.colours[service]);

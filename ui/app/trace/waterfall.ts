@@ -53,7 +53,7 @@ export class Waterfall {
   private readonly spacer = element("div", "spacer");
   private readonly scroller = element("div", "rows");
   private readonly observer = new ResizeObserver(() => this.draw());
-  /** The rows that the first elements of the pool show. None if anything but the scroll position has changed. */
+  /** The rows that the first elements of the pool show. The count is 0 after any change but scrolling. */
   private filled = { first: 0, count: 0 };
   private frame = 0;
   /** The times and the width for which the ruler has its texts. */
