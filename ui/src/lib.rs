@@ -333,7 +333,8 @@ mod tests {
             assert!(plain.headers[header::CACHE_CONTROL].to_str().unwrap().contains("immutable"));
             let packed = ask(name, &[("accept-encoding", "gzip, br")]).await;
             assert_eq!(packed.headers[header::CONTENT_ENCODING], "gzip");
-            assert!(packed.body.len() < plain.body.len());
+            // The body was read as text, in which each byte that is no UTF-8 became one character.
+            assert!(packed.body.chars().count() < plain.body.len(), "{name}");
         }
         assert_eq!(ask("/ui/assets/gone.js", &[]).await.status, 404);
     }

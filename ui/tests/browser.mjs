@@ -260,6 +260,7 @@ test("the rows of a search stay until those of the next one are there", async ()
   await page.getByRole("textbox", { name: "TraceQL" }).fill('{ name = "POST /checkout" }');
   await page.keyboard.press("Enter");
   await page.locator(".list[aria-busy=true]").waitFor();
+  await page.waitForFunction(() => getComputedStyle(document.querySelector(".list")).opacity < 1);
   assert.equal(await name.textContent(), "Pricing/Quote");
   release();
   await page.locator(".list[aria-busy=false]").waitFor();
