@@ -157,7 +157,7 @@ fn ranges_of(ids: &[u128], source: &SourceRef) -> Vec<Range<usize>> {
 #[derive(Debug)]
 pub(super) struct WantedTraces {
     ids: Vec<u128>,
-    /// The same ids. Collected when first needed.
+    /// `ids` as a hash set. Built when first needed.
     hashed: OnceLock<HashSet<u128>>,
 }
 
