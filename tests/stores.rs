@@ -441,3 +441,46 @@ fn small_blocks_on_a_slow_store_do_not_hold_up_senders() {
             .json();
     assert_eq!(answer["traces"].as_array().unwrap().len(), 20_000);
 }
+
+#[test]
+fn a_new_process_finds_the_values_of_small_blocks_in_their_index() {
+    const BLOCKS: u64 = 60;
+    let bucket = Bucket::start(Rules::default());
+    let mut s3 = bucket.s3();
+    merge(&mut s3, json!({ "access_key": "a", "secret_key": "b" }));
+    let mut server = Server::start(json!({
+        "compactor": { "disabled": true },
+        "storage": { "trace": { "backend": "s3", "s3": s3, "local": null } },
+    }));
+    let send = |server: &Server, n: u64| {
+        let start_unix_nano = (1_700_000_000 + n) * 1_000_000_000 + 1;
+        let span = otlp::span([n as u8; 16], n, 0, &format!("work {n:02}"), start_unix_nano, 1000);
+        let request = otlp::request("sender", vec![span]);
+        wait(server.client().send(Transport::HttpProtobuf, Compression::None, "t", &request))
+            .unwrap();
+    };
+    for n in 1..=BLOCKS {
+        send(&server, n);
+        server.client().flush();
+    }
+    server.stop();
+    server.restart();
+    until("the attribute index to be written", PATIENCE, || {
+        bucket.objects().iter().any(|key| key.ends_with("t/attributes.pb.zst"))
+    });
+    server.stop();
+    server.restart();
+    // The index lacks the next block and the live span after it.
+    send(&server, BLOCKS + 1);
+    server.client().flush();
+    send(&server, BLOCKS + 2);
+
+    let window = [("start", "1700000004"), ("end", "1700000100")];
+    let answer = wait(server.client().get("t", "/api/v2/search/tag/name/values", &window)).json();
+    let expected =
+        (4..=BLOCKS + 2).map(|n| json!({ "type": "string", "value": format!("work {n:02}") }));
+    assert_eq!(answer["tagValues"], Value::Array(expected.collect()));
+    let hits = server.client().metric("skein_attribute_index_hits_total").unwrap();
+    assert!(hits > 45.0, "{hits} blocks");
+    assert_eq!(server.client().metric("skein_attribute_index_failures_total"), Some(0.0));
+}

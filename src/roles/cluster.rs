@@ -136,6 +136,7 @@ pub async fn serve(
 
     let queries = match roles.query_frontend {
         true => {
+            querier::keep_attribute_indexes(&shared, &engine);
             let metrics = CoordinatorMetrics::new(&shared.registry)?;
             let coordinator = Coordinator::new(engine, workers.clone(), peers.clone(), metrics);
             querier::on_query_threads(&shared, Arc::new(coordinator))

@@ -41,7 +41,16 @@ pub struct Querier {
 /// Creates an engine over the blocks of `storage` and the `live` spans of this process. It starts
 /// to open blocks before the first query. Errors: `Internal`.
 pub fn open(shared: &Shared, storage: &Storage, live: Arc<dyn LiveSpans>) -> Result<Querier> {
-    Ok(on_query_threads(shared, engine(shared, storage, live)?))
+    let engine = engine(shared, storage, live)?;
+    keep_attribute_indexes(shared, &engine);
+    Ok(on_query_threads(shared, engine))
+}
+
+/// Starts to update the attribute indexes in the store. Only the processes that answer queries for
+/// names and values do this, since only they read the indexes.
+pub fn keep_attribute_indexes(shared: &Shared, engine: &Arc<Engine>) {
+    let engine = engine.clone();
+    shared.query.spawn(async move { engine.keep_attribute_indexes().await });
 }
 
 /// Returns the services of the API, which run `service` on the query threads.

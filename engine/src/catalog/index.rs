@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     BlockMeta,
-    meta::{FormatJson, is_own, tenant_path},
+    meta::{FormatJson, attribute_index_path, is_own, tenant_path},
 };
 use crate::{
     error::{Error, ErrorKind, Result},
@@ -95,7 +95,8 @@ fn parse(bytes: &[u8], tenant: &TenantId) -> Result<HashMap<BlockId, Entry>> {
     Ok(entries)
 }
 
-/// Writes the index of a tenant, or deletes it if the tenant has no blocks. Cost: one request.
+/// Writes the index of a tenant, or deletes it if the tenant has no blocks. Then it also deletes the
+/// attribute index, which nobody updates for a tenant without blocks. Cost: one request per object.
 /// Errors: `Unavailable`.
 pub(super) async fn write(
     store: &dyn ObjectStore,
@@ -104,10 +105,15 @@ pub(super) async fn write(
 ) -> Result<()> {
     let doing = || format!("writing the index of tenant {tenant}");
     if entries.is_empty() {
-        return match store.delete(&path(tenant)).await.map_err(Error::from) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.context(doing())),
-            _ => Ok(()),
-        };
+        for path in [attribute_index_path(tenant), path(tenant)] {
+            match store.delete(&path).await.map_err(Error::from) {
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    return Err(error.context(doing()));
+                }
+                _ => {}
+            }
+        }
+        return Ok(());
     }
     let encode = || -> std::io::Result<Vec<u8>> {
         let mut encoder = zstd::Encoder::new(Vec::new(), LEVEL)?;

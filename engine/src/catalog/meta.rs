@@ -51,6 +51,11 @@ pub fn tenant_path(tenant: &TenantId) -> Path {
         .expect("a tenant id has neither slashes nor control characters and is no relative path")
 }
 
+/// Returns the path of the object with the attribute names and values of a tenant's small blocks.
+pub fn attribute_index_path(tenant: &TenantId) -> Path {
+    tenant_path(tenant).join("attributes.pb.zst")
+}
+
 /// Returns the folder of a block: `<tenant>/<blockID>`.
 pub fn block_path(tenant: &TenantId, block: BlockId) -> Path {
     tenant_path(tenant).join(block.to_string())

@@ -11,11 +11,13 @@
 //! | [`sources`] | finds and opens the sources of a query; caches opened blocks and ordered live spans |
 //! | [`merged_traces`] | merges traces that are scattered over several sources |
 //! | [`names`] | attribute names and values over some sources |
+//! | [`attribute_indexes`] | reads and updates the objects that have the names and values of small blocks |
 //! | [`remote`] | live spans of other processes, and those that this process lists for others |
 //! | [`watch`] | finds the traces that get new spans, for tails |
 //! | [`arrivals`] | the same if other processes have the live spans |
 
 mod arrivals;
+mod attribute_indexes;
 mod merged_traces;
 mod names;
 mod remote;
@@ -164,6 +166,7 @@ impl Engine {
         registry.register(evictions).map_err(|e| {
             Error::internal("registering the metric of the cache of blocks").with_source(e)
         })?;
+        self.core.attribute_indexes.register(registry)?;
         self.core.partials.register(registry)
     }
 
@@ -390,8 +393,8 @@ impl QueryService for Engine {
         request: TagNamesRequest,
         progress: Option<&Progress<TagNames>>,
     ) -> Result<TagNames> {
-        let sources = self.core.plain_sources(tenant, request.window).await?;
-        self.names_in(&sources, &request, &ScanMetrics::default(), progress).await
+        let sources = self.core.plain_sources(tenant, request.window);
+        self.names_over(tenant, sources, &request, progress).await
     }
 
     async fn tag_values(
@@ -401,8 +404,8 @@ impl QueryService for Engine {
         progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
         traceql::parse_identifier(&request.tag)?;
-        let sources = self.core.plain_sources(tenant, request.window).await?;
-        self.values_in(&sources, &request, &ScanMetrics::default(), progress).await
+        let sources = self.core.plain_sources(tenant, request.window);
+        self.values_over(tenant, sources, &request, progress).await
     }
 }
 

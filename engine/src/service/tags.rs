@@ -15,6 +15,7 @@ use hashbrown::HashSet;
 use skein_proto::tempo::TagValue;
 
 use crate::{
+    catalog::meta::BlockMeta,
     error::Result,
     eval::{
         ColumnNeeds, Frame, active_rows,
@@ -392,6 +393,19 @@ fn lies_in(source: &SourceRef, window: Option<Window>) -> bool {
                 && group.trace_start_max <= window.end_unix_nano()
         })
     })
+}
+
+/// Returns true if a query for values in `window` certainly reads all spans of `block`.
+pub fn is_within(block: &BlockMeta, window: Option<Window>) -> bool {
+    of_spans(window).is_none_or(|window| {
+        block.min_start_unix_nano >= window.start_unix_nano()
+            && block.max_end_unix_nano <= window.end_unix_nano()
+    })
+}
+
+/// Returns true if the values of `field` do not depend on any span.
+pub fn has_fixed_values(field: &FieldRef) -> bool {
+    matches!(field, FieldRef::Intrinsic(intrinsic) if fixed_values(*intrinsic).is_some())
 }
 
 /// Returns the values of intrinsics that have the same values for every tenant. For durations and

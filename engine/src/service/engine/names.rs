@@ -1,14 +1,16 @@
 //! Looks up attribute names and values in a list of sources, and reports progress while it reads.
 //!
 //! The look-up itself is in [`tags`]. This module adds filters, scopes and counters as the API
-//! needs them.
+//! needs them. It asks the [attribute index](crate::service::attribute_index) first, and opens only
+//! the blocks for which the index has no answer.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::BoxFuture;
 
-use super::Engine;
+use super::{Engine, sources::PlainSources};
 use crate::{
+    catalog::meta::BlockMeta,
     error::Result,
     plan::run_metrics::row_groups_of,
     query::{
@@ -17,10 +19,64 @@ use crate::{
     },
     service::tags::{self, FoundValues, NamesByScope},
     source::{SourceRef, set::set_block_totals, stats::ScanMetrics},
-    traceql,
+    tenant::TenantId,
+    traceql::{self, FieldExpr, FieldRef},
 };
 
 impl Engine {
+    /// Returns the attribute names in `sources` of a tenant. Errors: those of the sources,
+    /// `Exhausted`.
+    pub(super) async fn names_over(
+        &self,
+        tenant: &TenantId,
+        mut sources: PlainSources,
+        request: &TagNamesRequest,
+        progress: Option<&Progress<TagNames>>,
+    ) -> Result<TagNames> {
+        let mut indexed = TagNames::default();
+        if names_filter(request).is_none() {
+            let index = self.core.attribute_index(tenant, &sources.blocks).await;
+            let answer = index.names(sources.blocks);
+            self.core.attribute_indexes.hits.inc_by(answer.answered.len() as u64);
+            let has_spans = !answer.answered.is_empty();
+            indexed = listed_names(answer.found, has_spans, request, totals(&answer.answered));
+            sources.blocks = answer.others;
+        }
+        let sources = self.core.open_plain(sources).await?;
+        let read = self.names_in(&sources, request, &ScanMetrics::default(), progress).await?;
+        Ok(united_names(read, indexed))
+    }
+
+    /// Returns the values of an attribute in `sources` of a tenant. Errors: those of
+    /// [`values_in`](Self::values_in).
+    pub(super) async fn values_over(
+        &self,
+        tenant: &TenantId,
+        mut sources: PlainSources,
+        request: &TagValuesRequest,
+        progress: Option<&Progress<TagValues>>,
+    ) -> Result<TagValues> {
+        let field = traceql::parse_identifier(&request.tag)?;
+        let mut indexed = TagValues::default();
+        if tags::has_fixed_values(&field) {
+            indexed.stats = totals(&std::mem::take(&mut sources.blocks));
+        } else if values_filter(request, &field).is_none() {
+            // The index does not know the times of values. So a block that reaches beyond the
+            // window must be read.
+            let (within, cut): (Vec<_>, Vec<_>) = sources
+                .blocks
+                .into_iter()
+                .partition(|block| tags::is_within(block, request.window));
+            let answer = self.core.attribute_index(tenant, &within).await.values(&field, within);
+            self.core.attribute_indexes.hits.inc_by(answer.answered.len() as u64);
+            indexed = TagValues { values: answer.found, stats: totals(&answer.answered) };
+            sources.blocks = [cut, answer.others].concat();
+        }
+        let sources = self.core.open_plain(sources).await?;
+        let read = self.values_in(&sources, request, &ScanMetrics::default(), progress).await?;
+        Ok(united_values(read, indexed))
+    }
+
     /// Returns the attribute names in `sources`. Errors: those of the sources, `Exhausted`.
     pub(super) async fn names_in(
         &self,
@@ -29,12 +85,7 @@ impl Engine {
         metrics: &ScanMetrics,
         progress: Option<&Progress<TagNames>>,
     ) -> Result<TagNames> {
-        let filter = request
-            .filter
-            .as_deref()
-            .and_then(traceql::tag_filter)
-            .filter(|filter| !tags::is_trivial(filter));
-        let mut names = match filter {
+        let names = match names_filter(request) {
             Some(filter) => {
                 let mut reporter = progress
                     .map(|progress| NamesProgress::new(progress, request.scope, sources, metrics));
@@ -44,15 +95,7 @@ impl Engine {
             }
             None => tags::all_names(sources),
         };
-        if !sources.is_empty() {
-            names.entry(TagScope::Resource).or_default().insert("service.name".to_owned());
-        }
-        if let Some(scope) = request.scope {
-            names.retain(|&other, _| other == scope);
-        }
-        let scopes =
-            names.into_iter().map(|(scope, names)| (scope, names.into_iter().collect())).collect();
-        Ok(TagNames { scopes, stats: cost(sources, metrics) })
+        Ok(listed_names(names, !sources.is_empty(), request, cost(sources, metrics)))
     }
 
     /// Returns the values of an attribute in `sources`. Errors: those of the sources, `Exhausted`,
@@ -65,11 +108,7 @@ impl Engine {
         progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
         let field = traceql::parse_identifier(&request.tag)?;
-        let filter = request
-            .filter
-            .as_deref()
-            .and_then(|filter| traceql::values_filter(filter, &field))
-            .filter(|filter| !tags::is_trivial(filter));
+        let filter = values_filter(request, &field);
         let mut reporter = progress.map(|progress| ValuesProgress::new(progress, sources, metrics));
         let mut report = |found: &FoundValues| reporter.as_mut()?.report(found);
         let (window, counted) = (request.window, (metrics, &self.core.pool));
@@ -77,6 +116,60 @@ impl Engine {
             tags::values_of(sources, &field, filter.as_ref(), window, counted, &mut report).await?;
         Ok(TagValues { values, stats: cost(sources, metrics) })
     }
+}
+
+/// Returns the filter of a request, or None if all spans count.
+fn names_filter(request: &TagNamesRequest) -> Option<FieldExpr> {
+    traceql::tag_filter(request.filter.as_deref()?).filter(|filter| !tags::is_trivial(filter))
+}
+
+/// Returns the filter of a request for the values of `field`, or None if all spans count.
+fn values_filter(request: &TagValuesRequest, field: &FieldRef) -> Option<FieldExpr> {
+    let filter = traceql::values_filter(request.filter.as_deref()?, field);
+    filter.filter(|filter| !tags::is_trivial(filter))
+}
+
+/// Returns the names in the scope of `request`. If there are any spans, `service.name` is always
+/// among the names of resources.
+fn listed_names(
+    mut names: NamesByScope,
+    has_spans: bool,
+    request: &TagNamesRequest,
+    stats: ScanStats,
+) -> TagNames {
+    if has_spans {
+        names.entry(TagScope::Resource).or_default().insert("service.name".to_owned());
+    }
+    names.retain(|&scope, _| request.scope.is_none_or(|only| only == scope));
+    TagNames { scopes: as_lists(names), stats }
+}
+
+fn as_lists(names: NamesByScope) -> Vec<(TagScope, Vec<String>)> {
+    names.into_iter().map(|(scope, names)| (scope, names.into_iter().collect())).collect()
+}
+
+/// Returns the names of two answers about different sources.
+pub(super) fn united_names(one: TagNames, other: TagNames) -> TagNames {
+    let mut all = NamesByScope::new();
+    for (scope, names) in one.scopes.into_iter().chain(other.scopes) {
+        all.entry(scope).or_default().extend(names);
+    }
+    TagNames { scopes: as_lists(all), stats: one.stats.plus(&other.stats) }
+}
+
+/// Returns the values of two answers about different sources.
+pub(super) fn united_values(one: TagValues, other: TagValues) -> TagValues {
+    let mut values = one.values;
+    values.extend(other.values);
+    values.sort_by(|a, b| (&a.r#type, &a.value).cmp(&(&b.r#type, &b.value)));
+    values.dedup();
+    TagValues { values, stats: one.stats.plus(&other.stats) }
+}
+
+/// Returns the figures of blocks that are part of an answer although they were not opened.
+fn totals(blocks: &[Arc<BlockMeta>]) -> ScanStats {
+    let block_bytes = blocks.iter().map(|block| block.data_bytes).sum();
+    ScanStats { blocks: blocks.len() as u64, block_bytes, ..ScanStats::default() }
 }
 
 fn cost(sources: &[SourceRef], metrics: &ScanMetrics) -> ScanStats {

@@ -7,7 +7,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, HashSet},
+    collections::{BTreeSet, HashSet},
     sync::Arc,
 };
 
@@ -15,7 +15,8 @@ use futures::future::{join_all, try_join_all};
 
 use super::{
     Engine,
-    sources::{Core, REQUESTS_AT_ONCE, SPAN_BYTES, live_traces, widened},
+    names::{united_names, united_values},
+    sources::{Core, PlainSources, REQUESTS_AT_ONCE, SPAN_BYTES, live_traces, widened},
 };
 use crate::{
     block::{
@@ -28,7 +29,7 @@ use crate::{
     },
     error::{Error, ErrorKind, Result},
     query::{
-        ScanStats, TagNames, TagNamesRequest, TagScope, TagValues, TagValuesRequest, TraceRequest,
+        ScanStats, TagNames, TagNamesRequest, TagValues, TagValuesRequest, TraceRequest,
         TraceResult, progress::Progress,
     },
     service::trace::trace_in,
@@ -206,18 +207,8 @@ impl Engine {
     ) -> Result<TagNames> {
         let (answers, recent_blocks) = remote.tag_names(tenant, request).await?;
         let blocks = self.block_sources(tenant, request.window, &recent_blocks).await?;
-        let mut all = self.names_in(&blocks, request, &ScanMetrics::default(), progress).await?;
-        let mut scopes: BTreeMap<TagScope, BTreeSet<String>> = BTreeMap::new();
-        for (scope, names) in std::mem::take(&mut all.scopes)
-            .into_iter()
-            .chain(answers.iter().flat_map(|names| names.scopes.clone()))
-        {
-            scopes.entry(scope).or_default().extend(names);
-        }
-        all.scopes =
-            scopes.into_iter().map(|(scope, names)| (scope, names.into_iter().collect())).collect();
-        all.stats = answers.iter().fold(all.stats, |stats, names| stats.plus(&names.stats));
-        Ok(all)
+        let own = self.names_over(tenant, blocks, request, progress).await?;
+        Ok(answers.into_iter().fold(own, united_names))
     }
 
     /// Returns the values of an attribute in the blocks of this engine and in the live spans of
@@ -232,14 +223,8 @@ impl Engine {
     ) -> Result<TagValues> {
         let (answers, recent_blocks) = remote.tag_values(tenant, request).await?;
         let blocks = self.block_sources(tenant, request.window, &recent_blocks).await?;
-        let mut all = self.values_in(&blocks, request, &ScanMetrics::default(), progress).await?;
-        for answer in answers {
-            all.stats = all.stats.plus(&answer.stats);
-            all.values.extend(answer.values);
-        }
-        all.values.sort_by(|a, b| (&a.r#type, &a.value).cmp(&(&b.r#type, &b.value)));
-        all.values.dedup();
-        Ok(all)
+        let own = self.values_over(tenant, blocks, request, progress).await?;
+        Ok(answers.into_iter().fold(own, united_values))
     }
 
     async fn block_sources(
@@ -247,10 +232,10 @@ impl Engine {
         tenant: &TenantId,
         window: Option<Window>,
         recent: &[BlockId],
-    ) -> Result<Vec<SourceRef>> {
-        let metas: Vec<_> =
-            self.core.blocklist_with(tenant, recent).await?.overlapping(window).cloned().collect();
-        Ok(self.core.open_all(&metas).await?.into_iter().map(|block| block as SourceRef).collect())
+    ) -> Result<PlainSources> {
+        let blocklist = self.core.blocklist_with(tenant, recent).await?;
+        let blocks = blocklist.overlapping(window).cloned().collect();
+        Ok(PlainSources { live: Vec::new(), blocks })
     }
 
     /// Collects the sources of a query over the blocks of this engine and the live spans of other

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::sync::OnceCell;
 
-use super::{EngineSettings, merged_traces::MergedTraces};
+use super::{EngineSettings, attribute_indexes::AttributeIndexes, merged_traces::MergedTraces};
 use crate::{
     block::{
         open_block::{Bloom, OpenBlock},
@@ -74,9 +74,16 @@ pub(super) struct Core {
     pub(super) ordered: Cache<(TenantId, BlockId, u64), Arc<MemorySource>>,
     pub(super) merged_traces: MergedTraces,
     pub(super) partials: PartialCache,
+    pub(super) attribute_indexes: AttributeIndexes,
     pub(super) pool: Pool,
-    bytes_per_wait: usize,
+    pub(super) bytes_per_wait: usize,
     small_block_bytes: u64,
+}
+
+/// Sources whose scattered traces are not merged, and whose blocks are not opened yet.
+pub(super) struct PlainSources {
+    pub(super) live: Vec<SourceRef>,
+    pub(super) blocks: Vec<Arc<BlockMeta>>,
 }
 
 /// Returns the estimated memory of a source in a cache.
@@ -139,6 +146,7 @@ impl Core {
                 .build(),
             merged_traces: MergedTraces::new(memory_source_bytes),
             partials: PartialCache::new(settings.partial_cache_bytes),
+            attribute_indexes: AttributeIndexes::new(),
             pool,
             bytes_per_wait: settings.bytes_per_wait,
             small_block_bytes: settings.small_block_bytes,
@@ -318,17 +326,19 @@ impl Core {
         Ok(of_live.chain(of_blocks).chain(merged).collect())
     }
 
-    /// Opens sources without merging scattered traces. This is enough for questions about single
-    /// spans, such as attribute names. Errors: those of the store.
-    pub(super) async fn plain_sources(
-        &self,
-        tenant: &TenantId,
-        window: Option<Window>,
-    ) -> Result<Vec<SourceRef>> {
-        let (live, metas) = self.snapshot(tenant, window);
-        let blocks = self.open_all(&metas).await?;
+    /// Returns the sources for a question about single spans, such as attribute names.
+    pub(super) fn plain_sources(&self, tenant: &TenantId, window: Option<Window>) -> PlainSources {
+        let (live, blocks) = self.snapshot(tenant, window);
         let live = live.iter().map(|generation| self.order(tenant, generation) as SourceRef);
-        Ok(live.chain(blocks.into_iter().map(|block| block as SourceRef)).collect())
+        PlainSources { live: live.collect(), blocks }
+    }
+
+    /// Opens the blocks of `sources`, and returns them after the live spans. Errors: those of
+    /// [`open`](Self::open).
+    pub(super) async fn open_plain(&self, sources: PlainSources) -> Result<Vec<SourceRef>> {
+        let PlainSources { mut live, blocks } = sources;
+        live.extend(self.open_all(&blocks).await?.into_iter().map(|block| block as SourceRef));
+        Ok(live)
     }
 
     /// Returns the sources that contain spans of a trace. Errors: those of the store, `Exhausted`.
@@ -412,7 +422,10 @@ async fn all_in_order<T>(
 }
 
 /// Fetches the objects of a block that its readers need. Returns a store that has them in memory.
-async fn fetched(store: &dyn ObjectStore, block: &BlockMeta) -> Result<Arc<dyn ObjectStore>> {
+pub(super) async fn fetched(
+    store: &dyn ObjectStore,
+    block: &BlockMeta,
+) -> Result<Arc<dyn ObjectStore>> {
     let needs_index = block.tempo.is_none() && block.index_copy_bytes == 0;
     let names: &[&str] = if needs_index { &[DATA_NAME, INDEX_NAME] } else { &[DATA_NAME] };
     let in_memory = InMemory::new();

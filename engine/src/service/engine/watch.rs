@@ -71,7 +71,7 @@ impl Engine {
 
     /// Returns all blocks and live spans of `tenant` as sources, without merging scattered traces.
     pub async fn sources_apart(&self, tenant: &TenantId) -> Result<Vec<SourceRef>> {
-        self.core.plain_sources(tenant, None).await
+        self.core.open_plain(self.core.plain_sources(tenant, None)).await
     }
 }
 
