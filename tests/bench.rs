@@ -1,4 +1,5 @@
-//! `skein bench sql`: what a server and DuckDB answer over the same blocks.
+//! `skein bench`: what a server and DuckDB answer over the same blocks, and the figures of ingest
+//! and of queries over a bucket.
 
 use std::process::{Command, Output, Stdio};
 
@@ -126,4 +127,24 @@ fn a_missing_duckdb_is_an_error() {
     ]);
     let complaint = String::from_utf8_lossy(&refused.stderr);
     assert!(!refused.status.success() && complaint.contains("/nonexistent/python"), "{complaint}");
+}
+
+#[test]
+fn small_blocks_are_made_and_measured_in_a_bucket() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, file) = (dir.path().to_str().unwrap(), tests_dir().join("data/deathstar.otlp.zst"));
+    let file = file.to_str().unwrap();
+    let told = report(&["ingest", file, "--dir", data, "--block-spans", "1000", "--json"]);
+    assert_eq!(told["spans"], told["spans_in_blocks"]);
+    let blocks = told["blocks"].as_u64().unwrap();
+    assert!((60..=158).contains(&blocks), "{told}");
+
+    let questions = dir.path().join("questions.txt");
+    std::fs::write(&questions, "search first last 20 { name = `nothing` }\n").unwrap();
+    let questions = questions.to_str().unwrap();
+    let latency = ["--store-latency", "50ms", "--runs", "1", "--json"];
+    let told = report(&[&["query", "--data", data, "--queries", questions], &latency[..]].concat());
+    let requests = |state: &str| told[0][state]["requests"].as_u64().unwrap();
+    assert!(told[0]["cold"]["error"].is_null() && requests("cold") > blocks / 2, "{told}");
+    assert!(requests("start") < blocks / 2, "an earlier server has written the index: {told}");
 }

@@ -12,6 +12,7 @@ mod sql;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    num::NonZeroU64,
     path::{Path, PathBuf},
     process::ExitCode,
     sync::{Arc, atomic::AtomicU64},
@@ -31,7 +32,7 @@ use super::{
     child::{self, Server},
     http::Api,
     load,
-    otlp::{self, Compression, Protocol, Sender},
+    otlp::{self, Compression, Payload, Protocol, Sender},
     server,
     table::{self, Align},
 };
@@ -39,6 +40,8 @@ use super::{
 /// The queries of `skein bench query`.
 const QUERIES: &str = include_str!("../../docs/bench-queries.txt");
 
+/// The setting that keeps a server from merging and deleting blocks.
+const NO_COMPACTION: &str = "compactor: {disabled: true}\n";
 /// The name of the thread in which the server makes metrics of spans.
 const GENERATOR_THREAD: &str = "metrics-generator";
 /// The time between two passes of compaction. It is short, so that the end of merging is noticed
@@ -84,6 +87,10 @@ struct Ingest {
     /// Work in this folder and keep it. Default: a temporary one, which is removed.
     #[arg(long)]
     dir: Option<PathBuf>,
+    /// Write a block after about this many spans, and merge no blocks. With --dir, this makes many
+    /// small blocks for `bench query`.
+    #[arg(long, value_name = "SPANS")]
+    block_spans: Option<NonZeroU64>,
     /// Also make metrics of the spans, with the processors span-metrics and service-graphs, and
     /// show what these cost.
     #[arg(long)]
@@ -223,8 +230,10 @@ async fn run_ingest(arguments: Ingest) -> Result<ExitCode> {
 }
 
 async fn measure_ingest(arguments: &Ingest, dir: &Path) -> Result<Value> {
-    let mut settings =
-        format!("compactor: {{compaction: {{compaction_cycle: {}s}}}}\n", CYCLE.as_secs());
+    let mut settings = match arguments.block_spans {
+        None => format!("compactor: {{compaction: {{compaction_cycle: {}s}}}}\n", CYCLE.as_secs()),
+        Some(_) => NO_COMPACTION.to_owned(),
+    };
     if arguments.metrics {
         // Recorded spans may be years old. By default the generator ignores old spans.
         settings.push_str(&format!(
@@ -243,15 +252,7 @@ async fn measure_ingest(arguments: &Ingest, dir: &Path) -> Result<Value> {
     }
     let cpu_before = child::cpu_micros(server.pid())?;
     let watch = Stopwatch::start();
-    let sent = load::send(
-        &sender,
-        files.into_iter().flatten(),
-        arguments.connections,
-        None,
-        None,
-        &|_| {},
-    )
-    .await?;
+    let sent = send_in_blocks(arguments, (&sender, &api), files.into_iter().flatten()).await?;
     let send_seconds = watch.seconds();
     api.post("/flush").await?;
     let (blocks, wall_seconds) = settle(&server, &dir.join("blocks"), sent.spans, watch).await?;
@@ -276,6 +277,41 @@ async fn measure_ingest(arguments: &Ingest, dir: &Path) -> Result<Value> {
         "send_seconds": send_seconds,
         "wall_seconds": wall_seconds,
     }))
+}
+
+/// The sums of all requests that were sent.
+#[derive(Default)]
+struct Sent {
+    spans: u64,
+    bytes: u64,
+    retries: u64,
+}
+
+/// Sends `payloads`. With `--block-spans`, has the server write a block whenever the number of all
+/// spans so far passes a multiple of it.
+async fn send_in_blocks(
+    arguments: &Ingest,
+    (sender, api): (&Sender, &Api),
+    payloads: impl Iterator<Item = Result<Payload>>,
+) -> Result<Sent> {
+    let block_spans = arguments.block_spans.map_or(u64::MAX, NonZeroU64::get);
+    let (mut payloads, mut all) = (payloads.peekable(), Sent::default());
+    while payloads.peek().is_some() {
+        let mut room = block_spans - all.spans % block_spans;
+        let of_block = std::iter::from_fn(|| {
+            let payload = payloads.next_if(|_| room > 0)?;
+            room = room.saturating_sub(payload.as_ref().map_or(0, Payload::span_count));
+            Some(payload)
+        });
+        let sent = load::send(sender, of_block, arguments.connections, None, None, &|_| {}).await?;
+        all.spans += sent.spans;
+        all.bytes += sent.bytes;
+        all.retries += sent.retries;
+        if payloads.peek().is_some() {
+            api.post("/flush").await?;
+        }
+    }
+    Ok(all)
 }
 
 /// Waits until all spans are in blocks and the server is idle. Returns the blocks on disk, and the
@@ -482,7 +518,7 @@ async fn run_query(arguments: Query) -> Result<ExitCode> {
     let server = match &arguments.data {
         Some(dir) => Some(Server::start(
             dir,
-            &format!("query_frontend: {{metrics: {{max_duration: 0s{cold}}}}}\n"),
+            &format!("query_frontend: {{metrics: {{max_duration: 0s{cold}}}}}\n{NO_COMPACTION}"),
         )?),
         None => None,
     };

@@ -3,7 +3,8 @@
 //!
 //! Each question gets a server of its own with an empty disk cache, and is asked **cold** (first
 //! thing after the start), **warm** (again and again) and **busy** (again, each time after a new
-//! span has arrived).
+//! span has arrived). Before that, one server runs until it is idle. So the bucket has the indexes
+//! that a bucket in use would have.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -22,11 +23,14 @@ use skein_proto::otlp::{
     trace::v1::{ResourceSpans, ScopeSpans, Span},
 };
 
-use super::{Question, bucket::Bucket, make_folder, temporary_folder};
+use super::{
+    IDLE_CPU_MICROS, IDLE_PERIOD, NO_COMPACTION, Question, SETTLE_MAX, bucket::Bucket, make_folder,
+    temporary_folder,
+};
 use crate::cli::{
     child::{self, Server},
     http::Api,
-    otlp::{Compression, Payload, Protocol, Sender},
+    otlp::{self, Compression, Payload, Protocol, Sender},
     table::{self, Align},
 };
 
@@ -56,30 +60,46 @@ pub(super) async fn measure(
     };
     let faults = if conditions.faults { FAULTS } else { Faults::default() };
     let bucket = Bucket::serve(&data.join("blocks"), delay, faults).await?;
+    in_new_folder(async |folder| run_until_idle(&bucket, folder).await).await?;
     let mut answers = Vec::new();
     for question in questions {
-        let folder = temporary_folder();
-        make_folder(&folder)?;
-        let answer = ask(&bucket, &folder, question, runs).await;
-        // An error does no harm: the files are in the system's folder for temporary files.
-        drop(fs::remove_dir_all(&folder));
-        answers.push(answer?);
+        answers
+            .push(in_new_folder(async |folder| ask(&bucket, folder, question, runs).await).await?);
     }
     Ok(answers)
 }
 
+/// Runs `work` in a temporary folder, and removes the folder afterwards.
+async fn in_new_folder<T>(work: impl AsyncFnOnce(&Path) -> Result<T>) -> Result<T> {
+    let folder = temporary_folder();
+    make_folder(&folder)?;
+    let result = work(&folder).await;
+    // An error does no harm: the files are in the system's folder for temporary files.
+    drop(fs::remove_dir_all(&folder));
+    result
+}
+
+fn start_server(bucket: &Bucket, folder: &Path) -> Result<Server> {
+    let settings = format!("query_frontend: {{metrics: {{max_duration: 0s}}}}\n{NO_COMPACTION}");
+    Server::start_on(folder, &bucket.settings(), &settings)
+}
+
+/// Runs a server until it neither computes nor sends requests.
+async fn run_until_idle(bucket: &Bucket, folder: &Path) -> Result<()> {
+    let (server, watch) = (start_server(bucket, folder)?, Stopwatch::start());
+    while watch.elapsed() < SETTLE_MAX {
+        let before = child::cpu_micros(server.pid())?;
+        let ((), traffic) = bucket.log().during(otlp::pause(IDLE_PERIOD)).await;
+        if traffic.requests == 0 && child::cpu_micros(server.pid())? - before < IDLE_CPU_MICROS {
+            return Ok(());
+        }
+    }
+    Err(Error::unavailable(format!("the server still reads the bucket after {SETTLE_MAX:?}")))
+}
+
 async fn ask(bucket: &Bucket, folder: &Path, question: &Question, runs: usize) -> Result<Value> {
     let watch = Stopwatch::start();
-    let (server, traffic) = bucket
-        .log()
-        .during(async {
-            Server::start_on(
-                folder,
-                &bucket.settings(),
-                "query_frontend: {metrics: {max_duration: 0s}}\ncompactor: {disabled: true}\n",
-            )
-        })
-        .await;
+    let (server, traffic) = bucket.log().during(async { start_server(bucket, folder) }).await;
     let server = server?;
     let start = Run {
         wall: watch.elapsed(),
