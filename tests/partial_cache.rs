@@ -368,6 +368,28 @@ fn a_moved_window_reads_only_new_row_groups() {
 }
 
 #[test]
+fn scattered_traces_are_read_again_only_after_a_new_block() {
+    let mut world = World::new(4, 1);
+    let intervals = Intervals::of_range(990 * SECOND, 1_110 * SECOND, 10 * SECOND).unwrap();
+    let request = request("{ } | rate() by (name)", intervals);
+    wait(async {
+        for _ in 0..2 {
+            for _ in 0..4 {
+                world.write();
+                world.flush().await;
+            }
+            let expected = ask(&world.plain, &request).await;
+            let first = ask(&world.cached, &request).await;
+            let second = ask(&world.cached, &request).await;
+            assert_eq!((&first.series, &second.series), (&expected.series, &expected.series));
+            // Traces with two spans of the same id and start are merged apart, and not cached.
+            let spans = [first.stats.spans, second.stats.spans];
+            assert!(spans[0] > 4 * spans[1], "{spans:?}");
+        }
+    });
+}
+
+#[test]
 fn other_hints_are_not_taken_for_the_same() {
     let mut world = World::new(3, u64::MAX);
     let intervals = Intervals::of_range(1_000 * SECOND, 1_100 * SECOND, SECOND).unwrap();

@@ -30,7 +30,7 @@ use crate::{
     query::progress::{Pace, ProgressTimer, mark, with_mark},
     series::{
         batch,
-        cache::{Found, Part, PartialCache, Slot},
+        cache::{Found, Origin, Part, PartialCache, Slot},
         detail::Detail,
         observe::{Observer, Reuse},
     },
@@ -375,8 +375,10 @@ impl Scan {
         excluded: &[Range<usize>],
     ) -> Option<(&PartialCache, Slot)> {
         let cache = self.work.sources.resolver().result_cache()?.downcast_ref::<PartialCache>()?;
-        let SourceName::Block { id: block } = self.work.sources.names()[unit.source] else {
-            return None;
+        let origin = match self.work.sources.names()[unit.source] {
+            SourceName::Block { id } => Origin::Block(id),
+            SourceName::Merged { .. } => Origin::Merged(source.cached_number()?),
+            SourceName::Live { .. } => return None,
         };
         let rows = &source.row_groups()[unit.group];
         let own = |row: usize| (row - rows.first_row as usize) as u32;
@@ -389,7 +391,7 @@ impl Scan {
         }
         let Reuse { shape, by_window } = self.reuse.as_ref()?;
         let slot = cache.slot(
-            Part { block, group: unit.group, rows, excluded },
+            Part { origin, group: unit.group, rows, excluded },
             shape,
             &self.work.intervals,
             *by_window,

@@ -1,7 +1,9 @@
 //! Keeps partial series of row groups in memory, for later queries with the same pipeline and
 //! function.
 //!
-//! A block never changes, so a pipeline and a function always give the same series for a row group.
+//! A block never changes, and neither do traces that were merged from blocks. So a pipeline and a
+//! function always give the same series for one of their row groups.
+//!
 //! An entry uses the grid of the query (length and phase of the intervals) but covers **all** times
 //! of the row group. Each query moves it to its own window. So when a dashboard refreshes, only new
 //! row groups must be read. If one interval contains the whole row group, the grid does not matter
@@ -46,13 +48,22 @@ const ENTRY_OVERHEAD_BYTES: usize = 256;
 /// Everything that the partial series of a row group depend on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Key {
-    block: BlockId,
+    origin: Origin,
     group: u32,
     shape: Arc<str>,
     grid: Grid,
     /// Rows that are left out, because their traces also have spans in other sources and are read
     /// from a merged source.
     excluded: Box<[(u32, u32)]>,
+}
+
+/// A source whose spans never change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Origin {
+    /// A block.
+    Block(BlockId),
+    /// The traces that were merged from one list of blocks, by their number in this process.
+    Merged(u64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -77,12 +88,20 @@ enum Entry {
 /// may have needed the memory.
 const TOO_LARGE_FOR: Duration = Duration::from_secs(300);
 
-/// Lets entries for series that are too large expire.
+/// How long the series of merged traces are kept. Each new block makes them useless, because the
+/// traces are then merged again under another number.
+const MERGED_FOR: Duration = Duration::from_secs(300);
+
+/// Lets entries expire whose series are too large or come from merged traces.
 struct Expiring;
 
 impl Expiry<Key, Entry> for Expiring {
-    fn expire_after_create(&self, _: &Key, entry: &Entry, _: Instant) -> Option<Duration> {
-        matches!(entry, Entry::TooLarge).then_some(TOO_LARGE_FOR)
+    fn expire_after_create(&self, key: &Key, entry: &Entry, _: Instant) -> Option<Duration> {
+        match (entry, key.origin) {
+            (Entry::TooLarge, _) => Some(TOO_LARGE_FOR),
+            (Entry::Kept(_), Origin::Merged(_)) => Some(MERGED_FOR),
+            (Entry::Kept(_), Origin::Block(_)) => None,
+        }
     }
 
     /// Two queries may compute the same series at the same time, and only one of them may have
@@ -138,11 +157,11 @@ pub enum Found {
     TooLarge,
 }
 
-/// A row group of a block as a query reads it.
+/// A row group as a query reads it.
 #[derive(Debug)]
 #[allow(missing_docs)]
 pub struct Part<'a> {
-    pub block: BlockId,
+    pub origin: Origin,
     pub group: usize,
     pub rows: &'a RowGroup,
     /// The rows that the query leaves out, ascending. The first row of the row group is 0.
@@ -202,7 +221,7 @@ impl PartialCache {
             place(part.rows.trace_start_min..=part.rows.trace_end_max, intervals, by_window)?;
         let (shape, excluded) = (shape.clone(), part.excluded.into());
         Some(Slot {
-            key: Key { block: part.block, group: part.group as u32, shape, grid, excluded },
+            key: Key { origin: part.origin, group: part.group as u32, shape, grid, excluded },
             own,
             offset,
             intervals: *intervals,
@@ -348,7 +367,12 @@ mod tests {
     };
 
     fn part(group: usize) -> Part<'static> {
-        Part { block: BlockId(uuid::Uuid::nil()), group, rows: &ROWS, excluded: Vec::new() }
+        Part {
+            origin: Origin::Block(BlockId(uuid::Uuid::nil())),
+            group,
+            rows: &ROWS,
+            excluded: Vec::new(),
+        }
     }
 
     /// Returns a batch of `series` series with a span in each of `intervals`.

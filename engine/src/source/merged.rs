@@ -87,6 +87,8 @@ const REST_ANSWERS_MAX: usize = 256;
 #[derive(Debug)]
 pub struct MergedSource {
     view: View,
+    /// True if a cache keeps the spans for later queries.
+    is_cached: bool,
     _memory: Reservation,
 }
 
@@ -247,12 +249,13 @@ impl MergedSource {
         };
         memory.settle(spans.memory_bytes())?;
         let view = View { spans: Arc::new(spans), sources: sources.into() };
-        Ok((Self { view, _memory: memory }, left_out.into_iter().collect()))
+        Ok((Self { view, is_cached: false, _memory: memory }, left_out.into_iter().collect()))
     }
 
     /// Returns the spans for a cache. [`MergedSpans::over`] makes a source of them again.
-    pub fn spans(&self) -> &Arc<MergedSpans> {
-        &self.view.spans
+    pub fn for_cache(&mut self) -> Arc<MergedSpans> {
+        self.is_cached = true;
+        self.view.spans.clone()
     }
 }
 
@@ -261,7 +264,7 @@ impl MergedSpans {
     /// the sources that were merged, in the same order.
     pub fn over(self: &Arc<Self>, sources: &[SourceRef]) -> MergedSource {
         let view = View { spans: self.clone(), sources: sources.into() };
-        MergedSource { view, _memory: Reservation::default() }
+        MergedSource { view, is_cached: true, _memory: Reservation::default() }
     }
 
     /// Estimates the memory of the spans without the columns in the cache.
@@ -578,6 +581,10 @@ impl SpanSource for MergedSource {
             None => Ok(batch),
             Some(rows) => select_rows(&batch, rows),
         }
+    }
+
+    fn cached_number(&self) -> Option<u64> {
+        self.is_cached.then_some(self.view.spans.number)
     }
 
     fn bytes_per_wait(&self) -> usize {

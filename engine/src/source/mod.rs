@@ -123,6 +123,11 @@ pub trait SpanSource: Debug + Send + Sync {
     fn block(&self) -> Option<&OpenBlock> {
         None
     }
+    /// If this source has merged traces that later queries will read again, returns a number that
+    /// no other source of this process has.
+    fn cached_number(&self) -> Option<u64> {
+        None
+    }
     /// Returns the compressed size of the data in bytes, or zero for memory.
     fn data_bytes(&self) -> u64 {
         0

@@ -323,11 +323,11 @@ impl Core {
         let mut merged: Vec<(MergedEntry, (SourceName, SourceRef))> = Vec::new();
         if !scattered.is_empty() {
             let columns = &self.merged_traces.columns;
-            let (source, left_out) =
+            let (mut source, left_out) =
                 MergedSource::of(&scattered, sources, columns, metrics, &self.pool).await?;
             scattered.retain(|id| !left_out.contains(id));
             if !scattered.is_empty() {
-                let spans = KeptSpans::OfBlocks(source.spans().clone());
+                let spans = KeptSpans::OfBlocks(source.for_cache());
                 let kept = MergedEntry { traces: to_trace_ids(&scattered), spans };
                 let name = kept.name();
                 merged.push((kept, (name, Arc::new(source))));
