@@ -25,8 +25,9 @@ pub struct Interner<T: ?Sized> {
 
 #[derive(Debug)]
 struct Known<T: ?Sized> {
-    /// If two values have the same hash, only the later one is found again.
-    by_hash: HashMap<u64, Weak<T>>,
+    /// The key is a digest or a hash. If two values have the same hash, only the later one is found
+    /// again.
+    by_hash: HashMap<u128, Weak<T>>,
     /// The number of values at which dropped ones are forgotten.
     sweep_at: usize,
 }
@@ -42,20 +43,28 @@ impl<T: ?Sized> Interner<T> {
     /// Returns the value that was added under `key`, if it is still in use and `is_same` accepts
     /// it. Only the hash of `key` is compared.
     pub fn find(&self, key: impl Hash, is_same: impl FnOnce(&T) -> bool) -> Option<Arc<T>> {
-        let hash = self.hasher.hash_one(key);
-        let value = self.known.lock().by_hash.get(&hash)?.upgrade()?;
-        is_same(&value).then_some(value)
+        self.find_by_digest(self.hasher.hash_one(key).into()).filter(|value| is_same(value))
+    }
+
+    /// Returns the value that was added under `digest`, if it is still in use.
+    pub fn find_by_digest(&self, digest: u128) -> Option<Arc<T>> {
+        self.known.lock().by_hash.get(&digest)?.upgrade()
     }
 
     /// Adds `value` under `key`, for as long as it is in use.
     pub fn add(&self, key: impl Hash, value: &Arc<T>) {
-        let hash = self.hasher.hash_one(key);
+        self.add_by_digest(self.hasher.hash_one(key).into(), value);
+    }
+
+    /// Adds `value` under `digest`, for as long as it is in use. No other value may have the same
+    /// digest, because values are found without comparing them.
+    pub fn add_by_digest(&self, digest: u128, value: &Arc<T>) {
         let mut known = self.known.lock();
         if known.by_hash.len() >= known.sweep_at {
             known.by_hash.retain(|_, value| value.strong_count() > 0);
             known.sweep_at = SWEEP_VALUES_MIN.max(2 * known.by_hash.len());
         }
-        known.by_hash.insert(hash, Arc::downgrade(value));
+        known.by_hash.insert(digest, Arc::downgrade(value));
     }
 }
 

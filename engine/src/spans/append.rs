@@ -72,7 +72,7 @@ impl SpanBuilder {
         &mut self,
         batch: &RecordBatch,
         schema: &SpanSchema,
-        (resources, scopes): (&HashMap<i32, u32>, &HashMap<i32, u32>),
+        (resources, scopes): (&[Option<u32>], &[Option<u32>]),
         parents: &[i64],
         wire_bytes: usize,
     ) -> Result<()> {
@@ -147,23 +147,27 @@ impl SpanBuilder {
 }
 
 /// Interns those entries of `table` that `used` refers to. Returns the builder's id of each entry
-/// by its id in `table`.
+/// by its id in `table`, and None for the entries that are not used.
 fn translate(
     table: &Shared,
     used: &Int32Array,
     mut intern: impl FnMut(Option<&[u8]>, &[u8]) -> u32,
-) -> HashMap<i32, u32> {
-    let mut numbers = HashMap::new();
-    for &id in used.values() {
-        if !numbers.contains_key(&id) && (id as usize) < table.len() {
-            numbers.insert(id, intern(table.message(id as usize), table.schema_url(id as usize)));
+) -> Vec<Option<u32>> {
+    let mut numbers = vec![None; table.len()];
+    for id in used.values().iter().map(|&id| id as usize) {
+        if let Some(number @ None) = numbers.get_mut(id) {
+            *number = Some(intern(table.message(id), table.schema_url(id)));
         }
     }
     numbers
 }
 
-fn shared(table: &HashMap<i32, u32>, id: i32) -> Result<u32> {
-    table.get(&id).copied().ok_or_else(|| Error::data(format!("shared entry {id} is missing")))
+fn shared(table: &[Option<u32>], id: i32) -> Result<u32> {
+    table
+        .get(id as usize)
+        .copied()
+        .flatten()
+        .ok_or_else(|| Error::data(format!("shared entry {id} is missing")))
 }
 
 /// Returns the parent span id of every row, or zero for spans without a parent.

@@ -11,6 +11,7 @@ use std::{
 };
 
 use hashbrown::HashMap;
+use memchr::memmem::Finder;
 use parking_lot::Mutex;
 use skein_proto::otlp::{common::v1::InstrumentationScope, resource::v1::Resource};
 
@@ -152,8 +153,11 @@ impl Shared {
         if self.attributes.get().is_some() || searched.len() >= SEARCHED_KEYS_MAX {
             return None;
         }
-        let values: Vec<Value> =
-            self.messages().map(|message| attribute_of(self.kind, message, key)).collect();
+        let finder = Finder::new(key);
+        let values: Vec<Value> = self
+            .messages()
+            .map(|message| attribute_of(self.kind, message, (key, &finder)))
+            .collect();
         searched.insert(key.into(), values.clone());
         Some(values)
     }
@@ -317,12 +321,16 @@ fn value_of(pair: &KeyValue<'_>) -> Value {
     pair.value.map_or(Value::Nil, value_of_any)
 }
 
-/// Returns the value of one attribute. It is the same as in [`attributes_of`].
-fn attribute_of(kind: SharedKind, message: &[u8], key: &str) -> Value {
+/// Returns the value of one attribute. It is the same as in [`attributes_of`]. `finder` searches for
+/// the bytes of `key`.
+fn attribute_of(kind: SharedKind, message: &[u8], (key, finder): (&str, &Finder<'_>)) -> Value {
     // Only a key with a replacement character can stand for bytes that are no UTF-8.
     let is_replaced = key.contains(char::REPLACEMENT_CHARACTER);
+    // Searching the bytes is much faster than parsing, and shows after how many pairs to stop.
+    let most = if is_replaced { usize::MAX } else { finder.find_iter(message).count() };
     let own = pairs_of(kind, message)
-        .filter(|pair| pair.key == key.as_bytes() || is_replaced && *utf8(pair.key) == *key);
+        .filter(|pair| pair.key == key.as_bytes() || is_replaced && *utf8(pair.key) == *key)
+        .take(most);
     let mut values: Vec<Value> =
         own.map(|pair| value_of(&pair)).filter(|value| *value != Value::Nil).collect();
     match values.len() {

@@ -3,16 +3,13 @@
 //! Most blocks of a tenant have the same columns. So everything that follows from the columns alone
 //! is computed once and shared by all open blocks that have them.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, LazyLock},
-};
+use std::sync::{Arc, LazyLock};
 
 use arrow::datatypes::SchemaRef;
 use parquet::{
     arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions},
     file::metadata::{FileMetaData, KeyValue, ParquetMetaData, ParquetMetaDataReader},
-    schema::types::SchemaDescPtr,
+    schema::types::{SchemaDescPtr, SchemaDescriptor},
 };
 
 use crate::{error::Result, memory::interner::Interner, spans::schema::SpanSchema};
@@ -35,9 +32,18 @@ struct Layout {
     stored: (SchemaDescPtr, Option<Vec<KeyValue>>),
     arrow: SchemaRef,
     spans: SpanSchema,
-    /// The number of each leaf column by its path: the name of the column, and within events and
-    /// links the name of the field. For other columns, the second part is empty.
-    leaves: HashMap<(String, String), usize>,
+    /// The numbers of the leaf columns, sorted by [`path_of`].
+    leaves: Vec<usize>,
+}
+
+/// Returns the name of the column to which a leaf column belongs, and within events and links the
+/// name of the field. For other columns, the second part is empty.
+fn path_of(schema: &SchemaDescriptor, leaf: usize) -> (&str, &str) {
+    match schema.columns()[leaf].path().parts() {
+        [column, .., part] => (column, part),
+        [column] => (column, ""),
+        [] => ("", ""),
+    }
 }
 
 impl Layout {
@@ -54,13 +60,10 @@ impl Layout {
             return Ok(known);
         }
         let parquet = ArrowReaderMetadata::try_new(metadata.clone(), ArrowReaderOptions::new())?;
-        let leaves = schema.columns().iter().enumerate().map(|(at, leaf)| {
-            let parts = leaf.path().parts();
-            let part = if parts.len() > 1 { parts[parts.len() - 1].clone() } else { String::new() };
-            ((parts[0].clone(), part), at)
-        });
+        let mut leaves: Vec<usize> = (0..schema.num_columns()).collect();
+        leaves.sort_by_key(|&leaf| path_of(&schema, leaf));
         let layout = Arc::new(Self {
-            leaves: leaves.collect(),
+            leaves,
             spans: SpanSchema::from_arrow(parquet.schema())?,
             arrow: parquet.schema().clone(),
             stored: (schema, pairs.cloned()),
@@ -96,7 +99,9 @@ impl Footer {
     /// Returns the number of a leaf column. `part` is the name of a field within events or links,
     /// and empty for other columns.
     pub(super) fn leaf(&self, column: &str, part: &str) -> Option<usize> {
-        self.layout.leaves.get(&(column.to_owned(), part.to_owned())).copied()
+        let Layout { stored: (schema, _), leaves, .. } = &*self.layout;
+        let at = leaves.binary_search_by_key(&(column, part), |&leaf| path_of(schema, leaf));
+        at.ok().map(|at| leaves[at])
     }
 }
 

@@ -8,15 +8,14 @@
 use std::{
     collections::BTreeSet,
     ops::Range,
-    sync::{Arc, LazyLock, OnceLock},
+    sync::{Arc, OnceLock},
 };
 
 use bytes::Bytes;
 
-use super::pages::decompressed;
+use super::{entries, pages::decompressed};
 use crate::{
     error::{Error, Result},
-    memory::interner::Interner,
     spans::{
         otlp::wire::{read_varint, write_varint},
         shared::{Shared, SharedKind},
@@ -44,10 +43,7 @@ const SPAN_REST_KEYS: u32 = 5;
 const EVENT_REST_KEYS: u32 = 6;
 const LINK_KEYS: u32 = 7;
 const TRACE_STARTS: u32 = 8;
-
-/// The resources and scopes of all open blocks. Those of one tenant are nearly the same in each
-/// block, and are the largest part of the index of a small block.
-static ENTRIES: LazyLock<Interner<[u8]>> = LazyLock::new(Interner::default);
+const RESOURCE_DIGESTS: u32 = 9;
 
 /// The rows and times of one row group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -275,7 +271,7 @@ impl BlockIndex {
             groups.extend_from_slice(&group.trace_end_max.to_le_bytes());
         }
         let keys = |keys: &BTreeSet<Box<str>>| strings(keys.iter().map(|key| key.as_bytes()));
-        write_sections(&[
+        let mut sections = vec![
             (RESOURCES, strings(self.resources.entries().iter().map(|entry| &**entry))),
             (SCOPES, strings(self.scopes.entries().iter().map(|entry| &**entry))),
             (TRACES, traces),
@@ -284,7 +280,10 @@ impl BlockIndex {
             (EVENT_REST_KEYS, keys(&self.event_rest_keys)),
             (LINK_KEYS, keys(&self.link_keys)),
             (TRACE_STARTS, deltas(&self.traces.starts)),
-        ])
+        ];
+        let digests = entries::digests(self.resources.entries());
+        sections.extend(digests.map(|digests| (RESOURCE_DIGESTS, digests)));
+        write_sections(&sections)
     }
 
     /// Decodes the object `index` of a block. Errors: `Data` for any damage.
@@ -296,7 +295,7 @@ impl BlockIndex {
             Ok(keys.map(|key| String::from_utf8_lossy(key).into()).collect())
         };
         Ok(Self {
-            resources: Shared::new(SharedKind::Resource, parse_entries(&sections.get(RESOURCES)?)?),
+            resources: Shared::new(SharedKind::Resource, parse_resources(&sections)?),
             scopes: Shared::new(SharedKind::Scope, parse_entries(&sections.get(SCOPES)?)?),
             traces: parse_traces(&sections.get(TRACES)?, &sections.get(TRACE_STARTS)?)?,
             row_groups: parse_row_groups(&sections.get(ROW_GROUPS)?)?,
@@ -361,7 +360,18 @@ impl<'a> Sections<'a> {
         }
     }
 
+    /// Returns a section that every index has, unpacked.
     fn get(&self, kind: u32) -> Result<Bytes> {
+        self.packed(kind)?.unpack()
+    }
+
+    /// Returns a section that every index has.
+    fn packed(&self, kind: u32) -> Result<PackedSection<'a>> {
+        self.find(kind)?.ok_or_else(|| damaged(&format!("section {kind} is missing")))
+    }
+
+    /// Returns a section, or None if the index lacks it.
+    fn find(&self, kind: u32) -> Result<Option<PackedSection<'a>>> {
         for entry in (0..self.count).map(|at| HEADER_BYTES + at * ENTRY_BYTES) {
             if u32_at(self.bytes, entry)? != kind {
                 continue;
@@ -382,10 +392,23 @@ impl<'a> Sections<'a> {
             if crc32fast::hash(packed) != checksum || raw_length > SECTION_BYTES_MAX {
                 return Err(damaged(&format!("section {kind} has a wrong checksum")));
             }
-            return decompressed(packed, raw_length as usize)
-                .map_err(|e| damaged(&format!("section {kind}")).with_source(e));
+            return Ok(Some(PackedSection { kind, packed, raw_length: raw_length as usize }));
         }
-        Err(damaged(&format!("section {kind} is missing")))
+        Ok(None)
+    }
+}
+
+/// A section whose checksum is right.
+struct PackedSection<'a> {
+    kind: u32,
+    packed: &'a [u8],
+    raw_length: usize,
+}
+
+impl PackedSection<'_> {
+    fn unpack(self) -> Result<Bytes> {
+        decompressed(self.packed, self.raw_length)
+            .map_err(|e| damaged(&format!("section {}", self.kind)).with_source(e))
     }
 }
 
@@ -427,7 +450,23 @@ fn parse_deltas(mut bytes: &[u8], count: usize) -> Result<Vec<i64>> {
 
 /// Parses a table of resources or scopes. Entries that another open block has too are shared.
 fn parse_entries(bytes: &[u8]) -> Result<Vec<Arc<[u8]>>> {
-    Ok(parse_strings(bytes)?.into_iter().map(|entry| ENTRIES.intern(entry)).collect())
+    Ok(entries::shared(&parse_strings(bytes)?))
+}
+
+/// Returns the resources. Their table is unpacked only if open blocks lack one of them.
+fn parse_resources(sections: &Sections<'_>) -> Result<Vec<Arc<[u8]>>> {
+    // Check the table in any case. Otherwise damage would show in some processes and not in others.
+    let table = sections.packed(RESOURCES)?;
+    let Some(digests) = sections.find(RESOURCE_DIGESTS)? else {
+        return parse_entries(&table.unpack()?);
+    };
+    let digests = digests.unpack()?;
+    if let Some(known) = entries::known(&digests) {
+        return Ok(known);
+    }
+    let resources = parse_entries(&table.unpack()?)?;
+    entries::remember(&resources, &digests)?;
+    Ok(resources)
 }
 
 fn parse_strings(mut bytes: &[u8]) -> Result<Vec<&[u8]>> {
@@ -553,6 +592,22 @@ mod tests {
         let bytes = sample().write().unwrap();
         let [one, other] = [(); 2].map(|()| BlockIndex::parse(&bytes).unwrap().resources);
         assert!(Arc::ptr_eq(&one.entries()[0], &other.entries()[0]));
+    }
+
+    #[test]
+    fn known_resources_are_found_by_their_digests() {
+        let resources = vec![Arc::from(&b"\x12\x07digests"[..])];
+        let digests = entries::digests(&resources).unwrap();
+        let parsed = |table: Vec<u8>, digests: Option<&Vec<u8>>| {
+            let digests = digests.map(|digests| (RESOURCE_DIGESTS, digests.clone()));
+            let sections: Vec<_> = [(RESOURCES, table)].into_iter().chain(digests).collect();
+            parse_resources(&Sections::parse(&write_sections(&sections).unwrap()).unwrap())
+        };
+        let (table, unreadable) = (strings(resources.iter().map(|entry| &**entry)), vec![0x80]);
+        assert!(parsed(unreadable.clone(), Some(&digests)).is_err());
+        assert_eq!(parsed(table.clone(), None).unwrap(), resources, "an older block");
+        let open = parsed(table, Some(&digests)).unwrap();
+        assert_eq!(parsed(unreadable, Some(&digests)).unwrap(), open, "the table is not unpacked");
     }
 
     #[test]

@@ -10,6 +10,7 @@
 //! | [`reader`] | fetches columns of row groups and decodes them |
 //! | `footer` | the parsed footer; blocks with the same columns share their schemas |
 //! | [`index`] | the `index` object: resources, scopes, rows of traces, row groups |
+//! | `entries` | shares resources and scopes between open blocks |
 //! | [`bloom`] | the `bloom-N` objects: which traces a block may have |
 //! | `row_group` | the columns of a fetched row group as one batch |
 //! | `pages` | decompresses the pages of a row group |
@@ -17,6 +18,7 @@
 
 pub mod bloom;
 pub mod decode;
+mod entries;
 mod footer;
 pub mod index;
 mod pages;

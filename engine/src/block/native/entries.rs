@@ -1,0 +1,98 @@
+//! Shares resources and scopes between all open blocks.
+//!
+//! The resources of a tenant are nearly the same in each block, and are the largest part of the
+//! index of a small block. So the index also has a digest of each resource. If open blocks have
+//! all these resources already, the table is not unpacked at all.
+
+use std::sync::{Arc, LazyLock};
+
+use ring::digest::{SHA256, digest};
+
+use crate::{
+    error::{Error, Result},
+    memory::interner::Interner,
+};
+
+/// A digest is this many bytes from the start of an entry's SHA-256. The hash must be
+/// cryptographic, because the blocks of all tenants share their entries.
+const DIGEST_BYTES: usize = 16;
+/// A larger table gets no digests. Only large blocks have one, and they are opened seldom.
+const DIGESTS_MAX: usize = 2048;
+
+static BY_CONTENT: LazyLock<Interner<[u8]>> = LazyLock::new(Interner::default);
+static BY_DIGEST: LazyLock<Interner<[u8]>> = LazyLock::new(Interner::default);
+
+fn digest_of(entry: &[u8]) -> [u8; DIGEST_BYTES] {
+    *digest(&SHA256, entry).as_ref().first_chunk().expect("SHA-256 has 32 bytes")
+}
+
+/// Returns the digests of `entries`, one after another. Returns None if there are too many.
+pub(super) fn digests(entries: &[Arc<[u8]>]) -> Option<Vec<u8>> {
+    (entries.len() <= DIGESTS_MAX)
+        .then(|| entries.iter().flat_map(|entry| digest_of(entry)).collect())
+}
+
+/// Returns the entries with these `digests`, if open blocks have all of them.
+pub(super) fn known(digests: &[u8]) -> Option<Vec<Arc<[u8]>>> {
+    let (digests, []) = digests.as_chunks::<DIGEST_BYTES>() else { return None };
+    digests.iter().map(|digest| BY_DIGEST.find_by_digest(u128::from_le_bytes(*digest))).collect()
+}
+
+/// Returns copies of `entries`. Entries that another open block has too are not copied again.
+pub(super) fn shared(entries: &[&[u8]]) -> Vec<Arc<[u8]>> {
+    entries.iter().map(|entry| BY_CONTENT.intern(entry)).collect()
+}
+
+/// Lets [`known`] find `entries` by their `digests`. Errors: `Data` if a new digest is wrong.
+pub(super) fn remember(entries: &[Arc<[u8]>], digests: &[u8]) -> Result<()> {
+    let damaged = || Error::data("index: the digests are not those of the resources");
+    if digests.len() != entries.len() * DIGEST_BYTES {
+        return Err(damaged());
+    }
+    for (entry, stored) in entries.iter().zip(digests.as_chunks::<DIGEST_BYTES>().0) {
+        let key = u128::from_le_bytes(*stored);
+        if BY_DIGEST.find_by_digest(key).is_none() {
+            // Without this check, one wrong block could change the resources of other blocks.
+            if digest_of(entry) != *stored {
+                return Err(damaged());
+            }
+            BY_DIGEST.add_by_digest(key, entry);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_digest_is_the_start_of_the_sha_256() {
+        // The first example of FIPS 180-2.
+        let expected = 0xba7816bf_8f01cfea_414140de_5dae2223u128.to_be_bytes();
+        assert_eq!(digests(&[Arc::from(&b"abc"[..])]).unwrap(), expected);
+        assert_eq!(digests(&vec![Arc::default(); DIGESTS_MAX + 1]), None);
+    }
+
+    #[test]
+    fn entries_are_known_while_a_block_has_all_of_them() {
+        let entries = shared(&[b"known: cart", b"known: checkout"]);
+        let all = digests(&entries).unwrap();
+        remember(&entries[..1], &all[..DIGEST_BYTES]).unwrap();
+        assert_eq!(known(&all), None);
+        remember(&entries, &all).unwrap();
+        assert_eq!(known(&all).as_ref(), Some(&entries));
+        assert_eq!(known(&all[..DIGEST_BYTES + 1]), None);
+        drop(entries);
+        assert_eq!(known(&all), None);
+    }
+
+    #[test]
+    fn a_wrong_digest_is_refused_and_not_remembered() {
+        let (entries, others) = (shared(&[b"wrong: cart"]), shared(&[b"wrong: checkout"]));
+        let of_others = digests(&others).unwrap();
+        assert!(remember(&entries, &of_others).is_err() && remember(&entries, &[]).is_err());
+        assert_eq!(known(&of_others), None);
+    }
+}
