@@ -483,4 +483,15 @@ fn a_new_process_finds_the_values_of_small_blocks_in_their_index() {
     let hits = server.client().metric("skein_attribute_index_hits_total").unwrap();
     assert!(hits > 45.0, "{hits} blocks");
     assert_eq!(server.client().metric("skein_attribute_index_failures_total"), Some(0.0));
+
+    // The details of traces from this many blocks are read on several CPUs.
+    let search = [window[0], window[1], ("q", "{ }"), ("limit", "100")];
+    let answer = wait(server.client().get("t", "/api/search", &search)).json();
+    let traces = answer["traces"].as_array().unwrap().iter();
+    let found = traces.map(|trace| (trace["traceID"].clone(), trace["rootTraceName"].clone()));
+    let expected = (4..=BLOCKS + 2).rev().map(|n| {
+        let id = u128::from_be_bytes([n as u8; 16]);
+        (json!(format!("{id:x}")), json!(format!("work {n:02}")))
+    });
+    assert_eq!(found.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
 }

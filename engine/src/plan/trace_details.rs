@@ -36,10 +36,11 @@ use crate::{
         ColumnNeeds, Frame,
         attributes::{ShownField, shown_fields},
     },
-    memory::{Pool, Reservation},
+    memory::Reservation,
     query::progress::{reached, with_reached},
     source::{set::SourceSet, stats::ScanMetrics},
     spans::{SpanId, schema::Column, value::key_value},
+    stop::spawned,
     traceql::{FieldRef, Intrinsic, Pipeline},
 };
 
@@ -133,47 +134,67 @@ pub fn search_results(batch: &RecordBatch) -> Result<Vec<tempo::TraceSearchMetad
 /// How many row groups are read at the same time if the store is slow to answer.
 const GROUPS_AT_ONCE: usize = 64;
 
+/// From this many row groups on, they are read on several CPUs. For fewer, starting tasks would
+/// cost more than it saves.
+const GROUPS_FOR_TASKS: usize = 32;
+
+/// The matches of one input batch, and the settings with which they are described.
+struct Matches {
+    traces: Vec<MatchedTrace>,
+    shown: Vec<ShownField>,
+    metrics: Arc<ScanMetrics>,
+    held: Reservation,
+}
+
+/// Returns the details of `traces`.
 async fn details(
     traces: Vec<MatchedTrace>,
     sources: &SourceSet,
     pipeline: &Pipeline,
-    metrics: &ScanMetrics,
-    pool: &Pool,
+    metrics: Arc<ScanMetrics>,
+    context: &TaskContext,
 ) -> Result<RecordBatch> {
+    let pool = context.memory_pool();
     let held = Reservation::new("details of traces", pool);
     held.grow(traces.iter().map(MatchedTrace::memory_bytes).sum())?;
-    let shown = shown_fields(pipeline);
     let mut by_group: BTreeMap<(u32, u32), Vec<usize>> = BTreeMap::new();
     for (at, trace) in traces.iter().enumerate() {
         by_group.entry((trace.source, trace.group)).or_default().push(at);
     }
+    let matches = Arc::new(Matches { traces, shown: shown_fields(pipeline), metrics, held });
     let opened = sources.sources().await?;
-    let mut at_once = 1;
-    let mut reading: Vec<BoxFuture<'_, Result<Described>>> = Vec::new();
+    let has_tasks = by_group.len() >= GROUPS_FOR_TASKS;
+    let mut at_once = if has_tasks { context.session_config().target_partitions() } else { 1 };
+    let mut reading: Vec<BoxFuture<'static, Result<Described>>> = Vec::new();
     for ((source, group), members) in by_group {
-        let source = &opened[source as usize];
+        let (source, matches, pool) =
+            (opened[source as usize].clone(), matches.clone(), pool.clone());
         if source.bytes_per_wait() > 0 {
-            at_once = GROUPS_AT_ONCE;
+            at_once = at_once.max(GROUPS_AT_ONCE);
         }
-        let frame = move |ranges| Frame::new(source.clone(), group as usize, Some(ranges), pool);
-        reading.push(describe_group(&traces, members, frame, &shown, metrics, &held).boxed());
+        let frame = move |ranges| Frame::new(source, group as usize, Some(ranges), &pool);
+        let describing = async move { describe_group(&matches, members, frame).await };
+        reading.push(if has_tasks { spawned(describing).boxed() } else { describing.boxed() });
     }
-    let described: Vec<Described> = stream::iter(reading).buffered(at_once).try_collect().await?;
-    let mut rows: Vec<Option<TraceRow>> = (0..traces.len()).map(|_| None).collect();
-    described.into_iter().flatten().for_each(|(at, row)| rows[at] = Some(row));
-    held.attach(to_batch(traces.iter().zip(rows.into_iter().flatten()))?)
+    let mut rows: Vec<Option<TraceRow>> = matches.traces.iter().map(|_| None).collect();
+    let mut described = stream::iter(reading).buffer_unordered(at_once);
+    while let Some(group) = described.try_next().await? {
+        group.into_iter().for_each(|(at, row)| rows[at] = Some(row));
+    }
+    let batch = to_batch(matches.traces.iter().zip(rows.into_iter().flatten()))?;
+    let held = matches.held.another();
+    drop(matches);
+    held.attach(batch)
 }
 
-/// Describes the traces at the positions `members` of `traces`. They all lie in one row group.
+/// Describes the traces at the positions `members` of `matches`. They all lie in one row group.
 /// `frame` returns a frame of some rows of this row group.
 async fn describe_group(
-    traces: &[MatchedTrace],
+    matches: &Matches,
     mut members: Vec<usize>,
     frame: impl FnOnce(Vec<Range<usize>>) -> Frame,
-    shown: &[ShownField],
-    metrics: &ScanMetrics,
-    held: &Reservation,
 ) -> Result<Described> {
+    let Matches { traces, shown, metrics, held } = matches;
     members.sort_by_key(|&at| traces[at].first_row);
     let rows_of =
         |trace: &MatchedTrace| trace.first_row as usize..(trace.first_row + trace.rows) as usize;
@@ -378,18 +399,17 @@ impl ExecutionPlan for TraceDetailsExec {
         _: usize,
         context: Arc<TaskContext>,
     ) -> DataFusionResult<SendableRecordBatchStream> {
-        let pool = context.memory_pool().clone();
         let (sources, pipeline, metrics) =
             (self.sources.clone(), Arc::new(self.pipeline.clone()), self.metrics.clone());
-        let batches = self.input.execute(0, context)?.then(move |batch| {
-            let (sources, pipeline, metrics, pool) =
-                (sources.clone(), pipeline.clone(), metrics.clone(), pool.clone());
+        let batches = self.input.execute(0, context.clone())?.then(move |batch| {
+            let (sources, pipeline, metrics, context) =
+                (sources.clone(), pipeline.clone(), metrics.clone(), context.clone());
             async move {
                 let batch = batch?;
                 let watch = Stopwatch::start();
+                let traces = matches::from_batch(&batch)?;
                 let described =
-                    details(matches::from_batch(&batch)?, &sources, &pipeline, &metrics, &pool)
-                        .await?;
+                    details(traces, &sources, &pipeline, metrics.clone(), &context).await?;
                 metrics.busy(watch.elapsed());
                 metrics.output(described.num_rows());
                 match reached(&batch) {
