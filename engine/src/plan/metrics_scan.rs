@@ -47,13 +47,15 @@ use crate::{
 /// Runs a spanset pipeline over row groups and adds each span that it keeps once to series.
 ///
 /// **Shape**: batches of [`batch::schema`] that the node above adds up. There is one batch per row
-/// group that was in the [`PartialCache`] or had its own observer, and one batch for all other row
-/// groups of a partition. If the run has a [`Pace`], the query also sends partial answers. Then the
-/// series of those other row groups come in several batches, and batches say how many of the
-/// partition's row groups are covered so far ([`row_groups_in`]). `compare()` returns one batch per
-/// partition. With a pace, empty batches come before it, so that clients see that the query is
-/// running. They say that 0 row groups are covered. **Memory**: per partition, the columns of the
-/// row groups being read, and all series.
+/// group that was in the [`PartialCache`] or had its own observer, unless its series are small, and
+/// one batch for all other row groups of a partition.
+///
+/// If the run has a [`Pace`], the query also sends partial answers. Then the series of those other
+/// row groups come in several batches, and batches say how many of the partition's row groups are
+/// covered so far ([`row_groups_in`]). `compare()` returns one batch per partition. With a pace,
+/// empty batches come before it, so that clients see that the query is running. They say that 0 row
+/// groups are covered. **Memory**: per partition, the columns of the row groups being read, and all
+/// series.
 #[derive(Debug, Clone)]
 pub struct MetricsWork {
     sources: Arc<SourceSet>,
@@ -210,9 +212,9 @@ struct Running {
 }
 
 impl Running {
-    /// Returns the next batch. If the next row group has series of its own, these are the batch.
-    /// The series of all other row groups are returned together when progress is due, and at the
-    /// end of the partition. Returns None after that.
+    /// Returns the next batch. If the next row group has many series of its own, these are the
+    /// batch. The series of all other row groups are returned together when progress is due, and at
+    /// the end of the partition. Returns None after that.
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         if self.ended {
             return Ok(None);
@@ -224,7 +226,11 @@ impl Running {
                 Observed::Series(series) if self.whole_only => {
                     self.observer.merge_compared(&series)?
                 }
-                Observed::Series(series) => return self.emit(series, watch).map(Some),
+                Observed::Series(series) => {
+                    if !self.observer.merge_if_small(&series)? {
+                        return self.emit(series, watch).map(Some);
+                    }
+                }
                 Observed::Unread(unit) => self.scan.add(unit, &mut self.observer).await?,
                 Observed::Nothing => {}
             }

@@ -411,6 +411,11 @@ impl<'a> Columns<'a> {
         (place as u32, self.exemplars[0][row], self.buckets[row])
     }
 
+    /// Returns the hash of a row's exemplar.
+    pub fn exemplar_hash(&self, row: usize) -> u64 {
+        self.exemplars[1][row]
+    }
+
     /// Returns the encoded labels of a row's exemplar.
     pub fn exemplar_labels(&self, row: usize) -> &'a [u8] {
         self.exemplar_labels.value(row)

@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
-use arrow::{buffer::BooleanBuffer, record_batch::RecordBatch};
+use arrow::{array::Array, buffer::BooleanBuffer, record_batch::RecordBatch};
 use hashbrown::HashMap;
 use skein_proto::otlp::common::v1::KeyValue;
 
 use super::{
+    batch::Columns,
     cells::{BUCKETS, BUCKETS_BYTES, Cells, bucket_of, sparse_bytes},
     chosen::{Chosen, ChosenTrace},
     codes::Codes,
@@ -45,6 +46,12 @@ const CHOSEN_BYTES: usize = 5 * size_of::<u32>();
 
 /// The estimated size of the labels of one group.
 const GROUP_BYTES: usize = 200;
+
+/// The most rows of a small batch of partial series. Hundreds of small blocks have nearly the same
+/// rows, so each partition can add them up before it sends them.
+const SMALL_BATCH_ROWS: usize = 1024;
+/// The most cells that an observer keeps for small batches. Each partition has its own copy of them.
+const SMALL_SERIES_CELLS: usize = 1 << 15;
 
 /// The conditions under which other queries can reuse the partial series of a row group.
 #[derive(Debug, Clone)]
@@ -135,6 +142,18 @@ impl Observer {
             compare::join_values((&mut self.partial, &self.distinct))?;
         }
         Ok(self.partial.take())
+    }
+
+    /// Adds partial series of the same function in the same intervals, if they are small. Returns
+    /// false if they were not added. Not for `compare()`. Errors: `Exhausted`, `Internal`.
+    pub fn merge_if_small(&mut self, series: &RecordBatch) -> Result<bool> {
+        let most = self.partial.len() + Columns::of(series)?.labels.len();
+        let is_small = series.num_rows() <= SMALL_BATCH_ROWS
+            && most.saturating_mul(self.intervals.count()) <= SMALL_SERIES_CELLS;
+        if is_small {
+            self.partial.merge_batch(series)?;
+        }
+        Ok(is_small)
     }
 
     /// Adds partial series of the same `compare()` in the same intervals. Errors: `Exhausted` for

@@ -3,13 +3,16 @@
 //! one row, and repeated byte strings are stored once.
 
 use arrow::{
-    array::{Array, ArrayRef, UInt32Array},
+    array::{Array, ArrayRef, AsArray, UInt32Array},
     compute::{cast, take},
     datatypes::{DataType, SchemaRef},
     record_batch::{RecordBatch, RecordBatchOptions},
 };
 
 use crate::error::Result;
+
+/// Byte strings of at most this total size get no dictionary, which would be no smaller.
+const FEW_BYTES: usize = 256;
 
 /// A batch in few bytes.
 #[derive(Debug)]
@@ -86,7 +89,8 @@ impl PackedColumn {
         if rows > 0 && array.slice(1, rows - 1) == array.slice(0, rows - 1) {
             return Ok(Self::One(shrunk(take(array, &UInt32Array::from(vec![0]), None)?)));
         }
-        if *array.data_type() == DataType::Binary {
+        let bytes = array.as_binary_opt::<i32>().map_or(0, |strings| strings.values().len());
+        if bytes > FEW_BYTES {
             let dictionary =
                 DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Binary));
             return Ok(Self::Distinct(shrunk(cast(array, &dictionary)?)));
@@ -148,6 +152,7 @@ mod tests {
     fn a_batch_comes_back_as_it_was() {
         for batch in [
             batch(&["a", "a", "b", "a"], &[1, 2, 1, 4], &[f64::INFINITY; 4]),
+            batch(&[&"long".repeat(FEW_BYTES), "a", "a"], &[1, 2, 3], &[0.0; 3]),
             batch(&["a", "a"], &[7, 7], &[0.0, -0.5]),
             batch(&["a"], &[7], &[1.5]),
             batch(&[], &[], &[]),

@@ -314,7 +314,9 @@ impl Partial {
         match self.is_empty() {
             // The labels of a batch are distinct, and so are its slots. So an empty set can take
             // the rows without any look-up.
-            true => self.merge_rows(batch, Self::push, Self::add_exemplar),
+            true => self.merge_rows(batch, Self::push, |partial, slot, _, candidate| {
+                partial.add_exemplar(slot, candidate()?)
+            }),
             false => self.merge_batch_by(batch, Self::place_of_key),
         }
     }
@@ -327,16 +329,18 @@ impl Partial {
         batch: &RecordBatch,
         place_of: impl FnMut(&mut Self, &[u8]) -> Result<usize>,
     ) -> Result<()> {
-        self.merge_rows(batch, place_of, |partial, slot, candidate| {
-            partial.offer(slot, candidate.hash, || Ok(candidate))
+        self.merge_rows(batch, place_of, |partial, slot, hash, candidate| {
+            partial.offer(slot, hash, candidate)
         })
     }
 
+    /// Adds the rows of a batch. `take` receives the slot and the hash of each exemplar, and a
+    /// function that builds it. Most exemplars lose against another one and are never built.
     fn merge_rows(
         &mut self,
         batch: &RecordBatch,
         mut place_of: impl FnMut(&mut Self, &[u8]) -> Result<usize>,
-        mut take: impl FnMut(&mut Self, Slot, Candidate) -> Result<()>,
+        mut take: impl FnMut(&mut Self, Slot, u64, &mut dyn FnMut() -> Result<Candidate>) -> Result<()>,
     ) -> Result<()> {
         let columns = Columns::of(batch)?;
         let mut places: Vec<Option<usize>> = vec![None; columns.labels.len()];
@@ -360,11 +364,8 @@ impl Partial {
                 self.merge_cell(&columns, row, place)?;
                 continue;
             }
-            take(
-                self,
-                columns.slot(row, place),
-                columns.exemplar(row, labels.of(columns.exemplar_labels(row))?)?,
-            )?;
+            let mut candidate = || columns.exemplar(row, labels.of(columns.exemplar_labels(row))?);
+            take(self, columns.slot(row, place), columns.exemplar_hash(row), &mut candidate)?;
         }
         Ok(())
     }
