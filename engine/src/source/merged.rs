@@ -14,7 +14,7 @@ use std::{
 
 use arrow::{
     array::{
-        Array, ArrayRef, AsArray, BooleanArray, DictionaryArray, Int32Array, ListArray,
+        Array, ArrayRef, AsArray, BooleanArray, DictionaryArray, Int32Array, Int64Array, ListArray,
         StringArray, StructArray, new_empty_array, new_null_array,
     },
     buffer::OffsetBuffer,
@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use super::{
     MemorySource, SourceRef, SpanSource,
     memory::select_rows,
-    scattered::{WantedTraces, append, merge_traces, read_ranges},
+    scattered::{HeldRows, WantedTraces, append, merge_traces, read_ranges},
     stats::ScanMetrics,
 };
 use crate::{
@@ -46,6 +46,7 @@ use crate::{
     memory::{Pool, Reservation, least_width},
     query::ScanStats,
     spans::{
+        BlockId,
         builder::SpanBuilder,
         otlp::assemble::entries,
         schema::{Column, EventColumn, RestScope, SpanSchema, link_fields},
@@ -56,10 +57,8 @@ use crate::{
 };
 
 /// The columns that are read when traces are merged. They give the order of the spans, and all
-/// columns that stay in memory are computed from them.
-const FIRST_COLUMNS: [Column; 14] = [
-    Column::TraceIdHigh,
-    Column::TraceIdLow,
+/// columns that stay in memory are computed from them. The ids of the traces come from the indexes.
+const FIRST_COLUMNS: [Column; 12] = [
     Column::SpanId,
     Column::ParentSpanId,
     Column::TraceStart,
@@ -112,6 +111,8 @@ pub struct MergedSpans {
     /// Where each span comes from: the position of its source in `parts`, and its row in this
     /// source.
     places: Vec<(u32, u32)>,
+    /// The rows of the scattered traces in each block, including the traces that are left out.
+    taken: HashMap<BlockId, Vec<Range<usize>>>,
     /// For each row group, the rows to read from each part. Computed when first needed.
     pieces: Vec<OnceLock<Pieces>>,
     /// One lock per row group. A query holds it while it reads columns of the row group, so that
@@ -182,25 +183,16 @@ impl MergedSource {
     ) -> Result<(Self, BTreeSet<u128>)> {
         let memory = Reservation::new("traces that lie in several places", pool);
         let wanted = WantedTraces::new(ids.iter().copied().collect());
-        let own: Vec<(usize, Vec<Range<usize>>)> = sources
-            .iter()
-            .map(|source| wanted.rows_in(source))
-            .enumerate()
-            .filter(|(_, ranges)| !ranges.is_empty())
-            .collect();
-        let reading: Vec<_> = own
-            .iter()
-            .map(|(at, ranges)| {
-                let (source, held) = (sources[*at].clone(), memory.another());
-                let ranges = ranges.clone();
-                spawned(async move {
-                    let metrics = ScanMetrics::default();
-                    let needs: (&[Column], &[EventColumn]) = (&FIRST_COLUMNS, &[]);
-                    let rows = read_ranges(&source, &ranges, needs, &metrics, &held).await?;
-                    Ok((rows, metrics.snapshot()))
-                })
-            })
-            .collect();
+        let (mut own, mut reading, mut taken) = (Vec::new(), Vec::new(), HashMap::new());
+        for (at, source) in sources.iter().enumerate() {
+            let traces = wanted.traces_in(source);
+            let ranges: Vec<Range<usize>> = traces.iter().map(|(_, rows)| rows.clone()).collect();
+            taken.extend(source.block().map(|block| (block.meta().id, ranges.clone())));
+            if !ranges.is_empty() {
+                reading.push(spawned(first_columns(source.clone(), traces, memory.another())));
+                own.push((at, ranges));
+            }
+        }
         let mut reading = stream::iter(reading).buffered(READS_AT_ONCE);
         let rows = own.iter().flat_map(|(_, ranges)| ranges).map(ExactSizeIterator::len).sum();
         let (mut builder, mut arrived) = (SpanBuilder::default(), Vec::with_capacity(rows));
@@ -236,6 +228,7 @@ impl MergedSource {
             parts: own.iter().map(|(at, _)| Part::new(*at, &sources[*at], &schema)).collect(),
             schema,
             places,
+            taken,
             pieces: fixed.groups.iter().map(|_| OnceLock::new()).collect(),
             turns: fixed.groups.iter().map(|_| tokio::sync::Mutex::default()).collect(),
             columns: columns.clone(),
@@ -257,6 +250,38 @@ impl MergedSource {
         self.is_cached = true;
         self.view.spans.clone()
     }
+}
+
+/// Reads the [`FIRST_COLUMNS`] of `traces`, and adds their ids. Returns one batch per row group, and
+/// the counters of reading them. Errors: those of the source, `Exhausted`.
+async fn first_columns(
+    source: SourceRef,
+    traces: Vec<(u128, Range<usize>)>,
+    memory: Reservation,
+) -> Result<(Vec<HeldRows>, ScanStats)> {
+    let (ranges, metrics): (Vec<_>, _) =
+        (traces.iter().map(|(_, rows)| rows.clone()).collect(), ScanMetrics::default());
+    let needs: (&[Column], &[EventColumn]) = (&FIRST_COLUMNS, &[]);
+    let batches = read_ranges(&source, &ranges, needs, &metrics, &memory).await?;
+    let halves = [(Column::TraceIdHigh, 64), (Column::TraceIdLow, 0)].map(|(column, shift)| {
+        let mut halves = Vec::with_capacity(ranges.iter().map(ExactSizeIterator::len).sum());
+        for (id, rows) in &traces {
+            halves.resize(halves.len() + rows.len(), (id >> shift) as i64);
+        }
+        (FieldRef::new(source.schema().field(column, &[])), Int64Array::from(halves))
+    });
+    let mut first = 0;
+    let with_ids = |(batch, held): HeldRows| {
+        let rows = batch.num_rows();
+        held.grow(rows * size_of::<u128>())?;
+        let half = |(field, all): &(FieldRef, Int64Array)| {
+            (field.clone(), Arc::new(all.slice(first, rows)) as ArrayRef)
+        };
+        let ids = halves.iter().map(half).collect();
+        first += rows;
+        Ok((with_columns(batch, ids)?, held))
+    };
+    Ok((batches.into_iter().map(with_ids).collect::<Result<_>>()?, metrics.snapshot()))
 }
 
 impl MergedSpans {
@@ -581,6 +606,10 @@ impl SpanSource for MergedSource {
             None => Ok(batch),
             Some(rows) => select_rows(&batch, rows),
         }
+    }
+
+    fn rows_taken_from(&self, block: BlockId) -> Option<&[Range<usize>]> {
+        self.view.spans.taken.get(&block).map(Vec::as_slice)
     }
 
     fn cached_number(&self) -> Option<u64> {

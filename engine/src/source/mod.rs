@@ -50,6 +50,7 @@ use crate::{
     },
     error::Result,
     spans::{
+        BlockId,
         schema::{Column, EventColumn, RestScope, SpanSchema},
         shared::Shared,
     },
@@ -121,6 +122,11 @@ pub trait SpanSource: Debug + Send + Sync {
     }
     /// Returns the block if this source is one.
     fn block(&self) -> Option<&OpenBlock> {
+        None
+    }
+    /// If this source was merged from `block` and others, returns the rows of the scattered traces
+    /// in this block, ascending, one range per trace. Returns None if they are not known.
+    fn rows_taken_from(&self, _block: BlockId) -> Option<&[Range<usize>]> {
         None
     }
     /// If this source has merged traces that later queries will read again, returns a number that

@@ -139,18 +139,19 @@ async fn rows_of_traces(
     memory: &Reservation,
 ) -> Result<Vec<HeldRows>> {
     let (columns, events) = (source.schema().columns(), source.schema().event_columns());
-    read_ranges(source, &ranges_of(ids, source), (&columns, &events), metrics, memory).await
+    let ranges: Vec<_> = searched_traces(ids, source).into_iter().map(|(_, rows)| rows).collect();
+    read_ranges(source, &ranges, (&columns, &events), metrics, memory).await
 }
 
-/// Returns the rows of the traces `ids` in `source`, one range per trace, ascending. `ids` must
-/// ascend.
-fn ranges_of(ids: &[u128], source: &SourceRef) -> Vec<Range<usize>> {
+/// Returns the id and the rows of each of the traces `ids` in `source`, in the order of the rows.
+/// `ids` must ascend.
+fn searched_traces(ids: &[u128], source: &SourceRef) -> Vec<(u128, Range<usize>)> {
     let mut own = BTreeSet::new();
     add_common(ids, source.traces().ids(), &mut own);
-    let mut ranges: Vec<Range<usize>> =
-        own.into_iter().filter_map(|id| source.traces().rows_of(id)).collect();
-    ranges.sort_by_key(|range| range.start);
-    ranges
+    let mut found: Vec<_> =
+        own.into_iter().filter_map(|id| Some((id, source.traces().rows_of(id)?))).collect();
+    found.sort_by_key(|(_, rows)| rows.start);
+    found
 }
 
 /// Traces that are looked for in many sources.
@@ -173,15 +174,19 @@ impl WantedTraces {
 
     /// Returns the rows of the traces in `source`, one range per trace, ascending.
     pub(super) fn rows_in(&self, source: &SourceRef) -> Vec<Range<usize>> {
+        self.traces_in(source).into_iter().map(|(_, rows)| rows).collect()
+    }
+
+    /// Returns the id and the rows of each of the traces in `source`, in the order of the rows.
+    pub(super) fn traces_in(&self, source: &SourceRef) -> Vec<(u128, Range<usize>)> {
         let traces = source.traces();
         if traces.ids().len() > Self::TRACES_PER_WANTED_MAX * self.ids.len() {
-            return ranges_of(&self.ids, source);
+            return searched_traces(&self.ids, source);
         }
         let hashed = self.hashed.get_or_init(|| self.ids.iter().copied().collect());
-        let mut ranges: Vec<Range<usize>> =
-            traces.all().filter(|(id, _)| hashed.contains(id)).map(|(_, rows)| rows).collect();
-        ranges.sort_unstable_by_key(|range| range.start);
-        ranges
+        let mut found: Vec<_> = traces.all().filter(|(id, _)| hashed.contains(id)).collect();
+        found.sort_unstable_by_key(|(_, rows)| rows.start);
+        found
     }
 }
 

@@ -101,6 +101,8 @@ pub struct SourceSet {
     /// The traces that blocks and live spans skip, because they are read elsewhere: `left_out` and
     /// those of merged sources. Computed when first needed.
     skipped_traces: OnceLock<WantedTraces>,
+    /// The same without the traces of the first merged source. Computed when first needed.
+    later_traces: OnceLock<WantedTraces>,
     /// The rows that each source skips. Computed when first needed.
     skipped_rows: Vec<OnceLock<Vec<Range<usize>>>>,
     /// The counters of opening the sources.
@@ -124,6 +126,7 @@ impl SourceSet {
             resolver,
             opened: OnceCell::new(),
             skipped_traces: OnceLock::new(),
+            later_traces: OnceLock::new(),
             skipped_rows,
             metrics: Arc::default(),
         }
@@ -213,12 +216,29 @@ impl SourceSet {
                 // source.
                 return traces_of(&self.names[at + 1..], &[]).rows_in(source);
             }
+            if let Some(rows) = self.rows_known_from_merging(source) {
+                return rows;
+            }
             // All merged sources stand after the blocks and live spans. So every block and live
             // source leaves out the same traces, and their list is made only once.
             let elsewhere =
                 self.skipped_traces.get_or_init(|| traces_of(&self.names, &self.left_out));
             elsewhere.rows_in(source)
         })
+    }
+
+    /// Returns the rows that a block leaves out, if the first merged source knows its share of them.
+    /// This source has by far the most traces, and each query would look for them in each block.
+    fn rows_known_from_merging(&self, source: &SourceRef) -> Option<Vec<Range<usize>>> {
+        let first = self.names.partition_point(|name| name.merged_traces().is_none());
+        let merged = self.opened.get()?.get(first)?;
+        let mut rows = merged.rows_taken_from(source.block()?.meta().id)?.to_vec();
+        let later =
+            self.later_traces.get_or_init(|| traces_of(&self.names[first + 1..], &self.left_out));
+        rows.extend(later.rows_in(source));
+        rows.sort_by_key(|range| range.start);
+        rows.dedup();
+        Some(rows)
     }
 }
 
