@@ -136,7 +136,7 @@ pub fn level_of(field: &FieldRef) -> FieldLevel {
 /// Returns the column to read for resource attribute `key`. The service name has a column of its
 /// own, which is smaller than that of resources. It can be used if all service names are texts.
 pub(super) fn resource_column(key: &str, source: &SourceRef) -> Column {
-    if key == "service.name" && source.resources().only_texts(key) {
+    if key == "service.name" && source.resources().has_text_services() {
         Column::Service
     } else {
         Column::Resource

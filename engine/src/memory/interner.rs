@@ -51,6 +51,16 @@ impl<T: ?Sized> Interner<T> {
         self.known.lock().by_hash.get(&digest)?.upgrade()
     }
 
+    /// Returns the values that were added under `digests`, if all of them are still in use.
+    pub fn find_all(&self, digests: impl ExactSizeIterator<Item = u128>) -> Option<Vec<Arc<T>>> {
+        let mut found = Vec::with_capacity(digests.len());
+        let known = self.known.lock();
+        for digest in digests {
+            found.push(known.by_hash.get(&digest)?.upgrade()?);
+        }
+        Some(found)
+    }
+
     /// Adds `value` under `key`, for as long as it is in use.
     pub fn add(&self, key: impl Hash, value: &Arc<T>) {
         self.add_by_digest(self.hasher.hash_one(key).into(), value);

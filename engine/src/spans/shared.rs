@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use skein_proto::otlp::{common::v1::InstrumentationScope, resource::v1::Resource};
 
 use super::{
-    otlp::wire::{Fields, KeyValue, write_bytes_field, write_varint},
+    otlp::wire::{AnyValue, Fields, KeyValue, write_bytes_field, write_varint},
     pool::{Pool, utf8},
     value::{Value, value_of_any},
 };
@@ -113,6 +113,7 @@ pub struct Shared {
     /// The place of the message (None if there is none) and of the schema URL in each entry.
     parts: Vec<(Option<Place>, Place)>,
     examples: OnceLock<Vec<(Box<str>, Value)>>,
+    has_text_services: OnceLock<bool>,
 }
 
 impl Shared {
@@ -153,11 +154,9 @@ impl Shared {
         if self.attributes.get().is_some() || searched.len() >= SEARCHED_KEYS_MAX {
             return None;
         }
-        let finder = Finder::new(key);
-        let values: Vec<Value> = self
-            .messages()
-            .map(|message| attribute_of(self.kind, message, (key, &finder)))
-            .collect();
+        let wanted = SearchedKey::new(key);
+        let values: Vec<Value> =
+            self.messages().map(|message| attribute_of(self.kind, message, &wanted)).collect();
         searched.insert(key.into(), values.clone());
         Some(values)
     }
@@ -232,20 +231,26 @@ impl Shared {
         })
     }
 
-    /// Returns true if at least one entry has `key` and every such entry has a single text for it.
-    /// Cost: searches all messages for the key, once. After many other keys, it reads
-    /// [`examples`](Self::examples) instead, whose first call parses all messages.
-    pub fn only_texts(&self, key: &str) -> bool {
-        if let Some(values) = self.search(key) {
-            let mut values = values.iter().filter(|value| **value != Value::Nil).peekable();
-            return values.peek().is_some()
-                && values.all(|value| matches!(value, Value::String(_)));
-        }
-        let examples = self.examples();
-        let from = examples.partition_point(|(known, _)| **known < *key);
-        let mut of_key =
-            examples[from..].iter().take_while(|(known, _)| **known == *key).peekable();
-        of_key.peek().is_some() && of_key.all(|(_, value)| matches!(value, Value::String(_)))
+    /// Returns true if at least one entry has a `service.name`, and every such entry has a single
+    /// text for it. Cost: the first call searches all messages.
+    pub fn has_text_services(&self) -> bool {
+        *self.has_text_services.get_or_init(|| {
+            let (key, mut has_text) = (SearchedKey::new("service.name"), false);
+            for message in self.messages() {
+                // Do not build the texts. The first query asks this of every block.
+                let is_text = |pair: KeyValue<'_>| match AnyValue::parse(pair.value?) {
+                    Ok(AnyValue::String(_)) => Some(true),
+                    _ => (value_of(&pair) != Value::Nil).then_some(false),
+                };
+                let mut values = key.pairs(self.kind, message).filter_map(is_text);
+                match (values.next(), values.next()) {
+                    (None, _) => {}
+                    (Some(true), None) => has_text = true,
+                    _ => return false,
+                }
+            }
+            has_text
+        })
     }
 
     /// Returns the name of every scope. Scopes without a name give an empty text.
@@ -321,18 +326,52 @@ fn value_of(pair: &KeyValue<'_>) -> Value {
     pair.value.map_or(Value::Nil, value_of_any)
 }
 
-/// Returns the value of one attribute. It is the same as in [`attributes_of`]. `finder` searches for
-/// the bytes of `key`.
-fn attribute_of(kind: SharedKind, message: &[u8], (key, finder): (&str, &Finder<'_>)) -> Value {
-    // Only a key with a replacement character can stand for bytes that are no UTF-8.
-    let is_replaced = key.contains(char::REPLACEMENT_CHARACTER);
-    // Searching the bytes is much faster than parsing, and shows after how many pairs to stop.
-    let most = if is_replaced { usize::MAX } else { finder.find_iter(message).count() };
-    let own = pairs_of(kind, message)
-        .filter(|pair| pair.key == key.as_bytes() || is_replaced && *utf8(pair.key) == *key)
-        .take(most);
-    let mut values: Vec<Value> =
-        own.map(|pair| value_of(&pair)).filter(|value| *value != Value::Nil).collect();
+/// The key of an attribute that is looked for in many messages.
+struct SearchedKey<'k> {
+    key: &'k str,
+    finder: Finder<'k>,
+    /// Only a key with a replacement character can stand for bytes that are no UTF-8.
+    is_replaced: bool,
+}
+
+impl<'k> SearchedKey<'k> {
+    fn new(key: &'k str) -> Self {
+        let is_replaced = key.contains(char::REPLACEMENT_CHARACTER);
+        Self { key, finder: Finder::new(key), is_replaced }
+    }
+
+    /// Counts the places in `message` at which the key may stand. It stands behind its length, so
+    /// the start of a longer key is no such place.
+    fn places_in(&self, message: &[u8]) -> usize {
+        // A length that is encoded in more bytes than it needs ends with zero.
+        let ends_length =
+            |&byte: &u8| self.key.len() > 127 || byte == 0 || usize::from(byte) == self.key.len();
+        let (mut from, mut places) = (1, 0);
+        while let Some(at) = message.get(from..).and_then(|rest| self.finder.find(rest)) {
+            places += usize::from(ends_length(&message[from + at - 1]));
+            from += at + 1;
+        }
+        places
+    }
+
+    /// Returns the attributes of `message` that have this key.
+    fn pairs<'m>(&self, kind: SharedKind, message: &'m [u8]) -> impl Iterator<Item = KeyValue<'m>> {
+        let Self { key, is_replaced, .. } = *self;
+        // Searching the bytes is much faster than parsing, and shows after how many pairs to stop.
+        // An empty key may be left out of a message.
+        let most = if is_replaced || key.is_empty() { usize::MAX } else { self.places_in(message) };
+        pairs_of(kind, message)
+            .filter(move |pair| {
+                pair.key == key.as_bytes() || is_replaced && *utf8(pair.key) == *key
+            })
+            .take(most)
+    }
+}
+
+/// Returns the value of one attribute. It is the same as in [`attributes_of`].
+fn attribute_of(kind: SharedKind, message: &[u8], key: &SearchedKey<'_>) -> Value {
+    let values = key.pairs(kind, message).map(|pair| value_of(&pair));
+    let mut values: Vec<Value> = values.filter(|value| *value != Value::Nil).collect();
     match values.len() {
         0 => Value::Nil,
         1 => values.swap_remove(0),
@@ -371,7 +410,10 @@ fn scope_names(message: &[u8]) -> (Value, Value) {
 #[cfg(test)]
 mod tests {
     use prost::Message;
-    use skein_proto::otlp::common::v1::{AnyValue, KeyValue, any_value::Value::*};
+    use skein_proto::otlp::common::v1::{
+        AnyValue, KeyValue,
+        any_value::{self, Value::*},
+    };
 
     use super::*;
 
@@ -383,10 +425,12 @@ mod tests {
             ..Default::default()
         };
         let text = |text: &str| Some(StringValue(text.into()));
+        let long = "a".repeat(200);
         let entries = [
             vec![pair("a", text("x")), pair("b", Some(IntValue(1)))],
             vec![pair("a", text("x")), pair("a", text("y")), pair("b", None)],
             vec![pair("a", None), pair("b", Some(IntValue(2))), pair("a", text("z"))],
+            vec![pair("ab", text("a")), pair("", text("x")), pair(&long, text("x"))],
             vec![],
         ];
         let entries = entries.into_iter().map(|attributes| {
@@ -396,8 +440,8 @@ mod tests {
             Arc::from(entry)
         });
         let table = Shared::new(SharedKind::Resource, entries.collect());
-        for key in ["a", "b", "c"] {
-            let (searched, only_texts) = (table.search(key), table.only_texts(key));
+        for key in ["a", "b", "c", "ab", "", &long] {
+            let searched = table.search(key);
             assert!(searched.is_some(), "{key}");
             let parsed: Vec<Value> = (0..table.len())
                 .map(|id| {
@@ -406,10 +450,12 @@ mod tests {
                 .map(|attributes| attributes.get(key).cloned().unwrap_or(Value::Nil))
                 .collect();
             assert_eq!(searched, Some(parsed), "{key}");
-            assert!(!only_texts, "{key}");
         }
         (0..100).for_each(|_| drop(table.values_of("a")));
-        assert_eq!(table.keys().iter().map(|key| &**key).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(
+            table.keys().iter().map(|key| &**key).collect::<Vec<_>>(),
+            ["", "a", &long, "ab", "b"]
+        );
         assert!(!table.examples().is_empty());
         assert!(table.attributes.get().is_none(), "usual questions keep no parsed attributes");
 
@@ -417,6 +463,30 @@ mod tests {
         (0..=SEARCHED_KEYS_MAX).for_each(|key| drop(table.values_of(&key.to_string())));
         assert!(table.attributes.get().is_some(), "after many keys, all attributes are parsed");
         assert_eq!(table.values_of("b")[2], Value::Int(2));
-        assert!(!table.only_texts("a") && !table.only_texts("b"));
+    }
+
+    #[test]
+    fn services_are_texts_if_each_has_one_text() {
+        let are_texts = |entries: &[&[Option<any_value::Value>]]| {
+            let mut table = SharedTable::new(SharedKind::Resource);
+            for values in entries {
+                let pair = |key: &str, value| KeyValue {
+                    key: key.into(),
+                    value: Some(AnyValue { value }),
+                    ..Default::default()
+                };
+                let other = pair("old.service.name", Some(IntValue(1)));
+                let own = values.iter().map(|value| pair("service.name", value.clone()));
+                let attributes = [other].into_iter().chain(own).collect();
+                let resource = Resource { attributes, ..Default::default() };
+                table.intern(Some(&resource.encode_to_vec()), b"");
+            }
+            table.snapshot().has_text_services()
+        };
+        let text = || Some(StringValue("cart".into()));
+        assert!(are_texts(&[&[text()], &[], &[None], &[None, text()]]));
+        assert!(!are_texts(&[&[], &[None]]));
+        assert!(!are_texts(&[&[text()], &[Some(IntValue(1))]]));
+        assert!(!are_texts(&[&[text(), text()]]));
     }
 }

@@ -35,7 +35,7 @@ pub(super) fn digests(entries: &[Arc<[u8]>]) -> Option<Vec<u8>> {
 /// Returns the entries with these `digests`, if open blocks have all of them.
 pub(super) fn known(digests: &[u8]) -> Option<Vec<Arc<[u8]>>> {
     let (digests, []) = digests.as_chunks::<DIGEST_BYTES>() else { return None };
-    digests.iter().map(|digest| BY_DIGEST.find_by_digest(u128::from_le_bytes(*digest))).collect()
+    BY_DIGEST.find_all(digests.iter().copied().map(u128::from_le_bytes))
 }
 
 /// Returns copies of `entries`. Entries that another open block has too are not copied again.

@@ -194,11 +194,6 @@ impl BlockReader {
         FetchedColumns::new((&self.footer.metadata, self.footer.arrow_schema()), group, rows, input)
     }
 
-    /// Returns the number of the leaf column of `column`, which must not be a column of lists.
-    fn leaf_of(&self, column: Column) -> Option<usize> {
-        self.footer.leaf(self.schema().field(column, &[]).name(), "")
-    }
-
     /// Returns those of `columns` that must be read from the file.
     fn in_file(&self, columns: &[Column]) -> Vec<Column> {
         let in_index =
@@ -235,7 +230,7 @@ impl BlockReader {
     fn presences_of(&self, columns: &[Column]) -> Vec<(Field, usize)> {
         let presence = |&column: &Column| match column {
             Column::Presence(at) => {
-                Some((self.schema().field(column, &[]), self.leaf_of(Column::Attribute(at))?))
+                Some((self.schema().field(column, &[]), self.footer.leaf(Column::Attribute(at))?))
             }
             _ => None,
         };
@@ -296,16 +291,18 @@ impl BlockReader {
                 Column::Events => {
                     let parts = self.schema().event_fields(events);
                     leaves.extend(
-                        parts.iter().filter_map(|part| self.footer.leaf("events", part.name())),
+                        parts
+                            .iter()
+                            .filter_map(|part| self.footer.leaf_within(column, part.name())),
                     );
                 }
                 Column::Links => leaves.extend(
                     ["trace_id_high", "trace_id_low", "span_id", "other"]
                         .iter()
-                        .filter_map(|part| self.footer.leaf("links", part)),
+                        .filter_map(|part| self.footer.leaf_within(column, part)),
                 ),
                 Column::Presence(_) => {}
-                _ => leaves.extend(self.leaf_of(column)),
+                _ => leaves.extend(self.footer.leaf(column)),
             }
         }
         leaves.sort_unstable();
@@ -336,7 +333,7 @@ impl BlockReader {
     /// Returns the smallest and the largest number in an integer column of row group `group`,
     /// according to its statistics. Returns None if there are no statistics.
     pub fn int_range(&self, group: usize, column: Column) -> Option<RangeInclusive<i64>> {
-        let leaf = self.leaf_of(column)?;
+        let leaf = self.footer.leaf(column)?;
         match self.footer.metadata.row_group(group).columns()[leaf].statistics()? {
             Statistics::Int32(numbers) => {
                 Some(i64::from(*numbers.min_opt()?)..=i64::from(*numbers.max_opt()?))
@@ -357,7 +354,7 @@ impl BlockReader {
         column: Column,
         text: &str,
     ) -> Result<(bool, u64)> {
-        let Some(leaf) = self.leaf_of(column) else { return Ok((false, 0)) };
+        let Some(leaf) = self.footer.leaf(column) else { return Ok((false, 0)) };
         let chunk = &self.footer.metadata.row_group(group).columns()[leaf];
         if let Some(statistics) = chunk.statistics()
             && statistics.null_count_opt().is_some_and(|nulls| nulls == chunk.num_values() as u64)
@@ -388,7 +385,7 @@ impl BlockReader {
         group: usize,
         column: Column,
     ) -> Result<Option<(StringArray, u64)>> {
-        let Some(leaf) = self.leaf_of(column) else { return Ok(None) };
+        let Some(leaf) = self.footer.leaf(column) else { return Ok(None) };
         let chunk = self.footer.metadata.row_group(group).column(leaf);
         let is_code =
             |encoding| matches!(encoding, Encoding::RLE_DICTIONARY | Encoding::PLAIN_DICTIONARY);

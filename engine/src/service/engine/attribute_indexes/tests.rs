@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use object_store::{ObjectStore, memory::InMemory};
+use object_store::memory::InMemory;
 use prost::Message;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use skein_proto::otlp::{
