@@ -220,6 +220,12 @@ impl Running {
             return Ok(None);
         }
         let watch = Stopwatch::start();
+        // Batches have no mark while the observer has series. If only large batches follow, there
+        // would be no progress until the end.
+        let is_waiting = !self.whole_only && !self.observer.is_empty();
+        if is_waiting && self.timer.as_mut().is_some_and(|timer| timer.is_due_if(true)) {
+            return self.output(watch).map(Some);
+        }
         while let Some(observed) = self.next_row_group().await? {
             self.observed += 1;
             match observed {

@@ -294,7 +294,8 @@ impl MergedSpans {
 
     /// Estimates the memory of the spans without the columns in the cache.
     pub fn memory_bytes(&self) -> usize {
-        self.places.len() * SPAN_BYTES
+        let taken = self.taken.values().map(|rows| size_of_val(&**rows)).sum::<usize>();
+        self.places.len() * SPAN_BYTES + self.taken.allocation_size() + taken
     }
 
     /// Divides `columns` into those in memory and those that are read from the parts. Columns that

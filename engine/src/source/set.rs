@@ -77,7 +77,7 @@ pub trait SourceResolver: std::fmt::Debug + Send + Sync {
     /// version of live spans is gone. Then a new plan may succeed.
     async fn resolve(&self, tenant: &TenantId, names: &[SourceName]) -> Result<Vec<SourceRef>>;
 
-    /// Returns results that this process caches for the blocks it opens, such as partial series.
+    /// Returns results that this process caches for the sources it opens, such as partial series.
     /// The scan that stores the results knows their type. Returns None if nothing is cached.
     fn result_cache(&self) -> Option<&(dyn Any + Send + Sync)> {
         None
@@ -101,7 +101,7 @@ pub struct SourceSet {
     /// The traces that blocks and live spans skip, because they are read elsewhere: `left_out` and
     /// those of merged sources. Computed when first needed.
     skipped_traces: OnceLock<WantedTraces>,
-    /// The same without the traces of the first merged source. Computed when first needed.
+    /// `skipped_traces` without the traces of the first merged source. Computed when first needed.
     later_traces: OnceLock<WantedTraces>,
     /// The rows that each source skips. Computed when first needed.
     skipped_rows: Vec<OnceLock<Vec<Range<usize>>>>,
@@ -227,8 +227,9 @@ impl SourceSet {
         })
     }
 
-    /// Returns the rows that a block leaves out, if the first merged source knows its share of them.
-    /// This source has by far the most traces, and each query would look for them in each block.
+    /// Returns the rows that a block leaves out, using the rows that the first merged source has
+    /// recorded. This saves a search for its many traces in each block. Returns None if it has no
+    /// record of this block.
     fn rows_known_from_merging(&self, source: &SourceRef) -> Option<Vec<Range<usize>>> {
         let first = self.names.partition_point(|name| name.merged_traces().is_none());
         let merged = self.opened.get()?.get(first)?;

@@ -340,8 +340,8 @@ impl<'k> SearchedKey<'k> {
         Self { key, finder: Finder::new(key), is_replaced }
     }
 
-    /// Counts the places in `message` at which the key may stand. It stands behind its length, so
-    /// the start of a longer key is no such place.
+    /// Counts the possible positions of the key in `message`. A key follows its length, so the
+    /// start of a longer key does not count.
     fn places_in(&self, message: &[u8]) -> usize {
         // A length that is encoded in more bytes than it needs ends with zero.
         let ends_length =

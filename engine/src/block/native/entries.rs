@@ -16,7 +16,7 @@ use crate::{
 /// A digest is this many bytes from the start of an entry's SHA-256. The hash must be
 /// cryptographic, because the blocks of all tenants share their entries.
 const DIGEST_BYTES: usize = 16;
-/// A larger table gets no digests. Only large blocks have one, and they are opened seldom.
+/// A larger table gets no digests. Only large blocks have such a table, and they are rarely opened.
 const DIGESTS_MAX: usize = 2048;
 
 static BY_CONTENT: LazyLock<Interner<[u8]>> = LazyLock::new(Interner::default);

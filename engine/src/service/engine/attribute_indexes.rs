@@ -32,8 +32,8 @@ use crate::{
 
 /// Larger blocks are not indexed. Reading them whole would cost more than queries save.
 const BLOCK_BYTES_MAX: u64 = 1 << 20;
-/// A query opens this many blocks as quickly as one. So a tenant with no more small blocks has no
-/// index, and an index may lack this many.
+/// A query opens this many blocks as quickly as one. So a tenant with at most this many small
+/// blocks has no index, and an index may lack this many.
 const FEW_BLOCKS: usize = 50;
 /// The memory for the indexes of all tenants.
 const CACHE_BYTES: u64 = 128 << 20;
@@ -225,24 +225,23 @@ impl Core {
         }
         // If this process may not write to the store, its own index has more blocks.
         let own = indexes.cache.get(tenant).filter(|own| missing(&ids(own)) < missing(&in_store));
-        let index = self.updated(own.map_or(stored, Arc::unwrap_or_clone), blocks).await?;
+        let index = own.map_or(stored, Arc::unwrap_or_clone);
+        let (known, mut update) = (ids(&index), Update::keeping(index, &wanted));
+        let new = blocks.into_iter().filter(|block| !known.contains(&block.id)).collect();
+        // After an error, keep the blocks so far. Otherwise each pass would fetch them all again.
+        let added = self.add_to_index(&mut update, new).await;
+        let index = update.finish();
         let bytes = index.write()?;
         keep(index);
-        tracing::debug!(%tenant, blocks = wanted.len(), bytes = bytes.len(), "writing the attribute index");
+        tracing::debug!(%tenant, bytes = bytes.len(), "writing the attribute index");
         let written = self.store.put(&path, bytes.into()).await;
-        written.map(drop).map_err(|e| Error::from(e).context(format!("writing {path}")))
+        written.map_err(|e| Error::from(e).context(format!("writing {path}")))?;
+        added
     }
 
-    /// Returns `index` with exactly the blocks `blocks`. Cost: one request per new block. Errors:
-    /// those of the store, `Exhausted`.
-    async fn updated(
-        &self,
-        index: AttributeIndex,
-        mut blocks: Vec<Arc<BlockMeta>>,
-    ) -> Result<AttributeIndex> {
-        let known = index.slots();
-        let mut update = Update::keeping(index, &blocks.iter().map(|block| block.id).collect());
-        blocks.retain(|block| !known.contains_key(&block.id));
+    /// Adds `blocks` to an index, up to the first error. Cost: one request per block. Errors: those
+    /// of the store, `Exhausted`.
+    async fn add_to_index(&self, update: &mut Update, blocks: Vec<Arc<BlockMeta>>) -> Result<()> {
         // Do not use the cache of open blocks. Reading all attributes makes an open block several
         // times larger, and would push out the blocks that queries need.
         let open = |meta: Arc<BlockMeta>| {
@@ -267,7 +266,7 @@ impl Core {
             // Blocks in memory never wait, so let queries have the thread in between.
             tokio::task::yield_now().await;
         }
-        Ok(update.finish())
+        Ok(())
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
         gather::OrderedSpans,
         schema::ColumnPolicy,
     },
-    store::slow::{Delay, SlowStore},
+    store::slow::{Delay, Faults, SlowStore},
     time::Window,
 };
 
@@ -274,6 +274,18 @@ async fn an_index_follows_blocks_that_come_and_go() {
     assert_eq!(world.requests_for("span.route", None).await, 1);
     world.check_answers().await;
     assert_eq!([world.update(&other, false).await, world.update(&other, true).await], [1, 1]);
+}
+
+#[tokio::test]
+async fn an_index_is_completed_although_many_requests_fail() {
+    let world = World::new().await;
+    let engine = world.engine();
+    world.store.set_faults(Faults { refused: 0.2, ..Faults::default() });
+    for _ in 0..100 {
+        world.update(&engine, true).await;
+    }
+    world.store.set_faults(Faults::default());
+    assert_eq!(world.requests_for("span.route", None).await, 1);
 }
 
 #[tokio::test]
