@@ -69,7 +69,7 @@ fn head_of(footer: &[u8], rows: i64) -> &[u8] {
     let mut next = vec![0x16];
     write_varint(&mut next, (rows << 1 ^ rows >> 63) as u64);
     next.push(0x19);
-    // The same bytes may occur within the schema, so check that all of it is there.
+    // These bytes may also occur inside the schema. So check that the head has the whole schema.
     let head = memmem::find(footer, &next).map(|end| &footer[..end]);
     head.filter(|head| ParquetMetaDataReader::decode_schema(head).is_ok()).unwrap_or(footer)
 }
