@@ -15,14 +15,16 @@ use arrow::{
 use super::{
     TraceId,
     attributes::AttributeTable,
-    builder::{ODD_PARENT_IS_ZERO, ODD_STATUS_IS_EMPTY, SpanBuilder, SpanFields},
-    columns::AttributeType,
+    builder::SpanBuilder,
+    columns::{AttributeType, BytesColumn},
     otlp::{
         assemble::entries,
         wire::{Fields, KeyValue},
     },
+    pool::Pool,
     read::{Texts, Typed, binary_opt, ints, list_items, list_opt, small_ints, texts},
     schema::{AttributeField, RARE, SpanSchema},
+    set::SpanChunk,
     shared::Shared,
 };
 use crate::error::{Error, Result};
@@ -84,66 +86,90 @@ impl SpanBuilder {
             &schema.attributes,
             "span_attributes_rest",
         )?;
-        let (high, low, span_id) =
-            (ints(batch, "trace_id_high")?, ints(batch, "trace_id_low")?, ints(batch, "span_id")?);
-        let (trace_start, offset, duration) = (
-            ints(batch, "trace_start_unix_nano")?,
-            ints(batch, "start_offset_nanos")?,
-            ints(batch, "duration_nanos")?,
-        );
-        let (kind, status) = (small_ints(batch, "kind")?, small_ints(batch, "status_code")?);
-        let (resource, scope) = (small_ints(batch, "resource_id")?, small_ints(batch, "scope_id")?);
-        let (name, message) = (texts(batch, "name")?, texts(batch, "status_message")?);
-        let trace_state = batch.column_by_name("trace_state").map(Texts::of).transpose()?;
-        let rare = RARE.map(|(_, _, name)| batch.column_by_name(name).map(|_| ints(batch, name)));
-        let mut rare_columns = Vec::with_capacity(rare.len());
-        for column in rare {
-            rare_columns.push(column.transpose()?);
-        }
-        let rare = |at: usize, row: usize| {
-            rare_columns[at]
-                .filter(|values| values.is_valid(row))
-                .map_or(0, |values| values.value(row))
-        };
-        let events = EventAppender::new(batch)?;
-        let links = LinkAppender::new(batch)?;
-        for (row, parent) in parents.iter().enumerate() {
-            let start = trace_start.value(row).wrapping_add(offset.value(row));
-            let oddities = rare(4, row);
-            let fields = SpanFields {
-                repeats_trace_id: false,
-                trace_id: TraceId::from_halves(high.value(row), low.value(row)).0,
-                span_id: span_id.value(row).to_be_bytes(),
-                parent_span_id: parent.to_be_bytes(),
-                parent_is_zero: oddities & ODD_PARENT_IS_ZERO != 0,
-                start_unix_nano: start as u64,
-                end_unix_nano: (start as u64).wrapping_add(duration.value(row) as u64),
-                name: name.get(row).unwrap_or_default().as_bytes(),
-                kind: kind.value(row),
-                trace_state: trace_state
-                    .as_ref()
-                    .and_then(|texts| texts.get(row))
-                    .unwrap_or_default()
-                    .as_bytes(),
-                flags: rare(0, row) as u32,
-                status_code: status.value(row),
-                status_message: message.get(row).unwrap_or_default().as_bytes(),
-                has_empty_status: oddities & ODD_STATUS_IS_EMPTY != 0,
-                dropped_attributes: rare(1, row) as u32,
-                dropped_events: rare(2, row) as u32,
-                dropped_links: rare(3, row) as u32,
-                wire_bytes,
-            };
+        self.append_dense(batch, (resources, scopes), parents, wire_bytes)?;
+        append_sparse(&mut self.head, base, batch)?;
+        let (events, links) = (EventAppender::new(batch)?, LinkAppender::new(batch)?);
+        // Events and links belong to the first row that has no span id yet. So the ids come last.
+        for (row, &span_id) in ints(batch, "span_id")?.values().iter().enumerate() {
+            let start = self.head.start_unix_nano[base as usize + row];
             events.append(self, row, start)?;
             links.append(self, row);
-            self.push_fields(
-                shared(resources, resource.value(row))?,
-                shared(scopes, scope.value(row))?,
-                &fields,
-            );
+            self.head.span_id.push(span_id);
         }
+        let (rows, bytes) = (batch.num_rows(), batch.num_rows() * wire_bytes);
+        self.spans += rows;
+        self.version += rows as u64;
+        self.wire_bytes += bytes as u64;
+        self.head_bytes += bytes;
         events.append_attributes(self, schema)
     }
+
+    /// Appends the columns that have a value for every span, except the span ids.
+    fn append_dense(
+        &mut self,
+        batch: &RecordBatch,
+        (resources, scopes): (&[Option<u32>], &[Option<u32>]),
+        parents: &[i64],
+        wire_bytes: usize,
+    ) -> Result<()> {
+        let long = |name| ints(batch, name).map(|column| &column.values()[..]);
+        let short = |name| small_ints(batch, name).map(|column| &column.values()[..]);
+        let (head, traces) = (&mut self.head, &mut self.traces);
+        let (high, low) = (long("trace_id_high")?, long("trace_id_low")?);
+        let number = |(&high, &low)| traces.number(TraceId::from_halves(high, low));
+        head.trace.extend(high.iter().zip(low).map(number));
+        head.trace_id_high.extend_from_slice(high);
+        head.trace_id_low.extend_from_slice(low);
+        head.parent_span_id.extend_from_slice(parents);
+        let starts = long("trace_start_unix_nano")?.iter().zip(long("start_offset_nanos")?);
+        head.start_unix_nano.extend(starts.map(|(start, offset)| start.wrapping_add(*offset)));
+        head.duration_nanos.extend_from_slice(long("duration_nanos")?);
+        head.kind.extend_from_slice(short("kind")?);
+        head.status_code.extend_from_slice(short("status_code")?);
+        for (&resource, &scope) in short("resource_id")?.iter().zip(short("scope_id")?) {
+            head.resource.push(shared(resources, resource)?);
+            head.scope.push(shared(scopes, scope)?);
+        }
+        head.wire_bytes.resize(head.trace.len(), u32::try_from(wire_bytes).unwrap_or(u32::MAX));
+        append_names(&mut head.name, &mut self.names, &texts(batch, "name")?, batch.num_rows());
+        Ok(())
+    }
+}
+
+/// Appends the number in `pool` of each of the `rows` names. A missing name is empty.
+fn append_names(numbers: &mut Vec<u32>, pool: &mut Pool, names: &Texts, rows: usize) {
+    let mut intern = |row: usize| pool.intern(names.get(row).unwrap_or_default().as_bytes());
+    match names {
+        Texts::Dictionary(dictionary, values) if dictionary.null_count() == 0 => {
+            let mut known = vec![None; values.len()];
+            let number = |(row, &key)| *known[key as usize].get_or_insert_with(|| intern(row));
+            numbers.extend(dictionary.keys().values().iter().enumerate().map(number));
+        }
+        _ => numbers.extend((0..rows).map(intern)),
+    }
+}
+
+/// Appends the fixed columns that most spans lack. Row `i` of the batch becomes row `base + i`.
+fn append_sparse(head: &mut SpanChunk, base: u32, batch: &RecordBatch) -> Result<()> {
+    for (_, rare, name) in
+        RARE.into_iter().filter(|(.., name)| batch.column_by_name(name).is_some())
+    {
+        for (value, row) in ints(batch, name)?.iter().zip(base..) {
+            head.rare[rare as usize].push_nonzero(row, value.unwrap_or(0));
+        }
+    }
+    let append_texts = |column: &mut BytesColumn, texts: Texts| {
+        for row in 0..batch.num_rows() {
+            if let Some(text) = texts.get(row).filter(|text| !text.is_empty()) {
+                column.append(base + row as u32, |out| out.extend_from_slice(text.as_bytes()));
+            }
+        }
+    };
+    append_texts(&mut head.status_message, texts(batch, "status_message")?);
+    if let Some(states) = batch.column_by_name("trace_state") {
+        append_texts(&mut head.trace_state, Texts::of(states)?);
+    }
+    Ok(())
 }
 
 /// Interns those entries of `table` that `used` refers to. Returns the builder's id of each entry
@@ -213,6 +239,9 @@ fn append_attributes(
         }
     }
     let rest = binary_opt(batch, rest)?;
+    if rest.is_none() && refused.is_empty() {
+        return Ok(());
+    }
     for row in 0..batch.num_rows() {
         for (field, typed) in refused.iter().filter(|(_, typed)| typed.is_valid(row)) {
             table.push_rest_fields(

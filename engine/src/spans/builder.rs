@@ -237,13 +237,6 @@ impl SpanBuilder {
 
     /// Ends the open span.
     pub fn finish_span(&mut self, resource: u32, scope: u32, span: &SpanFields<'_>) {
-        self.push_fields(resource, scope, span);
-        self.freeze_if_full();
-    }
-
-    /// Ends the open span without freezing the chunk. Needed by callers that append attributes
-    /// column by column: the attributes of later rows are already in the newest chunk.
-    pub(super) fn push_fields(&mut self, resource: u32, scope: u32, span: &SpanFields<'_>) {
         let row = self.row();
         let id = TraceId(span.trace_id);
         let (high, low) = id.halves();
@@ -266,6 +259,7 @@ impl SpanBuilder {
         self.version += 1;
         self.wire_bytes += span.wire_bytes as u64;
         self.head_bytes += span.wire_bytes;
+        self.freeze_if_full();
     }
 
     /// Freezes the newest chunk if it has reached its limit of rows or bytes.
