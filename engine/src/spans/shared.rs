@@ -237,7 +237,7 @@ impl Shared {
         *self.has_text_services.get_or_init(|| {
             let (key, mut has_text) = (SearchedKey::new("service.name"), false);
             for message in self.messages() {
-                // Do not build the texts. The first query asks this of every block.
+                // Do not build the texts. A first query asks this of each block that stores no answer.
                 let is_text = |pair: KeyValue<'_>| match AnyValue::parse(pair.value?) {
                     Ok(AnyValue::String(_)) => Some(true),
                     _ => (value_of(&pair) != Value::Nil).then_some(false),
@@ -251,6 +251,12 @@ impl Shared {
             }
             has_text
         })
+    }
+
+    /// Sets the answer of [`has_text_services`](Self::has_text_services), if it was stored with the
+    /// table. Then the messages need not be searched.
+    pub fn set_text_services(&self, has_text_services: bool) {
+        self.has_text_services.get_or_init(|| has_text_services);
     }
 
     /// Returns the name of every scope. Scopes without a name give an empty text.

@@ -43,23 +43,27 @@ pub(super) fn shared(entries: &[&[u8]]) -> Vec<Arc<[u8]>> {
     entries.iter().map(|entry| BY_CONTENT.intern(entry)).collect()
 }
 
-/// Lets [`known`] find `entries` by their `digests`. Errors: `Data` if a new digest is wrong.
-pub(super) fn remember(entries: &[Arc<[u8]>], digests: &[u8]) -> Result<()> {
+/// Returns copies of `entries` as [`shared`] does, and lets [`known`] find them by their `digests`.
+/// Errors: `Data` if a new digest is wrong.
+pub(super) fn shared_by_digest(entries: &[&[u8]], digests: &[u8]) -> Result<Vec<Arc<[u8]>>> {
     let damaged = || Error::data("index: the digests are not those of the resources");
     if digests.len() != entries.len() * DIGEST_BYTES {
         return Err(damaged());
     }
-    for (entry, stored) in entries.iter().zip(digests.as_chunks::<DIGEST_BYTES>().0) {
+    let share = |(entry, stored): (&&[u8], &[u8; DIGEST_BYTES])| {
         let key = u128::from_le_bytes(*stored);
-        if BY_DIGEST.find_by_digest(key).is_none() {
-            // Without this check, one wrong block could change the resources of other blocks.
-            if digest_of(entry) != *stored {
-                return Err(damaged());
-            }
-            BY_DIGEST.add_by_digest(key, entry);
+        if let Some(known) = BY_DIGEST.find_by_digest(key) {
+            return Ok(known);
         }
-    }
-    Ok(())
+        // Without this check, one wrong block could change the resources of other blocks.
+        if digest_of(entry) != *stored {
+            return Err(damaged());
+        }
+        let copy = BY_CONTENT.intern(entry);
+        BY_DIGEST.add_by_digest(key, &copy);
+        Ok(copy)
+    };
+    entries.iter().zip(digests.as_chunks::<DIGEST_BYTES>().0).map(share).collect()
 }
 
 #[cfg(test)]
@@ -79,9 +83,9 @@ mod tests {
     fn entries_are_known_while_a_block_has_all_of_them() {
         let entries = shared(&[b"known: cart", b"known: checkout"]);
         let all = digests(&entries).unwrap();
-        remember(&entries[..1], &all[..DIGEST_BYTES]).unwrap();
+        shared_by_digest(&[&entries[0]], &all[..DIGEST_BYTES]).unwrap();
         assert_eq!(known(&all), None);
-        remember(&entries, &all).unwrap();
+        assert_eq!(shared_by_digest(&[&entries[0], &entries[1]], &all).unwrap(), entries);
         assert_eq!(known(&all).as_ref(), Some(&entries));
         assert_eq!(known(&all[..DIGEST_BYTES + 1]), None);
         drop(entries);
@@ -92,7 +96,8 @@ mod tests {
     fn a_wrong_digest_is_refused_and_not_remembered() {
         let (entries, others) = (shared(&[b"wrong: cart"]), shared(&[b"wrong: checkout"]));
         let of_others = digests(&others).unwrap();
-        assert!(remember(&entries, &of_others).is_err() && remember(&entries, &[]).is_err());
+        let is_refused = |digests| shared_by_digest(&[&entries[0]], digests).is_err();
+        assert!(is_refused(&of_others) && is_refused(&[]));
         assert_eq!(known(&of_others), None);
     }
 }

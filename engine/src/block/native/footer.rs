@@ -58,7 +58,8 @@ struct Layout {
 
 /// Returns the end of a footer, from the encoded Arrow schema on.
 fn tail_of(footer: &[u8]) -> &[u8] {
-    memmem::rfind(footer, ARROW_SCHEMA_META_KEY.as_bytes()).map_or(&[], |at| &footer[at..])
+    // Searching forwards is several times faster than `rfind`.
+    memmem::find_iter(footer, ARROW_SCHEMA_META_KEY).last().map_or(&[], |at| &footer[at..])
 }
 
 /// Returns the start of a footer, up to the end of the Parquet schema. The file has `rows` rows. If

@@ -44,6 +44,7 @@ const EVENT_REST_KEYS: u32 = 6;
 const LINK_KEYS: u32 = 7;
 const TRACE_STARTS: u32 = 8;
 const RESOURCE_DIGESTS: u32 = 9;
+const TEXT_SERVICES: u32 = 10;
 
 /// The rows and times of one row group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -280,6 +281,7 @@ impl BlockIndex {
             (EVENT_REST_KEYS, keys(&self.event_rest_keys)),
             (LINK_KEYS, keys(&self.link_keys)),
             (TRACE_STARTS, deltas(&self.traces.starts)),
+            (TEXT_SERVICES, vec![self.resources.has_text_services().into()]),
         ];
         let digests = entries::digests(self.resources.entries());
         sections.extend(digests.map(|digests| (RESOURCE_DIGESTS, digests)));
@@ -294,8 +296,12 @@ impl BlockIndex {
             let keys = parse_strings(&section)?.into_iter();
             Ok(keys.map(|key| String::from_utf8_lossy(key).into()).collect())
         };
+        let resources = Shared::new(SharedKind::Resource, parse_resources(&sections)?);
+        if let Some(section) = sections.find(TEXT_SERVICES)? {
+            resources.set_text_services(*section.unpack()? == [1]);
+        }
         Ok(Self {
-            resources: Shared::new(SharedKind::Resource, parse_resources(&sections)?),
+            resources,
             scopes: Shared::new(SharedKind::Scope, parse_entries(&sections.get(SCOPES)?)?),
             traces: parse_traces(&sections.get(TRACES)?, &sections.get(TRACE_STARTS)?)?,
             row_groups: parse_row_groups(&sections.get(ROW_GROUPS)?)?,
@@ -464,9 +470,7 @@ fn parse_resources(sections: &Sections<'_>) -> Result<Vec<Arc<[u8]>>> {
     if let Some(known) = entries::known(&digests) {
         return Ok(known);
     }
-    let resources = parse_entries(&table.unpack()?)?;
-    entries::remember(&resources, &digests)?;
-    Ok(resources)
+    entries::shared_by_digest(&parse_strings(&table.unpack()?)?, &digests)
 }
 
 fn parse_strings(mut bytes: &[u8]) -> Result<Vec<&[u8]>> {
