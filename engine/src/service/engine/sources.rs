@@ -215,8 +215,9 @@ impl Core {
         // A block without a copy of its index takes two connections.
         let double = metas.iter().filter(|meta| meta.index_copy_bytes == 0).count();
         let at_once = CONNECTIONS_MAX - double.min(CONNECTIONS_MAX / 2);
-        let opening = metas.iter().map(|meta| self.open(meta)).collect();
-        let mut blocks = all_in_order(opening, at_once).await?;
+        // Only `open` notices new damage in a block of Tempo.
+        let ready = |meta: &Arc<BlockMeta>| self.opened(meta).filter(|_| meta.tempo.is_none());
+        let mut blocks = known_or_else(metas, ready, |meta| self.open(meta), at_once).await?;
         // Drop the blocks that cannot be read. Otherwise the caches of scattered traces would
         // remember that such a block has no spans, even after it was restored.
         blocks.retain(|block| block.is_readable());
@@ -232,8 +233,10 @@ impl Core {
         metrics: &ScanMetrics,
     ) -> Result<Vec<Arc<BlockMeta>>> {
         let metas: Vec<_> = metas.iter().filter(|meta| !self.catalog.is_left_out(meta)).collect();
-        let asking: Vec<_> = metas.iter().map(|meta| self.may_hold(meta, id, metrics)).collect();
-        let answers = all_in_order(asking, CONNECTIONS_MAX).await?;
+        let known = |meta: &&Arc<BlockMeta>| self.may_hold(meta, id);
+        let answers =
+            known_or_else(&metas, known, |meta| self.ask_bloom(meta, id, metrics), CONNECTIONS_MAX)
+                .await?;
         Ok(metas
             .into_iter()
             .zip(answers)
@@ -242,21 +245,31 @@ impl Core {
             .collect())
     }
 
-    /// Returns false if the block certainly does not contain the trace.
-    async fn may_hold(&self, meta: &BlockMeta, id: TraceId, metrics: &ScanMetrics) -> Result<bool> {
+    /// Returns false if the block certainly does not contain the trace. Returns None if its bloom
+    /// filter must be fetched first.
+    fn may_hold(&self, meta: &BlockMeta, id: TraceId) -> Option<bool> {
         if let Some(block) = self.opened(meta) {
-            return Ok(block.index().traces.rows_of(u128::from_be_bytes(id.0)).is_some());
+            return Some(block.index().traces.rows_of(u128::from_be_bytes(id.0)).is_some());
         }
         if meta.bloom_shards == 0 {
-            return Ok(true);
+            return Some(true);
         }
         if let Some(Ok(bloom)) = meta.bloom_copy.as_ref().map(|copy| Bloom::parse(meta, copy)) {
-            return Ok(bloom.may_contain(id));
+            return Some(bloom.may_contain(id));
         }
+        let (bloom, _) = self.blooms.get(&(meta.id, Bloom::shard_of(meta, id)))?;
+        Some(bloom.may_contain(id))
+    }
+
+    /// Fetches a bloom filter of a block. Returns false if the block certainly does not contain the
+    /// trace.
+    async fn ask_bloom(
+        &self,
+        meta: &BlockMeta,
+        id: TraceId,
+        metrics: &ScanMetrics,
+    ) -> Result<bool> {
         let shard = Bloom::shard_of(meta, id);
-        if let Some((bloom, _)) = self.blooms.get(&(meta.id, shard)) {
-            return Ok(bloom.may_contain(id));
-        }
         let path = meta.object_path(&bloom_name(shard));
         let read = async {
             let bytes = self.store.get(&path).await?.bytes().await?;
@@ -419,6 +432,22 @@ async fn all_in_order<T>(
         stream::iter(numbered).buffer_unordered(at_once).try_collect().await?;
     results.sort_unstable_by_key(|(at, _)| *at);
     Ok(results.into_iter().map(|(_, result)| result).collect())
+}
+
+/// Returns a result for each of `items`, in their order. If `known` has none, runs `find`, for
+/// `at_once` items at the same time. Most results are known, and a task for each would cost more than
+/// the look-up. Errors: the first that occurs.
+async fn known_or_else<'a, I, T, F: Future<Output = Result<T>>>(
+    items: &'a [I],
+    known: impl Fn(&I) -> Option<T>,
+    find: impl Fn(&'a I) -> F,
+    at_once: usize,
+) -> Result<Vec<T>> {
+    let results: Vec<Option<T>> = items.iter().map(known).collect();
+    let missing = items.iter().zip(&results).filter(|(_, known)| known.is_none());
+    let finding: Vec<F> = missing.map(|(item, _)| find(item)).collect();
+    let mut found = all_in_order(finding, at_once).await?.into_iter();
+    Ok(results.into_iter().filter_map(|known| known.or_else(|| found.next())).collect())
 }
 
 /// Fetches the objects of a block that its readers need. Returns a store that has them in memory.
