@@ -10,6 +10,7 @@
 //! |---|---|
 //! | [`sources`] | finds and opens the sources of a query; caches opened blocks and ordered live spans |
 //! | [`merged_traces`] | merges traces that are scattered over several sources |
+//! | [`merged_portions`] | merges the traces that are scattered over blocks, in portions |
 //! | [`names`] | attribute names and values over some sources |
 //! | [`attribute_indexes`] | reads and updates the objects that have the names and values of small blocks |
 //! | [`remote`] | live spans of other processes, and those that this process lists for others |
@@ -18,6 +19,7 @@
 
 mod arrivals;
 mod attribute_indexes;
+mod merged_portions;
 mod merged_traces;
 mod names;
 mod remote;

@@ -77,7 +77,7 @@ const FIRST_COLUMNS: [Column; 12] = [
 const SPAN_BYTES: usize = 128;
 
 /// How many row groups are read at the same time.
-const READS_AT_ONCE: usize = 64;
+pub const READS_AT_ONCE: usize = 64;
 
 /// For how many keys a source remembers whether they may occur without a column.
 const REST_ANSWERS_MAX: usize = 256;
@@ -160,7 +160,8 @@ pub async fn merged_source(
     metrics: &ScanMetrics,
     pool: &Pool,
 ) -> Result<SourceRef> {
-    let (merged, left_out) = MergedSource::of(ids, sources, columns, metrics, pool).await?;
+    let (merged, left_out) =
+        MergedSource::of(ids, sources, READS_AT_ONCE, columns, metrics, pool).await?;
     if left_out.is_empty() {
         return Ok(Arc::new(merged));
     }
@@ -172,11 +173,12 @@ impl MergedSource {
     /// have several spans with the same id and start, and only their whole content tells which of
     /// them are copies. For these use [`merge_traces`].
     ///
-    /// Cost: reads the columns for the order of the spans, from all sources at the same time.
-    /// Errors: those of the sources, `Exhausted`.
+    /// Cost: reads the columns for the order of the spans, from `reads_at_once` sources at the same
+    /// time. Errors: those of the sources, `Exhausted`.
     pub async fn of(
         ids: &BTreeSet<u128>,
         sources: &[SourceRef],
+        reads_at_once: usize,
         columns: &ColumnCache,
         metrics: &ScanMetrics,
         pool: &Pool,
@@ -193,7 +195,7 @@ impl MergedSource {
                 own.push((at, ranges));
             }
         }
-        let mut reading = stream::iter(reading).buffered(READS_AT_ONCE);
+        let mut reading = stream::iter(reading).buffered(reads_at_once);
         let rows = own.iter().flat_map(|(_, ranges)| ranges).map(ExactSizeIterator::len).sum();
         let (mut builder, mut arrived) = (SpanBuilder::default(), Vec::with_capacity(rows));
         builder.announce(rows);
@@ -287,8 +289,8 @@ async fn first_columns(
 impl MergedSpans {
     /// Returns a source with these spans. It reads further columns from `sources`, which must be
     /// the sources that were merged, in the same order.
-    pub fn over(self: &Arc<Self>, sources: &[SourceRef]) -> MergedSource {
-        let view = View { spans: self.clone(), sources: sources.into() };
+    pub fn over(self: &Arc<Self>, sources: Arc<[SourceRef]>) -> MergedSource {
+        let view = View { spans: self.clone(), sources };
         MergedSource { view, is_cached: true, _memory: Reservation::default() }
     }
 
@@ -610,7 +612,7 @@ impl SpanSource for MergedSource {
     }
 
     fn rows_taken_from(&self, block: BlockId) -> Option<&[Range<usize>]> {
-        self.view.spans.taken.get(&block).map(Vec::as_slice)
+        Some(self.view.spans.taken.get(&block).map_or(&[], Vec::as_slice))
     }
 
     fn cached_number(&self) -> Option<u64> {

@@ -15,6 +15,8 @@
 //! | [`set`] | the sources of one query and their names in a plan |
 //! | [`scattered`] | finding and merging traces that lie in several sources |
 //! | [`merged`] | merged traces whose attributes are read when a query needs them |
+//! | [`portions`] | dividing scattered traces, so that they can be merged in parts |
+//! | `runs` | cutting a list of blocks into runs that stay the same while blocks come and go |
 //! | [`shares`] | dealing sources out to workers |
 //! | [`read`] | reading columns into reserved memory |
 //! | [`stats`] | the counters of a query |
@@ -25,7 +27,9 @@ pub mod changes;
 pub mod live;
 mod memory;
 pub mod merged;
+pub mod portions;
 pub mod read;
+pub(crate) mod runs;
 pub mod scattered;
 pub mod set;
 pub mod shares;
@@ -124,13 +128,13 @@ pub trait SpanSource: Debug + Send + Sync {
     fn block(&self) -> Option<&OpenBlock> {
         None
     }
-    /// If this source was merged from `block` and others, returns the rows of the scattered traces
-    /// in this block, ascending, one range per trace. Returns None if they are not known.
+    /// If this source has merged traces, returns their rows in `block`, ascending, one range per
+    /// trace. Returns None for all blocks if the source does not know such rows.
     fn rows_taken_from(&self, _block: BlockId) -> Option<&[Range<usize>]> {
         None
     }
     /// If this source has merged traces that later queries will read again, returns a number that
-    /// no other source of this process has.
+    /// no other source of this process has. In one query, such sources have no trace in common.
     fn cached_number(&self) -> Option<u64> {
         None
     }

@@ -180,7 +180,10 @@ impl WantedTraces {
     /// Returns the id and the rows of each of the traces in `source`, in the order of the rows.
     pub(super) fn traces_in(&self, source: &SourceRef) -> Vec<(u128, Range<usize>)> {
         let traces = source.traces();
-        if traces.ids().len() > Self::TRACES_PER_WANTED_MAX * self.ids.len() {
+        // There are few sources besides blocks, so the hash set would not pay off for them.
+        let is_searched = source.block().is_none()
+            || traces.ids().len() > Self::TRACES_PER_WANTED_MAX * self.ids.len();
+        if is_searched {
             return searched_traces(&self.ids, source);
         }
         let hashed = self.hashed.get_or_init(|| self.ids.iter().copied().collect());

@@ -101,7 +101,8 @@ pub struct SourceSet {
     /// The traces that blocks and live spans skip, because they are read elsewhere: `left_out` and
     /// those of merged sources. Computed when first needed.
     skipped_traces: OnceLock<WantedTraces>,
-    /// `skipped_traces` without the traces of the first merged source. Computed when first needed.
+    /// `skipped_traces` without the traces of the first merged sources, which know their rows in
+    /// each block. Computed when first needed.
     later_traces: OnceLock<WantedTraces>,
     /// The rows that each source skips. Computed when first needed.
     skipped_rows: Vec<OnceLock<Vec<Range<usize>>>>,
@@ -214,7 +215,7 @@ impl SourceSet {
             if is_merged {
                 // `left_out` is only about blocks and live spans, so do not look for it in a merged
                 // source.
-                return traces_of(&self.names[at + 1..], &[]).rows_in(source);
+                return traces_of(&self.names[self.first_overlapping(at)..], &[]).rows_in(source);
             }
             if let Some(rows) = self.rows_known_from_merging(source) {
                 return rows;
@@ -227,15 +228,25 @@ impl SourceSet {
         })
     }
 
-    /// Returns the rows that a block leaves out, using the rows that the first merged source has
-    /// recorded. This saves a search for its many traces in each block. Returns None if it has no
-    /// record of this block.
+    /// Returns the position of the first later source that may have traces of merged source `at`.
+    fn first_overlapping(&self, at: usize) -> usize {
+        let sources = self.opened.get().map_or(&[][..], |sources| &sources[at..]);
+        at + sources.iter().take_while(|source| source.cached_number().is_some()).count().max(1)
+    }
+
+    /// Returns the rows that a block leaves out, using the rows that the first merged sources have
+    /// recorded. This saves a search for their many traces in each block. Returns None if `source`
+    /// is not a block, or if the set is not open.
     fn rows_known_from_merging(&self, source: &SourceRef) -> Option<Vec<Range<usize>>> {
-        let first = self.names.partition_point(|name| name.merged_traces().is_none());
-        let merged = self.opened.get()?.get(first)?;
-        let mut rows = merged.rows_taken_from(source.block()?.meta().id)?.to_vec();
+        let (block, mut rows) = (source.block()?.meta().id, Vec::new());
+        let mut next = self.names.partition_point(|name| name.merged_traces().is_none());
+        let merged = self.opened.get()?.get(next..)?;
+        for taken in merged.iter().map_while(|merged| merged.rows_taken_from(block)) {
+            rows.extend_from_slice(taken);
+            next += 1;
+        }
         let later =
-            self.later_traces.get_or_init(|| traces_of(&self.names[first + 1..], &self.left_out));
+            self.later_traces.get_or_init(|| traces_of(&self.names[next..], &self.left_out));
         rows.extend(later.rows_in(source));
         rows.sort_by_key(|range| range.start);
         rows.dedup();
@@ -247,7 +258,8 @@ impl SourceSet {
 fn traces_of(names: &[SourceName], others: &[TraceId]) -> WantedTraces {
     let merged = names.iter().filter_map(SourceName::merged_traces).flatten();
     let mut ids: Vec<u128> = merged.chain(others).map(|id| u128::from_be_bytes(id.0)).collect();
-    ids.sort_unstable();
+    // The ids of each source ascend already. The stable sort makes use of that.
+    ids.sort();
     ids.dedup();
     WantedTraces::new(ids)
 }

@@ -4,9 +4,10 @@
 //! The indexes of the sources are in memory and show which traces are scattered. There are two
 //! kinds of merged sources:
 //!
-//! - One has the traces that are scattered over blocks. It is rebuilt only when the list of blocks
-//!   changes, and reads attributes only when a query needs them ([`MergedSource`]).
-//! - The other has the traces that are partly live. It is small and is rebuilt for each version of
+//! - The first kind has a portion of the traces that are scattered over blocks. A portion is rebuilt
+//!   only when its own blocks or traces change, and reads attributes only when a query needs them
+//!   ([`merged_portions`](super::merged_portions)).
+//! - The second has the traces that are partly live. It is small and is rebuilt for each version of
 //!   the live spans. The spans that a block has of these traces are cached, because blocks never
 //!   change. So a new live span causes a request to the store only if its trace also has spans in a
 //!   block, and these are not cached yet.
@@ -21,14 +22,17 @@ use futures::{StreamExt, TryStreamExt, stream};
 use hashbrown::HashMap;
 use moka::{policy::EvictionPolicy, sync::Cache};
 
-use super::sources::{Core, REQUESTS_AT_ONCE, source_bytes, weight};
+use super::{
+    merged_portions::{MergedPortion, PlacedPortion},
+    sources::{Core, REQUESTS_AT_ONCE, source_bytes, weight},
+};
 use crate::{
     block::{column_cache::ColumnCache, open_block::OpenBlock},
     error::Result,
-    memory::Reservation,
+    memory::{Reservation, interner::Interner},
     source::{
         MemorySource, SourceRef, SpanSource,
-        merged::{MergedSource, MergedSpans},
+        portions::ScatteredTrace,
         scattered::{add_common, append_traces, ids_in_several, merge_traces},
         set::SourceName,
         stats::ScanMetrics,
@@ -62,7 +66,7 @@ enum KeptSpans {
     /// Spans with all their columns.
     Whole(Arc<MemorySource>),
     /// Spans whose attributes are read from the blocks.
-    OfBlocks(Arc<MergedSpans>),
+    OfBlocks(PlacedPortion),
 }
 
 impl MergedEntry {
@@ -70,7 +74,7 @@ impl MergedEntry {
     fn bytes(&self) -> usize {
         match &self.spans {
             KeptSpans::Whole(spans) => source_bytes(spans),
-            KeptSpans::OfBlocks(spans) => spans.memory_bytes(),
+            KeptSpans::OfBlocks(portion) => portion.merged.memory_bytes(),
         }
     }
 
@@ -82,7 +86,7 @@ impl MergedEntry {
     fn source(&self, blocks: &[SourceRef]) -> (SourceName, SourceRef) {
         let source: SourceRef = match &self.spans {
             KeptSpans::Whole(spans) => spans.clone(),
-            KeptSpans::OfBlocks(spans) => Arc::new(spans.over(blocks)),
+            KeptSpans::OfBlocks(portion) => portion.source(blocks),
         };
         (self.name(), source)
     }
@@ -117,6 +121,8 @@ pub(super) struct MergedTraces {
     /// The merged traces of earlier queries. If `live` in the key is empty, the entry has the
     /// traces that are scattered over blocks only. Otherwise it has those with live spans.
     entries: Cache<MergedKey, KeptTraces>,
+    /// The portions that are in `entries`, or that a query is about to put there.
+    pub(super) portions: Interner<MergedPortion>,
     /// The attributes, events and links that queries have read of merged traces, and the columns
     /// that they have read of Tempo's blocks.
     pub(super) columns: ColumnCache,
@@ -144,15 +150,16 @@ impl MergedTraces {
                 .max_capacity(bytes_max)
                 .eviction_policy(EvictionPolicy::lru())
                 .build(),
+            portions: Interner::default(),
             columns: ColumnCache::new(bytes_max),
             reading: (0..READING_LOCKS).map(|_| tokio::sync::Mutex::default()).collect(),
             merging: (0..MERGING_LOCKS).map(|_| tokio::sync::Mutex::default()).collect(),
         }
     }
 
-    /// Returns the traces that lie in several of `blocks`. Cost: nothing if these blocks were
-    /// compared before. Otherwise one pass over the trace ids of the new blocks and of all others.
-    fn scattered_over(&self, tenant: &TenantId, blocks: &[Arc<OpenBlock>]) -> BTreeSet<u128> {
+    /// Returns the traces that lie in several of `blocks`. Cost: one step per such trace. If some
+    /// blocks were not compared before, also one pass over their trace ids and those of all others.
+    fn scattered_over(&self, tenant: &TenantId, blocks: &[Arc<OpenBlock>]) -> Vec<ScatteredTrace> {
         let key = (tenant.clone(), blocks.len().max(1).ilog2());
         let ids: HashSet<BlockId> = blocks.iter().map(|block| block.meta().id).collect();
         let known = self.scattered.get(&key);
@@ -161,11 +168,11 @@ impl MergedTraces {
         };
         let new: Vec<&Arc<OpenBlock>> = blocks.iter().filter(is_new).collect();
         let places = match &known {
-            Some(known) if new.is_empty() => return still_scattered(known, &ids),
+            Some(known) if new.is_empty() => return in_several(&known.places, blocks),
             Some(known) if new.len() <= NEW_BLOCKS_MAX => places_with(known, &ids, &new, blocks),
             _ => places_of(blocks),
         };
-        let found = places.keys().copied().collect();
+        let found = in_several(&places, blocks);
         self.scattered.insert(key, Arc::new(Scattered { blocks: ids, places }));
         found
     }
@@ -177,11 +184,18 @@ impl MergedTraces {
     }
 }
 
-/// Returns the traces of `known` that lie in several of the blocks `ids`.
-fn still_scattered(known: &Scattered, ids: &HashSet<BlockId>) -> BTreeSet<u128> {
-    let in_several =
-        |places: &Vec<BlockId>| places.iter().filter(|place| ids.contains(place)).nth(1).is_some();
-    known.places.iter().filter(|(_, places)| in_several(places)).map(|(&id, _)| id).collect()
+/// Returns those traces of `places` that lie in several of `blocks`.
+fn in_several(
+    places: &HashMap<u128, Vec<BlockId>>,
+    blocks: &[Arc<OpenBlock>],
+) -> Vec<ScatteredTrace> {
+    let positions: HashMap<BlockId, usize> =
+        blocks.iter().map(|block| block.meta().id).zip(0..).collect();
+    let trace = |(&id, places): (&u128, &Vec<BlockId>)| {
+        let blocks = places.iter().filter_map(|place| positions.get(place).copied()).collect();
+        ScatteredTrace { id, blocks }
+    };
+    places.iter().map(trace).filter(|trace| trace.blocks.len() > 1).collect()
 }
 
 /// Returns the blocks of each trace that is scattered over `blocks`. `known` has the result for all
@@ -319,21 +333,19 @@ impl Core {
         sources: &[SourceRef],
         metrics: &ScanMetrics,
     ) -> Result<Vec<(SourceName, SourceRef)>> {
-        let mut scattered = self.merged_traces.scattered_over(&key.tenant, blocks);
+        let scattered = self.merged_traces.scattered_over(&key.tenant, blocks);
         let mut merged: Vec<(MergedEntry, (SourceName, SourceRef))> = Vec::new();
-        if !scattered.is_empty() {
-            let columns = &self.merged_traces.columns;
-            let (mut source, left_out) =
-                MergedSource::of(&scattered, sources, columns, metrics, &self.pool).await?;
-            scattered.retain(|id| !left_out.contains(id));
-            if !scattered.is_empty() {
-                let spans = KeptSpans::OfBlocks(source.for_cache());
-                let kept = MergedEntry { traces: to_trace_ids(&scattered), spans };
+        let mut left_out = BTreeSet::new();
+        for (portion, source) in self.merge_portions(&scattered, sources, metrics).await? {
+            left_out.extend(&portion.merged.left_out);
+            let traces = portion.merged.traces.clone();
+            if !traces.is_empty() {
+                let kept = MergedEntry { traces, spans: KeptSpans::OfBlocks(portion) };
                 let name = kept.name();
-                merged.push((kept, (name, Arc::new(source))));
+                merged.push((kept, (name, source)));
             }
-            merged.extend(self.merge(&left_out, Vec::new(), blocks, metrics).await?);
         }
+        merged.extend(self.merge(&left_out, Vec::new(), blocks, metrics).await?);
         let (kept, sources): (Vec<MergedEntry>, Vec<_>) = merged.into_iter().unzip();
         self.merged_traces.entries.insert(key.clone(), (Arc::default(), kept.into()));
         Ok(sources)
