@@ -14,6 +14,7 @@ use datafusion::{
 use futures::{StreamExt, stream, stream::BoxStream};
 
 use super::{
+    bundles::{Bundle, bundles_of},
     metrics_scan::{self, MetricsWork},
     node::{PartitionBatch, counted_node, start_partitions, unary_node},
     properties,
@@ -71,11 +72,11 @@ const BATCHES_AHEAD: usize = 8;
 enum InputRead {
     /// The input is a scan.
     Scan {
-        /// For each row group, the latest end of a trace in it and in all later row groups of the
-        /// same partition. Row group `i` belongs to partition `i % partitions`.
+        /// For each bundle of row groups, the latest end of a trace in it and in all later bundles
+        /// of the same partition. Bundle `i` belongs to partition `i % partitions`.
         latest_ends: Vec<u64>,
-        /// The number of row groups that each partition has covered.
-        row_groups: Vec<usize>,
+        /// The number of bundles that each partition has covered.
+        bundles: Vec<usize>,
         intervals: Intervals,
     },
     /// The input is the results of workers. Each worker runs a `MetricsMergeExec` over its share of
@@ -86,20 +87,20 @@ enum InputRead {
 
 impl InputRead {
     /// Returns the state before anything of a scan was read. `ends` has the latest end of a trace
-    /// for each row group.
+    /// for each bundle.
     fn scan(mut ends: Vec<u64>, partitions: usize, intervals: Intervals) -> Self {
         for at in (0..ends.len().saturating_sub(partitions)).rev() {
             ends[at] = ends[at].max(ends[at + partitions]);
         }
-        Self::Scan { latest_ends: ends, row_groups: vec![0; partitions], intervals }
+        Self::Scan { latest_ends: ends, bundles: vec![0; partitions], intervals }
     }
 
     /// Records a batch of a partition. None is the end of the partition.
     fn note(&mut self, partition: usize, batch: Option<&RecordBatch>) {
         match self {
-            Self::Scan { row_groups, .. } => {
-                if let Some(covered) = batch.and_then(metrics_scan::row_groups_in) {
-                    row_groups[partition] = covered;
+            Self::Scan { bundles, .. } => {
+                if let Some(covered) = batch.and_then(metrics_scan::bundles_in) {
+                    bundles[partition] = covered;
                 }
             }
             Self::Shares(complete_from) => match batch {
@@ -118,12 +119,12 @@ impl InputRead {
     /// intervals become complete first.
     fn complete_from(&self) -> usize {
         match self {
-            Self::Scan { latest_ends, row_groups, intervals } => {
+            Self::Scan { latest_ends, bundles, intervals } => {
                 let next = |(partition, covered): (usize, &usize)| {
-                    latest_ends.get(partition + covered * row_groups.len())
+                    latest_ends.get(partition + covered * bundles.len())
                 };
                 intervals.first_after(
-                    row_groups.iter().enumerate().filter_map(next).copied().max().unwrap_or(0),
+                    bundles.iter().enumerate().filter_map(next).copied().max().unwrap_or(0),
                 )
             }
             Self::Shares(complete_from) => complete_from.iter().copied().max().unwrap_or(0),
@@ -141,9 +142,9 @@ async fn start_of_input(
         && let Some(work) = scan.work::<MetricsWork>()
     {
         let (row_groups, sources) = scan.row_groups().await?;
-        let latest_end =
-            |unit: ScanUnit| sources[unit.source].row_groups()[unit.group].trace_end_max;
-        let ends = row_groups.into_iter().map(latest_end).collect();
+        let end = |unit: &ScanUnit| sources[unit.source].row_groups()[unit.group].trace_end_max;
+        let latest_end = |bundle: &Bundle| bundle.iter().map(end).max().unwrap_or(0);
+        let ends = bundles_of(sources, &row_groups).iter().map(latest_end).collect();
         return Ok(Some(InputRead::scan(ends, scan.partitions(), *work.intervals())));
     }
     let partitions = input.output_partitioning().partition_count();
@@ -271,8 +272,8 @@ mod tests {
         let intervals = Intervals::of_range(10, 130, 10).unwrap();
         let check = |covered: [usize; 2], expected: usize| {
             let mut scan = InputRead::scan(vec![100, 95, 80, 120, 60], 2, intervals);
-            if let InputRead::Scan { row_groups, .. } = &mut scan {
-                *row_groups = covered.to_vec();
+            if let InputRead::Scan { bundles, .. } = &mut scan {
+                *bundles = covered.to_vec();
             }
             assert_eq!(scan.complete_from(), expected, "{covered:?}");
         };

@@ -8,8 +8,10 @@
 //! observer per partition: live spans, and row groups whose series are too large for the cache. If
 //! the store is slow to answer, most of its row groups have their own observer even if their series
 //! are not cached, so that they can also be read at the same time.
+//!
+//! In all of this, a [bundle](super::bundles) of small row groups counts as one row group.
 
-use std::{fmt, ops::Range, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use arrow::{datatypes::SchemaRef, record_batch::RecordBatch};
 use datafusion::physical_plan::{DisplayFormatType, execution_plan::EmissionType};
@@ -19,6 +21,7 @@ use futures::{
 };
 
 use super::{
+    bundles::Bundle,
     read_ahead::ReadAhead,
     scan::{Partition, ScanWork},
 };
@@ -51,10 +54,10 @@ use crate::{
 /// one batch for all other row groups of a partition.
 ///
 /// If the run has a [`Pace`], the query also sends partial answers. Then the series of those other
-/// row groups come in several batches, and batches say how many of the partition's row groups are
-/// covered so far ([`row_groups_in`]). `compare()` returns one batch per partition. With a pace,
-/// empty batches come before it, so that clients see that the query is running. They say that 0 row
-/// groups are covered. **Memory**: per partition, the columns of the row groups being read, and all
+/// row groups come in several batches, and batches say how many of the partition's bundles are
+/// covered so far ([`bundles_in`]). `compare()` returns one batch per partition. With a pace,
+/// empty batches come before it, so that clients see that the query is running. They say that 0
+/// bundles are covered. **Memory**: per partition, the columns of the row groups being read, and all
 /// series.
 #[derive(Debug, Clone)]
 pub struct MetricsWork {
@@ -177,31 +180,31 @@ impl ScanWork for MetricsWork {
 /// The name under which the memory of a partition's series is reserved.
 const HELD: &str = "series of a partition";
 
-/// The name of the number in the metadata of a batch that says how many row groups of the partition
+/// The name of the number in the metadata of a batch that says how many bundles of the partition
 /// are covered so far.
-const ROW_GROUPS: &str = "row_groups";
+const BUNDLES: &str = "bundles";
 
-/// Returns how many row groups of its partition `batch` and the batches before it cover. Returns
+/// Returns how many bundles of its partition `batch` and the batches before it cover. Returns
 /// None if the batch has no mark.
-pub fn row_groups_in(batch: &RecordBatch) -> Option<usize> {
-    usize::try_from(mark(batch, ROW_GROUPS)?).ok()
+pub fn bundles_in(batch: &RecordBatch) -> Option<usize> {
+    usize::try_from(mark(batch, BUNDLES)?).ok()
 }
 
-/// The result of looking at one row group.
+/// The result of looking at one bundle.
 enum Observed {
-    /// The series of this row group alone, from the cache or just computed.
+    /// The series of this bundle alone, from the cache or just computed.
     Series(RecordBatch),
-    /// The row group was not read. Its spans must be added to the partition's observer.
-    Unread(ScanUnit),
-    /// The row group has no matching spans.
+    /// The bundle was not read. Its spans must be added to the partition's observer.
+    Unread(Bundle),
+    /// The bundle has no matching spans.
     Nothing,
 }
 
 /// The state of one running partition.
 struct Running {
     scan: Arc<Scan>,
-    /// The row groups that are left. None before the start.
-    units: Option<ReadAhead<ScanUnit, Observed>>,
+    /// The bundles that are left. None before the start.
+    units: Option<ReadAhead<Bundle, Observed>>,
     observer: Observer,
     timer: Option<ProgressTimer>,
     /// True if series may only be sent after everything was read. Until then the partition only
@@ -226,7 +229,7 @@ impl Running {
         if is_waiting && self.timer.as_mut().is_some_and(|timer| timer.is_due_if(true)) {
             return self.output(watch).map(Some);
         }
-        while let Some(observed) = self.next_row_group().await? {
+        while let Some(observed) = self.next_bundle().await? {
             self.observed += 1;
             match observed {
                 Observed::Series(series) if self.whole_only => {
@@ -237,7 +240,7 @@ impl Running {
                         return self.emit(series, watch).map(Some);
                     }
                 }
-                Observed::Unread(unit) => self.scan.add(unit, &mut self.observer).await?,
+                Observed::Unread(bundle) => drop(self.scan.add(&bundle, &mut self.observer).await?),
                 Observed::Nothing => {}
             }
             if self.timer.as_mut().is_some_and(|timer| timer.is_due_if(!self.whole_only)) {
@@ -249,14 +252,14 @@ impl Running {
         self.output(watch).map(Some)
     }
 
-    async fn next_row_group(&mut self) -> Result<Option<Observed>> {
+    async fn next_bundle(&mut self) -> Result<Option<Observed>> {
         if self.units.is_none() {
             let scan = self.scan.clone();
-            let read = move |unit| {
+            let read = move |bundle| {
                 let scan = scan.clone();
-                async move { scan.observe(unit).await }.boxed()
+                async move { scan.observe(bundle).await }.boxed()
             };
-            self.units = Some(self.scan.partition.row_groups(&*self.scan.work, read).await?);
+            self.units = Some(self.scan.partition.bundles(&*self.scan.work, read).await?);
         }
         match &mut self.units {
             Some(units) => units.next().await,
@@ -276,13 +279,13 @@ impl Running {
         // Do not mark the batch while other series wait in the observer: their row groups are
         // counted in `observed`, but the nodes above do not have them yet.
         let is_marked = self.timer.is_some() && !self.whole_only && self.observer.is_empty();
-        if is_marked { with_mark(batch, ROW_GROUPS, self.observed as u64) } else { Ok(batch) }
+        if is_marked { with_mark(batch, BUNDLES, self.observed as u64) } else { Ok(batch) }
     }
 
     /// Returns an empty batch, so that the nodes above can report that the query is still running.
     fn nothing_yet(&self, watch: Stopwatch) -> Result<RecordBatch> {
         self.scan.metrics().busy(watch.elapsed());
-        with_mark(RecordBatch::new_empty(batch::schema()), ROW_GROUPS, 0)
+        with_mark(RecordBatch::new_empty(batch::schema()), BUNDLES, 0)
     }
 }
 
@@ -299,43 +302,35 @@ impl Scan {
         &self.partition.metrics
     }
 
-    /// Takes the series of a row group from the cache, or computes them and puts them there. This
-    /// runs for several row groups at the same time, so it must not change the state of the
-    /// partition.
-    async fn observe(&self, unit: ScanUnit) -> Result<Observed> {
+    /// Takes the series of a bundle from the cache, or computes them and puts them there. This runs
+    /// for several bundles at the same time, so it must not change the state of the partition.
+    async fn observe(&self, bundle: Bundle) -> Result<Observed> {
         stop::check()?;
-        let source = &self.work.sources.sources().await?[unit.source];
-        let excluded = self.work.sources.excluded_rows(unit.source, source);
-        let Some((cache, slot)) = self.cache_slot(unit, source, excluded) else {
-            return self.observe_without_cache(unit, source, excluded).await;
+        let sources = self.work.sources.sources().await?;
+        let Some((cache, slot)) = self.cache_slot(&bundle, sources) else {
+            return self.observe_without_cache(bundle, sources).await;
         };
         match cache.get(&slot)? {
             Found::Series(series) => {
-                self.metrics().row_group_cached();
+                bundle.iter().for_each(|_| self.metrics().row_group_cached());
                 Ok(Observed::Series(series))
             }
-            Found::TooLarge => self.observe_without_cache(unit, source, excluded).await,
+            Found::TooLarge => self.observe_without_cache(bundle, sources).await,
             Found::Nothing => {
                 let mut own = self.observer_in(*slot.own());
-                match self.scan(unit, source, excluded, &mut own).await {
-                    // These reasons were found without reading whole columns. The next query finds
-                    // them as fast again, so an entry would waste space in the cache.
-                    Ok(Some(
-                        Pruned::Window
-                        | Pruned::Resources
-                        | Pruned::Columns
-                        | Pruned::Limit
-                        | Pruned::Scattered,
-                    )) => Ok(Observed::Nothing),
-                    Ok(Some(Pruned::Bloom) | None) => {
+                match self.add(&bundle, &mut own).await {
+                    // The next query skips these row groups as fast again, so an entry would waste
+                    // space in the cache.
+                    Ok(false) => Ok(Observed::Nothing),
+                    Ok(true) => {
                         Ok(Observed::Series(cache.put(slot, &own.take_partial()?.to_batch()?)?))
                     }
-                    // The cache needs the series of all times in the row group, and there was too
+                    // The cache needs the series of all times in the bundle, and there was too
                     // little memory for these. Remember that for a while, so that the next query
                     // computes only its own intervals.
                     Err(error) if error.kind() == ErrorKind::Exhausted => {
                         cache.put_too_large(slot);
-                        Ok(Observed::Unread(unit))
+                        Ok(Observed::Unread(bundle))
                     }
                     Err(error) => Err(error),
                 }
@@ -343,50 +338,73 @@ impl Scan {
         }
     }
 
-    /// Handles a row group whose series are not cached. If the store is slow to answer, computes
-    /// series for this row group alone, so that it can be read at the same time as others.
-    /// Otherwise reads nothing yet, because it is cheaper to add its spans to the partition's
-    /// observer later.
+    /// Handles a bundle whose series are not cached. If the store is slow to answer, computes
+    /// series for this bundle alone, so that it can be read at the same time as others. Otherwise
+    /// reads nothing yet, because it is cheaper to add its spans to the partition's observer later.
     async fn observe_without_cache(
         &self,
-        unit: ScanUnit,
-        source: &SourceRef,
-        excluded: &[Range<usize>],
+        bundle: Bundle,
+        sources: &[SourceRef],
     ) -> Result<Observed> {
-        if source.bytes_per_wait() == 0 {
-            return Ok(Observed::Unread(unit));
+        if bundle.iter().all(|unit| sources[unit.source].bytes_per_wait() == 0) {
+            return Ok(Observed::Unread(bundle));
         }
         let mut own = self.observer_in(self.work.intervals);
-        match self.scan(unit, source, excluded, &mut own).await {
-            Ok(Some(_)) => Ok(Observed::Nothing),
-            Ok(None) => Ok(Observed::Series(own.take_partial()?.to_batch()?)),
-            Err(error) => Err(error),
+        self.add(&bundle, &mut own).await?;
+        if own.is_empty() {
+            return Ok(Observed::Nothing);
         }
+        Ok(Observed::Series(own.take_partial()?.to_batch()?))
     }
 
-    /// Returns an observer for one row group.
+    /// Returns an observer for one bundle.
     fn observer_in(&self, intervals: Intervals) -> Observer {
         let memory = || Reservation::new(HELD, self.partition.pool());
         self.work.observer(memory()).in_intervals(intervals, memory())
     }
 
-    /// Adds the spans of a row group to the partition's observer.
-    async fn add(&self, unit: ScanUnit, observer: &mut Observer) -> Result<()> {
-        let source = &self.work.sources.sources().await?[unit.source];
-        let excluded = self.work.sources.excluded_rows(unit.source, source);
-        self.scan(unit, source, excluded, observer).await.map(|_| ())
+    /// Adds the spans of a bundle to `observer`. Returns false if all its row groups were skipped
+    /// without reading a column or a bloom filter.
+    async fn add(&self, bundle: &[ScanUnit], observer: &mut Observer) -> Result<bool> {
+        let (sources, mut scanned) = (self.work.sources.sources().await?, Vec::new());
+        for &unit in bundle {
+            stop::check()?;
+            scanned.push(self.scan(unit, &sources[unit.source], observer).await?);
+        }
+        // Count only now. If memory runs out, the whole bundle is read again.
+        for (unit, pruned) in bundle.iter().zip(&scanned) {
+            let rows = sources[unit.source].row_groups()[unit.group].rows;
+            match pruned {
+                Some(why) => self.metrics().pruned(*why, 1),
+                None => self.metrics().row_group(rows.into()),
+            }
+        }
+        Ok(scanned.iter().any(|pruned| matches!(pruned, Some(Pruned::Bloom) | None)))
     }
 
-    /// Returns the place of a row group's series in the cache. Returns None if the series cannot be
+    /// Returns the place of a bundle's series in the cache. Returns None if the series cannot be
     /// cached: the cache is off, all rows are excluded, the series may still change, as those of
     /// live spans do, or other queries cannot reuse them.
     fn cache_slot(
         &self,
-        unit: ScanUnit,
-        source: &SourceRef,
-        excluded: &[Range<usize>],
+        bundle: &[ScanUnit],
+        sources: &[SourceRef],
     ) -> Option<(&PartialCache, Slot)> {
         let cache = self.work.sources.resolver().result_cache()?.downcast_ref::<PartialCache>()?;
+        let Reuse { shape, by_window } = self.reuse.as_ref()?;
+        let parts = bundle.iter().map(|&unit| self.cached_part(unit, &sources[unit.source]));
+        let parts: Vec<Part<'_>> = parts.collect::<Option<_>>()?;
+        let is_excluded = |part: &Part<'_>| {
+            part.excluded.iter().map(|(start, end)| end - start).sum::<u32>() == part.rows.rows
+        };
+        if parts.iter().all(is_excluded) {
+            return None;
+        }
+        Some((cache, cache.slot(parts, shape, &self.work.intervals, *by_window)?))
+    }
+
+    /// Describes a row group for the cache. Returns None if its spans may still change.
+    fn cached_part<'a>(&self, unit: ScanUnit, source: &'a SourceRef) -> Option<Part<'a>> {
         let origin = match self.work.sources.names()[unit.source] {
             SourceName::Block { id } => Origin::Block(id),
             SourceName::Merged { .. } => Origin::Merged(source.cached_number()?),
@@ -394,21 +412,11 @@ impl Scan {
         };
         let rows = &source.row_groups()[unit.group];
         let own = |row: usize| (row - rows.first_row as usize) as u32;
-        let excluded: Vec<_> = of_row_group(excluded, rows)
+        let excluded = of_row_group(self.work.sources.excluded_rows(unit.source, source), rows)
             .iter()
             .map(|range| (own(range.start), own(range.end)))
             .collect();
-        if excluded.iter().map(|(start, end)| end - start).sum::<u32>() == rows.rows {
-            return None;
-        }
-        let Reuse { shape, by_window } = self.reuse.as_ref()?;
-        let slot = cache.slot(
-            Part { origin, group: unit.group, rows, excluded },
-            shape,
-            &self.work.intervals,
-            *by_window,
-        )?;
-        Some((cache, slot))
+        Some(Part { origin, group: unit.group, rows, excluded })
     }
 
     /// Reads a row group and adds its spans to `observer`. If the row group was skipped, returns
@@ -417,9 +425,9 @@ impl Scan {
         &self,
         unit: ScanUnit,
         source: &SourceRef,
-        excluded: &[Range<usize>],
         observer: &mut Observer,
     ) -> Result<Option<Pruned>> {
+        let excluded = self.work.sources.excluded_rows(unit.source, source);
         let (metrics, pipeline) = (self.metrics(), &self.work.pipeline);
         let mut expected = pipeline.needs(source);
         expected.add_all(&observer.needs(source));
@@ -440,10 +448,6 @@ impl Scan {
                 }
                 None => observer.observe(&frame, &rows)?,
             }
-        }
-        match frame.pruned() {
-            Some(why) => metrics.pruned(why, 1),
-            None => metrics.row_group(frame.len() as u64),
         }
         Ok(frame.pruned())
     }

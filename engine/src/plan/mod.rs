@@ -49,6 +49,7 @@ use datafusion::{
     },
 };
 
+mod bundles;
 pub mod logical;
 pub mod lower;
 pub mod matches;

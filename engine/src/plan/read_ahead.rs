@@ -51,8 +51,8 @@ impl Depth {
 
 type Read<U, T> = Box<dyn Fn(U) -> BoxFuture<'static, Result<T>> + Send>;
 
-/// Runs `read` for a list of units, which are row groups, and returns the results in the order of
-/// the units.
+/// Runs `read` for a list of units, which are row groups or bundles of them, and returns the
+/// results in the order of the units.
 ///
 /// A unit that is not the next one starts only while half of the memory pool is free. If memory
 /// runs out all the same, the results that were read ahead are dropped, and the units are read one
@@ -70,7 +70,7 @@ pub(crate) struct ReadAhead<U, T> {
     pool: Pool,
 }
 
-impl<U: Copy + Send + 'static, T: Send + 'static> ReadAhead<U, T> {
+impl<U: Clone + Send + 'static, T: Send + 'static> ReadAhead<U, T> {
     /// Reads `units` with `read`, which reserves its memory in `pool`.
     pub(crate) fn new(
         units: Vec<U>,
@@ -133,7 +133,7 @@ impl<U: Copy + Send + 'static, T: Send + 'static> ReadAhead<U, T> {
     }
 
     fn start(&mut self) {
-        let (at, reading) = (self.started, (self.read)(self.units[self.started]));
+        let (at, reading) = (self.started, (self.read)(self.units[self.started].clone()));
         self.running.push(Box::pin(async move { (at, reading.await) }));
         self.started += 1;
     }

@@ -21,6 +21,7 @@ use datafusion::{
 use futures::{TryStreamExt, future::BoxFuture, stream::BoxStream};
 
 use super::{
+    bundles::{Bundle, bundles_of},
     node::counted_node,
     properties,
     read_ahead::{Depth, ReadAhead},
@@ -102,16 +103,39 @@ impl Partition {
         read: impl Fn(ScanUnit) -> BoxFuture<'static, Result<T>> + Send + 'static,
     ) -> Result<ReadAhead<ScanUnit, T>> {
         let sources = work.sources().sources().await?;
+        let own = self.own(self.units(work, sources));
+        let first = || first_reads(work, sources, &own, WASTED_BYTES_MAX / self.count.max(1));
+        let depth = depth_for(sources, self.count, first);
+        Ok(ReadAhead::new(own, depth, self.pool().clone(), read))
+    }
+
+    /// Reads this partition's [bundles](super::bundles) of `work` with `read`, newest first. This is
+    /// for work that needs all row groups. Errors: those of opening the sources.
+    pub(super) async fn bundles<T: Send + 'static>(
+        &self,
+        work: &dyn ScanWork,
+        read: impl Fn(Bundle) -> BoxFuture<'static, Result<T>> + Send + 'static,
+    ) -> Result<ReadAhead<Bundle, T>> {
+        let sources = work.sources().sources().await?;
+        let own = self.own(bundles_of(sources, &self.units(work, sources)));
+        let depth = depth_for(sources, self.count, || own.len());
+        Ok(ReadAhead::new(own, depth, self.pool().clone(), read))
+    }
+
+    /// Returns the row groups that all partitions read, newest first.
+    fn units(&self, work: &dyn ScanWork, sources: &[SourceRef]) -> Vec<ScanUnit> {
         let (units, outside) = scan_units(sources, work.window());
         // Every partition sees the same list. Only the first one counts the skipped row groups, so
         // that they are counted once.
         if self.number == 0 {
             self.metrics.pruned(Pruned::Window, outside);
         }
-        let own: Vec<ScanUnit> = units.into_iter().skip(self.number).step_by(self.count).collect();
-        let first = || first_reads(work, sources, &own, WASTED_BYTES_MAX / self.count.max(1));
-        let depth = depth_for(sources, self.count, first);
-        Ok(ReadAhead::new(own, depth, self.pool().clone(), read))
+        units
+    }
+
+    /// Returns this partition's share of `all`. The partitions take turns.
+    fn own<U>(&self, all: Vec<U>) -> Vec<U> {
+        all.into_iter().skip(self.number).step_by(self.count).collect()
     }
 }
 
@@ -150,8 +174,8 @@ pub(crate) fn depth_for(
     }
 }
 
-/// Runs a [`ScanWork`] in partitions. With `n` partitions, each takes every n-th row group, newest
-/// first.
+/// Runs a [`ScanWork`] in partitions. With `n` partitions, each takes every n-th row group or
+/// bundle of row groups, newest first.
 #[derive(Debug)]
 pub struct SourceScanExec {
     work: Arc<dyn ScanWork>,
@@ -201,8 +225,8 @@ impl SourceScanExec {
         self.partitions
     }
 
-    /// Returns the row groups in the window, newest first, with the sources they belong to.
-    /// Partitions take turns in this order. Errors: those of opening the sources.
+    /// Returns the row groups in the window, newest first, with the sources they belong to. Errors:
+    /// those of opening the sources.
     pub async fn row_groups(&self) -> Result<(Vec<ScanUnit>, &[SourceRef])> {
         let sources = self.sources().sources().await?;
         Ok((scan_units(sources, self.work.window()).0, sources))

@@ -11,6 +11,9 @@
 //! counted at all. For these, a row group that the window cuts is kept only for windows that cut it
 //! in the same place.
 //!
+//! An entry may also have the series of several small row groups together. If one of them enters or
+//! leaves the window, all of them are read again.
+//!
 //! Invariant PC-1: an entry depends on nothing but its key. The `shape` in the key is a text with
 //! the pipeline, the function, its options and the length of exemplar stretches. Anything else that
 //! changes the series of a row group must also go into the `shape`. The cache keeps exactly what
@@ -45,13 +48,19 @@ const ENTRY_PART: u64 = 16;
 /// tables.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
-/// Everything that the partial series of a row group depend on.
+/// Everything that the partial series of an entry depend on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Key {
-    origin: Origin,
-    group: u32,
+    parts: Box<[PartKey]>,
     shape: Arc<str>,
     grid: Grid,
+}
+
+/// Names the rows that are read from one row group.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct PartKey {
+    origin: Origin,
+    group: u32,
     /// Rows that are left out, because their traces also have spans in other sources and are read
     /// from a merged source.
     excluded: Box<[(u32, u32)]>,
@@ -62,7 +71,7 @@ struct Key {
 pub enum Origin {
     /// A block.
     Block(BlockId),
-    /// The traces that were merged from one list of blocks, by their number in this process.
+    /// The traces that were merged from some blocks, by their number in this process.
     Merged(u64),
 }
 
@@ -88,8 +97,8 @@ enum Entry {
 /// may have needed the memory.
 const TOO_LARGE_FOR: Duration = Duration::from_secs(300);
 
-/// How long the series of merged traces are kept. Each new block makes them useless, because the
-/// traces are then merged again under another number.
+/// How long the series of merged traces are kept after their last use. They become useless when
+/// their blocks change, because the traces are then merged again under another number.
 const MERGED_FOR: Duration = Duration::from_secs(300);
 
 /// Lets entries expire whose series are too large or come from merged traces.
@@ -97,10 +106,24 @@ struct Expiring;
 
 impl Expiry<Key, Entry> for Expiring {
     fn expire_after_create(&self, key: &Key, entry: &Entry, _: Instant) -> Option<Duration> {
-        match (entry, key.origin) {
-            (Entry::TooLarge, _) => Some(TOO_LARGE_FOR),
-            (Entry::Kept(_), Origin::Merged(_)) => Some(MERGED_FOR),
-            (Entry::Kept(_), Origin::Block(_)) => None,
+        let is_merged = |part: &PartKey| matches!(part.origin, Origin::Merged(_));
+        match entry {
+            Entry::TooLarge => Some(TOO_LARGE_FOR),
+            Entry::Kept(_) => key.parts.iter().any(is_merged).then_some(MERGED_FOR),
+        }
+    }
+
+    fn expire_after_read(
+        &self,
+        _: &Key,
+        entry: &Entry,
+        _: Instant,
+        left: Option<Duration>,
+        _: Instant,
+    ) -> Option<Duration> {
+        match entry {
+            Entry::Kept(_) => left.map(|_| MERGED_FOR),
+            Entry::TooLarge => left,
         }
     }
 
@@ -134,7 +157,7 @@ struct CacheMetrics {
     evictions: IntCounter,
 }
 
-/// The place in the cache for the partial series of one row group, as one query needs them.
+/// The place in the cache for the partial series of some row groups, as one query needs them.
 #[derive(Debug)]
 pub struct Slot {
     key: Key,
@@ -200,14 +223,14 @@ impl PartialCache {
         })
     }
 
-    /// Returns the place of the partial series of `part` in `intervals`, for queries with this
-    /// `shape`. If the window cuts the row group, and the query is an instant query or `by_window`
+    /// Returns the place of the partial series of `parts` in `intervals`, for queries with this
+    /// `shape`. If the window cuts the row groups, and the query is an instant query or `by_window`
     /// is set, the series can only be reused by windows that cut it in the same place. In this
-    /// case, returns None if the row group lies outside the window. Also returns None if the cache
+    /// case, returns None if the row groups lie outside the window. Also returns None if the cache
     /// is off or if there would be too many intervals.
     pub fn slot(
         &self,
-        part: Part<'_>,
+        parts: Vec<Part<'_>>,
         shape: &Arc<str>,
         intervals: &Intervals,
         by_window: bool,
@@ -217,22 +240,24 @@ impl PartialCache {
         }
         // The end of a trace is not before the start of any of its spans, so this range contains
         // the starts of all spans.
-        let (grid, own, offset) =
-            place(part.rows.trace_start_min..=part.rows.trace_end_max, intervals, by_window)?;
-        let (shape, excluded) = (shape.clone(), part.excluded.into());
-        Some(Slot {
-            key: Key { origin: part.origin, group: part.group as u32, shape, grid, excluded },
-            own,
-            offset,
-            intervals: *intervals,
-        })
+        let start = parts.iter().map(|part| part.rows.trace_start_min).min()?;
+        let end = parts.iter().map(|part| part.rows.trace_end_max).max()?;
+        let (grid, own, offset) = place(start..=end, intervals, by_window)?;
+        let part_key = |Part { origin, group, excluded, .. }| PartKey {
+            origin,
+            group: group as u32,
+            excluded: excluded.into(),
+        };
+        let key =
+            Key { parts: parts.into_iter().map(part_key).collect(), shape: shape.clone(), grid };
+        Some(Slot { key, own, offset, intervals: *intervals })
     }
 
     /// Looks up `slot`. Errors: `Internal`.
     pub fn get(&self, slot: &Slot) -> Result<Found> {
         let entry = self.entries.get(&slot.key);
         let result = if matches!(entry, Some(Entry::Kept(_))) { "hit" } else { "miss" };
-        self.metrics.requests.with_label_values(&[result]).inc();
+        self.metrics.requests.with_label_values(&[result]).inc_by(slot.key.parts.len() as u64);
         Ok(match entry {
             Some(Entry::Kept(packed)) => {
                 Found::Series(slot.to_query(&packed.unpack(batch::nothing())?)?)
@@ -277,7 +302,7 @@ impl CacheMetrics {
             "skein_engine_partial_cache_requests_total",
             "Row groups of metrics queries looked for in the cache of partial series",
         );
-        let evictions = "Row groups that made room for others in the cache of partial series";
+        let evictions = "Entries that made room for others in the cache of partial series";
         Self {
             requests: IntCounterVec::new(requests, &["result"]).expect(NAMES),
             bytes: IntGauge::new(
@@ -308,10 +333,9 @@ fn weight(key: &Key, entry: &Entry) -> u32 {
         Entry::Kept(packed) => packed.memory_bytes(),
         Entry::TooLarge => 0,
     };
-    u32::try_from(
-        own + key.shape.len() + key.excluded.len() * 8 + size_of::<Key>() + ENTRY_OVERHEAD_BYTES,
-    )
-    .unwrap_or(u32::MAX)
+    let parts = key.parts.iter().map(|part| size_of_val(part) + size_of_val(&*part.excluded));
+    let key_bytes = size_of::<Key>() + key.shape.len() + parts.sum::<usize>();
+    u32::try_from(own + key_bytes + ENTRY_OVERHEAD_BYTES).unwrap_or(u32::MAX)
 }
 
 /// Returns the grid of an entry for spans that start in `times`, the intervals of the entry, and
@@ -388,7 +412,7 @@ mod tests {
     }
 
     fn slot(cache: &PartialCache, group: usize, intervals: Intervals) -> Option<Slot> {
-        cache.slot(part(group), &"{ } | rate()".into(), &intervals, false)
+        cache.slot(vec![part(group)], &"{ } | rate()".into(), &intervals, false)
     }
 
     /// Returns intervals of 10 ns each. Three of them contain all times of the row group.
@@ -449,7 +473,7 @@ mod tests {
     #[test]
     fn some_are_kept_only_from_within_the_window() {
         let cache = PartialCache::new(1 << 20);
-        let slot = |intervals| cache.slot(part(0), &"compare".into(), &intervals, true);
+        let slot = |intervals| cache.slot(vec![part(0)], &"compare".into(), &intervals, true);
         let found =
             |intervals| matches!(cache.get(&slot(intervals).unwrap()).unwrap(), Found::Series(_));
         // The row group has times from 105 to 128.

@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod small_blocks;
+
 use std::{
     collections::BTreeSet,
     sync::{

@@ -1,0 +1,197 @@
+//! Many small blocks that share traces answer like one block with the same spans. There are enough
+//! of them for bundles of row groups and for several portions of scattered traces.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::{
+    query::progress::Pace,
+    source::portions::{ScatteredTrace, portions_of},
+};
+
+const BLOCKS: u64 = 80;
+/// The number of traces that begin in each block.
+const BEGINNING: u64 = 110;
+/// The place of live spans, as if they were a block.
+const LIVE_PLACE: u64 = 1000;
+
+/// Returns the places of a span. Most traces go on in the next block. Some of them have a copy of
+/// a span in both blocks, and some have a live span.
+fn places(trace: u64, span: u64) -> Vec<u64> {
+    let first = trace / BEGINNING;
+    match span {
+        5 if trace.is_multiple_of(997) => vec![first, first + 1],
+        7 if trace.is_multiple_of(499) => vec![LIVE_PLACE],
+        _ if trace.is_multiple_of(10) => vec![first],
+        _ => vec![first + span % 2],
+    }
+}
+
+/// Returns the spans that `places` puts at one of the `wanted` places.
+fn spans_at(places: impl Fn(u64, u64) -> Vec<u64>, wanted: impl Fn(u64) -> bool) -> SpanSet {
+    let mut builder = SpanBuilder::default();
+    for trace in 0..BLOCKS * BEGINNING {
+        for span in (1..=SPANS).filter(|&span| places(trace, span).into_iter().any(&wanted)) {
+            let (resource, scope) = (builder.resource(None, b""), builder.scope(None, b""));
+            builder.begin_span();
+            let value = Some(AnyValue { value: Some(any_value::Value::IntValue(span as i64 % 3)) });
+            let pair = KeyValue { key: "lane".into(), value, ..KeyValue::default() };
+            builder.attribute(&pair.encode_to_vec()).unwrap();
+            let start_unix_nano = 10 * SECOND + trace * (SECOND / 50) + span * 1000;
+            let fields = SpanFields {
+                trace_id: u128::from(trace + 1).to_be_bytes(),
+                span_id: span.to_be_bytes(),
+                parent_span_id: (span / 2).to_be_bytes(),
+                start_unix_nano,
+                end_unix_nano: start_unix_nano + (trace % 89 + 1) * span,
+                name: if span == 1 { b"root" } else { b"child" },
+                ..SpanFields::default()
+            };
+            builder.finish_span(resource, scope, &fields);
+        }
+    }
+    builder.snapshot()
+}
+
+impl World {
+    fn with_live(live: SpanSet) -> Self {
+        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+        let live = Arc::new(Live(BlockId::random(), live));
+        Self { store: Arc::new(InMemory::new()), catalog, live }
+    }
+
+    /// Returns all small blocks before number `end`, and the live spans.
+    async fn of_small_blocks(end: u64) -> Self {
+        let world = Self::with_live(spans_at(places, |at| at == LIVE_PLACE));
+        for block in 0..end {
+            world.add(block, spans_at(places, |at| at == block)).await;
+        }
+        world
+    }
+
+    /// Adds a block. Its id is not random, because ids decide where bundles and portions end.
+    async fn add(&self, number: u64, set: SpanSet) {
+        let objects = write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)).unwrap();
+        let id = BlockId(uuid::Uuid::from_u128(number.into()));
+        let meta = put_block(&*self.store, &TenantId::single(), id, objects).await.unwrap();
+        self.catalog.add_block(meta);
+    }
+}
+
+fn request(query: &str, intervals: Intervals) -> MetricsRequest {
+    let query = query.into();
+    MetricsRequest { query, intervals, max_series: 0, exemplars: 100, sampling_attribute: None }
+}
+
+fn steps(start: u64, end: u64) -> Intervals {
+    Intervals::of_range(start * SECOND, end * SECOND, 2 * SECOND).unwrap()
+}
+
+async fn series(engine: &Engine, query: &str, intervals: Intervals) -> MetricsResult {
+    engine.metrics(&TenantId::single(), request(query, intervals), None).await.unwrap()
+}
+
+/// Returns the numbers of the merged portions.
+async fn portions(engine: &Engine) -> BTreeSet<u64> {
+    let (tenant, metrics) = (TenantId::single(), ScanMetrics::default());
+    let sources = engine.core.sources(&tenant, None, &metrics).await.unwrap();
+    sources.iter().filter_map(|(_, source)| source.cached_number()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn answers_are_those_of_one_block() {
+    let whole = World::with_live(SpanBuilder::default().snapshot());
+    whole.add(0, spans_at(places, |_| true)).await;
+    let (one, many) = (whole.limited(1 << 30), World::of_small_blocks(BLOCKS + 1).await);
+    let many = many.limited(1 << 30);
+    assert!(portions(&many).await.len() > 2);
+    let instant = |start, end| Intervals::of_instant(start * SECOND, end * SECOND).unwrap();
+    // Later windows find entries of earlier ones in the cache, and cut their bundles.
+    let windows = [steps(2, 200), steps(50, 120), steps(52, 122), instant(2, 200), instant(33, 77)];
+    for query in [
+        "{ } | rate() by (span.lane)",
+        "{ span.lane = 1 && trace:rootName = `root` } | max_over_time(duration) by (name)",
+        "{ name = `root` } >> { span.lane = 2 } | quantile_over_time(duration, .5)",
+        "{ } | compare({ name = `root` })",
+    ] {
+        for intervals in windows {
+            let expected = series(&one, query, intervals).await.series;
+            let found = series(&many, query, intervals).await.series;
+            assert!(!expected.is_empty(), "{query}");
+            // Compare as text, since NaN is not equal to itself.
+            assert!(format!("{found:?}") == format!("{expected:?}"), "{query} in {intervals:?}");
+        }
+    }
+    for query in ["{ } | count() != 20", "{ name = `root` } > { duration > 170ns && .lane = 2 }"] {
+        let search = async |engine: &Engine| {
+            let (query, limit) = (query.into(), 10_000);
+            let request = SearchRequest { query, limit, spans_per_spanset: 3, window: None };
+            engine.search(&TenantId::single(), request, None).await.unwrap().traces
+        };
+        let (found, expected) = (search(&many).await, search(&one).await);
+        assert!(found == expected, "{query}: {} for {} traces", found.len(), expected.len());
+        assert_eq!(found.is_empty(), query.contains("count()"), "{query}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_block_changes_only_the_newest_portion_and_bundle() {
+    let world = World::of_small_blocks(BLOCKS).await;
+    let engine = world.limited(1 << 30);
+    let ask = async || series(&engine, "{ } | rate()", steps(2, 200)).await.stats;
+    let (first, before) = (ask().await, portions(&engine).await);
+    assert_eq!(first.row_groups_cached, 0);
+    assert!(ask().await.row_groups_cached > BLOCKS);
+    world.add(BLOCKS, spans_at(places, |at| at == BLOCKS)).await;
+    let (later, after) = (ask().await, portions(&engine).await);
+    assert_eq!(after.difference(&before).count(), 1, "{before:?} {after:?}");
+    assert!(later.spans < first.spans / 2, "{later:?} after {first:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn partial_answers_have_only_complete_samples() {
+    let engine = World::of_small_blocks(BLOCKS + 1).await.limited(1 << 30);
+    let samples = |result: &MetricsResult| -> BTreeMap<i64, u64> {
+        let all = result.series.iter().flat_map(|series| &series.samples);
+        all.map(|sample| (sample.timestamp_ms, sample.value as u64)).collect()
+    };
+    let parts = Arc::new(Mutex::new(Vec::new()));
+    let seen = parts.clone();
+    let progress = Progress::new(Pace::start(Duration::ZERO, Duration::ZERO), move |part| {
+        seen.lock().unwrap().extend(samples(&part.found));
+        std::future::ready(()).boxed()
+    });
+    let request = request("{ } | count_over_time()", steps(2, 200));
+    let whole = engine.metrics(&TenantId::single(), request, Some(&progress)).await.unwrap();
+    let (whole, parts) = (samples(&whole), parts.lock().unwrap());
+    assert_eq!(whole.values().sum::<u64>(), BLOCKS * BEGINNING * SPANS);
+    assert!(parts.iter().any(|&(_, count)| count > 0), "no partial answer had spans");
+    parts.iter().for_each(|(time, count)| assert_eq!(whole[time], *count, "at {time}"));
+}
+
+/// If there were several portions, each would read nearly all blocks.
+#[tokio::test]
+async fn traces_with_late_spans_in_all_blocks_stay_one_portion() {
+    let count = async |places: fn(u64, u64) -> Vec<u64>| {
+        let world = World::with_live(SpanBuilder::default().snapshot());
+        for block in 0..=BLOCKS {
+            world.add(block, spans_at(places, |at| at == block)).await;
+        }
+        let engine = world.limited(1 << 30);
+        let sources = engine.core.plain_sources(&TenantId::single(), None);
+        let blocks = engine.core.open_plain(sources).await.unwrap();
+        let has = |id, at: &usize| blocks[*at].traces().rows_of(id).is_some();
+        let trace = |id| ScatteredTrace {
+            id,
+            blocks: (0..blocks.len()).filter(|at| has(id, at)).collect(),
+        };
+        let traces: Vec<_> = (1..=u128::from(BLOCKS * BEGINNING)).map(trace).collect();
+        portions_of(&traces, &blocks).len()
+    };
+    assert!(count(|trace, span| vec![trace / BEGINNING + span % 2]).await > 2);
+    let late = |trace: u64, span: u64| {
+        let first = trace / BEGINNING;
+        vec![if span > 1 { first } else { first + 1 + trace % (BLOCKS - first) }]
+    };
+    assert_eq!(count(late).await, 1);
+}
