@@ -10,6 +10,7 @@
 //! and it removes the oldest entries instead of the least recently used ones.
 
 mod file;
+mod queue;
 
 use std::{
     collections::HashMap,
@@ -37,6 +38,7 @@ use object_store::{
 };
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge, Registry};
+use queue::{Append, POSTPONED_FOR, Queue, Write};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -61,6 +63,8 @@ const OBJECT_DIVISOR: u64 = 4;
 /// when they are read from the store again.
 const WRITES_MAX: usize = 4096;
 const WAITING_BYTES_MAX: usize = 128 << 20;
+/// If an object of at most this size is read whole, writing it is postponed (see `queue`).
+const SMALL_OBJECT_BYTES: usize = 256 << 10;
 /// The space that is reserved per write for the headers of its pieces (see `file`).
 const HEADS_BYTES: u64 = 4096;
 /// The time at which a file was last used is recorded as its modification time, at most once in
@@ -139,22 +143,6 @@ pub struct DiskCache {
     writes: SyncSender<Write>,
 }
 
-/// A task for the writing thread.
-#[derive(Debug)]
-enum Write {
-    Append {
-        name: String,
-        start: u64,
-        bytes: Bytes,
-        is_end: bool,
-    },
-    Remove(String),
-    /// Removes the objects of a folder of the store.
-    RemoveFolder(String),
-    /// Answers after all earlier tasks are done.
-    Settle(oneshot::Sender<()>),
-}
-
 #[derive(Debug)]
 struct Files {
     folder: PathBuf,
@@ -199,7 +187,7 @@ impl DiskCache {
             let files = files.clone();
             move || {
                 yield_to_queries();
-                files.write_all(&receiver);
+                files.write_all(receiver);
             }
         });
         if let Err(error) = writer {
@@ -271,9 +259,20 @@ impl DiskCache {
     /// Queues a part of an object for the cache, or drops it if the queue is full. `is_end` is true
     /// if the object ends with this part.
     fn keep(&self, name: &str, start: u64, bytes: Bytes, is_end: bool) {
-        let length = bytes.len();
+        self.queue(
+            bytes.len(),
+            Write::Append(Append { name: name.to_owned(), start, bytes, is_end }),
+        );
+    }
+
+    /// Queues a whole object that its reader keeps in memory. It is written a little later.
+    fn keep_later(&self, name: String, bytes: Bytes) {
+        self.queue(bytes.len(), Write::Postponed(Append { name, start: 0, bytes, is_end: true }));
+    }
+
+    /// Queues a write of `length` bytes, or drops it if the queue is full.
+    fn queue(&self, length: usize, write: Write) {
         let waiting = self.files.waiting_bytes.fetch_add(length, Ordering::Relaxed);
-        let write = Write::Append { name: name.to_owned(), start, bytes, is_end };
         if waiting + length > WAITING_BYTES_MAX || self.writes.try_send(write).is_err() {
             self.files.waiting_bytes.fetch_sub(length, Ordering::Relaxed);
         }
@@ -419,10 +418,11 @@ impl Files {
     }
 
     /// Runs the queued tasks until all clones of the [`DiskCache`] are dropped.
-    fn write_all(&self, writes: &Receiver<Write>) {
-        for write in writes {
+    fn write_all(&self, writes: Receiver<Write>) {
+        for write in Queue::new(writes, &self.waiting_bytes, POSTPONED_FOR) {
             match write {
-                Write::Append { name, start, bytes, is_end } => {
+                Write::Append(append) | Write::Postponed(append) => {
+                    let Append { name, start, bytes, is_end } = append;
                     if let Err(error) = self.append(&name, start, &bytes, is_end) {
                         self.metrics.failures.inc();
                         if !self.has_warned.swap(true, Ordering::Relaxed) {
@@ -703,13 +703,19 @@ impl ObjectStore for CachedStore {
                     (range, meta, Attributes::default(), bytes)
                 }
                 None => {
+                    let is_whole = options.range.is_none();
                     let result = self.inner.get_opts(location, options).await?;
                     let (range, meta) = (result.range.clone(), result.meta.clone());
                     let attributes = result.attributes.clone();
                     let bytes = result.bytes().await?;
-                    self.cache.keep(&name, range.start, bytes.clone(), range.end == meta.size);
-                    if range.end < meta.size {
-                        self.cache.keep(&name, meta.size, Bytes::new(), true);
+                    // Small blocks, indexes and filters are read whole, and then stay in memory.
+                    if is_whole && bytes.len() <= SMALL_OBJECT_BYTES {
+                        self.cache.keep_later(name, bytes.clone());
+                    } else {
+                        self.cache.keep(&name, range.start, bytes.clone(), range.end == meta.size);
+                        if range.end < meta.size {
+                            self.cache.keep(&name, meta.size, Bytes::new(), true);
+                        }
                     }
                     (range, meta, attributes, bytes)
                 }
