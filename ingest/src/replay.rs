@@ -63,7 +63,8 @@ impl Ingester {
         }
         if summary.lost_bytes > 0 {
             tracing::warn!(
-                ?summary,
+                damaged_segments = summary.damaged_segments,
+                lost_bytes = summary.lost_bytes,
                 "the log had a damaged tail, which was never acknowledged unless the disk lied"
             );
         }

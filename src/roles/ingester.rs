@@ -86,7 +86,13 @@ pub async fn open(
         metrics,
     ));
     let replayed = ingester.replay(segments).await?;
-    tracing::info!(?replayed, "log replayed");
+    tracing::info!(
+        requests = replayed.requests,
+        in_blocks = replayed.in_blocks,
+        damaged_segments = replayed.damaged_segments,
+        lost_bytes = replayed.lost_bytes,
+        "log replayed"
+    );
     let handle = IngesterHandle(ingester.clone());
     let cutting = Task::spawn_watching("cutting", &Handle::current(), {
         let ingester = ingester.clone();
