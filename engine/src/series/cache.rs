@@ -225,7 +225,7 @@ impl PartialCache {
 
     /// Returns the place of the partial series of `parts` in `intervals`, for queries with this
     /// `shape`. If the window cuts the row groups, and the query is an instant query or `by_window`
-    /// is set, the series can only be reused by windows that cut it in the same place. In this
+    /// is set, the series can only be reused by windows that cut them in the same place. In this
     /// case, returns None if the row groups lie outside the window. Also returns None if the cache
     /// is off or if there would be too many intervals.
     pub fn slot(

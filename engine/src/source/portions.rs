@@ -77,8 +77,8 @@ pub fn portions_of(traces: &[ScatteredTrace], blocks: &[SourceRef]) -> Vec<Trace
     portions
 }
 
-/// Returns for each block the number of the portion that gets the traces which begin there. `rows`
-/// has the number of spans of these traces.
+/// Returns a portion number for each block. A trace belongs to the portion of its oldest block. For
+/// each block, `rows` counts the spans of the traces whose oldest block it is.
 fn portion_numbers(parts: &[TracePart], rows: &[u64], blocks: &[SourceRef]) -> Vec<usize> {
     let reads = |numbers: &[usize]| {
         let read = |part: &TracePart| (numbers[part.home], part.block, part.group);

@@ -1,8 +1,8 @@
 //! The tasks of the thread that writes the cache, and the order in which it runs them.
 //!
 //! A first query may fetch a thousand small blocks, and needs all processors meanwhile. Writing these
-//! blocks at once would take a tenth of its time, even at a low priority. They stay in memory anyway,
-//! so no reader misses them if they are written a little later.
+//! blocks at once would take a tenth of its time, even at a low priority. The cache of open blocks
+//! has them too, so they can be written a little later.
 
 use std::{
     collections::VecDeque,
@@ -47,8 +47,8 @@ pub(super) struct Append {
     pub(super) is_end: bool,
 }
 
-/// Returns the tasks in the order in which they must run. Ends when all senders are gone and no task
-/// is left.
+/// The tasks in the order in which they must run. The iterator ends when all senders are gone and no
+/// task is left.
 pub(super) struct Queue<'a> {
     receiver: Receiver<Write>,
     /// The bytes of the appends that were sent and are not done. Postponed appends do not count, so
