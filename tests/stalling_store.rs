@@ -20,8 +20,8 @@ use crate::harness::{PATIENCE, until, wait};
 
 const BUCKET: &str = "traces";
 
-/// Gives spans messages that cannot be compressed, a megabyte in all. Small blocks are fetched
-/// whole when they are opened, and then queries read nothing from the store.
+/// Gives spans messages that cannot be compressed, a megabyte in all. Small blocks are kept in
+/// memory once they are open, and then queries read nothing from the store.
 pub fn filled(mut spans: Vec<Span>) -> Vec<Span> {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let length = 1_000_000 / spans.len();

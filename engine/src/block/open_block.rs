@@ -3,7 +3,8 @@
 use std::{ops::Range, sync::Arc};
 
 use arrow::record_batch::RecordBatch;
-use object_store::ObjectStore;
+use futures::future::try_join_all;
+use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory};
 
 use super::{
     column_cache::ColumnCache,
@@ -18,11 +19,11 @@ use super::{
     },
 };
 use crate::{
-    catalog::meta::BlockMeta,
-    error::Result,
+    catalog::meta::{BlockMeta, DATA_NAME, INDEX_NAME},
+    error::{Error, Result},
     spans::{
         TraceId,
-        schema::{Column, EventColumn, SpanSchema},
+        schema::{Column, ColumnSet, EventColumn, SpanSchema},
     },
 };
 
@@ -55,6 +56,35 @@ impl OpenBlock {
         }
     }
 
+    /// Opens a small block, and keeps its data in memory. If the block has a head, only `columns`
+    /// are fetched for now. Cost: one request, or two at the same time. Errors: those of
+    /// [`open`](Self::open).
+    pub async fn open_in_memory(
+        store: Arc<dyn ObjectStore>,
+        meta: Arc<BlockMeta>,
+        columns: ColumnSet,
+    ) -> Result<Self> {
+        match meta.head {
+            Some(_) => BlockReader::open_in_memory(store, meta, columns).await.map(Self::Native),
+            None => Self::open(copied(&*store, &meta).await?, meta).await,
+        }
+    }
+
+    /// Returns true if the block was opened in memory, and has not yet fetched some of `columns`.
+    /// Reading such a column waits for the store, whatever `bytes_per_wait` says.
+    pub fn lacks(&self, columns: ColumnSet) -> bool {
+        columns == ColumnSet::All && matches!(self, Self::Native(block) if block.lacks_columns())
+    }
+
+    /// If the block [lacks](Self::lacks) columns, fetches them. Cost: one request. Errors: `Data`,
+    /// or those of the store.
+    pub async fn fetch_columns(&self) -> Result<()> {
+        match self {
+            Self::Native(block) => block.fetch_columns().await,
+            Self::Tempo(_) => Ok(()),
+        }
+    }
+
     /// Sets [`bytes_per_wait`](Self::bytes_per_wait), which depends on the store of the block.
     pub fn with_bytes_per_wait(self, bytes_per_wait: usize) -> Self {
         match self {
@@ -74,7 +104,7 @@ impl OpenBlock {
 
     /// Returns the number of bytes that the store sends in the time that a request waits for its
     /// answer. So it is faster to read up to this many unneeded bytes than to send another request.
-    /// 0 for a store that answers at once.
+    /// 0 for a store that answers at once, and for a block that was opened in memory.
     pub fn bytes_per_wait(&self) -> usize {
         match self {
             Self::Native(block) => block.bytes_per_wait(),
@@ -173,6 +203,21 @@ impl OpenBlock {
             Self::Tempo(block) => block.column_size(column, events),
         }
     }
+}
+
+/// Fetches the objects of a block that its readers need. Returns a store that has them in memory.
+async fn copied(store: &dyn ObjectStore, block: &BlockMeta) -> Result<Arc<dyn ObjectStore>> {
+    let names: &[&str] =
+        if block.tempo.is_none() { &[DATA_NAME, INDEX_NAME] } else { &[DATA_NAME] };
+    let in_memory = InMemory::new();
+    let fetching = names.iter().map(|name| async {
+        let path = block.object_path(name);
+        let bytes = store.get(&path).await?.bytes().await?;
+        in_memory.put(&path, bytes.into()).await
+    });
+    let doing = || format!("opening block {} of tenant {}", block.id, block.tenant);
+    try_join_all(fetching).await.map_err(|e| Error::from(e).context(doing()))?;
+    Ok(Arc::new(in_memory))
 }
 
 /// One bloom filter of trace ids, of any format.

@@ -119,6 +119,18 @@ impl WalRange {
     }
 }
 
+/// The sizes of the first parts of a small block's data file. With them, one request fetches all
+/// that a query needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeadSizes {
+    /// The size of the head, which replaces the footer and the index for readers.
+    #[serde(rename = "size")]
+    pub head_bytes: u32,
+    /// The number of bytes from the end of the head to the end of the last fixed column.
+    #[serde(rename = "fixedSize")]
+    pub fixed_bytes: u32,
+}
+
 /// The facts about a block that are known without opening it. A written meta never changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "MetaJson", into = "MetaJson")]
@@ -144,9 +156,8 @@ pub struct BlockMeta {
     pub data_bytes: u64,
     /// The size of the Parquet footer. With it, one request fetches the whole footer.
     pub footer_bytes: u32,
-    /// The size of a copy of the index that lies in the data file, right before the footer. Small
-    /// blocks have one, so that one request opens them. 0 if there is no copy.
-    pub index_copy_bytes: u32,
+    /// None if the data file has no head. Only small blocks have one.
+    pub head: Option<HeadSizes>,
     /// The number of row groups in the data file.
     pub row_groups: u32,
     /// The number of bloom filter objects, `bloom-0` to `bloom-(n-1)`.
@@ -199,7 +210,7 @@ impl BlockMeta {
             total_spans: 0,
             data_bytes: 0,
             footer_bytes: 0,
-            index_copy_bytes: 0,
+            head: None,
             row_groups: 0,
             bloom_shards: 0,
             bloom_copy: None,
@@ -258,7 +269,7 @@ struct MetaJson {
     max_end_unix_nano: u64,
     row_groups: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    index_copy_size: Option<u32>,
+    head: Option<HeadSizes>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     bloom_copy: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -281,7 +292,7 @@ impl From<BlockMeta> for MetaJson {
             min_start_unix_nano: meta.min_start_unix_nano,
             max_end_unix_nano: meta.max_end_unix_nano,
             row_groups: meta.row_groups,
-            index_copy_size: Some(meta.index_copy_bytes).filter(|&bytes| bytes > 0),
+            head: meta.head,
             bloom_copy: meta.bloom_copy.map(|bytes| BASE64.encode(bytes)),
             replaces: meta.replaces.iter().map(BlockId::to_string).collect(),
             wal: meta.wal,
@@ -306,7 +317,7 @@ impl TryFrom<MetaJson> for BlockMeta {
             })?,
             total_spans: json.total_spans,
             row_groups: json.row_groups,
-            index_copy_bytes: json.index_copy_size.unwrap_or(0),
+            head: json.head,
             // A damaged copy must not hide the block: the object `bloom-0` has the same bytes.
             bloom_copy: json.bloom_copy.and_then(|text| BASE64.decode(text).ok()).map(Bytes::from),
             replaces: ids(&json.replaces)?,

@@ -9,7 +9,7 @@ use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory};
 use crate::{
     block::{
         native::{
-            put::put_block,
+            put::put_objects,
             reader::BlockReader,
             writer::{rows_of, write_block},
         },
@@ -83,7 +83,7 @@ pub async fn export_spans(
     // First write a block in Skein's own format to memory, because only such blocks can be
     // converted.
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let block = put_block(&*store, tenant, id, objects).await?;
+    let block = put_objects(&*store, tenant, id, objects).await?;
     export_block(&store, &Arc::new(block), target, replication_factor).await
 }
 

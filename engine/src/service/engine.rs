@@ -9,6 +9,7 @@
 //! | module | owns |
 //! |---|---|
 //! | [`sources`] | finds and opens the sources of a query; caches opened blocks and ordered live spans |
+//! | [`columns`] | tells whether a query needs only the fixed columns of small blocks |
 //! | [`merged_traces`] | merges traces that are scattered over several sources |
 //! | [`merged_portions`] | merges the traces that are scattered over blocks, in portions |
 //! | [`names`] | attribute names and values over some sources |
@@ -19,6 +20,7 @@
 
 mod arrivals;
 mod attribute_indexes;
+mod columns;
 mod merged_portions;
 mod merged_traces;
 mod names;
@@ -67,7 +69,7 @@ use crate::{
         set::{SourceResolver, SourceSet, set_block_totals},
         stats::{ScanMetrics, stats_of_plan},
     },
-    spans::BlockId,
+    spans::{BlockId, schema::ColumnSet},
     sql::{SqlLimits, SqlStatement, session::SessionParts},
     tenant::TenantId,
     time::Window,
@@ -94,9 +96,9 @@ pub struct EngineSettings {
     /// megabytes for an object store, 0 for a local disk. If it is not 0, many row groups are read
     /// at the same time.
     pub bytes_per_wait: usize,
-    /// In a slow store (`bytes_per_wait` is not 0), a block with at most this much data is fetched
-    /// whole when it is opened. After that no step of any query asks the store for it, which
-    /// matters if there are a thousand such blocks.
+    /// In a slow store (`bytes_per_wait` is not 0), a block with at most this much data is kept in
+    /// memory. One request fetches all its columns, or only the fixed ones if a query needs no
+    /// more. This matters if there are a thousand such blocks.
     pub small_block_bytes: u64,
 }
 
@@ -222,7 +224,8 @@ impl Engine {
             if !blocks.blocklist.live().iter().all(|meta| opened.contains(&meta.id)) {
                 continue;
             }
-            if let Err(error) = self.core.sources(&tenant, None, &ScanMetrics::default()).await {
+            let metrics = ScanMetrics::default();
+            if let Err(error) = self.core.sources(&tenant, None, ColumnSet::Fixed, &metrics).await {
                 tracing::warn!(%tenant, %error, "traces in several blocks could not be brought together ahead of queries");
             }
         }
@@ -243,11 +246,13 @@ impl Engine {
         while !rest.is_empty() && bytes < bytes_max {
             let (some, later) = rest.split_at(together.min(rest.len()));
             (rest, together) = (later, (together * 2).min(sources::REQUESTS_AT_ONCE / 2));
-            let opening = some.iter().map(|meta| self.core.open(meta));
+            // Leave blocks as they are if a query has opened them. Fetching their other columns
+            // would take the processors from this query.
+            let opening = some.iter().map(|meta| self.core.open_once(meta, ColumnSet::All));
             for (meta, block) in some.iter().zip(futures::future::join_all(opening).await) {
                 match block {
                     Ok(block) => {
-                        bytes += block.memory_bytes() as u64;
+                        bytes += sources::block_bytes(&block, self.core.bytes_per_wait) as u64;
                         opened.insert(meta.id);
                     }
                     Err(error) => {
@@ -260,11 +265,16 @@ impl Engine {
         opened
     }
 
-    /// Returns the sources of a query that needs whole traces. Errors: those of the store,
-    /// `Exhausted`.
-    async fn sources(&self, tenant: &TenantId, window: Option<Window>) -> Result<Arc<SourceSet>> {
+    /// Returns the sources of a query that needs `columns` of whole traces. Errors: those of the
+    /// store, `Exhausted`.
+    async fn sources(
+        &self,
+        tenant: &TenantId,
+        window: Option<Window>,
+        columns: ColumnSet,
+    ) -> Result<Arc<SourceSet>> {
         let opening = ScanMetrics::default();
-        let sources = self.core.sources(tenant, window, &opening).await?;
+        let sources = self.core.sources(tenant, window, columns, &opening).await?;
         let set = SourceSet::opened(tenant.clone(), sources, self.core.clone());
         set.metrics.add(&opening.snapshot());
         Ok(Arc::new(set))
@@ -278,7 +288,7 @@ impl Engine {
         request: &SearchRequest,
     ) -> Result<SearchPlan> {
         let query = traceql::parse(&request.query)?;
-        let sources = self.sources(tenant, request.window).await?;
+        let sources = self.sources(tenant, request.window, columns::of_search(&query)).await?;
         lower_search(query, sources, request, self.settings.partitions)
     }
 
@@ -322,7 +332,8 @@ impl Engine {
         request: &MetricsRequest,
         progress: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult> {
-        let sources = self.sources(tenant, Some(request.intervals.window())).await?;
+        let columns = columns::of_metrics(request)?;
+        let sources = self.sources(tenant, Some(request.intervals.window()), columns).await?;
         let partitions = self.settings.partitions;
         let found = metrics_over(sources, request, progress, partitions, &self.context).await?;
         Ok(found.into_result(&request.intervals))
@@ -415,7 +426,7 @@ impl QueryService for Engine {
 impl SqlService for Engine {
     async fn prepare(&self, tenant: &TenantId, text: &str) -> Result<SqlStatement> {
         let parts = SessionParts {
-            sources: self.sources(tenant, None).await?,
+            sources: self.sources(tenant, None, ColumnSet::All).await?,
             runtime: self.context.runtime_env(),
             partitions: self.settings.partitions,
             distribution: None,

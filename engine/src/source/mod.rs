@@ -144,7 +144,7 @@ pub trait SpanSource: Debug + Send + Sync {
     }
     /// Returns how many bytes the store sends in the time in which a request waits for its answer.
     /// Up to this size it is faster to read a gap between two ranges than to send another request.
-    /// Zero for memory and local disks, where reading does not wait.
+    /// Zero for local disks and memory, which includes the small blocks of a slow store.
     fn bytes_per_wait(&self) -> usize {
         0
     }

@@ -63,8 +63,8 @@ const OBJECT_DIVISOR: u64 = 4;
 /// when they are read from the store again.
 const WRITES_MAX: usize = 4096;
 const WAITING_BYTES_MAX: usize = 128 << 20;
-/// If an object of at most this size is read whole, writing it is postponed (see `queue`).
-const SMALL_OBJECT_BYTES: usize = 256 << 10;
+/// If an object has at most this size, writing what was read of it is postponed (see `queue`).
+const SMALL_OBJECT_BYTES: u64 = 256 << 10;
 /// The space that is reserved per write for the headers of its pieces (see `file`).
 const HEADS_BYTES: u64 = 4096;
 /// The time at which a file was last used is recorded as its modification time, at most once in
@@ -256,18 +256,17 @@ impl DiskCache {
         metrics.read_bytes.inc_by(found.iter().flatten().map(|bytes| bytes.len() as u64).sum());
     }
 
-    /// Queues a part of an object for the cache, or drops it if the queue is full. `is_end` is true
-    /// if the object ends with this part.
-    fn keep(&self, name: &str, start: u64, bytes: Bytes, is_end: bool) {
-        self.queue(
-            bytes.len(),
-            Write::Append(Append { name: name.to_owned(), start, bytes, is_end }),
-        );
+    /// Queues a part of an object for the cache, or drops it if the queue is full. `object_bytes`
+    /// is the size of the object, if it is known.
+    fn keep(&self, name: &str, start: u64, bytes: Bytes, object_bytes: Option<u64>) {
+        let append = Append { name: name.to_owned(), start, bytes, object_bytes };
+        self.queue(append.bytes.len(), Write::Append(append));
     }
 
-    /// Queues a whole object that its reader keeps in memory. It is written a little later.
-    fn keep_later(&self, name: String, bytes: Bytes) {
-        self.queue(bytes.len(), Write::Postponed(Append { name, start: 0, bytes, is_end: true }));
+    /// Queues a part of an object that its reader keeps in memory. It is written a little later.
+    fn keep_later(&self, name: String, start: u64, bytes: Bytes, object_bytes: u64) {
+        let append = Append { name, start, bytes, object_bytes: Some(object_bytes) };
+        self.queue(append.bytes.len(), Write::Postponed(append));
     }
 
     /// Queues a write of `length` bytes, or drops it if the queue is full.
@@ -422,8 +421,8 @@ impl Files {
         for write in Queue::new(writes, &self.waiting_bytes, POSTPONED_FOR) {
             match write {
                 Write::Append(append) | Write::Postponed(append) => {
-                    let Append { name, start, bytes, is_end } = append;
-                    if let Err(error) = self.append(&name, start, &bytes, is_end) {
+                    let Append { name, start, bytes, object_bytes } = append;
+                    if let Err(error) = self.append(&name, start, &bytes, object_bytes) {
                         self.metrics.failures.inc();
                         if !self.has_warned.swap(true, Ordering::Relaxed) {
                             tracing::warn!(folder = %self.folder.display(), %error, "the disk cache cannot be written to; reads go to the store");
@@ -453,7 +452,13 @@ impl Files {
         }
     }
 
-    fn append(&self, name: &str, start: u64, bytes: &Bytes, is_end: bool) -> io::Result<()> {
+    fn append(
+        &self,
+        name: &str,
+        start: u64,
+        bytes: &Bytes,
+        object_bytes: Option<u64>,
+    ) -> io::Result<()> {
         self.make_room(bytes.len() as u64 + HEADS_BYTES)?;
         let path = self.folder.join(name);
         let file =
@@ -466,7 +471,7 @@ impl Files {
         if file.metadata()?.len() + bytes.len() as u64 > self.bytes_max / OBJECT_DIVISOR {
             return Ok(());
         }
-        let added = pieces.append(&file, start, bytes, is_end)?;
+        let added = pieces.append(&file, start, bytes, object_bytes)?;
         known.used_unix_nano.store(SystemClock.now_unix_nano(), Ordering::Relaxed);
         self.written_since_look.fetch_add(added, Ordering::Relaxed);
         let total = self.bytes.fetch_add(added, Ordering::Relaxed) + added;
@@ -667,7 +672,7 @@ impl ObjectStore for CachedStore {
         let (mut start, length) = (0, payload.content_length() as u64);
         for bytes in payload {
             let end = start + bytes.len() as u64;
-            self.cache.keep(&name, start, bytes, end == length);
+            self.cache.keep(&name, start, bytes, Some(length));
             start = end;
         }
         Ok(result)
@@ -703,19 +708,15 @@ impl ObjectStore for CachedStore {
                     (range, meta, Attributes::default(), bytes)
                 }
                 None => {
-                    let is_whole = options.range.is_none();
                     let result = self.inner.get_opts(location, options).await?;
                     let (range, meta) = (result.range.clone(), result.meta.clone());
                     let attributes = result.attributes.clone();
                     let bytes = result.bytes().await?;
-                    // Small blocks, indexes and filters are read whole, and then stay in memory.
-                    if is_whole && bytes.len() <= SMALL_OBJECT_BYTES {
-                        self.cache.keep_later(name, bytes.clone());
+                    // Small blocks, indexes and filters stay in memory after they were read.
+                    if meta.size <= SMALL_OBJECT_BYTES {
+                        self.cache.keep_later(name, range.start, bytes.clone(), meta.size);
                     } else {
-                        self.cache.keep(&name, range.start, bytes.clone(), range.end == meta.size);
-                        if range.end < meta.size {
-                            self.cache.keep(&name, meta.size, Bytes::new(), true);
-                        }
+                        self.cache.keep(&name, range.start, bytes.clone(), Some(meta.size));
                     }
                     (range, meta, attributes, bytes)
                 }
@@ -740,7 +741,7 @@ impl ObjectStore for CachedStore {
             for (found, range) in found.iter_mut().zip(ranges).filter(|(found, _)| found.is_none())
             {
                 *found = read.next().inspect(|bytes| {
-                    self.cache.keep(&name, range.start, bytes.clone(), false);
+                    self.cache.keep(&name, range.start, bytes.clone(), None);
                 });
             }
         }

@@ -14,7 +14,7 @@ use object_store::memory::InMemory;
 use prost::Message;
 use skein_engine::{
     block::{
-        native::{put::put_block, reader::BlockReader, writer::BlockObjects},
+        native::{put::put_objects, reader::BlockReader, writer::BlockObjects},
         open_block::OpenBlock,
     },
     clock::Stopwatch,
@@ -386,7 +386,7 @@ async fn open(
         end_unix_nano: header.end_unix_nano,
     };
     let store = Arc::new(InMemory::new());
-    let meta = put_block(&*store, tenant, BlockId::random(), objects).await?;
+    let meta = put_objects(&*store, tenant, BlockId::random(), objects).await?;
     let block = BlockReader::open(store, Arc::new(meta)).await?.holding(memory);
     Ok(Arc::new(OpenBlock::from(block)))
 }

@@ -9,19 +9,16 @@ use arrow::datatypes::SchemaRef;
 use hashbrown::HashMap;
 use memchr::memmem;
 use parquet::{
-    arrow::{
-        ARROW_SCHEMA_META_KEY,
-        arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions},
-    },
+    arrow::{ARROW_SCHEMA_META_KEY, parquet_to_arrow_schema},
     file::metadata::{
         FileMetaData, ParquetMetaData, ParquetMetaDataOptions, ParquetMetaDataReader,
         ParquetStatisticsPolicy,
     },
-    schema::types::SchemaDescPtr,
 };
 
+use super::{chunk::Chunk, pages::decompressed};
 use crate::{
-    error::Result,
+    error::{Error, Result},
     memory::interner::Interner,
     spans::{
         otlp::wire::write_varint,
@@ -29,66 +26,67 @@ use crate::{
     },
 };
 
-/// The layouts of all open blocks.
-static LAYOUTS: LazyLock<Interner<Layout>> = LazyLock::new(Interner::default);
+/// The layouts of open blocks that were read from a footer.
+static OF_FOOTERS: LazyLock<Interner<Layout>> = LazyLock::new(Interner::default);
+/// The layouts of open blocks that were read from a [head](super::head).
+static OF_HEADS: LazyLock<Interner<Layout>> = LazyLock::new(Interner::default);
+
+/// The largest size of an unpacked layout. A damaged length must not allocate more.
+const LAYOUT_BYTES_MAX: usize = 64 << 20;
 
 /// A parsed footer.
 #[derive(Debug)]
 pub(super) struct Footer {
-    /// The row groups, with the place and the statistics of each column.
-    pub(super) metadata: ParquetMetaData,
+    /// The chunks of the first row group by leaf column, then those of the second, and so on.
+    chunks: Vec<Chunk>,
     layout: Arc<Layout>,
 }
 
 /// The columns of a file, in the forms in which readers need them.
 #[derive(Debug)]
 struct Layout {
-    /// The start of the footer, up to the end of the Parquet schema.
-    head: Box<[u8]>,
-    /// The end of the footer, see [`tail_of`]. All other fields follow from the head and the tail.
-    tail: Box<[u8]>,
-    parquet: SchemaDescPtr,
+    /// The bytes from which all other fields follow. For a footer, these are its
+    /// [start](schema_part) and its [end](arrow_part). For a head, the first part is empty and the
+    /// second is the packed layout.
+    key: [Box<[u8]>; 2],
+    /// The footer without row groups and key-value pairs.
+    parquet: ParquetMetaData,
     arrow: SchemaRef,
     spans: SpanSchema,
     /// The number of the leaf column of each column that has no lists.
     leaves: HashMap<Column, usize>,
     /// The leaf columns within events and links: the column, the name of the field, and the number.
     parts: Vec<(Column, Box<str>, usize)>,
+    /// The estimated memory of all fields.
+    memory_bytes: usize,
 }
 
 /// Returns the end of a footer, from the encoded Arrow schema on.
-fn tail_of(footer: &[u8]) -> &[u8] {
+fn arrow_part(footer: &[u8]) -> &[u8] {
     // Searching forwards is several times faster than `rfind`.
     memmem::find_iter(footer, ARROW_SCHEMA_META_KEY).last().map_or(&[], |at| &footer[at..])
 }
 
 /// Returns the start of a footer, up to the end of the Parquet schema. The file has `rows` rows. If
 /// this end is not found, returns the whole footer.
-fn head_of(footer: &[u8], rows: i64) -> &[u8] {
+fn schema_part(footer: &[u8], rows: i64) -> &[u8] {
     // In Thrift's compact encoding, the schema is followed by a field of 64 bits with the number of
     // rows, and then by a list.
     let mut next = vec![0x16];
     write_varint(&mut next, (rows << 1 ^ rows >> 63) as u64);
     next.push(0x19);
-    // These bytes may also occur inside the schema. So check that the head has the whole schema.
-    let head = memmem::find(footer, &next).map(|end| &footer[..end]);
-    head.filter(|head| ParquetMetaDataReader::decode_schema(head).is_ok()).unwrap_or(footer)
+    // These bytes may also occur inside the schema. So check that the part has the whole schema.
+    let part = memmem::find(footer, &next).map(|end| &footer[..end]);
+    part.filter(|part| ParquetMetaDataReader::decode_schema(part).is_ok()).unwrap_or(footer)
 }
 
 impl Layout {
-    /// Returns the layout of `footer`, if an open block has the same one.
-    fn known(footer: &[u8]) -> Option<Arc<Self>> {
-        let tail = tail_of(footer);
-        LAYOUTS.find(tail, |known| *known.tail == *tail && footer.starts_with(&known.head))
-    }
-
-    /// Makes the layout of `footer`, which was parsed as `metadata`. Errors: `Data` if the file has
-    /// no spans.
-    fn new(footer: &[u8], metadata: &Arc<ParquetMetaData>) -> Result<Arc<Self>> {
-        let file = metadata.file_metadata();
+    /// Makes the layout of a file. `key` has the bytes from which its columns were parsed. Errors:
+    /// `Data` if the file has no spans.
+    fn new(file: &FileMetaData, key: [&[u8]; 2]) -> Result<Arc<Self>> {
         let schema = file.schema_descr_ptr();
-        let parquet = ArrowReaderMetadata::try_new(metadata.clone(), ArrowReaderOptions::new())?;
-        let spans = SpanSchema::from_arrow(parquet.schema())?;
+        let arrow = Arc::new(parquet_to_arrow_schema(&schema, file.key_value_metadata())?);
+        let spans = SpanSchema::from_arrow(&arrow)?;
         let (mut by_name, mut parts) = (HashMap::with_capacity(schema.num_columns()), Vec::new());
         for (at, leaf) in schema.columns().iter().enumerate() {
             match leaf.path().parts() {
@@ -111,38 +109,100 @@ impl Layout {
         };
         let leaves = spans.columns().into_iter().filter_map(leaf).collect();
         drop(by_name);
-        let layout = Arc::new(Self {
-            leaves,
-            parts,
-            spans,
-            arrow: parquet.schema().clone(),
-            parquet: schema,
-            head: head_of(footer, file.num_rows()).into(),
-            tail: tail_of(footer).into(),
-        });
-        LAYOUTS.add(&*layout.tail, &layout);
-        Ok(layout)
+        // Keep no copy of the key-value pairs: they are half of the footer of a small block.
+        let file = FileMetaData::new(file.version(), 0, None, None, schema, None);
+        let parquet = ParquetMetaData::new(file, Vec::new());
+        let memory_bytes =
+            parquet.memory_size() + arrow.fields().size() + key[0].len() + key[1].len();
+        let key = key.map(Box::from);
+        Ok(Arc::new(Self { key, parquet, arrow, spans, leaves, parts, memory_bytes }))
+    }
+
+    fn leaf_count(&self) -> usize {
+        self.parquet.file_metadata().schema_descr().num_columns()
     }
 }
 
 impl Footer {
     /// Parses a footer without its last eight bytes. Errors: `Data`.
     pub(super) fn parse(bytes: &[u8]) -> Result<Self> {
-        let known = Layout::known(bytes);
+        let end = arrow_part(bytes);
+        let is_same = |known: &Layout| *known.key[1] == *end && bytes.starts_with(&known.key[0]);
+        let known = OF_FOOTERS.find(end, is_same);
         let mut options =
             ParquetMetaDataOptions::new().with_size_stats_policy(ParquetStatisticsPolicy::SkipAll);
         if let Some(known) = &known {
-            options.set_schema(known.parquet.clone());
+            options.set_schema(known.parquet.file_metadata().schema_descr_ptr());
         }
         let metadata = ParquetMetaDataReader::decode_metadata_with_options(bytes, Some(&options))?;
-        let metadata = Arc::new(metadata);
-        let layout = known.map_or_else(|| Layout::new(bytes, &metadata), Ok)?;
-        // Keep no copy of the key-value pairs: they are half of the footer of a small block.
-        let file = metadata.file_metadata();
-        let (schema, orders) = (file.schema_descr_ptr(), file.column_orders().cloned());
-        let file = FileMetaData::new(file.version(), file.num_rows(), None, None, schema, orders);
-        let groups = Arc::unwrap_or_clone(metadata).into_builder().take_row_groups();
-        Ok(Self { metadata: ParquetMetaData::new(file, groups), layout })
+        let layout = match known {
+            Some(known) => known,
+            None => {
+                let file = metadata.file_metadata();
+                let layout = Layout::new(file, [schema_part(bytes, file.num_rows()), end])?;
+                OF_FOOTERS.add(end, &layout);
+                layout
+            }
+        };
+        let mut chunks = Vec::with_capacity(metadata.num_row_groups() * layout.leaf_count());
+        for chunk in metadata.row_groups().iter().flat_map(|group| group.columns()) {
+            chunks.push(Chunk::of(chunk)?);
+        }
+        Self::new(chunks, layout)
+    }
+
+    /// Makes a footer from the parts of a head. `packed` is a compressed footer without row groups,
+    /// and is unpacked only if no open block has the same. Errors: `Data`.
+    pub(super) fn of_head(packed: &[u8], mut chunks: Vec<Chunk>) -> Result<Self> {
+        chunks.shrink_to_fit();
+        if let Some(known) = OF_HEADS.find(packed, |known| *known.key[1] == *packed) {
+            return Self::new(chunks, known);
+        }
+        let metadata =
+            ParquetMetaDataReader::decode_metadata(&decompressed(packed, LAYOUT_BYTES_MAX)?)?;
+        let layout = Layout::new(metadata.file_metadata(), [&[], packed])?;
+        OF_HEADS.add(packed, &layout);
+        Self::new(chunks, layout)
+    }
+
+    fn new(chunks: Vec<Chunk>, layout: Arc<Layout>) -> Result<Self> {
+        if !chunks.len().is_multiple_of(layout.leaf_count()) {
+            return Err(Error::data("a row group has other columns than the schema"));
+        }
+        Ok(Self { chunks, layout })
+    }
+
+    /// Returns the chunks of each row group, by leaf column.
+    pub(super) fn row_groups(&self) -> impl ExactSizeIterator<Item = &[Chunk]> {
+        self.chunks.chunks_exact(self.layout.leaf_count())
+    }
+
+    /// Returns the chunks of row group `group`, by leaf column.
+    pub(super) fn chunks(&self, group: usize) -> &[Chunk] {
+        let leaves = self.layout.leaf_count();
+        &self.chunks[group * leaves..][..leaves]
+    }
+
+    /// Returns the chunks of all row groups, one row group after another.
+    pub(super) fn all_chunks(&self) -> &[Chunk] {
+        &self.chunks
+    }
+
+    /// Returns the position in the file after the last fixed column of the last row group.
+    pub(super) fn fixed_end(&self) -> u64 {
+        let fixed = || self.layout.leaves.iter().filter(|(column, _)| column.is_fixed());
+        let end = |chunks: &[Chunk]| fixed().map(|(_, &leaf)| chunks[leaf].range().end).max();
+        self.row_groups().filter_map(end).max().unwrap_or(0)
+    }
+
+    /// Estimates the memory of the footer. The layout counts for each block that shares it.
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of_val(&*self.chunks) + self.layout.memory_bytes
+    }
+
+    /// Returns the footer without row groups, for the Parquet library.
+    pub(super) fn parquet(&self) -> &ParquetMetaData {
+        &self.layout.parquet
     }
 
     /// Returns the columns as an Arrow schema.
@@ -208,7 +268,7 @@ mod tests {
         let pairs = (0..10).map(|_| (parsed(1, false), parsed(200, false)));
         let mut shared = pairs.filter(|(one, two)| Arc::ptr_eq(&one.layout, &two.layout));
         let ((one, two), with_events) = (shared.next().unwrap(), parsed(1, true));
-        assert_eq!([&one, &two].map(|footer| footer.metadata.row_group(0).num_rows()), [1, 200]);
+        assert_eq!([&one, &two].map(|footer| footer.chunks(0)[0].entries), [1, 200]);
         assert!(!Arc::ptr_eq(&one.layout, &with_events.layout));
     }
 

@@ -9,6 +9,9 @@
 //! | [`put`] | writes the objects to the store |
 //! | [`reader`] | fetches columns of row groups and decodes them |
 //! | `footer` | the parsed footer; blocks with the same columns share their schemas |
+//! | `chunk` | the place and the statistics of a column in a row group |
+//! | `head` | the start of a small block's data file, which readers take instead of footer and index |
+//! | `data_file` | the bytes of the data file, in the store or in memory |
 //! | [`index`] | the `index` object: resources, scopes, rows of traces, row groups |
 //! | `entries` | shares resources and scopes between open blocks |
 //! | [`bloom`] | the `bloom-N` objects: which traces a block may have |
@@ -17,9 +20,12 @@
 //! | [`decode`] | decodes pages of the usual encodings to arrays |
 
 pub mod bloom;
+mod chunk;
+mod data_file;
 pub mod decode;
 mod entries;
 mod footer;
+mod head;
 pub mod index;
 mod pages;
 pub mod put;

@@ -10,16 +10,17 @@ use std::{cell::RefCell, iter, sync::Arc};
 use bytes::Bytes;
 use parquet::{
     arrow::arrow_reader::RowGroups,
-    basic::Compression,
     column::page::{Page, PageIterator, PageMetadata, PageReader},
     errors::{ParquetError, Result},
     file::{
-        metadata::{ColumnChunkMetaData, ParquetMetaData, RowGroupMetaData},
+        metadata::{ParquetMetaData, RowGroupMetaData},
         reader::ChunkReader,
         serialized_reader::SerializedPageReader,
     },
 };
 use zstd::zstd_safe::{self, DCtx, DParameter, InBuffer, OutBuffer, ResetDirective};
+
+use super::chunk::Chunk;
 
 /// The size of the length field in front of levels.
 const LENGTH_BYTES: usize = 4;
@@ -43,62 +44,47 @@ pub(super) enum Part {
 
 /// A row group of a file. `input` has the bytes of the columns that were fetched.
 pub(super) struct FetchedRowGroup<'a, R> {
+    /// The footer of the file. Only its schema is used.
     pub(super) metadata: &'a ParquetMetaData,
-    pub(super) group: usize,
+    /// The chunks of the row group, by leaf column.
+    pub(super) chunks: &'a [Chunk],
+    pub(super) rows: usize,
     pub(super) input: Arc<R>,
 }
 
 impl<R: ChunkReader + 'static> FetchedRowGroup<'_, R> {
     /// Returns the pages of a column, or the beginning of each page.
     pub(super) fn pages(&self, column: usize, part: Part) -> Result<Box<dyn PageReader>> {
-        let chunk = self.metadata.row_group(self.group).column(column);
-        let (input, rows) = (self.input.clone(), self.num_rows());
-        Ok(match chunk.compression() {
-            Compression::ZSTD(_) => {
-                let pages = SerializedPageReader::new(input, &as_uncompressed(chunk)?, rows, None)?;
-                let levels =
-                    [chunk.column_descr().max_rep_level(), chunk.column_descr().max_def_level()];
-                let kinds = levels.into_iter().filter(|&level| level > 0).count();
-                Box::new(ZstdPages {
-                    pages,
-                    part,
-                    kinds,
-                    bytes_left: usize::try_from(chunk.uncompressed_size())?,
-                })
-            }
-            _ => Box::new(SerializedPageReader::new(input, chunk, rows, None)?),
-        })
+        let chunk = &self.chunks[column];
+        let column = self.metadata.file_metadata().schema_descr().column(column);
+        let levels = [column.max_rep_level(), column.max_def_level()];
+        let described = chunk.as_uncompressed(column)?;
+        let pages = SerializedPageReader::new(self.input.clone(), &described, self.rows, None)?;
+        if !chunk.is_compressed {
+            return Ok(Box::new(pages));
+        }
+        let kinds = levels.into_iter().filter(|&level| level > 0).count();
+        Ok(Box::new(ZstdPages { pages, part, kinds, bytes_left: chunk.unpacked_bytes.try_into()? }))
     }
 }
 
 impl<R: ChunkReader + 'static> RowGroups for FetchedRowGroup<'_, R> {
     fn num_rows(&self) -> usize {
-        usize::try_from(self.metadata.row_group(self.group).num_rows()).unwrap_or(0)
+        self.rows
     }
 
     fn column_chunks(&self, column: usize) -> Result<Box<dyn PageIterator>> {
         Ok(Box::new(OneChunk(iter::once(Ok(self.pages(column, Part::All)?)))))
     }
 
+    /// The library needs these only for virtual columns, such as row numbers. Blocks have none.
     fn row_groups(&self) -> Box<dyn Iterator<Item = &RowGroupMetaData> + '_> {
-        Box::new(iter::once(self.metadata.row_group(self.group)))
+        Box::new(iter::empty())
     }
 
     fn metadata(&self) -> &ParquetMetaData {
         self.metadata
     }
-}
-
-/// Returns the description of `chunk` as if its pages were not compressed.
-fn as_uncompressed(chunk: &ColumnChunkMetaData) -> Result<ColumnChunkMetaData> {
-    ColumnChunkMetaData::builder(chunk.column_descr_ptr())
-        .set_compression(Compression::UNCOMPRESSED)
-        .set_num_values(chunk.num_values())
-        .set_total_compressed_size(chunk.compressed_size())
-        .set_total_uncompressed_size(chunk.compressed_size())
-        .set_data_page_offset(chunk.data_page_offset())
-        .set_dictionary_page_offset(chunk.dictionary_page_offset())
-        .build()
 }
 
 /// The pages of a single column.

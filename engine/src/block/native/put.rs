@@ -5,9 +5,9 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
 
-use super::{reader::TAIL_BYTES, writer::BlockObjects};
+use super::{head::with_head, writer::BlockObjects};
 use crate::{
-    catalog::meta::{BlockMeta, DATA_NAME, INDEX_NAME, bloom_name},
+    catalog::meta::{BlockMeta, DATA_NAME, HeadSizes, INDEX_NAME, bloom_name},
     error::{Error, Result},
     spans::BlockId,
     tenant::TenantId,
@@ -17,8 +17,8 @@ use crate::{
 const PUTS_AT_ONCE: usize = 4;
 
 /// A block of at most this size is small. In a bucket, its requests cost more than its bytes. So its
-/// data file also has a copy of the index, and queries fetch this file whole. Its meta has a copy of
-/// the bloom filter.
+/// data file begins with a [head](super::head), and queries keep its columns in memory. Its meta
+/// has a copy of the bloom filter.
 pub const SMALL_BLOCK_BYTES: u64 = 256 << 10;
 
 /// The largest bloom filter that is copied into a meta, enough for some 800 traces. Every process
@@ -26,23 +26,33 @@ pub const SMALL_BLOCK_BYTES: u64 = 256 << 10;
 const BLOOM_COPY_BYTES_MAX: usize = 1100;
 
 /// Writes every object except `meta.json`. Returns the block's meta; the caller fills in its
-/// creation time, log ranges and level. Errors: those of the store.
+/// creation time, log ranges and level. Errors: those of the store, and `Data` if `objects` has no
+/// file of spans.
 pub async fn put_block(
     store: &dyn ObjectStore,
     tenant: &TenantId,
     id: BlockId,
     mut objects: BlockObjects,
 ) -> Result<BlockMeta> {
-    let mut meta = BlockMeta::new(id, tenant.clone());
-    if let Some(data) = with_index_copy(&objects) {
-        objects.data = data;
-        meta.index_copy_bytes = objects.index.len() as u32;
-        if let [bloom] = objects.blooms.as_slice()
-            && bloom.len() <= BLOOM_COPY_BYTES_MAX
-        {
-            meta.bloom_copy = Some(Bytes::copy_from_slice(bloom));
+    let head = add_head(&mut objects)?;
+    let bloom_copy = match objects.blooms.as_slice() {
+        [bloom] if head.is_some() && bloom.len() <= BLOOM_COPY_BYTES_MAX => {
+            Some(Bytes::copy_from_slice(bloom))
         }
-    }
+        _ => None,
+    };
+    Ok(BlockMeta { head, bloom_copy, ..put_objects(store, tenant, id, objects).await? })
+}
+
+/// Does the same as [`put_block`], but writes the objects as they are. This is for a store in
+/// memory, where a head would save nothing. Errors: those of the store.
+pub async fn put_objects(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+    id: BlockId,
+    objects: BlockObjects,
+) -> Result<BlockMeta> {
+    let mut meta = BlockMeta::new(id, tenant.clone());
     meta.min_start_unix_nano = objects.start_unix_nano;
     meta.max_end_unix_nano = objects.end_unix_nano.max(objects.start_unix_nano);
     meta.total_traces = objects.traces as u64;
@@ -74,15 +84,18 @@ pub async fn put_block(
     Ok(meta)
 }
 
-/// Returns the data file with a copy of the index before its footer, or None if the block is not
-/// small. Readers of Parquet skip the copy, because the footer does not point to it. The object
-/// `index` is still written, because earlier versions do not read the copy.
-fn with_index_copy(objects: &BlockObjects) -> Option<Bytes> {
-    let BlockObjects { data, index, footer_bytes, .. } = objects;
-    if (data.len() + index.len()) as u64 > SMALL_BLOCK_BYTES {
-        return None;
+/// If the block is small even with a head, adds one to its data file and returns its sizes. The
+/// object `index` is still written, because earlier versions do not read the head.
+fn add_head(objects: &mut BlockObjects) -> Result<Option<HeadSizes>> {
+    let is_small = |bytes: usize| bytes as u64 <= SMALL_BLOCK_BYTES;
+    if !is_small(objects.data.len() + objects.index.len()) {
+        return Ok(None);
     }
-    let footer_start = data.len().checked_sub(footer_bytes + TAIL_BYTES as usize)?;
-    let (columns, footer) = data.split_at(footer_start);
-    Some([columns, index, footer].concat().into())
+    let (data, sizes, footer_bytes) =
+        with_head(&objects.data, objects.footer_bytes, &objects.index)?;
+    if !is_small(data.len()) {
+        return Ok(None);
+    }
+    (objects.data, objects.footer_bytes) = (data, footer_bytes);
+    Ok(Some(sizes))
 }

@@ -11,36 +11,32 @@ use arrow::{
     datatypes::{Field, FieldRef, Schema},
     record_batch::{RecordBatch, RecordBatchOptions},
 };
-use bytes::Bytes;
 use object_store::{ObjectStore, ObjectStoreExt};
 use parquet::{
     basic::{Encoding, Type as PhysicalType},
     bloom_filter::Sbbf,
-    file::statistics::Statistics,
 };
 
 use super::{
-    footer::Footer,
-    index::BlockIndex,
-    row_group::{FetchedColumns, known_presence},
+    data_file::DataFile, footer::Footer, head, index::BlockIndex, row_group::FetchedColumns,
     writer::rows_of,
 };
 use crate::{
     block::fetched::FetchedRanges,
-    catalog::meta::{BlockMeta, DATA_NAME, INDEX_NAME},
+    catalog::meta::{BlockMeta, INDEX_NAME},
     error::{Error, Result},
     memory::Reservation,
-    spans::schema::{Column, EventColumn, SpanSchema},
+    spans::schema::{Column, ColumnSet, EventColumn, SpanSchema},
 };
 
 /// The length of the footer and the magic bytes, at the end of a Parquet file.
 pub(super) const TAIL_BYTES: u64 = 8;
 
 /// If the store is slow, columns up to this size are read without asking their bloom filter first.
-const SMALL_COLUMN_BYTES: i64 = 64 << 10;
+const SMALL_COLUMN_BYTES: u64 = 64 << 10;
 
 /// A larger dictionary is not fetched without the rest of its column, since this would save little.
-const SMALL_DICTIONARY_BYTES: i64 = 16 << 10;
+const SMALL_DICTIONARY_BYTES: u64 = 16 << 10;
 
 /// The size of a column in a block.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -62,7 +58,7 @@ impl ColumnSize {
 #[derive(Debug)]
 pub struct BlockReader {
     meta: Arc<BlockMeta>,
-    store: Arc<dyn ObjectStore>,
+    file: DataFile,
     footer: Footer,
     index: BlockIndex,
     /// The memory reserved for the objects of the block, if they are in memory for one query. In a
@@ -70,7 +66,7 @@ pub struct BlockReader {
     /// reservation.
     _memory: Reservation,
     /// The number of bytes that the store sends in the time that a request waits for its answer. 0
-    /// for a store that answers at once.
+    /// for a store that answers at once, and for a block that was opened in memory.
     bytes_per_wait: usize,
 }
 
@@ -78,16 +74,67 @@ impl BlockReader {
     /// Opens a block. Cost: one or two requests, and some milliseconds of parsing for a wide footer.
     /// Errors: `Data` if the objects are damaged, otherwise those of the store.
     pub async fn open(store: Arc<dyn ObjectStore>, meta: Arc<BlockMeta>) -> Result<Self> {
-        let doing = || format!("opening block {} of tenant {}", meta.id, meta.tenant);
-        let (footer, index) =
-            footer_and_index(&*store, &meta).await.map_err(|e| e.context(doing()))?;
-        let parse = || -> Result<_> { Ok((Footer::parse(&footer)?, BlockIndex::parse(&index)?)) };
-        let (footer, index) = parse().map_err(|e| e.context(doing()))?;
-        if footer.metadata.num_row_groups() != index.row_groups.len() {
-            return Err(Error::data("footer and index name different row groups").context(doing()));
+        let file = DataFile::new(store.clone(), &meta);
+        let open = async {
+            let Some(sizes) = meta.head else {
+                return Self::new(&meta, footer_and_index(&*store, &file, &meta).await?, file);
+            };
+            Self::new(
+                &meta,
+                head::parse(&file.fetch(0..head::head_end(sizes)).await?, sizes)?,
+                file,
+            )
+        };
+        open.await.map_err(|e| e.context(opening(&meta)))
+    }
+
+    /// Opens a block with a head, and keeps `columns` in memory. If these are only the fixed ones,
+    /// the first read of another column fetches all others. Cost: one request. Errors: those of
+    /// [`open`](Self::open), and `Internal` if the block has no head.
+    pub async fn open_in_memory(
+        store: Arc<dyn ObjectStore>,
+        meta: Arc<BlockMeta>,
+        columns: ColumnSet,
+    ) -> Result<Self> {
+        let open = async {
+            let sizes = meta.head.ok_or_else(|| Error::internal("the block has no head"))?;
+            let all_end = footer_range(&meta).start;
+            let end = match columns {
+                ColumnSet::Fixed => head::fixed_end(sizes),
+                ColumnSet::All => all_end,
+            };
+            let file = DataFile::new(store, &meta);
+            let start = file.fetch(0..end.max(head::fixed_end(sizes))).await?;
+            Self::new(&meta, head::parse(&start, sizes)?, file.holding(start, all_end))
+        };
+        open.await.map_err(|e| e.context(opening(&meta)))
+    }
+
+    fn new(
+        meta: &Arc<BlockMeta>,
+        (footer, index): (Footer, BlockIndex),
+        file: DataFile,
+    ) -> Result<Self> {
+        if footer.row_groups().len() != index.row_groups.len() {
+            return Err(Error::data("footer and index name different row groups"));
         }
         let _memory = Reservation::default();
-        Ok(Self { meta, store, footer, index, _memory, bytes_per_wait: 0 })
+        Ok(Self { meta: meta.clone(), file, footer, index, _memory, bytes_per_wait: 0 })
+    }
+
+    /// Returns true if the block has its fixed columns in memory, but not yet the others.
+    pub fn lacks_columns(&self) -> bool {
+        self.file.lacks_rest()
+    }
+
+    /// If the block [lacks columns](Self::lacks_columns), fetches them. Cost: one request. Errors:
+    /// `Data`, or those of the store.
+    pub async fn fetch_columns(&self) -> Result<()> {
+        self.file.fetch_rest().await.map_err(|e| e.context(self.reading()))
+    }
+
+    fn reading(&self) -> String {
+        format!("reading {}", self.file.path())
     }
 
     /// Ties `memory` to this reader. It is the reservation for the objects of a block that lies in
@@ -103,7 +150,7 @@ impl BlockReader {
 
     /// Returns the number of bytes that the store sends in the time that a request waits for its
     /// answer. So it is faster to read up to this many unneeded bytes than to send another request.
-    /// 0 for a store that answers at once.
+    /// 0 for a store that answers at once, and for a block that was opened in memory.
     pub fn bytes_per_wait(&self) -> usize {
         self.bytes_per_wait
     }
@@ -125,7 +172,7 @@ impl BlockReader {
 
     /// Estimates the memory of the footer and the index.
     pub fn memory_bytes(&self) -> usize {
-        self.footer.metadata.memory_size()
+        self.footer.memory_bytes()
             + self.index.traces.memory_bytes()
             + self.index.resources.memory_bytes()
             + self.index.scopes.memory_bytes()
@@ -143,29 +190,18 @@ impl BlockReader {
         events: &[EventColumn],
         rows: Option<&[Range<usize>]>,
     ) -> Result<(RecordBatch, u64)> {
-        let doing = || format!("reading {}", self.meta.object_path(DATA_NAME));
         let (leaves, presences) =
             (self.leaves_of(&self.in_file(columns), events), self.presences_of(columns));
         let starts = self.starts_of(columns, group, rows);
         let total = self.index.row_groups[group].rows as usize;
-        let chunks = self.footer.metadata.row_group(group).columns();
+        let chunks = self.footer.chunks(group);
         let looked_at = presences
             .iter()
             .map(|(_, leaf)| leaf)
-            .filter(|&&leaf| known_presence(&chunks[leaf], total).is_none());
-        let ranges: Vec<Range<u64>> = leaves
-            .iter()
-            .chain(looked_at)
-            .map(|&leaf| {
-                let (start, length) = chunks[leaf].byte_range();
-                start..start + length
-            })
-            .collect();
-        let fetched = self
-            .store
-            .get_ranges(&self.meta.object_path(DATA_NAME), &ranges)
-            .await
-            .map_err(|e| Error::from(e).context(doing()))?;
+            .filter(|&&leaf| chunks[leaf].known_presence(total).is_none());
+        let ranges: Vec<Range<u64>> =
+            leaves.iter().chain(looked_at).map(|&leaf| chunks[leaf].range()).collect();
+        let fetched = self.file.ranges(&ranges).await.map_err(|e| e.context(self.reading()))?;
         let bytes = fetched.iter().map(|bytes| bytes.len() as u64).sum();
         let input = FetchedRanges {
             ranges: ranges.into_iter().zip(fetched).collect(),
@@ -182,7 +218,7 @@ impl BlockReader {
                 presences.iter().map(presence).chain(starts.map(Ok)).collect::<Result<_>>()?,
             )
         };
-        Ok((decoded().map_err(|e| e.context(doing()))?, bytes))
+        Ok((decoded().map_err(|e| e.context(self.reading()))?, bytes))
     }
 
     fn fetched_columns(
@@ -191,7 +227,8 @@ impl BlockReader {
         input: FetchedRanges,
     ) -> FetchedColumns<'_, FetchedRanges> {
         let rows = self.index.row_groups[group].rows as usize;
-        FetchedColumns::new((&self.footer.metadata, self.footer.arrow_schema()), group, rows, input)
+        let schemas = (self.footer.parquet(), self.footer.arrow_schema().as_ref());
+        FetchedColumns::new(schemas, self.footer.chunks(group), rows, input)
     }
 
     /// Returns those of `columns` that must be read from the file.
@@ -248,17 +285,17 @@ impl BlockReader {
     ) -> usize {
         let all = self.index.row_groups[group].rows.max(1) as usize;
         let chosen = rows.map_or(all, |rows| rows.iter().map(ExactSizeIterator::len).sum());
-        let chunks = self.footer.metadata.row_group(group).columns();
-        let stored = |leaf: usize| usize::try_from(chunks[leaf].uncompressed_size()).unwrap_or(0);
+        let chunks = self.footer.chunks(group);
+        let schema = self.footer.parquet().file_metadata().schema_descr();
+        let stored = |leaf: usize| chunks[leaf].unpacked_bytes as usize;
         let bytes = |leaf: usize| {
-            let chunk = &chunks[leaf];
-            let [fetched, values] = [chunk.compressed_size(), chunk.num_values()]
-                .map(|n| usize::try_from(n).unwrap_or(0));
-            let width = match chunk.column_type() {
+            let [fetched, values] = [chunks[leaf].bytes, chunks[leaf].entries].map(|n| n as usize);
+            let column = &schema.columns()[leaf];
+            let width = match column.physical_type() {
                 PhysicalType::BOOLEAN => 1,
                 PhysicalType::INT64 | PhysicalType::DOUBLE => 8,
                 PhysicalType::FIXED_LEN_BYTE_ARRAY => {
-                    usize::try_from(chunk.column_descr().type_length()).unwrap_or(0)
+                    usize::try_from(column.type_length()).unwrap_or(0)
                 }
                 // A dictionary key or an offset.
                 _ => 4,
@@ -269,9 +306,7 @@ impl BlockReader {
         let (in_file, presences) = (self.in_file(columns), self.presences_of(columns));
         let leaves = self.leaves_of(&in_file, events);
         let starts = if in_file.len() < columns.len() { chosen * size_of::<i64>() } else { 0 };
-        let bits = presences.iter().map(|(_, leaf)| {
-            usize::try_from(chunks[*leaf].compressed_size()).unwrap_or(0) + all / 8
-        });
+        let bits = presences.iter().map(|(_, leaf)| chunks[*leaf].bytes as usize + all / 8);
         // Leaf columns are unpacked one after another, so only the largest counts.
         let unpacked = leaves
             .iter()
@@ -314,33 +349,18 @@ impl BlockReader {
     /// columns to include in the events column.
     pub fn column_size(&self, column: Column, events: &[EventColumn]) -> ColumnSize {
         let leaves = self.leaves_of(&[column], events);
-        let chunks = self
-            .footer
-            .metadata
-            .row_groups()
-            .iter()
-            .flat_map(|group| leaves.iter().map(|&leaf| group.column(leaf)));
+        let groups = self.footer.row_groups();
+        let chunks = groups.flat_map(|chunks| leaves.iter().map(|&leaf| &chunks[leaf]));
         chunks.fold(ColumnSize::default(), |sum, chunk| {
-            let nulls = chunk.statistics().and_then(Statistics::null_count_opt).unwrap_or_default();
-            let rows = u64::try_from(chunk.num_values()).unwrap_or_default().saturating_sub(nulls);
-            sum.plus(ColumnSize {
-                bytes: u64::try_from(chunk.compressed_size()).unwrap_or_default(),
-                rows,
-            })
+            let rows = chunk.entries.saturating_sub(chunk.nulls.unwrap_or_default());
+            sum.plus(ColumnSize { bytes: chunk.bytes, rows })
         })
     }
 
     /// Returns the smallest and the largest number in an integer column of row group `group`,
     /// according to its statistics. Returns None if there are no statistics.
     pub fn int_range(&self, group: usize, column: Column) -> Option<RangeInclusive<i64>> {
-        let leaf = self.footer.leaf(column)?;
-        match self.footer.metadata.row_group(group).columns()[leaf].statistics()? {
-            Statistics::Int32(numbers) => {
-                Some(i64::from(*numbers.min_opt()?)..=i64::from(*numbers.max_opt()?))
-            }
-            Statistics::Int64(numbers) => Some(*numbers.min_opt()?..=*numbers.max_opt()?),
-            _ => None,
-        }
+        self.footer.chunks(group)[self.footer.leaf(column)?].int_range()
     }
 
     /// Returns whether row group `group` may have the text `text` in an attribute column, and the
@@ -355,24 +375,17 @@ impl BlockReader {
         text: &str,
     ) -> Result<(bool, u64)> {
         let Some(leaf) = self.footer.leaf(column) else { return Ok((false, 0)) };
-        let chunk = &self.footer.metadata.row_group(group).columns()[leaf];
-        if let Some(statistics) = chunk.statistics()
-            && statistics.null_count_opt().is_some_and(|nulls| nulls == chunk.num_values() as u64)
-        {
+        let chunk = &self.footer.chunks(group)[leaf];
+        if chunk.nulls == Some(chunk.entries) {
             return Ok((false, 0));
         }
-        let (Some(offset), Some(length)) =
-            (chunk.bloom_filter_offset(), chunk.bloom_filter_length())
-        else {
-            return Ok((true, 0));
-        };
+        let Some(range) = chunk.bloom_range() else { return Ok((true, 0)) };
         // In a slow store, reading a small column takes no longer than reading its filter, and one
         // request is saved.
-        if self.bytes_per_wait > 0 && chunk.compressed_size() <= SMALL_COLUMN_BYTES {
+        if self.bytes_per_wait > 0 && chunk.bytes <= SMALL_COLUMN_BYTES {
             return Ok((true, 0));
         }
-        let range = offset as u64..offset as u64 + length as u64;
-        let bytes = self.store.get_range(&self.meta.object_path(DATA_NAME), range).await?;
+        let bytes = self.file.range(range).await?;
         Ok((Sbbf::from_bytes(&bytes).map_or(true, |filter| filter.check(text)), bytes.len() as u64))
     }
 
@@ -386,42 +399,42 @@ impl BlockReader {
         column: Column,
     ) -> Result<Option<(StringArray, u64)>> {
         let Some(leaf) = self.footer.leaf(column) else { return Ok(None) };
-        let chunk = self.footer.metadata.row_group(group).column(leaf);
+        let chunk = &self.footer.chunks(group)[leaf];
         let is_code =
             |encoding| matches!(encoding, Encoding::RLE_DICTIONARY | Encoding::PLAIN_DICTIONARY);
-        let has_only_codes =
-            chunk.page_encoding_stats_mask().is_some_and(|pages| pages.encodings().all(is_code));
-        let (Some(start), end) = (chunk.dictionary_page_offset(), chunk.data_page_offset()) else {
-            return Ok(None);
-        };
-        if self.bytes_per_wait > 0 || !has_only_codes || end - start > SMALL_DICTIONARY_BYTES {
+        let has_only_codes = chunk.page_encodings().is_some_and(|mut all| all.all(is_code));
+        let Some(range) = chunk.dictionary_range() else { return Ok(None) };
+        let is_small = chunk.dictionary_bytes <= SMALL_DICTIONARY_BYTES;
+        if self.bytes_per_wait > 0 || !has_only_codes || !is_small {
             return Ok(None);
         }
-        let doing = || format!("reading {}", self.meta.object_path(DATA_NAME));
-        let range = start as u64..end as u64;
-        let bytes = self.store.get_range(&self.meta.object_path(DATA_NAME), range.clone()).await;
-        let bytes = bytes.map_err(|e| Error::from(e).context(doing()))?;
+        let bytes = self.file.range(range.clone()).await.map_err(|e| e.context(self.reading()))?;
         let read = bytes.len() as u64;
         let input = FetchedRanges { ranges: vec![(range, bytes)], length: self.meta.data_bytes };
         let texts = self.fetched_columns(group, input).dictionary(leaf);
-        Ok(texts.map_err(|e| e.context(doing()))?.map(|texts| (texts, read)))
+        Ok(texts.map_err(|e| e.context(self.reading()))?.map(|texts| (texts, read)))
     }
 }
 
-/// Fetches the footer and the index of a block. If the data file has a copy of the index, one
-/// request fetches both. Otherwise two requests are sent at the same time.
-async fn footer_and_index(store: &dyn ObjectStore, meta: &BlockMeta) -> Result<(Bytes, Bytes)> {
+fn opening(meta: &BlockMeta) -> String {
+    format!("opening block {} of tenant {}", meta.id, meta.tenant)
+}
+
+/// Returns the place of the footer in the data file, without the last eight bytes.
+fn footer_range(meta: &BlockMeta) -> Range<u64> {
     let end = meta.data_bytes.saturating_sub(TAIL_BYTES);
-    let start = end.saturating_sub(u64::from(meta.footer_bytes) + u64::from(meta.index_copy_bytes));
-    let data_path = meta.object_path(DATA_NAME);
-    let tail = store.get_range(&data_path, start..end);
-    if meta.index_copy_bytes == 0 {
-        let index = async { store.get(&meta.object_path(INDEX_NAME)).await?.bytes().await };
-        return Ok(futures::try_join!(tail, index)?);
-    }
-    let mut footer = tail.await?;
-    let index = footer.split_to(footer.len().min(meta.index_copy_bytes as usize));
-    Ok((footer, index))
+    end.saturating_sub(meta.footer_bytes.into())..end
+}
+
+/// Fetches and parses the footer and the index of a block. Cost: two requests at the same time.
+async fn footer_and_index(
+    store: &dyn ObjectStore,
+    file: &DataFile,
+    meta: &BlockMeta,
+) -> Result<(Footer, BlockIndex)> {
+    let index = async { Ok(store.get(&meta.object_path(INDEX_NAME)).await?.bytes().await?) };
+    let (footer, index) = futures::try_join!(file.range(footer_range(meta)), index)?;
+    Ok((Footer::parse(&footer)?, BlockIndex::parse(&index)?))
 }
 
 /// Returns `batch` with more columns of the same length.

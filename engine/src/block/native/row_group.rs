@@ -18,14 +18,12 @@ use parquet::{
         arrow_reader::{ParquetRecordBatchReader, RowSelection},
         parquet_to_arrow_field_levels,
     },
-    file::{
-        metadata::{ColumnChunkMetaData, ParquetMetaData},
-        reader::ChunkReader,
-    },
+    file::{metadata::ParquetMetaData, reader::ChunkReader},
     schema::types::SchemaDescriptor,
 };
 
 use super::{
+    chunk::Chunk,
     decode::{LeafPages, Shape, dictionary, presence},
     pages::{FetchedRowGroup, Part},
 };
@@ -33,14 +31,14 @@ use crate::error::{Error, Result};
 
 /// From this size on, it pays to decompress only the levels of a column first. If no wanted row has
 /// a value, the rest is skipped.
-const LONG_BYTES: i64 = 256 << 10;
+const LONG_BYTES: u64 = 256 << 10;
 
 /// The fetched columns of a row group.
 pub(super) struct FetchedColumns<'a, R> {
     arrow_schema: &'a Schema,
     row_group: FetchedRowGroup<'a, R>,
     rows: usize,
-    long_bytes: i64,
+    long_bytes: u64,
 }
 
 /// A column of the table while its leaf columns are decoded. For a column of lists, it also has the
@@ -72,16 +70,17 @@ impl Root {
 }
 
 impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
-    /// Prepares the columns of row group `group`, which has `rows` rows.
+    /// Prepares the columns of a row group that has `chunks` and `rows` rows. Of `metadata`, only
+    /// the schema is used.
     pub(super) fn new(
         (metadata, arrow_schema): (&'a ParquetMetaData, &'a Schema),
-        group: usize,
+        chunks: &'a [Chunk],
         rows: usize,
         input: R,
     ) -> Self {
         Self {
             arrow_schema,
-            row_group: FetchedRowGroup { metadata, group, input: Arc::new(input) },
+            row_group: FetchedRowGroup { metadata, chunks, rows, input: Arc::new(input) },
             rows,
             long_bytes: LONG_BYTES,
         }
@@ -107,7 +106,7 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
             let root = roots.entry(self.schema().get_column_root_idx(leaf)).or_default();
             let found = match keep
                 .as_ref()
-                .filter(|_| self.chunk(leaf).uncompressed_size() >= self.long_bytes)
+                .filter(|_| self.chunk(leaf).unpacked_bytes >= self.long_bytes)
             {
                 Some(keep) => self.read_long_leaf(leaf, root, keep)?,
                 None => self.read_leaf(leaf, root.lists.is_none(), Part::All)?,
@@ -153,15 +152,16 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
     }
 
     /// Returns which rows have a value in column `leaf`, for all rows or those of `chosen`. The
-    /// column must not be in a list. Cost: decompresses only the levels. If [`known_presence`]
-    /// knows the answer, the column need not even be fetched. Errors: `Data`.
+    /// column must not be in a list. Cost: decompresses only the levels. If
+    /// [`Chunk::known_presence`] knows the answer, the column need not even be fetched. Errors:
+    /// `Data`.
     pub(super) fn presence(
         &self,
         leaf: usize,
         chosen: Option<&[Range<usize>]>,
     ) -> Result<BooleanArray> {
         let described = self.schema().column(leaf);
-        let all = match known_presence(self.chunk(leaf), self.rows) {
+        let all = match self.chunk(leaf).known_presence(self.rows) {
             Some(true) => BooleanBuffer::new_set(self.rows),
             Some(false) => BooleanBuffer::new_unset(self.rows),
             None if (described.max_rep_level(), described.max_def_level()) == (0, 1) => {
@@ -191,8 +191,8 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
         Ok(dictionary(&mut *self.row_group.pages(leaf, Part::All)?)?)
     }
 
-    fn chunk(&self, leaf: usize) -> &ColumnChunkMetaData {
-        self.row_group.metadata.row_group(self.row_group.group).column(leaf)
+    fn chunk(&self, leaf: usize) -> &Chunk {
+        &self.row_group.chunks[leaf]
     }
 
     fn schema(&self) -> &SchemaDescriptor {
@@ -212,17 +212,15 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
         }
         let chunk = self.chunk(leaf);
         let known = |encoding| LeafPages::knows(field.data_type(), encoding);
-        // `page_encoding_stats_mask` lists data pages only; `encodings` also has the dictionary
-        // page. If data pages have several encodings, the dictionary grew too large.
-        let may_be_known = match chunk.page_encoding_stats_mask() {
-            Some(pages) => pages.encodings().count() <= 1 && pages.encodings().all(known),
-            None => chunk.encodings().any(known),
-        };
+        // If data pages have several encodings, the dictionary grew too large.
+        let may_be_known = chunk
+            .page_encodings()
+            .is_none_or(|mut all| all.next().is_none_or(known) && all.next().is_none());
         if !may_be_known {
             return Ok(None);
         }
-        let count = usize::try_from(chunk.num_values())
-            .map_err(|_| Error::data("a column has fewer than no values"))?;
+        let count = usize::try_from(chunk.entries)
+            .map_err(|_| Error::data("a column has too many values"))?;
         let mut pages = self.row_group.pages(leaf, part)?;
         Ok(LeafPages::read(&mut *pages, field.data_type(), shape, (self.rows, count), lists)?)
     }
@@ -288,6 +286,9 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
                 .by_library
                 .or_else(|| root.leaves.into_values().next())
                 .ok_or_else(|| Error::internal("a column without a leaf"))?;
+            if field.data_type() == array.data_type() {
+                return Ok((field.clone(), array));
+            }
             return Ok((
                 Arc::new(field.as_ref().clone().with_data_type(array.data_type().clone())),
                 array,
@@ -331,16 +332,6 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
                 Some(_) => Err(Error::data("a row group has more rows than its index says")),
             },
         }
-    }
-}
-
-/// Returns true if all of `rows` rows have a value in a column, and false if none has one. Returns
-/// None if the statistics do not tell.
-pub(super) fn known_presence(chunk: &ColumnChunkMetaData, rows: usize) -> Option<bool> {
-    let is_whole = usize::try_from(chunk.num_values()) == Ok(rows);
-    match chunk.statistics()?.null_count_opt().filter(|_| is_whole)? {
-        0 => Some(true),
-        nulls => (usize::try_from(nulls) == Ok(rows)).then_some(false),
     }
 }
 

@@ -19,14 +19,14 @@ use prometheus::{IntCounter, Registry};
 
 use super::{
     Engine, pause,
-    sources::{Core, fetched, weight},
+    sources::{Core, weight},
 };
 use crate::{
     block::open_block::OpenBlock,
     catalog::meta::{BlockMeta, attribute_index_path},
     error::{Error, ErrorKind, Result},
     service::attribute_index::{AttributeIndex, BLOCKS_MAX, Update},
-    spans::BlockId,
+    spans::{BlockId, schema::ColumnSet},
     tenant::TenantId,
 };
 
@@ -246,11 +246,7 @@ impl Core {
         // times larger, and would push out the blocks that queries need.
         let open = |meta: Arc<BlockMeta>| {
             let store = self.store.clone();
-            async move {
-                let id = meta.id;
-                let block = async { OpenBlock::open(fetched(&*store, &meta).await?, meta).await };
-                (id, block.await)
-            }
+            async move { (meta.id, OpenBlock::open_in_memory(store, meta, ColumnSet::All).await) }
         };
         let opening: Vec<_> = blocks.into_iter().map(open).collect();
         let mut opened = stream::iter(opening).buffered(BLOCKS_AT_ONCE);

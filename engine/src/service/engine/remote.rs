@@ -41,7 +41,10 @@ use crate::{
         stats::ScanMetrics,
     },
     spans::{
-        BlockId, TraceId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy,
+        BlockId, TraceId,
+        builder::SpanBuilder,
+        gather::OrderedSpans,
+        schema::{ColumnPolicy, ColumnSet},
         set::SpanSet,
     },
     tenant::TenantId,
@@ -254,7 +257,7 @@ impl Engine {
         let outdated = outdated(forms, &blocklist);
         live.retain(|generation| !outdated.contains(&generation.block));
         let metas: Vec<_> = blocklist.overlapping(widened(window)).cloned().collect();
-        let blocks = self.core.open_all(&metas).await?;
+        let blocks = self.core.open_all(&metas, ColumnSet::All).await?;
         let metrics = ScanMetrics::default();
         let versions = live.iter().map(|own| (own.block, own.at.version)).collect();
         let lists: Vec<&[u128]> = live.iter().map(|own| own.trace_ids.as_slice()).collect();

@@ -11,9 +11,9 @@ use std::{
 };
 
 use async_trait::async_trait;
-use futures::{StreamExt, TryFutureExt, TryStreamExt, future::try_join_all, stream};
+use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use moka::{policy::EvictionPolicy, sync::Cache};
-use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory};
+use object_store::{ObjectStore, ObjectStoreExt};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::sync::OnceCell;
@@ -26,7 +26,7 @@ use crate::{
     },
     catalog::{
         Attempt, Catalog,
-        meta::{BlockMeta, DATA_NAME, INDEX_NAME, bloom_name},
+        meta::{BlockMeta, bloom_name},
     },
     error::{Error, ErrorKind, Result},
     memory::{Pool, Reservation},
@@ -38,7 +38,7 @@ use crate::{
         set::{LiveAt, SourceName, SourceResolver},
         stats::ScanMetrics,
     },
-    spans::{BlockId, TraceId, set::SpanSet},
+    spans::{BlockId, TraceId, schema::ColumnSet, set::SpanSet},
     stop::spawned,
     tenant::TenantId,
     time::Window,
@@ -91,6 +91,14 @@ pub(super) fn source_bytes(source: &MemorySource) -> usize {
     source.spans().len() * SPAN_BYTES
 }
 
+/// Returns the estimated memory of a block in the cache. `bytes_per_wait` is that of the store.
+pub(super) fn block_bytes(block: &OpenBlock, bytes_per_wait: usize) -> usize {
+    // In a slow store, only a block that was opened in memory has no waiting time. All its data
+    // counts, also the columns that it may fetch later.
+    let is_in_memory = bytes_per_wait > 0 && block.bytes_per_wait() == 0;
+    block.memory_bytes() + if is_in_memory { block.meta().data_bytes as usize } else { 0 }
+}
+
 /// Returns the weight of an entry of `bytes` in a cache for `bytes_max`. No entry weighs more than
 /// half of the cache, however large it is. With its true weight, the cache would refuse an entry
 /// that is larger than the cache, such as a trace of a million spans. Then every query would build
@@ -107,15 +115,10 @@ impl Core {
         settings: &EngineSettings,
         pool: Pool,
     ) -> Self {
-        let is_slow = settings.bytes_per_wait > 0;
-        let memory_source_bytes = settings.memory_source_bytes;
-        let bytes_of = move |block: &Arc<OpenBlock>| {
-            // In a slow store, only a block that `open` has fetched whole has no waiting time. Its
-            // data is in memory, so it counts.
-            let is_in_memory = is_slow && block.bytes_per_wait() == 0;
-            let data = if is_in_memory { block.meta().data_bytes as usize } else { 0 };
-            u32::try_from(block.memory_bytes() + data)
-        };
+        let (bytes_per_wait, memory_source_bytes) =
+            (settings.bytes_per_wait, settings.memory_source_bytes);
+        let bytes_of =
+            move |block: &Arc<OpenBlock>| u32::try_from(block_bytes(block, bytes_per_wait));
         let help = "Open blocks that were dropped from memory to make room";
         let block_evictions = IntCounter::new("skein_block_cache_evictions_total", help)
             .expect("the name is that of a metric");
@@ -148,7 +151,7 @@ impl Core {
             partials: PartialCache::new(settings.partial_cache_bytes),
             attribute_indexes: AttributeIndexes::new(),
             pool,
-            bytes_per_wait: settings.bytes_per_wait,
+            bytes_per_wait,
             small_block_bytes: settings.small_block_bytes,
         }
     }
@@ -158,11 +161,38 @@ impl Core {
         self.blocks.get(&meta.id).filter(|block| block.meta().revision == meta.revision)
     }
 
-    /// Opens a block. If another query is opening it already, waits for that. If the block cannot
-    /// be read and queries may go on without it, returns a block without spans. Cost: one request,
-    /// or two at the same time. None if the block is in the cache or left out. Errors: those of
-    /// [`OpenBlock::open`].
+    /// Opens a block for a query that may read any column. Errors: those of
+    /// [`open_for`](Self::open_for).
     pub(super) async fn open(&self, meta: &Arc<BlockMeta>) -> Result<Arc<OpenBlock>> {
+        self.open_for(meta, ColumnSet::All).await
+    }
+
+    /// Opens a block for a query that reads `columns`. Afterwards, a small block of a slow store has
+    /// these columns in memory, also if it was open before. Errors: those of
+    /// [`open_once`](Self::open_once).
+    async fn open_for(&self, meta: &Arc<BlockMeta>, columns: ColumnSet) -> Result<Arc<OpenBlock>> {
+        let block = self.open_once(meta, columns).await?;
+        if !block.lacks(columns) {
+            return Ok(block);
+        }
+        let fetched = spawned(async move { block.fetch_columns().await.map(|()| block) }).await;
+        if let Some(damage) = fetched.as_ref().err().filter(|e| e.kind() == ErrorKind::Data) {
+            self.catalog.add_unreadable(&meta.tenant, meta.id, Attempt::Open, damage.to_string());
+            self.blocks.invalidate(&meta.id);
+        }
+        fetched
+    }
+
+    /// Opens a block unless it is open. Of a small block in a slow store, this fetches `columns`. If
+    /// another query is opening the block already, waits for that. If the block cannot be read and
+    /// queries may go on without it, returns a block without spans. Cost: one request, or two at
+    /// the same time. None if the block is in the cache or left out. Errors: those of
+    /// [`OpenBlock::open`].
+    pub(super) async fn open_once(
+        &self,
+        meta: &Arc<BlockMeta>,
+        columns: ColumnSet,
+    ) -> Result<Arc<OpenBlock>> {
         let nothing = || Arc::new(OpenBlock::Tempo(TempoBlock::unreadable(meta)));
         if self.catalog.is_left_out(meta) {
             return Ok(nothing());
@@ -185,8 +215,11 @@ impl Core {
             let opened = {
                 let meta = meta.clone();
                 spawned(async move {
-                    let store = if is_small { fetched(&*store, &meta).await? } else { store };
-                    OpenBlock::open(store, meta).await
+                    if is_small {
+                        OpenBlock::open_in_memory(store, meta, columns).await
+                    } else {
+                        OpenBlock::open(store, meta).await
+                    }
                 })
                 .await
             };
@@ -209,15 +242,22 @@ impl Core {
         opened
     }
 
-    /// Opens many blocks at the same time. Those that cannot be read are missing in the result.
-    /// Errors: those of [`open`](Self::open).
-    pub(super) async fn open_all(&self, metas: &[Arc<BlockMeta>]) -> Result<Vec<Arc<OpenBlock>>> {
-        // A block without a copy of its index takes two connections.
-        let double = metas.iter().filter(|meta| meta.index_copy_bytes == 0).count();
+    /// Opens many blocks at the same time, for a query that reads `columns`. Those that cannot be
+    /// read are missing in the result. Errors: those of [`open_for`](Self::open_for).
+    pub(super) async fn open_all(
+        &self,
+        metas: &[Arc<BlockMeta>],
+        columns: ColumnSet,
+    ) -> Result<Vec<Arc<OpenBlock>>> {
+        // A block without a head takes two connections.
+        let double = metas.iter().filter(|meta| meta.head.is_none()).count();
         let at_once = CONNECTIONS_MAX - double.min(CONNECTIONS_MAX / 2);
-        // Only `open` notices new damage in a block of Tempo.
-        let ready = |meta: &Arc<BlockMeta>| self.opened(meta).filter(|_| meta.tempo.is_none());
-        let mut blocks = known_or_else(metas, ready, |meta| self.open(meta), at_once).await?;
+        // Only `open_once` notices new damage in a block of Tempo.
+        let ready = |meta: &Arc<BlockMeta>| {
+            self.opened(meta).filter(|block| meta.tempo.is_none() && !block.lacks(columns))
+        };
+        let open = |meta| self.open_for(meta, columns);
+        let mut blocks = known_or_else(metas, ready, open, at_once).await?;
         // Drop the blocks that cannot be read. Otherwise the caches of scattered traces would
         // remember that such a block has no spans, even after it was restored.
         blocks.retain(|block| block.is_readable());
@@ -315,18 +355,19 @@ impl Core {
         (live, blocks.blocklist.overlapping(window).cloned().collect())
     }
 
-    /// Opens the sources of a query that needs whole traces. Merged sources come last. Errors:
-    /// those of the store, `Exhausted`.
+    /// Opens the sources of a query that needs `columns` of whole traces. Merged sources come last.
+    /// Errors: those of the store, `Exhausted`.
     pub(super) async fn sources(
         self: &Arc<Self>,
         tenant: &TenantId,
         window: Option<Window>,
+        columns: ColumnSet,
         metrics: &ScanMetrics,
     ) -> Result<Vec<(SourceName, SourceRef)>> {
         // Other spans of a matching trace may lie outside the window. Without them the trace would
         // be incomplete, so look a bit further.
         let (live, metas) = self.snapshot(tenant, widened(window));
-        let blocks = self.open_all(&metas).await?;
+        let blocks = self.open_all(&metas, columns).await?;
         let live: Vec<(BlockId, u64, Arc<MemorySource>)> =
             live.iter().map(|own| (own.block, own.set.version, self.order(tenant, own))).collect();
         let merged = self.merged_sources(tenant, &live, &blocks, metrics).await?;
@@ -350,7 +391,8 @@ impl Core {
     /// [`open`](Self::open).
     pub(super) async fn open_plain(&self, sources: PlainSources) -> Result<Vec<SourceRef>> {
         let PlainSources { mut live, blocks } = sources;
-        live.extend(self.open_all(&blocks).await?.into_iter().map(|block| block as SourceRef));
+        let blocks = self.open_all(&blocks, ColumnSet::All).await?;
+        live.extend(blocks.into_iter().map(|block| block as SourceRef));
         Ok(live)
     }
 
@@ -386,7 +428,7 @@ impl Core {
             .await?
             .into_iter()
             .partition(|meta| meta.tempo.is_some() && !is_open(meta));
-        let blocks = self.open_all(&others).await?;
+        let blocks = self.open_all(&others, ColumnSet::All).await?;
         let has_trace = |block: &Arc<OpenBlock>| block.index().traces.rows_of(number).is_some();
         let mut sources: Vec<SourceRef> =
             blocks.into_iter().filter(has_trace).map(|block| block as SourceRef).collect();
@@ -448,24 +490,6 @@ async fn known_or_else<'a, I, T, F: Future<Output = Result<T>>>(
     let finding: Vec<F> = missing.map(|(item, _)| find(item)).collect();
     let mut found = all_in_order(finding, at_once).await?.into_iter();
     Ok(results.into_iter().filter_map(|known| known.or_else(|| found.next())).collect())
-}
-
-/// Fetches the objects of a block that its readers need. Returns a store that has them in memory.
-pub(super) async fn fetched(
-    store: &dyn ObjectStore,
-    block: &BlockMeta,
-) -> Result<Arc<dyn ObjectStore>> {
-    let needs_index = block.tempo.is_none() && block.index_copy_bytes == 0;
-    let names: &[&str] = if needs_index { &[DATA_NAME, INDEX_NAME] } else { &[DATA_NAME] };
-    let in_memory = InMemory::new();
-    let fetching = names.iter().map(|name| async {
-        let path = block.object_path(name);
-        let bytes = store.get(&path).await?.bytes().await?;
-        in_memory.put(&path, bytes.into()).await
-    });
-    let doing = || format!("opening block {} of tenant {}", block.id, block.tenant);
-    try_join_all(fetching).await.map_err(|e| Error::from(e).context(doing()))?;
-    Ok(Arc::new(in_memory))
 }
 
 /// Returns true if queries go on without a block that could not be opened. Our own blocks must all

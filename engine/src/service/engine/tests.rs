@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod fixed_columns;
 mod small_blocks;
 
 use std::{
@@ -484,8 +485,8 @@ async fn many_small_blocks_take_few_rounds_and_stay_within_memory() {
         format!("{:?}", engine.metrics(&tenant, request, None).await.unwrap().series)
     };
     let (expected, traffic) = store.during(ask(&engine(1 << 30, 1 << 20))).await;
-    // One request fetches a block whole, and all 160 are sent at the same time. The query asks the
-    // store for nothing else.
+    // One request fetches all that is needed of a block, and all 160 are sent at the same time. The
+    // query asks the store for nothing else.
     assert_eq!(
         (traffic.requests, traffic.chain.len()),
         (BLOCKS as usize, 1),
@@ -505,7 +506,7 @@ async fn many_small_blocks_take_few_rounds_and_stay_within_memory() {
     assert!(tight.memory().peak() <= limit, "{} of {limit}", tight.memory().peak());
 }
 
-/// Earlier versions ignore the copy of the index, and leave it out when they write the meta again.
+/// Earlier versions ignore the head, and leave out its sizes when they write the meta again.
 #[tokio::test]
 async fn a_small_block_opens_with_either_of_its_two_indexes() {
     let (store, tenant) = (Arc::new(InMemory::new()), TenantId::single());
@@ -518,11 +519,11 @@ async fn a_small_block_opens_with_either_of_its_two_indexes() {
         let (batch, _) = block.read(0, &block.schema().columns(), &[], None).await?;
         Ok::<_, Error>((batch.num_rows(), block.index().traces.ids().len()))
     };
-    let without_copy = BlockMeta { index_copy_bytes: 0, ..meta.clone() };
-    assert_eq!(read(without_copy.clone()).await.unwrap(), (spans, traces));
+    let without_head = BlockMeta { head: None, ..meta.clone() };
+    assert_eq!(read(without_head.clone()).await.unwrap(), (spans, traces));
     store.delete(&meta.object_path(INDEX_NAME)).await.unwrap();
     assert_eq!(read(stored).await.unwrap(), (spans, traces));
-    assert_eq!(read(without_copy).await.unwrap_err().kind(), ErrorKind::NotFound);
+    assert_eq!(read(without_head).await.unwrap_err().kind(), ErrorKind::NotFound);
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ use crate::{
         set::{SourceName, SourceSet, scan_units},
         stats::ScanMetrics,
     },
-    spans::{BlockId, TraceId},
+    spans::{BlockId, TraceId, schema::ColumnSet},
     tenant::TenantId,
     time::Window,
 };
@@ -179,7 +179,8 @@ impl Core {
             .filter(|meta| !is_live(meta))
             .cloned()
             .collect();
-        sources.extend(self.open_all(&metas).await?.into_iter().map(|block| block as SourceRef));
+        let blocks = self.open_all(&metas, ColumnSet::All).await?;
+        sources.extend(blocks.into_iter().map(|block| block as SourceRef));
         let mut traces = Vec::new();
         for unit in scan_units(&sources, Some(window)).0 {
             let source = &sources[unit.source];
@@ -257,7 +258,7 @@ impl Core {
         let mut sources: Vec<SourceRef> = live.iter().map(|(_, source)| source.clone()).collect();
         let lists: Vec<&[u128]> = sources.iter().map(|source| source.traces().ids()).collect();
         let mut ids = ids_in_several(&lists);
-        let blocks = self.open_all(blocks).await?;
+        let blocks = self.open_all(blocks, ColumnSet::All).await?;
         let is_stored =
             |id: &&u128| blocks.iter().any(|block| block.index().traces.rows_of(**id).is_some());
         ids.extend(portion.ids.iter().filter(is_stored));

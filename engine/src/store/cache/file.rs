@@ -150,14 +150,14 @@ impl Pieces {
     }
 
     /// Appends the parts of `bytes` that are not cached, and returns by how much the file has
-    /// grown. The caller must have locked the file and called [`Self::update`]. If the disk
-    /// refuses, the file stays as it was.
+    /// grown. Also records `object_bytes`, the size of the object. The caller must have locked the
+    /// file and called [`Self::update`]. If the disk refuses, the file stays as it was.
     pub(super) fn append(
         &mut self,
         mut file: &File,
         start: u64,
         bytes: &Bytes,
-        is_end: bool,
+        object_bytes: Option<u64>,
     ) -> io::Result<u64> {
         let before = self.known_bytes;
         if file.metadata()?.len() != before {
@@ -168,24 +168,25 @@ impl Pieces {
         let end = start + bytes.len() as u64;
         let mut buffer = Vec::new();
         let mut added = Vec::new();
-        let mut add = |range: Range<u64>| {
-            let data = &bytes[(range.start - start) as usize..(range.end - start) as usize];
+        let mut add = |start: u64, data: &[u8]| {
             let offset = before + buffer.len() as u64;
-            let crc = checksum(data.len() as u32, range.start, data);
+            let crc = checksum(data.len() as u32, start, data);
             buffer.extend_from_slice(&MAGIC);
             buffer.extend_from_slice(&(data.len() as u32).to_le_bytes());
-            buffer.extend_from_slice(&range.start.to_le_bytes());
+            buffer.extend_from_slice(&start.to_le_bytes());
             buffer.extend_from_slice(&crc.to_le_bytes());
             buffer.extend_from_slice(data);
-            added.push((range.start, Piece { offset, length: data.len() as u32, crc }));
+            added.push((start, Piece { offset, length: data.len() as u32, crc }));
         };
         for gap in self.gaps(start..end) {
-            for piece_start in gap.clone().step_by(PIECE_BYTES_MAX as usize) {
-                add(piece_start..gap.end.min(piece_start + PIECE_BYTES_MAX));
-            }
+            let missing = &bytes[(gap.start - start) as usize..(gap.end - start) as usize];
+            let starts = gap.step_by(PIECE_BYTES_MAX as usize);
+            starts
+                .zip(missing.chunks(PIECE_BYTES_MAX as usize))
+                .for_each(|(at, data)| add(at, data));
         }
-        if is_end && self.object_bytes.is_none() {
-            add(end..end);
+        if let (Some(object_bytes), None) = (object_bytes, self.object_bytes) {
+            add(object_bytes, &[]);
         }
         file.seek(SeekFrom::Start(before))?;
         if let Err(error) = file.write_all(&buffer) {
@@ -263,15 +264,15 @@ mod tests {
     fn ranges_are_put_together_and_never_stored_twice() {
         let file = tempfile::tempfile().unwrap();
         let mut pieces = Pieces::default();
-        pieces.append(&file, 10, &object(10..20), false).unwrap();
-        pieces.append(&file, 30, &object(30..40), false).unwrap();
+        pieces.append(&file, 10, &object(10..20), None).unwrap();
+        pieces.append(&file, 30, &object(30..40), None).unwrap();
         assert_eq!(read(&pieces, &file, 12..15).unwrap(), object(12..15));
         assert!(read(&pieces, &file, 12..35).is_none());
-        let added = pieces.append(&file, 5, &object(5..50), true).unwrap();
+        let added = pieces.append(&file, 5, &object(5..50), Some(50)).unwrap();
         assert_eq!(added, 5 + 10 + 10 + 4 * HEADER_BYTES as u64, "three gaps and the end");
         assert_eq!(read(&pieces, &file, 5..50).unwrap(), object(5..50));
         assert!(read(&pieces, &file, 5..51).is_none());
-        assert_eq!(pieces.append(&file, 5, &object(5..50), true).unwrap(), 0);
+        assert_eq!(pieces.append(&file, 5, &object(5..50), Some(50)).unwrap(), 0);
 
         let mut again = Pieces::default();
         again.update(&file).unwrap();
@@ -284,7 +285,7 @@ mod tests {
         let file = tempfile::tempfile().unwrap();
         let mut pieces = Pieces::default();
         let end = 3 * PIECE_BYTES_MAX + 5;
-        pieces.append(&file, 0, &object(0..end), true).unwrap();
+        pieces.append(&file, 0, &object(0..end), Some(end)).unwrap();
         assert_eq!(pieces.by_start.len(), 4);
         let middle = PIECE_BYTES_MAX - 3..2 * PIECE_BYTES_MAX + 9;
         assert_eq!(read(&pieces, &file, middle.clone()).unwrap(), object(middle));
@@ -295,13 +296,13 @@ mod tests {
     fn half_a_piece_is_overwritten() {
         let file = tempfile::tempfile().unwrap();
         let mut pieces = Pieces::default();
-        pieces.append(&file, 0, &object(0..10), false).unwrap();
-        pieces.append(&file, 10, &object(10..30), false).unwrap();
+        pieces.append(&file, 0, &object(0..10), None).unwrap();
+        pieces.append(&file, 10, &object(10..30), None).unwrap();
         file.set_len(file.metadata().unwrap().len() - 1).unwrap();
         let mut again = Pieces::default();
         again.update(&file).unwrap();
         assert!(read(&again, &file, 10..30).is_none());
-        again.append(&file, 20, &object(20..40), false).unwrap();
+        again.append(&file, 20, &object(20..40), None).unwrap();
         assert_eq!(read(&again, &file, 20..40).unwrap(), object(20..40));
         assert_eq!(read(&again, &file, 0..10).unwrap(), object(0..10));
     }
@@ -310,7 +311,7 @@ mod tests {
     fn damage_and_replaced_files_are_noticed() {
         let file = tempfile::tempfile().unwrap();
         let mut pieces = Pieces::default();
-        pieces.append(&file, 0, &object(0..100), false).unwrap();
+        pieces.append(&file, 0, &object(0..100), None).unwrap();
         for at in [0, 5, 9, 17, HEADER_BYTES as u64 + 50] {
             let mut byte = [0];
             let mut handle = &file;
@@ -326,12 +327,12 @@ mod tests {
         // Another process replaces the file by its own.
         let other = tempfile::tempfile().unwrap();
         let mut others = Pieces::default();
-        others.append(&other, 50, &object(50..200), false).unwrap();
+        others.append(&other, 50, &object(50..200), None).unwrap();
         assert!(read(&pieces, &other, 0..100).is_none());
         let mut stale = Pieces::default();
         stale.update(&file).unwrap();
         stale.update(&other).unwrap();
-        stale.append(&other, 0, &object(0..60), false).unwrap();
+        stale.append(&other, 0, &object(0..60), None).unwrap();
         others.update(&other).unwrap();
         assert_eq!(read(&others, &other, 0..200).unwrap(), object(0..200));
 

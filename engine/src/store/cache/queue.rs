@@ -43,8 +43,8 @@ pub(super) struct Append {
     pub(super) name: String,
     pub(super) start: u64,
     pub(super) bytes: Bytes,
-    /// True if the object ends with this part.
-    pub(super) is_end: bool,
+    /// The size of the object, if it is known.
+    pub(super) object_bytes: Option<u64>,
 }
 
 /// The tasks in the order in which they must run. The iterator ends when all senders are gone and no
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     fn append(name: &str, length: usize) -> Append {
-        Append { name: name.into(), start: 0, bytes: vec![0; length].into(), is_end: true }
+        Append { name: name.into(), start: 0, bytes: vec![0; length].into(), object_bytes: None }
     }
 
     /// Returns the names of the first `count` tasks that run, while the sender is still there.

@@ -262,12 +262,23 @@ impl File {
     }
 }
 
+/// Returns the chunks of the first row group.
+fn chunks_of(parquet: &ArrowReaderMetadata) -> Vec<Chunk> {
+    let described = parquet.metadata().row_group(0).columns();
+    described.iter().map(|chunk| Chunk::of(chunk).unwrap()).collect()
+}
+
 fn agrees(file: &File, chosen: &[Range<usize>]) -> Result<(), TestCaseError> {
     let bytes = file.bytes();
     let parquet = ArrowReaderMetadata::load(&bytes, ArrowReaderOptions::new()).unwrap();
     let leaves: Vec<usize> = (0..parquet.parquet_schema().num_columns()).collect();
-    let mut columns =
-        FetchedColumns::new((parquet.metadata(), parquet.schema()), 0, file.lists.len(), bytes);
+    let chunks = chunks_of(&parquet);
+    let mut columns = FetchedColumns::new(
+        (parquet.metadata(), parquet.schema()),
+        &chunks,
+        file.lists.len(),
+        bytes,
+    );
     for leaves in [&leaves[..], &leaves[1..], &leaves[..1]] {
         let (ours, library) =
             (columns.decode(leaves, None).unwrap(), columns.by_library(leaves, None).unwrap());
@@ -279,7 +290,7 @@ fn agrees(file: &File, chosen: &[Range<usize>]) -> Result<(), TestCaseError> {
         }
     }
     let library = columns.by_library(&leaves, Some(chosen)).unwrap();
-    for long_bytes in [i64::MAX, 0] {
+    for long_bytes in [u64::MAX, 0] {
         columns.long_bytes = long_bytes;
         let ours = columns.decode(&leaves, Some(chosen)).unwrap();
         prop_assert_eq!(ours.schema(), library.schema());
@@ -315,16 +326,16 @@ fn does_no_harm(
     let mut bytes = file.bytes().to_vec();
     let parquet =
         ArrowReaderMetadata::load(&Bytes::from(bytes.clone()), ArrowReaderOptions::new()).unwrap();
-    let chunks = parquet.metadata().row_group(0).columns();
+    let chunks = chunks_of(&parquet);
     for (place, byte) in places {
-        let (start, length) = place.get(chunks).byte_range();
-        bytes[start as usize + place.index(length as usize)] = *byte;
+        let chunk = place.get(&chunks);
+        bytes[chunk.start as usize + place.index(chunk.bytes as usize)] = *byte;
     }
     let columns = FetchedColumns {
         long_bytes: 0,
         ..FetchedColumns::new(
             (parquet.metadata(), parquet.schema()),
-            0,
+            &chunks,
             file.lists.len(),
             Bytes::from(bytes),
         )
@@ -404,8 +415,13 @@ fn presence_of_values_reads_only_levels() {
     let mut damaged = bytes.to_vec();
     let (start, length) = parquet.metadata().row_group(0).column(0).byte_range();
     damaged[(start + length / 2) as usize..(start + length) as usize].fill(0xff);
-    let columns =
-        FetchedColumns::new((parquet.metadata(), parquet.schema()), 0, ROWS, Bytes::from(damaged));
+    let chunks = chunks_of(&parquet);
+    let columns = FetchedColumns::new(
+        (parquet.metadata(), parquet.schema()),
+        &chunks,
+        ROWS,
+        Bytes::from(damaged),
+    );
     assert!(columns.decode(&[0], None).is_err());
     for leaf in 0..2 {
         let expected = BooleanArray::from_iter(numbers.iter().map(|number| Some(number.is_some())));
@@ -421,7 +437,8 @@ fn all_types_are_decoded_here() {
     let columns = (0..KINDS).map(|kind| (kind, true, numbers.clone())).collect::<Vec<_>>();
     let bytes = File::usual(columns.clone(), columns, vec![1; 1000]).bytes();
     let parquet = ArrowReaderMetadata::load(&bytes, ArrowReaderOptions::new()).unwrap();
-    let decoder = FetchedColumns::new((parquet.metadata(), parquet.schema()), 0, 1000, bytes);
+    let chunks = chunks_of(&parquet);
+    let decoder = FetchedColumns::new((parquet.metadata(), parquet.schema()), &chunks, 1000, bytes);
     for kind in 0..KINDS {
         for leaf in [kind, KINDS + kind] {
             assert!(decoder.read_leaf(leaf, true, Part::All).unwrap().is_some(), "leaf {leaf}");

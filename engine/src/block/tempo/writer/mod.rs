@@ -74,7 +74,7 @@ impl TempoObjects {
         BlockMeta {
             data_bytes: self.data.len() as u64,
             footer_bytes: self.footer_bytes,
-            index_copy_bytes: 0,
+            head: None,
             row_groups: self.row_groups,
             bloom_shards: self.blooms.len() as u32,
             bloom_copy: None,

@@ -1,0 +1,194 @@
+//! In a slow store, a query fetches only the fixed columns of small blocks if it needs no others.
+//! Whatever it needs, it waits for the store once, and its answer is that of a local disk.
+
+use super::*;
+use crate::{catalog::meta::HeadSizes, source::set::SourceName};
+
+const BLOCKS: usize = 6;
+
+/// Queries that need only the fixed columns.
+const FIXED: [&str; 6] = [
+    "{ } | rate() by (resource.service.name)",
+    "{ nestedSetParent < 0 && status != error } | quantile_over_time(duration, .9) by (name)",
+    "{ trace:rootName = `span` } >> { kind != server } | count_over_time() by (statusMessage)",
+    "{ }",
+    "{ trace:duration > 1ns && instrumentation.lane = nil } | by(kind) | select(span:parentID)",
+    "{ span:childCount > 0 && resource.lane = nil } | count() > 1",
+];
+
+/// Queries that need other columns too.
+const OTHERS: [&str; 8] = [
+    "{ } | rate() by (span.lane)",
+    "{ .lane = 1 } | count_over_time()",
+    "{ } | compare({ duration > 20ns })",
+    "{ } | rate() with(extrapolate=true)",
+    "{ event:name = `event` }",
+    "{ event.lane = nil }",
+    "{ } | select(span.lane)",
+    "{ } | max(span.lane) > 1",
+];
+
+/// Small blocks in a slow store. Half of their traces go on in the next block.
+struct Bucket {
+    store: Arc<SlowStore>,
+    catalog: Arc<Catalog>,
+    metas: Vec<BlockMeta>,
+}
+
+impl Bucket {
+    async fn new() -> Self {
+        Self::with_copies(0).await
+    }
+
+    /// Returns blocks in which `copies` spans of each scattered trace are in both of its blocks.
+    async fn with_copies(copies: u64) -> Self {
+        let (store, mut metas) = (Arc::new(InMemory::new()), Vec::new());
+        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+        for block in 0..BLOCKS as u64 {
+            let mut builder = SpanBuilder::default();
+            for (trace, span) in (2..5).flat_map(|trace| (1..9).map(move |span| (trace, span))) {
+                add_span(
+                    &mut builder,
+                    2 * block + trace,
+                    span + if trace == 4 { 8 - copies } else { 0 },
+                );
+            }
+            let objects = write_block(&OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK));
+            let (tenant, id) = (TenantId::single(), BlockId::random());
+            metas.push(put_block(&*store, &tenant, id, objects.unwrap()).await.unwrap());
+        }
+        metas.iter().for_each(|meta| catalog.add_block(meta.clone()));
+        Self { store: Arc::new(SlowStore::new(store, Delay::Rounds)), catalog, metas }
+    }
+
+    /// Returns a new engine. With `bytes_per_wait` of 0 it reads as from a local disk.
+    fn engine(&self, bytes_per_wait: usize) -> Engine {
+        let live = Arc::new(Live(BlockId::random(), SpanBuilder::default().snapshot()));
+        let settings = EngineSettings { bytes_per_wait, ..EngineSettings::default() };
+        Engine::new(self.store.clone(), self.catalog.clone(), live, settings)
+    }
+
+    /// Returns the answer to `query`, and the requests, rounds and bytes that it took.
+    async fn ask(&self, engine: &Engine, query: &str) -> (String, (usize, usize, u64)) {
+        let tenant = TenantId::single();
+        let asking = async {
+            let query = query.to_owned();
+            if let traceql::QueryBody::Search(_) = traceql::parse(&query).unwrap().body {
+                let request =
+                    SearchRequest { query, limit: 99, spans_per_spanset: 3, window: None };
+                return format!(
+                    "{:?}",
+                    engine.search(&tenant, request, None).await.unwrap().traces
+                );
+            }
+            let intervals = Intervals::of_range(SECOND, 60 * SECOND, 10 * SECOND).unwrap();
+            let request = MetricsRequest { exemplars: 10, ..MetricsRequest::new(query, intervals) };
+            format!("{:?}", engine.metrics(&tenant, request, None).await.unwrap().series)
+        };
+        let (answer, traffic) = self.store.during(asking).await;
+        assert_ne!(answer, "[]", "{query}");
+        (answer, (traffic.requests, traffic.chain.len(), traffic.bytes))
+    }
+
+    /// Returns the bytes of all blocks up to the end of the fixed columns, and up to the footer.
+    fn bytes(&self) -> (u64, u64) {
+        let fixed = |HeadSizes { head_bytes, fixed_bytes }| u64::from(4 + head_bytes + fixed_bytes);
+        let all = |meta: &BlockMeta| meta.data_bytes - u64::from(meta.footer_bytes) - 8;
+        let fixed = self.metas.iter().map(|meta| fixed(meta.head.unwrap()));
+        (fixed.sum(), self.metas.iter().map(all).sum())
+    }
+}
+
+fn add_span(builder: &mut SpanBuilder, trace: u64, span: u64) {
+    let (resource, scope) = (builder.resource(None, b""), builder.scope(None, b""));
+    builder.begin_span();
+    let value = Some(AnyValue { value: Some(any_value::Value::IntValue(span as i64 % 3)) });
+    let pair = KeyValue { key: "lane".into(), value, ..KeyValue::default() };
+    builder.attribute(&pair.encode_to_vec()).unwrap();
+    builder.begin_event();
+    builder.finish_event(trace * SECOND, b"event", 0);
+    let fields = SpanFields {
+        trace_id: u128::from(trace).to_be_bytes(),
+        span_id: span.to_be_bytes(),
+        parent_span_id: (span / 2).to_be_bytes(),
+        start_unix_nano: trace * SECOND + span,
+        end_unix_nano: trace * SECOND + 10 * span,
+        name: b"span",
+        ..SpanFields::default()
+    };
+    builder.finish_span(resource, scope, &fields);
+}
+
+#[tokio::test]
+async fn a_first_query_fetches_only_what_it_needs_in_one_round() {
+    let bucket = Bucket::new().await;
+    let (fixed, all) = bucket.bytes();
+    assert!(fixed < all);
+    for (queries, bytes) in [(&FIXED[..], fixed), (&OTHERS[..], all)] {
+        for query in queries {
+            let expected = bucket.ask(&bucket.engine(0), query).await.0;
+            let found = bucket.ask(&bucket.engine(4 << 20), query).await;
+            assert_eq!(found, (expected, (BLOCKS, 1, bytes)), "{query}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_later_query_fetches_the_other_columns_once() {
+    let bucket = Bucket::new().await;
+    let (fixed, all) = bucket.bytes();
+    for query in OTHERS {
+        let (expected, engine) = (bucket.ask(&bucket.engine(0), query).await.0, bucket.engine(1));
+        bucket.ask(&engine, FIXED[0]).await;
+        assert_eq!(
+            bucket.ask(&engine, query).await,
+            (expected, (BLOCKS, 1, all - fixed)),
+            "{query}"
+        );
+        for query in FIXED.iter().chain(&OTHERS) {
+            assert_eq!(bucket.ask(&engine, query).await.1, (0, 0, 0), "{query}");
+        }
+    }
+}
+
+/// Traces with copies of a span are merged with all their columns, whatever the query needs.
+#[tokio::test]
+async fn columns_that_were_not_foreseen_take_one_more_round() {
+    let bucket = Bucket::with_copies(1).await;
+    let expected = bucket.ask(&bucket.engine(0), FIXED[0]).await.0;
+    let found = bucket.ask(&bucket.engine(4 << 20), FIXED[0]).await;
+    assert_eq!(found, (expected, (2 * BLOCKS, 2, bucket.bytes().1)));
+}
+
+#[tokio::test]
+async fn blocks_for_the_plan_of_another_process_have_all_columns() {
+    let bucket = Bucket::new().await;
+    let engine = bucket.engine(4 << 20);
+    bucket.ask(&engine, FIXED[0]).await;
+    let (tenant, names) = (TenantId::single(), [SourceName::Block { id: bucket.metas[0].id }]);
+    let sources = bucket.store.during(engine.core.resolve(&tenant, &names)).await.0.unwrap();
+    assert!(!sources[0].block().unwrap().lacks(ColumnSet::All));
+}
+
+#[tokio::test]
+async fn a_failed_fetch_of_the_other_columns_is_an_error_and_is_tried_again() {
+    let bucket = Bucket::new().await;
+    let (engine, path) = (bucket.engine(4 << 20), bucket.metas[0].object_path(DATA_NAME));
+    let expected = bucket.ask(&bucket.engine(0), OTHERS[6]).await.0;
+    bucket.ask(&engine, FIXED[0]).await;
+    let damaged = async {
+        let whole = bucket.store.get(&path).await.unwrap().bytes().await.unwrap();
+        bucket.store.put(&path, whole.slice(..whole.len() - 1).into()).await.unwrap();
+        let query = OTHERS[6].into();
+        let request = SearchRequest { query, limit: 99, spans_per_spanset: 3, window: None };
+        let error = engine.search(&TenantId::single(), request, None).await.unwrap_err();
+        bucket.store.put(&path, whole.into()).await.unwrap();
+        error
+    };
+    let error = bucket.store.during(damaged).await.0;
+    assert_eq!(error.kind(), ErrorKind::Data, "{error}");
+    assert!(error.to_string().contains(&bucket.metas[0].id.to_string()), "{error}");
+    assert_eq!(bucket.catalog.unreadable().len(), 1);
+    assert_eq!(bucket.ask(&engine, OTHERS[6]).await.0, expected);
+    assert_eq!(bucket.catalog.unreadable(), []);
+}
