@@ -29,8 +29,8 @@ struct Table {
 }
 
 /// The identity of a value for grouping: its type and content. Doubles are compared by their bits.
-#[derive(PartialEq, Eq, Hash)]
-enum Key {
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) enum Key {
     Nil,
     Bool(bool),
     Int(i64),
@@ -39,18 +39,34 @@ enum Key {
     Other(String),
 }
 
+impl Key {
+    /// Returns the identity of `value`.
+    pub(super) fn of(value: &Value) -> Self {
+        match value {
+            Value::Nil => Self::Nil,
+            Value::Bool(value) => Self::Bool(*value),
+            Value::Int(value) => Self::Int(*value),
+            Value::Float(value) => Self::Float(value.to_bits()),
+            Value::String(text) => Self::Text(text.clone()),
+            other => Self::Other(format!("{other:?}")),
+        }
+    }
+
+    /// Estimates the memory of the key with its text.
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<Self>()
+            + match self {
+                Self::Text(text) => text.len(),
+                Self::Other(text) => text.len(),
+                _ => 0,
+            }
+    }
+}
+
 impl Table {
     /// Returns the code of `value`, which is its position in `values`. Adds the value if it is new.
     fn code(&mut self, value: Value) -> u32 {
-        let key = match &value {
-            Value::Nil => Key::Nil,
-            Value::Bool(value) => Key::Bool(*value),
-            Value::Int(value) => Key::Int(*value),
-            Value::Float(value) => Key::Float(value.to_bits()),
-            Value::String(text) => Key::Text(text.clone()),
-            other => Key::Other(format!("{other:?}")),
-        };
-        *self.places.entry(key).or_insert_with(|| {
+        *self.places.entry(Key::of(&value)).or_insert_with(|| {
             self.values.push(value);
             self.values.len() as u32 - 1
         })

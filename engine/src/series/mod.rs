@@ -21,6 +21,7 @@
 //! | [`weighted`] | adding sampled spans to series, trace by trace |
 //! | [`traces`] | the traces of a frame |
 //! | [`codes`] | the distinct values of a field in a frame, as small numbers |
+//! | `groups` | the groups of `by (…)` in a frame, and the series of each |
 //! | [`grid`] | counting the spans of a frame by group and interval |
 //! | [`cells`] | the numbers that are kept per series and interval |
 //! | [`estimate`] | weights of sampled spans, variances and 95 % intervals |
@@ -47,6 +48,7 @@ pub mod estimate;
 pub mod evaluate;
 pub mod exemplars;
 pub mod grid;
+mod groups;
 pub mod numbers;
 pub mod observe;
 pub mod packed;

@@ -6,21 +6,19 @@
 use std::sync::Arc;
 
 use arrow::{array::Array, buffer::BooleanBuffer, record_batch::RecordBatch};
-use hashbrown::HashMap;
-use skein_proto::otlp::common::v1::KeyValue;
 
 use super::{
     batch::Columns,
     cells::{BUCKETS, BUCKETS_BYTES, Cells, bucket_of, sparse_bytes},
     chosen::{Chosen, ChosenTrace},
-    codes::Codes,
     compare::{self, Compared, Distinct},
     detail::{Detail, Extrapolation},
     estimate::Weight,
     exemplars::Stretches,
     grid::{CELL_BYTES, CELLS_MAX, Grid},
+    groups::{Groups, KnownSeries},
     numbers::{Number, Numbers, value_field},
-    partial::{Labels, Partial, too_many_series},
+    partial::{Partial, too_many_series},
     pick::Picker,
     sketch,
     slots::Grouped,
@@ -30,15 +28,12 @@ use super::{
 };
 use crate::{
     error::Result,
-    eval::{ColumnNeeds, Frame, vector::Vector},
+    eval::{ColumnNeeds, Frame},
     memory::Reservation,
     source::SourceRef,
-    spans::{
-        schema::Column,
-        value::{Value, key_value},
-    },
+    spans::schema::Column,
     time::intervals::Intervals,
-    traceql::{FieldRef, Intrinsic, MetricsFunction, Pipeline},
+    traceql::{MetricsFunction, Pipeline},
 };
 
 /// Memory per chosen row: its position, interval, group, cell, and the code of a value.
@@ -73,6 +68,7 @@ pub struct Observer {
     detail: Detail,
     picker: Option<Picker>,
     partial: Partial,
+    known: KnownSeries,
     distinct: Distinct,
 }
 
@@ -90,7 +86,15 @@ impl Observer {
         let detail = detail.for_function(&function);
         let picker =
             (detail.exemplars > 0).then(|| Picker::new(pipeline, &function, &intervals, &detail));
-        Self { function, intervals, detail, picker, partial, distinct: Distinct::default() }
+        Self {
+            function,
+            intervals,
+            detail,
+            picker,
+            partial,
+            known: KnownSeries::default(),
+            distinct: Distinct::default(),
+        }
     }
 
     /// Creates an observer for the same spans in other intervals. `memory` reserves the memory of
@@ -105,6 +109,7 @@ impl Observer {
             detail: self.detail.clone(),
             picker,
             partial,
+            known: KnownSeries::default(),
             distinct: Distinct::default(),
         }
     }
@@ -141,6 +146,7 @@ impl Observer {
         if matches!(self.function, MetricsFunction::Compare { .. }) {
             compare::join_values((&mut self.partial, &self.distinct))?;
         }
+        self.known = KnownSeries::default();
         Ok(self.partial.take())
     }
 
@@ -212,8 +218,8 @@ impl Observer {
             return Ok(());
         }
         frame.hold(chosen.rows.len() * CHOSEN_BYTES)?;
-        let groups = self.groups(frame, &chosen)?;
-        let count = groups.labels.len();
+        let groups = Groups::of(frame, &chosen, self.function.by())?;
+        let count = groups.count;
         let table = (count * self.intervals.count()).min(CELLS_MAX) * CELL_BYTES;
         frame.hold(count * GROUP_BYTES + table).map_err(|error| too_many_series(error, count))?;
         let numbers = match value_field(&self.function) {
@@ -283,52 +289,9 @@ impl Observer {
         }
     }
 
-    /// Returns the group of each chosen row.
-    fn groups(&self, frame: &Frame, chosen: &Chosen) -> Result<Groups> {
-        let by = self.function.by();
-        let Some((first, others)) = by.split_first() else {
-            let name = vec![key_value("__name__", &Value::from(self.function.name()))];
-            return Ok(Groups { rows: vec![0; chosen.rows.len()], labels: vec![name] });
-        };
-        let codes = |field: &FieldRef| -> Result<Codes> {
-            let Codes { rows, values } = chosen.codes(&grouping_vector(frame, field)?)?;
-            // Arrays count as missing, as in Tempo. Groups whose labels are equal then share one
-            // series.
-            Ok(Codes {
-                rows,
-                values: values
-                    .into_iter()
-                    .map(|value| if matches!(value, Value::Array(_)) { Value::Nil } else { value })
-                    .collect(),
-            })
-        };
-        let Codes { mut rows, values } = codes(first)?;
-        let mut groups: Vec<Vec<Value>> = values.into_iter().map(|value| vec![value]).collect();
-        for field in others {
-            let next = codes(field)?;
-            let mut known: HashMap<(u32, u32), u32> = HashMap::new();
-            let mut combined: Vec<Vec<Value>> = Vec::new();
-            let (mut last, mut last_code) = ((u32::MAX, u32::MAX), 0);
-            for (row, &code) in rows.iter_mut().zip(&next.rows) {
-                if last != (*row, code) {
-                    last = (*row, code);
-                    last_code = *known.entry(last).or_insert_with(|| {
-                        let mut values = groups[last.0 as usize].clone();
-                        values.push(next.values[code as usize].clone());
-                        combined.push(values);
-                        combined.len() as u32 - 1
-                    });
-                }
-                *row = last_code;
-            }
-            groups = combined;
-        }
-        Ok(Groups { rows, labels: groups.iter().map(|values| labels_of(by, values)).collect() })
-    }
-
     /// Counts spans. If there is a `grid`, its cells are added instead of single spans.
     fn count(&mut self, chosen: &Chosen, groups: &Groups, grid: Option<&Grid>) -> Result<Places> {
-        let mut places = vec![None; groups.labels.len()];
+        let mut places = vec![None; groups.count];
         let Some(grid) = grid else {
             for (&group, &at) in groups.rows.iter().zip(&chosen.intervals) {
                 let place = self.place(&mut places, groups, group)?;
@@ -358,7 +321,7 @@ impl Observer {
         groups: &Groups,
         numbers: &Numbers,
     ) -> Result<Places> {
-        let mut places = vec![None; groups.labels.len()];
+        let mut places = vec![None; groups.count];
         let mut grown = 0;
         for ((&group, &at), &row) in groups.rows.iter().zip(&chosen.intervals).zip(&chosen.rows) {
             let Some(number) = numbers.get(row as usize) else { continue };
@@ -396,7 +359,7 @@ impl Observer {
         numbers: Option<&Numbers>,
         extrapolation: &Extrapolation,
     ) -> Result<Places> {
-        let mut places = vec![None; groups.labels.len()];
+        let mut places = vec![None; groups.count];
         let weights = weights::weights_of(frame, &chosen.rows, extrapolation)?;
         let by_bucket = bucket_by(&self.detail, &self.function);
         let mut trace = TraceCells::default();
@@ -427,7 +390,7 @@ impl Observer {
         if let Some(place) = places[group as usize] {
             return Ok(place);
         }
-        let place = self.partial.place(groups.labels[group as usize].clone())?;
+        let place = self.known.place(&mut self.partial, &self.function, (groups, group))?;
         places[group as usize] = Some(place);
         Ok(place)
     }
@@ -435,35 +398,3 @@ impl Observer {
 
 /// The position of each group's series. None for groups without spans.
 type Places = Vec<Option<usize>>;
-
-/// The group of each chosen row, and the labels of each group. The rows of a group have the same
-/// values in the fields of `by`.
-struct Groups {
-    rows: Vec<u32>,
-    labels: Vec<Labels>,
-}
-
-/// Returns the vector that `by (field)` groups by. For a span without events or links, the name or
-/// id is empty instead of missing.
-fn grouping_vector(frame: &Frame, field: &FieldRef) -> Result<Vector> {
-    let vector = frame.vector_of_spans(field)?;
-    Ok(match field {
-        FieldRef::Intrinsic(
-            Intrinsic::EventName | Intrinsic::LinkTraceId | Intrinsic::LinkSpanId,
-        ) => Vector::First(vec![vector, Vector::Const(Value::from(""), frame.len())]),
-        _ => vector,
-    })
-}
-
-/// Returns the labels of a group without missing values. If all are missing, the first label stays,
-/// without a value.
-fn labels_of(by: &[FieldRef], values: &[Value]) -> Labels {
-    let present = by.iter().zip(values).filter(|(_, value)| **value != Value::Nil);
-    let present: Labels =
-        present.map(|(field, value)| key_value(&field.to_string(), value)).collect();
-    if present.is_empty() {
-        vec![KeyValue { key: by[0].to_string(), ..KeyValue::default() }]
-    } else {
-        present
-    }
-}
