@@ -51,14 +51,10 @@ impl<T: ?Sized> Interner<T> {
         self.known.lock().by_hash.get(&digest)?.upgrade()
     }
 
-    /// Returns the values that were added under `digests`, if all of them are still in use.
-    pub fn find_all(&self, digests: impl ExactSizeIterator<Item = u128>) -> Option<Vec<Arc<T>>> {
-        let mut found = Vec::with_capacity(digests.len());
+    /// Returns for each of `digests` the value that was added under it, if it is still in use.
+    pub fn find_each(&self, digests: impl Iterator<Item = u128>) -> Vec<Option<Arc<T>>> {
         let known = self.known.lock();
-        for digest in digests {
-            found.push(known.by_hash.get(&digest)?.upgrade()?);
-        }
-        Some(found)
+        digests.map(|digest| known.by_hash.get(&digest)?.upgrade()).collect()
     }
 
     /// Adds `value` under `key`, for as long as it is in use.

@@ -28,7 +28,8 @@ pub enum Pruned {
     /// No column of the row group can contain the value asked for, by its type, its
     /// statistics or its dictionary.
     Columns,
-    /// The value can only be in one column, and the bloom filter of that column excludes it.
+    /// The value can only be in one column, and the bloom filter or the dictionary of that column
+    /// excludes it.
     Bloom,
     /// Enough newer traces were found.
     Limit,

@@ -87,14 +87,11 @@ fn write_shared(out: &mut Vec<u8>, message: Option<&[u8]>, schema_url: &[u8]) {
 /// The attributes of one entry as values.
 pub type Attributes = HashMap<Box<str>, Value, foldhash::fast::FixedState>;
 
-/// The start and end of a slice of an entry.
-type Place = (u32, u32);
-
 /// How many keys are searched in the messages one by one before all attributes are parsed. Queries
 /// need only a few keys, and all attributes take several times the memory of the messages.
 const SEARCHED_KEYS_MAX: usize = 16;
 
-/// The estimated memory per entry besides its message: its place, and the values of a few keys.
+/// The estimated memory per entry besides its message, mostly for the values of a few keys.
 const ENTRY_BYTES: usize = 256;
 
 /// An immutable table of shared messages.
@@ -110,8 +107,6 @@ pub struct Shared {
     keys: OnceLock<BTreeSet<Box<str>>>,
     /// The name and version of each scope. Parsed when first needed.
     names: OnceLock<Vec<(Value, Value)>>,
-    /// The place of the message (None if there is none) and of the schema URL in each entry.
-    parts: Vec<(Option<Place>, Place)>,
     examples: OnceLock<Vec<(Box<str>, Value)>>,
     has_text_services: OnceLock<bool>,
 }
@@ -120,14 +115,7 @@ impl Shared {
     /// Reads entries in the stored form. Damaged entries become empty messages; the checksums of
     /// stored tables were compared before.
     pub fn new(kind: SharedKind, entries: Vec<Arc<[u8]>>) -> Self {
-        let mut table = Self { kind, entries, ..Self::default() };
-        for entry in &table.entries {
-            let (message, schema_url) = split(entry);
-            table
-                .parts
-                .push((message.map(|part| range_in(entry, part)), range_in(entry, schema_url)));
-        }
-        table
+        Self { kind, entries, ..Self::default() }
     }
 
     fn messages(&self) -> impl Iterator<Item = &[u8]> {
@@ -271,13 +259,12 @@ impl Shared {
 
     /// Returns the message of entry `id` as it was sent, or None if there was none.
     pub fn message(&self, id: usize) -> Option<&[u8]> {
-        self.parts[id].0.map(|(start, end)| &self.entries[id][start as usize..end as usize])
+        split(&self.entries[id]).0
     }
 
     /// Returns the schema URL of entry `id`.
     pub fn schema_url(&self, id: usize) -> &[u8] {
-        let (start, end) = self.parts[id].1;
-        &self.entries[id][start as usize..end as usize]
+        split(&self.entries[id]).1
     }
 
     /// Returns entry `id` as a resource. An unreadable message gives an empty resource.
@@ -303,16 +290,6 @@ pub(super) fn split(entry: &[u8]) -> (Option<&[u8]>, &[u8]) {
         }
     }
     (message, schema_url)
-}
-
-/// Returns the place of `part`, which must be a slice of `whole`. An empty slice gives the empty
-/// range, wherever it comes from.
-fn range_in(whole: &[u8], part: &[u8]) -> Place {
-    if part.is_empty() {
-        return (0, 0);
-    }
-    let start = part.as_ptr() as usize - whole.as_ptr() as usize;
-    (start as u32, (start + part.len()) as u32)
 }
 
 /// Returns the key and the value of each attribute of `message`.

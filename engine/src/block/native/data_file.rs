@@ -50,6 +50,11 @@ impl DataFile {
         &self.path
     }
 
+    /// Returns true if the columns are kept in memory.
+    pub(super) fn is_in_memory(&self) -> bool {
+        self.held.is_some()
+    }
+
     /// Returns true if the start of the file is in memory, and the other columns are not yet.
     pub(super) fn lacks_rest(&self) -> bool {
         self.held.as_ref().is_some_and(|held| !held.rest.initialized())

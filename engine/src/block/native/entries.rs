@@ -32,10 +32,15 @@ pub(super) fn digests(entries: &[Arc<[u8]>]) -> Option<Vec<u8>> {
         .then(|| entries.iter().flat_map(|entry| digest_of(entry)).collect())
 }
 
-/// Returns the entries with these `digests`, if open blocks have all of them.
-pub(super) fn known(digests: &[u8]) -> Option<Vec<Arc<[u8]>>> {
-    let (digests, []) = digests.as_chunks::<DIGEST_BYTES>() else { return None };
-    BY_DIGEST.find_all(digests.iter().copied().map(u128::from_le_bytes))
+/// Returns for each of `digests` its entry, if an open block has it. Errors: `Data` if the last
+/// digest is cut off.
+pub(super) fn known(digests: &[u8]) -> Result<Vec<Option<Arc<[u8]>>>> {
+    let (digests, []) = digests.as_chunks::<DIGEST_BYTES>() else { return Err(damaged()) };
+    Ok(BY_DIGEST.find_each(digests.iter().copied().map(u128::from_le_bytes)))
+}
+
+fn damaged() -> Error {
+    Error::data("index: the digests are not those of the resources")
 }
 
 /// Returns copies of `entries`. Entries that another open block has too are not copied again.
@@ -44,26 +49,27 @@ pub(super) fn shared(entries: &[&[u8]]) -> Vec<Arc<[u8]>> {
 }
 
 /// Returns copies of `entries` as [`shared`] does, and lets [`known`] find them by their `digests`.
-/// Errors: `Data` if a new digest is wrong.
-pub(super) fn shared_by_digest(entries: &[&[u8]], digests: &[u8]) -> Result<Vec<Arc<[u8]>>> {
-    let damaged = || Error::data("index: the digests are not those of the resources");
-    if digests.len() != entries.len() * DIGEST_BYTES {
+/// The argument `known` has the entries that were found already. Errors: `Data` if a new digest is
+/// wrong.
+pub(super) fn shared_by_digest(
+    entries: &[&[u8]],
+    digests: &[u8],
+    known: Vec<Option<Arc<[u8]>>>,
+) -> Result<Vec<Arc<[u8]>>> {
+    if known.len() != entries.len() {
         return Err(damaged());
     }
-    let share = |(entry, stored): (&&[u8], &[u8; DIGEST_BYTES])| {
-        let key = u128::from_le_bytes(*stored);
-        if let Some(known) = BY_DIGEST.find_by_digest(key) {
-            return Ok(known);
-        }
+    let add = |entry: &[u8], stored: &[u8; DIGEST_BYTES]| {
         // Without this check, one wrong block could change the resources of other blocks.
         if digest_of(entry) != *stored {
             return Err(damaged());
         }
         let copy = BY_CONTENT.intern(entry);
-        BY_DIGEST.add_by_digest(key, &copy);
+        BY_DIGEST.add_by_digest(u128::from_le_bytes(*stored), &copy);
         Ok(copy)
     };
-    entries.iter().zip(digests.as_chunks::<DIGEST_BYTES>().0).map(share).collect()
+    let all = known.into_iter().zip(entries).zip(digests.as_chunks::<DIGEST_BYTES>().0);
+    all.map(|((known, entry), stored)| known.map_or_else(|| add(entry, stored), Ok)).collect()
 }
 
 #[cfg(test)]
@@ -79,25 +85,29 @@ mod tests {
         assert_eq!(digests(&vec![Arc::default(); DIGESTS_MAX + 1]), None);
     }
 
+    fn add(entries: &[&[u8]], digests: &[u8]) -> Result<Vec<Arc<[u8]>>> {
+        shared_by_digest(entries, digests, known(digests)?)
+    }
+
     #[test]
-    fn entries_are_known_while_a_block_has_all_of_them() {
+    fn entries_are_known_while_a_block_has_them() {
         let entries = shared(&[b"known: cart", b"known: checkout"]);
         let all = digests(&entries).unwrap();
-        shared_by_digest(&[&entries[0]], &all[..DIGEST_BYTES]).unwrap();
-        assert_eq!(known(&all), None);
-        assert_eq!(shared_by_digest(&[&entries[0], &entries[1]], &all).unwrap(), entries);
-        assert_eq!(known(&all).as_ref(), Some(&entries));
-        assert_eq!(known(&all[..DIGEST_BYTES + 1]), None);
+        add(&[&entries[0]], &all[..DIGEST_BYTES]).unwrap();
+        assert_eq!(known(&all).unwrap(), [Some(entries[0].clone()), None]);
+        assert_eq!(add(&[&entries[0], &entries[1]], &all).unwrap(), entries);
+        assert_eq!(known(&all).unwrap(), [0, 1].map(|at| Some(entries[at].clone())));
+        assert!(known(&all[..DIGEST_BYTES + 1]).is_err());
         drop(entries);
-        assert_eq!(known(&all), None);
+        assert_eq!(known(&all).unwrap(), [None, None]);
     }
 
     #[test]
     fn a_wrong_digest_is_refused_and_not_remembered() {
         let (entries, others) = (shared(&[b"wrong: cart"]), shared(&[b"wrong: checkout"]));
         let of_others = digests(&others).unwrap();
-        let is_refused = |digests| shared_by_digest(&[&entries[0]], digests).is_err();
+        let is_refused = |digests| add(&[&entries[0]], digests).is_err();
         assert!(is_refused(&of_others) && is_refused(&[]));
-        assert_eq!(known(&of_others), None);
+        assert_eq!(known(&of_others).unwrap(), [None]);
     }
 }

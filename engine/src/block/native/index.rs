@@ -467,10 +467,11 @@ fn parse_resources(sections: &Sections<'_>) -> Result<Vec<Arc<[u8]>>> {
         return parse_entries(&table.unpack()?);
     };
     let digests = digests.unpack()?;
-    if let Some(known) = entries::known(&digests) {
-        return Ok(known);
+    let known = entries::known(&digests)?;
+    if known.iter().all(Option::is_some) {
+        return Ok(known.into_iter().flatten().collect());
     }
-    entries::shared_by_digest(&parse_strings(&table.unpack()?)?, &digests)
+    entries::shared_by_digest(&parse_strings(&table.unpack()?)?, &digests, known)
 }
 
 fn parse_strings(mut bytes: &[u8]) -> Result<Vec<&[u8]>> {

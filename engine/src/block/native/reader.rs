@@ -365,9 +365,9 @@ impl BlockReader {
 
     /// Returns whether row group `group` may have the text `text` in an attribute column, and the
     /// number of bytes read. Asks the bloom filter of the column if there is one. If the store is
-    /// slow and the column is small, returns true without asking. If there is no filter, returns
-    /// false only if no row has a value. Cost: at most one small request. Errors: those of the
-    /// store.
+    /// slow and the column is small, returns true without asking. If there is no filter, a block in
+    /// memory asks the dictionary of the column. Other blocks return false only if no row has a
+    /// value. Cost: at most one small request. Errors: `Data`, or those of the store.
     pub async fn may_contain(
         &self,
         group: usize,
@@ -379,7 +379,16 @@ impl BlockReader {
         if chunk.nulls == Some(chunk.entries) {
             return Ok((false, 0));
         }
-        let Some(range) = chunk.bloom_range() else { return Ok((true, 0)) };
+        let Some(range) = chunk.bloom_range() else {
+            if !self.file.is_in_memory() {
+                return Ok((true, 0));
+            }
+            let Some((fetched, read)) = self.small_dictionary(group, leaf).await? else {
+                return Ok((true, 0));
+            };
+            let may = fetched.dictionary_may_have(leaf, text);
+            return Ok((may.map_err(|e| e.context(self.reading()))?, read));
+        };
         // In a slow store, reading a small column takes no longer than reading its filter, and one
         // request is saved.
         if self.bytes_per_wait > 0 && chunk.bytes <= SMALL_COLUMN_BYTES {
@@ -399,20 +408,34 @@ impl BlockReader {
         column: Column,
     ) -> Result<Option<(StringArray, u64)>> {
         let Some(leaf) = self.footer.leaf(column) else { return Ok(None) };
+        if self.bytes_per_wait > 0 {
+            return Ok(None);
+        }
+        let Some((fetched, read)) = self.small_dictionary(group, leaf).await? else {
+            return Ok(None);
+        };
+        let texts = fetched.dictionary(leaf).map_err(|e| e.context(self.reading()))?;
+        Ok(texts.map(|texts| (texts, read)))
+    }
+
+    /// Fetches the dictionary page of a column, and returns it with its size. Returns None unless
+    /// the column has a small dictionary with all its values. Errors: those of the store.
+    async fn small_dictionary(
+        &self,
+        group: usize,
+        leaf: usize,
+    ) -> Result<Option<(FetchedColumns<'_, FetchedRanges>, u64)>> {
         let chunk = &self.footer.chunks(group)[leaf];
         let is_code =
             |encoding| matches!(encoding, Encoding::RLE_DICTIONARY | Encoding::PLAIN_DICTIONARY);
         let has_only_codes = chunk.page_encodings().is_some_and(|mut all| all.all(is_code));
-        let Some(range) = chunk.dictionary_range() else { return Ok(None) };
         let is_small = chunk.dictionary_bytes <= SMALL_DICTIONARY_BYTES;
-        if self.bytes_per_wait > 0 || !has_only_codes || !is_small {
+        let Some(range) = chunk.dictionary_range().filter(|_| has_only_codes && is_small) else {
             return Ok(None);
-        }
+        };
         let bytes = self.file.range(range.clone()).await.map_err(|e| e.context(self.reading()))?;
-        let read = bytes.len() as u64;
         let input = FetchedRanges { ranges: vec![(range, bytes)], length: self.meta.data_bytes };
-        let texts = self.fetched_columns(group, input).dictionary(leaf);
-        Ok(texts.map_err(|e| e.context(self.reading()))?.map(|texts| (texts, read)))
+        Ok(Some((self.fetched_columns(group, input), chunk.dictionary_bytes)))
     }
 }
 

@@ -24,7 +24,7 @@ use parquet::{
 
 use super::{
     chunk::Chunk,
-    decode::{LeafPages, Shape, dictionary, presence},
+    decode::{LeafPages, Shape, dictionary, dictionary_may_have, presence},
     pages::{FetchedRowGroup, Part},
 };
 use crate::error::{Error, Result};
@@ -189,6 +189,12 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
     /// if the dictionary page was fetched. Errors: `Data`.
     pub(super) fn dictionary(&self, leaf: usize) -> Result<Option<StringArray>> {
         Ok(dictionary(&mut *self.row_group.pages(leaf, Part::All)?)?)
+    }
+
+    /// Returns false if the dictionary of column `leaf` certainly lacks `text`. It is enough if the
+    /// dictionary page was fetched. Errors: `Data`.
+    pub(super) fn dictionary_may_have(&self, leaf: usize, text: &str) -> Result<bool> {
+        Ok(dictionary_may_have(&mut *self.row_group.pages(leaf, Part::All)?, text)?)
     }
 
     fn chunk(&self, leaf: usize) -> &Chunk {

@@ -18,13 +18,6 @@ impl Bits {
         Self { words: Vec::with_capacity(len.div_ceil(64)), len: 0 }
     }
 
-    /// Returns `len` bits that are all set.
-    pub(super) fn all(len: usize) -> Self {
-        let mut all = Self::with_capacity(len);
-        all.push_run(true, len);
-        all
-    }
-
     /// Copies `bits`.
     pub(super) fn of(bits: &BooleanBuffer) -> Self {
         let chunks = bits.bit_chunks();
@@ -124,11 +117,18 @@ fn lowest(count: usize) -> u64 {
     if count >= 64 { u64::MAX } else { (1 << count) - 1 }
 }
 
+/// Returns the positions of the bits that are set in `keep`, ascending.
+pub(super) fn positions(keep: &BooleanBuffer) -> Vec<u32> {
+    let mut places = Vec::with_capacity(keep.count_set_bits());
+    keep.set_slices().for_each(|(from, to)| places.extend(from as u32..to as u32));
+    places
+}
+
 /// Selects the wanted entries. Returns the positions of their values among all stored values, and a
 /// bit per wanted entry that tells whether it has a value. Parquet stores no values for nulls, so
 /// entry numbers and value positions differ.
 pub(super) fn pick(present: &Bits, keep: &Bits) -> (Vec<u32>, Bits) {
-    let (mut places, mut kept) = (Vec::new(), Bits::default());
+    let (mut places, mut kept) = (Vec::new(), Bits::with_capacity(keep.count_ones()));
     let mut before = 0;
     for (&present, &keep) in present.words().iter().zip(keep.words()) {
         let here = keep.count_ones() as usize;

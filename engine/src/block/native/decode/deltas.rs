@@ -31,6 +31,7 @@ pub(super) fn integers(pages: &[PageValues], wanted: &Wanted) -> Result<Int64Arr
             None => add_numbers(&mut &page.bytes[..], page.count, u64::BITS, &mut found)?,
             Some((places, first)) => {
                 all.clear();
+                all.reserve(page.count + 7);
                 add_numbers(&mut &page.bytes[..], page.count, u64::BITS, &mut all)?;
                 found.extend(places.iter().map(|&place| all[(place - first) as usize]));
             }

@@ -38,6 +38,7 @@ use arrow::{
     buffer::{BooleanBuffer, OffsetBuffer, ScalarBuffer},
     datatypes::DataType,
 };
+use memchr::memmem;
 use parquet::{
     basic::Encoding,
     column::page::{Page, PageReader},
@@ -47,7 +48,7 @@ use parquet::{
 pub use levels::Shape;
 
 use self::{
-    bits::{Bits, pick},
+    bits::{Bits, pick, positions},
     deltas::integers,
     levels::{Entries, Levels},
     numbers::{Order, whole},
@@ -184,11 +185,16 @@ impl LeafPages {
             Some(keep) if keep.len() != count => {
                 return Err(damaged("other entries than the other columns of its lists"));
             }
-            Some(keep) => {
-                let present = present.unwrap_or_else(|| Bits::all(count));
-                let (places, present) = pick(&present, &Bits::of(keep));
-                Wanted { places: Some(places), entries: present.len(), present: Some(present) }
-            }
+            Some(keep) => match present {
+                None => {
+                    let places = positions(keep);
+                    Wanted { entries: places.len(), places: Some(places), present: None }
+                }
+                Some(present) => {
+                    let (places, present) = pick(&present, &Bits::of(keep));
+                    Wanted { places: Some(places), entries: present.len(), present: Some(present) }
+                }
+            },
         };
         match self.form {
             Form::Codes => coded(&self.kind, self.dictionary.as_ref(), &self.pages, &wanted),
@@ -209,6 +215,15 @@ pub fn dictionary(pages: &mut dyn PageReader) -> Result<Option<StringArray>> {
         }
         _ => Ok(None),
     }
+}
+
+/// Returns false if a column of texts begins with a dictionary that certainly lacks `text`. Only
+/// this page is read. Errors: a damaged page.
+pub fn dictionary_may_have(pages: &mut dyn PageReader, text: &str) -> Result<bool> {
+    let Some(Page::DictionaryPage { buf, .. }) = pages.get_next_page()? else { return Ok(true) };
+    // Each text is stored after its length. These bytes may also occur by chance.
+    let stored = [&u32::try_from(text.len())?.to_le_bytes(), text.as_bytes()].concat();
+    Ok(memmem::find(&buf, &stored).is_some())
 }
 
 /// Returns which of `rows` rows have a value, for a nullable column that is not in a list. Only

@@ -188,9 +188,9 @@ fn keyed(
     // SAFETY: each key that is not null must be the number of a value. `codes` has one code per
     // wanted value, all below the size of the dictionary, and `byte_strings` has read that many
     // values. `spread` puts one code at each entry that is not null. There are as many codes as
-    // such entries: `Levels::finish` compares the two numbers if all values are wanted, and `pick`
-    // returns a position per entry otherwise. Measured: `try_new`, which checks every key again,
-    // takes 3 to 7 % of a `compare()` over all attributes.
+    // such entries: `Levels::finish` compares the two numbers if all values are wanted.
+    // Otherwise `pick` or `positions` returns a position per entry. Measured: `try_new`, which
+    // checks every key again, takes 3 to 7 % of a `compare()` over all attributes.
     #[allow(unsafe_code)]
     Ok(unsafe { DictionaryArray::new_unchecked(keys, Arc::new(values)) })
 }

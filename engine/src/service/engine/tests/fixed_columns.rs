@@ -6,6 +6,9 @@ use crate::{catalog::meta::HeadSizes, source::set::SourceName};
 
 const BLOCKS: usize = 6;
 
+/// The user of each of the first traces. All later ones are Anna's.
+const USERS: [&str; 8] = ["anna", "anna", "anna", "ann", "anna", "", "anna", "jürgen"];
+
 /// Queries that need only the fixed columns.
 const FIXED: [&str; 6] = [
     "{ } | rate() by (resource.service.name)",
@@ -102,9 +105,14 @@ impl Bucket {
 fn add_span(builder: &mut SpanBuilder, trace: u64, span: u64) {
     let (resource, scope) = (builder.resource(None, b""), builder.scope(None, b""));
     builder.begin_span();
-    let value = Some(AnyValue { value: Some(any_value::Value::IntValue(span as i64 % 3)) });
-    let pair = KeyValue { key: "lane".into(), value, ..KeyValue::default() };
-    builder.attribute(&pair.encode_to_vec()).unwrap();
+    let lane = any_value::Value::IntValue(span as i64 % 3);
+    let user =
+        any_value::Value::StringValue(USERS.get(trace as usize).unwrap_or(&"anna").to_string());
+    for (key, value) in [("lane", lane), ("user", user)] {
+        let value = Some(AnyValue { value: Some(value) });
+        let pair = KeyValue { key: key.into(), value, ..KeyValue::default() };
+        builder.attribute(&pair.encode_to_vec()).unwrap();
+    }
     builder.begin_event();
     builder.finish_event(trace * SECOND, b"event", 0);
     let fields = SpanFields {
@@ -148,6 +156,25 @@ async fn a_later_query_fetches_the_other_columns_once() {
         for query in FIXED.iter().chain(&OTHERS) {
             assert_eq!(bucket.ask(&engine, query).await.1, (0, 0, 0), "{query}");
         }
+    }
+}
+
+#[tokio::test]
+async fn blocks_in_memory_whose_dictionary_lacks_a_text_are_skipped() {
+    let (bucket, tenant) = (Bucket::new().await, TenantId::single());
+    let engine = bucket.engine(4 << 20);
+    let search = async |user: &str| {
+        let query = format!("{{ span.user = `{user}` }}");
+        let request = SearchRequest { query, limit: 99, spans_per_spanset: 3, window: None };
+        let found = bucket.store.during(engine.search(&tenant, request, None)).await.0.unwrap();
+        (found.traces.len(), found.stats.row_groups_skipped as usize)
+    };
+    assert_eq!(search("anna").await, (2 * BLOCKS - 2, 0));
+    for user in ["ann", "", "jürgen"] {
+        assert_eq!(search(user).await, (1, BLOCKS - 1), "{user}");
+    }
+    for user in ["an", "nna", "annas"] {
+        assert_eq!(search(user).await, (0, BLOCKS), "{user}");
     }
 }
 
