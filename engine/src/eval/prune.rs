@@ -1,5 +1,6 @@
 //! Finds row groups in which no span can satisfy a term of a filter, without reading their spans.
-//! It uses the resources of the block, the statistics and types of its columns, and bloom filters.
+//! It uses the resources of the block, the statistics and types of its columns, their dictionaries,
+//! and bloom filters.
 
 use std::{fmt, ops::RangeInclusive};
 
@@ -29,7 +30,7 @@ use crate::{
 pub enum Evidence {
     /// The values of the attribute in the block's resources.
     Resources,
-    /// The columns of the span attribute: their types, statistics and bloom filters.
+    /// The columns of the span attribute: their types, statistics, dictionaries and bloom filters.
     Attribute,
     /// The keys of event attributes.
     EventKeys,

@@ -364,7 +364,7 @@ impl Scan {
     }
 
     /// Adds the spans of a bundle to `observer`. Returns false if all its row groups were skipped
-    /// without reading a column or a bloom filter.
+    /// without reading a column, a dictionary or a bloom filter.
     async fn add(&self, bundle: &[ScanUnit], observer: &mut Observer) -> Result<bool> {
         let (sources, mut scanned) = (self.work.sources.sources().await?, Vec::new());
         for &unit in bundle {

@@ -39,7 +39,7 @@ use crate::{
 /// Memory per chosen row: its position, interval, group, cell, and the code of a value.
 const CHOSEN_BYTES: usize = 5 * size_of::<u32>();
 
-/// The estimated size of the labels of one group.
+/// The estimated size of the values and labels of one group.
 const GROUP_BYTES: usize = 200;
 
 /// The most rows of a small batch of partial series. Hundreds of small blocks have nearly the same

@@ -99,7 +99,7 @@ pub trait SpanSource: Debug + Send + Sync {
         metrics: &ScanMetrics,
     ) -> Result<RecordBatch>;
     /// Returns false if string column `column` of row group `group` certainly does not contain
-    /// `text`. Sources without bloom filters always return true.
+    /// `text`. A source may always return true if it cannot find this out cheaply.
     async fn may_contain(
         &self,
         _group: usize,
