@@ -1,5 +1,5 @@
 //! In a slow store, a query fetches only the fixed columns of small blocks if it needs no others.
-//! Whatever it needs, it waits for the store once, and its answer is that of a local disk.
+//! A first query waits for one round of requests, and has the same answer as on a local disk.
 
 use super::*;
 use crate::{catalog::meta::HeadSizes, source::set::SourceName};
