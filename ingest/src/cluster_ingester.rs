@@ -6,7 +6,7 @@
 //! | start | a new log; other processes list it before the first push is acknowledged (W2) |
 //! | an ingester has died | another one takes over its log: it reads the segments, then lists the blocks (T1), drops the spans that are in blocks (T2), and makes the others live and writes them as blocks |
 //! | another process has taken over the log of this one | this process drops the live spans of that log, because the other process has them, and begins a new log |
-//! | every hour | one ingester of the cluster removes segments that are left of ended logs |
+//! | every hour | one ingester of the cluster removes segments that have no owner record |
 //! | stop | all live spans become blocks, then the log ends |
 //!
 //! `docs/scale.md` explains the rules W1 to W5, T1 and T2.
@@ -35,7 +35,7 @@ use crate::{
     ingester::{Ingester, IngesterHandle},
     log::{
         Log,
-        objects::{ObjectLog, ObjectLogSettings, segments, sweep},
+        objects::{ObjectLog, ObjectLogSettings, remove_segments, segments, sweep},
         owner::{self, Holder, Record},
     },
 };
@@ -260,7 +260,7 @@ impl ClusterIngester {
                     looked = None;
                 }
             }
-            // It is enough if one ingester of the cluster removes the segments of ended logs.
+            // It is enough if one ingester of the cluster removes segments without an owner record.
             if swept.elapsed() >= SWEEP_PERIOD {
                 swept = Stopwatch::start();
                 if self.neighbours.is_next("sweep") {
@@ -296,9 +296,9 @@ impl ClusterIngester {
         }
     }
 
-    /// Checks whether this process still holds its own log, and removes the owner records of logs
-    /// that ended long ago. Returns a log that this process should take over. Returns None if there
-    /// is none, or if `is_busy` says that the process is taking over another one.
+    /// Checks whether this process still holds its own log, and removes logs that ended long ago.
+    /// Returns a log that this process should take over. Returns None if there is none, or if
+    /// `is_busy` says that the process is taking over another one.
     async fn look(&self, is_busy: bool) -> Result<Option<Record>> {
         let own = self.own.read().clone();
         if let Some(held) = &own {
@@ -310,8 +310,11 @@ impl ClusterIngester {
         for record in owner::list(&*self.store).await? {
             let age = Duration::from_nanos(now.saturating_sub(record.owner.since_unix_nano));
             if record.owner.ended.is_some() {
-                if age >= self.settings.ended_stay {
-                    owner::remove(&*self.store, &record.log).await?;
+                // Go on after a failure, because queries may be waiting for a takeover.
+                if age >= self.settings.ended_stay
+                    && let Err(error) = self.remove_log(&record.log).await
+                {
+                    tracing::warn!(log = record.log, %error, "an ended log could not be removed; retrying");
                 }
             } else if !is_busy
                 && orphan.is_none()
@@ -323,6 +326,13 @@ impl ClusterIngester {
             }
         }
         Ok(orphan)
+    }
+
+    /// Removes the segments of an ended log, and then its owner record. Segments are left if the
+    /// last holder died before it had removed them, or if a put arrived late.
+    async fn remove_log(&self, log: &str) -> Result<()> {
+        remove_segments(&*self.store, log).await?;
+        owner::remove(&*self.store, log).await
     }
 
     /// Returns true if the holder of the log seems dead and this process is the one that should

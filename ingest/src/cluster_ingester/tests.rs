@@ -424,6 +424,24 @@ async fn a_late_part_of_a_log_replaces_no_block() {
     assert_eq!(other.spans(&[]).await, 10);
 }
 
+/// The last holder of the log has died after it had recorded the end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn segments_of_an_ended_log_are_removed_with_its_record() {
+    let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
+    for (log, end_unix_nano) in [("old", 1), ("young", SystemClock.now_unix_nano())] {
+        let holder = Holder { instance: "dead".into(), address: String::new() };
+        owner::create(&*store, log, holder, 1).await.unwrap();
+        let record = owner::read(&*store, log).await.unwrap().unwrap();
+        record.end(&*store, Vec::new(), end_unix_nano).await.unwrap().unwrap();
+        let path = object_store::path::Path::from(format!("@cluster/log/{log}/{:020}", 1));
+        object_store::ObjectStoreExt::put(&*store, &path, "x".into()).await.unwrap();
+    }
+    let _other = Node::start("other", &store).await;
+    until("the removal", || async { owner::read(&*store, "old").await.unwrap().is_none() }).await;
+    assert!(segments(&*store, "old").await.unwrap().is_empty());
+    assert!(owner::read(&*store, "young").await.unwrap().is_some());
+}
+
 #[tokio::test]
 async fn objects_of_ended_logs_are_removed_after_a_day() {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());

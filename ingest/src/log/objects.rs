@@ -25,7 +25,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload, path::Path};
 use parking_lot::Mutex;
 use skein_engine::{
@@ -154,9 +154,26 @@ async fn remove(store: &dyn ObjectStore, log: &str, segment: u64) -> Result<()> 
     }
 }
 
-/// Removes the segments of logs that have ended long ago. There are some if a put arrived after the
-/// end of its log, or if the process that ended the log died before it had removed all. Returns
-/// their number. Cost: two listings, and one per such log. Errors: `Unavailable`.
+/// Removes all segments of a log that has ended. Cost: one listing. S3 then removes 1,000 segments
+/// per request. Errors: `Unavailable`.
+pub async fn remove_segments(store: &dyn ObjectStore, log: &str) -> Result<()> {
+    let numbers = segments(store, log).await?;
+    let paths: Vec<_> = numbers.into_iter().map(|segment| Ok(path(log, segment))).collect();
+    let mut removing = store.delete_stream(stream::iter(paths).boxed());
+    while let Some(removed) = removing.next().await {
+        match removed {
+            Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+            Err(error) => {
+                return Err(Error::from(error).context(format!("removing {}", folder(log))));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Removes old segments of logs that have no owner record any more. There are some if a process
+/// that hung for a long time put a segment and then died. Returns their number. Cost: two
+/// listings, and one per such log. Errors: `Unavailable`.
 pub async fn sweep(store: &dyn ObjectStore, now_unix_nano: u64) -> Result<usize> {
     let parent = Path::from(CLUSTER_FOLDER).join("log");
     // List the segments first. A log gets its record before its first segment, so a log without a
@@ -273,7 +290,7 @@ impl ObjectLog {
 
     /// Ends the log, and removes segments that are left, such as those of refused appends. Before,
     /// the caller must have written all spans of the log as blocks. Does nothing if another process
-    /// has taken over the log. Errors: `Unavailable`.
+    /// has taken over the log. Errors: `Unavailable` if the log could not be ended.
     pub async fn end(&self) -> Result<()> {
         let Shared { store, clock, id, epoch, blocks, .. } = &*self.shared;
         let Some(record) = owner::read(&**store, id).await? else { return Ok(()) };
@@ -281,10 +298,12 @@ impl ObjectLog {
             return Ok(());
         }
         let blocks = blocks.lock().clone();
-        if record.end(&**store, blocks, clock.now_unix_nano()).await?.is_some() {
-            for segment in segments(&**store, id).await? {
-                self.remove(segment).await?;
-            }
+        // After the end no span depends on the segments, so the stop of this process must not fail
+        // because of them.
+        if record.end(&**store, blocks, clock.now_unix_nano()).await?.is_some()
+            && let Err(error) = remove_segments(&**store, id).await
+        {
+            tracing::warn!(%error, "segments of an ended log stay until an ingester removes its record");
         }
         Ok(())
     }
@@ -471,7 +490,7 @@ impl Shared {
             // Remove the segment. None of its records was acknowledged, and the new holder may have
             // ended the log already, so nobody else would remove it.
             if let Err(error) = remove(&*self.store, &self.id, segment).await {
-                tracing::debug!(%error, "a part of a log that was taken over stays for a day");
+                tracing::debug!(%error, "a segment of a log that was taken over stays for now");
             }
             Err(taken())
         };
