@@ -14,7 +14,7 @@ use skein_engine::error::Error;
 use skein_engine::store::{self, Access, StoreMetrics, environment::Environment};
 
 use self::answers::Answers;
-use self::bucket::{Bucket, Rules, Tells};
+use self::bucket::{Bucket, Conditions, Rules, Tells};
 use crate::harness::{
     Compression, Findings, PATIENCE, Server, Transport, merge, nothing_is_cut, until, wait,
 };
@@ -143,6 +143,25 @@ fn a_bucket_without_a_region_is_asked_for_it() {
     // A client that accepts any region uses the default one, or the one in the environment.
     let bucket = Bucket::start(Rules::default());
     write_and_read(&*open("s3", &bucket.s3(), &MINIO).unwrap()).unwrap();
+}
+
+#[test]
+fn only_a_bucket_that_honours_conditions_serves_a_cluster() {
+    for (conditions, reason) in [
+        (Conditions::Honoured, None),
+        (Conditions::AnswersLost, None),
+        (Conditions::Ignored, Some("it accepts If-None-Match but ignores it")),
+        (Conditions::Refused, Some("it refuses a write with If-None-Match")),
+    ] {
+        let bucket = Bucket::start(Rules { conditions, ..Rules::default() });
+        let store = open("s3", &bucket.s3(), &MINIO).unwrap();
+        match (wait(store::swap::check(&*store, &Path::from("@cluster"))), reason) {
+            (Ok(()), None) => {}
+            (Err(error), Some(reason)) if error.to_string().contains(reason) => {}
+            (checked, _) => panic!("{conditions:?}: {checked:?}"),
+        }
+        assert_eq!(bucket.objects(), Vec::<String>::new(), "{conditions:?}");
+    }
 }
 
 #[test]

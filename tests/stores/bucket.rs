@@ -32,6 +32,22 @@ pub struct Rules {
     pub write_time: Duration,
     /// The part of an upload with this number gets no answer at its first attempt.
     pub lost_part: Option<usize>,
+    /// The behaviour in conditional writes.
+    pub conditions: Conditions,
+}
+
+/// How a bucket treats writes with `If-None-Match` or `If-Match`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Conditions {
+    #[default]
+    Honoured,
+    /// Honoured, but a write that succeeds is answered with an error. The client repeats the write,
+    /// and the bucket refuses the repetition.
+    AnswersLost,
+    /// Every write succeeds.
+    Ignored,
+    /// No write with a condition succeeds.
+    Refused,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -131,6 +147,11 @@ impl Bucket {
         self.shared.objects.lock().keys().cloned().collect()
     }
 
+    /// Returns the contents of an object, or None if it does not exist.
+    pub fn object(&self, key: &str) -> Option<Bytes> {
+        self.shared.objects.lock().get(key).map(|object| object.bytes.clone())
+    }
+
     /// Sets the faults of later requests.
     pub fn fail(&self, faults: Faults) {
         *self.shared.faults.lock() = faults;
@@ -143,8 +164,13 @@ impl Shared {
         let condition = |name| headers.get(name).map(|value| value.to_str().unwrap());
         let mut objects = self.objects.lock();
         let found = objects.get(&key).map(Object::e_tag);
-        if condition(header::IF_NONE_MATCH).is_some() && found.is_some()
-            || condition(header::IF_MATCH).is_some_and(|wanted| Some(wanted) != found.as_deref())
+        let (none_match, matching) =
+            (condition(header::IF_NONE_MATCH), condition(header::IF_MATCH));
+        let is_broken = none_match.is_some() && found.is_some()
+            || matching.is_some_and(|wanted| Some(wanted) != found.as_deref());
+        let conditions = none_match.or(matching).map(|_| self.rules.conditions);
+        if conditions == Some(Conditions::Refused)
+            || is_broken && conditions != Some(Conditions::Ignored)
         {
             return respond(StatusCode::PRECONDITION_FAILED, Vec::new());
         }
@@ -152,7 +178,10 @@ impl Shared {
         let object = Object { bytes, version, written: SystemTime::now() };
         let response = with_e_tag(respond(StatusCode::OK, Vec::new()), &object.e_tag());
         objects.insert(key, object);
-        response
+        match conditions {
+            Some(Conditions::AnswersLost) => respond(StatusCode::SERVICE_UNAVAILABLE, Vec::new()),
+            _ => response,
+        }
     }
 
     /// Removes the keys that a request of `DeleteObjects` names.

@@ -40,16 +40,17 @@ pub enum Swap {
 /// Reads an object. Returns None if it does not exist. Cost: one request. Errors: `Denied`,
 /// `Unavailable`.
 pub async fn read(store: &dyn ObjectStore, path: &Path) -> Result<Option<Versioned>> {
+    fetch(store, path).await.map_err(|e| Error::from(e).context(format!("reading {path}")))
+}
+
+async fn fetch(store: &dyn ObjectStore, path: &Path) -> Result<Option<Versioned>, StoreError> {
     let found = match store.get(path).await {
-        Ok(found) => found,
         Err(StoreError::NotFound { .. }) => return Ok(None),
-        Err(error) => return Err(Error::from(error).context(format!("reading {path}"))),
+        found => found?,
     };
     let version =
         UpdateVersion { e_tag: found.meta.e_tag.clone(), version: found.meta.version.clone() };
-    let bytes =
-        found.bytes().await.map_err(|e| Error::from(e).context(format!("reading {path}")))?;
-    Ok(Some(Versioned { bytes, version }))
+    Ok(Some(Versioned { bytes: found.bytes().await?, version }))
 }
 
 /// Writes an object that must not exist yet. Cost: one request, and one more if somebody was faster
@@ -70,31 +71,42 @@ pub async fn replace(
 }
 
 async fn write(store: &dyn ObjectStore, path: &Path, bytes: Bytes, mode: PutMode) -> Result<Swap> {
+    let written = write_if(store, path, bytes, mode).await;
+    written.map_err(|e| Error::from(e).context(format!("writing {path}")))
+}
+
+/// Writes an object if the condition in `mode` holds.
+async fn write_if(
+    store: &dyn ObjectStore,
+    path: &Path,
+    bytes: Bytes,
+    mode: PutMode,
+) -> Result<Swap, StoreError> {
     let Err(error) = store.put_opts(path, PutPayload::from(bytes.clone()), mode.into()).await
     else {
         return Ok(Swap::Done);
     };
     // The HTTP client repeats a request whose answer was lost. If the first request has written the
     // object, the condition of the second one fails.
-    let is_ours = read(store, path).await?.is_some_and(|found| found.bytes == bytes);
+    let is_ours = fetch(store, path).await?.is_some_and(|found| found.bytes == bytes);
     match error {
         _ if is_ours => Ok(Swap::Done),
         StoreError::AlreadyExists { .. }
         | StoreError::Precondition { .. }
         | StoreError::NotFound { .. } => Ok(Swap::Lost),
-        error => Err(Error::from(error).context(format!("writing {path}"))),
+        error => Err(error),
     }
 }
 
 /// Writes and removes an object in `folder` to find out whether the store honours conditions.
-/// Errors: `Invalid` if it ignores them or does not know them, with the reason; `Denied`;
-/// `Unavailable`.
+/// Errors: `Invalid` with the reason if it ignores them, does not know them, or refuses a write
+/// whose condition holds; `Denied`; `Unavailable`.
 pub async fn check(store: &dyn ObjectStore, folder: &Path) -> Result<()> {
     let path = folder.clone().join(format!("trial-{}", Uuid::new_v4()));
     let outcome = try_conditions(store, &path).await;
     // The trial object harms nobody if it stays.
     let _ = store.delete(&path).await;
-    let ignored = outcome.map_err(|error| {
+    let flaw = outcome.map_err(|error| {
         let message = "this store cannot be shared by several processes: it refused a conditional \
                        write (If-None-Match, If-Match)";
         if matches!(error, StoreError::NotImplemented { .. } | StoreError::NotSupported { .. }) {
@@ -103,36 +115,47 @@ pub async fn check(store: &dyn ObjectStore, folder: &Path) -> Result<()> {
             Error::from(error).context("trying conditional writes")
         }
     })?;
-    match ignored {
-        None => Ok(()),
-        Some(condition) => Err(Error::invalid(format!(
-            "this store cannot be shared by several processes: it accepts {condition} but ignores \
-             it, so two of them could overwrite each other; use a store that honours conditional \
-             writes, such as Amazon S3, GCS, Azure, or a current MinIO"
-        ))),
-    }
+    let reason = match flaw {
+        None => return Ok(()),
+        Some(Flaw::Ignores(condition)) => format!(
+            "it accepts {condition} but ignores it, so two of them could overwrite each other"
+        ),
+        Some(Flaw::Refuses(condition)) => {
+            format!("it refuses a write with {condition} although the condition holds")
+        }
+    };
+    Err(Error::invalid(format!(
+        "this store cannot be shared by several processes: {reason}; use a store that honours \
+         conditional writes, such as Amazon S3, GCS, Azure, or a current MinIO"
+    )))
 }
 
-/// Returns the condition that the store ignores, if any.
-async fn try_conditions(
-    store: &dyn ObjectStore,
-    path: &Path,
-) -> Result<Option<&'static str>, StoreError> {
-    let put = |text: &'static str, mode: PutMode| store.put_opts(path, text.into(), mode.into());
-    put("1", PutMode::Create).await?;
-    match put("2", PutMode::Create).await {
-        Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => {}
-        Ok(_) => return Ok(Some("If-None-Match")),
-        Err(error) => return Err(error),
+/// A mistake of a store in a conditional write, with the name of the condition.
+enum Flaw {
+    /// The store writes although the condition does not hold.
+    Ignores(&'static str),
+    /// The store does not write although the condition holds.
+    Refuses(&'static str),
+}
+
+/// Returns the first mistake of the store, if it makes one.
+async fn try_conditions(store: &dyn ObjectStore, path: &Path) -> Result<Option<Flaw>, StoreError> {
+    // Of two writes with the same condition, only the first may succeed.
+    let write_twice = async |condition, mode: PutMode| {
+        let write =
+            |number| write_if(store, path, format!("{condition} {number}").into(), mode.clone());
+        Ok::<_, StoreError>(match (write(1).await?, write(2).await?) {
+            (Swap::Done, Swap::Lost) => None,
+            (Swap::Lost, _) => Some(Flaw::Refuses(condition)),
+            (_, Swap::Done) => Some(Flaw::Ignores(condition)),
+        })
+    };
+    if let Some(flaw) = write_twice("If-None-Match", PutMode::Create).await? {
+        return Ok(Some(flaw));
     }
     let meta = store.head(path).await?;
-    let first = UpdateVersion { e_tag: meta.e_tag, version: meta.version };
-    put("3", PutMode::Update(first.clone())).await?;
-    match put("4", PutMode::Update(first)).await {
-        Err(StoreError::Precondition { .. } | StoreError::AlreadyExists { .. }) => Ok(None),
-        Ok(_) => Ok(Some("If-Match")),
-        Err(error) => Err(error),
-    }
+    let version = UpdateVersion { e_tag: meta.e_tag, version: meta.version };
+    write_twice("If-Match", PutMode::Update(version)).await
 }
 
 #[cfg(test)]
