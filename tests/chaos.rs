@@ -6,9 +6,9 @@
 //! spans and closes it when all of them are acknowledged. From then on, every answer must have
 //! exactly these spans in the window.
 //!
-//! `SKEIN_CHAOS_SECONDS` says how long the faults go on, 60 s if not set. `SKEIN_TEST_SEED` repeats
-//! their order. `SKEIN_OTHER_BINARY` names a binary of another version, which every second process
-//! runs.
+//! `SKEIN_CHAOS_SECONDS` says how long the faults go on at least, 60 s if not set.
+//! `SKEIN_TEST_SEED` repeats their order. `SKEIN_OTHER_BINARY` names a binary of another version,
+//! which every second process runs.
 
 pub mod fleet;
 
@@ -47,6 +47,10 @@ const FAULTS_AT_ONCE: usize = 3;
 const SENDING_MAX: Duration = Duration::from_secs(5);
 /// A query that takes longer counts as not answered.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
+/// The folder of the segments of all logs. Each log has a folder in it.
+const SEGMENTS: &str = "@cluster/log/";
+/// The folder of the owner records of all logs.
+const RECORDS: &str = "@cluster/logs/";
 
 /// The record that the clients keep of acknowledged spans.
 struct Ledger {
@@ -81,6 +85,11 @@ impl Ledger {
 
     fn closed(&self) -> BTreeMap<u64, u64> {
         self.closed.lock().unwrap().clone()
+    }
+
+    /// Returns true if the clients have written and asked enough to show a mistake.
+    fn has_enough(&self) -> bool {
+        self.closed.lock().unwrap().len() > 20 && self.answered.load(SeqCst) > 20
     }
 
     fn wrong(&self, what: String) {
@@ -420,10 +429,16 @@ impl Trial {
     }
 
     /// Ends the clients, and checks that the cluster counts every span once. Then ends all
-    /// processes, and checks that the blocks alone have every span once.
-    fn finish(mut self) {
+    /// processes, and checks that the blocks alone have every span once. Returns the segments that
+    /// are left of ended logs.
+    fn finish(mut self) -> Vec<String> {
         let ledger = &*self.ledger;
         ledger.is_over.store(true, SeqCst);
+        // A writer ends only when its last request is acknowledged, so it needs running processes.
+        until("the end of the clients", PATIENCE, || {
+            self.fleet.restart_refused();
+            self.clients.iter().all(JoinHandle::is_finished)
+        });
         self.clients.into_iter().for_each(|client| client.join().unwrap());
         let mut last = Vec::new();
         until("all processes at the end", PATIENCE, || {
@@ -449,6 +464,12 @@ impl Trial {
         for client in self.fleet.clients("query-frontend") {
             check("spans at the end", &client);
         }
+        // An ingester that stops while it reads a taken log leaves this log to the others, and
+        // there would be none.
+        until("the end of all takeovers", PATIENCE, || {
+            open_logs(&self.bucket).values().all(|record| record["epoch"] == 0)
+        });
+        assert!(!open_logs(&self.bucket).is_empty(), "the running ingesters have no logs");
         for target in ["distributor", "query-frontend", "querier", "backend", "ingester"] {
             let running = self.fleet.running(target);
             running.iter().for_each(|at| self.fleet.members[*at].signal("-TERM"));
@@ -458,8 +479,10 @@ impl Trial {
                 assert!(ended.is_some_and(|status| status.success()), "{}: {ended:?}", member.name);
             }
         }
-        let left = self.bucket.objects();
-        let left: Vec<_> = left.iter().filter(|key| key.starts_with("@cluster/log/")).collect();
+        let mut segments_left = self.bucket.objects();
+        segments_left.retain(|key| key.starts_with(SEGMENTS));
+        let mut logs_left = open_logs(&self.bucket);
+        logs_left.retain(|log, _| segments_left.iter().any(|key| key.contains(log)));
         // This process only reads the blocks.
         let alone = Server::start(self.settings);
         check("spans in blocks", alone.client());
@@ -473,17 +496,22 @@ impl Trial {
             count(&ledger.refused),
             count(&ledger.slowest_millis),
         );
-        if !ledger.wrong.lock().unwrap().is_empty() {
-            // The text of an internal error is only in the log of the process.
-            self.fleet.errors().iter().for_each(|line| println!("{line}"));
-        }
-        findings.equal("parts of logs that are left", Vec::new(), left);
+        findings.equal("logs with segments that have not ended", BTreeMap::new(), logs_left);
         findings.equal("wrong answers", &Vec::new(), &*ledger.wrong.lock().unwrap());
-        findings.holds("load", closed.len() > 20 && count(&ledger.answered) > 20, || {
-            "too little to show anything".to_owned()
-        });
+        findings.holds("load", ledger.has_enough(), || "too little to show anything".to_owned());
         findings.finish();
+        segments_left
     }
+}
+
+/// Returns the owner records of the logs that have not ended, by the id of the log.
+fn open_logs(bucket: &Bucket) -> BTreeMap<String, Value> {
+    let open_log = |key: &String| {
+        let log = key.strip_prefix(RECORDS)?;
+        let record: Value = serde_json::from_slice(&bucket.object(key)?).unwrap();
+        record["ended"].is_null().then(|| (log.to_owned(), record))
+    };
+    bucket.objects().iter().filter_map(open_log).collect()
 }
 
 #[test]
@@ -500,16 +528,25 @@ fn faults_lose_and_double_nothing() {
         next_name: 3,
         began: trial.ledger.began,
     };
-    while chaos.began.elapsed() < Duration::from_secs(seconds) {
+    // Some orders of faults keep the clients waiting for most of a short run. In that case the
+    // faults continue until there are enough answers.
+    let is_over = |elapsed: Duration| {
+        let after = elapsed.checked_sub(Duration::from_secs(seconds));
+        after.is_some_and(|after| trial.ledger.has_enough() || after > PATIENCE)
+    };
+    while !is_over(chaos.began.elapsed()) {
         let pause = Duration::from_millis(chaos.random.random_range(200..2500));
         std::thread::park_timeout(pause);
         chaos.recover(|at| at <= Instant::now());
         chaos.fleet.end_those_that_left();
+        chaos.fleet.restart_refused();
         chaos.fault();
     }
     chaos.recover(|_| true);
     println!("{:?}", chaos.counts);
-    trial.finish();
+    // A fault may hit a process between the end of a log and the removal of its segments. Ingesters
+    // remove such segments later, in rare cases after a day.
+    println!("segments that are left of ended logs: {:?}", trial.finish());
 }
 
 #[test]
@@ -531,5 +568,6 @@ fn ingesters_come_and_go_under_load() {
     }
     let before = trial.ledger.closed().len();
     until("spans at the last ingester", PATIENCE, || trial.ledger.closed().len() > before + 5);
-    trial.finish();
+    until("enough answers", PATIENCE, || trial.ledger.has_enough());
+    assert_eq!(trial.finish(), Vec::<String>::new(), "segments that are left");
 }

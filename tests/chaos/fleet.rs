@@ -173,17 +173,21 @@ impl Fleet {
         self.members.iter().filter(|member| member.runs()).all(Member::is_ready)
     }
 
-    /// Returns the names of the running processes that are not ready.
+    /// Returns the names of the running processes that are not ready, or were asked to leave.
     pub fn unready(&self) -> Vec<String> {
-        let running = self.members.iter().filter(|member| member.runs() && !member.is_ready());
-        running.map(|member| member.name.clone()).collect()
+        let running = self.members.iter().filter(|member| member.runs());
+        let unready = running.filter(|member| member.leaves || !member.is_ready());
+        unready.map(|member| member.name.clone()).collect()
     }
 
     /// Returns the errors that the processes have logged, each with the name of its process.
-    pub fn errors(&self) -> Vec<String> {
+    fn errors(&self) -> Vec<String> {
         let of_member = |Member { name, .. }: &Member| {
-            let log = std::fs::read_to_string(self.dir.join(format!("{name}.log"))).unwrap();
-            let is_error = |line: &&str| line.contains(" ERROR ") || line.contains("panicked");
+            let log = std::fs::read(self.dir.join(format!("{name}.log"))).unwrap_or_default();
+            let log = String::from_utf8_lossy(&log);
+            let is_error = |line: &&str| {
+                line.contains(" ERROR ") || line.contains("panicked") || line.starts_with("skein: ")
+            };
             log.lines().filter(is_error).map(|line| format!("{name}: {line}")).collect::<Vec<_>>()
         };
         self.members.iter().flat_map(of_member).collect()
@@ -194,10 +198,9 @@ impl Fleet {
     pub fn restart_refused(&mut self) {
         for at in 0..self.members.len() {
             let member = &mut self.members[at];
-            let Some(status) = member.child.as_mut().and_then(|it| it.try_wait().unwrap()) else {
-                continue;
-            };
-            if !member.leaves {
+            if !member.leaves
+                && let Some(status) = member.child.as_mut().and_then(|it| it.try_wait().unwrap())
+            {
                 println!("{} ended with {status}", member.name);
                 assert_eq!(status.code(), Some(1), "{}", member.name);
                 self.start(at);
@@ -228,6 +231,15 @@ impl Fleet {
     pub fn clients(&self, target: &str) -> Vec<Client> {
         let members = self.members.iter().filter(|member| member.target == target);
         members.map(|member| member.client.clone()).collect()
+    }
+}
+
+impl Drop for Fleet {
+    /// If the test fails, prints the errors of the processes. Their logs are about to be removed.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("errors of the processes:\n{}", self.errors().join("\n"));
+        }
     }
 }
 
