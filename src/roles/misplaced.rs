@@ -4,6 +4,7 @@
 
 use object_store::{ObjectStore, path::Path};
 use skein_engine::{error::Result, spans::BlockId};
+use skein_ingest::log::owner::CLUSTER_FOLDER;
 
 /// The most folders that are looked at in each folder.
 const FOLDERS_MAX: usize = 8;
@@ -38,7 +39,8 @@ async fn find(store: &dyn ObjectStore) -> Result<Option<Place>> {
     if tenants.iter().any(is_block) {
         return Ok(Some(Place::InsideTenant));
     }
-    for outer in tenants {
+    // The logs in the folder of the cluster are named like blocks.
+    for outer in tenants.into_iter().filter(|folder| folder.as_ref() != CLUSTER_FOLDER) {
         for tenant in folders(store, Some(&outer)).await? {
             if !is_block(&tenant) && folders(store, Some(&tenant)).await?.iter().any(is_block) {
                 return Ok(Some(Place::BlocksBelow(outer)));
@@ -72,6 +74,7 @@ mod tests {
             (format!("shop/{block}"), None),
             (format!("blocks/shop/{block}"), Some(Place::BlocksBelow("blocks".into()))),
             (block.to_owned(), Some(Place::InsideTenant)),
+            ("@cluster/log/9f68515c-280f-48cb-b24f-431b115b7bc1/1".to_owned(), None),
             ("other/things/in/a/bucket".to_owned(), None),
         ] {
             let store = InMemory::new();
