@@ -170,6 +170,9 @@ impl Gossip {
                 }
                 () = self.shared.changed.notified() => self.refresh(false).await,
                 result = ended => {
+                    if self.shared.is_stopped.load(Ordering::SeqCst) {
+                        return;
+                    }
                     // The socket is broken, or a forged message made chitchat panic.
                     tracing::error!(?result, "gossip has stopped and starts again");
                     self.reopen(&mut rounds).await;

@@ -7,7 +7,10 @@
 use std::{
     collections::HashMap,
     net::SocketAddr,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -152,6 +155,8 @@ pub(crate) struct Shared {
     pub(crate) traffic: Arc<Traffic>,
     /// The number of heartbeats that this process has sent.
     pub(crate) heartbeats: AtomicU64,
+    /// True after this process has ended its gossip on purpose.
+    pub(crate) is_stopped: AtomicBool,
 }
 
 impl Shared {
@@ -207,6 +212,7 @@ impl Membership {
             rings: Mutex::default(),
             traffic,
             heartbeats: AtomicU64::new(0),
+            is_stopped: AtomicBool::new(false),
         });
         let mut gossip = Gossip::new(shared.clone(), transport);
         // Refresh now, so that this process is in its own list from the start.
@@ -310,6 +316,8 @@ impl Membership {
     }
 
     fn stop(&self) {
+        // If the follower is running right now, it may see the end of gossip before it is aborted.
+        self.shared.is_stopped.store(true, Ordering::SeqCst);
         self.follower.abort();
         // Fails only if gossip has stopped already.
         let _ = self.shared.gossip.lock().initiate_shutdown();
