@@ -131,6 +131,9 @@ fn random_trace(random: &mut StdRng, id: u128) -> Vec<Known> {
             let resource = vec![
                 attribute("service.name", text(service(id as usize + at as usize))),
                 attribute("few", text("x")),
+                attribute("repeated", Value::BytesValue(vec![1])),
+                attribute("repeated", Value::IntValue(at % 3)),
+                attribute("repeated", text("later")),
             ];
             let scope = InstrumentationScope {
                 name: format!("s{}", at % 2),
@@ -162,7 +165,7 @@ fn shown(value: &Value) -> Option<String> {
 }
 
 /// Returns all attributes of a span with one value each. If several events or links have an
-/// attribute, the last value counts.
+/// attribute, the last value counts. If a resource repeats a key, the first value counts.
 fn values_of(known: &Known) -> BTreeMap<String, String> {
     let span = &known.span;
     let status = span.status.as_ref().unwrap();
@@ -196,7 +199,7 @@ fn values_of(known: &Known) -> BTreeMap<String, String> {
         }
     };
     all("span", &span.attributes);
-    all("resource", &known.resource);
+    all("resource", &known.resource.iter().rev().cloned().collect::<Vec<_>>());
     all("instrumentation", &known.scope.attributes);
     span.events.iter().for_each(|event| all("event", &event.attributes));
     span.links.iter().for_each(|link| all("link", &link.attributes));

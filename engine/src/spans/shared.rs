@@ -5,6 +5,7 @@
 //! attributes as values for queries.
 
 use std::{
+    borrow::Cow,
     collections::BTreeSet,
     mem::{Discriminant, discriminant},
     sync::{Arc, OnceLock},
@@ -186,6 +187,14 @@ impl Shared {
     /// Returns the attributes of entry `id`.
     pub fn attributes(&self, id: usize) -> &Attributes {
         &self.all_attributes()[id]
+    }
+
+    /// Returns the key and the `AnyValue` message of each attribute of entry `id`, in the order in
+    /// which they were sent. Unlike [`attributes`](Self::attributes), this parses no other entry
+    /// and keeps nothing in memory.
+    pub fn encoded_attributes(&self, id: usize) -> impl Iterator<Item = (Cow<'_, str>, &[u8])> {
+        let pairs = pairs_of(self.kind, self.message(id).unwrap_or_default());
+        pairs.filter_map(|pair| Some((utf8(pair.key), pair.value?)))
     }
 
     /// Returns the value of `key` for every entry: `Nil` if the entry lacks the key, all values if

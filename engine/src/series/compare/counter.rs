@@ -3,7 +3,10 @@
 //! is an interval in one of the two groups of spans, selected or not. So a series is looked up once
 //! per value and not once per span.
 
-use std::hash::{Hash, Hasher};
+use std::{
+    borrow::Cow,
+    hash::{Hash, Hasher},
+};
 
 use arrow::{
     array::{Array, Int32Array, Int64Array, StringViewArray},
@@ -29,7 +32,8 @@ use crate::{
         partial::Partial,
     },
     spans::{
-        otlp::wire::{Fields, KeyValue, write_bytes_field},
+        otlp::wire::{AnyValue, Fields, KeyValue, write_bytes_field},
+        pool::utf8,
         read::{Texts, Typed},
         schema::Column,
         shared::Shared,
@@ -190,27 +194,34 @@ impl<'a> Counter<'a> {
     }
 
     /// Counts the attributes of resources or scopes, which are the entries of `table`. To look at
-    /// each attribute only once per entry, spans are first counted per entry.
+    /// each attribute only once per entry, spans are first counted per entry. If a key occurs twice
+    /// in an entry, the first value counts.
     fn count_shared(
         &mut self,
         column: Column,
         scope: AttributeScope,
         table: &Shared,
     ) -> Result<()> {
-        if (0..table.len()).all(|id| table.attributes(id).is_empty()) {
+        if (0..table.len()).all(|id| table.encoded_attributes(id).next().is_none()) {
             return Ok(());
         }
         let ids = self.frame.small_ints(column)?;
         let (rows, keys) = (self.valid(ids), ids.values());
         let tallied = self.tally(&rows, table.len(), |row| keys[row] as usize);
-        let mut numbers: HashMap<&str, usize> = HashMap::new();
+        // For each key: the number of its attribute, and the last entry for which it was counted.
+        let mut known: HashMap<Cow<'_, str>, (usize, Option<u32>)> = HashMap::new();
         for of_entry in tallied.chunk_by(|a, b| a.0 == b.0) {
-            for (key, value) in table.attributes(of_entry[0].0 as usize) {
-                if write_value(&mut self.value, value) {
-                    let name = || FieldRef::Attribute { scope, name: key.to_string() }.to_string();
-                    let attribute =
-                        *numbers.entry(key).or_insert_with(|| self.distinct.number(&name()));
-                    self.add_value(attribute, of_entry)?;
+            let entry = of_entry[0].0;
+            for (key, value) in table.encoded_attributes(entry as usize) {
+                if !write_encoded(&mut self.value, value) {
+                    continue;
+                }
+                let (attribute, last) = known.entry(key).or_insert_with_key(|key| {
+                    let field = FieldRef::Attribute { scope, name: key.to_string() };
+                    (self.distinct.number(&field.to_string()), None)
+                });
+                if last.replace(entry) != Some(entry) {
+                    self.add_value(*attribute, of_entry)?;
                 }
             }
         }
@@ -265,7 +276,7 @@ impl<'a> Counter<'a> {
                 });
                 if let (Some(attribute), Some(value)) = (attribute, pair.value)
                     && !counted.contains(&attribute)
-                    && write_value(&mut self.value, &value_of_any(value))
+                    && write_encoded(&mut self.value, value)
                 {
                     counted.push(attribute);
                     self.add_row(attribute, row)?;
@@ -585,6 +596,15 @@ fn write_value(out: &mut Vec<u8>, value: &Value) -> bool {
             *out = other.to_otlp().encode_to_vec();
             true
         }
+    }
+}
+
+/// Does the same as [`write_value`] for the value in the `AnyValue` message `message`. The message
+/// is not simply copied, because clients may encode one value in several ways.
+fn write_encoded(out: &mut Vec<u8>, message: &[u8]) -> bool {
+    match AnyValue::parse(message) {
+        Ok(AnyValue::String(text)) => write_text(out, &utf8(text)),
+        _ => write_value(out, &value_of_any(message)),
     }
 }
 
