@@ -91,6 +91,12 @@ pub fn schema() -> SchemaRef {
     SCHEMA.clone()
 }
 
+/// Returns a batch without matches. Most row groups have none, so all share the same columns.
+pub fn none() -> RecordBatch {
+    static NONE: LazyLock<RecordBatch> = LazyLock::new(|| RecordBatch::new_empty(schema()));
+    NONE.clone()
+}
+
 /// Converts matches to a batch. Errors: `Internal`.
 pub fn to_batch(traces: &[MatchedTrace]) -> Result<RecordBatch> {
     let mut starts = Vec::new();

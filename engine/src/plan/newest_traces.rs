@@ -121,7 +121,8 @@ impl Newest {
 }
 
 /// Tracks which row groups of a scan were read. Each partition returns one batch for each of its
-/// row groups, in order.
+/// row groups, in order. If a partition ends early, its remaining row groups count as unread. This
+/// holds back no trace, because they are older than all traces of the answer.
 struct RowGroupsRead {
     /// The start of the newest trace in each row group, descending. Partitions take turns in this
     /// order: with two partitions, the first has row groups 0, 2, 4 and so on.

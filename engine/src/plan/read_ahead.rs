@@ -11,11 +11,7 @@
 use std::{collections::BTreeMap, task::Poll};
 
 use datafusion::execution::memory_pool::MemoryLimit;
-use futures::{
-    StreamExt,
-    future::BoxFuture,
-    stream::{self, BoxStream, FuturesUnordered},
-};
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 
 use crate::{
     error::{Error, ErrorKind, Result},
@@ -117,12 +113,13 @@ impl<U: Clone + Send + 'static, T: Send + 'static> ReadAhead<U, T> {
         }
     }
 
-    /// Returns the results as a stream.
-    pub(crate) fn stream(self) -> BoxStream<'static, Result<T>> {
-        stream::try_unfold(self, |mut units| async move {
-            Ok(units.next().await?.map(|result| (result, units)))
-        })
-        .boxed()
+    /// Drops the units at the end of the list for which `is_needless` is true, unless they have
+    /// started. Returns their number.
+    pub(crate) fn drop_last(&mut self, is_needless: impl Fn(&U) -> bool) -> usize {
+        let count =
+            self.units[self.started..].iter().rev().take_while(|it| is_needless(it)).count();
+        self.units.truncate(self.units.len() - count);
+        count
     }
 
     fn may_start(&self) -> bool {
@@ -240,6 +237,16 @@ mod tests {
         assert_eq!(all(units).await.unwrap().len(), 50, "each fits when it is alone");
         let (units, _) = reversed(50, Depth::of_slow_store(1, 0), pool(100), 101);
         assert_eq!(all(units).await.unwrap_err().kind(), ErrorKind::Exhausted);
+    }
+
+    #[tokio::test]
+    async fn only_units_that_have_not_started_are_dropped() {
+        let (mut units, _) = reversed(300, Depth::of_slow_store(1, 0), pool(1 << 20), 1);
+        assert_eq!(units.next().await.unwrap(), Some(0));
+        assert_eq!(units.drop_last(|&unit| unit >= 200), 100);
+        assert_eq!(units.drop_last(|&unit| unit == 100), 0, "later units are needed");
+        assert_eq!(units.drop_last(|_| true), 200 - FIRST);
+        assert_eq!(all(units).await.unwrap(), (1..FIRST).collect::<Vec<_>>());
     }
 
     #[tokio::test]

@@ -36,7 +36,7 @@ use crate::{
     source::{
         SourceRef,
         set::{ScanUnit, SourceSet},
-        stats::Pruned,
+        stats::{Pruned, ScanMetrics},
     },
     spans::{TraceId, schema::Column, value::key_value},
     stop,
@@ -101,8 +101,9 @@ impl fmt::Display for ScanLimits {
 ///
 /// **Shape**: one batch of [`matches::schema`] per row group, newest row group first. A batch is
 /// empty if nothing matches; [`NewestTracesExec`](super::newest_traces::NewestTracesExec) counts
-/// batches to know how far the scan is. No trace is split between two batches. **Memory**: the
-/// columns of the row groups being read, and their matches.
+/// batches to know how far the scan is. A partition ends early if its remaining row groups are
+/// older than the [`NewestBound`]. No trace is split between two batches. **Memory**: the columns
+/// of the row groups being read, and their matches.
 #[derive(Debug, Clone)]
 pub struct SpansetWork {
     sources: Arc<SourceSet>,
@@ -142,12 +143,36 @@ impl SpansetWork {
 const TRACES_AT_ONCE: usize = 256;
 
 impl SpansetWork {
+    /// Returns true if no trace of a row group can be in the answer any more.
+    fn is_too_old(&self, unit: &ScanUnit) -> bool {
+        unit.newest < self.bound.get()
+    }
+
+    /// Returns the batches of `units`. Row groups that have become too old are dropped all at once,
+    /// since an empty batch for each of a thousand small blocks costs more than the search itself.
+    fn batches(
+        self: Arc<Self>,
+        units: ReadAhead<ScanUnit, RecordBatch>,
+        metrics: Arc<ScanMetrics>,
+    ) -> BoxStream<'static, Result<RecordBatch>> {
+        stream::try_unfold(units, move |mut units| {
+            let dropped = units.drop_last(|unit| self.is_too_old(unit));
+            metrics.pruned(Pruned::Limit, dropped as u64);
+            async move { Ok(units.next().await?.map(|batch| (batch, units))) }
+        })
+        .boxed()
+    }
+
     /// Returns the matches of a row group as a batch that carries their memory reservation.
     async fn batch(&self, unit: ScanUnit, partition: &Partition) -> Result<RecordBatch> {
         let watch = Stopwatch::start();
         let held = Reservation::new("matches of a row group", partition.pool());
         let traces = self.matches_of(unit, &held, partition).await?;
-        let batch = held.attach(matches::to_batch(&traces)?)?;
+        let batch = if traces.is_empty() {
+            matches::none()
+        } else {
+            held.attach(matches::to_batch(&traces)?)?
+        };
         partition.metrics.busy(watch.elapsed());
         partition.metrics.output(batch.num_rows());
         Ok(batch)
@@ -163,7 +188,7 @@ impl SpansetWork {
         stop::check()?;
         let metrics = &*partition.metrics;
         // Newer row groups have filled the answer already, so this one is not read at all.
-        if unit.newest < self.bound.get() {
+        if self.is_too_old(&unit) {
             metrics.pruned(Pruned::Limit, 1);
             return Ok(Vec::new());
         }
@@ -294,9 +319,9 @@ impl ScanWork for SpansetWork {
                 let (work, partition) = (work.clone(), own.clone());
                 async move { work.batch(unit, &partition).await }.boxed()
             };
-            partition.row_groups(&*self, read).await
+            let units = partition.row_groups(&*self, read).await;
+            units.map(|units| self.batches(units, partition.metrics))
         })
-        .map_ok(ReadAhead::stream)
         .try_flatten()
         .boxed()
     }
