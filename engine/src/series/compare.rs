@@ -85,8 +85,8 @@ impl Compared {
         let needs = needs_of_spans(frame, distinct);
         frame.hold(chosen.rows.len() * COMPARED_BYTES)?;
         let selected = selected(frame, rows, &chosen, selection, window)?;
-        // For spans in memory, reading always builds the columns of the whole row group, so a
-        // smaller frame saves nothing.
+        // For spans in memory, reading builds the columns from the first to the last chosen trace,
+        // so a smaller frame saves little.
         let few =
             chosen.rows.len() * ALONE_PER_ROW < frame.len() && frame.source().data_bytes() > 0;
         let alone = match few {

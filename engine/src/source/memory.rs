@@ -75,6 +75,27 @@ impl MemorySource {
     pub fn spans(&self) -> &OrderedSpans {
         &self.spans
     }
+
+    /// Returns `columns` of row group `group`, from the first to the last trace that has one of
+    /// `rows`. Also returns the position of the batch's first row in the row group. Without `rows`,
+    /// the batch has the whole row group.
+    pub(super) fn batch_around(
+        &self,
+        group: usize,
+        rows: Option<&[Range<usize>]>,
+        columns: &[Column],
+        events: &[EventColumn],
+    ) -> Result<(RecordBatch, usize)> {
+        let all = rows_of(&self.groups[group]);
+        let around = match rows.and_then(|rows| rows.first().zip(rows.last())) {
+            Some((first, last)) if first.start < last.end => {
+                self.spans.whole_traces(all.start + first.start..all.start + last.end)
+            }
+            _ => all.clone(),
+        };
+        let first = around.start - all.start;
+        Ok((self.spans.batch(around, columns, events)?, first))
+    }
 }
 
 #[async_trait]
@@ -111,8 +132,8 @@ impl SpanSource for MemorySource {
         self.spans.rest_keys(scope)
     }
 
-    /// The columns are built for the whole row group and then cut, so `rows` makes no difference.
-    /// For text that is not a dictionary only the offsets are counted.
+    /// The estimate is for the whole row group, even if `rows` needs less. For text that is not a
+    /// dictionary only the offsets are counted.
     fn read_bytes(
         &self,
         group: usize,
@@ -140,24 +161,30 @@ impl SpanSource for MemorySource {
     ) -> Result<RecordBatch> {
         let own: Vec<Column> =
             columns.iter().copied().filter(|&column| self.spans.schema.has(column)).collect();
-        let batch = self.spans.batch(rows_of(&self.groups[group]), &own, events)?;
-        match rows {
-            None => Ok(batch),
-            Some(rows) => select_rows(&batch, rows),
-        }
+        let (batch, first) = self.batch_around(group, rows, &own, events)?;
+        select_rows(&self.groups[group], (batch, first), rows)
     }
 }
 
-/// Returns the chosen rows of a batch.
-pub(super) fn select_rows(batch: &RecordBatch, rows: &[Range<usize>]) -> Result<RecordBatch> {
+/// Returns `rows` of `group`, or all rows if `rows` is None. `batch` has the rows of this row group
+/// from `first` on.
+pub(super) fn select_rows(
+    group: &RowGroup,
+    (batch, first): (RecordBatch, usize),
+    rows: Option<&[Range<usize>]>,
+) -> Result<RecordBatch> {
     match rows {
-        // A slice keeps the whole batch in memory, so use it only if most of the rows are wanted.
-        [only] if only.len() * 2 >= batch.num_rows() => Ok(batch.slice(only.start, only.len())),
-        _ => {
+        None => Ok(batch),
+        // A slice may keep columns of the whole row group in memory, so use it only if most of
+        // its rows are wanted.
+        Some([only]) if only.len() * 2 >= group.rows as usize => {
+            Ok(batch.slice(only.start - first, only.len()))
+        }
+        Some(rows) => {
             let indices = arrow::array::UInt32Array::from_iter_values(
-                rows.iter().cloned().flatten().map(|row| row as u32),
+                rows.iter().cloned().flatten().map(|row| (row - first) as u32),
             );
-            Ok(arrow::compute::take_record_batch(batch, &indices)?)
+            Ok(arrow::compute::take_record_batch(&batch, &indices)?)
         }
     }
 }

@@ -560,7 +560,7 @@ impl SpanSource for MergedSource {
         self.view.part_sources().flat_map(|source| source.rest_keys(scope)).collect()
     }
 
-    /// The columns are read for the whole row group and then cut, so `rows` makes no difference.
+    /// Most columns are read for the whole row group and then cut, so `rows` makes no difference.
     fn read_bytes(
         &self,
         group: usize,
@@ -599,16 +599,16 @@ impl SpanSource for MergedSource {
         let merged = &self.view.spans;
         let (fixed, later) = merged.divide(columns);
         let arrays = self.view.later_columns(group, &later, events, metrics).await?;
+        let (batch, first) = merged.fixed.batch_around(group, rows, &fixed, &[])?;
         let field = |(&column, array): (&Column, ArrayRef)| {
+            let array = match rows {
+                Some(_) => array.slice(first, batch.num_rows()),
+                None => array,
+            };
             (FieldRef::new(merged.schema.field(column, events)), array)
         };
         let later = later.iter().zip(arrays).map(field).collect();
-        let all = rows_of(&merged.fixed.groups[group]);
-        let batch = with_columns(merged.fixed.spans().batch(all, &fixed, &[])?, later)?;
-        match rows {
-            None => Ok(batch),
-            Some(rows) => select_rows(&batch, rows),
-        }
+        select_rows(&merged.fixed.groups[group], (with_columns(batch, later)?, first), rows)
     }
 
     fn rows_taken_from(&self, block: BlockId) -> Option<&[Range<usize>]> {

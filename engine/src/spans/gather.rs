@@ -251,6 +251,14 @@ impl OrderedSpans {
         &traces[from..to]
     }
 
+    /// Returns the rows of all traces that have a row in `range`, which must not be empty.
+    pub fn whole_traces(&self, range: Range<usize>) -> Range<usize> {
+        let traces = &self.order.traces;
+        let trace_of = |row| &traces[traces.partition_point(|it| it.first as usize <= row) - 1];
+        let (first, last) = (trace_of(range.start), trace_of(range.end - 1));
+        first.first as usize..(last.first + last.rows) as usize
+    }
+
     fn per_trace(&self, range: Range<usize>, value: impl Fn(&TraceRows) -> i64) -> ArrayRef {
         let mut out = Vec::with_capacity(range.len());
         for trace in self.traces_in(range) {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use arrow::{array::UInt32Array, compute::take_record_batch};
 use object_store::memory::InMemory;
 use prost::Message;
 use skein_proto::otlp::{
@@ -237,6 +238,22 @@ async fn read_all(source: &SourceRef) -> Vec<ResourceSpans> {
     assembler.finish()
 }
 
+/// Checks that reading some rows of `source` gives these rows of the whole row group. The rows need
+/// not be whole traces.
+async fn check_reads_of_rows(source: &SourceRef, random: &mut Random) {
+    let (columns, events) = (source.schema().columns(), source.schema().event_columns());
+    let metrics = ScanMetrics::default();
+    for group in 0..source.row_groups().len() {
+        let all = source.read(group, &columns, &events, None, &metrics).await.unwrap();
+        let rows: Vec<u32> = (0..all.num_rows() as u32).filter(|_| random.one_in(4)).collect();
+        let runs = rows.chunk_by(|row, next| row + 1 == *next);
+        let ranges: Vec<_> = runs.map(|run| run[0] as usize..run[0] as usize + run.len()).collect();
+        let found = source.read(group, &columns, &events, Some(&ranges), &metrics).await.unwrap();
+        let expected = take_record_batch(&all, &UInt32Array::from(rows)).unwrap();
+        assert_eq!(found, expected, "rows {ranges:?}");
+    }
+}
+
 #[tokio::test]
 async fn sent_spans_come_back_from_memory_blocks_and_merged_blocks() {
     let mut random = Random(0x5eed);
@@ -296,6 +313,9 @@ async fn sent_spans_come_back_from_memory_blocks_and_merged_blocks() {
         let together = merged_source(&ids, &blocks, &columns, &metrics, &pool).await.unwrap();
         check("several blocks together", read_all(&together).await);
         check("the same from the cache", read_all(&together).await);
+        for source in [source(builder.snapshot()), together] {
+            check_reads_of_rows(&source, &mut Random(case + 1)).await;
+        }
         check("block of merged blocks", read_all(&block(merged.snapshot()).await).await);
     }
 }
