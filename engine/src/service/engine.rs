@@ -14,6 +14,7 @@
 //! | [`merged_portions`] | merges the traces that are scattered over blocks, in portions |
 //! | [`names`] | attribute names and values over some sources |
 //! | [`attribute_indexes`] | reads and updates the objects that have the names and values of small blocks |
+//! | [`turns`] | keeps two queries from fetching the same thing at the same time |
 //! | [`remote`] | live spans of other processes, and those that this process lists for others |
 //! | [`watch`] | finds the traces that get new spans, for tails |
 //! | [`arrivals`] | the same if other processes have the live spans |
@@ -26,6 +27,7 @@ mod merged_traces;
 mod names;
 mod remote;
 mod sources;
+mod turns;
 mod watch;
 
 use std::{cmp::Reverse, collections::HashSet, sync::Arc, time::Duration};

@@ -6,7 +6,6 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    hash::BuildHasher,
     sync::Arc,
     time::Duration,
 };
@@ -20,6 +19,7 @@ use prometheus::{IntCounter, Registry};
 use super::{
     Engine, pause,
     sources::{Core, weight},
+    turns::Turns,
 };
 use crate::{
     block::open_block::OpenBlock,
@@ -39,8 +39,6 @@ const FEW_BLOCKS: usize = 50;
 const CACHE_BYTES: u64 = 128 << 20;
 /// How many blocks are fetched at the same time while an index is updated.
 const BLOCKS_AT_ONCE: usize = 16;
-/// The number of locks that keep two queries from fetching the same index.
-const FETCHING_LOCKS: usize = 64;
 /// The pause before the first pass over all tenants. The first queries after a start go first.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const PASS_PERIOD: Duration = Duration::from_secs(30);
@@ -55,7 +53,8 @@ pub(super) struct AttributeIndexes {
     /// The blocks that each tenant's index had at the last update. With this list, a pass over
     /// tenants without new blocks sends no request.
     indexed: Mutex<HashMap<TenantId, HashSet<BlockId>>>,
-    fetching: Vec<tokio::sync::Mutex<()>>,
+    /// Keeps two queries from fetching the same index.
+    fetching: Turns<TenantId>,
     /// Counts the blocks for which an index has answered.
     pub(super) hits: IntCounter,
     failures: IntCounter,
@@ -73,7 +72,7 @@ impl AttributeIndexes {
                 .eviction_policy(EvictionPolicy::lru())
                 .build(),
             indexed: Mutex::default(),
-            fetching: (0..FETCHING_LOCKS).map(|_| tokio::sync::Mutex::default()).collect(),
+            fetching: Turns::default(),
             hits: counter(
                 "skein_attribute_index_hits_total",
                 "Blocks that were not opened, because the attribute index had their names or values",
@@ -145,8 +144,7 @@ impl Core {
         if self.bytes_per_wait == 0 || small <= FEW_BLOCKS {
             return Arc::default();
         }
-        let lock = foldhash::fast::FixedState::default().hash_one(tenant) as usize;
-        let _turn = indexes.fetching[lock % FETCHING_LOCKS].lock().await;
+        let _turn = indexes.fetching.take(tenant.clone()).await;
         if let Some(index) = indexes.cache.get(tenant) {
             return index;
         }

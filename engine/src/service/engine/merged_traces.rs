@@ -14,7 +14,6 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
-    hash::BuildHasher,
     sync::Arc,
 };
 
@@ -25,6 +24,7 @@ use moka::{policy::EvictionPolicy, sync::Cache};
 use super::{
     merged_portions::{MergedPortion, PlacedPortion},
     sources::{Core, REQUESTS_AT_ONCE, source_bytes, weight},
+    turns::Turns,
 };
 use crate::{
     block::{column_cache::ColumnCache, open_block::OpenBlock},
@@ -104,11 +104,6 @@ struct Scattered {
 /// each new one with all others.
 const NEW_BLOCKS_MAX: usize = 8;
 
-/// The number of locks that keep two queries from reading the same part of a block.
-const READING_LOCKS: usize = 1024;
-/// The number of locks that keep two queries of a tenant from merging the same traces.
-const MERGING_LOCKS: usize = 64;
-
 /// The caches for scattered traces.
 #[derive(Debug)]
 pub(super) struct MergedTraces {
@@ -126,8 +121,10 @@ pub(super) struct MergedTraces {
     /// The attributes, events and links that queries have read of merged traces, and the columns
     /// that they have read of Tempo's blocks.
     pub(super) columns: ColumnCache,
-    reading: Vec<tokio::sync::Mutex<()>>,
-    merging: Vec<tokio::sync::Mutex<()>>,
+    /// Keeps two queries from reading the same part of a block.
+    reading: Turns<BlockId>,
+    /// Keeps two queries of a tenant from merging the same traces.
+    merging: Turns<TenantId>,
 }
 
 impl MergedTraces {
@@ -152,8 +149,8 @@ impl MergedTraces {
                 .build(),
             portions: Interner::default(),
             columns: ColumnCache::new(bytes_max),
-            reading: (0..READING_LOCKS).map(|_| tokio::sync::Mutex::default()).collect(),
-            merging: (0..MERGING_LOCKS).map(|_| tokio::sync::Mutex::default()).collect(),
+            reading: Turns::default(),
+            merging: Turns::default(),
         }
     }
 
@@ -295,8 +292,7 @@ impl Core {
             None => {
                 // Right after the start, several queries need the same merged traces. Let one of
                 // them merge. The others then find the result in the cache.
-                let lock = foldhash::fast::FixedState::default().hash_one(tenant) as usize;
-                let _turn = self.merged_traces.merging[lock % MERGING_LOCKS].lock().await;
+                let _turn = self.merged_traces.merging.take(tenant.clone()).await;
                 match cached(&key, &[]) {
                     Some(merged) => merged,
                     None => self.merge_blocks(&key, blocks, &sources, metrics).await?,
@@ -409,9 +405,8 @@ impl Core {
         block: Arc<OpenBlock>,
     ) -> Result<(SourceRef, Arc<ScanMetrics>)> {
         let (id, metrics) = (block.meta().id, Arc::new(ScanMetrics::default()));
-        let lock = (id.0.as_u128() % READING_LOCKS as u128) as usize;
         // Let only one query read this part. The others wait and then find it in the cache.
-        let _turn = self.merged_traces.reading[lock].lock().await;
+        let _turn = self.merged_traces.reading.take(id).await;
         let known = self.merged_traces.parts.get(&id);
         let is_missing = |id: &u128| {
             known.as_ref().is_none_or(|known| known.trace_index().rows_of(*id).is_none())

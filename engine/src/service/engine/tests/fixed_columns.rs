@@ -57,7 +57,10 @@ impl Bucket {
                 );
             }
             let objects = write_block(&OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK));
-            let (tenant, id) = (TenantId::single(), BlockId::random());
+            // The ids differ only in their first half. Blocks with similar ids must not wait for
+            // each other.
+            let id = BlockId(uuid::Uuid::from_u64_pair(block + 1, 0));
+            let tenant = TenantId::single();
             metas.push(put_block(&*store, &tenant, id, objects.unwrap()).await.unwrap());
         }
         metas.iter().for_each(|meta| catalog.add_block(meta.clone()));
