@@ -373,7 +373,7 @@ impl FoundValues {
 
 /// Returns the values of a resource or scope attribute, which need no row to be read. Returns None
 /// for other fields.
-fn table_values(source: &SourceRef, field: &FieldRef) -> Option<Vec<Value>> {
+fn table_values(source: &SourceRef, field: &FieldRef) -> Option<Arc<[Value]>> {
     match field {
         FieldRef::Attribute { scope: AttributeScope::Resource, name } => {
             Some(source.resources().values_of(name))

@@ -67,14 +67,14 @@ impl Services {
     fn of(set: &SpanSet) -> Self {
         let mut names: Vec<Arc<str>> = Vec::new();
         let mut by_name = std::collections::HashMap::new();
-        let of_resource =
-            set.resources.values_of("service.name").into_iter().map(|value| match value.single() {
-                Value::String(name) => Some(*by_name.entry(name.clone()).or_insert_with(|| {
-                    names.push(name.clone());
-                    names.len() as i32 - 1
-                })),
-                _ => None,
-            });
+        let values = set.resources.values_of("service.name");
+        let of_resource = values.iter().map(|value| match value.single() {
+            Value::String(name) => Some(*by_name.entry(name.clone()).or_insert_with(|| {
+                names.push(name.clone());
+                names.len() as i32 - 1
+            })),
+            _ => None,
+        });
         let of_resource = of_resource.collect();
         Self { names: Arc::new(StringArray::from_iter_values(names.iter())), of_resource }
     }

@@ -103,7 +103,7 @@ pub struct Shared {
     /// The attributes of each entry. Parsed when first needed.
     attributes: OnceLock<Vec<Attributes>>,
     /// The value of every entry, for the keys that were searched in the messages.
-    searched: Mutex<HashMap<Box<str>, Vec<Value>>>,
+    searched: Mutex<HashMap<Box<str>, Arc<[Value]>>>,
     /// The keys of all entries. Collected when first needed.
     keys: OnceLock<BTreeSet<Box<str>>>,
     /// The name and version of each scope. Parsed when first needed.
@@ -135,7 +135,7 @@ impl Shared {
 
     /// Returns the value of `key` for every entry. The messages are searched once per key. Returns
     /// None for a new key if all attributes are parsed already or should be.
-    fn search(&self, key: &str) -> Option<Vec<Value>> {
+    fn search(&self, key: &str) -> Option<Arc<[Value]>> {
         let mut searched = self.searched.lock();
         if let Some(values) = searched.get(key) {
             return Some(values.clone());
@@ -144,7 +144,7 @@ impl Shared {
             return None;
         }
         let wanted = SearchedKey::new(key);
-        let values: Vec<Value> =
+        let values: Arc<[Value]> =
             self.messages().map(|message| attribute_of(self.kind, message, &wanted)).collect();
         searched.insert(key.into(), values.clone());
         Some(values)
@@ -199,7 +199,7 @@ impl Shared {
 
     /// Returns the value of `key` for every entry: `Nil` if the entry lacks the key, all values if
     /// the key was sent more than once.
-    pub fn values_of(&self, key: &str) -> Vec<Value> {
+    pub fn values_of(&self, key: &str) -> Arc<[Value]> {
         let value = |attributes: &Attributes| attributes.get(key).cloned().unwrap_or(Value::Nil);
         self.search(key).unwrap_or_else(|| self.all_attributes().iter().map(value).collect())
     }
@@ -441,7 +441,7 @@ mod tests {
                 })
                 .map(|attributes| attributes.get(key).cloned().unwrap_or(Value::Nil))
                 .collect();
-            assert_eq!(searched, Some(parsed), "{key}");
+            assert_eq!(searched, Some(parsed.into()), "{key}");
         }
         (0..100).for_each(|_| drop(table.values_of("a")));
         assert_eq!(

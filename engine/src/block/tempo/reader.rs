@@ -75,14 +75,14 @@ impl Services {
     fn of(resources: &Shared) -> Self {
         let mut names: Vec<Arc<str>> = Vec::new();
         let mut numbers = std::collections::HashMap::new();
-        let number = |value: Value| match value.single() {
+        let number = |value: &Value| match value.single() {
             Value::String(name) => Some(*numbers.entry(name.clone()).or_insert_with(|| {
                 names.push(name.clone());
                 names.len() as i32 - 1
             })),
             _ => None,
         };
-        let of_resource = resources.values_of("service.name").into_iter().map(number).collect();
+        let of_resource = resources.values_of("service.name").iter().map(number).collect();
         Self { names: Arc::new(StringArray::from_iter_values(names)), of_resource }
     }
 }

@@ -1,6 +1,6 @@
 //! The TraceQL fields of a frame, computed from its columns.
 
-use std::{collections::BTreeSet, ops::Range};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use arrow::{
     array::{
@@ -191,11 +191,12 @@ impl Frame {
         }
     }
 
-    fn indexed(&self, keys: Column, values: Vec<Value>) -> Result<Vector> {
+    fn indexed(&self, keys: Column, values: impl Into<Arc<[Value]>>) -> Result<Vector> {
+        let values = values.into();
         if values.iter().all(|value| *value == Value::Nil) {
             return Ok(Vector::Const(Value::Nil, self.rows));
         }
-        Ok(Vector::Indexed(self.small_ints(keys)?.clone(), values.into()))
+        Ok(Vector::Indexed(self.small_ints(keys)?.clone(), values))
     }
 
     /// Returns the span attributes without a column, as `KeyValue` messages in field 1. Returns
