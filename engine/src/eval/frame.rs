@@ -17,7 +17,7 @@ use arrow::{
 
 pub use self::fields::Bindings;
 use self::fields::MADE_BYTES;
-use super::{needs::ColumnNeeds, value::Matcher, vector::Vector};
+use super::{matcher::Matcher, needs::ColumnNeeds, vector::Vector};
 use crate::{
     error::{Error, Result},
     memory::{Pool, Reservation, array_bytes},
@@ -34,6 +34,10 @@ use crate::{
 
 /// Working memory per row besides columns and vectors: the bits of filters and lists of rows.
 const WORKING_BYTES: usize = 8;
+
+/// A frame with more rows gets its own copy of a compiled pattern. Threads that share a regular
+/// expression take a lock for each text. A copy needs none, but is slow for its first texts.
+const SHARED_MATCHER_ROWS_MAX: usize = 8192;
 
 /// Compiled patterns. The outer key is the number of digits of the ids that a pattern is matched
 /// with, or None for values that are not ids. The inner key is the text of the pattern.
@@ -144,7 +148,7 @@ impl Frame {
     }
 
     /// Returns `pattern`, compiled for the values of `matched`. For ids, the pattern ignores case
-    /// and leading zeros. Each pattern is compiled once per frame. Errors: `Invalid`.
+    /// and leading zeros. Errors: `Invalid`.
     pub fn matcher(&self, matched: &FieldExpr, pattern: &str) -> Result<Arc<Matcher>> {
         let digits = matched.id_field().and_then(Intrinsic::id_digits);
         if let Some(matcher) =
@@ -152,10 +156,11 @@ impl Frame {
         {
             return Ok(matcher.clone());
         }
-        let matcher = Arc::new(match digits {
-            Some(digits) => Matcher::of_ids(pattern, digits)?,
-            None => Matcher::new(pattern)?,
-        });
+        let matcher = match digits {
+            Some(digits) => Arc::new(Matcher::of_ids(pattern, digits)?),
+            None if self.rows <= SHARED_MATCHER_ROWS_MAX => Matcher::of(pattern)?,
+            None => Arc::new(Arc::unwrap_or_clone(Matcher::of(pattern)?)),
+        };
         self.matchers
             .borrow_mut()
             .entry(digits)

@@ -9,9 +9,10 @@ use arrow::{
 
 use super::{
     frame::{Bindings, Frame},
+    matcher::Matcher,
     needs::{FieldLevel, level_of},
     scalar::evaluate,
-    value::{Matcher, is_true},
+    value::is_true,
     vector::Vector,
 };
 use crate::{

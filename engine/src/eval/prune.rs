@@ -7,7 +7,8 @@ use std::{fmt, ops::RangeInclusive};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    value::{Matcher, compare},
+    matcher::Matcher,
+    value::compare,
     vector::{kind_of, status_of},
 };
 use crate::{
@@ -188,7 +189,7 @@ async fn pattern_rules_out(
         let Some(texts) = source.distinct_texts(group, column, metrics).await? else {
             return Ok(None);
         };
-        let matcher = Matcher::new(pattern)?;
+        let matcher = Matcher::of(pattern)?;
         if texts.iter().flatten().any(|text| matcher.is_match(text)) {
             return Ok(None);
         }

@@ -11,7 +11,10 @@ use arrow::{
     compute::take,
 };
 
-use super::value::{Matcher, compare, compare_floats, holds, is_true, not};
+use super::{
+    matcher::Matcher,
+    value::{compare, compare_floats, holds, is_true, not},
+};
 use crate::{
     error::Result,
     spans::{

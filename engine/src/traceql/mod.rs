@@ -52,7 +52,7 @@ pub use caret::{Expected, ExpectedKind, Fault, expected_at, fault};
 pub use fold::{Computed, arith, compare, int_pow};
 pub use ids::{SPAN_ID_DIGITS, TRACE_ID_DIGITS, padded_id};
 pub use lenient::{condition_groups, tag_filter, values_filter};
-pub use pattern::compile_pattern;
+pub use pattern::{compile_pattern, compiled_bytes_max};
 pub use print::GoDuration;
 pub use span_filter::parse_span_filter;
 pub use units::durations_without_unit;

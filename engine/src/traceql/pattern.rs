@@ -15,13 +15,18 @@ const COMPILED_BYTES_MAX: usize = 1 << 20;
 /// Additional memory per byte of the pattern, so that a list of thousands of words fits.
 const COMPILED_BYTES_PER_BYTE: usize = 256;
 
+/// Returns the most memory that `pattern` may take when it is compiled.
+pub fn compiled_bytes_max(pattern: &str) -> usize {
+    COMPILED_BYTES_MAX + COMPILED_BYTES_PER_BYTE * pattern.len()
+}
+
 /// Compiles `pattern` with the rules of TraceQL: it must match the whole text, and `.` also matches
 /// a newline. Errors: `Invalid` if the pattern is malformed, too large, or uses `\C`, which only
 /// RE2 has.
 pub fn compile_pattern(pattern: &str) -> Result<Regex> {
     let invalid = |reason: &str| Error::invalid(format!("invalid regex: `{pattern}`: {reason}"));
     let translated = translate(pattern).map_err(invalid)?;
-    let bytes_max = COMPILED_BYTES_MAX + COMPILED_BYTES_PER_BYTE * pattern.len();
+    let bytes_max = compiled_bytes_max(pattern);
     RegexBuilder::new(&format!("^(?s:{translated})$")).size_limit(bytes_max).build().map_err(
         |error| match error {
             regex::Error::CompiledTooBig(_) => invalid("it is too large when compiled"),
