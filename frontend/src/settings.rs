@@ -167,8 +167,9 @@ pub struct MetricsSettings {
     /// The most series in an answer. 0 means no limit.
     pub max_response_series: u32,
     /// The memory for partial series of row groups, which later queries of the same kind reuse. 0
-    /// disables this cache. Tempo does not have this key.
-    pub partial_cache_bytes: u64,
+    /// disables this cache. If it is not set, the size follows the memory of the machine. Tempo does
+    /// not have this key.
+    pub partial_cache_bytes: Option<u64>,
     /// The most exemplars in an answer, and also their number if the request has none. 0 disables
     /// exemplars.
     pub max_exemplars: u32,
@@ -187,7 +188,7 @@ impl Default for MetricsSettings {
             max_duration: Duration::from_secs(24 * 3600),
             max_intervals: 10_000,
             max_response_series: 0,
-            partial_cache_bytes: 128 << 20,
+            partial_cache_bytes: None,
             max_exemplars: 100,
             sampling_attribute: String::new(),
         }

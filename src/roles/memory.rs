@@ -1,4 +1,4 @@
-//! Decides how much memory the queries and the open blocks of this process may take.
+//! Decides how much memory the queries and the largest caches of this process may take.
 
 use std::{
     fs,
@@ -13,10 +13,18 @@ const QUERY_MEMORY_DIVISOR: u64 = 2;
 /// The memory is divided by this number to get the default for open blocks. With 16 GiB, this is
 /// enough for some 700 full blocks.
 const BLOCKS_MEMORY_DIVISOR: u64 = 16;
+/// The memory is divided by this number to get the default for cached series. With 16 GiB, this is
+/// enough for a `compare()` of some four million spans.
+const SERIES_MEMORY_DIVISOR: u64 = 32;
 
 /// Returns a sixteenth of the memory of the container or machine.
 pub fn blocks_bytes() -> u64 {
     memory_bytes(Path::new("/")).unwrap_or(UNKNOWN_BYTES) / BLOCKS_MEMORY_DIVISOR
+}
+
+/// Returns 1/32 of the memory of the container or machine.
+pub fn series_bytes() -> u64 {
+    memory_bytes(Path::new("/")).unwrap_or(UNKNOWN_BYTES) / SERIES_MEMORY_DIVISOR
 }
 
 /// Returns `set`, or half of the memory of the container or machine if `set` is 0.

@@ -84,12 +84,13 @@ fn engine_settings(shared: &Shared) -> EngineSettings {
     let defaults = EngineSettings::default();
     let or = |set: u64, default: u64| if set > 0 { set } else { default };
     let blocks_bytes = memory::blocks_bytes().max(defaults.block_cache_bytes);
+    let series_bytes = memory::series_bytes().max(defaults.partial_cache_bytes);
     EngineSettings {
         block_cache_bytes: or(caches.blocks_bytes, blocks_bytes),
         bloom_cache_bytes: or(caches.blooms_bytes, defaults.bloom_cache_bytes),
         memory_source_bytes: or(caches.spans_bytes, defaults.memory_source_bytes),
         query_memory_bytes: memory::query_bytes(settings.max_memory_bytes),
-        partial_cache_bytes: settings.metrics.partial_cache_bytes,
+        partial_cache_bytes: settings.metrics.partial_cache_bytes.unwrap_or(series_bytes),
         bytes_per_wait: if is_local { 0 } else { BYTES_PER_WAIT },
         ..defaults
     }
