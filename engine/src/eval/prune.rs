@@ -2,7 +2,7 @@
 //! It uses the resources of the block, the statistics and types of its columns, their dictionaries,
 //! and bloom filters.
 
-use std::{fmt, ops::RangeInclusive};
+use std::{cell::LazyCell, fmt, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
@@ -102,38 +102,72 @@ pub async fn ruled_out(
     if let Some((key, pattern)) = pattern(term) {
         return pattern_rules_out(key, pattern, source, group, metrics).await;
     }
-    let Some((_, field, op, literal)) = prunable_comparison(term) else { return Ok(None) };
-    let cannot = |may: bool, why| Ok((!may).then_some(why));
-    match field {
-        FieldRef::Attribute { scope: AttributeScope::Resource, name } => {
-            cannot(resources_may_match(name, literal, source, group), Pruned::Resources)
-        }
-        FieldRef::Attribute { scope: AttributeScope::Event, name } => {
-            cannot(events_may_have(name, source), Pruned::Columns)
-        }
-        FieldRef::Attribute { name, .. }
-            if source.schema().has(Column::Rest) && source.rest_may_have(RestScope::Span, name) =>
-        {
-            Ok(None)
-        }
-        FieldRef::Attribute { name, .. } => {
+    match prunable_comparison(term) {
+        Some((Evidence::Attribute, FieldRef::Attribute { name, .. }, op, literal)) => {
             attribute_rules_out(name, op, literal, source, group, metrics).await
         }
-        FieldRef::Intrinsic(intrinsic) => {
-            cannot(intrinsic_may_match(*intrinsic, op, literal, source, group), Pruned::Columns)
+        _ => Ok(ruled_out_by_index(term, source, group)),
+    }
+}
+
+/// Does the part of [`ruled_out`] that needs no request: it reads no dictionary and no bloom filter.
+pub fn ruled_out_by_index(term: &FieldExpr, source: &SourceRef, group: usize) -> Option<Pruned> {
+    if let Some((key, _)) = pattern(term) {
+        let mut columns = source.schema().attribute_columns(key);
+        let may =
+            columns.any(|(_, kind)| kind == AttributeType::String) || may_be_in_rest(key, source);
+        return (!may).then_some(Pruned::Columns);
+    }
+    let (_, field, op, literal) = prunable_comparison(term)?;
+    let may = match field {
+        FieldRef::Attribute { scope: AttributeScope::Resource, name } => {
+            return (!resources_may_match(name, literal, source, group))
+                .then_some(Pruned::Resources);
         }
+        FieldRef::Attribute { scope: AttributeScope::Event, name } => events_may_have(name, source),
+        FieldRef::Attribute { name, .. } => {
+            let may_match = |column| column_may_match(column, op, literal, source, group);
+            source.schema().attribute_columns(name).any(may_match) || may_be_in_rest(name, source)
+        }
+        FieldRef::Intrinsic(intrinsic) => {
+            intrinsic_may_match(*intrinsic, op, literal, source, group)
+        }
+    };
+    (!may).then_some(Pruned::Columns)
+}
+
+/// Returns true if a span may have the attribute `key` among those without a column.
+fn may_be_in_rest(key: &str, source: &SourceRef) -> bool {
+    source.schema().has(Column::Rest) && source.rest_may_have(RestScope::Span, key)
+}
+
+/// Returns true if the type and the statistics of an attribute's column allow `op literal`.
+fn column_may_match(
+    (at, kind): (u32, AttributeType),
+    op: CompareOp,
+    literal: &Static,
+    source: &SourceRef,
+    group: usize,
+) -> bool {
+    match kind {
+        AttributeType::String => matches!(literal, Static::String(_)),
+        AttributeType::Int => source
+            .int_range(group, Column::Attribute(at))
+            .is_none_or(|range| range_may_match(&range, op, literal, Value::Int)),
+        _ => true,
     }
 }
 
 fn resources_may_match(key: &str, literal: &Static, source: &SourceRef, group: usize) -> bool {
     let literal = Value::from(literal);
-    let range = source.int_range(group, Column::Resource);
     let values = source.resources().values_of(key);
+    // If no value is equal, the range need not be looked up.
+    let range = LazyCell::new(|| source.int_range(group, Column::Resource));
     let here = |number: i64| range.as_ref().is_none_or(|range| range.contains(&number));
     values
         .iter()
         .zip(0..)
-        .any(|(value, number)| here(number) && compare(CompareOp::Eq, value, &literal))
+        .any(|(value, number)| compare(CompareOp::Eq, value, &literal) && here(number))
 }
 
 fn events_may_have(key: &str, source: &SourceRef) -> bool {
@@ -150,6 +184,9 @@ async fn attribute_rules_out(
     group: usize,
     metrics: &ScanMetrics,
 ) -> Result<Option<Pruned>> {
+    if may_be_in_rest(key, source) {
+        return Ok(None);
+    }
     let mut why = Pruned::Columns;
     for (at, kind) in source.schema().attribute_columns(key) {
         let column = Column::Attribute(at);
@@ -160,12 +197,8 @@ async fn attribute_rules_out(
                 }
                 why = Pruned::Bloom;
             }
-            (AttributeType::String, literal) if !matches!(literal, Static::String(_)) => {}
-            (AttributeType::Int, literal) => match source.int_range(group, column) {
-                Some(range) if !range_may_match(&range, op, literal, Value::Int) => {}
-                _ => return Ok(None),
-            },
-            _ => return Ok(None),
+            _ if column_may_match((at, kind), op, literal, source, group) => return Ok(None),
+            _ => {}
         }
     }
     Ok(Some(why))
@@ -180,7 +213,7 @@ async fn pattern_rules_out(
     group: usize,
     metrics: &ScanMetrics,
 ) -> Result<Option<Pruned>> {
-    if source.schema().has(Column::Rest) && source.rest_may_have(RestScope::Span, key) {
+    if may_be_in_rest(key, source) {
         return Ok(None);
     }
     let columns = source.schema().attribute_columns(key);

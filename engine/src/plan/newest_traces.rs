@@ -18,7 +18,7 @@ use super::{
     node::{PartitionBatch, counted_node, start_partition, unary_node},
     properties,
     scan::SourceScanExec,
-    spanset_scan::{NewestBound, SpansetWork},
+    spanset_scan::{NewestBound, SpansetWork, row_groups_in},
 };
 use crate::{
     memory::Reservation,
@@ -120,22 +120,22 @@ impl Newest {
     }
 }
 
-/// Tracks which row groups of a scan were read. Each partition returns one batch for each of its
-/// row groups, in order. If a partition ends early, its remaining row groups count as unread. This
+/// Tracks which row groups of a scan were read. Each partition covers its row groups in
+/// order. If a partition ends early, its remaining row groups count as unread. This
 /// holds back no trace, because they are older than all traces of the answer.
 struct RowGroupsRead {
     /// The start of the newest trace in each row group, descending. Partitions take turns in this
     /// order: with two partitions, the first has row groups 0, 2, 4 and so on.
     starts: Vec<u64>,
-    /// The number of batches that each partition has returned.
-    batches: Vec<usize>,
+    /// The number of row groups that each partition has covered.
+    covered: Vec<usize>,
 }
 
 impl RowGroupsRead {
     /// Returns the latest start among the unread row groups, or zero if all were read.
     fn latest_unread(&self) -> u64 {
-        let next = |(partition, batches): (usize, &usize)| partition + batches * self.batches.len();
-        let first = self.batches.iter().enumerate().map(next).min().unwrap_or(0);
+        let next = |(partition, covered): (usize, &usize)| partition + covered * self.covered.len();
+        let first = self.covered.iter().enumerate().map(next).min().unwrap_or(0);
         self.starts.get(first).copied().unwrap_or(0)
     }
 }
@@ -195,7 +195,7 @@ impl Merging {
         {
             let (row_groups, _) = scan.row_groups().await?;
             let starts = row_groups.into_iter().map(|unit| unit.newest).collect();
-            let read = RowGroupsRead { starts, batches: vec![0; scan.partitions()] };
+            let read = RowGroupsRead { starts, covered: vec![0; scan.partitions()] };
             self.progress = Some(ProgressState { timer, read });
         }
         let mut first = self.input.execute(0, self.context.clone())?;
@@ -217,7 +217,9 @@ impl Merging {
     fn add(&mut self, partition: usize, batch: &RecordBatch) -> Result<Option<RecordBatch>> {
         self.newest.add_all(batch)?;
         let Some(progress) = &mut self.progress else { return Ok(None) };
-        progress.read.batches[partition] += 1;
+        if let Some(covered) = row_groups_in(batch) {
+            progress.read.covered[partition] = covered;
+        }
         let unread = progress.read.latest_unread();
         if !progress.timer.is_due_if(self.newest.has_certain(unread)) {
             return Ok(None);
@@ -290,15 +292,15 @@ mod tests {
 
     #[test]
     fn the_newest_unread_row_group_bounds_certain_traces() {
-        let mut read = RowGroupsRead { starts: vec![90, 80, 70, 60, 50], batches: vec![0, 0] };
+        let mut read = RowGroupsRead { starts: vec![90, 80, 70, 60, 50], covered: vec![0, 0] };
         assert_eq!(read.latest_unread(), 90);
-        read.batches = vec![1, 0];
+        read.covered = vec![1, 0];
         assert_eq!(read.latest_unread(), 80);
-        read.batches = vec![3, 0];
+        read.covered = vec![3, 0];
         assert_eq!(read.latest_unread(), 80, "the other partition has not begun");
-        read.batches = vec![1, 2];
+        read.covered = vec![1, 2];
         assert_eq!(read.latest_unread(), 70);
-        read.batches = vec![3, 2];
+        read.covered = vec![3, 2];
         assert_eq!(read.latest_unread(), 0);
     }
 

@@ -90,8 +90,7 @@ impl<U: Clone + Send + 'static, T: Send + 'static> ReadAhead<U, T> {
     pub(crate) async fn next(&mut self) -> Result<Option<T>> {
         loop {
             if let Some(result) = self.ready.remove(&self.next) {
-                self.next += 1;
-                self.depth.now = (self.depth.now * 2).min(self.depth.most);
+                self.advance();
                 return Ok(Some(result));
             }
             if self.next == self.units.len() {
@@ -120,6 +119,27 @@ impl<U: Clone + Send + 'static, T: Send + 'static> ReadAhead<U, T> {
             self.units[self.started..].iter().rev().take_while(|it| is_needless(it)).count();
         self.units.truncate(self.units.len() - count);
         count
+    }
+
+    /// Skips the next units while `is_needless` is true for them, at most `most`. Skips nothing if
+    /// the next unit has started already.
+    pub(crate) fn skip_next(&mut self, most: usize, mut is_needless: impl FnMut(&U) -> bool) {
+        if self.started == self.next {
+            let units = self.units[self.next..].iter().take(most);
+            let count = units.take_while(|it| is_needless(it)).count();
+            (0..count).for_each(|_| self.advance());
+            self.started = self.next;
+        }
+    }
+
+    /// Returns the number of units that were returned or skipped.
+    pub(crate) fn done(&self) -> usize {
+        self.next
+    }
+
+    fn advance(&mut self) {
+        self.next += 1;
+        self.depth.now = (self.depth.now * 2).min(self.depth.most);
     }
 
     fn may_start(&self) -> bool {
@@ -247,6 +267,19 @@ mod tests {
         assert_eq!(units.drop_last(|&unit| unit == 100), 0, "later units are needed");
         assert_eq!(units.drop_last(|_| true), 200 - FIRST);
         assert_eq!(all(units).await.unwrap(), (1..FIRST).collect::<Vec<_>>());
+    }
+
+    #[tokio::test]
+    async fn units_are_skipped_only_before_they_start() {
+        let (mut units, _) = reversed(9, Depth::ONE, pool(100), 1);
+        units.skip_next(2, |_| true);
+        assert_eq!(units.next().await.unwrap(), Some(2));
+        units.skip_next(9, |&unit| unit != 6);
+        assert_eq!((units.done(), all(units).await.unwrap()), (6, vec![6, 7, 8]));
+        let (mut units, _) = reversed(3, Depth::of_slow_store(1, 0), pool(100), 1);
+        assert_eq!(units.next().await.unwrap(), Some(0));
+        units.skip_next(9, |_| true);
+        assert_eq!(all(units).await.unwrap(), [1, 2]);
     }
 
     #[tokio::test]

@@ -33,6 +33,7 @@ use crate::{
         spansets::{Spanset, SpansetPipeline, TraceMatch},
     },
     memory::Reservation,
+    query::progress::{Pace, mark, with_mark},
     source::{
         SourceRef,
         set::{ScanUnit, SourceSet},
@@ -100,10 +101,11 @@ impl fmt::Display for ScanLimits {
 /// Finds the spansets of a search in row groups.
 ///
 /// **Shape**: one batch of [`matches::schema`] per row group, newest row group first. A batch is
-/// empty if nothing matches; [`NewestTracesExec`](super::newest_traces::NewestTracesExec) counts
-/// batches to know how far the scan is. A partition ends early if its remaining row groups are
-/// older than the [`NewestBound`]. No trace is split between two batches. **Memory**: the columns
-/// of the row groups being read, and their matches.
+/// empty if nothing matches, and most row groups that their index rules out get none. If the run has
+/// a [`Pace`], each batch says how many row groups of its partition are done ([`row_groups_in`]). A
+/// partition ends early if its remaining row groups are older than the [`NewestBound`]. No trace is
+/// split between two batches. **Memory**: the columns of the row groups being read, and their
+/// matches.
 #[derive(Debug, Clone)]
 pub struct SpansetWork {
     sources: Arc<SourceSet>,
@@ -142,25 +144,63 @@ impl SpansetWork {
 /// How many matches are described before their memory is reserved.
 const TRACES_AT_ONCE: usize = 256;
 
+/// The most row groups that are skipped while a batch waits. Its matches may end the search.
+const SKIPPED_AT_ONCE: usize = 32;
+
+/// The name of the number in the metadata of a batch that says how many row groups of the partition
+/// are done.
+const ROW_GROUPS: &str = "row_groups";
+
+/// Returns how many row groups of its partition `batch` and the batches before it cover. Returns
+/// None if the batch has no mark.
+pub(super) fn row_groups_in(batch: &RecordBatch) -> Option<usize> {
+    usize::try_from(mark(batch, ROW_GROUPS)?).ok()
+}
+
 impl SpansetWork {
     /// Returns true if no trace of a row group can be in the answer any more.
     fn is_too_old(&self, unit: &ScanUnit) -> bool {
         unit.newest < self.bound.get()
     }
 
-    /// Returns the batches of `units`. Row groups that have become too old are dropped all at once,
-    /// since an empty batch for each of a thousand small blocks costs more than the search itself.
+    /// Returns the batches of `units`.
     fn batches(
         self: Arc<Self>,
         units: ReadAhead<ScanUnit, RecordBatch>,
-        metrics: Arc<ScanMetrics>,
+        partition: Partition,
     ) -> BoxStream<'static, Result<RecordBatch>> {
-        stream::try_unfold(units, move |mut units| {
-            let dropped = units.drop_last(|unit| self.is_too_old(unit));
-            metrics.pruned(Pruned::Limit, dropped as u64);
-            async move { Ok(units.next().await?.map(|batch| (batch, units))) }
-        })
+        let is_paced = Pace::of(&partition.context).is_some();
+        stream::try_unfold(
+            (self, units, partition.metrics),
+            move |(work, mut units, metrics)| async move {
+                let Some(mut batch) = work.next_batch(&mut units, &metrics).await? else {
+                    return Ok(None);
+                };
+                if is_paced {
+                    batch = with_mark(batch, ROW_GROUPS, units.done() as u64)?;
+                }
+                Ok(Some((batch, (work, units, metrics))))
+            },
+        )
         .boxed()
+    }
+
+    /// Returns the batch of the next row group. Drops row groups that have become too old, and skips
+    /// the following ones if their index rules them out. An empty batch for each of a thousand small
+    /// blocks would cost more than the search itself.
+    async fn next_batch(
+        &self,
+        units: &mut ReadAhead<ScanUnit, RecordBatch>,
+        metrics: &ScanMetrics,
+    ) -> Result<Option<RecordBatch>> {
+        let dropped = units.drop_last(|unit| self.is_too_old(unit));
+        metrics.pruned(Pruned::Limit, dropped as u64);
+        let (batch, sources) = (units.next().await?, self.sources.sources().await?);
+        units.skip_next(SKIPPED_AT_ONCE, |unit| {
+            let why = self.pipeline.ruled_out_by_index(&sources[unit.source], unit.group);
+            why.inspect(|&why| metrics.pruned(why, 1)).is_some()
+        });
+        Ok(batch)
     }
 
     /// Returns the matches of a row group as a batch that carries their memory reservation.
@@ -320,7 +360,7 @@ impl ScanWork for SpansetWork {
                 async move { work.batch(unit, &partition).await }.boxed()
             };
             let units = partition.row_groups(&*self, read).await;
-            units.map(|units| self.batches(units, partition.metrics))
+            units.map(|units| self.batches(units, partition))
         })
         .try_flatten()
         .boxed()

@@ -144,8 +144,16 @@ impl Shared {
             return None;
         }
         let wanted = SearchedKey::new(key);
-        let values: Arc<[Value]> =
-            self.messages().map(|message| attribute_of(self.kind, message, &wanted)).collect();
+        // Neighbours often have the same text. Sharing it saves memory, and makes searches faster.
+        let mut last = Value::Nil;
+        let shared = |value: Value| {
+            if !matches!(value, Value::String(_)) || value != last {
+                last = value;
+            }
+            last.clone()
+        };
+        let found = self.messages().map(|message| attribute_of(self.kind, message, &wanted));
+        let values: Arc<[Value]> = found.map(shared).collect();
         searched.insert(key.into(), values.clone());
         Some(values)
     }

@@ -10,9 +10,12 @@ use crate::{
     eval::{
         ColumnNeeds, Frame,
         mask::mask,
-        prune::{Evidence, ruled_out},
+        prune::{Evidence, ruled_out, ruled_out_by_index},
     },
-    source::stats::ScanMetrics,
+    source::{
+        SourceRef,
+        stats::{Pruned, ScanMetrics},
+    },
     traceql::FieldExpr,
 };
 
@@ -44,6 +47,12 @@ impl FilterTerms {
     /// Returns the filter as written: one term that rules out no row groups.
     pub fn as_written(filter: FieldExpr) -> Self {
         Self { terms: vec![filter.into()] }
+    }
+
+    /// Returns why no span of a row group can pass, if this is known without a request.
+    pub(super) fn ruled_out_by_index(&self, source: &SourceRef, group: usize) -> Option<Pruned> {
+        let mut pruning = self.terms.iter().filter(|term| term.prunes_by.is_some());
+        pruning.find_map(|term| ruled_out_by_index(&term.expr, source, group))
     }
 }
 

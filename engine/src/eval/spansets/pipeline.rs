@@ -1,7 +1,7 @@
 //! Runs the stages of a pipeline over the traces of one row group.
 
 use std::{
-    collections::{HashMap, hash_map::Entry},
+    collections::{HashMap, HashSet, hash_map::Entry},
     fmt,
     ops::Range,
 };
@@ -16,7 +16,10 @@ use super::{
 use crate::{
     error::{Error, Result},
     eval::{ColumnNeeds, Frame},
-    source::{SourceRef, stats::ScanMetrics},
+    source::{
+        SourceRef,
+        stats::{Pruned, ScanMetrics},
+    },
     spans::value::Value,
     stop,
     traceql::{FieldExpr, Pipeline, SpansetExpr, SpansetOp, Stage},
@@ -61,6 +64,13 @@ impl<'a> Parts<'a> {
                 Stage::Coalesce | Stage::Select(_) => {}
             }
         }
+    }
+
+    /// Returns the positions of the [`leading_filters`] among all filters of `pipeline`.
+    fn leading_positions(&self, pipeline: &Pipeline) -> Vec<usize> {
+        let leading: HashSet<usize> =
+            leading_filters(pipeline).into_iter().flatten().map(key_of).collect();
+        (0..self.filters.len()).filter(|&at| leading.contains(&key_of(self.filters[at]))).collect()
     }
 
     fn spansets(&mut self, expr: &'a SpansetExpr) {
@@ -112,6 +122,8 @@ fn collect_leading<'a>(expr: &'a SpansetExpr, parts: &mut Parts<'a>, all_have_fi
 pub struct SpansetPipeline {
     pipeline: Pipeline,
     filters: Vec<FilterTerms>,
+    /// The positions in `filters` of the [`leading_filters`]. Empty if there are none.
+    leading: Vec<usize>,
     by_rows: bool,
 }
 
@@ -121,8 +133,9 @@ impl From<Pipeline> for SpansetPipeline {
     fn from(pipeline: Pipeline) -> Self {
         let mut parts = Parts::default();
         parts.pipeline(&pipeline);
-        let filters = parts.filters.into_iter().cloned().map(FilterTerms::as_written).collect();
-        Self { pipeline, filters, by_rows: false }
+        let filters = parts.filters.iter().copied().cloned().map(FilterTerms::as_written).collect();
+        let leading = parts.leading_positions(&pipeline);
+        Self { pipeline, filters, leading, by_rows: false }
     }
 }
 
@@ -174,7 +187,8 @@ impl SpansetPipeline {
         if by_rows && !is_one_filter(&pipeline) {
             return Err(Error::internal(format!("a pipeline needs whole traces: {pipeline}")));
         }
-        Ok(Self { pipeline, filters, by_rows })
+        let leading = parts.leading_positions(&pipeline);
+        Ok(Self { pipeline, filters, leading, by_rows })
     }
 
     /// Returns the pipeline.
@@ -220,6 +234,14 @@ impl SpansetPipeline {
         self.filters.iter().map(FilterTerms::to_string).collect::<Vec<_>>().join("; ")
     }
 
+    /// Returns why a row group has no spanset, if this is known without a request. This costs far
+    /// less than [`run`](Self::run), which would find the same.
+    pub fn ruled_out_by_index(&self, source: &SourceRef, group: usize) -> Option<Pruned> {
+        let mut reasons =
+            self.leading.iter().map(|&at| self.filters[at].ruled_out_by_index(source, group));
+        reasons.next()?.filter(|_| reasons.all(|reason| reason.is_some()))
+    }
+
     /// Returns the spansets of the first `limit` traces in `frame` that have any. Only spans in
     /// `active` count. Loads the columns that it needs. Errors: those of the source, `Exhausted`.
     pub async fn run(
@@ -234,20 +256,15 @@ impl SpansetPipeline {
         parts.pipeline(&self.pipeline);
         let filters: Vec<(usize, &FilterTerms)> =
             parts.filters.iter().map(|filter| key_of(filter)).zip(&self.filters).collect();
-        let leading: Option<Vec<usize>> = leading_filters(&self.pipeline)
-            .map(|leading| leading.into_iter().map(key_of).collect());
         let mut masks = HashMap::new();
         let mut touched: Option<BooleanBuffer> = None;
-        for (key, filter) in filters
-            .iter()
-            .filter(|(key, _)| leading.as_ref().is_some_and(|leading| leading.contains(key)))
-        {
+        for (key, filter) in self.leading.iter().map(|&at| filters[at]) {
             let bits = filter_rows(filter, frame, group, active, metrics).await?;
             touched = Some(match touched {
                 Some(touched) => &touched | &bits,
                 None => bits.clone(),
             });
-            masks.insert(*key, bits);
+            masks.insert(key, bits);
         }
         let touched = touched.unwrap_or_else(|| active.clone());
         // If no span passes a filter of the first stage, no trace can match. So the columns of the

@@ -169,6 +169,38 @@ async fn partial_answers_have_only_complete_samples() {
     parts.iter().for_each(|(time, count)| assert_eq!(whole[time], *count, "at {time}"));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn skipped_blocks_hide_no_trace_and_hold_back_no_partial_answer() {
+    // Each block has one trace. Only in every 89th does a span take more than 1,760 ns.
+    let world = World::with_live(SpanBuilder::default().snapshot());
+    for block in 0..270 {
+        world.add(block, spans_at(|trace, _| vec![trace], |at| at == block)).await;
+    }
+    let engine = world.limited(1 << 30);
+    let ids = |result: &SearchResult| -> Vec<u64> {
+        result.traces.iter().map(|it| u64::from_str_radix(&it.trace_id, 16).unwrap()).collect()
+    };
+    for query in [
+        "{ duration > 1760ns }",
+        "{ span.lane = 7 } || { duration > 1760ns }",
+        "{ span.other =~ `a.*` } !>> { duration > 1760ns }",
+    ] {
+        let parts = Arc::new(Mutex::new(Vec::new()));
+        let seen = parts.clone();
+        let progress = Progress::new(Pace::start(Duration::ZERO, Duration::ZERO), move |part| {
+            seen.lock().unwrap().extend(ids(&part.found));
+            std::future::ready(()).boxed()
+        });
+        let request =
+            SearchRequest { query: query.into(), limit: 20, spans_per_spanset: 3, window: None };
+        let whole = engine.search(&TenantId::single(), request, Some(&progress)).await.unwrap();
+        assert_eq!(ids(&whole), [267, 178, 89], "{query}");
+        assert_eq!((whole.stats.row_groups, whole.stats.row_groups_skipped), (3, 267), "{query}");
+        let parts = parts.lock().unwrap();
+        assert!(parts.starts_with(&[267, 178]), "{query}: {parts:?}");
+    }
+}
+
 /// If there were several portions, each would read nearly all blocks.
 #[tokio::test]
 async fn traces_with_late_spans_in_all_blocks_stay_one_portion() {
