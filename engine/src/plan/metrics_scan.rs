@@ -161,10 +161,8 @@ impl ScanWork for MetricsWork {
             shape: format!("{} | {shape}", self.pipeline).into(),
             by_window,
         });
-        // `compare()` returns one series per value of an attribute, but if there are too many
-        // values, it returns only their total. If the series of some values had been sent already,
-        // the total would count their spans a second time. So nothing may be sent before everything
-        // was read.
+        // `compare()` has no partial answers, and its series are large. So the partitions add them
+        // up side by side and send them once.
         let whole_only = matches!(self.function, MetricsFunction::Compare { .. });
         let timer = Pace::of(&partition.context);
         let scan = Arc::new(Scan { work: self, reuse, partition });
@@ -268,7 +266,7 @@ impl Running {
     }
 
     fn output(&mut self, watch: Stopwatch) -> Result<RecordBatch> {
-        let batch = self.observer.take_partial()?.to_batch()?;
+        let batch = self.observer.take_partial().to_batch()?;
         self.emit(batch, watch)
     }
 
@@ -307,6 +305,13 @@ impl Scan {
     async fn observe(&self, bundle: Bundle) -> Result<Observed> {
         stop::check()?;
         let sources = self.work.sources.sources().await?;
+        let ruled_out = |unit: &ScanUnit| {
+            self.work.pipeline.ruled_out_by_index(&sources[unit.source], unit.group)
+        };
+        if let Some(reasons) = bundle.iter().map(ruled_out).collect::<Option<Vec<_>>>() {
+            reasons.into_iter().for_each(|why| self.metrics().pruned(why, 1));
+            return Ok(Observed::Nothing);
+        }
         let Some((cache, slot)) = self.cache_slot(&bundle, sources) else {
             return self.observe_without_cache(bundle, sources).await;
         };
@@ -323,7 +328,8 @@ impl Scan {
                     // space in the cache.
                     Ok(false) => Ok(Observed::Nothing),
                     Ok(true) => {
-                        Ok(Observed::Series(cache.put(slot, &own.take_partial()?.to_batch()?)?))
+                        let series = own.take_partial().compacted().to_batch()?;
+                        Ok(Observed::Series(cache.put(slot, &series)?))
                     }
                     // The cache needs the series of all times in the bundle, and there was too
                     // little memory for these. Remember that for a while, so that the next query
@@ -354,7 +360,7 @@ impl Scan {
         if own.is_empty() {
             return Ok(Observed::Nothing);
         }
-        Ok(Observed::Series(own.take_partial()?.to_batch()?))
+        Ok(Observed::Series(own.take_partial().to_batch()?))
     }
 
     /// Returns an observer for one bundle.

@@ -8,8 +8,8 @@ use std::{
 use arrow::{
     array::{
         Array, ArrayRef, AsArray, BinaryArray, BinaryBuilder, BooleanArray, Decimal128Array,
-        DictionaryArray, FixedSizeBinaryArray, Float64Array, Int32Array, ListArray, PrimitiveArray,
-        UInt32Array, UInt64Array,
+        DictionaryArray, FixedSizeBinaryArray, Float64Array, Int32Array, LargeBinaryArray,
+        ListArray, PrimitiveArray, UInt32Array, UInt64Array,
     },
     buffer::{BooleanBuffer, NullBuffer, OffsetBuffer},
     compute::filter_record_batch,
@@ -23,7 +23,7 @@ use prost::Message;
 use skein_proto::otlp::common::v1::{KeyValue, KeyValueList};
 
 use super::{
-    cells::{Cells, NumberCell, cells_of, few_of, in_order},
+    cells::{Cells, NumberCell, cells_of, in_order},
     estimate::{Sum, Weight},
     exemplars::{Candidate, Slot},
 };
@@ -53,6 +53,7 @@ static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
         Field::new("exemplar_start_unix_nano", DataType::UInt64, true),
         Field::new("exemplar_value", DataType::Float64, true),
         Field::new("exemplar_labels", DataType::Binary, true),
+        Field::new("value_counts", DataType::LargeBinary, false),
     ]))
 });
 
@@ -62,9 +63,10 @@ const NUMBERS: Range<usize> = 4..8;
 const WEIGHT: usize = 8;
 const SUMS: usize = 9;
 const EXEMPLAR: Range<usize> = 10..16;
+const VALUE_COUNTS: usize = 16;
 
-/// The size of a row without labels and exemplar, in bytes.
-pub const ROW_BYTES: usize = 4 + 4 + 4 + 8 + 4 * 8 + 16 + 4 + 14 * 8;
+/// The size of a row without labels, exemplar and counts of values, in bytes.
+pub const ROW_BYTES: usize = 4 + 4 + 4 + 8 + 4 * 8 + 16 + 4 + 14 * 8 + 8;
 
 /// Returns the schema of partial series.
 ///
@@ -72,6 +74,9 @@ pub const ROW_BYTES: usize = 4 + 4 + 4 + 8 + 4 * 8 + 16 + 4 + 14 * 8;
 /// two series of a batch have the same labels. `sum_lost` is the rounding error of `sum`. If spans
 /// are extrapolated from a sample, cells use `weight` (a [`Weight`]) and `estimate` (the other
 /// sums, such as the variance).
+///
+/// For `compare()`, one row has all [counts of an attribute](super::value_counts) in `value_counts`.
+/// Their intervals are counted from the row's `interval`.
 ///
 /// A row with an `exemplar_trace` is not a cell but an exemplar of the series. Its `interval` is
 /// that of the example span, and its `bucket` is the class of the exemplar's [`Slot`].
@@ -84,7 +89,7 @@ pub fn schema() -> SchemaRef {
 const ROWS_OF_NOTHING: usize = 1 << 12;
 
 static NOTHING: LazyLock<RecordBatch> = LazyLock::new(|| {
-    let mut rows = Rows::with_capacity(ROWS_OF_NOTHING);
+    let mut rows = Rows::with_capacity(ROWS_OF_NOTHING, 0);
     (0..ROWS_OF_NOTHING).for_each(|_| rows.push(0, 0, 0, 0));
     rows.finish(BinaryArray::from_iter_values([b""])).expect("rows of nothing are rows")
 });
@@ -97,7 +102,7 @@ pub fn nothing() -> &'static RecordBatch {
 
 /// Moves a batch to other intervals: adds `offset` to the interval of each row, and drops the rows
 /// whose interval is then not in `0..count`. Errors: `Internal` if the batch does not have the
-/// [`schema`].
+/// [`schema`], or if it has counts of attributes and rows would be dropped. Such counts cannot be cut.
 pub fn moved(batch: &RecordBatch, offset: i64, count: usize) -> Result<RecordBatch> {
     let not_partial = || Error::internal("a batch is not one of partial series");
     let at = batch.schema_ref().index_of("interval").map_err(|_| not_partial())?;
@@ -107,6 +112,9 @@ pub fn moved(batch: &RecordBatch, offset: i64, count: usize) -> Result<RecordBat
         |&interval: &u32| usize::try_from(place(interval)).is_ok_and(|place| place < count);
     let batch = match intervals.values().iter().all(is_kept) {
         true => batch.clone(),
+        false if !Columns::of(batch)?.value_counts.values().is_empty() => {
+            return Err(Error::internal("the counts of an attribute lie outside the query"));
+        }
         false => filter_record_batch(
             batch,
             &BooleanArray::from(intervals.values().iter().map(is_kept).collect::<Vec<_>>()),
@@ -134,18 +142,23 @@ pub struct Rows<'a> {
     sums: Vec<f64>,
     /// The number of entries in `sums` per row.
     sums_each: usize,
+    value_counts: Vec<u8>,
+    /// The number of bytes in `value_counts` for each row.
+    value_lengths: Vec<usize>,
     exemplars: Vec<(u64, &'a Candidate)>,
 }
 
 impl<'a> Rows<'a> {
-    /// Creates an empty collection with room for `rows` rows.
-    pub fn with_capacity(rows: usize) -> Self {
+    /// Creates an empty collection with room for `rows` rows, and for `value_bytes` bytes of counts
+    /// of attributes.
+    pub fn with_capacity(rows: usize, value_bytes: usize) -> Self {
         let (series, intervals) = (Vec::with_capacity(rows), Vec::with_capacity(rows));
         Self {
             series,
             intervals,
             buckets: Vec::with_capacity(rows),
             counts: Vec::with_capacity(rows),
+            value_counts: Vec::with_capacity(value_bytes),
             ..Self::default()
         }
     }
@@ -158,8 +171,13 @@ impl<'a> Rows<'a> {
                     .filter(|(_, count)| **count > 0)
                     .for_each(|(at, &count)| self.push(series, at, 0, count));
             }
-            Cells::FewCounts(cells) => {
-                few_of(cells, intervals).for_each(|(at, count)| self.push(series, at, 0, count))
+            Cells::Values(counts) => {
+                if counts.has_spans_in(intervals) {
+                    let before = self.value_counts.len();
+                    counts.encode(intervals, &mut self.value_counts);
+                    self.value_lengths.push(self.value_counts.len() - before);
+                    self.push(series, intervals.start, 0, 0);
+                }
             }
             Cells::Numbers(cells) => {
                 for (at, cell) in cells_of(cells, intervals).filter(|(_, cell)| cell.count > 0) {
@@ -257,6 +275,9 @@ impl<'a> Rows<'a> {
         }
         columns.extend(estimate_columns(rows, self.weights, (self.sums, self.sums_each))?);
         columns.extend(exemplar_columns(rows, &self.exemplars)?);
+        let lengths = self.value_lengths.into_iter().chain(std::iter::repeat(0)).take(rows);
+        let offsets = OffsetBuffer::from_lengths(lengths);
+        columns.push(Arc::new(LargeBinaryArray::try_new(offsets, self.value_counts.into(), None)?));
         Ok(RecordBatch::try_new(schema(), columns)?)
     }
 }
@@ -344,6 +365,7 @@ pub struct Columns<'a> {
     exemplars: [&'a [u64]; 3],
     values: &'a [f64],
     exemplar_labels: &'a BinaryArray,
+    value_counts: &'a LargeBinaryArray,
 }
 
 impl<'a> Columns<'a> {
@@ -368,6 +390,7 @@ impl<'a> Columns<'a> {
             exemplars: [1, 2, 3].map(|at| numbers_in::<UInt64Type>(batch, trace + at)),
             values: numbers_in::<Float64Type>(batch, trace + 4),
             exemplar_labels: batch.column(trace + 5).as_binary::<i32>(),
+            value_counts: batch.column(VALUE_COUNTS).as_binary::<i64>(),
         })
     }
 
@@ -379,6 +402,11 @@ impl<'a> Columns<'a> {
     /// Returns the number of spans in a row's cell.
     pub fn count(&self, row: usize) -> u64 {
         self.counts[row]
+    }
+
+    /// Returns the encoded counts of a row's attribute.
+    pub fn value_counts(&self, row: usize) -> &'a [u8] {
+        self.value_counts.value(row)
     }
 
     /// Returns the numbers in a row's cell.

@@ -5,9 +5,11 @@ use std::ops::Range;
 
 use hashbrown::HashMap;
 use serde::{Deserialize, Serialize};
-use smallvec::SmallVec;
 
-use super::estimate::{Estimate, NumberEstimate, Sum, Weight};
+use super::{
+    estimate::{Estimate, NumberEstimate, Sum, Weight},
+    value_counts::ValueCounts,
+};
 
 /// The number of buckets of a cell. Bucket `n` counts the values above `2^(n-1)` and up to `2^n`.
 /// Bucket 0 stays empty, because values below 2 are not counted.
@@ -18,8 +20,8 @@ pub const BUCKETS: usize = 64;
 pub enum CellKind {
     /// The number of spans.
     Counts,
-    /// The number of spans, if most series have spans in only few intervals.
-    FewCounts,
+    /// The number of spans with each value of an attribute, for `compare()`. Spans may be sampled.
+    Values,
     /// The number of values, their sum, minimum and maximum.
     Numbers,
     /// The number of values by power of two.
@@ -73,30 +75,6 @@ impl NumberCell {
     }
 }
 
-/// Intervals with their numbers of spans, in ascending order of the intervals. Intervals without
-/// spans are left out. A single entry needs no allocation.
-pub type SparseCounts = SmallVec<[(u32, u64); 1]>;
-
-/// Adds `count` spans in interval `at`. Returns by how many bytes `few` has grown. Cost: lowest if
-/// `at` is the last interval so far or later.
-pub fn add_few(few: &mut SparseCounts, at: u32, count: u64) -> usize {
-    let held = few_bytes(few);
-    let place = match few.last() {
-        Some(&(last, _)) if last >= at => few.partition_point(|&(interval, _)| interval < at),
-        _ => few.len(),
-    };
-    match few.get_mut(place) {
-        Some((interval, own)) if *interval == at => *own += count,
-        _ => few.insert(place, (at, count)),
-    }
-    few_bytes(few) - held
-}
-
-/// Returns the allocated memory of `few` in bytes.
-fn few_bytes(few: &SparseCounts) -> usize {
-    if few.spilled() { few.capacity() * size_of::<(u32, u64)>() } else { 0 }
-}
-
 /// The contents of the buckets that have spans, by bucket number.
 pub type Sparse<T> = HashMap<i32, T>;
 
@@ -112,8 +90,8 @@ pub fn in_order<T: Copy>(buckets: &Sparse<T>) -> Vec<(i32, T)> {
 pub enum Cells {
     /// See [`CellKind::Counts`].
     Counts(Vec<u64>),
-    /// See [`CellKind::FewCounts`].
-    FewCounts(SparseCounts),
+    /// See [`CellKind::Values`].
+    Values(Box<ValueCounts>),
     /// See [`CellKind::Numbers`].
     Numbers(Vec<NumberCell>),
     /// See [`CellKind::Buckets`]. None for intervals without values.
@@ -133,7 +111,7 @@ impl Cells {
     pub fn new(kind: CellKind, intervals: usize) -> Self {
         match kind {
             CellKind::Counts => Self::Counts(vec![0; intervals]),
-            CellKind::FewCounts => Self::FewCounts(SparseCounts::new()),
+            CellKind::Values => Self::Values(Box::new(ValueCounts::new(intervals))),
             CellKind::Numbers => Self::Numbers(vec![NumberCell::default(); intervals]),
             CellKind::Buckets => Self::Buckets(vec![None; intervals]),
             CellKind::Sketches => Self::Sketches(vec![Sparse::new(); intervals]),
@@ -145,52 +123,14 @@ impl Cells {
         }
     }
 
-    /// Adds other cells of the same kind and length.
-    pub fn merge(&mut self, other: &Self) {
-        match (self, other) {
-            (Self::Counts(own), Self::Counts(other)) => {
-                own.iter_mut().zip(other).for_each(|(own, other)| *own += other)
-            }
-            (Self::FewCounts(own), Self::FewCounts(other)) => {
-                for &(at, count) in other {
-                    add_few(own, at, count);
-                }
-            }
-            (Self::Numbers(own), Self::Numbers(other)) => {
-                own.iter_mut().zip(other).for_each(|(own, other)| own.merge(other))
-            }
-            (Self::Buckets(own), Self::Buckets(other)) => {
-                for (own, other) in own.iter_mut().zip(other) {
-                    if let Some(other) = other {
-                        let own = own.get_or_insert_with(|| Box::new([0; BUCKETS]));
-                        own.iter_mut().zip(other.iter()).for_each(|(own, other)| *own += other);
-                    }
-                }
-            }
-            (Self::Sketches(own), Self::Sketches(other)) => {
-                merge_sparse(own, other, |own, other| *own += other)
-            }
-            (Self::WeightedCounts(own), Self::WeightedCounts(other)) => {
-                own.iter_mut().zip(other).for_each(|(own, other)| own.merge(other))
-            }
-            (Self::WeightedNumbers(own), Self::WeightedNumbers(other)) => {
-                own.iter_mut().zip(other).for_each(|(own, other)| own.merge(other))
-            }
-            (Self::WeightedBuckets(own), Self::WeightedBuckets(other)) => {
-                merge_sparse(own, other, Estimate::merge)
-            }
-            _ => debug_assert!(false, "cells of different kinds"),
-        }
-    }
-
     /// Counts the rows that the cells of `intervals` take in a batch: the counts or numbers that
-    /// are not empty.
+    /// are not empty. All counts of an attribute share one row.
     pub fn filled(&self, intervals: &Range<usize>) -> usize {
         match self {
             Self::Counts(cells) => {
                 cells_of(cells, intervals).filter(|(_, count)| **count > 0).count()
             }
-            Self::FewCounts(cells) => few_of(cells, intervals).count(),
+            Self::Values(counts) => counts.has_spans_in(intervals).into(),
             Self::Numbers(cells) => {
                 cells_of(cells, intervals).filter(|(_, cell)| cell.count > 0).count()
             }
@@ -215,7 +155,7 @@ impl Cells {
     pub fn memory_bytes(&self) -> usize {
         match self {
             Self::Counts(cells) => cells.len() * 8,
-            Self::FewCounts(cells) => few_bytes(cells),
+            Self::Values(counts) => size_of::<ValueCounts>() + counts.memory_bytes(),
             Self::Numbers(cells) => size_of_val(&**cells),
             Self::Buckets(cells) => {
                 cells.len() * 8 + cells.iter().flatten().count() * BUCKETS_BYTES
@@ -245,12 +185,6 @@ pub fn cells_of<'a, T>(
     intervals.clone().zip(&cells[intervals.clone()])
 }
 
-/// Returns the counts of `intervals`, each with its interval.
-pub fn few_of(few: &SparseCounts, intervals: &Range<usize>) -> impl Iterator<Item = (usize, u64)> {
-    let counts = few.iter().map(|&(at, count)| (at as usize, count));
-    counts.filter(move |(at, _)| intervals.contains(at))
-}
-
 /// The size of one cell's table of buckets, in bytes.
 pub const BUCKETS_BYTES: usize = BUCKETS * size_of::<u64>();
 
@@ -258,16 +192,6 @@ pub const BUCKETS_BYTES: usize = BUCKETS * size_of::<u64>();
 /// full.
 pub const fn sparse_bytes<T>() -> usize {
     (size_of::<(i32, T)>() + 1) * 3 / 2
-}
-
-fn merge_sparse<T: Default>(
-    own: &mut [Sparse<T>],
-    other: &[Sparse<T>],
-    merge: impl Fn(&mut T, &T),
-) {
-    for (own, other) in own.iter_mut().zip(other) {
-        other.iter().for_each(|(&bucket, content)| merge(own.entry(bucket).or_default(), content));
-    }
 }
 
 /// Returns the exponent of the smallest power of two that is not below `value`. Returns None for
@@ -288,18 +212,6 @@ mod tests {
             [2, 3, 4, 5, 1 << 31, (1 << 31) + 1, i64::MAX].map(bucket_of),
             [1, 2, 2, 3, 31, 32, 63].map(Some)
         );
-    }
-
-    #[test]
-    fn few_counts_are_counts() {
-        let (mut few, mut all, mut bytes) = (SparseCounts::new(), [0; 5], 0);
-        for (at, count) in [(3, 2), (1, 1), (4, 5), (3, 1), (0, 7), (1, 1)] {
-            bytes += add_few(&mut few, at, count);
-            all[at as usize] += count;
-        }
-        assert_eq!(few.as_slice(), [(0, 7), (1, 2), (3, 3), (4, 5)]);
-        assert!(few.iter().all(|&(at, count)| all[at as usize] == count) && all[2] == 0);
-        assert_eq!(bytes, Cells::FewCounts(few).memory_bytes());
     }
 
     #[test]

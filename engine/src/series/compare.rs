@@ -2,32 +2,34 @@
 //! among the others. These are the two **groups**. Together they are the **chosen** spans: those
 //! that the stages before `compare()` keep.
 //!
-//! There is a series per value and group, and the attributes of all chosen spans must be read.
+//! Each value is counted per group and interval, and the attributes of all chosen spans must be read.
 //! Three rules keep this affordable: if few spans are chosen, only their attributes are read;
 //! attributes of events, which can be long, are only read if a chosen span has an event; and of an
 //! attribute with more than [`SERIES_PER_ATTRIBUTE_MAX`] series only the total is counted.
+//!
+//! [`SERIES_PER_ATTRIBUTE_MAX`]: super::value_counts::SERIES_PER_ATTRIBUTE_MAX
 //!
 //! | module | job |
 //! |---|---|
 //! | `fields` | the fields that are compared, and their columns |
 //! | `counter` | counts the values of one frame |
-//! | `distinct` | one series per value, and a total instead of too many values |
+//! | `labels` | the labels of its series, and finding the series of an attribute |
 //! | [`answer`] | the most frequent values |
 
 pub mod answer;
 mod counter;
-mod distinct;
 mod fields;
+mod labels;
 
 use arrow::buffer::BooleanBuffer;
 
 use self::fields::{CHILD_COUNT, needs_of_events, needs_of_spans};
 pub use self::{
     counter::{SLOT_BYTES, observe},
-    distinct::{Distinct, ValueKey, join_values, merge, not_compared},
     fields::needs,
+    labels::labels_of_value,
 };
-use super::chosen::Chosen;
+use super::{chosen::Chosen, partial::Partial};
 use crate::{
     error::Result,
     eval::{ColumnNeeds, Frame, mask::mask},
@@ -35,10 +37,6 @@ use crate::{
     spans::schema::Column,
     traceql::FieldExpr,
 };
-
-/// The most series of an attribute. A value that occurs in both groups has two. If there are more,
-/// only the totals of the attribute are returned.
-pub const SERIES_PER_ATTRIBUTE_MAX: usize = 10_000;
 
 /// The names of the two groups of spans: not selected and selected.
 pub const META_TYPES: [&str; 2] = ["baseline", "selection"];
@@ -68,11 +66,12 @@ pub struct Compared {
 impl Compared {
     /// Selects the spans to compare. `frame` must have the columns of [`needs`]. A span belongs to
     /// the selection if it is in `rows`, satisfies `selection` and starts in `window`, if there is
-    /// one (start excluded, end included). Errors: `Data`, `Exhausted`.
+    /// one (start excluded, end included). `counted` are the series so far, which show the
+    /// attributes with too many values. Errors: `Data`, `Exhausted`.
     pub fn of(
         (frame, rows, chosen): (&Frame, &BooleanBuffer, Chosen),
         (selection, window): (&FieldExpr, Option<(i64, i64)>),
-        distinct: &Distinct,
+        counted: &mut Partial,
     ) -> Result<Self> {
         if chosen.rows.is_empty() {
             return Ok(Self {
@@ -82,7 +81,7 @@ impl Compared {
                 needs: ColumnNeeds::default(),
             });
         }
-        let needs = needs_of_spans(frame, distinct);
+        let needs = needs_of_spans(frame, counted);
         frame.hold(chosen.rows.len() * COMPARED_BYTES)?;
         let selected = selected(frame, rows, &chosen, selection, window)?;
         // For spans in memory, reading builds the columns from the first to the last chosen trace,

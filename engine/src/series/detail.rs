@@ -116,15 +116,10 @@ impl Detail {
             (MetricsFunction::Rate { .. } | MetricsFunction::CountOverTime { .. }, false) => {
                 CellKind::Counts
             }
-            // `compare()` has a series for each value of each attribute, and many values occur only
-            // once.
-            (MetricsFunction::Compare { .. }, false) => CellKind::FewCounts,
-            (
-                MetricsFunction::Rate { .. }
-                | MetricsFunction::CountOverTime { .. }
-                | MetricsFunction::Compare { .. },
-                true,
-            ) => CellKind::WeightedCounts,
+            (MetricsFunction::Compare { .. }, _) => CellKind::Values,
+            (MetricsFunction::Rate { .. } | MetricsFunction::CountOverTime { .. }, true) => {
+                CellKind::WeightedCounts
+            }
             (MetricsFunction::QuantileOverTime { .. }, false) if own.exact => CellKind::Sketches,
             (
                 MetricsFunction::OverTime { function: OverTime::Histogram, .. }
@@ -291,10 +286,7 @@ mod tests {
         ];
         for (function, expected) in [
             ("rate()", [CellKind::Counts, CellKind::WeightedCounts, CellKind::WeightedCounts]),
-            (
-                "compare({ true })",
-                [CellKind::FewCounts, CellKind::WeightedCounts, CellKind::WeightedCounts],
-            ),
+            ("compare({ true })", [CellKind::Values; 3]),
             ("max_over_time(duration)", [CellKind::Numbers; 3]),
             (
                 "avg_over_time(duration)",

@@ -292,21 +292,6 @@ impl Exemplars {
         self.indexed = 0;
     }
 
-    /// Returns the same spans after series have moved to other positions. If several slots become
-    /// one, one span stays, as in [`Exemplars::offer`]. If the slots have spans of the same trace,
-    /// the span of the series with the lowest old position stays.
-    pub fn moved(self, place: impl Fn(u32) -> u32) -> Result<Self> {
-        let Self { mut slots, ceiling, slots_max, .. } = self;
-        let mut moved = Self { ceiling, slots_max, ..Self::default() };
-        moved.reserve(slots.len());
-        slots.sort_unstable_by_key(|(key, _)| *key);
-        for (key, candidate) in slots {
-            let (from, stretch, class) = slot_of(key);
-            moved.offer((place(from), stretch, class), candidate.hash, |_| Ok(candidate))?;
-        }
-        Ok(moved)
-    }
-
     /// Returns all slots with a span, in any order.
     pub fn iter(&self) -> impl Iterator<Item = (Slot, &Candidate)> {
         self.slots.iter().map(|(key, candidate)| (slot_of(*key), candidate))
@@ -515,16 +500,6 @@ mod tests {
             });
             assert_eq!(exemplars.in_order().map(|(_, kept)| kept.value).collect::<Vec<_>>(), [1.0]);
         }
-    }
-
-    #[test]
-    fn where_series_fall_together_the_first_place_decides_between_equals() {
-        let mut exemplars = Exemplars::default();
-        (0..50).rev().for_each(|place| {
-            offer(&mut exemplars, (place, 3, 0), &candidate(1, 9, f64::from(place)))
-        });
-        let moved = exemplars.moved(|_| 4).unwrap();
-        assert!(moved.in_order().eq([((4, 3, 0), &candidate(1, 9, 0.0))]), "the last that came");
     }
 
     #[test]

@@ -24,6 +24,7 @@
 //! | `groups` | the groups of `by (…)` in a frame, and the series of each |
 //! | [`grid`] | counting the spans of a frame by group and interval |
 //! | [`cells`] | the numbers that are kept per series and interval |
+//! | [`value_counts`] | the cells of `compare()`: the numbers of spans with each value of an attribute |
 //! | [`estimate`] | weights of sampled spans, variances and 95 % intervals |
 //! | [`weights`] | reading the weight of a span from its tracestate or an attribute |
 //! | [`sketch`] | quantiles with a limited relative error |
@@ -60,6 +61,7 @@ pub mod sketch;
 pub mod slots;
 pub mod stages;
 pub mod traces;
+pub mod value_counts;
 pub mod weighted;
 pub mod weights;
 

@@ -11,7 +11,7 @@ use super::{
     batch::Columns,
     cells::{BUCKETS, BUCKETS_BYTES, Cells, bucket_of, sparse_bytes},
     chosen::{Chosen, ChosenTrace},
-    compare::{self, Compared, Distinct},
+    compare::{self, Compared},
     detail::{Detail, Extrapolation},
     estimate::Weight,
     exemplars::Stretches,
@@ -69,7 +69,6 @@ pub struct Observer {
     picker: Option<Picker>,
     partial: Partial,
     known: KnownSeries,
-    distinct: Distinct,
 }
 
 impl Observer {
@@ -86,15 +85,7 @@ impl Observer {
         let detail = detail.for_function(&function);
         let picker =
             (detail.exemplars > 0).then(|| Picker::new(pipeline, &function, &intervals, &detail));
-        Self {
-            function,
-            intervals,
-            detail,
-            picker,
-            partial,
-            known: KnownSeries::default(),
-            distinct: Distinct::default(),
-        }
+        Self { function, intervals, detail, picker, partial, known: KnownSeries::default() }
     }
 
     /// Creates an observer for the same spans in other intervals. `memory` reserves the memory of
@@ -110,7 +101,6 @@ impl Observer {
             picker,
             partial,
             known: KnownSeries::default(),
-            distinct: Distinct::default(),
         }
     }
 
@@ -141,13 +131,10 @@ impl Observer {
         self.partial.is_empty()
     }
 
-    /// Takes the series that were added since the last call. Errors: `Internal`.
-    pub fn take_partial(&mut self) -> Result<Partial> {
-        if matches!(self.function, MetricsFunction::Compare { .. }) {
-            compare::join_values((&mut self.partial, &self.distinct))?;
-        }
+    /// Takes the series that were added since the last call.
+    pub fn take_partial(&mut self) -> Partial {
         self.known = KnownSeries::default();
-        Ok(self.partial.take())
+        self.partial.take()
     }
 
     /// Adds partial series of the same function in the same intervals, if they are small. Returns
@@ -165,7 +152,7 @@ impl Observer {
     /// Adds partial series of the same `compare()` in the same intervals. Errors: `Exhausted` for
     /// too many series, `Internal` for series of another function.
     pub fn merge_compared(&mut self, series: &RecordBatch) -> Result<()> {
-        compare::merge((&mut self.partial, &mut self.distinct), series)
+        self.partial.merge_batch(series)
     }
 
     /// Returns the columns to read: start times, grouping, values, and the fields for weights and
@@ -195,11 +182,12 @@ impl Observer {
     /// None. `frame` must be a whole row group with the columns of [`Observer::needs`]. The caller
     /// then loads the attributes of the selected spans and calls [`compare`](Self::compare) instead
     /// of [`observe`](Self::observe). Errors: `Data`, `Exhausted`.
-    pub fn compared(&self, frame: &Frame, rows: &BooleanBuffer) -> Result<Option<Compared>> {
+    pub fn compared(&mut self, frame: &Frame, rows: &BooleanBuffer) -> Result<Option<Compared>> {
         match &self.function {
             MetricsFunction::Compare { selection, window, .. } => {
                 let chosen = Chosen::of(frame, &FrameTraces::of(frame)?, rows, &self.intervals)?;
-                Compared::of((frame, rows, chosen), (selection, *window), &self.distinct).map(Some)
+                Compared::of((frame, rows, chosen), (selection, *window), &mut self.partial)
+                    .map(Some)
             }
             _ => Ok(None),
         }
@@ -240,9 +228,14 @@ impl Observer {
         };
         match &self.picker {
             Some(picker) => {
-                let grouped =
-                    Grouped { chosen: &chosen, groups: &groups.rows, places: &places, grid };
-                picker.pick(&mut self.partial, (frame, &traces), &grouped, numbers.as_ref())
+                let grouped = Grouped { chosen: &chosen, groups: &groups.rows, count, grid };
+                let place = |_: &mut Partial, group: usize| Ok(places[group]);
+                picker.pick(
+                    (&mut self.partial, place),
+                    (frame, &traces),
+                    &grouped,
+                    numbers.as_ref(),
+                )
             }
             None => Ok(()),
         }
@@ -258,13 +251,9 @@ impl Observer {
         let (spans, chosen) = compared.spans(frame);
         spans.hold(spans.len() * compare::SLOT_BYTES)?;
         match &self.detail.extrapolation {
-            None => compare::observe(
-                (&mut self.partial, &mut self.distinct),
-                spans,
-                chosen,
-                &compared.selected,
-                Weight::ONE,
-            )?,
+            None => {
+                compare::observe(&mut self.partial, spans, chosen, &compared.selected, Weight::ONE)?
+            }
             Some(extrapolation) => {
                 let weights = weights::weights_of(frame, &compared.chosen.rows, extrapolation)?;
                 let mut distinct = weights.clone();
@@ -273,13 +262,7 @@ impl Observer {
                 for weight in distinct {
                     let (chosen, selected) =
                         chosen.having(|at| weights[at] == weight, &compared.selected);
-                    compare::observe(
-                        (&mut self.partial, &mut self.distinct),
-                        spans,
-                        &chosen,
-                        &selected,
-                        weight,
-                    )?;
+                    compare::observe(&mut self.partial, spans, &chosen, &selected, weight)?;
                 }
             }
         }

@@ -13,7 +13,7 @@ use skein_proto::otlp::common::v1::{KeyValue, KeyValueList};
 
 use super::{
     batch::{Columns, ROW_BYTES, Rows},
-    cells::{BUCKETS, BUCKETS_BYTES, CellKind, Cells, add_few, sparse_bytes},
+    cells::{BUCKETS, BUCKETS_BYTES, CellKind, Cells, sparse_bytes},
     estimate::{Estimate, NumberEstimate},
     exemplars::{Candidate, Exemplars, SLOT_BYTES, Slot},
 };
@@ -150,15 +150,6 @@ impl Partial {
         Ok(place)
     }
 
-    /// Makes room for `count` more series. Cost: if the index must grow, one step per existing
-    /// series.
-    pub fn reserve(&mut self, count: usize) {
-        self.index();
-        let (series, hasher) = (&self.series, &self.hasher);
-        self.places.reserve(count, |&place| hasher.hash_one(&*series[place].0));
-        self.series.reserve(count);
-    }
-
     /// Adds a new series, but not to the index. [`Partial::index`] does that when the index is
     /// needed.
     fn push(&mut self, key: &[u8]) -> Result<usize> {
@@ -184,45 +175,20 @@ impl Partial {
         self.indexed = series.len();
     }
 
+    /// Makes the counts of attributes as small as possible, before they are cached.
+    pub fn compacted(mut self) -> Self {
+        for (_, cells) in &mut self.series {
+            if let Cells::Values(counts) = cells {
+                counts.compact();
+            }
+        }
+        self
+    }
+
     /// Takes the series that were added since the last call.
     pub fn take(&mut self) -> Self {
         let empty = Self::new(self.kind, self.intervals, self.memory.another());
         std::mem::replace(self, empty)
-    }
-
-    /// Merges series into fewer ones. All series for whose labels `sum_of` returns the same small
-    /// number become one series with the labels that `key_of` returns for this number. If `sum_of`
-    /// returns None, the series stays. The reserved memory does not shrink. Cost: one step per
-    /// series. Errors: those of `sum_of`; all series are lost then.
-    pub fn join(
-        &mut self,
-        mut sum_of: impl FnMut(&[u8]) -> Result<Option<usize>>,
-        mut key_of: impl FnMut(usize) -> Box<[u8]>,
-    ) -> Result<()> {
-        let exemplars = std::mem::take(&mut self.exemplars);
-        let all = std::mem::take(&mut self.series);
-        self.places.clear();
-        self.indexed = 0;
-        let (mut sums, mut places): (Vec<Option<usize>>, _) =
-            (Vec::new(), Vec::with_capacity(all.len()));
-        let mut joined = Vec::new();
-        for (key, cells) in all {
-            let Some(sum) = sum_of(&key)? else {
-                places.push(joined.len());
-                joined.push((key, cells));
-                continue;
-            };
-            sums.resize(sums.len().max(sum + 1), None);
-            let place = *sums[sum].get_or_insert(joined.len());
-            places.push(place);
-            match joined.get_mut(place) {
-                Some((_, own)) => own.merge(&cells),
-                None => joined.push((key_of(sum), cells)),
-            }
-        }
-        self.series = joined;
-        self.exemplars = exemplars.moved(|place| places[place as usize] as u32)?;
-        Ok(())
     }
 
     /// Returns the number of cells per series.
@@ -302,12 +268,6 @@ impl Partial {
         self.series.into_iter().map(|(key, cells)| Ok((labels_of(&key)?, cells))).collect()
     }
 
-    /// Returns all series in the order of their positions, with their labels as encoded
-    /// `KeyValueList`s.
-    pub fn encoded_series(&self) -> &[(Box<[u8]>, Cells)] {
-        &self.series
-    }
-
     /// Adds the series of a batch. Errors: `Internal` if it does not have the
     /// [`schema`](super::batch::schema) of partial series, `Exhausted`.
     pub fn merge_batch(&mut self, batch: &RecordBatch) -> Result<()> {
@@ -317,25 +277,17 @@ impl Partial {
             true => self.merge_rows(batch, Self::push, |partial, slot, _, candidate| {
                 partial.add_exemplar(slot, candidate()?)
             }),
-            false => self.merge_batch_by(batch, Self::place_of_key),
+            false => {
+                self.merge_rows(batch, Self::place_of_key, |partial, slot, hash, candidate| {
+                    partial.offer(slot, hash, candidate)
+                })
+            }
         }
     }
 
-    /// Adds the series of a batch. `place_of` returns the position of the series for some labels,
-    /// and is called once for each distinct set of labels. Errors: those of
-    /// [`merge_batch`](Self::merge_batch) and of `place_of`.
-    pub fn merge_batch_by(
-        &mut self,
-        batch: &RecordBatch,
-        place_of: impl FnMut(&mut Self, &[u8]) -> Result<usize>,
-    ) -> Result<()> {
-        self.merge_rows(batch, place_of, |partial, slot, hash, candidate| {
-            partial.offer(slot, hash, candidate)
-        })
-    }
-
-    /// Adds the rows of a batch. `take` receives the slot and the hash of each exemplar, and a
-    /// function that builds it. Most exemplars lose against another one and are never built.
+    /// Adds the rows of a batch. `place_of` returns the position of the series with some labels.
+    /// `take` receives the slot and the hash of each exemplar, and a function that builds it. Most
+    /// exemplars lose against another one and are never built.
     fn merge_rows(
         &mut self,
         batch: &RecordBatch,
@@ -347,6 +299,11 @@ impl Partial {
         let mut labels = LabelsRead::new();
         self.exemplars.reserve(columns.exemplar_count());
         for (row, &series) in columns.series.iter().enumerate() {
+            // Some series of `compare()` have only exemplars. Do not create one for an exemplar
+            // that will be dropped.
+            if columns.is_exemplar(row) && columns.exemplar_hash(row) > self.exemplars.ceiling() {
+                continue;
+            }
             let series = series as usize;
             let place = match places
                 .get(series)
@@ -378,7 +335,10 @@ impl Partial {
         let mut grown = 0;
         match self.cells(place) {
             Cells::Counts(cells) => cells[at] += count,
-            Cells::FewCounts(cells) => grown = add_few(cells, at as u32, count),
+            Cells::Values(counts) => {
+                counts.merge(columns.value_counts(row), at as u32)?;
+                grown = counts.newly_needed_bytes();
+            }
             Cells::Numbers(cells) => cells[at].merge(&columns.numbers(row)),
             Cells::Buckets(cells) => {
                 let cell = cells[at].get_or_insert_with(|| {
@@ -431,7 +391,12 @@ impl Partial {
         let label_bytes: usize = self.series.iter().map(|(key, _)| key.len()).sum();
         check_label_bytes(label_bytes)?;
         let rows: usize = self.series.iter().map(|(_, cells)| cells.filled(&intervals)).sum();
-        held.grow(label_bytes + rows * ROW_BYTES)
+        let value_bytes = |(_, cells): &(_, Cells)| match cells {
+            Cells::Values(counts) if counts.has_spans_in(&intervals) => counts.encoded_bytes_max(),
+            _ => 0,
+        };
+        let value_bytes: usize = self.series.iter().map(value_bytes).sum();
+        held.grow(label_bytes + rows * ROW_BYTES + value_bytes)
             .map_err(|error| error.context("handing on the series of the query"))?;
         let within = |(_, candidate): &(Slot, &Candidate)| {
             intervals.contains(&(candidate.interval as usize))
@@ -440,21 +405,13 @@ impl Partial {
         let exemplar_bytes =
             exemplars.iter().map(|(_, candidate)| 2 * ROW_BYTES + candidate_bytes(candidate)).sum();
         held.grow(exemplar_bytes).map_err(|error| error.context("handing on exemplars"))?;
-        held.attach(self.rows(&intervals, &exemplars, rows)?)
-    }
-
-    fn rows(
-        &self,
-        intervals: &Range<usize>,
-        exemplars: &[(Slot, &Candidate)],
-        count: usize,
-    ) -> Result<RecordBatch> {
-        let mut rows = Rows::with_capacity(count + exemplars.len());
+        let mut rows = Rows::with_capacity(rows + exemplars.len(), value_bytes);
         for (place, (_, cells)) in self.series.iter().enumerate() {
-            rows.push_cells(place as i32, cells, intervals);
+            rows.push_cells(place as i32, cells, &intervals);
         }
         exemplars.iter().for_each(|&(slot, candidate)| rows.push_exemplar(slot, candidate));
-        rows.finish(BinaryArray::from_iter_values(self.series.iter().map(|(key, _)| key)))
+        let labels = BinaryArray::from_iter_values(self.series.iter().map(|(key, _)| key));
+        held.attach(rows.finish(labels)?)
     }
 }
 

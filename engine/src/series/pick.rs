@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skein_proto::otlp::common::v1::KeyValue;
 
 use super::{
-    compare::{Compared, META_TYPE, META_TYPES},
+    compare::{Compared, labels_of_value},
     detail::Detail,
     exemplars::{Candidate, Stretches},
     grid::Grid,
@@ -80,12 +80,16 @@ impl Picker {
         self.fields.iter().for_each(|field| needs.add_field(field, source));
     }
 
-    /// Offers the winner of each exemplar slot to `partial`. `traces` are the traces of the frame,
-    /// and `values` the values that the function takes. Cost: about 3 ns per span with a value; for
-    /// spans without values 1 ns if there are many spans per slot.
+    /// Offers the winner of each exemplar slot to `partial`. `place_of` returns the position of a
+    /// group's series, or None if no span of the group was counted. `traces` are the traces of the
+    /// frame, and `values` the values that the function takes. Cost: about 3 ns per span with a
+    /// value; for spans without values 1 ns if there are many spans per slot.
     pub fn pick(
         &self,
-        partial: &mut Partial,
+        (partial, mut place_of): (
+            &mut Partial,
+            impl FnMut(&mut Partial, usize) -> Result<Option<usize>>,
+        ),
         (frame, traces): (&Frame, &FrameTraces<'_>),
         grouped: &Grouped<'_>,
         values: Option<&Numbers>,
@@ -99,16 +103,16 @@ impl Picker {
         let mut spans =
             Spans { grouped, frame, traces, values, labels: OwnLabels::of(&self.fields, frame) };
         for Winner { group, stretch, class, hash, at } in winners {
-            let Some(place) = grouped.places[group] else { continue };
+            let Some(place) = place_of(partial, group)? else { continue };
             let slot = (place as u32, stretch, class);
             partial.offer(slot, hash, || spans.candidate(at, hash))?;
         }
         Ok(())
     }
 
-    /// Offers spans of `frame` that `compare()` has counted. They become exemplars of the series
-    /// that count span names. There is one such series for the selected spans with a name and one
-    /// for the others. Every span has a name, so these series cover all spans.
+    /// Offers spans of `frame` that `compare()` has counted. They become exemplars of a series for
+    /// their name and their group, selected or not. Every span has a name, so these series cover all
+    /// spans.
     pub fn pick_compared(
         &self,
         partial: &mut Partial,
@@ -124,25 +128,19 @@ impl Picker {
             .zip(&compared.selected)
             .map(|(&code, &selected)| code * 2 + u32::from(selected))
             .collect();
-        let labels = |value: &Value, meta: &str| {
-            vec![key_value(META_TYPE, &Value::from(meta)), key_value(&name.to_string(), value)]
+        let (name, count) = (name.to_string(), 2 * codes.values.len());
+        let mut places = vec![None; count];
+        let place = |partial: &mut Partial, group: usize| {
+            if places[group].is_none() {
+                let value = codes.values[group / 2].to_otlp();
+                places[group] =
+                    Some(partial.place(labels_of_value(group % 2 == 1, &name, value))?);
+            }
+            Ok(places[group])
         };
-        // If there are too many names, their spans are counted in a total without a name.
-        let of_all = |meta: &str| {
-            let name = KeyValue { key: name.to_string(), ..KeyValue::default() };
-            vec![key_value(META_TYPE, &Value::from(meta)), name]
-        };
-        let mut place = |value: &Value, meta: &str| {
-            partial.find(labels(value, meta)).or_else(|| partial.find(of_all(meta)))
-        };
-        let places: Vec<_> = codes
-            .values
-            .iter()
-            .flat_map(|value| META_TYPES.map(|meta| place(value, meta)))
-            .collect();
-        let grid = Grid::of(&compared.chosen, &groups, places.len());
-        let grouped = Grouped { chosen: &compared.chosen, groups: &groups, places: &places, grid };
-        self.pick(partial, (frame, &FrameTraces::of(frame)?), &grouped, None)
+        let grid = Grid::of(&compared.chosen, &groups, count);
+        let grouped = Grouped { chosen: &compared.chosen, groups: &groups, count, grid };
+        self.pick((partial, place), (frame, &FrameTraces::of(frame)?), &grouped, None)
     }
 }
 

@@ -13,7 +13,7 @@ use skein_proto::{
 
 use super::{
     cells::{BUCKETS, Cells, NumberCell, Sparse, bucket_of, in_order},
-    compare::answer::{self, CountsOf},
+    compare::answer,
     detail::Detail,
     estimate::{self, Bounds, Estimate, NumberEstimate, Variance, Weight},
     exemplars::{Candidate, Stretches, spread},
@@ -84,17 +84,10 @@ pub fn finish(
     let mut of_places = exemplars_by_place(&partial, intervals, detail.exemplars, in_turn)?;
     if let MetricsFunction::Compare { top_n, .. } = function {
         let top_n = usize::try_from(*top_n).unwrap_or(usize::MAX);
-        return answer::series_of(
-            &partial,
-            of_places,
-            top_n,
-            intervals.count(),
-            detail.exemplars as usize,
-        );
+        return answer::series_of(partial, of_places, top_n, detail.exemplars as usize);
     }
     let shape = Shape {
         function,
-        intervals: intervals.count(),
         seconds: intervals.step() as f64 / NANOS,
         exact: detail.exact,
         confidence: detail.confidence(),
@@ -177,8 +170,7 @@ fn exemplar(candidate: &Candidate, series: &Arc<[KeyValue]>) -> Exemplar {
 /// Defines how the cells of a function become values.
 struct Shape<'a> {
     function: &'a MetricsFunction,
-    /// The number of intervals, and their length in seconds.
-    intervals: usize,
+    /// The length of an interval in seconds.
     seconds: f64,
     /// True if quantiles are computed from sketches instead of powers of two.
     exact: bool,
@@ -193,10 +185,8 @@ impl Shape<'_> {
                 counts.into_iter().map(|count| self.count(count as f64)),
                 None,
             ),
-            Cells::FewCounts(counts) => {
-                let values = CountsOf::Spans(&counts).values(self.intervals);
-                single_series(labels, values.into_iter().map(|count| self.count(count)), None)
-            }
+            // Only `compare()` has these cells, and its answer is made elsewhere.
+            Cells::Values(_) => Vec::new(),
             Cells::WeightedCounts(cells) => {
                 let (totals, bounds) = self.totals(&cells);
                 single_series(labels, totals.into_iter(), bounds)

@@ -24,8 +24,8 @@ pub struct Grouped<'a> {
     pub chosen: &'a Chosen,
     /// The group of each span.
     pub groups: &'a [u32],
-    /// The position of each group's series. None if no span of the group was counted.
-    pub places: &'a [Option<usize>],
+    /// The number of groups.
+    pub count: usize,
     /// The number of spans by group and interval. None if the function takes values from spans, or
     /// if there would be too many cells.
     pub grid: Option<Grid>,
@@ -58,7 +58,7 @@ pub fn winners(
     let classes = values.map(|(values, bucket_of)| Classes::of(grouped.chosen, values, bucket_of));
     let slots = Slots::of(stretches, grouped.chosen, classes.as_ref());
     let of_group = slots.salts.len();
-    let mut best = Best::new(grouped.places.len() * of_group);
+    let mut best = Best::new(grouped.count * of_group);
     let offers = Offers { slots: &slots, grouped, traces };
     match &classes {
         Some(classes) => offers.by_class(&mut best, classes, ceiling),
@@ -206,7 +206,7 @@ impl Offers<'_> {
             (0..PARITIES).any(|class| !best.has(group * of_group + slot as usize + class))
         };
         let by_interval = &self.slots.by_interval;
-        let groups = 0..self.grouped.places.len();
+        let groups = 0..self.grouped.count;
         let open: Vec<bool> = groups
             .flat_map(|group| by_interval.iter().map(move |&slot| is_open(group, slot)))
             .collect();
@@ -395,7 +395,7 @@ mod tests {
             let chosen = Chosen::all_in(spans.intervals.clone());
             let chosen = if known { chosen.with_traces(&FrameTraces::all(&index)) } else { chosen };
             let grid = if cells { Grid::of(&chosen, &spans.groups, GROUPS) } else { None };
-            let grouped = Grouped { chosen: &chosen, groups: &spans.groups, places: &[None; GROUPS], grid };
+            let grouped = Grouped { chosen: &chosen, groups: &spans.groups, count: GROUPS, grid };
             let found = winners(&stretches, (&grouped, &FrameTraces::all(&index)), None, ceiling);
             let mut expected = BTreeMap::new();
             for trace in &spans.traces {

@@ -581,6 +581,28 @@ async fn exemplars_are_the_same_wherever_the_spans_lie() {
 }
 
 #[tokio::test]
+async fn compare_has_exemplars_even_if_there_are_too_many_names() {
+    let span = |number: u64| Span {
+        trace: number.into(),
+        start: 8000 * SECOND + number * (SECOND / 10),
+        name: format!("{number:x}").leak(),
+        ..Span::default()
+    };
+    let spans: Vec<Span> = (1..=10_001).map(span).collect();
+    for blocks in [vec![&spans[..]], spans.chunks(4000).collect()] {
+        let engine = engine_of(&[], &blocks, 2).await;
+        let mut series = ask(&engine, "{ } | compare({ status = error })", hour(), 30).await;
+        series.retain(|series| series.labels[1].key == "name");
+        let [total] = &*series else { panic!("{} series of names", series.len()) };
+        assert_eq!(total.samples.iter().map(|sample| sample.value).sum::<f64>(), 10_001.0);
+        assert_eq!(total.exemplars.len(), 30);
+        for exemplar in &total.exemplars {
+            assert_eq!(label(exemplar, "name"), label(exemplar, "trace:id"));
+        }
+    }
+}
+
+#[tokio::test]
 async fn exemplars_take_the_values_that_the_specification_says() {
     let engine = engine_of(&corpus(100, 1, |_| Some(String::new())), &[], 2).await;
     let exemplars = async |query: &str, most: u32| {

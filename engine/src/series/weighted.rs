@@ -39,7 +39,7 @@ pub fn bucket_by(detail: &Detail, function: &MetricsFunction) -> Option<BucketOf
             })
         }
         CellKind::Counts
-        | CellKind::FewCounts
+        | CellKind::Values
         | CellKind::Numbers
         | CellKind::WeightedCounts
         | CellKind::WeightedNumbers => None,

@@ -6,162 +6,140 @@ use std::{
 };
 
 use prost::Message;
-use skein_proto::otlp::common::v1::{AnyValue, KeyValue};
+use skein_proto::otlp::common::v1::AnyValue;
 
-use super::{META_TYPE, META_TYPES, SERIES_PER_ATTRIBUTE_MAX, ValueKey, not_compared};
+use super::labels::{group_label, labels_of_total, labels_of_value, not_compared};
 use crate::{
     error::{Error, Result},
     series::{
         cells::Cells,
-        estimate::{Estimate, Weight},
-        partial::Partial,
-        result::{Exemplar, Series, in_turn, label_text},
+        estimate::Weight,
+        partial::{Labels, Partial},
+        result::{Exemplar, Series, in_turn, label_text, label_type},
+        value_counts::{Count, ValueCounts, ValueSeries},
     },
-    spans::value::{Value, key_value},
 };
 
-/// The number of spans with one value in each interval.
-#[derive(Debug, Clone, Copy)]
-pub enum CountsOf<'a> {
-    /// Spans that were not sampled: the number of spans for each interval that has some.
-    Spans(&'a [(u32, u64)]),
-    /// Sampled spans: an estimate for each interval.
-    Weighted(&'a [Estimate]),
-}
-
-impl<'a> CountsOf<'a> {
-    fn of(cells: &'a Cells) -> Option<Self> {
-        match cells {
-            Cells::FewCounts(counts) => Some(Self::Spans(counts)),
-            Cells::WeightedCounts(estimates) => Some(Self::Weighted(estimates)),
-            _ => None,
-        }
-    }
-
-    /// Returns intervals with their number of spans. Intervals that are left out have none.
-    fn by_interval(self) -> impl Iterator<Item = (usize, Weight)> {
-        let (spans, weighted) = match self {
-            Self::Spans(counts) => (counts, [].as_slice()),
-            Self::Weighted(estimates) => ([].as_slice(), estimates),
-        };
-        let spans = spans.iter().map(|&(at, count)| (at as usize, Weight::ONE.times(count)));
-        spans.chain(weighted.iter().map(|estimate| estimate.weight).enumerate())
-    }
-
-    /// Returns the number of spans in each of `intervals` intervals.
-    pub fn values(self, intervals: usize) -> Vec<f64> {
-        let mut values = vec![0.0; intervals];
-        self.by_interval().for_each(|(at, spans)| values[at] = spans.as_f64());
-        values
-    }
-
-    fn all(self) -> Weight {
-        let mut all = Weight::default();
-        self.by_interval().for_each(|(_, spans)| all += spans);
-        all
-    }
-}
-
-/// A value of an attribute in one of the groups of `compare()`.
-#[derive(Debug, Clone, Copy)]
-struct ValueCount<'a> {
-    /// The number of spans with this value.
-    spans: Weight,
-    /// An `AnyValue` message. Empty if the attribute has too many values to count each.
-    value: &'a [u8],
-    counts: CountsOf<'a>,
-}
-
-impl<'a> ValueCount<'a> {
-    /// Returns the sort key: the most frequent values first, then by text.
-    fn rank(&self) -> (Reverse<Weight>, String, &'a [u8]) {
-        (Reverse(self.spans), label_text(AnyValue::decode(self.value).ok().as_ref()), self.value)
-    }
-}
-
-/// An attribute in one of the groups of `compare()`.
-struct AttributeCounts<'a> {
-    totals: Vec<Weight>,
-    values: Vec<ValueCount<'a>>,
-    exemplars: Vec<(ValueCount<'a>, Vec<Exemplar>)>,
-}
-
-impl AttributeCounts<'_> {
-    fn new(intervals: usize) -> Self {
-        Self {
-            totals: vec![Weight::default(); intervals],
-            values: Vec::new(),
-            exemplars: Vec::new(),
-        }
-    }
-}
+/// Values of an attribute in one group, as `AnyValue` messages, each with its exemplars.
+type ExemplarsByValue = Vec<(Vec<u8>, Vec<Exemplar>)>;
 
 /// Returns the series of `compare()`: the most frequent values of each attribute in both groups,
 /// and the total of each attribute. An attribute with too many values has only its total. Exemplars
-/// were chosen by span name, so the totals of the span name have them.
+/// were chosen by span name, so the totals of the span name have them. Errors: `Internal` for the
+/// series of another function.
 pub fn series_of(
-    partial: &Partial,
+    partial: Partial,
     mut exemplars: HashMap<usize, Vec<Exemplar>>,
     top_n: usize,
-    intervals: usize,
     exemplars_max: usize,
 ) -> Result<Vec<Series>> {
-    let mut attributes: BTreeMap<(bool, &str), AttributeCounts<'_>> = BTreeMap::new();
-    let mut series: HashMap<&str, usize> = HashMap::new();
-    for (place, (key, cells)) in partial.encoded_series().iter().enumerate() {
-        let Some(counts) = CountsOf::of(cells) else { continue };
-        let ValueKey { selected, name, value } = ValueKey::parse(key).ok_or_else(not_compared)?;
-        // A series without a value is the total of an attribute that had too many values.
-        *series.entry(name).or_default() +=
-            if value.is_some() { 1 } else { SERIES_PER_ATTRIBUTE_MAX + 1 };
-        let attribute =
-            attributes.entry((selected, name)).or_insert_with(|| AttributeCounts::new(intervals));
-        counts.by_interval().for_each(|(at, spans)| attribute.totals[at] += spans);
-        let compared = ValueCount { spans: counts.all(), value: value.unwrap_or_default(), counts };
-        attribute.exemplars.extend(exemplars.remove(&place).map(|exemplars| (compared, exemplars)));
-        attribute.values.extend(value.map(|_| compared));
+    let (intervals, selection) = (partial.intervals(), group_label(true));
+    let mut attributes = BTreeMap::new();
+    let mut examples: HashMap<(String, bool), ExemplarsByValue> = HashMap::new();
+    for (place, (labels, cells)) in partial.into_series()?.into_iter().enumerate() {
+        match (labels.as_slice(), cells) {
+            ([attribute], Cells::Values(counts)) => {
+                attributes.insert(attribute.key.clone(), counts);
+            }
+            ([group, label], _) => {
+                let lists = examples.entry((label.key.clone(), *group == selection)).or_default();
+                let value = label_type(label.value.as_ref());
+                lists.extend(exemplars.remove(&place).map(|list| (value, list)));
+            }
+            _ => return Err(not_compared()),
+        }
     }
     let mut out = Vec::new();
-    for ((selected, name), AttributeCounts { totals, mut values, mut exemplars }) in attributes {
-        if series.get(name).is_some_and(|&count| count > SERIES_PER_ATTRIBUTE_MAX) {
-            values.clear();
+    for (name, counts) in attributes {
+        let attribute = Attribute::new(&counts, intervals);
+        out.extend(attribute.series_of_values(&name, top_n)?);
+        for (selected, totals) in [false, true].into_iter().zip(&attribute.totals) {
+            if totals.iter().any(|&spans| spans > Weight::default()) {
+                let lists = examples.remove(&(name.clone(), selected));
+                let exemplars = lists.map(|it| attribute.exemplars(selected, it, exemplars_max));
+                let total = series(labels_of_total(selected, &name), totals);
+                out.push(Series { exemplars: exemplars.unwrap_or_default(), ..total });
+            }
         }
-        keep_most_frequent(&mut values, top_n);
-        let meta = META_TYPES[usize::from(selected)];
-        for ValueCount { value, counts, .. } in values {
-            let value = AnyValue::decode(value)
-                .map_err(|e| Error::internal("reading a label").with_source(e))?;
-            let label =
-                KeyValue { key: name.to_owned(), value: Some(value), ..KeyValue::default() };
-            let labels = vec![key_value(META_TYPE, &Value::from(meta)), label];
-            out.push(Series { labels, values: counts.values(intervals), ..Series::default() });
-        }
-        exemplars.sort_by_cached_key(|(compared, _)| compared.rank());
-        let exemplars =
-            in_turn(exemplars.into_iter().map(|(_, exemplars)| exemplars).collect(), exemplars_max);
-        let exemplars = exemplars.into_iter().map(|(_, exemplar)| exemplar).collect();
-        let labels = vec![
-            key_value(META_TYPE, &Value::from(&*format!("{meta}_total"))),
-            key_value(name, &Value::Nil),
-        ];
-        out.push(Series {
-            labels,
-            values: totals.into_iter().map(Weight::as_f64).collect(),
-            bounds: None,
-            exemplars,
-        });
     }
     Ok(out)
 }
 
-/// Keeps the `top_n` values with the most spans, the most frequent first. If two values have the
-/// same number of spans, their texts decide. Only values that may be kept are converted to text.
-fn keep_most_frequent(values: &mut Vec<ValueCount<'_>>, top_n: usize) {
-    if values.len() > top_n && top_n > 0 {
-        let (_, &mut ValueCount { spans: least, .. }, _) =
-            values.select_nth_unstable_by(top_n - 1, |a, b| b.spans.cmp(&a.spans));
-        values.retain(|compared| compared.spans >= least);
+fn series(labels: Labels, spans: &[Weight]) -> Series {
+    Series { labels, values: spans.iter().map(|it| it.as_f64()).collect(), ..Series::default() }
+}
+
+/// Returns the sort key of a value with `spans` spans: the most frequent values first, then by
+/// text.
+fn rank(spans: Weight, value: &[u8]) -> (Reverse<Weight>, String, Vec<u8>) {
+    (Reverse(spans), label_text(AnyValue::decode(value).ok().as_ref()), value.to_vec())
+}
+
+/// The counts of an attribute with their sums.
+struct Attribute<'a> {
+    counts: &'a ValueCounts,
+    /// The spans of each series in all intervals together.
+    spans: Vec<Weight>,
+    /// The spans of each group by interval.
+    totals: [Vec<Weight>; 2],
+}
+
+impl<'a> Attribute<'a> {
+    fn new(counts: &'a ValueCounts, intervals: usize) -> Self {
+        let mut by_series = vec![Weight::default(); counts.series_bound()];
+        let mut totals = [(); 2].map(|()| vec![Weight::default(); intervals]);
+        for &Count { spans, interval, series } in counts.counts() {
+            by_series[series.number()] += spans;
+            totals[usize::from(series.is_selected())][interval as usize] += spans;
+        }
+        Self { counts, spans: by_series, totals }
     }
-    values.sort_by_cached_key(ValueCount::rank);
-    values.truncate(top_n);
+
+    /// Returns the series of the `top_n` most frequent values of each group.
+    fn series_of_values(&self, name: &str, top_n: usize) -> Result<Vec<Series>> {
+        let shown = [false, true].map(|selected| self.most_frequent(selected, top_n)).concat();
+        // The lists of series that are not shown stay empty.
+        let mut by_interval = vec![Vec::new(); self.spans.len()];
+        for (_, series) in &shown {
+            by_interval[series.number()] = vec![Weight::default(); self.totals[0].len()];
+        }
+        for &Count { spans, interval, series } in self.counts.counts() {
+            if let Some(sum) = by_interval[series.number()].get_mut(interval as usize) {
+                *sum += spans;
+            }
+        }
+        let of_value = |(value, own): (&[u8], ValueSeries)| {
+            let value = AnyValue::decode(value)
+                .map_err(|e| Error::internal("reading a label").with_source(e))?;
+            Ok(series(labels_of_value(own.is_selected(), name, value), &by_interval[own.number()]))
+        };
+        shown.into_iter().map(of_value).collect()
+    }
+
+    /// Returns the `top_n` values of a group that have the most spans. If two values have the same
+    /// number of spans, their texts decide. Only values that may be returned are converted to text.
+    fn most_frequent(&self, selected: bool, top_n: usize) -> Vec<(&'a [u8], ValueSeries)> {
+        let spans = |(_, series): &(&[u8], ValueSeries)| self.spans[series.number()];
+        let mut values: Vec<_> = self.counts.values(selected).collect();
+        if values.len() > top_n && top_n > 0 {
+            let (_, last, _) =
+                values.select_nth_unstable_by_key(top_n - 1, |it| Reverse(spans(it)));
+            let least = spans(last);
+            values.retain(|value| spans(value) >= least);
+        }
+        values.sort_by_cached_key(|value| rank(spans(value), value.0));
+        values.truncate(top_n);
+        values
+    }
+
+    /// Returns at most `most` exemplars of a group. The values take turns, the most frequent first.
+    fn exemplars(&self, selected: bool, mut lists: ExemplarsByValue, most: usize) -> Vec<Exemplar> {
+        let known: HashMap<&[u8], ValueSeries> = self.counts.values(selected).collect();
+        lists.sort_by_cached_key(|(value, _)| {
+            let spans = known.get(value.as_slice()).map(|series| self.spans[series.number()]);
+            rank(spans.unwrap_or_default(), value)
+        });
+        let lists = lists.into_iter().map(|(_, list)| list).collect();
+        in_turn(lists, most).into_iter().map(|(_, exemplar)| exemplar).collect()
+    }
 }

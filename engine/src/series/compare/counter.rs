@@ -12,12 +12,12 @@ use arrow::{
     array::{Array, Int32Array, Int64Array, StringViewArray},
     buffer::BooleanBuffer,
 };
-use hashbrown::HashMap;
+use hashbrown::{HashMap, hash_map::Entry};
 use prost::Message;
 
 use super::{
-    Distinct, SERIES_PER_ATTRIBUTE_MAX,
     fields::{INTRINSICS, event_attributes, nested_fields, span_attributes},
+    labels::{counts_of, labels_of_attribute},
 };
 use crate::{
     error::Result,
@@ -26,10 +26,7 @@ use crate::{
         vector::{Vector, kind_of, status_of},
     },
     series::{
-        cells::{Cells, add_few},
-        chosen::Chosen,
-        estimate::Weight,
-        partial::Partial,
+        chosen::Chosen, estimate::Weight, partial::Partial, value_counts::SERIES_PER_ATTRIBUTE_MAX,
     },
     spans::{
         otlp::wire::{AnyValue, Fields, KeyValue, write_bytes_field},
@@ -56,13 +53,13 @@ const CODES_OF_INTS_MAX: u64 = 1 << 12;
 /// spans. The caller must have reserved [`SLOT_BYTES`] for each row of the frame. Errors:
 /// `Exhausted` for too many values, `Data`.
 pub fn observe(
-    (partial, distinct): (&mut Partial, &mut Distinct),
+    partial: &mut Partial,
     frame: &Frame,
     chosen: &Chosen,
     selected: &[bool],
     weight: Weight,
 ) -> Result<()> {
-    let mut counter = Counter::new((partial, distinct), frame, chosen, selected, weight);
+    let mut counter = Counter::new(partial, frame, chosen, selected, weight);
     counter.count_intrinsics()?;
     counter.count_span_attributes()?;
     counter.count_shared(Column::Resource, AttributeScope::Resource, frame.source().resources())?;
@@ -78,7 +75,6 @@ pub fn observe(
 /// Counts the chosen spans of one frame, attribute by attribute.
 struct Counter<'a> {
     partial: &'a mut Partial,
-    distinct: &'a mut Distinct,
     frame: &'a Frame,
     rows: BooleanBuffer,
     /// For each row, the group times `width` plus the distance of its interval from `first`. Rows
@@ -143,7 +139,7 @@ type Tallied = (u32, u32, u64);
 
 impl<'a> Counter<'a> {
     fn new(
-        (partial, distinct): (&'a mut Partial, &'a mut Distinct),
+        partial: &'a mut Partial,
         frame: &'a Frame,
         chosen: &Chosen,
         selected: &[bool],
@@ -156,7 +152,6 @@ impl<'a> Counter<'a> {
         }
         Self {
             partial,
-            distinct,
             frame,
             rows: chosen.bits(),
             slots,
@@ -165,6 +160,11 @@ impl<'a> Counter<'a> {
             weight,
             value: Vec::new(),
         }
+    }
+
+    /// Returns the position of the series that counts `field`. Errors: `Exhausted`.
+    fn attribute(&mut self, field: &FieldRef) -> Result<usize> {
+        self.partial.place(labels_of_attribute(field))
     }
 
     fn count_intrinsics(&mut self) -> Result<()> {
@@ -216,10 +216,13 @@ impl<'a> Counter<'a> {
                 if !write_encoded(&mut self.value, value) {
                     continue;
                 }
-                let (attribute, last) = known.entry(key).or_insert_with_key(|key| {
-                    let field = FieldRef::Attribute { scope, name: key.to_string() };
-                    (self.distinct.number(&field.to_string()), None)
-                });
+                let (attribute, last) = match known.entry(key) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(new) => {
+                        let field = FieldRef::Attribute { scope, name: new.key().to_string() };
+                        new.insert((self.attribute(&field)?, None))
+                    }
+                };
                 if last.replace(entry) != Some(entry) {
                     self.add_value(*attribute, of_entry)?;
                 }
@@ -236,7 +239,7 @@ impl<'a> Counter<'a> {
         for field in fields {
             let values = self.frame.nested_values(&field, &self.rows)?;
             if !values.is_empty() {
-                let attribute = self.distinct.number(&field.to_string());
+                let attribute = self.attribute(&field)?;
                 for (row, value) in values {
                     if write_value(&mut self.value, &value) {
                         self.add_row(attribute, row as usize)?;
@@ -259,21 +262,15 @@ impl<'a> Counter<'a> {
             let mut fields = Fields::new(messages.value(row));
             while let Ok(Some((1, field))) = fields.next_field() {
                 let Ok(pair) = field.bytes().and_then(KeyValue::parse) else { continue };
-                let attribute = *numbers.entry(pair.key).or_insert_with(|| {
-                    let key = String::from_utf8_lossy(pair.key);
-                    let name = || {
-                        FieldRef::Attribute {
-                            scope: AttributeScope::Span,
-                            name: key.as_ref().into(),
-                        }
-                        .to_string()
-                    };
-                    schema
-                        .attribute_columns(&key)
-                        .next()
-                        .is_none()
-                        .then(|| self.distinct.number(&name()))
-                });
+                let attribute = match numbers.entry(pair.key) {
+                    Entry::Occupied(known) => *known.get(),
+                    Entry::Vacant(new) => {
+                        let name = String::from_utf8_lossy(pair.key).into_owned();
+                        let has_column = schema.attribute_columns(&name).next().is_some();
+                        let field = FieldRef::Attribute { scope: AttributeScope::Span, name };
+                        *new.insert(if has_column { None } else { Some(self.attribute(&field)?) })
+                    }
+                };
                 if let (Some(attribute), Some(value)) = (attribute, pair.value)
                     && !counted.contains(&attribute)
                     && write_encoded(&mut self.value, value)
@@ -291,8 +288,8 @@ impl<'a> Counter<'a> {
         if matches!(vector, Vector::Const(Value::Nil, _)) {
             return Ok(());
         }
-        let attribute = self.distinct.number(&field.to_string());
-        if self.distinct.is_over(attribute) {
+        let attribute = self.attribute(field)?;
+        if counts_of(self.partial, attribute)?.has_only_totals() {
             return self.add_total(attribute, &vector.exists());
         }
         match vector {
@@ -361,9 +358,9 @@ impl<'a> Counter<'a> {
 
     /// Counts the spans that have an attribute with too many values.
     fn count_present(&mut self, field: &FieldRef, present: &BooleanBuffer) -> Result<()> {
-        let attribute = self.distinct.number(&field.to_string());
+        let attribute = self.attribute(field)?;
         debug_assert!(
-            self.distinct.is_over(attribute),
+            counts_of(self.partial, attribute)?.has_only_totals(),
             "the values of an attribute with few values were not read"
         );
         self.add_total(attribute, present)
@@ -461,11 +458,10 @@ impl<'a> Counter<'a> {
             };
             last = Some((value, by_row[row]));
             if values.len() > SERIES_PER_ATTRIBUTE_MAX {
-                self.distinct.count_only_total(attribute);
+                counts_of(self.partial, attribute)?.keep_only_totals();
                 return self.add_total(attribute, rows);
             }
         }
-        self.partial.reserve(values.len());
         let tallied = self.tally(rows, values.len(), |row| by_row[row] as usize);
         self.add(attribute, &tallied, |out, code| write(out, values[code]))
     }
@@ -536,32 +532,16 @@ impl<'a> Counter<'a> {
 
     /// Adds spans with the value that was written last.
     fn add_value(&mut self, attribute: usize, tallied: &[Tallied]) -> Result<()> {
-        for of_group in tallied.chunk_by(|a, b| a.1 / self.width == b.1 / self.width) {
-            let place = self.distinct.place(
-                self.partial,
-                attribute,
-                of_group[0].1 >= self.width,
-                &self.value,
-            )?;
-            let (first, width, weight) = (self.first, self.width, self.weight);
-            let at = |slot: u32| (first + slot % width) as usize;
-            match self.partial.cells(place) {
-                Cells::FewCounts(cells) => {
-                    let grown: usize = of_group
-                        .iter()
-                        .map(|&(_, slot, count)| add_few(cells, at(slot) as u32, count))
-                        .sum();
-                    if grown > 0 {
-                        self.partial.hold(grown)?;
-                    }
-                }
-                Cells::WeightedCounts(cells) => of_group
-                    .iter()
-                    .for_each(|&(_, slot, count)| cells[at(slot)].weight += weight.times(count)),
-                _ => debug_assert!(false, "cells that are no counts"),
-            }
+        let (first, width, weight) = (self.first, self.width, self.weight);
+        let spans = |&(_, slot, count): &Tallied| (first + slot % width, weight.times(count));
+        let counts = counts_of(self.partial, attribute)?;
+        for of_group in tallied.chunk_by(|a, b| (a.1 < width) == (b.1 < width)) {
+            counts.add(&self.value, of_group[0].1 >= width, of_group.iter().map(spans));
         }
-        Ok(())
+        match counts.newly_needed_bytes() {
+            0 => Ok(()),
+            bytes => self.partial.hold(bytes),
+        }
     }
 
     /// Adds the spans in `rows` one by one. `write` writes the value of a row and returns false if

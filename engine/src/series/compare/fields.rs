@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use arrow::buffer::BooleanBuffer;
 
-use super::Distinct;
+use super::labels::has_too_many;
 use crate::{
     eval::{ColumnNeeds, Frame},
+    series::partial::Partial,
     source::SourceRef,
     spans::schema::{Column, RestScope},
     traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic},
@@ -96,15 +97,14 @@ pub fn needs(selection: &FieldExpr, source: &SourceRef) -> ColumnNeeds {
 }
 
 /// Returns the columns to read for the chosen spans of `frame`. These are nearly all, except
-/// [`needs_of_events`]. If an attribute has too many values in `distinct` and is not loaded yet,
+/// [`needs_of_events`]. If an attribute has too many values in `counted` and is not loaded yet,
 /// only its presence is read.
-pub(super) fn needs_of_spans(frame: &Frame, distinct: &Distinct) -> ColumnNeeds {
+pub(super) fn needs_of_spans(frame: &Frame, counted: &mut Partial) -> ColumnNeeds {
     let (source, mut needs) = (frame.source(), ColumnNeeds::default());
     [Column::Resource, Column::Scope].into_iter().for_each(|column| needs.add(column));
     for attribute in span_attributes(source) {
         let is_unread = |column: &u32| {
-            !frame.has(Column::Attribute(*column))
-                && distinct.has_too_many(&attribute.field.to_string())
+            !frame.has(Column::Attribute(*column)) && has_too_many(counted, &attribute.field)
         };
         match attribute.only_column().filter(is_unread) {
             Some(column) => needs.add(Column::Presence(column)),

@@ -5,6 +5,7 @@
 use super::*;
 use crate::series::{
     batch::moved,
+    cells::Sparse,
     estimate::{TraceSpans, Weight},
 };
 use crate::spans::{
@@ -12,9 +13,9 @@ use crate::spans::{
     value::{Value, key_value},
 };
 
-const KINDS: [CellKind; 8] = [
+/// The kinds whose cells have one row per interval or bucket.
+const KINDS: [CellKind; 7] = [
     CellKind::Counts,
-    CellKind::FewCounts,
     CellKind::Numbers,
     CellKind::Buckets,
     CellKind::Sketches,
@@ -35,9 +36,7 @@ fn filled(kind: CellKind) -> Partial {
         let place = partial.place(vec![key_value("name", &Value::from(name))]).unwrap();
         match partial.cells(place) {
             Cells::Counts(cells) => cells[at] += 5,
-            Cells::FewCounts(cells) => {
-                add_few(cells, at as u32, 5);
-            }
+            Cells::Values(counts) => counts.add(b"x", true, [(at as u32, Weight::ONE)]),
             Cells::Numbers(cells) => [1.5, -2.0].into_iter().for_each(|value| cells[at].add(value)),
             Cells::Buckets(cells) => {
                 cells[at].get_or_insert_with(|| Box::new([0; BUCKETS]))[63] += 7
@@ -68,6 +67,49 @@ fn filled(kind: CellKind) -> Partial {
     partial
 }
 
+/// Adds other cells of the same kind and length, without a batch.
+fn merge(own: &mut Cells, other: &Cells) {
+    match (own, other) {
+        (Cells::Counts(own), Cells::Counts(other)) => {
+            own.iter_mut().zip(other).for_each(|(own, other)| *own += other)
+        }
+        (Cells::Numbers(own), Cells::Numbers(other)) => {
+            own.iter_mut().zip(other).for_each(|(own, other)| own.merge(other))
+        }
+        (Cells::Buckets(own), Cells::Buckets(other)) => {
+            for (own, other) in own.iter_mut().zip(other) {
+                if let Some(other) = other {
+                    let own = own.get_or_insert_with(|| Box::new([0; BUCKETS]));
+                    own.iter_mut().zip(other.iter()).for_each(|(own, other)| *own += other);
+                }
+            }
+        }
+        (Cells::Sketches(own), Cells::Sketches(other)) => {
+            merge_sparse(own, other, |own, other| *own += other)
+        }
+        (Cells::WeightedCounts(own), Cells::WeightedCounts(other)) => {
+            own.iter_mut().zip(other).for_each(|(own, other)| own.merge(other))
+        }
+        (Cells::WeightedNumbers(own), Cells::WeightedNumbers(other)) => {
+            own.iter_mut().zip(other).for_each(|(own, other)| own.merge(other))
+        }
+        (Cells::WeightedBuckets(own), Cells::WeightedBuckets(other)) => {
+            merge_sparse(own, other, Estimate::merge)
+        }
+        _ => panic!("cells of different kinds"),
+    }
+}
+
+fn merge_sparse<T: Default>(
+    own: &mut [Sparse<T>],
+    other: &[Sparse<T>],
+    merge: impl Fn(&mut T, &T),
+) {
+    for (own, other) in own.iter_mut().zip(other) {
+        other.iter().for_each(|(&bucket, content)| merge(own.entry(bucket).or_default(), content));
+    }
+}
+
 #[test]
 fn labels_of_more_than_two_gibibytes_are_refused() {
     assert!(check_label_bytes(i32::MAX as usize).is_ok());
@@ -87,7 +129,7 @@ fn series_survive_the_batch_and_add_up() {
         [2..3, 0..2]
             .into_iter()
             .for_each(|part| in_parts.merge_batch(&one.to_batch_of(part).unwrap()).unwrap());
-        assert_eq!(in_parts.encoded_series(), one.encoded_series());
+        assert_eq!(in_parts.series, one.series);
         assert!(in_parts.exemplars().in_order().eq(one.exemplars().in_order()));
         let (exemplars, copied) = (one.exemplars().clone(), merged.exemplars().clone());
         let (one, copy) = (one.into_series().unwrap(), merged.into_series().unwrap());
@@ -97,7 +139,8 @@ fn series_survive_the_batch_and_add_up() {
         twice.merge_batch(&filled(kind).to_batch().unwrap()).unwrap();
         assert!(twice.exemplars().in_order().eq(exemplars.in_order()), "the same spans win again");
         for ((_, mut expected), (_, found)) in one.into_iter().zip(twice.into_series().unwrap()) {
-            expected.merge(&expected.clone());
+            let once = expected.clone();
+            merge(&mut expected, &once);
             assert_eq!(expected, found);
             assert_eq!(expected.memory_bytes(), found.memory_bytes());
         }
@@ -123,60 +166,34 @@ fn series_survive_the_batch_and_add_up() {
 }
 
 #[test]
-fn series_that_are_joined_add_up_and_keep_their_exemplars() {
-    let key = |name: &str| {
-        KeyValueList { values: vec![key_value("name", &Value::from(name))] }.encode_to_vec()
-    };
-    for kind in KINDS {
-        let parts = filled(kind).into_series().unwrap();
-        let mut partial = filled(kind);
-        // Add a series after those that are merged, so that its position changes.
-        let last = partial.place(vec![key_value("name", &Value::from("c"))]).unwrap();
-        let candidate = Candidate {
-            hash: 1,
-            interval: 0,
-            trace: TraceId([1; 16]),
-            start_unix_nano: 1,
-            value: 0.0,
-            labels: Arc::from([]),
-        };
-        partial.offer((last as u32, 0, 0), 1, || Ok(candidate)).unwrap();
-        let sum_of = |own: &[u8]| Ok((own == key("a") || own == key("b")).then_some(7));
-        partial.join(sum_of, |sum| key(&sum.to_string()).into()).unwrap();
-        assert_eq!(partial.find(vec![key_value("name", &Value::from("a"))]), None);
-        let sum = partial.find(vec![key_value("name", &Value::from("7"))]).unwrap();
-        let other = partial.find(vec![key_value("name", &Value::from("c"))]).unwrap();
-        let mut expected = parts[0].1.clone();
-        expected.merge(&parts[1].1);
-        assert_eq!((partial.len(), partial.cells(sum)), (2, &mut expected));
-        let slots: Vec<_> = partial
-            .exemplars()
-            .in_order()
-            .map(|(slot, candidate)| (slot, candidate.hash))
-            .collect();
-        let (sum, other) = (sum as u32, other as u32);
-        assert_eq!(
-            slots,
-            [((sum, 1 << 40, -3), 5), ((sum, 1 << 40, 4), 9), ((other, 0, 0), 1)],
-            "of a slot the smallest hash"
-        );
+fn counts_of_values_keep_their_intervals_in_parts_and_when_moved() {
+    let one = filled(CellKind::Values);
+    let mut later = Partial::new(CellKind::Values, 7, Reservation::default());
+    for part in [0..1, 1..1, 1..3] {
+        later.merge_batch(&moved(&one.to_batch_of(part).unwrap(), 4, 7).unwrap()).unwrap();
     }
-    let mut partial = filled(CellKind::Counts);
-    assert!(
-        partial.join(|_| Err(Error::internal("no labels")), |_| Box::default()).is_err()
-            && partial.is_empty()
-    );
+    assert_eq!(later.exemplars().iter().count(), 3);
+    for (place, expected) in [(0, vec![4, 6]), (1, vec![6])] {
+        let Cells::Values(counts) = later.cells(place) else { panic!("other cells") };
+        assert_eq!(counts.counts().iter().map(|it| it.interval).collect::<Vec<_>>(), expected);
+    }
+    assert!(moved(&one.to_batch().unwrap(), -1, 3).is_err(), "their later counts would be lost");
 }
 
 #[test]
 fn batches_of_other_cells_are_refused() {
     let batch = |kind| filled(kind).to_batch().unwrap();
-    for kind in [CellKind::WeightedCounts, CellKind::WeightedNumbers, CellKind::WeightedBuckets] {
+    for kind in [
+        CellKind::Values,
+        CellKind::WeightedCounts,
+        CellKind::WeightedNumbers,
+        CellKind::WeightedBuckets,
+    ] {
         assert!(
             Partial::new(kind, 3, Reservation::default())
                 .merge_batch(&batch(CellKind::Counts))
                 .is_err(),
-            "{kind:?} needs estimates"
+            "{kind:?} needs more than counts"
         );
     }
     assert!(
