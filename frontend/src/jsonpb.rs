@@ -252,7 +252,10 @@ fn write_char(out: &mut String, c: char) {
 /// 1e21 on have an exponent, as in Go.
 fn write_double(out: &mut String, value: f64) {
     let magnitude = value.abs();
-    if value.is_nan() {
+    // Most values of series are counts, and integers are written several times faster.
+    if (1.0..1e15).contains(&magnitude) && value as i64 as f64 == value {
+        out.push_str(itoa::Buffer::new().format(value as i64));
+    } else if value.is_nan() {
         out.push_str("\"NaN\"");
     } else if value.is_infinite() {
         out.push_str(if value > 0.0 { "\"Infinity\"" } else { "\"-Infinity\"" });
