@@ -309,6 +309,11 @@ impl Question {
     }
 
     async fn explain(&self, api: &Api, how: Explain) -> Result<Bytes> {
+        if traceql::parse(&self.query).is_ok_and(|query| !matches!(kind_of(&query), Kind::Search)) {
+            eprintln!(
+                "skein: metrics queries cannot be explained: this is the plan of a search for their spans"
+            );
+        }
         let mut parameters = self.search_parameters(&self.query);
         let how = if how == Explain::Analyze { "analyze" } else { "plan" };
         parameters.push(("explain", how.to_owned()));
