@@ -148,8 +148,22 @@ async fn a_new_block_changes_only_the_newest_portion_and_bundle() {
     assert!(later.spans < first.spans / 2, "{later:?} after {first:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// With one thread, a scan reads a row group only when its batch is asked for. So partial answers
+/// are certain to come.
+#[tokio::test(flavor = "current_thread")]
 async fn partial_answers_have_only_complete_samples() {
+    assert!(check_partial_samples().await > 0, "no partial answer had spans");
+}
+
+/// With several threads, a scan may read everything before its first batch is looked at. Then only
+/// the whole answer is sent, so this test must not demand a partial one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn partial_answers_have_only_complete_samples_if_the_scan_runs_ahead() {
+    check_partial_samples().await;
+}
+
+/// Checks that partial answers agree with the whole answer. Returns the spans that they count.
+async fn check_partial_samples() -> u64 {
     let engine = World::of_small_blocks(BLOCKS + 1).await.limited(1 << 30);
     let samples = |result: &MetricsResult| -> BTreeMap<i64, u64> {
         let all = result.series.iter().flat_map(|series| &series.samples);
@@ -165,8 +179,8 @@ async fn partial_answers_have_only_complete_samples() {
     let whole = engine.metrics(&TenantId::single(), request, Some(&progress)).await.unwrap();
     let (whole, parts) = (samples(&whole), parts.lock().unwrap());
     assert_eq!(whole.values().sum::<u64>(), BLOCKS * BEGINNING * SPANS);
-    assert!(parts.iter().any(|&(_, count)| count > 0), "no partial answer had spans");
     parts.iter().for_each(|(time, count)| assert_eq!(whole[time], *count, "at {time}"));
+    parts.iter().map(|(_, count)| count).sum()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
