@@ -70,10 +70,13 @@ use skein_engine::{
         TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult,
         progress::Progress,
     },
-    service::engine::{Engine, EngineSettings},
+    service::{
+        SqlService,
+        engine::{Engine, EngineSettings},
+    },
     source::{
         live::{LiveGeneration, LiveSpans},
-        set::{SourceName, SourceSet},
+        set::SourceName,
     },
     spans::{
         BlockId, TraceId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy,
@@ -225,6 +228,11 @@ impl TestCluster {
     /// store with `blocks`. There is a single tenant.
     pub async fn start(live: Vec<SpanSet>, blocks: Vec<SpanSet>) -> Arc<Self> {
         Arc::new(Self::start_with(settings(), live, blocks).await)
+    }
+
+    /// Returns the service that runs SQL on this cluster.
+    pub fn sql(&self) -> &dyn SqlService {
+        &*self.coordinator
     }
 
     async fn start_with(

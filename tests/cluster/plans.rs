@@ -8,10 +8,8 @@ async fn scan(
     partitions: usize,
     wanted: impl Fn(&SourceName) -> bool,
 ) -> Arc<dyn ExecutionPlan> {
-    let (sources, _) = cluster.coordinator.scan_sources(&TenantId::single(), None).await.unwrap();
-    let names = sources.names().iter().filter(|name| wanted(name)).cloned().collect();
-    let sources = SourceSet::new(sources.tenant().clone(), names, sources.resolver().clone())
-        .leaving_out(sources.left_out().clone());
+    let all = cluster.coordinator.scan_sources(&TenantId::single()).await.unwrap();
+    let sources = all.part(all.plain_names().iter().filter(|name| wanted(name)).cloned().collect());
     let QueryBody::Search(pipeline) = traceql::parse("{ }").unwrap().body else {
         panic!("not a search")
     };
@@ -197,13 +195,14 @@ async fn scans_run_where_their_live_spans_are() {
         displayable(plan.as_ref()).indent(false).to_string().contains("DistributedExec"),
         "a scan of two partitions is divided"
     );
-    let for_split_traces = fetches();
-    assert!(for_split_traces > 0);
+    let undivided = scan(&cluster, 1, is_live).await;
+    let for_planning = fetches();
+    assert!(for_planning > 0);
     cluster.coordinator.run(&plan).await.unwrap();
     search(&*cluster, "{ }", 1000, None).await;
-    assert_eq!(fetches(), for_split_traces, "only split traces are fetched, and they are kept");
-    rows(&cluster, "bare scan", scan(&cluster, 1, is_live).await).await;
-    assert!(fetches() > for_split_traces, "what nothing divides is fetched");
+    assert_eq!(fetches(), for_planning, "scattered traces are kept, and no others are fetched");
+    rows(&cluster, "bare scan", undivided).await;
+    assert!(fetches() > for_planning, "a scan that is not divided fetches its spans");
     let text = cluster
         .coordinator
         .explain_search(&TenantId::single(), request("{ }", 5, None), true)

@@ -93,8 +93,52 @@ async fn the_process_that_was_asked_knows_its_latest_queries() {
 }
 
 #[tokio::test]
-async fn each_worker_scans_its_share() {
+async fn every_table_has_all_spans_wherever_it_stands_in_a_statement() {
+    const COUNTS: [&str; 5] = [
+        "count(*) AS n FROM spans",
+        "count(*) AS n FROM traceql('{ }')",
+        "count(*) AS n FROM critical_path()",
+        "count(*) AS n FROM span_tree()",
+        "sum(value) AS n FROM traceql_metrics('{ } | count_over_time() by (name)')",
+    ];
     let cluster = TestCluster::start(live(), blocks()).await;
+    let expected = [format!("|{}|", 2 * TRACES * SPANS), "|total|".into()];
+    for (a, b) in COUNTS.iter().flat_map(|a| COUNTS.map(|b| (a, b))) {
+        let by_name = |count| format!("(SELECT name, {count} GROUP BY 1)");
+        for both in [
+            format!("SELECT {a} UNION ALL SELECT {b}"),
+            format!("SELECT (SELECT {a}) + (SELECT {b}) AS n"),
+            format!(
+                "SELECT a.n + b.n AS n FROM {} a JOIN {} b USING (name)",
+                by_name(*a),
+                by_name(b)
+            ),
+        ] {
+            let statement = format!("SELECT CAST(sum(n) AS BIGINT) AS total FROM ({both})");
+            assert_eq!(rows(&*cluster.coordinator, &statement).await, expected, "{statement}");
+        }
+    }
+}
+
+/// A count needs no columns, so workers ask the store only to open blocks and to merge traces.
+#[tokio::test]
+async fn workers_keep_blocks_and_merged_traces_while_spans_arrive() {
+    let cluster = TestCluster::start(live(), blocks()).await;
+    let reads = || cluster.nodes.iter().map(|node| node.reads.requests("GET")).sum::<u64>();
+    let count = async || rows(&*cluster.coordinator, "SELECT count(*) FROM spans").await.remove(0);
+    assert_eq!(count().await, format!("|{}|", TRACES * SPANS));
+    let first = reads();
+    assert!(first > 0);
+    cluster.add_live_trace();
+    assert_eq!(count().await, format!("|{}|", TRACES * SPANS + 1));
+    assert_eq!(reads(), first);
+}
+
+#[tokio::test]
+async fn each_worker_scans_its_share() {
+    // No trace is scattered. Otherwise the worker that merges traces would read both blocks.
+    let at = |place| set_of(all_spans().filter(|(trace, _)| trace % 5 == place));
+    let cluster = TestCluster::start((0..3).map(at).collect(), (3..5).map(at).collect()).await;
     let reads = || cluster.nodes.iter().map(|node| node.reads.requests("GET")).collect::<Vec<_>>();
     let before = reads();
     assert_eq!(

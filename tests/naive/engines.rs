@@ -48,6 +48,13 @@ pub async fn engines(world: &World) -> Engines {
     engines
 }
 
+/// Returns a cluster of two workers over two blocks. One of the workers has live spans.
+pub async fn cluster_with_blocks(world: &World) -> Arc<TestCluster> {
+    let live = vec![spans(world.at(0)), SpanBuilder::default().snapshot()];
+    let blocks = [1, 2].into_iter().map(|place| spans(world.at(place)));
+    TestCluster::start(live, blocks.filter(|set| !set.is_empty()).collect()).await
+}
+
 /// Returns the engines that run in a single process.
 pub async fn local_engines(world: &World) -> Vec<(&'static str, Arc<Engine>)> {
     let divided = [(spans(world.at(1)), FEW_COLUMNS), (spans(world.at(2)), ColumnPolicy::BLOCK)];

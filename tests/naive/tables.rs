@@ -16,7 +16,7 @@ use skein_engine::spans::builder::SpanBuilder;
 use skein_engine::tenant::TenantId;
 use skein_proto::otlp::common::v1::any_value;
 
-use super::engines::{engine_of, local_engines};
+use super::engines::{cluster_with_blocks, engine_of, local_engines};
 use super::fields;
 use super::model::{Span, Value};
 use super::structure::{Trace, traces};
@@ -35,7 +35,7 @@ const ERROR: i32 = 2;
 /// Rows as text, sorted.
 type Rows = Vec<Vec<String>>;
 
-async fn rows(engine: &Engine, query: &str) -> Rows {
+async fn rows(engine: &dyn SqlService, query: &str) -> Rows {
     let statement = engine
         .prepare(&TenantId::single(), query)
         .await
@@ -311,7 +311,7 @@ fn check_graph(what: &str, found: &Rows, traces: &[Trace<'_>]) {
     }
 }
 
-async fn check(what: &str, engine: &Engine, traces: &[Trace<'_>]) {
+async fn check(what: &str, engine: &dyn SqlService, traces: &[Trace<'_>]) {
     let expected = [
         (TREE, tree(traces)),
         (PATHS, paths_of_failures(traces)),
@@ -339,8 +339,14 @@ fn tables_of_random_traces_are_as_defined() {
             .count();
         edges_seen += edges(&traces).len();
         for (name, engine) in wait(local_engines(&world)) {
-            wait(check(&format!("SKEIN_TEST_SEED={own_seed} {name}\n{world}"), &engine, &traces));
+            wait(check(&format!("SKEIN_TEST_SEED={own_seed} {name}\n{world}"), &*engine, &traces));
         }
+        let cluster = wait(cluster_with_blocks(&world));
+        wait(check(
+            &format!("SKEIN_TEST_SEED={own_seed} cluster\n{world}"),
+            cluster.sql(),
+            &traces,
+        ));
     }
     assert!(
         on_path > WORLDS as usize && edges_seen > WORLDS as usize,
@@ -354,7 +360,7 @@ fn tables_of_recorded_traces_are_as_defined() {
         let spans = recorded(dataset);
         let traces = traces(spans.iter());
         let engine = wait(recorded_engine(dataset));
-        wait(check(dataset, &engine, &traces));
+        wait(check(dataset, &*engine, &traces));
         // The critical path covers the whole time of the root span.
         let total = |nanos: &dyn Fn(&Trace<'_>) -> u64| traces.iter().map(nanos).sum::<u64>();
         let of_roots = total(&|trace| {
@@ -365,7 +371,7 @@ fn tables_of_recorded_traces_are_as_defined() {
                 .map(|node| duration(node.span))
                 .sum()
         });
-        let on_paths = wait(rows(&engine, "SELECT sum(critical_path_nanos) FROM critical_path()"));
+        let on_paths = wait(rows(&*engine, "SELECT sum(critical_path_nanos) FROM critical_path()"));
         assert_eq!(on_paths, [[of_roots.to_string()]], "{dataset}");
     }
 }
@@ -460,7 +466,8 @@ fn a_critical_path_goes_through_the_children_that_end_last() {
     assert_eq!(nanos, BTreeMap::from([(1, 30), (2, 0), (3, 40), (4, 20), (5, 10), (6, 7), (7, 0)]));
     let world = World { spans: spans.into_iter().map(|span| (span, 1)).collect() };
     for (name, engine) in wait(local_engines(&world)) {
-        let found = wait(rows(&engine, "SELECT name, critical_path_nanos FROM critical_path('1')"));
+        let found =
+            wait(rows(&*engine, "SELECT name, critical_path_nanos FROM critical_path('1')"));
         assert_eq!(
             found,
             [

@@ -16,6 +16,7 @@
 //! | [`attribute_indexes`] | reads and updates the objects that have the names and values of small blocks |
 //! | [`turns`] | keeps two queries from fetching the same thing at the same time |
 //! | [`remote`] | live spans of other processes, and those that this process lists for others |
+//! | [`resolver`] | opens the sources that the plan of another process names |
 //! | [`watch`] | finds the traces that get new spans, for tails |
 //! | [`arrivals`] | the same if other processes have the live spans |
 
@@ -26,6 +27,7 @@ mod merged_portions;
 mod merged_traces;
 mod names;
 mod remote;
+mod resolver;
 mod sources;
 mod turns;
 mod watch;
@@ -43,8 +45,8 @@ use object_store::ObjectStore;
 use prometheus::Registry;
 
 pub use self::remote::{LocalListing, Survey};
-use self::sources::Core;
 pub use self::watch::{ChangedTraces, Watch};
+use self::{resolver::Resolver, sources::Core};
 use super::{
     SqlService,
     tail::{Tail, TailPass, TailRequest},
@@ -67,7 +69,7 @@ use crate::{
         progress::Progress,
     },
     source::{
-        live::LiveSpans,
+        live::{LiveSpans, RemoteLive},
         set::{SourceResolver, SourceSet, set_block_totals},
         stats::{ScanMetrics, stats_of_plan},
     },
@@ -197,9 +199,19 @@ impl Engine {
         &self.log
     }
 
-    /// Returns the resolver that opens sources by name, for plans that come from other processes.
+    /// Returns a resolver that opens blocks and the live spans of this process by name.
     pub fn resolver(&self) -> Arc<dyn SourceResolver> {
-        self.core.clone()
+        self.core.resolver()
+    }
+
+    /// Returns a resolver that also fetches the live spans of other workers from `remote`. `own` is
+    /// the name of this process if it is a worker.
+    pub fn cluster_resolver(
+        &self,
+        own: Option<Arc<str>>,
+        remote: Arc<dyn RemoteLive>,
+    ) -> Arc<dyn SourceResolver> {
+        Arc::new(Resolver { core: self.core.clone(), own, remote: Some(remote) })
     }
 
     /// Returns an empty reservation in the memory of queries.
@@ -277,7 +289,7 @@ impl Engine {
     ) -> Result<Arc<SourceSet>> {
         let opening = ScanMetrics::default();
         let sources = self.core.sources(tenant, window, columns, &opening).await?;
-        let set = SourceSet::opened(tenant.clone(), sources, self.core.clone());
+        let set = SourceSet::opened(tenant.clone(), sources, self.resolver());
         set.metrics.add(&opening.snapshot());
         Ok(Arc::new(set))
     }

@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use super::{
     MemorySource, SourceRef, SpanSource,
     memory::select_rows,
-    scattered::{HeldRows, WantedTraces, append, merge_traces, read_ranges},
+    scattered::{HeldRows, WantedTraces, append, read_ranges},
     stats::ScanMetrics,
 };
 use crate::{
@@ -152,26 +152,10 @@ struct Pieces {
     rows: Vec<(usize, usize)>,
 }
 
-/// Returns the traces `ids` of `sources` as one source. Errors: those of [`MergedSource::of`].
-pub async fn merged_source(
-    ids: &BTreeSet<u128>,
-    sources: &[SourceRef],
-    columns: &ColumnCache,
-    metrics: &ScanMetrics,
-    pool: &Pool,
-) -> Result<SourceRef> {
-    let (merged, left_out) =
-        MergedSource::of(ids, sources, READS_AT_ONCE, columns, metrics, pool).await?;
-    if left_out.is_empty() {
-        return Ok(Arc::new(merged));
-    }
-    Ok(merge_traces(ids, sources, metrics, pool).await?)
-}
-
 impl MergedSource {
     /// Merges the traces `ids` of `sources`. Returns the ids of the traces that are left out: they
     /// have several spans with the same id and start, and only their whole content tells which of
-    /// them are copies. For these use [`merge_traces`].
+    /// them are copies. For these use [`merge_traces`](super::scattered::merge_traces).
     ///
     /// Cost: reads the columns for the order of the spans, from `reads_at_once` sources at the same
     /// time. Errors: those of the sources, `Exhausted`.

@@ -13,6 +13,7 @@
 //! | `block`, `memory` | blocks and spans in memory as sources |
 //! | [`live`] | live spans of this and of other processes, as traits |
 //! | [`set`] | the sources of one query and their names in a plan |
+//! | [`packed_ids`] | long lists of trace ids in a plan |
 //! | [`scattered`] | finding and merging traces that lie in several sources |
 //! | [`merged`] | merged traces whose attributes are read when a query needs them |
 //! | [`portions`] | dividing scattered traces, so that they can be merged in parts |
@@ -27,6 +28,7 @@ pub mod changes;
 pub mod live;
 mod memory;
 pub mod merged;
+pub mod packed_ids;
 pub mod portions;
 pub mod read;
 pub(crate) mod runs;

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
-use super::{SourceRef, scattered::WantedTraces, stats::ScanMetrics};
+use super::{SourceRef, packed_ids, scattered::WantedTraces, stats::ScanMetrics};
 use crate::{
     block::native::index::RowGroup,
     error::Result,
@@ -41,14 +41,24 @@ pub enum SourceName {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         at: Option<LiveAt>,
     },
-    /// Scattered traces, merged from the sources before this one, which leave them out.
+    /// Scattered traces, merged from [other sources](SourceSet::merged_from). Merged sources stand
+    /// last in a set, and all sources before one leave its traces out.
     Merged {
-        /// The ids of the traces.
+        /// The ids of the traces, ascending.
+        #[serde(with = "packed_ids")]
         traces: Vec<TraceId>,
     },
 }
 
 impl SourceName {
+    /// Returns the id of a block, or None for other sources.
+    pub fn block(&self) -> Option<BlockId> {
+        match self {
+            Self::Block { id } => Some(*id),
+            _ => None,
+        }
+    }
+
     /// Returns the traces of a merged source, or None for other sources.
     pub fn merged_traces(&self) -> Option<&[TraceId]> {
         match self {
@@ -72,10 +82,10 @@ pub struct LiveAt {
 /// Opens sources by name.
 #[async_trait]
 pub trait SourceResolver: std::fmt::Debug + Send + Sync {
-    /// Opens `names` in order. If a live source without a version has become a block, that block is
-    /// opened. Errors: `NotFound`, `Data`, `Unavailable`. `Unavailable` also means that the listed
-    /// version of live spans is gone. Then a new plan may succeed.
-    async fn resolve(&self, tenant: &TenantId, names: &[SourceName]) -> Result<Vec<SourceRef>>;
+    /// Opens the sources that `set` names, in order. If a live source without a version has become a
+    /// block, that block is opened. Errors: `NotFound`, `Data`, `Unavailable`. `Unavailable` also
+    /// means that the listed version of live spans is gone. Then a new plan may succeed.
+    async fn resolve(&self, set: &SourceSet) -> Result<Vec<SourceRef>>;
 
     /// Returns results that this process caches for the sources it opens, such as partial series.
     /// The scan that stores the results knows their type. Returns None if nothing is cached.
@@ -91,11 +101,8 @@ pub struct SourceSet {
     names: Vec<SourceName>,
     /// The traces that this set leaves out, because another process reads them whole.
     left_out: Arc<[TraceId]>,
-    /// A second set over the same sources, which reads only the scattered traces. Only SQL has one,
-    /// because it reads these traces in a scan of their own.
-    merged_apart: Option<Arc<SourceSet>>,
-    /// If true, only merged sources are read, and all others leave out all their rows.
-    merged_only: bool,
+    /// The sources that the merged ones are made of. Empty if these are the other ones of `names`.
+    merged_from: Vec<SourceName>,
     resolver: Arc<dyn SourceResolver>,
     opened: OnceCell<Vec<SourceRef>>,
     /// The traces that blocks and live spans skip, because they are read elsewhere: `left_out` and
@@ -122,8 +129,7 @@ impl SourceSet {
             tenant,
             names,
             left_out: Arc::default(),
-            merged_apart: None,
-            merged_only: false,
+            merged_from: Vec::new(),
             resolver,
             opened: OnceCell::new(),
             skipped_traces: OnceLock::new(),
@@ -148,32 +154,24 @@ impl SourceSet {
         Self { left_out: traces, ..self }
     }
 
-    /// Adds `merged`, a second set over the same sources. It reads only the scattered traces.
-    pub fn with_merged(self, merged: Option<Self>) -> Self {
-        Self { merged_apart: merged.map(|merged| Arc::new(merged.merged_only(true))), ..self }
+    /// Makes the merged sources of `names` instead of the set's own blocks and live spans.
+    pub fn merging_from(self, names: Vec<SourceName>) -> Self {
+        Self { merged_from: names, ..self }
     }
 
-    /// Returns true if only merged sources are read.
-    pub fn is_merged_only(&self) -> bool {
-        self.merged_only
+    /// Returns a set that reads only the blocks and live spans `names`, without the merged traces.
+    pub fn part(&self, names: Vec<SourceName>) -> Self {
+        let merged = self.merged_names().iter().filter_map(SourceName::merged_traces).flatten();
+        let left_out = merged.chain(&*self.left_out).copied().collect();
+        Self::new(self.tenant.clone(), names, self.resolver.clone()).leaving_out(left_out)
     }
 
-    /// Returns the same set. If `merged_only` is true, only its merged sources are read.
-    pub fn merged_only(self, merged_only: bool) -> Self {
-        Self { merged_only, ..self }
-    }
-
-    /// Returns the second set that reads the scattered traces, if there is one.
-    pub fn merged_apart(&self) -> Option<&Arc<Self>> {
-        self.merged_apart.as_ref()
-    }
-
-    /// Returns a set that reads all traces at once, the scattered ones included. All its sources
-    /// are opened in this process. Errors: those of [`SourceResolver::resolve`].
-    pub async fn together(self: &Arc<Self>) -> Result<Arc<Self>> {
-        let Some(apart) = &self.merged_apart else { return Ok(self.clone()) };
-        let all = apart.names.iter().cloned().zip(apart.sources().await?.iter().cloned());
-        Ok(Arc::new(Self::opened(self.tenant.clone(), all.collect(), self.resolver.clone())))
+    /// Returns a set that reads the blocks and live spans `names`, and all merged traces.
+    pub fn part_with_merged(&self, mut names: Vec<SourceName>) -> Self {
+        names.extend_from_slice(self.merged_names());
+        Self::new(self.tenant.clone(), names, self.resolver.clone())
+            .leaving_out(self.left_out.clone())
+            .merging_from(self.merged_from().to_vec())
     }
 
     /// Returns the traces that are left out because another process reads them whole.
@@ -196,23 +194,40 @@ impl SourceSet {
         &self.names
     }
 
+    /// Returns the names of the blocks and live spans.
+    pub fn plain_names(&self) -> &[SourceName] {
+        &self.names[..self.names.partition_point(|name| name.merged_traces().is_none())]
+    }
+
+    /// Returns the names of the merged sources.
+    pub fn merged_names(&self) -> &[SourceName] {
+        &self.names[self.plain_names().len()..]
+    }
+
+    /// Returns the blocks and live spans that the merged sources are made of, newest block first.
+    pub fn merged_from(&self) -> &[SourceName] {
+        if self.merged_from.is_empty() { self.plain_names() } else { &self.merged_from }
+    }
+
+    /// Returns the id and the bytes of each block. Until the set is open, each counts as one byte.
+    pub fn block_sizes(&self) -> Vec<(BlockId, u64)> {
+        let bytes = |at: usize| self.opened.get().map_or(1, |sources| sources[at].data_bytes());
+        let names = self.names.iter().enumerate();
+        names.filter_map(|(at, name)| Some((name.block()?, bytes(at)))).collect()
+    }
+
     /// Returns the sources, in order. Opens them if necessary. Errors: those of
     /// [`SourceResolver::resolve`].
     pub async fn sources(&self) -> Result<&[SourceRef]> {
-        Ok(self.opened.get_or_try_init(|| self.resolver.resolve(&self.tenant, &self.names)).await?)
+        Ok(self.opened.get_or_try_init(|| self.resolver.resolve(self)).await?)
     }
 
     /// Returns the rows that source number `at` leaves out, ascending, because a later merged
-    /// source or another process reads their traces whole. If only merged sources are read, every
-    /// other source leaves out all rows. `source` is the opened source. Computed once per query.
+    /// source or another process reads their traces whole. `source` is the opened source. Computed
+    /// once per query.
     pub fn excluded_rows(&self, at: usize, source: &SourceRef) -> &[Range<usize>] {
         self.skipped_rows[at].get_or_init(|| {
-            let is_merged = self.names[at].merged_traces().is_some();
-            if self.merged_only && !is_merged {
-                let rows: usize = source.row_groups().iter().map(|group| group.rows as usize).sum();
-                return std::iter::once(0..rows).collect();
-            }
-            if is_merged {
+            if self.names[at].merged_traces().is_some() {
                 // `left_out` is only about blocks and live spans, so do not look for it in a merged
                 // source.
                 return traces_of(&self.names[self.first_overlapping(at)..], &[]).rows_in(source);
@@ -239,7 +254,7 @@ impl SourceSet {
     /// is not a block, or if the set is not open.
     fn rows_known_from_merging(&self, source: &SourceRef) -> Option<Vec<Range<usize>>> {
         let (block, mut rows) = (source.block()?.meta().id, Vec::new());
-        let mut next = self.names.partition_point(|name| name.merged_traces().is_none());
+        let mut next = self.plain_names().len();
         let merged = self.opened.get()?.get(next..)?;
         for taken in merged.iter().map_while(|merged| merged.rows_taken_from(block)) {
             rows.extend_from_slice(taken);

@@ -246,14 +246,9 @@ impl SqlMetrics {
         pool: &Pool,
     ) -> Result<RecordBatch> {
         let watch = Stopwatch::start();
-        let FoundSeries { mut series, stats, .. } = metrics_over(
-            self.sources.together().await?,
-            &self.request,
-            None,
-            self.partitions,
-            &context,
-        )
-        .await?;
+        let FoundSeries { mut series, stats, .. } =
+            metrics_over(self.sources.clone(), &self.request, None, self.partitions, &context)
+                .await?;
         metrics.add(&stats);
         for column in &self.columns {
             if let MetricsColumn::Label(key) = column {

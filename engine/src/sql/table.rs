@@ -9,7 +9,7 @@ use datafusion::{
     catalog::{Session, TableProvider},
     common::Result,
     logical_expr::{Expr, TableProviderFilterPushDown, TableType},
-    physical_plan::{ExecutionPlan, union::UnionExec},
+    physical_plan::ExecutionPlan,
 };
 
 use super::{
@@ -117,14 +117,7 @@ impl TableProvider for SqlTable {
         let scan =
             SqlScan { sources, level, columns, rows, pipeline, window: self.window, bounds, limit };
         let partitions = state.config().target_partitions();
-        let merged = self.sources.merged_apart().cloned();
-        let scan = SourceScanExec::new(scan, partitions);
-        // There may be a second source set, which reads only the traces that are scattered over
-        // several sources. The scan above then skips these traces, and a second scan reads them.
-        match merged.map(|merged| scan.over(merged)) {
-            Some(merged) => UnionExec::try_new(vec![Arc::new(scan), Arc::new(merged)]),
-            None => Ok(Arc::new(scan)),
-        }
+        Ok(Arc::new(SourceScanExec::new(scan, partitions)))
     }
 
     fn supports_filters_pushdown(

@@ -31,7 +31,10 @@ use skein_engine::{
     },
     query::MetricsRequest,
     series::{cells::CellKind, detail::Detail},
-    source::set::{SourceName, SourceResolver, SourceSet},
+    source::{
+        packed_ids,
+        set::{SourceName, SourceResolver, SourceSet},
+    },
     spans::TraceId,
     sql::{
         columns::SqlColumn,
@@ -47,9 +50,10 @@ use skein_engine::{
     },
 };
 
-/// A plan node without its inputs.
+/// A plan node without its inputs. Unknown fields are refused: a worker that ignored a field of a
+/// later version could give a wrong answer.
 #[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 enum Node {
     SpansetScan {
         sources: Sources,
@@ -149,13 +153,14 @@ impl From<&SpansetPipeline> for Planned {
 
 /// A set of sources, by name.
 #[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Sources {
     tenant: String,
     names: Vec<SourceName>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty", with = "packed_ids")]
     left_out: Vec<TraceId>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    merged_only: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    merged_from: Vec<SourceName>,
 }
 
 impl From<&SourceSet> for Sources {
@@ -164,7 +169,11 @@ impl From<&SourceSet> for Sources {
             tenant: set.tenant().to_string(),
             names: set.names().to_vec(),
             left_out: set.left_out().to_vec(),
-            merged_only: set.is_merged_only(),
+            merged_from: if set.merged_names().is_empty() {
+                Vec::new()
+            } else {
+                set.merged_from().to_vec()
+            },
         }
     }
 }
@@ -187,7 +196,7 @@ impl PlanCodec {
     fn sources(&self, sources: Sources) -> Result<Arc<SourceSet>> {
         let set =
             SourceSet::new(TenantId::parse(&sources.tenant)?, sources.names, self.resolver.clone());
-        Ok(Arc::new(set.leaving_out(sources.left_out.into()).merged_only(sources.merged_only)))
+        Ok(Arc::new(set.leaving_out(sources.left_out.into()).merging_from(sources.merged_from)))
     }
 }
 
@@ -286,6 +295,12 @@ fn json_error(error: serde_json::Error) -> DataFusionError {
     internal_datafusion_err!("a plan node: {error}")
 }
 
+fn unreadable(error: serde_json::Error) -> DataFusionError {
+    internal_datafusion_err!(
+        "a plan node: {error}; check that all processes of the cluster run the same version"
+    )
+}
+
 fn only_input(inputs: &[Arc<dyn ExecutionPlan>]) -> Result<Arc<dyn ExecutionPlan>> {
     match inputs {
         [input] => Ok(input.clone()),
@@ -303,7 +318,7 @@ impl PhysicalExtensionCodec for PlanCodec {
         _ctx: &TaskContext,
         _converter: &dyn PhysicalProtoConverterExtension,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(match serde_json::from_slice(buf).map_err(json_error)? {
+        Ok(match serde_json::from_slice(buf).map_err(unreadable)? {
             Node::SpansetScan {
                 sources,
                 query,

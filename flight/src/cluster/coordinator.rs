@@ -34,8 +34,8 @@ use datafusion::{
     physical_plan::{ExecutionPlan, SendableRecordBatchStream, execute_stream, union::UnionExec},
 };
 use datafusion_distributed::{
-    DistributedExt, DistributedLeafExec, NetworkCoalesceExec, SessionStateBuilderExt,
-    WorkerResolver,
+    DistributedExt, DistributedLeafExec, NetworkCoalesceExec, RouteTasksEvent,
+    ScaleUpLeafNodeEvent, SessionStateBuilderExt, WorkerResolver,
 };
 use futures::TryStreamExt;
 use skein_engine::{
@@ -67,7 +67,8 @@ use skein_engine::{
         tail::{LiveElsewhere, Tail, TailPass, TailRequest},
     },
     source::{
-        set::{SourceName, SourceSet},
+        SourceRef,
+        set::{SourceName, SourceResolver, SourceSet},
         shares::{Share, deal},
     },
     sql::{
@@ -86,7 +87,6 @@ use crate::{
         explain::explained,
         live_client::{LiveClient, pause},
         peers::{Peers, Workers, worker_names, worker_url},
-        resolver::PeerResolver,
         spread,
     },
     metrics::CoordinatorMetrics,
@@ -113,7 +113,7 @@ pub struct Coordinator {
     workers: Arc<dyn Workers>,
     peers: Peers,
     remote: Arc<LiveClient>,
-    resolver: Arc<PeerResolver>,
+    resolver: Arc<dyn SourceResolver>,
     session: SessionState,
     distribution: Distribution,
     metrics: CoordinatorMetrics,
@@ -131,7 +131,7 @@ impl Coordinator {
         let peers = peers.watching(workers.clone());
         let remote =
             Arc::new(LiveClient::new(workers.clone(), peers.clone(), engine.pool().clone()));
-        let resolver = Arc::new(PeerResolver::new(&engine, None, remote.clone()));
+        let resolver = engine.cluster_resolver(None, remote.clone());
         let distribution = distribution(workers.clone(), peers.clone(), resolver.clone());
         let session = SessionStateBuilder::new()
             .with_default_features()
@@ -311,31 +311,29 @@ impl Coordinator {
         Ok(self.session.query_planner().create_physical_plan(&nothing, &session).await?)
     }
 
-    /// Returns all sources in one set, without the scattered traces. The names of live spans
-    /// contain their worker. SQL needs one set instead of one share per worker, because
-    /// datafusion-distributed divides its scans. Errors: those of [`survey`](Self::survey).
-    pub async fn scan_sources(
-        &self,
-        tenant: &TenantId,
-        window: Option<Window>,
-    ) -> Result<(SourceSet, Survey)> {
-        let (survey, shares) = self.survey(tenant, window).await?;
-        let names = shares.into_iter().flat_map(|share| share.names).collect();
-        Ok((self.sources(tenant, names).leaving_out(survey.scattered.clone()), survey))
+    /// Opens all sources in one set, as a single process would. SQL needs one set instead of one
+    /// share per worker, because datafusion-distributed divides its scans. Cost: that of
+    /// [`survey`](Self::survey), and fetching all live spans, whose columns a statement must know.
+    /// Errors: those of `survey`.
+    pub async fn scan_sources(&self, tenant: &TenantId) -> Result<SourceSet> {
+        let Survey { live, blocks, merged, .. } =
+            self.engine.survey(tenant, None, &*self.remote).await?;
+        let names =
+            live.into_iter().map(|own| SourceName::Live { id: own.block, at: Some(own.at) });
+        let live = self.sources(tenant, names.collect());
+        let fetched = live.sources().await?;
+        let live = live.names().iter().cloned().zip(fetched.iter().cloned());
+        let blocks = blocks
+            .into_iter()
+            .map(|block| (SourceName::Block { id: block.meta().id }, block as SourceRef));
+        let all = live.chain(blocks).chain(merged).collect();
+        Ok(SourceSet::opened(tenant.clone(), all, self.resolver.clone()))
     }
 
     /// Makes one attempt to plan a statement.
     async fn prepare_once(&self, tenant: &TenantId, text: &str) -> Result<SqlStatement> {
-        let (sources, survey) = self.scan_sources(tenant, None).await?;
-        let merged = if survey.merged.is_empty() {
-            None
-        } else {
-            let own = sources.names().iter().cloned().zip(sources.sources().await?.iter().cloned());
-            let all = own.chain(survey.merged).collect();
-            Some(SourceSet::opened(tenant.clone(), all, self.resolver.clone()))
-        };
+        let sources = Arc::new(self.scan_sources(tenant).await?);
         let (runtime, partitions) = (self.engine.runtime(), self.engine.partitions());
-        let sources = Arc::new(sources.with_merged(merged));
         let parts = SessionParts {
             sources,
             runtime,
@@ -521,7 +519,7 @@ impl QueryService for Coordinator {
 }
 
 /// Runs SQL statements. datafusion-distributed decides which scans are divided, and [`spread`]
-/// divides them. The traces that are scattered over several sources are read in this process.
+/// divides them. The traces that are scattered over several sources are read by one task.
 #[async_trait]
 impl SqlService for Coordinator {
     async fn prepare(&self, tenant: &TenantId, text: &str) -> Result<SqlStatement> {
@@ -546,16 +544,21 @@ impl SqlService for Coordinator {
 fn distribution(
     workers: Arc<dyn Workers>,
     peers: Peers,
-    resolver: Arc<PeerResolver>,
+    resolver: Arc<dyn SourceResolver>,
 ) -> Distribution {
     Distribution(Arc::new(move |session| {
+        let (dividing, routing) = (workers.clone(), workers.clone());
         session
             .with_distributed_worker_resolver(Urls(workers.clone(), peers.clone()))
             .with_distributed_channel_resolver(peers.clone())
             .with_distributed_user_codec(PlanCodec::new(resolver.clone()))
             .with_distributed_desired_task_count_handler(spread::desired_task_count)
-            .with_distributed_scale_up_leaf_node_handler(spread::scale_up_leaf)
-            .with_distributed_route_tasks_handler(spread::route_tasks)
+            .with_distributed_scale_up_leaf_node_handler(move |event: ScaleUpLeafNodeEvent<'_>| {
+                spread::scale_up_leaf(event, &*dividing)
+            })
+            .with_distributed_route_tasks_handler(move |event: RouteTasksEvent<'_>| {
+                spread::route_tasks(event, &*routing)
+            })
             .with_distributed_planner()
     }))
 }

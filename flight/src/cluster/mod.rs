@@ -15,9 +15,9 @@
 //! | [`coordinator`] | plans and runs queries over blocks and the live spans of all workers |
 //! | [`compaction`] | hands out merges to workers of other processes |
 //! | [`worker`] | runs shares of queries and answers questions about its live spans |
-//! | [`spread`] | sends tasks to the workers that have their live spans, and divides scans of SQL |
+//! | [`spread`] | divides scans of SQL into tasks, and sends tasks to workers |
+//! | `placement` | chooses the worker and the sources of each task of such a scan |
 //! | [`codec`] | encodes the engine's plan nodes |
-//! | [`resolver`] | opens sources by name, also those of other workers |
 //! | [`ticket`] | the messages for questions about live spans |
 //! | [`live_service`], [`live_client`] | answer and ask these questions |
 //! | [`push`] | sends spans to the ingesters that own their traces |
@@ -34,8 +34,8 @@ pub mod live_client;
 pub mod live_service;
 pub mod peer_errors;
 pub mod peers;
+mod placement;
 pub mod push;
-pub mod resolver;
 pub mod spread;
 pub mod threads;
 pub mod ticket;

@@ -1,40 +1,28 @@
-//! Decides which task of a stage reads which sources, and on which worker it runs. These functions
-//! are handlers for datafusion-distributed.
+//! Handlers for datafusion-distributed: they divide scans into tasks and send the tasks to workers.
 //!
 //! The coordinator itself divides searches and metrics queries, with one [`ShareExec`] per worker.
-//! Other plans are divided here, after datafusion-distributed has chosen the number of tasks: scans
-//! of spansets below other nodes, and scans of SQL statements. In both cases, scans of live spans
-//! run on the worker that has them. If a scan runs elsewhere, it fetches its spans (see
-//! [`resolver`](crate::cluster::resolver)), so the result is always the same.
+//! Scans of SQL statements, and scans of spansets below other nodes, are divided here after
+//! datafusion-distributed has chosen the number of tasks. Any worker can open any source, so the
+//! choice of a worker changes only the speed and never the result.
 
 use std::sync::Arc;
 
-use datafusion::{
-    common::{
-        Result,
-        tree_node::{TreeNode, TreeNodeRecursion},
-    },
-    execution::TaskContext,
-    physical_plan::ExecutionPlan,
-    prelude::SessionConfig,
-};
+use datafusion::{common::Result, physical_plan::ExecutionPlan, prelude::SessionConfig};
 use datafusion_distributed::{
     DesiredTaskCountEvent, DesiredTaskCountEventResponse, DistributedLeafExec, RouteTasksEvent,
     RouteTasksEventResponse, ScaleUpLeafNodeEvent, ScaleUpLeafNodeEventResponse,
     get_distributed_worker_resolver,
 };
 use skein_engine::{
-    plan::{
-        scan::SourceScanExec,
-        share::{ShareExec, sources_of},
-        spanset_scan::SpansetWork,
-    },
+    plan::{scan::SourceScanExec, share::ShareExec, spanset_scan::SpansetWork},
     source::set::{SourceName, SourceSet},
-    sql::scan::SqlScan,
+    sql::{metrics_scan::SqlMetricsExec, scan::SqlScan},
 };
-use url::Url;
 
-use crate::cluster::peers::{worker_name, worker_url};
+use crate::cluster::{
+    peers::{Workers, worker_name, worker_names, worker_url},
+    placement::Placement,
+};
 
 /// Requests one task per worker for a scan. A scan of sources that only this process has gets a
 /// single task.
@@ -46,26 +34,73 @@ pub fn desired_task_count(
         return Some(Ok(DesiredTaskCountEventResponse::maximum(1)));
     }
     Some(
-        workers(event.session_config)
+        reachable(event.session_config)
             .map(|workers| DesiredTaskCountEventResponse::desired(workers.len().max(1))),
     )
 }
 
-/// Divides a scan: live spans go to their worker, and blocks go to the tasks with the fewest
-/// sources.
-pub fn scale_up_leaf(event: ScaleUpLeafNodeEvent) -> Option<Result<ScaleUpLeafNodeEventResponse>> {
+/// Divides a scan into one part per task.
+pub fn scale_up_leaf(
+    event: ScaleUpLeafNodeEvent,
+    workers: &dyn Workers,
+) -> Option<Result<ScaleUpLeafNodeEventResponse>> {
     let scan = scan_of(event.plan)?;
     let sources = scan.sources();
     (event.task_count > 1 && is_divisible(sources)).then(|| {
-        let parts = divide(sources, &workers(event.session_config)?, event.task_count);
-        let variants = parts.into_iter().map(|names| {
-            let part = SourceSet::new(sources.tenant().clone(), names, sources.resolver().clone());
-            let part = Arc::new(part.leaving_out(sources.left_out().clone()));
-            Arc::new(scan.over(part)) as Arc<dyn ExecutionPlan>
-        });
-        let leaf = DistributedLeafExec::try_new(event.plan.clone(), variants)?;
+        let parts =
+            placement(sources, event.session_config, workers)?.divide(sources, event.task_count)?;
+        let variant = |part| Arc::new(scan.over(Arc::new(part))) as Arc<dyn ExecutionPlan>;
+        let leaf =
+            DistributedLeafExec::try_new(event.plan.clone(), parts.into_iter().map(variant))?;
         Ok(ScaleUpLeafNodeEventResponse::new(Arc::new(leaf)))
     })
+}
+
+/// Chooses the workers of a stage that reads spans. Returns None for other stages, which other
+/// handlers route.
+pub fn route_tasks(
+    event: RouteTasksEvent,
+    workers: &dyn Workers,
+) -> Option<Result<RouteTasksEventResponse>> {
+    let (leaves, tasks) = (leaves_of(event.plan), event.task_count);
+    let parts = leaves.iter().flat_map(|parts| parts.iter());
+    let shares: Vec<_> = parts.filter_map(|part| part.downcast_ref::<ShareExec>()).collect();
+    if shares.len() == tasks {
+        return Some(route_to(shares.into_iter().map(ShareExec::worker)));
+    }
+    let reading =
+        || leaves.iter().filter_map(|parts| Some((read_by(parts.first()?)?, parts.len())));
+    let (sources, _) = reading().next()?;
+    Some(placement(sources, event.task_ctx.session_config(), workers).and_then(|placement| {
+        // The children of a union share the tasks of their stage. Then any task may read blocks.
+        if reading().all(|(_, parts)| parts == tasks) {
+            route_to(placement.of_divided(tasks))
+        } else {
+            route_to(placement.on_readers(tasks))
+        }
+    }))
+}
+
+fn route_to<'a>(
+    workers: impl IntoIterator<Item = &'a Arc<str>>,
+) -> Result<RouteTasksEventResponse> {
+    let urls = workers.into_iter().map(|worker| Ok(worker_url(worker)?));
+    Ok(RouteTasksEventResponse::new(urls.collect::<Result<Vec<_>>>()?))
+}
+
+/// Returns the parts of each leaf of a stage. A leaf that is not divided is its own only part.
+fn leaves_of(plan: &Arc<dyn ExecutionPlan>) -> Vec<&[Arc<dyn ExecutionPlan>]> {
+    match (plan.downcast_ref::<DistributedLeafExec>(), plan.children()) {
+        (Some(leaf), _) => vec![leaf.variants()],
+        (None, children) if children.is_empty() => vec![std::slice::from_ref(plan)],
+        (None, children) => children.into_iter().flat_map(leaves_of).collect(),
+    }
+}
+
+/// Returns the sources of a leaf, or None if it reads no spans.
+fn read_by(leaf: &Arc<dyn ExecutionPlan>) -> Option<&Arc<SourceSet>> {
+    let of_metrics = || Some(&leaf.downcast_ref::<SqlMetricsExec>()?.asked().sources);
+    SourceScanExec::leaf(leaf).map(SourceScanExec::sources).or_else(of_metrics)
 }
 
 /// Returns the node as a scan, if it is one that can be divided here.
@@ -74,107 +109,24 @@ fn scan_of(plan: &Arc<dyn ExecutionPlan>) -> Option<&SourceScanExec> {
     (scan.work::<SpansetWork>().is_some() || scan.work::<SqlScan>().is_some()).then_some(scan)
 }
 
-/// Sends the tasks of a stage with a divided scan to the workers that have its live spans. Returns
-/// None for other stages, which other handlers route.
-pub fn route_tasks(event: RouteTasksEvent) -> Option<Result<RouteTasksEventResponse>> {
-    route(event.plan, &event.task_ctx, event.task_count).transpose()
-}
-
-/// Returns true if other processes can open all sources: blocks, and live spans with a known
-/// worker.
+/// Returns true if other processes can open all sources. Live spans need a known worker for this.
 fn is_divisible(sources: &SourceSet) -> bool {
-    sources
-        .names()
-        .iter()
-        .all(|name| matches!(name, SourceName::Block { .. } | SourceName::Live { at: Some(_), .. }))
+    !sources.names().iter().any(|name| matches!(name, SourceName::Live { at: None, .. }))
 }
 
-/// Returns all workers, sorted, each once.
-fn workers(config: &SessionConfig) -> Result<Vec<Arc<str>>> {
+fn placement(
+    sources: &SourceSet,
+    config: &SessionConfig,
+    workers: &dyn Workers,
+) -> Result<Placement> {
+    Ok(Placement::new(sources.tenant(), reachable(config)?, &worker_names(workers)?)?)
+}
+
+/// Returns all workers that may get tasks, sorted, each once.
+fn reachable(config: &SessionConfig) -> Result<Vec<Arc<str>>> {
     let mut workers: Vec<Arc<str>> =
         get_distributed_worker_resolver(config)?.get_urls()?.iter().map(worker_name).collect();
     workers.sort();
     workers.dedup();
     Ok(workers)
-}
-
-/// Returns the source names for each of `tasks` tasks. If there is a task per worker, task number i
-/// belongs to the i-th worker; this is the same for all scans of a stage. With fewer tasks, workers
-/// with live spans come first.
-fn divide(sources: &SourceSet, workers: &[Arc<str>], tasks: usize) -> Vec<Vec<SourceName>> {
-    let has_live =
-        |worker: &Arc<str>| sources.names().iter().any(|name| live_worker(name) == Some(worker));
-    let mut order: Vec<&Arc<str>> = workers.iter().collect();
-    if tasks < workers.len() {
-        order.sort_by_key(|worker| !has_live(worker));
-    }
-    let mut parts = vec![Vec::new(); tasks];
-    let (live, blocks): (Vec<&SourceName>, Vec<&SourceName>) =
-        sources.names().iter().partition(|name| live_worker(name).is_some());
-    for name in live {
-        let at = order.iter().position(|worker| Some(*worker) == live_worker(name)).unwrap_or(0);
-        parts[at.min(tasks - 1)].push(name.clone());
-    }
-    for name in blocks {
-        if let Some(smallest) = parts.iter_mut().min_by_key(|part| part.len()) {
-            smallest.push(name.clone());
-        }
-    }
-    parts
-}
-
-fn live_worker(name: &SourceName) -> Option<&Arc<str>> {
-    match name {
-        SourceName::Live { at: Some(at), .. } => Some(&at.worker),
-        _ => None,
-    }
-}
-
-/// Returns the worker of each task of `stage`. Returns None if the stage has no scan of the engine
-/// that was divided into one part per task.
-fn route(
-    stage: &Arc<dyn ExecutionPlan>,
-    context: &TaskContext,
-    tasks: usize,
-) -> Result<Option<RouteTasksEventResponse>> {
-    let mut wanted: Option<Vec<Option<Arc<str>>>> = None;
-    stage.apply(|node| {
-        if let Some(leaf) =
-            node.downcast_ref::<DistributedLeafExec>().filter(|leaf| leaf.variants().len() == tasks)
-        {
-            let homes: Vec<Option<Arc<str>>> = leaf.variants().iter().map(worker_of).collect();
-            let ours = leaf.variants().iter().all(|variant| sources_of(variant).is_some());
-            if ours {
-                match &mut wanted {
-                    None => wanted = Some(homes),
-                    Some(wanted) => wanted
-                        .iter_mut()
-                        .zip(homes)
-                        .for_each(|(wanted, home)| *wanted = wanted.take().or(home)),
-                }
-            }
-        }
-        Ok(TreeNodeRecursion::Continue)
-    })?;
-    let Some(wanted) = wanted else { return Ok(None) };
-    let workers = workers(context.session_config())?;
-    let free: Vec<&Arc<str>> = workers
-        .iter()
-        .filter(|worker| !wanted.iter().flatten().any(|taken| taken == *worker))
-        .collect();
-    let mut next = free.iter().copied().chain(workers.iter().cycle().take(tasks));
-    let urls = wanted.into_iter().map(|home| match home.or_else(|| next.next().cloned()) {
-        Some(worker) => Ok(worker_url(&worker)?),
-        None => Err(skein_engine::error::Error::unavailable("there are no workers").into()),
-    });
-    Ok(Some(RouteTasksEventResponse::new(urls.collect::<Result<Vec<Url>>>()?)))
-}
-
-/// Returns the worker that must run `variant`, which is one part of a divided scan. Returns None if
-/// any worker can run it.
-fn worker_of(variant: &Arc<dyn ExecutionPlan>) -> Option<Arc<str>> {
-    match variant.downcast_ref::<ShareExec>() {
-        Some(share) => Some(share.worker().clone()),
-        None => sources_of(variant)?.names().iter().find_map(live_worker).cloned(),
-    }
 }

@@ -23,7 +23,6 @@ use crate::{
         peer_errors::keep_kinds,
         peers::{Peers, Workers, worker_name, worker_url},
         push::LogHolder,
-        resolver::PeerResolver,
         threads::{OnQueryThreads, QueryThreads},
     },
     metrics::WorkerMetrics,
@@ -49,8 +48,7 @@ impl WorkerNode {
         metrics: WorkerMetrics,
     ) -> Result<Self> {
         let remote = Arc::new(LiveClient::new(workers, peers.clone(), engine.pool().clone()));
-        let resolver =
-            Arc::new(PeerResolver::new(&engine, Some(worker_name(&worker_url(url)?)), remote));
+        let resolver = engine.cluster_resolver(Some(worker_name(&worker_url(url)?)), remote);
         let codec = Arc::new(PlanCodec::new(resolver));
         let runtime = engine.runtime();
         let pool = runtime.memory_pool.clone();

@@ -19,7 +19,7 @@ struct Nothing;
 
 #[async_trait]
 impl SourceResolver for Nothing {
-    async fn resolve(&self, _: &TenantId, _: &[SourceName]) -> Result<Vec<SourceRef>> {
+    async fn resolve(&self, _: &SourceSet) -> Result<Vec<SourceRef>> {
         Ok(Vec::new())
     }
 }

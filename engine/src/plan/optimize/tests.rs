@@ -30,7 +30,7 @@ struct Nothing;
 
 #[async_trait]
 impl SourceResolver for Nothing {
-    async fn resolve(&self, _: &TenantId, _: &[SourceName]) -> EngineResult<Vec<SourceRef>> {
+    async fn resolve(&self, _: &SourceSet) -> EngineResult<Vec<SourceRef>> {
         Ok(Vec::new())
     }
 }

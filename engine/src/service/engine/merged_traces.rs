@@ -354,21 +354,33 @@ impl Core {
     async fn merge(
         self: &Arc<Self>,
         ids: &BTreeSet<u128>,
-        mut sources: Vec<SourceRef>,
+        sources: Vec<SourceRef>,
         blocks: &[Arc<OpenBlock>],
         metrics: &ScanMetrics,
     ) -> Result<Option<(MergedEntry, (SourceName, SourceRef))>> {
         if ids.is_empty() {
             return Ok(None);
         }
-        sources.extend(self.parts_of(ids, blocks, metrics).await?);
-        // These sources are in memory, so merging them reads nothing more from the store. Do not
-        // count it.
-        let source = merge_traces(ids, &sources, &ScanMetrics::default(), &self.pool).await?;
+        let source = self.merge_whole(ids, sources, blocks, metrics).await?;
         let spans = KeptSpans::Whole(Arc::new(source.for_cache()));
         let kept = MergedEntry { traces: to_trace_ids(ids), spans };
         let name = kept.name();
         Ok(Some((kept, (name, source))))
+    }
+
+    /// Merges the traces `ids` from the live `sources` and from `blocks`, with all their columns.
+    /// Errors: those of the store, `Exhausted`.
+    pub(super) async fn merge_whole(
+        self: &Arc<Self>,
+        ids: &BTreeSet<u128>,
+        mut sources: Vec<SourceRef>,
+        blocks: &[Arc<OpenBlock>],
+        metrics: &ScanMetrics,
+    ) -> Result<Arc<MemorySource>> {
+        sources.extend(self.parts_of(ids, blocks, metrics).await?);
+        // These sources are in memory, so merging them reads nothing more from the store. Do not
+        // count it.
+        merge_traces(ids, &sources, &ScanMetrics::default(), &self.pool).await
     }
 
     /// Returns the spans of the traces `ids` in `blocks`. All blocks are read at the same time.

@@ -10,7 +10,6 @@ use std::{
     sync::Arc,
 };
 
-use async_trait::async_trait;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use moka::{policy::EvictionPolicy, sync::Cache};
 use object_store::{ObjectStore, ObjectStoreExt};
@@ -34,8 +33,7 @@ use crate::{
     source::{
         MemorySource, SourceRef,
         live::{LiveGeneration, LiveSpans, outdated},
-        merged::merged_source,
-        set::{LiveAt, SourceName, SourceResolver},
+        set::SourceName,
         stats::ScanMetrics,
     },
     spans::{BlockId, TraceId, schema::ColumnSet, set::SpanSet},
@@ -249,6 +247,20 @@ impl Core {
         metas: &[Arc<BlockMeta>],
         columns: ColumnSet,
     ) -> Result<Vec<Arc<OpenBlock>>> {
+        let mut blocks = self.open_each(metas, columns).await?;
+        // Drop the blocks that cannot be read. Otherwise the caches of scattered traces would
+        // remember that such a block has no spans, even after it was restored.
+        blocks.retain(|block| block.is_readable());
+        Ok(blocks)
+    }
+
+    /// Works like [`open_all`](Self::open_all), but returns a block for each of `metas`. One that
+    /// cannot be read has no spans.
+    pub(super) async fn open_each(
+        &self,
+        metas: &[Arc<BlockMeta>],
+        columns: ColumnSet,
+    ) -> Result<Vec<Arc<OpenBlock>>> {
         // A block without a head takes two connections.
         let double = metas.iter().filter(|meta| meta.head.is_none()).count();
         let at_once = CONNECTIONS_MAX - double.min(CONNECTIONS_MAX / 2);
@@ -257,11 +269,7 @@ impl Core {
             self.opened(meta).filter(|block| meta.tempo.is_none() && !block.lacks(columns))
         };
         let open = |meta| self.open_for(meta, columns);
-        let mut blocks = known_or_else(metas, ready, open, at_once).await?;
-        // Drop the blocks that cannot be read. Otherwise the caches of scattered traces would
-        // remember that such a block has no spans, even after it was restored.
-        blocks.retain(|block| block.is_readable());
-        Ok(blocks)
+        known_or_else(metas, ready, open, at_once).await
     }
 
     /// Returns the blocks that may contain a trace. For an open block the index answers, for others
@@ -479,7 +487,7 @@ async fn all_in_order<T>(
 /// Returns a result for each of `items`, in their order. If `known` has none, runs `find`, for
 /// `at_once` items at the same time. Most results are known, and a task for each would cost more than
 /// the look-up. Errors: the first that occurs.
-async fn known_or_else<'a, I, T, F: Future<Output = Result<T>>>(
+pub(super) async fn known_or_else<'a, I, T, F: Future<Output = Result<T>>>(
     items: &'a [I],
     known: impl Fn(&I) -> Option<T>,
     find: impl Fn(&'a I) -> F,
@@ -517,45 +525,4 @@ pub(super) fn live_traces(
     let memory = Reservation::new("the live spans of a trace", pool);
     memory.grow(set.len() * SPAN_BYTES)?;
     Ok(Some(Arc::new(MemorySource::new(set).holding(memory))))
-}
-
-#[async_trait]
-impl SourceResolver for Core {
-    async fn resolve(&self, tenant: &TenantId, names: &[SourceName]) -> Result<Vec<SourceRef>> {
-        let live = self.live.live(tenant);
-        let blocks = self.catalog.snapshot(tenant);
-        let mut sources: Vec<SourceRef> = Vec::with_capacity(names.len());
-        // The sources that are not merged. Merged sources are built from them.
-        let mut plain: Vec<SourceRef> = Vec::with_capacity(names.len());
-        for name in names {
-            let source: SourceRef = match name {
-                SourceName::Live { id, at: Some(LiveAt { version, .. }) } => {
-                    self.listed(tenant, &live, *id, *version)?
-                }
-                SourceName::Block { id } | SourceName::Live { id, at: None } => {
-                    let generation = live.iter().find(|generation| generation.block == *id);
-                    match (generation, blocks.blocklist.known().find(|meta| meta.id == *id)) {
-                        (Some(generation), _) if matches!(name, SourceName::Live { .. }) => {
-                            self.order(tenant, generation)
-                        }
-                        (_, Some(meta)) => self.open(meta).await?,
-                        _ => self.open(&self.meta_in_store(tenant, *id).await?).await?,
-                    }
-                }
-                SourceName::Merged { traces } => {
-                    let ids = traces.iter().map(|id| u128::from_be_bytes(id.0)).collect();
-                    let (columns, metrics) = (&self.merged_traces.columns, ScanMetrics::default());
-                    sources.push(merged_source(&ids, &plain, columns, &metrics, &self.pool).await?);
-                    continue;
-                }
-            };
-            plain.push(source.clone());
-            sources.push(source);
-        }
-        Ok(sources)
-    }
-
-    fn result_cache(&self) -> Option<&(dyn std::any::Any + Send + Sync)> {
-        Some(&self.partials)
-    }
 }

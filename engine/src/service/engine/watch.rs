@@ -242,7 +242,7 @@ impl Core {
         let metrics = ScanMetrics::default();
         let merged = self.merged_of(portion, &live, blocks, &metrics).await?;
         let sources = live.into_iter().chain(merged).collect();
-        let set = SourceSet::opened(tenant.clone(), sources, self.clone());
+        let set = SourceSet::opened(tenant.clone(), sources, self.resolver());
         set.metrics.add(&metrics.snapshot());
         Ok(set)
     }

@@ -24,8 +24,8 @@ use crate::{
     clock::Stopwatch,
     memory::{Pool, QueryMemory, Reservation},
     source::{
-        MemorySource, SourceRef, merged::merged_source, scattered::append_traces,
-        stats::ScanMetrics,
+        MemorySource, SourceRef, merged::MergedSource, scattered::append_traces,
+        scattered::merge_traces, stats::ScanMetrics,
     },
     spans::{
         BlockId, builder::SpanBuilder, gather::OrderedSpans, otlp::assemble::TraceAssembler,
@@ -310,7 +310,13 @@ async fn sent_spans_come_back_from_memory_blocks_and_merged_blocks() {
         let ids = blocks.iter().flat_map(|block| block.traces().ids()).copied().collect();
         let (columns, metrics) = (ColumnCache::new(1 << 20), ScanMetrics::default());
         let pool: Pool = Arc::new(QueryMemory::new(1 << 30));
-        let together = merged_source(&ids, &blocks, &columns, &metrics, &pool).await.unwrap();
+        let (lazy, left_out) =
+            MergedSource::of(&ids, &blocks, 64, &columns, &metrics, &pool).await.unwrap();
+        let together: SourceRef = if left_out.is_empty() {
+            Arc::new(lazy)
+        } else {
+            merge_traces(&ids, &blocks, &metrics, &pool).await.unwrap()
+        };
         check("several blocks together", read_all(&together).await);
         check("the same from the cache", read_all(&together).await);
         for source in [source(builder.snapshot()), together] {

@@ -401,8 +401,7 @@ struct Nothing;
 impl SourceResolver for Nothing {
     async fn resolve(
         &self,
-        _: &TenantId,
-        _: &[SourceName],
+        _: &SourceSet,
     ) -> skein_engine::error::Result<Vec<skein_engine::source::SourceRef>> {
         Ok(Vec::new())
     }
@@ -428,5 +427,23 @@ fn damaged_nodes_are_errors() {
         br#"{"spanset_scan":{"sources":{"tenant":"t","names":[]},"query":"{ }","window":null,"traces":1,"spans_per_spanset":1,"partitions":1,"planned":{"filters":[[{"expr":"true } | { true"}]]}}}"#,
     ] {
         assert!(codec.try_decode(bytes, &[], &context, &converter).is_err(), "{}", String::from_utf8_lossy(bytes));
+    }
+}
+
+#[test]
+fn a_field_of_another_version_is_refused_with_a_hint() {
+    let decode = |in_sources: &str, in_node: &str| {
+        let node = format!(
+            r#"{{"spanset_scan":{{"sources":{{"tenant":"t","names":[]{in_sources}}},"query":"{{ }}",
+            "window":null,"traces":1,"spans_per_spanset":1,"partitions":1{in_node}}}}}"#
+        );
+        let converter = datafusion_proto::physical_plan::DefaultPhysicalProtoConverter {};
+        let (codec, session) = (PlanCodec::new(Arc::new(Nothing)), SessionContext::new());
+        codec.try_decode(node.as_bytes(), &[], &session.task_ctx(), &converter)
+    };
+    decode("", "").unwrap();
+    for refused in [decode(r#","later":1"#, ""), decode("", r#","later":1"#)] {
+        let text = refused.unwrap_err().to_string();
+        assert!(text.contains("`later`") && text.contains("the same version"), "{text}");
     }
 }

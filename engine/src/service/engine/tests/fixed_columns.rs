@@ -196,7 +196,8 @@ async fn blocks_for_the_plan_of_another_process_have_all_columns() {
     let engine = bucket.engine(4 << 20);
     bucket.ask(&engine, FIXED[0]).await;
     let (tenant, names) = (TenantId::single(), [SourceName::Block { id: bucket.metas[0].id }]);
-    let sources = bucket.store.during(engine.core.resolve(&tenant, &names)).await.0.unwrap();
+    let set = SourceSet::new(tenant, names.into(), engine.resolver());
+    let sources = bucket.store.during(set.sources()).await.0.unwrap();
     assert!(!sources[0].block().unwrap().lacks(ColumnSet::All));
 }
 

@@ -1,0 +1,167 @@
+//! Chooses the worker of each task of a scan, and the sources that the task reads.
+//!
+//! The choice is the same from one statement to the next, so that workers find blocks and merged
+//! traces in their caches. Ingesters read only their own live spans, unless there is no querier.
+
+use std::{
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
+};
+
+use skein_engine::{
+    error::{Error, Result},
+    source::{
+        set::{SourceName, SourceSet},
+        shares::{Share, deal},
+    },
+    tenant::TenantId,
+};
+
+/// The workers for the scans of one tenant.
+#[derive(Debug)]
+pub(super) struct Placement {
+    /// The workers that read blocks. Never empty. The first one also reads the merged traces.
+    readers: Vec<Arc<str>>,
+    /// The workers that only have live spans.
+    others: Vec<Arc<str>>,
+}
+
+impl Placement {
+    /// Places scans on `workers`, which must be sorted. Those that are also in `readers` read
+    /// blocks. Errors: `Unavailable` if there are no workers.
+    pub(super) fn new(
+        tenant: &TenantId,
+        workers: Vec<Arc<str>>,
+        readers: &[Arc<str>],
+    ) -> Result<Self> {
+        let (mut readers, mut others): (Vec<_>, Vec<_>) =
+            workers.into_iter().partition(|worker| readers.contains(worker));
+        if readers.is_empty() {
+            readers = std::mem::take(&mut others);
+        }
+        // Each tenant has its own first reader, so that no worker merges the traces of all tenants.
+        let mut hasher = DefaultHasher::new();
+        tenant.hash(&mut hasher);
+        let first = (hasher.finish() as usize).checked_rem(readers.len());
+        readers.rotate_left(first.ok_or_else(|| Error::unavailable("there are no workers"))?);
+        Ok(Self { readers, others })
+    }
+
+    /// Returns a reader for each task. The readers take turns.
+    pub(super) fn on_readers(&self, tasks: usize) -> Vec<&Arc<str>> {
+        self.readers.iter().cycle().take(tasks).collect()
+    }
+
+    /// Returns the worker of each task of a [divided](Self::divide) scan.
+    pub(super) fn of_divided(&self, tasks: usize) -> Vec<&Arc<str>> {
+        self.readers.iter().chain(&self.others).cycle().take(tasks).collect()
+    }
+
+    /// Divides `sources` between `tasks` tasks. Blocks are dealt as for searches. Live spans go to
+    /// the task of their worker, or else to the first task. Errors: `Internal` for zero tasks.
+    pub(super) fn divide(&self, sources: &SourceSet, tasks: usize) -> Result<Vec<SourceSet>> {
+        if tasks == 0 {
+            return Err(Error::internal("a scan has no task"));
+        }
+        let workers = self.of_divided(tasks);
+        let task_of = |worker: &Arc<str>| workers.iter().position(|&own| own == worker);
+        let mut parts = vec![Vec::new(); tasks];
+        for name in sources.plain_names() {
+            if let SourceName::Live { at, .. } = name {
+                let task = at.as_ref().and_then(|at| task_of(&at.worker));
+                parts[task.unwrap_or(0)].push(name.clone());
+            }
+        }
+        let readers = &self.readers[..tasks.min(self.readers.len())];
+        for Share { worker, names } in deal(readers, &[], &sources.block_sizes())? {
+            parts[task_of(&worker).unwrap_or(0)].extend(names);
+        }
+        let part = |(task, names)| match task {
+            0 => sources.part_with_merged(names),
+            _ => sources.part(names),
+        };
+        Ok(parts.into_iter().enumerate().map(part).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::collections::HashSet;
+
+    use async_trait::async_trait;
+    use skein_engine::{
+        source::{
+            SourceRef,
+            set::{LiveAt, SourceResolver},
+        },
+        spans::{BlockId, TraceId},
+    };
+
+    use super::*;
+
+    const SCATTERED: TraceId = TraceId([7; 16]);
+
+    #[derive(Debug)]
+    struct Nothing;
+
+    #[async_trait]
+    impl SourceResolver for Nothing {
+        async fn resolve(&self, _: &SourceSet) -> Result<Vec<SourceRef>> {
+            Err(Error::internal("a placement opens no sources"))
+        }
+    }
+
+    fn live(worker: &str, number: u128) -> SourceName {
+        let at = Some(LiveAt { worker: worker.into(), version: 1 });
+        SourceName::Live { id: BlockId::from_u128(number), at }
+    }
+
+    fn sources() -> SourceSet {
+        let mut names = vec![live("ingester-0", 100), live("ingester-1", 101)];
+        names.extend((0..40).map(|number| SourceName::Block { id: BlockId::from_u128(number) }));
+        names.push(SourceName::Merged { traces: vec![SCATTERED] });
+        SourceSet::new(TenantId::single(), names, Arc::new(Nothing))
+    }
+
+    /// Returns the placement on two ingesters and up to two queriers.
+    fn placement(tenant: &str, queriers: usize) -> Placement {
+        let all = ["ingester-0", "ingester-1", "querier-0", "querier-1"].map(Arc::from);
+        let tenant = TenantId::parse(tenant).unwrap();
+        Placement::new(&tenant, all[..2 + queriers].to_vec(), &all[2..]).unwrap()
+    }
+
+    #[test]
+    fn every_source_is_read_once_with_any_number_of_tasks() {
+        let sources = sources();
+        for (queriers, tasks) in (0..3).flat_map(|at| (1..7).map(move |tasks| (at, tasks))) {
+            let parts = placement("shop", queriers).divide(&sources, tasks).unwrap();
+            let read: Vec<_> = parts.iter().flat_map(SourceSet::names).collect();
+            assert_eq!((parts.len(), read.len()), (tasks, sources.names().len()));
+            assert!(sources.names().iter().all(|name| read.contains(&name)));
+            assert_eq!(parts[0].merged_from(), sources.plain_names());
+            assert!(parts[1..].iter().all(|part| **part.left_out() == [SCATTERED]));
+        }
+    }
+
+    #[test]
+    fn ingesters_read_only_their_live_spans() {
+        let placement = placement("shop", 2);
+        let parts = placement.divide(&sources(), 4).unwrap();
+        for (worker, part) in placement.of_divided(4).into_iter().zip(parts) {
+            match &**worker {
+                "ingester-0" => assert_eq!(part.names(), [live(worker, 100)]),
+                "ingester-1" => assert_eq!(part.names(), [live(worker, 101)]),
+                _ => assert!(part.block_sizes().len() >= 15, "{worker}: {part}"),
+            }
+        }
+        assert!(placement.on_readers(4).iter().all(|worker| worker.starts_with("querier")));
+    }
+
+    #[test]
+    fn tenants_merge_their_traces_on_different_queriers() {
+        let merging = |tenant| placement(&format!("shop-{tenant}"), 2).of_divided(4)[0].clone();
+        assert_eq!((0..32).map(merging).collect::<HashSet<_>>().len(), 2);
+    }
+}
