@@ -10,7 +10,7 @@ use skein_engine::service::{
 
 use super::*;
 
-const STATEMENTS: [&str; 17] = [
+const STATEMENTS: [&str; 25] = [
     "SELECT count(*) FROM spans",
     "SELECT trace_id, span_id, parent_span_id, name, kind, status, start_time, duration_nanos, child_count FROM spans",
     "SELECT name, status, count(*), sum(duration_nanos), min(start_time), max(end_time) FROM spans GROUP BY 1, 2",
@@ -28,6 +28,14 @@ const STATEMENTS: [&str; 17] = [
     "SELECT trace_id || span_id || upper(name), repeat(name, 2) FROM spans WHERE name || 'x' <> 'x'",
     "SELECT date_trunc('minute', start_time), attr('http.status_code') || '', count(*) FROM spans GROUP BY 1, 2",
     "SELECT trace_id, span_id, row_number() OVER (PARTITION BY trace_id ORDER BY start_time, span_id) FROM spans",
+    "SELECT count(*) FROM spans WHERE duration_nanos > -9223372036854775808",
+    "SELECT trace_id, span_id FROM spans ORDER BY (SELECT max(duration_nanos) FROM spans) - duration_nanos, 1, 2 LIMIT 3",
+    "SELECT sum(duration_nanos - (SELECT min(duration_nanos) FROM spans)) FROM spans",
+    "SELECT count(*) FROM spans WHERE duration_nanos > (SELECT avg(duration_nanos) FROM spans)",
+    "SELECT name FROM spans UNION SELECT table_name FROM information_schema.tables",
+    "WITH RECURSIVE below AS (SELECT trace_id, span_id FROM spans WHERE name = 'work' UNION ALL SELECT s.trace_id, s.span_id FROM below b JOIN spans s ON s.trace_id = b.trace_id AND s.parent_span_id = b.span_id) SELECT count(*) FROM below",
+    "SELECT count(*), sum(spans) FROM system.blocks",
+    "SELECT * FROM system.columns",
 ];
 
 /// Returns the rows of a statement, as text, sorted; a header first.
@@ -53,12 +61,16 @@ async fn rows(sql: &dyn SqlService, statement: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_statement_that_fails_in_a_worker_is_the_users_mistake() {
+async fn a_statement_that_fails_while_it_runs_is_the_users_mistake() {
     let cluster = TestCluster::start(live(), blocks()).await;
     for (statement, says) in [
         ("SELECT sum(duration_nanos / (child_count - child_count)) FROM spans", "Divide by zero"),
         ("SELECT count(*) FROM spans WHERE name ~ concat('(', name)", "did not compile"),
         ("SELECT name, max(CAST(name AS INT)) FROM spans GROUP BY 1", "is no number"),
+        (
+            "SELECT count(*) FROM spans WHERE name = (SELECT DISTINCT name FROM spans)",
+            "more than one row",
+        ),
     ] {
         let prepared = cluster.coordinator.prepare(&TenantId::single(), statement).await.unwrap();
         let run = async { prepared.run(None).await?.batches.try_collect::<Vec<_>>().await };
@@ -117,6 +129,20 @@ async fn every_table_has_all_spans_wherever_it_stands_in_a_statement() {
             let statement = format!("SELECT CAST(sum(n) AS BIGINT) AS total FROM ({both})");
             assert_eq!(rows(&*cluster.coordinator, &statement).await, expected, "{statement}");
         }
+    }
+}
+
+#[tokio::test]
+async fn workers_run_long_lists_of_conditions_and_subqueries_of_one_row() {
+    let names: Vec<String> = (0..300).map(|number| format!("'name {number}'")).collect();
+    for condition in [
+        format!("name IN ('root', {})", names.join(", ")),
+        "name = (SELECT max(name) FROM spans)".into(),
+    ] {
+        let cluster = TestCluster::start(live(), blocks()).await;
+        let statement = format!("SELECT count(*) FROM spans WHERE {condition}");
+        assert_eq!(rows(cluster.sql(), &statement).await[0], format!("|{TRACES}|"), "{statement}");
+        assert!(cluster.nodes.iter().any(|node| node.reads.requests("GET") > 0), "{statement}");
     }
 }
 

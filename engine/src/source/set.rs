@@ -101,6 +101,8 @@ pub struct SourceSet {
     names: Vec<SourceName>,
     /// The traces that this set leaves out, because another process reads them whole.
     left_out: Arc<[TraceId]>,
+    /// `left_out` and the merged traces. All [parts](Self::part) share this list.
+    left_out_of_parts: OnceLock<Arc<[TraceId]>>,
     /// The sources that the merged ones are made of. Empty if these are the other ones of `names`.
     merged_from: Vec<SourceName>,
     resolver: Arc<dyn SourceResolver>,
@@ -129,6 +131,7 @@ impl SourceSet {
             tenant,
             names,
             left_out: Arc::default(),
+            left_out_of_parts: OnceLock::new(),
             merged_from: Vec::new(),
             resolver,
             opened: OnceCell::new(),
@@ -162,7 +165,8 @@ impl SourceSet {
     /// Returns a set that reads only the blocks and live spans `names`, without the merged traces.
     pub fn part(&self, names: Vec<SourceName>) -> Self {
         let merged = self.merged_names().iter().filter_map(SourceName::merged_traces).flatten();
-        let left_out = merged.chain(&*self.left_out).copied().collect();
+        let all = || merged.chain(&*self.left_out).copied().collect();
+        let left_out = self.left_out_of_parts.get_or_init(all).clone();
         Self::new(self.tenant.clone(), names, self.resolver.clone()).leaving_out(left_out)
     }
 
@@ -220,6 +224,14 @@ impl SourceSet {
     /// [`SourceResolver::resolve`].
     pub async fn sources(&self) -> Result<&[SourceRef]> {
         Ok(self.opened.get_or_try_init(|| self.resolver.resolve(self)).await?)
+    }
+
+    /// Returns the blocks of the store, and the other sources. Only the names tell them apart, since
+    /// live spans of other processes arrive as blocks too. Errors: those of opening the sources.
+    pub async fn stored_and_others(&self) -> Result<(Vec<SourceRef>, Vec<SourceRef>)> {
+        let mut names = self.names.iter();
+        let is_stored = |_: &SourceRef| names.next().and_then(SourceName::block).is_some();
+        Ok(self.sources().await?.iter().cloned().partition(is_stored))
     }
 
     /// Returns the rows that source number `at` leaves out, ascending, because a later merged

@@ -29,6 +29,7 @@
 //! | `percentiles` | faster `approx_percentile_cont()` with `GROUP BY` |
 //! | `utc` | faster `date_trunc()` for times in UTC |
 //! | `parts` | answers that can be read over several streams |
+//! | `undivided` | statements that run in one process, also on a cluster |
 //! | `running` | running a statement on the query threads |
 //! | `placeholders`, `names` | parameters and names of columns in the text of a statement |
 //! | `parameters`, `write` | parameters as JSON; rows as JSON, CSV, Arrow and Parquet |
@@ -69,6 +70,7 @@ pub mod table;
 #[cfg(test)]
 mod tests;
 pub mod tree;
+mod undivided;
 mod utc;
 mod warning;
 pub mod write;

@@ -7,14 +7,20 @@ use std::sync::Arc;
 
 use datafusion::{
     common::ScalarValue,
-    logical_expr::{BinaryExpr, Expr, Operator, expr::InList},
+    logical_expr::{
+        BinaryExpr, Expr, Operator,
+        expr::InList,
+        utils::{split_binary, split_conjunction},
+    },
 };
 
 use super::columns::{Content, SqlColumn, SqlType};
 use crate::{
     spans::TraceId,
     time::Window,
-    traceql::{AttributeScope, CompareOp, FieldExpr, FieldRef, Intrinsic, Kind, Static, Status},
+    traceql::{
+        self, AttributeScope, CompareOp, FieldExpr, FieldRef, Intrinsic, Kind, Static, Status,
+    },
 };
 
 /// The bounds of a scan. Everything outside of them need not be read.
@@ -32,9 +38,11 @@ pub struct ScanBounds {
 impl ScanBounds {
     /// Returns the bounds that `filters` put on a table with `columns`. All filters must hold.
     pub fn of(filters: &[Expr], columns: &[SqlColumn]) -> Self {
-        let mut bounds = Self::default();
-        filters.iter().for_each(|filter| bounds.add(filter, columns));
-        bounds
+        let (mut bounds, mut terms) = (Self::default(), Vec::new());
+        for filter in filters.iter().flat_map(split_conjunction) {
+            bounds.add(filter, columns, &mut terms);
+        }
+        Self { filter: joined(terms, FieldExpr::And), ..bounds }
     }
 
     /// Returns true if `filter` bounds a scan of `columns` at all.
@@ -51,7 +59,8 @@ impl ScanBounds {
             if matches!(**expr, Expr::Column(_)) { column_of(expr, columns) } else { None };
         let tells_all =
             |column: &SqlColumn| matches!(column.kind, SqlType::Dictionary | SqlType::Text);
-        column.is_some_and(tells_all) && term_of(filter, columns).is_some()
+        column.is_some_and(tells_all)
+            && term_of(filter, columns).is_some_and(|term| can_be_sent(&term))
     }
 
     /// Returns the time window of `times` in whole seconds, rounded outwards. Row groups outside of
@@ -69,28 +78,20 @@ impl ScanBounds {
         Some(Window { start_seconds: start?, end_seconds: end? })
     }
 
-    fn add(&mut self, filter: &Expr, columns: &[SqlColumn]) {
-        if let Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) = filter {
-            self.add(left, columns);
-            return self.add(right, columns);
-        }
+    /// Narrows the times and traces by `filter`, and adds its TraceQL condition to `terms`.
+    fn add(&mut self, filter: &Expr, columns: &[SqlColumn], terms: &mut Vec<FieldExpr>) {
         if let Expr::Between(between) = filter
             && !between.negated
         {
             let part = |op, bound: &Expr| {
                 Expr::BinaryExpr(BinaryExpr::new(between.expr.clone(), op, Box::new(bound.clone())))
             };
-            self.add(&part(Operator::GtEq, &between.low), columns);
-            return self.add(&part(Operator::LtEq, &between.high), columns);
+            self.add(&part(Operator::GtEq, &between.low), columns, terms);
+            return self.add(&part(Operator::LtEq, &between.high), columns, terms);
         }
         self.add_time(filter, columns);
         self.add_traces(filter, columns);
-        if let Some(term) = term_of(filter, columns) {
-            self.filter = Some(match self.filter.take() {
-                Some(others) => FieldExpr::And(Box::new(others), Box::new(term)),
-                None => term,
-            });
-        }
+        terms.extend(term_of(filter, columns).filter(can_be_sent));
     }
 
     fn add_time(&mut self, filter: &Expr, columns: &[SqlColumn]) {
@@ -151,18 +152,34 @@ fn literal_trace_id(literal: &ScalarValue) -> Option<TraceId> {
     (text.len() == 32).then(|| TraceId::parse_hex(&text).ok()).flatten()
 }
 
+/// Returns true if `term` can be read back from its text, the form in which workers get it. SQL has
+/// some values that TraceQL cannot write, such as the least 64-bit number as a duration.
+fn can_be_sent(term: &FieldExpr) -> bool {
+    traceql::parse(&format!("{{ {term} }}")).is_ok()
+}
+
+/// Joins `terms` to a balanced tree, in their order. A long chain would be nested deeper than
+/// TraceQL allows. Returns None if there are no terms.
+fn joined(
+    mut terms: Vec<FieldExpr>,
+    join: fn(Box<FieldExpr>, Box<FieldExpr>) -> FieldExpr,
+) -> Option<FieldExpr> {
+    if terms.len() < 2 {
+        return terms.pop();
+    }
+    let later = terms.split_off(terms.len().div_ceil(2));
+    Some(join(joined(terms, join)?.into(), joined(later, join)?.into()))
+}
+
 /// Returns a TraceQL condition that holds for at least the same rows as `filter`. Returns None if
 /// there is none.
 fn term_of(filter: &Expr, columns: &[SqlColumn]) -> Option<FieldExpr> {
     match filter {
-        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => Some(FieldExpr::Or(
-            Box::new(term_of(left, columns)?),
-            Box::new(term_of(right, columns)?),
-        )),
-        Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) => {
-            match (term_of(left, columns), term_of(right, columns)) {
-                (Some(left), Some(right)) => Some(FieldExpr::And(Box::new(left), Box::new(right))),
-                (one, other) => one.or(other),
+        Expr::BinaryExpr(BinaryExpr { op: op @ (Operator::Or | Operator::And), .. }) => {
+            let terms = split_binary(filter, *op).into_iter().map(|part| term_of(part, columns));
+            match op {
+                Operator::Or => joined(terms.collect::<Option<_>>()?, FieldExpr::Or),
+                _ => joined(terms.flatten().collect(), FieldExpr::And),
             }
         }
         Expr::IsNotNull(expr) => match column_of(expr, columns)? {
@@ -177,7 +194,7 @@ fn term_of(filter: &Expr, columns: &[SqlColumn]) -> Option<FieldExpr> {
                 .iter()
                 .map(|value| compare_term(column, CompareOp::Eq, literal_of(value)?))
                 .collect();
-            terms?.into_iter().reduce(|a, b| FieldExpr::Or(Box::new(a), Box::new(b)))
+            joined(terms?, FieldExpr::Or)
         }
         _ => {
             let (column, op, literal) = comparison(filter, columns)?;

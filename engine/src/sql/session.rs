@@ -56,6 +56,7 @@ use super::{
     statements::{self, FunctionMemory},
     system,
     table::SqlTable,
+    undivided::needs_one_process,
     utc,
     warning::warning_of,
 };
@@ -153,7 +154,7 @@ impl SqlCost {
     /// Returns the counters so far.
     pub async fn stats(&self) -> Result<ScanStats> {
         let mut stats = self.sources.metrics.snapshot().plus(&stats_of_plan(&self.plan));
-        set_block_totals(&mut stats, self.sources.sources().await?);
+        set_block_totals(&mut stats, &self.sources.stored_and_others().await?.0);
         Ok(stats)
     }
 
@@ -259,6 +260,10 @@ impl SqlStatement {
             .with_allow_dml(false)
             .with_allow_statements(false);
         reading.verify_plan(&plan).map_err(|error| read_only(&error))?;
+        if parts.distribution.is_some() && needs_one_process(&plan).map_err(sql_error)? {
+            let parts = SessionParts { distribution: None, ..parts };
+            return Box::pin(Self::planned(tenant, parts, text)).await;
+        }
         let (tenant, text) = (tenant.clone(), text.to_owned());
         Ok(Self {
             context,

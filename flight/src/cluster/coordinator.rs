@@ -1,5 +1,7 @@
 //! Runs queries on a cluster: over the blocks in the store and the live spans of all workers.
 //!
+//! SQL has the first two of these steps, and then [`spread`] divides its scans. TraceQL has all:
+//!
 //! 1. Ask every worker which spans are live, then read the blocklist.
 //! 2. Find the traces that are scattered over several sources, fetch only these, and merge them
 //!    here.

@@ -1,7 +1,7 @@
 //! Chooses the worker of each task of a scan, and the sources that the task reads.
 //!
 //! The choice is the same from one statement to the next, so that workers find blocks and merged
-//! traces in their caches. Ingesters read only their own live spans, unless there is no querier.
+//! traces in their caches. Ingesters read only their own live spans, unless no querier answers.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},

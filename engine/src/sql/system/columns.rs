@@ -38,12 +38,14 @@ pub(super) fn fields() -> Vec<Field> {
     named.into_iter().chain([count_field("blocks", false)]).chain(known).collect()
 }
 
-pub(super) fn arrays(sources: &[SourceRef]) -> Vec<ArrayRef> {
+/// Returns a row for each attribute of any source. Only `stored` counts for blocks and sizes.
+pub(super) fn arrays(stored: &[SourceRef], others: &[SourceRef]) -> Vec<ArrayRef> {
     let mut attributes = Attributes::new();
-    for source in sources {
-        add_columns(&mut attributes, source);
-        add_shared(&mut attributes, "resource", source.resources(), source.block().is_some());
-        add_shared(&mut attributes, "instrumentation", source.scopes(), source.block().is_some());
+    let stored = stored.iter().map(|source| (source, source.block()));
+    for (source, block) in stored.chain(others.iter().map(|source| (source, None))) {
+        add_columns(&mut attributes, source, block);
+        add_shared(&mut attributes, "resource", source.resources(), block.is_some());
+        add_shared(&mut attributes, "instrumentation", source.scopes(), block.is_some());
     }
     let keys = || attributes.keys();
     let known = |of: fn(&Attribute) -> Option<u64>| optional_counts(attributes.values().map(of));
@@ -60,8 +62,8 @@ pub(super) fn arrays(sources: &[SourceRef]) -> Vec<ArrayRef> {
 
 /// Adds the attributes of spans and events that have a column, and those of spans, events and links
 /// that have none.
-fn add_columns(attributes: &mut Attributes, source: &SourceRef) {
-    let (schema, block) = (source.schema(), source.block());
+fn add_columns(attributes: &mut Attributes, source: &SourceRef, block: Option<&OpenBlock>) {
+    let schema = source.schema();
     let mut add = |scope, key: &str, kind, size: Option<&dyn Fn(&OpenBlock) -> ColumnSize>| {
         let attribute = attributes.entry((scope, key.to_owned(), kind)).or_default();
         let Some(block) = block else { return };
