@@ -3,9 +3,12 @@
 
 use datafusion::arrow::util::pretty::pretty_format_batches;
 use futures::TryStreamExt;
-use skein_engine::service::{
-    SqlService,
-    tail::{Tail, TailRequest},
+use skein_engine::{
+    service::{
+        SqlService,
+        tail::{Tail, TailRequest},
+    },
+    sql::SqlLimits,
 };
 
 use super::*;
@@ -77,6 +80,29 @@ async fn a_statement_that_fails_while_it_runs_is_the_users_mistake() {
         let error = run.await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Invalid, "{statement}: {error}");
         assert!(error.to_string().contains(says), "{statement}: {error}");
+    }
+}
+
+/// The groups of these statements are on the workers. The coordinator only adds up counts.
+#[tokio::test]
+async fn workers_keep_to_the_memory_limit_of_a_statement() {
+    let cluster = TestCluster::start(live(), blocks()).await;
+    let numbers = (0..2000).map(|number| number.to_string()).collect::<Vec<_>>().join(",");
+    for groups in [
+        "repeat(trace_id || span_id, 1000) FROM spans".to_owned(),
+        format!("* FROM (SELECT trace_id, span_id, unnest([{numbers}]) FROM spans)"),
+    ] {
+        let text = format!("SELECT count(*) FROM (SELECT DISTINCT {groups})");
+        let statement = cluster.coordinator.prepare(&TenantId::single(), &text).await.unwrap();
+        let run = async |memory_bytes| {
+            let limits = SqlLimits { memory_bytes, ..SqlLimits::default() };
+            statement.clone().within(limits).run(None).await?.batches.try_collect::<Vec<_>>().await
+        };
+        let error = run(2 << 20).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Exhausted, "{error}");
+        assert!(error.to_string().contains("read.max_sql_memory_bytes"), "{error}");
+        run(1 << 30).await.unwrap();
+        run(0).await.unwrap();
     }
 }
 

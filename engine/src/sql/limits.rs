@@ -43,8 +43,8 @@ pub struct SqlLimits {
     /// `max_sql_duration`: the time from the start to the last row, including the time in which the
     /// client is slow to read.
     pub duration: Duration,
-    /// `max_sql_memory_bytes`: the memory of the statement's operators. It also counts against the
-    /// memory of all queries.
+    /// `max_sql_memory_bytes`: the memory of the statement's operators in each process. It also
+    /// counts against the memory of all queries.
     pub memory_bytes: usize,
 }
 

@@ -35,6 +35,7 @@
 //! | `parameters`, `write` | parameters as JSON; rows as JSON, CSV, Arrow and Parquet |
 //! | `distinct` | dictionaries without repeated values, for rows that are sent as Arrow |
 //! | `limits`, `statements` | limits of a statement; functions and statements that are refused |
+//! | `worker_memory` | the memory limit of a statement on the workers of a cluster |
 //! | `error`, `advice` | errors of DataFusion in our own kinds, with advice for the user |
 //! | `warning` | valid statements that probably compute something else than was meant |
 //!
@@ -73,6 +74,7 @@ pub mod tree;
 mod undivided;
 mod utc;
 mod warning;
+pub mod worker_memory;
 pub mod write;
 
 pub use self::limits::SqlLimits;

@@ -59,6 +59,7 @@ use super::{
     undivided::needs_one_process,
     utc,
     warning::warning_of,
+    worker_memory::RunOptions,
 };
 use crate::{
     error::{Error, Result},
@@ -402,7 +403,8 @@ impl SqlStatement {
 
     async fn started(self, parameters: Option<ParamValues>) -> Result<SqlRows> {
         let Self { part, limits, parts: SessionParts { sources, .. }, memory, .. } = self.clone();
-        let state = self.context.state();
+        let mut state = self.context.state();
+        state.config_mut().options_mut().extensions.insert(RunOptions::new(&limits));
         let plan = self.physical(parameters).await?;
         let runtime = limits.runtime(state.runtime_env())?;
         // If a clone of the statement runs already, its pool also counts the functions of this run.

@@ -76,6 +76,7 @@ use skein_engine::{
     sql::{
         SqlLimits, SqlStatement,
         session::{Distribution, SessionParts},
+        worker_memory::RunOptions,
     },
     tenant::TenantId,
     time::Window,
@@ -554,6 +555,8 @@ fn distribution(
             .with_distributed_worker_resolver(Urls(workers.clone(), peers.clone()))
             .with_distributed_channel_resolver(peers.clone())
             .with_distributed_user_codec(PlanCodec::new(resolver.clone()))
+            // This only registers the options for sending. A statement sets them when it starts.
+            .with_distributed_option_extension(RunOptions::default())
             .with_distributed_desired_task_count_handler(spread::desired_task_count)
             .with_distributed_scale_up_leaf_node_handler(move |event: ScaleUpLeafNodeEvent<'_>| {
                 spread::scale_up_leaf(event, &*dividing)

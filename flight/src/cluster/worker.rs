@@ -3,13 +3,20 @@
 //! datafusion-distributed runs parts of plans, and [`LiveService`] answers questions about live
 //! spans.
 
-use std::{future::Future, sync::Arc};
+use std::{
+    future::{Future, ready},
+    sync::Arc,
+};
 
+use datafusion::{common::Result as DataFusionResult, execution::SessionStateBuilder};
 use datafusion_distributed::{DistributedExt, Worker, WorkerQueryContext};
 use skein_engine::{
     error::{Error, Result},
     service::engine::Engine,
-    sql::session::with_statement_functions,
+    sql::{
+        session::with_statement_functions,
+        worker_memory::{RunOptions, WorkerRuntimes},
+    },
 };
 use skein_net::{ServeOptions, serve};
 use tokio::{net::TcpListener, runtime::Handle};
@@ -50,17 +57,16 @@ impl WorkerNode {
         let remote = Arc::new(LiveClient::new(workers, peers.clone(), engine.pool().clone()));
         let resolver = engine.cluster_resolver(Some(worker_name(&worker_url(url)?)), remote);
         let codec = Arc::new(PlanCodec::new(resolver));
-        let runtime = engine.runtime();
-        let pool = runtime.memory_pool.clone();
+        let runtimes = WorkerRuntimes::new(engine.runtime());
         let worker = Worker::from_session_builder(move |context: WorkerQueryContext| {
-            let builder = with_statement_functions(context.builder, pool.clone())
-                .with_distributed_user_codec_arc(codec.clone());
-            let builder = builder
-                .with_distributed_channel_resolver(peers.clone())
-                .with_distributed_worker_plan_rewrite_handler(keep_kinds);
-            async move { Ok(builder.build()) }
+            ready(within_limits(context, &runtimes).map(|builder| {
+                builder
+                    .with_distributed_user_codec_arc(codec.clone())
+                    .with_distributed_channel_resolver(peers.clone())
+                    .with_distributed_worker_plan_rewrite_handler(keep_kinds)
+                    .build()
+            }))
         });
-        let worker = worker.with_runtime_env(runtime);
         Ok(Self { engine, worker, holder: None, metrics, threads: QueryThreads::default() })
     }
 
@@ -88,6 +94,17 @@ impl WorkerNode {
     pub async fn serve(self, listener: TcpListener, stop: impl Future<Output = ()>) -> Result<()> {
         serve_routes(self.routes(), listener, ServeOptions::default(), stop).await
     }
+}
+
+/// Begins the session of a task, with the memory limit that its coordinator has sent.
+fn within_limits(
+    WorkerQueryContext { mut builder, headers }: WorkerQueryContext,
+    runtimes: &WorkerRuntimes,
+) -> DataFusionResult<SessionStateBuilder> {
+    builder.set_distributed_option_extension_from_headers::<RunOptions>(&headers)?;
+    let options = builder.config().as_ref().and_then(|config| config.options().extensions.get());
+    let runtime = runtimes.for_task(options)?;
+    Ok(with_statement_functions(builder, runtime.memory_pool.clone()).with_runtime_env(runtime))
 }
 
 /// Serves the services of a process for others of its cluster, see [`WorkerNode::serve`].
