@@ -182,8 +182,14 @@ impl MemoryPool for StatementMemory {
         self.taken.load(Relaxed)
     }
 
+    /// Returns the statement's limit, or what other queries leave if that is less. Scans decide by
+    /// it how far they read ahead.
     fn memory_limit(&self) -> MemoryLimit {
-        MemoryLimit::Finite(self.limit)
+        let MemoryLimit::Finite(of_all) = self.inner.memory_limit() else {
+            return MemoryLimit::Finite(self.limit);
+        };
+        let of_others = self.inner.reserved().saturating_sub(self.reserved());
+        MemoryLimit::Finite(self.limit.min(of_all.saturating_sub(of_others)))
     }
 }
 
@@ -224,7 +230,9 @@ mod tests {
                 .contains("b needs 30.0 B more, and 40.0 B of 60.0 B (read.max_sql_memory_bytes)"),
             "{refused}"
         );
+        assert!(matches!(one.memory_limit(), MemoryLimit::Finite(60)));
         others.grow(50).unwrap();
+        assert!(matches!(one.memory_limit(), MemoryLimit::Finite(50)), "no more is left for it");
         assert!(
             second.grow(20).unwrap_err().to_string().contains("query_frontend.max_memory_bytes"),
             "the memory of all counts too"
