@@ -27,7 +27,7 @@ pub fn sql_error(error: DataFusionError) -> Error {
             None => Error::internal("an empty list of errors"),
         },
         error => match kind_of(&error) {
-            Some(ErrorKind::Exhausted) => Error::exhausted(exhausted(error.strip_backtrace())),
+            Some(ErrorKind::Exhausted) => Error::exhausted(exhausted(plain(&text))),
             Some(kind) => Error::new(kind, shortened(plain(&error.strip_backtrace()))),
             None => error.into(),
         },
@@ -252,6 +252,13 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+
+    #[test]
+    fn a_refusal_of_our_memory_pools_comes_without_a_prefix() {
+        let text = "too much memory (read.max_sql_memory_bytes)";
+        let inside = DataFusionError::External(Box::new(Error::exhausted(text)));
+        assert_eq!(sql_error(inside).to_string(), text);
+    }
 
     #[test]
     fn errors_in_statements_are_invalid_also_inside_other_errors() {
