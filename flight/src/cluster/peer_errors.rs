@@ -33,8 +33,11 @@ const MARK: &str = "skein-error/";
 
 /// Writes the kind of `error` into its text.
 fn to_coordinator(error: Error) -> DataFusionError {
-    let text = format!("{MARK}{}/{error}", name_of_kind(error.kind()));
-    Error::new(error.kind(), text).into()
+    // An error from another task of the same worker has not crossed the network, so it still has
+    // its mark.
+    let text = error.to_string();
+    let (kind, message) = marked(&text).unwrap_or((error.kind(), text));
+    Error::new(kind, format!("{MARK}{}/{message}", name_of_kind(kind))).into()
 }
 
 /// Converts an error that came from `worker` to an error of the engine. It has the kind that the
@@ -201,6 +204,13 @@ mod tests {
                 (kind, "worker http://c:1: worker http://a:1: block b")
             );
         }
+    }
+
+    #[test]
+    fn no_mark_is_left_after_two_tasks_of_one_worker() {
+        let first = to_coordinator(Error::invalid("wrong"));
+        let error = Error::from(from_peer("w", &carried(to_coordinator(sql_error(first)))));
+        assert_eq!((error.kind(), error.message()), (ErrorKind::Invalid, "worker w: wrong"));
     }
 
     /// Takes ten seconds, for which datafusion-distributed waits for the plan.
