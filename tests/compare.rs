@@ -347,8 +347,9 @@ fn values_are_counted_in_live_spans_and_blocks() {
     let seed = harness::seed("compare");
     for number in 0..8 {
         let mut random = StdRng::seed_from_u64(seed.wrapping_add(number));
-        let spans: Vec<Known> =
-            (1..random.random_range(2..80)).flat_map(|id| random_trace(&mut random, id)).collect();
+        // With a single trace, one of two blocks has no spans.
+        let end = if number == 0 { 2 } else { random.random_range(2..80) };
+        let spans: Vec<Known> = (1..end).flat_map(|id| random_trace(&mut random, id)).collect();
         let all = || set_of(spans.iter());
         let part =
             |odd: u8| set_of(spans.iter().filter(move |known| known.span.trace_id[15] % 2 == odd));

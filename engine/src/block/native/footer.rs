@@ -188,11 +188,12 @@ impl Footer {
         &self.chunks
     }
 
-    /// Returns the position in the file after the last fixed column of the last row group.
-    pub(super) fn fixed_end(&self) -> u64 {
+    /// Returns the position in the file after the last fixed column of the last row group. Returns
+    /// None for a block without spans, which has no row group.
+    pub(super) fn fixed_end(&self) -> Option<u64> {
         let fixed = || self.layout.leaves.iter().filter(|(column, _)| column.is_fixed());
         let end = |chunks: &[Chunk]| fixed().map(|(_, &leaf)| chunks[leaf].range().end).max();
-        self.row_groups().filter_map(end).max().unwrap_or(0)
+        self.row_groups().filter_map(end).max()
     }
 
     /// Estimates the memory of the footer. The layout counts for each block that shares it.

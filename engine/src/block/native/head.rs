@@ -65,7 +65,9 @@ pub(super) fn with_head(
     let footer = encoded(&shifted(metadata, head.len() as i64)?)?;
     let sizes = HeadSizes {
         head_bytes: head.len() as u32,
-        fixed_bytes: parsed.fixed_end().saturating_sub(MAGIC_BYTES as u64) as u32,
+        fixed_bytes: parsed
+            .fixed_end()
+            .map_or(0, |end| end.saturating_sub(MAGIC_BYTES as u64) as u32),
     };
     let footer_bytes = footer.len() - TAIL_BYTES as usize;
     Ok(([magic, &head, columns, &footer].concat().into(), sizes, footer_bytes))
@@ -124,7 +126,7 @@ pub(super) fn parse(start: &Bytes, sizes: HeadSizes) -> Result<(Footer, BlockInd
         Outline::decode(outline).map_err(|e| damaged("cannot be decoded").with_source(e))?;
     chunks.iter_mut().for_each(|chunk| chunk.shift(sizes.head_bytes.into()));
     let footer = Footer::of_head(&layout, chunks)?;
-    if footer.fixed_end() != fixed_end(sizes) {
+    if footer.fixed_end().unwrap_or(head_end(sizes)) != fixed_end(sizes) {
         return Err(damaged("has other sizes than its meta says"));
     }
     Ok((footer, BlockIndex::parse(&head)?))

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod empty_blocks;
 mod fixed_columns;
 mod small_blocks;
 

@@ -70,6 +70,15 @@ fn a_head_says_the_same_as_footer_and_index() {
 }
 
 #[test]
+fn the_head_of_a_block_without_spans_is_followed_by_no_columns() {
+    let (data, sizes, _) = headed(&block(0, 0));
+    let (footer, index) = parse(&data, sizes).unwrap();
+    assert_eq!((footer.row_groups().len(), index.row_groups.len(), sizes.fixed_bytes), (0, 0, 0));
+    let wrong = HeadSizes { fixed_bytes: 1, ..sizes };
+    assert_eq!(parse(&data, wrong).unwrap_err().kind(), ErrorKind::Data);
+}
+
+#[test]
 fn the_parquet_library_reads_the_same_with_and_without_a_head() {
     let open = |data: Bytes| ParquetRecordBatchReaderBuilder::try_new(data).unwrap();
     let rows = |data| open(data).build().unwrap().collect::<Result<Vec<RecordBatch>, _>>().unwrap();

@@ -1,0 +1,58 @@
+//! A block without spans has no row group. It changes no answer, and can be merged like any other.
+
+use super::*;
+use crate::compact::{BlockMerger, Merger};
+
+/// The values of `bytes_per_wait` for a local disk and for a bucket.
+const STORES: [usize; 2] = [0, 4 << 20];
+
+impl World {
+    async fn add_empty_block(&self) -> Arc<BlockMeta> {
+        let spans = OrderedSpans::of(SpanBuilder::default().snapshot(), ColumnPolicy::BLOCK);
+        let (tenant, objects) = (TenantId::single(), write_block(&spans).unwrap());
+        let meta = put_block(&*self.store, &tenant, BlockId::random(), objects).await.unwrap();
+        self.catalog.add_block(meta.clone());
+        Arc::new(meta)
+    }
+
+    /// Runs queries of every kind on a new engine, and then returns all traces.
+    async fn traces_after_all_queries(&self, bytes_per_wait: usize) -> String {
+        let settings = EngineSettings { bytes_per_wait, ..EngineSettings::default() };
+        let engine =
+            Engine::new(self.store.clone(), self.catalog.clone(), self.live.clone(), settings);
+        for ask in ASKS {
+            ask.of(&engine).await.unwrap_or_else(|error| panic!("{ask:?}: {error}"));
+        }
+        let tenant = TenantId::single();
+        engine.prepare(&tenant, "SELECT * FROM spans").await.unwrap();
+        let request =
+            SearchRequest { query: "{ }".into(), limit: 99, spans_per_spanset: 3, window: None };
+        let found = engine.search(&tenant, request, None).await.unwrap();
+        assert_eq!(found.traces.len() as u64, TRACES);
+        format!("{:?}", found.traces)
+    }
+}
+
+#[tokio::test]
+async fn a_block_without_spans_fails_no_query() {
+    for bytes_per_wait in STORES {
+        let world = World::new().await;
+        let expected = world.traces_after_all_queries(bytes_per_wait).await;
+        world.add_empty_block().await;
+        assert_eq!(world.traces_after_all_queries(bytes_per_wait).await, expected);
+        assert_eq!(world.catalog.unreadable(), []);
+    }
+}
+
+#[tokio::test]
+async fn a_block_without_spans_is_merged_alone_and_with_others() {
+    let (world, tenant) = (World::new().await, TenantId::single());
+    let full = world.catalog.snapshot(&tenant).blocklist.live()[0].clone();
+    let (empty, merger) = (world.add_empty_block().await, BlockMerger::new(world.store.clone()));
+    for (spans, inputs) in [(0, vec![empty.clone()]), (full.total_spans, vec![empty, full])] {
+        let merged = merger.merge_into(&tenant, BlockId::random(), &inputs).await.unwrap();
+        let block = OpenBlock::open(world.store.clone(), Arc::new(merged)).await.unwrap();
+        let rows = block.index().row_groups.iter().map(|group| u64::from(group.rows));
+        assert_eq!(rows.sum::<u64>(), spans);
+    }
+}
