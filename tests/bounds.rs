@@ -518,32 +518,27 @@ fn queries_too_large_for_memory_are_refused_and_others_go_on() {
     );
     for phase in ["live", "flushed"] {
         let client = server.client();
-        let refused = |path: &str, parameters: &[(&str, &str)], asked: &str| {
+        let refused = |path: &str, parameters: &[(&str, &str)]| {
             let reply = wait(client.get(TENANT, path, parameters));
             let text = reply.text();
             assert_eq!(reply.status, 429, "{phase}: {path}: {text}");
             assert!(
                 text.contains("the memory of queries is full")
-                    && text.contains("query_frontend.max_memory_bytes")
-                    && text.contains(asked),
+                    && text.contains("query_frontend.max_memory_bytes"),
                 "{text}"
             );
+            text.to_string()
         };
         let before = client.metric("skein_engine_memory_refused_total").unwrap();
-        std::thread::scope(|scope| {
-            let small = scope.spawn(|| {
-                for _ in 0..20 {
-                    let reply = wait(client.search(OTHER, r#"{ name = "work" }"#, SECONDS, 3));
-                    assert_eq!(
-                        (reply.status, &reply.json()["traces"][0]["spanSets"][0]["matched"]),
-                        (200, &json!(20)),
-                        "{phase}: {}",
-                        reply.text()
-                    );
-                }
-            });
-            refused(&format!("/api/traces/{}", otlp::hex(&LARGE)), &[], "trace");
-            refused(&format!("/api/v2/traces/{}", otlp::hex(&LARGE)), &[], "trace");
+        // The memory is full only for a moment, so fill it often. Which part of a query finds it
+        // full depends on the order of threads, so not every message names the largest part.
+        let refused_often = |path: &str, parameters: &[(&str, &str)], largest: &str| {
+            let texts: Vec<String> = (0..20).map(|_| refused(path, parameters)).collect();
+            assert!(texts.iter().any(|text| text.contains(largest)), "{texts:?}");
+        };
+        let ask_too_much = || {
+            refused_often(&format!("/api/traces/{}", otlp::hex(&LARGE)), &[], "trace");
+            refused_often(&format!("/api/v2/traces/{}", otlp::hex(&LARGE)), &[], "trace");
             let (start, end) = (SECONDS.0.to_string(), SECONDS.1.to_string());
             let by_span = [
                 ("q", "{} | rate() by (span:id)"),
@@ -551,10 +546,17 @@ fn queries_too_large_for_memory_are_refused_and_others_go_on() {
                 ("end", &*end),
                 ("step", "60s"),
             ];
-            refused("/api/metrics/query_range", &by_span, "series: group by fewer values");
-            small.join().unwrap();
+            refused_often("/api/metrics/query_range", &by_span, "series: group by fewer values");
+        };
+        std::thread::scope(|scope| {
+            let large = scope.spawn(ask_too_much);
+            while !large.is_finished() {
+                let reply = wait(client.search(OTHER, r#"{ name = "work" }"#, SECONDS, 3));
+                assert_eq!(reply.status, 200, "{phase}: {}", reply.text());
+                assert_eq!(reply.json()["traces"][0]["spanSets"][0]["matched"], 20, "{phase}");
+            }
         });
-        assert!(client.metric("skein_engine_memory_refused_total").unwrap() >= before + 3.0);
+        assert!(client.metric("skein_engine_memory_refused_total").unwrap() >= before + 60.0);
         until("all memory to be given back", PATIENCE, || reserved(client) == Some(0.0));
         assert_eq!(client.metric("skein_engine_memory_limit_bytes"), Some(SMALL_POOL as f64));
         assert!(client.metric("skein_engine_memory_peak_bytes").unwrap() <= SMALL_POOL as f64);

@@ -1,4 +1,5 @@
-//! Memory accounting for all queries of a process. There is one pool, which DataFusion uses too.
+//! Memory accounting for all queries of a process. They share one [`QueryMemory`], which DataFusion
+//! uses too.
 //!
 //! Everything whose size depends on the data holds a [`Reservation`]. It grows before memory is
 //! allocated if the size is known, or else right afterwards. It grows per row group, column or
@@ -8,11 +9,9 @@
 
 pub mod buffers;
 pub mod interner;
+mod shared;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering::Relaxed},
-};
+use std::sync::Arc;
 
 use arrow::{
     array::{Array, ArrayData, ArrayRef, AsArray, make_array},
@@ -21,158 +20,13 @@ use arrow::{
     record_batch::{RecordBatch, RecordBatchOptions},
 };
 use bytes::Bytes;
-use datafusion::{
-    common::{DataFusionError, Result as DataFusionResult},
-    execution::memory_pool::{
-        GreedyMemoryPool, MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation,
-        human_readable_size,
-    },
-};
-use prometheus::{
-    IntCounter, IntGauge, Registry,
-    core::{Collector, Desc},
-    proto::MetricFamily,
-};
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation};
 
-use crate::error::{Error, Result};
+pub use self::shared::{Pools, QueryMemory};
+use crate::error::Result;
 
-/// A pool of memory: the [`QueryMemory`] of a process, or DataFusion's own pool without a limit.
+/// A pool of memory: that of one query (see [`Pools`]), or DataFusion's own pool without a limit.
 pub type Pool = Arc<dyn MemoryPool>;
-
-/// The memory pool of a process. Requests are served in order of arrival. If a request does not
-/// fit, it is refused at once instead of waiting: two queries that wait for each other's memory
-/// would wait for ever.
-#[derive(Debug)]
-pub struct QueryMemory {
-    limit: usize,
-    inner: GreedyMemoryPool,
-    peak: AtomicUsize,
-    refused: IntCounter,
-}
-
-impl QueryMemory {
-    /// Returns a pool of `limit` bytes.
-    pub fn new(limit: usize) -> Self {
-        let refused = IntCounter::new(
-            "skein_engine_memory_refused_total",
-            "Times that queries were refused memory",
-        )
-        .expect("the name is valid");
-        Self { limit, inner: GreedyMemoryPool::new(limit), peak: AtomicUsize::new(0), refused }
-    }
-
-    /// Returns the most memory that was reserved at any time.
-    pub fn peak(&self) -> usize {
-        self.peak.load(Relaxed)
-    }
-
-    fn note_peak(&self) {
-        self.peak.fetch_max(self.reserved(), Relaxed);
-    }
-
-    /// Returns how many requests were refused.
-    pub fn refused(&self) -> u64 {
-        self.refused.get()
-    }
-
-    /// Registers the metrics of the pool. Errors: `Internal` if they are registered already.
-    pub fn register(self: &Arc<Self>, registry: &Registry) -> Result<()> {
-        let failed = |e: prometheus::Error| {
-            Error::internal("registering the metrics of query memory").with_source(e)
-        };
-        let reserved = IntGauge::new(
-            "skein_engine_memory_reserved_bytes",
-            "Memory that queries have reserved",
-        )
-        .map_err(failed)?;
-        let limit =
-            IntGauge::new("skein_engine_memory_limit_bytes", "Memory that queries may reserve")
-                .map_err(failed)?;
-        let peak = IntGauge::new(
-            "skein_engine_memory_peak_bytes",
-            "The most memory that queries had reserved at a time",
-        )
-        .map_err(failed)?;
-        limit.set(i64::try_from(self.limit).unwrap_or(i64::MAX));
-        registry.register(Box::new(limit)).map_err(failed)?;
-        registry.register(Box::new(self.refused.clone())).map_err(failed)?;
-        registry
-            .register(Box::new(PoolGauge {
-                memory: self.clone(),
-                gauge: reserved,
-                value: |memory| memory.reserved(),
-            }))
-            .map_err(failed)?;
-        registry
-            .register(Box::new(PoolGauge { memory: self.clone(), gauge: peak, value: Self::peak }))
-            .map_err(failed)
-    }
-}
-
-/// A gauge that reads the pool when Prometheus asks for it.
-struct PoolGauge {
-    memory: Arc<QueryMemory>,
-    gauge: IntGauge,
-    value: fn(&QueryMemory) -> usize,
-}
-
-impl Collector for PoolGauge {
-    fn desc(&self) -> Vec<&Desc> {
-        self.gauge.desc()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        self.gauge.set(i64::try_from((self.value)(&self.memory)).unwrap_or(i64::MAX));
-        self.gauge.collect()
-    }
-}
-
-impl std::fmt::Display for QueryMemory {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}(limit: {})", self.name(), human_readable_size(self.limit))
-    }
-}
-
-impl MemoryPool for QueryMemory {
-    fn name(&self) -> &str {
-        "query_memory"
-    }
-
-    fn grow(&self, reservation: &MemoryReservation, additional: usize) {
-        self.inner.grow(reservation, additional);
-        self.note_peak();
-    }
-
-    fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
-        self.inner.shrink(reservation, shrink);
-    }
-
-    /// If the pool is full, returns the error type that DataFusion expects for this. Its nodes that
-    /// can spill to disk do so on this error.
-    fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> DataFusionResult<()> {
-        self.inner.try_grow(reservation, additional).map_err(|_| {
-            self.refused.inc();
-            DataFusionError::ResourcesExhausted(format!(
-                "the memory of queries is full: {} needs {} more, and {} of {} (query_frontend.max_memory_bytes) are taken: ask for less (a \
-                 shorter time range, a stricter filter, fewer groups), try again when other queries have ended, or raise the limit",
-                reservation.consumer().name(),
-                human_readable_size(additional),
-                human_readable_size(self.reserved()),
-                human_readable_size(self.limit),
-            ))
-        })?;
-        self.note_peak();
-        Ok(())
-    }
-
-    fn reserved(&self) -> usize {
-        self.inner.reserved()
-    }
-
-    fn memory_limit(&self) -> MemoryLimit {
-        MemoryLimit::Finite(self.limit)
-    }
-}
 
 /// The memory that one holder has reserved. It is released when this is dropped. The default value
 /// belongs to no pool and counts nothing.
@@ -217,9 +71,9 @@ impl Reservation {
     /// Takes over the memory of `other`.
     pub fn absorb(&mut self, other: Self) {
         match &self.0 {
-            // For a moment the memory is counted twice. `grow` cannot fail here, which is right,
-            // since the memory is already in use.
-            Some(memory) => memory.grow(other.bytes()),
+            // Release first, because counting it twice could get other queries refused. `grow`
+            // cannot fail here, which is right, since the memory is already in use.
+            Some(memory) => memory.grow(other.0.as_ref().map_or(0, MemoryReservation::free)),
             None => *self = other,
         }
     }
@@ -356,46 +210,6 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_holder_the_bytes_and_the_remedy() {
-        let (memory, pool) = pool(3 << 20);
-        let registry = Registry::new();
-        memory.register(&registry).unwrap();
-        let (first, second) =
-            (Reservation::new("the first", &pool), Reservation::new("the second", &pool));
-        first.grow(2 << 20).unwrap();
-        let refused = second.grow(2 << 20).unwrap_err();
-        assert_eq!(refused.kind(), ErrorKind::Exhausted);
-        let message = refused.to_string();
-        for part in [
-            "the second needs 2.0 MB more",
-            "2.0 MB of 3.0 MB",
-            "query_frontend.max_memory_bytes",
-            "ask for less",
-        ] {
-            assert!(message.contains(part), "{message} lacks {part}");
-        }
-        let shown = || -> Vec<f64> {
-            let value = |family: &MetricFamily| {
-                let metric = &family.get_metric()[0];
-                metric.get_gauge().get_value() + metric.get_counter().get_value()
-            };
-            registry.gather().iter().map(value).collect()
-        };
-        // The metrics are sorted by name: limit, peak, refused, reserved.
-        let (limit, taken) = ((3 << 20) as f64, (2 << 20) as f64);
-        assert_eq!(
-            (memory.refused(), second.bytes(), shown()),
-            (1, 0, vec![limit, taken, 1.0, taken])
-        );
-        drop(first);
-        second.grow(3 << 20).unwrap();
-        second.settle(5).unwrap();
-        assert_eq!(memory.reserved(), 5);
-        drop(second);
-        assert_eq!((memory.reserved(), shown()), (0, vec![limit, limit, 1.0, 0.0]));
-    }
-
-    #[test]
     fn reservations_are_added_up_and_given_back_once() {
         let (memory, pool) = pool(100);
         let mut all = Reservation::default();
@@ -408,7 +222,7 @@ mod tests {
         all.absorb(part(40));
         all.absorb(part(60));
         all.absorb(Reservation::default());
-        assert_eq!((all.bytes(), memory.reserved()), (100, 100));
+        assert_eq!((all.bytes(), memory.reserved(), memory.peak()), (100, 100, 100));
         assert!(all.another().grow(1).is_err());
         drop(all);
         assert_eq!(memory.reserved(), 0);

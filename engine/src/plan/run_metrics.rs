@@ -80,8 +80,8 @@ pub trait PlanRunner: Sync {
     /// Returns the counters of a plan so far, including the blocks of its sources.
     fn cost(&self, plan: &Arc<dyn ExecutionPlan>) -> ScanStats;
 
-    /// Returns the memory pool of queries.
-    fn pool(&self) -> &Pool;
+    /// Returns the memory pool for the series of the answer.
+    fn pool(&self) -> Pool;
 }
 
 /// The series that a metrics query found, and its counters.
@@ -114,7 +114,8 @@ pub async fn run_operands(
     runner: &dyn PlanRunner,
 ) -> Result<FoundSeries> {
     let MetricsPlan { query, detail, operands: planned, row_groups, read: mut stats } = plan;
-    let hold = |what| Reservation::new(what, runner.pool());
+    let pool = runner.pool();
+    let hold = |what| Reservation::new(what, &pool);
     let (mut operands, values) = (Operands::new(), hold("values of series"));
     for OperandPlan { key, function, plan } in planned {
         let mut given = Vec::new();
@@ -178,8 +179,8 @@ impl PlanRunner for InProcess<'_> {
         stats
     }
 
-    fn pool(&self) -> &Pool {
-        self.context.memory_pool()
+    fn pool(&self) -> Pool {
+        self.context.memory_pool().clone()
     }
 }
 

@@ -36,9 +36,8 @@ use std::{cmp::Reverse, collections::HashSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use datafusion::{
-    execution::{TaskContext, runtime_env::RuntimeEnv},
+    execution::TaskContext,
     physical_plan::{ExecutionPlan, display::DisplayableExecutionPlan},
-    prelude::{SessionConfig, SessionContext},
 };
 use futures::TryStreamExt;
 use object_store::ObjectStore;
@@ -56,7 +55,7 @@ use crate::{
     block::native::put::SMALL_BLOCK_BYTES,
     catalog::{Catalog, meta::BlockMeta},
     error::{Error, Result},
-    memory::{Pool, QueryMemory, Reservation},
+    memory::{Pools, QueryMemory, Reservation},
     plan::{
         lower::{SearchPlan, lower_search},
         run_metrics::{metrics_over, row_groups_of},
@@ -134,7 +133,6 @@ const WARM_BYTES_MAX: u64 = 128 << 20;
 pub struct Engine {
     core: Arc<Core>,
     memory: Arc<QueryMemory>,
-    context: Arc<TaskContext>,
     settings: EngineSettings,
     log: Arc<QueryLog>,
 }
@@ -148,23 +146,20 @@ impl Engine {
         settings: EngineSettings,
     ) -> Self {
         let memory = Arc::new(QueryMemory::new(settings.query_memory_bytes));
-        Self::with_memory(store, catalog, live, settings, (memory.clone(), memory))
+        Self::with_memory(store, catalog, live, settings, (memory.clone(), Pools::Sharing(memory)))
     }
 
-    /// Creates an engine whose queries reserve their memory in `pool`. This is the same as
+    /// Creates an engine whose queries reserve their memory in `pools`. These take it from
     /// `memory`, except in tests.
     fn with_memory(
         store: Arc<dyn ObjectStore>,
         catalog: Arc<Catalog>,
         live: Arc<dyn LiveSpans>,
         settings: EngineSettings,
-        (memory, pool): (Arc<QueryMemory>, Pool),
+        (memory, pools): (Arc<QueryMemory>, Pools),
     ) -> Self {
-        let core = Core::new(store, catalog, live, &settings, pool.clone());
-        let runtime = RuntimeEnv { memory_pool: pool, ..RuntimeEnv::default() };
-        let context =
-            SessionContext::new_with_config_rt(SessionConfig::new(), Arc::new(runtime)).task_ctx();
-        Self { core: Arc::new(core), memory, context, settings, log: Arc::default() }
+        let core = Core::new(store, catalog, live, &settings, pools);
+        Self { core: Arc::new(core), memory, settings, log: Arc::default() }
     }
 
     /// Registers the engine's counters in `registry`. Errors: `Internal` if they are registered
@@ -183,15 +178,14 @@ impl Engine {
         &self.memory
     }
 
-    /// Returns [`memory`](Self::memory) as a pool, for work that is not part of a plan.
-    pub fn pool(&self) -> &Pool {
-        &self.core.pool
+    /// Returns the maker of pools, through which queries take from [`memory`](Self::memory).
+    pub fn pools(&self) -> &Pools {
+        &self.core.pools
     }
 
-    /// Returns the DataFusion runtime for plans of this process. Its memory pool is
-    /// [`memory`](Self::memory).
-    pub fn runtime(&self) -> Arc<RuntimeEnv> {
-        self.context.runtime_env()
+    /// Returns the context in which a new TraceQL query runs.
+    fn new_context(&self) -> Arc<TaskContext> {
+        Arc::new(TaskContext::default().with_runtime(self.pools().new_runtime()))
     }
 
     /// Returns the log of recent queries.
@@ -214,9 +208,9 @@ impl Engine {
         Arc::new(Resolver { core: self.core.clone(), own, remote: Some(remote) })
     }
 
-    /// Returns an empty reservation in the memory of queries.
+    /// Returns an empty reservation in the memory of queries, which counts as a query of its own.
     pub fn reservation(&self, what: &str) -> Reservation {
-        Reservation::new(what, &self.core.pool)
+        Reservation::new(what, &self.core.pools.new_pool())
     }
 
     /// Returns the number of partitions per scan.
@@ -311,7 +305,7 @@ impl Engine {
         &self,
         plan: &Arc<dyn ExecutionPlan>,
     ) -> Result<Vec<arrow::record_batch::RecordBatch>> {
-        let stream = plan.execute(0, self.context.clone())?;
+        let stream = plan.execute(0, self.new_context())?;
         Ok(stream.try_collect().await?)
     }
 
@@ -331,11 +325,11 @@ impl Engine {
         // The pace in the context is the only difference between a search with progress and one
         // without: the plan is the same.
         let context = match progress {
-            Some(progress) => progress.pace().within(&self.context),
-            None => self.context.clone(),
+            Some(progress) => progress.pace().within(&self.new_context()),
+            None => self.new_context(),
         };
-        let (batches, memory) =
-            (plan.plan.execute(0, context)?, self.reservation("results of a search"));
+        let memory = Reservation::new("results of a search", context.memory_pool());
+        let batches = plan.plan.execute(0, context)?;
         let progress = progress.map(SearchProgress::new);
         collect_results(batches, progress.as_ref(), row_groups_of(sources), cost, memory).await
     }
@@ -349,7 +343,8 @@ impl Engine {
         let columns = columns::of_metrics(request)?;
         let sources = self.sources(tenant, Some(request.intervals.window()), columns).await?;
         let partitions = self.settings.partitions;
-        let found = metrics_over(sources, request, progress, partitions, &self.context).await?;
+        let found =
+            metrics_over(sources, request, progress, partitions, &self.new_context()).await?;
         Ok(found.into_result(&request.intervals))
     }
 }
@@ -369,7 +364,7 @@ impl QueryService for Engine {
         let metrics = ScanMetrics::default();
         let sources =
             self.core.sources_of_trace(tenant, request.id, request.window, &metrics).await?;
-        trace_in(&sources, &request, &metrics, &self.core.pool).await
+        trace_in(&sources, &request, &metrics, &self.core.pools.new_pool()).await
     }
 
     async fn search(
@@ -441,7 +436,7 @@ impl SqlService for Engine {
     async fn prepare(&self, tenant: &TenantId, text: &str) -> Result<SqlStatement> {
         let parts = SessionParts {
             sources: self.sources(tenant, None, ColumnSet::All).await?,
-            runtime: self.context.runtime_env(),
+            runtime: self.pools().new_runtime(),
             partitions: self.settings.partitions,
             distribution: None,
             log: self.log.clone(),

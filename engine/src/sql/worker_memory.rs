@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 use super::SqlLimits;
-use crate::error::Result;
+use crate::{error::Result, memory::Pools};
 
 extensions_options! {
     /// The options that go to workers with each task.
@@ -39,28 +39,29 @@ impl RunOptions {
 /// The runtimes of the statements that have tasks on this worker.
 #[derive(Debug)]
 pub struct WorkerRuntimes {
-    of_all: Arc<RuntimeEnv>,
+    pools: Pools,
     by_run: Mutex<HashMap<String, Weak<RuntimeEnv>>>,
 }
 
 impl WorkerRuntimes {
-    /// Starts without statements. They will take their memory from the pool of `of_all`.
-    pub fn new(of_all: Arc<RuntimeEnv>) -> Self {
-        Self { of_all, by_run: Mutex::default() }
+    /// Starts without statements. They will take their memory from `pools`.
+    pub fn new(pools: Pools) -> Self {
+        Self { pools, by_run: Mutex::default() }
     }
 
-    /// Returns the runtime for a task. All tasks of one run get the same, and other tasks get that
-    /// of all queries. Errors: `Internal`.
+    /// Returns the runtime for a task. All tasks of one run get the same, and each task of a
+    /// TraceQL query gets its own. Errors: `Internal`.
     pub fn for_task(&self, options: Option<&RunOptions>) -> Result<Arc<RuntimeEnv>> {
         let Some(&RunOptions { id: Some(ref id), memory_bytes }) = options else {
-            return Ok(self.of_all.clone());
+            return Ok(self.pools.new_runtime());
         };
         let mut by_run = self.by_run.lock();
         if let Some(runtime) = by_run.get(id).and_then(Weak::upgrade) {
             return Ok(runtime);
         }
         by_run.retain(|_, runtime| runtime.strong_count() > 0);
-        let runtime = SqlLimits { memory_bytes, ..SqlLimits::default() }.runtime(&self.of_all)?;
+        let limits = SqlLimits { memory_bytes, ..SqlLimits::default() };
+        let runtime = limits.runtime(&self.pools.new_runtime())?;
         by_run.insert(id.clone(), Arc::downgrade(&runtime));
         Ok(runtime)
     }
@@ -71,7 +72,11 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::memory::Reservation;
+    use crate::memory::{QueryMemory, Reservation};
+
+    fn runtimes() -> WorkerRuntimes {
+        WorkerRuntimes::new(Pools::Sharing(Arc::new(QueryMemory::new(1000))))
+    }
 
     fn run() -> RunOptions {
         RunOptions::new(&SqlLimits { memory_bytes: 60, ..SqlLimits::default() })
@@ -79,7 +84,7 @@ mod tests {
 
     #[test]
     fn only_the_tasks_of_one_run_share_its_limit() {
-        let (runtimes, own) = (WorkerRuntimes::new(Arc::default()), run());
+        let (runtimes, own) = (runtimes(), run());
         let tasks = [&own, &own, &run(), &RunOptions::default()]
             .map(|options| runtimes.for_task(Some(options)).unwrap());
         let [first, second, other, traceql] =
@@ -88,12 +93,12 @@ mod tests {
         assert!(second.grow(40).unwrap_err().to_string().contains("max_sql_memory_bytes"));
         other.grow(40).unwrap();
         traceql.grow(100).unwrap();
-        assert_eq!(runtimes.of_all.memory_pool.reserved(), 180);
+        assert_eq!(runtimes.pools.new_pool().reserved(), 180);
     }
 
     #[test]
     fn runs_without_tasks_are_forgotten() {
-        let runtimes = WorkerRuntimes::new(Arc::default());
+        let runtimes = runtimes();
         for _ in 0..3 {
             runtimes.for_task(Some(&run())).unwrap();
         }

@@ -29,7 +29,7 @@ use datafusion::{
     catalog::Session,
     common::{DFSchema, DataFusionError, Result as DataFusionResult, internal_datafusion_err},
     execution::{
-        SessionStateBuilder,
+        SessionStateBuilder, TaskContext,
         context::{QueryPlanner, SessionState},
     },
     logical_expr::{EmptyRelation, LogicalPlan},
@@ -133,12 +133,11 @@ impl Coordinator {
     ) -> Self {
         let peers = peers.watching(workers.clone());
         let remote =
-            Arc::new(LiveClient::new(workers.clone(), peers.clone(), engine.pool().clone()));
+            Arc::new(LiveClient::new(workers.clone(), peers.clone(), engine.pools().clone()));
         let resolver = engine.cluster_resolver(None, remote.clone());
         let distribution = distribution(workers.clone(), peers.clone(), resolver.clone());
         let session = SessionStateBuilder::new()
             .with_default_features()
-            .with_runtime_env(engine.runtime())
             .with_query_planner(Arc::new(FinishedPlanner));
         let mut session = (distribution.0)(session).build();
         // By default, a query ends only after each worker has also sent the counters of
@@ -336,7 +335,7 @@ impl Coordinator {
     /// Makes one attempt to plan a statement.
     async fn prepare_once(&self, tenant: &TenantId, text: &str) -> Result<SqlStatement> {
         let sources = Arc::new(self.scan_sources(tenant).await?);
-        let (runtime, partitions) = (self.engine.runtime(), self.engine.partitions());
+        let (runtime, partitions) = (self.engine.pools().new_runtime(), self.engine.partitions());
         let parts = SessionParts {
             sources,
             runtime,
@@ -442,15 +441,16 @@ impl PlanRunner for Coordinator {
         if let Some(pace) = pace {
             session.config_mut().set_extension(Arc::new(pace));
         }
-        Ok(execute_stream(plan.clone(), session.task_ctx())?)
+        let context = TaskContext::from(&session).with_runtime(self.engine.pools().new_runtime());
+        Ok(execute_stream(plan.clone(), Arc::new(context))?)
     }
 
     fn cost(&self, plan: &Arc<dyn ExecutionPlan>) -> ScanStats {
         read_by_shares(plan)
     }
 
-    fn pool(&self) -> &Pool {
-        self.engine.pool()
+    fn pool(&self) -> Pool {
+        self.engine.pools().new_pool()
     }
 }
 

@@ -19,7 +19,7 @@ use skein_engine::{
     },
     clock::Stopwatch,
     error::{Error, ErrorKind, Result},
-    memory::{Pool, Reservation},
+    memory::{Pool, Pools, Reservation},
     query::{ScanStats, TagNames, TagNamesRequest, TagValues, TagValuesRequest},
     source::{
         SourceRef,
@@ -63,14 +63,14 @@ const SLOW_ANSWER: Duration = Duration::from_secs(2);
 pub struct LiveClient {
     workers: Arc<dyn Workers>,
     peers: Peers,
-    pool: Pool,
+    pools: Pools,
 }
 
 impl LiveClient {
     /// Makes a client for `workers`, which uses the connections of `peers`. Fetched spans take
-    /// memory from `pool`.
-    pub fn new(workers: Arc<dyn Workers>, peers: Peers, pool: Pool) -> Self {
-        Self { workers, peers, pool }
+    /// memory from `pools`.
+    pub fn new(workers: Arc<dyn Workers>, peers: Peers, pools: Pools) -> Self {
+        Self { workers, peers, pools }
     }
 
     async fn ask(&self, worker: &str, action: &str, body: impl Message) -> Result<Pieces> {
@@ -231,7 +231,7 @@ impl LiveClient {
         request: TracesRequest,
     ) -> Result<Option<SourceRef>> {
         let pieces = self.ask(worker, TRACES, request).await?;
-        read_block(pieces, tenant, &self.pool).await.map(|(source, _)| source)
+        read_block(pieces, tenant, &self.pools.new_pool()).await.map(|(source, _)| source)
     }
 }
 
@@ -435,7 +435,8 @@ impl RemoteLive for LiveClient {
     async fn whole_traces(&self, tenant: &TenantId, ids: &[TraceId]) -> Result<LiveTraces> {
         let trace_ids = ids.iter().flat_map(|id| id.0).collect();
         let request = TraceRequest { tenant: tenant.to_string(), trace_ids };
-        let read = |pieces| read_block(pieces, tenant, &self.pool);
+        let pool = self.pools.new_pool();
+        let read = |pieces| read_block(pieces, tenant, &pool);
         let (answers, ended) = self.all(tenant, (TRACE, request), read).await?;
         let mut traces = LiveTraces { recent_blocks: ended, ..LiveTraces::default() };
         for (source, recent_blocks) in answers {

@@ -54,10 +54,10 @@ impl WorkerNode {
         (workers, peers): (Arc<dyn Workers>, Peers),
         metrics: WorkerMetrics,
     ) -> Result<Self> {
-        let remote = Arc::new(LiveClient::new(workers, peers.clone(), engine.pool().clone()));
+        let remote = Arc::new(LiveClient::new(workers, peers.clone(), engine.pools().clone()));
         let resolver = engine.cluster_resolver(Some(worker_name(&worker_url(url)?)), remote);
         let codec = Arc::new(PlanCodec::new(resolver));
-        let runtimes = WorkerRuntimes::new(engine.runtime());
+        let runtimes = WorkerRuntimes::new(engine.pools().clone());
         let worker = Worker::from_session_builder(move |context: WorkerQueryContext| {
             ready(within_limits(context, &runtimes).map(|builder| {
                 builder

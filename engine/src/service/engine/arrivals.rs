@@ -106,7 +106,7 @@ impl Engine {
             marks.add(core.traces_within(&tenant, &seen, window).await?);
             let traces = generations.iter().flat_map(|own| &own.traces);
             let traces = traces.map(|&(id, spans)| (id, spans as usize)).collect();
-            marks.add(Backlog::of_arrivals(traces, Some(window), &core.pool)?);
+            marks.add(Backlog::of_arrivals(traces, Some(window), &core.pools.new_pool())?);
         }
         let elsewhere = Elsewhere { live, made_of: (version, recent_blocks) };
         Ok(Watch { core, tenant, marks, elsewhere: Some(elsewhere) })
@@ -160,7 +160,7 @@ impl Watch {
         let traces: Vec<(u128, usize)> =
             generations.iter().flat_map(|own| self.marks.note(own)).collect();
         if !traces.is_empty() {
-            self.marks.add(Backlog::of_arrivals(traces, None, &self.core.pool)?);
+            self.marks.add(Backlog::of_arrivals(traces, None, &self.core.pools.new_pool())?);
         }
         let ids: Vec<BlockId> = generations.iter().map(|own| own.block).collect();
         self.take_up(&ids, &blocks).await

@@ -250,7 +250,7 @@ impl Core {
         let mut opened = stream::iter(opening).buffered(BLOCKS_AT_ONCE);
         while let Some((id, block)) = opened.next().await {
             match block {
-                Ok(block) => update.add(id, Arc::new(block), &self.pool).await?,
+                Ok(block) => update.add(id, Arc::new(block), &self.pools.new_pool()).await?,
                 // Queries report such a block when they open it.
                 Err(error) if matches!(error.kind(), ErrorKind::Data | ErrorKind::NotFound) => {
                     update.leave_out(id);

@@ -8,6 +8,7 @@ use futures::future::try_join_all;
 use super::sources::Core;
 use crate::{
     error::Result,
+    memory::Pool,
     query::ScanStats,
     source::{
         SourceRef,
@@ -75,6 +76,7 @@ impl Core {
         let portions: Vec<_> = portions_of(traces, blocks).into_iter().map(look_up).collect();
         let missing = portions.iter().filter(|(.., known)| known.is_none());
         let reads: usize = missing.map(|(portion, ..)| portion.blocks.len()).sum();
+        let pool = &self.pools.new_pool();
         let merging = portions.into_iter().map(|(portion, key, known)| async move {
             let positions: Arc<[usize]> = portion.blocks.into();
             if let Some(merged) = known {
@@ -85,7 +87,8 @@ impl Core {
             let own: Vec<SourceRef> = positions.iter().map(|&at| blocks[at].clone()).collect();
             // Share out the requests, so that all portions need about as many rounds of them.
             let at_once = (READS_AT_ONCE * own.len()).div_ceil(reads);
-            let merging = self.clone().merge_portion(key, portion.traces, own, at_once);
+            let merging =
+                self.clone().merge_portion(key, portion.traces, own, at_once, pool.clone());
             let (merged, source, read) = spawned(merging).await?;
             metrics.add(&read);
             Ok((PlacedPortion { merged, blocks: positions }, source))
@@ -101,10 +104,11 @@ impl Core {
         ids: BTreeSet<u128>,
         blocks: Vec<SourceRef>,
         reads_at_once: usize,
+        pool: Pool,
     ) -> Result<(Arc<MergedPortion>, SourceRef, ScanStats)> {
         let (columns, metrics) = (&self.merged_traces.columns, ScanMetrics::default());
         let (mut source, left_out) =
-            MergedSource::of(&ids, &blocks, reads_at_once, columns, &metrics, &self.pool).await?;
+            MergedSource::of(&ids, &blocks, reads_at_once, columns, &metrics, &pool).await?;
         let traces = ids.difference(&left_out).map(|id| TraceId(id.to_be_bytes())).collect();
         let merged = Arc::new(MergedPortion { key, traces, left_out, spans: source.for_cache() });
         self.merged_traces.portions.add(&merged.key, &merged);

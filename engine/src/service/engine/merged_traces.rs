@@ -380,7 +380,7 @@ impl Core {
         sources.extend(self.parts_of(ids, blocks, metrics).await?);
         // These sources are in memory, so merging them reads nothing more from the store. Do not
         // count it.
-        merge_traces(ids, &sources, &ScanMetrics::default(), &self.pool).await
+        merge_traces(ids, &sources, &ScanMetrics::default(), &self.pools.new_pool()).await
     }
 
     /// Returns the spans of the traces `ids` in `blocks`. All blocks are read at the same time.
@@ -391,13 +391,14 @@ impl Core {
         metrics: &ScanMetrics,
     ) -> Result<Vec<SourceRef>> {
         let wanted: Vec<u128> = ids.iter().copied().collect();
+        let memory = Reservation::new("traces that lie in several places", &self.pools.new_pool());
         let mut reading = Vec::new();
         for block in blocks {
             let mut own = BTreeSet::new();
             add_common(&wanted, block.index().traces.ids(), &mut own);
             if !own.is_empty() {
-                let (core, block) = (self.clone(), block.clone());
-                reading.push(spawned(async move { core.part_of(own, block).await }));
+                let (core, block, memory) = (self.clone(), block.clone(), memory.another());
+                reading.push(spawned(async move { core.part_of(own, block, memory).await }));
             }
         }
         let parts: Vec<(SourceRef, Arc<ScanMetrics>)> =
@@ -415,6 +416,7 @@ impl Core {
         self: Arc<Self>,
         ids: BTreeSet<u128>,
         block: Arc<OpenBlock>,
+        memory: Reservation,
     ) -> Result<(SourceRef, Arc<ScanMetrics>)> {
         let (id, metrics) = (block.meta().id, Arc::new(ScanMetrics::default()));
         // Let only one query read this part. The others wait and then find it in the cache.
@@ -429,7 +431,6 @@ impl Core {
         {
             return Ok((known.clone(), metrics));
         }
-        let memory = Reservation::new("traces that lie in several places", &self.pool);
         let mut builder = SpanBuilder::default();
         if let Some(known) = known {
             let ids = known.trace_index().ids().to_vec();

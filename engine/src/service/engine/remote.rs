@@ -141,7 +141,7 @@ impl Engine {
         tenant: &TenantId,
         ids: &BTreeSet<u128>,
     ) -> Result<(Option<BlockObjects>, Vec<BlockId>)> {
-        let (live, pool) = (self.core.live.live(tenant), &self.core.pool);
+        let (live, pool) = (self.core.live.live(tenant), &self.core.pools.new_pool());
         let wanted = ids.iter().copied().collect();
         let parts = live
             .iter()
@@ -286,7 +286,7 @@ impl Engine {
         let blocklist = self.core.blocklist_with(tenant, &recent_blocks).await?;
         let metas: Vec<_> = blocklist.overlapping(request.window).cloned().collect();
         sources.extend(self.core.blocks_with(&metas, request.id, &metrics).await?);
-        trace_in(&sources, request, &metrics, &self.core.pool).await
+        trace_in(&sources, request, &metrics, &self.core.pools.new_pool()).await
     }
 }
 

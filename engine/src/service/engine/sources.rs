@@ -28,7 +28,7 @@ use crate::{
         meta::{BlockMeta, bloom_name},
     },
     error::{Error, ErrorKind, Result},
-    memory::{Pool, Reservation},
+    memory::{Pool, Pools, Reservation},
     series::cache::PartialCache,
     source::{
         MemorySource, SourceRef,
@@ -73,7 +73,7 @@ pub(super) struct Core {
     pub(super) merged_traces: MergedTraces,
     pub(super) partials: PartialCache,
     pub(super) attribute_indexes: AttributeIndexes,
-    pub(super) pool: Pool,
+    pub(super) pools: Pools,
     pub(super) bytes_per_wait: usize,
     small_block_bytes: u64,
 }
@@ -111,7 +111,7 @@ impl Core {
         catalog: Arc<Catalog>,
         live: Arc<dyn LiveSpans>,
         settings: &EngineSettings,
-        pool: Pool,
+        pools: Pools,
     ) -> Self {
         let (bytes_per_wait, memory_source_bytes) =
             (settings.bytes_per_wait, settings.memory_source_bytes);
@@ -148,7 +148,7 @@ impl Core {
             merged_traces: MergedTraces::new(memory_source_bytes),
             partials: PartialCache::new(settings.partial_cache_bytes),
             attribute_indexes: AttributeIndexes::new(),
-            pool,
+            pools,
             bytes_per_wait,
             small_block_bytes: settings.small_block_bytes,
         }
@@ -414,9 +414,9 @@ impl Core {
     ) -> Result<Vec<SourceRef>> {
         let (live, metas) = self.snapshot(tenant, window);
         let mut sources: Vec<SourceRef> = Vec::new();
-        let ids = [u128::from_be_bytes(id.0)].into();
+        let (ids, pool) = ([u128::from_be_bytes(id.0)].into(), self.pools.new_pool());
         for generation in &live {
-            sources.extend(live_traces(&generation.set, &ids, &self.pool)?);
+            sources.extend(live_traces(&generation.set, &ids, &pool)?);
         }
         sources.extend(self.blocks_with(&metas, id, metrics).await?);
         Ok(sources)

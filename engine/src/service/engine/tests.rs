@@ -201,7 +201,7 @@ impl World {
                 self.catalog.clone(),
                 self.live.clone(),
                 settings,
-                (memory, pool.clone()),
+                (memory, Pools::Same(pool.clone())),
             ),
             pool,
         )
@@ -434,6 +434,22 @@ async fn a_small_pool_refuses_large_queries_and_answers_small_ones() {
     Ask::Values("name", None).of(&tight).await.unwrap();
     nothing_is_held(&**tight.memory(), "an answered query").await;
     assert!(tight.memory().refused() > 0 && tight.memory().peak() <= small * 2);
+}
+
+#[tokio::test]
+async fn small_queries_of_each_kind_run_while_a_large_one_holds_all_it_can_get() {
+    let engine = World::new().await.limited(1 << 30);
+    let large = engine.reservation("a large query");
+    for bits in (0..=30).rev() {
+        while large.grow(1 << bits).is_ok() {}
+    }
+    for ask in ASKS {
+        ask.of(&engine).await.unwrap_or_else(|error| panic!("{ask:?}: {error}"));
+    }
+    let sql = "SELECT name, count(*) FROM spans GROUP BY 1 ORDER BY 2";
+    let statement = engine.prepare(&TenantId::single(), sql).await.unwrap();
+    let batches: Vec<_> = statement.run(None).await.unwrap().batches.try_collect().await.unwrap();
+    assert_eq!(batches.iter().map(|batch| batch.num_rows()).sum::<usize>(), 2);
 }
 
 /// The slow store answers only when no further request comes, so that as many reads as possible are

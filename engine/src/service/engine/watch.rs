@@ -196,7 +196,7 @@ impl Core {
             traces,
             (window.start_unix_nano(), window.end_unix_nano()),
             Some(window),
-            &self.pool,
+            &self.pools.new_pool(),
         )
     }
 
@@ -209,7 +209,12 @@ impl Core {
         let has_more =
             |(id, now): &(u128, usize)| before.is_none_or(|before| spans(before, *id) < *now);
         let times = (block.meta().min_start_unix_nano, block.meta().max_end_unix_nano);
-        Backlog::new(index.ids().iter().map(of).filter(has_more).collect(), times, None, &self.pool)
+        Backlog::new(
+            index.ids().iter().map(of).filter(has_more).collect(),
+            times,
+            None,
+            &self.pools.new_pool(),
+        )
     }
 
     /// Returns the traces of `portion` with all their spans. A trace that lies in one live
@@ -222,7 +227,7 @@ impl Core {
     ) -> Result<SourceSet> {
         let mut sources: Vec<(SourceName, SourceRef)> = Vec::new();
         for live in &seen.live {
-            if let Some(source) = live_traces(&live.set, &portion.ids, &self.pool)? {
+            if let Some(source) = live_traces(&live.set, &portion.ids, &self.pools.new_pool())? {
                 sources.push((SourceName::Live { id: live.block, at: None }, source));
             }
         }
@@ -266,7 +271,7 @@ impl Core {
             return Ok(None);
         }
         sources.extend(self.parts_of(&ids, &blocks, metrics).await?);
-        let merged = merge_traces(&ids, &sources, metrics, &self.pool).await?;
+        let merged = merge_traces(&ids, &sources, metrics, &self.pools.new_pool()).await?;
         let traces = ids.iter().map(|id| TraceId(id.to_be_bytes())).collect();
         Ok(Some((SourceName::Merged { traces }, merged as SourceRef)))
     }

@@ -158,7 +158,7 @@ impl Tail {
             Some(live) => engine.watch_elsewhere(tenant, window, live).await?,
             None => engine.watch(tenant, window).await?,
         };
-        let (runtime, log) = (engine.runtime(), engine.query_log().clone());
+        let (runtime, log) = (engine.pools().new_runtime(), engine.query_log().clone());
         let partitions = engine.partitions();
         Ok(Self {
             watch,
