@@ -23,7 +23,7 @@ use crate::harness::{
 use crate::otlp::{self, TraceId};
 use crate::processes::Processes;
 use crate::truth::{self, Depth};
-use crate::{receive, tools};
+use crate::{receive::round_trips, tools};
 
 /// The exporters that the sender can imitate: the keys of `EXPORTERS` in its source.
 const EXPORTERS: [&str; 6] =
@@ -117,8 +117,9 @@ fn odd_requests(seed: u64) -> Vec<ExportTraceServiceRequest> {
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes);
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
     let random = (0..60).map(|_| {
-        let mut request =
-            receive::made_unique(receive::any_request().new_tree(&mut runner).unwrap().current());
+        let mut request = round_trips::made_unique(
+            round_trips::any_request().new_tree(&mut runner).unwrap().current(),
+        );
         let scopes = request.resource_spans.iter_mut().flat_map(|found| &mut found.scope_spans);
         for span in scopes.flat_map(|scope| &mut scope.spans) {
             // Arrow's times are signed, so times with the highest bit set cannot be sent.
@@ -129,7 +130,7 @@ fn odd_requests(seed: u64) -> Vec<ExportTraceServiceRequest> {
         }
         request
     });
-    let mut everything = receive::everything([0xA0; 16]);
+    let mut everything = round_trips::everything([0xA0; 16]);
     let scopes = everything.resource_spans.iter_mut().flat_map(|found| &mut found.scope_spans);
     // A parent id of zeros means the same as no parent id. The receiver returns such spans without
     // one.
