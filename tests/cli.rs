@@ -1,6 +1,5 @@
 //! The command line: flags, checks of the settings, and the subcommands against a running process.
 
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
@@ -8,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::formats::block_files;
 use crate::harness::{self, Server, nothing_is_cut, standard_settings, tests_dir, wait};
+use crate::ports::free_port;
 
 pub fn run(arguments: &[&str]) -> Output {
     Command::new(harness::binary())
@@ -261,11 +261,8 @@ fn load_query_trace_and_inspect_work_together() {
 
 #[test]
 fn errors_of_load_name_the_cause() {
-    let endpoint = {
-        // This port was closed again, so nobody listens there.
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        format!("http://{}", listener.local_addr().unwrap())
-    };
+    // Nobody listens at this port.
+    let endpoint = format!("http://127.0.0.1:{}", free_port());
     assert!(
         !fail(&["load", dataset("nodedb").to_str().unwrap(), "--endpoint", &endpoint]).is_empty()
     );

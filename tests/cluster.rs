@@ -17,6 +17,8 @@ mod sql;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    fs::File,
+    net::Ipv4Addr,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst},
@@ -103,6 +105,8 @@ use skein_proto::{
 };
 use tokio::{net::TcpListener, runtime::Runtime};
 
+use crate::ports::locked_listener;
+
 /// A deadline for what must happen soon.
 const SOON: Duration = Duration::from_secs(30);
 const SECOND: u64 = 1_000_000_000;
@@ -181,6 +185,8 @@ pub struct TestCluster {
     store: Arc<dyn ObjectStore>,
     /// Counts the requests of the coordinator to the store.
     reads: StoreMetrics,
+    /// When a worker dies, a worker of another test must not get its port and answer for it.
+    _port_locks: Vec<File>,
 }
 
 fn catalog() -> Arc<Catalog> {
@@ -272,10 +278,8 @@ impl TestCluster {
         live: Vec<Vec<SpanSet>>,
         blocks: Vec<SpanSet>,
     ) -> Self {
-        let mut listeners = Vec::new();
-        for _ in &live {
-            listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap().into_std().unwrap());
-        }
+        let (listeners, locks): (Vec<_>, Vec<_>) =
+            live.iter().map(|_| locked_listener(Ipv4Addr::LOCALHOST)).unzip();
         let urls: Vec<Arc<str>> = listeners
             .iter()
             .map(|listener| format!("http://{}", listener.local_addr().unwrap()).into())
@@ -302,6 +306,7 @@ impl TestCluster {
                     WorkerMetrics::new(&registry).unwrap(),
                 )
                 .unwrap();
+                listener.set_nonblocking(true).unwrap();
                 runtime.spawn(async move {
                     node.serve(TcpListener::from_std(listener).unwrap(), std::future::pending())
                         .await
@@ -330,6 +335,7 @@ impl TestCluster {
             nodes,
             store,
             reads,
+            _port_locks: locks,
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Ports for servers that cannot choose one themselves and say which, or that need the same one
-//! after a restart.
+//! after a restart. Also ports at which nobody may listen.
 //!
 //! A port that the system gives out, and that is closed again for the server, may be gone when the
 //! server opens it: other tests get ports from the system all the time. These ports lie outside of
@@ -21,18 +21,24 @@ static TAKEN: Mutex<Vec<File>> = Mutex::new(Vec::new());
 /// Returns a port that is free on all addresses, for TCP and UDP. Nobody else gets it while this
 /// process runs.
 pub fn free_port() -> u16 {
+    let (listener, lock) = locked_listener(Ipv4Addr::UNSPECIFIED);
+    TAKEN.lock().unwrap().push(lock);
+    listener.local_addr().unwrap().port()
+}
+
+/// Listens at a free port of `address`. Nobody else gets the port until the returned file is
+/// dropped, even after the listener is closed.
+pub fn locked_listener(address: Ipv4Addr) -> (TcpListener, File) {
     let folder = std::env::temp_dir().join("skein-test-ports");
     std::fs::create_dir_all(&folder).unwrap();
     loop {
         let port = rand::random_range(PORTS);
         let file = File::create(folder.join(port.to_string())).unwrap();
-        let everywhere = (Ipv4Addr::UNSPECIFIED, port);
         if file.try_lock().is_ok()
-            && TcpListener::bind(everywhere).is_ok()
-            && UdpSocket::bind(everywhere).is_ok()
+            && let Ok(listener) = TcpListener::bind((address, port))
+            && UdpSocket::bind((address, port)).is_ok()
         {
-            TAKEN.lock().unwrap().push(file);
-            return port;
+            return (listener, file);
         }
     }
 }

@@ -14,6 +14,7 @@ use skein_proto::tempo::{
 };
 
 use crate::harness::{self, Server, tests_dir, wait};
+use crate::ports::free_port;
 
 fn files(folder: &str) -> Vec<PathBuf> {
     let folder = tests_dir().join("golden/tempo_config").join(folder);
@@ -354,8 +355,8 @@ fn the_health_check_asks_where_the_settings_say() {
         let output = check(&flags);
         assert!(output.status.success(), "{flags:?}: {output:?}");
     }
-    // A flag overrides the file. Nobody listens at this port any more.
-    let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    // A flag overrides the file. Nobody listens at this port.
+    let closed = free_port();
     let output = check(&[of_file.clone(), format!("-server.http-listen-port={closed}")]);
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(said.contains(&format!("http://localhost:{closed}/ready")), "{said}");

@@ -2,7 +2,6 @@
 //! environment, and errors that say what to do.
 
 use std::io::{BufRead, BufReader, Read};
-use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 
 use serde_json::{Value, json};
@@ -11,6 +10,7 @@ use skein_proto::otlp::{common::v1::any_value, trace::v1::Status};
 use crate::cli::{stderr, stdout};
 use crate::harness::{self, Compression, Server, Transport, nothing_is_cut, wait};
 use crate::otlp;
+use crate::ports::free_port;
 
 const TENANT: &str = "shop";
 /// 2023-11-14 22:13:20 UTC.
@@ -324,11 +324,8 @@ fn a_closed_pipe_is_no_error() {
 #[test]
 fn a_server_that_is_away_is_named() {
     let shop = Shop::start();
-    let address = {
-        // This port was closed again, so nobody listens there.
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.local_addr().unwrap().to_string()
-    };
+    // Nobody listens at this port.
+    let address = format!("127.0.0.1:{}", free_port());
     for arguments in [&["query", "{ }"][..], &["trace", "1"], &["sql", "SELECT 1"]] {
         let text = complaint(shop.command(arguments).args(["--url", &address]));
         assert!(

@@ -1,5 +1,7 @@
 //! Queries while the cluster changes: spans become blocks, and workers die or hang.
 
+use skein_flight::cluster::peers::{HeldLog, Logs, Workers};
+
 use super::*;
 
 #[tokio::test]
@@ -246,6 +248,36 @@ async fn a_worker_that_dies_is_named() {
     check(
         cluster.tag_names(&TenantId::single(), TagNamesRequest::default(), None).await.unwrap_err(),
     );
+}
+
+/// A list of members that expects one log at this address.
+#[derive(Debug)]
+struct LogAt(Arc<str>);
+
+#[async_trait]
+impl Workers for LogAt {
+    fn urls(&self) -> Vec<Arc<str>> {
+        vec![self.0.clone()]
+    }
+
+    async fn logs(&self, _: bool) -> Result<Option<Logs>> {
+        let held = vec![HeldLog { log: "lost".into(), worker: self.0.clone() }];
+        Ok(Some(Logs { held, ..Logs::default() }))
+    }
+}
+
+/// A new pod may get the address of one that has died. Its answer lacks the spans of the dead one.
+#[tokio::test]
+async fn another_process_at_the_address_of_an_ingester_cannot_answer_for_it() {
+    let others = TestCluster::start(live(), blocks()).await;
+    let workers = Arc::new(LogAt(others.nodes[0].url.clone()));
+    let engine = Arc::new(one_process(Vec::new(), Vec::new()).await);
+    let metrics = CoordinatorMetrics::new(&Registry::new()).unwrap();
+    let coordinator = Coordinator::new(engine, workers, Peers::default(), metrics);
+    let answer = coordinator.search(&TenantId::single(), request("{ }", 1000, None), None).await;
+    let error = answer.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+    assert!(error.to_string().contains("log lost of"), "{error}");
 }
 
 #[tokio::test]

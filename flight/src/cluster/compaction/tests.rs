@@ -81,10 +81,10 @@ async fn the_process_that_schedules_is_found() {
     let standing_by = || Err(Error::unavailable("another process schedules merges"));
     let (_, first) = serve(standing_by).await;
     let (queue, second) = serve(|| Ok(Some(merge()))).await;
-    let gone: Arc<str> = {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        format!("http://{}", listener.local_addr().unwrap()).into()
-    };
+    // This socket refuses connections, and keeps other tests from getting its port.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let gone: Arc<str> = format!("http://{}", closed.local_addr().unwrap()).into();
     let client = client_of(&[&gone, &first, &second]);
     assert_eq!(client.next("worker-0").await.unwrap(), Some(merge()));
     assert_eq!(client.last.lock().await.as_ref(), Some(&second));
