@@ -239,8 +239,21 @@ async fn pushes_wait_only_when_too_many_bytes_do() {
     };
     let process = Process::start(folder.path(), store.clone(), settings).await;
     let tenant = TenantId::parse("t").unwrap();
+    let live = process.ingester.tenant(&tenant);
+    // Pushes do not wait for a cut that is under way. So the test waits, or else the size of a
+    // generation would depend on the speed of the disk.
+    let cut_when_full = async || {
+        let is_full = |size: &LiveSize| {
+            size.open.spans >= BLOCK_SPANS_MAX && size.waiting_bytes < WAITING_BYTES_MAX
+        };
+        while is_full(&live.size()) {
+            process.ingester.cut_if_due(&tenant, &live, &live.size(), |_| false);
+            tokio::task::yield_now().await;
+        }
+    };
     let mut taken = 0;
     let refused = loop {
+        tokio::time::timeout(PATIENCE, cut_when_full()).await.expect("a full generation is cut");
         match process.push(&tenant, taken).await {
             Ok(_) => taken += 1,
             Err(error) => break error,
@@ -248,11 +261,10 @@ async fn pushes_wait_only_when_too_many_bytes_do() {
         assert!(taken < 10_000, "there is no bound");
     };
     assert_eq!(refused.kind(), ErrorKind::Unavailable, "clients send it again");
-    let size = process.ingester.tenant(&tenant).size();
+    let size = live.size();
     assert!(size.waiting_bytes >= WAITING_BYTES_MAX, "refused too early: {size:?}");
-    // While a generation is being cut, the next one may get twice the usual number of spans. The
-    // bound allows for two of this size: the last one that was cut, and the open one.
-    let generation_bytes = (2 * BLOCK_SPANS_MAX * REQUEST_BYTES) as u64;
+    // Two generations come on top of the limit: the last one that was cut, and the open one.
+    let generation_bytes = (BLOCK_SPANS_MAX * REQUEST_BYTES) as u64;
     assert!(
         size.waiting_bytes + size.open.wire_bytes < WAITING_BYTES_MAX + 2 * generation_bytes,
         "too much is live: {size:?}"
