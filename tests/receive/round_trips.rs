@@ -111,7 +111,7 @@ fn every_value(prefix: &str) -> Vec<KeyValue> {
         &format!("{prefix}list.of.empty"),
         Value::ArrayValue(ArrayValue { values: vec![empty.clone(), of_value(text("x")), empty] }),
     ));
-    // The same key again: with another value, another type, and the same value.
+    // Repeat one key three times: with another text, with a number, and with its first text.
     attributes.push(attribute(&format!("{prefix}text"), text("second")));
     attributes.push(attribute(&format!("{prefix}text"), Value::IntValue(3)));
     attributes.push(attribute(&format!("{prefix}text"), text("plain")));
@@ -214,8 +214,8 @@ pub fn everything(id: TraceId) -> ExportTraceServiceRequest {
                     of_scope(None, "", vec![base(23)]),
                 ],
             },
-            // The same resource with another schema URL; a resource without attributes; no
-            // resource.
+            // The next entry repeats the resource with another schema URL. The one after it has a
+            // resource without attributes, and the last has no resource.
             ResourceSpans {
                 resource: Some(resource),
                 scope_spans: vec![of_scope(None, "", vec![base(31)])],
