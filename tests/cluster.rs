@@ -56,43 +56,28 @@ use object_store::{
 };
 use prometheus::Registry;
 use prost::Message;
-use skein_engine::{
-    block::native::{put::put_block, writer::write_block},
-    catalog::{
-        BlockMeta, Catalog, CatalogMetrics,
-        meta::{mark_compacted, write_meta},
-    },
+use skein_base::{
     error::{ErrorKind, Result},
+    tenant::TenantId,
+    time::{Window, intervals::Intervals},
+};
+use skein_blocks::native::{put::put_block, writer::write_block};
+use skein_catalog::{
+    BlockMeta, Catalog, CatalogMetrics,
+    meta::{mark_compacted, write_meta},
+};
+use skein_engine::{
     plan::{
         scan::SourceScanExec,
         spanset_scan::{ScanLimits, SpansetWork},
-    },
-    query::{
-        MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
-        TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult,
-        progress::Progress,
     },
     service::{
         SqlService,
         engine::{Engine, EngineSettings},
     },
-    source::{
-        live::{LiveGeneration, LiveSpans},
-        set::SourceName,
-    },
-    spans::{
-        BlockId, TraceId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy,
-        set::SpanSet,
-    },
-    store::{MeteredStore, StoreMetrics},
-    tenant::TenantId,
-    time::{Window, intervals::Intervals},
-    traceql::{self, QueryBody},
 };
 use skein_flight::{
-    cluster::{
-        coordinator::Coordinator, peers::Peers, ticket::IDS_PER_MESSAGE, worker::WorkerNode,
-    },
+    cluster::{coordinator::Coordinator, messages::IDS_PER_MESSAGE, worker::WorkerNode},
     metrics::{CoordinatorMetrics, WorkerMetrics},
 };
 use skein_proto::{
@@ -103,6 +88,21 @@ use skein_proto::{
     },
     tempo::{TimeSeries, TraceSearchMetadata},
 };
+use skein_query::{
+    MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
+    TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult, progress::Progress,
+};
+use skein_source::{
+    live::{LiveGeneration, LiveSpans},
+    set::SourceName,
+};
+use skein_spans::{
+    BlockId, TraceId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy,
+    set::SpanSet,
+};
+use skein_store::{MeteredStore, StoreMetrics};
+use skein_traceql::QueryBody;
+use skein_wire::peers::Peers;
 use tokio::{net::TcpListener, runtime::Runtime};
 
 use crate::ports::locked_listener;
@@ -325,7 +325,7 @@ impl TestCluster {
         let engine = Arc::new(Engine::new(
             metered_store,
             own.clone(),
-            Arc::new(skein_engine::source::live::NoLiveSpans),
+            Arc::new(skein_source::live::NoLiveSpans),
             settings,
         ));
         let metrics = CoordinatorMetrics::new(&Registry::new()).unwrap();
@@ -484,11 +484,8 @@ fn span(trace: u64, span: u64) -> ResourceSpans {
 fn set_of(spans: impl IntoIterator<Item = (u64, u64)>) -> SpanSet {
     let mut builder = SpanBuilder::default();
     let resource_spans = spans.into_iter().map(|(trace, number)| span(trace, number)).collect();
-    skein_engine::spans::otlp::decode::decode(
-        &TracesData { resource_spans }.encode_to_vec(),
-        &mut builder,
-    )
-    .unwrap();
+    skein_spans::otlp::decode::decode(&TracesData { resource_spans }.encode_to_vec(), &mut builder)
+        .unwrap();
     builder.snapshot()
 }
 
@@ -583,7 +580,7 @@ async fn memory_that_a_worker_lacks_is_refused_in_its_name() {
         .map(|worker| vec![set_of(all_spans().filter(|(trace, _)| trace % 3 == worker))])
         .collect();
     let cluster = TestCluster::over(store.clone(), store, settings, live, Vec::new()).await;
-    let refused = |error: skein_engine::error::Error, holder: &str| {
+    let refused = |error: skein_base::error::Error, holder: &str| {
         let text = error.to_string();
         assert_eq!(error.kind(), ErrorKind::Exhausted, "{text}");
         for part in ["worker http://127.0.0.1:", holder, "query_frontend.max_memory_bytes"] {

@@ -10,25 +10,25 @@ use parquet::file::metadata::ParquetMetaDataReader;
 use prometheus::Registry;
 use prost::Message;
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use skein_engine::{
-    block::native::{
-        put::put_block,
-        writer::{BlockObjects, write_block},
-    },
-    catalog::{Catalog, CatalogMetrics},
-    query::{MetricsRequest, QueryService},
-    service::engine::{Engine, EngineSettings},
-    source::live::{LiveGeneration, LiveSpans},
-    spans::{
-        BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet,
-    },
-    tenant::TenantId,
-    time::intervals::Intervals,
+use skein_base::{tenant::TenantId, time::intervals::Intervals};
+use skein_blocks::native::{
+    put::put_block,
+    writer::{BlockObjects, write_block},
 };
+use skein_catalog::{Catalog, CatalogMetrics};
+use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_proto::otlp::{
     common::v1::{AnyValue, ArrayValue, InstrumentationScope, KeyValue, any_value::Value},
     resource::v1::Resource,
-    trace::v1::{ResourceSpans, ScopeSpans, Span, Status, TracesData, span::Event, span::Link},
+    trace::v1::{
+        ResourceSpans, ScopeSpans, Span, Status, TracesData,
+        span::{Event, Link},
+    },
+};
+use skein_query::{MetricsRequest, QueryService};
+use skein_source::live::{LiveGeneration, LiveSpans};
+use skein_spans::{
+    BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet,
 };
 
 use crate::harness::{self, wait};
@@ -292,7 +292,7 @@ fn set_of<'a>(spans: impl Iterator<Item = &'a Known>) -> SpanSet {
         ..ResourceSpans::default()
     });
     let mut builder = SpanBuilder::default();
-    skein_engine::spans::otlp::decode::decode(
+    skein_spans::otlp::decode::decode(
         &TracesData { resource_spans: resource_spans.collect() }.encode_to_vec(),
         &mut builder,
     )

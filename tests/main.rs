@@ -18,6 +18,7 @@
 //! | `terminal` | what the command line looks like in terminals of 80, 120 and 200 columns |
 //! | `terminal_pipes` | formats, pipes and errors of the command line |
 //! | `terminal_demo` | the story of the demo, and the commands that it prints |
+//! | `manual` | links and paths of the manual exist; its commands, configurations and list of metrics are right |
 //! | `first_hour` | mistakes of new users are answered with what they meant |
 //! | `bench` | a server and DuckDB answer the same over the same blocks |
 //! | `cluster` | a coordinator and three workers answer as one process does |
@@ -83,6 +84,7 @@ mod formats;
 mod generator;
 mod harness;
 mod jdbc;
+mod manual;
 mod matches;
 mod mcp;
 mod naive;

@@ -1,13 +1,17 @@
 //! The Python package and the notebooks, against a server with the recorded traces. The expected
 //! values are in `notebooks/tests`. They are computed in Python from the recorded files.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use serde_json::json;
 
-use crate::harness::{Server, Transport, binary, nothing_is_cut, tests_dir};
-use crate::tools;
+use crate::{
+    harness::{Server, Transport, binary, nothing_is_cut, tests_dir},
+    tools,
+};
 
 /// The datasets that the notebooks query.
 const DATASETS: [&str; 4] = ["genai", "shellci", "trainticket", "onlineboutique"];
@@ -114,7 +118,7 @@ fn the_package_does_not_send_derived_columns() {
     let (_, list) = source.split_once("DERIVED = (").unwrap();
     let (list, _) = list.split_once(')').unwrap();
     let listed: Vec<&str> = list.split('"').skip(1).step_by(2).collect();
-    assert_eq!(listed, skein_engine::spans::arrow::DERIVED);
+    assert_eq!(listed, skein_spans::arrow::DERIVED);
 }
 
 #[test]

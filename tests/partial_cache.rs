@@ -8,22 +8,19 @@ use object_store::{ObjectStore, memory::InMemory};
 use prometheus::Registry;
 use prost::Message;
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use skein_engine::{
-    block::native::{put::put_block, writer::write_block},
-    catalog::{BlockMeta, Catalog, CatalogMetrics},
-    compact::{BlockMerger, Merger},
-    query::{MetricsRequest, MetricsResult, QueryService},
-    service::engine::{Engine, EngineSettings},
-    source::live::{LiveGeneration, LiveSpans},
-    spans::{BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy},
-    tenant::TenantId,
-    time::intervals::Intervals,
-};
+use skein_base::{tenant::TenantId, time::intervals::Intervals};
+use skein_blocks::native::{put::put_block, writer::write_block};
+use skein_catalog::{BlockMeta, Catalog, CatalogMetrics};
+use skein_compact::{BlockMerger, Merger};
+use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_proto::otlp::{
     common::v1::{AnyValue, KeyValue, any_value::Value},
     resource::v1::Resource,
     trace::v1::{ResourceSpans, ScopeSpans, Span, Status, TracesData, span::Event},
 };
+use skein_query::{MetricsRequest, MetricsResult, QueryService};
+use skein_source::live::{LiveGeneration, LiveSpans};
+use skein_spans::{BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy};
 
 use crate::harness::{self, wait};
 
@@ -247,9 +244,9 @@ async fn ask(engine: &Engine, request: &MetricsRequest) -> MetricsResult {
         .unwrap_or_else(|error| panic!("{}: {error}", request.query))
 }
 
-fn set_of(spans: &[ResourceSpans]) -> skein_engine::spans::set::SpanSet {
+fn set_of(spans: &[ResourceSpans]) -> skein_spans::set::SpanSet {
     let mut builder = SpanBuilder::default();
-    skein_engine::spans::otlp::decode::decode(
+    skein_spans::otlp::decode::decode(
         &TracesData { resource_spans: spans.to_vec() }.encode_to_vec(),
         &mut builder,
     )

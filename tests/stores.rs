@@ -5,22 +5,23 @@
 mod answers;
 pub mod bucket;
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 use serde_json::{Value, json};
-use skein_engine::error::Error;
-use skein_engine::store::{self, Access, StoreMetrics, environment::Environment};
+use skein_base::error::Error;
+use skein_store::{Access, StoreMetrics, environment::Environment};
 
-use self::answers::Answers;
-use self::bucket::{Bucket, Conditions, Rules, Tells};
-use crate::harness::{
-    Compression, Findings, PATIENCE, Server, Transport, merge, nothing_is_cut, until, wait,
+use self::{
+    answers::Answers,
+    bucket::{Bucket, Conditions, Rules, Tells},
 };
-use crate::tools;
 use crate::{
+    harness::{
+        Compression, Findings, PATIENCE, Server, Transport, merge, nothing_is_cut, until, wait,
+    },
     otlp::{self, DATASETS},
+    tools,
     truth::{self, Depth},
 };
 
@@ -109,7 +110,11 @@ fn open_with(
 ) -> Result<Arc<dyn ObjectStore>, Error> {
     let settings =
         serde_json::from_value(json!({ "backend": backend, backend: settings })).unwrap();
-    wait(store::open(&settings, access, StoreMetrics::new(&prometheus::Registry::new()).unwrap()))
+    wait(skein_store::open(
+        &settings,
+        access,
+        StoreMetrics::new(&prometheus::Registry::new()).unwrap(),
+    ))
 }
 
 /// Writes and reads one object.
@@ -134,8 +139,7 @@ fn a_bucket_without_a_region_is_asked_for_it() {
         let mut settings = bucket.s3();
         merge(&mut settings, json!({ "region": "elsewhere" }));
         let refused = write_and_read(&*open("s3", &settings, &MINIO).unwrap()).unwrap_err();
-        let says =
-            |part: &str| skein_engine::error::Error::from(refused).to_string().contains(part);
+        let says = |part: &str| skein_base::error::Error::from(refused).to_string().contains(part);
         assert!(
             tells_region != Tells::Header || says("set storage.trace.s3.region to 'eu-central-7'")
         );
@@ -155,7 +159,7 @@ fn only_a_bucket_that_honours_conditions_serves_a_cluster() {
     ] {
         let bucket = Bucket::start(Rules { conditions, ..Rules::default() });
         let store = open("s3", &bucket.s3(), &MINIO).unwrap();
-        match (wait(store::swap::check(&*store, &Path::from("@cluster"))), reason) {
+        match (wait(skein_store::swap::check(&*store, &Path::from("@cluster"))), reason) {
             (Ok(()), None) => {}
             (Err(error), Some(reason)) if error.to_string().contains(reason) => {}
             (checked, _) => panic!("{conditions:?}: {checked:?}"),

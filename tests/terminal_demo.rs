@@ -1,18 +1,20 @@
 //! `skein demo`: its story, the commands that it prints, and a demo that is interrupted.
 
-use std::io::{BufRead, BufReader};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc;
-use std::time::Instant;
+use std::{
+    io::{BufRead, BufReader},
+    path::Path,
+    process::{Child, Command, Stdio},
+    sync::mpsc,
+    time::Instant,
+};
 
-use crate::harness::{self, PATIENCE, terminate, tests_dir};
+use crate::harness::{self, PATIENCE, terminate};
 
 /// Spans of the shop, as `src/cli/demo-data/README.md` says.
 const SPANS: u64 = 10_305;
 
 /// A running demo; killed when dropped.
-struct Demo {
+pub struct Demo {
     child: Child,
     lines: mpsc::Receiver<String>,
     printed: String,
@@ -20,7 +22,7 @@ struct Demo {
 
 impl Demo {
     /// Starts it on free ports and a folder in `dir`.
-    fn start(dir: &Path) -> Self {
+    pub fn start(dir: &Path) -> Self {
         let ports = ["--http-port=0", "--grpc-port=0", "--otlp-grpc-port=0", "--otlp-http-port=0"];
         let mut child = Command::new(harness::binary())
             .arg("demo")
@@ -55,7 +57,7 @@ impl Demo {
         &self.printed
     }
 
-    fn url(&mut self) -> String {
+    pub fn url(&mut self) -> String {
         let printed = self.read_until("Grafana: ");
         printed.split("with the URL ").nth(1).unwrap().lines().next().unwrap().to_owned()
     }
@@ -73,7 +75,7 @@ impl Demo {
         (counts.0.parse().unwrap(), counts.1.parse().unwrap())
     }
 
-    fn stop(mut self) {
+    pub fn stop(mut self) {
         terminate(&self.child);
         harness::until("the end of the demo", PATIENCE, || {
             self.child.try_wait().unwrap().is_some()
@@ -127,27 +129,6 @@ fn three_questions_lead_to_the_cause() {
     for command in commands {
         let output =
             Command::new("sh").args(["-c", command]).current_dir(dir.path()).output().unwrap();
-        let found = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
-        assert!(found.contains("ts-"), "{command} finds nothing:\n{found}");
-    }
-
-    // The commands in the README find something, too.
-    let url = demo.url();
-    let readme = std::fs::read_to_string(tests_dir().with_file_name("README.md")).unwrap();
-    let asks = |line: &&str| {
-        ["target/release/skein query ", "target/release/skein trace ", "curl -G "]
-            .iter()
-            .any(|command| line.starts_with(command))
-    };
-    let commands: Vec<&str> = readme.lines().filter(asks).collect();
-    assert!(commands.len() >= 4, "{commands:?}");
-    for command in commands {
-        let binary = harness::binary().display().to_string();
-        let command =
-            command.replace("target/release/skein", &binary).replace("http://localhost:3200", &url);
-        let output =
-            Command::new("sh").args(["-c", &command]).env("SKEIN_URL", &url).output().unwrap();
         let found = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
         assert!(found.contains("ts-"), "{command} finds nothing:\n{found}");

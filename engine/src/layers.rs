@@ -6,10 +6,7 @@
 use std::{collections::BTreeSet, fs, path::Path};
 
 /// The folders and files of `src/`, the highest first.
-const LAYERS: [&str; 19] = [
-    "service", "sql", "plan", "series", "eval", "source", "compact", "block", "catalog", "query",
-    "spans", "traceql", "store", "memory", "time", "tenant", "stop", "clock", "error",
-];
+const LAYERS: [&str; 4] = ["service", "sql", "plan", "memory"];
 
 /// Returns the modules of the crate that `source` names after `crate::`, outside of comments and
 /// tests.

@@ -1,26 +1,18 @@
-//! The engine: stores spans as columns and answers TraceQL and SQL queries over them.
+//! The engine: answers TraceQL and SQL queries with DataFusion. It has no servers; other processes
+//! are reached through traits. The crates in the folders beside `src/` do not know DataFusion.
 //!
-//! It has no servers, and its only network code is that for the object store. Other processes are
-//! reached through traits.
+//! | module | job |
+//! |---|---|
+//! | [`service`] | the engine as others see it. Begin with [`service::engine`] |
+//! | [`sql`] | SQL: session, tables, functions, grouping |
+//! | [`plan`] | turns TraceQL into a plan, and has the nodes that run it |
+//! | [`memory`] | the memory that all queries of a process share |
+//!
+//! A module imports only from those below it in this table.
 
-pub mod block;
-pub mod catalog;
-pub mod clock;
-pub mod compact;
-pub mod error;
-pub mod eval;
 #[cfg(test)]
 mod layers;
 pub mod memory;
 pub mod plan;
-pub mod query;
-pub mod series;
 pub mod service;
-pub mod source;
-pub mod spans;
 pub mod sql;
-pub mod stop;
-pub mod store;
-pub mod tenant;
-pub mod time;
-pub mod traceql;

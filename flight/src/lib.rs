@@ -6,9 +6,7 @@
 //! | [`cluster`] | runs queries on several processes |
 //! | [`sql`] | Arrow Flight and Flight SQL for clients |
 //! | [`metrics`] | the metrics of both |
-//! | [`status`] | converts errors to gRPC status codes and back |
 
 pub mod cluster;
 pub mod metrics;
 pub mod sql;
-pub mod status;

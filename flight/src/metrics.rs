@@ -1,7 +1,7 @@
 //! The metrics of coordinators, workers and tails.
 
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry, core::Collector};
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 
 /// Counts the answers of a worker to questions about its live spans.
 #[derive(Debug, Clone)]

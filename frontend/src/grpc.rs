@@ -11,15 +11,12 @@ mod flight;
 use std::{sync::Arc, time::Duration, vec};
 
 use axum::{Router, http::Uri};
+pub(crate) use flight::Backend;
 use futures::{
     FutureExt, StreamExt,
     stream::{self, BoxStream},
 };
-use skein_engine::{
-    error::{Error, Result},
-    query::{ScanStats, TagValues},
-};
-use skein_flight::status::client_status;
+use skein_base::error::{Error, Result};
 use skein_net::tenant::{self, Tenants};
 use skein_proto::tempo::{
     QueryInstantRequest, QueryInstantResponse, QueryRangeRequest, QueryRangeResponse,
@@ -27,6 +24,8 @@ use skein_proto::tempo::{
     SearchTagValuesV2Response, SearchTagsRequest, SearchTagsResponse, SearchTagsV2Response,
     streaming_querier_server::{StreamingQuerier, StreamingQuerierServer},
 };
+use skein_query::{ScanStats, TagValues};
+use skein_wire::status::client_status;
 use tokio::{sync::mpsc, task::JoinSet};
 use tonic::{Request, Response, Status, metadata::MetadataMap, server::NamedService};
 
@@ -43,7 +42,6 @@ use crate::{
     },
     window::{Times, metrics_window},
 };
-pub(crate) use flight::Backend;
 
 /// The largest message in either direction, as in Tempo: 16 MiB.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;

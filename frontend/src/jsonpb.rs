@@ -11,7 +11,7 @@
 use std::{collections::BTreeMap, fmt::Write};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use skein_engine::stop;
+use skein_base::stop;
 use skein_proto::{
     otlp::{
         common::v1::{

@@ -1,5 +1,5 @@
 //! The APIs for people and Grafana: Tempo's HTTP and gRPC query API, SQL, and tools for language
-//! models. They use a [`QueryService`](skein_engine::query::QueryService) and know nothing of
+//! models. They use a [`QueryService`](skein_query::QueryService) and know nothing of
 //! blocks, the log or plans.
 //!
 //! The way of a search:
@@ -58,13 +58,13 @@ use std::sync::Arc;
 pub use metrics::Metrics;
 use prometheus::{IntGaugeVec, Opts, Registry};
 use regex::RegexSet;
-use skein_engine::{
+use skein_base::{
     clock::Clock,
     error::{Error, Result},
-    query::{QueryService, writer::SpanWriter},
-    service::SqlService,
 };
+use skein_engine::service::SqlService;
 use skein_flight::sql::FlightState;
+use skein_query::{QueryService, writer::SpanWriter};
 pub use window::read_time;
 
 use crate::{

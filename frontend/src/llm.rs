@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::{Map, Number, Value as Json, json};
-use skein_engine::{query::ScanStats, spans::TraceId};
 use skein_proto::{
     otlp::{
         common::v1::{AnyValue, KeyValue, any_value::Value},
@@ -13,6 +12,8 @@ use skein_proto::{
     },
     tempo::{PartialStatus, TagValue},
 };
+use skein_query::ScanStats;
+use skein_spans::TraceId;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

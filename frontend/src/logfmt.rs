@@ -1,7 +1,7 @@
 //! Parses the parameter `tags` of a search, such as `key=value key2="a value"`, and converts it to
 //! TraceQL.
 
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 
 /// Parses logfmt pairs in their order. A key without `=` has an empty value. Errors: `Invalid`,
 /// with the position counted from 1.

@@ -7,7 +7,7 @@ use prometheus::{
     HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
     core::Collector,
 };
-use skein_engine::{
+use skein_base::{
     clock::Stopwatch,
     error::{Error, Result},
 };

@@ -7,13 +7,13 @@ use std::{collections::VecDeque, sync::Arc};
 use axum::http::HeaderMap;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use skein_engine::{
+use skein_base::{
     clock::{Stopwatch, nanos},
     error::{Error, Result},
-    query::ScanStats,
-    sql::SqlCost,
     tenant::TenantId,
 };
+use skein_engine::sql::SqlCost;
+use skein_query::ScanStats;
 
 use crate::http::cost_figures;
 

@@ -2,7 +2,7 @@
 //! about it.
 
 use async_trait::async_trait;
-use skein_engine::{error::Result, tenant::TenantId};
+use skein_base::{error::Result, tenant::TenantId};
 
 use crate::settings::QueryLimits;
 

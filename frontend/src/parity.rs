@@ -7,17 +7,13 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skein_engine::{
-    error::Result,
-    query::{
-        MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
-        TagNamesRequest, TagScope, TagValues, TagValuesRequest, TraceRequest, TraceResult,
-        progress::Progress,
-    },
-    tenant::TenantId,
-    time::Window,
-};
+use skein_base::{error::Result, tenant::TenantId, time::Window};
 use skein_proto::tempo::TagValue;
+use skein_query::{
+    MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
+    TagNamesRequest, TagScope, TagValues, TagValuesRequest, TraceRequest, TraceResult,
+    progress::Progress,
+};
 
 /// Span attributes that Tempo stores in dedicated columns, with the only type of these columns.
 /// Tempo leaves them out of the attribute names of stored blocks.

@@ -4,14 +4,12 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use skein_engine::{
-    query::{
-        MetricsResult, ScanStats, SearchResult, TagNames, TagValues,
-        progress::{Pace, PartialAnswer, Progress},
-    },
-    tenant::TenantId,
-};
+use skein_base::tenant::TenantId;
 use skein_net::tenant::Tenants;
+use skein_query::{
+    MetricsResult, ScanStats, SearchResult, TagNames, TagValues,
+    progress::{Pace, PartialAnswer, Progress},
+};
 use tokio::sync::mpsc;
 
 /// The progress of a query over one or several tenants.

@@ -16,7 +16,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use skein_engine::{
+use skein_base::{
     clock::Stopwatch,
     error::{Error, Result},
 };
@@ -210,7 +210,7 @@ mod tests {
     use std::pin::Pin;
 
     use futures::FutureExt;
-    use skein_engine::error::ErrorKind;
+    use skein_base::error::ErrorKind;
 
     use super::*;
 

@@ -10,15 +10,15 @@ pub(crate) mod tags;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use skein_engine::{
+use skein_base::{
     error::{Error, ErrorKind, Result},
-    query::{ScanStats, SearchRequest, TraceRequest, TraceResult, progress::Pace},
     tenant::TenantId,
     time::Window,
-    traceql::{self, Query, QueryBody},
 };
 use skein_net::tenant::Tenants;
 use skein_proto::tempo;
+use skein_query::{ScanStats, SearchRequest, TraceRequest, TraceResult, progress::Pace};
+use skein_traceql::{Query, QueryBody};
 use tokio::sync::mpsc;
 
 use crate::{
@@ -215,7 +215,7 @@ impl Frontend {
             let tags = input.tags.iter().map(|(key, value)| (key.as_str(), value.as_str()));
             logfmt::to_traceql(tags, durations[0], durations[1])
         } else {
-            let parsed = traceql::parse(&input.query).map_err(as_search_error)?;
+            let parsed = skein_traceql::parse(&input.query).map_err(as_search_error)?;
             if durations == [0, 0] { input.query } else { of_durations(parsed, durations)? }
         };
         Ok(SearchRequest {
@@ -273,7 +273,7 @@ fn of_durations(mut query: Query, [min_ms, max_ms]: [u32; 2]) -> Result<String> 
         ));
     };
     if let QueryBody::Search(durations) =
-        traceql::parse(&logfmt::to_traceql([], min_ms, max_ms))?.body
+        skein_traceql::parse(&logfmt::to_traceql([], min_ms, max_ms))?.body
     {
         // Insert the limits directly after the first stage. There they keep or drop all spans that
         // this stage has found in a trace.

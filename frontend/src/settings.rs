@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skein_engine::{
+use skein_base::{
     clock::go_duration,
     error::{Error, Result},
 };

@@ -4,10 +4,8 @@
 //! ways: with a scope, in quotes, or escaped once too often. So there may be several readings. The
 //! most likely one comes first, and the next one is used if it has no values.
 
-use skein_engine::{
-    error::{Error, Result},
-    traceql::{AttributeScope, FieldRef, parse_identifier},
-};
+use skein_base::error::{Error, Result};
+use skein_traceql::{AttributeScope, FieldRef, parse_identifier};
 
 use crate::{http::unescaped, service::tags::INTRINSICS};
 

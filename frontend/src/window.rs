@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use skein_engine::{
+use skein_base::{
     clock::{format_duration, nanos, parse_duration, parse_rfc3339},
     error::{Error, Result},
     time::Window,

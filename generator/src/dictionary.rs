@@ -1,7 +1,7 @@
 //! A dictionary that gives each distinct text a number. Series are found by the numbers of their
 //! labels' values, so a span whose texts were seen before copies no text.
 
-use skein_engine::spans::pool::Pool;
+use skein_spans::pool::Pool;
 
 /// The number of the empty text. Labels with this value are left out.
 pub const EMPTY: u32 = 0;

@@ -1,7 +1,7 @@
 //! Filter policies: which spans a processor counts.
 
 use regex::Regex;
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 
 use crate::{
     dictionary::{Dictionary, EMPTY},

@@ -19,13 +19,13 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 use prometheus::Registry;
 use reqwest::header::{HeaderMap, HeaderValue};
-use skein_engine::{
+use skein_base::{
     clock::{Clock, Stopwatch},
     error::{Error, Result},
-    spans::payload::Payload,
     tenant::{SINGLE_TENANT, TenantId},
 };
 use skein_net::tenant::TENANT_HEADER;
+use skein_spans::payload::Payload;
 use tokio::{
     runtime::Handle,
     sync::{oneshot, watch},

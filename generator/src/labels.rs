@@ -2,7 +2,7 @@
 
 use std::{io::Write, sync::Arc};
 
-use skein_engine::spans::otlp::wire::{AnyValue, Fields, KeyValue};
+use skein_spans::otlp::wire::{AnyValue, Fields, KeyValue};
 
 /// A label: its name and its value.
 pub type Label = (Arc<str>, Arc<str>);

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use skein_engine::{
+use skein_base::{
     clock::go_duration,
     error::{Error, Result},
 };
@@ -483,7 +483,7 @@ pub struct GeneratorOverrides {
 }
 
 /// A secret, such as the value of a header. Where settings are shown, asterisks stand for it.
-pub type Credential = skein_engine::store::Secret;
+pub type Credential = skein_store::Secret;
 
 impl Default for GeneratorOverrides {
     fn default() -> Self {

@@ -4,13 +4,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skein_engine::{
-    error::Result,
-    spans::{
-        payload::Payload,
-        sink::{PushSummary, TraceSink},
-    },
-    tenant::TenantId,
+use skein_base::{error::Result, tenant::TenantId};
+use skein_spans::{
+    payload::Payload,
+    sink::{PushSummary, TraceSink},
 };
 
 use crate::generator::Generator;

@@ -2,10 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skein_engine::{
-    error::{Error, Result},
-    spans::payload::Payload,
-};
+use skein_base::error::{Error, Result};
+use skein_spans::payload::Payload;
 
 use crate::{
     dictionary::Dictionary,

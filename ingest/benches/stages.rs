@@ -6,13 +6,16 @@
 use std::{hint::black_box, io::Read, path::Path};
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use skein_engine::spans::otlp::decode::{check, decode};
-use skein_engine::{
-    block::native::writer::write_block,
-    spans::{
-        TraceId, builder::SpanBuilder, gather::OrderedSpans, payload::Payload,
-        schema::ColumnPolicy, set::SpanSet, tree::order_spans,
-    },
+use skein_blocks::native::writer::write_block;
+use skein_spans::{
+    TraceId,
+    builder::SpanBuilder,
+    gather::OrderedSpans,
+    otlp::decode::{check, decode},
+    payload::Payload,
+    schema::ColumnPolicy,
+    set::SpanSet,
+    tree::order_spans,
 };
 
 /// The number of spans taken from each recording: two row groups.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use prometheus::Registry;
-use skein_engine::tenant::TenantId;
+use skein_base::tenant::TenantId;
 use skein_ingest::{
     metrics::WalMetrics,
     wal::{SyncMode, Wal, WalSettings, scan},

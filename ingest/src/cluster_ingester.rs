@@ -17,18 +17,18 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use object_store::ObjectStore;
 use parking_lot::RwLock;
-use skein_engine::{
-    catalog::poll::Poller,
+use skein_base::{
     clock::{Clock, Stopwatch},
     error::{Error, Result},
-    source::live::{GenerationSize, LiveGeneration, LiveSpans},
-    spans::{
-        payload::Payload,
-        sink::{PushSummary, TraceSink},
-    },
     tenant::TenantId,
 };
-use skein_flight::cluster::push::LogHolder;
+use skein_catalog::poll::Poller;
+use skein_source::live::{GenerationSize, LiveGeneration, LiveSpans};
+use skein_spans::{
+    payload::Payload,
+    sink::{PushSummary, TraceSink},
+};
+use skein_wire::push::LogHolder;
 use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{

@@ -9,14 +9,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skein_engine::{
+use skein_base::{
     clock::Stopwatch,
     error::{Error, ErrorKind, Result},
-    spans::{
-        payload::Payload,
-        sink::{PushSummary, TraceSink},
-    },
     tenant::TenantId,
+};
+use skein_spans::{
+    payload::Payload,
+    sink::{PushSummary, TraceSink},
 };
 use tokio::sync::Semaphore;
 

@@ -3,16 +3,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skein_engine::{
-    block::native::{
-        put::put_block,
-        writer::{BlockObjects, write_block},
-    },
-    catalog::meta::{BlockMeta, write_meta},
+use skein_base::{
     error::{Error, Result},
-    spans::{gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet},
     tenant::TenantId,
 };
+use skein_blocks::native::{
+    put::put_block,
+    writer::{BlockObjects, write_block},
+};
+use skein_catalog::meta::{BlockMeta, write_meta};
+use skein_spans::{gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet};
 
 use crate::{
     ingester::Ingester,

@@ -19,20 +19,20 @@ use async_trait::async_trait;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts, Registry};
-use skein_engine::{
+use skein_base::{
     clock::Stopwatch,
     error::{Error, ErrorKind, Result},
-    spans::{
-        payload::Payload,
-        sink::{PushSummary, TraceSink},
-    },
     tenant::TenantId,
 };
-use skein_flight::cluster::{
+use skein_ring::{membership::RoleRing, token::trace_token};
+use skein_spans::{
+    payload::Payload,
+    sink::{PushSummary, TraceSink},
+};
+use skein_wire::{
     peers::Peers,
     push::{PushPart, send_parts},
 };
-use skein_ring::{membership::RoleRing, token::trace_token};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     time::timeout,

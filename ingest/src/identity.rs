@@ -7,10 +7,8 @@ use std::{
     path::Path,
 };
 
-use skein_engine::{
-    error::{Error, Result},
-    spans::BlockId,
-};
+use skein_base::error::{Error, Result};
+use skein_spans::BlockId;
 
 /// The name of the file with the id.
 const FILE_NAME: &str = "id";

@@ -26,17 +26,17 @@ use async_trait::async_trait;
 use futures::future::try_join_all;
 use object_store::ObjectStore;
 use parking_lot::RwLock;
-use skein_engine::{
-    catalog::Catalog,
+use skein_base::{
     clock::Clock,
     error::{Error, ErrorKind, Result},
-    source::live::{GenerationSize, LiveGeneration, LiveSpans},
-    spans::{
-        otlp::decode::{DecodeError, Rejected},
-        payload::Payload,
-        sink::{PushSummary, TraceSink},
-    },
     tenant::TenantId,
+};
+use skein_catalog::Catalog;
+use skein_source::live::{GenerationSize, LiveGeneration, LiveSpans};
+use skein_spans::{
+    otlp::decode::{DecodeError, Rejected},
+    payload::Payload,
+    sink::{PushSummary, TraceSink},
 };
 use tokio::sync::{Notify, Semaphore};
 
@@ -87,7 +87,7 @@ impl Default for IngesterSettings {
         Self {
             max_block_duration: Duration::from_secs(30 * 60),
             max_block_bytes: 500 << 20,
-            max_block_spans: 8 * skein_engine::block::native::writer::ROW_GROUP_ROWS,
+            max_block_spans: 8 * skein_blocks::native::writer::ROW_GROUP_ROWS,
             closing_max: Duration::from_secs(10),
             flush_check_period: Duration::from_secs(10),
             waiting_bytes_max: 500 << 20,

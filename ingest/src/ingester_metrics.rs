@@ -6,7 +6,7 @@ use prometheus::{
     Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
     exponential_buckets,
 };
-use skein_engine::{
+use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };

@@ -18,7 +18,7 @@
 //! [`limits`] has the limits of tenants. [`metrics`] and [`ingester_metrics`] have the metrics.
 //!
 //! Invariant IN-1: a request is acknowledged only after
-//! [`TraceSink::push`](skein_engine::spans::sink::TraceSink::push) has returned, and this happens
+//! [`TraceSink::push`](skein_spans::sink::TraceSink::push) has returned, and this happens
 //! only after the write-ahead log has the request and queries see its spans.
 
 pub mod cluster_ingester;

@@ -4,7 +4,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use parking_lot::Mutex;
-use skein_engine::tenant::TenantId;
+use skein_base::tenant::TenantId;
 
 /// The default of `ingestion.rate_limit_bytes` and `ingestion.burst_size_bytes`, as in Tempo 3.x.
 pub const RATE_LIMIT_BYTES_DEFAULT: u64 = 30_000_000;

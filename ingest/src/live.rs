@@ -25,12 +25,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use skein_engine::{
+use skein_base::{
     error::{Error, Result},
-    source::live::{GenerationSize, LiveGeneration},
-    spans::{BlockId, TraceId, builder::SpanBuilder, payload::Payload, set::SpanSet},
     tenant::TenantId,
 };
+use skein_source::live::{GenerationSize, LiveGeneration};
+use skein_spans::{BlockId, TraceId, builder::SpanBuilder, payload::Payload, set::SpanSet};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock, Semaphore};
 
 use crate::log::{FutureBlock, Log};

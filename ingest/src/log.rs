@@ -22,12 +22,9 @@ use std::{fmt, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use skein_engine::{
-    catalog::meta::{BlockMeta, WalRange},
-    error::Result,
-    spans::{BlockId, payload::Payload},
-    tenant::TenantId,
-};
+use skein_base::{error::Result, tenant::TenantId};
+use skein_catalog::meta::{BlockMeta, WalRange};
+use skein_spans::{BlockId, payload::Payload};
 
 use crate::{live::SegmentRange, wal::ReplayReport};
 

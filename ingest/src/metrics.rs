@@ -9,7 +9,7 @@ use prometheus::{
     Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry, core::Collector,
     exponential_buckets,
 };
-use skein_engine::{
+use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };

@@ -3,11 +3,11 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use skein_engine::{
+use skein_base::{
     error::{Error, Result},
-    spans::payload::Payload,
     tenant::TenantId,
 };
+use skein_spans::payload::Payload;
 
 use crate::{
     ingester::Ingester,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use skein_engine::tenant::TenantId;
+use skein_base::tenant::TenantId;
 
 /// Knows for each log segment which generations of live spans have records in it.
 ///

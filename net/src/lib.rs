@@ -9,13 +9,10 @@
 //! | `tenant` | finds the tenants of requests |
 //! | `status` | converts kinds of errors to codes of HTTP and gRPC |
 
-#[cfg(feature = "engine")]
 pub mod access;
 mod listen;
 mod serve;
-#[cfg(feature = "engine")]
 pub mod status;
-#[cfg(feature = "engine")]
 pub mod tenant;
 pub mod tls;
 

@@ -4,7 +4,7 @@
 //! endpoints.
 
 use axum::http::StatusCode;
-use skein_engine::error::{Error, ErrorKind};
+use skein_base::error::{Error, ErrorKind};
 use tonic::Code;
 
 use crate::tenant::NO_TENANT;

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use axum::http::HeaderMap;
-use skein_engine::{
+use skein_base::{
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };

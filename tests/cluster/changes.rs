@@ -1,6 +1,6 @@
 //! Queries while the cluster changes: spans become blocks, and workers die or hang.
 
-use skein_flight::cluster::peers::{HeldLog, Logs, Workers};
+use skein_wire::peers::{HeldLog, Logs, Workers};
 
 use super::*;
 
@@ -233,7 +233,7 @@ async fn a_worker_that_dies_is_named() {
         .unwrap();
     cluster.nodes[1].die();
     let url = cluster.nodes[1].url.clone();
-    let check = |error: skein_engine::error::Error| {
+    let check = |error: skein_base::error::Error| {
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
         assert!(error.message().contains(&*url), "{error}");
     };

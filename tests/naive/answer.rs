@@ -3,18 +3,22 @@
 
 use std::collections::BTreeMap;
 
-use skein_engine::error::{Error, ErrorKind};
-use skein_engine::traceql::{FieldRef, Intrinsic, Pipeline};
-use skein_engine::{
-    query::{SearchRequest, SearchResult},
+use skein_base::{
+    error::{Error, ErrorKind},
     time::Window,
 };
-use skein_proto::otlp::common::v1::{AnyValue, KeyValue, any_value};
-use skein_proto::tempo;
+use skein_proto::{
+    otlp::common::v1::{AnyValue, KeyValue, any_value},
+    tempo,
+};
+use skein_query::{SearchRequest, SearchResult};
+use skein_traceql::{FieldRef, Intrinsic, Pipeline};
 
-use super::pipeline::{Spanset, run};
-use super::shown::{Look, has_a_place_of_its_own, looks, shown};
-use super::structure::{Trace, service};
+use super::{
+    pipeline::{Spanset, run},
+    shown::{Look, has_a_place_of_its_own, looks, shown},
+    structure::{Trace, service},
+};
 
 const NO_ROOT: &str = "<root span not yet received>";
 

@@ -9,21 +9,21 @@ use object_store::{
     throttle::{ThrottleConfig, ThrottledStore},
 };
 use prometheus::Registry;
-use skein_engine::{
-    block::native::{put::put_block, writer::write_block},
-    catalog::{BlockMeta, Catalog, CatalogMetrics},
-    compact::{BlockMerger, Merger},
-    query::QueryService,
-    service::engine::{Engine, EngineSettings},
-    source::live::{LiveGeneration, LiveSpans},
-    spans::{
-        BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet,
-    },
-    tenant::TenantId,
+use skein_base::tenant::TenantId;
+use skein_blocks::native::{put::put_block, writer::write_block};
+use skein_catalog::{BlockMeta, Catalog, CatalogMetrics};
+use skein_compact::{BlockMerger, Merger};
+use skein_engine::service::engine::{Engine, EngineSettings};
+use skein_query::QueryService;
+use skein_source::live::{LiveGeneration, LiveSpans};
+use skein_spans::{
+    BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet,
 };
 
-use super::model::{Span, request};
-use super::traces::{PLACES, World};
+use super::{
+    model::{Span, request},
+    traces::{PLACES, World},
+};
 use crate::cluster::TestCluster;
 
 /// Engines that must answer the same, by name.
@@ -151,8 +151,8 @@ pub fn spans<'a>(spans: impl Iterator<Item = &'a Span>) -> SpanSet {
             builder.snapshot();
         }
         let bytes = request([span]);
-        skein_engine::spans::otlp::decode::check(&bytes).unwrap();
-        skein_engine::spans::otlp::decode::decode(&bytes, &mut builder).unwrap();
+        skein_spans::otlp::decode::check(&bytes).unwrap();
+        skein_spans::otlp::decode::decode(&bytes, &mut builder).unwrap();
     }
     builder.snapshot()
 }

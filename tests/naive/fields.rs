@@ -2,13 +2,15 @@
 
 use std::cmp::Ordering;
 
-use skein_engine::traceql::{
+use skein_traceql::{
     ArithOp, AttributeScope as Scope, CompareOp, FieldExpr, FieldRef, GoDuration, Intrinsic, Kind,
     Static, Status, compile_pattern,
 };
 
-use super::model::{Attributes, Event, Link, Value as Sent};
-use super::structure::{Trace, service};
+use super::{
+    model::{Attributes, Event, Link, Value as Sent},
+    structure::{Trace, service},
+};
 
 /// A value during evaluation.
 #[derive(Clone, Debug)]

@@ -1,14 +1,15 @@
 //! Queries that random tests have found: each was once answered wrong, or differently by two
 //! engines.
 
-use skein_engine::traceql::{QueryBody, parse};
+use skein_traceql::{QueryBody, parse};
 
+use super::{
+    Case, ask,
+    engines::engines,
+    model::{Attributes, Event, Link, Span, Value},
+    traces::{BASE_SECONDS, World},
+};
 use crate::harness::wait;
-
-use super::engines::engines;
-use super::model::{Attributes, Event, Link, Span, Value};
-use super::traces::{BASE_SECONDS, World};
-use super::{Case, ask};
 
 pub const START: u64 = BASE_SECONDS * 1_000_000_000;
 /// Places of a span: live, the block with few columns, the other block.

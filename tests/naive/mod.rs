@@ -36,32 +36,24 @@ mod tables;
 mod text;
 mod traces;
 
-use std::convert::identity;
-use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
-
-use async_trait::async_trait;
-use futures::FutureExt;
-use rand::{Rng, SeedableRng, rngs::StdRng};
-use skein_engine::error::Result;
-use skein_engine::tenant::TenantId;
-use skein_engine::traceql::{Pipeline, parse};
-use skein_engine::{
-    query::{
-        MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
-        TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult,
-        progress::Progress,
-    },
-    time::Window,
-};
-
-use crate::harness::{self, wait};
+use std::{convert::identity, panic::AssertUnwindSafe, sync::Arc};
 
 use answer::{Expected, Outcome};
+use async_trait::async_trait;
 use engines::{Engines, engines};
+use futures::FutureExt;
 use metrics::MetricsCase;
 use queries::Queries;
+use rand::{Rng, SeedableRng, rngs::StdRng};
+use skein_base::{error::Result, tenant::TenantId, time::Window};
+use skein_query::{
+    MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
+    TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult, progress::Progress,
+};
+use skein_traceql::{Pipeline, parse};
 use traces::{BASE_SECONDS, World, once_in};
+
+use crate::harness::{self, wait};
 
 /// The number of queries if `SKEIN_RANDOM_QUERIES` is not set.
 const QUERIES: usize = 2000;
@@ -197,7 +189,7 @@ trait BodyText {
     fn body_text(&self) -> String;
 }
 
-impl BodyText for skein_engine::traceql::Query {
+impl BodyText for skein_traceql::Query {
     fn body_text(&self) -> String {
         Self { body: self.body.clone(), hints: Vec::new() }.to_string()
     }

@@ -11,15 +11,13 @@ use object_store::{
 use parking_lot::RwLock;
 use prometheus::Registry;
 use rand::{SeedableRng, rngs::StdRng};
-use skein_engine::{
-    catalog::{BlockMeta, Catalog, CatalogMetrics},
-    compact::{BlockMerger, Merger},
-    query::QueryService,
-    service::engine::{Engine, EngineSettings},
-    source::live::{LiveGeneration, LiveSpans},
-    spans::{BlockId, schema::ColumnPolicy, set::SpanSet},
-    tenant::TenantId,
-};
+use skein_base::tenant::TenantId;
+use skein_catalog::{BlockMeta, Catalog, CatalogMetrics};
+use skein_compact::{BlockMerger, Merger};
+use skein_engine::service::engine::{Engine, EngineSettings};
+use skein_query::QueryService;
+use skein_source::live::{LiveGeneration, LiveSpans};
+use skein_spans::{BlockId, schema::ColumnPolicy, set::SpanSet};
 
 use super::{
     Case, Question, ask,

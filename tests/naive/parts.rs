@@ -2,26 +2,27 @@
 //! answer, and nothing may be sent twice. The whole answer must be the same as without partial
 //! answers.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use futures::FutureExt;
 use prost::Message;
 use rand::{SeedableRng, rngs::StdRng};
-use skein_engine::query::progress::{Pace, PartialAnswer, Progress};
-use skein_engine::query::{
+use skein_base::{tenant::TenantId, time::intervals::Intervals};
+use skein_proto::tempo::{TimeSeries, TraceSearchMetadata};
+use skein_query::{
     MetricsRequest, MetricsResult, QueryService, SearchResult, TagNames, TagNamesRequest,
     TagValues, TagValuesRequest,
+    progress::{Pace, PartialAnswer, Progress},
 };
-use skein_engine::tenant::TenantId;
-use skein_engine::time::intervals::Intervals;
-use skein_proto::tempo::{TimeSeries, TraceSearchMetadata};
 
-use super::traces::{BASE_SECONDS, PLACES, SECONDS_OF_A_TURN, World};
 use super::{
     Case,
     engines::{engines, slow_engine},
+    traces::{BASE_SECONDS, PLACES, SECONDS_OF_A_TURN, World},
 };
 use crate::harness::{self, wait};
 
@@ -114,8 +115,7 @@ fn search(context: &str, engine: &dyn QueryService, case: &Case) -> usize {
     );
     let parts = taken(&heard);
     let filled = parts.iter().filter(|part| !part.found.traces.is_empty()).count();
-    let looked =
-        |stats: &skein_engine::query::ScanStats| stats.row_groups + stats.row_groups_skipped;
+    let looked = |stats: &skein_query::ScanStats| stats.row_groups + stats.row_groups_skipped;
     assert!(
         parts.iter().all(|part| looked(&part.found.stats) <= looked(&whole.stats)),
         "{context}"

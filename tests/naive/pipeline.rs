@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use skein_engine::traceql::{
+use skein_traceql::{
     Aggregate, AggregateFilter, Form, Pipeline, QueryBody, Relation, SpansetExpr, SpansetOp, Stage,
     Static, parse,
 };
 
-use super::fields::{Value, compare, number, takes, value};
-use super::structure::Trace;
+use super::{
+    fields::{Value, compare, number, takes, value},
+    structure::Trace,
+};
 
 /// A spanset: the positions of its spans in the trace, and the values of `by` and aggregates.
 #[derive(Clone, Debug)]
@@ -185,7 +187,7 @@ fn aggregate(
 /// numbers.
 fn is_above(a: &Value, b: &Value) -> bool {
     match (number(a), number(b)) {
-        (Some(_), Some(_)) => compare(skein_engine::traceql::CompareOp::Gt, a, b),
+        (Some(_), Some(_)) => compare(skein_traceql::CompareOp::Gt, a, b),
         (None, Some(_)) => true,
         _ => false,
     }

@@ -15,29 +15,20 @@ use object_store::ObjectStore;
 use prometheus::Registry;
 use prost::Message;
 use serde_json::json;
-use skein_engine::{
-    catalog::{Catalog, CatalogMetrics, poll::Poller},
-    error::Result,
-    query::{
-        MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
-        TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult,
-        progress::Progress,
-    },
-    service::engine::{Engine, EngineSettings},
-    source::live::NoLiveSpans,
-    spans::BlockId,
-    store::{self, Access, StorageSettings, StoreMetrics},
-    tenant::TenantId,
-};
-use skein_flight::{
-    cluster::{
-        coordinator::Coordinator,
-        peers::{HeldLog, Logs, Peers, Workers},
-    },
-    metrics::CoordinatorMetrics,
-};
+use skein_base::{error::Result, tenant::TenantId};
+use skein_catalog::{Catalog, CatalogMetrics, poll::Poller};
+use skein_engine::service::engine::{Engine, EngineSettings};
+use skein_flight::{cluster::coordinator::Coordinator, metrics::CoordinatorMetrics};
 use skein_ingest::log::owner;
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
+use skein_query::{
+    MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
+    TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult, progress::Progress,
+};
+use skein_source::live::NoLiveSpans;
+use skein_spans::BlockId;
+use skein_store::{Access, StorageSettings, StoreMetrics};
+use skein_wire::peers::{HeldLog, Logs, Peers, Workers};
 use tempfile::TempDir;
 
 use super::{
@@ -128,7 +119,7 @@ impl Processes {
         let storage: StorageSettings = serde_json::from_value(local).unwrap();
         let registry = Registry::new();
         let metrics = StoreMetrics::new(&registry).unwrap();
-        let store = wait(store::open(&storage, &Access::default(), metrics)).unwrap();
+        let store = wait(skein_store::open(&storage, &Access::default(), metrics)).unwrap();
         let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&registry).unwrap()));
         wait(Poller::new(store.clone(), catalog.clone(), &storage).poll_once()).unwrap();
         let settings = EngineSettings { partitions: 2, ..EngineSettings::default() };

@@ -2,7 +2,7 @@
 //! values of the traces, so that queries often match. Their types fit, so that no query is refused.
 
 use rand::{Rng, rngs::StdRng};
-use skein_engine::traceql::{
+use skein_traceql::{
     Aggregate, AggregateFilter, ArithOp, AttributeScope as Scope, CompareOp, FieldExpr as E,
     FieldRef, Form, Intrinsic as I, Kind, Pipeline, Relation, SpansetExpr, SpansetOp, Stage,
     Static, Status,

@@ -1,15 +1,17 @@
 //! The attributes that a search shows of the spans that it found. They are the fields that the
 //! query reads.
 
-use skein_engine::traceql::{
+use skein_traceql::{
     Aggregate, CompareOp, FieldExpr, FieldRef, Intrinsic, Pipeline, SpansetExpr, Stage,
 };
 
-use super::fields::{
-    Place, Value, all_values, compare_of, evaluate, matches_pattern, places, read, reads_event,
-    reads_link,
+use super::{
+    fields::{
+        Place, Value, all_values, compare_of, evaluate, matches_pattern, places, read, reads_event,
+        reads_link,
+    },
+    structure::Trace,
 };
-use super::structure::Trace;
 
 /// A place in the query that reads a field.
 pub struct Look<'q> {

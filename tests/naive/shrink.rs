@@ -1,13 +1,9 @@
 //! Simplifies a wrong case: removes a part, and keeps the smaller case if engine and evaluator
 //! still disagree.
 
-use skein_engine::traceql::{
-    Aggregate, FieldExpr as E, FieldRef, Pipeline, SpansetExpr, Stage, Static,
-};
+use skein_traceql::{Aggregate, FieldExpr as E, FieldRef, Pipeline, SpansetExpr, Stage, Static};
 
-use super::model::Span;
-use super::traces::World;
-use super::{Case, Question};
+use super::{Case, Question, model::Span, traces::World};
 
 /// Most cases tried.
 const TRIES_MAX: usize = 3000;

@@ -2,27 +2,32 @@
 //! `docs/sql.md`: self times, critical paths, span trees, the service graph, traces and services.
 //! The data are random worlds and the recorded datasets.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use futures::TryStreamExt;
 use prost::Message;
 use rand::{SeedableRng, rngs::StdRng};
-use skein_engine::service::SqlService;
-use skein_engine::service::engine::Engine;
-use skein_engine::spans::builder::SpanBuilder;
-use skein_engine::tenant::TenantId;
+use skein_base::tenant::TenantId;
+use skein_engine::service::{SqlService, engine::Engine};
 use skein_proto::otlp::common::v1::any_value;
+use skein_spans::builder::SpanBuilder;
 
-use super::engines::{cluster_with_blocks, engine_of, local_engines};
-use super::fields;
-use super::model::{Span, Value};
-use super::structure::{Trace, traces};
-use super::traces::World;
-use crate::harness::{self, wait};
-use crate::otlp::{DATASETS, Messages, requests};
+use super::{
+    engines::{cluster_with_blocks, engine_of, local_engines},
+    fields,
+    model::{Span, Value},
+    structure::{Trace, traces},
+    traces::World,
+};
+use crate::{
+    harness::{self, wait},
+    otlp::{DATASETS, Messages, requests},
+};
 
 /// The number of worlds.
 const WORLDS: u64 = 60;
@@ -382,18 +387,13 @@ async fn recorded_engine(dataset: &str) -> Arc<Engine> {
     let requests: Vec<_> = Messages::open(dataset).collect();
     let set = |requests: &[prost::bytes::Bytes]| {
         let mut builder = SpanBuilder::default();
-        requests.iter().for_each(|request| {
-            skein_engine::spans::otlp::decode::decode(request, &mut builder).unwrap()
-        });
+        requests
+            .iter()
+            .for_each(|request| skein_spans::otlp::decode::decode(request, &mut builder).unwrap());
         builder.snapshot()
     };
     let (stored, live) = requests.split_at(requests.len().div_ceil(2));
-    engine_of(
-        &[set(live)],
-        &[(set(stored), skein_engine::spans::schema::ColumnPolicy::BLOCK)],
-        false,
-    )
-    .await
+    engine_of(&[set(live)], &[(set(stored), skein_spans::schema::ColumnPolicy::BLOCK)], false).await
 }
 
 /// Returns the recorded spans as plain structs. All fields that the tables do not use are joined

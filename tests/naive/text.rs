@@ -2,7 +2,7 @@
 //! and in any valid spelling.
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use skein_engine::traceql::{
+use skein_traceql::{
     Aggregate, ArithOp, AttributeScope as Scope, FieldExpr as E, FieldRef, Intrinsic, Pipeline,
     SpansetExpr, SpansetOp, Stage, Static, ast::INTRINSICS,
 };

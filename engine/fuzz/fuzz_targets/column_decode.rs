@@ -10,7 +10,7 @@ use parquet::{
     column::page::{Page, PageMetadata, PageReader},
     errors::Result,
 };
-use skein_engine::block::native::decode::{LeafPages, Shape, presence};
+use skein_blocks::native::decode::{LeafPages, Shape, presence};
 
 /// Pages that lie in memory.
 struct Pages(VecDeque<Page>);

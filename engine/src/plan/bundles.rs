@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::source::{SourceRef, runs::ends_run, set::ScanUnit};
+use skein_source::{SourceRef, runs::ends_run, set::ScanUnit};
 
 /// Row groups of a scan, newest first. Mostly there is only one.
 pub(super) type Bundle = Arc<[ScanUnit]>;

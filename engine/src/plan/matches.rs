@@ -12,12 +12,9 @@ use arrow::{
     record_batch::RecordBatch,
 };
 use prost::Message;
+use skein_base::error::{Error, Result};
 use skein_proto::otlp::common::v1::{KeyValue, KeyValueList};
-
-use crate::{
-    error::{Error, Result},
-    spans::TraceId,
-};
+use skein_spans::TraceId;
 
 /// A trace that matched, and the place of its rows.
 #[derive(Debug, Clone, PartialEq)]
@@ -175,8 +172,9 @@ pub fn from_batch(batch: &RecordBatch) -> Result<Vec<MatchedTrace>> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use skein_spans::value::{Value, key_value};
+
     use super::*;
-    use crate::spans::value::{Value, key_value};
 
     #[test]
     fn matches_survive_the_batch() {

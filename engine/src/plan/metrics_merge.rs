@@ -12,6 +12,10 @@ use datafusion::{
     },
 };
 use futures::{StreamExt, stream, stream::BoxStream};
+use skein_base::{memory::Reservation, time::intervals::Intervals};
+use skein_query::progress::{ProgressTimer, reached, with_reached};
+use skein_series::{batch, cells::CellKind, partial::Partial};
+use skein_source::{set::ScanUnit, stats::ScanMetrics};
 
 use super::{
     bundles::{Bundle, bundles_of},
@@ -21,13 +25,7 @@ use super::{
     scan::SourceScanExec,
     share_results::ShareResultsExec,
 };
-use crate::{
-    memory::Reservation,
-    query::progress::{Pace, ProgressTimer, reached, with_reached},
-    series::{batch, cells::CellKind, partial::Partial},
-    source::{set::ScanUnit, stats::ScanMetrics},
-    time::intervals::Intervals,
-};
+use crate::{memory::pool_of, plan::pace::timer_of};
 
 /// Adds up the partial series of its input's partitions.
 ///
@@ -238,13 +236,13 @@ impl ExecutionPlan for MetricsMergeExec {
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let merging = Merging {
             input: self.input.clone(),
-            timer: Pace::of(&context),
+            timer: timer_of(&context),
             progress: None,
             inputs: start_partitions(&self.input, &context, BATCHES_AHEAD)?,
             all: Partial::new(
                 self.kind,
                 self.intervals,
-                Reservation::new("series of all partitions", context.memory_pool()),
+                Reservation::new("series of all partitions", &pool_of(&context)),
             ),
             sent_from: self.intervals,
             metrics: self.metrics.clone(),

@@ -19,33 +19,34 @@ use futures::{
     FutureExt, StreamExt,
     stream::{self, BoxStream},
 };
+use skein_base::{
+    clock::Stopwatch,
+    error::{ErrorKind, Result},
+    memory::Reservation,
+    stop,
+    time::{Window, intervals::Intervals},
+};
+use skein_eval::{Frame, active_rows, spansets::SpansetPipeline};
+use skein_query::progress::{ProgressTimer, mark, with_mark};
+use skein_series::{
+    batch,
+    cache::{Found, Origin, Part, PartialCache, Slot},
+    detail::Detail,
+    observe::{Observer, Reuse},
+};
+use skein_source::{
+    SourceRef,
+    set::{ScanUnit, SourceName, SourceSet, of_row_group},
+    stats::{Pruned, ScanMetrics},
+};
+use skein_traceql::MetricsFunction;
 
 use super::{
     bundles::Bundle,
     read_ahead::ReadAhead,
     scan::{Partition, ScanWork},
 };
-use crate::{
-    clock::Stopwatch,
-    error::{ErrorKind, Result},
-    eval::{Frame, active_rows, spansets::SpansetPipeline},
-    memory::Reservation,
-    query::progress::{Pace, ProgressTimer, mark, with_mark},
-    series::{
-        batch,
-        cache::{Found, Origin, Part, PartialCache, Slot},
-        detail::Detail,
-        observe::{Observer, Reuse},
-    },
-    source::{
-        SourceRef,
-        set::{ScanUnit, SourceName, SourceSet, of_row_group},
-        stats::{Pruned, ScanMetrics},
-    },
-    stop,
-    time::{Window, intervals::Intervals},
-    traceql::MetricsFunction,
-};
+use crate::plan::pace::timer_of;
 
 /// Runs a spanset pipeline over row groups and adds each span that it keeps once to series.
 ///
@@ -70,7 +71,7 @@ pub struct MetricsWork {
 
 impl MetricsWork {
     /// Computes `function` over the spans of `sources` that the pipeline keeps. A
-    /// [`Pipeline`](crate::traceql::ast::Pipeline) that no rule has changed is evaluated in the
+    /// [`Pipeline`](skein_traceql::ast::Pipeline) that no rule has changed is evaluated in the
     /// order in which it is written.
     pub fn new(
         sources: Arc<SourceSet>,
@@ -164,7 +165,7 @@ impl ScanWork for MetricsWork {
         // `compare()` has no partial answers, and its series are large. So the partitions add them
         // up side by side and send them once.
         let whole_only = matches!(self.function, MetricsFunction::Compare { .. });
-        let timer = Pace::of(&partition.context);
+        let timer = timer_of(&partition.context);
         let scan = Arc::new(Scan { work: self, reuse, partition });
         let running =
             Running { scan, units: None, observer, timer, whole_only, observed: 0, ended: false };

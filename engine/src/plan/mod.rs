@@ -4,7 +4,7 @@
 //! [`planner`] (logical to physical nodes) and one of two drivers, [`run_search`] or
 //! [`run_metrics`]. The logical nodes are in [`logical`]; each physical node has its own file here.
 //! DataFusion executes the physical nodes, but it does not evaluate TraceQL: the scans do, with
-//! [`eval`](crate::eval). Searches and metrics queries use the same node to read spans,
+//! [`eval`](skein_eval). Searches and metrics queries use the same node to read spans,
 //! [`SourceScanExec`](scan::SourceScanExec), with different work. `explain` shows it as
 //! `SpansetScanExec` or `MetricsScanExec`. A scan follows the decisions of the optimiser and makes
 //! none itself. Each physical node holds only plain data, so that `skein-flight`'s codec can send
@@ -59,6 +59,7 @@ pub mod newest_results;
 pub mod newest_traces;
 pub(crate) mod node;
 pub mod optimize;
+pub(crate) mod pace;
 pub mod planner;
 pub(crate) mod read_ahead;
 pub mod run_metrics;
@@ -67,6 +68,7 @@ pub mod scan;
 pub mod share;
 pub mod share_results;
 pub mod spanset_scan;
+pub mod stats;
 pub mod trace_details;
 
 /// Returns the properties of a node with `partitions` partitions and no declared order.

@@ -21,17 +21,18 @@ use datafusion::{
     },
 };
 use futures::{StreamExt, stream, stream::BoxStream};
+use skein_base::{
+    error::{Error, Result},
+    memory::Reservation,
+};
+use skein_query::progress::{ProgressTimer, reached, with_reached};
+use skein_spans::TraceId;
 
 use super::{
     node::{PartitionBatch, start_partitions, unary_node},
     properties,
 };
-use crate::{
-    error::{Error, Result},
-    memory::Reservation,
-    query::progress::{Pace, ProgressTimer, reached, with_reached},
-    spans::TraceId,
-};
+use crate::{memory::pool_of, plan::pace::timer_of};
 
 static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
     Arc::new(Schema::new(vec![
@@ -174,7 +175,7 @@ impl ExecutionPlan for NewestResultsExec {
         let partitions = self.input.output_partitioning().partition_count();
         let inputs = start_partitions(&self.input, &context, 1)?;
         let (timer, held) =
-            (Pace::of(&context), Reservation::new("results of all shares", context.memory_pool()));
+            (timer_of(&context), Reservation::new("results of all shares", &pool_of(&context)));
         let merging = Merging {
             inputs,
             newest: Newest::new(),

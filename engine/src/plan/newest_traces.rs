@@ -12,6 +12,10 @@ use datafusion::{
     },
 };
 use futures::{StreamExt, stream, stream::BoxStream};
+use skein_base::memory::Reservation;
+use skein_query::progress::{ProgressTimer, with_reached};
+use skein_source::stats::ScanMetrics;
+use skein_spans::TraceId;
 
 use super::{
     matches::{self, MatchedTrace},
@@ -20,12 +24,7 @@ use super::{
     scan::SourceScanExec,
     spanset_scan::{NewestBound, SpansetWork, row_groups_in},
 };
-use crate::{
-    memory::Reservation,
-    query::progress::{Pace, ProgressTimer, with_reached},
-    source::stats::ScanMetrics,
-    spans::TraceId,
-};
+use crate::{memory::pool_of, plan::pace::timer_of};
 
 /// Keeps the newest `limit` traces of its input's partitions.
 ///
@@ -33,7 +32,7 @@ use crate::{
 /// id. Normally there is one batch. If the run has a [`Pace`] and the input is a scan, there are
 /// several: whenever progress is due, the node returns the traces that are newer than every unread
 /// row group (perhaps none). Such a batch is marked with the latest start among the unread row
-/// groups ([`reached`](crate::query::progress::reached)). The last batch has the rest. **Memory**:
+/// groups ([`reached`](skein_query::progress::reached)). The last batch has the rest. **Memory**:
 /// `limit` matches. If the input is a scan in the same process, the node raises the scan's
 /// [`NewestBound`], so that the scan skips row groups that are too old for the answer.
 #[derive(Debug)]
@@ -80,7 +79,7 @@ struct Newest {
 }
 
 impl Newest {
-    fn add_all(&mut self, batch: &RecordBatch) -> crate::error::Result<()> {
+    fn add_all(&mut self, batch: &RecordBatch) -> skein_base::error::Result<()> {
         matches::from_batch(batch)?.into_iter().for_each(|trace| self.add(trace));
         self.held.settle(self.bytes)
     }
@@ -191,7 +190,7 @@ impl Merging {
     /// often has enough traces for the whole answer. Returns progress if it is due after that.
     async fn begin(&mut self) -> Result<Option<RecordBatch>> {
         if let Some(scan) = SourceScanExec::leaf(&self.input)
-            && let Some(timer) = Pace::of(&self.context)
+            && let Some(timer) = timer_of(&self.context)
         {
             let (row_groups, _) = scan.row_groups().await?;
             let starts = row_groups.into_iter().map(|unit| unit.newest).collect();
@@ -250,7 +249,7 @@ impl ExecutionPlan for NewestTracesExec {
         let bound = SourceScanExec::leaf(&self.input)
             .and_then(SourceScanExec::work::<SpansetWork>)
             .map(|work| work.bound().clone());
-        let held = Reservation::new("the newest traces", context.memory_pool());
+        let held = Reservation::new("the newest traces", &pool_of(&context));
         let merging = Merging {
             input: self.input.clone(),
             context,
@@ -306,7 +305,7 @@ mod tests {
 
     #[test]
     fn traces_sent_as_progress_count_against_the_limit() {
-        let pool = TaskContext::default().memory_pool().clone();
+        let pool = pool_of(&TaskContext::default());
         let mut newest = Newest {
             traces: BTreeMap::new(),
             limit: 4,

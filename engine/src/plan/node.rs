@@ -10,14 +10,14 @@ use datafusion::{
     execution::TaskContext,
     physical_plan::{
         ExecutionPlan, ExecutionPlanProperties, SendableRecordBatchStream, common::spawn_buffered,
+        stream::RecordBatchStreamAdapter,
     },
 };
 use futures::{
     StreamExt,
     stream::{self, BoxStream, SelectAll},
 };
-
-use crate::stop;
+use skein_base::stop;
 
 /// A batch and the partition that it came from. None marks the end of the partition.
 pub(crate) type PartitionBatch = (usize, Option<Result<RecordBatch>>);
@@ -30,7 +30,8 @@ pub(crate) fn start_partition(
     ahead: usize,
 ) -> BoxStream<'static, PartitionBatch> {
     let end = stream::once(std::future::ready((partition, None)));
-    let batches = spawn_buffered(stop::inherited(batches), ahead);
+    let batches = RecordBatchStreamAdapter::new(batches.schema(), stop::inherited(batches));
+    let batches = spawn_buffered(Box::pin(batches), ahead);
     batches.map(move |batch| (partition, Some(batch))).chain(end).boxed()
 }
 
@@ -156,9 +157,12 @@ macro_rules! unary_node {
 macro_rules! counted_node {
     () => {
         fn metrics(&self) -> Option<::datafusion::physical_plan::metrics::MetricsSet> {
-            Some(self.metrics.to_set())
+            Some($crate::plan::stats::metrics_set(&self.metrics))
         }
     };
 }
 
-pub(crate) use {counted_node, leaf_node, node_methods, unary_node};
+pub(crate) use counted_node;
+pub(crate) use leaf_node;
+pub(crate) use node_methods;
+pub(crate) use unary_node;

@@ -124,7 +124,7 @@ static SESSION: LazyLock<SessionState> = LazyLock::new(|| {
 pub fn physical_plan(
     plan: &LogicalPlan,
     partitions: usize,
-) -> crate::error::Result<Arc<dyn ExecutionPlan>> {
+) -> skein_base::error::Result<Arc<dyn ExecutionPlan>> {
     let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(NodePlanner {
         partitions: Some(partitions),
     })]);

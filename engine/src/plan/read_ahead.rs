@@ -10,10 +10,8 @@
 
 use std::{collections::BTreeMap, task::Poll};
 
-use datafusion::execution::memory_pool::MemoryLimit;
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
-
-use crate::{
+use skein_base::{
     error::{Error, ErrorKind, Result},
     memory::Pool,
 };
@@ -180,10 +178,7 @@ impl<U: Clone + Send + 'static, T: Send + 'static> ReadAhead<U, T> {
 
 /// Returns true if at least half of the pool is free.
 fn has_room(pool: &Pool) -> bool {
-    match pool.memory_limit() {
-        MemoryLimit::Finite(limit) => pool.reserved() <= limit / 2,
-        _ => true,
-    }
+    pool.limit().is_none_or(|limit| pool.reserved() <= limit / 2)
 }
 
 #[cfg(test)]
@@ -196,9 +191,10 @@ mod tests {
     };
 
     use futures::FutureExt;
+    use skein_base::memory::Reservation;
 
     use super::*;
-    use crate::memory::{QueryMemory, Reservation};
+    use crate::memory::{QueryMemory, pool_over};
 
     /// Reads units so that the last one is ready first.
     fn reversed(
@@ -236,7 +232,7 @@ mod tests {
     }
 
     fn pool(bytes: usize) -> Pool {
-        Arc::new(QueryMemory::new(bytes))
+        pool_over(Arc::new(QueryMemory::new(bytes)))
     }
 
     #[tokio::test]

@@ -13,28 +13,32 @@ use datafusion::{
     physical_plan::ExecutionPlan,
 };
 use futures::StreamExt;
+use skein_base::{
+    error::Result,
+    memory::{Pool, Reservation},
+    time::intervals::Intervals,
+};
+use skein_query::{
+    MetricsRequest, MetricsResult, ScanStats,
+    progress::{Pace, Progress, is_last},
+};
+use skein_series::{
+    detail::Detail,
+    evaluate,
+    evaluate::{Operands, distinct_operands},
+    progress::{MetricsProgress, RunningOperand},
+    result::{Series, to_proto},
+};
+use skein_source::{
+    SourceRef,
+    set::{SourceSet, set_block_totals},
+};
+use skein_traceql::{MetricsExpr, MetricsFunction};
 
 use super::lower::lower_metrics;
 use crate::{
-    error::Result,
-    memory::{Pool, Reservation},
-    query::{
-        MetricsRequest, MetricsResult, ScanStats,
-        progress::{Pace, Progress, is_last},
-    },
-    series::{
-        detail::Detail,
-        evaluate::{self, Operands, distinct_operands},
-        progress::{MetricsProgress, RunningOperand},
-        result::{Series, to_proto},
-    },
-    source::{
-        SourceRef,
-        set::{SourceSet, set_block_totals},
-        stats::stats_of_plan,
-    },
-    time::intervals::Intervals,
-    traceql::{MetricsExpr, MetricsFunction},
+    memory::pool_of,
+    plan::{pace::with_pace, stats::stats_of_plan},
 };
 
 /// The memory of one value of a series, once as computed and once in the answer, in bytes.
@@ -106,7 +110,7 @@ impl FoundSeries {
 
 /// Runs the operands of `plan` and evaluates the query over them.
 ///
-/// Errors: as [`QueryService::metrics`](crate::query::QueryService::metrics).
+/// Errors: as [`QueryService::metrics`](skein_query::QueryService::metrics).
 pub async fn run_operands(
     plan: MetricsPlan,
     request: &MetricsRequest,
@@ -167,7 +171,7 @@ impl PlanRunner for InProcess<'_> {
         pace: Option<Pace>,
     ) -> Result<SendableRecordBatchStream> {
         let context = match pace {
-            Some(pace) => pace.within(self.context),
+            Some(pace) => with_pace(self.context, pace),
             None => self.context.clone(),
         };
         Ok(plan.execute(0, context)?)
@@ -180,7 +184,7 @@ impl PlanRunner for InProcess<'_> {
     }
 
     fn pool(&self) -> Pool {
-        self.context.memory_pool().clone()
+        pool_of(self.context)
     }
 }
 
@@ -205,7 +209,7 @@ pub async fn metrics_over(
     let row_groups = row_groups_of(opened) * operands.len() as u64;
     let plan = MetricsPlan { query, detail, operands, row_groups, read };
     // Progress holds memory of its own: its series exist beside those of the plan.
-    let reserved = || Reservation::new("series of a part", context.memory_pool());
+    let reserved = || Reservation::new("series of a part", &pool_of(context));
     let reporting = progress.map(|progress| MetricsProgress::new(progress, request, reserved()));
     let paced = reporting.as_ref().zip(progress.map(Progress::pace));
     run_operands(plan, request, paced, &InProcess { context, sources: opened }).await

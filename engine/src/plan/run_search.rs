@@ -8,16 +8,16 @@ use std::{collections::HashSet, pin::pin};
 use datafusion::execution::SendableRecordBatchStream;
 use futures::StreamExt;
 use parking_lot::Mutex;
-
-use super::trace_details::search_results;
-use crate::{
+use skein_base::{
     error::Result,
     memory::{Reservation, batch_bytes},
-    query::{
-        ScanStats, SearchResult,
-        progress::{PartialAnswer, Progress, is_last},
-    },
 };
+use skein_query::{
+    ScanStats, SearchResult,
+    progress::{PartialAnswer, Progress, is_last},
+};
+
+use super::trace_details::search_results;
 
 /// The memory of a search result, as a multiple of its encoded size.
 const DECODED_FACTOR: usize = 2;

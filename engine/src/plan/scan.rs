@@ -19,6 +19,12 @@ use datafusion::{
     },
 };
 use futures::{TryStreamExt, future::BoxFuture, stream::BoxStream};
+use skein_base::{error::Result, memory::Pool, time::Window};
+use skein_source::{
+    SourceRef,
+    set::{ScanUnit, SourceSet, scan_units},
+    stats::{Pruned, ScanMetrics},
+};
 
 use super::{
     bundles::{Bundle, bundles_of},
@@ -26,16 +32,7 @@ use super::{
     properties,
     read_ahead::{Depth, ReadAhead},
 };
-use crate::{
-    error::Result,
-    memory::Pool,
-    source::{
-        SourceRef,
-        set::{ScanUnit, SourceSet, scan_units},
-        stats::{Pruned, ScanMetrics},
-    },
-    time::Window,
-};
+use crate::memory::pool_of;
 
 /// The most memory that the first row groups of a scan take together, if the scan may end early.
 /// But about 16 row groups are read first even if they take more ([`Depth::of_slow_store`]).
@@ -87,12 +84,13 @@ pub struct Partition {
     pub context: Arc<TaskContext>,
     /// The counters of the node.
     pub metrics: Arc<ScanMetrics>,
+    pool: Pool,
 }
 
 impl Partition {
     /// Returns the memory pool of the run.
     pub fn pool(&self) -> &Pool {
-        self.context.memory_pool()
+        &self.pool
     }
 
     /// Reads this partition's row groups of `work` with `read`, newest first. Errors: those of
@@ -252,6 +250,7 @@ impl ExecutionPlan for SourceScanExec {
         let partition = Partition {
             number: partition,
             count: self.partitions,
+            pool: pool_of(&context),
             context,
             metrics: self.metrics.clone(),
         };

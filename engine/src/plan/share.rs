@@ -23,20 +23,19 @@ use datafusion::{
 };
 use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
+use skein_base::{
+    error::{Error, Result},
+    stop,
+    stop::Stop,
+};
+use skein_query::{
+    ScanStats,
+    progress::{Pace, reached},
+};
+use skein_source::set::{SourceSet, set_block_totals};
 
 use super::{node::unary_node, properties, scan::SourceScanExec, trace_details::TraceDetailsExec};
-use crate::{
-    error::{Error, Result},
-    query::{
-        ScanStats,
-        progress::{Pace, reached},
-    },
-    source::{
-        set::{SourceSet, set_block_totals},
-        stats::stats_of_plan,
-    },
-    stop::{self, Stop},
-};
+use crate::plan::{pace::with_pace, stats::stats_of_plan};
 
 const RESULT: &str = "result";
 const REPORT: &str = "report";
@@ -232,7 +231,9 @@ impl ExecutionPlan for ShareExec {
             }
         };
         let context = match self.progress_times {
-            Some((first_after, interval)) => Pace::start(first_after, interval).within(&context),
+            Some((first_after, interval)) => {
+                with_pace(&context, Pace::start(first_after, interval))
+            }
             None => context,
         };
         let input = stop.sync_scope(|| self.input.execute(0, context).map(stop::inherited))?;

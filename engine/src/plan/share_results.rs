@@ -13,15 +13,13 @@ use datafusion::{
 };
 use futures::StreamExt;
 use parking_lot::Mutex;
+use skein_base::error::Result;
+use skein_query::{ScanStats, progress::with_reached};
 
 use super::{
     node::unary_node,
     properties,
     share::{self, ShareReport},
-};
-use crate::{
-    error::Result,
-    query::{ScanStats, progress::with_reached},
 };
 
 /// Takes the report rows, which have the counters of a share, off the results of each share. Keeps
@@ -29,7 +27,7 @@ use crate::{
 ///
 /// **Shape**: the partitions of its input, which has the schema of [`share::schema`], without the
 /// report rows. Rows and schema are those of the shares' plans. Progress marks are kept
-/// ([`reached`](crate::query::progress::reached)). Run a plan with this node only once: a second
+/// ([`reached`](skein_query::progress::reached)). Run a plan with this node only once: a second
 /// run overwrites the reports of the first.
 #[derive(Debug)]
 pub struct ShareResultsExec {

@@ -19,30 +19,25 @@ use futures::{
     FutureExt, StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
+use skein_base::{clock::Stopwatch, error::Result, memory::Reservation, stop, time::Window};
+use skein_eval::{
+    ColumnNeeds, Frame, active_rows,
+    spansets::{Spanset, SpansetPipeline, TraceMatch},
+};
+use skein_query::progress::{mark, with_mark};
+use skein_source::{
+    SourceRef,
+    set::{ScanUnit, SourceSet},
+    stats::{Pruned, ScanMetrics},
+};
+use skein_spans::{TraceId, schema::Column, value::key_value};
 
 use super::{
     matches::{self, MatchedSpanset, MatchedTrace},
     read_ahead::ReadAhead,
     scan::{Partition, ScanWork},
 };
-use crate::{
-    clock::Stopwatch,
-    error::Result,
-    eval::{
-        ColumnNeeds, Frame, active_rows,
-        spansets::{Spanset, SpansetPipeline, TraceMatch},
-    },
-    memory::Reservation,
-    query::progress::{Pace, mark, with_mark},
-    source::{
-        SourceRef,
-        set::{ScanUnit, SourceSet},
-        stats::{Pruned, ScanMetrics},
-    },
-    spans::{TraceId, schema::Column, value::key_value},
-    stop,
-    time::Window,
-};
+use crate::plan::pace::timer_of;
 
 /// The start of the oldest trace that can still be in the answer. The node that keeps the newest
 /// traces raises it, so that scans below skip older row groups. It starts at zero, so a scan
@@ -115,7 +110,7 @@ pub struct SpansetWork {
 }
 
 impl SpansetWork {
-    /// Runs a pipeline over `sources`. A [`Pipeline`](crate::traceql::ast::Pipeline) that no rule
+    /// Runs a pipeline over `sources`. A [`Pipeline`](skein_traceql::ast::Pipeline) that no rule
     /// has changed is evaluated in the order in which it is written.
     pub fn new(
         sources: Arc<SourceSet>,
@@ -169,7 +164,7 @@ impl SpansetWork {
         units: ReadAhead<ScanUnit, RecordBatch>,
         partition: Partition,
     ) -> BoxStream<'static, Result<RecordBatch>> {
-        let is_paced = Pace::of(&partition.context).is_some();
+        let is_paced = timer_of(&partition.context).is_some();
         stream::try_unfold(
             (self, units, partition.metrics),
             move |(work, mut units, metrics)| async move {

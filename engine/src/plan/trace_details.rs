@@ -22,27 +22,28 @@ use datafusion::{
 };
 use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use prost::Message;
+use skein_base::{
+    clock::Stopwatch,
+    error::{Error, Result},
+    memory::Reservation,
+    stop::spawned,
+};
+use skein_eval::{
+    ColumnNeeds, Frame,
+    attributes::{ShownField, shown_fields},
+};
 use skein_proto::{otlp::common::v1::KeyValue, tempo};
+use skein_query::progress::{reached, with_reached};
+use skein_source::{set::SourceSet, stats::ScanMetrics};
+use skein_spans::{SpanId, schema::Column, value::key_value};
+use skein_traceql::{FieldRef, Intrinsic, Pipeline};
 
 use super::{
     matches::{self, MatchedTrace},
     node::{counted_node, unary_node},
     properties,
 };
-use crate::{
-    clock::Stopwatch,
-    error::{Error, Result},
-    eval::{
-        ColumnNeeds, Frame,
-        attributes::{ShownField, shown_fields},
-    },
-    memory::Reservation,
-    query::progress::{reached, with_reached},
-    source::{set::SourceSet, stats::ScanMetrics},
-    spans::{SpanId, schema::Column, value::key_value},
-    stop::spawned,
-    traceql::{FieldRef, Intrinsic, Pipeline},
-};
+use crate::memory::pool_of;
 
 /// The memory of a result, as a multiple of its encoded size. It is in memory in two forms at once:
 /// encoded, and as a struct that takes twice as much.
@@ -154,7 +155,7 @@ async fn details(
     metrics: Arc<ScanMetrics>,
     context: &TaskContext,
 ) -> Result<RecordBatch> {
-    let pool = context.memory_pool();
+    let pool = &pool_of(context);
     let held = Reservation::new("details of traces", pool);
     held.grow(traces.iter().map(MatchedTrace::memory_bytes).sum())?;
     let mut by_group: BTreeMap<(u32, u32), Vec<usize>> = BTreeMap::new();

@@ -42,9 +42,31 @@ use datafusion::{
 use futures::TryStreamExt;
 use object_store::ObjectStore;
 use prometheus::Registry;
+use skein_base::{
+    error::{Error, Result},
+    memory::Reservation,
+    tenant::TenantId,
+    time::Window,
+};
+use skein_blocks::native::put::SMALL_BLOCK_BYTES;
+use skein_catalog::{Catalog, meta::BlockMeta};
+use skein_query::{
+    MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
+    TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult,
+    history::{Language, QueryLog},
+    progress::Progress,
+};
+use skein_source::{
+    live::{LiveSpans, RemoteLive},
+    set::{SourceResolver, SourceSet, set_block_totals},
+    stats::ScanMetrics,
+};
+use skein_spans::{BlockId, schema::ColumnSet};
 
-pub use self::remote::{LocalListing, Survey};
-pub use self::watch::{ChangedTraces, Watch};
+pub use self::{
+    remote::{LocalListing, Survey},
+    watch::{ChangedTraces, Watch},
+};
 use self::{resolver::Resolver, sources::Core};
 use super::{
     SqlService,
@@ -52,31 +74,15 @@ use super::{
     trace::trace_in,
 };
 use crate::{
-    block::native::put::SMALL_BLOCK_BYTES,
-    catalog::{Catalog, meta::BlockMeta},
-    error::{Error, Result},
-    memory::{Pools, QueryMemory, Reservation},
+    memory::{Pools, QueryMemory, pool_of},
     plan::{
         lower::{SearchPlan, lower_search},
+        pace::with_pace,
         run_metrics::{metrics_over, row_groups_of},
         run_search::{SearchProgress, collect_results},
+        stats::stats_of_plan,
     },
-    query::{
-        MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
-        TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult,
-        history::{Language, QueryLog},
-        progress::Progress,
-    },
-    source::{
-        live::{LiveSpans, RemoteLive},
-        set::{SourceResolver, SourceSet, set_block_totals},
-        stats::{ScanMetrics, stats_of_plan},
-    },
-    spans::{BlockId, schema::ColumnSet},
     sql::{SqlLimits, SqlStatement, session::SessionParts},
-    tenant::TenantId,
-    time::Window,
-    traceql,
 };
 
 /// Limits of the engine's caches, memory and parallelism.
@@ -295,7 +301,7 @@ impl Engine {
         tenant: &TenantId,
         request: &SearchRequest,
     ) -> Result<SearchPlan> {
-        let query = traceql::parse(&request.query)?;
+        let query = skein_traceql::parse(&request.query)?;
         let sources = self.sources(tenant, request.window, columns::of_search(&query)).await?;
         lower_search(query, sources, request, self.settings.partitions)
     }
@@ -325,10 +331,10 @@ impl Engine {
         // The pace in the context is the only difference between a search with progress and one
         // without: the plan is the same.
         let context = match progress {
-            Some(progress) => progress.pace().within(&self.new_context()),
+            Some(progress) => with_pace(&self.new_context(), progress.pace()),
             None => self.new_context(),
         };
-        let memory = Reservation::new("results of a search", context.memory_pool());
+        let memory = Reservation::new("results of a search", &pool_of(&context));
         let batches = plan.plan.execute(0, context)?;
         let progress = progress.map(SearchProgress::new);
         collect_results(batches, progress.as_ref(), row_groups_of(sources), cost, memory).await
@@ -425,7 +431,7 @@ impl QueryService for Engine {
         request: TagValuesRequest,
         progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
-        traceql::parse_identifier(&request.tag)?;
+        skein_traceql::parse_identifier(&request.tag)?;
         let sources = self.core.plain_sources(tenant, request.window);
         self.values_over(tenant, sources, &request, progress).await
     }

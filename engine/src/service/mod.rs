@@ -1,4 +1,4 @@
-//! The engine as the other crates see it. It answers the questions of [`query`](crate::query) and
+//! The engine as the other crates see it. It answers the questions of [`query`](skein_query) and
 //! runs SQL statements.
 //!
 //! `skein-frontend` knows only the traits. `skein-flight` also uses [`engine::Engine`] itself, to
@@ -20,9 +20,10 @@ pub mod tail;
 pub mod trace;
 
 use async_trait::async_trait;
+use skein_base::{error::Result, tenant::TenantId};
 
 use self::tail::{Tail, TailPass, TailRequest};
-use crate::{error::Result, sql::session::SqlStatement, tenant::TenantId};
+use crate::sql::session::SqlStatement;
 
 /// Runs SQL statements and tails over the spans of a tenant.
 #[async_trait]

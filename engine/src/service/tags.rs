@@ -12,35 +12,35 @@ use std::{
 use arrow::{array::Array, buffer::BooleanBuffer};
 use futures::{FutureExt, future::BoxFuture};
 use hashbrown::HashSet;
-use skein_proto::tempo::TagValue;
-
-use crate::{
-    catalog::meta::BlockMeta,
+use skein_base::{
     error::Result,
-    eval::{
-        ColumnNeeds, Frame, active_rows,
-        needs::{FieldLevel, level_of},
-        spansets::{FilterTerms, filter_rows},
-        vector::Vector,
-    },
     memory::{Pool, Reservation},
-    plan::{optimize::filter_terms, read_ahead::ReadAhead, scan::depth_for},
-    query::{ScanStats, TagScope},
-    source::{
-        SourceRef,
-        set::{ScanUnit, scan_units},
-        stats::{Pruned, ScanMetrics},
-    },
-    spans::{
-        read::{Texts, Typed},
-        schema::{Column, EventColumn, RestScope},
-        shared::Shared,
-        value::Value,
-    },
     stop,
     time::Window,
-    traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic, Static},
 };
+use skein_catalog::meta::BlockMeta;
+use skein_eval::{
+    ColumnNeeds, Frame, active_rows,
+    needs::{FieldLevel, level_of},
+    spansets::{FilterTerms, filter_rows},
+    vector::Vector,
+};
+use skein_proto::tempo::TagValue;
+use skein_query::{ScanStats, TagScope};
+use skein_source::{
+    SourceRef,
+    set::{ScanUnit, scan_units},
+    stats::{Pruned, ScanMetrics},
+};
+use skein_spans::{
+    read::{Texts, Typed},
+    schema::{Column, EventColumn, RestScope},
+    shared::Shared,
+    value::Value,
+};
+use skein_traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic, Static};
+
+use crate::plan::{optimize::filter_terms, read_ahead::ReadAhead, scan::depth_for};
 
 /// Attribute names by scope.
 pub type NamesByScope = BTreeMap<TagScope, BTreeSet<String>>;
@@ -83,14 +83,6 @@ pub fn all_names(sources: &[SourceRef]) -> NamesByScope {
 
 fn table_keys(table: &Shared) -> impl Iterator<Item = String> + '_ {
     table.keys().iter().map(|key| key.to_string())
-}
-
-impl Window {
-    /// Returns a window without an end, for names and values. It selects all live spans, and whole
-    /// blocks with spans since `start_seconds`, whatever the times of the single spans.
-    pub fn since(start_seconds: u32) -> Self {
-        Self { start_seconds, end_seconds: u32::MAX }
-    }
 }
 
 /// Returns the window that single spans must lie in. A window without an end only selects blocks,
@@ -238,7 +230,7 @@ pub async fn names_where(
             let rest = arrow::array::AsArray::as_binary::<i32>(frame.column(Column::Rest)?);
             let mut keys = BTreeSet::new();
             for row in rows.set_indices().filter(|&row| rest.is_valid(row)) {
-                crate::spans::gather::note_keys(&mut keys, rest.value(row), 1);
+                skein_spans::gather::note_keys(&mut keys, rest.value(row), 1);
             }
             names.entry(TagScope::Span).or_default().extend(keys.into_iter().map(String::from));
         }

@@ -8,20 +8,20 @@
 use std::ops::Range;
 
 use arrow::buffer::BooleanBuffer;
-
-use crate::{
+use skein_base::{
     error::Result,
-    eval::{ColumnNeeds, Frame, spansets::filter_rows},
     memory::{Pool, Reservation},
-    plan::optimize::filter_terms,
-    query::{TraceFilter, TraceRequest, TraceResult},
-    source::{SourceRef, scattered::merge_traces, stats::ScanMetrics},
-    spans::{
-        otlp::assemble::TraceAssembler,
-        schema::Column,
-        weight::{assembled_bytes, trace_bytes},
-    },
 };
+use skein_eval::{ColumnNeeds, Frame, spansets::filter_rows};
+use skein_query::{TraceFilter, TraceRequest, TraceResult};
+use skein_source::{SourceRef, read::read_reserved, scattered::merge_traces, stats::ScanMetrics};
+use skein_spans::{
+    otlp::assemble::TraceAssembler,
+    schema::Column,
+    weight::{assembled_bytes, trace_bytes},
+};
+
+use crate::plan::optimize::filter_terms;
 
 /// More levels than a trace can have.
 const ALL_LEVELS: u32 = u32::MAX - 1;
@@ -54,15 +54,15 @@ pub async fn trace_in(
         if kept.count_set_bits() > 0 {
             let (columns, events) = (whole.schema().columns(), whole.schema().event_columns());
             let reading = result.memory.another();
-            let batch = reading
-                .read(
-                    &whole,
-                    group,
-                    (&columns, &events),
-                    Some(std::slice::from_ref(&rows)),
-                    metrics,
-                )
-                .await?;
+            let batch = read_reserved(
+                &reading,
+                &whole,
+                group,
+                (&columns, &events),
+                Some(std::slice::from_ref(&rows)),
+                metrics,
+            )
+            .await?;
             result.memory.grow(assembled_bytes(&batch, whole.schema())?)?;
             let mut assembler = TraceAssembler::default();
             assembler.add(

@@ -11,17 +11,15 @@ use arrow::{
     compute::cast,
     datatypes::Int32Type,
 };
+use skein_base::error::Result;
+use skein_eval::vector::{Vector, kind_of, status_of};
+use skein_spans::{
+    read::{Texts, Typed},
+    value::Value,
+};
+use skein_traceql::Static;
 
 use super::columns::SqlType;
-use crate::{
-    error::Result,
-    eval::vector::{Vector, kind_of, status_of},
-    spans::{
-        read::{Texts, Typed},
-        value::Value,
-    },
-    traceql::Static,
-};
 
 /// Converts `vector` to an array of type `kind`. Missing values, and those that do not fit the
 /// type, become null. Cost: nothing if the vector has this type already, one conversion per

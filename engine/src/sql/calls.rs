@@ -4,17 +4,15 @@ use arrow::{
     array::{ArrayRef, BooleanArray, Int32Array, StringArray},
     buffer::BooleanBuffer,
 };
+use skein_base::error::Result;
+use skein_eval::{
+    Frame,
+    vector::{kind_of, status_of},
+};
+use skein_spans::schema::Column;
+use skein_traceql::{Kind, Status};
 
 use super::{arrays, groups::ServiceCodes};
-use crate::{
-    error::Result,
-    eval::{
-        Frame,
-        vector::{kind_of, status_of},
-    },
-    spans::schema::Column,
-    traceql::{Kind, Status},
-};
 
 /// The columns that are needed to find calls.
 pub const CALLS: [Column; 2] = [Column::ParentDistance, Column::Service];

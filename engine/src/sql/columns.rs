@@ -14,28 +14,26 @@ use arrow::{
     datatypes::{DataType, Field, TimeUnit},
 };
 use serde::{Deserialize, Serialize};
+use skein_base::error::{Error, Result};
+use skein_eval::{
+    ColumnNeeds, Frame,
+    needs::FieldLevel,
+    vector::{Vector, status_of},
+};
+use skein_source::SourceRef;
+use skein_spans::{
+    columns::AttributeType,
+    schema::{AttributeField, Column, EventColumn, RestScope, TextForm},
+    shared::Shared,
+    value::Value,
+};
+use skein_traceql::{AttributeScope, FieldRef, Intrinsic, Status};
 
 use super::{
     arrays::{self, hex_array},
     calls::{CALLS, Calls},
     groups::{Groups, Traces},
     tree::{self, TIMED_TREE, TimedTree},
-};
-use crate::{
-    error::{Error, Result},
-    eval::{
-        ColumnNeeds, Frame,
-        needs::FieldLevel,
-        vector::{Vector, status_of},
-    },
-    source::SourceRef,
-    spans::{
-        columns::AttributeType,
-        schema::{AttributeField, Column, EventColumn, RestScope, TextForm},
-        shared::Shared,
-        value::Value,
-    },
-    traceql::{AttributeScope, FieldRef, Intrinsic, Status},
 };
 
 /// The type of a column in SQL.
@@ -152,8 +150,7 @@ pub enum Content {
 
 mod field_text {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
-
-    use crate::traceql::{FieldRef, parse_identifier};
+    use skein_traceql::{FieldRef, parse_identifier};
 
     pub(super) fn serialize<S: Serializer>(
         field: &FieldRef,
@@ -456,7 +453,7 @@ impl SqlColumn {
         frame: &Frame,
         selection: &Selection,
     ) -> Result<ArrayRef> {
-        let level = crate::eval::needs::level_of(field);
+        let level = skein_eval::needs::level_of(field);
         let vector = selection.values_of(frame.vector(field)?, level)?;
         arrays::of_vector(&vector, self.kind)
     }
@@ -723,7 +720,7 @@ pub fn event_columns(sources: &[SourceRef]) -> Vec<SqlColumn> {
             .iter()
             .for_each(|field| note(&mut types, &field.column.key, type_of_field(field)));
         source
-            .rest_keys(crate::spans::schema::RestScope::Event)
+            .rest_keys(skein_spans::schema::RestScope::Event)
             .iter()
             .for_each(|key| note(&mut types, key, SqlType::Text));
     }
@@ -753,7 +750,7 @@ pub fn link_columns(sources: &[SourceRef]) -> Vec<SqlColumn> {
     columns.push(SqlColumn::new("linked_span_id", SqlType::Text, Content::LinkSpanId, false));
     let keys: std::collections::BTreeSet<Box<str>> = sources
         .iter()
-        .flat_map(|source| source.rest_keys(crate::spans::schema::RestScope::Link))
+        .flat_map(|source| source.rest_keys(skein_spans::schema::RestScope::Link))
         .collect();
     columns.extend(
         keys.iter().map(|key| SqlColumn::attribute(AttributeScope::Link, key, SqlType::Text)),

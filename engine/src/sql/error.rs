@@ -3,12 +3,12 @@
 
 use arrow::{compute::kernels::cast_utils::string_to_timestamp_nanos, error::ArrowError};
 use datafusion::common::{Column, DataFusionError, SchemaError};
-
-use super::advice::advice;
-use crate::{
+use skein_base::{
     clock::{nanos, parse_duration},
     error::{Error, ErrorKind, failed_task},
 };
+
+use super::advice::advice;
 
 /// Converts an error of planning or running a user's statement.
 pub fn sql_error(error: DataFusionError) -> Error {

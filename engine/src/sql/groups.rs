@@ -10,13 +10,10 @@ use arrow::{
     array::{Array, ArrayRef, AsArray, Int32Array, ListBuilder, StringBuilder, UInt32Array},
     datatypes::{DataType, Field, Int32Type},
 };
-
-use crate::{
-    block::native::index::RowTraces,
-    error::{Error, Result},
-    eval::Frame,
-    spans::{read::Texts, schema::Column},
-};
+use skein_base::error::{Error, Result};
+use skein_blocks::native::index::RowTraces;
+use skein_eval::Frame;
+use skein_spans::{read::Texts, schema::Column};
 
 /// The traces of a row group, in row order.
 #[derive(Debug)]

@@ -23,14 +23,10 @@ use datafusion::{
         runtime_env::{RuntimeEnv, RuntimeEnvBuilder},
     },
 };
-
+use skein_base::error::{Error, Result};
 use tokio::time::timeout;
 
 use super::error::sql_error;
-use crate::{
-    error::{Error, Result},
-    memory::Pool,
-};
 
 /// The limits of one statement. 0 means no limit. Errors name the setting of the limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -53,7 +49,7 @@ impl SqlLimits {
     /// stores and without spilling to disk. Errors: `Internal`.
     pub(super) fn runtime(&self, runtime: &RuntimeEnv) -> Result<Arc<RuntimeEnv>> {
         let inner = runtime.memory_pool.clone();
-        let pool: Pool = match self.memory_bytes {
+        let pool: Arc<dyn MemoryPool> = match self.memory_bytes {
             0 => inner,
             limit => Arc::new(StatementMemory { inner, limit, taken: AtomicUsize::new(0) }),
         };
@@ -133,7 +129,7 @@ fn value_bytes(data: &ArrayData) -> u64 {
 /// A memory pool that limits one statement and takes its memory from the pool of all queries.
 #[derive(Debug)]
 struct StatementMemory {
-    inner: Pool,
+    inner: Arc<dyn MemoryPool>,
     limit: usize,
     taken: AtomicUsize,
 }
@@ -197,23 +193,18 @@ impl MemoryPool for StatementMemory {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use arrow::array::{ArrayRef, Int64Array, StringViewArray};
+    use skein_base::{error::ErrorKind, memory::Reservation};
 
     use super::*;
-    use crate::{
-        error::ErrorKind,
-        memory::{QueryMemory, Reservation},
-    };
+    use crate::memory::{QueryMemory, pool_over};
 
     #[test]
     fn a_statement_takes_no_more_than_its_own_of_the_memory_of_all() {
         let all = Arc::new(QueryMemory::new(100));
         let runtime = RuntimeEnvBuilder::new().with_memory_pool(all.clone()).build().unwrap();
         let of = |memory_bytes| {
-            SqlLimits { memory_bytes, ..SqlLimits::default() }
-                .runtime(&runtime)
-                .unwrap()
-                .memory_pool
-                .clone()
+            let limits = SqlLimits { memory_bytes, ..SqlLimits::default() };
+            pool_over(limits.runtime(&runtime).unwrap().memory_pool.clone())
         };
         let (one, other) = (of(60), of(60));
         let (first, second, others) = (
@@ -230,9 +221,9 @@ mod tests {
                 .contains("b needs 30.0 B more, and 40.0 B of 60.0 B (read.max_sql_memory_bytes)"),
             "{refused}"
         );
-        assert!(matches!(one.memory_limit(), MemoryLimit::Finite(60)));
+        assert_eq!(one.limit(), Some(60));
         others.grow(50).unwrap();
-        assert!(matches!(one.memory_limit(), MemoryLimit::Finite(50)), "no more is left for it");
+        assert_eq!(one.limit(), Some(50), "no more is left for it");
         assert!(
             second.grow(20).unwrap_err().to_string().contains("query_frontend.max_memory_bytes"),
             "the memory of all counts too"

@@ -20,27 +20,30 @@ use datafusion::{
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
-use skein_proto::otlp::common::v1::{KeyValue, any_value::Value as OtlpValue};
-
-use super::columns::SqlType;
-use crate::{
+use skein_base::{
     clock::Stopwatch,
     error::Result,
     memory::{Pool, Reservation},
+    time::intervals::Intervals,
+};
+use skein_proto::otlp::common::v1::{KeyValue, any_value::Value as OtlpValue};
+use skein_query::MetricsRequest;
+use skein_series::{
+    compare::META_TYPE,
+    evaluate,
+    result::{BOUND, Series, label_text},
+};
+use skein_source::{set::SourceSet, stats::ScanMetrics};
+use skein_traceql::{MetricsExpr, MetricsFunction, OverTime};
+
+use super::columns::SqlType;
+use crate::{
+    memory::pool_of,
     plan::{
         node::{counted_node, leaf_node},
         properties,
         run_metrics::{FoundSeries, metrics_over},
     },
-    query::MetricsRequest,
-    series::{
-        compare::META_TYPE,
-        evaluate,
-        result::{BOUND, Series, label_text},
-    },
-    source::{set::SourceSet, stats::ScanMetrics},
-    time::intervals::Intervals,
-    traceql::{MetricsExpr, MetricsFunction, OverTime},
 };
 
 /// The label with the upper bound of a histogram bucket.
@@ -353,14 +356,13 @@ impl ExecutionPlan for SqlMetricsExec {
     ) -> DataFusionResult<SendableRecordBatchStream> {
         let (asked, schema, metrics) =
             (self.asked.clone(), self.schema.clone(), self.metrics.clone());
-        let (pool, batch_size) =
-            (context.memory_pool().clone(), context.session_config().batch_size().max(1));
+        let (pool, batch_size) = (pool_of(&context), context.session_config().batch_size().max(1));
         let batches =
             stream::once(async move { asked.run(schema, context, &metrics, &pool).await })
                 .map_ok(move |batch| {
                     stream::iter(
                         super::scan::slices(Some(batch), batch_size)
-                            .map(Ok::<_, crate::error::Error>),
+                            .map(Ok::<_, skein_base::error::Error>),
                     )
                 })
                 .try_flatten()

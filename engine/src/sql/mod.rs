@@ -6,7 +6,7 @@
 //! spans are rows and which columns they have. Numbers about whole traces (self time, critical
 //! path, counts of `traces`) are columns too. They are computed over all rows of a row group before
 //! rows are filtered, which is right because every trace is whole and in one source (invariant EX-1
-//! of [`source`](crate::source)). The rows of a trace lie together.
+//! of [`source`](skein_source)). The rows of a trace lie together.
 //!
 //! DataFusion plans and runs the statement. It does not limit everything, so `limits` and
 //! `statements` add limits.
@@ -77,6 +77,8 @@ mod warning;
 pub mod worker_memory;
 pub mod write;
 
-pub use self::limits::SqlLimits;
-pub use self::session::{SqlCost, SqlRows, SqlStatement};
-pub use self::warning::WARNING_KEY;
+pub use self::{
+    limits::SqlLimits,
+    session::{SqlCost, SqlRows, SqlStatement},
+    warning::WARNING_KEY,
+};

@@ -2,8 +2,7 @@
 
 use datafusion::common::{ParamValues, ScalarValue};
 use serde_json::Value;
-
-use crate::error::{Error, Result};
+use skein_base::error::{Error, Result};
 
 /// Reads parameters from a list for `$1`, `$2` …, or from an object for `$name` …. Null means no
 /// parameters. Errors: `Invalid` for anything else, and for values that are lists or objects.

@@ -12,9 +12,9 @@ use datafusion::{
     },
 };
 use serde_json::Value;
+use skein_base::error::{Error, Result};
 
 use super::{functions::TABLE_FUNCTIONS, parameters, session::TEXT_BYTES_MAX};
-use crate::error::{Error, Result};
 
 /// Returns a statement that can be planned, and the values for its run. `values` is JSON, as
 /// [`parameters::from_json`] reads it. Errors: those of [`numbered`] and [`parameters::from_json`].

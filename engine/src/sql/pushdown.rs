@@ -13,15 +13,13 @@ use datafusion::{
         utils::{split_binary, split_conjunction},
     },
 };
+use skein_base::time::Window;
+use skein_spans::TraceId;
+use skein_traceql::{
+    AttributeScope, CompareOp, FieldExpr, FieldRef, Intrinsic, Kind, Static, Status,
+};
 
 use super::columns::{Content, SqlColumn, SqlType};
-use crate::{
-    spans::TraceId,
-    time::Window,
-    traceql::{
-        self, AttributeScope, CompareOp, FieldExpr, FieldRef, Intrinsic, Kind, Static, Status,
-    },
-};
 
 /// The bounds of a scan. Everything outside of them need not be read.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -155,7 +153,7 @@ fn literal_trace_id(literal: &ScalarValue) -> Option<TraceId> {
 /// Returns true if `term` can be read back from its text, the form in which workers get it. SQL has
 /// some values that TraceQL cannot write, such as the least 64-bit number as a duration.
 fn can_be_sent(term: &FieldExpr) -> bool {
-    traceql::parse(&format!("{{ {term} }}")).is_ok()
+    skein_traceql::parse(&format!("{{ {term} }}")).is_ok()
 }
 
 /// Joins `terms` to a balanced tree, in their order. A long chain would be nested deeper than

@@ -4,6 +4,11 @@
 //! statement runs in its own task, one batch ahead of the reader.
 
 use futures::{StreamExt, stream};
+use skein_base::{
+    clock::Stopwatch,
+    error::{Error, Result},
+    stop::{Stop, StopOnDrop},
+};
 use tokio::{
     runtime::Handle,
     sync::{mpsc, oneshot},
@@ -14,11 +19,6 @@ use tokio::{
 use super::{
     limits::SqlLimits,
     session::{SqlCost, SqlRows},
-};
-use crate::{
-    clock::Stopwatch,
-    error::{Error, Result},
-    stop::{Stop, StopOnDrop},
 };
 
 /// The number of batches that may wait for the reader.

@@ -14,6 +14,25 @@ use futures::{
     stream::{self, BoxStream},
 };
 use serde::{Deserialize, Serialize};
+use skein_base::{
+    clock::Stopwatch,
+    error::{Error, ErrorKind, Result},
+    memory::{Pool, Reservation},
+    stop,
+    time::Window,
+};
+use skein_eval::{
+    ColumnNeeds, Frame, active_rows,
+    needs::FieldLevel,
+    spansets::{SpansetPipeline, TraceMatch, filter_rows},
+};
+use skein_source::{
+    SourceRef,
+    set::{ScanUnit, SourceSet},
+    stats::{Pruned, ScanMetrics},
+};
+use skein_spans::schema::Column;
+use skein_traceql::{FieldRef, Intrinsic, Pipeline};
 
 use super::{
     calls::{CALLS, Calls},
@@ -21,29 +40,10 @@ use super::{
     groups::Groups,
     pushdown::ScanBounds,
 };
-use crate::{
-    clock::Stopwatch,
-    error::{Error, ErrorKind, Result},
-    eval::{
-        ColumnNeeds, Frame, active_rows,
-        needs::FieldLevel,
-        spansets::{SpansetPipeline, TraceMatch, filter_rows},
-    },
-    memory::{Pool, Reservation},
-    plan::{
-        optimize::filter_terms,
-        read_ahead::ReadAhead,
-        scan::{Partition, ScanWork},
-    },
-    source::{
-        SourceRef,
-        set::{ScanUnit, SourceSet},
-        stats::{Pruned, ScanMetrics},
-    },
-    spans::schema::Column,
-    stop,
-    time::Window,
-    traceql::{FieldRef, Intrinsic, Pipeline},
+use crate::plan::{
+    optimize::filter_terms,
+    read_ahead::ReadAhead,
+    scan::{Partition, ScanWork},
 };
 
 /// Says which spans become rows. "Query" means the TraceQL search in [`SqlScan::pipeline`].
@@ -159,7 +159,7 @@ impl SqlScan {
     fn wanted_rows(&self, source: &SourceRef, group: usize) -> Option<Vec<Range<usize>>> {
         let rows = source.row_groups()[group];
         let own = rows.first_row as usize..(rows.first_row + rows.rows) as usize;
-        let of_trace = |id: &crate::spans::TraceId| {
+        let of_trace = |id: &skein_spans::TraceId| {
             source
                 .traces()
                 .rows_of(u128::from_be_bytes(id.0))

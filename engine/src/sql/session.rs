@@ -39,6 +39,20 @@ use futures::{
     StreamExt,
     stream::{self, BoxStream},
 };
+use skein_base::{
+    error::{Error, Result},
+    memory::Pool,
+    tenant::TenantId,
+};
+use skein_eval::needs::FieldLevel;
+use skein_query::{
+    ScanStats,
+    history::{Language, QueryLog, RunningQuery},
+};
+use skein_source::{
+    SourceRef,
+    set::{SourceSet, set_block_totals},
+};
 use tokio::runtime::Handle;
 
 use super::{
@@ -62,20 +76,8 @@ use super::{
     worker_memory::RunOptions,
 };
 use crate::{
-    error::{Error, Result},
-    eval::needs::FieldLevel,
-    memory::Pool,
-    plan::run_metrics::row_groups_of,
-    query::{
-        ScanStats,
-        history::{Language, QueryLog, RunningQuery},
-    },
-    source::{
-        SourceRef,
-        set::{SourceSet, set_block_totals},
-        stats::stats_of_plan,
-    },
-    tenant::TenantId,
+    memory::pool_over,
+    plan::{run_metrics::row_groups_of, stats::stats_of_plan},
 };
 
 /// The name of the catalog that contains the tenant's tables.
@@ -408,7 +410,7 @@ impl SqlStatement {
         let plan = self.physical(parameters).await?;
         let runtime = limits.runtime(state.runtime_env())?;
         // If a clone of the statement runs already, its pool also counts the functions of this run.
-        let _ = memory.set(runtime.memory_pool.clone());
+        let _ = memory.set(pool_over(runtime.memory_pool.clone()));
         let task = Arc::new(TaskContext::from(&state).with_runtime(runtime));
         let stream = match part {
             Some(part) if part >= plan.output_partitioning().partition_count() => {

@@ -1,6 +1,6 @@
 //! [`Sketch`]: a short summary of numbers that SQL can merge and take percentiles of.
 //!
-//! It has the buckets of exact TraceQL quantiles, see [`series::sketch`](crate::series::sketch). As
+//! It has the buckets of exact TraceQL quantiles, see [`series::sketch`](skein_series::sketch). As
 //! a value of SQL, a sketch is these bytes:
 //!
 //! | bytes | content |
@@ -9,13 +9,11 @@
 //! | 8 + 8 | the least and the greatest number, as little-endian doubles |
 //! | the rest | two varints per bucket, ascending: the distance from the key before, and the count |
 
-use crate::{
-    series::{
-        estimate::Weight,
-        sketch::{key_of, quantile_of},
-    },
-    spans::otlp::wire::{read_varint, write_varint},
+use skein_series::{
+    estimate::Weight,
+    sketch::{key_of, quantile_of},
 };
+use skein_spans::otlp::wire::{read_varint, write_varint};
 
 /// The first byte of an encoded sketch.
 const VERSION: u8 = 1;
@@ -147,9 +145,9 @@ fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use proptest::{collection::vec, prelude::*};
+    use skein_series::sketch::RELATIVE_ERROR;
 
     use super::*;
-    use crate::series::sketch::RELATIVE_ERROR;
 
     fn sketch_of(numbers: &[f64]) -> Sketch {
         let mut sketch = Sketch::default();

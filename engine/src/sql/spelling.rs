@@ -15,11 +15,8 @@ use datafusion::{
         expr_rewriter::NamePreserver,
     },
 };
-
-use crate::{
-    spans::arrow::{KINDS, STATUSES},
-    traceql::{SPAN_ID_DIGITS, TRACE_ID_DIGITS, padded_id},
-};
+use skein_spans::arrow::{KINDS, STATUSES};
+use skein_traceql::{SPAN_ID_DIGITS, TRACE_ID_DIGITS, padded_id};
 
 /// How the values of a column are written.
 #[derive(Debug, Clone, Copy)]

@@ -41,12 +41,12 @@ use datafusion::{
         },
     },
 };
-
-use super::error::sql_error;
-use crate::{
+use skein_base::{
     error::{Error, Result as EngineResult},
     memory::{Pool, Reservation},
 };
+
+use super::error::sql_error;
 
 /// The longest value that a function may make, in bytes. A batch of 8192 such values has at most
 /// half a gigabyte.
@@ -838,10 +838,12 @@ mod tests {
 
     #[test]
     fn the_longest_value_is_found_in_any_form() {
-        use arrow::array::{
-            ArrayRef, DictionaryArray, Int64Array, ListArray, StringArray, StringViewArray,
+        use arrow::{
+            array::{
+                ArrayRef, DictionaryArray, Int64Array, ListArray, StringArray, StringViewArray,
+            },
+            datatypes::Int32Type,
         };
-        use arrow::datatypes::Int32Type;
         let check = |array: ArrayRef, expected: usize| {
             assert_eq!(longest_in(&array).unwrap(), expected, "{}", array.data_type())
         };

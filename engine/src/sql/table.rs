@@ -11,16 +11,18 @@ use datafusion::{
     logical_expr::{Expr, TableProviderFilterPushDown, TableType},
     physical_plan::ExecutionPlan,
 };
+use skein_base::time::Window;
+use skein_eval::needs::FieldLevel;
+use skein_source::set::SourceSet;
+use skein_spans::TraceId;
+use skein_traceql::Pipeline;
 
 use super::{
     columns::SqlColumn,
     pushdown::ScanBounds,
     scan::{SpanRows, SqlScan},
 };
-use crate::{
-    eval::needs::FieldLevel, plan::scan::SourceScanExec, source::set::SourceSet, spans::TraceId,
-    time::Window, traceql::Pipeline,
-};
+use crate::plan::scan::SourceScanExec;
 
 /// A table over the sources of one query.
 #[derive(Debug)]

@@ -17,30 +17,27 @@ use futures::TryStreamExt;
 use object_store::{ObjectStore, memory::InMemory};
 use prometheus::Registry;
 use prost::Message;
+use skein_base::{error::ErrorKind, tenant::TenantId};
+use skein_blocks::native::{put::put_block, writer::write_block};
+use skein_catalog::{Catalog, CatalogMetrics};
 use skein_proto::otlp::{
     common::v1::{AnyValue, ArrayValue, InstrumentationScope, KeyValue, any_value::Value as Otlp},
     resource::v1::Resource,
 };
+use skein_query::{QueryService, ScanStats, SearchRequest};
+use skein_source::live::{LiveGeneration, LiveSpans};
+use skein_spans::{
+    BlockId,
+    builder::{SpanBuilder, SpanFields},
+    gather::OrderedSpans,
+    schema::ColumnPolicy,
+    set::SpanSet,
+};
 
 use super::{SqlRows, advice::FUNCTIONS};
-use crate::{
-    block::native::{put::put_block, writer::write_block},
-    catalog::{Catalog, CatalogMetrics},
-    error::ErrorKind,
-    query::{QueryService, ScanStats, SearchRequest},
-    service::{
-        SqlService,
-        engine::{Engine, EngineSettings},
-    },
-    source::live::{LiveGeneration, LiveSpans},
-    spans::{
-        BlockId,
-        builder::{SpanBuilder, SpanFields},
-        gather::OrderedSpans,
-        schema::ColumnPolicy,
-        set::SpanSet,
-    },
-    tenant::TenantId,
+use crate::service::{
+    SqlService,
+    engine::{Engine, EngineSettings},
 };
 
 fn pair(key: &str, value: Otlp) -> KeyValue {
@@ -193,7 +190,7 @@ fn engine_with(
     )
 }
 
-async fn rows(engine: &Engine, query: &str) -> crate::error::Result<Vec<String>> {
+async fn rows(engine: &Engine, query: &str) -> skein_base::error::Result<Vec<String>> {
     let statement = engine.prepare(&TenantId::single(), query).await?;
     let batches: Vec<_> = statement.run(None).await?.batches.try_collect().await?;
     let table = pretty_format_batches(&batches).unwrap().to_string();
@@ -543,8 +540,9 @@ async fn statements_take_parameters() {
 
 #[test]
 fn every_column_of_spans_can_be_written_back_or_follows_from_others() {
+    use skein_spans::arrow::{DERIVED, is_written};
+
     use super::columns::{SqlColumn, span_columns};
-    use crate::spans::arrow::{DERIVED, is_written};
     for column in
         span_columns(&[]).into_iter().chain([SqlColumn::spanset(), SqlColumn::critical_path()])
     {

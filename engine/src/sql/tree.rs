@@ -9,12 +9,9 @@
 use std::{cmp::Reverse, sync::Arc};
 
 use arrow::array::{ArrayRef, StringViewBuilder, UInt32Array};
-
-use crate::{
-    error::Result,
-    eval::Frame,
-    spans::{read::Texts, schema::Column},
-};
+use skein_base::error::Result;
+use skein_eval::Frame;
+use skein_spans::{read::Texts, schema::Column};
 
 /// The columns that are needed for a tree with times.
 pub const TIMED_TREE: [Column; 4] =

@@ -10,10 +10,11 @@ use datafusion::{
 };
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+use skein_base::error::Result;
 use uuid::Uuid;
 
 use super::SqlLimits;
-use crate::{error::Result, memory::Pools};
+use crate::memory::Pools;
 
 extensions_options! {
     /// The options that go to workers with each task.
@@ -71,8 +72,10 @@ impl WorkerRuntimes {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use skein_base::memory::Reservation;
+
     use super::*;
-    use crate::memory::{QueryMemory, Reservation};
+    use crate::memory::{QueryMemory, pool_over};
 
     fn runtimes() -> WorkerRuntimes {
         WorkerRuntimes::new(Pools::Sharing(Arc::new(QueryMemory::new(1000))))
@@ -87,8 +90,9 @@ mod tests {
         let (runtimes, own) = (runtimes(), run());
         let tasks = [&own, &own, &run(), &RunOptions::default()]
             .map(|options| runtimes.for_task(Some(options)).unwrap());
-        let [first, second, other, traceql] =
-            tasks.each_ref().map(|task| Reservation::new("task", &task.memory_pool));
+        let [first, second, other, traceql] = tasks
+            .each_ref()
+            .map(|task| Reservation::new("task", &pool_over(task.memory_pool.clone())));
         first.grow(40).unwrap();
         assert!(second.grow(40).unwrap_err().to_string().contains("max_sql_memory_bytes"));
         other.grow(40).unwrap();

@@ -26,9 +26,9 @@ use parquet::{
     basic::{Compression, ZstdLevel},
     file::properties::WriterProperties,
 };
+use skein_base::error::{Error, Result};
 
 use super::distinct::DistinctDictionaries;
-use crate::error::{Error, Result};
 
 /// The most rows in a Parquet row group. A row group is held in memory until it is complete.
 const PARQUET_GROUP_ROWS: usize = 65_536;

@@ -12,12 +12,11 @@ use datafusion::{
 };
 use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalProtoConverterExtension};
 use serde::{Deserialize, Serialize};
+use skein_base::{
+    tenant::TenantId,
+    time::{Window, intervals::Intervals},
+};
 use skein_engine::{
-    eval::{
-        needs::FieldLevel,
-        prune::Evidence,
-        spansets::{FilterTerm, FilterTerms, SpansetPipeline},
-    },
     plan::{
         metrics_merge::MetricsMergeExec,
         metrics_scan::MetricsWork,
@@ -29,13 +28,6 @@ use skein_engine::{
         spanset_scan::{ScanLimits, SpansetWork},
         trace_details::TraceDetailsExec,
     },
-    query::MetricsRequest,
-    series::{cells::CellKind, detail::Detail},
-    source::{
-        packed_ids,
-        set::{SourceName, SourceResolver, SourceSet},
-    },
-    spans::TraceId,
     sql::{
         columns::SqlColumn,
         grouping::GroupByCodesExec,
@@ -43,11 +35,21 @@ use skein_engine::{
         pushdown::ScanBounds,
         scan::{SpanRows, SqlScan},
     },
-    tenant::TenantId,
-    time::{Window, intervals::Intervals},
-    traceql::{
-        self, FieldExpr, MetricsExpr, MetricsFunction, Pipeline, QueryBody, SpansetExpr, Stage,
-    },
+};
+use skein_eval::{
+    needs::FieldLevel,
+    prune::Evidence,
+    spansets::{FilterTerm, FilterTerms, SpansetPipeline},
+};
+use skein_query::MetricsRequest;
+use skein_series::{cells::CellKind, detail::Detail};
+use skein_source::{
+    packed_ids,
+    set::{SourceName, SourceResolver, SourceSet},
+};
+use skein_spans::TraceId;
+use skein_traceql::{
+    FieldExpr, MetricsExpr, MetricsFunction, Pipeline, QueryBody, SpansetExpr, Stage,
 };
 
 /// A plan node without its inputs. Unknown fields are refused: a worker that ignored a field of a
@@ -201,7 +203,7 @@ impl PlanCodec {
 }
 
 fn pipeline(query: &str) -> Result<Pipeline> {
-    match traceql::parse(query)?.body {
+    match skein_traceql::parse(query)?.body {
         QueryBody::Search(pipeline) => Ok(pipeline),
         QueryBody::Metrics(_) => {
             Err(internal_datafusion_err!("a search node holds the metrics query {query}"))
@@ -240,7 +242,7 @@ fn bounds_of(window: Window) -> (u32, u32) {
 
 /// Parses the query of a metrics node, which computes a single operand.
 fn operand(query: &str) -> Result<(Pipeline, MetricsFunction)> {
-    match traceql::parse(query)?.body {
+    match skein_traceql::parse(query)?.body {
         QueryBody::Metrics(MetricsExpr::Pipeline { pipeline, function }) => {
             Ok((pipeline, function))
         }

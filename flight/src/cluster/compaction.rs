@@ -8,32 +8,31 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use skein_engine::{
-    compact::cluster::{Merge, MergeQueue, Progress},
+use skein_base::{
     error::{Error, ErrorKind, Result},
-    spans::BlockId,
     tenant::TenantId,
 };
+use skein_compact::cluster::{Merge, MergeQueue, Progress};
 use skein_proto::tempo::{
     CompactionDetail, JobDetail, JobStatus, JobType, NextJobRequest, NextJobResponse,
     UpdateJobStatusRequest, UpdateJobStatusResponse,
     backend_scheduler_client::BackendSchedulerClient,
     backend_scheduler_server::{BackendScheduler, BackendSchedulerServer},
 };
-use tokio::sync::Mutex;
-use tonic::{Code, Request, Response, Status, transport::Channel};
-
-use crate::{
-    cluster::peers::{Peers, worker_url},
+use skein_spans::BlockId;
+use skein_wire::{
+    peers::{Peers, worker_url},
     status::{from_status, to_status},
 };
+use tokio::sync::Mutex;
+use tonic::{Code, Request, Response, Status, transport::Channel};
 
 /// The longest time that a worker waits for one scheduler. A scheduler answers after two requests
 /// to the store.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the service that hands out the merges of `queue`, see
-/// [`ClusterScheduler::queue`](skein_engine::compact::cluster::ClusterScheduler::queue).
+/// [`ClusterScheduler::queue`](skein_compact::cluster::ClusterScheduler::queue).
 pub fn server(queue: Arc<dyn MergeQueue>) -> BackendSchedulerServer<SchedulerService> {
     BackendSchedulerServer::new(SchedulerService { queue })
 }

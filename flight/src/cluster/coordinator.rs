@@ -40,10 +40,14 @@ use datafusion_distributed::{
     ScaleUpLeafNodeEvent, SessionStateBuilderExt, WorkerResolver,
 };
 use futures::TryStreamExt;
-use skein_engine::{
+use skein_base::{
     clock::Stopwatch,
     error::{Error, ErrorKind, Result},
     memory::Pool,
+    tenant::TenantId,
+    time::Window,
+};
+use skein_engine::{
     plan::{
         lower::{lower_metrics, lower_search},
         metrics_merge::MetricsMergeExec,
@@ -53,35 +57,30 @@ use skein_engine::{
         share::{ShareExec, sources_of},
         share_results::{ShareResultsExec, read_by_shares},
     },
-    query::{
-        MetricsRequest, MetricsResult, QueryService, ScanStats, SearchRequest, SearchResult,
-        TagNames, TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult,
-        history::Language,
-        progress::{Pace, Progress},
-    },
-    series::{
-        evaluate::{self, distinct_operands},
-        progress::MetricsProgress,
-    },
     service::{
         SqlService,
         engine::{Engine, Survey},
         tail::{LiveElsewhere, Tail, TailPass, TailRequest},
-    },
-    source::{
-        SourceRef,
-        set::{SourceName, SourceResolver, SourceSet},
-        shares::{Share, deal},
     },
     sql::{
         SqlLimits, SqlStatement,
         session::{Distribution, SessionParts},
         worker_memory::RunOptions,
     },
-    tenant::TenantId,
-    time::Window,
-    traceql,
 };
+use skein_query::{
+    MetricsRequest, MetricsResult, QueryService, ScanStats, SearchRequest, SearchResult, TagNames,
+    TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult,
+    history::Language,
+    progress::{Pace, Progress},
+};
+use skein_series::{evaluate, evaluate::distinct_operands, progress::MetricsProgress};
+use skein_source::{
+    SourceRef,
+    set::{SourceName, SourceResolver, SourceSet},
+    shares::{Share, deal},
+};
+use skein_wire::peers::{Peers, Workers, worker_names, worker_url};
 use url::Url;
 
 use crate::{
@@ -89,7 +88,7 @@ use crate::{
         codec::PlanCodec,
         explain::explained,
         live_client::{LiveClient, pause},
-        peers::{Peers, Workers, worker_names, worker_url},
+        plan_channels::PlanChannels,
         spread,
     },
     metrics::CoordinatorMetrics,
@@ -184,7 +183,7 @@ impl Coordinator {
         request: &SearchRequest,
         pace: Option<Pace>,
     ) -> Result<Option<(Arc<dyn ExecutionPlan>, u64, ScanStats)>> {
-        let query = traceql::parse(&request.query)?;
+        let query = skein_traceql::parse(&request.query)?;
         let (survey, shares) = self.survey(tenant, request.window).await?;
         let partitions = self.engine.partitions();
         let lower = |sources| Ok(lower_search(query.clone(), sources, request, partitions)?.plan);
@@ -516,7 +515,7 @@ impl QueryService for Coordinator {
         request: TagValuesRequest,
         progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
-        traceql::parse_identifier(&request.tag)?;
+        skein_traceql::parse_identifier(&request.tag)?;
         self.engine.tag_values_with(tenant, &request, &*self.remote, progress).await
     }
 }
@@ -553,7 +552,7 @@ fn distribution(
         let (dividing, routing) = (workers.clone(), workers.clone());
         session
             .with_distributed_worker_resolver(Urls(workers.clone(), peers.clone()))
-            .with_distributed_channel_resolver(peers.clone())
+            .with_distributed_channel_resolver(PlanChannels(peers.clone()))
             .with_distributed_user_codec(PlanCodec::new(resolver.clone()))
             // This only registers the options for sending. A statement sets them when it starts.
             .with_distributed_option_extension(RunOptions::default())

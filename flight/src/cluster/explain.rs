@@ -8,12 +8,10 @@ use datafusion::{
     physical_plan::{ExecutionPlan, display::DisplayableExecutionPlan, displayable},
 };
 use datafusion_distributed::DistributedLeafExec;
-use skein_engine::{
-    error::Result,
-    plan::{
-        share::ShareReport,
-        share_results::{read_by_shares, reports_of},
-    },
+use skein_base::error::Result;
+use skein_engine::plan::{
+    share::ShareReport,
+    share_results::{read_by_shares, reports_of},
 };
 
 /// Prints `plan` with one node per line, then the share of each worker. If the plan `has_run`, each

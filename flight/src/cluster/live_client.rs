@@ -12,39 +12,39 @@ use bytes::{Bytes, BytesMut};
 use futures::future::{join_all, try_join_all};
 use object_store::memory::InMemory;
 use prost::Message;
-use skein_engine::{
-    block::{
-        native::{put::put_objects, reader::BlockReader, writer::BlockObjects},
-        open_block::OpenBlock,
-    },
+use skein_base::{
     clock::Stopwatch,
     error::{Error, ErrorKind, Result},
-    memory::{Pool, Pools, Reservation},
-    query::{ScanStats, TagNames, TagNamesRequest, TagValues, TagValuesRequest},
-    source::{
-        SourceRef,
-        live::{ArrivalListing, Arrivals, ListedGeneration, LiveListing, LiveTraces, RemoteLive},
-        set::LiveAt,
-    },
-    spans::{BlockId, TraceId},
-    sql::columns::{SqlColumn, add_columns},
+    memory::{Pool, Reservation},
     tenant::TenantId,
 };
+use skein_blocks::{
+    native::{put::put_objects, reader::BlockReader, writer::BlockObjects},
+    open_block::OpenBlock,
+};
+use skein_engine::{
+    memory::Pools,
+    sql::columns::{SqlColumn, add_columns},
+};
+use skein_query::{ScanStats, TagNames, TagNamesRequest, TagValues, TagValuesRequest};
+use skein_source::{
+    SourceRef,
+    live::{ArrivalListing, Arrivals, ListedGeneration, LiveListing, LiveTraces, RemoteLive},
+    set::LiveAt,
+};
+use skein_spans::{BlockId, TraceId};
+use skein_wire::{
+    peers::{HeldLog, Logs, Peers, Workers, decode, peer_error, worker_names, worker_url},
+};
 use tokio::{net::TcpStream, time::timeout};
-use tonic::{Status, Streaming};
+use tonic::Streaming;
 
-use crate::{
-    cluster::{
-        peers::{HeldLog, Logs, Peers, Workers, worker_names, worker_url},
-        ticket::{
-            ARRIVALS, ArrivalsPiece, ArrivalsRequest, BlockHeader, BlockPiece, COLUMNS,
-            ColumnsPiece, IDS_PER_MESSAGE, LIVE, LOGS, LivePiece, LiveRequest, MESSAGE_BYTES_MAX,
-            NamesPiece, NamesRequest, TAG_NAMES, TAG_VALUES, TRACE, TRACES, TraceRequest,
-            TracesRequest, ValuesPiece, ValuesRequest, block_id_from_bytes, block_ids_from_bytes,
-            block_ids_to_bytes, decode, logs_of, trace_ids_from_bytes, trace_ids_to_bytes,
-        },
-    },
-    status::from_status,
+use crate::cluster::messages::{
+    ARRIVALS, ArrivalsPiece, ArrivalsRequest, BlockHeader, BlockPiece, COLUMNS, ColumnsPiece,
+    IDS_PER_MESSAGE, LIVE, LOGS, LivePiece, LiveRequest, MESSAGE_BYTES_MAX, NamesPiece,
+    NamesRequest, TAG_NAMES, TAG_VALUES, TRACE, TRACES, TraceRequest, TracesRequest, ValuesPiece,
+    ValuesRequest, block_id_from_bytes, block_ids_from_bytes, block_ids_to_bytes, logs_of,
+    trace_ids_from_bytes, trace_ids_to_bytes,
 };
 
 /// The largest block in one answer. A generation, the live spans that will become one block, is
@@ -263,14 +263,6 @@ pub async fn refuses_connections(worker: &str, time_max: Duration) -> bool {
     };
     let connected = timeout(time_max, TcpStream::connect(address)).await;
     matches!(connected, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
-}
-
-/// Converts the status of a failed call. If the worker itself sent the error, the error keeps its
-/// kind. Otherwise the connection has failed, and the kind is `Unavailable`.
-pub(crate) fn peer_error(worker: &str, status: &Status) -> Error {
-    let error = from_status(status);
-    let kind = if status.details().is_empty() { ErrorKind::Unavailable } else { error.kind() };
-    Error::new(kind, error.message()).context(format_args!("worker {worker}"))
 }
 
 /// The messages of an answer.

@@ -1,6 +1,6 @@
 //! Answers the questions of other processes about the live spans of this one, and stores spans that
 //! distributors send.
-//! [`ticket`](crate::cluster::ticket) describes the questions and their messages.
+//! [`ticket`](crate::cluster::messages) describes the questions and their messages.
 
 use std::sync::Arc;
 
@@ -12,29 +12,34 @@ use arrow_flight::{
 use bytes::Bytes;
 use futures::{StreamExt, stream, stream::BoxStream};
 use prost::Message;
-use skein_engine::{
-    block::native::writer::BlockObjects,
+use skein_base::{
     error::{Error, Result},
-    service::engine::Engine,
-    source::SpanSource,
-    spans::BlockId,
     tenant::TenantId,
+};
+use skein_blocks::native::writer::BlockObjects;
+use skein_engine::service::engine::Engine;
+use skein_source::SpanSource;
+use skein_spans::BlockId;
+use skein_wire::{
+    peers::decode,
+    push::{LogHolder, PUSH, PUSH_BYTES_MAX, store_parts},
+    status::to_status,
 };
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    cluster::push::{LogHolder, PUSH, PUSH_BYTES_MAX, store_parts},
-    cluster::threads::QueryThreads,
-    cluster::ticket::{
-        ARRIVALS, AnswerCost, ArrivalsPiece, ArrivalsRequest, BlockHeader, BlockPiece, COLUMNS,
-        ColumnsPiece, IDS_PER_MESSAGE, LIVE, LOGS, LivePiece, LiveRequest, MESSAGE_BYTES_MAX,
-        NamesPiece, NamesRequest, PIECE_BYTES, TAG_NAMES, TAG_VALUES, TRACE, TRACES, TraceRequest,
-        TracesRequest, ValuesPiece, ValuesRequest, block_id_from_bytes, block_ids_from_bytes,
-        block_ids_to_bytes, decode, name_logs, pieces, scope_number, trace_ids_from_bytes,
-        trace_ids_to_bytes,
+    cluster::{
+        messages::{
+            ARRIVALS, AnswerCost, ArrivalsPiece, ArrivalsRequest, BlockHeader, BlockPiece, COLUMNS,
+            ColumnsPiece, IDS_PER_MESSAGE, LIVE, LOGS, LivePiece, LiveRequest, MESSAGE_BYTES_MAX,
+            NamesPiece, NamesRequest, PIECE_BYTES, TAG_NAMES, TAG_VALUES, TRACE, TRACES,
+            TraceRequest, TracesRequest, ValuesPiece, ValuesRequest, block_id_from_bytes,
+            block_ids_from_bytes, block_ids_to_bytes, name_logs, pieces, scope_number,
+            trace_ids_from_bytes, trace_ids_to_bytes,
+        },
+        threads::QueryThreads,
     },
     metrics::WorkerMetrics,
-    status::to_status,
 };
 
 /// The messages of an answer. Each is encoded when it is sent.

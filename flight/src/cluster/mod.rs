@@ -18,10 +18,9 @@
 //! | [`spread`] | divides scans of SQL into tasks, and sends tasks to workers |
 //! | `placement` | chooses the worker and the sources of each task of such a scan |
 //! | [`codec`] | encodes the engine's plan nodes |
-//! | [`ticket`] | the messages for questions about live spans |
+//! | [`messages`] | the messages for questions about live spans |
 //! | [`live_service`], [`live_client`] | answer and ask these questions |
-//! | [`push`] | sends spans to the ingesters that own their traces |
-//! | [`peers`] | connections to workers |
+//! | `plan_channels` | the connections that carry plans and their batches |
 //! | [`threads`] | runs the work of queries apart from that of the port |
 //! | [`peer_errors`] | keeps the kind of errors on their way through a plan |
 //! | `explain` | prints a plan and its shares |
@@ -32,11 +31,10 @@ pub mod coordinator;
 mod explain;
 pub mod live_client;
 pub mod live_service;
+pub mod messages;
 pub mod peer_errors;
-pub mod peers;
 mod placement;
-pub mod push;
+mod plan_channels;
 pub mod spread;
 pub mod threads;
-pub mod ticket;
 pub mod worker;

@@ -20,13 +20,9 @@ use datafusion::{
 };
 use datafusion_distributed::{WorkerPlanRewriteEvent, WorkerPlanRewriteEventResponse};
 use futures::TryStreamExt;
-use skein_engine::{
-    error::{Error, ErrorKind},
-    plan::share::ShareExec,
-    sql::error::sql_error,
-};
-
-use crate::status::{kind_of_name, name_of_kind};
+use skein_base::error::{Error, ErrorKind};
+use skein_engine::{plan::share::ShareExec, sql::error::sql_error};
+use skein_wire::status::{kind_of_name, name_of_kind};
 
 /// The text before the kind. Our messages never contain it otherwise.
 const MARK: &str = "skein-error/";

@@ -8,13 +8,13 @@ use std::{
     sync::Arc,
 };
 
-use skein_engine::{
+use skein_base::{
     error::{Error, Result},
-    source::{
-        set::{SourceName, SourceSet},
-        shares::{Share, deal},
-    },
     tenant::TenantId,
+};
+use skein_source::{
+    set::{SourceName, SourceSet},
+    shares::{Share, deal},
 };
 
 /// The workers for the scans of one tenant.
@@ -91,13 +91,11 @@ mod tests {
     use std::collections::HashSet;
 
     use async_trait::async_trait;
-    use skein_engine::{
-        source::{
-            SourceRef,
-            set::{LiveAt, SourceResolver},
-        },
-        spans::{BlockId, TraceId},
+    use skein_source::{
+        SourceRef,
+        set::{LiveAt, SourceResolver},
     };
+    use skein_spans::{BlockId, TraceId};
 
     use super::*;
 

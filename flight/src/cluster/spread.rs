@@ -15,14 +15,12 @@ use datafusion_distributed::{
 };
 use skein_engine::{
     plan::{scan::SourceScanExec, share::ShareExec, spanset_scan::SpansetWork},
-    source::set::{SourceName, SourceSet},
     sql::{metrics_scan::SqlMetricsExec, scan::SqlScan},
 };
+use skein_source::set::{SourceName, SourceSet};
+use skein_wire::peers::{Workers, worker_name, worker_names, worker_url};
 
-use crate::cluster::{
-    peers::{Workers, worker_name, worker_names, worker_url},
-    placement::Placement,
-};
+use crate::cluster::placement::Placement;
 
 /// Requests one task per worker for a scan. A scan of sources that only this process has gets a
 /// single task.

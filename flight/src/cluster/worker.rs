@@ -10,8 +10,9 @@ use std::{
 
 use datafusion::{common::Result as DataFusionResult, execution::SessionStateBuilder};
 use datafusion_distributed::{DistributedExt, Worker, WorkerQueryContext};
+use skein_base::error::{Error, Result};
 use skein_engine::{
-    error::{Error, Result},
+    memory::pool_over,
     service::engine::Engine,
     sql::{
         session::with_statement_functions,
@@ -19,6 +20,10 @@ use skein_engine::{
     },
 };
 use skein_net::{ServeOptions, serve};
+use skein_wire::{
+    peers::{Peers, Workers, worker_name, worker_url},
+    push::LogHolder,
+};
 use tokio::{net::TcpListener, runtime::Handle};
 use tonic::service::Routes;
 
@@ -28,8 +33,7 @@ use crate::{
         live_client::LiveClient,
         live_service::LiveService,
         peer_errors::keep_kinds,
-        peers::{Peers, Workers, worker_name, worker_url},
-        push::LogHolder,
+        plan_channels::PlanChannels,
         threads::{OnQueryThreads, QueryThreads},
     },
     metrics::WorkerMetrics,
@@ -62,7 +66,7 @@ impl WorkerNode {
             ready(within_limits(context, &runtimes).map(|builder| {
                 builder
                     .with_distributed_user_codec_arc(codec.clone())
-                    .with_distributed_channel_resolver(peers.clone())
+                    .with_distributed_channel_resolver(PlanChannels(peers.clone()))
                     .with_distributed_worker_plan_rewrite_handler(keep_kinds)
                     .build()
             }))
@@ -104,7 +108,8 @@ fn within_limits(
     builder.set_distributed_option_extension_from_headers::<RunOptions>(&headers)?;
     let options = builder.config().as_ref().and_then(|config| config.options().extensions.get());
     let runtime = runtimes.for_task(options)?;
-    Ok(with_statement_functions(builder, runtime.memory_pool.clone()).with_runtime_env(runtime))
+    Ok(with_statement_functions(builder, pool_over(runtime.memory_pool.clone()))
+        .with_runtime_env(runtime))
 }
 
 /// Serves the services of a process for others of its cluster, see [`WorkerNode::serve`].

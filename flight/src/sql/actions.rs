@@ -10,7 +10,7 @@ use arrow_flight::{
 };
 use futures::StreamExt;
 use prost::Message;
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 use skein_net::access::{Right, require};
 use tonic::Extensions;
 

@@ -8,7 +8,7 @@
 
 use std::borrow::Cow;
 
-use skein_engine::{error::Result, tenant::TenantId};
+use skein_base::{error::Result, tenant::TenantId};
 use skein_net::{access::named_tenant, tenant};
 use tonic::metadata::{MetadataMap, MetadataValue};
 

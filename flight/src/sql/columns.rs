@@ -33,7 +33,7 @@ use datafusion::arrow::{
     temporal_conversions::as_datetime_with_timezone,
 };
 use futures::{StreamExt, stream, stream::BoxStream};
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 use tonic::metadata::MetadataMap;
 
 /// The gRPC metadata key that selects the kind of columns.

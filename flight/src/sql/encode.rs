@@ -22,17 +22,15 @@ use datafusion::arrow::{
     record_batch::{RecordBatch, RecordBatchOptions},
 };
 use futures::{StreamExt, stream, stream::BoxStream};
-use skein_engine::{
-    error::{Error, Result},
-    sql::distinct::DistinctDictionaries,
-};
+use skein_base::error::{Error, Result};
+use skein_engine::sql::distinct::DistinctDictionaries;
+use skein_wire::status::client_status;
 use tonic::metadata::MetadataMap;
 
 use super::{
     Messages,
     columns::{self, Columns},
 };
-use crate::status::client_status;
 
 /// The gRPC metadata key that requests compressed batches.
 pub(crate) const COMPRESSION_KEY: &str = "x-skein-compression";

@@ -18,14 +18,14 @@ use arrow_flight::{
 use datafusion::arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
+use skein_wire::status::from_status;
 use tonic::{
     Request,
     transport::{Channel, Endpoint},
 };
 
 use super::encode::COMPRESSION_KEY;
-use crate::status::from_status;
 
 /// The amount of received data.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

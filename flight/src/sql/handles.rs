@@ -13,7 +13,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use skein_engine::{
+use skein_base::{
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };

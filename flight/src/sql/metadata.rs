@@ -28,12 +28,10 @@ use datafusion::{
 };
 use futures::TryStreamExt;
 use prost::Message;
-use skein_engine::{
-    error::{Error, Result},
-    sql::{
-        SqlStatement,
-        session::{CATALOG, schema_name},
-    },
+use skein_base::error::{Error, Result};
+use skein_engine::sql::{
+    SqlStatement,
+    session::{CATALOG, schema_name},
 };
 
 use super::{

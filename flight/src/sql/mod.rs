@@ -27,7 +27,6 @@ mod columns;
 mod encode;
 pub mod export;
 mod handles;
-pub mod incoming;
 mod metadata;
 mod prepared;
 mod put;
@@ -48,27 +47,23 @@ use datafusion::arrow::{datatypes::SchemaRef, record_batch::RecordBatch};
 pub use datafusion::common::ParamValues;
 use futures::stream::BoxStream;
 use prometheus::Registry;
+use skein_base::{error::Result, tenant::TenantId};
 use skein_engine::{
-    error::Result,
-    query::writer::SpanWriter,
     service::tail::{Tail, TailPass, TailRequest},
     sql::{SqlRows, SqlStatement},
-    tenant::TenantId,
 };
+use skein_query::writer::SpanWriter;
+use skein_wire::incoming::MESSAGE_BYTES_MAX;
 use tonic::Status;
 
 use self::{
     handles::HandleStore, prepared::PreparedStatement, statements::WaitingStatement, tail::Tails,
 };
 pub use self::{service::FlightSql, tail::tail_request};
-
 use crate::metrics::TailMetrics;
 
 /// A stream of messages to a client.
 pub type Messages<T> = BoxStream<'static, Result<T, Status>>;
-
-/// The largest message that is accepted.
-const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// The functions that this service needs from the process around it. The frontend implements them,
 /// in `frontend/src/grpc/flight.rs`. It has a queue for all queries. A query runs only while it has

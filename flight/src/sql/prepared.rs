@@ -13,10 +13,8 @@ use datafusion::{
     common::{ParamValues, ScalarValue},
 };
 use futures::{Stream, TryStreamExt};
-use skein_engine::{
-    error::{Error, Result},
-    sql::placeholders,
-};
+use skein_base::error::{Error, Result};
+use skein_engine::sql::placeholders;
 
 use super::{
     columns::{Columns, plain_parameter},

@@ -15,21 +15,23 @@ use datafusion::arrow::record_batch::RecordBatch;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use prost::Message;
 use serde::Deserialize;
-use skein_engine::{
+use skein_base::{
     error::{Error, Result},
-    query::writer::{SpanWriter, WriteRefusal},
-    sql::session::{CATALOG, schema_name},
     tenant::TenantId,
 };
+use skein_engine::sql::session::{CATALOG, schema_name};
 use skein_net::access::{Right, require};
+use skein_query::writer::{SpanWriter, WriteRefusal};
+use skein_wire::{
+    incoming::{batches, unreadable},
+    status::refusal_status,
+};
 use tonic::{Extensions, Status, Streaming};
 
 use super::{
     Messages,
-    incoming::batches,
-    service::{Caller, FlightSql, Reply, no_transaction, one, unimplemented, unreadable},
+    service::{Caller, FlightSql, Reply, no_transaction, one, unimplemented},
 };
-use crate::status::refusal_status;
 
 /// The only table that clients can write.
 const TABLE: &str = "spans";

@@ -19,10 +19,8 @@ use datafusion::common::ParamValues;
 use prost::Message;
 use serde::Deserialize;
 use serde_json::Value;
-use skein_engine::{
-    error::{Error, Result},
-    sql::placeholders,
-};
+use skein_base::error::{Error, Result};
+use skein_engine::sql::placeholders;
 
 /// The meaning of a descriptor or ticket.
 #[derive(Debug)]

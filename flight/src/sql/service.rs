@@ -9,20 +9,23 @@ use arrow_flight::{
 };
 use datafusion::arrow::error::ArrowError;
 use futures::{StreamExt, stream};
-use skein_engine::{
-    error::{Error, ErrorKind, Result},
+use skein_base::{
+    error::{Error, Result},
     tenant::TenantId,
 };
 use skein_net::access::flight_token;
-use tonic::{Code, Request, Response, Status, Streaming, metadata::MetadataMap};
+use skein_wire::{
+    status::{client_status},
+};
+use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use super::{
-    Call, FlightBackend, FlightState, MESSAGE_BYTES_MAX, Messages, auth,
+    Call, FlightBackend, FlightState, Messages, auth,
     columns::Columns,
     encode::{Encoding, schema_bytes},
-    questions::{self, Question},
+    questions,
+    questions::Question,
 };
-use crate::status::{client_status, from_status};
 
 type Answer<T> = std::result::Result<Response<T>, Status>;
 
@@ -146,24 +149,6 @@ impl FlightSql {
             }
             Question::Command(command) => self.metadata_rows(caller, command, encoding).await,
         }
-    }
-}
-
-/// Converts the status of a message that could not be read to an error. For the gRPC library,
-/// `INTERNAL` means a message that is not protobuf, and `OUT_OF_RANGE` one that is too long. Both
-/// are faults of the client.
-pub(crate) fn unreadable(status: &Status) -> Error {
-    match from_status(status) {
-        _ if status.code() == Code::OutOfRange => {
-            let (most, text) = (MESSAGE_BYTES_MAX >> 20, status.message());
-            Error::invalid(format!(
-                "a message is longer than {most} MiB: send smaller batches ({text})"
-            ))
-        }
-        error if error.kind() == ErrorKind::Internal => {
-            Error::invalid(format!("reading the messages that were sent: {}", error.message()))
-        }
-        error => error,
     }
 }
 

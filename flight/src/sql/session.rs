@@ -5,11 +5,11 @@
 use std::collections::HashMap;
 
 use prost::Message;
-use skein_engine::{
+use skein_base::{
     error::{Error, Result},
-    sql::session::{CATALOG, schema_name},
     tenant::TenantId,
 };
+use skein_engine::sql::session::{CATALOG, schema_name};
 
 /// `SetSessionOptionsRequest` of Flight.proto. `GetSessionOptionsResult` has the same field.
 #[derive(Clone, PartialEq, Message)]

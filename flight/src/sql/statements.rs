@@ -17,10 +17,8 @@ use futures::{
     stream,
 };
 use prost::Message;
-use skein_engine::{
-    error::{Error, ErrorKind, Result},
-    sql::{SqlStatement, WARNING_KEY},
-};
+use skein_base::error::{Error, ErrorKind, Result};
+use skein_engine::sql::{SqlStatement, WARNING_KEY};
 use tonic::Status;
 
 use super::{

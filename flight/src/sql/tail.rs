@@ -26,13 +26,14 @@ use futures::{
 };
 use serde::Deserialize;
 use serde_json::Value;
-use skein_engine::{
+use skein_base::{
     clock::parse_duration,
     error::{Error, ErrorKind, Result},
-    service::tail::{Tail, TailRequest},
     tenant::TenantId,
     time::Window,
 };
+use skein_engine::service::tail::{Tail, TailRequest};
+use skein_wire::incoming::unreadable;
 use tokio::{
     sync::watch,
     time::{Interval, MissedTickBehavior, interval},
@@ -42,7 +43,7 @@ use tonic::{Status, Streaming};
 use super::{
     FlightBackend, Messages,
     encode::Encoding,
-    service::{Caller, FlightSql, unreadable},
+    service::{Caller, FlightSql},
 };
 use crate::metrics::TailMetrics;
 

@@ -29,19 +29,21 @@ use futures::TryStreamExt;
 use object_store::memory::InMemory;
 use prometheus::Registry;
 use prost::Message;
-use skein_engine::{
-    catalog::{Catalog, CatalogMetrics},
+use skein_base::{
     error::{Error, ErrorKind, Result},
-    query::writer::SpanWriter,
+    tenant::TenantId,
+};
+use skein_catalog::{Catalog, CatalogMetrics};
+use skein_engine::{
     service::{
         SqlService,
         engine::{Engine, EngineSettings},
         tail::{Tail, TailPass, TailRequest},
     },
-    source::live::NoLiveSpans,
     sql::{SqlRows, SqlStatement},
-    tenant::TenantId,
 };
+use skein_query::writer::SpanWriter;
+use skein_source::live::NoLiveSpans;
 use tonic::transport::{Channel, Endpoint, Server, server::TcpIncoming};
 
 use super::{Call, FlightBackend, FlightState, server};

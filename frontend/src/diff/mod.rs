@@ -21,11 +21,9 @@ mod tree;
 use pairs::Pairs;
 use patch::Patch;
 use serde::Serialize;
-use skein_engine::{
-    error::{Error, Result},
-    spans::TraceId,
-};
+use skein_base::error::{Error, Result};
 use skein_proto::otlp::trace::v1::ResourceSpans;
+use skein_spans::TraceId;
 use summary::Summary;
 use tree::Tree;
 

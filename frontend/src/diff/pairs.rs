@@ -8,7 +8,7 @@
 
 use std::collections::HashMap;
 
-use skein_engine::{error::Result, stop};
+use skein_base::{error::Result, stop};
 
 use super::tree::{Identity, Tree};
 use crate::llm::flat;

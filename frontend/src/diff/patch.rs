@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
-use skein_engine::{error::Result, stop};
+use skein_base::{error::Result, stop};
 use skein_proto::otlp::trace::v1::span::Event;
 
 use super::{

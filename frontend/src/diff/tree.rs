@@ -3,11 +3,12 @@
 
 use std::collections::HashMap;
 
-use skein_engine::{error::Result, spans::TraceId, stop};
+use skein_base::{error::Result, stop};
 use skein_proto::otlp::{
     common::v1::any_value::Value,
     trace::v1::{ResourceSpans, Span, span::SpanKind, status::StatusCode},
 };
+use skein_spans::TraceId;
 
 use super::{Side, Warning};
 

@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::{StreamExt, stream};
-use skein_engine::{
+use skein_base::{
     error::{Error, Result},
-    query::writer::SpanWriter,
+    tenant::TenantId,
+};
+use skein_engine::{
     service::tail::{Tail, TailPass, TailRequest},
     sql::{SqlRows, SqlStatement},
-    tenant::TenantId,
 };
 use skein_flight::sql::{Call, FlightBackend, ParamValues};
 use skein_net::tenant::Tenants;
+use skein_query::writer::SpanWriter;
 use tokio::time::{Instant, timeout_at};
 
 use crate::{Frontend, metrics::RequestTimer};

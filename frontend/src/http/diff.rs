@@ -11,12 +11,10 @@ use axum::{
 };
 use serde::Deserialize;
 use serde_json::Value as Json;
-use skein_engine::{
-    error::{Error, Result},
-    query::{TraceRequest, TraceResult},
-    spans::TraceId,
-};
+use skein_base::error::{Error, Result};
 use skein_net::tenant::Tenants;
+use skein_query::{TraceRequest, TraceResult};
+use skein_spans::TraceId;
 
 use super::{
     HttpError,

@@ -4,7 +4,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use skein_engine::error::{Error, ErrorKind};
+use skein_base::error::{Error, ErrorKind};
 use skein_net::status;
 
 /// An error as an HTTP answer.

@@ -6,7 +6,7 @@ use axum::{
 };
 use prost::Message;
 use serde_json::{Value, json};
-use skein_engine::query::ScanStats;
+use skein_query::ScanStats;
 
 use crate::jsonpb::{ToJson, to_json};
 

@@ -195,7 +195,7 @@ mod tests {
 
     use flate2::read::GzDecoder;
     use futures::future::poll_immediate;
-    use skein_engine::error::Error;
+    use skein_base::error::Error;
     use tokio::sync::mpsc;
 
     use super::*;

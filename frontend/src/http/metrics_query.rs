@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::{Extension, extract::State, http::HeaderMap, response::Response};
-use skein_engine::{
+use skein_base::{
     clock::{nanos, parse_duration},
     error::{Error, Result},
 };

@@ -13,7 +13,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use skein_engine::{
+use skein_base::{
     clock::{nanos, parse_duration},
     error::{Error, ErrorKind, Result},
 };

@@ -8,7 +8,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use skein_engine::tenant::TenantId;
+use skein_base::tenant::TenantId;
 
 use super::{HttpError, params::Params};
 use crate::Frontend;

@@ -8,7 +8,7 @@ use axum::{
     extract::{Path, State},
     response::Response,
 };
-use skein_engine::error::Error;
+use skein_base::error::Error;
 use skein_net::tenant::Tenants;
 
 use super::{HttpError, format};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::{Extension, extract::State, http::HeaderMap, response::Response};
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 use skein_net::tenant::Tenants;
 
 use super::{

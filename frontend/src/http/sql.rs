@@ -15,12 +15,10 @@ use futures::{Stream, StreamExt, stream};
 use hyper::body::Frame;
 use serde::Deserialize;
 use serde_json::Value;
-use skein_engine::{
-    error::{Error, Result},
-    sql::{
-        SqlCost, SqlRows, WARNING_KEY, placeholders,
-        write::{RowFormat, RowWriter},
-    },
+use skein_base::error::{Error, Result};
+use skein_engine::sql::{
+    SqlCost, SqlRows, WARNING_KEY, placeholders,
+    write::{RowFormat, RowWriter},
 };
 use skein_net::tenant::Tenants;
 

@@ -9,7 +9,7 @@ use axum::{
     http::{HeaderMap, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use skein_engine::tenant::TenantId;
+use skein_base::tenant::TenantId;
 
 use super::{HttpError, format, params::Params, paths::Paths};
 use crate::{Frontend, operations::ConfigMode};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use axum::{Extension, extract::State, http::HeaderMap, response::Response};
-use skein_engine::error::Result;
+use skein_base::error::Result;
 use skein_net::tenant::Tenants;
 
 use super::{HttpError, format::Format, params::Params};

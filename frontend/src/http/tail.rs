@@ -13,10 +13,8 @@ use axum::{
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use hyper::body::Frame;
-use skein_engine::{
-    error::Result,
-    sql::write::{RowFormat, RowWriter},
-};
+use skein_base::error::Result;
+use skein_engine::sql::write::{RowFormat, RowWriter};
 use skein_flight::sql::{FlightBackend, tail_request};
 use skein_net::tenant::Tenants;
 use tokio::time::timeout;

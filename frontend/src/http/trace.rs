@@ -13,20 +13,19 @@ use axum::{
 };
 use futures::stream;
 use prost::Message;
-use skein_engine::{
+use skein_base::{
     error::{Error, ErrorKind, Result},
     memory::Reservation,
-    query::{TraceFilter, TraceRequest},
-    spans::{BlockId, TraceId},
     stop::Stop,
     time::Window,
-    traceql,
 };
 use skein_net::tenant::Tenants;
 use skein_proto::{
     otlp::trace::v1::ResourceSpans,
     tempo::{PartialStatus, Trace, TraceByIdResponse},
 };
+use skein_query::{TraceFilter, TraceRequest};
+use skein_spans::{BlockId, TraceId};
 
 use super::{
     HttpError,
@@ -242,7 +241,7 @@ fn filter(params: &Params) -> Result<Option<TraceFilter>> {
     let refused = |e: Error| {
         if e.kind() == ErrorKind::Invalid { e.context("invalid TraceQL filter") } else { e }
     };
-    let matches = traceql::parse_span_filter(text).map_err(refused)?;
+    let matches = skein_traceql::parse_span_filter(text).map_err(refused)?;
     let levels_below = levels(params, "match_depth", Some(0))?;
     let levels_above = match params.get("keep_hierarchy") {
         Some("1" | "t" | "T" | "true" | "TRUE" | "True") => levels(params, "ancestor_depth", None)?,

@@ -3,10 +3,8 @@
 
 use axum::response::Response;
 use serde_json::{Value, json};
-use skein_engine::{
-    error::{Error, Result},
-    traceql::{Expected, ExpectedKind, Fault, expected_at, fault},
-};
+use skein_base::error::{Error, Result};
+use skein_traceql::{Expected, ExpectedKind, Fault, expected_at, fault};
 
 use super::{HttpError, format, params::Params};
 

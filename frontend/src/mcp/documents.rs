@@ -1,5 +1,5 @@
-//! The documentation for language models. It describes this engine, and a test parses every example
-//! in it.
+//! The documentation for language models. Most of it is pages of the manual in `docs/`, so that
+//! people and models read the same text. A test parses every example in it.
 
 /// The content type of all documents.
 pub(super) const MARKDOWN: &str = "text/markdown";
@@ -33,28 +33,28 @@ pub(super) const DOCUMENTS: [Document; 7] = [
         tool: Some((TRACEQL_TOOL, "basic")),
         title: "TraceQL: conditions on spans",
         description: "Fields, operators, types; begin here",
-        text: include_str!("documents/basic.md"),
+        text: include_str!("../../../docs/traceql/basic.md"),
     },
     Document {
         uri: "docs://traceql/aggregates",
         tool: Some((TRACEQL_TOOL, "aggregates")),
         title: "TraceQL: conditions on groups of spans",
         description: "count, avg, min, max, sum, by, coalesce",
-        text: include_str!("documents/aggregates.md"),
+        text: include_str!("../../../docs/traceql/aggregates.md"),
     },
     Document {
         uri: "docs://traceql/structural",
         tool: Some((TRACEQL_TOOL, "structural")),
-        title: "TraceQL: where spans stand in their trace",
+        title: "TraceQL: parents, children and siblings",
         description: "Parents, children, ancestors, descendants, siblings, and combinations of filters",
-        text: include_str!("documents/structural.md"),
+        text: include_str!("../../../docs/traceql/structural.md"),
     },
     Document {
         uri: "docs://traceql/metrics",
         tool: Some((TRACEQL_TOOL, "metrics")),
-        title: "TraceQL: numbers from spans",
+        title: "TraceQL: metrics from spans",
         description: "Rates, counts, quantiles, histograms, groups, comparison, arithmetic",
-        text: include_str!("documents/metrics.md"),
+        text: include_str!("../../../docs/traceql/metrics.md"),
     },
     Document {
         uri: "docs://config/overview",
@@ -92,7 +92,7 @@ pub(super) fn text_of(tool: &str, name: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use skein_engine::traceql::{self, QueryBody};
+    use skein_traceql::QueryBody;
 
     use super::*;
 
@@ -110,7 +110,7 @@ mod tests {
         let mut parsed = 0;
         for document in &DOCUMENTS {
             for example in examples(document.text, "traceql") {
-                traceql::parse(example)
+                skein_traceql::parse(example)
                     .unwrap_or_else(|error| panic!("{}: {example}: {error}", document.uri));
                 parsed += 1;
             }
@@ -123,7 +123,7 @@ mod tests {
         for document in DOCUMENTS.iter().filter(|document| document.uri != "docs://traceql/query") {
             for example in examples(document.text, "traceql") {
                 let is_metrics =
-                    matches!(traceql::parse(example).unwrap().body, QueryBody::Metrics(_));
+                    matches!(skein_traceql::parse(example).unwrap().body, QueryBody::Metrics(_));
                 assert_eq!(is_metrics, document.uri == "docs://traceql/metrics", "{example}");
             }
         }
@@ -143,7 +143,7 @@ mod tests {
                     .replace("{ A", "{ span.a")
                     .replace("B }", "span.b }")
                     .replace("&& B", "&& span.b");
-                traceql::parse(&example)
+                skein_traceql::parse(&example)
                     .unwrap_or_else(|error| panic!("{}: {example}: {error}", document.uri));
             }
         }

@@ -4,12 +4,9 @@
 use axum::{body::Body, http::Request};
 use rmcp::model::{JsonObject, Tool, ToolAnnotations};
 use serde_json::{Value as Json, json};
-use skein_engine::{
-    clock::parse_rfc3339,
-    error::ErrorKind,
-    spans::TraceId,
-    traceql::{self, QueryBody},
-};
+use skein_base::{clock::parse_rfc3339, error::ErrorKind};
+use skein_spans::TraceId;
+use skein_traceql::QueryBody;
 
 use super::documents::{CONFIG_TOOL, TRACEQL_TOOL, names_of, text_of};
 use crate::diff::DiffFormat;
@@ -350,7 +347,7 @@ impl ToolSpec {
     /// Refuses a query that cannot be parsed or is of the wrong kind: a search for a metrics tool,
     /// or the other way round.
     fn check_query(&self, query: &str) -> Result<(), String> {
-        let parsed = match traceql::parse(query) {
+        let parsed = match skein_traceql::parse(query) {
             Ok(parsed) => parsed,
             Err(error) if error.kind() == ErrorKind::Invalid => {
                 return Err(format!(
@@ -401,7 +398,7 @@ fn diff(given: &Given<'_>) -> Result<Call, String> {
 fn values(given: &Given<'_>) -> Result<Call, String> {
     let filter = given.get("filter-query");
     if let Some(filter) = filter
-        && traceql::tag_filter(filter).is_none()
+        && skein_traceql::tag_filter(filter).is_none()
     {
         return Err(format!(
             "filter-query invalid. It must be one filter with conditions on scoped attributes or intrinsics, such as \

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 
-use skein_engine::{plan::trace_details::NO_ROOT, query::SearchResult};
+use skein_engine::plan::trace_details::NO_ROOT;
 use skein_proto::tempo::{SpanSet, TraceSearchMetadata};
+use skein_query::SearchResult;
 
 /// Joins results and keeps the newest `limit` traces, newest first, then by trace id.
 pub(crate) fn merge(results: Vec<SearchResult>, limit: usize) -> SearchResult {

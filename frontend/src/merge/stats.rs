@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use skein_engine::query::ScanStats;
 use skein_proto::tempo;
+use skein_query::ScanStats;
 
 use crate::progress::ReadSoFar;
 

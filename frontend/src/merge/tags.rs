@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_engine::query::{TagNames, TagScope, TagValues};
 use skein_proto::tempo::TagValue;
+use skein_query::{TagNames, TagScope, TagValues};
 
 /// Joins names by scope. They are sorted, and each occurs once.
 pub(crate) fn names(results: Vec<TagNames>) -> TagNames {

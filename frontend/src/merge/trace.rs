@@ -4,8 +4,8 @@
 use std::collections::HashSet;
 
 use prost::{Message, encoding::encoded_len_varint};
-use skein_engine::query::TraceResult;
 use skein_proto::otlp::trace::v1::{ResourceSpans, Span};
+use skein_query::TraceResult;
 
 /// Joins the parts of a trace. If a span has the same id and kind as a span of an earlier part, it
 /// is dropped. Several parts are sorted by time, while a single part keeps its order. Afterwards

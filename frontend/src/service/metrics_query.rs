@@ -1,19 +1,19 @@
 //! Runs TraceQL metrics queries: checks the request, chooses the intervals of the samples, and
 //! converts the answer.
 
-use skein_engine::{
+use skein_base::{
     clock::{format_duration, nanos},
     error::{Error, Result},
-    query::{MetricsRequest, MetricsResult, ScanStats},
-    series::{detail::exemplars_of, result::label_text},
     time::intervals::Intervals,
-    traceql::{self, Hint, ast::QueryBody},
 };
 use skein_net::tenant::Tenants;
 use skein_proto::{
     otlp::common::v1::{AnyValue, any_value},
     tempo::{InstantSeries, PartialStatus, QueryInstantResponse, QueryRangeResponse, TimeSeries},
 };
+use skein_query::{MetricsRequest, MetricsResult, ScanStats};
+use skein_series::{detail::exemplars_of, result::label_text};
+use skein_traceql::{Hint, ast::QueryBody};
 use tokio::sync::mpsc;
 
 use crate::{
@@ -159,7 +159,7 @@ impl Frontend {
                 )));
             }
         }
-        let parsed = traceql::parse(&input.query)
+        let parsed = skein_traceql::parse(&input.query)
             .map_err(|e| if is_range { e } else { e.context("compiling query") })?;
         match parsed.body {
             QueryBody::Metrics(_) => Ok(parsed.hints),

@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use skein_engine::{
+use skein_base::{
     clock::nanos,
     error::{Error, Result},
-    query::{ScanStats, TagNames, TagNamesRequest, TagScope, TagValues, TagValuesRequest},
     time::Window,
-    traceql,
 };
 use skein_net::tenant::Tenants;
 use skein_proto::tempo;
+use skein_query::{ScanStats, TagNames, TagNamesRequest, TagScope, TagValues, TagValuesRequest};
 use tokio::sync::mpsc;
 
 use crate::{
@@ -82,8 +81,8 @@ impl Frontend {
         let groups_max =
             self.strictest(tenants, |limits| limits.max_condition_groups_per_tag_query);
         if groups_max > 0
-            && traceql::tag_filter(filter)
-                .is_some_and(|filter| traceql::condition_groups(&filter) > groups_max)
+            && skein_traceql::tag_filter(filter)
+                .is_some_and(|filter| skein_traceql::condition_groups(&filter) > groups_max)
         {
             return Err(Error::invalid(format!(
                 "maximum condition groups reached (limit: {groups_max}). Reduce the number of OR conditions in the query"

@@ -7,7 +7,7 @@ use std::hash::{BuildHasher, Hash, Hasher};
 
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
-use skein_engine::spans::{SpanId, TraceId};
+use skein_spans::{SpanId, TraceId};
 use smallvec::SmallVec;
 
 use crate::spans::kinds;

@@ -2,10 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skein_engine::{
-    error::Result,
-    spans::{SpanId, TraceId},
-};
+use skein_base::error::Result;
+use skein_spans::{SpanId, TraceId};
 
 use super::{
     Batch, Common, Processor,

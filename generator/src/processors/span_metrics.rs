@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skein_engine::error::Result;
+use skein_base::error::Result;
 
 use super::{Batch, Common, Processor};
 use crate::{

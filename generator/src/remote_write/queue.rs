@@ -14,7 +14,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 use tokio::sync::Notify;
 
 /// The end of names of files that are not complete.

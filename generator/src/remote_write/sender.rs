@@ -24,7 +24,7 @@ use reqwest::{
     header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER},
     redirect,
 };
-use skein_engine::{
+use skein_base::{
     clock::Clock,
     error::{Error, Result, advice},
 };

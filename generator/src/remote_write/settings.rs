@@ -6,7 +6,7 @@ use serde::{
     Deserialize, Deserializer, Serialize,
     de::{Error as _, IgnoredAny},
 };
-use skein_engine::{
+use skein_base::{
     clock::go_duration,
     error::{Error, Result},
 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skein_engine::spans::TraceId;
+use skein_spans::TraceId;
 use smallvec::SmallVec;
 
 use super::native::NativeHistogram;

@@ -475,7 +475,7 @@ impl Entry {
 
 #[cfg(test)]
 mod tests {
-    use skein_engine::spans::TraceId;
+    use skein_spans::TraceId;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! The columns that processors work on, and which attributes are among them.
 
-use skein_engine::spans::{
+use skein_spans::{
     SpanId, TraceId,
     builder::SpanFields,
     otlp::wire::{AnyValue, KeyValue},

@@ -1,6 +1,6 @@
 //! An OTLP request to columns, in one pass over its bytes.
 
-use skein_engine::spans::{
+use skein_spans::{
     builder::SpanFields,
     otlp::{
         decode::{DecodeError, Visitor, walk_request},

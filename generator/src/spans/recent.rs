@@ -5,7 +5,7 @@
 use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
-use skein_engine::tenant::TenantId;
+use skein_base::tenant::TenantId;
 
 use super::columns::SpanColumns;
 

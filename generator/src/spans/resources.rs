@@ -4,7 +4,7 @@ use std::hash::BuildHasher;
 
 use foldhash::quality::RandomState;
 use hashbrown::HashMap;
-use skein_engine::spans::otlp::wire::KeyValue;
+use skein_spans::otlp::wire::KeyValue;
 
 use super::columns::Wanted;
 use crate::{

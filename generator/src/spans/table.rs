@@ -1,15 +1,13 @@
 //! A table of spans, as clients send it over Arrow Flight, to columns.
 
-use skein_engine::{
-    error::Result,
-    spans::{
-        SpanId, TraceId,
-        builder::{SpanBuilder, SpanFields},
-        columns::{BytesColumn, Values},
-        otlp::wire::Fields,
-        payload::Payload,
-        set::{SpanChunk, SpanSet},
-    },
+use skein_base::error::Result;
+use skein_spans::{
+    SpanId, TraceId,
+    builder::{SpanBuilder, SpanFields},
+    columns::{BytesColumn, Values},
+    otlp::wire::Fields,
+    payload::Payload,
+    set::{SpanChunk, SpanSet},
 };
 
 use super::otlp::Reader;

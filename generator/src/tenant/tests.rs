@@ -3,7 +3,7 @@
 
 use prometheus::Registry;
 use prost::Message;
-use skein_engine::tenant::TenantId;
+use skein_base::tenant::TenantId;
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
     common::v1::{AnyValue, KeyValue, any_value::Value},

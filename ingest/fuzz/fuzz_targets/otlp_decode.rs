@@ -3,8 +3,11 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use skein_engine::spans::otlp::decode::{check, decode, without_rejected};
-use skein_engine::{source::MemorySource, spans::builder::SpanBuilder};
+use skein_source::MemorySource;
+use skein_spans::{
+    builder::SpanBuilder,
+    otlp::decode::{check, decode, without_rejected},
+};
 
 fuzz_target!(|request: &[u8]| {
     let checked = check(request);

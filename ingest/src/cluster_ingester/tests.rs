@@ -11,15 +11,13 @@ use std::{
 use bytes::Bytes;
 use object_store::memory::InMemory;
 use prost::Message;
-use skein_engine::{
-    catalog::{Catalog, CatalogMetrics},
-    clock::SystemClock,
-    store::StorageSettings,
-};
+use skein_base::clock::SystemClock;
+use skein_catalog::{Catalog, CatalogMetrics};
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
     trace::v1::{ResourceSpans, ScopeSpans, Span},
 };
+use skein_store::StorageSettings;
 
 use super::*;
 use crate::{
@@ -141,7 +139,7 @@ impl Node {
             .collect();
         let blocks = self.catalog.snapshot(&tenant());
         let forms = live.iter().map(|own| (own.block, &*own.replaces));
-        let outdated = skein_engine::source::live::outdated(forms, &blocks.blocklist);
+        let outdated = skein_source::live::outdated(forms, &blocks.blocklist);
         let of_live = live.iter().filter(|own| !outdated.contains(&own.block));
         let in_blocks = blocks.blocklist.live().iter().map(|block| block.total_spans);
         of_live.map(|own| own.set.len() as u64).chain(in_blocks).sum()
@@ -312,10 +310,7 @@ async fn a_late_write_to_a_taken_log_is_refused() {
     other.suspicion.0.lock().insert("writer".into());
     until("the taken spans", || async { other.spans(&[]).await == 1 }).await;
     view.release();
-    assert_eq!(
-        late.await.unwrap().unwrap_err().kind(),
-        skein_engine::error::ErrorKind::Unavailable
-    );
+    assert_eq!(late.await.unwrap().unwrap_err().kind(), skein_base::error::ErrorKind::Unavailable);
 }
 
 /// W2: an ingester takes no spans before all processes can have its log in their lists.

@@ -31,7 +31,7 @@ use std::borrow::Cow;
 
 use serde::de::IgnoredAny;
 use serde_json::Value as Json;
-use skein_engine::spans::otlp::wire::{Field, Fields, WireError};
+use skein_spans::otlp::wire::{Field, Fields, WireError};
 
 use crate::receivers::json::{decode_base64, fractions_as_text};
 

@@ -16,8 +16,9 @@ pub mod json;
 
 use std::{borrow::Cow, collections::BTreeMap, fmt::Write};
 
-use skein_engine::{clock::format_rfc3339, spans::otlp::wire::WireError};
+use skein_base::clock::format_rfc3339;
 use skein_proto::otlp::trace::v1::{span::SpanKind, status::StatusCode};
+use skein_spans::otlp::wire::WireError;
 
 use super::{
     attributes::{Attributes, Value},

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use skein_engine::spans::otlp::wire::{bytes_field_length, write_bytes_field, write_varint};
 use skein_proto::otlp::trace::v1::{span::SpanKind, status::StatusCode};
+use skein_spans::otlp::wire::{bytes_field_length, write_bytes_field, write_varint};
 
 use super::attributes::{Attributes, Value};
 
@@ -323,7 +323,6 @@ pub(crate) mod tests {
     #![allow(clippy::unwrap_used)]
     use proptest::{collection::vec, prelude::*, sample::Index};
     use prost::Message as _;
-    use skein_engine::spans::otlp::decode::check;
     use skein_proto::otlp::{
         collector::trace::v1::ExportTraceServiceRequest,
         common::v1::{InstrumentationScope, KeyValue, any_value},
@@ -333,6 +332,7 @@ pub(crate) mod tests {
             span::{Event, Link},
         },
     };
+    use skein_spans::otlp::decode::check;
 
     use super::*;
 

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use serde_json::{Map, Value as Json, json};
-use skein_engine::error::Result;
+use skein_base::error::Result;
 
 use super::id;
 use crate::receivers::json::to_protobuf;

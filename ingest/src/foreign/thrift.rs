@@ -447,7 +447,7 @@ pub(crate) mod tests {
         }
 
         fn varint(&mut self, value: u64) {
-            skein_engine::spans::otlp::wire::write_varint(&mut self.bytes, value);
+            skein_spans::otlp::wire::write_varint(&mut self.bytes, value);
         }
 
         fn zigzag(&mut self, value: i64) {

@@ -9,15 +9,13 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, memory::InMemory, path::Path,
 };
 use prost::Message;
-use skein_engine::{
-    catalog::{CatalogMetrics, poll::Poller},
-    clock::SystemClock,
-    store::StorageSettings,
-};
+use skein_base::clock::SystemClock;
+use skein_catalog::{CatalogMetrics, poll::Poller};
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
     trace::v1::{ResourceSpans, ScopeSpans, Span},
 };
+use skein_store::StorageSettings;
 use tokio::sync::watch;
 
 use super::*;
@@ -162,7 +160,7 @@ impl Process {
         (self.blocks(tenant).iter().map(|block| block.total_spans).sum(), live as u64)
     }
 
-    fn blocks(&self, tenant: &TenantId) -> Vec<Arc<skein_engine::catalog::BlockMeta>> {
+    fn blocks(&self, tenant: &TenantId) -> Vec<Arc<skein_catalog::BlockMeta>> {
         self.ingester.catalog.snapshot(tenant).blocklist.live().to_vec()
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use skein_engine::{
+use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };

@@ -28,12 +28,12 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload, path::Path};
 use parking_lot::Mutex;
-use skein_engine::{
+use skein_base::{
     clock::{Clock, Stopwatch},
     error::{Error, ErrorKind, Result},
-    spans::BlockId,
     tenant::TenantId,
 };
+use skein_spans::BlockId;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
     time::timeout,

@@ -10,11 +10,9 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{ObjectStore, ObjectStoreExt, UpdateVersion, path::Path};
 use serde::{Deserialize, Serialize};
-use skein_engine::{
-    error::{Error, Result},
-    spans::BlockId,
-    store::swap::{self, Swap},
-};
+use skein_base::error::{Error, Result};
+use skein_spans::BlockId;
+use skein_store::{swap, swap::Swap};
 
 /// The folder of everything that processes of a cluster share. It is no valid tenant id, so
 /// catalogs pass over it.

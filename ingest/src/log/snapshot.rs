@@ -8,12 +8,9 @@
 use std::{collections::BTreeMap, io::BufReader, path::Path};
 
 use object_store::ObjectStore;
-use skein_engine::{
-    catalog::Catalog,
-    error::Result,
-    spans::{BlockId, builder::SpanBuilder, payload::Payload, set::SpanSet},
-    tenant::TenantId,
-};
+use skein_base::{error::Result, tenant::TenantId};
+use skein_catalog::Catalog;
+use skein_spans::{BlockId, builder::SpanBuilder, payload::Payload, set::SpanSet};
 
 use super::{Scan, Visit, covered_generations, is_covered, objects, owner, read_record};
 use crate::{identity::find_log_id, wal};

@@ -15,12 +15,10 @@ use arrow::{
     buffer::{NullBuffer, OffsetBuffer},
     record_batch::RecordBatch,
 };
-use skein_engine::{
-    error::{Error, Result},
-    spans::{
-        arrow::Budget,
-        otlp::wire::{bytes_field_length, write_bytes_field, write_varint},
-    },
+use skein_base::error::{Error, Result};
+use skein_spans::{
+    arrow::Budget,
+    otlp::wire::{bytes_field_length, write_bytes_field, write_varint},
 };
 
 use super::{

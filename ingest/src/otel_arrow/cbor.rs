@@ -1,9 +1,7 @@
 //! Converts lists and maps, which come in CBOR (RFC 8949), to the `AnyValue` of OTLP.
 
-use skein_engine::{
-    error::{Error, Result},
-    spans::otlp::wire::{NESTING_MAX, write_bytes_field, write_varint},
-};
+use skein_base::error::{Error, Result};
+use skein_spans::otlp::wire::{NESTING_MAX, write_bytes_field, write_varint};
 
 /// The additional information of a head whose content goes on until a [`BREAK`].
 const UNTIL_BREAK: u8 = 31;

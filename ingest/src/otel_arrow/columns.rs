@@ -13,10 +13,8 @@ use arrow::{
     datatypes::{DataType, Field, Fields, Float64Type, Int32Type, Int64Type, TimeUnit, UInt32Type},
     record_batch::RecordBatch,
 };
-use skein_engine::{
-    error::{Error, Result},
-    spans::arrow::Budget,
-};
+use skein_base::error::{Error, Result};
+use skein_spans::arrow::Budget;
 
 use super::messages::TableKind;
 

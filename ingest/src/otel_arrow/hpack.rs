@@ -5,7 +5,7 @@
 
 use std::{borrow::Cow, collections::VecDeque};
 
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 
 /// The size of the dynamic table, which is the default of the protocol.
 const TABLE_BYTES: usize = 4096;

@@ -13,7 +13,7 @@ use arrow::{
     array::Array,
     datatypes::{DataType, Field},
 };
-use skein_engine::error::Result;
+use skein_base::error::Result;
 
 use super::columns::Columns;
 

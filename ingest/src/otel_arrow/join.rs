@@ -13,15 +13,13 @@ use arrow::{
     datatypes::{Field, Int32Type},
     record_batch::RecordBatch,
 };
-use skein_engine::{
-    error::{Error, Result},
-    spans::{
-        TraceId,
-        arrow::{ArrowSpans, Budget, ENTRIES_MAX, ROWS_MAX, TEXT_BYTES_MAX},
-        otlp::{
-            decode::{DecodeError, Rejected},
-            wire::{write_bytes_field, write_varint},
-        },
+use skein_base::error::{Error, Result};
+use skein_spans::{
+    TraceId,
+    arrow::{ArrowSpans, Budget, ENTRIES_MAX, ROWS_MAX, TEXT_BYTES_MAX},
+    otlp::{
+        decode::{DecodeError, Rejected},
+        wire::{write_bytes_field, write_varint},
     },
 };
 

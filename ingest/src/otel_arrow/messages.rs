@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use prost::Message;
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 
 /// A batch: the tables of some spans.
 #[derive(Clone, PartialEq, Message)]

@@ -9,8 +9,8 @@ use arrow::{
     record_batch::RecordBatch,
 };
 use bytes::Bytes;
-use skein_engine::error::{Error, Result};
-use skein_flight::sql::incoming::Incoming;
+use skein_base::error::{Error, Result};
+use skein_wire::incoming::Incoming;
 
 use super::messages::{ArrowPayload, TableKind};
 

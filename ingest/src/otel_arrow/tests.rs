@@ -3,12 +3,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use prost::Message;
-use skein_engine::{
+use skein_base::{
     clock::Stopwatch,
     error::{ErrorKind, Result},
     memory::buffers::Buffers,
-    source::{MemorySource, SourceRef, stats::ScanMetrics},
-    spans::{builder::SpanBuilder, otlp::assemble::TraceAssembler, payload::Payload},
 };
 use skein_proto::otlp::{
     common::v1::{
@@ -17,6 +15,8 @@ use skein_proto::otlp::{
     resource::v1::Resource,
     trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span},
 };
+use skein_source::{MemorySource, SourceRef, stats::ScanMetrics};
+use skein_spans::{builder::SpanBuilder, otlp::assemble::TraceAssembler, payload::Payload};
 
 use self::sender::{Form, Sender};
 use super::{

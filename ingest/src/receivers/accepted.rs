@@ -7,8 +7,7 @@ use serde_json::json;
 use skein_proto::otlp::collector::trace::v1::{
     ExportTracePartialSuccess, ExportTraceServiceResponse,
 };
-
-use skein_engine::spans::otlp::decode::Rejected;
+use skein_spans::otlp::decode::Rejected;
 
 /// An `ExportTraceServiceResponse` with an empty `partial_success`, as Tempo sends it.
 const SUCCESS: &[u8] = &[0x0A, 0];

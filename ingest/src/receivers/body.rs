@@ -7,7 +7,7 @@ use axum::{
 };
 use bytes::Bytes;
 use http_body_util::LengthLimitError;
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 
 use super::encoding;
 

@@ -4,9 +4,8 @@
 use std::time::Duration;
 
 use axum::http::{HeaderName, Method, header};
+use skein_base::error::{Error, Result};
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
-
-use skein_engine::error::{Error, Result};
 
 /// Matches any text in an origin. As a name among the headers, it allows all headers.
 const ANY: &str = "*";

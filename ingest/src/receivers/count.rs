@@ -1,10 +1,8 @@
 //! Counts the spans of a request. It reads only the lengths of the protobuf messages: a few bytes
 //! per span, and no allocation.
 
-use skein_engine::{
-    error::{Error, Result},
-    spans::otlp::wire::{Field, Fields, WireError},
-};
+use skein_base::error::{Error, Result};
+use skein_spans::otlp::wire::{Field, Fields, WireError};
 
 /// Field numbers on the way from a request to a span: `ExportTraceServiceRequest.resource_spans`,
 /// `ResourceSpans.scope_spans`, `ScopeSpans.spans`.
@@ -77,7 +75,7 @@ mod tests {
         ] {
             assert_eq!(
                 spans(bytes).unwrap_err().kind(),
-                skein_engine::error::ErrorKind::Invalid,
+                skein_base::error::ErrorKind::Invalid,
                 "{bytes:?}"
             );
         }

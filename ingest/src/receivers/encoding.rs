@@ -5,8 +5,7 @@
 use std::io::{self, Read};
 
 use bytes::Bytes;
-
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 
 /// The message for a body above the limit. Tempo returns this message of Go's library, with status
 /// 400.

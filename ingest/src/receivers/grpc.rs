@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture, stream};
 use http_body_util::{BodyExt, LengthLimitError, Limited, StreamBody};
 use hyper::body::Frame;
-use skein_engine::error::Error;
+use skein_base::error::Error;
 use tonic::{
     Status,
     body::Body,

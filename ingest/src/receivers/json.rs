@@ -29,6 +29,7 @@ use serde::{
     Deserialize, Deserializer,
     de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor},
 };
+use skein_base::error::{Error, Result};
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
     common::v1::{
@@ -42,8 +43,6 @@ use skein_proto::otlp::{
         status::StatusCode,
     },
 };
-
-use skein_engine::error::{Error, Result};
 
 /// Standard alphabet, padded or not.
 const BASE64: GeneralPurpose = GeneralPurpose::new(

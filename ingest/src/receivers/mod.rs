@@ -53,12 +53,12 @@ use std::{sync::Arc, time::Duration};
 
 use axum::http::HeaderMap;
 use bytes::Bytes;
-use skein_engine::{
+use skein_base::{
     error::{Error, Result},
-    spans::{otlp::decode::Rejected, payload::Payload},
     tenant::TenantId,
 };
 use skein_net::access::Access;
+use skein_spans::{otlp::decode::Rejected, payload::Payload};
 
 use crate::{
     distributor::{Distributor, Source, SpanMetrics},

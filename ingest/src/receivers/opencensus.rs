@@ -16,7 +16,7 @@ use futures::{
     future::{self, BoxFuture},
     stream::{self, BoxStream},
 };
-use skein_engine::{
+use skein_base::{
     clock::{Clock, SystemClock},
     error::{Error, ErrorKind, Result},
 };

@@ -23,13 +23,13 @@ use futures::{
 };
 use parking_lot::Mutex;
 use prost::Message;
-use skein_engine::{
+use skein_base::{
     error::{Error, Result},
     memory::buffers::Buffers,
-    spans::{otlp::decode::Rejected, payload::Payload},
     tenant::TenantId,
 };
 use skein_net::{access::require_tenant, tenant::TENANT_HEADER};
+use skein_spans::{otlp::decode::Rejected, payload::Payload};
 use tokio::sync::watch;
 use tonic::{
     Code, Request, Response, Status, Streaming, body::Body, codegen::http, server::StreamingService,

@@ -4,7 +4,7 @@
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use skein_engine::error::Result;
+use skein_base::error::Result;
 use skein_net::{access::Access, tls::TlsSettings};
 use tokio::sync::watch;
 use tower_http::cors::CorsLayer;

@@ -13,7 +13,8 @@ use axum::{
 };
 use bytes::Bytes;
 use prost::Message;
-use skein_engine::{error::Result, spans::otlp::decode::Rejected};
+use skein_base::error::Result;
+use skein_spans::otlp::decode::Rejected;
 use tower_http::cors::CorsLayer;
 
 use super::{

@@ -7,7 +7,7 @@ use axum::{
     http::{Method, header, request::Parts},
 };
 use futures::future::{BoxFuture, try_join_all};
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 use skein_net::{
     Gate, Listeners, ServeOptions,
     access::{Access, Need, Right},

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use prost::Message;
 use serde_json::json;
-use skein_engine::error::{Error, ErrorKind};
+use skein_base::error::{Error, ErrorKind};
 use skein_proto::rpc::{RETRY_INFO_URL, RetryInfo, RpcStatus};
 use tonic::Code;
 

@@ -5,14 +5,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skein_engine::{
-    memory::buffers::Buffers,
-    query::writer::{SpanWriter, WriteRefusal},
-    spans::{
-        arrow::{ArrowSpans, RecordBatch},
-        payload::Payload,
-    },
-    tenant::TenantId,
+use skein_base::{memory::buffers::Buffers, tenant::TenantId};
+use skein_query::writer::{SpanWriter, WriteRefusal};
+use skein_spans::{
+    arrow::{ArrowSpans, RecordBatch},
+    payload::Payload,
 };
 
 use crate::distributor::{Distributor, Source, SpanMetrics};

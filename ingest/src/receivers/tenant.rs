@@ -1,7 +1,7 @@
 //! The tenant of a request with spans.
 
 use axum::http::HeaderMap;
-use skein_engine::{
+use skein_base::{
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };

@@ -11,15 +11,13 @@ use axum::{
 use parking_lot::Mutex;
 use prometheus::Registry;
 use prost::Message;
-use skein_engine::{
-    spans::{
-        otlp::decode::DecodeError,
-        payload::Payload,
-        sink::{PushSummary, TraceSink},
-    },
-    tenant::TenantId,
-};
+use skein_base::tenant::TenantId;
 use skein_proto::rpc::{RetryInfo, RpcStatus};
+use skein_spans::{
+    otlp::decode::DecodeError,
+    payload::Payload,
+    sink::{PushSummary, TraceSink},
+};
 use tokio::sync::{Semaphore, oneshot};
 use tonic::{
     Code,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use skein_engine::{
+use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };

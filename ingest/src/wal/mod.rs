@@ -39,7 +39,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use serde::Deserialize;
-use skein_engine::{
+use skein_base::{
     clock::Stopwatch,
     error::{Error, Result},
     tenant::TenantId,

@@ -5,7 +5,7 @@ use std::{
 };
 
 use prometheus::Registry;
-use skein_engine::error::ErrorKind;
+use skein_base::error::ErrorKind;
 use tempfile::TempDir;
 
 use super::*;

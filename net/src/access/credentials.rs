@@ -15,7 +15,7 @@ use base64::{
     Engine,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
-use skein_engine::tenant::TenantId;
+use skein_base::tenant::TenantId;
 
 /// The cookie with the key of a person.
 pub(super) const COOKIE: &str = "skein_key";

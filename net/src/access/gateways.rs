@@ -11,7 +11,7 @@ use std::{
 };
 
 use axum::http::HeaderMap;
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 
 const FORWARDED_FOR: &str = "x-forwarded-for";
 

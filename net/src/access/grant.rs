@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use serde::{Deserialize, Serialize};
-use skein_engine::{
+use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };

@@ -11,7 +11,7 @@ use axum::{
     response::{IntoResponse, Redirect},
 };
 use hyper::ext::ReasonPhrase;
-use skein_engine::{
+use skein_base::{
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };

@@ -25,7 +25,7 @@ use ring::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 
 use super::grant::{Grant, Right, Scope};
 use crate::tls::{Stamp, stamp};

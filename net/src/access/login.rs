@@ -12,7 +12,7 @@ use axum::{
     routing::get,
 };
 use serde::Deserialize;
-use skein_engine::error::{Error, ErrorKind, Result};
+use skein_base::error::{Error, ErrorKind, Result};
 
 use super::{
     Access, Right,

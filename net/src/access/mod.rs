@@ -43,7 +43,7 @@ use std::{
 
 use axum::http::request;
 use prometheus::{IntCounterVec, Opts, Registry};
-use skein_engine::{
+use skein_base::{
     clock::Stopwatch,
     error::{Error, Result},
 };

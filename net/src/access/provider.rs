@@ -21,7 +21,7 @@ use ring::{
     rand::{SecureRandom, SystemRandom},
 };
 use serde::Deserialize;
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 
 use super::login::escaped;
 

@@ -18,7 +18,7 @@ use jsonwebtoken::{
 use parking_lot::RwLock;
 use ring::signature as ring_signature;
 use serde_json::{Map, Value};
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 use tokio::{sync::Notify, time::timeout};
 
 use super::grant::{Grant, Right, Scope};
@@ -252,7 +252,7 @@ pub(super) mod tests {
         signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair},
     };
     use serde_json::json;
-    use skein_engine::clock::{Clock, SystemClock};
+    use skein_base::clock::{Clock, SystemClock};
 
     use super::*;
 

@@ -3,17 +3,18 @@
 
 use std::fmt;
 
-use skein_engine::error::{Error, ErrorKind};
-use skein_engine::query::MetricsResult;
-use skein_engine::traceql::MetricsExpr;
+use skein_base::error::{Error, ErrorKind};
 use skein_proto::tempo::TimeSeries;
+use skein_query::MetricsResult;
+use skein_traceql::MetricsExpr;
 
-use super::functions::Choice;
-use super::series::Series;
-use super::stages::{Open, answer};
-use super::times::Grid;
-use crate::naive::answer::of_key_value;
-use crate::naive::structure::Trace;
+use super::{
+    functions::Choice,
+    series::Series,
+    stages::{Open, answer},
+    times::Grid,
+};
+use crate::naive::{answer::of_key_value, structure::Trace};
 
 /// The allowed relative difference between two engines if the specification does not define the
 /// result.

@@ -3,13 +3,17 @@
 
 use std::cmp::Reverse;
 
-use skein_engine::traceql::{AttributeScope as Scope, FieldExpr, FieldRef, Intrinsic};
+use skein_traceql::{AttributeScope as Scope, FieldExpr, FieldRef, Intrinsic};
 
-use super::functions::{Choice, Counted, Result, field_value, grouped, series};
-use super::series::{Labels, Point, Series, label_value};
-use super::times::Grid;
-use crate::naive::fields::{Value, takes};
-use crate::naive::model::Attributes;
+use super::{
+    functions::{Choice, Counted, Result, field_value, grouped, series},
+    series::{Labels, Point, Series, label_value},
+    times::Grid,
+};
+use crate::naive::{
+    fields::{Value, takes},
+    model::Attributes,
+};
 
 const META: &str = "__meta_type";
 /// The intrinsics that are compared.

@@ -1,17 +1,19 @@
 //! Metrics queries that random tests have found: each was once answered wrong, or differently by
 //! two engines.
 
-use skein_engine::traceql::{QueryBody, parse};
+use skein_traceql::{QueryBody, parse};
 
-use super::answer::Outcome;
-use super::times::Times;
-use super::{MetricsCase, ask};
-use crate::harness::wait;
-use crate::naive::Question;
-use crate::naive::engines::engines;
-use crate::naive::found::{BLOCK, LIVE, OTHER_BLOCK, START, attribute, span};
-use crate::naive::model::{Link, Span, Value};
-use crate::naive::traces::World;
+use super::{MetricsCase, answer::Outcome, ask, times::Times};
+use crate::{
+    harness::wait,
+    naive::{
+        Question,
+        engines::engines,
+        found::{BLOCK, LIVE, OTHER_BLOCK, START, attribute, span},
+        model::{Link, Span, Value},
+        traces::World,
+    },
+};
 
 /// Checks that every engine answers `query` like the evaluator, for a window of one second around
 /// the spans. The answer must have series with these values, in this order.

@@ -2,17 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_engine::traceql::{
+use skein_traceql::{
     AttributeScope, FieldExpr, FieldRef, Intrinsic, MetricsFunction, OverTime, Pipeline,
     SpansetExpr, Stage,
 };
 
-use super::compared;
-use super::series::{Labels, NAME, Point, Series, identity, label_value, labels_of};
-use super::times::Grid;
-use crate::naive::fields::{Value, number, value};
-use crate::naive::pipeline::run_on;
-use crate::naive::structure::Trace;
+use super::{
+    compared,
+    series::{Labels, NAME, Point, Series, identity, label_value, labels_of},
+    times::Grid,
+};
+use crate::naive::{
+    fields::{Value, number, value},
+    pipeline::run_on,
+    structure::Trace,
+};
 
 /// A span that a function counts, and the interval of its start.
 #[derive(Clone, Copy)]

@@ -1,23 +1,32 @@
 //! Properties that hold for every metrics query: answers for a window agree with those for its
 //! parts, a limit only removes series, and spans that move while they are counted count once.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+};
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::json;
-use skein_engine::query::MetricsRequest;
-use skein_engine::time::intervals::Intervals;
-use skein_engine::traceql::{MetricsExpr, MetricsFunction, OverTime};
+use skein_base::time::intervals::Intervals;
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
+use skein_query::MetricsRequest;
+use skein_traceql::{MetricsExpr, MetricsFunction, OverTime};
 
-use super::answer::{Outcome, Sent};
-use super::queries::MetricsQueries;
-use super::{ask, text};
-use crate::harness::{self, Client, Compression, Server, Transport, until, wait};
-use crate::naive::engines::{Engines, engines};
-use crate::naive::model::{Span, Value};
-use crate::naive::traces::{BASE_SECONDS, World, once_in, one};
+use super::{
+    answer::{Outcome, Sent},
+    ask,
+    queries::MetricsQueries,
+    text,
+};
+use crate::{
+    harness::{self, Client, Compression, Server, Transport, until, wait},
+    naive::{
+        engines::{Engines, engines},
+        model::{Span, Value},
+        traces::{BASE_SECONDS, World, once_in, one},
+    },
+};
 
 const SECOND: u64 = 1_000_000_000;
 const MILLI: u64 = 1_000_000;

@@ -22,23 +22,24 @@ mod stages;
 mod text;
 mod times;
 
-use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::{panic::AssertUnwindSafe, sync::Arc};
 
-use futures::FutureExt;
-use rand::{Rng, SeedableRng, rngs::StdRng};
-use skein_engine::query::{MetricsRequest, QueryService};
-use skein_engine::tenant::TenantId;
-use skein_engine::traceql::{MetricsExpr, parse};
-
-use crate::harness::wait;
-
-use super::engines::Engines;
-use super::traces::{World, once_in};
-use super::{Question, Seen, check_forgetful, misread, run_with_environment, structure};
 use answer::{Expected, Outcome};
+use futures::FutureExt;
 use queries::MetricsQueries;
+use rand::{Rng, SeedableRng, rngs::StdRng};
+use skein_base::tenant::TenantId;
+use skein_query::{MetricsRequest, QueryService};
+use skein_traceql::{MetricsExpr, parse};
 use times::Times;
+
+use super::{
+    Question, Seen, check_forgetful,
+    engines::Engines,
+    misread, run_with_environment, structure,
+    traces::{World, once_in},
+};
+use crate::harness::wait;
 
 /// The number of queries if `SKEIN_RANDOM_METRICS` is not set.
 const QUERIES: usize = 1000;

@@ -2,14 +2,16 @@
 //! queries that the language refuses.
 
 use rand::{Rng, rngs::StdRng};
-use skein_engine::traceql::{
+use skein_traceql::{
     Aggregate, AggregateFilter, ArithOp, AttributeScope as Scope, FieldExpr as E, FieldRef,
     Intrinsic as I, MetricsExpr, MetricsFunction, OverTime, Pipeline, SecondStage, SpansetExpr,
     SpansetOp, Stage, Static,
 };
 
-use crate::naive::queries::{COMPARISONS, NUMBERS, Queries, SCOPES};
-use crate::naive::traces::{BASE_SECONDS, World, once_in, one};
+use crate::naive::{
+    queries::{COMPARISONS, NUMBERS, Queries, SCOPES},
+    traces::{BASE_SECONDS, World, once_in, one},
+};
 
 const QUANTILES: [f64; 8] = [0.0, 0.1, 0.25, 0.5, 0.9, 0.95, 0.99, 1.0];
 const OVER_TIME: [OverTime; 5] =

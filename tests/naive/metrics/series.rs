@@ -1,6 +1,6 @@
 //! Time series of the evaluator: labels with typed values, and for each interval a point or none.
 
-use skein_engine::traceql::GoDuration;
+use skein_traceql::GoDuration;
 
 use crate::naive::fields::Value;
 

@@ -1,6 +1,6 @@
 //! Simplifies a metrics query that an engine answers wrong, to find the smallest one.
 
-use skein_engine::traceql::{FieldRef, MetricsExpr, MetricsFunction};
+use skein_traceql::{FieldRef, MetricsExpr, MetricsFunction};
 
 use super::MetricsCase;
 use crate::naive::shrink::{smaller_exprs, smaller_pipelines, smaller_worlds};

@@ -2,15 +2,14 @@
 
 use std::cmp::Ordering;
 
-use skein_engine::traceql::{
-    ArithOp, CompareOp, MetricsExpr, MetricsFunction, SecondStage, Static,
-};
+use skein_traceql::{ArithOp, CompareOp, MetricsExpr, MetricsFunction, SecondStage, Static};
 
-use super::functions::{Choice, apply, counted};
-use super::series::{Labels, NAME, Point, Series};
-use super::times::Grid;
-use crate::naive::fields::Value;
-use crate::naive::structure::Trace;
+use super::{
+    functions::{Choice, apply, counted},
+    series::{Labels, NAME, Point, Series},
+    times::Grid,
+};
+use crate::naive::{fields::Value, structure::Trace};
 
 /// The reason why a query has no single right answer: the specification does not define it, or it
 /// depends on the last digits of a sum.

@@ -1,10 +1,9 @@
 //! A metrics query as text.
 
 use rand::Rng;
-use skein_engine::traceql::{ArithOp, MetricsExpr, MetricsFunction, SecondStage, Static};
+use skein_traceql::{ArithOp, MetricsExpr, MetricsFunction, SecondStage, Static};
 
-use crate::naive::text::Writer;
-use crate::naive::traces::once_in;
+use crate::naive::{text::Writer, traces::once_in};
 
 /// Binding strengths, weakest first: `+ -`; `* /`.
 const ADD: u8 = 0;

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use rand::{Rng, rngs::StdRng};
-use skein_engine::time::intervals::Intervals;
+use skein_base::time::intervals::Intervals;
 
 use crate::naive::traces::{World, once_in, one};
 

@@ -3,9 +3,9 @@
 use std::fmt;
 
 use datafusion::logical_expr::{LogicalPlan, UserDefinedLogicalNodeCore};
+use skein_series::cells::CellKind;
 
 use super::{Comparable, logical_unary};
-use crate::series::cells::CellKind;
 
 /// Adds up the partial series of its input. Each partial series counts only some of the spans; the
 /// sums count all of them. The physical form is

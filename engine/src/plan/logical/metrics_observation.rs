@@ -3,9 +3,11 @@
 use std::fmt;
 
 use datafusion::logical_expr::{LogicalPlan, UserDefinedLogicalNodeCore};
+use skein_base::time::intervals::Intervals;
+use skein_series::detail::Detail;
+use skein_traceql::MetricsFunction;
 
 use super::{Comparable, logical_unary};
-use crate::{series::detail::Detail, time::intervals::Intervals, traceql::MetricsFunction};
 
 /// Adds the spans of its input to partial series. A span in several spansets counts once. This node
 /// has no physical form: the optimiser fuses it and everything below it into one

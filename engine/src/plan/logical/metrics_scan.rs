@@ -3,12 +3,12 @@
 use std::fmt;
 
 use datafusion::logical_expr::UserDefinedLogicalNodeCore;
+use skein_base::time::intervals::Intervals;
+use skein_eval::spansets::SpansetPipeline;
+use skein_series::detail::Detail;
+use skein_traceql::MetricsFunction;
 
 use super::{Comparable, Sources, logical_leaf};
-use crate::{
-    eval::spansets::SpansetPipeline, series::detail::Detail, time::intervals::Intervals,
-    traceql::MetricsFunction,
-};
 
 /// Returns the partial series of the spans that a pipeline keeps. It reads only row groups that
 /// overlap the intervals. The physical form is

@@ -43,13 +43,15 @@ mod spanset_stages;
 mod trace_details;
 mod traces;
 
+use skein_series::batch;
+use skein_source::set::SourceSet;
+
 pub use self::{
     metrics_merge::MetricsMerge, metrics_observation::MetricsObservation,
     metrics_scan::MetricsScan, newest_traces::NewestTraces, spanset_scan::SpansetScan,
     spanset_stages::SpansetStages, trace_details::TraceDetails, traces::Traces,
 };
 use super::matches;
-use crate::{series::batch, source::set::SourceSet};
 
 /// Makes a value comparable by its debug text: two are equal if they print the same. Logical nodes
 /// must be [`Eq`] and [`Hash`], but syntax trees contain floats, which are not. Use it only for
@@ -214,4 +216,6 @@ macro_rules! logical_unary {
     };
 }
 
-use {logical_leaf, logical_node, logical_unary};
+use logical_leaf;
+use logical_node;
+use logical_unary;

@@ -3,9 +3,10 @@
 use std::fmt;
 
 use datafusion::logical_expr::UserDefinedLogicalNodeCore;
+use skein_eval::spansets::SpansetPipeline;
 
 use super::{Comparable, Sources, logical_leaf};
-use crate::{eval::spansets::SpansetPipeline, plan::spanset_scan::ScanLimits};
+use crate::plan::spanset_scan::ScanLimits;
 
 /// Returns the spansets that a pipeline finds in the traces of some sources. Its filters are
 /// applied to whole row groups. The physical form is

@@ -3,9 +3,9 @@
 use std::fmt;
 
 use datafusion::logical_expr::{LogicalPlan, UserDefinedLogicalNodeCore};
+use skein_traceql::Pipeline;
 
 use super::{Comparable, logical_unary};
-use crate::traceql::Pipeline;
 
 /// Applies the stages of a pipeline to the spansets of its input, trace by trace. A stage keeps
 /// spans, or splits, merges or drops spansets. One node holds all stages, so that a long query does

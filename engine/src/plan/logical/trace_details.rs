@@ -3,9 +3,11 @@
 use std::{fmt, sync::Arc};
 
 use datafusion::logical_expr::{LogicalPlan, UserDefinedLogicalNodeCore};
+use skein_source::set::SourceSet;
+use skein_traceql::Pipeline;
 
 use super::{Comparable, Sources, logical_unary};
-use crate::{plan::trace_details::describe_shown, source::set::SourceSet, traceql::Pipeline};
+use crate::plan::trace_details::describe_shown;
 
 /// Adds names, times, spans and attributes to the traces of its input. The physical form is
 /// [`TraceDetailsExec`](crate::plan::trace_details::TraceDetailsExec).

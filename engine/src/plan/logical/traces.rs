@@ -3,9 +3,11 @@
 use std::{fmt, sync::Arc};
 
 use datafusion::logical_expr::UserDefinedLogicalNodeCore;
+use skein_base::time::Window;
+use skein_source::set::SourceSet;
 
 use super::{Comparable, Sources, logical_leaf};
-use crate::{plan::spanset_scan::ScanLimits, source::set::SourceSet, time::Window};
+use crate::plan::spanset_scan::ScanLimits;
 
 /// Returns the traces of some sources, each as one spanset with all its spans. This node has no
 /// physical form: the optimiser turns it into a scan.

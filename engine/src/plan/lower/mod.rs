@@ -7,6 +7,14 @@
 use std::sync::Arc;
 
 use datafusion::{logical_expr::LogicalPlan, physical_plan::ExecutionPlan};
+use skein_base::{
+    error::{Error, Result},
+    time::intervals::Intervals,
+};
+use skein_query::SearchRequest;
+use skein_series::detail::Detail;
+use skein_source::set::SourceSet;
+use skein_traceql::{MetricsExpr, MetricsFunction, Pipeline, Query, QueryBody};
 
 use super::{
     logical::{
@@ -14,14 +22,6 @@ use super::{
     },
     optimize::optimize,
     planner::physical_plan,
-};
-use crate::{
-    error::{Error, Result},
-    query::SearchRequest,
-    series::detail::Detail,
-    source::set::SourceSet,
-    time::intervals::Intervals,
-    traceql::{MetricsExpr, MetricsFunction, Pipeline, Query, QueryBody},
 };
 
 /// A search that is ready to run.

@@ -2,17 +2,14 @@
 
 use async_trait::async_trait;
 use datafusion::physical_plan::displayable;
+use skein_base::tenant::TenantId;
+use skein_source::{
+    SourceRef,
+    set::{SourceName, SourceResolver},
+};
+use skein_spans::BlockId;
 
 use super::*;
-use crate::{
-    source::{
-        SourceRef,
-        set::{SourceName, SourceResolver},
-    },
-    spans::BlockId,
-    tenant::TenantId,
-    traceql,
-};
 
 #[derive(Debug)]
 struct Nothing;
@@ -41,7 +38,8 @@ fn a_search_is_a_scan_its_newest_traces_and_their_details() {
     let query = "{ span.a = 1 && resource.service.name = `x` } >> { status = error } | count() > 2 | select(span.b)";
     let request =
         SearchRequest { query: query.into(), limit: 20, spans_per_spanset: 3, window: None };
-    let plan = lower_search(traceql::parse(query).unwrap(), sources(), &request, 2).unwrap().plan;
+    let plan =
+        lower_search(skein_traceql::parse(query).unwrap(), sources(), &request, 2).unwrap().plan;
     assert_eq!(
         shown(&plan),
         [
@@ -58,7 +56,7 @@ fn a_search_is_a_scan_its_newest_traces_and_their_details() {
 #[test]
 fn an_operand_of_a_metrics_query_is_a_scan_and_a_merge() {
     let QueryBody::Metrics(MetricsExpr::Pipeline { pipeline, function }) =
-        traceql::parse("{ duration > 1s } | rate()").unwrap().body
+        skein_traceql::parse("{ duration > 1s } | rate()").unwrap().body
     else {
         panic!("it is one operand")
     };
@@ -80,7 +78,8 @@ fn an_operand_of_a_metrics_query_is_a_scan_and_a_merge() {
 fn of_a_metrics_query_the_spans_are_searched_and_arithmetic_is_refused() {
     let request =
         SearchRequest { query: String::new(), limit: 1, spans_per_spanset: 1, window: None };
-    let lower = |query: &str| lower_search(traceql::parse(query).unwrap(), sources(), &request, 1);
+    let lower =
+        |query: &str| lower_search(skein_traceql::parse(query).unwrap(), sources(), &request, 1);
     assert!(
         shown(&lower("{ name = `x` } | rate()").unwrap().plan)[2]
             .contains("query=[{ name = `x` }]")

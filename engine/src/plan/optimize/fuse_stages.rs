@@ -16,16 +16,14 @@ use datafusion::{
     common::{Result, tree_node::Transformed},
     logical_expr::LogicalPlan,
 };
+use skein_traceql::{Pipeline, Stage};
 
-use crate::{
-    plan::{
-        logical::{
-            self, Comparable, MetricsObservation, MetricsScan, SpansetScan, SpansetStages, Traces,
-            head,
-        },
-        spanset_scan::ScanLimits,
+use crate::plan::{
+    logical,
+    logical::{
+        Comparable, MetricsObservation, MetricsScan, SpansetScan, SpansetStages, Traces, head,
     },
-    traceql::{Pipeline, Stage},
+    spanset_scan::ScanLimits,
 };
 
 /// Applies the rule to the node at the head of `plan`.

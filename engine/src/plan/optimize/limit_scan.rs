@@ -14,13 +14,12 @@ use datafusion::{
     common::{Result, tree_node::Transformed},
     logical_expr::LogicalPlan,
 };
+use skein_blocks::native::writer::ROW_GROUP_ROWS;
 
-use crate::{
-    block::native::writer::ROW_GROUP_ROWS,
-    plan::{
-        logical::{self, Comparable, NewestTraces, SpansetScan, TraceDetails, head},
-        spanset_scan::ScanLimits,
-    },
+use crate::plan::{
+    logical,
+    logical::{Comparable, NewestTraces, SpansetScan, TraceDetails, head},
+    spanset_scan::ScanLimits,
 };
 
 /// Applies the rule to the node at the head of `plan`.

@@ -33,11 +33,10 @@ mod prune_row_groups;
 mod rows_without_traces;
 mod select_leaves_scan;
 
+use skein_eval::spansets::{FilterTerms, SpansetPipeline};
+use skein_traceql::FieldExpr;
+
 use super::logical::{self, Comparable, MetricsScan, SpansetScan, head};
-use crate::{
-    eval::spansets::{FilterTerms, SpansetPipeline},
-    traceql::FieldExpr,
-};
 
 /// A rule that rewrites single nodes. DataFusion's optimiser walks through the plan.
 #[derive(Debug)]
@@ -89,7 +88,7 @@ static OPTIMIZER: LazyLock<(Optimizer, OptimizerContext)> =
 
 /// Applies all rules to a plan of our nodes. Cost: grows with the length of the query, not with the
 /// sources. Errors: `Internal`.
-pub fn optimize(plan: LogicalPlan) -> crate::error::Result<LogicalPlan> {
+pub fn optimize(plan: LogicalPlan) -> skein_base::error::Result<LogicalPlan> {
     let (optimizer, context) = &*OPTIMIZER;
     Ok(optimizer.optimize(plan, context, |_, _| {})?)
 }

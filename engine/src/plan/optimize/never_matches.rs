@@ -20,17 +20,15 @@ use datafusion::{
     common::{Result, tree_node::Transformed},
     logical_expr::{Extension, LogicalPlan},
 };
+use skein_eval::value::compare;
+use skein_spans::value::Value;
+use skein_traceql::{
+    Aggregate, AggregateFilter, CompareOp, FieldExpr, FieldRef, Form, Intrinsic, Pipeline,
+    SpansetExpr, SpansetOp, Stage, Static,
+};
 
-use crate::{
-    eval::value::compare,
-    plan::logical::{
-        MetricsObservation, NewestTraces, SpansetStages, TraceDetails, head, is_nothing, nothing,
-    },
-    spans::value::Value,
-    traceql::{
-        Aggregate, AggregateFilter, CompareOp, FieldExpr, FieldRef, Form, Intrinsic, Pipeline,
-        SpansetExpr, SpansetOp, Stage, Static,
-    },
+use crate::plan::logical::{
+    MetricsObservation, NewestTraces, SpansetStages, TraceDetails, head, is_nothing, nothing,
 };
 
 /// The most comparisons of one field in one `&&` that are checked for contradictions. The number of

@@ -12,15 +12,13 @@ use datafusion::{
     common::{Result, tree_node::Transformed},
     logical_expr::LogicalPlan,
 };
+use skein_eval::{
+    needs::{FieldLevel, level_of},
+    spansets::{FilterTerm, FilterTerms},
+};
+use skein_traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic};
 
 use super::rewrite_pipeline;
-use crate::{
-    eval::{
-        needs::{FieldLevel, level_of},
-        spansets::{FilterTerm, FilterTerms},
-    },
-    traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic},
-};
 
 /// Applies the rule to the node at the head of `plan`.
 pub(super) fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {

@@ -11,12 +11,12 @@ use datafusion::{
     common::{Result, tree_node::Transformed},
     logical_expr::LogicalPlan,
 };
-
-use super::rewrite_pipeline;
-use crate::eval::{
+use skein_eval::{
     prune::evidence,
     spansets::{FilterTerm, FilterTerms},
 };
+
+use super::rewrite_pipeline;
 
 /// Applies the rule to the node at the head of `plan`.
 pub(super) fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {

@@ -13,10 +13,11 @@ use datafusion::{
     common::{Result, tree_node::Transformed},
     logical_expr::LogicalPlan,
 };
+use skein_traceql::{Pipeline, SpansetExpr, Stage};
 
-use crate::{
-    plan::logical::{self, SpansetStages, head},
-    traceql::{Pipeline, SpansetExpr, Stage},
+use crate::plan::{
+    logical,
+    logical::{SpansetStages, head},
 };
 
 /// Applies the rule to the node at the head of `plan`.

@@ -5,22 +5,22 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-
-use super::*;
-use crate::{
+use skein_base::{
     error::Result as EngineResult,
-    plan::lower::{logical_metrics, logical_search},
-    query::SearchRequest,
-    series::detail::Detail,
-    source::{
-        SourceRef,
-        set::{SourceName, SourceResolver, SourceSet},
-    },
-    spans::BlockId,
     tenant::TenantId,
     time::{Window, intervals::Intervals},
-    traceql::{self, MetricsExpr, QueryBody, SpansetExpr, Stage},
 };
+use skein_query::SearchRequest;
+use skein_series::detail::Detail;
+use skein_source::{
+    SourceRef,
+    set::{SourceName, SourceResolver, SourceSet},
+};
+use skein_spans::BlockId;
+use skein_traceql::{MetricsExpr, QueryBody, SpansetExpr, Stage};
+
+use super::*;
+use crate::plan::lower::{logical_metrics, logical_search};
 
 /// The limit of the searches below.
 pub(super) const LIMIT: usize = 20;
@@ -44,7 +44,7 @@ fn sources() -> Arc<SourceSet> {
 }
 
 fn search(query: &str, limit: usize) -> LogicalPlan {
-    let QueryBody::Search(pipeline) = traceql::parse(query).unwrap().body else {
+    let QueryBody::Search(pipeline) = skein_traceql::parse(query).unwrap().body else {
         panic!("{query} is no search")
     };
     let window = Some(Window { start_seconds: 10, end_seconds: 20 });
@@ -57,7 +57,7 @@ fn search(query: &str, limit: usize) -> LogicalPlan {
 
 fn metrics(query: &str) -> LogicalPlan {
     let QueryBody::Metrics(MetricsExpr::Pipeline { pipeline, function }) =
-        traceql::parse(query).unwrap().body
+        skein_traceql::parse(query).unwrap().body
     else {
         panic!("{query} is not one operand")
     };
@@ -134,7 +134,7 @@ fn many_terms_over_events_make_no_deep_tree() {
     let terms: Vec<String> =
         (0..1000).map(|number| format!("event.a{number} = {number}")).collect();
     let QueryBody::Search(pipeline) =
-        traceql::parse(&format!("{{ {} }}", terms.join(" && "))).unwrap().body
+        skein_traceql::parse(&format!("{{ {} }}", terms.join(" && "))).unwrap().body
     else {
         panic!("it is a search")
     };
@@ -143,7 +143,7 @@ fn many_terms_over_events_make_no_deep_tree() {
     };
     let planned = filter_terms(filter);
     assert_eq!(planned.terms.len(), 1);
-    assert!(traceql::parse(&format!("{{ {planned} }}")).is_ok());
+    assert!(skein_traceql::parse(&format!("{{ {planned} }}")).is_ok());
 }
 
 #[test]

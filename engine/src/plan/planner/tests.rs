@@ -10,23 +10,20 @@ use datafusion::{
     prelude::{DataFrame, SessionConfig, SessionContext},
 };
 use futures::TryStreamExt;
+use skein_base::{error::Result as EngineResult, tenant::TenantId};
+use skein_query::SearchRequest;
+use skein_source::{
+    MemorySource, SourceRef,
+    set::{SourceName, SourceResolver, SourceSet},
+};
+use skein_spans::{
+    BlockId,
+    builder::{SpanBuilder, SpanFields},
+};
+use skein_traceql::QueryBody;
 
 use super::*;
-use crate::{
-    error::Result as EngineResult,
-    plan::{logical, lower::logical_search, optimize},
-    query::SearchRequest,
-    source::{
-        MemorySource, SourceRef,
-        set::{SourceName, SourceResolver, SourceSet},
-    },
-    spans::{
-        BlockId,
-        builder::{SpanBuilder, SpanFields},
-    },
-    tenant::TenantId,
-    traceql::{self, QueryBody},
-};
+use crate::plan::{logical, lower::logical_search, optimize};
 
 #[derive(Debug)]
 struct Nothing;
@@ -99,7 +96,7 @@ fn session(
 
 /// Returns the plan of a search up to its newest traces, and the whole plan with details.
 fn search(query: &str, limit: usize) -> (LogicalPlan, LogicalPlan) {
-    let QueryBody::Search(pipeline) = traceql::parse(query).unwrap().body else {
+    let QueryBody::Search(pipeline) = skein_traceql::parse(query).unwrap().body else {
         panic!("{query} is no search")
     };
     let request = SearchRequest { query: query.into(), limit, spans_per_spanset: 3, window: None };
@@ -192,7 +189,8 @@ async fn a_session_without_our_rules_says_what_it_lacks() {
 
 #[test]
 fn nodes_are_equal_when_they_ask_the_same_of_the_same_sources() {
-    let QueryBody::Search(pipeline) = traceql::parse("{ .a = 1.5 } | by(.b)").unwrap().body else {
+    let QueryBody::Search(pipeline) = skein_traceql::parse("{ .a = 1.5 } | by(.b)").unwrap().body
+    else {
         panic!("it is a search")
     };
     let sources = sources();
@@ -205,7 +203,8 @@ fn nodes_are_equal_when_they_ask_the_same_of_the_same_sources() {
     assert_eq!(first, plan(10, &sources, &pipeline));
     assert_ne!(first, plan(11, &sources, &pipeline));
     assert_ne!(first, plan(10, &self::sources(), &pipeline));
-    let QueryBody::Search(other) = traceql::parse("{ .a = 1.6 } | by(.b)").unwrap().body else {
+    let QueryBody::Search(other) = skein_traceql::parse("{ .a = 1.6 } | by(.b)").unwrap().body
+    else {
         panic!("it is a search")
     };
     assert_ne!(first, plan(10, &sources, &other));

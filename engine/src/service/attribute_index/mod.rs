@@ -25,17 +25,15 @@ use std::{
 };
 
 use prost::Message;
+use skein_base::error::{Error, Result};
+use skein_catalog::meta::BlockMeta;
 use skein_proto::tempo::TagValue;
+use skein_query::TagScope;
+use skein_spans::BlockId;
+use skein_traceql::{AttributeScope, FieldRef, Intrinsic};
 
 pub(super) use self::update::{BLOCKS_MAX, Update};
 use super::tags::NamesByScope;
-use crate::{
-    catalog::meta::BlockMeta,
-    error::{Error, Result},
-    query::TagScope,
-    spans::BlockId,
-    traceql::{AttributeScope, FieldRef, Intrinsic},
-};
 
 /// An index of another version is ignored and built again. Raise this number when the values of a
 /// field are written differently, or old answers would stay in the store.

@@ -5,17 +5,17 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use skein_proto::tempo::TagValue;
-
-use super::{AttributeIndex, INTRINSICS, SCOPES, VERSION, key_of, slots};
-use crate::{
+use skein_base::{
     error::{ErrorKind, Result},
     memory::Pool,
-    service::tags::{self, FoundValues},
-    source::{SourceRef, stats::ScanMetrics},
-    spans::BlockId,
-    traceql::{AttributeScope, FieldRef},
 };
+use skein_proto::tempo::TagValue;
+use skein_source::{SourceRef, stats::ScanMetrics};
+use skein_spans::BlockId;
+use skein_traceql::{AttributeScope, FieldRef};
+
+use super::{AttributeIndex, INTRINSICS, SCOPES, VERSION, key_of, slots};
+use crate::service::{tags, tags::FoundValues};
 
 /// The most blocks in an index. Each value takes one bit per block.
 pub(in crate::service) const BLOCKS_MAX: usize = 4096;

@@ -15,23 +15,20 @@ use std::{
     sync::Arc,
 };
 
+use skein_base::{error::Result, tenant::TenantId, time::Window};
+use skein_catalog::TenantBlocks;
+use skein_source::{
+    changes::{Backlog, Marks, Portion, Seen},
+    live::{ArrivalListing, Arrivals, GenerationSize, LiveTraces, RemoteLive},
+    set::SourceName,
+};
+use skein_spans::{BlockId, TraceId};
+
 use super::{
     Engine,
     watch::{ChangedTraces, Watch, blocks_beside},
 };
-use crate::{
-    catalog::TenantBlocks,
-    error::Result,
-    source::{
-        changes::{Backlog, Marks, Portion, Seen},
-        live::{ArrivalListing, Arrivals, GenerationSize, LiveTraces, RemoteLive},
-        set::SourceName,
-    },
-    spans::{BlockId, TraceId},
-    sql::columns::{SqlColumn, attribute_columns},
-    tenant::TenantId,
-    time::Window,
-};
+use crate::sql::columns::{SqlColumn, attribute_columns};
 
 /// The live spans of other processes, as a watch follows them.
 #[derive(Debug)]

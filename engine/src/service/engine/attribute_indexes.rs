@@ -15,20 +15,20 @@ use moka::{policy::EvictionPolicy, sync::Cache};
 use object_store::ObjectStoreExt;
 use parking_lot::Mutex;
 use prometheus::{IntCounter, Registry};
+use skein_base::{
+    error::{Error, ErrorKind, Result},
+    tenant::TenantId,
+};
+use skein_blocks::open_block::OpenBlock;
+use skein_catalog::meta::{BlockMeta, attribute_index_path};
+use skein_spans::{BlockId, schema::ColumnSet};
 
 use super::{
     Engine, pause,
     sources::{Core, weight},
     turns::Turns,
 };
-use crate::{
-    block::open_block::OpenBlock,
-    catalog::meta::{BlockMeta, attribute_index_path},
-    error::{Error, ErrorKind, Result},
-    service::attribute_index::{AttributeIndex, BLOCKS_MAX, Update},
-    spans::{BlockId, schema::ColumnSet},
-    tenant::TenantId,
-};
+use crate::service::attribute_index::{AttributeIndex, BLOCKS_MAX, Update};
 
 /// Larger blocks are not indexed. Reading them whole would cost more than queries save.
 const BLOCK_BYTES_MAX: u64 = 1 << 20;

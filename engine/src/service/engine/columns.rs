@@ -4,14 +4,12 @@
 //! A wrong answer here makes a query slower, but never changes its result: a block fetches a
 //! missing column when it is read.
 
-use crate::{
-    error::Result,
-    eval::needs::{FieldLevel, level_of},
-    query::MetricsRequest,
-    series::evaluate::{distinct_operands, parse_request},
-    spans::schema::ColumnSet,
-    traceql::{AttributeScope, FieldRef, MetricsFunction, Query},
-};
+use skein_base::error::Result;
+use skein_eval::needs::{FieldLevel, level_of};
+use skein_query::MetricsRequest;
+use skein_series::evaluate::{distinct_operands, parse_request};
+use skein_spans::schema::ColumnSet;
+use skein_traceql::{AttributeScope, FieldRef, MetricsFunction, Query};
 
 /// Returns the columns that a search reads.
 pub(super) fn of_search(query: &Query) -> ColumnSet {

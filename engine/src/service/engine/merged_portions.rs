@@ -1,24 +1,20 @@
-//! Merges the [portions](crate::source::portions) of the traces that are scattered over blocks.
+//! Merges the [portions](skein_source::portions) of the traces that are scattered over blocks.
 //! Queries over different lists of blocks share the portions that they have in common.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::try_join_all;
+use skein_base::{error::Result, memory::Pool, stop::spawned};
+use skein_query::ScanStats;
+use skein_source::{
+    SourceRef,
+    merged::{MergedSource, MergedSpans, READS_AT_ONCE},
+    portions::{ScatteredTrace, TracePortion, portions_of},
+    stats::ScanMetrics,
+};
+use skein_spans::{BlockId, TraceId};
 
 use super::sources::Core;
-use crate::{
-    error::Result,
-    memory::Pool,
-    query::ScanStats,
-    source::{
-        SourceRef,
-        merged::{MergedSource, MergedSpans, READS_AT_ONCE},
-        portions::{ScatteredTrace, TracePortion, portions_of},
-        stats::ScanMetrics,
-    },
-    spans::{BlockId, TraceId},
-    stop::spawned,
-};
 
 /// The blocks and the traces from which a portion is made.
 type PortionKey = (Vec<BlockId>, Vec<u128>);

@@ -20,26 +20,26 @@ use std::{
 use futures::{StreamExt, TryStreamExt, stream};
 use hashbrown::HashMap;
 use moka::{policy::EvictionPolicy, sync::Cache};
+use skein_base::{
+    error::Result,
+    memory::{Reservation, interner::Interner},
+    stop::spawned,
+    tenant::TenantId,
+};
+use skein_blocks::{column_cache::ColumnCache, open_block::OpenBlock};
+use skein_source::{
+    MemorySource, SourceRef, SpanSource,
+    portions::ScatteredTrace,
+    scattered::{add_common, append_traces, ids_in_several, merge_traces},
+    set::SourceName,
+    stats::ScanMetrics,
+};
+use skein_spans::{BlockId, TraceId, builder::SpanBuilder};
 
 use super::{
     merged_portions::{MergedPortion, PlacedPortion},
     sources::{Core, REQUESTS_AT_ONCE, source_bytes, weight},
     turns::Turns,
-};
-use crate::{
-    block::{column_cache::ColumnCache, open_block::OpenBlock},
-    error::Result,
-    memory::{Reservation, interner::Interner},
-    source::{
-        MemorySource, SourceRef, SpanSource,
-        portions::ScatteredTrace,
-        scattered::{add_common, append_traces, ids_in_several, merge_traces},
-        set::SourceName,
-        stats::ScanMetrics,
-    },
-    spans::{BlockId, TraceId, builder::SpanBuilder},
-    stop::spawned,
-    tenant::TenantId,
 };
 
 /// The cache key of merged traces: the blocks and the live generations they come from.

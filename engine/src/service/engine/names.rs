@@ -7,20 +7,22 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::BoxFuture;
+use skein_base::{error::Result, tenant::TenantId};
+use skein_catalog::meta::BlockMeta;
+use skein_query::{
+    ScanStats, TagNames, TagNamesRequest, TagScope, TagValues, TagValuesRequest,
+    progress::{PartialAnswer, Progress, ProgressTimer},
+};
+use skein_source::{SourceRef, set::set_block_totals, stats::ScanMetrics};
+use skein_traceql::{FieldExpr, FieldRef};
 
 use super::{Engine, sources::PlainSources};
 use crate::{
-    catalog::meta::BlockMeta,
-    error::Result,
     plan::run_metrics::row_groups_of,
-    query::{
-        ScanStats, TagNames, TagNamesRequest, TagScope, TagValues, TagValuesRequest,
-        progress::{PartialAnswer, Progress, ProgressTimer},
+    service::{
+        tags,
+        tags::{FoundValues, NamesByScope},
     },
-    service::tags::{self, FoundValues, NamesByScope},
-    source::{SourceRef, set::set_block_totals, stats::ScanMetrics},
-    tenant::TenantId,
-    traceql::{self, FieldExpr, FieldRef},
 };
 
 impl Engine {
@@ -56,7 +58,7 @@ impl Engine {
         request: &TagValuesRequest,
         progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
-        let field = traceql::parse_identifier(&request.tag)?;
+        let field = skein_traceql::parse_identifier(&request.tag)?;
         let mut indexed = TagValues::default();
         if tags::has_fixed_values(&field) {
             indexed.stats = totals(&std::mem::take(&mut sources.blocks));
@@ -107,7 +109,7 @@ impl Engine {
         metrics: &ScanMetrics,
         progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
-        let field = traceql::parse_identifier(&request.tag)?;
+        let field = skein_traceql::parse_identifier(&request.tag)?;
         let filter = values_filter(request, &field);
         let mut reporter = progress.map(|progress| ValuesProgress::new(progress, sources, metrics));
         let mut report = |found: &FoundValues| reporter.as_mut()?.report(found);
@@ -120,12 +122,12 @@ impl Engine {
 
 /// Returns the filter of a request, or None if all spans count.
 fn names_filter(request: &TagNamesRequest) -> Option<FieldExpr> {
-    traceql::tag_filter(request.filter.as_deref()?).filter(|filter| !tags::is_trivial(filter))
+    skein_traceql::tag_filter(request.filter.as_deref()?).filter(|filter| !tags::is_trivial(filter))
 }
 
 /// Returns the filter of a request for the values of `field`, or None if all spans count.
 fn values_filter(request: &TagValuesRequest, field: &FieldRef) -> Option<FieldExpr> {
-    let filter = traceql::values_filter(request.filter.as_deref()?, field);
+    let filter = skein_traceql::values_filter(request.filter.as_deref()?, field);
     filter.filter(|filter| !tags::is_trivial(filter))
 }
 

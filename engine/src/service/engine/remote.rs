@@ -12,44 +12,44 @@ use std::{
 };
 
 use futures::future::{join_all, try_join_all};
+use skein_base::{
+    error::{Error, ErrorKind, Result},
+    tenant::TenantId,
+    time::Window,
+};
+use skein_blocks::{
+    native::writer::{BlockObjects, ROW_GROUP_ROWS, write_block},
+    open_block::OpenBlock,
+};
+use skein_catalog::{
+    Blocklist, Change,
+    meta::{BlockMeta, read_compacted_meta, read_meta},
+};
+use skein_query::{
+    ScanStats, TagNames, TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult,
+    progress::Progress,
+};
+use skein_source::{
+    MemorySource, SourceRef,
+    live::{ListedGeneration, LiveGeneration, LiveListing, LiveTraces, RemoteLive, outdated},
+    scattered::{append_traces, merge_traces},
+    set::SourceName,
+    stats::ScanMetrics,
+};
+use skein_spans::{
+    BlockId, TraceId,
+    builder::SpanBuilder,
+    gather::OrderedSpans,
+    schema::{ColumnPolicy, ColumnSet},
+    set::SpanSet,
+};
 
 use super::{
     Engine,
     names::{united_names, united_values},
     sources::{Core, PlainSources, REQUESTS_AT_ONCE, SPAN_BYTES, live_traces, widened},
 };
-use crate::{
-    block::{
-        native::writer::{BlockObjects, ROW_GROUP_ROWS, write_block},
-        open_block::OpenBlock,
-    },
-    catalog::{
-        Blocklist, Change,
-        meta::{BlockMeta, read_compacted_meta, read_meta},
-    },
-    error::{Error, ErrorKind, Result},
-    query::{
-        ScanStats, TagNames, TagNamesRequest, TagValues, TagValuesRequest, TraceRequest,
-        TraceResult, progress::Progress,
-    },
-    service::trace::trace_in,
-    source::{
-        MemorySource, SourceRef,
-        live::{ListedGeneration, LiveGeneration, LiveListing, LiveTraces, RemoteLive, outdated},
-        scattered::{append_traces, merge_traces},
-        set::SourceName,
-        stats::ScanMetrics,
-    },
-    spans::{
-        BlockId, TraceId,
-        builder::SpanBuilder,
-        gather::OrderedSpans,
-        schema::{ColumnPolicy, ColumnSet},
-        set::SpanSet,
-    },
-    tenant::TenantId,
-    time::Window,
-};
+use crate::service::trace::trace_in;
 
 /// How many of its newest blocks a process lists besides its live spans. This is far more than are
 /// written between two polls of a catalog.
@@ -179,7 +179,7 @@ impl Engine {
     }
 
     /// Returns the values of an attribute of the live spans of this process, and the newest blocks.
-    /// Errors: those of [`tag_values`](crate::query::QueryService).
+    /// Errors: those of [`tag_values`](skein_query::QueryService).
     pub async fn live_tag_values(
         &self,
         tenant: &TenantId,

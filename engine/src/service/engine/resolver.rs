@@ -8,19 +8,19 @@ use std::{any::Any, sync::Arc};
 use async_trait::async_trait;
 use futures::future::{try_join, try_join_all};
 use hashbrown::HashMap;
-
-use super::sources::{Core, REQUESTS_AT_ONCE, known_or_else};
-use crate::{
-    block::open_block::OpenBlock,
+use skein_base::{
     error::{Error, Result},
-    source::{
-        SourceRef,
-        live::RemoteLive,
-        set::{LiveAt, SourceName, SourceResolver, SourceSet},
-    },
-    spans::{BlockId, TraceId, schema::ColumnSet},
     tenant::TenantId,
 };
+use skein_blocks::open_block::OpenBlock;
+use skein_source::{
+    SourceRef,
+    live::RemoteLive,
+    set::{LiveAt, SourceName, SourceResolver, SourceSet},
+};
+use skein_spans::{BlockId, TraceId, schema::ColumnSet};
+
+use super::sources::{Core, REQUESTS_AT_ONCE, known_or_else};
 
 /// Opens sources with the caches of an engine.
 #[derive(Debug)]

@@ -15,32 +15,33 @@ use moka::{policy::EvictionPolicy, sync::Cache};
 use object_store::{ObjectStore, ObjectStoreExt};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
-use tokio::sync::OnceCell;
-
-use super::{EngineSettings, attribute_indexes::AttributeIndexes, merged_traces::MergedTraces};
-use crate::{
-    block::{
-        open_block::{Bloom, OpenBlock},
-        tempo::reader::TempoBlock,
-    },
-    catalog::{
-        Attempt, Catalog,
-        meta::{BlockMeta, bloom_name},
-    },
+use skein_base::{
     error::{Error, ErrorKind, Result},
-    memory::{Pool, Pools, Reservation},
-    series::cache::PartialCache,
-    source::{
-        MemorySource, SourceRef,
-        live::{LiveGeneration, LiveSpans, outdated},
-        set::SourceName,
-        stats::ScanMetrics,
-    },
-    spans::{BlockId, TraceId, schema::ColumnSet, set::SpanSet},
+    memory::{Pool, Reservation},
     stop::spawned,
     tenant::TenantId,
     time::Window,
 };
+use skein_blocks::{
+    open_block::{Bloom, OpenBlock},
+    tempo::reader::TempoBlock,
+};
+use skein_catalog::{
+    Attempt, Catalog,
+    meta::{BlockMeta, bloom_name},
+};
+use skein_series::cache::PartialCache;
+use skein_source::{
+    MemorySource, SourceRef,
+    live::{LiveGeneration, LiveSpans, outdated},
+    set::SourceName,
+    stats::ScanMetrics,
+};
+use skein_spans::{BlockId, TraceId, schema::ColumnSet, set::SpanSet};
+use tokio::sync::OnceCell;
+
+use super::{EngineSettings, attribute_indexes::AttributeIndexes, merged_traces::MergedTraces};
+use crate::memory::Pools;
 
 /// How many sources are read at the same time. Stores answer many requests as quickly as one.
 pub(super) const REQUESTS_AT_ONCE: usize = 128;

@@ -5,6 +5,7 @@
 
 mod empty_blocks;
 mod fixed_columns;
+mod series;
 mod small_blocks;
 
 use std::{
@@ -24,35 +25,31 @@ use futures::{FutureExt, future::BoxFuture};
 use object_store::{ObjectStoreExt, memory::InMemory};
 use prometheus::Registry;
 use prost::Message;
+use skein_base::{clock::Stopwatch, error::ErrorKind, time::intervals::Intervals};
+use skein_blocks::{
+    native::{put::put_block, writer::write_block},
+    open_block::OpenBlock,
+};
+use skein_catalog::{
+    CatalogMetrics,
+    meta::{DATA_NAME, INDEX_NAME, META_NAME},
+    poll::Poller,
+};
 use skein_proto::otlp::common::v1::{AnyValue, KeyValue, any_value};
+use skein_source::live::LiveGeneration;
+use skein_spans::{
+    TraceId,
+    builder::{SpanBuilder, SpanFields},
+    gather::OrderedSpans,
+    schema::ColumnPolicy,
+    set::SpanSet,
+};
+use skein_store::{
+    StorageSettings,
+    slow::{Delay, SlowStore},
+};
 
 use super::*;
-use crate::{
-    block::{
-        native::{put::put_block, writer::write_block},
-        open_block::OpenBlock,
-    },
-    catalog::{
-        CatalogMetrics,
-        meta::{DATA_NAME, INDEX_NAME, META_NAME},
-        poll::Poller,
-    },
-    clock::Stopwatch,
-    error::ErrorKind,
-    source::live::LiveGeneration,
-    spans::{
-        TraceId,
-        builder::{SpanBuilder, SpanFields},
-        gather::OrderedSpans,
-        schema::ColumnPolicy,
-        set::SpanSet,
-    },
-    store::{
-        StorageSettings,
-        slow::{Delay, SlowStore},
-    },
-    time::intervals::Intervals,
-};
 
 const SECOND: u64 = 1_000_000_000;
 const TRACES: u64 = 24;

@@ -9,25 +9,26 @@
 
 use std::{collections::HashSet, sync::Arc};
 
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+    time::Window,
+};
+use skein_blocks::{native::index::TraceIndex, open_block::OpenBlock};
+use skein_catalog::{BlockMeta, Blocklist, TenantBlocks};
+use skein_source::{
+    SourceRef,
+    changes::{Backlog, Marks, Portion, Seen, Unread},
+    scattered::{ids_in_several, merge_traces},
+    set::{SourceName, SourceSet, scan_units},
+    stats::ScanMetrics,
+};
+use skein_spans::{BlockId, TraceId, schema::ColumnSet};
+
 use super::{
     Engine,
     arrivals::Elsewhere,
     sources::{Core, SLACK_SECONDS, live_traces},
-};
-use crate::{
-    block::{native::index::TraceIndex, open_block::OpenBlock},
-    catalog::{BlockMeta, Blocklist, TenantBlocks},
-    error::{Error, Result},
-    source::{
-        SourceRef,
-        changes::{Backlog, Marks, Portion, Seen, Unread},
-        scattered::{ids_in_several, merge_traces},
-        set::{SourceName, SourceSet, scan_units},
-        stats::ScanMetrics,
-    },
-    spans::{BlockId, TraceId, schema::ColumnSet},
-    tenant::TenantId,
-    time::Window,
 };
 
 const SLACK_NANOS: u64 = SLACK_SECONDS as u64 * 1_000_000_000;

@@ -2,11 +2,10 @@
 
 use std::collections::HashSet;
 
-use crate::{
-    error::{Error, Result},
-    sql::columns::{SqlColumn, SqlType, span_columns},
-    traceql::AttributeScope,
-};
+use skein_base::error::{Error, Result};
+use skein_traceql::AttributeScope;
+
+use crate::sql::columns::{SqlColumn, SqlType, span_columns};
 
 /// The most columns of a tail.
 const COLUMNS_MAX: usize = 1_000;

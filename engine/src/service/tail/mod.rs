@@ -31,25 +31,25 @@ use arrow::{
 };
 use datafusion::execution::runtime_env::RuntimeEnv;
 use futures::TryStreamExt;
+use skein_base::{
+    error::{Error, Result},
+    memory::{Reservation, batch_bytes},
+    tenant::TenantId,
+    time::Window,
+};
+use skein_eval::needs::FieldLevel;
+use skein_query::history::{Language, QueryLog};
+use skein_source::{live::RemoteLive, set::SourceSet};
+use skein_traceql::{Pipeline, QueryBody};
 
 use self::deliveries::{Sent, SpanKey};
 use super::engine::{ChangedTraces, Engine, Watch};
-use crate::{
-    error::{Error, Result},
-    eval::needs::FieldLevel,
-    memory::{Reservation, batch_bytes},
-    query::history::{Language, QueryLog},
-    source::{live::RemoteLive, set::SourceSet},
-    sql::{
-        SqlLimits,
-        arrays::only_used,
-        columns::{SqlColumn, add_columns, span_columns},
-        session::{SessionParts, SqlStatement},
-        table::SqlTable,
-    },
-    tenant::TenantId,
-    time::Window,
-    traceql::{self, Pipeline, QueryBody},
+use crate::sql::{
+    SqlLimits,
+    arrays::only_used,
+    columns::{SqlColumn, add_columns, span_columns},
+    session::{SessionParts, SqlStatement},
+    table::SqlTable,
 };
 
 /// The parameters of a tail.
@@ -137,7 +137,7 @@ impl Tail {
     ) -> Result<Self> {
         let names_attributes = request.names_attributes();
         let TailRequest { query, columns, window } = request;
-        let QueryBody::Search(pipeline) = traceql::parse(&query)?.body else {
+        let QueryBody::Search(pipeline) = skein_traceql::parse(&query)?.body else {
             return Err(Error::invalid(
                 "a tail takes a search: ask for the values of a metrics query again and again, with traceql_metrics()",
             ));

@@ -14,35 +14,33 @@ use async_trait::async_trait;
 use object_store::{ObjectStore, memory::InMemory};
 use prometheus::Registry;
 use prost::Message;
+use skein_base::error::ErrorKind;
+use skein_blocks::{
+    native::{put::put_block, reader::BlockReader, writer::write_block},
+    open_block::OpenBlock,
+};
+use skein_catalog::{Catalog, CatalogMetrics};
+use skein_compact::{BlockMerger, Merger};
 use skein_proto::otlp::common::v1::{AnyValue, KeyValue, any_value::Value as Otlp};
+use skein_query::{TagNames, TagNamesRequest, TagValues, TagValuesRequest};
+use skein_source::{
+    SourceRef,
+    live::{
+        ArrivalListing, GenerationSize, LiveGeneration, LiveListing, LiveSpans, LiveTraces,
+        NoLiveSpans,
+    },
+    set::LiveAt,
+};
+use skein_spans::{
+    BlockId, TraceId,
+    builder::{SpanBuilder, SpanFields},
+    gather::OrderedSpans,
+    schema::ColumnPolicy,
+    set::SpanSet,
+};
 
 use super::*;
-use crate::{
-    block::{
-        native::{put::put_block, reader::BlockReader, writer::write_block},
-        open_block::OpenBlock,
-    },
-    catalog::{Catalog, CatalogMetrics},
-    compact::{BlockMerger, Merger},
-    error::ErrorKind,
-    query::{TagNames, TagNamesRequest, TagValues, TagValuesRequest},
-    service::{SqlService, engine::EngineSettings},
-    source::{
-        SourceRef,
-        live::{
-            ArrivalListing, GenerationSize, LiveGeneration, LiveListing, LiveSpans, LiveTraces,
-            NoLiveSpans,
-        },
-        set::LiveAt,
-    },
-    spans::{
-        BlockId, TraceId,
-        builder::{SpanBuilder, SpanFields},
-        gather::OrderedSpans,
-        schema::ColumnPolicy,
-        set::SpanSet,
-    },
-};
+use crate::service::{SqlService, engine::EngineSettings};
 
 const SECOND: u64 = 1_000_000_000;
 const BASE: u64 = 1_700_000_000;

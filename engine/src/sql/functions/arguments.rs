@@ -7,12 +7,11 @@ use datafusion::{
     logical_expr::{Expr, simplify::SimplifyContext},
     optimizer::simplify_expressions::ExprSimplifier,
 };
-
-use crate::{
+use skein_base::{
     clock::{nanos, parse_duration},
     time::Window,
-    traceql::{self, Pipeline, QueryBody},
 };
+use skein_traceql::{Pipeline, QueryBody};
 
 /// Returns the constants that `function` was called with. Errors: `Plan` for fewer than `least` or
 /// more than `most` arguments, or for one that is not constant.
@@ -128,9 +127,9 @@ pub(crate) fn optional_window(function: &str, times: &[ScalarValue]) -> Result<O
     }
 }
 
-/// Parses a search. Errors: `Plan` for a metrics query, and those of [`traceql::parse`].
+/// Parses a search. Errors: `Plan` for a metrics query, and those of [`skein_traceql::parse`].
 pub(crate) fn search(function: &str, query: &str) -> Result<Pipeline> {
-    match traceql::parse(query)?.body {
+    match skein_traceql::parse(query)?.body {
         QueryBody::Search(pipeline) => Ok(pipeline),
         QueryBody::Metrics(_) => {
             plan_err!("{function}() takes a search; for metrics there is traceql_metrics()")

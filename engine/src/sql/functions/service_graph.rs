@@ -11,9 +11,9 @@ use datafusion::{
     functions_aggregate::expr_fn::{count, percentile_cont, sum},
     logical_expr::{Expr, LogicalPlanBuilder, SortExpr, cast, col, lit, when},
 };
+use skein_source::set::SourceSet;
 
 use super::traces::TracesFunction;
-use crate::source::set::SourceSet;
 
 /// The columns with latency quantiles. They are exact and interpolated between neighbouring values.
 const QUANTILES: [(&str, f64); 3] = [("p50_nanos", 0.5), ("p95_nanos", 0.95), ("p99_nanos", 0.99)];

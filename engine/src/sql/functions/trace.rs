@@ -6,14 +6,12 @@ use datafusion::{
     catalog::{TableFunctionArgs, TableFunctionImpl, TableProvider},
     common::{Result, plan_err},
 };
+use skein_eval::needs::FieldLevel;
+use skein_source::set::SourceSet;
+use skein_spans::TraceId;
 
 use super::arguments;
-use crate::{
-    eval::needs::FieldLevel,
-    source::set::SourceSet,
-    spans::TraceId,
-    sql::{columns::SqlColumn, table::SqlTable},
-};
+use crate::sql::{columns::SqlColumn, table::SqlTable};
 
 const NAME: &str = "trace";
 

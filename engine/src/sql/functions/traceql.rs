@@ -7,13 +7,11 @@ use datafusion::{
     catalog::{TableFunctionArgs, TableFunctionImpl, TableProvider},
     common::Result,
 };
+use skein_eval::needs::FieldLevel;
+use skein_source::set::SourceSet;
 
 use super::arguments;
-use crate::{
-    eval::needs::FieldLevel,
-    source::set::SourceSet,
-    sql::{columns::SqlColumn, table::SqlTable},
-};
+use crate::sql::{columns::SqlColumn, table::SqlTable};
 
 const NAME: &str = "traceql";
 

@@ -7,15 +7,13 @@ use datafusion::{
     catalog::{TableFunctionArgs, TableFunctionImpl, TableProvider},
     common::{Result, ScalarValue, plan_err},
 };
+use skein_base::time::intervals::Intervals;
+use skein_query::MetricsRequest;
+use skein_series::evaluate;
+use skein_source::set::SourceSet;
 
 use super::arguments;
-use crate::{
-    query::MetricsRequest,
-    series::evaluate,
-    source::set::SourceSet,
-    sql::metrics_scan::{MetricsColumn, SqlMetrics},
-    time::intervals::Intervals,
-};
+use crate::sql::metrics_scan::{MetricsColumn, SqlMetrics};
 
 const NAME: &str = "traceql_metrics";
 

@@ -7,18 +7,12 @@ use datafusion::{
     catalog::{TableFunctionArgs, TableFunctionImpl, TableProvider},
     common::{Result, ScalarValue},
 };
+use skein_eval::needs::FieldLevel;
+use skein_source::set::SourceSet;
+use skein_spans::TraceId;
 
 use super::arguments;
-use crate::{
-    eval::needs::FieldLevel,
-    source::set::SourceSet,
-    spans::TraceId,
-    sql::{
-        columns::{self, SqlColumn},
-        scan::SpanRows,
-        table::SqlTable,
-    },
-};
+use crate::sql::{columns, columns::SqlColumn, scan::SpanRows, table::SqlTable};
 
 /// A function that returns spans of the selected traces.
 #[derive(Debug)]

@@ -4,9 +4,10 @@
 use std::cmp::Reverse;
 
 use arrow::{array::ArrayRef, datatypes::Field};
+use skein_catalog::meta::BlockMeta;
+use skein_source::SourceRef;
 
 use super::{count_field, counts, text_field, texts, time_field, times};
-use crate::{catalog::meta::BlockMeta, source::SourceRef};
 
 pub(super) fn fields() -> Vec<Field> {
     let counts = ["traces", "spans", "bytes", "row_groups", "compaction_level"]

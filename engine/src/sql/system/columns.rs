@@ -4,18 +4,16 @@
 use std::collections::{BTreeMap, HashSet};
 
 use arrow::{array::ArrayRef, datatypes::Field};
+use skein_blocks::{native::reader::ColumnSize, open_block::OpenBlock};
+use skein_source::SourceRef;
+use skein_spans::{
+    columns::AttributeType,
+    schema::{Column, EventColumn, RestScope},
+    shared::Shared,
+    value::Value,
+};
 
 use super::{count_field, counts, optional_counts, text_field, texts};
-use crate::{
-    block::{native::reader::ColumnSize, open_block::OpenBlock},
-    source::SourceRef,
-    spans::{
-        columns::AttributeType,
-        schema::{Column, EventColumn, RestScope},
-        shared::Shared,
-        value::Value,
-    },
-};
 
 /// The values that `system.columns` shows for one attribute.
 #[derive(Debug, Default)]

@@ -21,10 +21,12 @@ use datafusion::{
     logical_expr::{Expr, TableType},
     physical_plan::ExecutionPlan,
 };
+use skein_base::{error::Result, tenant::TenantId};
+use skein_query::history::QueryLog;
+use skein_source::set::SourceSet;
 
 pub(crate) use self::functions::documentation;
 use super::columns::{SqlType, UTC};
-use crate::{error::Result, query::history::QueryLog, source::set::SourceSet, tenant::TenantId};
 
 /// The name of the schema.
 pub const SCHEMA: &str = "system";

@@ -6,9 +6,9 @@ use arrow::{
     array::{ArrayRef, StringArray},
     datatypes::Field,
 };
+use skein_query::history::EndedQuery;
 
 use super::{count_field, counts, text_field, texts, time_field, times};
-use crate::query::history::EndedQuery;
 
 pub(super) fn fields() -> Vec<Field> {
     let counts = [

@@ -10,10 +10,10 @@ use datafusion_proto::{physical_plan::AsExecutionPlan, protobuf::PhysicalPlanNod
 use object_store::{ObjectStore, memory::InMemory};
 use prometheus::Registry;
 use prost::Message;
+use skein_base::{memory::Reservation, tenant::TenantId};
+use skein_blocks::native::{put::put_block, writer::write_block};
+use skein_catalog::{Catalog, CatalogMetrics};
 use skein_engine::{
-    block::native::{put::put_block, writer::write_block},
-    catalog::{Catalog, CatalogMetrics},
-    memory::Reservation,
     plan::{
         lower::{lower_metrics, lower_search},
         matches,
@@ -21,21 +21,20 @@ use skein_engine::{
         share_results::reports_of,
         trace_details::search_results,
     },
-    query::SearchRequest,
-    series::{cells::Cells, detail::Extrapolation, partial::Partial},
     service::engine::{Engine, EngineSettings},
-    source::{
-        live::{LiveGeneration, LiveSpans},
-        set::LiveAt,
-    },
-    spans::{
-        BlockId,
-        builder::{SpanBuilder, SpanFields},
-        gather::OrderedSpans,
-        schema::ColumnPolicy,
-        set::SpanSet,
-    },
-    tenant::TenantId,
+};
+use skein_query::SearchRequest;
+use skein_series::{cells::Cells, detail::Extrapolation, partial::Partial};
+use skein_source::{
+    live::{LiveGeneration, LiveSpans},
+    set::LiveAt,
+};
+use skein_spans::{
+    BlockId,
+    builder::{SpanBuilder, SpanFields},
+    gather::OrderedSpans,
+    schema::ColumnPolicy,
+    set::SpanSet,
 };
 
 use super::*;
@@ -315,7 +314,7 @@ async fn every_node_of_a_cluster_search_is_the_same_after_the_wire() {
         window: None,
     };
     let search =
-        lower_search(traceql::parse(&request.query).unwrap(), sources.clone(), &request, 3)
+        lower_search(skein_traceql::parse(&request.query).unwrap(), sources.clone(), &request, 3)
             .unwrap()
             .plan;
     let plan: Arc<dyn ExecutionPlan> =
@@ -343,7 +342,7 @@ async fn a_share_of_a_search_leaves_traces_out_and_reports_its_cost() {
     let engine = engine().await;
     let request = search_for("{ }");
     let sources = sources_without(&engine, (1..=30).chain([32, 36, 40])).await;
-    let search = lower_search(traceql::parse("{ }").unwrap(), sources, &request, 2).unwrap().plan;
+    let search = lower_search(skein_traceql::parse("{ }").unwrap(), sources, &request, 2).unwrap().plan;
     let plan: Arc<dyn ExecutionPlan> = Arc::new(NewestResultsExec::new(shared(search, "w"), 4));
     let plan = round_trip(&plan, &PlanCodec::new(engine.resolver())).1;
     assert_eq!(reports_of(&plan), [None], "nothing has run");
@@ -402,7 +401,7 @@ impl SourceResolver for Nothing {
     async fn resolve(
         &self,
         _: &SourceSet,
-    ) -> skein_engine::error::Result<Vec<skein_engine::source::SourceRef>> {
+    ) -> skein_base::error::Result<Vec<skein_source::SourceRef>> {
         Ok(Vec::new())
     }
 }

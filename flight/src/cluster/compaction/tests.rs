@@ -4,23 +4,21 @@
 
 use object_store::{ObjectStore, memory::InMemory};
 use prometheus::Registry;
-use skein_engine::{
-    block::native::{put::put_block, writer::write_block},
-    catalog::{Catalog, CatalogMetrics, meta::write_meta, poll::Poller},
-    clock::{Clock, SystemClock},
-    compact::{
-        BlockMerger, CompactionMetrics, CompactionSettings, TenantCompaction,
-        cluster::{
-            ClusterScheduler, LogsOnDisk, SchedulerMetrics, SchedulerParts, Worker, WorkerMetrics,
-        },
+use skein_base::clock::{Clock, SystemClock};
+use skein_blocks::native::{put::put_block, writer::write_block};
+use skein_catalog::{Catalog, CatalogMetrics, meta::write_meta, poll::Poller};
+use skein_compact::{
+    BlockMerger, CompactionMetrics, CompactionSettings, TenantCompaction,
+    cluster::{
+        ClusterScheduler, LogsOnDisk, SchedulerMetrics, SchedulerParts, Worker, WorkerMetrics,
     },
-    spans::{
-        builder::{SpanBuilder, SpanFields},
-        gather::OrderedSpans,
-        schema::ColumnPolicy,
-    },
-    store::StorageSettings,
 };
+use skein_spans::{
+    builder::{SpanBuilder, SpanFields},
+    gather::OrderedSpans,
+    schema::ColumnPolicy,
+};
+use skein_store::StorageSettings;
 use tokio::{net::TcpListener, sync::watch};
 use tonic::transport::{Server, server::TcpIncoming};
 

@@ -22,21 +22,18 @@ use axum::{
 use flate2::read::GzDecoder;
 use parking_lot::Mutex;
 use prost::Message;
-use skein_engine::{
+use skein_base::{
     clock::TestClock,
     error::{Error, ErrorKind, Result},
-    query::{
-        MetricsRequest, MetricsResult, QueryService, ScanStats, SearchRequest, SearchResult,
-        TagNames, TagNamesRequest, TagScope, TagValues, TagValuesRequest, TraceRequest,
-        TraceResult, progress::Progress,
-    },
+    tenant::TenantId,
+    time::Window,
+};
+use skein_engine::{
     service::{
         SqlService,
         tail::{Tail, TailPass, TailRequest},
     },
     sql::SqlStatement,
-    tenant::TenantId,
-    time::Window,
 };
 use skein_net::serve;
 use skein_proto::{
@@ -46,6 +43,11 @@ use skein_proto::{
         trace::v1::{ResourceSpans, ScopeSpans, Span, Status},
     },
     tempo,
+};
+use skein_query::{
+    MetricsRequest, MetricsResult, QueryService, ScanStats, SearchRequest, SearchResult, TagNames,
+    TagNamesRequest, TagScope, TagValues, TagValuesRequest, TraceRequest, TraceResult,
+    progress::Progress,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -276,7 +278,7 @@ impl QueryService for FakeQueries {
             )
             .await?;
         let series = tempo::TimeSeries {
-            labels: vec![skein_engine::spans::value::key_value("__name__", &"rate".into())],
+            labels: vec![skein_spans::value::key_value("__name__", &"rate".into())],
             samples: [(0.0, 0), (1.5, 1)]
                 .map(|(value, at)| tempo::Sample {
                     value,

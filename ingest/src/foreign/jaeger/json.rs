@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use serde_json::Value as Json;
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 
 use super::{Reference, Span, log, process};
 use crate::{

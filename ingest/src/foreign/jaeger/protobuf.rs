@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use skein_engine::spans::otlp::wire::WireError;
+use skein_spans::otlp::wire::WireError;
 
 use super::{Reference, Span, log, process};
 use crate::foreign::{

@@ -4,10 +4,8 @@
 //! in lowerCamelCase and snake_case, and unknown fields are skipped.
 
 use serde_json::Value as Json;
-use skein_engine::{
-    clock::parse_rfc3339,
-    spans::otlp::wire::{write_bytes_field, write_varint},
-};
+use skein_base::clock::parse_rfc3339;
+use skein_spans::otlp::wire::{write_bytes_field, write_varint};
 
 use crate::receivers::json::decode_base64;
 

@@ -12,7 +12,7 @@ use serde::{
     },
 };
 use serde_json::Value as Json;
-use skein_engine::error::{Error, Result};
+use skein_base::error::{Error, Result};
 use skein_proto::otlp::trace::v1::span::SpanKind;
 
 use super::{Annotation, BinaryAnnotation, Endpoint, Options, Span, nanos};

@@ -1,7 +1,7 @@
 //! Zipkin's protobuf, package `zipkin.proto3` (openzipkin/zipkin-api, Apache-2.0): spans of v2.
 
-use skein_engine::spans::otlp::wire::{Field, Fields, WireError};
 use skein_proto::otlp::trace::v1::span::SpanKind;
+use skein_spans::otlp::wire::{Field, Fields, WireError};
 
 use super::{Annotation, Endpoint, Options, Span, ip_text, nanos};
 use crate::foreign::{

@@ -3,7 +3,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use futures::stream;
-use skein_engine::spans::otlp::{decode::check, wire::write_bytes_field};
+use skein_spans::otlp::{decode::check, wire::write_bytes_field};
 use tokio::{net::UdpSocket, sync::oneshot, task::JoinHandle};
 use tonic::{Code, Request, Status, codegen::http::uri::PathAndQuery, metadata::MetadataValue};
 

@@ -9,7 +9,7 @@ use std::{io::ErrorKind, net::SocketAddr, sync::Arc};
 
 use axum::http::HeaderMap;
 use bytes::Bytes;
-use skein_engine::{
+use skein_base::{
     clock::{Clock, Stopwatch, SystemClock},
     error::{Error, Result},
 };

@@ -8,7 +8,7 @@ use axum::{
     http::{Method, StatusCode, header},
     response::Response,
 };
-use skein_engine::error::Result;
+use skein_base::error::Result;
 use tower_http::cors::CorsLayer;
 
 use super::{

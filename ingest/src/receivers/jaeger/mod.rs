@@ -13,8 +13,9 @@ mod sockets;
 
 use std::{net::SocketAddr, sync::Arc};
 
+use agent::{AgentSettings, AgentSockets};
 use futures::future::BoxFuture;
-use skein_engine::error::Result;
+use skein_base::error::Result;
 use skein_net::tls::TlsSettings;
 use tokio::sync::watch;
 use tower_http::cors::CorsLayer;
@@ -25,7 +26,6 @@ use super::{
     serving::{self, Port},
 };
 use crate::foreign::thrift::Protocol;
-use agent::{AgentSettings, AgentSockets};
 
 const RECEIVER: &str = "jaeger/jaeger_receiver";
 

@@ -41,7 +41,7 @@ fn value(json: JsonValue) -> Option<Value> {
 
 fn check_refused(json: JsonValue, message: &str) {
     let error = read(&of_span(json)).unwrap_err();
-    assert_eq!(error.kind(), skein_engine::error::ErrorKind::Invalid);
+    assert_eq!(error.kind(), skein_base::error::ErrorKind::Invalid);
     assert!(error.to_string().contains(message), "{error}");
 }
 

@@ -13,7 +13,7 @@ use axum::{
     response::Response,
 };
 use futures::future::BoxFuture;
-use skein_engine::{
+use skein_base::{
     clock::{Clock, SystemClock},
     error::Result,
 };

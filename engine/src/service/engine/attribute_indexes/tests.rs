@@ -6,26 +6,24 @@
 use object_store::memory::InMemory;
 use prost::Message;
 use rand::{Rng, SeedableRng, rngs::StdRng};
+use skein_base::time::Window;
+use skein_blocks::native::{put::put_block, writer::write_block};
+use skein_catalog::{Catalog, CatalogMetrics, meta::DATA_NAME};
 use skein_proto::otlp::{
     common::v1::{AnyValue, ArrayValue, InstrumentationScope, KeyValue, any_value::Value},
     resource::v1::Resource,
 };
+use skein_query::{QueryService, TagNamesRequest, TagScope, TagValuesRequest};
+use skein_source::live::NoLiveSpans;
+use skein_spans::{
+    builder::{SpanBuilder, SpanFields},
+    gather::OrderedSpans,
+    schema::ColumnPolicy,
+};
+use skein_store::slow::{Delay, Faults, SlowStore};
 
 use super::*;
-use crate::{
-    block::native::{put::put_block, writer::write_block},
-    catalog::{Catalog, CatalogMetrics, meta::DATA_NAME},
-    query::{QueryService, TagNamesRequest, TagScope, TagValuesRequest},
-    service::engine::EngineSettings,
-    source::live::NoLiveSpans,
-    spans::{
-        builder::{SpanBuilder, SpanFields},
-        gather::OrderedSpans,
-        schema::ColumnPolicy,
-    },
-    store::slow::{Delay, Faults, SlowStore},
-    time::Window,
-};
+use crate::service::engine::EngineSettings;
 
 const SECOND: u64 = 1_000_000_000;
 /// Block `n` has spans from second `n * BLOCK_SECONDS` on.

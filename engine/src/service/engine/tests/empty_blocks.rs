@@ -1,7 +1,8 @@
 //! A block without spans has no row group. It changes no answer, and can be merged like any other.
 
+use skein_compact::{BlockMerger, Merger};
+
 use super::*;
-use crate::compact::{BlockMerger, Merger};
 
 /// The values of `bytes_per_wait` for a local disk and for a bucket.
 const STORES: [usize; 2] = [0, 4 << 20];

@@ -1,8 +1,10 @@
 //! In a slow store, a query fetches only the fixed columns of small blocks if it needs no others.
 //! A first query waits for one round of requests, and has the same answer as on a local disk.
 
+use skein_catalog::meta::HeadSizes;
+use skein_source::set::SourceName;
+
 use super::*;
-use crate::{catalog::meta::HeadSizes, source::set::SourceName};
 
 const BLOCKS: usize = 6;
 
@@ -79,7 +81,8 @@ impl Bucket {
         let tenant = TenantId::single();
         let asking = async {
             let query = query.to_owned();
-            if let traceql::QueryBody::Search(_) = traceql::parse(&query).unwrap().body {
+            if let skein_traceql::QueryBody::Search(_) = skein_traceql::parse(&query).unwrap().body
+            {
                 let request =
                     SearchRequest { query, limit: 99, spans_per_spanset: 3, window: None };
                 return format!(

@@ -3,11 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use skein_query::progress::Pace;
+use skein_source::portions::{ScatteredTrace, portions_of};
+
 use super::*;
-use crate::{
-    query::progress::Pace,
-    source::portions::{ScatteredTrace, portions_of},
-};
 
 const BLOCKS: u64 = 80;
 /// The number of traces that begin in each block.

@@ -1,0 +1,245 @@
+//! `skein export`: writes all spans of a server as blocks for Grafana Tempo, also those that are
+//! only in the log of the server. The server may be running.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Component, Path, PathBuf},
+    process::ExitCode,
+    sync::Arc,
+};
+
+use clap::{Args, ValueEnum};
+use object_store::ObjectStore;
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
+use skein_catalog::{Catalog, CatalogMetrics, poll::Poller};
+use skein_compact::export::{export_block, export_spans};
+use skein_config::{
+    LogBackend, Settings,
+    cluster::Mode,
+    flags,
+    settings::{TraceStorageSection, WalSection},
+};
+use skein_ingest::log::snapshot::LogSnapshot;
+use skein_store::{Access, Backend, DurableLocal, StoreMetrics};
+
+use super::{output, table};
+
+/// Arguments of `skein export`.
+#[derive(Args)]
+#[command(after_help = "\
+The storage is named by the flags of the server, after --:
+  skein export --to /backup/blocks -- -config.file=skein.yaml
+  skein export --to /backup/blocks -- -storage.trace.local.path=/var/skein/blocks -storage.trace.wal.path=/var/skein/wal")]
+pub struct Arguments {
+    /// The format of the written blocks.
+    #[arg(long, value_enum, default_value_t = Format::Tempo)]
+    format: Format,
+    /// The folder for the blocks, a new one for each export. It becomes the local storage of a
+    /// Tempo, or is copied to its bucket.
+    #[arg(long, value_name = "FOLDER")]
+    to: PathBuf,
+    /// Only this tenant. Can be given several times.
+    #[arg(long, value_name = "TENANT")]
+    tenant: Vec<String>,
+    /// Tempo 2 searches blocks with 0 and computes metrics from blocks with 1. Tempo 3 uses both.
+    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+    replication_factor: u32,
+    /// Flags of the server that name the storage.
+    #[arg(last = true, value_name = "FLAGS")]
+    flags: Vec<String>,
+}
+
+/// The formats that can be written.
+#[derive(Clone, Copy, ValueEnum)]
+enum Format {
+    /// Blocks of Grafana Tempo, in the format vParquet4.
+    Tempo,
+}
+
+/// Writes all live blocks one after another, and the spans that are in no block yet.
+pub async fn run(arguments: Arguments) -> Result<ExitCode> {
+    let Format::Tempo = arguments.format;
+    let loaded = skein_config::load(&flags::parse(&arguments.flags).map_err(Error::invalid)?)?;
+    let trace = &loaded.settings.storage.trace;
+    // Opening a store would create its folder.
+    if trace.store.backend == Backend::Local && !Path::new(&trace.store.local.path).is_dir() {
+        return Err(Error::not_found(format!(
+            "there is no folder {}. Flags behind -- name the storage, as in -- -config.file=skein.yaml",
+            trace.store.local.path
+        )));
+    }
+    let registry = prometheus::Registry::new();
+    let store =
+        skein_store::open(&trace.store, &Access::default(), StoreMetrics::new(&registry)?).await?;
+    // Open the logs before the list of blocks is read. Otherwise spans that become a block in
+    // between would be in neither, see `LogSnapshot`.
+    let mut logs = LogSnapshot::all_in_store(&*store).await?;
+    let log_folder = log_folder(&loaded.settings)?;
+    let own_log = log_folder.map(LogSnapshot::of_folder).transpose()?.flatten();
+    let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&registry)?));
+    let polled = Poller::new(store.clone(), catalog.clone(), &trace.store).poll_once().await?;
+    if let Some(tenant) = polled.failed_tenants.first() {
+        return Err(Error::unavailable(format!("the blocks of tenant {tenant} cannot be listed")));
+    }
+    let folder = trace.wal.path.display();
+    // If the flags name only the blocks, the log in the working folder may be that of another
+    // server. So it is read only if a block here has spans of it.
+    let is_log_named =
+        trace.wal != WalSection::default() || *trace == TraceStorageSection::default();
+    match own_log {
+        Some(log) if is_log_named || log.has_blocks_in(&catalog) => logs.push(log),
+        Some(_) => eprintln!(
+            "skein: no block here came from the log in {folder}, so the spans in that log are left out. If it is the right log, name it by its whole path: -storage.trace.wal.path=/…"
+        ),
+        None if log_folder.is_some() && logs.is_empty() => eprintln!(
+            "skein: there is no log in {folder}, so spans that are in no block yet are left out. -storage.trace.wal.path=FOLDER names the log"
+        ),
+        None => {}
+    }
+    let mut unwritten = Vec::new();
+    for log in logs {
+        unwritten.extend(log.unwritten(&catalog)?);
+    }
+    let tenants: BTreeSet<TenantId> = match arguments.tenant.as_slice() {
+        [] => {
+            let of_logs = unwritten.iter().map(|generation| generation.tenant.clone());
+            catalog.tenants().into_iter().chain(of_logs).collect()
+        }
+        named => named.iter().map(|name| TenantId::parse(name)).collect::<Result<_>>()?,
+    };
+    let has_spans = |tenant: &TenantId| {
+        !catalog.snapshot(tenant).blocklist.live().is_empty()
+            || unwritten.iter().any(|generation| generation.tenant == *tenant)
+    };
+    if !tenants.iter().any(has_spans) {
+        return Err(Error::not_found(
+            "nothing was exported: this storage has no blocks, and there are no spans in its log. Flags behind -- name another one, as in \
+             -- -config.file=skein.yaml",
+        ));
+    }
+    check_target(&arguments.to, &tenants, trace)?;
+    let target: Arc<dyn ObjectStore> = Arc::new(DurableLocal::open(&arguments.to)?);
+    let replication_factor = arguments.replication_factor;
+    for tenant in &tenants {
+        let mut written = Vec::new();
+        for block in catalog.snapshot(tenant).blocklist.live() {
+            written.push(export_block(&store, block, &*target, replication_factor).await?);
+        }
+        for generation in unwritten.iter().filter(|generation| generation.tenant == *tenant) {
+            let (set, name) = (generation.set.clone(), (tenant, generation.block));
+            written.push(export_spans(set, name, &*target, replication_factor).await?);
+        }
+        output::print(&format!(
+            "{tenant}: {} blocks, {} traces, {}\n",
+            table::grouped(written.len() as u64),
+            table::grouped(written.iter().map(|block| block.total_traces).sum()),
+            table::bytes(written.iter().map(|block| block.data_bytes).sum())
+        ))?;
+    }
+    if polled.unreadable_blocks > 0 {
+        eprintln!(
+            "skein: {} could not be read and were left out; /status/unreadable_blocks of the server names them",
+            table::count(polled.unreadable_blocks as u64, "block")
+        );
+        return Ok(ExitCode::FAILURE);
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the folder in which the server has its log, or None if it keeps the log in the store.
+fn log_folder(settings: &Settings) -> Result<Option<&Path>> {
+    let is_on_disk =
+        settings.mode()? == Mode::Single && settings.ingester.log.backend == LogBackend::Disk;
+    Ok(is_on_disk.then_some(&*settings.storage.trace.wal.path))
+}
+
+/// Checks that no block of these tenants would be written into a folder that the server uses. An
+/// exported block has the id of the original and would replace it, and Tempo's format cannot hold
+/// all of its data. Errors: `Invalid`.
+fn check_target(
+    target: &Path,
+    tenants: &BTreeSet<TenantId>,
+    trace: &TraceStorageSection,
+) -> Result<()> {
+    let mut used = vec![("storage.trace.wal.path", trace.wal.path.clone())];
+    if trace.store.backend == Backend::Local {
+        used.push(("storage.trace.local.path", PathBuf::from(&trace.store.local.path)));
+    }
+    let resolved = |path: &Path| {
+        resolved(path).map_err(|e| Error::invalid(path.display().to_string()).with_source(e))
+    };
+    for (key, folder) in used {
+        let real = resolved(&folder)?;
+        for tenant in tenants {
+            let written = resolved(&target.join(tenant.as_str()))?;
+            if written.starts_with(&real) || real.starts_with(&written) {
+                return Err(Error::invalid(format!(
+                    "--to {} would write into {}, which the server uses itself ({key}): name a new folder, and make that one the storage of the Tempo",
+                    target.display(),
+                    folder.display()
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the absolute path without links and `..`. The last folders need not exist.
+fn resolved(path: &Path) -> io::Result<PathBuf> {
+    let mut resolved = PathBuf::new();
+    for step in std::path::absolute(path)?.components() {
+        if step == Component::ParentDir {
+            resolved.pop();
+            continue;
+        }
+        resolved.push(step);
+        if let Ok(real) = resolved.canonicalize() {
+            resolved = real;
+        }
+    }
+    Ok(resolved)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn folders_of_the_server_are_no_target() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        std::fs::create_dir_all(at("data/blocks")).unwrap();
+        std::fs::create_dir_all(at("blocks-tempo")).unwrap();
+        std::os::unix::fs::symlink(at("data"), at("link")).unwrap();
+        let mut trace = TraceStorageSection::default();
+        trace.store.local.path = at("data/blocks").display().to_string();
+        trace.wal.path = at("data/wal");
+        let check = |to: &str, tenant: &str| {
+            let tenants = ["shop", tenant].map(|name| TenantId::parse(name).unwrap());
+            check_target(&at(to), &BTreeSet::from(tenants), &trace)
+        };
+        for (to, tenant) in [
+            ("data/blocks", "a"),
+            ("data/blocks/", "a"),
+            ("data/blocks/new/deeper", "a"),
+            ("link/blocks", "a"),
+            ("link/blocks/new", "a"),
+            ("new/../data/blocks", "a"),
+            ("data", "blocks"),
+            ("data", "wal"),
+            ("data/wal/new", "a"),
+            (".", "data"),
+        ] {
+            let refused = check(to, tenant).unwrap_err();
+            assert!(refused.message().contains("name a new folder"), "{to}: {refused}");
+        }
+        for to in ["data", "data/blocks-tempo", "blocks-tempo", "new", "new/deeper", "link/new"] {
+            check(to, "a").unwrap();
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Files of traces in the forms in which people have them. The form is found by content, never by
+//! name.
+//!
+//! | module | reads |
+//! |---|---|
+//! | [`source`] | the bytes of a file: unpacked, in UTF-8 |
+//! | [`objects`] | JSON objects of a text |
+//! | [`messages`] | messages of a binary file |
+//! | [`part`] | objects and messages alike, with their positions in the file |
+//! | [`requests`] | OTLP requests from objects and messages, also from spans of Jaeger and Zipkin, which `skein_ingest::foreign` maps |
+//! | [`protobuf`] | messages, as far as needed to know what they are |
+//! | [`likeness`] | the first bytes or keys of a file without spans, to say what it looks like |
+//!
+//! Files are read step by step. If a file consists of lines or messages, only one of them is in
+//! memory at a time.
+
+mod likeness;
+mod messages;
+mod objects;
+mod part;
+mod protobuf;
+mod requests;
+mod source;
+
+use std::{
+    fs,
+    io::{self, BufReader, Read},
+    path::Path,
+    sync::{Arc, atomic::AtomicU64},
+};
+
+use skein_base::error::{Error, Result};
+
+use self::{
+    messages::{MESSAGE_BYTES_MAX, Messages},
+    objects::Objects,
+    part::{Mistake, Part, Position},
+    requests::{Requests, no_spans},
+    source::Source,
+};
+pub use self::{part::Place, protobuf::span_count};
+use super::otlp::Payloads;
+
+/// The number of bytes that are read from the file at a time.
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// Returns the requests of a file, or of standard input for `-`. `read` counts the bytes of the
+/// file that were read. Errors: `Invalid` if the file has no traces. The message says what the file
+/// looks like.
+pub fn read(path: &Path, read: Arc<AtomicU64>) -> Result<Payloads> {
+    let file: Arc<str> = if path == Path::new("-") {
+        "standard input".into()
+    } else {
+        path.display().to_string().into()
+    };
+    if path.is_dir() {
+        let is_block = path.join("meta.json").exists();
+        let likeness = if is_block {
+            "a Tempo block; /api/traces/ID gives its traces"
+        } else {
+            "a folder: name the files in it"
+        };
+        return Err(no_spans(&file, likeness));
+    }
+    let source = source::open(path, read).map_err(|error| error.context(&file))?;
+    requests(source, file)
+}
+
+/// Returns the requests of bytes that are in memory; `name` is for messages.
+pub fn read_bytes(bytes: &'static [u8], name: &str) -> Result<Payloads> {
+    let source =
+        source::unpack(Box::new(bytes)).map_err(|error| Error::invalid(name).with_source(error))?;
+    requests(source, name.into())
+}
+
+/// Returns true if the file can be read twice. Pipes and standard input cannot.
+pub fn is_lasting(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|meta| meta.is_file())
+}
+
+fn requests(Source { head, bytes }: Source, file: Arc<str>) -> Result<Payloads> {
+    let bytes = BufReader::with_capacity(BUFFER_BYTES, bytes);
+    if likeness::is_json(&head) {
+        return Ok(Box::new(Requests::new(Objects::new(bytes), file)));
+    }
+    // The first field of a request has the key 0x0A. As the first byte of a length it would
+    // announce a message of 160 MiB and more.
+    if head.first() == Some(&0x0A) && !likeness::is_text(&head) {
+        return Ok(Box::new(Requests::new(std::iter::once(whole(bytes)), file)));
+    }
+    if messages::begin_with_length(&head) {
+        return Ok(Box::new(Requests::new(Messages::new(bytes), file)));
+    }
+    Err(no_spans(&file, &likeness::of_bytes(&head)))
+}
+
+/// Reads a file that consists of a single message.
+fn whole(bytes: impl Read) -> Result<Part, Mistake> {
+    let position = Position::Start;
+    let mistake = |message: String| Mistake { position, message };
+    let mut message = Vec::new();
+    let read = bytes.take(MESSAGE_BYTES_MAX as u64 + 1).read_to_end(&mut message);
+    read.map_err(|error: io::Error| mistake(format!("reading on is not possible: {error}")))?;
+    if message.len() > MESSAGE_BYTES_MAX {
+        return Err(mistake(format!(
+            "a single message of more than {MESSAGE_BYTES_MAX} bytes is taken for damage"
+        )));
+    }
+    Ok(Part { bytes: message.into(), position })
+}

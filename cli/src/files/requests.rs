@@ -1,0 +1,208 @@
+//! Converts the parts of a file to OTLP requests, whatever format each part has.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use serde_json::Value;
+use skein_base::{
+    clock::{Clock, SystemClock},
+    error::{Error, Result},
+};
+use skein_ingest::{
+    foreign::{
+        jaeger, parse_json,
+        request::{MappedSpan, RequestBuilder},
+        tempo_json, zipkin,
+    },
+    receivers::json::to_protobuf,
+};
+
+use super::{
+    likeness,
+    part::{Mistake, Part, Place, Position},
+    protobuf,
+};
+use crate::otlp::Payload;
+
+/// Spans of Jaeger and Zipkin that go into one request.
+const SPANS_PER_REQUEST: usize = 1_000;
+
+/// The requests in the parts of a file. Errors: `Invalid` for each wrong part, and at the end for a
+/// file without spans; `NotFound` for parts without spans in a file that also has spans.
+pub struct Requests<P> {
+    parts: P,
+    file: Arc<str>,
+    /// The requests and errors that will be returned next.
+    ready: VecDeque<Result<Payload>>,
+    /// Spans of Jaeger and Zipkin that are collected into one request, and the place of the first
+    /// one.
+    foreign: RequestBuilder,
+    foreign_position: Position,
+    /// Parts without spans, by what they look like.
+    others: BTreeMap<String, u64>,
+    span_count: u64,
+    has_mistakes: bool,
+    is_done: bool,
+}
+
+impl<P: Iterator<Item = Result<Part, Mistake>>> Requests<P> {
+    /// Returns the requests in `parts` of `file`.
+    pub fn new(parts: P, file: Arc<str>) -> Self {
+        Self {
+            parts,
+            file,
+            ready: VecDeque::new(),
+            foreign: RequestBuilder::default(),
+            foreign_position: Position::Start,
+            others: BTreeMap::new(),
+            span_count: 0,
+            has_mistakes: false,
+            is_done: false,
+        }
+    }
+
+    fn take(&mut self, Part { bytes, position }: Part) {
+        // JSON begins with a brace. A protobuf request begins with the key of its first field.
+        if bytes.first() != Some(&b'{') {
+            return match protobuf::request(bytes) {
+                Ok(request) => self.request(request, position),
+                Err(likeness) => self.other(likeness.to_owned()),
+            };
+        }
+        if let Ok(request) = to_protobuf(&bytes)
+            && protobuf::has_whole_spans(&request)
+        {
+            return self.request(request, position);
+        }
+        match parse_json(&bytes) {
+            Ok(object) => self.object(object, position),
+            Err(error) => self.mistake(position, json_mistake(&bytes, &error, position)),
+        }
+    }
+
+    fn object(&mut self, object: Value, position: Position) {
+        if let Some(spans) = jaeger::json::spans(&object) {
+            if spans.is_empty() {
+                self.other("an answer of Jaeger without traces".to_owned());
+            }
+            spans.into_iter().for_each(|(span, process)| {
+                self.foreign(jaeger::json::map(span, process), position)
+            });
+        } else if zipkin::json::is_span(&object) {
+            self.foreign(zipkin::json::map(&object, SystemClock.now_unix_nano()), position);
+        } else {
+            let likeness = likeness::of_json(&object);
+            match tempo_json::request(object) {
+                Some(Ok(request)) if protobuf::span_count(&request) > 0 => {
+                    self.request(request, position)
+                }
+                Some(Err(error)) => self.mistake(position, error.to_string()),
+                Some(Ok(_)) | None => self.other(likeness),
+            }
+        }
+    }
+
+    fn foreign(&mut self, mapped: Result<MappedSpan>, position: Position) {
+        match mapped {
+            Ok(mapped) => {
+                if self.foreign.span_count() == 0 {
+                    self.foreign_position = position;
+                }
+                self.foreign.push(&mapped);
+                if self.foreign.span_count() == SPANS_PER_REQUEST {
+                    self.send_foreign();
+                }
+            }
+            Err(error) => self.mistake(position, error.to_string()),
+        }
+    }
+
+    fn send_foreign(&mut self) {
+        if self.foreign.span_count() > 0 {
+            let request = std::mem::take(&mut self.foreign).build().request;
+            self.request(request, self.foreign_position);
+        }
+    }
+
+    fn request(&mut self, request: Bytes, position: Position) {
+        let payload = Payload::new(request, Some(Place { file: self.file.clone(), position }));
+        self.span_count += payload.span_count();
+        self.ready.push_back(Ok(payload));
+    }
+
+    fn mistake(&mut self, position: Position, message: String) {
+        self.has_mistakes = true;
+        self.ready.push_back(Err(Error::invalid(format!("{}{position}: {message}", self.file))));
+    }
+
+    fn other(&mut self, likeness: String) {
+        *self.others.entry(likeness).or_default() += 1;
+    }
+
+    /// Reports at the end of the file what it contains besides spans.
+    fn finish(&mut self) {
+        self.send_foreign();
+        self.is_done = true;
+        let others = std::mem::take(&mut self.others);
+        if self.span_count == 0 && (!self.has_mistakes || !others.is_empty()) {
+            let likeness = others.into_keys().next().unwrap_or_else(|| "an empty list".to_owned());
+            self.ready.push_back(Err(no_spans(&self.file, &likeness)));
+            return;
+        }
+        for (likeness, count) in others {
+            let parts =
+                if count == 1 { "1 part looks".to_owned() } else { format!("{count} parts look") };
+            self.ready.push_back(Err(Error::not_found(format!(
+                "{}: left out what holds no spans: {parts} like {likeness}",
+                self.file
+            ))));
+        }
+    }
+}
+
+/// Returns the error for a file that holds no span.
+pub fn no_spans(file: &str, likeness: &str) -> Error {
+    Error::invalid(format!("{file} holds no spans: this looks like {likeness}"))
+}
+
+impl<P: Iterator<Item = Result<Part, Mistake>>> Iterator for Requests<P> {
+    type Item = Result<Payload>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            if let Some(next) = self.ready.pop_front() {
+                return Some(next);
+            }
+            if self.is_done {
+                return None;
+            }
+            match self.parts.next() {
+                Some(Ok(part)) => self.take(part),
+                Some(Err(Mistake { position, message })) => self.mistake(position, message),
+                None => self.finish(),
+            }
+        }
+    }
+}
+
+/// Returns the error for a mistake in JSON. It names the line in the file, while `error` names the
+/// line in the object.
+fn json_mistake(object: &[u8], error: &serde_json::Error, position: Position) -> String {
+    let (mut line, mut column, text) = (error.line(), error.column(), error.to_string());
+    let mut what = text.split(" at line ").next().unwrap_or(&text);
+    if let Err(error) = std::str::from_utf8(object) {
+        let before = &object[..error.valid_up_to()];
+        line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
+        column = before.iter().rev().take_while(|byte| **byte != b'\n').count() + 1;
+        what = "the text is not UTF-8: save the file as UTF-8";
+    }
+    match position {
+        Position::Line(first) if line > 1 => {
+            format!("malformed JSON at line {}, column {column}: {what}", first + line as u64 - 1)
+        }
+        _ => format!("malformed JSON at column {column}: {what}"),
+    }
+}

@@ -1,0 +1,82 @@
+//! The subcommands of the command line, one module each. Begin with [`Command`].
+//!
+//! | module | job |
+//! |---|---|
+//! | [`serve`] | the server itself, which runs if there is no subcommand |
+//! | [`http`], [`otlp`], [`access`], [`server`] | how commands reach a server |
+//! | [`files`] | reads files of traces |
+//! | [`output`], [`table`] | prints results |
+//! | [`child`] | starts servers as child processes |
+//!
+//! `skein bench` is the crate `skein-bench`. `src/commands.rs` joins both.
+
+pub mod access;
+pub mod child;
+pub mod cluster;
+pub mod demo;
+pub mod export;
+pub mod files;
+pub mod http;
+pub mod inspect;
+pub mod key;
+pub mod load;
+pub mod manual;
+pub mod otlp;
+pub mod output;
+pub mod query;
+pub mod serve;
+pub mod server;
+pub mod sql;
+pub mod table;
+pub mod trace;
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use skein_base::error::Result;
+
+/// The subcommands of this crate.
+#[derive(Subcommand)]
+pub enum Command {
+    /// Start everything on a local folder with a recorded shop, and find out what is wrong with it.
+    Demo(demo::Arguments),
+    /// Send files of traces, in nearly any format, to an OTLP endpoint.
+    Load(load::Arguments),
+    /// Ask in TraceQL: searches, metrics, comparisons.
+    Query(query::Arguments),
+    /// Run a SQL statement over spans.
+    Sql(sql::Arguments),
+    /// Show where the time of one trace went.
+    Trace(trace::Arguments),
+    /// Show the columns of a block, and what they cost.
+    Inspect(inspect::Arguments),
+    /// Write blocks that a Grafana Tempo opens.
+    Export(export::Arguments),
+    /// Start a cluster of processes on this machine, to try it out.
+    Cluster(cluster::Arguments),
+    /// Make API keys for a server that asks for them.
+    Key(key::Arguments),
+}
+
+impl Command {
+    /// Runs the command and returns the exit code of the process.
+    pub fn run(self) -> Result<ExitCode> {
+        match self {
+            Self::Demo(arguments) => demo::run(arguments),
+            Self::Load(arguments) => block_on(load::run(arguments)),
+            Self::Query(arguments) => block_on(query::run(arguments)),
+            Self::Sql(arguments) => block_on(sql::run(arguments)),
+            Self::Trace(arguments) => block_on(trace::run(arguments)),
+            Self::Inspect(arguments) => inspect::run(&arguments),
+            Self::Key(arguments) => key::run(arguments),
+            Self::Export(arguments) => block_on(export::run(arguments)),
+            Self::Cluster(arguments) => cluster::run(arguments),
+        }
+    }
+}
+
+/// Runs a client's future on a small runtime of its own.
+#[allow(clippy::disallowed_methods, reason = "the client commands have no runtime but this")]
+pub fn block_on(future: impl Future<Output = Result<ExitCode>>) -> Result<ExitCode> {
+    skein_server::runtime::client()?.block_on(future)
+}

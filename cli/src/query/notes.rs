@@ -1,0 +1,167 @@
+//! Notes on the answer of a metrics query, where its numbers may be taken for something else.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use skein_traceql::{MetricsFunction, OverTime, Query, QueryBody};
+
+use super::series::{DAY_NANOS, function_of, has_rough_quantiles, is_chosen_per_step, series_of};
+use crate::table;
+
+/// How long spans usually take to arrive. SDKs send a batch every five seconds, and a collector may
+/// add its own wait.
+const ARRIVAL_NANOS: u64 = 10_000_000_000;
+
+/// The meaning of a function's values over several intervals.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Values {
+    /// Counts and sums. Readers add them up.
+    Sums,
+    Rates,
+    /// Averages and quantiles. Their mean is not the average or quantile of all spans.
+    Averages,
+    Others,
+}
+
+impl Values {
+    fn of(query: &Query) -> Self {
+        let QueryBody::Metrics(metrics) = &query.body else { return Self::Others };
+        match function_of(metrics) {
+            Some(MetricsFunction::CountOverTime { .. }) => Self::Sums,
+            Some(MetricsFunction::Rate { .. }) => Self::Rates,
+            Some(MetricsFunction::QuantileOverTime { .. }) => Self::Averages,
+            Some(MetricsFunction::OverTime { function, .. }) => match function {
+                OverTime::Sum | OverTime::Histogram => Self::Sums,
+                OverTime::Avg => Self::Averages,
+                OverTime::Min | OverTime::Max => Self::Others,
+            },
+            _ => Self::Others,
+        }
+    }
+}
+
+/// Returns the ends of the first and the last interval with a value other than 0, or None if there
+/// is no such interval.
+fn filled_ends(answer: &Value) -> Option<(u64, u64)> {
+    let points = series_of(answer).into_iter().flat_map(|series| series.points);
+    let ends: Vec<u64> =
+        points.filter(|(_, value)| value.abs() > 0.0).map(|(end, _)| end).collect();
+    ends.iter().copied().min().zip(ends.iter().copied().max())
+}
+
+/// Returns the note on the values themselves, whether they stand in a table or in a file.
+pub fn of_values(answer: &Value, query: &Query) -> Option<String> {
+    let text = "rough quantiles: put 'with (exact=true)' behind the query for exact ones";
+    (has_rough_quantiles(query) && filled_ends(answer).is_some()).then(|| text.to_owned())
+}
+
+/// Returns the end of the last step whose spans have arrived at the time `now`, if later steps of a
+/// count or rate are still growing. Their values would look like a drop of the traffic.
+pub fn settled_end(answer: &Value, query: &Query, now_unix_nano: u64) -> Option<u64> {
+    let points = series_of(answer).into_iter().flat_map(|series| series.points);
+    let (settled, growing): (Vec<u64>, Vec<u64>) =
+        points.map(|(end, _)| end).partition(|end| end + ARRIVAL_NANOS <= now_unix_nano);
+    let can_grow = matches!(Values::of(query), Values::Sums | Values::Rates);
+    settled.into_iter().max().filter(|_| can_grow && !growing.is_empty())
+}
+
+/// Returns the notes on the mean, highest and latest value that a table shows at the time `now`.
+pub fn of_table(answer: &Value, query: &Query, now_unix_nano: u64) -> Vec<String> {
+    let has_steps = series_of(answer).iter().any(|series| series.points.len() > 1);
+    if !has_steps || filled_ends(answer).is_none() {
+        return Vec::new();
+    }
+    let whole = match Values::of(query) {
+        _ if is_chosen_per_step(query) => {
+            Some("a series counts only in steps that chose it; --instant chooses over the window")
+        }
+        Values::Sums => Some("values are per step; --instant gives the total of each series"),
+        Values::Averages => {
+            Some("mean and highest compare steps; --instant gives the value over all spans")
+        }
+        Values::Rates | Values::Others => None,
+    };
+    let latest = settled_end(answer, query, now_unix_nano).map(|end| {
+        format!("latest is the step up to {}; newer spans are still arriving", table::seconds(end))
+    });
+    whole.map(str::to_owned).into_iter().chain(latest).collect()
+}
+
+/// Returns the notes on a `step` that the user has chosen. `window` has the start and the end, if
+/// the user has named them.
+pub fn of_step(
+    answer: &Value,
+    query: &Query,
+    (start, end): (Option<u64>, Option<u64>),
+    step: Duration,
+) -> Vec<String> {
+    let Some((first, last)) = filled_ends(answer) else { return Vec::new() };
+    let step = u64::try_from(step.as_nanos()).unwrap_or(u64::MAX);
+    let mut notes = Vec::new();
+    if step >= DAY_NANOS {
+        let days = "each time is the end of its interval, so a day has the date of the next one";
+        notes.push(days.to_owned());
+    }
+    let begin = first.saturating_sub(step);
+    let outside = start.map_or(0, |start| start.saturating_sub(begin))
+        + end.map_or(0, |end| last.saturating_sub(end));
+    // A plot of many steps can bear one step more. A sum cannot.
+    let bearable = if Values::of(query) == Values::Sums { 0 } else { (last - begin) / 4 };
+    if outside > bearable {
+        notes.push(format!(
+            "steps end at multiples of their length, so the values are of {} to {}, \
+             more than was asked for; --instant keeps to the window",
+            table::seconds(begin),
+            table::seconds(last)
+        ));
+    }
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+    use skein_traceql::parse;
+
+    use super::*;
+
+    const MINUTE: u64 = 60_000_000_000;
+
+    /// Returns an answer with one series. Its first interval ends one minute after 1970 began.
+    fn answer(values: &[f64]) -> Value {
+        let sample =
+            |(value, at): (&f64, u64)| json!({ "timestampMs": at * 60_000, "value": value });
+        json!({ "series": [{ "samples": values.iter().zip(1..).map(sample).collect::<Vec<_>>() }] })
+    }
+
+    #[test]
+    fn a_table_says_what_its_mean_is_of() {
+        let notes = |function: &str, now: u64| {
+            of_table(&answer(&[1.0, 2.0]), &parse(&format!("{{ }} | {function}")).unwrap(), now)
+        };
+        let (later, meanwhile) = (3 * MINUTE, 2 * MINUTE + 1);
+        assert!(notes("count_over_time()", later)[0].starts_with("values are per step"));
+        assert!(notes("avg_over_time(duration)", later)[0].starts_with("mean and highest compare"));
+        assert!(notes("rate()", later).is_empty());
+        assert!(notes("rate()", meanwhile)[0].contains("up to 1970-01-01 00:01:00;"));
+        assert!(notes("rate() | topk(1)", later)[0].contains("only in steps that chose it"));
+        assert!(notes("max_over_time(duration)", meanwhile).is_empty());
+    }
+
+    #[test]
+    fn steps_that_reach_beyond_the_window_are_named() {
+        let is_named = |function: &str, values: &[f64], start: u64, end: Option<u64>| {
+            let query = parse(&format!("{{ }} | {function}")).unwrap();
+            let step = Duration::from_secs(60);
+            !of_step(&answer(values), &query, (Some(start), end), step).is_empty()
+        };
+        let (count, full) = ("count_over_time()", [1.0; 10]);
+        assert!(is_named(count, &full, MINUTE, None));
+        assert!(is_named(count, &full, 0, Some(10 * MINUTE - 1)));
+        assert!(!is_named(count, &full, 0, Some(10 * MINUTE)));
+        assert!(!is_named(count, &[0.0, 1.0, 0.0], MINUTE, Some(2 * MINUTE)));
+        assert!(!is_named("rate()", &full, MINUTE, None));
+        assert!(is_named("rate()", &[1.0; 3], MINUTE, Some(2 * MINUTE)));
+    }
+}

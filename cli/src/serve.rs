@@ -1,0 +1,148 @@
+//! The server: what the process is without a subcommand.
+
+use std::{process::ExitCode, time::Duration};
+
+use skein_base::error::{Error, Result};
+use skein_config::{flags, flags::Flags, walk::Warning};
+use skein_server::process;
+use tracing_subscriber::EnvFilter;
+
+use crate::{
+    access::{Access, advice, innermost},
+    http, output,
+};
+
+/// The help text above the list of all flags.
+const HELP: &str = "\
+Usage: skein [flags]      the server; without flags it keeps its data in ./skein-data
+       skein COMMAND …    a client; skein --help lists the commands
+
+  -config.file=tempo.yaml         take the settings from this file; those of Tempo are understood
+  -config.expand-env              replace ${NAME} in the file by variables of the environment
+  -config.verify                  check the settings, and do not start
+  -server.http-listen-port=3200   the port of the query API
+  -storage.trace.local.path=DIR   where blocks are kept
+  -storage.trace.wal.path=DIR     where spans are kept until they are in a block
+  -health                         ask the running server with these settings whether it is ready
+  -version                        print the version
+
+Each key of the file is also a flag. docs/configuration.md describes the keys.
+
+";
+
+/// How long the readiness page may take to answer.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Reads flags and configuration, then serves until told to stop. `command_in` finds a subcommand
+/// among arguments, for the advice about an unknown flag.
+pub fn run(args: &[String], command_in: fn(&[String]) -> Option<&str>) -> Result<ExitCode> {
+    let flags = flags::parse(args).map_err(|wrong| {
+        Error::invalid(match command_in(args) {
+            Some(command) => {
+                format!("{wrong}; options stand behind the command: skein {command} …")
+            }
+            None => wrong,
+        })
+    })?;
+    if flags.help {
+        output::print(&format!("{HELP}{}\n", flags::help()))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if flags.version {
+        output::print(&format!("skein, version {}\n", env!("CARGO_PKG_VERSION")))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if flags.health || flags.health_url.is_some() {
+        return super::block_on(check_health(&flags));
+    }
+    let loaded = skein_config::load(&flags)?;
+    if flags.verify {
+        for warning in &loaded.warnings {
+            let weight = if warning.is_harmless { "note" } else { "warning" };
+            eprintln!("{weight}: {warning}");
+        }
+        // As Tempo: doubtful settings make the check fail. Keys that Skein has no use for do not.
+        if loaded.warnings.iter().any(|warning| !warning.is_harmless) {
+            output::print("skein: the settings can be read, but the warnings need attention\n")?;
+            return Ok(ExitCode::FAILURE);
+        }
+        output::print("skein: the settings are valid\n")?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    start_logging(&loaded.settings.server.log_level);
+    loaded.warnings.iter().for_each(Warning::log);
+    let listening = |name, address| format!("skein: {name} listening on {address}\n");
+    process::run(
+        loaded,
+        |gossip| say(&listening("gossip", gossip)),
+        |addresses, _| {
+            let lines = addresses.named().map(|(name, address)| listening(name, address));
+            say(&(lines.collect::<String>() + "skein: ready\n"));
+        },
+    )?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Prints lines for the program or the person that has started this process.
+fn say(lines: &str) {
+    // Go on without an error: the server works even if nobody reads its output.
+    if let Err(error) = output::print(lines) {
+        tracing::warn!(%error, "the addresses were not printed");
+    }
+}
+
+/// Returns the readiness page of the process that `flags` start, and how to reach it. `-health.url`
+/// overrides the page. Errors: `Invalid` for wrong settings.
+fn health_page(flags: &Flags) -> Result<(String, Access)> {
+    let access = Access::of_environment()?;
+    if let Some(url) = &flags.health_url {
+        return Ok((url.clone(), access));
+    }
+    // A mistake in the limits of a tenant does not stop a running process, so it must not fail
+    // here.
+    let server = skein_config::load_without_tenants(flags)?.settings.server;
+    if server.http_listen_port == 0 {
+        return Err(Error::invalid(
+            "server.http_listen_port is 0, so the server has chosen a port: name it with -health.url=http://HOST:PORT/ready",
+        ));
+    }
+    let here = server.http_endpoint_here();
+    Ok(match server.http_tls()? {
+        Some(tls) => (format!("https://{here}/ready"), access.trusting_own(&tls.certificate)?),
+        None => (format!("http://{here}/ready"), access),
+    })
+}
+
+/// Asks a running process whether it is ready, for the health checks of containers without a shell.
+/// Errors: `Unavailable` without an answer.
+async fn check_health(flags: &Flags) -> Result<ExitCode> {
+    let (url, access) = health_page(flags)?;
+    let client = http::client(&url, &access)?;
+    let answer = client.get(&url).timeout(HEALTH_TIMEOUT).send().await.map_err(|error| {
+        let cause = innermost(&error);
+        let advice = advice(&cause).unwrap_or(
+            "-config.file=FILE asks at the port that the file names, -health.url=URL anywhere",
+        );
+        Error::unavailable(format!("no answer from {url}: {cause}; {advice}"))
+    })?;
+    let status = answer.status();
+    if status.is_success() {
+        output::print("skein is ready\n")?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    eprintln!("skein is not ready: {status}: {}", answer.text().await.unwrap_or_default().trim());
+    Ok(ExitCode::FAILURE)
+}
+
+/// Starts to log to stderr, from `level` on. The libraries below log only warnings and errors.
+pub fn start_logging(level: &str) {
+    let filter = EnvFilter::new(format!(
+        "{level},h2=warn,hyper=warn,hyper_util=warn,tower=warn,tonic=warn,reqwest=warn,datafusion=warn"
+    ));
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr)
+        .with_ansi(false)
+        .with_target(false)
+        .init();
+}

@@ -1,0 +1,147 @@
+//! Which server a command asks, and about which time. All commands that ask share these arguments.
+
+use std::env;
+
+use clap::Args;
+use skein_base::{
+    clock::{Clock, SystemClock},
+    error::{Error, Result},
+};
+
+use super::{access::AccessArguments, http::Api};
+
+const URL_DEFAULT: &str = "http://127.0.0.1:3200";
+/// Names the server if no argument does. The Python package reads the same variables.
+pub const URL_VARIABLE: &str = "SKEIN_URL";
+/// Names the tenant if no argument does.
+const TENANT_VARIABLE: &str = "SKEIN_TENANT";
+
+/// The server that is asked.
+#[derive(Args, Clone, Default)]
+pub struct ServerArguments {
+    /// The server's query API. Default: SKEIN_URL, else http://127.0.0.1:3200.
+    #[arg(long)]
+    url: Option<String>,
+    /// The tenant, sent as X-Scope-OrgID. Default: SKEIN_TENANT.
+    #[arg(long)]
+    tenant: Option<String>,
+    #[command(flatten)]
+    access: AccessArguments,
+}
+
+impl ServerArguments {
+    /// Returns the query API. Errors: `Invalid` for what is no address, and for credentials and
+    /// certificates that cannot be used.
+    pub fn api(self) -> Result<Api> {
+        let url = self.url.or_else(|| variable(URL_VARIABLE));
+        let access = self.access.access(tenant(self.tenant))?;
+        Api::new(url.as_deref().unwrap_or(URL_DEFAULT), access)
+    }
+}
+
+/// Returns the tenant of an argument, else that of the environment.
+pub fn tenant(argument: Option<String>) -> Option<String> {
+    argument.or_else(|| variable(TENANT_VARIABLE))
+}
+
+/// Returns a variable of the environment that is set and not empty.
+pub fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// The time that is asked about.
+#[derive(Args, Clone, Default)]
+pub struct WindowArguments {
+    /// Begin here: 1h (an hour ago), 16:00 or '2026-12-18 16:00' (UTC), RFC 3339, or a number of
+    /// seconds or milliseconds since 1970.
+    #[arg(long, aliases = ["since", "last", "from"], allow_hyphen_values = true)]
+    start: Option<String>,
+    /// End here, in the same forms. Default: now.
+    #[arg(long, aliases = ["until", "to"], allow_hyphen_values = true)]
+    end: Option<String>,
+}
+
+/// Times in the years 1970 to 1973, Unix nanoseconds. If somebody writes such a small number of
+/// seconds, they mean an age. 0 and 1 stand for the beginning of time.
+const LONG_AGO: std::ops::Range<u64> = 2_000_000_000..100_000_000_000_000_000;
+
+impl WindowArguments {
+    /// Both times in Unix nanoseconds, as far as they were given. Errors: `Invalid` for what is no
+    /// time, and for an end before the start.
+    pub fn times(&self) -> Result<(Option<u64>, Option<u64>)> {
+        self.times_at(SystemClock.now_unix_nano())
+    }
+
+    /// Works like [`times`](Self::times), with `now_unix_nano` as the present.
+    pub fn times_at(&self, now_unix_nano: u64) -> Result<(Option<u64>, Option<u64>)> {
+        // The server's own function, so that a time means the same here and in a request.
+        let read = |name: &str, text: &Option<String>| {
+            let Some(text) = text else { return Ok(None) };
+            let time = skein_frontend::read_time(name, text, now_unix_nano)?;
+            if LONG_AGO.contains(&time) && text.trim().parse::<f64>().is_ok() {
+                return Err(Error::invalid(format!(
+                    "invalid {name}: {text:?} is no time, but a few seconds after 1970. For an age write {text}s, {text}m or {text}h"
+                )));
+            }
+            Ok(Some(time))
+        };
+        let (start, end) = (read("--start", &self.start)?, read("--end", &self.end)?);
+        if let (Some(from), Some(to)) = (start, end.or(Some(now_unix_nano)))
+            && from >= to
+        {
+            let text = |time: &Option<String>| time.clone().unwrap_or_else(|| "now".to_owned());
+            return Err(Error::invalid(format!(
+                "--start {} is not before --end {}",
+                text(&self.start),
+                text(&self.end)
+            )));
+        }
+        Ok((start, end))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::Value;
+
+    use super::*;
+
+    /// The Python package is tested with the same file.
+    const FORMS: &str = include_str!("../../tests/golden/terminal/times.json");
+
+    fn window(start: &str, end: Option<&str>, now: u64) -> Result<(Option<u64>, Option<u64>)> {
+        let arguments =
+            WindowArguments { start: Some(start.to_owned()), end: end.map(str::to_owned) };
+        arguments.times_at(now)
+    }
+
+    #[test]
+    fn times_have_the_forms_that_python_takes() {
+        let forms: Value = serde_json::from_str(FORMS).unwrap();
+        let now = forms["now_unix_nano"].as_u64().unwrap();
+        for (text, expected) in forms["times"].as_object().unwrap() {
+            let found = window(text, Some("2100-01-01"), now)
+                .unwrap_or_else(|error| panic!("{text}: {error}"));
+            assert_eq!(found.0, expected.as_u64(), "{text}");
+        }
+        for text in forms["refused"].as_array().unwrap() {
+            let error = window(text.as_str().unwrap(), None, now).unwrap_err();
+            assert!(error.message().contains("is no time"), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_window_ends_after_it_begins() {
+        let now = 1_700_000_000_000_000_000;
+        assert_eq!(
+            window("now", None, now).unwrap_err().message(),
+            "--start now is not before --end now"
+        );
+        assert_eq!(
+            window("1h", Some("2h"), now).unwrap_err().message(),
+            "--start 1h is not before --end 2h"
+        );
+        assert!(window("2h", Some("1h"), now).is_ok());
+    }
+}

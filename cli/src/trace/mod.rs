@@ -1,0 +1,173 @@
+//! `skein trace`: where the time of one trace went.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`tree`] | the spans as a tree, with self times and the critical path |
+//! | [`lines`] | which spans share a line, and which lines are shown |
+//! | [`calls`] | the statements and URLs behind a slow operation |
+//! | [`picture`] | draws the lines |
+
+mod calls;
+mod lines;
+mod picture;
+mod tree;
+
+#[cfg(test)]
+mod tests;
+
+use std::{process::ExitCode, time::Duration};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use clap::Args;
+use prost::Message;
+use serde_json::{Value, json};
+use skein_base::{
+    clock::format_rfc3339,
+    error::{Error, ErrorKind, Result},
+};
+use skein_proto::otlp::trace::v1::TracesData;
+use skein_spans::TraceId;
+use skein_traceql::TRACE_ID_DIGITS;
+
+use self::picture::{Detail, Style};
+use super::{
+    http::Api,
+    output,
+    server::{ServerArguments, WindowArguments},
+    table::Screen,
+};
+
+/// The fewest digits of an id that can tell traces apart.
+const SHORT_ID_DIGITS_MIN: usize = 4;
+/// The longest that the search for similar ids may take.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Arguments of `skein trace`.
+#[derive(Args)]
+pub struct Arguments {
+    /// The trace id, in hexadecimal. The forms of other tools are understood too: with dashes,
+    /// after 0x, in a traceparent header, or in base64.
+    id: String,
+    #[command(flatten)]
+    server: ServerArguments,
+    #[command(flatten)]
+    window: WindowArguments,
+    /// Show attributes, events and links too, and each span on a line of its own.
+    #[arg(short, long)]
+    verbose: bool,
+    /// Show each span on a line of its own, however many there are.
+    #[arg(long)]
+    all: bool,
+    /// Print the trace as the server's JSON, which `skein load` takes.
+    #[arg(long, conflicts_with_all = ["verbose", "all"])]
+    json: bool,
+    /// How the trace is shown; json is the same as --json.
+    #[arg(long, value_parser = ["table", "json"], conflicts_with = "json")]
+    format: Option<String>,
+}
+
+/// Returns the digits of a trace id in any form in which tools show it: a UUID, `0x…`, the header
+/// `traceparent`, base64 as in OTLP's JSON. Returns any other text as it is.
+pub fn digits_of(text: &str) -> String {
+    let text = text.trim().trim_matches(['"', '\'']);
+    // Version, trace, span and flags, as in the Trace Context of the W3C.
+    let text = match text.split('-').collect::<Vec<_>>().as_slice() {
+        [version, trace, span, _] if [version.len(), trace.len(), span.len()] == [2, 32, 16] => {
+            *trace
+        }
+        _ => text,
+    };
+    let digits = text.trim_start_matches("0x").replace('-', "");
+    if !digits.is_empty() && digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return digits;
+    }
+    let bytes = BASE64_STANDARD.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
+    bytes.map_or_else(|| text.to_owned(), |bytes| TraceId(bytes).to_string())
+}
+
+/// Fetches the trace and shows it.
+pub async fn run(arguments: Arguments) -> Result<ExitCode> {
+    let arguments = Arguments { id: digits_of(&arguments.id), ..arguments };
+    let window = arguments.window.times()?;
+    let api = arguments.server.api()?;
+    if arguments.json || arguments.format.as_deref() == Some("json") {
+        let body = fetch(&api, &arguments.id, window, "application/json").await?;
+        output::print(&format!("{}\n", String::from_utf8_lossy(&body)))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let detail = match (arguments.verbose, arguments.all) {
+        (true, _) => Detail::Everything { is_bounded: !arguments.all },
+        (false, true) => Detail::EachSpan,
+        (false, false) => Detail::Summary,
+    };
+    let style = Style { screen: Screen::of_stdout(), detail };
+    output::print(&picture_of(&api, &arguments.id, window, style).await?)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns a picture of a trace with at most `lines_max` lines of spans. Failures have priority
+/// over long spans, and long spans over short ones. Errors: `NotFound`, and those of the server.
+pub async fn essence(api: &Api, id: &str, lines_max: usize, screen: Screen) -> Result<String> {
+    let style = Style { screen, detail: Detail::Essence(lines_max) };
+    picture_of(api, id, (None, None), style).await
+}
+
+async fn picture_of(
+    api: &Api,
+    id: &str,
+    window: (Option<u64>, Option<u64>),
+    style: Style,
+) -> Result<String> {
+    let body = fetch(api, id, window, "application/protobuf").await?;
+    // The trace in the answer is encoded like OTLP's `TracesData`, so that type can decode it.
+    let trace = TracesData::decode(body)
+        .map_err(|error| Error::data("reading the server's answer").with_source(error))?;
+    Ok(picture::render(&trace.resource_spans, style))
+}
+
+async fn fetch(
+    api: &Api,
+    id: &str,
+    (start, end): (Option<u64>, Option<u64>),
+    accept: &str,
+) -> Result<bytes::Bytes> {
+    let mut parameters = Vec::new();
+    parameters.extend(start.map(|start| ("start", format_rfc3339(start))));
+    parameters.extend(end.map(|end| ("end", format_rfc3339(end))));
+    let error = match api.get(&format!("/api/traces/{id}"), &parameters, accept).await {
+        Ok(body) => return Ok(body),
+        Err(error) => error,
+    };
+    // The server's answer to an id that it does not know is empty.
+    if error.kind() != ErrorKind::NotFound || !error.message().ends_with("without a word") {
+        return Err(error);
+    }
+    let time = if parameters.is_empty() { "" } else { " in this time" };
+    let missing = format!("there is no trace {id}{time}");
+    if let Some(advice) = api.advice_without_spans().await {
+        return Err(Error::not_found(format!("{missing}: {advice}")));
+    }
+    let longer = tokio::time::timeout(PATIENCE, longer_ids(api, id)).await.unwrap_or_default();
+    Err(Error::not_found(match longer.as_slice() {
+        [] => missing,
+        [only] => format!("{missing}: did you mean {only}?"),
+        several => format!("{missing}, but {} begin with it", several.join(", ")),
+    }))
+}
+
+/// Returns a few ids that begin with `id`, for those who type only the first digits.
+async fn longer_ids(api: &Api, id: &str) -> Vec<String> {
+    if id.len() < SHORT_ID_DIGITS_MIN || id.len() >= TRACE_ID_DIGITS {
+        return Vec::new();
+    }
+    let asked = json!({
+        "query": "SELECT DISTINCT trace_id FROM spans WHERE trace_id LIKE $1 LIMIT 3",
+        "parameters": [format!("{id}%")],
+    });
+    let Ok(answer) = api.post_json("/api/sql", &asked, "application/json").await else {
+        return Vec::new();
+    };
+    let rows = answer.whole().await.ok().and_then(|rows| serde_json::from_slice(&rows).ok());
+    let rows: Vec<Value> = rows.unwrap_or_default();
+    rows.iter().filter_map(|row| Some(row.get("trace_id")?.as_str()?.to_owned())).collect()
+}

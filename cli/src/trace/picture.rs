@@ -1,0 +1,459 @@
+//! Draws a trace: a line for each span with its total time, its self time, and a bar on the trace's
+//! time line.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeSet, HashMap},
+    fmt::Write,
+    time::Duration,
+};
+
+use skein_proto::otlp::{
+    common::v1::{AnyValue, KeyValue, any_value::Value},
+    trace::v1::{ResourceSpans, Span, span::SpanKind},
+};
+use unicode_width::UnicodeWidthStr;
+
+use super::{
+    calls::slowest_call,
+    lines::{self, Line},
+    tree::{self, Node},
+};
+use crate::{
+    table,
+    table::{Screen, duration, grouped, shortened},
+};
+
+/// Lines of spans that a terminal shows.
+const LINES_MAX: usize = 100;
+/// The most operations that are named as the slow ones, and the least share of the time that each
+/// must have.
+const CAUSES_MAX: usize = 3;
+const CAUSE_SHARE_MIN: f64 = 0.05;
+/// The column of the names of slow operations.
+const CAUSE_INDENT: usize = 19;
+/// Width of a column of times.
+const TIME_WIDTH: usize = 8;
+/// Width of the bars in a pipe, where no width is known.
+const BAR_WIDTH_DEFAULT: usize = 30;
+/// The widest indent. Deeper spans are not indented further.
+const INDENT_MAX: usize = 60;
+/// Below this width of the terminal a level of the tree is indented by one column instead of two.
+const WIDE_INDENT_WIDTH_MIN: usize = 100;
+/// The most lines for the reason of a failure, or for a long statement.
+const REASON_LINES_MAX: usize = 4;
+
+/// How a trace is shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Style {
+    /// The screen on which the trace is shown.
+    pub screen: Screen,
+    /// How much of the trace is shown.
+    pub detail: Detail,
+}
+
+/// How much of a trace is shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Detail {
+    /// Similar siblings on one line. A terminal shows only the failures and the longest spans, if
+    /// there are too many lines.
+    Summary,
+    /// Similar siblings on one line, and at most this many lines.
+    Essence(usize),
+    /// Each span on a line.
+    EachSpan,
+    /// Each span with its attributes, events and links. If `is_bounded` is true, a terminal shows
+    /// only as many spans as in a summary.
+    #[allow(missing_docs)]
+    Everything { is_bounded: bool },
+}
+
+/// Draws the spans as a tree, parents first, siblings by start.
+pub fn render(resource_spans: &[ResourceSpans], style: Style) -> String {
+    let nodes = tree::nodes(resource_spans);
+    let Some(first) = nodes.first() else { return "no spans\n".to_owned() };
+    let id: String = first.span.trace_id.iter().map(|byte| format!("{byte:02x}")).collect();
+    let start = nodes.iter().map(|node| node.interval().0).min().unwrap_or(0);
+    let end = nodes.iter().map(|node| node.interval().1).max().unwrap_or(start);
+    let lines = match style.detail {
+        Detail::Summary | Detail::Essence(_) => lines::folded(&nodes),
+        Detail::EachSpan | Detail::Everything { .. } => lines::single(&nodes),
+    };
+    let lines_max = match style.detail {
+        Detail::Essence(lines_max) => lines_max,
+        Detail::Summary | Detail::Everything { is_bounded: true }
+            if style.screen.width.is_some() =>
+        {
+            LINES_MAX
+        }
+        _ => lines.len(),
+    };
+    let shown = lines::weightiest(&nodes, &lines, lines_max);
+    let picture = Picture::new(&nodes, start, end, style);
+
+    let services: BTreeSet<&str> = nodes.iter().map(|node| node.service).collect();
+    let errors = nodes.iter().filter(|node| node.is_error()).count() as u64;
+    let mut out = format!(
+        "trace {id}  {} UTC\n{}: {}, {}, {}\n\n",
+        table::time(start),
+        duration(Duration::from_nanos(end - start)),
+        table::count(nodes.len() as u64, "span"),
+        table::count(services.len() as u64, "service"),
+        table::count(errors, "error"),
+    );
+    let _ = writeln!(out, "{}", style.screen.bold(&picture.heading()));
+    for at in &shown {
+        picture.line(&mut out, &lines, *at);
+    }
+    out.push_str(&causes(&nodes, style.screen));
+    let mut notes = picture.legend(&lines, &shown);
+    if shown.len() < lines.len() {
+        notes.push(left_out(&nodes, &lines, &shown));
+    }
+    if !notes.is_empty() {
+        out.push('\n');
+    }
+    for note in notes {
+        let _ = writeln!(out, "{}", style.screen.dim(&note));
+    }
+    let requests = nodes.iter().filter(|node| node.span.kind == SpanKind::Server as i32);
+    let unexplained: u64 = requests.map(|node| node.critical_nanos).sum();
+    if unexplained >= LONG_REQUEST_NANOS.max((end - start) / 3 * 2) {
+        for line in in_lines(NO_CALLS, style.screen.width) {
+            let _ = writeln!(out, "{}", style.screen.dim(&line));
+        }
+    }
+    out
+}
+
+/// A request of this length has usually called something.
+const LONG_REQUEST_NANOS: u64 = 50_000_000;
+/// The advice for a trace in which the self time of requests takes two thirds or more.
+const NO_CALLS: &str = "Most of the time is in no recorded call. Calls of databases and services that are not recorded count as the self time of their request: put a span around them.";
+
+/// Returns a text with the operations whose own time takes most of the critical path. Returns an
+/// empty text if there are none, or if the trace has only one span.
+fn causes(nodes: &[Node<'_>], screen: Screen) -> String {
+    let mut nanos: HashMap<(&str, &str), u64> = HashMap::new();
+    for node in nodes {
+        *nanos.entry((node.service, &node.span.name)).or_default() += node.critical_nanos;
+    }
+    let total = nanos.values().sum::<u64>().max(1) as f64;
+    let mut causes: Vec<_> = nanos.into_iter().collect();
+    causes.sort_by_key(|(operation, nanos)| (Reverse(*nanos), *operation));
+    causes.retain(|(_, nanos)| *nanos as f64 / total >= CAUSE_SHARE_MIN);
+    if nodes.len() == 1 || causes.is_empty() {
+        return String::new();
+    }
+    let mut out =
+        format!("\n{}\n", screen.bold("Where the time went (self time on the critical path)"));
+    for ((service, name), nanos) in causes.into_iter().take(CAUSES_MAX) {
+        let line = format!(
+            "{:>TIME_WIDTH$} {:>6.0} %  {service} · {name}",
+            duration(Duration::from_nanos(nanos)),
+            nanos as f64 / total * 100.0
+        );
+        let _ = writeln!(out, "{}", shortened(&line, screen.width.unwrap_or(usize::MAX)));
+        let call = slowest_call(nodes, service, name).unwrap_or_default();
+        for line in in_lines(&call, screen.width.map(|width| width.saturating_sub(CAUSE_INDENT))) {
+            let _ = writeln!(out, "{}{}", " ".repeat(CAUSE_INDENT), screen.dim(&line));
+        }
+    }
+    out
+}
+
+/// Returns a text that says how many spans are not shown, and how to see them.
+fn left_out(nodes: &[Node<'_>], lines: &[Line], shown: &[usize]) -> String {
+    let mut is_shown = vec![false; lines.len()];
+    shown.iter().for_each(|at| is_shown[*at] = true);
+    let hidden = || lines.iter().zip(&is_shown).filter(|(_, is_shown)| !**is_shown);
+    let spans = || hidden().flat_map(|(line, _)| &line.spans);
+    let longest = spans().map(|at| nodes[*at].length()).max().unwrap_or(0);
+    format!(
+        "{} more lines ({}), none longer than {}: --all shows them",
+        grouped(hidden().count() as u64),
+        table::count(spans().count() as u64, "span"),
+        duration(Duration::from_nanos(longest)),
+    )
+}
+
+/// The values that all lines of a picture share.
+struct Picture<'a> {
+    nodes: &'a [Node<'a>],
+    /// Whether a span or one below it is on the critical path.
+    is_critical: Vec<bool>,
+    start: u64,
+    length: u64,
+    bar_width: usize,
+    /// Room for names. None in a pipe, where nothing is cut.
+    label_width: Option<usize>,
+    style: Style,
+}
+
+impl<'a> Picture<'a> {
+    fn new(nodes: &'a [Node<'a>], start: u64, end: u64, style: Style) -> Self {
+        let mut is_critical: Vec<bool> = nodes.iter().map(|node| node.critical_nanos > 0).collect();
+        for (at, node) in nodes.iter().enumerate().rev() {
+            if let Some(parent) = node.parent {
+                is_critical[parent] |= is_critical[at];
+            }
+        }
+        // Two columns of times, and a gap of two before the bar and before the name.
+        let rest = |width: usize| width.saturating_sub(2 * (TIME_WIDTH + 1) + 4);
+        let bar_width =
+            style.screen.width.map_or(BAR_WIDTH_DEFAULT, |width| (rest(width) / 4).clamp(10, 60));
+        let label_width =
+            style.screen.width.map(|width| rest(width).saturating_sub(bar_width).max(20));
+        Self {
+            nodes,
+            is_critical,
+            start,
+            length: (end - start).max(1),
+            bar_width,
+            label_width,
+            style,
+        }
+    }
+
+    fn heading(&self) -> String {
+        let times = format!("{:>TIME_WIDTH$} {:>TIME_WIDTH$}", "total", "self");
+        let end = duration(Duration::from_nanos(self.length));
+        let line = format!("0{end:>width$}", width = self.bar_width - 1);
+        format!("{times}  {line}  service · operation")
+    }
+
+    fn legend(&self, lines: &[Line], shown: &[usize]) -> Vec<String> {
+        let shown = || shown.iter().map(|at| &lines[*at]);
+        let mut parts = Vec::new();
+        if shown().flat_map(|line| &line.spans).any(|at| !self.is_critical[*at]) {
+            parts.push("█ on the critical path   ░ beside it".to_owned());
+        }
+        if shown().any(|line| line.spans.len() > 1) {
+            parts.push("N × means N alike spans: --all shows each".to_owned());
+        }
+        let is_detailed = matches!(self.style.detail, Detail::Everything { .. });
+        let mut spans = shown().flat_map(|line| &line.spans).map(|at| &self.nodes[*at]);
+        if !is_detailed && spans.any(has_stack_trace) {
+            parts.push("-v shows the stack traces of failures".to_owned());
+        }
+        parts
+    }
+
+    fn line(&self, out: &mut String, lines: &[Line], number: usize) {
+        let line = &lines[number];
+        let Some(first) = line.spans.first().map(|at| &self.nodes[*at]) else { return };
+        let sum = |of: fn(&Node<'_>) -> u64| {
+            duration(Duration::from_nanos(line.spans.iter().map(|at| of(&self.nodes[*at])).sum()))
+        };
+        let screen = self.style.screen;
+        let is_narrow = screen.width.is_some_and(|width| width < WIDE_INDENT_WIDTH_MIN);
+        let indent = (line.depth * if is_narrow { 1 } else { 2 })
+            .min(self.label_width.map_or(INDENT_MAX, |width| width / 2))
+            .min(INDENT_MAX);
+        let count = match line.spans.len() {
+            1 => String::new(),
+            spans => format!("{} × ", grouped(spans as u64)),
+        };
+        // In a terminal, a line names its service only if the caller has another one. In a pipe,
+        // each line names it, because programs read the lines one by one.
+        let caller = line.parent.and_then(|at| lines[at].spans.first()).map(|at| &self.nodes[*at]);
+        let is_named =
+            screen.width.is_none() || caller.is_none_or(|caller| caller.service != first.service);
+        let service = if is_named { format!("{} · ", first.service) } else { String::new() };
+        let mark = if first.is_error() { "✗ " } else { "" };
+        let label = format!("{}{mark}{count}{service}{}", " ".repeat(indent), first.span.name);
+        let label =
+            self.label_width.map_or_else(|| table::clean(&label), |width| shortened(&label, width));
+        let bar = self.bar(&line.spans);
+        let (bar, label) = match first.is_error() {
+            true => (screen.red(&bar), screen.red(&label)),
+            false if line.spans.iter().any(|at| self.is_critical[*at]) => {
+                (screen.cyan(&bar), label)
+            }
+            false => (screen.dim(&bar), label),
+        };
+        let _ = writeln!(
+            out,
+            "{:>TIME_WIDTH$} {:>TIME_WIDTH$}  {bar}  {label}",
+            sum(|node| node.length()),
+            sum(|node| node.self_nanos)
+        );
+        if let Some(reason) = reason(first).filter(|_| first.is_error()) {
+            self.reason(out, indent, &reason);
+        }
+        if matches!(self.style.detail, Detail::Everything { .. }) {
+            let above = caller.map_or(&[][..], |caller| caller.resource);
+            details(out, first, above);
+        }
+    }
+
+    /// Returns the time line with a block wherever one of `spans` runs, and at least one for each.
+    fn bar(&self, spans: &[usize]) -> String {
+        let mut cells = vec![' '; self.bar_width];
+        let at = |time: u64| {
+            (u128::from(time - self.start) * self.bar_width as u128 / u128::from(self.length))
+                as usize
+        };
+        for number in spans {
+            let (start, end) = self.nodes[*number].interval();
+            let from = at(start).min(self.bar_width - 1);
+            let to = at(end).clamp(from + 1, self.bar_width);
+            for cell in &mut cells[from..to] {
+                if self.is_critical[*number] {
+                    *cell = '█';
+                } else if *cell == ' ' {
+                    *cell = '░';
+                }
+            }
+        }
+        cells.into_iter().collect()
+    }
+
+    /// Writes the reason of a failure on lines of its own, below the name of the span.
+    fn reason(&self, out: &mut String, indent: usize, reason: &str) {
+        let before = 2 * (TIME_WIDTH + 1) + 1 + self.bar_width + 2 + indent + 2;
+        let width = self.label_width.map(|width| width.saturating_sub(indent + 2));
+        for line in in_lines(reason, width) {
+            let _ = writeln!(out, "{}{}", " ".repeat(before), self.style.screen.red(&line));
+        }
+    }
+}
+
+/// Why a span failed: its status message, or else the exception that it recorded.
+fn reason(node: &Node<'_>) -> Option<String> {
+    let message = node.span.status.as_ref().map_or("", |status| status.message.trim());
+    if !message.is_empty() {
+        return Some(message.to_owned());
+    }
+    let exception = node.span.events.iter().rfind(|event| event.name == "exception")?;
+    let text = |key: &str| {
+        let found = exception.attributes.iter().find(|attribute| attribute.key == key)?;
+        Some(shown(found.value.as_ref())).filter(|text| !text.is_empty())
+    };
+    match (text("exception.type"), text("exception.message")) {
+        (Some(kind), Some(message)) => Some(format!("{kind}: {message}")),
+        (kind, message) => kind.or(message),
+    }
+}
+
+/// Returns true if a span failed and recorded where in the code.
+fn has_stack_trace(node: &Node<'_>) -> bool {
+    let mut attributes = node.span.events.iter().flat_map(|event| &event.attributes);
+    node.is_error() && attributes.any(|attribute| attribute.key == "exception.stacktrace")
+}
+
+/// Returns `text` without control characters: in a pipe as one line, in a terminal in lines of
+/// about `width` columns.
+fn in_lines(text: &str, width: Option<usize>) -> Vec<String> {
+    let text = table::clean(text);
+    match width {
+        _ if text.is_empty() => Vec::new(),
+        None => vec![text],
+        Some(width) => wrapped(&text, width.max(18)),
+    }
+}
+
+/// `text` in lines of at most `width` columns, broken between words where that is possible. The
+/// last line tells if more is left.
+fn wrapped(text: &str, width: usize) -> Vec<String> {
+    let mut lines = vec![String::new()];
+    for word in text.split_whitespace() {
+        let mut word = word;
+        loop {
+            let line = lines.last_mut().expect("there is a first line");
+            let used = line.width() + usize::from(!line.is_empty());
+            if used + word.width() <= width {
+                if !line.is_empty() {
+                    line.push(' ');
+                }
+                line.push_str(word);
+                break;
+            }
+            if !line.is_empty() {
+                lines.push(String::new());
+                continue;
+            }
+            // The word alone is longer than a line, such as a class name or a URL. So break it.
+            let mut taken = 0;
+            let end = word
+                .char_indices()
+                .find(|(_, c)| {
+                    taken += unicode_width::UnicodeWidthChar::width(*c).unwrap_or(0);
+                    taken > width
+                })
+                .map_or(word.len(), |(at, _)| at);
+            line.push_str(&word[..end]);
+            word = &word[end..];
+            lines.push(String::new());
+        }
+    }
+    lines.retain(|line| !line.is_empty());
+    if lines.len() > REASON_LINES_MAX {
+        lines.truncate(REASON_LINES_MAX);
+        if let Some(last) = lines.last_mut() {
+            *last = shortened(&format!("{last}…"), width);
+        }
+    }
+    lines
+}
+
+/// Writes the attributes, events and links of a span below its line. Leaves out the attributes of
+/// its resource if the span above has the same.
+fn details(out: &mut String, node: &Node<'_>, above: &[KeyValue]) {
+    let mut entry = |name: &str, value: &str| {
+        // A stack trace keeps its lines. Other control characters could steer the terminal.
+        let mut lines = value.lines().map(|line| table::clean(&line.replace('\t', "    ")));
+        let _ = writeln!(out, "    {name}{}", lines.next().unwrap_or_default());
+        for line in lines {
+            let _ = writeln!(out, "        {line}");
+        }
+    };
+    let span: &Span = node.span;
+    for attribute in &span.attributes {
+        entry(&format!("{} = ", table::clean(&attribute.key)), &shown(attribute.value.as_ref()));
+    }
+    if node.resource != above {
+        for attribute in node.resource {
+            let name = format!("resource.{} = ", table::clean(&attribute.key));
+            entry(&name, &shown(attribute.value.as_ref()));
+        }
+    }
+    for event in &span.events {
+        let after = event.time_unix_nano.saturating_sub(span.start_time_unix_nano);
+        entry(&format!("event +{} ", duration(Duration::from_nanos(after))), &event.name);
+        for attribute in &event.attributes {
+            let name = format!("  {} = ", table::clean(&attribute.key));
+            entry(&name, &shown(attribute.value.as_ref()));
+        }
+    }
+    for link in &span.links {
+        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        entry("link ", &format!("{} {}", hex(&link.trace_id), hex(&link.span_id)));
+    }
+}
+
+fn shown(value: Option<&AnyValue>) -> String {
+    match value.and_then(|value| value.value.as_ref()) {
+        None => "(empty)".to_owned(),
+        Some(Value::StringValue(text)) => text.clone(),
+        Some(Value::BoolValue(value)) => value.to_string(),
+        Some(Value::IntValue(value)) => value.to_string(),
+        Some(Value::DoubleValue(value)) => value.to_string(),
+        Some(Value::BytesValue(bytes)) => format!("{} bytes", bytes.len()),
+        Some(Value::ArrayValue(array)) => {
+            format!(
+                "[{}]",
+                array.values.iter().map(|value| shown(Some(value))).collect::<Vec<_>>().join(", ")
+            )
+        }
+        Some(Value::KvlistValue(list)) => {
+            let entries: Vec<String> = list
+                .values
+                .iter()
+                .map(|entry| format!("{}: {}", entry.key, shown(entry.value.as_ref())))
+                .collect();
+            format!("{{{}}}", entries.join(", "))
+        }
+        Some(_) => "(unknown)".to_owned(),
+    }
+}

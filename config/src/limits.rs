@@ -1,0 +1,237 @@
+//! `overrides`: the limits of tenants.
+
+use std::{sync::Arc, time::Duration};
+
+use serde::{Deserialize, Serialize};
+use skein_base::clock::go_duration;
+use skein_compact::TenantCompaction;
+use skein_engine::sql::SqlLimits;
+use skein_frontend::settings::QueryLimits;
+use skein_generator::settings::GeneratorOverrides;
+use skein_ingest::limits::{IngestionLimits, RATE_LIMIT_BYTES_DEFAULT};
+
+use super::user_overrides::UserOverridesSection;
+
+/// `overrides`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct OverridesSection {
+    /// `defaults`: the limits of every tenant for which the file with limits per tenant has no
+    /// entry.
+    pub defaults: LimitsSection,
+    /// The path of the file with limits per tenant. Empty means that there is none.
+    pub per_tenant_override_config: String,
+    /// How often the file is read again.
+    #[serde(with = "go_duration")]
+    pub per_tenant_override_period: Duration,
+    /// `user_configurable_overrides`: limits that tenants set themselves.
+    pub user_configurable_overrides: UserOverridesSection,
+}
+
+impl Default for OverridesSection {
+    fn default() -> Self {
+        Self {
+            defaults: LimitsSection::default(),
+            per_tenant_override_config: String::new(),
+            per_tenant_override_period: Duration::from_secs(10),
+            user_configurable_overrides: UserOverridesSection::default(),
+        }
+    }
+}
+
+/// The limits of a tenant: `overrides.defaults`, or an entry of the file with limits per tenant. An
+/// entry replaces all defaults, not only the keys that it has.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[allow(missing_docs)]
+pub struct LimitsSection {
+    pub ingestion: IngestionSection,
+    pub read: ReadSection,
+    pub global: GlobalSection,
+    pub compaction: TenantCompactionSection,
+    /// The limits of the metrics generator. They are in an `Arc`, because the limits of a tenant
+    /// are copied for each request and these are large.
+    #[serde(with = "shared")]
+    pub metrics_generator: Arc<GeneratorOverrides>,
+}
+
+impl LimitsSection {
+    /// Returns how blocks are merged and how long they are kept.
+    pub fn compaction(&self) -> TenantCompaction {
+        let TenantCompactionSection { block_retention, compaction_window, compaction_disabled } =
+            self.compaction;
+        TenantCompaction { block_retention, compaction_window, compaction_disabled }
+    }
+
+    /// Returns a warning for each processor that does not exist.
+    pub fn generator_warnings(&self) -> Vec<String> {
+        self.metrics_generator
+            .unknown_processors()
+            .map(|name| format!("metrics_generator.processors: there is no processor '{name}'"))
+            .collect()
+    }
+
+    /// Returns the limits for writing. 0 becomes unlimited.
+    pub fn ingestion_limits(&self) -> IngestionLimits {
+        let (rate, burst) = (self.ingestion.rate_limit_bytes, self.ingestion.burst_size_bytes);
+        let unlimited = |bytes| if bytes == 0 { u64::MAX } else { bytes };
+        IngestionLimits {
+            rate_limit_bytes: unlimited(rate),
+            // If only the rate is set, limit the burst too. With an unlimited burst, the rate would
+            // never limit anything.
+            burst_size_bytes: match burst {
+                0 if rate > 0 => rate.max(RATE_LIMIT_BYTES_DEFAULT),
+                burst => unlimited(burst),
+            },
+            shared_rate_bytes: 0,
+            retry_info_enabled: self.ingestion.retry_info_enabled,
+        }
+    }
+
+    /// Returns the limits for SQL statements.
+    pub fn sql_limits(&self) -> SqlLimits {
+        SqlLimits {
+            rows: self.read.max_sql_rows,
+            bytes: self.read.max_sql_bytes,
+            duration: self.read.max_sql_duration,
+            memory_bytes: self.read.max_sql_memory_bytes,
+        }
+    }
+
+    /// Returns the limits for queries.
+    pub fn query_limits(&self) -> QueryLimits {
+        QueryLimits {
+            max_bytes_per_trace: self.global.max_bytes_per_trace,
+            max_bytes_per_tag_values_query: self.read.max_bytes_per_tag_values_query,
+            max_condition_groups_per_tag_query: self.read.max_condition_groups_per_tag_query,
+            max_search_duration: self.read.max_search_duration,
+            max_metrics_duration: self.read.max_metrics_duration,
+            left_pad_trace_ids: self.read.left_pad_trace_ids,
+        }
+    }
+}
+
+/// Serialises the value in an `Arc` like a plain value.
+mod shared {
+    use std::sync::Arc;
+
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(super) fn serialize<T: Serialize, S: Serializer>(
+        value: &Arc<T>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        (**value).serialize(serializer)
+    }
+
+    pub(super) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Arc<T>, D::Error> {
+        T::deserialize(deserializer).map(Arc::new)
+    }
+}
+
+/// `overrides.defaults.ingestion`.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct IngestionSection {
+    /// Uncompressed protobuf bytes per second. 0 means no limit and is the default in Skein.
+    pub rate_limit_bytes: u64,
+    /// Bytes that may arrive at once. 0 is the default in Skein. It means no limit, or Tempo's
+    /// default if the rate is limited.
+    pub burst_size_bytes: u64,
+    /// Whether the rate is that of each distributor or of all together. As in Tempo, the value for
+    /// a single tenant has no effect.
+    pub rate_strategy: RateStrategy,
+    /// Whether a refusal says when the client should return.
+    pub retry_info_enabled: bool,
+}
+
+impl Default for IngestionSection {
+    fn default() -> Self {
+        Self {
+            rate_limit_bytes: 0,
+            burst_size_bytes: 0,
+            rate_strategy: RateStrategy::Local,
+            retry_info_enabled: true,
+        }
+    }
+}
+
+/// `overrides.defaults.ingestion.rate_strategy`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RateStrategy {
+    /// Each distributor accepts `rate_limit_bytes`.
+    Local,
+    /// All distributors together accept `rate_limit_bytes`.
+    Global,
+}
+
+/// `overrides.defaults.read`. 0 means that there is no limit for the tenant.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ReadSection {
+    /// The longest window of a search. 0 means `query_frontend.search.max_duration`.
+    #[serde(with = "go_duration")]
+    pub max_search_duration: Duration,
+    /// The longest window of a metrics query. 0 means `query_frontend.metrics.max_duration`.
+    #[serde(with = "go_duration")]
+    pub max_metrics_duration: Duration,
+    /// The most bytes of attribute names or values in an answer.
+    pub max_bytes_per_tag_values_query: usize,
+    /// The most groups of conditions, separated by `||`, in a filter for names or values.
+    pub max_condition_groups_per_tag_query: usize,
+    /// Whether trace ids in search answers always have 32 digits.
+    pub left_pad_trace_ids: bool,
+    /// The most rows in the answer to a SQL statement.
+    pub max_sql_rows: u64,
+    /// The most bytes in the values of that answer.
+    pub max_sql_bytes: u64,
+    /// The longest time of a SQL statement.
+    #[serde(with = "go_duration")]
+    pub max_sql_duration: Duration,
+    /// The most memory of one SQL statement. It also counts against
+    /// `query_frontend.max_memory_bytes`.
+    pub max_sql_memory_bytes: usize,
+}
+
+impl Default for ReadSection {
+    fn default() -> Self {
+        let limits = QueryLimits::default();
+        Self {
+            max_search_duration: limits.max_search_duration,
+            max_metrics_duration: limits.max_metrics_duration,
+            max_bytes_per_tag_values_query: limits.max_bytes_per_tag_values_query,
+            max_condition_groups_per_tag_query: limits.max_condition_groups_per_tag_query,
+            left_pad_trace_ids: limits.left_pad_trace_ids,
+            max_sql_rows: 100_000_000,
+            max_sql_bytes: 32 << 30,
+            max_sql_duration: Duration::from_secs(300),
+            max_sql_memory_bytes: 1 << 30,
+        }
+    }
+}
+
+/// `overrides.defaults.global`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct GlobalSection {
+    /// The largest trace that is returned, in protobuf bytes. 0 means no limit and is the default
+    /// in Skein. Writing is not limited by it.
+    pub max_bytes_per_trace: usize,
+}
+
+/// `overrides.defaults.compaction`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TenantCompactionSection {
+    /// How long blocks are kept. 0 means `compactor.compaction.block_retention`.
+    #[serde(with = "go_duration")]
+    pub block_retention: Duration,
+    /// The time window of merged blocks. 0 means `compactor.compaction.compaction_window`.
+    #[serde(with = "go_duration")]
+    pub compaction_window: Duration,
+    /// If true, blocks are not merged. Old ones are still deleted.
+    pub compaction_disabled: bool,
+}

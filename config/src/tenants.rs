@@ -1,0 +1,333 @@
+//! The file with limits per tenant (`overrides.per_tenant_override_config`). It is read at the
+//! start and again while the process runs.
+//!
+//! The file has the form `overrides: {<tenant>: {…}}`. Each entry has the keys of
+//! `overrides.defaults`, or those of Tempo's older flat form. An entry replaces all defaults: a
+//! key that it leaves out has the built-in value. The entry `*` is for all tenants without an
+//! entry.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use serde_yaml_ng::{Mapping, Value};
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
+
+use super::{
+    LimitsSection,
+    schema::LIMITS,
+    walk::{self, Findings, OLDER_FORM, Warning},
+    yaml,
+};
+
+/// The name of the entry for tenants without their own.
+const ANY_TENANT: &str = "*";
+
+/// The path of the file, and how to read it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TenantFile {
+    /// The path of the file.
+    pub path: PathBuf,
+    /// Whether `${…}` is replaced, as in the main file.
+    pub expand_env: bool,
+}
+
+/// The content of the file.
+#[derive(Debug, Default, PartialEq)]
+pub struct TenantOverrides {
+    /// The limits by tenant id.
+    pub limits: TenantLimits,
+    /// Warnings for the user.
+    pub warnings: Vec<Warning>,
+}
+
+/// The limits of the tenants that have an entry.
+#[derive(Debug, Default, Clone, PartialEq)]
+pub struct TenantLimits(BTreeMap<TenantId, LimitsSection>);
+
+impl TenantLimits {
+    /// Returns the entry of `tenant`, or the entry for all tenants without one.
+    pub fn of(&self, tenant: &TenantId) -> Option<&LimitsSection> {
+        self.0.get(tenant).or_else(|| {
+            self.0.iter().find(|(id, _)| id.as_str() == ANY_TENANT).map(|(_, limits)| limits)
+        })
+    }
+
+    /// Returns the entries, sorted by tenant.
+    pub fn iter(&self) -> impl Iterator<Item = (&TenantId, &LimitsSection)> {
+        self.0.iter()
+    }
+
+    /// Returns the number of entries.
+    #[expect(clippy::len_without_is_empty, reason = "the number is only logged")]
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl TenantFile {
+    /// Reads the file. This blocks. Errors: `Invalid`, with the name of the file and one line per
+    /// wrong key.
+    pub fn read(&self) -> Result<TenantOverrides> {
+        super::load::read_file(&self.path, self.expand_env)
+            .and_then(|text| parse(&text))
+            .map_err(|error| error.context(self.path.display()))
+    }
+}
+
+fn parse(text: &str) -> Result<TenantOverrides> {
+    let mut findings = Findings::default();
+    let mut tenants = BTreeMap::new();
+    let document = yaml::read(text)?;
+    findings.warnings.extend(
+        document
+            .next_at_line
+            .map(|line| format!("line {line}: another document begins; only the first is read")),
+    );
+    for (key, mut entry) in entries(document.content, &mut findings) {
+        let name = key.as_str().unwrap_or_default().to_owned();
+        let mut own = Findings::default();
+        if let Value::Mapping(section) = &mut entry {
+            let flat = walk::take_flat_limits(section);
+            for (name, place, value) in flat {
+                own.harmless(name, OLDER_FORM);
+                walk::set(&mut entry, &place, value);
+            }
+        }
+        let path = format!("overrides.{name}");
+        walk::check_below(
+            &LIMITS,
+            &mut entry,
+            &mut vec!["overrides".to_owned(), name.clone()],
+            text,
+            &mut own,
+        );
+        findings.append(without_tenant(own, &format!("{path}.")));
+        match TenantId::parse(&name) {
+            Ok(tenant) => drop(tenants.insert(tenant, entry)),
+            Err(error) => findings.errors.push(format!("{path}: {error}")),
+        }
+    }
+    if !findings.errors.is_empty() {
+        return Err(Error::invalid(findings.errors.join("\n")));
+    }
+    let limits = tenants.into_iter().map(|(tenant, entry)| {
+        Ok((
+            tenant,
+            if entry.is_null() {
+                LimitsSection::default()
+            } else {
+                serde_yaml_ng::from_value(entry)?
+            },
+        ))
+    });
+    let wrong =
+        |error: serde_yaml_ng::Error| Error::invalid("limits per tenant").with_source(error);
+    let limits = TenantLimits(limits.collect::<Result<_, _>>().map_err(wrong)?);
+    for (tenant, limits) in limits.iter() {
+        limits
+            .metrics_generator
+            .validate()
+            .map_err(|error| error.context(format!("overrides.{tenant}")))?;
+        let warnings = limits.generator_warnings();
+        warnings.into_iter().for_each(|text| findings.warn(text));
+    }
+    let warnings = findings
+        .into_warnings()
+        .into_iter()
+        .map(|warning| Warning { text: format!("limits per tenant: {}", warning.text), ..warning });
+    Ok(TenantOverrides { limits, warnings: warnings.collect() })
+}
+
+/// Removes the tenant from the keys in warnings. So the same warning is shown once and not for each
+/// of a thousand tenants.
+fn without_tenant(findings: Findings, path: &str) -> Findings {
+    let shortened = |text: &String| text.replacen(path, "", 1);
+    Findings {
+        warnings: findings.warnings.iter().map(shortened).collect(),
+        harmless: findings
+            .harmless
+            .iter()
+            .map(|(reason, keys)| (*reason, keys.iter().map(shortened).collect()))
+            .collect(),
+        ..findings
+    }
+}
+
+/// Returns the entries of the tenants.
+fn entries(file: Value, findings: &mut Findings) -> Mapping {
+    let mut sections = match file {
+        Value::Null => return Mapping::new(),
+        Value::Mapping(sections) => sections,
+        _ => {
+            findings.errors.push("expected overrides: {<tenant>: {…}}".to_owned());
+            return Mapping::new();
+        }
+    };
+    let tenants = sections.remove("overrides").unwrap_or(Value::Null);
+    findings.errors.extend(
+        sections
+            .keys()
+            .map(|key| format!("{}: unknown key, expected overrides", key.as_str().unwrap_or("?"))),
+    );
+    match tenants {
+        Value::Null => Mapping::new(),
+        Value::Mapping(tenants) => tenants,
+        _ => {
+            findings.errors.push("overrides: expected a section with tenants".to_owned());
+            Mapping::new()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::time::Duration;
+
+    use super::*;
+
+    fn of(overrides: &TenantOverrides, tenant: &str) -> Option<LimitsSection> {
+        overrides.limits.of(&TenantId::parse(tenant).unwrap()).cloned()
+    }
+
+    #[test]
+    fn entries_are_read_in_both_forms() {
+        let file = parse(
+            "
+overrides:
+  new:
+    ingestion: {rate_limit_bytes: 10, burst_size_bytes: 20}
+    read: {max_search_duration: 24h, max_condition_groups_per_tag_query: 7}
+    global: {max_bytes_per_trace: 30}
+    forwarders: [a]
+  'old':
+    ingestion_rate_limit_bytes: 10
+    max_search_duration: 24h
+    metrics_generator_processors: [service-graphs]
+    block_retention: 48h
+  other:
+    forwarders: [b]
+  7:
+",
+        )
+        .unwrap();
+        let new = of(&file, "new").unwrap();
+        assert_eq!(
+            (
+                new.ingestion.rate_limit_bytes,
+                new.ingestion.burst_size_bytes,
+                new.global.max_bytes_per_trace
+            ),
+            (10, 20, 30)
+        );
+        assert_eq!(
+            (new.read.max_search_duration, new.read.max_condition_groups_per_tag_query),
+            (Duration::from_secs(86_400), 7)
+        );
+        let old = of(&file, "old").unwrap();
+        assert_eq!(
+            (old.ingestion.rate_limit_bytes, old.read.max_search_duration),
+            (10, Duration::from_secs(86_400))
+        );
+        assert_eq!(old.compaction().block_retention, Duration::from_secs(48 * 3_600));
+        assert_eq!(of(&file, "7"), Some(LimitsSection::default()));
+        assert_eq!(of(&file, "stranger"), None);
+        let warnings: Vec<String> = file.warnings.iter().map(ToString::to_string).collect();
+        assert_eq!(warnings.len(), 2, "{warnings:?}");
+        assert_eq!(old.metrics_generator.processors, ["service-graphs"]);
+        assert!(warnings[0].starts_with("limits per tenant: forwarders: "), "{warnings:?}");
+        let flat = "limits per tenant: block_retention, ingestion_rate_limit_bytes, max_search_duration, metrics_generator_processors: ";
+        assert!(warnings[1].starts_with(flat), "{warnings:?}");
+    }
+
+    #[test]
+    fn a_tenant_is_called_as_the_file_writes_it() {
+        let file = parse("overrides: {007: {max_bytes_per_trace: 1}, 1e3: {max_bytes_per_trace: 2}, on: {max_bytes_per_trace: 3}}").unwrap();
+        assert_eq!(
+            ["007", "1e3", "on"]
+                .map(|tenant| of(&file, tenant).unwrap().global.max_bytes_per_trace),
+            [1, 2, 3]
+        );
+        assert_eq!(of(&file, "7"), None);
+    }
+
+    #[test]
+    fn the_star_is_for_all_who_have_no_entry() {
+        let file = parse("overrides: {'*': {global: {max_bytes_per_trace: 5}}, own: {read: {left_pad_trace_ids: true}}}").unwrap();
+        assert_eq!(of(&file, "anybody").unwrap().global.max_bytes_per_trace, 5);
+        let own = of(&file, "own").unwrap();
+        assert_eq!(
+            (own.global.max_bytes_per_trace, own.read.left_pad_trace_ids),
+            (0, true),
+            "entries are not laid over each other"
+        );
+    }
+
+    #[test]
+    fn an_empty_file_has_no_entries() {
+        for text in ["", "overrides:", "overrides: {}", "{}"] {
+            assert_eq!(parse(text).unwrap(), TenantOverrides::default(), "{text}");
+        }
+    }
+
+    #[test]
+    fn errors_have_line_and_key() {
+        let check = |text: &str, expected: &str| {
+            assert_eq!(parse(text).unwrap_err().message(), expected, "{text}")
+        };
+        check(
+            "overrides:\n  a:\n    read:\n      max_serch_duration: 1h\n",
+            "line 4: overrides.a.read.max_serch_duration: unknown key, did you mean max_search_duration?",
+        );
+        check(
+            "overrides:\n  a:\n    read:\n      max_search_duration: long\n",
+            "line 4: overrides.a.read.max_search_duration: expected a duration such as 30s, 5m or 1h30m, found 'long'",
+        );
+        check(
+            "overrides: {'a b': {}}",
+            "overrides.a b: tenant ID 'a b' contains unsupported character ' '",
+        );
+        check("overides: {}", "overides: unknown key, expected overrides");
+        check("overrides: [a]", "overrides: expected a section with tenants");
+        check("[a]", "expected overrides: {<tenant>: {…}}");
+        assert!(parse("overrides: {").is_err() && parse("overrides: {a: {}, a: {}}").is_err());
+    }
+
+    #[test]
+    fn a_missing_file_is_named() {
+        let file = TenantFile { path: "/nonexistent/overrides.yaml".into(), expand_env: false };
+        assert!(
+            file.read()
+                .unwrap_err()
+                .message()
+                .starts_with("/nonexistent/overrides.yaml: reading the file")
+        );
+    }
+
+    #[test]
+    fn the_encoding_of_the_file_does_not_matter() {
+        let text = "overrides:\r\n  b: {max_bytes_per_trace: 5} # grün\r\n  a: {max_bytes_per_trace: 6}\r\n";
+        let utf16: Vec<u8> = "\u{feff}"
+            .encode_utf16()
+            .chain(text.encode_utf16())
+            .flat_map(u16::to_le_bytes)
+            .collect();
+        let dir = tempfile::tempdir().unwrap();
+        for (name, bytes) in [
+            ("plain", text.as_bytes().to_vec()),
+            ("mark", [b"\xEF\xBB\xBF", text.as_bytes()].concat()),
+            ("utf16", utf16),
+        ] {
+            let path = dir.path().join(name);
+            std::fs::write(&path, bytes).unwrap();
+            let file = TenantFile { path, expand_env: false }.read().unwrap();
+            assert_eq!(
+                ["a", "b"].map(|tenant| of(&file, tenant).unwrap().global.max_bytes_per_trace),
+                [6, 5],
+                "{name}"
+            );
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Checks the settings as a whole, after each value has been read: rules between keys, and values
+//! that cannot work.
+
+use skein_store::Backend;
+
+use super::{
+    Settings,
+    cluster::{LOGS_AGE_MAX, Mode},
+    schema::ONE_PROCESS,
+    settings::IngesterSection,
+    walk::{self, Findings},
+};
+
+/// Replaces settings that are zero or empty by their defaults, and warns about them. They could not
+/// work, but Tempo starts with such values, so they are not an error.
+macro_rules! replace_zeros {
+    ($settings:ident, $findings:ident, [$($section:ident $(. $key:ident)+),+ $(,)?]) => {
+        let defaults = Settings::default();
+        $(if is_default(&$settings.$section $(. $key)+) {
+            $settings.$section $(. $key)+ = defaults.$section $(. $key)+;
+            let key = concat!(stringify!($section) $(, ".", stringify!($key))+);
+            let warning = format!("{key}: cannot be zero or empty; the default is used");
+            $findings.warnings.push(warning);
+        })+
+    };
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// Checks rules between keys, and combinations that Tempo also warns about. Replaces values that
+/// could not work.
+pub(super) fn validate(settings: &mut Settings, findings: &mut Findings) {
+    check_cluster(settings, findings);
+    join_path_prefixes(settings, findings);
+    replace_zeros!(
+        settings,
+        findings,
+        [
+            ingester.max_block_duration,
+            ingester.max_block_bytes,
+            ingester.flush_check_period,
+            storage.trace.wal.path,
+            overrides.per_tenant_override_period,
+            compactor.compaction.compaction_cycle,
+            compactor.compaction.retention_concurrency,
+            server.grpc_server_max_recv_msg_size,
+            server.grpc_server_max_send_msg_size,
+        ]
+    );
+    check_trace_periods(&settings.ingester, findings);
+    check_sections(settings, findings);
+    check_combinations(settings, findings);
+}
+
+/// Checks the settings of a cluster. Also notes settings that a single process does not need.
+fn check_cluster(settings: &Settings, findings: &mut Findings) {
+    if matches!(settings.mode(), Ok(Mode::Cluster(_)))
+        && let Err(reason) = settings.cluster_tls()
+    {
+        findings.errors.push(reason);
+    }
+    if settings.cluster.join_wait <= LOGS_AGE_MAX {
+        findings.errors.push(format!(
+            "cluster.join_wait: must be longer than {LOGS_AGE_MAX:?}, or queries could miss the first spans of a new ingester"
+        ));
+    }
+    match settings.mode() {
+        Ok(Mode::Single) if !walk::is_blank(&settings.memberlist) => {
+            findings.harmless("memberlist".to_owned(), ONE_PROCESS);
+        }
+        Ok(Mode::Cluster(_))
+            if settings.storage.trace.store.backend == Backend::Local
+                && !settings.cluster.is_on_this_machine() =>
+        {
+            findings.warnings.push("storage.trace.backend: a cluster keeps everything in the store, so a local folder works only if all processes run on this machine".to_owned());
+        }
+        Ok(_) => {}
+        Err(error) => findings.errors.push(error.message().to_owned()),
+    }
+}
+
+/// Puts `server.http_path_prefix` in front of `http_api_prefix`.
+fn join_path_prefixes(settings: &mut Settings, findings: &mut Findings) {
+    if !settings.server.http_path_prefix.is_empty() {
+        findings.warnings.push("server.http_path_prefix: only the paths of the API are below it; /ready and /metrics are not".to_owned());
+    }
+    let prefixes = [&settings.server.http_path_prefix, &settings.http_api_prefix]
+        .map(|prefix| prefix.trim_matches('/'));
+    settings.http_api_prefix = prefixes
+        .iter()
+        .filter(|prefix| !prefix.is_empty())
+        .map(|prefix| format!("/{prefix}"))
+        .collect();
+}
+
+/// Warns about the periods after which Tempo's ingester cuts a trace. Skein does not need them.
+fn check_trace_periods(ingester: &IngesterSection, findings: &mut Findings) {
+    let usual = IngesterSection::default();
+    for (key, is_usual) in [
+        ("ingester.trace_idle_period", ingester.trace_idle_period == usual.trace_idle_period),
+        ("ingester.trace_live_period", ingester.trace_live_period == usual.trace_live_period),
+        (
+            "ingester.complete_block_timeout",
+            ingester.complete_block_timeout == usual.complete_block_timeout,
+        ),
+    ] {
+        if !is_usual {
+            findings.harmless(
+                key.to_owned(),
+                "not needed, as spans are found from the moment they are acknowledged",
+            );
+        }
+    }
+}
+
+/// Checks each section on its own.
+fn check_sections(settings: &Settings, findings: &mut Findings) {
+    let parts = [
+        settings.server.http_tls().map(drop),
+        settings.server.grpc_tls().map(drop),
+        settings.access.validate(),
+        settings.storage.trace.store.validate(),
+        settings.query_frontend.validate(),
+        settings.compactor.compaction.validate(),
+        settings.metrics_generator.validate(),
+        settings.overrides.defaults.metrics_generator.validate(),
+    ];
+    findings.errors.extend(
+        parts.into_iter().filter_map(|part| part.err()).map(|error| error.message().to_owned()),
+    );
+    findings.errors.extend(settings.ui.validate().err());
+    findings.warnings.extend(settings.overrides.defaults.generator_warnings());
+}
+
+/// Warns about values that contradict each other or promise too much.
+fn check_combinations(settings: &Settings, findings: &mut Findings) {
+    let poll = settings.storage.trace.store.poll_interval();
+    let retention = settings.compactor.compaction.block_retention;
+    if !retention.is_zero() && retention < poll {
+        findings.warnings.push(
+            "compactor.compaction.block_retention: shorter than storage.trace.blocklist_poll"
+                .to_owned(),
+        );
+    }
+    if settings.auth_enabled {
+        findings.harmless("auth_enabled".to_owned(), "the older name of multitenancy_enabled");
+    }
+    if settings.query_frontend.mcp_server.enabled && !settings.access.is_on() {
+        findings.warnings.push("query_frontend.mcp_server.enabled: whoever reaches the port can have a language model read the traces".to_owned());
+    }
+    if matches!(settings.server.tls_min_version.as_str(), "VersionTLS10" | "VersionTLS11") {
+        findings.warnings.push("server.tls_min_version: clients need TLS 1.2 or 1.3".to_owned());
+    }
+    if settings.server.log_format != "logfmt" {
+        findings.warnings.push("server.log_format: only text is logged".to_owned());
+    }
+}

@@ -1,0 +1,47 @@
+//! A cache for columns that take long to read: those of merged traces, and those of Tempo's blocks.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use arrow::array::ArrayRef;
+use moka::sync::Cache;
+use skein_base::memory::array_bytes;
+use skein_spans::schema::{Column, EventColumn};
+
+/// The key of a cached column: the number of its source (an open block of Tempo, or a set of merged
+/// traces), its row group, and the column. For the events column, the last part lists the columns
+/// that it includes. For other columns it is empty.
+pub type ColumnKey = (u64, usize, Column, Vec<EventColumn>);
+
+/// A cache for decoded columns. Clones share it.
+#[derive(Debug, Clone)]
+pub struct ColumnCache(Cache<ColumnKey, ArrayRef>);
+
+impl ColumnCache {
+    /// Returns an empty cache that takes at most `bytes_max`.
+    pub fn new(bytes_max: u64) -> Self {
+        let bytes =
+            |_: &ColumnKey, array: &ArrayRef| u32::try_from(array_bytes(array)).unwrap_or(u32::MAX);
+        Self(Cache::builder().weigher(bytes).max_capacity(bytes_max).build())
+    }
+
+    /// Returns an unused number for a new source. The keys of its columns begin with this number.
+    pub fn next_number() -> u64 {
+        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        NUMBER.fetch_add(1, Relaxed)
+    }
+
+    /// Returns a column, if it is in the cache.
+    pub fn get(&self, key: &ColumnKey) -> Option<ArrayRef> {
+        self.0.get(key)
+    }
+
+    /// Returns true if a column is in the cache.
+    pub fn contains_key(&self, key: &ColumnKey) -> bool {
+        self.0.contains_key(key)
+    }
+
+    /// Keeps a column until others need the room.
+    pub fn insert(&self, key: ColumnKey, column: ArrayRef) {
+        self.0.insert(key, column);
+    }
+}

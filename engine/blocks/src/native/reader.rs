@@ -1,0 +1,475 @@
+//! Reads blocks. An open block has its footer and index in memory. Queries then fetch only the
+//! columns and row groups that they need, one ranged request per row group.
+
+use std::{
+    ops::{Range, RangeInclusive},
+    sync::Arc,
+};
+
+use arrow::{
+    array::{ArrayRef, Int64Array, StringArray},
+    datatypes::{Field, FieldRef, Schema},
+    record_batch::{RecordBatch, RecordBatchOptions},
+};
+use object_store::{ObjectStore, ObjectStoreExt};
+use parquet::{
+    basic::{Encoding, Type as PhysicalType},
+    bloom_filter::Sbbf,
+};
+use skein_base::{
+    error::{Error, Result},
+    memory::Reservation,
+};
+use skein_catalog::meta::{BlockMeta, INDEX_NAME};
+use skein_spans::schema::{Column, ColumnSet, EventColumn, SpanSchema};
+
+use super::{
+    data_file::DataFile, footer::Footer, head, index::BlockIndex, row_group::FetchedColumns,
+    writer::rows_of,
+};
+use crate::fetched::FetchedRanges;
+
+/// The length of the footer and the magic bytes, at the end of a Parquet file.
+pub(super) const TAIL_BYTES: u64 = 8;
+
+/// If the store is slow, columns up to this size are read without asking their bloom filter first.
+const SMALL_COLUMN_BYTES: u64 = 64 << 10;
+
+/// A larger dictionary is not fetched without the rest of its column, since this would save little.
+const SMALL_DICTIONARY_BYTES: u64 = 16 << 10;
+
+/// The size of a column in a block.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ColumnSize {
+    /// The compressed size.
+    pub bytes: u64,
+    /// The number of rows (or events) that have a value.
+    pub rows: u64,
+}
+
+impl ColumnSize {
+    /// Adds two sizes.
+    pub fn plus(self, other: Self) -> Self {
+        Self { bytes: self.bytes + other.bytes, rows: self.rows + other.rows }
+    }
+}
+
+/// An open block: its footer and index in memory. All queries share it through a cache.
+#[derive(Debug)]
+pub struct BlockReader {
+    meta: Arc<BlockMeta>,
+    file: DataFile,
+    footer: Footer,
+    index: BlockIndex,
+    /// The memory reserved for the objects of the block, if they are in memory for one query. In a
+    /// cluster, live spans come from ingesters as such a block. Otherwise this is an empty
+    /// reservation.
+    _memory: Reservation,
+    /// The number of bytes that the store sends in the time that a request waits for its answer. 0
+    /// for a store that answers at once, and for a block that was opened in memory.
+    bytes_per_wait: usize,
+}
+
+impl BlockReader {
+    /// Opens a block. Cost: one or two requests, and some milliseconds of parsing for a wide footer.
+    /// Errors: `Data` if the objects are damaged, otherwise those of the store.
+    pub async fn open(store: Arc<dyn ObjectStore>, meta: Arc<BlockMeta>) -> Result<Self> {
+        let file = DataFile::new(store.clone(), &meta);
+        let open = async {
+            let Some(sizes) = meta.head else {
+                return Self::new(&meta, footer_and_index(&*store, &file, &meta).await?, file);
+            };
+            Self::new(
+                &meta,
+                head::parse(&file.fetch(0..head::head_end(sizes)).await?, sizes)?,
+                file,
+            )
+        };
+        open.await.map_err(|e| e.context(opening(&meta)))
+    }
+
+    /// Opens a block with a head, and keeps `columns` in memory. If these are only the fixed ones,
+    /// the first read of another column fetches all others. Cost: one request. Errors: those of
+    /// [`open`](Self::open), and `Internal` if the block has no head.
+    pub async fn open_in_memory(
+        store: Arc<dyn ObjectStore>,
+        meta: Arc<BlockMeta>,
+        columns: ColumnSet,
+    ) -> Result<Self> {
+        let open = async {
+            let sizes = meta.head.ok_or_else(|| Error::internal("the block has no head"))?;
+            let all_end = footer_range(&meta).start;
+            let end = match columns {
+                ColumnSet::Fixed => head::fixed_end(sizes),
+                ColumnSet::All => all_end,
+            };
+            let file = DataFile::new(store, &meta);
+            let start = file.fetch(0..end.max(head::fixed_end(sizes))).await?;
+            Self::new(&meta, head::parse(&start, sizes)?, file.holding(start, all_end))
+        };
+        open.await.map_err(|e| e.context(opening(&meta)))
+    }
+
+    fn new(
+        meta: &Arc<BlockMeta>,
+        (footer, index): (Footer, BlockIndex),
+        file: DataFile,
+    ) -> Result<Self> {
+        if footer.row_groups().len() != index.row_groups.len() {
+            return Err(Error::data("footer and index name different row groups"));
+        }
+        let _memory = Reservation::default();
+        Ok(Self { meta: meta.clone(), file, footer, index, _memory, bytes_per_wait: 0 })
+    }
+
+    /// Returns true if the block has its fixed columns in memory, but not yet the others.
+    pub fn lacks_columns(&self) -> bool {
+        self.file.lacks_rest()
+    }
+
+    /// If the block [lacks columns](Self::lacks_columns), fetches them. Cost: one request. Errors:
+    /// `Data`, or those of the store.
+    pub async fn fetch_columns(&self) -> Result<()> {
+        self.file.fetch_rest().await.map_err(|e| e.context(self.reading()))
+    }
+
+    fn reading(&self) -> String {
+        format!("reading {}", self.file.path())
+    }
+
+    /// Ties `memory` to this reader. It is the reservation for the objects of a block that lies in
+    /// memory, and is released when the reader is dropped.
+    pub fn holding(self, memory: Reservation) -> Self {
+        Self { _memory: memory, ..self }
+    }
+
+    /// Sets [`bytes_per_wait`](Self::bytes_per_wait), which depends on the store of the block.
+    pub fn with_bytes_per_wait(self, bytes_per_wait: usize) -> Self {
+        Self { bytes_per_wait, ..self }
+    }
+
+    /// Returns the number of bytes that the store sends in the time that a request waits for its
+    /// answer. So it is faster to read up to this many unneeded bytes than to send another request.
+    /// 0 for a store that answers at once, and for a block that was opened in memory.
+    pub fn bytes_per_wait(&self) -> usize {
+        self.bytes_per_wait
+    }
+
+    /// Returns the meta of the block.
+    pub fn meta(&self) -> &Arc<BlockMeta> {
+        &self.meta
+    }
+
+    /// Returns the columns of the block.
+    pub fn schema(&self) -> &SpanSchema {
+        self.footer.span_schema()
+    }
+
+    /// Returns the index of the block.
+    pub fn index(&self) -> &BlockIndex {
+        &self.index
+    }
+
+    /// Estimates the memory of the footer and the index.
+    pub fn memory_bytes(&self) -> usize {
+        self.footer.memory_bytes()
+            + self.index.traces.memory_bytes()
+            + self.index.resources.memory_bytes()
+            + self.index.scopes.memory_bytes()
+    }
+
+    /// Reads `columns` of row group `group`, and returns them with the number of bytes fetched.
+    /// `events` lists the columns to include in the events column. `rows` limits the result to
+    /// ranges that ascend and do not overlap; None means all rows. Cost: one ranged request, in
+    /// which the store merges ranges that lie close together. Trace starts cost nothing, since the
+    /// index has them. Errors: `Data`, or those of the store.
+    pub async fn read(
+        &self,
+        group: usize,
+        columns: &[Column],
+        events: &[EventColumn],
+        rows: Option<&[Range<usize>]>,
+    ) -> Result<(RecordBatch, u64)> {
+        let (leaves, presences) =
+            (self.leaves_of(&self.in_file(columns), events), self.presences_of(columns));
+        let starts = self.starts_of(columns, group, rows);
+        let total = self.index.row_groups[group].rows as usize;
+        let chunks = self.footer.chunks(group);
+        let looked_at = presences
+            .iter()
+            .map(|(_, leaf)| leaf)
+            .filter(|&&leaf| chunks[leaf].known_presence(total).is_none());
+        let ranges: Vec<Range<u64>> =
+            leaves.iter().chain(looked_at).map(|&leaf| chunks[leaf].range()).collect();
+        let fetched = self.file.ranges(&ranges).await.map_err(|e| e.context(self.reading()))?;
+        let bytes = fetched.iter().map(|bytes| bytes.len() as u64).sum();
+        let input = FetchedRanges {
+            ranges: ranges.into_iter().zip(fetched).collect(),
+            length: self.meta.data_bytes,
+        };
+        let columns = self.fetched_columns(group, input);
+        let decoded = || -> Result<RecordBatch> {
+            let batch = columns.decode(&leaves, rows)?;
+            let presence = |(field, leaf): &(Field, usize)| -> Result<(FieldRef, ArrayRef)> {
+                Ok((Arc::new(field.clone()), Arc::new(columns.presence(*leaf, rows)?)))
+            };
+            with_columns(
+                batch,
+                presences.iter().map(presence).chain(starts.map(Ok)).collect::<Result<_>>()?,
+            )
+        };
+        Ok((decoded().map_err(|e| e.context(self.reading()))?, bytes))
+    }
+
+    fn fetched_columns(
+        &self,
+        group: usize,
+        input: FetchedRanges,
+    ) -> FetchedColumns<'_, FetchedRanges> {
+        let rows = self.index.row_groups[group].rows as usize;
+        let schemas = (self.footer.parquet(), self.footer.arrow_schema().as_ref());
+        FetchedColumns::new(schemas, self.footer.chunks(group), rows, input)
+    }
+
+    /// Returns those of `columns` that must be read from the file.
+    fn in_file(&self, columns: &[Column]) -> Vec<Column> {
+        let in_index =
+            |column: &Column| *column == Column::TraceStart && self.index.traces.has_starts();
+        columns.iter().copied().filter(|column| !in_index(column)).collect()
+    }
+
+    /// Returns the column of trace starts from the index, if `columns` asks for it and the index
+    /// has it.
+    fn starts_of(
+        &self,
+        columns: &[Column],
+        group: usize,
+        rows: Option<&[Range<usize>]>,
+    ) -> Option<(FieldRef, ArrayRef)> {
+        if !columns.contains(&Column::TraceStart) || !self.index.traces.has_starts() {
+            return None;
+        }
+        let all = rows_of(&self.index.row_groups[group]);
+        let whole = 0..all.len();
+        let chosen = rows.unwrap_or(std::slice::from_ref(&whole));
+        let mut starts = Vec::with_capacity(chosen.iter().map(ExactSizeIterator::len).sum());
+        chosen.iter().for_each(|rows| {
+            self.index.traces.add_starts(all.start + rows.start..all.start + rows.end, &mut starts)
+        });
+        Some((
+            Arc::new(self.schema().field(Column::TraceStart, &[])),
+            Arc::new(Int64Array::from(starts)),
+        ))
+    }
+
+    /// Returns the requested columns that only tell whether spans have an attribute, each with the
+    /// leaf column of this attribute.
+    fn presences_of(&self, columns: &[Column]) -> Vec<(Field, usize)> {
+        let presence = |&column: &Column| match column {
+            Column::Presence(at) => {
+                Some((self.schema().field(column, &[]), self.footer.leaf(Column::Attribute(at))?))
+            }
+            _ => None,
+        };
+        columns.iter().filter_map(presence).collect()
+    }
+
+    /// Estimates from the footer how much memory [`read`](Self::read) will take: the fetched
+    /// columns, the decoded rows, and temporary buffers.
+    pub fn read_bytes(
+        &self,
+        group: usize,
+        columns: &[Column],
+        events: &[EventColumn],
+        rows: Option<&[Range<usize>]>,
+    ) -> usize {
+        let all = self.index.row_groups[group].rows.max(1) as usize;
+        let chosen = rows.map_or(all, |rows| rows.iter().map(ExactSizeIterator::len).sum());
+        let chunks = self.footer.chunks(group);
+        let schema = self.footer.parquet().file_metadata().schema_descr();
+        let stored = |leaf: usize| chunks[leaf].unpacked_bytes as usize;
+        let bytes = |leaf: usize| {
+            let [fetched, values] = [chunks[leaf].bytes, chunks[leaf].entries].map(|n| n as usize);
+            let column = &schema.columns()[leaf];
+            let width = match column.physical_type() {
+                PhysicalType::BOOLEAN => 1,
+                PhysicalType::INT64 | PhysicalType::DOUBLE => 8,
+                PhysicalType::FIXED_LEN_BYTE_ARRAY => {
+                    usize::try_from(column.type_length()).unwrap_or(0)
+                }
+                // A dictionary key or an offset.
+                _ => 4,
+            };
+            // Files store a repeated value once, while memory holds it once per row.
+            fetched + stored(leaf).max(values * width) * chosen / all
+        };
+        let (in_file, presences) = (self.in_file(columns), self.presences_of(columns));
+        let leaves = self.leaves_of(&in_file, events);
+        let starts = if in_file.len() < columns.len() { chosen * size_of::<i64>() } else { 0 };
+        let bits = presences.iter().map(|(_, leaf)| chunks[*leaf].bytes as usize + all / 8);
+        // Leaf columns are unpacked one after another, so only the largest counts.
+        let unpacked = leaves
+            .iter()
+            .filter(|_| rows.is_some())
+            .chain(presences.iter().map(|(_, leaf)| leaf))
+            .map(|&leaf| stored(leaf))
+            .max();
+        leaves.iter().map(|&leaf| bytes(leaf)).chain(bits).sum::<usize>()
+            + starts
+            + unpacked.unwrap_or(0)
+    }
+
+    fn leaves_of(&self, columns: &[Column], events: &[EventColumn]) -> Vec<usize> {
+        let mut leaves = Vec::new();
+        for &column in columns {
+            match column {
+                Column::Events => {
+                    let parts = self.schema().event_fields(events);
+                    leaves.extend(
+                        parts
+                            .iter()
+                            .filter_map(|part| self.footer.leaf_within(column, part.name())),
+                    );
+                }
+                Column::Links => leaves.extend(
+                    ["trace_id_high", "trace_id_low", "span_id", "other"]
+                        .iter()
+                        .filter_map(|part| self.footer.leaf_within(column, part)),
+                ),
+                Column::Presence(_) => {}
+                _ => leaves.extend(self.footer.leaf(column)),
+            }
+        }
+        leaves.sort_unstable();
+        leaves.dedup();
+        leaves
+    }
+
+    /// Returns the size of a column in all row groups, according to the footer. `events` lists the
+    /// columns to include in the events column.
+    pub fn column_size(&self, column: Column, events: &[EventColumn]) -> ColumnSize {
+        let leaves = self.leaves_of(&[column], events);
+        let groups = self.footer.row_groups();
+        let chunks = groups.flat_map(|chunks| leaves.iter().map(|&leaf| &chunks[leaf]));
+        chunks.fold(ColumnSize::default(), |sum, chunk| {
+            let rows = chunk.entries.saturating_sub(chunk.nulls.unwrap_or_default());
+            sum.plus(ColumnSize { bytes: chunk.bytes, rows })
+        })
+    }
+
+    /// Returns the smallest and the largest number in an integer column of row group `group`,
+    /// according to its statistics. Returns None if there are no statistics.
+    pub fn int_range(&self, group: usize, column: Column) -> Option<RangeInclusive<i64>> {
+        self.footer.chunks(group)[self.footer.leaf(column)?].int_range()
+    }
+
+    /// Returns whether row group `group` may have the text `text` in an attribute column, and the
+    /// number of bytes read. Asks the bloom filter of the column if there is one. If the store is
+    /// slow and the column is small, returns true without asking. If there is no filter, a block in
+    /// memory asks the dictionary of the column. Other blocks return false only if no row has a
+    /// value. Cost: at most one small request. Errors: `Data`, or those of the store.
+    pub async fn may_contain(
+        &self,
+        group: usize,
+        column: Column,
+        text: &str,
+    ) -> Result<(bool, u64)> {
+        let Some(leaf) = self.footer.leaf(column) else { return Ok((false, 0)) };
+        let chunk = &self.footer.chunks(group)[leaf];
+        if chunk.nulls == Some(chunk.entries) {
+            return Ok((false, 0));
+        }
+        let Some(range) = chunk.bloom_range() else {
+            if !self.file.is_in_memory() {
+                return Ok((true, 0));
+            }
+            let Some((fetched, read)) = self.small_dictionary(group, leaf).await? else {
+                return Ok((true, 0));
+            };
+            let may = fetched.dictionary_may_have(leaf, text);
+            return Ok((may.map_err(|e| e.context(self.reading()))?, read));
+        };
+        // In a slow store, reading a small column takes no longer than reading its filter, and one
+        // request is saved.
+        if self.bytes_per_wait > 0 && chunk.bytes <= SMALL_COLUMN_BYTES {
+            return Ok((true, 0));
+        }
+        let bytes = self.file.range(range).await?;
+        Ok((Sbbf::from_bytes(&bytes).map_or(true, |filter| filter.check(text)), bytes.len() as u64))
+    }
+
+    /// Returns the distinct texts of an attribute column in row group `group`, and the number of
+    /// bytes read. Returns None if the column has no small dictionary with all its texts. Also
+    /// returns None if the store is slow: then reading the whole column takes no longer. Cost: one
+    /// small request. Errors: `Data`, or those of the store.
+    pub async fn distinct_texts(
+        &self,
+        group: usize,
+        column: Column,
+    ) -> Result<Option<(StringArray, u64)>> {
+        let Some(leaf) = self.footer.leaf(column) else { return Ok(None) };
+        if self.bytes_per_wait > 0 {
+            return Ok(None);
+        }
+        let Some((fetched, read)) = self.small_dictionary(group, leaf).await? else {
+            return Ok(None);
+        };
+        let texts = fetched.dictionary(leaf).map_err(|e| e.context(self.reading()))?;
+        Ok(texts.map(|texts| (texts, read)))
+    }
+
+    /// Fetches the dictionary page of a column, and returns it with its size. Returns None unless
+    /// the column has a small dictionary with all its values. Errors: those of the store.
+    async fn small_dictionary(
+        &self,
+        group: usize,
+        leaf: usize,
+    ) -> Result<Option<(FetchedColumns<'_, FetchedRanges>, u64)>> {
+        let chunk = &self.footer.chunks(group)[leaf];
+        let is_code =
+            |encoding| matches!(encoding, Encoding::RLE_DICTIONARY | Encoding::PLAIN_DICTIONARY);
+        let has_only_codes = chunk.page_encodings().is_some_and(|mut all| all.all(is_code));
+        let is_small = chunk.dictionary_bytes <= SMALL_DICTIONARY_BYTES;
+        let Some(range) = chunk.dictionary_range().filter(|_| has_only_codes && is_small) else {
+            return Ok(None);
+        };
+        let bytes = self.file.range(range.clone()).await.map_err(|e| e.context(self.reading()))?;
+        let input = FetchedRanges { ranges: vec![(range, bytes)], length: self.meta.data_bytes };
+        Ok(Some((self.fetched_columns(group, input), chunk.dictionary_bytes)))
+    }
+}
+
+fn opening(meta: &BlockMeta) -> String {
+    format!("opening block {} of tenant {}", meta.id, meta.tenant)
+}
+
+/// Returns the place of the footer in the data file, without the last eight bytes.
+fn footer_range(meta: &BlockMeta) -> Range<u64> {
+    let end = meta.data_bytes.saturating_sub(TAIL_BYTES);
+    end.saturating_sub(meta.footer_bytes.into())..end
+}
+
+/// Fetches and parses the footer and the index of a block. Cost: two requests at the same time.
+async fn footer_and_index(
+    store: &dyn ObjectStore,
+    file: &DataFile,
+    meta: &BlockMeta,
+) -> Result<(Footer, BlockIndex)> {
+    let index = async { Ok(store.get(&meta.object_path(INDEX_NAME)).await?.bytes().await?) };
+    let (footer, index) = futures::try_join!(file.range(footer_range(meta)), index)?;
+    Ok((Footer::parse(&footer)?, BlockIndex::parse(&index)?))
+}
+
+/// Returns `batch` with more columns of the same length.
+pub fn with_columns(batch: RecordBatch, columns: Vec<(FieldRef, ArrayRef)>) -> Result<RecordBatch> {
+    if columns.is_empty() {
+        return Ok(batch);
+    }
+    let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+    let (schema, mut arrays, _) = batch.into_parts();
+    let (further, further_arrays): (Vec<_>, Vec<_>) = columns.into_iter().unzip();
+    let fields: Vec<FieldRef> = schema.fields().iter().cloned().chain(further).collect();
+    arrays.extend(further_arrays);
+    let schema = Schema::new_with_metadata(fields, schema.metadata().clone());
+    Ok(RecordBatch::try_new_with_options(Arc::new(schema), arrays, &options)?)
+}

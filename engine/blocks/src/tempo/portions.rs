@@ -1,0 +1,113 @@
+//! Reads a block in portions of whole traces, so that a block of any size can be rewritten.
+
+use std::{ops::Range, sync::Arc};
+
+use arrow::array::Array;
+use object_store::ObjectStore;
+use skein_base::error::{Error, Result};
+use skein_catalog::meta::BlockMeta;
+
+use super::{
+    file::TempoFile,
+    nested::Nested,
+    reader::TempoBlock,
+    summary::{self, Portion},
+};
+
+/// A block of Grafana Tempo that is read in portions. Its footer is in memory.
+#[derive(Debug)]
+pub struct TempoPortions {
+    file: TempoFile,
+    /// The portions of the block, each with the number of its spans.
+    portions: Vec<(Portion, u64)>,
+}
+
+impl TempoPortions {
+    /// Divides a block into portions, one per row group. A row group with more than `spans_max`
+    /// spans becomes several portions, but no trace is divided. Cost: one request, and one for each
+    /// row group that is divided. Errors: `Data` if the file is damaged, otherwise those of the
+    /// store.
+    pub async fn open(
+        store: Arc<dyn ObjectStore>,
+        meta: Arc<BlockMeta>,
+        spans_max: u64,
+    ) -> Result<Self> {
+        let open = async {
+            let file = TempoFile::open(store, meta.clone()).await?;
+            let mut portions = Vec::new();
+            for group in (0..file.row_groups()).filter(|&group| file.traces(group) > 0) {
+                let spans = file.spans(group);
+                if spans <= spans_max {
+                    portions.push((Portion { group, rows: None }, spans));
+                    continue;
+                }
+                let divided = divide(&spans_of_traces(&file, group).await?, spans_max).into_iter();
+                let portion = |(rows, spans)| (Portion { group, rows: Some(rows) }, spans);
+                portions.extend(divided.map(portion));
+            }
+            Ok(Self { file, portions })
+        };
+        let doing = || format!("opening block {} of tenant {}", meta.id, meta.tenant);
+        open.await.map_err(|e: Error| e.context(doing()))
+    }
+
+    /// Returns the number of spans in each portion.
+    pub fn spans(&self) -> impl ExactSizeIterator<Item = u64> {
+        self.portions.iter().map(|(_, spans)| *spans)
+    }
+
+    /// Opens a portion as if it were the whole block. Errors: `Data` if it is damaged, otherwise
+    /// those of the store.
+    pub async fn read(&self, number: usize) -> Result<TempoBlock> {
+        let (file, (portion, _)) = (&self.file, &self.portions[number]);
+        let summary = summary::read(file, Some(portion)).await.map_err(|e| {
+            let (group, groups) = (portion.group + 1, file.row_groups());
+            let BlockMeta { id, tenant, .. } = &*file.meta;
+            e.context(format!(
+                "reading row group {group} of {groups} of block {id} of tenant {tenant}"
+            ))
+        })?;
+        Ok(TempoBlock::of_file(&file.meta, file.clone(), summary))
+    }
+}
+
+/// Returns the number of spans of each trace in a row group.
+async fn spans_of_traces(file: &TempoFile, group: usize) -> Result<Vec<u64>> {
+    // Any column that each span has once will do. This one is small.
+    let (traces, _) = file.read(group, &file.leaves(&["rs.ss.Spans.StatusCode"]), None).await?;
+    let resources = Nested::structs(&traces, "rs")?;
+    let scopes = Nested::structs(&resources.items, "ss")?;
+    let spans = Nested::structs(&scopes.items, "Spans")?;
+    let count = |trace| {
+        let scopes = resources.of(trace).flat_map(|resource| scopes.of(resource));
+        scopes.map(|scope| spans.of(scope).len() as u64).sum()
+    };
+    Ok((0..traces.len()).map(count).collect())
+}
+
+/// Divides the traces of a row group into runs of consecutive ones. A run has at most `spans_max`
+/// spans, unless it is a single trace that has more. Returns each run with the number of its spans.
+fn divide(spans_of_traces: &[u64], spans_max: u64) -> Vec<(Range<usize>, u64)> {
+    let mut runs: Vec<(Range<usize>, u64)> = Vec::new();
+    for (trace, &more) in spans_of_traces.iter().enumerate() {
+        match runs.last_mut() {
+            Some((run, spans)) if *spans + more <= spans_max => {
+                (run.end, *spans) = (trace + 1, *spans + more);
+            }
+            _ => runs.push((trace..trace + 1, more)),
+        }
+    }
+    runs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_trace_is_in_one_run() {
+        assert!(divide(&[], 10).is_empty());
+        assert_eq!(divide(&[3, 3, 4, 1], 10), [(0..3, 10), (3..4, 1)]);
+        assert_eq!(divide(&[1, 11, 0, 1], 10), [(0..1, 1), (1..2, 11), (2..4, 1)]);
+    }
+}

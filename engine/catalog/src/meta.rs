@@ -1,0 +1,622 @@
+//! Block metas: the contents of `meta.json`, the paths of a block's objects, and the states of its
+//! folder.
+//!
+//! `meta.json` is written last, and a folder is a block from then on. To remove a block, first
+//! `meta.compacted.json` is written, then `meta.json` is deleted. Later the other objects are
+//! deleted, and `meta.compacted.json` last. So after a crash between any two steps, the folder
+//! still shows its state.
+
+use std::sync::Arc;
+
+use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use object_store::{ObjectStore, ObjectStoreExt, path::Path};
+use serde::{Deserialize, Serialize};
+use skein_base::{
+    clock::{format_rfc3339, parse_rfc3339},
+    error::{Error, ErrorKind, Result},
+    tenant::TenantId,
+};
+use skein_spans::BlockId;
+
+use super::tempo::{self, TempoFormat, TempoMetaJson, TempoVersion};
+
+/// The value of `format` for the blocks that this version writes and reads.
+pub const FORMAT: &str = "skein1";
+/// The value of `format` for the folder that lists the parts of a rewritten block, see
+/// [`BlockMeta::parts`]. It has no other objects than its meta.
+pub const PARTS_FORMAT: &str = "skein1-parts";
+/// The name of a block's Parquet file.
+pub const DATA_NAME: &str = "data.parquet";
+/// The name of a block's index.
+pub const INDEX_NAME: &str = "index";
+/// The name of a block's meta, until the block is marked as compacted.
+pub const META_NAME: &str = "meta.json";
+/// The name of the meta of a replaced or expired block.
+pub const COMPACTED_META_NAME: &str = "meta.compacted.json";
+
+/// The name of an empty object by which Grafana Tempo keeps a block from being merged.
+pub const NO_COMPACTION_NAME: &str = "nocompact.flg";
+
+/// Returns the name of one shard of the bloom filter.
+pub fn bloom_name(shard: u32) -> String {
+    format!("bloom-{shard}")
+}
+
+/// Returns the folder of a tenant. The tenant id is used unchanged, although the object store
+/// library would escape some characters.
+pub fn tenant_path(tenant: &TenantId) -> Path {
+    Path::parse(tenant.as_str())
+        .expect("a tenant id has neither slashes nor control characters and is no relative path")
+}
+
+/// Returns the path of the object with the attribute names and values of a tenant's small blocks.
+pub fn attribute_index_path(tenant: &TenantId) -> Path {
+    tenant_path(tenant).join("attributes.pb.zst")
+}
+
+/// Returns the folder of a block: `<tenant>/<blockID>`.
+pub fn block_path(tenant: &TenantId, block: BlockId) -> Path {
+    tenant_path(tenant).join(block.to_string())
+}
+
+/// Returns the path of an object of a block: `<tenant>/<blockID>/<name>`.
+pub fn object_path(tenant: &TenantId, block: BlockId, name: &str) -> Path {
+    block_path(tenant, block).join(name)
+}
+
+/// Returns true if an object has a part of a block's content, which no program changes after
+/// writing it. Only such objects may be cached. Metas are not among them.
+pub fn never_changes(path: &Path) -> bool {
+    let mut parts = path.parts();
+    let (Some(_tenant), Some(block), Some(name), None) =
+        (parts.next(), parts.next(), parts.next(), parts.next())
+    else {
+        return false;
+    };
+    BlockId::parse(block.as_ref()).is_ok() && is_content(name.as_ref())
+}
+
+/// Returns true for the names of the objects that hold the content of a block.
+pub(super) fn is_content(name: &str) -> bool {
+    matches!(name, DATA_NAME | INDEX_NAME) || name.starts_with("bloom-")
+}
+
+/// Consecutive generations of live spans in one log. A generation is a set of live spans that
+/// becomes one block. The block with this range has all their spans, so a replay of the log skips
+/// their records. In blocks of the first release, the numbers are those of log segments, the files
+/// of the log.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct WalRange {
+    /// The name of the log. It ends with `/generations`, except in blocks of the first release.
+    #[serde(rename = "ingester")]
+    pub log: String,
+    /// The number of the first generation.
+    pub first: u64,
+    /// The number of the last generation.
+    pub last: u64,
+}
+
+impl WalRange {
+    /// Merges ranges that overlap or touch. The result is sorted by log and number.
+    pub fn merge(mut ranges: Vec<Self>) -> Vec<Self> {
+        ranges.sort();
+        ranges.dedup_by(|next, merged| {
+            let touches = next.log == merged.log && next.first <= merged.last.saturating_add(1);
+            if touches {
+                merged.last = merged.last.max(next.last);
+            }
+            touches
+        });
+        ranges
+    }
+
+    /// Returns true if the range is of `log` and contains `number`. This is the number of a
+    /// generation, or that of a segment for blocks of the first release.
+    pub fn contains(&self, log: &str, number: u64) -> bool {
+        self.log == log && (self.first..=self.last).contains(&number)
+    }
+}
+
+/// The sizes of the first parts of a small block's data file. With them, one request fetches all
+/// that a query needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeadSizes {
+    /// The size of the head, which replaces the footer and the index for readers.
+    #[serde(rename = "size")]
+    pub head_bytes: u32,
+    /// The number of bytes from the end of the head to the end of the last fixed column.
+    #[serde(rename = "fixedSize")]
+    pub fixed_bytes: u32,
+}
+
+/// The facts about a block that are known without opening it. A written meta never changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "MetaJson", into = "MetaJson")]
+pub struct BlockMeta {
+    /// The id of the block.
+    pub id: BlockId,
+    /// The tenant that owns the block.
+    pub tenant: TenantId,
+    /// The earliest time of any span.
+    pub min_start_unix_nano: u64,
+    /// The latest time of any span. Never before `min_start_unix_nano`.
+    pub max_end_unix_nano: u64,
+    /// The time at which the block was written, from which retention counts. A merged block has the
+    /// latest time of its inputs, so merging does not prolong its life. For a block that Grafana
+    /// Tempo wrote, this is the end of its last span.
+    pub created_unix_nano: u64,
+    /// The number of distinct traces.
+    pub total_traces: u64,
+    /// The number of spans, which are the rows of the data file. 0 for a block of Grafana Tempo
+    /// that is not open, see [`tempo`](Self::tempo).
+    pub total_spans: u64,
+    /// The size of the data file.
+    pub data_bytes: u64,
+    /// The size of the Parquet footer. With it, one request fetches the whole footer.
+    pub footer_bytes: u32,
+    /// None if the data file has no head. Only small blocks have one.
+    pub head: Option<HeadSizes>,
+    /// The number of row groups in the data file.
+    pub row_groups: u32,
+    /// The number of bloom filter objects, `bloom-0` to `bloom-(n-1)`.
+    pub bloom_shards: u32,
+    /// A copy of `bloom-0`. Small blocks have one, so that a look-up by trace id skips them without
+    /// a request.
+    pub bloom_copy: Option<Bytes>,
+    /// 0 for a block from an ingester. A merged block has one more than the highest level of its
+    /// inputs.
+    pub compaction_level: u32,
+    /// The number of blocks to which each span was written. Both 0 and 1 mean one.
+    pub replication_factor: u32,
+    /// The blocks whose spans are all in this one. They no longer count as blocks, whatever their
+    /// folders show. The list may name blocks that were never written, but could still arrive late.
+    pub replaces: Vec<BlockId>,
+    /// The generations of live spans that are in this block, by log.
+    pub wal: Vec<WalRange>,
+    /// Empty for a block with spans. Otherwise the spans are in these blocks, and this meta only
+    /// lists them. It is written last, so a large block of Grafana Tempo is replaced by all its
+    /// parts at the same moment. Its time range and its numbers of traces, spans, bytes and row
+    /// groups are those of all parts together.
+    pub parts: Vec<BlockId>,
+    /// The block that lists this one among its [`parts`](Self::parts). As long as that list is not
+    /// known, this block does not count. None for a block that is not a part.
+    pub part_of: Option<BlockId>,
+    /// The format of the data file if Grafana Tempo wrote the block, or None for our own format.
+    /// Tempo's `meta.json` lacks the number of spans. So `total_spans` of a Tempo block is 0 in the
+    /// catalog, and only the meta of the opened block has the number.
+    pub tempo: Option<Arc<TempoFormat>>,
+    /// True as long as [`NO_COMPACTION_NAME`] lies beside the meta. Then the block is neither
+    /// merged nor rewritten. Not part of `meta.json`.
+    pub no_compaction: bool,
+    /// How often the objects of the block have changed since this process has known it, for example
+    /// because they were restored from a backup. An open block of an earlier revision is opened
+    /// again. Not part of `meta.json`.
+    pub revision: u32,
+}
+
+impl BlockMeta {
+    /// Returns a meta with this id and tenant. All other fields are zero, for the caller to fill
+    /// in.
+    pub fn new(id: BlockId, tenant: TenantId) -> Self {
+        Self {
+            id,
+            tenant,
+            min_start_unix_nano: 0,
+            max_end_unix_nano: 0,
+            created_unix_nano: 0,
+            total_traces: 0,
+            total_spans: 0,
+            data_bytes: 0,
+            footer_bytes: 0,
+            head: None,
+            row_groups: 0,
+            bloom_shards: 0,
+            bloom_copy: None,
+            compaction_level: 0,
+            replication_factor: 0,
+            replaces: Vec::new(),
+            wal: Vec::new(),
+            parts: Vec::new(),
+            part_of: None,
+            tempo: None,
+            no_compaction: false,
+            revision: 0,
+        }
+    }
+
+    /// Returns the ids by which other blocks replace this one: its own, and that of the list of
+    /// which it is a part.
+    pub fn names(&self) -> impl Iterator<Item = BlockId> {
+        std::iter::once(self.id).chain(self.part_of)
+    }
+
+    /// Returns the path of one of the block's objects.
+    pub fn object_path(&self, name: &str) -> Path {
+        object_path(&self.tenant, self.id, name)
+    }
+
+    /// Checks the rules that every meta must follow. Errors: `Data`.
+    pub fn validate(&self) -> Result<()> {
+        let wrong = if self.min_start_unix_nano > self.max_end_unix_nano {
+            "startTime is after endTime"
+        } else if self.replaces.contains(&self.id) {
+            "the block replaces itself"
+        } else if self.parts.contains(&self.id) || self.part_of == Some(self.id) {
+            "the block is a part of itself"
+        } else if self.total_spans > 0 && (self.row_groups == 0 || self.data_bytes == 0) {
+            "spans without row groups or data"
+        } else if self.wal.iter().any(|range| range.first > range.last) {
+            "a log range ends before it begins"
+        } else {
+            return Ok(());
+        };
+        Err(Error::data(format!("meta of block {}: {wrong}", self.id)))
+    }
+}
+
+/// The JSON form of our own `meta.json`: first the keys that Tempo uses, then further ones. Unknown
+/// keys are ignored.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct MetaJson {
+    #[serde(flatten)]
+    tempo: TempoMetaJson,
+    created_at: String,
+    total_spans: u64,
+    min_start_unix_nano: u64,
+    max_end_unix_nano: u64,
+    row_groups: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    head: Option<HeadSizes>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    bloom_copy: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    replaces: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    wal: Vec<WalRange>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    parts: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    part_of: Option<String>,
+}
+
+impl From<BlockMeta> for MetaJson {
+    fn from(meta: BlockMeta) -> Self {
+        let format = if meta.parts.is_empty() { FORMAT } else { PARTS_FORMAT };
+        Self {
+            tempo: TempoMetaJson::of(&meta, format),
+            created_at: format_rfc3339(meta.created_unix_nano),
+            total_spans: meta.total_spans,
+            min_start_unix_nano: meta.min_start_unix_nano,
+            max_end_unix_nano: meta.max_end_unix_nano,
+            row_groups: meta.row_groups,
+            head: meta.head,
+            bloom_copy: meta.bloom_copy.map(|bytes| BASE64.encode(bytes)),
+            replaces: meta.replaces.iter().map(BlockId::to_string).collect(),
+            wal: meta.wal,
+            parts: meta.parts.iter().map(BlockId::to_string).collect(),
+            part_of: meta.part_of.map(|list| list.to_string()),
+        }
+    }
+}
+
+impl TryFrom<MetaJson> for BlockMeta {
+    type Error = Error;
+
+    fn try_from(json: MetaJson) -> Result<Self> {
+        let ids = |texts: &[String]| -> Result<Vec<BlockId>> {
+            texts.iter().map(|id| BlockId::parse(id)).collect()
+        };
+        let meta = Self {
+            min_start_unix_nano: json.min_start_unix_nano,
+            max_end_unix_nano: json.max_end_unix_nano,
+            created_unix_nano: parse_rfc3339(&json.created_at).ok_or_else(|| {
+                Error::data(format!("createdAt '{}' is not an RFC 3339 time", json.created_at))
+            })?,
+            total_spans: json.total_spans,
+            row_groups: json.row_groups,
+            head: json.head,
+            // A damaged copy must not hide the block: the object `bloom-0` has the same bytes.
+            bloom_copy: json.bloom_copy.and_then(|text| BASE64.decode(text).ok()).map(Bytes::from),
+            replaces: ids(&json.replaces)?,
+            wal: json.wal,
+            parts: ids(&json.parts)?,
+            part_of: json.part_of.as_deref().map(BlockId::parse).transpose()?,
+            ..json.tempo.to_meta()?
+        };
+        meta.validate()?;
+        Ok(meta)
+    }
+}
+
+/// Returns true for the formats of this program.
+pub(super) fn is_own(format: &str) -> bool {
+    matches!(format, FORMAT | PARTS_FORMAT)
+}
+
+/// Only the key that tells the block format. A meta is parsed only if its format is known.
+#[derive(Deserialize)]
+pub(super) struct FormatJson {
+    pub(super) format: String,
+}
+
+fn to_json(meta: &BlockMeta) -> Result<Bytes> {
+    meta.validate()?;
+    if meta.tempo.is_some() {
+        return Ok(tempo::meta_json(meta)?.into());
+    }
+    let json = serde_json::to_vec_pretty(meta).map_err(|e| {
+        Error::internal(format!("writing meta of block {}", meta.id)).with_source(e)
+    })?;
+    Ok(json.into())
+}
+
+/// Parses a meta. Errors: `Data` for another format, for text that is not a meta, and for the meta
+/// of another block.
+fn from_json(bytes: &[u8], tenant: &TenantId, block: BlockId) -> Result<BlockMeta> {
+    let not_json = |e: serde_json::Error| Error::data("not a block meta").with_source(e);
+    let FormatJson { format } = serde_json::from_slice(bytes).map_err(not_json)?;
+    let meta: BlockMeta = if TempoVersion::parse(&format).is_some() {
+        tempo::parse_meta(bytes)?
+    } else if is_own(&format) {
+        serde_json::from_slice(bytes).map_err(not_json)?
+    } else {
+        return Err(Error::data(format!(
+            "format '{format}' is not supported, only '{FORMAT}' and vParquet3 to vParquet5 are"
+        )));
+    };
+    if meta.id != block || meta.tenant != *tenant {
+        return Err(Error::data(format!(
+            "it is the meta of block {} of tenant {}",
+            meta.id, meta.tenant
+        )));
+    }
+    Ok(meta)
+}
+
+/// Writes `meta.json`. The block exists from then on, so all its other objects must be durable
+/// already. Cost: one request. Errors: `Unavailable`; in this case nobody knows whether the meta
+/// was written.
+pub async fn write_meta(store: &dyn ObjectStore, meta: &BlockMeta) -> Result<()> {
+    let path = meta.object_path(META_NAME);
+    store
+        .put(&path, to_json(meta)?.into())
+        .await
+        .map_err(|e| Error::from(e).context(format!("writing {path}")))?;
+    Ok(())
+}
+
+/// Reads the meta of a live block. Cost: one request. Errors: `NotFound`, `Data`, `Unavailable`.
+pub async fn read_meta(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+    block: BlockId,
+) -> Result<BlockMeta> {
+    read_named(store, tenant, block, META_NAME).await
+}
+
+/// Reads the meta of a block that is no longer live. Cost: one request. Errors: `NotFound`, `Data`,
+/// `Unavailable`.
+pub async fn read_compacted_meta(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+    block: BlockId,
+) -> Result<BlockMeta> {
+    read_named(store, tenant, block, COMPACTED_META_NAME).await
+}
+
+async fn read_named(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+    block: BlockId,
+    name: &str,
+) -> Result<BlockMeta> {
+    let path = object_path(tenant, block, name);
+    let doing = || format!("reading {path}");
+    let bytes = async { store.get(&path).await?.bytes().await }
+        .await
+        .map_err(|e| Error::from(e).context(doing()))?;
+    from_json(&bytes, tenant, block).map_err(|e| e.context(doing()))
+}
+
+/// Marks a block as compacted, which means that it is no longer live: writes `meta.compacted.json`
+/// and deletes `meta.json`. Can be repeated after a failure. Cost: two requests. Errors:
+/// `Unavailable`.
+pub async fn mark_compacted(store: &dyn ObjectStore, meta: &BlockMeta) -> Result<()> {
+    let doing = || format!("marking block {} of tenant {} compacted", meta.id, meta.tenant);
+    let compacted = meta.object_path(COMPACTED_META_NAME);
+    store
+        .put(&compacted, to_json(meta)?.into())
+        .await
+        .map_err(|e| Error::from(e).context(doing()))?;
+    delete_object(store, &meta.object_path(META_NAME)).await.map_err(|e| e.context(doing()))
+}
+
+/// Deletes all objects of a block, `meta.compacted.json` last. Can be repeated after a failure.
+/// Cost: one listing, and one request per object. Errors: `Unavailable`.
+pub async fn delete_block(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+    block: BlockId,
+) -> Result<()> {
+    let folder = block_path(tenant, block);
+    let doing = || format!("deleting {folder}");
+    let (last, first): (Vec<Path>, Vec<Path>) = store
+        .list(Some(&folder))
+        .map_ok(|object| object.location)
+        .try_collect::<Vec<_>>()
+        .await
+        .map_err(|e| Error::from(e).context(doing()))?
+        .into_iter()
+        .partition(|path| path.filename() == Some(COMPACTED_META_NAME));
+    for path in first.into_iter().chain(last) {
+        delete_object(store, &path).await.map_err(|e| e.context(doing()))?;
+    }
+    Ok(())
+}
+
+/// Deletes the objects that a crashed writer left, unless the folder has a meta after all. Returns
+/// true if it deleted them. Errors: `Unavailable`.
+pub async fn delete_unfinished(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+    block: BlockId,
+) -> Result<bool> {
+    let folder = block_path(tenant, block);
+    let mut objects = store.list(Some(&folder));
+    while let Some(object) = objects.next().await {
+        if matches!(object?.location.filename(), Some(META_NAME | COMPACTED_META_NAME)) {
+            return Ok(false);
+        }
+    }
+    delete_block(store, tenant, block).await.map(|()| true)
+}
+
+/// Deletes an object. Succeeds if the object is gone already.
+async fn delete_object(store: &dyn ObjectStore, path: &Path) -> Result<()> {
+    match store.delete(path).await.map_err(Error::from) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use object_store::memory::InMemory;
+
+    use super::*;
+    use crate::examples::{block, id, tenant};
+
+    #[test]
+    fn only_objects_of_blocks_never_change() {
+        let block = |name: &str| object_path(&tenant(), id(1), name);
+        assert!([DATA_NAME, INDEX_NAME, "bloom-7"].iter().all(|name| never_changes(&block(name))));
+        assert!(![META_NAME, COMPACTED_META_NAME].iter().any(|name| never_changes(&block(name))));
+        let others = ["acme/index", "acme/overrides/index", "acme/metas.jsonl.zst", "index"];
+        assert!(!others.iter().any(|path| never_changes(&Path::from(*path))));
+    }
+
+    #[tokio::test]
+    async fn a_meta_is_read_back_as_it_was_written() {
+        let store = InMemory::new();
+        let mut meta = block(1, 5, 6);
+        meta.min_start_unix_nano = 1_646_092_799_123_456_789;
+        meta.max_end_unix_nano = u64::MAX;
+        meta.created_unix_nano = 1_700_000_000_000_000_001;
+        meta.replaces = vec![id(7), id(8)];
+        meta.wal = vec![WalRange { log: "ingester-0".into(), first: 3, last: 9 }];
+        write_meta(&store, &meta).await.unwrap();
+        assert_eq!(read_meta(&store, &tenant(), meta.id).await.unwrap(), meta);
+
+        let list = BlockMeta { parts: vec![id(3), id(4)], ..block(2, 5, 6) };
+        let part = BlockMeta { part_of: Some(id(2)), ..block(3, 5, 6) };
+        for (meta, format) in [(list, PARTS_FORMAT), (part, FORMAT)] {
+            let text = String::from_utf8(to_json(&meta).unwrap().to_vec()).unwrap();
+            assert!(text.contains(&format!("\"format\": \"{format}\"")), "{text}");
+            write_meta(&store, &meta).await.unwrap();
+            assert_eq!(read_meta(&store, &tenant(), meta.id).await.unwrap(), meta);
+        }
+    }
+
+    #[test]
+    fn the_text_has_tempos_keys() {
+        let mut meta = block(1, 1_646_092_799, 1_646_092_800);
+        meta.replication_factor = 1;
+        let json: serde_json::Value = serde_json::from_slice(&to_json(&meta).unwrap()).unwrap();
+        let expected = serde_json::json!({
+            "format": "skein1",
+            "blockID": "00000000-0000-4000-8000-000000000001",
+            "tenantID": "acme",
+            "startTime": "2022-02-28T23:59:59Z",
+            "endTime": "2022-03-01T00:00:00Z",
+            "totalObjects": 2,
+            "size": 100,
+            "compactionLevel": 0,
+            "totalRecords": 1,
+            "bloomShards": 1,
+            "footerSize": 10,
+            "replicationFactor": 1,
+            "createdAt": "2022-03-01T00:00:00Z",
+            "totalSpans": 3,
+            "minStartUnixNano": 1_646_092_799_000_000_000u64,
+            "maxEndUnixNano": 1_646_092_800_000_000_000u64,
+            "rowGroups": 1
+        });
+        assert_eq!(json, expected);
+    }
+
+    #[test]
+    fn damaged_and_foreign_metas_are_refused() {
+        let good = String::from_utf8(to_json(&block(1, 5, 6)).unwrap().to_vec()).unwrap();
+        let check = |text: &str, message: &str| {
+            let error = from_json(text.as_bytes(), &tenant(), id(1)).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Data);
+            assert!(error.to_string().contains(message), "{error}");
+        };
+        assert!(
+            from_json(
+                good.replace("\"size\"", "\"later\": [1], \"size\"").as_bytes(),
+                &tenant(),
+                id(1)
+            )
+            .is_ok(),
+            "unknown keys are ignored"
+        );
+        check("", "not a block meta");
+        check(&good[..good.len() / 2], "not a block meta");
+        check(&format!("{good}x"), "not a block meta");
+        check(&good.replace("skein1", "vParquet2"), "format 'vParquet2' is not supported");
+        check(&good.replace("000000000001", "000000000002"), "it is the meta of block");
+        check(&good.replace("acme", "other"), "of tenant other");
+        check(
+            &good.replace("\"maxEndUnixNano\": 6000000000", "\"maxEndUnixNano\": 4000000000"),
+            "startTime is after endTime",
+        );
+        check(&good.replace("\"createdAt\": \"1970", "\"createdAt\": \"1x70"), "createdAt");
+        check(&good.replace("\"rowGroups\": 1", "\"rowGroups\": 0"), "without row groups");
+    }
+
+    #[tokio::test]
+    async fn a_block_is_marked_and_deleted_with_its_meta_last() {
+        let store = InMemory::new();
+        let meta = block(1, 5, 6);
+        for name in [DATA_NAME, INDEX_NAME, &bloom_name(0)] {
+            store.put(&meta.object_path(name), "x".into()).await.unwrap();
+        }
+        write_meta(&store, &meta).await.unwrap();
+        mark_compacted(&store, &meta).await.unwrap();
+        mark_compacted(&store, &meta).await.unwrap();
+        assert_eq!(
+            read_meta(&store, &tenant(), meta.id).await.unwrap_err().kind(),
+            ErrorKind::NotFound
+        );
+        assert_eq!(read_compacted_meta(&store, &tenant(), meta.id).await.unwrap(), meta);
+        assert!(
+            !delete_unfinished(&store, &tenant(), meta.id).await.unwrap(),
+            "a block with a meta is not unfinished"
+        );
+        delete_block(&store, &tenant(), meta.id).await.unwrap();
+        assert_eq!(store.list(None).count().await, 0);
+    }
+
+    #[test]
+    fn log_ranges_are_put_together() {
+        let range = |ingester: &str, first, last| WalRange { log: ingester.into(), first, last };
+        let merged = WalRange::merge(vec![
+            range("b", 1, 1),
+            range("a", 4, 6),
+            range("a", 1, 3),
+            range("a", 8, 9),
+            range("a", 2, 2),
+        ]);
+        assert_eq!(merged, [range("a", 1, 6), range("a", 8, 9), range("b", 1, 1)]);
+        assert!(
+            merged[0].contains("a", 6)
+                && !merged[0].contains("a", 7)
+                && !merged[0].contains("b", 6)
+        );
+    }
+}

@@ -1,0 +1,265 @@
+//! Tests polls of a store whose blocks change.
+
+#![allow(clippy::unwrap_used)]
+
+use object_store::{ObjectStoreExt, memory::InMemory, path::Path};
+use skein_store::{
+    DurableLocal, MeteredStore, StoreMetrics,
+    slow::{Delay, SlowStore},
+};
+use skein_testkit::faults::{FailingStore, LastChange};
+
+use super::*;
+use crate::{
+    CatalogMetrics,
+    examples::{block, id, tenant},
+    meta::{DATA_NAME, META_NAME, NO_COMPACTION_NAME, mark_compacted, object_path, write_meta},
+};
+
+fn poller(store: Arc<dyn ObjectStore>) -> Poller {
+    poller_with(store, &StorageSettings::default())
+}
+
+fn poller_with(store: Arc<dyn ObjectStore>, settings: &StorageSettings) -> Poller {
+    let catalog = Catalog::new(CatalogMetrics::new(&prometheus::Registry::new()).unwrap());
+    Poller::new(store, Arc::new(catalog), settings)
+}
+
+fn live(poller: &Poller) -> Vec<BlockId> {
+    let mut ids: Vec<_> =
+        poller.catalog.snapshot(&tenant()).blocklist.live().iter().map(|block| block.id).collect();
+    ids.sort();
+    ids
+}
+
+async fn check_all_states(store: Arc<dyn ObjectStore>) {
+    write_meta(&*store, &block(1, 0, 10)).await.unwrap();
+    // An unfinished block: data, but no meta.
+    store.put(&object_path(&tenant(), id(2), DATA_NAME), "x".into()).await.unwrap();
+    write_meta(&*store, &block(3, 0, 10)).await.unwrap();
+    mark_compacted(&*store, &block(3, 0, 10)).await.unwrap();
+    // A block whose marking was interrupted: both metas.
+    write_meta(&*store, &block(4, 0, 10)).await.unwrap();
+    mark_compacted(&*store, &block(4, 0, 10)).await.unwrap();
+    write_meta(&*store, &block(4, 0, 10)).await.unwrap();
+    // A block that is replaced but not marked.
+    write_meta(&*store, &block(5, 0, 10)).await.unwrap();
+    let mut merged = block(6, 0, 10);
+    merged.replaces = vec![id(5)];
+    write_meta(&*store, &merged).await.unwrap();
+    // A damaged meta.
+    store.put(&object_path(&tenant(), id(7), META_NAME), "{".into()).await.unwrap();
+    // Paths that are not blocks.
+    for path in [
+        "tempo_cluster_seed.json",
+        "acme/index.json.gz",
+        "acme/not-a-block/meta.json",
+        "overrides/acme/overrides.json",
+    ] {
+        store.put(&Path::from(path), "{}".into()).await.unwrap();
+    }
+
+    let poller = poller(store);
+    let report = poller.poll_once().await.unwrap();
+    assert_eq!(report, PollReport { tenants: 2, failed_tenants: vec![], unreadable_blocks: 1 });
+    assert_eq!(live(&poller), [id(1), id(6)]);
+    let list = &poller.catalog.snapshot(&tenant()).blocklist;
+    assert_eq!(list.unfinished().iter().map(|block| block.id).collect::<Vec<_>>(), [id(2)]);
+    assert_eq!(list.compacted().iter().map(|block| block.meta.id).collect::<Vec<_>>(), [id(3)]);
+    assert_eq!(list.superseded().iter().map(|block| block.id).collect::<Vec<_>>(), [id(4), id(5)]);
+    assert_eq!(poller.catalog.tenants(), [tenant()]);
+    assert_eq!(poller.catalog.metrics.poll_errors(&tenant()), 1);
+}
+
+#[tokio::test]
+async fn every_state_of_a_folder_is_recognised() {
+    check_all_states(Arc::new(InMemory::new())).await;
+    let folder = tempfile::tempdir().unwrap();
+    check_all_states(Arc::new(DurableLocal::open(folder.path()).unwrap())).await;
+}
+
+#[tokio::test]
+async fn a_second_poll_reads_only_new_metas() {
+    let metrics = StoreMetrics::new(&prometheus::Registry::new()).unwrap();
+    let store: Arc<dyn ObjectStore> =
+        Arc::new(MeteredStore::remote(Arc::new(InMemory::new()), metrics.clone()));
+    for number in 1..=3 {
+        write_meta(&*store, &block(number, 0, 10)).await.unwrap();
+    }
+    store.put(&object_path(&tenant(), id(9), META_NAME), "{".into()).await.unwrap();
+    let poller = poller(store.clone());
+    poller.poll_once().await.unwrap();
+    let version = poller.catalog.snapshot(&tenant()).version;
+    assert_eq!((metrics.requests("GET"), metrics.requests("LIST")), (4, 2));
+
+    poller.poll_once().await.unwrap();
+    assert_eq!((metrics.requests("GET"), metrics.requests("LIST")), (4, 4));
+    assert_eq!(
+        poller.catalog.snapshot(&tenant()).version,
+        version,
+        "nothing new, so the same list"
+    );
+    assert_eq!(poller.catalog.metrics.poll_errors(&tenant()), 1, "a damaged meta is reported once");
+
+    write_meta(&*store, &block(4, 0, 10)).await.unwrap();
+    mark_compacted(&*store, &block(1, 0, 10)).await.unwrap();
+    store.delete(&object_path(&tenant(), id(2), META_NAME)).await.unwrap();
+    poller.poll_once().await.unwrap();
+    assert_eq!((metrics.requests("GET"), live(&poller)), (5, vec![id(3), id(4)]));
+}
+
+/// Returns the poller of a process that starts on `store`.
+fn starting(store: Arc<dyn ObjectStore>) -> Poller {
+    let settings = StorageSettings { backend: Backend::S3, ..Default::default() };
+    Poller { interval: Duration::from_secs(3600), ..poller_with(store, &settings) }
+}
+
+#[tokio::test]
+async fn a_thousand_blocks_are_known_after_four_requests_in_a_row() {
+    let inner = Arc::new(InMemory::new());
+    let add = async |number: u128| {
+        for name in [DATA_NAME, "index", "bloom-0"] {
+            inner.put(&object_path(&tenant(), id(number), name), "x".into()).await.unwrap();
+        }
+        write_meta(&*inner, &block(number, 0, 10)).await.unwrap();
+    };
+    for number in 0..1000 {
+        add(number).await;
+    }
+    let first = starting(inner.clone());
+    first.poll_once().await.unwrap();
+    first.write_indexes().await;
+    // Now blocks are added, removed and replaced, and one meta is written again.
+    for number in 1000..1020 {
+        add(number).await;
+    }
+    mark_compacted(&*inner, &block(1, 0, 10)).await.unwrap();
+    inner.delete(&object_path(&tenant(), id(2), META_NAME)).await.unwrap();
+    let mut merged = block(2000, 0, 10);
+    merged.replaces = vec![id(3), id(4)];
+    write_meta(&*inner, &merged).await.unwrap();
+    write_meta(&*inner, &block(5, 0, 77)).await.unwrap();
+
+    let store = Arc::new(SlowStore::new(inner.clone(), Delay::Rounds));
+    let second = starting(store.clone());
+    let (report, traffic) = store.during(second.poll_once()).await;
+    assert_eq!(report.unwrap().unreadable_blocks, 0);
+    assert!(traffic.chain.len() <= 4, "{traffic:?}");
+    assert!(traffic.requests < 40, "{traffic:?}");
+
+    // A process without an index must find the same blocks. Of the first 1000, four are not live
+    // any more: block 1 was marked as compacted, block 2 has lost its meta, and blocks 3 and 4 were
+    // replaced. New are 20 blocks and the merged one. Block 5 now ends at second 77.
+    inner.delete(&Path::from("acme/metas.jsonl.zst")).await.unwrap();
+    let third = starting(inner.clone());
+    third.poll_once().await.unwrap();
+    let list = |poller: &Poller| poller.catalog.snapshot(&tenant()).blocklist.clone();
+    assert_eq!(list(&second), list(&third));
+    assert_eq!(list(&second).live().len(), 1000 - 4 + 20 + 1);
+    assert_eq!(list(&second).live()[0].max_end_unix_nano, 77_000_000_000);
+}
+
+#[tokio::test]
+async fn the_index_follows_and_goes_with_the_last_block() {
+    let store = Arc::new(InMemory::new());
+    let has_index = async || store.head(&Path::from("acme/metas.jsonl.zst")).await.is_ok();
+    for number in 0..100 {
+        write_meta(&*store, &block(number, 0, 10)).await.unwrap();
+    }
+    let poller = starting(store.clone());
+    poller.poll_once().await.unwrap();
+    poller.write_indexes().await;
+    assert!(has_index().await);
+    for number in 0..100 {
+        store.delete(&object_path(&tenant(), id(number), META_NAME)).await.unwrap();
+    }
+    poller.poll_once().await.unwrap();
+    poller.write_indexes().await;
+    assert!(!has_index().await);
+}
+
+#[tokio::test]
+async fn a_failed_poll_changes_nothing() {
+    let store = Arc::new(FailingStore::new(Arc::new(InMemory::new()), i64::MAX, LastChange::Lost));
+    write_meta(&*store, &block(1, 0, 10)).await.unwrap();
+    let poller = poller(store.clone());
+    poller.poll_once().await.unwrap();
+    store.repair(-1);
+    poller.poll_once().await.unwrap_err();
+    poller.poll_tenant(&tenant()).await.unwrap_err();
+    assert_eq!(live(&poller), [id(1)]);
+    assert_eq!(poller.catalog.metrics.poll_errors(&tenant()), 1);
+}
+
+#[tokio::test]
+async fn a_tenant_whose_blocks_are_gone_is_forgotten() {
+    let store = Arc::new(InMemory::new());
+    write_meta(&*store, &block(1, 0, 10)).await.unwrap();
+    let poller = poller(store.clone());
+    poller.poll_once().await.unwrap();
+    store.delete(&object_path(&tenant(), id(1), META_NAME)).await.unwrap();
+    poller.poll_once().await.unwrap();
+    assert!(poller.catalog.tenants().is_empty());
+}
+
+#[tokio::test]
+async fn the_loop_polls_in_each_period_and_stops() {
+    let store = Arc::new(InMemory::new());
+    let mut poller = poller(store.clone());
+    poller.interval = Duration::from_millis(1);
+    let poller = Arc::new(poller);
+    let (stop, stopped) = watch::channel(false);
+    let task = tokio::spawn({
+        let poller = poller.clone();
+        async move { poller.run(stopped).await }
+    });
+    write_meta(&*store, &block(1, 0, 10)).await.unwrap();
+    let seen = async {
+        while live(&poller).is_empty() {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), seen).await.expect("the block is seen");
+    stop.send(true).unwrap();
+    tokio::time::timeout(Duration::from_secs(10), task).await.expect("it stops").unwrap();
+}
+
+/// After a long pause, blocks that were written meanwhile must be found before a query is
+/// answered.
+#[tokio::test]
+async fn an_old_catalog_is_refreshed_and_a_new_one_is_not() {
+    for (poll, expected) in [(Duration::ZERO, 2), (Duration::from_secs(3600), 1)] {
+        let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
+        write_meta(&*store, &block(1, 0, 10)).await.unwrap();
+        let mut poller = self::poller(store.clone());
+        poller.interval = poll;
+        poller.refresh_if_old().await.unwrap();
+        write_meta(&*store, &block(2, 0, 10)).await.unwrap();
+        poller.refresh_if_old().await.unwrap();
+        assert_eq!(live(&poller).len(), expected, "{poll:?}");
+    }
+}
+
+#[tokio::test]
+async fn changed_objects_and_marks_of_tempo_are_seen() {
+    let store = Arc::new(InMemory::new());
+    let put = async |name: &str, text: &'static str| {
+        store.put(&object_path(&tenant(), id(1), name), text.into()).await.unwrap();
+    };
+    put(DATA_NAME, "old").await;
+    write_meta(&*store, &block(1, 0, 10)).await.unwrap();
+    let poller = poller(store.clone());
+    let polled = async || {
+        poller.poll_once().await.unwrap();
+        let blocks = poller.catalog.snapshot(&tenant());
+        let block = &blocks.blocklist.live()[0];
+        (block.revision, block.no_compaction)
+    };
+    assert_eq!((polled().await, polled().await), ((0, false), (0, false)));
+    put(NO_COMPACTION_NAME, "").await;
+    assert_eq!((polled().await, polled().await), ((0, true), (0, true)));
+    put(DATA_NAME, "new").await;
+    assert_eq!((polled().await, polled().await), ((1, true), (1, true)));
+    store.delete(&object_path(&tenant(), id(1), NO_COMPACTION_NAME)).await.unwrap();
+    assert_eq!(polled().await, (1, false));
+}

@@ -1,0 +1,265 @@
+//! Merges blocks: reads all their spans into one builder, drops repeated spans, and writes one
+//! block. A block of Grafana Tempo that is too large for this becomes several blocks.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use object_store::ObjectStore;
+use skein_base::{
+    error::{Error, ErrorKind, Result},
+    tenant::TenantId,
+};
+use skein_blocks::{
+    native::{put::put_block, writer::write_block},
+    open_block::OpenBlock,
+    tempo::portions::TempoPortions,
+};
+use skein_catalog::{
+    Attempt, Catalog,
+    meta::{BlockMeta, delete_unfinished},
+};
+use skein_spans::{BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy};
+
+use super::{CompactionSettings, Merger, parts::write_list};
+
+/// Merges blocks in memory. Cost: all spans of the written block are in memory as columns, some 150
+/// to 400 bytes per span.
+#[derive(Debug)]
+pub struct BlockMerger {
+    store: Arc<dyn ObjectStore>,
+    spans_max: u64,
+    catalog: Option<Arc<Catalog>>,
+}
+
+impl BlockMerger {
+    /// Makes a merger for the blocks in `store`.
+    pub fn new(store: Arc<dyn ObjectStore>) -> Self {
+        let spans_max = CompactionSettings::default().max_compaction_spans;
+        Self { store, spans_max, catalog: None }
+    }
+
+    /// Records damaged blocks in `catalog`.
+    pub fn reporting_to(self, catalog: Arc<Catalog>) -> Self {
+        Self { catalog: Some(catalog), ..self }
+    }
+
+    /// Records that `input` is damaged, if this is why it could not be merged.
+    fn report(&self, input: &BlockMeta, error: &Error) {
+        if error.kind() == ErrorKind::Data
+            && let Some(catalog) = &self.catalog
+        {
+            let reason = error.to_string();
+            catalog.add_unreadable(&input.tenant, input.id, Attempt::Merge, reason);
+        }
+    }
+
+    /// Divides blocks of Grafana Tempo that have more than `spans_max` spans.
+    pub fn dividing_above(self, spans_max: u64) -> Self {
+        Self { spans_max, ..self }
+    }
+
+    /// Encodes the spans of `builder` and writes them as a block, without its meta.
+    async fn write(
+        &self,
+        tenant: &TenantId,
+        id: BlockId,
+        mut builder: SpanBuilder,
+    ) -> Result<BlockMeta> {
+        let objects = tokio::task::spawn_blocking(move || {
+            let set = builder.snapshot();
+            drop(builder);
+            write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK))
+        })
+        .await
+        .map_err(|e| Error::internal("merging blocks").with_source(e))??;
+        put_block(&*self.store, tenant, id, objects).await
+    }
+
+    /// Writes the spans of a block of Grafana Tempo as several blocks without metas. `ids` gets the
+    /// id of each before it is written, so that the caller can delete them after a failure.
+    async fn write_parts(
+        &self,
+        input: &BlockMeta,
+        portions: &TempoPortions,
+        ids: &mut Vec<BlockId>,
+    ) -> Result<Vec<BlockMeta>> {
+        let (mut parts, mut builder) = (Vec::new(), SpanBuilder::default());
+        let all: u64 = portions.spans().sum();
+        let mut done = 0;
+        for (number, spans) in portions.spans().enumerate() {
+            if !builder.is_empty() && builder.len() as u64 + spans > self.spans_max {
+                parts.push(self.write_part(input, &mut builder, ids).await?);
+                tracing::info!(tenant = %input.tenant, block = %input.id, parts = parts.len(), percent = 100 * done / all.max(1), "rewriting a large block of Tempo");
+            }
+            let block = OpenBlock::Tempo(portions.read(number).await?);
+            append(&mut builder, &block).await?;
+            done += spans;
+        }
+        if !builder.is_empty() {
+            parts.push(self.write_part(input, &mut builder, ids).await?);
+        }
+        Ok(parts)
+    }
+
+    async fn write_part(
+        &self,
+        input: &BlockMeta,
+        builder: &mut SpanBuilder,
+        ids: &mut Vec<BlockId>,
+    ) -> Result<BlockMeta> {
+        let id = BlockId::random();
+        ids.push(id);
+        self.write(&input.tenant, id, std::mem::take(builder)).await
+    }
+
+    /// Rewrites a block of Grafana Tempo as several blocks, and returns the meta that lists them.
+    async fn divide(
+        &self,
+        output: BlockId,
+        input: &Arc<BlockMeta>,
+        portions: &TempoPortions,
+    ) -> Result<BlockMeta> {
+        let mut ids = Vec::new();
+        let error = match self.write_parts(input, portions, &mut ids).await {
+            Ok(parts) => return write_list(&*self.store, output, input, parts).await,
+            Err(error) => error,
+        };
+        // Delete the blocks that were written, since the next attempt writes new ones. Retention
+        // would delete them only after a day, and repeated attempts could fill the store until
+        // then.
+        for id in ids {
+            if let Err(error) = delete_unfinished(&*self.store, &input.tenant, id).await {
+                tracing::warn!(tenant = %input.tenant, block = %id, %error, "a block that is of no use could not be deleted");
+            }
+        }
+        Err(error)
+    }
+}
+
+#[async_trait]
+impl Merger for BlockMerger {
+    async fn merge_into(
+        &self,
+        tenant: &TenantId,
+        output: BlockId,
+        inputs: &[Arc<BlockMeta>],
+    ) -> Result<BlockMeta> {
+        if let [input] = inputs
+            && input.tempo.is_some()
+        {
+            let portions = TempoPortions::open(self.store.clone(), input.clone(), self.spans_max);
+            let portions = portions.await.inspect_err(|error| self.report(input, error))?;
+            if portions.spans().sum::<u64>() > self.spans_max {
+                let divided = self.divide(output, input, &portions).await;
+                return divided.inspect_err(|error| self.report(input, error));
+            }
+        }
+        let mut builder = SpanBuilder::default();
+        for input in inputs {
+            let read = async {
+                let block = OpenBlock::open(self.store.clone(), input.clone()).await?;
+                append(&mut builder, &block).await
+            };
+            read.await.inspect_err(|error| self.report(input, error))?;
+        }
+        self.write(tenant, output, builder).await
+    }
+}
+
+/// Adds all spans of a block to `builder`.
+async fn append(builder: &mut SpanBuilder, block: &OpenBlock) -> Result<()> {
+    let before = builder.len();
+    let (columns, events) = (block.schema().columns(), block.schema().event_columns());
+    for group in 0..block.index().row_groups.len() {
+        let (batch, _) = block.read(group, &columns, &events, None).await?;
+        let index = block.index();
+        builder.append_batch(&batch, block.schema(), &index.resources, &index.scopes)?;
+    }
+    let (read, spans) = ((builder.len() - before) as u64, block.meta().total_spans);
+    if read != spans {
+        return Err(Error::internal(format!("{read} spans were read of {spans}")));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::collections::BTreeMap;
+
+    use futures::TryStreamExt;
+    use object_store::{ObjectStoreExt, memory::InMemory};
+    use skein_catalog::{
+        CatalogMetrics,
+        meta::{DATA_NAME, META_NAME, read_meta},
+    };
+
+    use super::*;
+
+    /// Returns a store with a block that a Tempo wrote: 26,751 spans in one row group.
+    async fn stored() -> (Arc<InMemory>, Arc<BlockMeta>) {
+        const ID: &str = "9f68515c-280f-48cb-b24f-431b115b7bc0";
+        let folder =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/tempo-blocks/vParquet4");
+        let (store, tenant) = (Arc::new(InMemory::new()), TenantId::parse("shellci").unwrap());
+        for name in [DATA_NAME, META_NAME] {
+            let path = format!("shellci/{ID}/{name}");
+            let bytes = std::fs::read(format!("{folder}/{path}")).unwrap();
+            store.put(&path.into(), bytes.into()).await.unwrap();
+        }
+        let meta = read_meta(&*store, &tenant, BlockId::parse(ID).unwrap()).await.unwrap();
+        (store, Arc::new(meta))
+    }
+
+    /// Returns the number of spans of each trace.
+    async fn traces(store: &Arc<InMemory>, meta: BlockMeta) -> BTreeMap<u128, usize> {
+        let block = OpenBlock::open(store.clone(), Arc::new(meta)).await.unwrap();
+        let traces = &block.index().traces;
+        traces.ids().iter().map(|&id| (id, traces.rows_of(id).unwrap().len())).collect()
+    }
+
+    #[tokio::test]
+    async fn a_large_block_of_tempo_is_divided_between_traces() {
+        let (store, input) = stored().await;
+        let inputs = [input.clone()];
+        let merger = BlockMerger::new(store.clone());
+        let whole = merger.merge(&input.tenant, &inputs).await.unwrap();
+        assert!(whole.parts.is_empty() && whole.total_spans == 26_751);
+
+        let divided = merger.dividing_above(5_000).merge(&input.tenant, &inputs).await.unwrap();
+        assert_eq!((divided.total_spans, divided.total_traces), (26_751, input.total_traces));
+        assert!(divided.parts.len() > 5, "{:?}", divided.parts);
+        let mut found = BTreeMap::new();
+        for id in divided.parts {
+            let part = read_meta(&*store, &input.tenant, id).await.unwrap();
+            assert_eq!((part.part_of, &part.replaces), (Some(divided.id), &vec![input.id]));
+            for (trace, spans) in traces(&store, part).await {
+                assert_eq!(found.insert(trace, spans), None, "a trace is in one part");
+            }
+        }
+        assert_eq!(found, traces(&store, whole).await);
+    }
+
+    #[tokio::test]
+    async fn damage_leaves_the_old_block_and_nothing_else() {
+        let (store, input) = stored().await;
+        let path = input.object_path(DATA_NAME);
+        let mut data = store.get(&path).await.unwrap().bytes().await.unwrap().to_vec();
+        // The texts of span attributes lie here.
+        let place = data.len() * 3 / 4;
+        data[place..place + 64].fill(0xA5);
+        store.put(&path, data.into()).await.unwrap();
+        let catalog = Catalog::new(CatalogMetrics::new(&prometheus::Registry::new()).unwrap());
+        let catalog = Arc::new(catalog);
+        let merger = BlockMerger::new(store.clone()).dividing_above(1_000);
+        let merger = merger.reporting_to(catalog.clone());
+        let error = merger.merge(&input.tenant, std::slice::from_ref(&input)).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Data, "{error}");
+        assert!(error.to_string().contains(&input.id.to_string()), "{error}");
+        let found = catalog.unreadable();
+        assert_eq!(found, [(input.tenant.clone(), input.id, error.to_string())]);
+        assert!(!catalog.is_left_out(&input), "queries may need only what is not damaged");
+        let objects: Vec<_> = store.list(None).try_collect().await.unwrap();
+        assert_eq!(objects.len(), 2, "{objects:?}");
+    }
+}

@@ -1,0 +1,346 @@
+//! Retention: old blocks are first marked, so that queries stop using them, and deleted later.
+//!
+//! The age of a block counts from when its spans were first written to a block, not from the times
+//! of the spans. So old traces that are sent today are kept as long as new ones, and a span with a
+//! time in the future does not keep its block for ever. Only for a block that Grafana Tempo wrote,
+//! the age counts from the end of its last span, since its meta does not tell when it was written.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{FutureExt, StreamExt};
+use object_store::ObjectStore;
+use skein_base::{
+    clock::{Stopwatch, nanos},
+    error::Result,
+    tenant::TenantId,
+};
+use skein_catalog::{
+    BlockMeta, Blocklist, Catalog,
+    meta::{delete_block, delete_unfinished, mark_compacted},
+};
+use skein_spans::BlockId;
+
+use super::{CompactionMetrics, CompactionSettings};
+
+/// A folder without a meta counts as abandoned if its newest object is older than this. Writing a
+/// block never takes as long.
+const UNFINISHED_AFTER: Duration = Duration::from_secs(24 * 3_600);
+
+/// Returns the live blocks that are older than `block_retention`, except those that must not be
+/// changed: see [`CompactionSettings::may_change`].
+pub fn expired(
+    list: &Blocklist,
+    now_unix_nano: u64,
+    settings: &CompactionSettings,
+) -> Vec<Arc<BlockMeta>> {
+    let is_due = |block: &&Arc<BlockMeta>| {
+        settings.may_change(block) && is_expired(block, now_unix_nano, settings)
+    };
+    list.live().iter().filter(is_due).cloned().collect()
+}
+
+/// Returns true if a block is older than `block_retention`.
+pub(super) fn is_expired(
+    block: &BlockMeta,
+    now_unix_nano: u64,
+    settings: &CompactionSettings,
+) -> bool {
+    !settings.block_retention.is_zero()
+        && is_past(block.created_unix_nano, settings.block_retention, now_unix_nano)
+}
+
+/// Returns the compacted blocks whose objects can be deleted. They must have been marked for longer
+/// than `compacted_block_retention`, and all blocks that they replaced must be marked. Otherwise
+/// the replaced blocks would become live again. If a large block was rewritten as several parts,
+/// the block that lists the parts is deleted last: without this list, the parts would not be live.
+pub fn deletable(
+    list: &Blocklist,
+    now_unix_nano: u64,
+    settings: &CompactionSettings,
+) -> Vec<BlockId> {
+    let unmarked = list.superseded_names();
+    list.compacted()
+        .iter()
+        .filter(|block| settings.may_change(&block.meta))
+        .filter(|block| {
+            is_past(block.compacted_unix_nano, settings.compacted_block_retention, now_unix_nano)
+        })
+        .filter(|block| !block.meta.replaces.iter().any(|replaced| unmarked.contains(replaced)))
+        .filter(|block| block.meta.parts.is_empty() || !list.has_parts_of(block.meta.id))
+        .map(|block| block.meta.id)
+        .collect()
+}
+
+/// Returns the folders without a meta that no writer is working on. Returns none if the tenant has
+/// blocks of Grafana Tempo that must not be changed: the folders may belong to that Tempo.
+pub fn abandoned(
+    list: &Blocklist,
+    now_unix_nano: u64,
+    settings: &CompactionSettings,
+) -> Vec<BlockId> {
+    if !list.known().all(|block| settings.may_change(block)) {
+        return Vec::new();
+    }
+    list.unfinished()
+        .iter()
+        .filter(|block| is_past(block.modified_unix_nano, UNFINISHED_AFTER, now_unix_nano))
+        .map(|block| block.id)
+        .collect()
+}
+
+fn is_past(since_unix_nano: u64, age: Duration, now_unix_nano: u64) -> bool {
+    since_unix_nano.saturating_add(nanos(age)) < now_unix_nano
+}
+
+/// The result of retention for one tenant.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct RetentionReport {
+    /// The number of blocks that were marked because of their age.
+    pub marked: usize,
+    /// The number of deleted blocks and abandoned folders.
+    pub deleted: usize,
+    /// The number of blocks that could not be marked or deleted. The next pass tries again.
+    pub failed: usize,
+}
+
+/// A change to one block.
+pub(super) enum Step {
+    /// Mark a block because of its age.
+    Mark(Arc<BlockMeta>),
+    /// Mark a block that other blocks replace.
+    MarkReplaced(Arc<BlockMeta>),
+    /// Delete a marked block.
+    Delete(BlockId),
+    /// Delete a folder without a meta.
+    DeleteUnfinished(BlockId),
+}
+
+enum Done {
+    Marked,
+    Deleted,
+    Nothing,
+}
+
+/// Changes the store first and then the catalog. If the process stops in between, the next poll
+/// corrects the catalog.
+async fn take_step(
+    store: &dyn ObjectStore,
+    catalog: &Catalog,
+    tenant: &TenantId,
+    now_unix_nano: u64,
+    step: Step,
+) -> Result<Done> {
+    match step {
+        Step::Mark(block) => {
+            mark_compacted(store, &block).await?;
+            catalog.mark_compacted(tenant, block.id, now_unix_nano);
+            Ok(Done::Marked)
+        }
+        Step::MarkReplaced(block) => {
+            mark_compacted(store, &block).await?;
+            catalog.mark_compacted(tenant, block.id, now_unix_nano);
+            Ok(Done::Nothing)
+        }
+        Step::Delete(block) => {
+            delete_block(store, tenant, block).await?;
+            catalog.remove(tenant, block);
+            Ok(Done::Deleted)
+        }
+        Step::DeleteUnfinished(block) => {
+            if !delete_unfinished(store, tenant, block).await? {
+                return Ok(Done::Nothing);
+            }
+            catalog.remove(tenant, block);
+            Ok(Done::Deleted)
+        }
+    }
+}
+
+/// Marks and deletes the blocks of one tenant that are due. Cost: two requests per marked block;
+/// one listing and one request per object for each deleted block.
+pub async fn apply(
+    store: &dyn ObjectStore,
+    catalog: &Catalog,
+    tenant: &TenantId,
+    now_unix_nano: u64,
+    settings: &CompactionSettings,
+    metrics: &CompactionMetrics,
+) -> RetentionReport {
+    let snapshot = catalog.snapshot(tenant);
+    let list = &snapshot.blocklist;
+    let steps: Vec<Step> = expired(list, now_unix_nano, settings)
+        .into_iter()
+        .map(Step::Mark)
+        .chain(deletable(list, now_unix_nano, settings).into_iter().map(Step::Delete))
+        .chain(abandoned(list, now_unix_nano, settings).into_iter().map(Step::DeleteUnfinished))
+        .collect();
+    take_steps(store, catalog, tenant, now_unix_nano, steps, settings, metrics).await
+}
+
+/// Takes these steps, some of them at the same time.
+pub(super) async fn take_steps(
+    store: &dyn ObjectStore,
+    catalog: &Catalog,
+    tenant: &TenantId,
+    now_unix_nano: u64,
+    steps: Vec<Step>,
+    settings: &CompactionSettings,
+    metrics: &CompactionMetrics,
+) -> RetentionReport {
+    let mut report = RetentionReport::default();
+    if steps.is_empty() {
+        return report;
+    }
+
+    let watch = Stopwatch::start();
+    let mut results = futures::stream::iter(steps)
+        .map(|step| take_step(store, catalog, tenant, now_unix_nano, step).boxed())
+        .buffer_unordered(settings.retention_concurrency.max(1));
+    while let Some(result) = results.next().await {
+        match result {
+            Ok(Done::Marked) => {
+                metrics.marked.inc();
+                report.marked += 1;
+            }
+            Ok(Done::Deleted) => {
+                metrics.deleted.inc();
+                report.deleted += 1;
+            }
+            Ok(Done::Nothing) => {}
+            Err(error) => {
+                metrics.retention_errors.inc();
+                report.failed += 1;
+                tracing::warn!(%tenant, %error, "retention could not mark or delete a block");
+            }
+        }
+    }
+    metrics.retention_seconds.observe(watch.seconds());
+    report
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use object_store::{ObjectStoreExt, memory::InMemory};
+    use skein_catalog::{
+        CatalogMetrics, CompactedBlock, UnfinishedBlock,
+        examples::{SECOND, block, id, tenant},
+        meta::{DATA_NAME, META_NAME, object_path, write_meta},
+        poll::Poller,
+    };
+    use skein_store::StorageSettings;
+
+    use super::*;
+
+    const DAY: u64 = 24 * 3_600;
+    const NOW: u64 = 19_000 * DAY;
+
+    fn created(number: u128, days_ago: u64) -> BlockMeta {
+        let mut meta = block(number, 0, 10);
+        meta.created_unix_nano = (NOW - days_ago * DAY) * SECOND;
+        meta
+    }
+
+    fn list(live: Vec<BlockMeta>) -> Blocklist {
+        Blocklist::new(live.into_iter().map(Arc::new).collect(), vec![], vec![], vec![])
+    }
+
+    #[test]
+    fn age_counts_from_the_writing() {
+        let settings = CompactionSettings::default();
+        let mut from_the_future = created(3, 20);
+        from_the_future.max_end_unix_nano = u64::MAX;
+        let list = list(vec![created(1, 13), created(2, 15), from_the_future]);
+        let mut ids: Vec<_> =
+            expired(&list, NOW * SECOND, &settings).iter().map(|block| block.id).collect();
+        ids.sort();
+        assert_eq!(ids, [id(2), id(3)], "block 1 ended in 1970 but was written 13 days ago");
+        assert!(
+            expired(
+                &list,
+                NOW * SECOND,
+                &CompactionSettings { block_retention: Duration::ZERO, ..settings }
+            )
+            .is_empty()
+        );
+    }
+
+    #[test]
+    fn a_block_outlives_what_it_replaced() {
+        let mut successor = created(9, 20);
+        successor.replaces = vec![id(1)];
+        let compacted = |meta: BlockMeta, hours_ago: u64| CompactedBlock {
+            meta: Arc::new(meta),
+            compacted_unix_nano: (NOW - hours_ago * 3_600) * SECOND,
+        };
+        let blocks = vec![
+            compacted(successor, 5),
+            compacted(created(8, 20), 2),
+            compacted(created(7, 20), 0),
+        ];
+        let check = |live: Vec<Arc<BlockMeta>>, expected: &[u128]| {
+            let list = Blocklist::new(live, vec![], blocks.clone(), vec![]);
+            let expected: Vec<_> = expected.iter().map(|&number| id(number)).collect();
+            assert_eq!(deletable(&list, NOW * SECOND, &CompactionSettings::default()), expected);
+        };
+        check(vec![], &[8, 9]);
+        check(vec![Arc::new(created(1, 20))], &[8]);
+    }
+
+    #[test]
+    fn only_old_leavings_are_abandoned() {
+        let unfinished = |number, hours_ago: u64| UnfinishedBlock {
+            id: id(number),
+            modified_unix_nano: (NOW - hours_ago * 3_600) * SECOND,
+        };
+        let list =
+            Blocklist::new(vec![], vec![], vec![], vec![unfinished(1, 23), unfinished(2, 25)]);
+        assert_eq!(abandoned(&list, NOW * SECOND, &CompactionSettings::default()), [id(2)]);
+    }
+
+    #[tokio::test]
+    async fn blocks_are_marked_then_deleted_and_leavings_removed() {
+        let store = Arc::new(InMemory::new());
+        let registry = prometheus::Registry::new();
+        let (metrics, settings) =
+            (CompactionMetrics::new(&registry).unwrap(), CompactionSettings::default());
+        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&registry).unwrap()));
+        for (number, days_ago) in [(1, 1), (2, 15)] {
+            store.put(&object_path(&tenant(), id(number), DATA_NAME), "x".into()).await.unwrap();
+            write_meta(&*store, &created(number, days_ago)).await.unwrap();
+        }
+        for number in [3, 4] {
+            store.put(&object_path(&tenant(), id(number), DATA_NAME), "x".into()).await.unwrap();
+        }
+        let poller = Poller::new(store.clone(), catalog.clone(), &StorageSettings::default());
+        poller.poll_once().await.unwrap();
+        // Block 4 gets its meta between the poll and the pass.
+        store.put(&object_path(&tenant(), id(4), META_NAME), "{}".into()).await.unwrap();
+
+        // The store sets the time of objects itself. So the unfinished blocks are 25 hours old only
+        // if the clock is moved.
+        let now = store
+            .head(&object_path(&tenant(), id(3), DATA_NAME))
+            .await
+            .unwrap()
+            .last_modified
+            .timestamp_nanos_opt()
+            .unwrap() as u64;
+        let pass =
+            async |now: u64| apply(&*store, &catalog, &tenant(), now, &settings, &metrics).await;
+        assert_eq!(pass(NOW * SECOND).await, RetentionReport { marked: 1, deleted: 0, failed: 0 });
+        assert_eq!(pass(NOW * SECOND).await, RetentionReport::default());
+        assert_eq!(
+            pass((NOW + 3_601) * SECOND).await,
+            RetentionReport { marked: 0, deleted: 1, failed: 0 }
+        );
+        let keep = CompactionSettings { block_retention: Duration::ZERO, ..settings.clone() };
+        let late =
+            apply(&*store, &catalog, &tenant(), now + 25 * 3_600 * SECOND, &keep, &metrics).await;
+        assert_eq!(late, RetentionReport { marked: 0, deleted: 1, failed: 0 });
+        let left: Vec<_> =
+            store.list(None).map(|object| object.unwrap().location.to_string()).collect().await;
+        assert_eq!(left.len(), 4, "data and meta of blocks 1 and 4: {left:?}");
+        assert_eq!((metrics.marked.get(), metrics.deleted.get()), (1, 2));
+    }
+}

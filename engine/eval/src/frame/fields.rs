@@ -1,0 +1,552 @@
+//! The TraceQL fields of a frame, computed from its columns.
+
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
+
+use arrow::{
+    array::{
+        Array, ArrayRef, AsArray, BinaryArray, BooleanBufferBuilder, Int32Array, Int64Array,
+        ListArray, StringArray, UInt32Array,
+    },
+    buffer::{BooleanBuffer, NullBuffer},
+    datatypes::Int64Type,
+    record_batch::RecordBatch,
+};
+use skein_base::error::{Error, Result};
+use skein_spans::{
+    SpanId, TraceId,
+    gather::note_keys,
+    otlp::{
+        assemble::entries,
+        wire::{Fields, KeyValue},
+    },
+    read::{Texts, Typed, list_items},
+    schema::{Column, EventColumn, RestScope},
+    value::{Value, value_of_any},
+};
+use skein_traceql::{AttributeScope, FieldRef, Intrinsic};
+
+use super::Frame;
+use crate::{
+    needs::{FieldLevel, level_of, resource_column},
+    vector::Vector,
+};
+
+/// The memory per row that is reserved for a field whose values are a new array, see
+/// [`made_as_array`]. A trace id as text needs the most: 32 digits and an offset of 4 bytes.
+pub(super) const MADE_BYTES: usize = 36;
+
+/// Returns true if the vector of `field` is a new array that is computed from columns.
+fn made_as_array(field: &FieldRef) -> bool {
+    use Intrinsic::{
+        ChildCount, LinkSpanId, LinkTraceId, NestedSetLeft, NestedSetParent, NestedSetRight,
+        ParentId, SpanId, TraceId,
+    };
+    let made = [
+        SpanId,
+        ParentId,
+        TraceId,
+        LinkTraceId,
+        LinkSpanId,
+        ChildCount,
+        NestedSetLeft,
+        NestedSetRight,
+        NestedSetParent,
+    ];
+    matches!(field, FieldRef::Intrinsic(intrinsic) if made.contains(intrinsic))
+}
+
+impl Frame {
+    /// Returns all values of `field`: one per row, or one per event or link if `field` belongs to
+    /// these. Errors: `Internal` if its columns are not loaded, `Data`, `Exhausted`.
+    pub fn vector(&self, field: &FieldRef) -> Result<Vector> {
+        if let Some((_, vector)) =
+            self.taken_over.as_ref().filter(|(taken_over, _)| taken_over == field)
+        {
+            return Ok(vector.clone());
+        }
+        if let Some(vector) = self.vectors.borrow().get(field) {
+            return Ok(vector.clone());
+        }
+        let vector = match field {
+            FieldRef::Attribute { scope, name } => self.attribute(*scope, name)?,
+            FieldRef::Intrinsic(intrinsic) => self.intrinsic(*intrinsic)?,
+        };
+        self.hold(if made_as_array(field) { self.rows * MADE_BYTES } else { vector.made_bytes() })?;
+        self.vectors.borrow_mut().insert(field.clone(), vector.clone());
+        Ok(vector)
+    }
+
+    /// Returns one value of `field` per row. For a field of events or links, this is the value of
+    /// the last event or link of the span that has one.
+    pub fn vector_of_spans(&self, field: &FieldRef) -> Result<Vector> {
+        if level_of(field) == FieldLevel::Span {
+            return self.vector(field);
+        }
+        let found = self.nested_values(field, &BooleanBuffer::new_set(self.rows))?;
+        if found.is_empty() {
+            return Ok(Vector::Const(Value::Nil, self.rows));
+        }
+        let mut values = vec![Value::Nil; self.rows];
+        found.into_iter().for_each(|(row, value)| values[row as usize] = value);
+        Ok(Vector::Values(values.into()))
+    }
+
+    /// Returns the keys of the attributes that events of `rows` have, and the keys of those that
+    /// links of `rows` have. All columns of events, and the links, must be loaded. Errors:
+    /// `Internal` if they are not, `Data`.
+    pub fn nested_keys(&self, rows: &BooleanBuffer) -> Result<[BTreeSet<Box<str>>; 2]> {
+        let [mut of_events, mut of_links] = [BTreeSet::new(), BTreeSet::new()];
+        let chosen = |list: &ListArray| -> Vec<usize> {
+            rows.set_indices().flat_map(|row| entries(list, row)).collect()
+        };
+        if let Some(events) = self.event_list.as_ref().map(chosen) {
+            for (at, field) in self.source.schema().event_attributes.iter().enumerate() {
+                let values = self.event_part(EventColumn::Attribute(at as u32))?;
+                if events.iter().any(|&event| values.is_valid(event)) {
+                    of_events.insert(Box::from(&*field.column.key));
+                }
+            }
+            if let Some(rest) = self.events.get(&EventColumn::Rest) {
+                note_keys_of(&mut of_events, rest, &events, 1)?;
+            }
+        }
+        if let Some((list, items)) = self.links()? {
+            let other = items.column_by_name("other");
+            let other = other.ok_or_else(|| Error::data("links lack their other fields"))?;
+            note_keys_of(&mut of_links, other, &chosen(&list), 4)?;
+        }
+        Ok([of_events, of_links])
+    }
+
+    /// Returns true if a row of `rows` has an event. The events must be loaded.
+    pub fn has_events(&self, rows: &BooleanBuffer) -> bool {
+        self.event_list
+            .as_ref()
+            .is_some_and(|list| rows.set_indices().any(|row| !entries(list, row).is_empty()))
+    }
+
+    /// Returns the rows of `rows` that have a value of `field`, each with this value. `field` must
+    /// belong to events or links. If several events or links of a span have a value, the last one
+    /// counts. Rows ascend. Errors: those of [`Frame::vector`].
+    pub fn nested_values(
+        &self,
+        field: &FieldRef,
+        rows: &BooleanBuffer,
+    ) -> Result<Vec<(u32, Value)>> {
+        let vector = self.vector(field)?;
+        let list = match level_of(field) {
+            FieldLevel::Span => {
+                return Err(Error::internal(format!("{field} is not a field of events or links")));
+            }
+            FieldLevel::Event => self.event_list.clone(),
+            FieldLevel::Link => self.links()?.map(|(list, _)| list),
+        };
+        let Some(list) = list.filter(|list| {
+            !list.values().is_empty() && !matches!(vector, Vector::Const(Value::Nil, _))
+        }) else {
+            return Ok(Vec::new());
+        };
+        let last = |row: usize| {
+            entries(&list, row).rev().map(|at| vector.get(at)).find(|value| *value != Value::Nil)
+        };
+        Ok(rows.set_indices().filter_map(|row| Some((row as u32, last(row)?))).collect())
+    }
+
+    fn attribute(&self, scope: AttributeScope, key: &str) -> Result<Vector> {
+        match scope {
+            AttributeScope::Span | AttributeScope::ParentSpan => self.span_attribute(key),
+            AttributeScope::Resource | AttributeScope::ParentResource => {
+                self.resource_attribute(key)
+            }
+            AttributeScope::Any | AttributeScope::Parent => Ok(first_of(
+                vec![self.span_attribute(key)?, self.resource_attribute(key)?],
+                self.rows,
+            )),
+            AttributeScope::Instrumentation => {
+                self.indexed(Column::Scope, self.source.scopes().values_of(key))
+            }
+            AttributeScope::Event => self.event_attribute(key),
+            AttributeScope::Link => self.link_attribute(key),
+        }
+    }
+
+    fn span_attribute(&self, key: &str) -> Result<Vector> {
+        let columns = self.source.schema().attribute_columns(key);
+        let columns = columns
+            .map(|(at, _)| Ok(Vector::Typed(Typed::of(self.column(Column::Attribute(at))?)?)))
+            .collect::<Result<Vec<_>>>()?;
+        let rest = self
+            .columns
+            .get(&Column::Rest)
+            .filter(|_| self.source.rest_may_have(RestScope::Span, key));
+        Ok(with_rest(columns, rest, key, self.rows))
+    }
+
+    fn resource_attribute(&self, key: &str) -> Result<Vector> {
+        match resource_column(key, &self.source) {
+            Column::Service => Ok(Vector::Typed(Typed::Text(self.texts(Column::Service)?))),
+            column => self.indexed(column, self.source.resources().values_of(key)),
+        }
+    }
+
+    fn indexed(&self, keys: Column, values: impl Into<Arc<[Value]>>) -> Result<Vector> {
+        let values = values.into();
+        if values.iter().all(|value| *value == Value::Nil) {
+            return Ok(Vector::Const(Value::Nil, self.rows));
+        }
+        Ok(Vector::Indexed(self.small_ints(keys)?.clone(), values))
+    }
+
+    /// Returns the span attributes without a column, as `KeyValue` messages in field 1. Returns
+    /// None if they are not loaded.
+    pub fn rest(&self) -> Option<&BinaryArray> {
+        self.columns.get(&Column::Rest)?.as_binary_opt()
+    }
+
+    fn event_attribute(&self, key: &str) -> Result<Vector> {
+        let columns = self.source.schema().event_attribute_columns(key);
+        let column =
+            |(at, _)| Ok(Vector::Typed(Typed::of(self.event_part(EventColumn::Attribute(at))?)?));
+        let columns = columns.map(column).collect::<Result<Vec<_>>>()?;
+        Ok(with_rest(columns, self.events.get(&EventColumn::Rest), key, self.event_count()))
+    }
+
+    fn event_part(&self, part: EventColumn) -> Result<&ArrayRef> {
+        self.events
+            .get(&part)
+            .ok_or_else(|| Error::internal(format!("event part {part:?} is not loaded")))
+    }
+
+    fn event_count(&self) -> usize {
+        self.event_list.as_ref().map_or(0, |list| list.values().len())
+    }
+
+    fn links(&self) -> Result<Option<(ListArray, RecordBatch)>> {
+        let Some(array) = self.columns.get(&Column::Links) else { return Ok(None) };
+        let list = array.as_list_opt::<i32>().ok_or_else(|| Error::data("links are not a list"))?;
+        Ok(Some((list.clone(), list_items(list)?)))
+    }
+
+    fn link_attribute(&self, key: &str) -> Result<Vector> {
+        let Some((_, items)) = self.links()? else { return Ok(Vector::Const(Value::Nil, 0)) };
+        let other = items
+            .column_by_name("other")
+            .ok_or_else(|| Error::data("links lack their other fields"))?;
+        Ok(first_of(rest_values(other, key, 4, &[]).into_iter().collect(), items.num_rows()))
+    }
+
+    fn intrinsic(&self, intrinsic: Intrinsic) -> Result<Vector> {
+        Ok(match intrinsic {
+            Intrinsic::Name => Vector::Text(self.texts(Column::Name)?, self.rows),
+            Intrinsic::StatusMessage => Vector::Text(self.texts(Column::StatusMessage)?, self.rows),
+            Intrinsic::RootName => Vector::Text(self.texts(Column::RootName)?, self.rows),
+            Intrinsic::RootService => Vector::Text(self.texts(Column::RootService)?, self.rows),
+            Intrinsic::Duration => Vector::Duration(self.durations()?),
+            Intrinsic::TraceDuration => Vector::Duration(self.ints(Column::TraceDuration)?.clone()),
+            Intrinsic::Status => Vector::Status(self.small_ints(Column::StatusCode)?.clone()),
+            Intrinsic::Kind => Vector::Kind(self.small_ints(Column::Kind)?.clone()),
+            Intrinsic::SpanId => texts_of(
+                self.ints(Column::SpanId)?
+                    .values()
+                    .iter()
+                    .map(|&id| SpanId::from_i64(id).to_string()),
+            ),
+            Intrinsic::ParentId => {
+                texts_of(self.parent_ids()?.into_iter().map(|id| SpanId::from_i64(id).to_string()))
+            }
+            Intrinsic::TraceId => {
+                let (high, low) = (self.ints(Column::TraceIdHigh)?, self.ints(Column::TraceIdLow)?);
+                texts_of(
+                    high.values()
+                        .iter()
+                        .zip(low.values())
+                        .map(|(&high, &low)| TraceId::from_halves(high, low).to_short_hex()),
+                )
+            }
+            Intrinsic::ChildCount => self.child_counts()?,
+            Intrinsic::NestedSetLeft | Intrinsic::NestedSetRight | Intrinsic::NestedSetParent => {
+                self.nested_set(intrinsic)?
+            }
+            Intrinsic::InstrumentationName => {
+                self.indexed(Column::Scope, self.source.scopes().scope_names())?
+            }
+            Intrinsic::InstrumentationVersion => {
+                self.indexed(Column::Scope, self.source.scopes().scope_versions())?
+            }
+            Intrinsic::EventName => match self.events.get(&EventColumn::Name) {
+                Some(names) => Vector::Text(Texts::of(names)?, names.len()),
+                None => Vector::Const(Value::Nil, 0),
+            },
+            Intrinsic::EventTimeSinceStart => match self.events.get(&EventColumn::TimeOffset) {
+                Some(offsets) => Vector::Duration(offsets.as_primitive::<Int64Type>().clone()),
+                None => Vector::Const(Value::Nil, 0),
+            },
+            Intrinsic::LinkTraceId | Intrinsic::LinkSpanId => self.link_ids(intrinsic)?,
+            Intrinsic::Parent => Vector::Const(Value::Nil, self.rows),
+        })
+    }
+
+    /// Returns the duration of each span. It is null for a span that ends before it starts, such as
+    /// one without an end time, because its real duration is unknown. Cost: nothing if the column's
+    /// statistics exclude such spans.
+    fn durations(&self) -> Result<Int64Array> {
+        let durations = self.ints(Column::Duration)?;
+        let least = self.source.int_range(self.group, Column::Duration).map(|range| *range.start());
+        // The sign bit of all numbers combined is set if one of them is negative.
+        if least.is_some_and(|least| least >= 0)
+            || durations.values().iter().fold(0, |all, nanos| all | nanos) >= 0
+        {
+            return Ok(durations.clone());
+        }
+        let is_known = durations.values().iter().map(|&nanos| nanos >= 0).collect();
+        Ok(Int64Array::new(durations.values().clone(), Some(is_known)))
+    }
+
+    /// Checks that the frame has whole traces. Fields that look at other spans of a trace need
+    /// this. Errors: `Internal`.
+    fn check_whole(&self) -> Result<()> {
+        match self.taken_over {
+            None => Ok(()),
+            Some(_) => {
+                Err(Error::internal("a field of whole traces was asked of some of their spans"))
+            }
+        }
+    }
+
+    /// Returns the parent id that each span was sent with, or 0 for none. Errors: those of
+    /// [`Frame::column`].
+    pub fn parent_ids(&self) -> Result<Vec<i64>> {
+        self.check_whole()?;
+        let (ids, absent, distance) = (
+            self.ints(Column::SpanId)?,
+            self.ints(Column::ParentSpanId)?,
+            self.small_ints(Column::ParentDistance)?,
+        );
+        let parent = |row: usize| match distance.value(row) {
+            distance if distance > 0 => ids.value(row - distance as usize),
+            _ if absent.is_valid(row) => absent.value(row),
+            _ => 0,
+        };
+        Ok((0..self.rows).map(parent).collect())
+    }
+
+    fn child_counts(&self) -> Result<Vector> {
+        self.check_whole()?;
+        let mut counts = vec![0i64; self.rows];
+        for (row, &distance) in self.small_ints(Column::ParentDistance)?.values().iter().enumerate()
+        {
+            if distance > 0 {
+                counts[row - distance as usize] += 1;
+            }
+        }
+        Ok(Vector::Typed(Typed::Int(counts.into())))
+    }
+
+    /// Computes nested-set numbers from the order of the rows, which is pre-order. In a trace, the
+    /// span at position `p` and depth `d` has the left number `2p + 1 - d`. The parent number is
+    /// the left number of the parent. It is -1 for a root, and 0 if the parent is not in the trace.
+    fn nested_set(&self, intrinsic: Intrinsic) -> Result<Vector> {
+        self.check_whole()?;
+        let (distance, below) = (
+            self.small_ints(Column::ParentDistance)?.values(),
+            self.small_ints(Column::Descendants)?.values(),
+        );
+        let absent = self.ints(Column::ParentSpanId)?;
+        let (mut left, mut depth, mut out) =
+            (vec![0i64; self.rows], vec![0i64; self.rows], vec![0i64; self.rows]);
+        let mut first = 0;
+        for row in 0..self.rows {
+            if distance[row] < 0 {
+                first = row;
+            }
+            let parent = (distance[row] > 0).then(|| row - distance[row] as usize);
+            depth[row] = parent.map_or(0, |parent| depth[parent] + 1);
+            left[row] = 2 * (row - first) as i64 + 1 - depth[row];
+            out[row] = match intrinsic {
+                Intrinsic::NestedSetLeft => left[row],
+                Intrinsic::NestedSetRight => left[row] + 2 * i64::from(below[row]) + 1,
+                _ => {
+                    parent.map_or(if absent.is_valid(row) { 0 } else { -1 }, |parent| left[parent])
+                }
+            };
+        }
+        Ok(Vector::Typed(Typed::Int(out.into())))
+    }
+
+    fn link_ids(&self, intrinsic: Intrinsic) -> Result<Vector> {
+        let Some((_, items)) = self.links()? else { return Ok(Vector::Const(Value::Nil, 0)) };
+        let ints = |name| skein_spans::read::ints(&items, name);
+        if intrinsic == Intrinsic::LinkSpanId {
+            return Ok(texts_of(
+                ints("span_id")?.values().iter().map(|&id| SpanId::from_i64(id).to_string()),
+            ));
+        }
+        let (high, low) = (ints("trace_id_high")?, ints("trace_id_low")?);
+        Ok(texts_of(
+            high.values()
+                .iter()
+                .zip(low.values())
+                .map(|(&high, &low)| TraceId::from_halves(high, low).to_short_hex()),
+        ))
+    }
+
+    /// Returns all combinations of an event and a link for each span in `active`. None is always
+    /// one of the choices. If `events` is false, None is the only choice for the event. The same is
+    /// true for `links`. Rows ascend.
+    pub fn bindings(&self, active: &BooleanBuffer, events: bool, links: bool) -> Result<Bindings> {
+        let link_list = if links { self.links()?.map(|(list, _)| list) } else { None };
+        let event_list = if events { self.event_list.as_ref() } else { None };
+        let (mut spans, mut chosen_events, mut chosen_links) = (Vec::new(), Vec::new(), Vec::new());
+        for row in active.set_indices() {
+            let choices = |range: Range<usize>| range.map(|at| Some(at as u32)).chain([None]);
+            for event in choices(entries_of(event_list, row)) {
+                for link in choices(entries_of(link_list.as_ref(), row)) {
+                    spans.push(row as u32);
+                    chosen_events.push(event);
+                    chosen_links.push(link);
+                }
+            }
+        }
+        Ok(Bindings {
+            spans: spans.into(),
+            events: chosen_events.into(),
+            links: chosen_links.into(),
+        })
+    }
+}
+
+/// Combinations of a span with one of its events or none, and one of its links or none. The lists
+/// have one entry per combination: the row of the span, and the positions of the event and of the
+/// link among all those of the frame.
+#[derive(Debug)]
+#[allow(missing_docs)]
+pub struct Bindings {
+    pub spans: UInt32Array,
+    pub events: UInt32Array,
+    pub links: UInt32Array,
+}
+
+/// Returns the range of a row's entries in a list, or an empty range if there is no list.
+fn entries_of(list: Option<&ListArray>, row: usize) -> Range<usize> {
+    list.map_or(0..0, |list| entries(list, row))
+}
+
+/// Adds the keys of the `KeyValue`s in field `number` of the messages in `rows`. Errors: `Data`.
+fn note_keys_of(
+    keys: &mut BTreeSet<Box<str>>,
+    messages: &ArrayRef,
+    rows: &[usize],
+    number: u32,
+) -> Result<()> {
+    let messages: &BinaryArray =
+        messages.as_binary_opt().ok_or_else(|| Error::data("attributes are not messages"))?;
+    for &row in rows.iter().filter(|&&row| messages.is_valid(row)) {
+        note_keys(keys, messages.value(row), number);
+    }
+    Ok(())
+}
+
+fn first_of(mut vectors: Vec<Vector>, length: usize) -> Vector {
+    vectors.retain(|vector| !matches!(vector, Vector::Const(Value::Nil, _)));
+    match vectors.len() {
+        0 => Vector::Const(Value::Nil, length),
+        1 => vectors.swap_remove(0),
+        _ => Vector::First(vectors),
+    }
+}
+
+fn texts_of(texts: impl Iterator<Item = String>) -> Vector {
+    Vector::Typed(Typed::Text(Texts::Plain(StringArray::from_iter_values(texts))))
+}
+
+/// Combines the values of an attribute from `columns`, which has one column per type, and from
+/// `rest`, the column for all attributes that have no column of their own. If a key was sent more
+/// than once, `rest` also has its further values.
+fn with_rest(columns: Vec<Vector>, rest: Option<&ArrayRef>, key: &str, length: usize) -> Vector {
+    let rest = rest.and_then(|rest| rest_values(rest, key, 1, &columns));
+    first_of(rest.into_iter().chain(columns).collect(), length)
+}
+
+/// Returns the values of `key` among the `KeyValue`s in field `number` of each message. If one of
+/// `columns` also has a value in a row, this value comes first. Returns None if no message has the
+/// key. Cost: one search for the text of the key in all messages. Only messages that contain it are
+/// parsed.
+fn rest_values(array: &ArrayRef, key: &str, number: u32, columns: &[Vector]) -> Option<Vector> {
+    let messages: &BinaryArray = array.as_binary_opt()?;
+    let (mut rows, mut values) = (Vec::new(), Vec::new());
+    for row in rows_with_text(messages, key.as_bytes()) {
+        let found = values_of_key(messages.value(row), key, number);
+        if !found.is_empty() {
+            let first =
+                columns.iter().map(|column| column.get(row)).find(|value| *value != Value::Nil);
+            rows.push(row);
+            values.push(Value::of_key(first.into_iter().chain(found).collect()));
+        }
+    }
+    if rows.is_empty() {
+        return None;
+    }
+    let (mut keys, mut is_present) =
+        (vec![0; messages.len()], BooleanBufferBuilder::new(messages.len()));
+    is_present.append_n(messages.len(), false);
+    for (at, row) in rows.into_iter().enumerate() {
+        keys[row] = at as i32;
+        is_present.set_bit(row, true);
+    }
+    let keys = Int32Array::new(keys.into(), Some(NullBuffer::new(is_present.finish())));
+    Some(Vector::Indexed(keys, values.into()))
+}
+
+/// Returns the rows of `messages` that contain `text`, in ascending order.
+fn rows_with_text(messages: &BinaryArray, text: &[u8]) -> Vec<usize> {
+    let offsets = messages.value_offsets();
+    let (first, last) = (offsets[0] as usize, offsets[messages.len()] as usize);
+    let bytes = &messages.value_data()[first..last];
+    let finder = memchr::memmem::Finder::new(text);
+    let (mut rows, mut from) = (Vec::new(), 0);
+    while let Some(at) = bytes.get(from..).and_then(|rest| finder.find(rest)) {
+        let at = (first + from + at) as i32;
+        // Find the row that has the text. Empty rows begin at the same byte as the row after them,
+        // so take the last row that begins at or before the text.
+        let row = offsets.partition_point(|&start| start <= at) - 1;
+        if row == messages.len() {
+            break;
+        }
+        let end = offsets[row + 1];
+        if messages.is_valid(row) && at as usize + text.len() <= end as usize {
+            rows.push(row);
+        }
+        from = end as usize - first;
+    }
+    rows
+}
+
+/// Returns the values of `key` in one message. Leaves out values of types that TraceQL does not
+/// have, such as bytes.
+fn values_of_key(message: &[u8], key: &str, number: u32) -> Vec<Value> {
+    let (mut values, mut fields) = (Vec::new(), Fields::new(message));
+    while let Ok(Some((at, field))) = fields.next_field() {
+        if at == number
+            && let Ok(pair) = field.bytes().and_then(KeyValue::parse)
+            && pair.key == key.as_bytes()
+        {
+            values.extend(pair.value.map(value_of_any).filter(|value| *value != Value::Nil));
+        }
+    }
+    values
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_is_found_in_its_own_rows_only() {
+        let messages = [Some("xkey"), None, Some(""), Some("key key"), Some("ke"), Some("y"), None];
+        let array = BinaryArray::from_iter(messages);
+        assert_eq!(rows_with_text(&array, b"key"), [0, 3]);
+        assert_eq!(rows_with_text(&array.slice(1, 6), b"key"), [2]);
+        assert_eq!(rows_with_text(&array, b""), [0, 3, 4, 5], "rows without a message have none");
+        assert_eq!(rows_with_text(&array.slice(1, 2), b"key"), [0; 0]);
+    }
+}

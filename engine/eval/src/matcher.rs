@@ -1,0 +1,168 @@
+//! [`Matcher`]: the compiled pattern of `=~` and `!~`.
+
+use std::sync::{Arc, LazyLock};
+
+use moka::{policy::EvictionPolicy, sync::Cache};
+use regex::Regex;
+use skein_base::error::Result;
+use skein_spans::value::Value;
+use skein_traceql::{compile_pattern, compiled_bytes_max};
+
+/// The memory for recent patterns. Each counts with the most that it may take when compiled, so
+/// about 60 fit.
+const RECENT_BYTES: u64 = 64 << 20;
+
+/// The most recently used patterns. Each row group asks for the patterns of its query, and compiling
+/// one takes longer than searching a small block.
+static RECENT: LazyLock<Cache<String, Arc<Matcher>>> = LazyLock::new(|| {
+    Cache::builder()
+        .weigher(|pattern: &String, _| compiled_bytes_max(pattern).try_into().unwrap_or(u32::MAX))
+        .max_capacity(RECENT_BYTES)
+        .eviction_policy(EvictionPolicy::lru())
+        .build()
+});
+
+/// A compiled pattern of `=~`. Simple patterns are recognised and work without a regular
+/// expression, which is faster.
+#[derive(Debug, Clone)]
+pub enum Matcher {
+    /// No special characters: equality.
+    Exact(String),
+    /// `text.*`
+    Prefix(String),
+    /// `.*text`
+    Suffix(String),
+    /// `.*text.*`
+    Contains(Box<memchr::memmem::Finder<'static>>),
+    /// `.*`
+    Anything,
+    /// Any other pattern.
+    Regex(Regex),
+    /// A pattern for ids with up to this many digits. An id matches if the pattern matches it with
+    /// any number of leading zeros.
+    Id(Box<Self>, usize),
+}
+
+impl Matcher {
+    /// Compiles `pattern`, unless it was used recently. It must match the whole value, and `.` also
+    /// matches line ends. Errors: `Invalid`.
+    pub fn of(pattern: &str) -> Result<Arc<Self>> {
+        if let Some(matcher) = RECENT.get(pattern) {
+            return Ok(matcher);
+        }
+        let matcher = Arc::new(Self::new(pattern)?);
+        RECENT.insert(pattern.to_owned(), matcher.clone());
+        Ok(matcher)
+    }
+
+    fn new(pattern: &str) -> Result<Self> {
+        let regex = compile_pattern(pattern)?;
+        let (head, core) = pattern.strip_prefix(".*").map_or((false, pattern), |core| (true, core));
+        let (tail, core) = core.strip_suffix(".*").map_or((false, core), |core| (true, core));
+        if regex::escape(core) != core {
+            return Ok(Self::Regex(regex));
+        }
+        let core = core.to_owned();
+        Ok(match (head, tail) {
+            (false, false) => Self::Exact(core),
+            (false, true) => Self::Prefix(core),
+            (true, false) if core.is_empty() => Self::Anything,
+            (true, false) => Self::Suffix(core),
+            (true, true) if core.is_empty() => Self::Anything,
+            (true, true) => {
+                Self::Contains(Box::new(memchr::memmem::Finder::new(core.as_bytes()).into_owned()))
+            }
+        })
+    }
+
+    /// Compiles `pattern` for ids with up to `digits` digits. Capital letters match small ones, and
+    /// leading zeros are optional. Errors: `Invalid`.
+    pub fn of_ids(pattern: &str, digits: usize) -> Result<Self> {
+        let has_capitals = pattern.contains(|c: char| c.is_ascii_uppercase());
+        let matcher =
+            if has_capitals { Self::of(&format!("(?i:{pattern})")) } else { Self::of(pattern) };
+        matcher.map(|matcher| Self::Id(Box::new(Arc::unwrap_or_clone(matcher)), digits))
+    }
+
+    /// Returns whether `text` matches.
+    #[inline]
+    pub fn is_match(&self, text: &str) -> bool {
+        match self {
+            Self::Exact(exact) => text == exact,
+            Self::Prefix(prefix) => text.starts_with(prefix.as_str()),
+            Self::Suffix(suffix) => text.ends_with(suffix.as_str()),
+            Self::Contains(finder) => finder.find(text.as_bytes()).is_some(),
+            Self::Anything => true,
+            Self::Regex(regex) => regex.is_match(text),
+            Self::Id(pattern, digits) => {
+                let padded = format!("{text:0>digits$}");
+                let leading_zeros = padded.len() - padded.trim_start_matches('0').len();
+                (0..=leading_zeros).any(|at| pattern.is_match(&padded[at..]))
+            }
+        }
+    }
+
+    /// Returns whether `value` satisfies `=~`, or `!~` if `negated` is true. Only texts and lists
+    /// of texts can. A list satisfies `=~` if one element matches, and `!~` if none does. If a key
+    /// was sent more than once, one value that satisfies the operator is enough.
+    pub fn matches(&self, value: &Value, negated: bool) -> bool {
+        match value {
+            Value::String(text) => self.is_match(text) != negated,
+            Value::Array(values) if negated && !values.are_of_repeated_key() => {
+                values.iter().all(|value| self.matches(value, true))
+            }
+            Value::Array(values) => values.iter().any(|value| self.matches(value, negated)),
+            _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn plain_patterns_equal_their_regular_expressions() {
+        let texts = ["", "a", "ab", "xab", "abx", "xabx", "a\nb", "\n"];
+        for pattern in ["ab", "ab.*", ".*ab", ".*ab.*", ".*", ".*.*", "", "a.b", "(?i)AB", "a|b"] {
+            let matcher = Matcher::new(pattern).unwrap();
+            let regex = compile_pattern(pattern).unwrap();
+            for text in texts {
+                assert_eq!(matcher.is_match(text), regex.is_match(text), "{pattern:?} on {text:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_pattern_matches_an_id_in_every_spelling() {
+        let check = |pattern: &str, id: &str, expected| {
+            let matcher = Matcher::of_ids(pattern, if id.len() == 16 { 16 } else { 32 }).unwrap();
+            assert_eq!(matcher.is_match(id), expected, "{pattern} {id}");
+        };
+        for pattern in ["af7", "AF7", "0Af7", "0000000000000af7", "x|AF7", "a.*", "0+AF."] {
+            check(pattern, "af7", true);
+            check(pattern, "0000000000000af7", true);
+        }
+        check(&format!("{:0>32}", "af7"), "af7", true);
+        for pattern in ["f7", "af", "b.*", "af70"] {
+            check(pattern, "af7", false);
+        }
+        check("0+", "0000000000000000", true);
+    }
+
+    /// Uses the cache of the process, so no other test may fill that cache.
+    #[test]
+    fn a_pattern_is_compiled_once_until_many_others_follow() {
+        let first = Matcher::of("once|only").unwrap();
+        assert!(Arc::ptr_eq(&first, &Matcher::of("once|only").unwrap()));
+        RECENT.run_pending_tasks();
+        for number in 0..200 {
+            let matcher = Matcher::of(&format!("x|{number}")).unwrap();
+            assert!(matcher.is_match(&number.to_string()) && !matcher.is_match("once"));
+        }
+        RECENT.run_pending_tasks();
+        assert!(!RECENT.contains_key("once|only"));
+    }
+}

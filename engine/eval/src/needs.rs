@@ -1,0 +1,141 @@
+//! The columns that TraceQL fields are read from.
+
+use serde::{Deserialize, Serialize};
+use skein_source::SourceRef;
+use skein_spans::schema::{Column, EventColumn, RestScope};
+use skein_traceql::{AttributeScope, FieldRef, Intrinsic};
+
+/// The columns that an expression reads from one source.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ColumnNeeds {
+    /// Columns of spans.
+    pub columns: Vec<Column>,
+    /// Parts of the events column.
+    pub events: Vec<EventColumn>,
+}
+
+impl ColumnNeeds {
+    /// Adds a column.
+    pub fn add(&mut self, column: Column) {
+        if !self.columns.contains(&column) {
+            self.columns.push(column);
+        }
+    }
+
+    /// Adds a part of the events column.
+    pub fn add_event(&mut self, part: EventColumn) {
+        if !self.events.contains(&part) {
+            self.events.push(part);
+        }
+    }
+
+    /// Adds all columns of `other`.
+    pub fn add_all(&mut self, other: &Self) {
+        other.columns.iter().for_each(|&column| self.add(column));
+        other.events.iter().for_each(|&part| self.add_event(part));
+    }
+
+    /// Adds the columns that `field` reads from `source`.
+    pub fn add_field(&mut self, field: &FieldRef, source: &SourceRef) {
+        match field {
+            FieldRef::Attribute { scope, name } => self.add_attribute(*scope, name, source),
+            FieldRef::Intrinsic(intrinsic) => self.add_intrinsic(*intrinsic, source),
+        }
+    }
+
+    fn add_attribute(&mut self, scope: AttributeScope, key: &str, source: &SourceRef) {
+        let (schema, scope) = (source.schema(), scope.of_own_span());
+        if matches!(scope, AttributeScope::Any | AttributeScope::Span) {
+            schema.attribute_columns(key).for_each(|(at, _)| self.add(Column::Attribute(at)));
+            if schema.has(Column::Rest) && source.rest_may_have(RestScope::Span, key) {
+                self.add(Column::Rest);
+            }
+        }
+        match scope {
+            AttributeScope::Any | AttributeScope::Resource => {
+                self.add(resource_column(key, source))
+            }
+            AttributeScope::Instrumentation => self.add(Column::Scope),
+            AttributeScope::Event => {
+                schema
+                    .event_attribute_columns(key)
+                    .for_each(|(at, _)| self.add_event(EventColumn::Attribute(at)));
+                if schema.event_rest && source.rest_may_have(RestScope::Event, key) {
+                    self.add_event(EventColumn::Rest);
+                }
+                // Load the list of events even if no event has the key: the query may ask for
+                // events without it.
+                if self.events.is_empty() && schema.has(Column::Events) {
+                    self.add_event(EventColumn::TimeOffset);
+                }
+            }
+            AttributeScope::Link => self.add(Column::Links),
+            _ => {}
+        }
+    }
+
+    fn add_intrinsic(&mut self, intrinsic: Intrinsic, source: &SourceRef) {
+        let columns: &[Column] = match intrinsic {
+            Intrinsic::Name => &[Column::Name],
+            Intrinsic::Duration => &[Column::Duration],
+            Intrinsic::Status => &[Column::StatusCode],
+            Intrinsic::StatusMessage => &[Column::StatusMessage],
+            Intrinsic::Kind => &[Column::Kind],
+            Intrinsic::SpanId => &[Column::SpanId],
+            Intrinsic::ParentId => &[Column::SpanId, Column::ParentSpanId, Column::ParentDistance],
+            Intrinsic::ChildCount => &[Column::ParentDistance],
+            Intrinsic::TraceId => &[Column::TraceIdHigh, Column::TraceIdLow],
+            Intrinsic::TraceDuration => &[Column::TraceDuration],
+            Intrinsic::RootName => &[Column::RootName],
+            Intrinsic::RootService => &[Column::RootService],
+            Intrinsic::LinkTraceId | Intrinsic::LinkSpanId => &[Column::Links],
+            Intrinsic::InstrumentationName | Intrinsic::InstrumentationVersion => &[Column::Scope],
+            Intrinsic::NestedSetLeft | Intrinsic::NestedSetRight | Intrinsic::NestedSetParent => {
+                &[Column::ParentDistance, Column::Descendants, Column::ParentSpanId]
+            }
+            Intrinsic::EventName | Intrinsic::EventTimeSinceStart | Intrinsic::Parent => &[],
+        };
+        columns.iter().for_each(|&column| self.add(column));
+        if source.schema().has(Column::Events) {
+            match intrinsic {
+                Intrinsic::EventName => self.add_event(EventColumn::Name),
+                Intrinsic::EventTimeSinceStart => self.add_event(EventColumn::TimeOffset),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// The kind of thing that a field belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FieldLevel {
+    /// The span, or its resource, scope or trace.
+    Span,
+    /// An event of the span.
+    Event,
+    /// A link of the span.
+    Link,
+}
+
+/// Returns the kind of thing that `field` belongs to.
+pub fn level_of(field: &FieldRef) -> FieldLevel {
+    match field {
+        FieldRef::Attribute { scope: AttributeScope::Event, .. } => FieldLevel::Event,
+        FieldRef::Intrinsic(Intrinsic::EventName | Intrinsic::EventTimeSinceStart) => {
+            FieldLevel::Event
+        }
+        FieldRef::Attribute { scope: AttributeScope::Link, .. } => FieldLevel::Link,
+        FieldRef::Intrinsic(Intrinsic::LinkTraceId | Intrinsic::LinkSpanId) => FieldLevel::Link,
+        _ => FieldLevel::Span,
+    }
+}
+
+/// Returns the column to read for resource attribute `key`. The service name has a column of its
+/// own, which is smaller than that of resources. It can be used if all service names are texts.
+pub(super) fn resource_column(key: &str, source: &SourceRef) -> Column {
+    if key == "service.name" && source.resources().has_text_services() {
+        Column::Service
+    } else {
+        Column::Resource
+    }
+}

@@ -1,0 +1,213 @@
+//! Remembers the latest queries of each tenant, for the SQL table `system.queries`.
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use moka::sync::Cache;
+use parking_lot::Mutex;
+use skein_base::{
+    clock::{Clock, Stopwatch, SystemClock, nanos},
+    error::{Error, Result},
+    tenant::TenantId,
+};
+
+use super::ScanStats;
+
+/// The most queries that are remembered per tenant.
+const QUERIES_MAX: usize = 256;
+
+/// The most tenants whose queries are remembered. Tenants without recent queries are forgotten
+/// first.
+const TENANTS_MAX: u64 = 1024;
+
+/// The most bytes that are remembered of the text of a query. Its error has the same limit.
+const TEXT_BYTES_MAX: usize = 4096;
+
+/// A query that takes longer than this is reported in the log of the process, not only in
+/// [`QueryLog`].
+const SLOW: Duration = Duration::from_secs(10);
+
+/// The language of a query.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Language {
+    Sql,
+    Traceql,
+}
+
+impl Language {
+    /// Returns the name of the language.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Sql => "sql",
+            Self::Traceql => "traceql",
+        }
+    }
+}
+
+/// A query that has ended.
+#[derive(Debug, Clone)]
+pub struct EndedQuery {
+    /// The time at which it began.
+    pub began_unix_nano: u64,
+    /// The language of the query.
+    pub language: Language,
+    /// The text of the query. Long texts are cut.
+    pub text: String,
+    /// The duration of the query.
+    pub duration_nanos: u64,
+    /// The number of rows, traces or series in the answer.
+    pub rows: u64,
+    /// The error, if the query failed.
+    pub error: Option<String>,
+    /// The amount of data that it read.
+    pub stats: ScanStats,
+}
+
+/// The latest queries of each tenant, up to fixed limits.
+#[derive(Debug)]
+pub struct QueryLog {
+    tenants: Cache<TenantId, Arc<Mutex<VecDeque<EndedQuery>>>>,
+}
+
+impl Default for QueryLog {
+    fn default() -> Self {
+        Self { tenants: Cache::new(TENANTS_MAX) }
+    }
+}
+
+impl QueryLog {
+    /// Records the beginning of a query. The query appears in the log when the returned value is
+    /// ended or dropped.
+    pub fn begin(
+        self: &Arc<Self>,
+        tenant: &TenantId,
+        language: Language,
+        text: &str,
+    ) -> RunningQuery {
+        let query = EndedQuery {
+            began_unix_nano: SystemClock.now_unix_nano(),
+            language,
+            text: cut(text),
+            duration_nanos: 0,
+            rows: 0,
+            error: Some("the client left before the end".to_owned()),
+            stats: ScanStats::default(),
+        };
+        RunningQuery {
+            log: self.clone(),
+            tenant: tenant.clone(),
+            watch: Stopwatch::start(),
+            query,
+            forgotten: false,
+        }
+    }
+
+    /// Returns the finished queries of `tenant`, the latest first.
+    pub fn latest(&self, tenant: &TenantId) -> Vec<EndedQuery> {
+        self.tenants
+            .get(tenant)
+            .map(|queries| queries.lock().iter().rev().cloned().collect())
+            .unwrap_or_default()
+    }
+}
+
+fn cut(text: &str) -> String {
+    text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
+}
+
+/// A query that is still running.
+#[derive(Debug)]
+pub struct RunningQuery {
+    log: Arc<QueryLog>,
+    tenant: TenantId,
+    watch: Stopwatch,
+    query: EndedQuery,
+    forgotten: bool,
+}
+
+impl RunningQuery {
+    /// Records the rows and the amount of data read so far.
+    pub fn so_far(&mut self, rows: u64, stats: ScanStats) {
+        self.query.rows = rows;
+        self.query.stats = stats;
+    }
+
+    /// Ends the query without recording it. This is for a step that succeeded and belongs to
+    /// another query, which is recorded itself.
+    pub fn forget(mut self) {
+        self.forgotten = true;
+    }
+
+    /// Records the end of the query, with its error if it failed.
+    pub fn end(mut self, error: Option<&Error>) {
+        self.query.error = error.map(|error| cut(&error.to_string()));
+    }
+
+    /// Records the end of a query. `counts_of` returns the number of rows and the statistics of a
+    /// successful `result`.
+    pub fn end_with<T>(mut self, result: &Result<T>, counts_of: impl Fn(&T) -> (usize, ScanStats)) {
+        if let Ok(found) = result {
+            let (rows, stats) = counts_of(found);
+            self.so_far(rows as u64, stats);
+        }
+        self.end(result.as_ref().err());
+    }
+}
+
+impl Drop for RunningQuery {
+    fn drop(&mut self) {
+        if self.forgotten {
+            return;
+        }
+        let elapsed = self.watch.elapsed();
+        if elapsed > SLOW {
+            let query = &self.query;
+            tracing::info!(
+                seconds = elapsed.as_secs(),
+                tenant = %self.tenant,
+                language = query.language.as_str(),
+                query = query.text,
+                blocks = query.stats.blocks,
+                spans = query.stats.spans,
+                bytes = query.stats.bytes,
+                requests = query.stats.reads,
+                error = query.error,
+                "a query was slow"
+            );
+        }
+        self.query.duration_nanos = nanos(elapsed);
+        let queries = self.log.tenants.get_with(self.tenant.clone(), Arc::default);
+        let mut queries = queries.lock();
+        if queries.len() == QUERIES_MAX {
+            queries.pop_front();
+        }
+        queries.push_back(self.query.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_is_bounded_and_of_one_tenant() {
+        let log = Arc::new(QueryLog::default());
+        for number in 0..QUERIES_MAX + 3 {
+            log.begin(
+                &TenantId::single(),
+                Language::Sql,
+                &format!("{number}{}", "ä".repeat(TEXT_BYTES_MAX)),
+            )
+            .end(None);
+        }
+        let latest = log.latest(&TenantId::single());
+        assert_eq!(latest.len(), QUERIES_MAX);
+        assert!(
+            latest[0].text.starts_with(&(QUERIES_MAX + 2).to_string())
+                && latest[0].text.len() <= TEXT_BYTES_MAX
+        );
+        drop(log.begin(&TenantId::single(), Language::Traceql, "{}"));
+        assert!(log.latest(&TenantId::single())[0].error.is_some(), "who leaves is told");
+        assert!(TenantId::parse("other").is_ok_and(|other| log.latest(&other).is_empty()));
+    }
+}

@@ -1,0 +1,296 @@
+//! The requests and answers of queries: the contract between the engine and the APIs in front of
+//! it.
+//!
+//! [`QueryService`] has one method per kind of question. The engine implements it for one process,
+//! and `skein-flight` for a cluster.
+
+pub mod history;
+pub mod progress;
+pub mod writer;
+
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+use skein_base::{
+    error::Result,
+    memory::Reservation,
+    tenant::TenantId,
+    time::{Window, intervals::Intervals},
+};
+use skein_proto::{otlp::trace::v1::ResourceSpans, tempo};
+use skein_spans::TraceId;
+use skein_traceql::FieldExpr;
+
+use self::progress::Progress;
+
+/// The amount of data that a query read. The API returns these figures as `metrics`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScanStats {
+    /// Traces with a match. Tempo's answers call them `inspectedTraces`.
+    pub traces: u64,
+    /// Spans that were examined: the rows of all row groups that were read.
+    pub spans: u64,
+    /// Compressed bytes read from blocks.
+    pub bytes: u64,
+    /// Reads from blocks. Each is one request to the object store, or several at the same time if
+    /// the bytes lie far apart.
+    pub reads: u64,
+    /// Blocks that the query opened. Searches and metrics queries also open blocks up to an hour
+    /// outside of their time window, because these may have further spans of matching traces. For a
+    /// request for a single trace, this number and `block_bytes` are 0.
+    pub blocks: u64,
+    /// The total size of the blocks that the query opened.
+    pub block_bytes: u64,
+    /// Row groups that were read.
+    pub row_groups: u64,
+    /// Row groups whose result was known from an earlier query.
+    #[serde(default)]
+    pub row_groups_cached: u64,
+    /// Row groups that were skipped, for example because of the time window, statistics, bloom
+    /// filters or the limit.
+    pub row_groups_skipped: u64,
+}
+
+impl ScanStats {
+    /// Adds the figures of two queries.
+    pub fn plus(&self, other: &Self) -> Self {
+        Self {
+            traces: self.traces + other.traces,
+            spans: self.spans + other.spans,
+            bytes: self.bytes + other.bytes,
+            reads: self.reads + other.reads,
+            blocks: self.blocks + other.blocks,
+            block_bytes: self.block_bytes + other.block_bytes,
+            row_groups: self.row_groups + other.row_groups,
+            row_groups_cached: self.row_groups_cached + other.row_groups_cached,
+            row_groups_skipped: self.row_groups_skipped + other.row_groups_skipped,
+        }
+    }
+
+    /// Adds the figures of two queries over the same blocks. The blocks count once.
+    pub fn plus_of_same_blocks(&self, other: &Self) -> Self {
+        Self {
+            blocks: self.blocks.max(other.blocks),
+            block_bytes: self.block_bytes.max(other.block_bytes),
+            ..self.plus(other)
+        }
+    }
+}
+
+/// A TraceQL search.
+#[derive(Debug, Clone)]
+pub struct SearchRequest {
+    /// The text of the query.
+    pub query: String,
+    /// The most traces to return.
+    pub limit: usize,
+    /// The most spans to return per spanset.
+    pub spans_per_spanset: usize,
+    /// The time window. None searches everything.
+    pub window: Option<Window>,
+}
+
+/// The answer to a search: the newest matching traces, newest first, then by trace id.
+#[derive(Debug, Default)]
+pub struct SearchResult {
+    /// The traces, at most `limit`.
+    pub traces: Vec<tempo::TraceSearchMetadata>,
+    /// The amount of data that was read.
+    pub stats: ScanStats,
+    /// The memory of the result. Keep it as long as the result.
+    pub memory: Reservation,
+}
+
+/// A TraceQL metrics query.
+#[derive(Debug, Clone)]
+pub struct MetricsRequest {
+    /// The text of the query.
+    pub query: String,
+    /// The intervals of its samples.
+    pub intervals: Intervals,
+    /// The most series to return. 0 means no limit.
+    pub max_series: usize,
+    /// The most exemplars to return. The frontend has applied the hints of the query already.
+    pub exemplars: u32,
+    /// The span or resource attribute that has the sampling probability of spans whose tracestate
+    /// has none, for `with(extrapolate=true)`. None if there is no such attribute.
+    pub sampling_attribute: Option<String>,
+}
+
+impl MetricsRequest {
+    /// Returns a request for all series, without exemplars.
+    pub fn new(query: impl Into<String>, intervals: Intervals) -> Self {
+        Self {
+            query: query.into(),
+            intervals,
+            max_series: 0,
+            exemplars: 0,
+            sampling_attribute: None,
+        }
+    }
+}
+
+/// The answer to a metrics query. Series are ordered by the number of their labels, then by names
+/// and values.
+#[derive(Debug, Default)]
+pub struct MetricsResult {
+    /// The series, at most `max_series`.
+    pub series: Vec<tempo::TimeSeries>,
+    /// True if there are more series than `max_series`.
+    pub truncated: bool,
+    /// The amount of data that was read.
+    pub stats: ScanStats,
+}
+
+/// A request for one trace.
+#[derive(Debug, Clone)]
+pub struct TraceRequest {
+    /// The id of the trace.
+    pub id: TraceId,
+    /// Limits which blocks are read. None reads all.
+    pub window: Option<Window>,
+    /// Selects spans of the trace. None returns all spans.
+    pub filter: Option<TraceFilter>,
+}
+
+impl TraceRequest {
+    /// Returns a request for a whole trace, wherever its spans are stored.
+    pub fn whole(id: TraceId) -> Self {
+        Self { id, window: None, filter: None }
+    }
+}
+
+/// Selects spans of a trace: the spans that match, and some of their ancestors and descendants.
+#[derive(Debug, Clone)]
+pub struct TraceFilter {
+    /// The condition, from [`parse_span_filter`](skein_traceql::parse_span_filter).
+    pub matches: FieldExpr,
+    /// How many levels of descendants are returned with each match. None returns all.
+    pub levels_below: Option<u32>,
+    /// How many levels of ancestors are returned with each match. None returns all.
+    pub levels_above: Option<u32>,
+}
+
+/// The spans of one trace.
+#[derive(Debug, Default)]
+pub struct TraceResult {
+    /// The spans by resource and scope, ordered by start. Empty if the trace is unknown or no span
+    /// passed the filter.
+    pub resource_spans: Vec<ResourceSpans>,
+    /// True if the filter removed spans.
+    pub filtered: bool,
+    /// The amount of data that was read.
+    pub stats: ScanStats,
+    /// The memory of the spans. Keep it as long as the spans.
+    pub memory: Reservation,
+}
+
+/// The scope of an attribute.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[allow(missing_docs)]
+pub enum TagScope {
+    Resource,
+    Span,
+    Event,
+    Link,
+    Instrumentation,
+}
+
+/// A request for attribute names.
+#[derive(Debug, Clone, Default)]
+pub struct TagNamesRequest {
+    /// The scope to list. None lists all scopes.
+    pub scope: Option<TagScope>,
+    /// A lenient TraceQL filter: parts that cannot be used are ignored.
+    pub filter: Option<String>,
+    /// The time window. None reads everything.
+    pub window: Option<Window>,
+}
+
+/// Attribute names by scope, sorted.
+#[derive(Debug, Default)]
+pub struct TagNames {
+    /// The names per scope. Scopes without names are left out.
+    pub scopes: Vec<(TagScope, Vec<String>)>,
+    /// The amount of data that was read.
+    pub stats: ScanStats,
+}
+
+/// A request for the values of one attribute or intrinsic.
+#[derive(Debug, Clone)]
+pub struct TagValuesRequest {
+    /// A TraceQL identifier such as `resource.service.name`, `.foo` or `name`.
+    pub tag: String,
+    /// A lenient TraceQL filter: parts that cannot be used are ignored.
+    pub filter: Option<String>,
+    /// The time window. None reads everything.
+    pub window: Option<Window>,
+}
+
+/// The distinct values of one attribute, sorted by type and value.
+#[derive(Debug, Default)]
+pub struct TagValues {
+    /// The values. Their `type` is `string`, `int`, `float`, `bool`, `duration` or `keyword`.
+    pub values: Vec<tempo::TagValue>,
+    /// The amount of data that was read.
+    pub stats: ScanStats,
+}
+
+/// Answers queries, with one method per kind of question.
+///
+/// Dropping a returned future stops the query. If a query needs more memory than is left, it ends
+/// with `Exhausted`, and the message tells what to do. If a [`Progress`] is given, it receives
+/// partial answers while the query runs. Implementations without partial answers ignore it.
+#[async_trait]
+pub trait QueryService: Send + Sync + 'static {
+    /// Returns one trace. If the id is unknown, the result is empty; this is not an error. Errors:
+    /// `Invalid` if the filter fails on values of this trace.
+    async fn trace_by_id(&self, tenant: &TenantId, request: TraceRequest) -> Result<TraceResult>;
+
+    /// Runs a TraceQL search. Partial answers have the traces that are certain to be in the result,
+    /// newest first. Errors: `Invalid` if the query cannot be parsed or validated; the message
+    /// begins like that of Tempo.
+    async fn search(
+        &self,
+        tenant: &TenantId,
+        request: SearchRequest,
+        progress: Option<&Progress<SearchResult>>,
+    ) -> Result<SearchResult>;
+
+    /// Returns the plan of a search as text, one node per line. With `analyze`, the search runs
+    /// first, and each physical node shows how much it read and returned. In a single process, the
+    /// optimised logical plan comes first, then an empty line, then the physical plan. Errors: see
+    /// [`QueryService::search`].
+    async fn explain_search(
+        &self,
+        tenant: &TenantId,
+        request: SearchRequest,
+        analyze: bool,
+    ) -> Result<String>;
+
+    /// Runs a TraceQL metrics query. Partial answers have series with the samples of completed
+    /// intervals, later intervals first, without exemplars. Errors: `Invalid` if the query cannot
+    /// be parsed or validated or is not a metrics query; `Exhausted` if there are more series than
+    /// fit in memory.
+    async fn metrics(
+        &self,
+        tenant: &TenantId,
+        request: MetricsRequest,
+        progress: Option<&Progress<MetricsResult>>,
+    ) -> Result<MetricsResult>;
+
+    /// Returns attribute names. Intrinsics are left out, since every tenant has the same ones.
+    async fn tag_names(
+        &self,
+        tenant: &TenantId,
+        request: TagNamesRequest,
+        progress: Option<&Progress<TagNames>>,
+    ) -> Result<TagNames>;
+
+    /// Returns the values of one attribute. Errors: `Invalid` if `tag` is not a TraceQL identifier.
+    async fn tag_values(
+        &self,
+        tenant: &TenantId,
+        request: TagValuesRequest,
+        progress: Option<&Progress<TagValues>>,
+    ) -> Result<TagValues>;
+}

@@ -1,0 +1,534 @@
+//! Keeps partial series of row groups in memory, for later queries with the same pipeline and
+//! function.
+//!
+//! A block never changes, and neither do traces that were merged from blocks. So a pipeline and a
+//! function always give the same series for one of their row groups.
+//!
+//! An entry uses the grid of the query (length and phase of the intervals) but covers **all** times
+//! of the row group. Each query moves it to its own window. So when a dashboard refreshes, only new
+//! row groups must be read. If one interval contains the whole row group, the grid does not matter
+//! at all. In some queries, such as those with `compare()`, spans outside the window must not be
+//! counted at all. For these, a row group that the window cuts is kept only for windows that cut it
+//! in the same place.
+//!
+//! An entry may also have the series of several small row groups together. If one of them enters or
+//! leaves the window, all of them are read again.
+//!
+//! Invariant PC-1: an entry depends on nothing but its key. The `shape` in the key is a text with
+//! the pipeline, the function, its options and the length of exemplar stretches. Anything else that
+//! changes the series of a row group must also go into the `shape`. The cache keeps exactly what
+//! [`Partial::to_batch`] writes, so everything that partial series carry is cached with them.
+//!
+//! [`Partial::to_batch`]: super::partial::Partial::to_batch
+
+use std::{
+    ops::RangeInclusive,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use arrow::record_batch::RecordBatch;
+use moka::{Expiry, notification::RemovalCause, sync::Cache};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+use skein_base::{
+    error::{Error, Result},
+    time::intervals::{IntervalFinder, Intervals},
+};
+use skein_blocks::native::index::RowGroup;
+use skein_spans::BlockId;
+
+use super::{batch, packed::PackedBatch};
+
+/// The most intervals per entry. This is enough for rows of a day in steps of 6 s. The limit is
+/// needed because series take memory for each interval while they are computed.
+const INTERVALS_MAX: u64 = 1 << 14;
+/// An entry may take at most this fraction of the cache.
+const ENTRY_PART: u64 = 16;
+/// The memory that the cache itself needs per entry, estimated from the fields of its lists and
+/// tables.
+const ENTRY_OVERHEAD_BYTES: usize = 256;
+
+/// Everything that the partial series of an entry depend on.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct Key {
+    parts: Box<[PartKey]>,
+    shape: Arc<str>,
+    grid: Grid,
+}
+
+/// Names the rows that are read from one row group.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct PartKey {
+    origin: Origin,
+    group: u32,
+    /// Rows that are left out, because their traces also have spans in other sources and are read
+    /// from a merged source.
+    excluded: Box<[(u32, u32)]>,
+}
+
+/// A source whose spans never change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Origin {
+    /// A block.
+    Block(BlockId),
+    /// The traces that were merged from some blocks, by their number in this process.
+    Merged(u64),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Grid {
+    /// One interval that contains all spans of the row group.
+    Whole,
+    /// Intervals of `step` nanoseconds that begin `phase` after a multiple of `step`.
+    Steps { step: u64, phase: u64 },
+    /// The intervals of a window that cuts the row group, if spans outside the window must not be
+    /// counted.
+    Window(Intervals),
+}
+
+#[derive(Debug, Clone)]
+enum Entry {
+    Kept(Arc<PackedBatch>),
+    /// The series are too large. Do not try again for [`TOO_LARGE_FOR`].
+    TooLarge,
+}
+
+/// How long series count as too large. They may fit later: when they were computed, other queries
+/// may have needed the memory.
+const TOO_LARGE_FOR: Duration = Duration::from_secs(300);
+
+/// How long the series of merged traces are kept after their last use. They become useless when
+/// their blocks change, because the traces are then merged again under another number.
+const MERGED_FOR: Duration = Duration::from_secs(300);
+
+/// Lets entries expire whose series are too large or come from merged traces.
+struct Expiring;
+
+impl Expiry<Key, Entry> for Expiring {
+    fn expire_after_create(&self, key: &Key, entry: &Entry, _: Instant) -> Option<Duration> {
+        let is_merged = |part: &PartKey| matches!(part.origin, Origin::Merged(_));
+        match entry {
+            Entry::TooLarge => Some(TOO_LARGE_FOR),
+            Entry::Kept(_) => key.parts.iter().any(is_merged).then_some(MERGED_FOR),
+        }
+    }
+
+    fn expire_after_read(
+        &self,
+        _: &Key,
+        entry: &Entry,
+        _: Instant,
+        left: Option<Duration>,
+        _: Instant,
+    ) -> Option<Duration> {
+        match entry {
+            Entry::Kept(_) => left.map(|_| MERGED_FOR),
+            Entry::TooLarge => left,
+        }
+    }
+
+    /// Two queries may compute the same series at the same time, and only one of them may have
+    /// enough memory. Then one entry replaces the other, and the new entry alone decides whether it
+    /// expires.
+    fn expire_after_update(
+        &self,
+        key: &Key,
+        entry: &Entry,
+        updated_at: Instant,
+        _: Option<Duration>,
+    ) -> Option<Duration> {
+        self.expire_after_create(key, entry, updated_at)
+    }
+}
+
+/// A cache of partial series, limited by bytes. The least used entries are evicted first.
+#[derive(Debug)]
+pub struct PartialCache {
+    entries: Cache<Key, Entry>,
+    bytes_max: u64,
+    metrics: CacheMetrics,
+}
+
+/// The counters of the cache.
+#[derive(Debug, Clone)]
+struct CacheMetrics {
+    requests: IntCounterVec,
+    bytes: IntGauge,
+    evictions: IntCounter,
+}
+
+/// The place in the cache for the partial series of some row groups, as one query needs them.
+#[derive(Debug)]
+pub struct Slot {
+    key: Key,
+    own: Intervals,
+    /// The position of the first interval of `own`, the intervals of the entry, in those of the
+    /// query. Negative if the entry begins earlier.
+    offset: i64,
+    intervals: Intervals,
+}
+
+/// The result of a look-up.
+#[derive(Debug)]
+pub enum Found {
+    /// The partial series, in the intervals of the query.
+    Series(RecordBatch),
+    /// There is no entry. Compute the series in the intervals of [`Slot::own`], then
+    /// [`put`](PartialCache::put) them.
+    Nothing,
+    /// The series do not fit into the cache. Compute them in the intervals of the query.
+    TooLarge,
+}
+
+/// A row group as a query reads it.
+#[derive(Debug)]
+#[allow(missing_docs)]
+pub struct Part<'a> {
+    pub origin: Origin,
+    pub group: usize,
+    pub rows: &'a RowGroup,
+    /// The rows that the query leaves out, ascending. The first row of the row group is 0.
+    pub excluded: Vec<(u32, u32)>,
+}
+
+impl PartialCache {
+    /// Creates an empty cache of at most `bytes_max` bytes. 0 turns it off.
+    pub fn new(bytes_max: u64) -> Self {
+        let metrics = CacheMetrics::new();
+        let counted = metrics.clone();
+        let entries = Cache::builder()
+            .weigher(weight)
+            .max_capacity(bytes_max)
+            .expire_after(Expiring)
+            .eviction_listener(move |key: Arc<Key>, entry, cause| {
+                counted.bytes.sub(i64::from(weight(&key, &entry)));
+                if cause == RemovalCause::Size {
+                    counted.evictions.inc();
+                }
+            })
+            .build();
+        Self { entries, bytes_max, metrics }
+    }
+
+    /// Registers the counters for hits, misses, bytes and evictions in `registry`. Errors:
+    /// `Internal` if they are registered already.
+    pub fn register(&self, registry: &Registry) -> Result<()> {
+        let CacheMetrics { requests, bytes, evictions } = self.metrics.clone();
+        let registered = registry
+            .register(Box::new(requests))
+            .and_then(|()| registry.register(Box::new(bytes)))
+            .and_then(|()| registry.register(Box::new(evictions)));
+        registered.map_err(|e| {
+            Error::internal("registering the metrics of the cache of partial series").with_source(e)
+        })
+    }
+
+    /// Returns the place of the partial series of `parts` in `intervals`, for queries with this
+    /// `shape`. If the window cuts the row groups, and the query is an instant query or `by_window`
+    /// is set, the series can only be reused by windows that cut them in the same place. In this
+    /// case, returns None if the row groups lie outside the window. Also returns None if the cache
+    /// is off or if there would be too many intervals.
+    pub fn slot(
+        &self,
+        parts: Vec<Part<'_>>,
+        shape: &Arc<str>,
+        intervals: &Intervals,
+        by_window: bool,
+    ) -> Option<Slot> {
+        if self.bytes_max == 0 {
+            return None;
+        }
+        // The end of a trace is not before the start of any of its spans, so this range contains
+        // the starts of all spans.
+        let start = parts.iter().map(|part| part.rows.trace_start_min).min()?;
+        let end = parts.iter().map(|part| part.rows.trace_end_max).max()?;
+        let (grid, own, offset) = place(start..=end, intervals, by_window)?;
+        let part_key = |Part { origin, group, excluded, .. }| PartKey {
+            origin,
+            group: group as u32,
+            excluded: excluded.into(),
+        };
+        let key =
+            Key { parts: parts.into_iter().map(part_key).collect(), shape: shape.clone(), grid };
+        Some(Slot { key, own, offset, intervals: *intervals })
+    }
+
+    /// Looks up `slot`. Errors: `Internal`.
+    pub fn get(&self, slot: &Slot) -> Result<Found> {
+        let entry = self.entries.get(&slot.key);
+        let result = if matches!(entry, Some(Entry::Kept(_))) { "hit" } else { "miss" };
+        self.metrics.requests.with_label_values(&[result]).inc_by(slot.key.parts.len() as u64);
+        Ok(match entry {
+            Some(Entry::Kept(packed)) => {
+                Found::Series(slot.to_query(&packed.unpack(batch::nothing())?)?)
+            }
+            Some(Entry::TooLarge) => Found::TooLarge,
+            None => Found::Nothing,
+        })
+    }
+
+    /// Stores `series` if they are not too large. They must be in the intervals of [`Slot::own`].
+    /// Returns them in the intervals of the query. Errors: `Internal`.
+    pub fn put(&self, slot: Slot, series: &RecordBatch) -> Result<RecordBatch> {
+        let in_query = slot.to_query(series)?;
+        let packed = Entry::Kept(Arc::new(PackedBatch::of(series, batch::nothing())?));
+        let fits = u64::from(weight(&slot.key, &packed)) <= self.bytes_max / ENTRY_PART;
+        self.insert(slot.key, if fits { packed } else { Entry::TooLarge });
+        Ok(in_query)
+    }
+
+    /// Remembers that the partial series of `slot` are too large to be computed in more intervals
+    /// than those of the query.
+    pub fn put_too_large(&self, slot: Slot) {
+        self.insert(slot.key, Entry::TooLarge);
+    }
+
+    fn insert(&self, key: Key, entry: Entry) {
+        self.metrics.bytes.add(i64::from(weight(&key, &entry)));
+        self.entries.insert(key, entry);
+    }
+
+    /// Waits for pending work of the cache, so that its limit holds and its counters are right.
+    #[cfg(test)]
+    fn settle(&self) {
+        self.entries.run_pending_tasks();
+    }
+}
+
+impl CacheMetrics {
+    fn new() -> Self {
+        const NAMES: &str = "the names of these metrics are valid";
+        let requests = Opts::new(
+            "skein_engine_partial_cache_requests_total",
+            "Row groups of metrics queries looked for in the cache of partial series",
+        );
+        let evictions = "Entries that made room for others in the cache of partial series";
+        Self {
+            requests: IntCounterVec::new(requests, &["result"]).expect(NAMES),
+            bytes: IntGauge::new(
+                "skein_engine_partial_cache_bytes",
+                "Bytes in the cache of partial series",
+            )
+            .expect(NAMES),
+            evictions: IntCounter::new("skein_engine_partial_cache_evictions_total", evictions)
+                .expect(NAMES),
+        }
+    }
+}
+
+impl Slot {
+    /// Returns the intervals in which the partial series must be computed: all times of the row
+    /// group, or those of them that are in the window.
+    pub fn own(&self) -> &Intervals {
+        &self.own
+    }
+
+    fn to_query(&self, series: &RecordBatch) -> Result<RecordBatch> {
+        batch::moved(series, self.offset, self.intervals.count())
+    }
+}
+
+fn weight(key: &Key, entry: &Entry) -> u32 {
+    let own = match entry {
+        Entry::Kept(packed) => packed.memory_bytes(),
+        Entry::TooLarge => 0,
+    };
+    let parts = key.parts.iter().map(|part| size_of_val(part) + size_of_val(&*part.excluded));
+    let key_bytes = size_of::<Key>() + key.shape.len() + parts.sum::<usize>();
+    u32::try_from(own + key_bytes + ENTRY_OVERHEAD_BYTES).unwrap_or(u32::MAX)
+}
+
+/// Returns the grid of an entry for spans that start in `times`, the intervals of the entry, and
+/// the position of its first interval in `intervals`. Returns None if the series cannot be reused,
+/// see [`PartialCache::slot`].
+fn place(
+    times: RangeInclusive<u64>,
+    intervals: &Intervals,
+    by_window: bool,
+) -> Option<(Grid, Intervals, i64)> {
+    let mut finder: IntervalFinder = intervals.finder();
+    let (first, last) = (finder.find(*times.start()), finder.find(*times.end()));
+    if let (Some(first), true) = (first, first == last) {
+        let own = Intervals::of_instant(times.start() - 1, *times.end()).ok()?;
+        return Some((Grid::Whole, own, i64::from(first)));
+    }
+    let inside = first.is_some() && last.is_some();
+    if !inside && (by_window || intervals.count() == 1) {
+        let within =
+            *times.start().max(&(intervals.start() + 1))..=*times.end().min(&intervals.end());
+        let (own, offset) =
+            intervals.covering(within, INTERVALS_MAX).filter(|(own, _)| own.count() > 0)?;
+        return Some((Grid::Window(own), own, offset));
+    }
+    let (own, offset) = intervals.covering(times, INTERVALS_MAX)?;
+    Some((
+        Grid::Steps { step: intervals.step(), phase: intervals.start() % intervals.step() },
+        own,
+        offset,
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use skein_base::memory::Reservation;
+    use skein_spans::value::{Value, key_value};
+
+    use super::*;
+    use crate::{
+        cells::{CellKind, Cells},
+        partial::Partial,
+    };
+
+    const ROWS: RowGroup = RowGroup {
+        first_row: 0,
+        rows: 10,
+        trace_start_min: 105,
+        trace_start_max: 120,
+        trace_end_max: 128,
+    };
+
+    fn part(group: usize) -> Part<'static> {
+        Part {
+            origin: Origin::Block(BlockId(uuid::Uuid::nil())),
+            group,
+            rows: &ROWS,
+            excluded: Vec::new(),
+        }
+    }
+
+    /// Returns a batch of `series` series with a span in each of `intervals`.
+    fn batch(series: usize, intervals: usize) -> RecordBatch {
+        let mut partial = Partial::new(CellKind::Counts, intervals, Reservation::default());
+        for number in 0..series {
+            let place = partial.place(vec![key_value("n", &Value::Int(number as i64))]).unwrap();
+            if let Cells::Counts(cells) = partial.cells(place) {
+                cells.fill(1);
+            }
+        }
+        partial.to_batch().unwrap()
+    }
+
+    fn slot(cache: &PartialCache, group: usize, intervals: Intervals) -> Option<Slot> {
+        cache.slot(vec![part(group)], &"{ } | rate()".into(), &intervals, false)
+    }
+
+    /// Returns intervals of 10 ns each. Three of them contain all times of the row group.
+    fn steps(start: u64, end: u64) -> Intervals {
+        Intervals::of_range(start, end, 10).unwrap()
+    }
+
+    #[test]
+    fn a_row_group_is_kept_over_all_its_times_and_cut_by_the_window() {
+        let cache = PartialCache::new(1 << 20);
+        let first = slot(&cache, 0, steps(110, 120)).unwrap();
+        assert_eq!((first.own().start(), first.own().count()), (100, 3));
+        assert!(matches!(cache.get(&first).unwrap(), Found::Nothing));
+        // The samples at 110 and 120 are in the window, the one at 130 is not.
+        assert_eq!(cache.put(first, &batch(1, 3)).unwrap().num_rows(), 2);
+        for (window, rows) in
+            [(steps(110, 120), 2), (steps(0, 200), 3), (steps(130, 200), 1), (steps(140, 200), 0)]
+        {
+            let Found::Series(series) = cache.get(&slot(&cache, 0, window).unwrap()).unwrap()
+            else {
+                panic!("nothing for {window:?}")
+            };
+            assert_eq!(series.num_rows(), rows, "{window:?}");
+        }
+        for other in
+            [Intervals::of_range(0, 200, 20).unwrap(), Intervals::of_instant(0, 200).unwrap()]
+        {
+            assert!(
+                matches!(cache.get(&slot(&cache, 0, other).unwrap()).unwrap(), Found::Nothing),
+                "{other:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn one_interval_serves_every_grid() {
+        let cache = PartialCache::new(1 << 20);
+        let instant = slot(&cache, 0, Intervals::of_instant(104, 128).unwrap()).unwrap();
+        assert_eq!(instant.own().count(), 1);
+        cache.put(instant, &batch(1, 1)).unwrap();
+        for window in
+            [Intervals::of_instant(0, 4000).unwrap(), Intervals::of_range(100, 300, 50).unwrap()]
+        {
+            assert!(
+                matches!(cache.get(&slot(&cache, 0, window).unwrap()).unwrap(), Found::Series(series) if series.num_rows() == 1),
+                "{window:?}"
+            );
+        }
+        let cut = Intervals::of_instant(105, 4000).unwrap();
+        let own = slot(&cache, 0, cut).unwrap();
+        assert!(
+            matches!(cache.get(&own).unwrap(), Found::Nothing),
+            "its window cuts the row group"
+        );
+        assert_eq!(*own.own(), cut);
+    }
+
+    #[test]
+    fn some_are_kept_only_from_within_the_window() {
+        let cache = PartialCache::new(1 << 20);
+        let slot = |intervals| cache.slot(vec![part(0)], &"compare".into(), &intervals, true);
+        let found =
+            |intervals| matches!(cache.get(&slot(intervals).unwrap()).unwrap(), Found::Series(_));
+        // The row group has times from 105 to 128.
+        for (window, own) in
+            [(steps(110, 130), (100, 3)), (steps(120, 200), (110, 2)), (steps(0, 120), (100, 2))]
+        {
+            assert!(!found(window), "cut elsewhere: {window:?}");
+            let slot = slot(window).unwrap();
+            assert_eq!((slot.own().start(), slot.own().count()), own);
+            cache.put(slot, &batch(1, own.1)).unwrap();
+        }
+        assert!(
+            [(110, 200), (0, 130), (120, 300), (100, 120)]
+                .iter()
+                .all(|&(start, end)| found(steps(start, end))),
+            "cut in the same places"
+        );
+        assert!(slot(steps(150, 200)).is_none(), "nothing of it is within");
+        // An interval does not include its start.
+        for outside in [(128, 4000), (10, 104)] {
+            assert!(
+                slot(Intervals::of_instant(outside.0, outside.1).unwrap()).is_none(),
+                "{outside:?}"
+            );
+        }
+        for touching in [(127, 4000), (10, 105)] {
+            assert_eq!(
+                slot(Intervals::of_instant(touching.0, touching.1).unwrap()).unwrap().own().count(),
+                1,
+                "{touching:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_bound_holds_and_is_counted() {
+        let cache = PartialCache::new(200_000);
+        for group in 0..300 {
+            cache.put(slot(&cache, group, steps(0, 200)).unwrap(), &batch(5, 3)).unwrap();
+            cache.settle();
+        }
+        let bytes = cache.metrics.bytes.get();
+        assert!((100_000..=200_000).contains(&bytes), "{bytes}");
+        assert_eq!(bytes as u64, cache.entries.weighted_size());
+        assert_eq!(cache.metrics.evictions.get() + cache.entries.entry_count(), 300);
+    }
+
+    #[test]
+    fn series_too_large_for_the_cache_are_remembered_as_such() {
+        let cache = PartialCache::new(40_000);
+        let large = || slot(&cache, 0, steps(0, 200)).unwrap();
+        assert_eq!(cache.put(large(), &batch(200, 3)).unwrap().num_rows(), 600);
+        assert!(matches!(cache.get(&large()).unwrap(), Found::TooLarge));
+        assert!(
+            slot(&PartialCache::new(0), 0, steps(0, 200)).is_none(),
+            "a cache of no bytes is off"
+        );
+    }
+}

@@ -1,0 +1,140 @@
+//! `compare()` counts how often each value of each attribute occurs among the selected spans and
+//! among the others. These are the two **groups**. Together they are the **chosen** spans: those
+//! that the stages before `compare()` keep.
+//!
+//! Each value is counted per group and interval, and the attributes of all chosen spans must be read.
+//! Three rules keep this affordable: if few spans are chosen, only their attributes are read;
+//! attributes of events, which can be long, are only read if a chosen span has an event; and of an
+//! attribute with more than [`SERIES_PER_ATTRIBUTE_MAX`] series only the total is counted.
+//!
+//! [`SERIES_PER_ATTRIBUTE_MAX`]: super::value_counts::SERIES_PER_ATTRIBUTE_MAX
+//!
+//! | module | job |
+//! |---|---|
+//! | `fields` | the fields that are compared, and their columns |
+//! | `counter` | counts the values of one frame |
+//! | `labels` | the labels of its series, and finding the series of an attribute |
+//! | [`answer`] | the most frequent values |
+
+pub mod answer;
+mod counter;
+mod fields;
+mod labels;
+
+use arrow::buffer::BooleanBuffer;
+use skein_base::error::Result;
+use skein_eval::{ColumnNeeds, Frame, mask::mask};
+use skein_source::stats::ScanMetrics;
+use skein_spans::schema::Column;
+use skein_traceql::FieldExpr;
+
+use self::fields::{CHILD_COUNT, needs_of_events, needs_of_spans};
+pub use self::{
+    counter::{SLOT_BYTES, observe},
+    fields::needs,
+    labels::labels_of_value,
+};
+use super::{chosen::Chosen, partial::Partial};
+
+/// The names of the two groups of spans: not selected and selected.
+pub const META_TYPES: [&str; 2] = ["baseline", "selection"];
+/// The label that has the name of the group.
+pub const META_TYPE: &str = "__meta_type";
+
+/// If fewer than one in this many spans is chosen, only the values of the chosen ones are read.
+/// Finding a single value costs as much as reading several neighbours.
+const ALONE_PER_ROW: usize = 2;
+
+/// The memory per chosen span: its position and interval, both in the row group and in the small
+/// frame of chosen spans, and whether it is selected.
+const COMPARED_BYTES: usize = 4 * size_of::<u32>() + 1;
+
+/// The spans of a row group that are compared.
+pub struct Compared {
+    /// The compared spans, as positions among all rows of the row group.
+    pub chosen: Chosen,
+    /// True for the spans that belong to the selection.
+    pub selected: Vec<bool>,
+    /// A frame with only these spans, and their positions in it. None if most spans of the row
+    /// group are chosen.
+    alone: Option<(Frame, Chosen)>,
+    needs: ColumnNeeds,
+}
+
+impl Compared {
+    /// Selects the spans to compare. `frame` must have the columns of [`needs`]. A span belongs to
+    /// the selection if it is in `rows`, satisfies `selection` and starts in `window`, if there is
+    /// one (start excluded, end included). `counted` are the series so far, which show the
+    /// attributes with too many values. Errors: `Data`, `Exhausted`.
+    pub fn of(
+        (frame, rows, chosen): (&Frame, &BooleanBuffer, Chosen),
+        (selection, window): (&FieldExpr, Option<(i64, i64)>),
+        counted: &mut Partial,
+    ) -> Result<Self> {
+        if chosen.rows.is_empty() {
+            return Ok(Self {
+                chosen,
+                selected: Vec::new(),
+                alone: None,
+                needs: ColumnNeeds::default(),
+            });
+        }
+        let needs = needs_of_spans(frame, counted);
+        frame.hold(chosen.rows.len() * COMPARED_BYTES)?;
+        let selected = selected(frame, rows, &chosen, selection, window)?;
+        // For spans in memory, reading builds the columns from the first to the last chosen trace,
+        // so a smaller frame saves little.
+        let few =
+            chosen.rows.len() * ALONE_PER_ROW < frame.len() && frame.source().data_bytes() > 0;
+        let alone = match few {
+            true => {
+                Some((frame.of_rows(&chosen.rows, &CHILD_COUNT, &needs.columns)?, chosen.alone()))
+            }
+            false => None,
+        };
+        Ok(Self { chosen, selected, alone, needs })
+    }
+
+    /// Loads the columns to compare: into the small frame of chosen spans if there is one,
+    /// otherwise into `frame`. Errors: those of reading.
+    pub async fn load(&mut self, frame: &mut Frame, metrics: &ScanMetrics) -> Result<()> {
+        if self.chosen.rows.is_empty() {
+            return Ok(());
+        }
+        let (frame, chosen) = match &mut self.alone {
+            Some((frame, chosen)) => (frame, &*chosen),
+            None => (frame, &self.chosen),
+        };
+        frame.load(&self.needs, metrics).await?;
+        match needs_of_events(frame, &chosen.bits()) {
+            Some(further) => frame.load(&further, metrics).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the frame that has the loaded columns, and the positions of the compared spans in
+    /// it.
+    pub fn spans<'a>(&'a self, frame: &'a Frame) -> (&'a Frame, &'a Chosen) {
+        self.alone.as_ref().map_or((frame, &self.chosen), |(frame, chosen)| (frame, chosen))
+    }
+}
+
+/// Returns which of the chosen spans belong to the selection: those that satisfy `selection` and
+/// start in `window`, if there is one (start excluded, end included). Errors: `Data`.
+fn selected(
+    frame: &Frame,
+    rows: &BooleanBuffer,
+    chosen: &Chosen,
+    selection: &FieldExpr,
+    window: Option<(i64, i64)>,
+) -> Result<Vec<bool>> {
+    let selected = mask(selection, frame, rows)?;
+    let starts =
+        (frame.ints(Column::TraceStart)?.values(), frame.ints(Column::StartOffset)?.values());
+    let is_selected = |row: u32| {
+        let start = starts.0[row as usize].wrapping_add(starts.1[row as usize]);
+        selected.value(row as usize)
+            && window.is_none_or(|(after, until)| start > after && start <= until)
+    };
+    Ok(chosen.rows.iter().map(|&row| is_selected(row)).collect())
+}

@@ -1,0 +1,132 @@
+//! The fields whose values `compare()` counts, and the columns to read for them.
+
+use std::collections::BTreeSet;
+
+use arrow::buffer::BooleanBuffer;
+use skein_eval::{ColumnNeeds, Frame};
+use skein_source::SourceRef;
+use skein_spans::schema::{Column, RestScope};
+use skein_traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic};
+
+use super::labels::has_too_many;
+use crate::partial::Partial;
+
+/// The intrinsics that are compared. They describe what a span is, not when it ran or which one it
+/// is. Those of events and links are in [`nested_fields`].
+pub(super) const INTRINSICS: [Intrinsic; 9] = [
+    Intrinsic::Name,
+    Intrinsic::Kind,
+    Intrinsic::Status,
+    Intrinsic::StatusMessage,
+    Intrinsic::RootName,
+    Intrinsic::RootService,
+    Intrinsic::ChildCount,
+    Intrinsic::InstrumentationName,
+    Intrinsic::InstrumentationVersion,
+];
+
+/// The child count is computed from the parents of all spans of a trace. So it is read for all
+/// spans of a row group, not only for the chosen ones.
+pub(super) const CHILD_COUNT: FieldRef = FieldRef::Intrinsic(Intrinsic::ChildCount);
+
+/// A span attribute with its columns, one per type, and whether it may also be among the attributes
+/// without a column.
+pub(super) struct SpanAttribute {
+    pub(super) field: FieldRef,
+    columns: Vec<u32>,
+    in_rest: bool,
+}
+
+impl SpanAttribute {
+    /// Returns the attribute's column if all its values are in this column.
+    pub(super) fn only_column(&self) -> Option<u32> {
+        match *self.columns {
+            [column] if !self.in_rest => Some(column),
+            _ => None,
+        }
+    }
+}
+
+pub(super) fn span_attributes(source: &SourceRef) -> Vec<SpanAttribute> {
+    let schema = source.schema();
+    let by_key = (0..schema.attributes.len()).collect::<Vec<_>>();
+    let key = |at: usize| &*schema.attributes[at].column.key;
+    let attribute = |columns: &[usize]| SpanAttribute {
+        field: FieldRef::Attribute {
+            scope: AttributeScope::Span,
+            name: key(columns[0]).to_string(),
+        },
+        columns: columns.iter().map(|&at| at as u32).collect(),
+        in_rest: schema.has(Column::Rest) && source.rest_may_have(RestScope::Span, key(columns[0])),
+    };
+    by_key.chunk_by(|&a, &b| key(a) == key(b)).map(attribute).collect()
+}
+
+/// Returns the name of events, and all fields of links.
+pub(super) fn nested_fields(source: &SourceRef) -> Vec<FieldRef> {
+    let link =
+        |key: Box<str>| FieldRef::Attribute { scope: AttributeScope::Link, name: key.to_string() };
+    let intrinsics = [Intrinsic::EventName, Intrinsic::LinkTraceId, Intrinsic::LinkSpanId];
+    intrinsics
+        .into_iter()
+        .map(FieldRef::Intrinsic)
+        .chain(source.rest_keys(RestScope::Link).into_iter().map(link))
+        .collect()
+}
+
+/// Returns the attributes of events.
+pub(super) fn event_attributes(source: &SourceRef) -> Vec<FieldRef> {
+    let mut keys: BTreeSet<String> =
+        source.schema().event_attributes.iter().map(|field| field.column.key.to_string()).collect();
+    keys.extend(source.rest_keys(RestScope::Event).iter().map(|key| key.to_string()));
+    keys.into_iter()
+        .map(|name| FieldRef::Attribute { scope: AttributeScope::Event, name })
+        .collect()
+}
+
+/// Returns the columns that `compare()` reads for all spans of a row group: the times of the spans,
+/// the fields of `selection`, and the number of children, which needs the whole trace.
+pub fn needs(selection: &FieldExpr, source: &SourceRef) -> ColumnNeeds {
+    let mut needs = ColumnNeeds::default();
+    [Column::TraceStart, Column::StartOffset].into_iter().for_each(|column| needs.add(column));
+    needs.add_field(&CHILD_COUNT, source);
+    selection.visit_fields(&mut |field| needs.add_field(field, source));
+    needs
+}
+
+/// Returns the columns to read for the chosen spans of `frame`. These are nearly all, except
+/// [`needs_of_events`]. If an attribute has too many values in `counted` and is not loaded yet,
+/// only its presence is read.
+pub(super) fn needs_of_spans(frame: &Frame, counted: &mut Partial) -> ColumnNeeds {
+    let (source, mut needs) = (frame.source(), ColumnNeeds::default());
+    [Column::Resource, Column::Scope].into_iter().for_each(|column| needs.add(column));
+    for attribute in span_attributes(source) {
+        let is_unread = |column: &u32| {
+            !frame.has(Column::Attribute(*column)) && has_too_many(counted, &attribute.field)
+        };
+        match attribute.only_column().filter(is_unread) {
+            Some(column) => needs.add(Column::Presence(column)),
+            None => {
+                attribute.columns.iter().for_each(|&column| needs.add(Column::Attribute(column)))
+            }
+        }
+    }
+    let own = INTRINSICS.into_iter().map(FieldRef::Intrinsic).filter(|field| *field != CHILD_COUNT);
+    own.chain(nested_fields(source)).for_each(|field| needs.add_field(&field, source));
+    if source.schema().has(Column::Rest) {
+        needs.add(Column::Rest);
+    }
+    needs
+}
+
+/// Returns the columns with the attributes of events if one of `rows` has an event. They can be
+/// long, so they are not read otherwise.
+pub(super) fn needs_of_events(frame: &Frame, rows: &BooleanBuffer) -> Option<ColumnNeeds> {
+    frame.has_events(rows).then(|| {
+        let mut needs = ColumnNeeds::default();
+        event_attributes(frame.source())
+            .iter()
+            .for_each(|field| needs.add_field(field, frame.source()));
+        needs
+    })
+}

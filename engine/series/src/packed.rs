@@ -1,0 +1,181 @@
+//! Packs record batches that stay in memory for long. A column is not stored if it equals that of a
+//! common batch, which the caller also has when it unpacks. A column with one value is stored as
+//! one row, and repeated byte strings are stored once.
+
+use arrow::{
+    array::{Array, ArrayRef, AsArray, UInt32Array},
+    compute::{cast, take},
+    datatypes::{DataType, SchemaRef},
+    record_batch::{RecordBatch, RecordBatchOptions},
+};
+use skein_base::error::Result;
+
+/// Byte strings of at most this total size get no dictionary, which would be no smaller.
+const FEW_BYTES: usize = 256;
+
+/// A batch in few bytes.
+#[derive(Debug)]
+pub struct PackedBatch {
+    schema: SchemaRef,
+    columns: Vec<PackedColumn>,
+    rows: usize,
+}
+
+#[derive(Debug)]
+enum PackedColumn {
+    /// The column equals the first rows of the same column in the common batch. Nothing is stored.
+    Common,
+    /// All rows are equal, and one of them is stored.
+    One(ArrayRef),
+    /// Byte strings, as a dictionary of the distinct ones.
+    Distinct(ArrayRef),
+    /// The unchanged column.
+    All(ArrayRef),
+}
+
+impl PackedBatch {
+    /// Packs `batch`. Columns that equal those of `common`, a batch of the same schema, are not
+    /// stored. Cost: a copy, and one look-up per byte string. Errors: `Internal`.
+    pub fn of(batch: &RecordBatch, common: &RecordBatch) -> Result<Self> {
+        let columns = batch
+            .columns()
+            .iter()
+            .zip(common.columns())
+            .map(|(column, common)| PackedColumn::of(column, common));
+        Ok(Self {
+            schema: batch.schema(),
+            columns: columns.collect::<Result<_>>()?,
+            rows: batch.num_rows(),
+        })
+    }
+
+    /// Returns the original batch. `common` must be the same as when it was packed. Errors:
+    /// `Internal`.
+    pub fn unpack(&self, common: &RecordBatch) -> Result<RecordBatch> {
+        let columns = self
+            .columns
+            .iter()
+            .zip(common.columns())
+            .map(|(column, common)| column.unpack(self.rows, common));
+        let options = RecordBatchOptions::new().with_row_count(Some(self.rows));
+        Ok(RecordBatch::try_new_with_options(
+            self.schema.clone(),
+            columns.collect::<Result<_>>()?,
+            &options,
+        )?)
+    }
+
+    /// Returns the memory in bytes, without the schema, which is shared.
+    pub fn memory_bytes(&self) -> usize {
+        let column = |column: &PackedColumn| match column {
+            PackedColumn::Common => 0,
+            PackedColumn::One(array) | PackedColumn::Distinct(array) | PackedColumn::All(array) => {
+                array.get_array_memory_size()
+            }
+        };
+        size_of::<Self>()
+            + self.columns.iter().map(|one| size_of::<PackedColumn>() + column(one)).sum::<usize>()
+    }
+}
+
+impl PackedColumn {
+    fn of(array: &ArrayRef, common: &ArrayRef) -> Result<Self> {
+        let rows = array.len();
+        if rows <= common.len() && *array == common.slice(0, rows) {
+            return Ok(Self::Common);
+        }
+        // If each row equals the next one, all rows are equal.
+        if rows > 0 && array.slice(1, rows - 1) == array.slice(0, rows - 1) {
+            return Ok(Self::One(shrunk(take(array, &UInt32Array::from(vec![0]), None)?)));
+        }
+        let bytes = array.as_binary_opt::<i32>().map_or(0, |strings| strings.values().len());
+        if bytes > FEW_BYTES {
+            let dictionary =
+                DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Binary));
+            return Ok(Self::Distinct(shrunk(cast(array, &dictionary)?)));
+        }
+        // Copy the column, because the buffers of new batches have spare room that would be kept.
+        Ok(Self::All(shrunk(take(array, &UInt32Array::from_iter_values(0..rows as u32), None)?)))
+    }
+
+    fn unpack(&self, rows: usize, common: &ArrayRef) -> Result<ArrayRef> {
+        Ok(match self {
+            Self::Common => common.slice(0, rows),
+            Self::One(array) => take(array, &UInt32Array::from(vec![0; rows]), None)?,
+            Self::Distinct(array) => cast(array, common.data_type())?,
+            Self::All(array) => array.clone(),
+        })
+    }
+}
+
+/// Shrinks the buffers of an array to its length.
+fn shrunk(mut array: ArrayRef) -> ArrayRef {
+    array.shrink_to_fit();
+    array
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::sync::Arc;
+
+    use arrow::{
+        array::{BinaryArray, Float64Array},
+        datatypes::{Field, Schema},
+    };
+
+    use super::*;
+
+    fn batch(labels: &[&str], numbers: &[u32], sums: &[f64]) -> RecordBatch {
+        let field = |name, data_type| Field::new(name, data_type, false);
+        let fields = vec![
+            field("labels", DataType::Binary),
+            field("interval", DataType::UInt32),
+            field("sum", DataType::Float64),
+        ];
+        let labels = BinaryArray::from_iter_values(labels);
+        let columns: Vec<ArrayRef> = vec![
+            Arc::new(labels),
+            Arc::new(UInt32Array::from(numbers.to_vec())),
+            Arc::new(Float64Array::from(sums.to_vec())),
+        ];
+        RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).unwrap()
+    }
+
+    fn nothing(rows: usize) -> RecordBatch {
+        batch(&vec![""; rows], &vec![7; rows], &vec![f64::INFINITY; rows])
+    }
+
+    #[test]
+    fn a_batch_comes_back_as_it_was() {
+        for batch in [
+            batch(&["a", "a", "b", "a"], &[1, 2, 1, 4], &[f64::INFINITY; 4]),
+            batch(&[&"long".repeat(FEW_BYTES), "a", "a"], &[1, 2, 3], &[0.0; 3]),
+            batch(&["a", "a"], &[7, 7], &[0.0, -0.5]),
+            batch(&["a"], &[7], &[1.5]),
+            batch(&[], &[], &[]),
+        ] {
+            for common in [&nothing(0), &nothing(2), &nothing(100), &batch] {
+                assert_eq!(PackedBatch::of(&batch, common).unwrap().unpack(common).unwrap(), batch);
+            }
+        }
+    }
+
+    #[test]
+    fn repeated_values_take_no_room() {
+        let (label, rows) = ("x".repeat(100), 1000);
+        let (labels, numbers): (Vec<&str>, Vec<u32>) =
+            (0..rows).map(|row| (if row % 2 == 0 { "y" } else { &*label }, row as u32)).unzip();
+        let batch = batch(&labels, &numbers, &vec![2.5; rows]);
+        let bytes = |common: &RecordBatch| PackedBatch::of(&batch, common).unwrap().memory_bytes();
+        // Each row takes 8 bytes: 4 for the key of its label in the dictionary and 4 for its
+        // interval. Each array takes some hundred bytes more.
+        assert!(
+            (8 * rows..8 * rows + 2000).contains(&bytes(&nothing(0))),
+            "{}",
+            bytes(&nothing(0))
+        );
+        assert!(bytes(&batch) < 200, "what is common has no place of its own: {}", bytes(&batch));
+    }
+}

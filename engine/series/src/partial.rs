@@ -1,0 +1,429 @@
+//! Partial series: the series of one partition, one process or the whole query, before their cells
+//! are turned into values.
+
+use std::{hash::BuildHasher, ops::Range, sync::Arc};
+
+use arrow::{
+    array::{Array, BinaryArray},
+    record_batch::RecordBatch,
+};
+use hashbrown::{DefaultHashBuilder, HashTable};
+use prost::Message;
+use skein_base::{
+    error::{Error, Result},
+    memory::Reservation,
+};
+use skein_proto::otlp::common::v1::{KeyValue, KeyValueList};
+
+use super::{
+    batch::{Columns, ROW_BYTES, Rows},
+    cells::{BUCKETS, BUCKETS_BYTES, CellKind, Cells, sparse_bytes},
+    estimate::{Estimate, NumberEstimate},
+    exemplars::{Candidate, Exemplars, SLOT_BYTES, Slot},
+};
+
+/// The labels of a series: names and typed values, in the order of the grouping.
+pub type Labels = Vec<KeyValue>;
+
+/// How many bytes are reserved for exemplars at a time, so that not each of them needs a
+/// reservation.
+const SPARE_BYTES: usize = 8 << 10;
+
+/// Estimates the size of an exemplar's labels in bytes.
+fn candidate_bytes(candidate: &Candidate) -> usize {
+    candidate.labels.iter().map(|label| size_of::<KeyValue>() + label.encoded_len()).sum()
+}
+
+fn labels_of(key: &[u8]) -> Result<Labels> {
+    Ok(KeyValueList::decode(key)
+        .map_err(|e| Error::internal("reading labels").with_source(e))?
+        .values)
+}
+
+/// Decodes the labels of exemplars. Most exemplars have the same labels as the one before, so the
+/// last result is kept.
+struct LabelsRead {
+    last: Vec<u8>,
+    labels: Arc<[KeyValue]>,
+}
+
+impl LabelsRead {
+    /// Starts without labels. Does not use the default of an empty `Arc` list, which the whole
+    /// process shares: threads would compete for its reference count.
+    fn new() -> Self {
+        Self { last: Vec::new(), labels: Arc::from(Vec::new()) }
+    }
+
+    /// Decodes labels from an encoded `KeyValueList`. Errors: `Internal` if `key` is not one.
+    fn of(&mut self, key: &[u8]) -> Result<Arc<[KeyValue]>> {
+        // Do not compare empty slices: masked vector loads from their dangling address take 100 ns.
+        let is_last = self.last.len() == key.len() && (key.is_empty() || *self.last == *key);
+        if !is_last {
+            (self.last, self.labels) = (key.to_vec(), labels_of(key)?.into());
+        }
+        Ok(self.labels.clone())
+    }
+}
+
+/// Reserves `bytes`. `count` is the number of series so far, for the message of the error. Errors:
+/// `Exhausted`.
+fn hold(memory: &Reservation, bytes: usize, count: usize) -> Result<()> {
+    memory.grow(bytes).map_err(|error| too_many_series(error, count))
+}
+
+/// Reserves memory for one more exemplar. Takes it from `spare`, the bytes that were reserved in
+/// advance, if they are enough. Errors: `Exhausted`.
+fn hold_candidate(
+    (memory, spare): (&Reservation, &mut usize),
+    candidate: &Candidate,
+    series: usize,
+) -> Result<()> {
+    let bytes = SLOT_BYTES + candidate_bytes(candidate);
+    if *spare < bytes {
+        hold(memory, bytes + SPARE_BYTES, series)?;
+        *spare += bytes + SPARE_BYTES;
+    }
+    *spare -= bytes;
+    Ok(())
+}
+
+/// Adds advice to an error that refused memory for more than `count` series.
+pub fn too_many_series(error: Error, count: usize) -> Error {
+    error.context(format!(
+        "the query has more than {count} series: group by fewer values, or take a longer step"
+    ))
+}
+
+/// Series with their cells, and the reservation of their memory.
+#[derive(Debug)]
+pub struct Partial {
+    kind: CellKind,
+    intervals: usize,
+    /// The labels as an encoded `KeyValueList`, and the cells.
+    series: Vec<(Box<[u8]>, Cells)>,
+    /// The positions of the first `indexed` series, by their labels. The others are added when a
+    /// series must be looked up.
+    places: HashTable<usize>,
+    indexed: usize,
+    hasher: DefaultHashBuilder,
+    memory: Reservation,
+    /// Bytes that are reserved for exemplars in advance.
+    spare: usize,
+    exemplars: Exemplars,
+}
+
+impl Partial {
+    /// Creates an empty set of series. `memory` reserves their memory.
+    pub fn new(kind: CellKind, intervals: usize, memory: Reservation) -> Self {
+        let (places, hasher) = (HashTable::new(), DefaultHashBuilder::default());
+        Self {
+            kind,
+            intervals,
+            series: Vec::new(),
+            places,
+            indexed: 0,
+            hasher,
+            memory,
+            spare: 0,
+            exemplars: Exemplars::default(),
+        }
+    }
+
+    /// Returns the position of the series with these labels. Creates the series if necessary.
+    /// Errors: `Exhausted` if there is no memory for more series.
+    pub fn place(&mut self, labels: Labels) -> Result<usize> {
+        self.place_of_key(&KeyValueList { values: labels }.encode_to_vec())
+    }
+
+    /// Returns the position of a series, as [`place`](Self::place) does, for labels as an encoded
+    /// `KeyValueList`. Cost: one look-up, and a copy of the labels for a new series.
+    pub fn place_of_key(&mut self, key: &[u8]) -> Result<usize> {
+        self.index();
+        let hash = self.hasher.hash_one(key);
+        if let Some(place) = self.known(hash, key) {
+            return Ok(place);
+        }
+        let place = self.push(key)?;
+        let (series, hasher) = (&self.series, &self.hasher);
+        self.places.insert_unique(hash, place, |&place| hasher.hash_one(&*series[place].0));
+        self.indexed = series.len();
+        Ok(place)
+    }
+
+    /// Adds a new series, but not to the index. [`Partial::index`] does that when the index is
+    /// needed.
+    fn push(&mut self, key: &[u8]) -> Result<usize> {
+        let cells = Cells::new(self.kind, self.intervals);
+        self.hold(
+            cells.memory_bytes() + key.len() + size_of::<(Box<[u8]>, Cells)>() + size_of::<usize>(),
+        )?;
+        self.series.push((key.into(), cells));
+        Ok(self.series.len() - 1)
+    }
+
+    /// Completes the index: adds the series that are not in it yet.
+    fn index(&mut self) {
+        if self.indexed == self.series.len() {
+            return;
+        }
+        let (series, hasher) = (&self.series, &self.hasher);
+        let hash_at = |&place: &usize| hasher.hash_one(&*series[place].0);
+        self.places.reserve(series.len() - self.indexed, hash_at);
+        for place in self.indexed..series.len() {
+            self.places.insert_unique(hash_at(&place), place, hash_at);
+        }
+        self.indexed = series.len();
+    }
+
+    /// Makes the counts of attributes as small as possible, before they are cached.
+    pub fn compacted(mut self) -> Self {
+        for (_, cells) in &mut self.series {
+            if let Cells::Values(counts) = cells {
+                counts.compact();
+            }
+        }
+        self
+    }
+
+    /// Takes the series that were added since the last call.
+    pub fn take(&mut self) -> Self {
+        let empty = Self::new(self.kind, self.intervals, self.memory.another());
+        std::mem::replace(self, empty)
+    }
+
+    /// Returns the number of cells per series.
+    pub fn intervals(&self) -> usize {
+        self.intervals
+    }
+
+    /// Returns the position of the series with these labels, if it exists.
+    pub fn find(&mut self, labels: Labels) -> Option<usize> {
+        self.index();
+        let key = KeyValueList { values: labels }.encode_to_vec();
+        self.known(self.hasher.hash_one(&*key), &key)
+    }
+
+    fn known(&self, hash: u64, key: &[u8]) -> Option<usize> {
+        self.places.find(hash, |&place| *self.series[place].0 == *key).copied()
+    }
+
+    /// Reserves memory for growing cells. Errors: `Exhausted`.
+    pub fn hold(&self, bytes: usize) -> Result<()> {
+        hold(&self.memory, bytes, self.series.len())
+    }
+
+    /// Returns the number of series.
+    pub fn len(&self) -> usize {
+        self.series.len()
+    }
+
+    /// Returns true if there are no series.
+    pub fn is_empty(&self) -> bool {
+        self.series.is_empty()
+    }
+
+    /// Returns the cells of a series.
+    pub fn cells(&mut self, place: usize) -> &mut Cells {
+        &mut self.series[place].1
+    }
+
+    /// Returns the labels of a series. Errors: `Internal` if they cannot be decoded.
+    pub fn labels(&self, place: usize) -> Result<Labels> {
+        labels_of(&self.series[place].0)
+    }
+
+    /// Returns the spans that may become exemplars.
+    pub fn exemplars(&self) -> &Exemplars {
+        &self.exemplars
+    }
+
+    /// Offers a span as the exemplar of `slot`. `candidate` builds the exemplar. It only runs if
+    /// `hash` is small enough for the slot. Errors: `Exhausted`, and those of `candidate`.
+    pub fn offer(
+        &mut self,
+        slot: Slot,
+        hash: u64,
+        candidate: impl FnOnce() -> Result<Candidate>,
+    ) -> Result<()> {
+        let Self { exemplars, spare, memory, series, .. } = self;
+        exemplars.offer(slot, hash, |is_new| {
+            let candidate = candidate()?;
+            if is_new {
+                hold_candidate((memory, spare), &candidate, series.len())?;
+            }
+            Ok(candidate)
+        })
+    }
+
+    /// Adds an exemplar to its slot, which must be empty. Errors: `Exhausted`.
+    fn add_exemplar(&mut self, slot: Slot, candidate: Candidate) -> Result<()> {
+        hold_candidate((&self.memory, &mut self.spare), &candidate, self.series.len())?;
+        self.exemplars.add(slot, candidate);
+        Ok(())
+    }
+
+    /// Returns all series in the order of their positions. Errors: `Internal` if labels cannot be
+    /// decoded.
+    pub fn into_series(self) -> Result<Vec<(Labels, Cells)>> {
+        self.series.into_iter().map(|(key, cells)| Ok((labels_of(&key)?, cells))).collect()
+    }
+
+    /// Adds the series of a batch. Errors: `Internal` if it does not have the
+    /// [`schema`](super::batch::schema) of partial series, `Exhausted`.
+    pub fn merge_batch(&mut self, batch: &RecordBatch) -> Result<()> {
+        match self.is_empty() {
+            // The labels of a batch are distinct, and so are its slots. So an empty set can take
+            // the rows without any look-up.
+            true => self.merge_rows(batch, Self::push, |partial, slot, _, candidate| {
+                partial.add_exemplar(slot, candidate()?)
+            }),
+            false => {
+                self.merge_rows(batch, Self::place_of_key, |partial, slot, hash, candidate| {
+                    partial.offer(slot, hash, candidate)
+                })
+            }
+        }
+    }
+
+    /// Adds the rows of a batch. `place_of` returns the position of the series with some labels.
+    /// `take` receives the slot and the hash of each exemplar, and a function that builds it. Most
+    /// exemplars lose against another one and are never built.
+    fn merge_rows(
+        &mut self,
+        batch: &RecordBatch,
+        mut place_of: impl FnMut(&mut Self, &[u8]) -> Result<usize>,
+        mut take: impl FnMut(&mut Self, Slot, u64, &mut dyn FnMut() -> Result<Candidate>) -> Result<()>,
+    ) -> Result<()> {
+        let columns = Columns::of(batch)?;
+        let mut places: Vec<Option<usize>> = vec![None; columns.labels.len()];
+        let mut labels = LabelsRead::new();
+        self.exemplars.reserve(columns.exemplar_count());
+        for (row, &series) in columns.series.iter().enumerate() {
+            // Some series of `compare()` have only exemplars. Do not create one for an exemplar
+            // that will be dropped.
+            if columns.is_exemplar(row) && columns.exemplar_hash(row) > self.exemplars.ceiling() {
+                continue;
+            }
+            let series = series as usize;
+            let place = match places
+                .get(series)
+                .ok_or_else(|| Error::internal("a row of partial series has no labels"))?
+            {
+                Some(place) => *place,
+                None => *places[series].insert(place_of(self, columns.labels.value(series))?),
+            };
+            if columns.intervals[row] as usize >= self.intervals {
+                return Err(Error::internal(
+                    "a partial series has an interval that does not exist",
+                ));
+            }
+            if !columns.is_exemplar(row) {
+                self.merge_cell(&columns, row, place)?;
+                continue;
+            }
+            let mut candidate = || columns.exemplar(row, labels.of(columns.exemplar_labels(row))?);
+            take(self, columns.slot(row, place), columns.exemplar_hash(row), &mut candidate)?;
+        }
+        Ok(())
+    }
+
+    fn merge_cell(&mut self, columns: &Columns<'_>, row: usize, place: usize) -> Result<()> {
+        let (at, bucket, count) =
+            (columns.intervals[row] as usize, columns.bucket(row), columns.count(row));
+        let damaged =
+            || Error::internal("a partial series lacks a bucket or a part of an estimate");
+        let mut grown = 0;
+        match self.cells(place) {
+            Cells::Counts(cells) => cells[at] += count,
+            Cells::Values(counts) => {
+                counts.merge(columns.value_counts(row), at as u32)?;
+                grown = counts.newly_needed_bytes();
+            }
+            Cells::Numbers(cells) => cells[at].merge(&columns.numbers(row)),
+            Cells::Buckets(cells) => {
+                let cell = cells[at].get_or_insert_with(|| {
+                    grown = BUCKETS_BYTES;
+                    Box::new([0; BUCKETS])
+                });
+                *usize::try_from(bucket)
+                    .ok()
+                    .and_then(|bucket| cell.get_mut(bucket))
+                    .ok_or_else(damaged)? += count;
+            }
+            Cells::Sketches(cells) => {
+                let known = cells[at].len();
+                *cells[at].entry(bucket).or_default() += count;
+                grown = (cells[at].len() - known) * sparse_bytes::<u64>();
+            }
+            Cells::WeightedCounts(cells) => {
+                let (weight, mut sums) = columns.estimate(row);
+                cells[at].merge(&Estimate::read(weight, &mut sums).ok_or_else(damaged)?);
+            }
+            Cells::WeightedNumbers(cells) => {
+                let (weight, mut sums) = columns.estimate(row);
+                cells[at].merge(&NumberEstimate::read(weight, &mut sums).ok_or_else(damaged)?);
+            }
+            Cells::WeightedBuckets(cells) => {
+                let (weight, mut sums) = columns.estimate(row);
+                let known = cells[at].len();
+                cells[at]
+                    .entry(bucket)
+                    .or_default()
+                    .merge(&Estimate::read(weight, &mut sums).ok_or_else(damaged)?);
+                grown = (cells[at].len() - known) * sparse_bytes::<Estimate>();
+            }
+        }
+        if grown > 0 { self.hold(grown) } else { Ok(()) }
+    }
+
+    /// Returns the series as a batch with the [`schema`](super::batch::schema) of partial series.
+    /// The first rows are the cells: one row per interval (and bucket) with spans. The exemplars
+    /// follow in any order. The batch carries its memory reservation. Errors: `Internal`,
+    /// `Exhausted`.
+    pub fn to_batch(&self) -> Result<RecordBatch> {
+        self.to_batch_of(0..self.intervals)
+    }
+
+    /// Returns the rows of some of the intervals as a batch. Cost: grows with these rows and the
+    /// labels of all series.
+    pub fn to_batch_of(&self, intervals: Range<usize>) -> Result<RecordBatch> {
+        let held = self.memory.another();
+        let label_bytes: usize = self.series.iter().map(|(key, _)| key.len()).sum();
+        check_label_bytes(label_bytes)?;
+        let rows: usize = self.series.iter().map(|(_, cells)| cells.filled(&intervals)).sum();
+        let value_bytes = |(_, cells): &(_, Cells)| match cells {
+            Cells::Values(counts) if counts.has_spans_in(&intervals) => counts.encoded_bytes_max(),
+            _ => 0,
+        };
+        let value_bytes: usize = self.series.iter().map(value_bytes).sum();
+        held.grow(label_bytes + rows * ROW_BYTES + value_bytes)
+            .map_err(|error| error.context("handing on the series of the query"))?;
+        let within = |(_, candidate): &(Slot, &Candidate)| {
+            intervals.contains(&(candidate.interval as usize))
+        };
+        let exemplars: Vec<_> = self.exemplars.iter().filter(within).collect();
+        let exemplar_bytes =
+            exemplars.iter().map(|(_, candidate)| 2 * ROW_BYTES + candidate_bytes(candidate)).sum();
+        held.grow(exemplar_bytes).map_err(|error| error.context("handing on exemplars"))?;
+        let mut rows = Rows::with_capacity(rows + exemplars.len(), value_bytes);
+        for (place, (_, cells)) in self.series.iter().enumerate() {
+            rows.push_cells(place as i32, cells, &intervals);
+        }
+        exemplars.iter().for_each(|&(slot, candidate)| rows.push_exemplar(slot, candidate));
+        let labels = BinaryArray::from_iter_values(self.series.iter().map(|(key, _)| key));
+        held.attach(rows.finish(labels)?)
+    }
+}
+
+/// Checks that the labels fit into one array, whose offsets have 32 bits. Errors: `Exhausted`.
+fn check_label_bytes(bytes: usize) -> Result<()> {
+    if i32::try_from(bytes).is_ok() {
+        return Ok(());
+    }
+    Err(Error::exhausted(format!(
+        "the series of the query have {bytes} bytes of labels: group by fewer values"
+    )))
+}
+
+#[cfg(test)]
+mod tests;

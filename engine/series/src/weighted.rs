@@ -1,0 +1,80 @@
+//! Adds sampled spans to series. Sampling keeps or drops whole traces, so the spans that a trace
+//! has in a cell are added up first. The variance of an estimate needs these sums per trace.
+
+use hashbrown::HashMap;
+use skein_base::error::Result;
+use skein_traceql::MetricsFunction;
+
+use super::{
+    cells::{CellKind, Cells, Sparse, bucket_of, sparse_bytes},
+    detail::Detail,
+    estimate::{Estimate, TraceSpans, Weight},
+    numbers::Number,
+    partial::Partial,
+    sketch,
+};
+
+/// A cell that a trace has spans in: position of the series, interval, and bucket. The bucket is 0
+/// if the function does not count by buckets.
+type CellOf = (usize, u32, i32);
+
+/// The spans of the current trace in each cell.
+#[derive(Debug, Default)]
+pub struct TraceCells {
+    cells: HashMap<CellOf, TraceSpans>,
+}
+
+/// Returns the bucket of a value, or None for a value that does not count.
+pub type BucketOf = fn(Number) -> Option<i32>;
+
+/// Returns how `function` puts values in buckets, or None for functions that do not.
+pub fn bucket_by(detail: &Detail, function: &MetricsFunction) -> Option<BucketOf> {
+    match detail.cell_kind(function) {
+        CellKind::Buckets | CellKind::Sketches | CellKind::WeightedBuckets => {
+            Some(match detail.for_function(function).exact {
+                true => |number| sketch::key_of(number.as_f64()),
+                false => |number| match number {
+                    Number::Int(value) => bucket_of(value).map(|bucket| bucket as i32),
+                    Number::Float(_) => None,
+                },
+            })
+        }
+        CellKind::Counts
+        | CellKind::Values
+        | CellKind::Numbers
+        | CellKind::WeightedCounts
+        | CellKind::WeightedNumbers => None,
+    }
+}
+
+impl TraceCells {
+    /// Adds a span of the current trace to `cell`. `value` is the number that the metrics function
+    /// takes from the span, or 0 if it only counts spans.
+    pub fn add(&mut self, cell: CellOf, weight: Weight, value: f64) {
+        self.cells.entry(cell).or_default().add(weight, value);
+    }
+
+    /// Ends the trace and adds its cells to their series. Errors: `Exhausted` if the series take
+    /// too much memory.
+    pub fn flush(&mut self, partial: &mut Partial) -> Result<()> {
+        let mut grown = 0;
+        for ((place, at, bucket), spans) in self.cells.drain() {
+            match partial.cells(place) {
+                Cells::WeightedCounts(cells) => cells[at as usize].add(&spans),
+                Cells::WeightedNumbers(cells) => cells[at as usize].add(&spans),
+                Cells::WeightedBuckets(cells) => {
+                    grown += add_bucket(&mut cells[at as usize], bucket, &spans)
+                }
+                _ => debug_assert!(false, "cells without weights"),
+            }
+        }
+        partial.hold(grown)
+    }
+}
+
+/// Adds `spans` to a bucket of `cell`. Returns by how many bytes the cell has grown.
+fn add_bucket(cell: &mut Sparse<Estimate>, bucket: i32, spans: &TraceSpans) -> usize {
+    let known = cell.len();
+    cell.entry(bucket).or_default().add(spans);
+    (cell.len() - known) * sparse_bytes::<Estimate>()
+}

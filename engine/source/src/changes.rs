@@ -1,0 +1,330 @@
+//! Remembers how far a reader of new spans, such as a tail, has come: how many spans of each live
+//! generation it has looked at, and which blocks it knows. A generation is a set of live spans that
+//! becomes one block.
+//!
+//! Live spans keep the order in which they arrived, so a count shows which of them are new. A block
+//! has another order, so there a count shows nothing. If a generation became a block before the
+//! reader had looked at all its spans, the reader looks again at every trace that has more spans in
+//! the block than when the reader began. It does the same if another process has taken over the log
+//! of a generation, because that process has the spans in another order.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+use skein_base::{
+    error::Result,
+    memory::{Pool, Reservation},
+    time::Window,
+};
+use skein_blocks::native::index::TraceIndex;
+use skein_catalog::{BlockMeta, TenantBlocks};
+use skein_spans::BlockId;
+
+use super::live::{Arrivals, GenerationSize, LiveGeneration};
+
+/// A reader looks at traces in portions. A portion has the traces of about this many new spans.
+/// Traces are looked at whole, so their older spans come on top.
+const PORTION_SPANS: usize = 65_536;
+
+/// The live generations and blocks of a tenant at one moment. List the live generations before the
+/// blocks. Otherwise a generation that becomes a block in between is in neither list.
+#[derive(Debug)]
+pub struct Seen {
+    /// The generations that were sealed, so that they get no more spans.
+    pub sealed: HashSet<BlockId>,
+    /// The live generations.
+    pub live: Vec<LiveGeneration>,
+    /// The blocks.
+    pub blocks: Arc<TenantBlocks>,
+}
+
+/// How much of a live generation was looked at.
+#[derive(Debug, Default)]
+struct Mark {
+    /// The number of spans that were looked at, in the order of arrival.
+    looked_at: usize,
+    /// True if all spans were looked at and the generation gets no more.
+    is_whole: bool,
+    /// The traces that the generation had when the reader began. If it becomes a block, they show
+    /// which traces of the block got spans since then. None if the generation is newer.
+    before: Option<Arc<TraceIndex>>,
+}
+
+/// The position of a reader in the spans of a tenant.
+#[derive(Debug)]
+pub struct Marks {
+    generations: HashMap<BlockId, Mark>,
+    blocks: Arc<TenantBlocks>,
+    backlog: Vec<Backlog>,
+    portion_spans: usize,
+}
+
+/// A block with spans that were not looked at while they were live.
+#[derive(Debug)]
+pub struct Unread {
+    /// The block, or only its id if the catalog does not know it any more.
+    pub meta: Result<Arc<BlockMeta>, BlockId>,
+    /// The traces that the live spans had when the reader began. A trace of the block must be
+    /// looked at only if it has more spans there than in this index. None if there were no such
+    /// live spans. Then all traces of the block must be looked at.
+    pub before: Option<Arc<TraceIndex>>,
+}
+
+/// Traces that are still to be looked at.
+#[derive(Debug)]
+pub struct Backlog {
+    /// The trace ids, each with the number of its known spans. The last one is looked at first.
+    traces: Vec<(u128, usize)>,
+    /// The time range in which blocks have spans of these traces, in Unix nanoseconds. None if the
+    /// traces were found by their live spans.
+    times: Option<(u64, u64)>,
+    /// Set for a tail that begins with earlier traces: of these, only traces that overlap this
+    /// window are wanted. None for traces with new spans, which are all wanted.
+    window: Option<Window>,
+    _memory: Reservation,
+}
+
+impl Backlog {
+    /// Creates a backlog of `traces`, whose spans lie within `times`. The list may name a trace
+    /// several times. Errors: `Exhausted`.
+    pub fn new(
+        mut traces: Vec<(u128, usize)>,
+        times: (u64, u64),
+        window: Option<Window>,
+        pool: &Pool,
+    ) -> Result<Self> {
+        traces.sort_unstable();
+        traces.dedup_by(|later, earlier| {
+            let same = later.0 == earlier.0;
+            earlier.1 += if same { later.1 } else { 0 };
+            same
+        });
+        Self::holding(traces, Some(times), window, pool)
+    }
+
+    /// Creates a backlog of traces with live spans, in the order in which these arrived. Errors:
+    /// `Exhausted`.
+    pub fn of_arrivals(
+        mut traces: Vec<(u128, usize)>,
+        window: Option<Window>,
+        pool: &Pool,
+    ) -> Result<Self> {
+        traces.reverse();
+        Self::holding(traces, None, window, pool)
+    }
+
+    fn holding(
+        traces: Vec<(u128, usize)>,
+        times: Option<(u64, u64)>,
+        window: Option<Window>,
+        pool: &Pool,
+    ) -> Result<Self> {
+        let memory = Reservation::new("traces that a tail has yet to look at", pool);
+        memory.grow(traces.len() * size_of::<(u128, usize)>())?;
+        Ok(Self { traces, times, window, _memory: memory })
+    }
+
+    fn take(&mut self, portion_spans: usize) -> Portion {
+        let (mut spans, mut from) = (0, self.traces.len());
+        while from > 0 && spans < portion_spans {
+            from -= 1;
+            spans += self.traces[from].1;
+        }
+        let ids = self.traces.split_off(from).into_iter().map(|(id, _)| id).collect();
+        Portion { ids, times: self.times, window: self.window }
+    }
+}
+
+/// Traces that are looked at together.
+#[derive(Debug, Default)]
+pub struct Portion {
+    /// The ids of the traces.
+    pub ids: HashSet<u128>,
+    /// A time range in which blocks may have spans of the traces, in Unix nanoseconds. Blocks whose
+    /// times are near those of the traces' live spans are searched in any case. None if no others
+    /// need to be searched.
+    pub times: Option<(u64, u64)>,
+    /// Set for a tail that begins with earlier traces: of these, only traces that overlap this
+    /// window are wanted. None for traces with new spans, which are all wanted.
+    pub window: Option<Window>,
+}
+
+impl Marks {
+    /// Starts a reader after everything in `seen`. `before` returns the traces of a generation.
+    pub fn at(seen: &Seen, before: impl Fn(&LiveGeneration) -> Arc<TraceIndex>) -> Self {
+        let mark = |live: &LiveGeneration| Mark {
+            looked_at: live.set.len(),
+            is_whole: seen.sealed.contains(&live.block),
+            before: Some(before(live)),
+        };
+        let generations = seen.live.iter().map(|live| (live.block, mark(live))).collect();
+        Self::new(generations, seen.blocks.clone())
+    }
+
+    /// Starts a reader after everything in `blocks` and in the live spans of other processes.
+    /// `arrivals` must list all these spans, not only new ones.
+    pub fn after(arrivals: &[Arrivals], blocks: Arc<TenantBlocks>) -> Self {
+        let mark = |own: &Arrivals| {
+            let mut traces = own.traces.clone();
+            traces.sort_unstable();
+            Mark {
+                looked_at: own.spans as usize,
+                is_whole: own.is_sealed,
+                before: Some(Arc::new(TraceIndex::of_counts(&traces))),
+            }
+        };
+        Self::new(arrivals.iter().map(|own| (own.block, mark(own))).collect(), blocks)
+    }
+
+    fn new(generations: HashMap<BlockId, Mark>, blocks: Arc<TenantBlocks>) -> Self {
+        Self { generations, blocks, backlog: Vec::new(), portion_spans: PORTION_SPANS }
+    }
+
+    /// Returns the blocks as they were last seen.
+    pub fn blocks(&self) -> &Arc<TenantBlocks> {
+        &self.blocks
+    }
+
+    /// Returns the known live generations, each with the number of spans that were looked at.
+    pub fn looked_at(&self) -> Vec<(BlockId, u64)> {
+        self.generations.iter().map(|(block, mark)| (*block, mark.looked_at as u64)).collect()
+    }
+
+    /// Returns true if there are traces that must still be looked at.
+    pub fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty()
+    }
+
+    /// Records how many spans a generation of another process has now. Returns the traces that must
+    /// be looked at, each with the number of its spans.
+    pub fn note(&mut self, own: &Arrivals) -> Vec<(u128, usize)> {
+        // If the other process has taken over a log, it has the spans of the log's earlier
+        // generation in another order. Then the number of spans that were looked at does not show
+        // which ones are new. So compare how many spans each trace had and has now.
+        let earlier = own.replaces.iter().find_map(|block| self.generations.remove(block));
+        let before = earlier.and_then(|mark| mark.before);
+        let known = |id: u128| {
+            let rows = before.as_ref().and_then(|before| before.rows_of(id));
+            rows.map_or(0, |rows| rows.len())
+        };
+        let traces = own.traces.iter().map(|&(id, spans)| (id, spans as usize));
+        let traces = traces.filter(|&(id, spans)| spans > known(id)).collect();
+        let mark = self.generations.entry(own.block).or_default();
+        (mark.looked_at, mark.is_whole) = (own.spans as usize, own.is_sealed);
+        mark.before = before.or(mark.before.take());
+        traces
+    }
+
+    /// Limits portions to `spans` new spans from now on. For tests.
+    pub fn in_portions_of(&mut self, spans: usize) {
+        self.portion_spans = spans;
+    }
+
+    /// Adds traces that must be looked at.
+    pub fn add(&mut self, backlog: Backlog) {
+        self.backlog.push(backlog);
+    }
+
+    /// Returns true if there are new spans or traces. `sizes` are the current sizes of the live
+    /// generations and `version` that of the blocklist.
+    pub fn is_behind(&mut self, sizes: &[GenerationSize], version: u64) -> bool {
+        for size in sizes {
+            if let Some(mark) = self.generations.get_mut(&size.block) {
+                mark.is_whole |= size.is_sealed && size.spans == mark.looked_at;
+            }
+        }
+        let is_there = |block: &BlockId| sizes.iter().any(|size| size.block == *block);
+        !self.backlog.is_empty()
+            || self.blocks.version != version
+            || sizes.iter().any(|size| {
+                self.generations.get(&size.block).is_none_or(|mark| mark.looked_at < size.spans)
+            })
+            || self.generations.iter().any(|(block, mark)| !mark.is_whole && !is_there(block))
+    }
+
+    /// Returns true if the last portion did not cover everything in `seen`.
+    pub fn has_more(&self, seen: &Seen) -> bool {
+        let looked_at = |live: &LiveGeneration| {
+            self.generations.get(&live.block).map_or(0, |mark| mark.looked_at)
+        };
+        !self.backlog.is_empty() || seen.live.iter().any(|live| looked_at(live) < live.set.len())
+    }
+
+    /// Replaces the known generations and blocks by the current ones. Returns the blocks with spans
+    /// that the reader did not look at while they were live.
+    pub fn take_up(&mut self, live: &[BlockId], blocks: &Arc<TenantBlocks>) -> Vec<Unread> {
+        let mut unread: Vec<Unread> = self
+            .new_blocks(live, blocks)
+            .into_iter()
+            .map(|meta| Unread { meta: Ok(meta), before: None })
+            .collect();
+        // These generations became blocks before all their spans were looked at.
+        for (block, mark) in self
+            .generations
+            .extract_if(|block, _| !live.contains(block))
+            .filter(|(_, mark)| !mark.is_whole)
+        {
+            // If the process that had the generation has died, another process has written its
+            // spans to a block with another id. This block names the generation in `replaces`.
+            let is_it = |meta: &&Arc<BlockMeta>| {
+                meta.id == block || !is_merged(meta) && meta.replaces.contains(&block)
+            };
+            let meta = blocks.blocklist.known().find(is_it).cloned();
+            unread.push(Unread { meta: meta.ok_or(block), before: mark.before });
+        }
+        for block in live {
+            self.generations.entry(*block).or_default();
+        }
+        self.blocks = blocks.clone();
+        unread
+    }
+
+    /// Returns the new blocks whose spans were never seen live. Blocks that compaction made of
+    /// others are left out, because they have no new spans.
+    fn new_blocks(&self, live: &[BlockId], blocks: &TenantBlocks) -> Vec<Arc<BlockMeta>> {
+        if blocks.version == self.blocks.version {
+            return Vec::new();
+        }
+        let old: HashSet<BlockId> = self.blocks.blocklist.known().map(|meta| meta.id).collect();
+        let is_live = |id: &BlockId| self.generations.contains_key(id) || live.contains(id);
+        let is_new = |meta: &&Arc<BlockMeta>| {
+            !old.contains(&meta.id)
+                && !is_merged(meta)
+                && !is_live(&meta.id)
+                && !meta.replaces.iter().any(is_live)
+        };
+        blocks.blocklist.known().filter(is_new).cloned().collect()
+    }
+
+    /// Returns the next traces of the backlog, or None if it is empty.
+    pub fn next_of_backlog(&mut self) -> Option<Portion> {
+        let portion = self.backlog.first_mut()?.take(self.portion_spans);
+        self.backlog.retain(|backlog| !backlog.traces.is_empty());
+        Some(portion)
+    }
+
+    /// Returns the next traces to look at, first those from blocks, then those of new live spans.
+    /// The portion is empty if everything was looked at.
+    pub fn portion(&mut self, seen: &Seen) -> Portion {
+        if let Some(portion) = self.next_of_backlog() {
+            return portion;
+        }
+        let (mut ids, mut room) = (HashSet::new(), self.portion_spans);
+        for live in &seen.live {
+            let mark = self.generations.entry(live.block).or_default();
+            let until = live.set.len().min(mark.looked_at + room);
+            room -= until - mark.looked_at;
+            ids.extend(live.set.traces_of(mark.looked_at..until));
+            mark.looked_at = until;
+            mark.is_whole = until == live.set.len() && seen.sealed.contains(&live.block);
+        }
+        Portion { ids, ..Portion::default() }
+    }
+}
+
+/// Returns true if a block was made of others, so that it has no new spans.
+fn is_merged(meta: &BlockMeta) -> bool {
+    meta.compaction_level > 0
+}

@@ -1,0 +1,156 @@
+//! Sources of spans: blocks and live spans behind one trait, [`SpanSource`].
+//!
+//! A source has its traces in block order (newest first), in row groups that end where a trace
+//! ends.
+//!
+//! **Invariant EX-1: every source contains whole traces, and each trace is read from one source.**
+//! All plans rely on this: no operator looks across sources, and a span counts once, even if a
+//! client sent it late or several times. To keep it, traces whose spans are scattered over several
+//! sources are merged into a source of their own, and the other sources leave them out.
+//!
+//! | module | owns |
+//! |---|---|
+//! | `block`, `memory` | blocks and spans in memory as sources |
+//! | [`live`] | live spans of this and of other processes, as traits |
+//! | [`set`] | the sources of one query and their names in a plan |
+//! | [`packed_ids`] | long lists of trace ids in a plan |
+//! | [`scattered`] | finding and merging traces that lie in several sources |
+//! | [`merged`] | merged traces whose attributes are read when a query needs them |
+//! | [`portions`] | dividing scattered traces, so that they can be merged in parts |
+//! | `runs` | cutting a list of blocks into runs that stay the same while blocks come and go |
+//! | [`shares`] | dealing sources out to workers |
+//! | [`read`] | reading columns into reserved memory |
+//! | [`stats`] | the counters of a query |
+//! | [`changes`] | which spans a tail has looked at |
+
+mod block;
+pub mod changes;
+pub mod live;
+mod memory;
+pub mod merged;
+pub mod packed_ids;
+pub mod portions;
+pub mod read;
+pub mod runs;
+pub mod scattered;
+pub mod set;
+pub mod shares;
+pub mod stats;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::BTreeSet,
+    fmt::Debug,
+    ops::{Range, RangeInclusive},
+    sync::Arc,
+};
+
+use arrow::{array::StringArray, record_batch::RecordBatch};
+use async_trait::async_trait;
+use skein_base::error::Result;
+use skein_blocks::{
+    native::index::{RowGroup, TraceIndex},
+    open_block::OpenBlock,
+};
+use skein_spans::{
+    BlockId,
+    schema::{Column, EventColumn, RestScope, SpanSchema},
+    shared::Shared,
+};
+
+pub use self::memory::MemorySource;
+use self::stats::ScanMetrics;
+
+/// The spans of one tenant in block order.
+#[async_trait]
+pub trait SpanSource: Debug + Send + Sync {
+    /// Returns the schema of the spans.
+    fn schema(&self) -> &SpanSchema;
+    /// Returns the table that resource ids refer to.
+    fn resources(&self) -> &Shared;
+    /// Returns the table that scope ids refer to.
+    fn scopes(&self) -> &Shared;
+    /// Returns the row groups, newest first.
+    fn row_groups(&self) -> &[RowGroup];
+    /// Returns the ids of the traces and their rows.
+    fn traces(&self) -> &TraceIndex;
+    /// Returns true if `key` may occur among the attributes that have no column.
+    fn rest_may_have(&self, scope: RestScope, key: &str) -> bool;
+    /// Returns all keys of attributes that have no column.
+    fn rest_keys(&self, scope: RestScope) -> BTreeSet<Box<str>>;
+    /// Estimates the memory that a [`read`](Self::read) with these arguments takes, including
+    /// temporary memory. For text the estimate can be too low: a source in memory does not count
+    /// it, and a file that stores text as a dictionary does not show its full size.
+    fn read_bytes(
+        &self,
+        group: usize,
+        columns: &[Column],
+        events: &[EventColumn],
+        rows: Option<&[Range<usize>]>,
+    ) -> usize;
+    /// Reads columns of a row group. Returns all rows, or those in `rows`, which must be ascending
+    /// and must not overlap. Columns that the source does not have are left out. Errors: `Data`,
+    /// `Unavailable`.
+    async fn read(
+        &self,
+        group: usize,
+        columns: &[Column],
+        events: &[EventColumn],
+        rows: Option<&[Range<usize>]>,
+        metrics: &ScanMetrics,
+    ) -> Result<RecordBatch>;
+    /// Returns false if string column `column` of row group `group` certainly does not contain
+    /// `text`. A source may always return true if it cannot find this out cheaply.
+    async fn may_contain(
+        &self,
+        _group: usize,
+        _column: Column,
+        _text: &str,
+        _metrics: &ScanMetrics,
+    ) -> Result<bool> {
+        Ok(true)
+    }
+    /// Returns the distinct texts of string column `column` in row group `group`, if the source can
+    /// find them with much less work than reading the column. Otherwise returns None.
+    async fn distinct_texts(
+        &self,
+        _group: usize,
+        _column: Column,
+        _metrics: &ScanMetrics,
+    ) -> Result<Option<StringArray>> {
+        Ok(None)
+    }
+    /// Returns the range of values of integer column `column` in row group `group`, if it is known
+    /// without reading.
+    fn int_range(&self, _group: usize, _column: Column) -> Option<RangeInclusive<i64>> {
+        None
+    }
+    /// Returns the block if this source is one.
+    fn block(&self) -> Option<&OpenBlock> {
+        None
+    }
+    /// If this source has merged traces, returns their rows in `block`, ascending, one range per
+    /// trace. Returns None for all blocks if the source does not know such rows.
+    fn rows_taken_from(&self, _block: BlockId) -> Option<&[Range<usize>]> {
+        None
+    }
+    /// If this source has merged traces that later queries will read again, returns a number that
+    /// no other source of this process has. In one query, such sources have no trace in common.
+    fn cached_number(&self) -> Option<u64> {
+        None
+    }
+    /// Returns the compressed size of the data in bytes, or zero for memory.
+    fn data_bytes(&self) -> u64 {
+        0
+    }
+    /// Returns how many bytes the store sends in the time in which a request waits for its answer.
+    /// Up to this size it is faster to read a gap between two ranges than to send another request.
+    /// Zero for local disks and memory, which includes the small blocks of a slow store.
+    fn bytes_per_wait(&self) -> usize {
+        0
+    }
+}
+
+/// A shared source.
+pub type SourceRef = Arc<dyn SpanSource>;

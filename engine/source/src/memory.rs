@@ -1,0 +1,190 @@
+//! [`MemorySource`]: spans in memory as a source.
+
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
+
+use arrow::record_batch::RecordBatch;
+use async_trait::async_trait;
+use skein_base::{
+    error::Result,
+    memory::{Reservation, least_width},
+};
+use skein_blocks::native::{
+    index::{RowGroup, TraceIndex},
+    writer::{row_groups, rows_of},
+};
+use skein_spans::{
+    gather::OrderedSpans,
+    schema::{Column, ColumnPolicy, EventColumn, RestScope, SpanSchema},
+    set::SpanSet,
+    shared::Shared,
+    tree::{SpanOrder, order_spans},
+};
+
+use super::{SpanSource, stats::ScanMetrics};
+
+/// Spans in memory: live spans, or merged traces.
+#[derive(Debug)]
+pub struct MemorySource {
+    spans: Arc<OrderedSpans>,
+    pub(super) groups: Arc<[RowGroup]>,
+    traces: Arc<TraceIndex>,
+    _memory: Reservation,
+}
+
+impl MemorySource {
+    /// Puts `set` into block order. Cost: about 200 ns per span.
+    pub fn new(set: SpanSet) -> Self {
+        let order = order_spans(&set);
+        Self::ordered(set, order)
+    }
+
+    pub(super) fn ordered(set: SpanSet, order: SpanOrder) -> Self {
+        let schema = SpanSchema::of(&set, ColumnPolicy::MEMORY);
+        let groups = if order.rows.is_empty() { Vec::new() } else { row_groups(&order.traces) };
+        let traces = TraceIndex::of(&order.traces);
+        Self {
+            spans: Arc::new(OrderedSpans::new(set, order, schema)),
+            groups: groups.into(),
+            traces: Arc::new(traces),
+            _memory: Reservation::default(),
+        }
+    }
+
+    /// Attaches the reservation of the memory that the source takes. It is released with the
+    /// source.
+    pub fn holding(self, memory: Reservation) -> Self {
+        Self { _memory: memory, ..self }
+    }
+
+    /// Returns the same spans without their reservation, for a cache that has its own limit.
+    pub fn for_cache(&self) -> Self {
+        Self {
+            spans: self.spans.clone(),
+            groups: self.groups.clone(),
+            traces: self.traces.clone(),
+            _memory: Reservation::default(),
+        }
+    }
+
+    /// Returns the index of its traces, for callers that do not need the spans.
+    pub fn trace_index(&self) -> &Arc<TraceIndex> {
+        &self.traces
+    }
+
+    /// Returns the spans in block order.
+    pub fn spans(&self) -> &OrderedSpans {
+        &self.spans
+    }
+
+    /// Returns `columns` of row group `group`, from the first to the last trace that has one of
+    /// `rows`. Also returns the position of the batch's first row in the row group. Without `rows`,
+    /// the batch has the whole row group.
+    pub(super) fn batch_around(
+        &self,
+        group: usize,
+        rows: Option<&[Range<usize>]>,
+        columns: &[Column],
+        events: &[EventColumn],
+    ) -> Result<(RecordBatch, usize)> {
+        let all = rows_of(&self.groups[group]);
+        let around = match rows.and_then(|rows| rows.first().zip(rows.last())) {
+            Some((first, last)) if first.start < last.end => {
+                self.spans.whole_traces(all.start + first.start..all.start + last.end)
+            }
+            _ => all.clone(),
+        };
+        let first = around.start - all.start;
+        Ok((self.spans.batch(around, columns, events)?, first))
+    }
+}
+
+#[async_trait]
+impl SpanSource for MemorySource {
+    fn schema(&self) -> &SpanSchema {
+        &self.spans.schema
+    }
+
+    fn resources(&self) -> &Shared {
+        &self.spans.set.resources
+    }
+
+    fn scopes(&self) -> &Shared {
+        &self.spans.set.scopes
+    }
+
+    fn row_groups(&self) -> &[RowGroup] {
+        &self.groups
+    }
+
+    fn traces(&self) -> &TraceIndex {
+        &self.traces
+    }
+
+    fn rest_may_have(&self, scope: RestScope, _key: &str) -> bool {
+        match scope {
+            RestScope::Span => self.spans.schema.has(Column::Rest),
+            RestScope::Event => self.spans.schema.event_rest,
+            RestScope::Link => self.spans.schema.has(Column::Links),
+        }
+    }
+
+    fn rest_keys(&self, scope: RestScope) -> BTreeSet<Box<str>> {
+        self.spans.rest_keys(scope)
+    }
+
+    /// The estimate is for the whole row group, even if `rows` needs less. For text that is not a
+    /// dictionary only the offsets are counted.
+    fn read_bytes(
+        &self,
+        group: usize,
+        columns: &[Column],
+        events: &[EventColumn],
+        _rows: Option<&[Range<usize>]>,
+    ) -> usize {
+        let own = columns.iter().filter(|&&column| self.spans.schema.has(column));
+        let made = |column: Column| {
+            if let Column::Presence(at) = column { Column::Attribute(at) } else { column }
+        };
+        let width: usize = own
+            .map(|&column| least_width(self.spans.schema.field(made(column), events).data_type()))
+            .sum();
+        self.groups[group].rows as usize * width
+    }
+
+    async fn read(
+        &self,
+        group: usize,
+        columns: &[Column],
+        events: &[EventColumn],
+        rows: Option<&[Range<usize>]>,
+        _metrics: &ScanMetrics,
+    ) -> Result<RecordBatch> {
+        let own: Vec<Column> =
+            columns.iter().copied().filter(|&column| self.spans.schema.has(column)).collect();
+        let (batch, first) = self.batch_around(group, rows, &own, events)?;
+        select_rows(&self.groups[group], (batch, first), rows)
+    }
+}
+
+/// Returns `rows` of `group`, or all rows if `rows` is None. `batch` has the rows of this row group
+/// from `first` on.
+pub(super) fn select_rows(
+    group: &RowGroup,
+    (batch, first): (RecordBatch, usize),
+    rows: Option<&[Range<usize>]>,
+) -> Result<RecordBatch> {
+    match rows {
+        None => Ok(batch),
+        // A slice may keep columns of the whole row group in memory, so use it only if most of
+        // its rows are wanted.
+        Some([only]) if only.len() * 2 >= group.rows as usize => {
+            Ok(batch.slice(only.start - first, only.len()))
+        }
+        Some(rows) => {
+            let indices = arrow::array::UInt32Array::from_iter_values(
+                rows.iter().cloned().flatten().map(|row| (row - first) as u32),
+            );
+            Ok(arrow::compute::take_record_batch(&batch, &indices)?)
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Divides the traces that are scattered over blocks into portions, which are merged separately.
+//!
+//! A portion has the traces that begin in a [run](super::runs) of neighbouring blocks. Portions are
+//! merged on all processors at the same time. A new block usually changes only the newest portion,
+//! so the others need not be merged again. There are two exceptions: late spans change older
+//! portions, and all portions change if they must become larger or smaller.
+
+use std::collections::BTreeSet;
+
+use hashbrown::HashSet;
+use skein_blocks::native::writer::rows_of;
+
+use super::{SourceRef, runs::ends_run};
+
+/// The least average number of spans in a portion.
+const PORTION_ROWS_MIN: u64 = 1 << 15;
+/// If there are many spans, portions grow so that there are on average at most this many.
+const PORTIONS_MAX: u64 = 16;
+/// A row group is read once for each portion that has traces in it. Portions grow until they cause
+/// at most this many reads per hundred row groups.
+const READS_PERCENT_MAX: usize = 125;
+
+/// A trace that lies in several blocks.
+#[derive(Debug)]
+pub struct ScatteredTrace {
+    /// The id of the trace.
+    pub id: u128,
+    /// The positions of its blocks in a list of blocks.
+    pub blocks: Vec<usize>,
+}
+
+/// Traces that are merged together.
+#[derive(Debug, Default)]
+pub struct TracePortion {
+    /// The ids of the traces.
+    pub traces: BTreeSet<u128>,
+    /// The positions of all blocks that have spans of these traces, ascending.
+    pub blocks: Vec<usize>,
+}
+
+/// The spans of a scattered trace in one block.
+struct TracePart {
+    /// The position of the oldest block of the trace. It decides the portion.
+    home: usize,
+    block: usize,
+    group: usize,
+}
+
+/// Divides `traces` into portions, oldest first. `blocks` must be sorted newest first. Cost: one
+/// look-up per trace and block of this trace.
+pub fn portions_of(traces: &[ScatteredTrace], blocks: &[SourceRef]) -> Vec<TracePortion> {
+    let home_of = |trace: &ScatteredTrace| trace.blocks.iter().copied().max().unwrap_or(0);
+    let (mut parts, mut rows) = (Vec::new(), vec![0u64; blocks.len()]);
+    for trace in traces {
+        let home = home_of(trace);
+        for &block in &trace.blocks {
+            let Some(own) = blocks[block].traces().rows_of(trace.id) else { continue };
+            let groups = blocks[block].row_groups();
+            let group = groups.partition_point(|group| rows_of(group).end <= own.start);
+            rows[home] += own.len() as u64;
+            parts.push(TracePart { home, block, group });
+        }
+    }
+    let numbers = portion_numbers(&parts, &rows, blocks);
+    let mut portions: Vec<TracePortion> = Vec::new();
+    portions.resize_with(numbers.first().map_or(0, |last| last + 1), TracePortion::default);
+    for trace in traces {
+        let portion = &mut portions[numbers[home_of(trace)]];
+        portion.traces.insert(trace.id);
+        portion.blocks.extend(&trace.blocks);
+    }
+    portions.retain(|portion| !portion.traces.is_empty());
+    for portion in &mut portions {
+        portion.blocks.sort_unstable();
+        portion.blocks.dedup();
+    }
+    portions
+}
+
+/// Returns a portion number for each block. A trace belongs to the portion of its oldest block. For
+/// each block, `rows` counts the spans of the traces whose oldest block it is.
+fn portion_numbers(parts: &[TracePart], rows: &[u64], blocks: &[SourceRef]) -> Vec<usize> {
+    let reads = |numbers: &[usize]| {
+        let read = |part: &TracePart| (numbers[part.home], part.block, part.group);
+        parts.iter().map(read).collect::<HashSet<_>>().len()
+    };
+    let (undivided, total) = (vec![0; blocks.len()], rows.iter().sum::<u64>());
+    let reads_max = reads(&undivided) * READS_PERCENT_MAX / 100;
+    // Use only powers of two. Otherwise each new block would change the size, and so all portions.
+    let mut portion_rows = (total / PORTIONS_MAX).next_power_of_two().max(PORTION_ROWS_MIN);
+    while 2 * portion_rows <= total {
+        let (mut numbers, mut number) = (undivided.clone(), 0);
+        for (at, source) in blocks.iter().enumerate().rev() {
+            numbers[at] = number;
+            let id = source.block().map(|block| block.meta().id);
+            number += usize::from(id.is_some_and(|id| ends_run(id, rows[at], portion_rows)));
+        }
+        if reads(&numbers) <= reads_max {
+            return numbers;
+        }
+        portion_rows *= 2;
+    }
+    undivided
+}

@@ -1,0 +1,30 @@
+//! Reads columns into reserved memory.
+
+use std::ops::Range;
+
+use arrow::record_batch::RecordBatch;
+use skein_base::{
+    error::Result,
+    memory::{Reservation, batch_bytes},
+};
+use skein_spans::schema::{Column, EventColumn};
+
+use super::{SourceRef, stats::ScanMetrics};
+
+/// Reads columns of a row group like [`SpanSource::read`](super::SpanSource::read), and
+/// adds their bytes to `memory`. The estimate is reserved before reading and corrected afterwards.
+/// Errors: those of the source, and `Exhausted`.
+pub async fn read_reserved(
+    memory: &Reservation,
+    source: &SourceRef,
+    group: usize,
+    (columns, events): (&[Column], &[EventColumn]),
+    rows: Option<&[Range<usize>]>,
+    metrics: &ScanMetrics,
+) -> Result<RecordBatch> {
+    let before = memory.bytes();
+    memory.grow(source.read_bytes(group, columns, events, rows))?;
+    let batch = source.read(group, columns, events, rows, metrics).await?;
+    memory.settle(before + batch_bytes(&batch, source.data_bytes() > 0))?;
+    Ok(batch)
+}

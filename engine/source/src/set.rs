@@ -1,0 +1,347 @@
+//! The sources of one query: their list, their names in a plan, and how another process opens them.
+//!
+//! The set also knows which traces each source must leave out, because a merged source or another
+//! process reads them whole.
+
+use std::{
+    any::Any,
+    ops::Range,
+    sync::{Arc, OnceLock},
+};
+
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+use skein_base::{error::Result, tenant::TenantId, time::Window};
+use skein_blocks::native::index::RowGroup;
+use skein_query::ScanStats;
+use skein_spans::{BlockId, TraceId};
+use tokio::sync::OnceCell;
+
+use super::{SourceRef, packed_ids, scattered::WantedTraces, stats::ScanMetrics};
+
+/// The name of a source in a plan.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SourceName {
+    /// A block.
+    Block {
+        /// The id of the block.
+        id: BlockId,
+    },
+    /// Live spans that will become a block.
+    Live {
+        /// The id of the future block.
+        id: BlockId,
+        /// On a cluster, the process and version of the spans. None means the process that runs the
+        /// plan, and its spans at that time.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        at: Option<LiveAt>,
+    },
+    /// Scattered traces, merged from [other sources](SourceSet::merged_from). Merged sources stand
+    /// last in a set, and all sources before one leave its traces out.
+    Merged {
+        /// The ids of the traces, ascending.
+        #[serde(with = "packed_ids")]
+        traces: Vec<TraceId>,
+    },
+}
+
+impl SourceName {
+    /// Returns the id of a block, or None for other sources.
+    pub fn block(&self) -> Option<BlockId> {
+        match self {
+            Self::Block { id } => Some(*id),
+            _ => None,
+        }
+    }
+
+    /// Returns the traces of a merged source, or None for other sources.
+    pub fn merged_traces(&self) -> Option<&[TraceId]> {
+        match self {
+            Self::Merged { traces } => Some(traces),
+            _ => None,
+        }
+    }
+}
+
+/// The process and version of listed live spans.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LiveAt {
+    /// The worker that has the live spans.
+    pub worker: Arc<str>,
+    /// The version of the live spans that was listed. It grows with every span that arrives. A plan
+    /// names the traces that this source must leave out, and this list of traces is only right for
+    /// the listed version.
+    pub version: u64,
+}
+
+/// Opens sources by name.
+#[async_trait]
+pub trait SourceResolver: std::fmt::Debug + Send + Sync {
+    /// Opens the sources that `set` names, in order. If a live source without a version has become a
+    /// block, that block is opened. Errors: `NotFound`, `Data`, `Unavailable`. `Unavailable` also
+    /// means that the listed version of live spans is gone. Then a new plan may succeed.
+    async fn resolve(&self, set: &SourceSet) -> Result<Vec<SourceRef>>;
+
+    /// Returns results that this process caches for the sources it opens, such as partial series.
+    /// The scan that stores the results knows their type. Returns None if nothing is cached.
+    fn result_cache(&self) -> Option<&(dyn Any + Send + Sync)> {
+        None
+    }
+}
+
+/// The sources of one query. They are opened before planning, or when the plan runs.
+#[derive(Debug)]
+pub struct SourceSet {
+    tenant: TenantId,
+    names: Vec<SourceName>,
+    /// The traces that this set leaves out, because another process reads them whole.
+    left_out: Arc<[TraceId]>,
+    /// `left_out` and the merged traces. All [parts](Self::part) share this list.
+    left_out_of_parts: OnceLock<Arc<[TraceId]>>,
+    /// The sources that the merged ones are made of. Empty if these are the other ones of `names`.
+    merged_from: Vec<SourceName>,
+    resolver: Arc<dyn SourceResolver>,
+    opened: OnceCell<Vec<SourceRef>>,
+    /// The traces that blocks and live spans skip, because they are read elsewhere: `left_out` and
+    /// those of merged sources. Computed when first needed.
+    skipped_traces: OnceLock<WantedTraces>,
+    /// `skipped_traces` without the traces of the first merged sources, which know their rows in
+    /// each block. Computed when first needed.
+    later_traces: OnceLock<WantedTraces>,
+    /// The rows that each source skips. Computed when first needed.
+    skipped_rows: Vec<OnceLock<Vec<Range<usize>>>>,
+    /// The counters of opening the sources.
+    pub metrics: Arc<ScanMetrics>,
+}
+
+impl SourceSet {
+    /// Creates a set that opens its sources when the plan runs.
+    pub fn new(
+        tenant: TenantId,
+        names: Vec<SourceName>,
+        resolver: Arc<dyn SourceResolver>,
+    ) -> Self {
+        let skipped_rows = names.iter().map(|_| OnceLock::new()).collect();
+        Self {
+            tenant,
+            names,
+            left_out: Arc::default(),
+            left_out_of_parts: OnceLock::new(),
+            merged_from: Vec::new(),
+            resolver,
+            opened: OnceCell::new(),
+            skipped_traces: OnceLock::new(),
+            later_traces: OnceLock::new(),
+            skipped_rows,
+            metrics: Arc::default(),
+        }
+    }
+
+    /// Creates a set of open sources.
+    pub fn opened(
+        tenant: TenantId,
+        sources: Vec<(SourceName, SourceRef)>,
+        resolver: Arc<dyn SourceResolver>,
+    ) -> Self {
+        let (names, sources) = sources.into_iter().unzip();
+        Self { opened: OnceCell::new_with(Some(sources)), ..Self::new(tenant, names, resolver) }
+    }
+
+    /// Leaves out `traces`, because another process reads them whole.
+    pub fn leaving_out(self, traces: Arc<[TraceId]>) -> Self {
+        Self { left_out: traces, ..self }
+    }
+
+    /// Makes the merged sources of `names` instead of the set's own blocks and live spans.
+    pub fn merging_from(self, names: Vec<SourceName>) -> Self {
+        Self { merged_from: names, ..self }
+    }
+
+    /// Returns a set that reads only the blocks and live spans `names`, without the merged traces.
+    pub fn part(&self, names: Vec<SourceName>) -> Self {
+        let merged = self.merged_names().iter().filter_map(SourceName::merged_traces).flatten();
+        let all = || merged.chain(&*self.left_out).copied().collect();
+        let left_out = self.left_out_of_parts.get_or_init(all).clone();
+        Self::new(self.tenant.clone(), names, self.resolver.clone()).leaving_out(left_out)
+    }
+
+    /// Returns a set that reads the blocks and live spans `names`, and all merged traces.
+    pub fn part_with_merged(&self, mut names: Vec<SourceName>) -> Self {
+        names.extend_from_slice(self.merged_names());
+        Self::new(self.tenant.clone(), names, self.resolver.clone())
+            .leaving_out(self.left_out.clone())
+            .merging_from(self.merged_from().to_vec())
+    }
+
+    /// Returns the traces that are left out because another process reads them whole.
+    pub fn left_out(&self) -> &Arc<[TraceId]> {
+        &self.left_out
+    }
+
+    /// Returns the resolver that opens the sources.
+    pub fn resolver(&self) -> &Arc<dyn SourceResolver> {
+        &self.resolver
+    }
+
+    /// Returns the tenant of the spans.
+    pub fn tenant(&self) -> &TenantId {
+        &self.tenant
+    }
+
+    /// Returns the names of the sources, in order.
+    pub fn names(&self) -> &[SourceName] {
+        &self.names
+    }
+
+    /// Returns the names of the blocks and live spans.
+    pub fn plain_names(&self) -> &[SourceName] {
+        &self.names[..self.names.partition_point(|name| name.merged_traces().is_none())]
+    }
+
+    /// Returns the names of the merged sources.
+    pub fn merged_names(&self) -> &[SourceName] {
+        &self.names[self.plain_names().len()..]
+    }
+
+    /// Returns the blocks and live spans that the merged sources are made of, newest block first.
+    pub fn merged_from(&self) -> &[SourceName] {
+        if self.merged_from.is_empty() { self.plain_names() } else { &self.merged_from }
+    }
+
+    /// Returns the id and the bytes of each block. Until the set is open, each counts as one byte.
+    pub fn block_sizes(&self) -> Vec<(BlockId, u64)> {
+        let bytes = |at: usize| self.opened.get().map_or(1, |sources| sources[at].data_bytes());
+        let names = self.names.iter().enumerate();
+        names.filter_map(|(at, name)| Some((name.block()?, bytes(at)))).collect()
+    }
+
+    /// Returns the sources, in order. Opens them if necessary. Errors: those of
+    /// [`SourceResolver::resolve`].
+    pub async fn sources(&self) -> Result<&[SourceRef]> {
+        Ok(self.opened.get_or_try_init(|| self.resolver.resolve(self)).await?)
+    }
+
+    /// Returns the blocks of the store, and the other sources. Only the names tell them apart, since
+    /// live spans of other processes arrive as blocks too. Errors: those of opening the sources.
+    pub async fn stored_and_others(&self) -> Result<(Vec<SourceRef>, Vec<SourceRef>)> {
+        let mut names = self.names.iter();
+        let is_stored = |_: &SourceRef| names.next().and_then(SourceName::block).is_some();
+        Ok(self.sources().await?.iter().cloned().partition(is_stored))
+    }
+
+    /// Returns the rows that source number `at` leaves out, ascending, because a later merged
+    /// source or another process reads their traces whole. `source` is the opened source. Computed
+    /// once per query.
+    pub fn excluded_rows(&self, at: usize, source: &SourceRef) -> &[Range<usize>] {
+        self.skipped_rows[at].get_or_init(|| {
+            if self.names[at].merged_traces().is_some() {
+                // `left_out` is only about blocks and live spans, so do not look for it in a merged
+                // source.
+                return traces_of(&self.names[self.first_overlapping(at)..], &[]).rows_in(source);
+            }
+            if let Some(rows) = self.rows_known_from_merging(source) {
+                return rows;
+            }
+            // All merged sources stand after the blocks and live spans. So every block and live
+            // source leaves out the same traces, and their list is made only once.
+            let elsewhere =
+                self.skipped_traces.get_or_init(|| traces_of(&self.names, &self.left_out));
+            elsewhere.rows_in(source)
+        })
+    }
+
+    /// Returns the position of the first later source that may have traces of merged source `at`.
+    fn first_overlapping(&self, at: usize) -> usize {
+        let sources = self.opened.get().map_or(&[][..], |sources| &sources[at..]);
+        at + sources.iter().take_while(|source| source.cached_number().is_some()).count().max(1)
+    }
+
+    /// Returns the rows that a block leaves out, using the rows that the first merged sources have
+    /// recorded. This saves a search for their many traces in each block. Returns None if `source`
+    /// is not a block, or if the set is not open.
+    fn rows_known_from_merging(&self, source: &SourceRef) -> Option<Vec<Range<usize>>> {
+        let (block, mut rows) = (source.block()?.meta().id, Vec::new());
+        let mut next = self.plain_names().len();
+        let merged = self.opened.get()?.get(next..)?;
+        for taken in merged.iter().map_while(|merged| merged.rows_taken_from(block)) {
+            rows.extend_from_slice(taken);
+            next += 1;
+        }
+        let later =
+            self.later_traces.get_or_init(|| traces_of(&self.names[next..], &self.left_out));
+        rows.extend(later.rows_in(source));
+        rows.sort_by_key(|range| range.start);
+        rows.dedup();
+        Some(rows)
+    }
+}
+
+/// Returns the traces that the merged sources among `names` have, and those in `others`.
+fn traces_of(names: &[SourceName], others: &[TraceId]) -> WantedTraces {
+    let merged = names.iter().filter_map(SourceName::merged_traces).flatten();
+    let mut ids: Vec<u128> = merged.chain(others).map(|id| u128::from_be_bytes(id.0)).collect();
+    // The ids of each source ascend already. The stable sort makes use of that.
+    ids.sort();
+    ids.dedup();
+    WantedTraces::new(ids)
+}
+
+/// Shows the numbers of blocks, of live generations, and of traces in merged sources.
+impl std::fmt::Display for SourceSet {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let count =
+            |kind: fn(&SourceName) -> bool| self.names.iter().filter(|name| kind(name)).count();
+        let scattered: usize =
+            self.names.iter().filter_map(SourceName::merged_traces).map(<[_]>::len).sum();
+        let (blocks, live) = (
+            count(|name| matches!(name, SourceName::Block { .. })),
+            count(|name| matches!(name, SourceName::Live { .. })),
+        );
+        write!(f, "blocks={blocks}, live={live}, traces in several={scattered}")
+    }
+}
+
+/// A row group of one of the sources.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct ScanUnit {
+    pub source: usize,
+    pub group: usize,
+    /// The start of its newest trace, in Unix nanoseconds.
+    pub newest: u64,
+}
+
+/// Returns the row groups that overlap `window`, newest first, and the number of the others.
+pub fn scan_units(sources: &[SourceRef], window: Option<Window>) -> (Vec<ScanUnit>, u64) {
+    let (mut units, mut outside) = (Vec::new(), 0);
+    for (source, spans) in sources.iter().enumerate() {
+        for (group, rows) in spans.row_groups().iter().enumerate() {
+            if window.is_none_or(|window| {
+                rows.trace_start_min <= window.end_unix_nano()
+                    && rows.trace_end_max >= window.start_unix_nano()
+            }) {
+                units.push(ScanUnit { source, group, newest: rows.trace_start_max });
+            } else {
+                outside += 1;
+            }
+        }
+    }
+    units.sort_by_key(|unit| (std::cmp::Reverse(unit.newest), unit.source, unit.group));
+    (units, outside)
+}
+
+/// Returns those of `ranges` that lie in the row group `rows`. `ranges` are rows of a source,
+/// ascending, one range per trace, and a trace never lies in two row groups.
+pub fn of_row_group<'a>(ranges: &'a [Range<usize>], rows: &RowGroup) -> &'a [Range<usize>] {
+    let (first, end) = (rows.first_row as usize, (rows.first_row + rows.rows) as usize);
+    &ranges[ranges.partition_point(|range| range.end <= first)
+        ..ranges.partition_point(|range| range.start < end)]
+}
+
+/// Sets the number and the size of the blocks among `sources` in `stats`.
+pub fn set_block_totals(stats: &mut ScanStats, sources: &[SourceRef]) {
+    let blocks = sources.iter().map(|source| source.data_bytes()).filter(|&bytes| bytes > 0);
+    (stats.blocks, stats.block_bytes) =
+        blocks.fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes));
+}

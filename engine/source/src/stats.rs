@@ -1,0 +1,157 @@
+//! Counts what a query reads while it runs.
+//!
+//! Each plan node that reads or computes counts in its own [`ScanMetrics`]. `explain` with
+//! `analyze` shows the counters per node, and the answer of a query has their sum.
+
+use std::{
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
+
+use skein_query::ScanStats;
+
+/// The reason why a row group was not read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pruned {
+    /// The row group lies outside the time window.
+    Window,
+    /// No resource of the row group has the value asked for.
+    Resources,
+    /// No column of the row group can contain the value asked for, by its type, its
+    /// statistics or its dictionary.
+    Columns,
+    /// The value can only be in one column, and the bloom filter or the dictionary of that column
+    /// excludes it.
+    Bloom,
+    /// Enough newer traces were found.
+    Limit,
+    /// All traces of the row group are scattered and are read from a merged source.
+    Scattered,
+}
+
+/// The names of the counters by reason, in the order of [`Pruned`].
+const PRUNED: [&str; 6] = [
+    "row_groups_pruned_window",
+    "row_groups_pruned_resources",
+    "row_groups_pruned_columns",
+    "row_groups_pruned_bloom",
+    "row_groups_pruned_limit",
+    "row_groups_pruned_scattered",
+];
+
+/// The counters of a plan node, or of opening its sources.
+#[derive(Debug, Default)]
+pub struct ScanMetrics {
+    rows: AtomicU64,
+    traces: AtomicU64,
+    spans: AtomicU64,
+    bytes: AtomicU64,
+    reads: AtomicU64,
+    row_groups: AtomicU64,
+    row_groups_cached: AtomicU64,
+    pruned: [AtomicU64; PRUNED.len()],
+    busy_nanos: AtomicU64,
+}
+
+impl ScanMetrics {
+    /// Counts one read that fetched `bytes`.
+    pub fn read(&self, bytes: u64) {
+        self.reads.fetch_add(1, Relaxed);
+        self.bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// Counts a row group that was read.
+    pub fn row_group(&self, spans: u64) {
+        self.row_groups.fetch_add(1, Relaxed);
+        self.spans.fetch_add(spans, Relaxed);
+    }
+
+    /// Counts a row group whose result was in a cache.
+    pub fn row_group_cached(&self) {
+        self.row_groups_cached.fetch_add(1, Relaxed);
+    }
+
+    /// Counts row groups that were skipped.
+    pub fn pruned(&self, why: Pruned, row_groups: u64) {
+        self.pruned[why as usize].fetch_add(row_groups, Relaxed);
+    }
+
+    /// Counts traces with a match.
+    pub fn traces(&self, traces: u64) {
+        self.traces.fetch_add(traces, Relaxed);
+    }
+
+    /// Counts rows that went to the next node.
+    pub fn output(&self, rows: usize) {
+        self.rows.fetch_add(rows as u64, Relaxed);
+    }
+
+    /// Adds working time, including the time of reading.
+    pub fn busy(&self, time: Duration) {
+        self.busy_nanos.fetch_add(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Relaxed);
+    }
+
+    /// Adds counters that were collected apart, for example by another plan that ran for this node.
+    /// The reasons for skipped row groups are not known any more, so all of these count as outside
+    /// the window.
+    pub fn add(&self, stats: &ScanStats) {
+        let counters = [
+            (&self.traces, stats.traces),
+            (&self.spans, stats.spans),
+            (&self.bytes, stats.bytes),
+            (&self.reads, stats.reads),
+            (&self.row_groups, stats.row_groups),
+            (&self.row_groups_cached, stats.row_groups_cached),
+            (&self.pruned[Pruned::Window as usize], stats.row_groups_skipped),
+        ];
+        for (counter, count) in counters {
+            counter.fetch_add(count, Relaxed);
+        }
+    }
+
+    /// Returns the number of rows that went to the next node.
+    pub fn output_rows(&self) -> u64 {
+        self.rows.load(Relaxed)
+    }
+
+    /// Returns the working time.
+    pub fn busy_time(&self) -> Duration {
+        Duration::from_nanos(self.busy_nanos.load(Relaxed))
+    }
+
+    /// Returns all other counters, with the names that `explain` shows.
+    pub fn counters(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let counters = [
+            ("row_groups_read", &self.row_groups),
+            ("row_groups_cached", &self.row_groups_cached),
+            ("spans_scanned", &self.spans),
+            ("traces_matched", &self.traces),
+            ("bytes_read", &self.bytes),
+            ("requests", &self.reads),
+        ];
+        let counters = counters.into_iter().chain(PRUNED.into_iter().zip(&self.pruned));
+        counters.map(|(name, counter)| (name, counter.load(Relaxed)))
+    }
+
+    /// Returns the counters so far.
+    pub fn snapshot(&self) -> ScanStats {
+        stats_of_counters(|wanted| {
+            self.counters().find(|(name, _)| *name == wanted).map_or(0, |(_, count)| count)
+        })
+    }
+}
+
+/// Returns the statistics of a query. `count` returns the value of one of the
+/// [`counters`](ScanMetrics::counters) by its name.
+pub fn stats_of_counters(count: impl Fn(&str) -> u64) -> ScanStats {
+    ScanStats {
+        traces: count("traces_matched"),
+        spans: count("spans_scanned"),
+        bytes: count("bytes_read"),
+        reads: count("requests"),
+        row_groups: count("row_groups_read"),
+        row_groups_cached: count("row_groups_cached"),
+        row_groups_skipped: PRUNED.into_iter().map(count).sum(),
+        ..ScanStats::default()
+    }
+}

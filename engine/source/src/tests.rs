@@ -1,0 +1,500 @@
+#![allow(clippy::unwrap_used)]
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use arrow::{array::UInt32Array, compute::take_record_batch};
+use object_store::memory::InMemory;
+use prost::Message;
+use skein_base::{
+    clock::Stopwatch,
+    memory::{Pool, Reservation},
+    tenant::TenantId,
+};
+use skein_blocks::{
+    column_cache::ColumnCache,
+    native::{put::put_block, writer::write_block},
+    open_block::OpenBlock,
+};
+use skein_proto::otlp::{
+    collector::trace::v1::ExportTraceServiceRequest,
+    common::v1::{
+        AnyValue, ArrayValue, InstrumentationScope, KeyValue, KeyValueList, any_value::Value,
+    },
+    resource::v1::Resource,
+    trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span},
+};
+use skein_spans::{
+    BlockId,
+    builder::SpanBuilder,
+    gather::OrderedSpans,
+    otlp::{assemble::TraceAssembler, decode::*},
+    schema::ColumnPolicy,
+    set::SpanSet,
+};
+use skein_testkit::memory::unlimited_pool;
+
+use crate::{
+    MemorySource, SourceRef,
+    merged::MergedSource,
+    scattered::{append_traces, merge_traces},
+    stats::ScanMetrics,
+};
+
+mod divide;
+
+/// A small generator of repeatable random numbers (xorshift64*).
+struct Random(u64);
+
+impl Random {
+    fn next(&mut self) -> u64 {
+        self.0 ^= self.0 >> 12;
+        self.0 ^= self.0 << 25;
+        self.0 ^= self.0 >> 27;
+        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
+    }
+
+    fn below(&mut self, bound: u64) -> u64 {
+        self.next() % bound
+    }
+
+    fn one_in(&mut self, bound: u64) -> bool {
+        self.below(bound) == 0
+    }
+
+    fn list<T>(&mut self, most: u64, mut item: impl FnMut(&mut Self) -> T) -> Vec<T> {
+        (0..self.below(most + 1)).map(|_| item(self)).collect()
+    }
+
+    fn text(&mut self) -> String {
+        match self.below(8) {
+            0 => String::new(),
+            1 => "x".repeat(self.below(3000) as usize),
+            2 => format!("v{}", self.next()),
+            3 => "é€𝄞\u{0}\n\"".into(),
+            _ => format!("value-{}", self.below(5)),
+        }
+    }
+
+    fn number(&mut self) -> u64 {
+        match self.below(6) {
+            0 => 0,
+            1 => u64::MAX,
+            2 => 1 << 63,
+            3 => self.next(),
+            _ => self.below(1000),
+        }
+    }
+
+    fn value(&mut self, depth: u32) -> Option<AnyValue> {
+        let value = match self.below(if depth > 3 { 7 } else { 10 }) {
+            0 | 1 => Some(Value::StringValue(self.text())),
+            2 => Some(Value::BoolValue(self.one_in(2))),
+            3 => Some(Value::IntValue(self.number() as i64)),
+            4 => Some(Value::DoubleValue(f64::from_bits(self.number()))),
+            5 => Some(Value::BytesValue(self.list(9, |r| r.next() as u8))),
+            6 => None,
+            7 => Some(Value::ArrayValue(ArrayValue {
+                values: self
+                    .list(3, |r| AnyValue { value: r.value(depth + 1).and_then(|v| v.value) }),
+            })),
+            8 => Some(Value::KvlistValue(KeyValueList {
+                values: self.list(3, |r| r.pair(depth + 1)),
+            })),
+            _ => return None,
+        };
+        Some(AnyValue { value })
+    }
+
+    fn pair(&mut self, depth: u32) -> KeyValue {
+        let key = if self.one_in(20) { self.text() } else { format!("key.{}", self.below(12)) };
+        KeyValue { key, value: self.value(depth), ..Default::default() }
+    }
+
+    fn pairs(&mut self, most: u64) -> Vec<KeyValue> {
+        self.list(most, |r| r.pair(0))
+    }
+
+    fn span(&mut self) -> Span {
+        let start = self.number();
+        Span {
+            trace_id: u128::from(1 + self.below(4)).to_be_bytes().to_vec(),
+            span_id: (1 + self.below(9)).to_be_bytes().to_vec(),
+            trace_state: self.text(),
+            parent_span_id: if self.one_in(3) {
+                Vec::new()
+            } else {
+                self.below(9).to_be_bytes().to_vec()
+            },
+            flags: self.number() as u32,
+            name: self.text(),
+            kind: self.below(9) as i32 - 2,
+            start_time_unix_nano: start,
+            end_time_unix_nano: if self.one_in(2) {
+                start.wrapping_add(self.below(100))
+            } else {
+                self.number()
+            },
+            attributes: self.pairs(8),
+            dropped_attributes_count: self.number() as u32,
+            events: self.list(3, |r| span::Event {
+                time_unix_nano: r.number(),
+                name: r.text(),
+                attributes: r.pairs(4),
+                dropped_attributes_count: r.number() as u32,
+            }),
+            dropped_events_count: self.number() as u32,
+            links: self.list(2, |r| span::Link {
+                trace_id: r.list(16, |r| r.next() as u8),
+                span_id: if r.one_in(2) { vec![7; 8] } else { r.list(9, |r| r.next() as u8) },
+                trace_state: r.text(),
+                attributes: r.pairs(3),
+                dropped_attributes_count: r.number() as u32,
+                flags: r.number() as u32,
+            }),
+            dropped_links_count: self.number() as u32,
+            status: if self.one_in(3) {
+                None
+            } else {
+                Some(Status { message: self.text(), code: self.below(5) as i32 - 1 })
+            },
+        }
+    }
+
+    fn request(&mut self) -> ExportTraceServiceRequest {
+        let scope_spans = |r: &mut Self| ScopeSpans {
+            scope: (!r.one_in(3)).then(|| InstrumentationScope {
+                name: r.text(),
+                version: r.text(),
+                attributes: r.pairs(3),
+                dropped_attributes_count: r.number() as u32,
+            }),
+            spans: r.list(6, Self::span),
+            schema_url: r.text(),
+        };
+        let resource_spans = |r: &mut Self| ResourceSpans {
+            resource: (!r.one_in(3)).then(|| Resource {
+                attributes: r.pairs(4),
+                dropped_attributes_count: r.number() as u32,
+                ..Default::default()
+            }),
+            scope_spans: r.list(3, scope_spans),
+            schema_url: r.text(),
+        };
+        ExportTraceServiceRequest { resource_spans: self.list(3, resource_spans) }
+    }
+}
+
+/// Returns every distinct span with its resource and scope as text, each with the count 1. The
+/// order of attributes does not matter.
+fn spans_of(resource_spans: &[ResourceSpans]) -> BTreeMap<String, usize> {
+    let sorted = |pairs: &[KeyValue]| {
+        let mut pairs: Vec<String> =
+            pairs.iter().map(|pair| format!("{:?}", pair.encode_to_vec())).collect();
+        pairs.sort();
+        pairs
+    };
+    let mut spans = BTreeMap::new();
+    for rs in resource_spans {
+        for ss in &rs.scope_spans {
+            for span in &ss.spans {
+                let attributes = sorted(&span.attributes);
+                let events: Vec<_> = span
+                    .events
+                    .iter()
+                    .map(|e| {
+                        (
+                            e.time_unix_nano,
+                            &e.name,
+                            sorted(&e.attributes),
+                            e.dropped_attributes_count,
+                        )
+                    })
+                    .collect();
+                let bare = Span { attributes: Vec::new(), events: Vec::new(), ..span.clone() };
+                let shared = (&rs.resource, &rs.schema_url, &ss.scope, &ss.schema_url);
+                spans.insert(format!("{bare:?} {attributes:?} {events:?} {shared:?}"), 1);
+            }
+        }
+    }
+    spans
+}
+
+fn source(set: SpanSet) -> SourceRef {
+    Arc::new(MemorySource::new(set))
+}
+
+async fn block(set: SpanSet) -> SourceRef {
+    let policy = ColumnPolicy { rows_per_mille_min: 200, columns_max: 5 };
+    let objects = write_block(&OrderedSpans::of(set, policy)).unwrap();
+    let store = Arc::new(InMemory::new());
+    let meta = put_block(&*store, &TenantId::single(), BlockId::random(), objects).await.unwrap();
+    Arc::new(OpenBlock::open(store, Arc::new(meta)).await.unwrap())
+}
+
+async fn read_all(source: &SourceRef) -> Vec<ResourceSpans> {
+    let mut assembler = TraceAssembler::default();
+    let (columns, events) = (source.schema().columns(), source.schema().event_columns());
+    for group in 0..source.row_groups().len() {
+        let batch =
+            source.read(group, &columns, &events, None, &ScanMetrics::default()).await.unwrap();
+        assembler
+            .add(&batch, 0..batch.num_rows(), source.schema(), source.resources(), source.scopes())
+            .unwrap();
+    }
+    assembler.finish()
+}
+
+/// Checks that reading some rows of `source` gives these rows of the whole row group. The rows need
+/// not be whole traces.
+async fn check_reads_of_rows(source: &SourceRef, random: &mut Random) {
+    let (columns, events) = (source.schema().columns(), source.schema().event_columns());
+    let metrics = ScanMetrics::default();
+    for group in 0..source.row_groups().len() {
+        let all = source.read(group, &columns, &events, None, &metrics).await.unwrap();
+        let rows: Vec<u32> = (0..all.num_rows() as u32).filter(|_| random.one_in(4)).collect();
+        let runs = rows.chunk_by(|row, next| row + 1 == *next);
+        let ranges: Vec<_> = runs.map(|run| run[0] as usize..run[0] as usize + run.len()).collect();
+        let found = source.read(group, &columns, &events, Some(&ranges), &metrics).await.unwrap();
+        let expected = take_record_batch(&all, &UInt32Array::from(rows)).unwrap();
+        assert_eq!(found, expected, "rows {ranges:?}");
+    }
+}
+
+#[tokio::test]
+async fn sent_spans_come_back_from_memory_blocks_and_merged_blocks() {
+    let mut random = Random(0x5eed);
+    for case in 0..400 {
+        let requests: Vec<ExportTraceServiceRequest> =
+            (0..1 + random.below(3)).map(|_| random.request()).collect();
+        let sent: Vec<ResourceSpans> =
+            requests.iter().flat_map(|request| request.resource_spans.clone()).collect();
+        let mut builder = SpanBuilder::default();
+        let mut merged = SpanBuilder::default();
+        let mut blocks = Vec::new();
+        for request in &requests {
+            let bytes = request.encode_to_vec();
+            let summary = check(&bytes).unwrap();
+            assert_eq!(
+                summary.spans as usize,
+                request
+                    .resource_spans
+                    .iter()
+                    .flat_map(|rs| &rs.scope_spans)
+                    .map(|ss| ss.spans.len())
+                    .sum::<usize>()
+            );
+            decode(&bytes, &mut builder).unwrap();
+            let mut alone = SpanBuilder::default();
+            decode(&bytes, &mut alone).unwrap();
+            if !alone.is_empty() {
+                let alone = block(alone.snapshot()).await;
+                append_traces(
+                    alone.traces().ids(),
+                    &alone,
+                    &mut merged,
+                    &ScanMetrics::default(),
+                    &Reservation::default(),
+                )
+                .await
+                .unwrap();
+                blocks.push(alone);
+            }
+            if random.one_in(2) {
+                drop(builder.snapshot());
+            }
+        }
+        if builder.is_empty() {
+            continue;
+        }
+        let expected = spans_of(&sent);
+        let check = |place: &str, got: Vec<ResourceSpans>| {
+            assert_eq!(spans_of(&got), expected, "case {case}, {place}")
+        };
+        check("memory", read_all(&source(builder.snapshot())).await);
+        check("block", read_all(&block(builder.snapshot()).await).await);
+        check("merged blocks", read_all(&source(merged.snapshot())).await);
+        let ids = blocks.iter().flat_map(|block| block.traces().ids()).copied().collect();
+        let (columns, metrics) = (ColumnCache::new(1 << 20), ScanMetrics::default());
+        let pool: Pool = unlimited_pool();
+        let (lazy, left_out) =
+            MergedSource::of(&ids, &blocks, 64, &columns, &metrics, &pool).await.unwrap();
+        let together: SourceRef = if left_out.is_empty() {
+            Arc::new(lazy)
+        } else {
+            merge_traces(&ids, &blocks, &metrics, &pool).await.unwrap()
+        };
+        check("several blocks together", read_all(&together).await);
+        check("the same from the cache", read_all(&together).await);
+        for source in [source(builder.snapshot()), together] {
+            check_reads_of_rows(&source, &mut Random(case + 1)).await;
+        }
+        check("block of merged blocks", read_all(&block(merged.snapshot()).await).await);
+    }
+}
+
+#[tokio::test]
+async fn copies_are_dropped_and_other_content_is_kept() {
+    let span = |name: &str| Span {
+        trace_id: vec![1; 16],
+        span_id: vec![2; 8],
+        name: name.into(),
+        ..Default::default()
+    };
+    let request = |spans| ExportTraceServiceRequest {
+        resource_spans: vec![ResourceSpans {
+            scope_spans: vec![ScopeSpans { spans, ..Default::default() }],
+            ..Default::default()
+        }],
+    };
+    let mut builder = SpanBuilder::default();
+    decode(&request(vec![span("a"), span("b"), span("a")]).encode_to_vec(), &mut builder).unwrap();
+    decode(&request(vec![span("a")]).encode_to_vec(), &mut builder).unwrap();
+    let source = source(builder.snapshot());
+    assert_eq!(source.row_groups()[0].rows, 2);
+}
+
+/// Returns a request with a span for each pair of trace id and span id. The spans are named by
+/// their position. The request also has fields that no version of OTLP knows.
+fn with_ids(ids: &[(&[u8], &[u8])]) -> Vec<u8> {
+    let span = |(at, (trace_id, span_id)): (usize, &(&[u8], &[u8]))| Span {
+        trace_id: trace_id.to_vec(),
+        span_id: span_id.to_vec(),
+        name: at.to_string(),
+        ..Default::default()
+    };
+    let scope_spans = vec![ScopeSpans {
+        spans: ids.iter().enumerate().map(span).collect(),
+        schema_url: "scope".into(),
+        ..Default::default()
+    }];
+    let mut request = ExportTraceServiceRequest {
+        resource_spans: vec![ResourceSpans {
+            scope_spans,
+            resource: Some(Resource::default()),
+            schema_url: "resource".into(),
+        }],
+    }
+    .encode_to_vec();
+    // Field 99 as a varint, as eight bytes, as text and as four bytes.
+    request.extend([
+        0x98, 6, 5, 0x99, 6, 1, 2, 3, 4, 5, 6, 7, 8, 0x9A, 6, 1, b'x', 0x9D, 6, 1, 2, 3, 4,
+    ]);
+    request
+}
+
+const TRACE: &[u8] = &[1; 16];
+const SPAN: &[u8] = &[2; 8];
+
+#[test]
+fn a_request_of_nothing_but_ids_of_wrong_lengths_is_refused_with_their_length() {
+    let parent = |length: usize| {
+        let span = Span {
+            trace_id: TRACE.to_vec(),
+            span_id: SPAN.to_vec(),
+            parent_span_id: vec![1; length],
+            ..Default::default()
+        };
+        let scope_spans = vec![ScopeSpans { spans: vec![span], ..Default::default() }];
+        ExportTraceServiceRequest {
+            resource_spans: vec![ResourceSpans { scope_spans, ..Default::default() }],
+        }
+        .encode_to_vec()
+    };
+    assert_eq!(check(&with_ids(&[(TRACE, SPAN)])).unwrap().spans, 1);
+    assert_eq!(
+        check(&with_ids(&[(&[1; 15], SPAN), (TRACE, &[0; 8])])),
+        Err(DecodeError::TraceId { bits: 120 })
+    );
+    assert_eq!(check(&with_ids(&[(&[], SPAN)])), Err(DecodeError::TraceId { bits: 0 }));
+    assert_eq!(check(&with_ids(&[(TRACE, &[1; 9])])), Err(DecodeError::SpanId { bits: 72 }));
+    assert_eq!(check(&parent(7)), Err(DecodeError::SpanId { bits: 56 }));
+    assert_eq!(check(&parent(8)).unwrap().spans, 1);
+}
+
+#[test]
+fn spans_with_impossible_ids_are_counted_and_taken_out() {
+    let (zero_trace, zero_span): (&[u8], &[u8]) = (&[0; 16], &[0; 8]);
+    let mixed = with_ids(&[
+        (zero_trace, SPAN),
+        (TRACE, SPAN),
+        (TRACE, zero_span),
+        (zero_trace, zero_span),
+        (&[1; 15], SPAN),
+        (TRACE, &[3; 8]),
+        (TRACE, &[1; 7]),
+    ]);
+    let summary = check(&mixed).unwrap();
+    let rejected =
+        Rejected { trace_ids: 3, span_ids: 2, first: Some(DecodeError::TraceId { bits: 128 }) };
+    assert_eq!((summary.spans, summary.trace_runs, summary.rejected), (2, 1, rejected));
+    assert_eq!(
+        rejected.to_string(),
+        "spans not kept: 5 (3 for their trace id, 2 for their span id): trace ids must be 128 bit and not all zero, received 128 bits"
+    );
+
+    // Everything else in the request stays, also fields of later OTLP versions. The last 23 bytes
+    // are such fields, which `with_ids` has appended.
+    let kept = without_rejected(&mixed).unwrap();
+    assert_eq!(check(&kept).unwrap(), RequestSummary { rejected: Rejected::default(), ..summary });
+    assert!(kept.ends_with(&mixed[mixed.len() - 23..]));
+    let mut expected = ExportTraceServiceRequest::decode(&mixed[..]).unwrap();
+    expected.resource_spans[0].scope_spans[0]
+        .spans
+        .retain(|span| ["1", "5"].contains(&span.name.as_str()));
+    assert_eq!(ExportTraceServiceRequest::decode(&kept[..]).unwrap(), expected);
+}
+
+#[test]
+fn a_request_of_nothing_but_zeros_is_taken_and_empty() {
+    let summary = check(&with_ids(&[(TRACE, &[0; 8]), (TRACE, &[0; 8])])).unwrap();
+    assert_eq!((summary.spans, summary.rejected.span_ids), (0, 2));
+    // Old logs have such spans.
+    decode(&with_ids(&[(TRACE, &[0; 8]), (&[0; 16], SPAN)]), &mut SpanBuilder::default()).unwrap();
+}
+
+/// Damaged requests must be refused or harmless, never panic. If `check` accepts a request,
+/// `decode` must accept it too. `SKEIN_FUZZ_SECONDS` sets how long this test runs.
+#[test]
+fn damaged_requests_never_panic_and_check_and_decode_agree() {
+    let started = Stopwatch::start();
+    let at_least = std::env::var("SKEIN_FUZZ_SECONDS")
+        .ok()
+        .and_then(|seconds| seconds.parse().ok())
+        .map_or(Duration::ZERO, Duration::from_secs);
+    let mut random = Random(0xf022);
+    let mut bytes = Vec::new();
+    let mut round = 0;
+    while round < 20_000 || started.elapsed() < at_least {
+        round += 1;
+        if round % 50 == 1 {
+            bytes = random.request().encode_to_vec();
+        }
+        let mut damaged = bytes.clone();
+        for _ in 0..1 + random.below(4) {
+            if damaged.is_empty() {
+                break;
+            }
+            let at = random.below(damaged.len() as u64) as usize;
+            match random.below(4) {
+                0 => damaged[at] = random.next() as u8,
+                1 => damaged.truncate(at),
+                2 => drop(damaged.remove(at)),
+                _ => damaged.insert(at, random.next() as u8),
+            }
+        }
+        let checked = check(&damaged);
+        if checked.is_ok_and(|summary| !summary.rejected.is_empty()) {
+            damaged = without_rejected(&damaged).unwrap();
+        }
+        let mut builder = SpanBuilder::default();
+        let decoded = decode(&damaged, &mut builder);
+        if let Ok(summary) = checked {
+            assert_eq!(decoded, Ok(()), "round {round}");
+            assert_eq!(builder.len() as u64, summary.spans, "round {round}");
+            let set = builder.snapshot();
+            if !set.is_empty() {
+                MemorySource::new(set);
+            }
+        }
+    }
+}

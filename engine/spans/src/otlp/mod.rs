@@ -1,0 +1,13 @@
+//! OTLP protobuf to columns and back. Requests are decoded without an object per span.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`wire`] | reads protobuf fields without copying |
+//! | [`decode`] | checks a request and appends it to a [builder](super::builder) |
+//! | [`divide`] | divides a request into parts by trace id |
+//! | [`assemble`] | converts rows of the span table to `ResourceSpans` |
+
+pub mod assemble;
+pub mod decode;
+pub mod divide;
+pub mod wire;

@@ -1,0 +1,316 @@
+//! The spans of one push: either an OTLP request or a table of spans that a client sent as Arrow
+//! batches.
+//!
+//! Both kinds take the same way: they are written to the log, then appended to the live spans. In
+//! the log a table begins with a mark, so that a replay can tell the two kinds apart (see
+//! "Payloads" in `ingest/src/wal/FORMAT.md`).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use skein_base::{
+    error::{Error, Result},
+    memory::buffers::Buffers,
+};
+
+use crate::{
+    TraceId,
+    arrow::ArrowSpans,
+    builder::SpanBuilder,
+    otlp::{
+        decode::{DecodeError, RequestSummary, check, decode, without_rejected},
+        divide::{Division, divide},
+    },
+    sink::PushSummary,
+};
+
+/// The bytes with which a table begins in the log. An OTLP request never begins with a zero byte:
+/// in protobuf this would be a field with number 0, which is not allowed.
+const TABLE_MARK: [u8; 8] = *b"\0SPANS\0\x01";
+
+/// The spans of a payload that belong together, such as those for one ingester.
+#[derive(Debug, Clone)]
+pub struct Part {
+    /// The spans.
+    pub payload: Payload,
+    /// The number of spans.
+    pub spans: u64,
+}
+
+/// The facts that the check of an OTLP request has found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RequestFacts {
+    /// The number of spans.
+    pub spans: u64,
+    /// The number of runs of consecutive spans with the same trace id.
+    pub trace_runs: u64,
+    /// True if a span names its trace id more than once. Then the last one counts.
+    pub repeats_trace_ids: bool,
+}
+
+/// The spans of one push, on their way into the log and the live spans.
+#[derive(Debug, Clone)]
+pub enum Payload {
+    /// An uncompressed protobuf `ExportTraceServiceRequest` that was perhaps not checked yet.
+    Otlp(Bytes),
+    /// An OTLP request that was checked and is valid.
+    Checked {
+        /// The request.
+        request: Bytes,
+        /// The result of the check.
+        facts: RequestFacts,
+    },
+    /// A table whose values have been checked.
+    Table {
+        /// The spans.
+        table: Arc<ArrowSpans>,
+        /// The bytes for the log, in pieces that follow each other. Long columns are not copied.
+        record: Vec<Bytes>,
+    },
+}
+
+impl Payload {
+    /// Makes the payload of a table together with its log record. The record refers to the table's
+    /// own buffers where it can. Other bytes go to a buffer from `buffers`. Errors: `Internal`.
+    pub fn of_table(table: ArrowSpans, buffers: &Buffers) -> Result<Self> {
+        let record = table.record(&TABLE_MARK, buffers)?;
+        Ok(Self::Table { table: Arc::new(table), record })
+    }
+
+    /// Reads a payload from a log record. Errors: `Data` if a table cannot be read. OTLP requests
+    /// are not checked here.
+    pub fn of_record(record: Bytes) -> Result<Self> {
+        match record.strip_prefix(&TABLE_MARK) {
+            Some(_) => {
+                let table = Arc::new(ArrowSpans::read_record(record.slice(TABLE_MARK.len()..))?);
+                Ok(Self::Table { table, record: vec![record] })
+            }
+            None => Ok(Self::Otlp(record)),
+        }
+    }
+
+    /// Returns the bytes for the log, in pieces that follow each other.
+    pub fn record_pieces(&self) -> &[Bytes] {
+        match self {
+            Self::Otlp(request) | Self::Checked { request, .. } => std::slice::from_ref(request),
+            Self::Table { record, .. } => record,
+        }
+    }
+
+    /// Returns the size in the log. Ingestion limits count these bytes.
+    pub fn bytes(&self) -> usize {
+        self.record_pieces().iter().map(Bytes::len).sum()
+    }
+
+    /// Counts the spans, and checks an OTLP request unless that was done before. Errors: the first
+    /// fault of the request. Tables were checked when they were made.
+    pub fn check(&mut self) -> Result<PushSummary, DecodeError> {
+        Ok(match self {
+            Self::Otlp(request) => {
+                let found = check(request)?;
+                let RequestSummary { spans, trace_runs, rejected, repeats_trace_ids, .. } = found;
+                if rejected.is_empty() {
+                    let facts = RequestFacts { spans, trace_runs, repeats_trace_ids };
+                    *self = Self::Checked { request: std::mem::take(request), facts };
+                }
+                PushSummary { spans, trace_runs, rejected }
+            }
+            Self::Checked { facts, .. } => PushSummary {
+                spans: facts.spans,
+                trace_runs: facts.trace_runs,
+                ..PushSummary::default()
+            },
+            Self::Table { table, .. } => PushSummary {
+                spans: table.len() as u64,
+                trace_runs: table.trace_runs(),
+                ..PushSummary::default()
+            },
+        })
+    }
+
+    /// Returns the payload without the spans that [`Payload::check`] rejected. Errors: `Internal`
+    /// if a request fails the check that it passed before.
+    pub fn without_rejected(self) -> Result<Self> {
+        match self {
+            Self::Otlp(request) => match without_rejected(&request) {
+                Ok(kept) => Ok(Self::Otlp(kept.into())),
+                Err(error) => Err(Error::internal("copying a checked request").with_source(error)),
+            },
+            checked => Ok(checked),
+        }
+    }
+
+    /// Divides a payload that passed [`Payload::check`] into `parts` parts, at least one, without
+    /// decoding its spans. `part_of` returns the number of the part for a trace, and is called once
+    /// per run of consecutive spans with the same trace id.
+    ///
+    /// Each part is a payload like any other: its spans have their order, resources and scopes. The
+    /// result has one entry per part, None if no span belongs to it. If all spans belong to one
+    /// part, that part is this payload itself, without a copy. A payload without spans becomes part
+    /// 0. Errors: `Invalid` if copies of long resources would take too much memory, which never
+    /// happens with two parts; `Internal` if a request fails the check that it passed before, or if
+    /// there is no part with a returned number.
+    pub fn divide(
+        self,
+        parts: usize,
+        part_of: &mut dyn FnMut(TraceId) -> usize,
+    ) -> Result<Vec<Option<Part>>> {
+        let (mut last, mut runs) = (None, vec![0; parts]);
+        let part_of_span = |trace_id: TraceId| match last {
+            Some((known, part)) if known == trace_id => Ok(part),
+            _ => {
+                let part = part_of(trace_id);
+                if part >= parts {
+                    return Err(Error::internal(format!("there is no part {part} of {parts}")));
+                }
+                last = Some((trace_id, part));
+                runs[part] += 1;
+                Ok(part)
+            }
+        };
+        match self {
+            Self::Otlp(request) => {
+                let division = divide(&request, true, parts, part_of_span)?;
+                let payload_of = |_, (part, _): (Vec<u8>, _)| Ok(Self::Otlp(part.into()));
+                parts_of(division, parts, Self::Otlp(request), payload_of)
+            }
+            Self::Checked { request, facts } => {
+                let division = divide(&request, facts.repeats_trace_ids, parts, part_of_span)?;
+                let payload_of = |at: usize, (part, spans): (Vec<u8>, u64)| {
+                    let facts = RequestFacts { spans, trace_runs: runs[at], ..facts };
+                    Ok(Self::Checked { request: part.into(), facts })
+                };
+                parts_of(division, parts, Self::Checked { request, facts }, payload_of)
+            }
+            Self::Table { table, record } => {
+                let (division, buffers) = (table.divide(parts, part_of_span)?, Buffers::default());
+                let payload_of = |_, (part, _)| Self::of_table(part, &buffers);
+                parts_of(division, parts, Self::Table { table, record }, payload_of)
+            }
+        }
+    }
+
+    /// Calls `visit` for the traces of a payload that passed [`Payload::check`], once per run of
+    /// consecutive spans with the same trace id. Errors: `Internal` if a request fails the check
+    /// that it passed before.
+    pub fn each_trace(&self, visit: &mut dyn FnMut(TraceId)) -> Result<()> {
+        // With a single part nothing is copied.
+        let visited = self.clone().divide(1, &mut |trace| {
+            visit(trace);
+            0
+        });
+        visited.map(drop)
+    }
+
+    /// Appends the spans of a checked payload to `builder`. Errors: `Internal` if a request fails
+    /// the check that it passed before.
+    pub fn append_to(&self, builder: &mut SpanBuilder) -> Result<()> {
+        match self {
+            Self::Otlp(request) | Self::Checked { request, .. } => decode(request, builder)
+                .map_err(|error| Error::internal("decoding a checked request").with_source(error)),
+            Self::Table { table, .. } => {
+                builder.append_table(table, self.bytes());
+                Ok(())
+            }
+        }
+    }
+}
+
+/// Returns the `parts` parts of a payload after its division. `payload_of` makes the payload of a
+/// part from its number, its content and its number of spans.
+fn parts_of<T>(
+    division: Division<T>,
+    parts: usize,
+    whole: Payload,
+    payload_of: impl Fn(usize, (T, u64)) -> Result<Payload>,
+) -> Result<Vec<Option<Part>>> {
+    match division {
+        Division::Whole { part, spans } => {
+            let mut whole = Some(Part { payload: whole, spans });
+            Ok((0..parts).map(|at| if at == part { whole.take() } else { None }).collect())
+        }
+        Division::Parts(parts) => {
+            let part = |(at, part): (usize, Option<(T, u64)>)| {
+                part.map(|(content, spans)| {
+                    Ok(Part { payload: payload_of(at, (content, spans))?, spans })
+                })
+                .transpose()
+            };
+            parts.into_iter().enumerate().map(part).collect()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::sync::Arc;
+
+    use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
+    use skein_base::error::ErrorKind;
+
+    use crate::payload::*;
+
+    /// Returns a table with two spans of one trace.
+    fn table() -> ArrowSpans {
+        let texts =
+            |values: [&str; 2]| -> ArrayRef { Arc::new(StringArray::from(values.to_vec())) };
+        let numbers =
+            |values: [i64; 2]| -> ArrayRef { Arc::new(Int64Array::from(values.to_vec())) };
+        let batch = RecordBatch::try_from_iter([
+            ("trace_id", texts(["0af7651916cd43dd8448eb211c80319c"; 2])),
+            ("span_id", texts(["b7ad6b7169203331", "b7ad6b7169203332"])),
+            ("name", texts(["GET /", "SELECT"])),
+            ("start_time", numbers([1_700_000_000_000_000_000; 2])),
+            ("duration_nanos", numbers([5, 7])),
+        ]);
+        ArrowSpans::try_new(&batch.unwrap()).unwrap()
+    }
+
+    fn spans_in(payload: &Payload) -> (usize, u64) {
+        let mut builder = SpanBuilder::default();
+        payload.append_to(&mut builder).unwrap();
+        (builder.len(), builder.wire_bytes())
+    }
+
+    #[test]
+    fn a_table_comes_back_from_its_record() {
+        let payload = Payload::of_table(table(), &Buffers::default()).unwrap();
+        let record = Bytes::from(payload.record_pieces().concat());
+        assert_eq!((record[0], record.len()), (0, payload.bytes()));
+        assert!(check(&record).is_err(), "no request");
+        let again = Payload::of_record(record).unwrap();
+        assert!(matches!(again, Payload::Table { .. }));
+        for payload in [payload, again] {
+            assert_eq!(
+                payload.clone().check(),
+                Ok(PushSummary { spans: 2, trace_runs: 1, ..PushSummary::default() })
+            );
+            assert_eq!(spans_in(&payload), (2, payload.bytes() as u64));
+        }
+    }
+
+    #[test]
+    fn a_record_without_the_mark_is_an_otlp_request() {
+        for request in [&b""[..], &[0x0A, 0], &TABLE_MARK[..7]] {
+            assert!(matches!(
+                Payload::of_record(Bytes::copy_from_slice(request)),
+                Ok(Payload::Otlp(_))
+            ));
+        }
+    }
+
+    #[test]
+    fn a_table_that_cannot_be_read_is_damage() {
+        let whole = Bytes::from(
+            Payload::of_table(table(), &Buffers::default()).unwrap().record_pieces().concat(),
+        );
+        for length in [TABLE_MARK.len(), TABLE_MARK.len() + 1, whole.len() / 2] {
+            assert_eq!(
+                Payload::of_record(whole.slice(..length)).map(|_| ()).unwrap_err().kind(),
+                ErrorKind::Data,
+                "{length} bytes"
+            );
+        }
+    }
+}

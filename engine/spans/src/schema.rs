@@ -1,0 +1,650 @@
+//! The columns of the span table, their names and their Arrow types.
+//!
+//! Live spans and blocks have the same fixed columns. Frequent attributes have columns of their
+//! own; all others share one column, the *rest*. [`SpanSchema::of`] chooses the columns for a set
+//! of spans, and [`SpanSchema::from_arrow`] reads them from a block. See "Columns" in
+//! `engine/FORMAT.md`.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
+
+use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
+use serde::{Deserialize, Serialize};
+use skein_base::error::{Error, Result};
+
+use super::{
+    columns::{AttributeColumn, AttributeType, Values},
+    set::{Rare, SpanChunk, SpanSet},
+};
+
+/// A column of the span table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub enum Column {
+    TraceIdHigh,
+    TraceIdLow,
+    SpanId,
+    /// The parent's id if the parent is not in the trace. Null for a span without a parent id, and
+    /// if `ParentDistance` leads to the parent.
+    ParentSpanId,
+    TraceStart,
+    TraceDuration,
+    RootService,
+    RootName,
+    /// The span's start minus the start of its trace.
+    StartOffset,
+    Duration,
+    ParentDistance,
+    Descendants,
+    Name,
+    Kind,
+    StatusCode,
+    StatusMessage,
+    TraceState,
+    Resource,
+    Scope,
+    Service,
+    Rare(RareField),
+    /// The attribute with this number among the schema's span attributes.
+    Attribute(u32),
+    /// True for spans that have the attribute with this number. For queries that do not need its
+    /// values; files have no such column.
+    Presence(u32),
+    /// The attributes without a column of their own, as `KeyValue` fields.
+    Rest,
+    Events,
+    Links,
+}
+
+impl Column {
+    /// Returns true if the column is one of the [fixed ones](ColumnSet::Fixed).
+    pub fn is_fixed(self) -> bool {
+        FIXED.contains(&self)
+    }
+}
+
+/// The columns that a query may read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ColumnSet {
+    /// The columns that every table has, and that come first in a file: ids, times, names, kind,
+    /// status, resource and scope.
+    Fixed,
+    /// The others too: attributes, events, links, and the fields that most spans lack.
+    All,
+}
+
+/// The integer columns that most spans lack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub enum RareField {
+    Flags,
+    DroppedAttributes,
+    DroppedEvents,
+    DroppedLinks,
+    Oddities,
+}
+
+/// All rare fields with their column names.
+pub const RARE: [(RareField, Rare, &str); 5] = [
+    (RareField::Flags, Rare::Flags, "flags"),
+    (RareField::DroppedAttributes, Rare::DroppedAttributes, "dropped_attributes_count"),
+    (RareField::DroppedEvents, Rare::DroppedEvents, "dropped_events_count"),
+    (RareField::DroppedLinks, Rare::DroppedLinks, "dropped_links_count"),
+    (RareField::Oddities, Rare::Oddities, "oddities"),
+];
+
+/// A column inside the events column.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[allow(missing_docs)]
+pub enum EventColumn {
+    /// The time of the event minus the start of its span.
+    TimeOffset,
+    Name,
+    DroppedAttributes,
+    /// The attribute with this number among the schema's event attributes.
+    Attribute(u32),
+    Rest,
+}
+
+/// The Arrow form of an attribute's strings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TextForm {
+    /// For few distinct values: `Dictionary(Int32, Utf8)`.
+    Dictionary,
+    /// For mostly distinct values: `Utf8View`.
+    View,
+}
+
+/// An attribute that has a column of its own.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AttributeField {
+    /// The key and type of the attribute.
+    pub column: AttributeColumn,
+    /// The form of its strings. Without meaning for other types.
+    pub form: TextForm,
+    /// The name of the column.
+    pub name: String,
+    /// The number of the column in the span set from which the schema was made.
+    pub(super) source: u32,
+}
+
+/// The columns of a span set or block. Optional columns and attribute columns are left out if they
+/// have no value.
+#[derive(Debug, Clone, Default)]
+pub struct SpanSchema {
+    /// The span attributes that have columns, sorted by key.
+    pub attributes: Vec<AttributeField>,
+    /// The event attributes that have columns, sorted by key.
+    pub event_attributes: Vec<AttributeField>,
+    /// The columns of this table that other tables may lack, without the attribute columns.
+    pub optional: Vec<Column>,
+    /// True if an event has dropped attributes.
+    pub event_dropped: bool,
+    /// True if an event has attributes without a column.
+    pub event_rest: bool,
+    /// The numbers of the set's attribute columns that go to the rest in this table.
+    pub(super) demoted: Vec<u32>,
+    /// The numbers of the set's event attribute columns that go to the rest in this table.
+    pub(super) event_demoted: Vec<u32>,
+}
+
+/// Decides which attributes get columns.
+#[derive(Debug, Clone, Copy)]
+pub struct ColumnPolicy {
+    /// The share of rows, in thousandths, that must have the attribute. Writing a column costs some
+    /// 2 ns per row even if the row has no value, and an entry of the rest takes 1.4 bytes more
+    /// than a value in a column. The two costs are equal if about 0.5 % of the rows have the
+    /// attribute.
+    pub rows_per_mille_min: u32,
+    /// The most columns for span attributes, and separately for event attributes. A column costs
+    /// 143 bytes of footer per row group.
+    pub columns_max: usize,
+}
+
+impl ColumnPolicy {
+    /// The policy for blocks.
+    pub const BLOCK: Self = Self { rows_per_mille_min: 5, columns_max: 256 };
+    /// The policy for spans in memory: every attribute keeps its column.
+    pub const MEMORY: Self = Self { rows_per_mille_min: 0, columns_max: usize::MAX };
+}
+
+const FIXED: [Column; 19] = [
+    Column::TraceIdHigh,
+    Column::TraceIdLow,
+    Column::SpanId,
+    Column::ParentSpanId,
+    Column::TraceStart,
+    Column::TraceDuration,
+    Column::RootService,
+    Column::RootName,
+    Column::StartOffset,
+    Column::Duration,
+    Column::ParentDistance,
+    Column::Descendants,
+    Column::Name,
+    Column::Kind,
+    Column::StatusCode,
+    Column::Resource,
+    Column::Scope,
+    Column::Service,
+    Column::StatusMessage,
+];
+
+/// The metadata key that marks a field as an attribute column. Its value is `<type>:<key>`.
+const ATTRIBUTE_METADATA: &str = "skein.attribute";
+
+impl SpanSchema {
+    /// Chooses the columns that `set` needs under `policy`.
+    pub fn of(set: &SpanSet, policy: ColumnPolicy) -> Self {
+        let mut schema = Self::default();
+        let rows = set.len();
+        let events: usize = set.chunks.iter().map(|chunk| chunk.events.spans.len()).sum();
+        let spans = AttributeCounts::of(
+            set.attributes.len(),
+            set.chunks.iter().map(|chunk| &chunk.attributes.columns),
+        );
+        (schema.attributes, schema.demoted) = spans.choose(&set.attributes, rows, policy, "span.");
+        let event_counts = AttributeCounts::of(
+            set.event_attributes.len(),
+            set.chunks.iter().map(|chunk| &chunk.events.attributes.columns),
+        );
+        (schema.event_attributes, schema.event_demoted) =
+            event_counts.choose(&set.event_attributes, events, policy, "");
+        let any = |test: &dyn Fn(&SpanChunk) -> bool| set.chunks.iter().any(|chunk| test(chunk));
+        if any(&|chunk| !chunk.trace_state.rows.is_empty()) {
+            schema.optional.push(Column::TraceState);
+        }
+        for (field, rare, _) in RARE {
+            if any(&|chunk| !chunk.rare[rare as usize].rows.is_empty()) {
+                schema.optional.push(Column::Rare(field));
+            }
+        }
+        if !schema.demoted.is_empty() || any(&|chunk| !chunk.attributes.rest.rows.is_empty()) {
+            schema.optional.push(Column::Rest);
+        }
+        if events > 0 {
+            schema.optional.push(Column::Events);
+        }
+        if any(&|chunk| !chunk.links.spans.is_empty()) {
+            schema.optional.push(Column::Links);
+        }
+        schema.event_dropped = any(&|chunk| !chunk.events.dropped_attributes.rows.is_empty());
+        schema.event_rest = !schema.event_demoted.is_empty()
+            || any(&|chunk| !chunk.events.attributes.rest.rows.is_empty());
+        schema
+    }
+
+    /// Returns a schema with the columns of all `schemas`, for a table that is joined from theirs.
+    /// The result cannot be used to read a span set, because it does not have the numbers of the
+    /// set's columns.
+    pub fn union<'a>(schemas: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut all = Self::default();
+        let (mut attributes, mut event_attributes) = (BTreeMap::new(), BTreeMap::new());
+        for schema in schemas {
+            schema.attributes.iter().for_each(|field| unite(field, &mut attributes));
+            schema.event_attributes.iter().for_each(|field| unite(field, &mut event_attributes));
+            for &column in &schema.optional {
+                if !all.optional.contains(&column) {
+                    all.optional.push(column);
+                }
+            }
+            all.event_dropped |= schema.event_dropped;
+            all.event_rest |= schema.event_rest;
+        }
+        let fields = |columns: BTreeMap<(&str, usize), (&AttributeColumn, TextForm)>, prefix| {
+            let mut names = ColumnNames::default();
+            let field = |(column, form): (&AttributeColumn, TextForm)| {
+                let name = names.of(prefix, column);
+                AttributeField { column: column.clone(), form, name, source: 0 }
+            };
+            columns.into_values().map(field).collect()
+        };
+        all.attributes = fields(attributes, "span.");
+        all.event_attributes = fields(event_attributes, "");
+        all
+    }
+
+    /// Makes the schema of spans that another program stored. `attributes` and `event_attributes`
+    /// have the number of values of each attribute column. At most `columns_max` attributes get a
+    /// column. The caller adds the optional columns.
+    pub fn of_counts(
+        attributes: &[(AttributeColumn, usize)],
+        event_attributes: &[(AttributeColumn, usize)],
+        columns_max: usize,
+    ) -> Self {
+        let policy = ColumnPolicy { columns_max, ..ColumnPolicy::MEMORY };
+        let choose = |columns: &[(AttributeColumn, usize)], prefix| {
+            let values = columns.iter().map(|(_, values)| *values).collect();
+            let counts = AttributeCounts { values, coded: vec![true; columns.len()] };
+            counts.choose(columns, 0, policy, prefix)
+        };
+        let (attributes, demoted) = choose(attributes, "span.");
+        let (event_attributes, event_demoted) = choose(event_attributes, "");
+        Self { attributes, event_attributes, demoted, event_demoted, ..Self::default() }
+    }
+
+    /// Returns all columns in file order.
+    pub fn columns(&self) -> Vec<Column> {
+        let attributes = (0..self.attributes.len() as u32).map(Column::Attribute);
+        FIXED.into_iter().chain(attributes).chain(self.optional.iter().copied()).collect()
+    }
+
+    /// Returns true if the table has `column`.
+    pub fn has(&self, column: Column) -> bool {
+        match column {
+            Column::Attribute(at) | Column::Presence(at) => (at as usize) < self.attributes.len(),
+            column => FIXED.contains(&column) || self.optional.contains(&column),
+        }
+    }
+
+    /// Returns all columns inside the events column, in file order.
+    pub fn event_columns(&self) -> Vec<EventColumn> {
+        let mut columns = vec![EventColumn::TimeOffset, EventColumn::Name];
+        if self.event_dropped {
+            columns.push(EventColumn::DroppedAttributes);
+        }
+        columns.extend((0..self.event_attributes.len() as u32).map(EventColumn::Attribute));
+        if self.event_rest {
+            columns.push(EventColumn::Rest);
+        }
+        columns
+    }
+
+    /// Returns the Arrow field of `column`. `events` lists the columns inside the events column.
+    pub fn field(&self, column: Column, events: &[EventColumn]) -> Field {
+        let dictionary =
+            || DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
+        let (name, kind, nullable) = match column {
+            Column::TraceIdHigh => ("trace_id_high", DataType::Int64, false),
+            Column::TraceIdLow => ("trace_id_low", DataType::Int64, false),
+            Column::SpanId => ("span_id", DataType::Int64, false),
+            Column::ParentSpanId => ("parent_span_id", DataType::Int64, true),
+            Column::TraceStart => ("trace_start_unix_nano", DataType::Int64, false),
+            Column::TraceDuration => ("trace_duration_nanos", DataType::Int64, false),
+            Column::RootService => ("root_service_name", dictionary(), true),
+            Column::RootName => ("root_name", dictionary(), true),
+            Column::StartOffset => ("start_offset_nanos", DataType::Int64, false),
+            Column::Duration => ("duration_nanos", DataType::Int64, false),
+            Column::ParentDistance => ("parent_distance", DataType::Int32, false),
+            Column::Descendants => ("descendants", DataType::Int32, false),
+            Column::Name => ("name", dictionary(), false),
+            Column::Kind => ("kind", DataType::Int32, false),
+            Column::StatusCode => ("status_code", DataType::Int32, false),
+            Column::StatusMessage => ("status_message", DataType::Utf8, true),
+            Column::TraceState => ("trace_state", DataType::Utf8, true),
+            Column::Resource => ("resource_id", DataType::Int32, false),
+            Column::Scope => ("scope_id", DataType::Int32, false),
+            Column::Service => ("resource.service.name", dictionary(), true),
+            Column::Rare(rare) => (RARE[rare as usize].2, DataType::Int64, true),
+            Column::Rest => ("span_attributes_rest", DataType::Binary, true),
+            Column::Links => return Field::new("links", link_list(), false),
+            Column::Events => return Field::new("events", self.event_list(events), false),
+            Column::Attribute(at) => return self.attributes[at as usize].field(),
+            // This name is never taken: the names of attribute columns begin with their scope.
+            Column::Presence(at) => {
+                return Field::new(
+                    format!("has {}", self.attributes[at as usize].name),
+                    DataType::Boolean,
+                    false,
+                );
+            }
+        };
+        Field::new(name, kind, nullable)
+    }
+
+    /// Returns the fields of the structs in the events column.
+    pub fn event_fields(&self, events: &[EventColumn]) -> Fields {
+        events
+            .iter()
+            .map(|part| match *part {
+                EventColumn::TimeOffset => Field::new("time_offset_nanos", DataType::Int64, false),
+                EventColumn::Name => Field::new(
+                    "name",
+                    DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8)),
+                    false,
+                ),
+                EventColumn::DroppedAttributes => {
+                    Field::new("dropped_attributes_count", DataType::Int64, true)
+                }
+                EventColumn::Attribute(at) => self.event_attributes[at as usize].field(),
+                EventColumn::Rest => Field::new("attributes_rest", DataType::Binary, true),
+            })
+            .collect()
+    }
+
+    fn event_list(&self, events: &[EventColumn]) -> DataType {
+        DataType::List(Arc::new(Field::new(
+            "item",
+            DataType::Struct(self.event_fields(events)),
+            false,
+        )))
+    }
+
+    /// Returns the Arrow schema of all columns.
+    pub fn arrow(&self) -> SchemaRef {
+        let events = self.event_columns();
+        Arc::new(Schema::new(
+            self.columns()
+                .into_iter()
+                .map(|column| self.field(column, &events))
+                .collect::<Vec<_>>(),
+        ))
+    }
+
+    /// Reads the columns from a block's Arrow schema. Errors: `Data` if a column is missing that
+    /// every block must have.
+    pub fn from_arrow(arrow: &Schema) -> Result<Self> {
+        let mut schema = Self::default();
+        for field in arrow.fields() {
+            if let Some(attribute) = AttributeField::from_field(field, schema.attributes.len()) {
+                schema.attributes.push(attribute);
+            } else if let Some(&(rare, _, _)) =
+                RARE.iter().find(|(_, _, name)| name == field.name())
+            {
+                schema.optional.push(Column::Rare(rare));
+            } else {
+                schema.note_optional(field);
+            }
+        }
+        let missing =
+            |column: &Column| arrow.field_with_name(schema.field(*column, &[]).name()).is_err();
+        match FIXED.iter().find(|column| missing(column)) {
+            Some(column) => {
+                Err(Error::data(format!("column {} is missing", schema.field(*column, &[]).name())))
+            }
+            None => Ok(schema),
+        }
+    }
+
+    fn note_optional(&mut self, field: &Field) {
+        match (field.name().as_str(), field.data_type()) {
+            ("trace_state", _) => self.optional.push(Column::TraceState),
+            ("span_attributes_rest", _) => self.optional.push(Column::Rest),
+            ("links", _) => self.optional.push(Column::Links),
+            ("events", DataType::List(item)) => {
+                self.optional.push(Column::Events);
+                if let DataType::Struct(fields) = item.data_type() {
+                    self.note_event_fields(fields);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn note_event_fields(&mut self, fields: &Fields) {
+        for field in fields {
+            if let Some(attribute) = AttributeField::from_field(field, self.event_attributes.len())
+            {
+                self.event_attributes.push(attribute);
+            }
+            match field.name().as_str() {
+                "dropped_attributes_count" => self.event_dropped = true,
+                "attributes_rest" => self.event_rest = true,
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the columns for attribute `key`, one per type, with their numbers.
+    pub fn attribute_columns<'a>(
+        &'a self,
+        key: &'a str,
+    ) -> impl Iterator<Item = (u32, AttributeType)> + 'a {
+        columns_of(&self.attributes, key)
+    }
+
+    /// Returns the columns for event attribute `key`, one per type, with their numbers.
+    pub fn event_attribute_columns<'a>(
+        &'a self,
+        key: &'a str,
+    ) -> impl Iterator<Item = (u32, AttributeType)> + 'a {
+        columns_of(&self.event_attributes, key)
+    }
+}
+
+/// Adds `field` to `columns`, which are sorted by key and type. If one of the tables has the
+/// strings as views, the joined table has them as views too.
+fn unite<'a>(
+    field: &'a AttributeField,
+    columns: &mut BTreeMap<(&'a str, usize), (&'a AttributeColumn, TextForm)>,
+) {
+    let column = &field.column;
+    let (_, form) = columns
+        .entry((&column.key, column.kind as usize))
+        .or_insert((column, TextForm::Dictionary));
+    if field.form == TextForm::View {
+        *form = TextForm::View;
+    }
+}
+
+/// Gives attribute columns distinct names.
+#[derive(Default)]
+struct ColumnNames(HashSet<String>);
+
+impl ColumnNames {
+    /// Returns the name of a column: `prefix` and the key. If another type of the key or a fixed
+    /// column of events already has this name, the type is appended.
+    fn of(&mut self, prefix: &str, column: &AttributeColumn) -> String {
+        let is_taken = |name: &str| {
+            self.0.contains(name)
+                || matches!(
+                    name,
+                    "time_offset_nanos" | "name" | "dropped_attributes_count" | "attributes_rest"
+                )
+        };
+        let mut name = format!("{prefix}{}", column.key);
+        if is_taken(&name) {
+            name = format!("{name}#{}", type_name(column.kind));
+        }
+        while is_taken(&name) {
+            name.push('#');
+        }
+        self.0.insert(name.clone());
+        name
+    }
+}
+
+fn columns_of<'a>(
+    fields: &'a [AttributeField],
+    key: &'a str,
+) -> impl Iterator<Item = (u32, AttributeType)> + 'a {
+    let from = fields.partition_point(|field| *field.column.key < *key);
+    fields[from..]
+        .iter()
+        .enumerate()
+        .take_while(move |(_, field)| *field.column.key == *key)
+        .map(move |(at, field)| ((from + at) as u32, field.column.kind))
+}
+
+fn link_list() -> DataType {
+    DataType::List(Arc::new(Field::new("item", DataType::Struct(link_fields()), false)))
+}
+
+/// Returns the fields of the structs in the links column.
+pub fn link_fields() -> Fields {
+    vec![
+        Field::new("trace_id_high", DataType::Int64, false),
+        Field::new("trace_id_low", DataType::Int64, false),
+        Field::new("span_id", DataType::Int64, false),
+        Field::new("other", DataType::Binary, false),
+    ]
+    .into()
+}
+
+impl AttributeField {
+    /// Returns the Arrow type of the column.
+    pub fn data_type(&self) -> DataType {
+        match (self.column.kind, self.form) {
+            (AttributeType::String, TextForm::Dictionary) => {
+                DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8))
+            }
+            (AttributeType::String, TextForm::View) => DataType::Utf8View,
+            (AttributeType::Int, _) => DataType::Int64,
+            (AttributeType::Double, _) => DataType::Float64,
+            (AttributeType::Bool, _) => DataType::Boolean,
+        }
+    }
+
+    fn field(&self) -> Field {
+        let metadata = HashMap::from([(
+            ATTRIBUTE_METADATA.to_owned(),
+            format!("{}:{}", type_name(self.column.kind), self.column.key),
+        )]);
+        Field::new(&self.name, self.data_type(), true).with_metadata(metadata)
+    }
+
+    fn from_field(field: &Field, source: usize) -> Option<Self> {
+        let (kind, key) = field.metadata().get(ATTRIBUTE_METADATA)?.split_once(':')?;
+        let kind = TYPES.into_iter().find(|&candidate| type_name(candidate) == kind)?;
+        let form = if *field.data_type() == DataType::Utf8View {
+            TextForm::View
+        } else {
+            TextForm::Dictionary
+        };
+        Some(Self {
+            column: AttributeColumn { key: key.into(), kind },
+            form,
+            name: field.name().clone(),
+            source: source as u32,
+        })
+    }
+}
+
+const TYPES: [AttributeType; 4] =
+    [AttributeType::String, AttributeType::Int, AttributeType::Double, AttributeType::Bool];
+
+/// Returns the name of the type in files.
+pub fn type_name(kind: AttributeType) -> &'static str {
+    match kind {
+        AttributeType::String => "string",
+        AttributeType::Int => "int",
+        AttributeType::Double => "double",
+        AttributeType::Bool => "bool",
+    }
+}
+
+/// Counts the values of each attribute column of a set, and tells whether all strings of the column
+/// are coded.
+struct AttributeCounts {
+    values: Vec<usize>,
+    coded: Vec<bool>,
+}
+
+impl AttributeCounts {
+    fn of<'a>(
+        columns: usize,
+        chunks: impl Iterator<Item = &'a Vec<super::columns::SparseColumn>>,
+    ) -> Self {
+        let mut counts = Self { values: vec![0; columns], coded: vec![true; columns] };
+        for column in chunks.flatten() {
+            counts.values[column.id as usize] += column.rows.len();
+            counts.coded[column.id as usize] &= !matches!(column.values, Values::Text { .. });
+        }
+        counts
+    }
+
+    /// Splits the attribute columns into those that stay columns and those that go to the rest. The
+    /// former are sorted by key; if a key has several types, the most frequent type comes first.
+    fn choose<T>(
+        &self,
+        columns: &[(AttributeColumn, T)],
+        rows: usize,
+        policy: ColumnPolicy,
+        prefix: &str,
+    ) -> (Vec<AttributeField>, Vec<u32>) {
+        let enough = |id: usize| {
+            self.values[id] > 0
+                && self.values[id] * 1000 >= rows * policy.rows_per_mille_min as usize
+        };
+        let mut kept: Vec<usize> = (0..columns.len()).filter(|&id| enough(id)).collect();
+        kept.sort_by_key(|&id| std::cmp::Reverse(self.values[id]));
+        kept.truncate(policy.columns_max);
+        let demoted = (0..columns.len())
+            .filter(|id| self.values[*id] > 0 && !kept.contains(id))
+            .map(|id| id as u32)
+            .collect();
+        kept.sort_by(|&a, &b| {
+            columns[a].0.key.cmp(&columns[b].0.key).then(self.values[b].cmp(&self.values[a]))
+        });
+        let mut fields: Vec<AttributeField> = Vec::with_capacity(kept.len());
+        let mut names = ColumnNames::default();
+        for id in kept {
+            let column = columns[id].0.clone();
+            let form = if self.coded[id] { TextForm::Dictionary } else { TextForm::View };
+            let name = names.of(prefix, &column);
+            fields.push(AttributeField { column, form, name, source: id as u32 });
+        }
+        (fields, demoted)
+    }
+}
+
+/// Selects the attributes without a column: those of spans, events or links.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[allow(missing_docs)]
+pub enum RestScope {
+    Span,
+    Event,
+    Link,
+}

@@ -1,0 +1,123 @@
+//! Opens a bucket of Google Cloud Storage.
+//!
+//! Credentials are Google's application default credentials: the file that
+//! `GOOGLE_APPLICATION_CREDENTIALS` names, the file of `gcloud` in the home folder, or the
+//! instance's service account. `GCE_METADATA_HOST` can name another metadata server to ask for this
+//! account. `STORAGE_EMULATOR_HOST` names an emulator, which needs no credentials.
+
+use std::{path::PathBuf, sync::Arc};
+
+use object_store::{
+    StaticCredentialProvider,
+    gcp::{GcpCredential, GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleConfigKey},
+};
+use skein_base::error::{Error, Result};
+
+use super::{
+    Access, client, endpoint_url, environment::Environment, external_account, requests::Connector,
+    retry, settings::GcsSettings,
+};
+
+/// Opens the bucket twice, for reading and for writing, because the two have different time limits.
+/// Errors: `Invalid` for settings and credentials that cannot work.
+pub(super) fn open(
+    settings: &GcsSettings,
+    access: &Access,
+    connector: &Connector,
+) -> Result<[GoogleCloudStorage; 2]> {
+    let emulator =
+        access.environment.get("STORAGE_EMULATOR_HOST").filter(|_| settings.endpoint.is_empty());
+    let is_insecure = settings.insecure || emulator.is_some();
+    let base_url = emulator.map(|host| endpoint_url(host, true)).or_else(|| base_url(settings));
+    let options = client(
+        is_insecure || base_url.as_ref().is_some_and(|url| url.starts_with("http://")),
+        is_insecure,
+    );
+    let mut builder = GoogleCloudStorageBuilder::new();
+    if is_insecure {
+        // The `object_store` library gets a token before each write, even if it signs nothing. An
+        // emulator has no tokens.
+        let nobody = GcpCredential { bearer: String::new() };
+        builder = builder
+            .with_skip_signature(true)
+            .with_credentials(Arc::new(StaticCredentialProvider::new(nobody)));
+    } else {
+        builder = further_options(builder, &access.environment);
+        if let Some(path) = credentials_file(&access.environment) {
+            builder = match external_account::read(&path, &options)? {
+                Some(credentials) => builder.with_credentials(credentials),
+                None => builder.with_application_credentials(path.to_string_lossy()),
+            };
+        }
+    }
+    if let Some(url) = &base_url {
+        builder = builder.with_base_url(url);
+    }
+    builder = builder
+        .with_bucket_name(&settings.bucket_name)
+        .with_retry(retry())
+        .with_http_connector(connector.clone());
+    let open = |timeout| {
+        let store =
+            builder.clone().with_client_options(options.clone().with_timeout(timeout)).build();
+        store.map_err(|e| Error::invalid("opening the GCS bucket").with_source(e))
+    };
+    Ok([open(access.request_timeout)?, open(access.part_timeout)?])
+}
+
+/// Sets further options of the `object_store` library from the environment, such as
+/// `GOOGLE_SERVICE_ACCOUNT_KEY`.
+fn further_options(
+    mut builder: GoogleCloudStorageBuilder,
+    environment: &Environment,
+) -> GoogleCloudStorageBuilder {
+    if let Some(path) = environment.get("SERVICE_ACCOUNT") {
+        builder = builder.with_service_account_path(path);
+    }
+    for (name, value) in environment.starting_with("GOOGLE_") {
+        match name.to_ascii_lowercase().parse() {
+            Ok(GoogleConfigKey::ApplicationCredentials) | Err(_) => {}
+            Ok(key) => builder = builder.with_config(key, value),
+        }
+    }
+    builder
+}
+
+/// Returns the file of application default credentials. If a variable names it, it is returned even
+/// if it does not exist, so that opening it reports the error.
+fn credentials_file(environment: &Environment) -> Option<PathBuf> {
+    let named = environment.get("GOOGLE_APPLICATION_CREDENTIALS").map(PathBuf::from);
+    named.or_else(|| {
+        environment
+            .in_home(".config/gcloud/application_default_credentials.json")
+            .filter(|path| path.exists())
+    })
+}
+
+/// Returns the URL of the endpoint, or None for Google's own. Tempo's setting may end with the path
+/// of the JSON API (`/storage/v1`). This path is removed, because the library puts the bucket and
+/// the object directly after the URL.
+fn base_url(settings: &GcsSettings) -> Option<String> {
+    if settings.endpoint.is_empty() {
+        return None;
+    }
+    let url = endpoint_url(&settings.endpoint, false);
+    Some(url.strip_suffix("/storage/v1").unwrap_or(&url).to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoints_are_understood() {
+        let check = |endpoint: &str, expected: Option<&str>| {
+            let settings = GcsSettings { endpoint: endpoint.into(), ..Default::default() };
+            assert_eq!(base_url(&settings).as_deref(), expected);
+        };
+        check("", None);
+        check("https://gcs:4443/storage/v1/", Some("https://gcs:4443"));
+        check("gcs.example.com", Some("https://gcs.example.com"));
+        check("http://127.0.0.1:4443", Some("http://127.0.0.1:4443"));
+    }
+}

@@ -1,0 +1,231 @@
+//! The object store, in which blocks are kept. It only knows keys and bytes, and nothing about
+//! blocks.
+//!
+//! [`open`] creates a store from the settings. It is wrapped in other stores: [`MeteredStore`]
+//! counts requests, [`UploadingStore`] writes large objects in parts, and [`DurableLocal`] keeps
+//! the files of a local folder through a power failure.
+//!
+//! | module | owns |
+//! |---|---|
+//! | `s3`, `gcs`, `azure` | opening a store of each protocol |
+//! | `aws_credentials`, `external_account` | credentials that `object_store` does not find itself |
+//! | `renewal`, `http`, [`environment`] | renewing credentials, small requests, environment variables |
+//! | `requests` | a second request if a read hangs, and a budget for retries |
+//! | `upload`, `metered`, `durable`, `cache` | the stores that wrap others |
+//! | [`swap`] | small objects that several processes change |
+//! | [`chain`], [`slow`] | for measurements: how many requests follow one another, and a slow store |
+
+mod aws_credentials;
+mod azure;
+mod cache;
+pub mod chain;
+mod durable;
+pub mod environment;
+mod external_account;
+mod gcs;
+mod http;
+mod metered;
+mod renewal;
+mod requests;
+mod s3;
+mod settings;
+pub mod slow;
+pub mod swap;
+mod upload;
+
+use std::{sync::Arc, time::Duration};
+
+pub use cache::{CacheMetrics, CachedStore, DiskCache};
+pub use durable::DurableLocal;
+use environment::Environment;
+pub use metered::{MeteredStore, StoreMetrics};
+use object_store::{
+    BackoffConfig, ClientOptions, ObjectStore, RetryConfig, multipart::MultipartStore, path::Path,
+    prefix::PrefixStore,
+};
+use requests::Connector;
+pub use settings::{
+    AzureSettings, Backend, DiskCacheSettings, GcsSettings, LocalSettings, MemoryCacheSettings,
+    S3EncryptionSettings, S3Settings, Secret, StorageSettings,
+};
+use skein_base::error::{Error, Result};
+pub use upload::UploadingStore;
+
+/// The time limit of one request that reads, including its answer. If a long answer breaks off,
+/// only the rest of it is requested again.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time limit of one request that writes. It has only a few megabytes, but many requests may
+/// share a slow link.
+const PART_TIMEOUT: Duration = Duration::from_secs(300);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The limits for retries of one operation: their number, and the time since its first request.
+/// Retries reuse the signature of the first request, which is valid for 15 minutes.
+const RETRIES_MAX: usize = 5;
+const RETRY_TIMEOUT: Duration = Duration::from_secs(240);
+const BACKOFF_FIRST: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+
+/// The environment variables and time limits with which a store is opened.
+#[derive(Debug, Clone)]
+pub struct Access {
+    /// The variables that are searched for credentials and endpoints which the settings leave out.
+    pub environment: Environment,
+    /// The time limit of one request that reads.
+    pub request_timeout: Duration,
+    /// The time limit of one request that writes an object or a part of a large one.
+    pub part_timeout: Duration,
+}
+
+impl Default for Access {
+    /// Returns the environment of this process, and time limits for slow links.
+    fn default() -> Self {
+        Self {
+            environment: Environment::of_process(),
+            request_timeout: REQUEST_TIMEOUT,
+            part_timeout: PART_TIMEOUT,
+        }
+    }
+}
+
+/// Opens the store that `settings` describe and counts its requests in `metrics`. A local folder is
+/// created if it does not exist. If the settings have no credentials, they are searched for in the
+/// same places as by Tempo's clients. If neither the settings nor the endpoint name the region of
+/// an S3 bucket, the store is asked for the region. A wrong bucket or credential is only noticed at
+/// the first use. Errors: `Invalid` for settings that cannot work, `Unavailable` if the local
+/// folder cannot be created.
+pub async fn open(
+    settings: &StorageSettings,
+    access: &Access,
+    metrics: StoreMetrics,
+) -> Result<Arc<dyn ObjectStore>> {
+    settings.validate_in(&access.environment)?;
+    let connector = Connector::new(settings.hedging(), metrics.clone());
+    match settings.backend {
+        Backend::Local => Ok(Arc::new(MeteredStore::local(
+            Arc::new(DurableLocal::open(&settings.local.path)?),
+            metrics,
+        ))),
+        Backend::S3 => {
+            remote(s3::open(&settings.s3, access, &connector).await?, &settings.s3.prefix, metrics)
+        }
+        Backend::Gcs => {
+            remote(gcs::open(&settings.gcs, access, &connector)?, &settings.gcs.prefix, metrics)
+        }
+        Backend::Azure => remote(
+            azure::open(&settings.azure, access, &connector)?,
+            &settings.azure.prefix,
+            metrics,
+        ),
+    }
+}
+
+/// Wraps a store on the network that was opened twice, for reading and for writing.
+fn remote<T: ObjectStore + MultipartStore>(
+    [reads, writes]: [T; 2],
+    prefix: &str,
+    metrics: StoreMetrics,
+) -> Result<Arc<dyn ObjectStore>> {
+    let prefix = Path::parse(prefix)
+        .map_err(|e| Error::invalid(format!("storage prefix '{prefix}'")).with_source(e))?;
+    Ok(if prefix.as_ref().is_empty() {
+        Arc::new(UploadingStore::new(reads, writes, metrics))
+    } else {
+        Arc::new(UploadingStore::new(
+            PrefixStore::new(reads, prefix.clone()),
+            PrefixStore::new(writes, prefix),
+            metrics,
+        ))
+    })
+}
+
+fn retry() -> RetryConfig {
+    RetryConfig {
+        backoff: BackoffConfig { init_backoff: BACKOFF_FIRST, max_backoff: BACKOFF_MAX, base: 2. },
+        max_retries: RETRIES_MAX,
+        retry_timeout: RETRY_TIMEOUT,
+    }
+}
+
+fn client(allow_http: bool, skip_verify: bool) -> ClientOptions {
+    ClientOptions::new()
+        .with_connect_timeout(CONNECT_TIMEOUT)
+        .with_allow_http(allow_http)
+        .with_allow_invalid_certificates(skip_verify)
+}
+
+/// Waits between two tries of a request.
+#[allow(clippy::disallowed_methods, reason = "nothing tells when a store is well again")]
+async fn wait(pause: Duration) {
+    tokio::time::sleep(pause).await;
+}
+
+/// Returns an endpoint as a URL. Adds a scheme if there is none, and removes slashes at the end.
+fn endpoint_url(endpoint: &str, insecure: bool) -> String {
+    let endpoint = endpoint.trim_end_matches('/');
+    match endpoint.contains("://") {
+        true => endpoint.to_owned(),
+        false if insecure => format!("http://{endpoint}"),
+        false => format!("https://{endpoint}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use object_store::{ObjectStoreExt, PutPayload};
+
+    use super::*;
+
+    /// Opens a store without the variables of this process, because they may name real stores.
+    async fn open_here(settings: &StorageSettings) -> Result<Arc<dyn ObjectStore>> {
+        let access = Access { environment: Environment::default(), ..Access::default() };
+        open(settings, &access, StoreMetrics::new(&prometheus::Registry::new()).unwrap()).await
+    }
+
+    #[tokio::test]
+    async fn every_backend_opens_without_a_request() {
+        let mut settings = StorageSettings { backend: Backend::S3, ..Default::default() };
+        settings.s3.bucket = "traces".into();
+        settings.s3.endpoint = "127.0.0.1:1".into();
+        settings.s3.region = "somewhere".into();
+        settings.s3.insecure = true;
+        settings.s3.access_key = "key".into();
+        settings.s3.secret_key = Secret::new("secret");
+        settings.s3.prefix = "a/b".into();
+        settings.s3.sse.encryption_key = Secret::new("01234567890123456789012345678901");
+        for kind in ["", "SSE-S3", "SSE-KMS", "SSE-C"] {
+            settings.s3.sse.kind = kind.into();
+            open_here(&settings).await.unwrap();
+        }
+        settings.s3.sse.kind = "rot13".into();
+        assert!(
+            open_here(&settings).await.unwrap_err().message().contains("storage.trace.s3.sse.type")
+        );
+
+        settings.backend = Backend::Gcs;
+        settings.gcs.bucket_name = "traces".into();
+        settings.gcs.insecure = true;
+        open_here(&settings).await.unwrap();
+
+        settings.backend = Backend::Azure;
+        settings.azure.container_name = "traces".into();
+        settings.azure.storage_account_name = "acc".into();
+        settings.azure.storage_account_key = Secret::new("c2VjcmV0");
+        open_here(&settings).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_local_folder_is_made_and_keeps_odd_tenant_names() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut settings = StorageSettings::default();
+        settings.local.path = folder.path().join("not/yet/there").to_string_lossy().into_owned();
+        let store = open_here(&settings).await.unwrap();
+        let path = Path::parse("a*b!'(c)/x").unwrap();
+        store.put(&path, PutPayload::from_static(b"1")).await.unwrap();
+        assert!(folder.path().join("not/yet/there/a*b!'(c)/x").is_file());
+        assert_eq!(
+            store.list_with_delimiter(None).await.unwrap().common_prefixes,
+            [Path::parse("a*b!'(c)").unwrap()]
+        );
+    }
+}

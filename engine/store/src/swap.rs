@@ -1,0 +1,214 @@
+//! Small objects that several processes change. A change succeeds only if no other process has
+//! changed the object since it was read.
+//!
+//! A store must honour the conditions `If-None-Match` and `If-Match` for this. Some stores accept
+//! these headers and ignore them, so a process that relies on them calls [`check`] first.
+//!
+//! Every written text must be unique, for example because it names its writer and a counter. If a
+//! store gives no clear answer to a write, the object is read again, and its text shows whether the
+//! write took place.
+
+use bytes::Bytes;
+use object_store::{
+    Error as StoreError, ObjectStore, ObjectStoreExt, PutMode, PutPayload, UpdateVersion,
+    path::Path,
+};
+use skein_base::error::{Error, Result};
+use uuid::Uuid;
+
+/// An object as it was read.
+#[derive(Debug, Clone)]
+pub struct Versioned {
+    /// The contents.
+    pub bytes: Bytes,
+    /// The version that [`replace`] expects.
+    pub version: UpdateVersion,
+}
+
+/// The outcome of a conditional write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Swap {
+    /// The object has the new contents.
+    Done,
+    /// Another process wrote or removed the object first. In rare cases our write took place, but
+    /// another process replaced it before we could check.
+    Lost,
+}
+
+/// Reads an object. Returns None if it does not exist. Cost: one request. Errors: `Denied`,
+/// `Unavailable`.
+pub async fn read(store: &dyn ObjectStore, path: &Path) -> Result<Option<Versioned>> {
+    fetch(store, path).await.map_err(|e| Error::from(e).context(format!("reading {path}")))
+}
+
+async fn fetch(store: &dyn ObjectStore, path: &Path) -> Result<Option<Versioned>, StoreError> {
+    let found = match store.get(path).await {
+        Err(StoreError::NotFound { .. }) => return Ok(None),
+        found => found?,
+    };
+    let version =
+        UpdateVersion { e_tag: found.meta.e_tag.clone(), version: found.meta.version.clone() };
+    Ok(Some(Versioned { bytes: found.bytes().await?, version }))
+}
+
+/// Writes an object that must not exist yet. Cost: one request, and one more if somebody was faster
+/// or the store gave no clear answer. Errors: `Denied`; `Unavailable` if nobody knows whether the
+/// object was written.
+pub async fn create(store: &dyn ObjectStore, path: &Path, bytes: Bytes) -> Result<Swap> {
+    write(store, path, bytes, PutMode::Create).await
+}
+
+/// Writes an object if it still has the version `seen`. Cost and errors: see [`create`].
+pub async fn replace(
+    store: &dyn ObjectStore,
+    path: &Path,
+    bytes: Bytes,
+    seen: &UpdateVersion,
+) -> Result<Swap> {
+    write(store, path, bytes, PutMode::Update(seen.clone())).await
+}
+
+async fn write(store: &dyn ObjectStore, path: &Path, bytes: Bytes, mode: PutMode) -> Result<Swap> {
+    let written = write_if(store, path, bytes, mode).await;
+    written.map_err(|e| Error::from(e).context(format!("writing {path}")))
+}
+
+/// Writes an object if the condition in `mode` holds.
+async fn write_if(
+    store: &dyn ObjectStore,
+    path: &Path,
+    bytes: Bytes,
+    mode: PutMode,
+) -> Result<Swap, StoreError> {
+    let Err(error) = store.put_opts(path, PutPayload::from(bytes.clone()), mode.into()).await
+    else {
+        return Ok(Swap::Done);
+    };
+    // The HTTP client repeats a request whose answer was lost. If the first request has written the
+    // object, the condition of the second one fails.
+    let is_ours = fetch(store, path).await?.is_some_and(|found| found.bytes == bytes);
+    match error {
+        _ if is_ours => Ok(Swap::Done),
+        StoreError::AlreadyExists { .. }
+        | StoreError::Precondition { .. }
+        | StoreError::NotFound { .. } => Ok(Swap::Lost),
+        error => Err(error),
+    }
+}
+
+/// Writes and removes an object in `folder` to find out whether the store honours conditions.
+/// Errors: `Invalid` with the reason if it ignores them, does not know them, or refuses a write
+/// whose condition holds; `Denied`; `Unavailable`.
+pub async fn check(store: &dyn ObjectStore, folder: &Path) -> Result<()> {
+    let path = folder.clone().join(format!("trial-{}", Uuid::new_v4()));
+    let outcome = try_conditions(store, &path).await;
+    // The trial object harms nobody if it stays.
+    let _ = store.delete(&path).await;
+    let flaw = outcome.map_err(|error| {
+        let message = "this store cannot be shared by several processes: it refused a conditional \
+                       write (If-None-Match, If-Match)";
+        if matches!(error, StoreError::NotImplemented { .. } | StoreError::NotSupported { .. }) {
+            Error::invalid(message).with_source(error)
+        } else {
+            Error::from(error).context("trying conditional writes")
+        }
+    })?;
+    let reason = match flaw {
+        None => return Ok(()),
+        Some(Flaw::Ignores(condition)) => format!(
+            "it accepts {condition} but ignores it, so two of them could overwrite each other"
+        ),
+        Some(Flaw::Refuses(condition)) => {
+            format!("it refuses a write with {condition} although the condition holds")
+        }
+    };
+    Err(Error::invalid(format!(
+        "this store cannot be shared by several processes: {reason}; use a store that honours \
+         conditional writes, such as Amazon S3, GCS, Azure, or a current MinIO"
+    )))
+}
+
+/// A mistake of a store in a conditional write, with the name of the condition.
+enum Flaw {
+    /// The store writes although the condition does not hold.
+    Ignores(&'static str),
+    /// The store does not write although the condition holds.
+    Refuses(&'static str),
+}
+
+/// Returns the first mistake of the store, if it makes one.
+async fn try_conditions(store: &dyn ObjectStore, path: &Path) -> Result<Option<Flaw>, StoreError> {
+    // Of two writes with the same condition, only the first may succeed.
+    let write_twice = async |condition, mode: PutMode| {
+        let write =
+            |number| write_if(store, path, format!("{condition} {number}").into(), mode.clone());
+        Ok::<_, StoreError>(match (write(1).await?, write(2).await?) {
+            (Swap::Done, Swap::Lost) => None,
+            (Swap::Lost, _) => Some(Flaw::Refuses(condition)),
+            (_, Swap::Done) => Some(Flaw::Ignores(condition)),
+        })
+    };
+    if let Some(flaw) = write_twice("If-None-Match", PutMode::Create).await? {
+        return Ok(Some(flaw));
+    }
+    let meta = store.head(path).await?;
+    let version = UpdateVersion { e_tag: meta.e_tag, version: meta.version };
+    write_twice("If-Match", PutMode::Update(version)).await
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::sync::Arc;
+
+    use object_store::memory::InMemory;
+
+    use super::*;
+    use crate::durable::DurableLocal;
+
+    async fn changes_are_exclusive(store: Arc<dyn ObjectStore>) {
+        let path = Path::from("@cluster/x");
+        let store = &*store;
+        check(store, &Path::from("@cluster")).await.unwrap();
+        assert!(read(store, &path).await.unwrap().is_none());
+        assert_eq!(create(store, &path, "a".into()).await.unwrap(), Swap::Done);
+        assert_eq!(create(store, &path, "b".into()).await.unwrap(), Swap::Lost);
+        let first = read(store, &path).await.unwrap().unwrap();
+        assert_eq!(first.bytes, "a");
+        assert_eq!(replace(store, &path, "c".into(), &first.version).await.unwrap(), Swap::Done);
+        assert_eq!(replace(store, &path, "d".into(), &first.version).await.unwrap(), Swap::Lost);
+        assert_eq!(
+            replace(store, &path, "c".into(), &first.version).await.unwrap(),
+            Swap::Done,
+            "the object has our text, so an earlier try of this write succeeded"
+        );
+        store.delete(&path).await.unwrap();
+        assert_eq!(replace(store, &path, "e".into(), &first.version).await.unwrap(), Swap::Lost);
+        assert!(read(store, &path).await.unwrap().is_none());
+    }
+
+    #[tokio::test]
+    async fn memory_and_folders_honour_conditions() {
+        changes_are_exclusive(Arc::new(InMemory::new())).await;
+        let folder = tempfile::tempdir().unwrap();
+        changes_are_exclusive(Arc::new(DurableLocal::open(folder.path()).unwrap())).await;
+    }
+
+    #[tokio::test]
+    async fn of_many_writers_one_wins() {
+        let folder = tempfile::tempdir().unwrap();
+        let store: Arc<dyn ObjectStore> = Arc::new(DurableLocal::open(folder.path()).unwrap());
+        let path = Path::from("@cluster/counter");
+        create(&*store, &path, "start".into()).await.unwrap();
+        let seen = read(&*store, &path).await.unwrap().unwrap().version;
+        let writers = (0..16).map(|number| {
+            let (store, path, seen) = (store.clone(), path.clone(), seen.clone());
+            tokio::spawn(async move {
+                replace(&*store, &path, format!("{number}").into(), &seen).await.unwrap()
+            })
+        });
+        let outcomes = futures::future::join_all(writers).await;
+        let won = outcomes.iter().filter(|outcome| *outcome.as_ref().unwrap() == Swap::Done);
+        assert_eq!(won.count(), 1);
+    }
+}

@@ -1,0 +1,155 @@
+//! The connections on which datafusion-distributed sends plans to workers and receives their batches.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use datafusion::{
+    arrow::record_batch::RecordBatch,
+    common::{DataFusionError, Result as DataFusionResult},
+    execution::TaskContext,
+    physical_plan::metrics::ExecutionPlanMetricsSet,
+};
+use datafusion_distributed::{
+    ChannelResolver, CoordinatorToWorkerMsg, ExecuteTaskRequest, GetWorkerInfoRequest,
+    GetWorkerInfoResponse, SetPlanRequest, WorkerChannel, WorkerToCoordinatorMsg,
+    grpc::{BoxCloneSyncChannel, create_worker_client},
+};
+use futures::{
+    FutureExt, StreamExt, TryStreamExt,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use skein_base::error::Error;
+use skein_wire::peers::{Peers, worker_name};
+use tonic::codegen::http::HeaderMap;
+use url::Url;
+
+use crate::cluster::{
+    live_client::pause,
+    peer_errors::{from_peer, is_lost_connection},
+};
+
+/// The time between two checks whether a worker is still alive while it runs a part of a query.
+const ALIVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Gives datafusion-distributed the connections of these peers.
+#[derive(Debug, Clone)]
+pub(super) struct PlanChannels(pub(super) Peers);
+
+#[async_trait]
+impl ChannelResolver for PlanChannels {
+    async fn get_worker_client_for_url(
+        &self,
+        url: &Url,
+    ) -> DataFusionResult<Box<dyn WorkerChannel>> {
+        let inner = create_worker_client(BoxCloneSyncChannel::new(self.0.channel(url)?));
+        Ok(Box::new(NamedChannel { inner, worker: worker_name(url), peers: self.0.clone() }))
+    }
+}
+
+/// A connection whose errors contain the name of the worker and keep their kind.
+struct NamedChannel {
+    inner: Box<dyn WorkerChannel>,
+    worker: Arc<str>,
+    peers: Peers,
+}
+
+impl NamedChannel {
+    /// Returns a function that names the worker in an error. If the connection has failed, the next
+    /// queries do without the worker.
+    fn failed(&self) -> impl Fn(DataFusionError) -> DataFusionError + Send + use<> {
+        let (worker, peers) = (self.worker.clone(), self.peers.clone());
+        move |error| {
+            if is_lost_connection(&error) {
+                peers.avoid(&worker);
+            }
+            from_peer(&worker, &error)
+        }
+    }
+
+    /// Waits until the worker is known to be dead, and returns the error for it.
+    fn death(&self) -> BoxFuture<'static, DataFusionError> {
+        let (worker, peers) = (self.worker.clone(), self.peers.clone());
+        async move {
+            let Some(workers) = peers.watched() else { return std::future::pending().await };
+            while !workers.is_dead(&worker) {
+                pause(ALIVE_CHECK_INTERVAL).await;
+            }
+            peers.avoid(&worker);
+            Error::unavailable(format!("worker {worker} does not answer any more")).into()
+        }
+        .boxed()
+    }
+
+    /// Names the worker in the errors of an answer, and ends the answer with an error if the worker
+    /// dies.
+    fn name_errors<T>(
+        &self,
+        stream: BoxStream<'static, DataFusionResult<T>>,
+    ) -> BoxStream<'static, DataFusionResult<T>>
+    where
+        T: Send + 'static,
+    {
+        let stream = stream.map_err(self.failed()).boxed();
+        stream::unfold(Some((stream, self.death())), |answer| async move {
+            let (mut stream, mut death) = answer?;
+            tokio::select! {
+                biased;
+                item = stream.next() => Some((item?, Some((stream, death)))),
+                error = &mut death => Some((Err(error), None)),
+            }
+        })
+        .boxed()
+    }
+
+    /// Waits for the beginning of an answer, unless the worker dies.
+    async fn unless_dead<T>(
+        death: BoxFuture<'static, DataFusionError>,
+        answer: impl Future<Output = DataFusionResult<T>>,
+    ) -> DataFusionResult<T> {
+        tokio::select! {
+            biased;
+            answer = answer => answer,
+            error = death => Err(error),
+        }
+    }
+}
+
+#[async_trait]
+impl WorkerChannel for NamedChannel {
+    async fn coordinator_channel(
+        &mut self,
+        headers: HeaderMap,
+        set_plan_request: SetPlanRequest,
+        messages: BoxStream<'static, CoordinatorToWorkerMsg>,
+        metrics: ExecutionPlanMetricsSet,
+        context: &Arc<TaskContext>,
+    ) -> DataFusionResult<BoxStream<'static, DataFusionResult<WorkerToCoordinatorMsg>>> {
+        let death = self.death();
+        let answers =
+            self.inner.coordinator_channel(headers, set_plan_request, messages, metrics, context);
+        let answers = Self::unless_dead(death, answers).await;
+        answers.map(|answers| self.name_errors(answers)).map_err(self.failed())
+    }
+
+    async fn execute_task(
+        &mut self,
+        headers: HeaderMap,
+        request: ExecuteTaskRequest,
+        metrics: ExecutionPlanMetricsSet,
+        context: &Arc<TaskContext>,
+    ) -> DataFusionResult<Vec<BoxStream<'static, DataFusionResult<RecordBatch>>>> {
+        let death = self.death();
+        let partitions = self.inner.execute_task(headers, request, metrics, context);
+        let partitions = Self::unless_dead(death, partitions).await;
+        let partitions = partitions.map_err(self.failed())?;
+        Ok(partitions.into_iter().map(|partition| self.name_errors(partition)).collect())
+    }
+
+    async fn get_worker_info(
+        &mut self,
+        request: GetWorkerInfoRequest,
+    ) -> DataFusionResult<GetWorkerInfoResponse> {
+        self.inner.get_worker_info(request).await.map_err(self.failed())
+    }
+}

@@ -1,0 +1,14 @@
+//! The parts of Arrow Flight that need no query engine, so that `skein-ingest` can use them. Begin
+//! with [`push`].
+//!
+//! | module | job |
+//! |---|---|
+//! | [`push`] | sends spans to the ingesters that own their traces, and stores them there |
+//! | [`peers`] | connections to the other processes of a cluster |
+//! | [`incoming`] | decodes the Arrow messages of a client without trusting them |
+//! | [`status`] | converts errors to gRPC status codes and back |
+
+pub mod incoming;
+pub mod peers;
+pub mod push;
+pub mod status;

@@ -1,0 +1,394 @@
+//! One process of a cluster: it runs the roles of its target, together with others.
+//!
+//! ```text
+//! senders ─▶ distributor ──by trace──▶ ingester ─▶ log and blocks in the object store
+//!                                         ▲                          ▲
+//! Grafana ─▶ query-frontend ──live spans──┘      querier ──blocks────┘
+//!                 └──shares of the query───────────▲
+//! ```
+//!
+//! Every process has the HTTP port with `/ready`, `/metrics` and the pages about the members, and
+//! one more port on which the processes ask each other.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use object_store::path::Path;
+use skein_base::{
+    clock::Stopwatch,
+    error::{Error, Result},
+    tenant::TenantId,
+};
+use skein_config::cluster::Roles;
+use skein_flight::{
+    cluster::{
+        compaction::server,
+        coordinator::Coordinator,
+        worker::{WorkerNode, serve_routes},
+    },
+    metrics::{CoordinatorMetrics, WorkerMetrics},
+};
+use skein_generator::generator::Generator;
+use skein_ingest::{
+    cluster_ingester::ClusterIngester, forward::Forward, log::owner::CLUSTER_FOLDER,
+    metrics::Metrics, receivers::all::ReceiverSettings,
+};
+use skein_net::{
+    ServeOptions,
+    tls::{ClientAuth, TlsSettings, client::ClientTls},
+};
+use skein_ring::{
+    instance::{InstanceState, Role},
+    membership::Membership,
+};
+use skein_source::live::{LiveSpans, NoLiveSpans};
+use skein_spans::{
+    payload::Payload,
+    sink::{PushSummary, TraceSink},
+};
+use skein_store::swap;
+use skein_wire::{
+    peers::{Peers, Workers},
+    push::LogHolder,
+};
+use tokio::net::TcpListener;
+
+use super::{
+    Addresses, Shared,
+    members::{Joined, QueryWorkers, join},
+    neighbours::Ingesters,
+    not_here::NotHere,
+    ring_pages, storage,
+    storage::Storage,
+    tasks::{CommonTasks, Ports, Task, stop_all, stopping_if_it_fails},
+    user_overrides,
+};
+use crate::{
+    process::{
+        control,
+        control::{Process, StopHandle},
+    },
+    roles::{
+        compactor, distributor, generator,
+        ingester::{ClusterLifecycle, Lifecycle, in_cluster},
+        querier, query_frontend,
+    },
+};
+
+/// How long a process waits at its start for others that it needs.
+const OTHERS_WAIT: Duration = Duration::from_secs(60);
+/// The largest HTTP/2 frame between processes. Distributors send megabytes at a time, and each
+/// frame costs system calls on both sides.
+const FRAME_BYTES_MAX: u32 = 1 << 20;
+/// How often a process checks whether the others that it needs are there.
+const OTHERS_LOOK: Duration = Duration::from_millis(250);
+
+/// Runs `roles` until the process is stopped. For `has_joined` and `ready` see [`run`](super::run).
+pub async fn serve(
+    shared: Arc<Shared>,
+    roles: Roles,
+    receivers: ReceiverSettings,
+    (has_joined, ready): (impl FnOnce(SocketAddr), impl FnOnce(Addresses, StopHandle)),
+) -> Result<()> {
+    let settings = &shared.settings;
+    let (stop, stop_asked) = StopHandle::new();
+    control::stop_on_signals(stop.clone())?;
+    let listeners = query_frontend::bind(&settings.server).await?;
+    let (port_tls, client_tls) = settings.cluster_tls().map_err(Error::invalid)?;
+    let port = ClusterPort::bind(&shared, port_tls).await?;
+    let storage = storage::open(&shared).await?;
+    swap::check(&*storage.store, &Path::from(CLUSTER_FOLDER)).await?;
+    let joined = join(&settings.members()?, roles, port.number).await?;
+    has_joined(joined.members.gossip_address());
+    share_limits(&shared, &joined.members, roles);
+    let client_tls = client_tls.map(ClientTls::open).transpose();
+    let peers = Peers::with_tls(
+        client_tls.map_err(|e| Error::invalid("cluster.client_tls").with_source(e))?,
+    );
+    let workers: Arc<dyn Workers> =
+        Arc::new(QueryWorkers::new(joined.members.clone(), &storage, settings.cluster.live_wait));
+    let metrics = Arc::new(Metrics::new(&shared.registry)?);
+    let generator = generator::open(&shared).await?;
+    let user_overrides = user_overrides::open(&shared).await?;
+
+    let ingester = match roles.ingester {
+        true => {
+            Some(OwnIngester::new(&shared, &storage, (&joined, peers.clone()), metrics.clone())?)
+        }
+        false => {
+            joined.members.set_state(InstanceState::Active);
+            None
+        }
+    };
+    let live: Arc<dyn LiveSpans> = match &ingester {
+        Some(own) => own.ingester.clone(),
+        None => Arc::new(NoLiveSpans),
+    };
+    let engine = querier::engine(&shared, &storage, live)?;
+    let reached = (workers.clone(), peers.clone());
+    let worker_metrics = WorkerMetrics::new(&shared.registry)?;
+    let mut worker = WorkerNode::new(engine.clone(), &joined.own.address, reached, worker_metrics)?
+        .with_query_threads(shared.query.clone());
+    if let Some(own) = &ingester {
+        let sink = generator::with_generator(&generator, own.ingester.clone());
+        worker =
+            worker.with_holder(Arc::new(CountedIngester { sink, ingester: own.ingester.clone() }));
+    }
+    let compaction =
+        compactor::spawn_in_cluster(&shared, &storage, (&joined, roles), peers.clone())?;
+    let mut routes = worker.routes();
+    if let Some(queue) = compaction.queue {
+        routes = routes.add_service(server(queue));
+    }
+    let cluster_port = Task::spawn("cluster port", |stopped| {
+        let serving = serve_routes(routes, port.listener, port.options, stopped);
+        stopping_if_it_fails(stop.clone(), serving)
+    });
+
+    let queries = match roles.query_frontend {
+        true => {
+            querier::keep_attribute_indexes(&shared, &engine);
+            let metrics = CoordinatorMetrics::new(&shared.registry)?;
+            let coordinator = Coordinator::new(engine, workers.clone(), peers.clone(), metrics);
+            querier::on_query_threads(&shared, Arc::new(coordinator))
+        }
+        false => querier::on_query_threads(&shared, Arc::new(NotHere)),
+    };
+    let ring = {
+        let members = joined.members.clone();
+        Box::new(move || members.ring_of(Role::Ingester))
+    };
+    let sink = Arc::new(Forward::new(ring, peers, metrics.clone(), &shared.registry)?);
+    // Every process can store tables that clients send to its API, but only distributors listen for
+    // senders.
+    let receivers = if roles.distributor { receivers } else { no_receivers() };
+    let (receivers, tables) = distributor::open(&shared, receivers, sink, metrics).await?;
+    let lifecycle: Arc<dyn Lifecycle> = match &ingester {
+        Some(own) => Arc::new(ClusterLifecycle(own.ingester.clone())),
+        None => Arc::new(NothingLive),
+    };
+    let process = Arc::new(Process::new(
+        shared.clone(),
+        storage.catalog.clone(),
+        lifecycle.clone(),
+        stop.clone(),
+    ));
+    let api =
+        query_frontend::open(&shared, (queries.queries, queries.sql), tables, process.clone())?;
+
+    let pages = generator::pages(&generator, settings)
+        .merge(ring_pages::pages(&joined.members, &shared.registry)?);
+    let ports = Ports { receivers, api, listeners, pages };
+    let addresses = ports.addresses();
+    let tasks = CommonTasks::start(&shared, &storage, ports, user_overrides, &stop).await;
+    if let Some(own) = &ingester {
+        own.wait_until_ready(&stop_asked).await;
+    }
+    tokio::select! {
+        () = wait_for_others(roles, &joined.members, &*workers) => {}
+        () = stop_asked.asked() => {}
+    }
+    process.set_running();
+    ready(addresses, stop);
+
+    // Ignore whether a flush was requested. All live spans become blocks in any case, because
+    // nothing stays on this machine.
+    stop_asked.wait().await;
+    process.set_stopping();
+    tracing::info!("stopping");
+    control::pause(settings.shutdown_delay).await;
+    let running =
+        Running { tasks, ingester, generator, compaction: compaction.tasks, cluster_port };
+    let result = running.stop().await;
+    joined.members.leave().await;
+    tracing::info!("stopped");
+    result
+}
+
+/// The running parts of a process.
+struct Running {
+    tasks: CommonTasks,
+    ingester: Option<OwnIngester>,
+    generator: Arc<Generator>,
+    compaction: Vec<Task>,
+    cluster_port: Task,
+}
+
+impl Running {
+    /// Stops the parts one after another, beginning with those that accept spans. Each part is
+    /// stopped even if an earlier one failed. Errors: the first one.
+    async fn stop(self) -> Result<()> {
+        let mut result = self.tasks.receivers.stop().await;
+        if let Some(own) = self.ingester {
+            result = result.and(own.leave().await);
+        }
+        result = result.and(self.generator.stop().await);
+        result = result.and(stop_all(self.compaction).await);
+        result = result.and(stop_all(self.tasks.refreshers).await);
+        result = result.and(self.tasks.api.stop().await);
+        result.and(self.cluster_port.stop().await)
+    }
+}
+
+/// Divides the limits that count for the whole cluster among the processes that apply them.
+fn share_limits(shared: &Shared, members: &Arc<Membership>, roles: Roles) {
+    let count = |role| {
+        let members = members.clone();
+        move || members.ring_of(role).members.len()
+    };
+    shared.overrides.share_rates(count(Role::Distributor));
+    if let Some(access) = &shared.access {
+        let role = if roles.distributor { Role::Distributor } else { Role::QueryFrontend };
+        access.share_limits(count(role));
+    }
+}
+
+/// Waits until the processes that `roles` depend on are members of the cluster. Only then can this
+/// process do its work and report that it is ready.
+async fn wait_for_others(roles: Roles, members: &Membership, workers: &dyn Workers) {
+    if roles.distributor {
+        let has_ingester = || !members.ring_of(Role::Ingester).members.is_empty();
+        wait_for("an ingester that takes spans", has_ingester).await;
+    }
+    if roles.query_frontend {
+        wait_for("a querier", || !workers.urls().is_empty()).await;
+    }
+}
+
+/// Waits until this process knows another one that it needs. Gives up after [`OTHERS_WAIT`].
+async fn wait_for(what: &str, is_known: impl Fn() -> bool) {
+    let waited = Stopwatch::start();
+    while !is_known() {
+        if waited.elapsed() >= OTHERS_WAIT {
+            tracing::warn!("{what} is still missing; this process starts without");
+            return;
+        }
+        if waited.elapsed() < OTHERS_LOOK {
+            tracing::info!("waiting for {what}");
+        }
+        control::pause(OTHERS_LOOK).await;
+    }
+}
+
+/// Returns the settings of a process that listens for no senders.
+fn no_receivers() -> ReceiverSettings {
+    let mut none = ReceiverSettings::default();
+    (none.otlp.grpc_endpoint, none.otlp.http_endpoint) = (None, None);
+    none
+}
+
+/// The port on which the processes of a cluster ask each other.
+struct ClusterPort {
+    listener: TcpListener,
+    options: ServeOptions,
+    number: u16,
+}
+
+impl ClusterPort {
+    async fn bind(shared: &Shared, tls: Option<TlsSettings>) -> Result<Self> {
+        let section = &shared.settings.cluster;
+        let host = match section.listen_address.as_str() {
+            "" => "0.0.0.0",
+            address => address,
+        };
+        let endpoint = format!("{host}:{}", section.listen_port);
+        let failed = |error: std::io::Error| Error::unavailable(error.to_string());
+        let bound = skein_net::listen(&endpoint).await.map_err(failed)?;
+        let is_verifying =
+            tls.as_ref().is_some_and(|tls| tls.client_auth == ClientAuth::RequireAndVerify);
+        let options = ServeOptions {
+            tls: query_frontend::certificates("server.grpc_tls_config", tls)?,
+            grace: shared.settings.server.graceful_shutdown_timeout,
+            frame_bytes_max: FRAME_BYTES_MAX,
+            ..ServeOptions::default()
+        };
+        if !is_verifying && !bound.address.ip().is_loopback() {
+            tracing::warn!(
+                address = %bound.address,
+                "the port for other processes of the cluster can read every tenant and asks for no client certificate; let only the cluster reach it"
+            );
+        }
+        let listener = bound.sockets.into_iter().next();
+        let listener = listener.ok_or_else(|| Error::internal("no socket for the cluster"))?;
+        Ok(Self { number: bound.address.port(), listener, options })
+    }
+}
+
+/// The ingester of this process. The task `keeping` begins its log, and takes over the logs of
+/// ingesters that have died.
+struct OwnIngester {
+    ingester: Arc<ClusterIngester>,
+    neighbours: Arc<Ingesters>,
+    keeping: Task,
+}
+
+impl OwnIngester {
+    fn new(
+        shared: &Arc<Shared>,
+        storage: &Storage,
+        (joined, peers): (&Joined, Peers),
+        metrics: Arc<Metrics>,
+    ) -> Result<Self> {
+        let neighbours = Arc::new(Ingesters::new(joined, peers));
+        let own = (joined.own.clone(), shared.settings.cluster.join_wait);
+        let (ingester, keeping) = in_cluster(shared, storage, own, neighbours.clone(), metrics)?;
+        Ok(Self { ingester, neighbours, keeping })
+    }
+
+    /// Waits until the ingester stores spans, or until the process is asked to stop.
+    async fn wait_until_ready(&self, stop: &control::StopAsked) {
+        tokio::select! {
+            () = self.ingester.ready() => {}
+            () = stop.asked() => {}
+        }
+    }
+
+    /// Stores no more spans, and writes all live ones as blocks.
+    async fn leave(self) -> Result<()> {
+        self.neighbours.leave();
+        self.keeping.stop().await?;
+        self.ingester.leave().await
+    }
+}
+
+/// The ingester as distributors reach it: `sink` stores their spans and counts them for the metrics
+/// generator, and `ingester` names the logs whose live spans this process has.
+struct CountedIngester {
+    sink: Arc<dyn TraceSink>,
+    ingester: Arc<ClusterIngester>,
+}
+
+#[async_trait]
+impl TraceSink for CountedIngester {
+    async fn push(&self, tenant: &TenantId, payload: Payload) -> Result<PushSummary> {
+        self.sink.push(tenant, payload).await
+    }
+
+    async fn push_without_metrics(
+        &self,
+        tenant: &TenantId,
+        payload: Payload,
+    ) -> Result<PushSummary> {
+        self.sink.push_without_metrics(tenant, payload).await
+    }
+}
+
+impl LogHolder for CountedIngester {
+    fn logs(&self) -> Vec<String> {
+        self.ingester.logs()
+    }
+}
+
+/// The lifecycle of a process without an ingester.
+struct NothingLive;
+
+#[async_trait]
+impl Lifecycle for NothingLive {
+    async fn flush(&self, _: Option<TenantId>) -> Result<()> {
+        Ok(())
+    }
+
+    async fn stop(&self, _: bool) -> Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,323 @@
+//! The other processes of a cluster. This module finds them, and tells queries and compaction about
+//! them. `neighbours` tells the ingester.
+
+use std::{
+    fmt,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use object_store::ObjectStore;
+use parking_lot::Mutex;
+use skein_base::{
+    clock::Stopwatch,
+    error::{Error, Result},
+    tenant::TenantId,
+};
+use skein_catalog::{meta::BlockMeta, poll::Poller};
+use skein_compact::cluster::IngesterLogs;
+use skein_config::cluster::{LOGS_AGE_MAX, Memberlist, Roles};
+use skein_ingest::log::{
+    covered_generations,
+    objects::block_id,
+    owner::{self, FORMAT, Holder},
+};
+use skein_ring::{
+    instance::{InstanceState, Role},
+    member::{Member, Own},
+    membership::{Membership, MembershipSettings},
+};
+use skein_spans::BlockId;
+use skein_wire::peers::{HeldLog, Logs, Workers};
+use tokio::net::lookup_host;
+
+use super::storage::Storage;
+
+/// The cluster as this process sees it.
+#[derive(Clone)]
+pub struct Joined {
+    /// All members.
+    pub members: Arc<Membership>,
+    /// The id and the address by which others know this process.
+    pub own: Holder,
+}
+
+/// Joins the cluster. `port` is the cluster port of this process. Errors: `Invalid` for addresses
+/// that cannot be used, `Unavailable` if the port for gossip is taken.
+pub async fn join(settings: &Memberlist, roles: Roles, port: u16) -> Result<Joined> {
+    let name = match settings.node_name.as_str() {
+        "" => host_name(),
+        name => name.to_owned(),
+    };
+    let address = advertised(settings, &name).await?;
+    let listen: IpAddr = match settings.bind_addr.first().map(String::as_str) {
+        None | Some("") => Ipv4Addr::UNSPECIFIED.into(),
+        Some(text) => text.parse().map_err(|error| {
+            Error::invalid(format!("memberlist.bind_addr '{text}'")).with_source(error)
+        })?,
+    };
+    let gossip_port =
+        if settings.advertise_port == 0 { settings.bind_port } else { settings.advertise_port };
+    let membership = MembershipSettings {
+        cluster_label: settings.cluster_label.clone(),
+        join: settings.join_members.clone(),
+        ..MembershipSettings::new(
+            &name,
+            SocketAddr::new(listen, settings.bind_port),
+            SocketAddr::new(address, gossip_port),
+        )
+    };
+    let own = Own {
+        roles: ring_roles(roles),
+        zone: String::new(),
+        address: format!("http://{}", SocketAddr::new(address, port)),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        formats: vec![FORMAT],
+    };
+    tracing::info!(name, address = own.address, "joining the cluster");
+    let holder = Holder { instance: name, address: own.address.clone() };
+    let members = Membership::start(membership, own)
+        .await
+        .map_err(|error| Error::unavailable("joining the cluster").with_source(error))?;
+    Ok(Joined { members: Arc::new(members), own: holder })
+}
+
+fn ring_roles(roles: Roles) -> Vec<Role> {
+    let all = [
+        (roles.distributor, Role::Distributor),
+        (roles.ingester, Role::Ingester),
+        (roles.querier, Role::Querier),
+        (roles.query_frontend, Role::QueryFrontend),
+        (roles.scheduler, Role::BackendScheduler),
+        (roles.worker, Role::BackendWorker),
+    ];
+    all.into_iter().filter(|(is_here, _)| *is_here).map(|(_, role)| role).collect()
+}
+
+fn host_name() -> String {
+    let from_system = || std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
+    let name = std::env::var("HOSTNAME").ok().or_else(from_system).unwrap_or_default();
+    match name.trim() {
+        "" => "skein".to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+/// Returns the address under which others reach this process: the one that is set, or the one that
+/// the name of this host has. In containers that is the container's own address.
+async fn advertised(settings: &Memberlist, name: &str) -> Result<IpAddr> {
+    if !settings.advertise_addr.is_empty() {
+        let text = &settings.advertise_addr;
+        return text.parse().map_err(|error| {
+            Error::invalid(format!("memberlist.advertise_addr '{text}'")).with_source(error)
+        });
+    }
+    let found = lookup_host((host_name(), 0)).await.into_iter().flatten().map(|found| found.ip());
+    let outside = found.min_by_key(|address| (address.is_loopback(), address.is_ipv6()));
+    if outside.is_none_or(|address| address.is_loopback()) {
+        tracing::warn!(
+            name,
+            "the name of this host has no address that other machines reach; set memberlist.advertise_addr"
+        );
+    }
+    Ok(outside.unwrap_or(Ipv4Addr::LOCALHOST.into()))
+}
+
+/// Returns true if the member is not dead and has not left the cluster.
+pub(crate) fn is_here(member: &Member) -> bool {
+    member.is_alive && member.state != InstanceState::Left
+}
+
+/// Returns the addresses of the living members with a role.
+pub fn addresses_of(members: &Membership, role: Role) -> Vec<Arc<str>> {
+    let members = members.members();
+    let found = members.iter().filter(|member| is_here(member) && member.has_role(role));
+    found.map(|member| member.address.as_str().into()).collect()
+}
+
+/// The most holders of a log, one after another, that merges take into account. The holder is the
+/// ingester that writes the log, or that has taken it over after a crash. Each holder writes the
+/// same spans under another block id, see `other_ids`. A log changes hands only when its holder
+/// dies, so more holders are unlikely.
+const HOLDERS_MAX: u64 = 8;
+
+/// Tells the scheduler of merges whether a log waits for a new holder, and under which other ids
+/// its spans may be in blocks.
+pub struct StoredLogs {
+    members: Arc<Membership>,
+    store: Arc<dyn ObjectStore>,
+}
+
+impl StoredLogs {
+    /// Uses the members of a cluster, and the owner records in `store`, which name the holder of
+    /// each log.
+    pub fn new(joined: &Joined, store: Arc<dyn ObjectStore>) -> Self {
+        Self { members: joined.members.clone(), store }
+    }
+}
+
+#[async_trait]
+impl IngesterLogs for StoredLogs {
+    async fn is_any_waiting(&self) -> Result<bool> {
+        let members = self.members.members();
+        let is_alive = |holder: &Holder| {
+            members.iter().any(|member| is_here(member) && member.id == holder.instance)
+        };
+        let records = owner::list(&*self.store).await?;
+        Ok(records
+            .iter()
+            .map(|record| &record.owner)
+            .any(|owner| owner.ended.is_none() && (owner.epoch > 0 || !is_alive(&owner.holder))))
+    }
+
+    fn other_ids(&self, block: &BlockMeta) -> Vec<BlockId> {
+        let mut ids = Vec::new();
+        for (log, generations) in block.wal.iter().filter_map(covered_generations) {
+            for generation in generations {
+                let of_epoch = |epoch| block_id(log, &block.tenant, generation, epoch);
+                ids.extend((0..HOLDERS_MAX).map(of_epoch).filter(|id| *id != block.id));
+            }
+        }
+        ids
+    }
+}
+
+/// Tells queries which processes read blocks and which have live spans.
+pub struct QueryWorkers {
+    members: Arc<Membership>,
+    store: Arc<dyn ObjectStore>,
+    poller: Arc<Poller>,
+    live_wait: Duration,
+    logs: Arc<LogList>,
+}
+
+/// The holders of all logs, and the newest blocks of ended logs, as they were last read from the
+/// owner records. `kept` also has the time since then, and is None before the first reading.
+#[derive(Default)]
+struct LogList {
+    kept: Mutex<Option<(Stopwatch, Logs)>>,
+    /// Held by the task that reads the list.
+    reading: tokio::sync::Mutex<()>,
+}
+
+impl fmt::Debug for QueryWorkers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("QueryWorkers").finish_non_exhaustive()
+    }
+}
+
+impl QueryWorkers {
+    /// Uses the members of a cluster, and the owner records in the store, which name the holder of
+    /// each log. For `live_wait` see [`ClusterSection`](skein_config::cluster::ClusterSection).
+    pub fn new(members: Arc<Membership>, storage: &Storage, live_wait: Duration) -> Self {
+        let (store, poller) = (storage.store.clone(), storage.poller.clone());
+        Self { members, store, poller, live_wait, logs: Arc::default() }
+    }
+
+    /// Returns the addresses of the living members with a role. Plans go only to processes of this
+    /// version, because plan nodes may change between versions.
+    fn with_role(&self, role: Role) -> Vec<Arc<str>> {
+        let is_usable = |member: &&Member| {
+            is_here(member)
+                && member.has_role(role)
+                && member.state != InstanceState::Leaving
+                && member.version == env!("CARGO_PKG_VERSION")
+        };
+        self.members
+            .members()
+            .iter()
+            .filter(is_usable)
+            .map(|member| member.address.as_str().into())
+            .collect()
+    }
+}
+
+impl LogList {
+    /// Returns the list if it is younger than `age_max`.
+    fn younger_than(&self, age_max: Duration) -> Option<Logs> {
+        let kept = self.kept.lock();
+        kept.as_ref().filter(|(since, _)| since.elapsed() < age_max).map(|(_, logs)| logs.clone())
+    }
+
+    /// Reads the list. Errors: `Unavailable`.
+    async fn read(&self, store: &dyn ObjectStore) -> Result<Logs> {
+        let since = Stopwatch::start();
+        let mut logs = Logs::default();
+        for record in owner::list(store).await? {
+            match record.owner.ended {
+                None => logs.held.push(HeldLog {
+                    log: record.log.into(),
+                    worker: record.owner.holder.address.into(),
+                }),
+                Some(blocks) => {
+                    for own in blocks {
+                        let id = BlockId::parse(&own.block)?;
+                        logs.ended_blocks.push((TenantId::parse(&own.tenant)?, id));
+                    }
+                }
+            }
+        }
+        *self.kept.lock() = Some((since, logs.clone()));
+        Ok(logs)
+    }
+
+    /// Reads the list in the background, unless somebody does so already.
+    fn read_ahead(self: &Arc<Self>, store: &Arc<dyn ObjectStore>) {
+        let (this, store) = (self.clone(), store.clone());
+        tokio::spawn(async move {
+            let Ok(_turn) = this.reading.try_lock() else { return };
+            if let Err(error) = this.read(&*store).await {
+                tracing::debug!(%error, "the next query reads the list of logs again");
+            }
+        });
+    }
+}
+
+#[async_trait]
+impl Workers for QueryWorkers {
+    /// Blocks are read by queriers, so that a heavy query does not slow down writing. Without
+    /// queriers, ingesters read them.
+    fn urls(&self) -> Vec<Arc<str>> {
+        let queriers = self.with_role(Role::Querier);
+        if queriers.is_empty() { self.with_role(Role::Ingester) } else { queriers }
+    }
+
+    fn live_urls(&self) -> Vec<Arc<str>> {
+        let kept = self.logs.kept.lock();
+        let held = kept.iter().flat_map(|(_, logs)| &logs.held);
+        held.map(|held| held.worker.clone()).collect()
+    }
+
+    async fn logs(&self, fresh: bool) -> Result<Option<Logs>> {
+        // A log has ended when all its spans are in blocks. Its owner record then stays for three
+        // polls of the list of blocks, so that every catalog has these blocks before the record is
+        // removed (rule Q4 of `docs/scale.md`). But if the polls of this process have failed, or if
+        // it was suspended for a while, its catalog may be too old. So poll again.
+        self.poller.refresh_if_old().await?;
+        let asked = Stopwatch::start();
+        if !fresh && let Some(logs) = self.logs.younger_than(LOGS_AGE_MAX) {
+            if self.logs.younger_than(LOGS_AGE_MAX / 2).is_none() {
+                self.logs.read_ahead(&self.store);
+            }
+            return Ok(Some(logs));
+        }
+        let _turn = self.logs.reading.lock().await;
+        // Another query may have read the list while this one waited for its turn.
+        match self.logs.younger_than(if fresh { asked.elapsed() } else { LOGS_AGE_MAX }) {
+            Some(logs) => Ok(Some(logs)),
+            None => self.logs.read(&*self.store).await.map(Some),
+        }
+    }
+
+    fn live_wait(&self) -> Duration {
+        self.live_wait
+    }
+
+    fn is_dead(&self, worker: &str) -> bool {
+        let members = self.members.members();
+        let mut at_address = members.iter().filter(|member| member.address == worker).peekable();
+        at_address.peek().is_some() && !at_address.any(|member| member.is_alive)
+    }
+}

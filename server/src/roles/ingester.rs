@@ -1,0 +1,256 @@
+//! The ingester: the log, live traces, and the blocks that they become.
+//!
+//! A single process has its log on its disk. With `ingester.log.backend: store`, and in a cluster,
+//! the log is in the object store.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use object_store::path::Path;
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
+use skein_config::LogBackend;
+use skein_ingest::{
+    cluster_ingester::{Alone, ClusterIngester, HolderSettings, Neighbours},
+    identity::log_id,
+    ingester::{Ingester as SpanIngester, IngesterHandle, IngesterSettings},
+    ingester_metrics::IngesterMetrics,
+    log::{
+        disk::DiskLog,
+        objects::ObjectLogSettings,
+        owner::{CLUSTER_FOLDER, Holder},
+    },
+    metrics::Metrics,
+    wal::{Wal, WalSettings},
+};
+use skein_source::live::LiveSpans;
+use skein_spans::sink::TraceSink;
+use skein_store::swap;
+use tokio::runtime::Handle;
+
+use crate::process::{Shared, tasks::Task, memory, storage::Storage, tempo_log::warn_of_unflushed_blocks};
+
+/// The default memory for queries, divided by this number, limits the live spans of a tenant that
+/// wait to be written to blocks, if this is less than the default limit of the ingester.
+const WAITING_MEMORY_DIVISOR: u64 = 4;
+/// A log in the object store ends when all its spans are in blocks. Its owner record, which then
+/// names the newest of these blocks, stays for this many polls of the list of blocks. By then,
+/// every process that polls has found the blocks by itself.
+const POLLS_OF_ENDED_LOGS: u32 = 3;
+
+/// The operations of the ingester that the process needs besides writing spans.
+#[async_trait]
+pub trait Lifecycle: Send + Sync + 'static {
+    /// Writes the live spans of one tenant or of all to blocks. Returns when the blocks are durable
+    /// and queryable. Errors: `NotFound` for an unknown tenant.
+    async fn flush(&self, tenant: Option<TenantId>) -> Result<()>;
+
+    /// Stops accepting spans and ends. With `flush_all`, all live spans are written to blocks
+    /// first. Otherwise they stay in the log.
+    async fn stop(&self, flush_all: bool) -> Result<()>;
+}
+
+/// The ingester as the other roles use it.
+pub struct Ingester {
+    /// Accepts spans.
+    pub sink: Arc<dyn TraceSink>,
+    /// Shows live spans to queries.
+    pub live: Arc<dyn LiveSpans>,
+    /// Flushes and stops the ingester.
+    pub lifecycle: Arc<dyn Lifecycle>,
+    /// The background task that writes blocks when live spans are old enough.
+    pub cutting: Task,
+}
+
+/// Opens the log and restores the spans that are in no block yet. Errors: `Unavailable` if the
+/// log's folder cannot be used.
+pub async fn open(
+    shared: &Arc<Shared>,
+    storage: &Storage,
+    metrics: Arc<Metrics>,
+) -> Result<Ingester> {
+    if shared.settings.ingester.log.backend == LogBackend::Store {
+        return open_in_store(shared, storage, metrics).await;
+    }
+    warn_of_unflushed_blocks(&shared.settings.storage.trace.wal.path);
+    let (log, segments) = open_log(shared, &metrics).await?;
+    let ingester = Arc::new(SpanIngester::new(
+        Arc::new(log),
+        storage.store.clone(),
+        storage.catalog.clone(),
+        shared.clock.clone(),
+        ingester_settings(shared),
+        IngesterMetrics::new(&shared.registry)?,
+        metrics,
+    ));
+    let replayed = ingester.replay(segments).await?;
+    tracing::info!(
+        requests = replayed.requests,
+        in_blocks = replayed.in_blocks,
+        damaged_segments = replayed.damaged_segments,
+        lost_bytes = replayed.lost_bytes,
+        "log replayed"
+    );
+    let handle = IngesterHandle(ingester.clone());
+    let cutting = Task::spawn_watching("cutting", &Handle::current(), {
+        let ingester = ingester.clone();
+        |stop| async move {
+            ingester.run(stop).await;
+            Ok(())
+        }
+    });
+    Ok(Ingester {
+        sink: Arc::new(handle.clone()),
+        live: Arc::new(handle),
+        lifecycle: Arc::new(IngesterLifecycle {
+            ingester,
+            storage_tenants: storage.catalog.clone(),
+        }),
+        cutting,
+    })
+}
+
+/// Begins a log in the object store. The spans of an earlier run can be queried soon after the
+/// start, when this process has taken over the log of that run.
+async fn open_in_store(
+    shared: &Arc<Shared>,
+    storage: &Storage,
+    metrics: Arc<Metrics>,
+) -> Result<Ingester> {
+    swap::check(&*storage.store, &Path::from(CLUSTER_FOLDER)).await?;
+    let own = Holder { instance: shared.settings.target.clone(), address: String::new() };
+    let (ingester, cutting) =
+        in_cluster(shared, storage, (own, Duration::ZERO), Arc::new(Alone), metrics)?;
+    ingester.ready().await;
+    Ok(Ingester {
+        sink: ingester.clone(),
+        live: ingester.clone(),
+        lifecycle: Arc::new(ClusterLifecycle(ingester)),
+        cutting,
+    })
+}
+
+/// Makes an ingester whose log is in the object store. Also starts the task that begins this log
+/// and takes over the logs of processes that have died. `own` is the id and address by which others
+/// know this process, and `join_wait` the time that a new log waits before it takes spans.
+pub fn in_cluster(
+    shared: &Arc<Shared>,
+    storage: &Storage,
+    (own, join_wait): (Holder, Duration),
+    neighbours: Arc<dyn Neighbours>,
+    metrics: Arc<Metrics>,
+) -> Result<(Arc<ClusterIngester>, Task)> {
+    let settings = &shared.settings;
+    warn_of_unflushed_blocks(&settings.storage.trace.wal.path);
+    let holder = HolderSettings {
+        own,
+        join_wait,
+        ended_stay: settings.storage.trace.store.poll_interval() * POLLS_OF_ENDED_LOGS,
+        log: ObjectLogSettings { linger: settings.ingester.log.linger },
+    };
+    let of_ingester = IngesterMetrics::new(&shared.registry)?;
+    let make = {
+        let (shared, store) = (shared.clone(), storage.store.clone());
+        let catalog = storage.catalog.clone();
+        Box::new(move |log| {
+            Arc::new(SpanIngester::new(
+                log,
+                store.clone(),
+                catalog.clone(),
+                shared.clock.clone(),
+                ingester_settings(&shared),
+                of_ingester.clone(),
+                metrics.clone(),
+            ))
+        })
+    };
+    let (store, poller) = (storage.store.clone(), storage.poller.clone());
+    let ingester = Arc::new(ClusterIngester::new(
+        store,
+        poller,
+        shared.clock.clone(),
+        neighbours,
+        holder,
+        make,
+    ));
+    let keeping = Task::spawn_watching("keeping the log", &Handle::current(), {
+        let ingester = ingester.clone();
+        |stop| async move {
+            ingester.run(stop).await;
+            Ok(())
+        }
+    });
+    Ok((ingester, keeping))
+}
+
+/// Opens the log on the disk of this machine. Also returns the numbers of the segments, the files
+/// of the log, that earlier runs of the process have left. Their spans must be restored.
+async fn open_log(shared: &Shared, metrics: &Metrics) -> Result<(DiskLog, Vec<u64>)> {
+    let section = &shared.settings.storage.trace.wal;
+    let settings = WalSettings { sync: section.sync, ..WalSettings::new(&section.path) };
+    let metrics = metrics.wal.clone();
+    let open = move || {
+        let id = log_id(&settings.dir)?;
+        let (wal, segments) = Wal::open(settings, metrics)?;
+        Ok((DiskLog::new(wal, id), segments.into_iter().map(|segment| segment.get()).collect()))
+    };
+    tokio::task::spawn_blocking(open)
+        .await
+        .map_err(|e| Error::internal("opening the log").with_source(e))?
+}
+
+fn ingester_settings(shared: &Shared) -> IngesterSettings {
+    let section = &shared.settings.ingester;
+    let defaults = IngesterSettings::default();
+    IngesterSettings {
+        max_block_duration: section.max_block_duration,
+        max_block_bytes: section.max_block_bytes,
+        flush_check_period: section.flush_check_period,
+        concurrent_flushes: section.concurrent_flushes,
+        waiting_bytes_max: (memory::query_bytes(0) as u64 / WAITING_MEMORY_DIVISOR)
+            .min(defaults.waiting_bytes_max),
+        ..defaults
+    }
+}
+
+/// The lifecycle of an ingester whose log is in the object store. When it stops, all live spans
+/// become blocks.
+pub struct ClusterLifecycle(pub Arc<ClusterIngester>);
+
+#[async_trait]
+impl Lifecycle for ClusterLifecycle {
+    async fn flush(&self, tenant: Option<TenantId>) -> Result<()> {
+        self.0.flush(tenant.as_ref()).await
+    }
+
+    async fn stop(&self, _: bool) -> Result<()> {
+        self.0.leave().await
+    }
+}
+
+struct IngesterLifecycle {
+    ingester: Arc<SpanIngester>,
+    storage_tenants: Arc<skein_catalog::Catalog>,
+}
+
+#[async_trait]
+impl Lifecycle for IngesterLifecycle {
+    async fn flush(&self, tenant: Option<TenantId>) -> Result<()> {
+        match &tenant {
+            // The tenant has no live spans but does have blocks, so there is nothing to flush.
+            Some(tenant)
+                if !self.ingester.knows(tenant)
+                    && self.storage_tenants.tenants().contains(tenant) =>
+            {
+                Ok(())
+            }
+            tenant => self.ingester.flush(tenant.as_ref()).await,
+        }
+    }
+
+    async fn stop(&self, flush_all: bool) -> Result<()> {
+        self.ingester.stop(flush_all).await
+    }
+}

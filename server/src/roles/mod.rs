@@ -1,0 +1,17 @@
+//! The roles that `-target` chooses from, one per file.
+//!
+//! | module | role |
+//! |---|---|
+//! | [`compactor`] | merging and retention |
+//! | [`distributor`] | the receivers and the checks behind them |
+//! | [`generator`] | metrics from spans |
+//! | [`ingester`] | the log, live traces, and the blocks that they become |
+//! | [`querier`] | the engine over blocks and live spans |
+//! | [`query_frontend`] | the HTTP and gRPC API |
+
+pub mod compactor;
+pub mod distributor;
+pub mod generator;
+pub mod ingester;
+pub mod querier;
+pub mod query_frontend;

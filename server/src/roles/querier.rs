@@ -1,0 +1,204 @@
+//! The querier: the engine over blocks and live spans. It runs on its own threads.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use skein_base::{
+    error::{Error, Result},
+    stop::Stop,
+    tenant::TenantId,
+};
+use skein_engine::{
+    service::{
+        SqlService,
+        engine::{Engine, EngineSettings},
+        tail::{Tail, TailPass, TailRequest},
+    },
+    sql::SqlStatement,
+};
+use skein_query::{
+    MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
+    TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult, progress::Progress,
+};
+use skein_source::live::LiveSpans;
+use skein_store::Backend;
+use tokio::{runtime::Handle, task::JoinSet};
+
+use crate::process::{Shared, memory, overrides::Overrides, storage::Storage};
+
+/// How many compressed bytes an object store sends in 50 ms, which is the usual time until an
+/// answer begins. If the gap between two ranges of an object is smaller than this, reading the gap
+/// is faster than sending another request.
+const BYTES_PER_WAIT: usize = 8 << 20;
+
+/// The query services over all spans.
+pub struct Querier {
+    /// Answers the queries of the API.
+    pub queries: Arc<dyn QueryService>,
+    /// Runs SQL statements and tails.
+    pub sql: Arc<dyn SqlService>,
+}
+
+/// Creates an engine over the blocks of `storage` and the `live` spans of this process. It starts
+/// to open blocks before the first query. Errors: `Internal`.
+pub fn open(shared: &Shared, storage: &Storage, live: Arc<dyn LiveSpans>) -> Result<Querier> {
+    let engine = engine(shared, storage, live)?;
+    keep_attribute_indexes(shared, &engine);
+    Ok(on_query_threads(shared, engine))
+}
+
+/// Starts to update the attribute indexes in the store. Only the processes that answer queries for
+/// names and values do this, since only they read the indexes.
+pub fn keep_attribute_indexes(shared: &Shared, engine: &Arc<Engine>) {
+    let engine = engine.clone();
+    shared.query.spawn(async move { engine.keep_attribute_indexes().await });
+}
+
+/// Returns the services of the API, which run `service` on the query threads.
+pub fn on_query_threads(shared: &Shared, service: Arc<impl QueryService + SqlService>) -> Querier {
+    let queries = Arc::new(OnQueryThreads {
+        engine: service,
+        threads: shared.query.clone(),
+        overrides: shared.overrides.clone(),
+    });
+    Querier { sql: queries.clone(), queries }
+}
+
+/// Creates an engine, see [`open`].
+pub fn engine(shared: &Shared, storage: &Storage, live: Arc<dyn LiveSpans>) -> Result<Arc<Engine>> {
+    let (store, catalog) = (storage.store.clone(), storage.catalog.clone());
+    let engine = Engine::new(store, catalog, live, engine_settings(shared));
+    engine.register(&shared.registry)?;
+    engine.memory().register(&shared.registry)?;
+    let engine = Arc::new(engine);
+    shared.query.spawn({
+        let engine = engine.clone();
+        async move { engine.warm().await }
+    });
+    Ok(engine)
+}
+
+fn engine_settings(shared: &Shared) -> EngineSettings {
+    let settings = &shared.settings.query_frontend;
+    let store = &shared.settings.storage.trace.store;
+    let (is_local, caches) = (store.backend == Backend::Local, store.memory_cache);
+    let defaults = EngineSettings::default();
+    let or = |set: u64, default: u64| if set > 0 { set } else { default };
+    let blocks_bytes = memory::blocks_bytes().max(defaults.block_cache_bytes);
+    let series_bytes = memory::series_bytes().max(defaults.partial_cache_bytes);
+    EngineSettings {
+        block_cache_bytes: or(caches.blocks_bytes, blocks_bytes),
+        bloom_cache_bytes: or(caches.blooms_bytes, defaults.bloom_cache_bytes),
+        memory_source_bytes: or(caches.spans_bytes, defaults.memory_source_bytes),
+        query_memory_bytes: memory::query_bytes(settings.max_memory_bytes),
+        partial_cache_bytes: settings.metrics.partial_cache_bytes.unwrap_or(series_bytes),
+        bytes_per_wait: if is_local { 0 } else { BYTES_PER_WAIT },
+        ..defaults
+    }
+}
+
+/// Runs queries on the query threads, so that they never block the threads for the network.
+/// Dropping the future of an answer stops the work.
+struct OnQueryThreads<S> {
+    engine: Arc<S>,
+    threads: Handle,
+    overrides: Arc<Overrides>,
+}
+
+impl<S> OnQueryThreads<S> {
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let stop = Stop::default();
+        let _waiting = stop.on_drop();
+        let mut task = JoinSet::new();
+        task.spawn_on(stop.scope(work), &self.threads);
+        match task.join_next().await {
+            Some(Ok(result)) => result,
+            Some(Err(error)) => Err(Error::internal("running a query").with_source(error)),
+            None => Err(Error::internal("a query vanished")),
+        }
+    }
+}
+
+#[async_trait]
+impl<S: QueryService> QueryService for OnQueryThreads<S> {
+    async fn trace_by_id(&self, tenant: &TenantId, request: TraceRequest) -> Result<TraceResult> {
+        let (engine, tenant) = (self.engine.clone(), tenant.clone());
+        self.run(async move { engine.trace_by_id(&tenant, request).await }).await
+    }
+
+    async fn search(
+        &self,
+        tenant: &TenantId,
+        request: SearchRequest,
+        progress: Option<&Progress<SearchResult>>,
+    ) -> Result<SearchResult> {
+        let (engine, tenant, progress) = (self.engine.clone(), tenant.clone(), progress.cloned());
+        self.run(async move { engine.search(&tenant, request, progress.as_ref()).await }).await
+    }
+
+    async fn explain_search(
+        &self,
+        tenant: &TenantId,
+        request: SearchRequest,
+        analyze: bool,
+    ) -> Result<String> {
+        let (engine, tenant) = (self.engine.clone(), tenant.clone());
+        self.run(async move { engine.explain_search(&tenant, request, analyze).await }).await
+    }
+
+    async fn metrics(
+        &self,
+        tenant: &TenantId,
+        request: MetricsRequest,
+        progress: Option<&Progress<MetricsResult>>,
+    ) -> Result<MetricsResult> {
+        let (engine, tenant, progress) = (self.engine.clone(), tenant.clone(), progress.cloned());
+        self.run(async move { engine.metrics(&tenant, request, progress.as_ref()).await }).await
+    }
+
+    async fn tag_names(
+        &self,
+        tenant: &TenantId,
+        request: TagNamesRequest,
+        progress: Option<&Progress<TagNames>>,
+    ) -> Result<TagNames> {
+        let (engine, tenant, progress) = (self.engine.clone(), tenant.clone(), progress.cloned());
+        self.run(async move { engine.tag_names(&tenant, request, progress.as_ref()).await }).await
+    }
+
+    async fn tag_values(
+        &self,
+        tenant: &TenantId,
+        request: TagValuesRequest,
+        progress: Option<&Progress<TagValues>>,
+    ) -> Result<TagValues> {
+        let (engine, tenant, progress) = (self.engine.clone(), tenant.clone(), progress.cloned());
+        self.run(async move { engine.tag_values(&tenant, request, progress.as_ref()).await }).await
+    }
+}
+
+#[async_trait]
+impl<S: SqlService> SqlService for OnQueryThreads<S> {
+    async fn prepare(&self, tenant: &TenantId, text: &str) -> Result<SqlStatement> {
+        let limits = self.overrides.limits(tenant).sql_limits();
+        let (engine, tenant, text) = (self.engine.clone(), tenant.clone(), text.to_owned());
+        let statement = limits
+            .within_time(self.run(async move { engine.prepare(&tenant, &text).await }))
+            .await?;
+        Ok(statement.on(self.threads.clone()).within(limits))
+    }
+
+    async fn tail(&self, tenant: &TenantId, request: TailRequest) -> Result<Tail> {
+        let limits = self.overrides.limits(tenant).sql_limits();
+        let (engine, tenant) = (self.engine.clone(), tenant.clone());
+        limits.within_time(self.run(async move { engine.tail(&tenant, request).await })).await
+    }
+
+    async fn tail_pass(&self, tail: Tail) -> Result<(Tail, TailPass)> {
+        let limits = self.overrides.limits(tail.tenant()).sql_limits();
+        limits.within_time(self.run(async move { tail.pass(limits).await })).await
+    }
+}

@@ -1,0 +1,209 @@
+//! The query frontend: the HTTP and gRPC API on its two ports.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use axum::{Router, http::header::CONTENT_TYPE, routing::get};
+use futures::future::try_join_all;
+use serde::Serialize;
+use skein_base::error::{Error, Result};
+use skein_config::{ServerSettings, Settings};
+use skein_engine::service::SqlService;
+use skein_frontend::{
+    Frontend, FrontendParts, grpc, http,
+    operations::{BuildInfo, Operations},
+};
+use skein_net::{
+    ServeOptions,
+    access::Access,
+    serve,
+    tls::{Tls, TlsSettings},
+};
+use skein_query::{QueryService, writer::SpanWriter};
+use tokio::net::TcpListener;
+
+use crate::process::{Addresses, Shared, access};
+
+/// The version of Tempo that the API reports. Grafana enables its features by this version.
+const TEMPO_VERSION: &str = "2.9.0";
+
+/// Bound ports that are not served yet.
+pub struct Listeners {
+    http: Vec<TcpListener>,
+    http_tls: Option<Arc<Tls>>,
+    grpc: Vec<TcpListener>,
+    grpc_tls: Option<Arc<Tls>>,
+    /// The address of the HTTP port.
+    pub http_address: SocketAddr,
+    /// The address of the gRPC port.
+    pub grpc_address: SocketAddr,
+}
+
+/// Binds both ports. Errors: `Unavailable`, with the address; `Invalid` if the certificates cannot
+/// be read.
+pub async fn bind(settings: &ServerSettings) -> Result<Listeners> {
+    let http_tls = certificates("server.http_tls_config", settings.http_tls()?)?;
+    let grpc_tls = certificates("server.grpc_tls_config", settings.grpc_tls()?)?;
+    let (http, http_address) = listen(&settings.http_endpoint()).await?;
+    let (grpc, grpc_address) = listen(&settings.grpc_endpoint()).await?;
+    Ok(Listeners { http, http_tls, grpc, grpc_tls, http_address, grpc_address })
+}
+
+/// Reads the certificates of a port. Errors: `Invalid`, with the name of the section.
+pub fn certificates(section: &str, settings: Option<TlsSettings>) -> Result<Option<Arc<Tls>>> {
+    settings.map(Tls::open).transpose().map_err(|error| Error::invalid(section).with_source(error))
+}
+
+async fn listen(endpoint: &str) -> Result<(Vec<TcpListener>, SocketAddr)> {
+    let listeners =
+        skein_net::listen(endpoint).await.map_err(|error| Error::unavailable(error.to_string()))?;
+    Ok((listeners.sockets, listeners.address))
+}
+
+/// The API, ready to be served.
+pub struct Api(Arc<Frontend>);
+
+/// Builds the API from the services that answer queries and accept spans. Errors: `Invalid` for
+/// settings that cannot work.
+pub fn open(
+    shared: &Shared,
+    (queries, sql): (Arc<dyn QueryService>, Arc<dyn SqlService>),
+    writer: Arc<dyn SpanWriter>,
+    operations: Arc<dyn Operations>,
+) -> Result<Api> {
+    let settings = &shared.settings;
+    let build = BuildInfo {
+        version: TEMPO_VERSION.into(),
+        revision: format!("skein-{}", env!("CARGO_PKG_VERSION")),
+        ..BuildInfo::default()
+    };
+    let parts = FrontendParts {
+        queries,
+        sql,
+        writer: Some(writer),
+        operations,
+        settings: settings.query_frontend.clone(),
+        multitenancy_enabled: settings.multitenancy_enabled,
+        http_api_prefix: settings.http_api_prefix.clone(),
+        build,
+        registry: shared.registry.clone(),
+        clock: shared.clock.clone(),
+    };
+    Frontend::new(parts).map(Api)
+}
+
+impl Api {
+    /// Serves both ports until `stop` resolves and all running requests have ended. Only requests
+    /// that `access` admits are answered. If a path is in `other_pages` and in the API,
+    /// `other_pages` answers. The page for browsers shows where spans can be sent, so it needs all
+    /// `addresses`.
+    pub async fn serve(
+        self,
+        listeners: Listeners,
+        addresses: Addresses,
+        (settings, access): (Settings, Option<Arc<Access>>),
+        mut other_pages: Router,
+        stop: impl Future<Output = ()> + Send,
+    ) -> Result<()> {
+        let server = &settings.server;
+        let streams_max = Some(server.grpc_server_max_concurrent_streams)
+            .filter(|streams| *streams > 0)
+            .unwrap_or(u32::MAX);
+        let gate = access.as_ref().map(|access| access::gate(access, &settings));
+        let options = |tls| ServeOptions {
+            tls,
+            gate: gate.clone(),
+            grace: server.graceful_shutdown_timeout,
+            streams_max,
+            ..self.0.serve_options()
+        };
+        let limits = grpc::MessageLimits {
+            received_bytes: server.grpc_server_max_recv_msg_size,
+            sent_bytes: server.grpc_server_max_send_msg_size,
+        };
+        let (stopping, watched) = tokio::sync::watch::channel(false);
+        if let Some(access) = &access {
+            other_pages = other_pages.merge(access.login());
+        }
+        other_pages = other_pages.merge(receivers(&settings, &addresses));
+        let page = |api| skein_ui::router(&about(&settings, &addresses), api);
+        // `/status/endpoints` lists the paths of all routers.
+        let mut paths = skein_net::paths(&other_pages);
+        if settings.ui.enabled {
+            paths.extend(skein_net::paths(&page(Router::new())));
+        }
+        let rpc = || grpc::routes_within(self.0.clone(), limits);
+        paths.extend(skein_net::paths(&rpc()));
+        let mut pages = other_pages.fallback_service(http::router(self.0.clone(), paths));
+        if settings.ui.enabled {
+            pages = page(pages);
+        }
+        let rpc_on_http_port = settings.stream_over_http_enabled.then(rpc);
+        // `localhost` has two addresses, each with its own socket.
+        let Listeners { http, http_tls, grpc, grpc_tls, .. } = listeners;
+        let http_port =
+            http.into_iter().map(|listener| (listener, rpc_on_http_port.clone(), http_tls.clone()));
+        let grpc_port = grpc.into_iter().map(|listener| (listener, Some(rpc()), grpc_tls.clone()));
+        let ports = try_join_all(http_port.chain(grpc_port).map(|(listener, rpc, tls)| {
+            serve(
+                listener,
+                pages.clone(),
+                rpc,
+                options(tls),
+                crate::process::tasks::stopped(watched.clone()),
+            )
+        }));
+        let told = async {
+            stop.await;
+            stopping.send_replace(true);
+            self.0.end_tails();
+            Ok(())
+        };
+        let served = tokio::try_join!(ports, told);
+        served.map(drop).map_err(|error| Error::unavailable("serving the API").with_source(error))
+    }
+}
+
+/// Where applications send their spans.
+#[derive(Clone, Serialize)]
+struct Receivers {
+    /// The URL of the port for OTLP over gRPC.
+    otlp_grpc: Option<String>,
+    /// The URL of the port for OTLP over HTTP.
+    otlp_http: Option<String>,
+}
+
+impl Receivers {
+    fn of(addresses: &Addresses) -> Self {
+        let url = |address: Option<SocketAddr>, has_tls| {
+            let scheme = if has_tls { "https" } else { "http" };
+            address.map(|address| format!("{scheme}://{address}"))
+        };
+        let (grpc_tls, http_tls) = addresses.otlp_has_tls;
+        Self {
+            otlp_grpc: url(addresses.otlp_grpc, grpc_tls),
+            otlp_http: url(addresses.otlp_http, http_tls),
+        }
+    }
+}
+
+/// Returns the route for `/api/receivers`, below the prefix of the API.
+fn receivers(settings: &Settings, addresses: &Addresses) -> Router {
+    let json = serde_json::to_string(&Receivers::of(addresses)).unwrap_or_default();
+    let path = format!("{}/api/receivers", settings.http_api_prefix);
+    Router::new()
+        .route(&path, get(move || async move { ([(CONTENT_TYPE, "application/json")], json) }))
+}
+
+/// Facts about this server that the page needs.
+fn about(settings: &Settings, addresses: &Addresses) -> skein_ui::About {
+    let Receivers { otlp_grpc, otlp_http } = Receivers::of(addresses);
+    skein_ui::About {
+        version: env!("CARGO_PKG_VERSION").into(),
+        api_prefix: settings.http_api_prefix.clone(),
+        multitenancy: settings.multitenancy_enabled,
+        links: settings.ui.links.clone(),
+        questions: settings.ui.questions.clone(),
+        otlp_grpc,
+        otlp_http,
+    }
+}

@@ -1,0 +1,39 @@
+//! The runtimes. Network and storage run on one, queries on another, so that a heavy query does not
+//! delay an acknowledgement.
+
+use skein_base::error::{Error, Result};
+use tokio::runtime::{Builder, Runtime};
+
+/// Stack size of the threads for queries. The syntax trees and plans of SQL are walked recursively,
+/// so large ones need a large stack. Only the used part takes memory.
+const QUERY_STACK_BYTES: usize = 64 << 20;
+/// Stack size of all other threads. This is tokio's default.
+const STACK_BYTES: usize = 2 << 20;
+
+/// Returns the runtime for receivers, HTTP and gRPC servers, the log, the object store, and writing
+/// live spans to blocks.
+pub fn io() -> Result<Runtime> {
+    build("io", std::thread::available_parallelism().map_or(2, usize::from), STACK_BYTES)
+}
+
+/// Returns the runtime for queries and compaction.
+pub fn query() -> Result<Runtime> {
+    build("query", std::thread::available_parallelism().map_or(2, usize::from), QUERY_STACK_BYTES)
+}
+
+/// Returns the runtime of the client subcommands.
+pub fn client() -> Result<Runtime> {
+    build("client", 2, STACK_BYTES)
+}
+
+fn build(name: &str, threads: usize, stack_bytes: usize) -> Result<Runtime> {
+    let name = format!("skein-{name}");
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(threads)
+        .thread_name(&name)
+        .thread_stack_size(stack_bytes)
+        .enable_all()
+        .build();
+    runtime
+        .map_err(|error| Error::internal(format!("starting the runtime {name}")).with_source(error))
+}
