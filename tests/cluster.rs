@@ -302,7 +302,8 @@ impl TestCluster {
                 let node = WorkerNode::new(
                     engine,
                     url,
-                    (workers.clone(), Peers::default()),
+                    workers.clone(),
+                    Peers::default(),
                     WorkerMetrics::new(&registry).unwrap(),
                 )
                 .unwrap();

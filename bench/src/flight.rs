@@ -96,9 +96,10 @@ pub(super) async fn run(arguments: Arguments) -> Result<ExitCode> {
         Api::new(&server.http, None)?.get("/shutdown", &[], "*/*").await?;
         server.wait()?;
     }
-    match arguments.json {
-        true => println!("{report}"),
-        false => print(&report),
+    if arguments.json {
+        println!("{report}")
+    } else {
+        print(&report)
     }
     Ok(ExitCode::SUCCESS)
 }

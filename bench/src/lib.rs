@@ -252,7 +252,7 @@ async fn measure_ingest(arguments: &Ingest, dir: &Path) -> Result<Value> {
     }
     let cpu_before = child::cpu_micros(server.pid())?;
     let watch = Stopwatch::start();
-    let sent = send_in_blocks(arguments, (&sender, &api), files.into_iter().flatten()).await?;
+    let sent = send_in_blocks(arguments, &sender, &api, files.into_iter().flatten()).await?;
     let send_seconds = watch.seconds();
     api.post("/flush").await?;
     let (blocks, wall_seconds) = settle(&server, &dir.join("blocks"), sent.spans, watch).await?;
@@ -291,7 +291,8 @@ struct Sent {
 /// spans so far passes a multiple of it.
 async fn send_in_blocks(
     arguments: &Ingest,
-    (sender, api): (&Sender, &Api),
+    sender: &Sender,
+    api: &Api,
     payloads: impl Iterator<Item = Result<Payload>>,
 ) -> Result<Sent> {
     let block_spans = arguments.block_spans.map_or(u64::MAX, NonZeroU64::get);
@@ -508,9 +509,10 @@ async fn run_query(arguments: Query) -> Result<ExitCode> {
         let conditions = latency::Conditions { latency, faults: arguments.store_faults };
         let answers =
             latency::measure(data, &conditions, &questions, arguments.runs.max(1)).await?;
-        match arguments.json {
-            true => println!("{}", Value::from(answers)),
-            false => print!("{}", latency::render(&answers)),
+        if arguments.json {
+            println!("{}", Value::from(answers))
+        } else {
+            print!("{}", latency::render(&answers))
         }
         return Ok(ExitCode::SUCCESS);
     }
@@ -544,9 +546,10 @@ async fn run_query(arguments: Query) -> Result<ExitCode> {
         asked.api.get("/shutdown", &[], "*/*").await?;
         server.wait()?;
     }
-    match arguments.json {
-        true => println!("{}", Value::from(answers)),
-        false => print!("{}", render_answers(&answers, against.is_some())),
+    if arguments.json {
+        println!("{}", Value::from(answers))
+    } else {
+        print!("{}", render_answers(&answers, against.is_some()))
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -67,9 +67,10 @@ pub(super) async fn run(
     // An error does no harm: the files are in the system's folder for temporary files.
     drop(fs::remove_dir_all(&dir));
     let report = result?;
-    match as_json {
-        true => println!("{report}"),
-        false => print(&report),
+    if as_json {
+        println!("{report}")
+    } else {
+        print(&report)
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -105,9 +105,10 @@ pub(super) async fn run(arguments: Arguments) -> Result<ExitCode> {
         .map(|python| ask_duckdb(python, &arguments.data, &questions, runs))
         .transpose()?;
     let report = report(&questions, &ours, theirs.as_ref());
-    match arguments.json {
-        true => println!("{report}"),
-        false => print!("{}", render(&report)),
+    if arguments.json {
+        println!("{report}")
+    } else {
+        print!("{}", render(&report))
     }
     let all = report["statements"].as_array().map_or(&[][..], Vec::as_slice);
     let agree = all.iter().all(|statement| statement["agrees"] != Value::Bool(false));

@@ -90,9 +90,10 @@ impl Server {
         let status = self.child.wait().map_err(|error| {
             Error::unavailable("waiting for the server to stop").with_source(error)
         })?;
-        match status.success() {
-            true => Ok(()),
-            false => Err(Error::unavailable(format!("the server ended with {status}"))),
+        if status.success() {
+            Ok(())
+        } else {
+            Err(Error::unavailable(format!("the server ended with {status}")))
         }
     }
 }

@@ -145,7 +145,7 @@ fn start_all(arguments: &Arguments, members: &Members) -> Result<()> {
         for number in 0..count {
             let name = format!("{target}-{number}");
             let http = if target == "query-frontend" && number == 0 { *port } else { 0 };
-            let text = configuration(&dir, &name, target, (&label, &seed, http), config)?;
+            let text = configuration(&dir, &name, target, &label, &seed, http, config)?;
             let member = start(&dir, name.clone(), &text, sender.clone())?;
             match &mut *members.lock() {
                 Some(members) => members.push(member),
@@ -239,7 +239,9 @@ fn configuration(
     dir: &Path,
     name: &str,
     target: &str,
-    (label, seed, http): (&str, &str, u16),
+    label: &str,
+    seed: &str,
+    http: u16,
     extra: &str,
 ) -> Result<String> {
     let receivers = match target {

@@ -218,7 +218,7 @@ async fn answer_questions(api: &Api, url: &str, port: u16, (start, end): (u64, u
         step: Some("10s".to_owned()),
         ..Question::default()
     };
-    let (program, place) = (program(), place(url, port, (start, end)));
+    let (program, place) = (program(), place(url, port, start, end));
     let ask = |words: &str, query: &str| {
         let command = format!("{program} query '{query}' {place}");
         output::print(&format!("\n{}\n  {command}\n\n", screen.bold(words)))
@@ -248,7 +248,7 @@ fn server(url: &str, port: u16) -> String {
 }
 
 /// Returns the arguments that name the server and the time of the recording.
-fn place(url: &str, port: u16, (start, end): (u64, u64)) -> String {
+fn place(url: &str, port: u16, start: u64, end: u64) -> String {
     let window = format!("--start '{}' --end '{}'", table::seconds(start), table::seconds(end));
     format!("{window}{}", server(url, port))
 }
@@ -256,7 +256,7 @@ fn place(url: &str, port: u16, (start, end): (u64, u64)) -> String {
 /// Returns commands to try. They can be pasted into a shell, and find something at any time.
 fn commands(url: &str, port: u16, (start, end): (u64, u64)) -> Vec<String> {
     let (program, server) = (program(), server(url, port));
-    let place = place(url, port, (start, end));
+    let place = place(url, port, start, end);
     vec![
         format!("{program} query '{{ duration > 1s }}'{server}"),
         format!("{program} query '{{ }} | rate() by (resource.service.name)' {place}"),

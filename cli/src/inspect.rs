@@ -32,9 +32,10 @@ pub struct Arguments {
 
 /// Reads the footer and prints the table.
 pub fn run(arguments: &Arguments) -> Result<ExitCode> {
-    let (folder, data) = match arguments.block.is_dir() {
-        true => (Some(arguments.block.as_path()), arguments.block.join(DATA_NAME)),
-        false => (arguments.block.parent(), arguments.block.clone()),
+    let (folder, data) = if arguments.block.is_dir() {
+        (Some(arguments.block.as_path()), arguments.block.join(DATA_NAME))
+    } else {
+        (arguments.block.parent(), arguments.block.clone())
     };
     let doing = format!("reading the footer of {}", data.display());
     if arguments.block.is_dir() && !data.exists() {

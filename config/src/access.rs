@@ -149,9 +149,10 @@ impl AccessSection {
         if jwks_url.is_empty() {
             // If the section has an issuer, the user relies on tokens. But without the address of
             // the keys, no token is checked, and perhaps everybody has access.
-            return match issuer.is_empty() {
-                true => Ok(()),
-                false => Err(Error::invalid("access.tokens: issuer needs jwks_url")),
+            return if issuer.is_empty() {
+                Ok(())
+            } else {
+                Err(Error::invalid("access.tokens: issuer needs jwks_url"))
             };
         }
         if issuer.is_empty() || audience.is_empty() || refresh_interval.is_zero() {

@@ -294,7 +294,8 @@ impl TenantLive {
     pub fn restore(
         &self,
         payload: &Payload,
-        (generation, segment): (Option<u64>, u64),
+        generation: Option<u64>,
+        segment: u64,
         now_unix_nano: u64,
     ) -> Result<u64> {
         let mut state = self.state.lock();

@@ -156,7 +156,8 @@ pub fn covered_generations(range: &WalRange) -> Option<(&str, std::ops::RangeInc
 pub fn is_covered<'a>(
     blocks: impl IntoIterator<Item = &'a Arc<BlockMeta>>,
     log: &str,
-    (generation, segment): (Option<u64>, u64),
+    generation: Option<u64>,
+    segment: u64,
 ) -> bool {
     let (name, number) = match generation {
         Some(number) => (generations_name(log), number),
@@ -187,10 +188,10 @@ mod tests {
         let mut meta = BlockMeta::new(BlockId::random(), tenant);
         meta.wal = covered("log", 5, Some(SegmentRange { first: 2, last: 3 }));
         let blocks = [Arc::new(meta)];
-        assert!(is_covered(&blocks, "log", (Some(5), 9)));
-        assert!(is_covered(&blocks, "log", (None, 3)));
-        assert!(!is_covered(&blocks, "log", (Some(3), 3)));
-        assert!(!is_covered(&blocks, "log", (None, 5)));
-        assert!(!is_covered(&blocks, "other", (Some(5), 3)));
+        assert!(is_covered(&blocks, "log", Some(5), 9));
+        assert!(is_covered(&blocks, "log", None, 3));
+        assert!(!is_covered(&blocks, "log", Some(3), 3));
+        assert!(!is_covered(&blocks, "log", None, 5));
+        assert!(!is_covered(&blocks, "other", Some(5), 3));
     }
 }

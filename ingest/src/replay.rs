@@ -80,7 +80,7 @@ impl Ingester {
             let blocks = self.catalog.snapshot(&tenant);
             for closed in live.restored() {
                 let number = closed.number();
-                if log::is_covered(blocks.blocklist.known(), self.log.id(), (Some(number), 0)) {
+                if log::is_covered(blocks.blocklist.known(), self.log.id(), Some(number), 0) {
                     live.drop_closed(number);
                     self.segments.note_flushed(&tenant, number);
                 }
@@ -116,14 +116,14 @@ impl Ingester {
             let is_covered =
                 *covered.entry((tenant.clone(), generation, old_segment)).or_insert_with(|| {
                     let blocks = self.catalog.snapshot(tenant);
-                    log::is_covered(blocks.blocklist.known(), self.log.id(), (generation, segment))
+                    log::is_covered(blocks.blocklist.known(), self.log.id(), generation, segment)
                 });
             if is_covered {
                 summary.in_blocks += 1;
                 return Ok(());
             }
             let payload = Payload::of_record(payload)?;
-            let generation = self.tenant(tenant).restore(&payload, (generation, segment), now)?;
+            let generation = self.tenant(tenant).restore(&payload, generation, segment, now)?;
             self.segments.note(tenant, generation, segment);
             summary.requests += 1;
             Ok(())

@@ -125,9 +125,12 @@ fn two_tenants_share_a_cluster_behind_a_gateway() {
     let ready: Vec<String> = pods
         .addresses
         .values()
-        .map(|address| match *address == gateway {
-            true => format!("https://{address}:8080/healthz"),
-            false => format!("https://{address}:3200/ready"),
+        .map(|address| {
+            if *address == gateway {
+                format!("https://{address}:8080/healthz")
+            } else {
+                format!("https://{address}:3200/ready")
+            }
         })
         .collect();
     until("all processes to be ready", PATIENCE, || {

@@ -1,10 +1,12 @@
 //! The pods of the Helm chart as processes of this machine. Each has an address of its own in
 //! 127.0.0.0/8 instead of a container, and its files in a folder.
 
-use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::{
+    collections::BTreeMap,
+    os::unix::fs::PermissionsExt,
+    path::Path,
+    process::{Child, Command, Stdio},
+};
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -145,19 +147,16 @@ fn files(
 /// Starts the program of a container.
 fn start(container: &Value, root: &Path, address: &str) -> Child {
     let log = std::fs::File::create(root.join("log")).unwrap();
-    let mut command = match container["command"].is_null() {
-        true => {
-            let mut command = Command::new(binary());
-            let arguments = rewrite::arguments(&container["args"], root);
-            command.args(arguments.iter().map(|it| it.replace("$(POD_IP)", address)));
-            command
-        }
-        false => {
-            let words = rewrite::arguments(&container["command"], root);
-            let mut command = Command::new(&words[0]);
-            command.args(&words[1..]);
-            command
-        }
+    let mut command = if container["command"].is_null() {
+        let mut command = Command::new(binary());
+        let arguments = rewrite::arguments(&container["args"], root);
+        command.args(arguments.iter().map(|it| it.replace("$(POD_IP)", address)));
+        command
+    } else {
+        let words = rewrite::arguments(&container["command"], root);
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]);
+        command
     };
     command.current_dir(root).stdin(Stdio::null());
     command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap()

@@ -1,7 +1,6 @@
 //! Turns files that are written for containers into files for processes of this machine.
 
-use std::path::Path;
-use std::process::Command;
+use std::{path::Path, process::Command};
 
 use serde_json::{Value, json};
 
@@ -91,9 +90,10 @@ pub const NEW_NGINX: u32 = 1_025_001;
 /// `deploy/README.md` says.
 pub fn nginx(text: &str, ip: &str, version: u32) -> String {
     let text = text.replace("listen ", &format!("listen {ip}:"));
-    match version < NEW_NGINX {
-        true => text.replace(" ssl;", " ssl http2;").replace("http2 on;", ""),
-        false => text,
+    if version < NEW_NGINX {
+        text.replace(" ssl;", " ssl http2;").replace("http2 on;", "")
+    } else {
+        text
     }
 }
 

@@ -156,7 +156,7 @@ pub fn evaluate(expr: &FieldExpr, place: &Place<'_>) -> Value {
         FieldExpr::Compare { op, lhs, rhs } => {
             let right = all_values(rhs, place);
             let related =
-                |left: &Value| right.iter().any(|right| compare_of(*op, (lhs, left), (rhs, right)));
+                |left: &Value| right.iter().any(|right| compare_of(*op, lhs, left, rhs, right));
             Value::Bool(all_values(lhs, place).iter().any(related))
         }
         FieldExpr::Match { negated, lhs, pattern } => Value::Bool(
@@ -198,8 +198,10 @@ fn id_digits(expr: &FieldExpr) -> Option<usize> {
 /// in lower case.
 pub fn compare_of(
     op: CompareOp,
-    (lhs, left): (&FieldExpr, &Value),
-    (rhs, right): (&FieldExpr, &Value),
+    lhs: &FieldExpr,
+    left: &Value,
+    rhs: &FieldExpr,
+    right: &Value,
 ) -> bool {
     compare(op, &beside(op, rhs, lhs, left), &beside(op, lhs, rhs, right))
 }

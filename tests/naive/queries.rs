@@ -121,9 +121,12 @@ impl Queries<'_> {
 
     fn operators_between_pipelines(&mut self, depth: u32) -> SpansetExpr {
         let op = self.spanset_op();
-        let mut side = || match depth > 1 && once_in(self.random, 4) {
-            true => self.operators_between_pipelines(depth - 1),
-            false => SpansetExpr::Pipeline(Box::new(self.pipeline())),
+        let mut side = || {
+            if depth > 1 && once_in(self.random, 4) {
+                self.operators_between_pipelines(depth - 1)
+            } else {
+                SpansetExpr::Pipeline(Box::new(self.pipeline()))
+            }
         };
         let (lhs, rhs) = (Box::new(side()), Box::new(side()));
         SpansetExpr::Binary { op, lhs, rhs }
@@ -380,12 +383,14 @@ impl Queries<'_> {
                 let op = one(self.random, &ARITHMETIC);
                 let lhs = self.numeric(depth - 1);
                 // A division by zero has no result, so it should be rare.
-                let rhs = match self
-                    .random
-                    .random_bool(if matches!(op, ArithOp::Div | ArithOp::Mod) { 0.9 } else { 0.5 })
-                {
-                    true => E::Literal(self.small_number()),
-                    false => self.numeric(depth - 1),
+                let rhs = if self.random.random_bool(if matches!(op, ArithOp::Div | ArithOp::Mod) {
+                    0.9
+                } else {
+                    0.5
+                }) {
+                    E::Literal(self.small_number())
+                } else {
+                    self.numeric(depth - 1)
                 };
                 if once_in(self.random, 4) && !matches!(op, ArithOp::Div | ArithOp::Mod) {
                     E::Arith { op, lhs: Box::new(rhs), rhs: Box::new(lhs) }

@@ -145,7 +145,7 @@ fn part(look: &Look<'_>, place: &Place<'_>) -> Option<Value> {
     let fits = |value: &Value| match look.how {
         How::AsItIs | How::Present | How::Missing => !matches!(value, Value::Nil),
         How::Compared(op, constant) => {
-            compare_of(op, (&field, value), (constant, &evaluate(constant, place)))
+            compare_of(op, &field, value, constant, &evaluate(constant, place))
         }
         How::Matched(negated, pattern) => matches_pattern(&field, negated, value, pattern),
     };

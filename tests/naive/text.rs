@@ -157,7 +157,7 @@ impl Writer {
             }
             E::Exists(inner) => self.nil("!=", inner),
             E::Missing(inner) => self.nil("=", inner),
-            E::Compare { op, lhs, rhs } => self.binary(op.as_str(), (lhs, COMPARE), (rhs, ADD)),
+            E::Compare { op, lhs, rhs } => self.binary(op.as_str(), lhs, COMPARE, rhs, ADD),
             E::Match { negated, lhs, pattern } => {
                 self.expr(lhs, ADD);
                 self.space();
@@ -166,19 +166,19 @@ impl Writer {
                 self.string(pattern);
             }
             E::Arith { op, lhs, rhs } => match op {
-                ArithOp::Add | ArithOp::Sub => self.binary(op.as_str(), (lhs, ADD), (rhs, NOT)),
+                ArithOp::Add | ArithOp::Sub => self.binary(op.as_str(), lhs, ADD, rhs, NOT),
                 ArithOp::Mul | ArithOp::Div | ArithOp::Mod => {
-                    self.binary(op.as_str(), (lhs, MULTIPLY), (rhs, POWER))
+                    self.binary(op.as_str(), lhs, MULTIPLY, rhs, POWER)
                 }
-                ArithOp::Pow => self.binary(op.as_str(), (lhs, WHOLE), (rhs, POWER)),
+                ArithOp::Pow => self.binary(op.as_str(), lhs, WHOLE, rhs, POWER),
             },
-            E::And(lhs, rhs) => self.binary("&&", (lhs, LOGIC), (rhs, COMPARE)),
-            E::Or(lhs, rhs) => self.binary("||", (lhs, LOGIC), (rhs, COMPARE)),
+            E::And(lhs, rhs) => self.binary("&&", lhs, LOGIC, rhs, COMPARE),
+            E::Or(lhs, rhs) => self.binary("||", lhs, LOGIC, rhs, COMPARE),
         }
         self.write(if parentheses { ")" } else { "" });
     }
 
-    fn binary(&mut self, op: &str, (lhs, left): (&E, u8), (rhs, right): (&E, u8)) {
+    fn binary(&mut self, op: &str, lhs: &E, left: u8, rhs: &E, right: u8) {
         self.expr(lhs, left);
         self.space();
         self.write(op);

@@ -147,7 +147,7 @@ async fn find(api: &Api, question: &Question) -> Option<String> {
         start = Some(end.saturating_sub(METRICS_NANOS));
     }
     // A look at all time can be slow. Leave time for the other reasons.
-    let older = other_time(api, pipeline, (start, end), is_metric);
+    let older = other_time(api, pipeline, start, end, is_metric);
     if let Ok(Some(advice)) = tokio::time::timeout(PATIENCE * 3 / 4, older).await {
         return Some(advice);
     }
@@ -226,7 +226,8 @@ async fn crashed_requests(api: &Api, question: &Question) -> Option<&'static str
 async fn other_time(
     api: &Api,
     pipeline: &Pipeline,
-    (start, end): (Option<u64>, Option<u64>),
+    start: Option<u64>,
+    end: Option<u64>,
     is_metric: bool,
 ) -> Option<String> {
     let all_time = newest("{ false }".to_owned(), (Some(SECOND_NANOS), None));
@@ -238,9 +239,10 @@ async fn other_time(
         let trace = list(&answer, "traces").first()?;
         let span = list(list(trace, "spanSets").first()?, "spans").first()?;
         // Without an end, a metrics query goes up to now. This may be longer than the server allows.
-        let window = match is_metric {
-            true => hour_up_to(integer(span, "startTimeUnixNano")),
-            false => format!("--start '{}'", table::seconds(integer(trace, "startTimeUnixNano"))),
+        let window = if is_metric {
+            hour_up_to(integer(span, "startTimeUnixNano"))
+        } else {
+            format!("--start '{}'", table::seconds(integer(trace, "startTimeUnixNano")))
         };
         return Some(format!("the newest match is older: {window} finds it"));
     }
@@ -454,9 +456,8 @@ fn other_pattern(pattern: &str, values: &[StoredValue]) -> Option<String> {
 fn pattern_of_wildcards(text: &str) -> Option<String> {
     // Quote only what needs it, so that the pattern stays readable.
     let is_plain = |c: char| c.is_alphanumeric() || " /_-:,@".contains(c);
-    let quoted = |part: &str| match part.chars().all(is_plain) {
-        true => part.to_owned(),
-        false => format!("\\Q{part}\\E"),
+    let quoted = |part: &str| {
+        if part.chars().all(is_plain) { part.to_owned() } else { format!("\\Q{part}\\E") }
     };
     let parts: Vec<String> = text.split(['*', '%']).map(quoted).collect();
     (parts.len() > 1).then(|| parts.join(".*"))
@@ -470,9 +471,10 @@ fn other_value(field: &FieldRef, wanted: &Static, values: &[StoredValue]) -> Opt
         other => (other.to_string(), false),
     };
     if values.iter().all(|value| value.is_text != is_text) {
-        return Some(match is_text {
-            true => format!("{field} is not text: write {asked} without quotes"),
-            false => format!("{field} is text: write \"{asked}\" in quotes"),
+        return Some(if is_text {
+            format!("{field} is not text: write {asked} without quotes")
+        } else {
+            format!("{field} is text: write \"{asked}\" in quotes")
         });
     }
     if let Some(pattern) = pattern_of_wildcards(&asked)

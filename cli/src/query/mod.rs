@@ -217,7 +217,7 @@ impl Question {
             Kind::Search => search::render(answer, query, self.limit, screen),
             Kind::Series => {
                 let settled_end = notes::settled_end(answer, query, SystemClock.now_unix_nano());
-                series::render(answer, (query, settled_end), self.limit, screen)
+                series::render(answer, query, settled_end, self.limit, screen)
             }
             Kind::Comparison => comparison::render(answer, query, self.limit, screen),
         }

@@ -231,7 +231,8 @@ pub fn has_rough_quantiles(query: &Query) -> bool {
 /// Returns the series, highest first. With a `settled_end`, later steps do not count as the latest.
 pub fn render(
     answer: &Value,
-    (query, settled_end): (&Query, Option<u64>),
+    query: &Query,
+    settled_end: Option<u64>,
     limit: Option<u32>,
     screen: Screen,
 ) -> String {
@@ -260,7 +261,7 @@ pub fn render(
     if let [only] = series.as_slice()
         && only.points.len() > 1
     {
-        return chart((only, latest_of(only)), unit, (start, end, intervals), screen);
+        return chart(only, latest_of(only), unit, (start, end, intervals), screen);
     }
     let shown = screen.rows(limit, SHOWN_MAX);
     let keys = keys_of(&series);
@@ -343,7 +344,8 @@ fn intervals_of(times: BTreeSet<u64>) -> usize {
 /// Returns a plot of one series that is large enough to read values from it. `axis` has the first
 /// and the last time, and the number of intervals.
 fn chart(
-    (series, latest): (&Series, f64),
+    series: &Series,
+    latest: f64,
     unit: Unit,
     axis: (u64, u64, usize),
     screen: Screen,
@@ -450,7 +452,7 @@ mod tests {
 
     fn lines(query: &str, answer: &Value, width: Option<usize>, limit: Option<u32>) -> Vec<String> {
         let text =
-            render(answer, (&parse(query).unwrap(), None), limit, Screen { width, colour: false });
+            render(answer, &parse(query).unwrap(), None, limit, Screen { width, colour: false });
         text.lines().map(str::to_owned).collect()
     }
 
@@ -479,7 +481,7 @@ mod tests {
     fn the_latest_value_is_of_a_settled_step_and_never_stale() {
         let rates = answer(&[("shop", &[7.0, 8.0, 0.0])]);
         let query = parse("{ } | rate()").unwrap();
-        let shown = render(&rates, (&query, Some(60_000_000_000)), None, Screen::PLAIN);
+        let shown = render(&rates, &query, Some(60_000_000_000), None, Screen::PLAIN);
         assert!(shown.ends_with("latest 8/s\n"), "{shown}");
         let chosen = answer(&[("shop", &[7.0, 8.0]), ("till", &[1.0, 2.0, 3.0])]);
         let shown = lines("{ } | rate() by (resource.service.name) | topk(1)", &chosen, None, None);

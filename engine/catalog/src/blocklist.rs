@@ -238,10 +238,8 @@ impl Blocklist {
             self.known().filter_map(|block| block.part_of).collect();
         let has_lists =
             !lists_in_use.is_empty() || self.known().any(|block| !block.parts.is_empty());
-        let known: HashSet<BlockId> = match has_lists {
-            true => self.known().map(|block| block.id).collect(),
-            false => HashSet::new(),
-        };
+        let known: HashSet<BlockId> =
+            if has_lists { self.known().map(|block| block.id).collect() } else { HashSet::new() };
         for block in std::mem::take(&mut self.live) {
             let (is_list, counts) = (!block.parts.is_empty(), has_effect(&block, &complete));
             // A list is needed until its last part is gone. Parts without a complete list are left

@@ -262,7 +262,7 @@ impl Poller {
         }
         let read = self.read_new_metas(tenant, &folders, &known).await?;
         let changed = self.changed_blocks(tenant, &folders);
-        let mut listed = self.listed_blocks(tenant, &folders, (&known, &read), &before.blocklist);
+        let mut listed = self.listed_blocks(tenant, &folders, &known, &read, &before.blocklist);
         for meta in listed.live.iter_mut().chain(&mut listed.superseded) {
             let no_compaction = folders.get(&meta.id).is_some_and(|folder| folder.no_compaction);
             let is_changed = changed.contains(&meta.id);
@@ -333,9 +333,10 @@ impl Poller {
         futures::stream::iter(new)
             .map(|(id, is_live)| {
                 async move {
-                    let meta = match is_live {
-                        true => read_meta(&*self.store, tenant, id).await,
-                        false => read_compacted_meta(&*self.store, tenant, id).await,
+                    let meta = if is_live {
+                        read_meta(&*self.store, tenant, id).await
+                    } else {
+                        read_compacted_meta(&*self.store, tenant, id).await
                     };
                     match meta {
                         Err(error) if error.kind() != ErrorKind::Data => Err(error),
@@ -356,7 +357,8 @@ impl Poller {
         &self,
         tenant: &TenantId,
         folders: &BTreeMap<BlockId, Folder>,
-        (known, read): (&HashMap<BlockId, &Arc<BlockMeta>>, &ReadMetas),
+        known: &HashMap<BlockId, &Arc<BlockMeta>>,
+        read: &ReadMetas,
         before: &Blocklist,
     ) -> ListedBlocks {
         let mut listed = ListedBlocks::default();

@@ -157,7 +157,7 @@ impl ShownField {
         let mut shown: Vec<Option<Value>> = vec![None; frame.len()];
         let mut from: Vec<Chosen> = vec![Chosen::default(); frame.len()];
         for term in &self.terms {
-            self.term_values(term, frame, &wanted, (&mut shown, &mut from))?;
+            self.term_values(term, frame, &wanted, &mut shown, &mut from)?;
         }
         if self.always {
             let vector = frame.vector_of_spans(&self.field)?;
@@ -179,7 +179,8 @@ impl ShownField {
         term: &FieldExpr,
         frame: &Frame,
         wanted: &BooleanBuffer,
-        (shown, from): (&mut [Option<Value>], &mut [Chosen]),
+        shown: &mut [Option<Value>],
+        from: &mut [Chosen],
     ) -> Result<()> {
         let missing = matches!(term, FieldExpr::Missing(_));
         let vector = frame.vector(&self.field)?;

@@ -98,7 +98,8 @@ fuzz_target!(|input: Input| {
         &mut pages,
         kind,
         Shape { nullable, listed },
-        (usize::from(rows), entries),
+        usize::from(rows),
+        entries,
         lists,
     ) else {
         return;

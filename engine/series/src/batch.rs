@@ -271,7 +271,7 @@ impl<'a> Rows<'a> {
             column.resize(rows, nothing);
             columns.push(Arc::new(Float64Array::from(column)));
         }
-        columns.extend(estimate_columns(rows, self.weights, (self.sums, self.sums_each))?);
+        columns.extend(estimate_columns(rows, self.weights, self.sums, self.sums_each)?);
         columns.extend(exemplar_columns(rows, &self.exemplars)?);
         let lengths = self.value_lengths.into_iter().chain(std::iter::repeat(0)).take(rows);
         let offsets = OffsetBuffer::from_lengths(lengths);
@@ -289,7 +289,8 @@ fn numbers_of(cell: &NumberCell) -> [f64; 4] {
 fn estimate_columns(
     rows: usize,
     mut weights: Vec<i128>,
-    (sums, each): (Vec<f64>, usize),
+    sums: Vec<f64>,
+    each: usize,
 ) -> Result<[ArrayRef; 2]> {
     let estimated = weights.len();
     let nulls = NullBuffer::new(BooleanBuffer::collect_bool(rows, |row| row < estimated));

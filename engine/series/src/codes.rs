@@ -154,9 +154,12 @@ fn by_key(
         return keys.values().iter().map(|&key| code_of(table, key)).collect();
     }
     let mut null_code = None;
-    let mut code = |row: usize| match keys.is_null(row) {
-        true => *null_code.get_or_insert_with(|| table.code(null.clone())),
-        false => code_of(table, keys.value(row)),
+    let mut code = |row: usize| {
+        if keys.is_null(row) {
+            *null_code.get_or_insert_with(|| table.code(null.clone()))
+        } else {
+            code_of(table, keys.value(row))
+        }
     };
     (0..keys.len()).map(&mut code).collect()
 }

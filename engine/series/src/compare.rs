@@ -67,8 +67,11 @@ impl Compared {
     /// one (start excluded, end included). `counted` are the series so far, which show the
     /// attributes with too many values. Errors: `Data`, `Exhausted`.
     pub fn of(
-        (frame, rows, chosen): (&Frame, &BooleanBuffer, Chosen),
-        (selection, window): (&FieldExpr, Option<(i64, i64)>),
+        frame: &Frame,
+        rows: &BooleanBuffer,
+        chosen: Chosen,
+        selection: &FieldExpr,
+        window: Option<(i64, i64)>,
         counted: &mut Partial,
     ) -> Result<Self> {
         if chosen.rows.is_empty() {
@@ -86,11 +89,10 @@ impl Compared {
         // so a smaller frame saves little.
         let few =
             chosen.rows.len() * ALONE_PER_ROW < frame.len() && frame.source().data_bytes() > 0;
-        let alone = match few {
-            true => {
-                Some((frame.of_rows(&chosen.rows, &CHILD_COUNT, &needs.columns)?, chosen.alone()))
-            }
-            false => None,
+        let alone = if few {
+            Some((frame.of_rows(&chosen.rows, &CHILD_COUNT, &needs.columns)?, chosen.alone()))
+        } else {
+            None
         };
         Ok(Self { chosen, selected, alone, needs })
     }

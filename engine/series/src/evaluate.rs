@@ -112,7 +112,8 @@ pub fn parse_request(request: &MetricsRequest) -> Result<(MetricsExpr, Detail)> 
 /// function in `query`. `held` reserves memory while the series are added up. Errors: `Internal`
 /// for batches that are not partial series, `Exhausted`.
 pub fn finish_operand(
-    (query, function): (&MetricsExpr, &MetricsFunction),
+    query: &MetricsExpr,
+    function: &MetricsFunction,
     request: &MetricsRequest,
     detail: &Detail,
     batches: &[RecordBatch],

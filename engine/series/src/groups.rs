@@ -85,7 +85,8 @@ impl KnownSeries {
         &mut self,
         partial: &mut Partial,
         function: &MetricsFunction,
-        (groups, group): (&Groups, u32),
+        groups: &Groups,
+        group: u32,
     ) -> Result<usize> {
         let width = function.by().len();
         let values = &groups.values[group as usize * width..][..width];

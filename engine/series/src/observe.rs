@@ -182,8 +182,7 @@ impl Observer {
         match &self.function {
             MetricsFunction::Compare { selection, window, .. } => {
                 let chosen = Chosen::of(frame, &FrameTraces::of(frame)?, rows, &self.intervals)?;
-                Compared::of((frame, rows, chosen), (selection, *window), &mut self.partial)
-                    .map(Some)
+                Compared::of(frame, rows, chosen, selection, *window, &mut self.partial).map(Some)
             }
             _ => Ok(None),
         }
@@ -213,7 +212,8 @@ impl Observer {
         let grid = if numbers.is_none() { Grid::of(&chosen, &groups.rows, count) } else { None };
         let places = match (&self.detail.extrapolation, &numbers) {
             (Some(extrapolation), numbers) => self.add_weighted(
-                (frame, &traces),
+                frame,
+                &traces,
                 &chosen,
                 &groups,
                 numbers.as_ref(),
@@ -226,12 +226,7 @@ impl Observer {
             Some(picker) => {
                 let grouped = Grouped { chosen: &chosen, groups: &groups.rows, count, grid };
                 let place = |_: &mut Partial, group: usize| Ok(places[group]);
-                picker.pick(
-                    (&mut self.partial, place),
-                    (frame, &traces),
-                    &grouped,
-                    numbers.as_ref(),
-                )
+                picker.pick(&mut self.partial, place, frame, &traces, &grouped, numbers.as_ref())
             }
             None => Ok(()),
         }
@@ -332,7 +327,8 @@ impl Observer {
 
     fn add_weighted(
         &mut self,
-        (frame, traces): (&Frame, &FrameTraces<'_>),
+        frame: &Frame,
+        traces: &FrameTraces<'_>,
         chosen: &Chosen,
         groups: &Groups,
         numbers: Option<&Numbers>,
@@ -369,7 +365,7 @@ impl Observer {
         if let Some(place) = places[group as usize] {
             return Ok(place);
         }
-        let place = self.known.place(&mut self.partial, &self.function, (groups, group))?;
+        let place = self.known.place(&mut self.partial, &self.function, groups, group)?;
         places[group as usize] = Some(place);
         Ok(place)
     }

@@ -74,7 +74,8 @@ fn hold(memory: &Reservation, bytes: usize, count: usize) -> Result<()> {
 /// Reserves memory for one more exemplar. Takes it from `spare`, the bytes that were reserved in
 /// advance, if they are enough. Errors: `Exhausted`.
 fn hold_candidate(
-    (memory, spare): (&Reservation, &mut usize),
+    memory: &Reservation,
+    spare: &mut usize,
     candidate: &Candidate,
     series: usize,
 ) -> Result<()> {
@@ -249,7 +250,7 @@ impl Partial {
         exemplars.offer(slot, hash, |is_new| {
             let candidate = candidate()?;
             if is_new {
-                hold_candidate((memory, spare), &candidate, series.len())?;
+                hold_candidate(memory, spare, &candidate, series.len())?;
             }
             Ok(candidate)
         })
@@ -257,7 +258,7 @@ impl Partial {
 
     /// Adds an exemplar to its slot, which must be empty. Errors: `Exhausted`.
     fn add_exemplar(&mut self, slot: Slot, candidate: Candidate) -> Result<()> {
-        hold_candidate((&self.memory, &mut self.spare), &candidate, self.series.len())?;
+        hold_candidate(&self.memory, &mut self.spare, &candidate, self.series.len())?;
         self.exemplars.add(slot, candidate);
         Ok(())
     }

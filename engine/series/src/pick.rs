@@ -83,17 +83,17 @@ impl Picker {
     /// value; for spans without values 1 ns if there are many spans per slot.
     pub fn pick(
         &self,
-        (partial, mut place_of): (
-            &mut Partial,
-            impl FnMut(&mut Partial, usize) -> Result<Option<usize>>,
-        ),
-        (frame, traces): (&Frame, &FrameTraces<'_>),
+        partial: &mut Partial,
+        mut place_of: impl FnMut(&mut Partial, usize) -> Result<Option<usize>>,
+        frame: &Frame,
+        traces: &FrameTraces<'_>,
         grouped: &Grouped<'_>,
         values: Option<&Numbers>,
     ) -> Result<()> {
         let winners = slots::winners(
             &self.stretches,
-            (grouped, traces),
+            grouped,
+            traces,
             values.map(|values| (values, self.bucket_of)),
             partial.exemplars().ceiling(),
         );
@@ -137,7 +137,7 @@ impl Picker {
         };
         let grid = Grid::of(&compared.chosen, &groups, count);
         let grouped = Grouped { chosen: &compared.chosen, groups: &groups, count, grid };
-        self.pick((partial, place), (frame, &FrameTraces::of(frame)?), &grouped, None)
+        self.pick(partial, place, frame, &FrameTraces::of(frame)?, &grouped, None)
     }
 }
 

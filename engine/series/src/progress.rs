@@ -92,7 +92,8 @@ impl<'a> MetricsProgress<'a> {
                 operands.insert(
                     key.to_owned(),
                     finish_operand(
-                        (query, function),
+                        query,
+                        function,
                         self.request,
                         &detail,
                         batch,

@@ -235,9 +235,10 @@ impl Shape<'_> {
                 let weighted: Vec<Vec<(i32, Weight)>> =
                     cells.iter().map(|cell| weights_of(cell, |estimate| estimate.weight)).collect();
                 self.quantile_series(&labels, |q| {
-                    let quantile = |buckets: &Vec<(i32, Weight)>| match self.exact {
-                        true => sketch::quantile_of(q, buckets),
-                        false => {
+                    let quantile = |buckets: &Vec<(i32, Weight)>| {
+                        if self.exact {
+                            sketch::quantile_of(q, buckets)
+                        } else {
                             let total = buckets.iter().map(|(_, weight)| weight.as_f64()).sum();
                             quantile_of(
                                 q,

@@ -51,7 +51,8 @@ pub struct Winner {
 /// how to find the bucket of a value. Values without a bucket do not count.
 pub fn winners(
     stretches: &Stretches,
-    (grouped, traces): (&Grouped<'_>, &FrameTraces<'_>),
+    grouped: &Grouped<'_>,
+    traces: &FrameTraces<'_>,
     values: Option<(&Numbers, Option<BucketOf>)>,
     ceiling: u64,
 ) -> Vec<Winner> {
@@ -396,7 +397,7 @@ mod tests {
             let chosen = if known { chosen.with_traces(&FrameTraces::all(&index)) } else { chosen };
             let grid = if cells { Grid::of(&chosen, &spans.groups, GROUPS) } else { None };
             let grouped = Grouped { chosen: &chosen, groups: &spans.groups, count: GROUPS, grid };
-            let found = winners(&stretches, (&grouped, &FrameTraces::all(&index)), None, ceiling);
+            let found = winners(&stretches, &grouped, &FrameTraces::all(&index), None, ceiling);
             let mut expected = BTreeMap::new();
             for trace in &spans.traces {
                 for at in trace.first as usize..(trace.first + trace.rows) as usize {

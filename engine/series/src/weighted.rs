@@ -31,12 +31,13 @@ pub type BucketOf = fn(Number) -> Option<i32>;
 pub fn bucket_by(detail: &Detail, function: &MetricsFunction) -> Option<BucketOf> {
     match detail.cell_kind(function) {
         CellKind::Buckets | CellKind::Sketches | CellKind::WeightedBuckets => {
-            Some(match detail.for_function(function).exact {
-                true => |number| sketch::key_of(number.as_f64()),
-                false => |number| match number {
+            Some(if detail.for_function(function).exact {
+                |number| sketch::key_of(number.as_f64())
+            } else {
+                |number| match number {
                     Number::Int(value) => bucket_of(value).map(|bucket| bucket as i32),
                     Number::Float(_) => None,
-                },
+                }
             })
         }
         CellKind::Counts

@@ -60,7 +60,8 @@ impl SpanBuilder {
             self.append_slice(
                 &slice,
                 schema,
-                (&resources, &scopes),
+                &resources,
+                &scopes,
                 &parents[from..from + rows],
                 wire_bytes,
             )?;
@@ -74,7 +75,8 @@ impl SpanBuilder {
         &mut self,
         batch: &RecordBatch,
         schema: &SpanSchema,
-        (resources, scopes): (&[Option<u32>], &[Option<u32>]),
+        resources: &[Option<u32>],
+        scopes: &[Option<u32>],
         parents: &[i64],
         wire_bytes: usize,
     ) -> Result<()> {
@@ -86,7 +88,7 @@ impl SpanBuilder {
             &schema.attributes,
             "span_attributes_rest",
         )?;
-        self.append_dense(batch, (resources, scopes), parents, wire_bytes)?;
+        self.append_dense(batch, resources, scopes, parents, wire_bytes)?;
         append_sparse(&mut self.head, base, batch)?;
         let (events, links) = (EventAppender::new(batch)?, LinkAppender::new(batch)?);
         // Events and links belong to the first row that has no span id yet. So the ids come last.
@@ -108,7 +110,8 @@ impl SpanBuilder {
     fn append_dense(
         &mut self,
         batch: &RecordBatch,
-        (resources, scopes): (&[Option<u32>], &[Option<u32>]),
+        resources: &[Option<u32>],
+        scopes: &[Option<u32>],
         parents: &[i64],
         wire_bytes: usize,
     ) -> Result<()> {

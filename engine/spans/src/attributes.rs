@@ -278,7 +278,7 @@ impl ColumnAppender<'_> {
                 growing.extend_dictionary(row, dictionary.keys(), values, range)
             }
             (Typed::Text(Texts::Plain(texts)), Values::Text { ends, bytes }) => {
-                extend_text((&mut growing.rows, ends, bytes), row, texts, range)
+                extend_text(&mut growing.rows, ends, bytes, row, texts, range)
             }
             (Typed::Text(texts), _) => {
                 for (at, place) in range.enumerate() {
@@ -288,10 +288,10 @@ impl ColumnAppender<'_> {
                 }
             }
             (Typed::Int(values), Values::Int(to)) => {
-                extend_numbers((&mut growing.rows, to), row, values, range)
+                extend_numbers(&mut growing.rows, to, row, values, range)
             }
             (Typed::Double(values), Values::Double(to)) => {
-                extend_numbers((&mut growing.rows, to), row, values, range)
+                extend_numbers(&mut growing.rows, to, row, values, range)
             }
             (Typed::Bool(values), Values::Bool(to)) => {
                 for (at, place) in range.enumerate().filter(|(_, place)| values.is_valid(*place)) {
@@ -328,7 +328,9 @@ fn for_each_key(
 
 /// Appends the texts of `range` without its nulls. Texts that lie side by side are copied at once.
 fn extend_text(
-    (to_rows, ends, bytes): (&mut Vec<u32>, &mut Vec<u32>, &mut Vec<u8>),
+    to_rows: &mut Vec<u32>,
+    ends: &mut Vec<u32>,
+    bytes: &mut Vec<u8>,
     row: impl Fn(usize) -> u32,
     from: &StringArray,
     range: Range<usize>,
@@ -369,7 +371,8 @@ fn reserve_text(bytes: &mut Vec<u8>, more: usize) {
 
 /// Appends the numbers of `range` without its nulls.
 fn extend_numbers<T: ArrowPrimitiveType>(
-    (to_rows, to): (&mut Vec<u32>, &mut Vec<T::Native>),
+    to_rows: &mut Vec<u32>,
+    to: &mut Vec<T::Native>,
     row: impl Fn(usize) -> u32,
     from: &PrimitiveArray<T>,
     range: Range<usize>,

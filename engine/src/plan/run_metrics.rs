@@ -150,7 +150,7 @@ pub async fn run_operands(
             stats = stats.plus_of_same_blocks(&runner.cost(&plan));
         }
         let held = hold("series of the answer");
-        let series = evaluate::finish_operand((&query, &function), request, &detail, &given, held)?;
+        let series = evaluate::finish_operand(&query, &function, request, &detail, &given, held)?;
         values.grow(series.len() * request.intervals.count() * VALUE_BYTES)?;
         operands.insert(key, series);
     }

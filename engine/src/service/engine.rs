@@ -152,7 +152,7 @@ impl Engine {
         settings: EngineSettings,
     ) -> Self {
         let memory = Arc::new(QueryMemory::new(settings.query_memory_bytes));
-        Self::with_memory(store, catalog, live, settings, (memory.clone(), Pools::Sharing(memory)))
+        Self::with_memory(store, catalog, live, settings, memory.clone(), Pools::Sharing(memory))
     }
 
     /// Creates an engine whose queries reserve their memory in `pools`. These take it from
@@ -162,7 +162,8 @@ impl Engine {
         catalog: Arc<Catalog>,
         live: Arc<dyn LiveSpans>,
         settings: EngineSettings,
-        (memory, pools): (Arc<QueryMemory>, Pools),
+        memory: Arc<QueryMemory>,
+        pools: Pools,
     ) -> Self {
         let core = Core::new(store, catalog, live, &settings, pools);
         Self { core: Arc::new(core), memory, settings, log: Arc::default() }

@@ -47,7 +47,7 @@ pub async fn trace_in(
         TraceResult { memory: Reservation::new("a trace", pool), ..TraceResult::default() };
     if let Some((group, rows)) = place_of(&whole, id) {
         let kept = match &request.filter {
-            Some(filter) => kept_rows(&whole, group, &rows, filter, (metrics, pool)).await?,
+            Some(filter) => kept_rows(&whole, group, &rows, filter, metrics, pool).await?,
             None => BooleanBuffer::new_set(rows.len()),
         };
         result.filtered = kept.count_set_bits() < rows.len();
@@ -98,7 +98,8 @@ async fn kept_rows(
     group: usize,
     rows: &Range<usize>,
     filter: &TraceFilter,
-    (metrics, pool): (&ScanMetrics, &Pool),
+    metrics: &ScanMetrics,
+    pool: &Pool,
 ) -> Result<BooleanBuffer> {
     let mut frame = Frame::new(source.clone(), group, Some(vec![rows.clone()]), pool);
     let matches = filter_rows(

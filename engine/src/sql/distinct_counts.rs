@@ -122,10 +122,10 @@ fn with_sums(aggregate: Aggregate) -> Result<LogicalPlan> {
     let wanted = schema.iter().zip(found.iter()).enumerate().map(
         |(at, ((qualifier, field), (found_qualifier, found)))| {
             let value = Expr::Column(Column::new(found_qualifier.cloned(), found.name()));
-            match at >= keys && is_count[at - keys] {
-                true => coalesce(vec![value, lit(0_i64)])
-                    .alias_qualified(qualifier.cloned(), field.name()),
-                false => value,
+            if at >= keys && is_count[at - keys] {
+                coalesce(vec![value, lit(0_i64)]).alias_qualified(qualifier.cloned(), field.name())
+            } else {
+                value
             }
         },
     );
@@ -134,8 +134,9 @@ fn with_sums(aggregate: Aggregate) -> Result<LogicalPlan> {
 
 /// Returns an expression that is 1 if there is a value and 0 if not.
 fn presence(value: &Expr, schema: &DFSchema) -> Result<Expr> {
-    match value.nullable(schema)? {
-        true => when(value.clone().is_not_null(), lit(1_i64)).otherwise(lit(0_i64)),
-        false => Ok(lit(1_i64)),
+    if value.nullable(schema)? {
+        when(value.clone().is_not_null(), lit(1_i64)).otherwise(lit(0_i64))
+    } else {
+        Ok(lit(1_i64))
     }
 }

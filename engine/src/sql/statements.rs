@@ -176,13 +176,14 @@ impl PhysicalOptimizerRule for Yielding {
         plan: Arc<dyn ExecutionPlan>,
         _: &ConfigOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let yielding = |node: Arc<dyn ExecutionPlan>| match node.children().len() > 1
-            || matches!(node.name(), "UnnestExec" | "RecursiveQueryExec")
-        {
-            true => {
+        let yielding = |node: Arc<dyn ExecutionPlan>| {
+            if node.children().len() > 1
+                || matches!(node.name(), "UnnestExec" | "RecursiveQueryExec")
+            {
                 Ok(Transformed::yes(Arc::new(CooperativeExec::new(node)) as Arc<dyn ExecutionPlan>))
+            } else {
+                Ok(Transformed::no(node))
             }
-            false => Ok(Transformed::no(node)),
         };
         Ok(plan.transform_up(yielding)?.data)
     }
@@ -244,23 +245,25 @@ impl Bounded {
             Growth::Replaced => (longest(0)? + 1).saturating_mul(longest(2)?.max(1)),
             Growth::Steps => {
                 let steps = longest(0)?.saturating_mul(longest(1)?);
-                return match steps > STEPS_MAX {
-                    true => plan_err!(
+                return if steps > STEPS_MAX {
+                    plan_err!(
                         "{}() of two texts whose lengths multiply to {}, more than {STEPS_MAX}: shorten them with left()",
                         self.inner.name(),
                         steps
-                    ),
-                    false => Ok(8),
+                    )
+                } else {
+                    Ok(8)
                 };
             }
         };
-        match bytes > VALUE_BYTES_MAX {
-            true => plan_err!(
+        if bytes > VALUE_BYTES_MAX {
+            plan_err!(
                 "{}() could make a value of {bytes} bytes, and functions make at most {VALUE_BYTES_MAX}: shorten the arguments, for instance with \
                  left()",
                 self.inner.name()
-            ),
-            false => Ok(bytes),
+            )
+        } else {
+            Ok(bytes)
         }
     }
 }
@@ -288,11 +291,10 @@ impl ScalarUDFImpl for Bounded {
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<arrow::datatypes::FieldRef> {
         let field = self.inner.return_field_from_args(args)?;
-        match fields_of(field.data_type()) > FIELDS_MAX {
-            true => {
-                plan_err!("{}() would make values of more than {FIELDS_MAX} fields", self.name())
-            }
-            false => Ok(field),
+        if fields_of(field.data_type()) > FIELDS_MAX {
+            plan_err!("{}() would make values of more than {FIELDS_MAX} fields", self.name())
+        } else {
+            Ok(field)
         }
     }
 

@@ -131,9 +131,10 @@ impl Network {
             }
             Delay::Rounds => self.rounds.next().await,
         }
-        match is_refused {
-            true => Err(Error::Generic { store: "slow", source: "503 Slow Down".into() }),
-            false => Ok(request),
+        if is_refused {
+            Err(Error::Generic { store: "slow", source: "503 Slow Down".into() })
+        } else {
+            Ok(request)
         }
     }
 

@@ -529,9 +529,10 @@ impl SqlService for Coordinator {
     }
 
     async fn tail(&self, tenant: &TenantId, request: TailRequest) -> Result<Tail> {
-        let columns = match request.names_attributes() {
-            true => self.remote.columns(tenant).await?,
-            false => Vec::new(),
+        let columns = if request.names_attributes() {
+            self.remote.columns(tenant).await?
+        } else {
+            Vec::new()
         };
         let live = LiveElsewhere { live: self.remote.clone(), columns };
         Tail::open(&self.engine, tenant, request, Some(live)).await

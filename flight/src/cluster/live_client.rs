@@ -33,8 +33,8 @@ use skein_source::{
     set::LiveAt,
 };
 use skein_spans::{BlockId, TraceId};
-use skein_wire::{
-    peers::{HeldLog, Logs, Peers, Workers, decode, peer_error, worker_names, worker_url},
+use skein_wire::peers::{
+    HeldLog, Logs, Peers, Workers, decode, peer_error, worker_names, worker_url,
 };
 use tokio::{net::TcpStream, time::timeout};
 use tonic::Streaming;
@@ -92,7 +92,8 @@ impl LiveClient {
     async fn all<T, F: Future<Output = Result<T>>>(
         &self,
         tenant: &TenantId,
-        (action, body): (&str, impl Message + Clone),
+        action: &str,
+        body: impl Message + Clone,
         read: impl Fn(Pieces) -> F,
     ) -> Result<(Vec<T>, Vec<BlockId>)> {
         let ask = async |worker: Arc<str>| {
@@ -191,7 +192,7 @@ impl LiveClient {
             }
             Ok(columns)
         };
-        let (answers, _) = self.all(tenant, (COLUMNS, request), read).await?;
+        let (answers, _) = self.all(tenant, COLUMNS, request, read).await?;
         let mut all = Vec::new();
         answers.into_iter().for_each(|columns| add_columns(&mut all, columns));
         Ok(all)
@@ -387,7 +388,7 @@ async fn open(
 impl RemoteLive for LiveClient {
     async fn list(&self, tenant: &TenantId) -> Result<LiveListing> {
         let request = LiveRequest { tenant: tenant.to_string() };
-        let (listings, ended) = self.all(tenant, (LIVE, request), Self::read_listing).await?;
+        let (listings, ended) = self.all(tenant, LIVE, request, Self::read_listing).await?;
         let mut all = LiveListing { recent_blocks: ended, ..LiveListing::default() };
         for listing in listings {
             all.generations.extend(listing.generations);
@@ -429,7 +430,7 @@ impl RemoteLive for LiveClient {
         let request = TraceRequest { tenant: tenant.to_string(), trace_ids };
         let pool = self.pools.new_pool();
         let read = |pieces| read_block(pieces, tenant, &pool);
-        let (answers, ended) = self.all(tenant, (TRACE, request), read).await?;
+        let (answers, ended) = self.all(tenant, TRACE, request, read).await?;
         let mut traces = LiveTraces { recent_blocks: ended, ..LiveTraces::default() };
         for (source, recent_blocks) in answers {
             traces.sources.extend(source);
@@ -449,7 +450,7 @@ impl RemoteLive for LiveClient {
             blocks: block_ids_to_bytes(&blocks),
             looked_at,
         };
-        let (listings, ended) = self.all(tenant, (ARRIVALS, request), Self::read_arrivals).await?;
+        let (listings, ended) = self.all(tenant, ARRIVALS, request, Self::read_arrivals).await?;
         let mut all = ArrivalListing { recent_blocks: ended, ..ArrivalListing::default() };
         for listing in listings {
             all.generations.extend(listing.generations);
@@ -472,7 +473,7 @@ impl RemoteLive for LiveClient {
             }
             Ok((names, recent_blocks))
         };
-        Ok(split_answers(self.all(tenant, (TAG_NAMES, request), read).await?))
+        Ok(split_answers(self.all(tenant, TAG_NAMES, request, read).await?))
     }
 
     async fn tag_values(
@@ -491,7 +492,7 @@ impl RemoteLive for LiveClient {
             }
             Ok((values, recent_blocks))
         };
-        Ok(split_answers(self.all(tenant, (TAG_VALUES, request), read).await?))
+        Ok(split_answers(self.all(tenant, TAG_VALUES, request, read).await?))
     }
 }
 

@@ -286,9 +286,10 @@ impl FlightService for LiveService {
         // read.
         let before = self.logs();
         let (action, this) = (request.into_inner(), self.clone());
-        let pieces = match action.r#type == PUSH {
-            true => self.answer(action).await?,
-            false => self.threads.run(async move { this.answer(action).await }).await?,
+        let pieces = if action.r#type == PUSH {
+            self.answer(action).await?
+        } else {
+            self.threads.run(async move { this.answer(action).await }).await?
         };
         let after = self.logs();
         let covered: Vec<String> = before.into_iter().filter(|log| after.contains(log)).collect();

@@ -55,7 +55,8 @@ impl WorkerNode {
     pub fn new(
         engine: Arc<Engine>,
         url: &str,
-        (workers, peers): (Arc<dyn Workers>, Peers),
+        workers: Arc<dyn Workers>,
+        peers: Peers,
         metrics: WorkerMetrics,
     ) -> Result<Self> {
         let remote = Arc::new(LiveClient::new(workers, peers.clone(), engine.pools().clone()));

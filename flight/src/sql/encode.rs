@@ -140,9 +140,10 @@ fn sent_type(kind: &DataType) -> Option<DataType> {
 /// Converts `batch` to the columns of `schema`.
 fn as_sent(batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     let columns = batch.columns().iter().zip(schema.fields()).map(|(column, field)| {
-        match column.data_type() == field.data_type() {
-            true => Ok(column.clone()),
-            false => cast(column, field.data_type()),
+        if column.data_type() == field.data_type() {
+            Ok(column.clone())
+        } else {
+            cast(column, field.data_type())
         }
     });
     let columns = columns.collect::<std::result::Result<Vec<_>, ArrowError>>()?;

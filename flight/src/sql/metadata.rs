@@ -276,11 +276,12 @@ fn check_size(command: &Command) -> Result<()> {
         Command::CommandGetSqlInfo(command) => command.info.len(),
         _ => 0,
     };
-    match size > ASKED_MAX {
-        true => Err(Error::invalid(format!(
+    if size > ASKED_MAX {
+        Err(Error::invalid(format!(
             "a pattern of {size} bytes or {size} things asked for at once: at most {ASKED_MAX} are read"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

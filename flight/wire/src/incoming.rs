@@ -168,7 +168,8 @@ impl Incoming {
                         &body,
                         batch,
                         header.version(),
-                        (dictionary.id(), dictionary.isDelta()),
+                        dictionary.id(),
+                        dictionary.isDelta(),
                     )
                     .map_err(wrong)?;
                 Ok(None)
@@ -223,7 +224,8 @@ impl Known {
         body: &Buffer,
         batch: ipc::RecordBatch<'_>,
         version: MetadataVersion,
-        (id, is_delta): (i64, bool),
+        id: i64,
+        is_delta: bool,
     ) -> Read<()> {
         let unknown = |what: &str| ArrowError::InvalidArgumentError(format!("{what} {id}"));
         let schema =

@@ -153,9 +153,10 @@ pub async fn store_parts(holder: &Arc<dyn LogHolder>, body: Bytes) -> Result<Byt
     let store = |part: PushPart| async move {
         let (tenant, without_metrics) = (TenantId::parse(&part.tenant)?, part.without_metrics);
         let payload = part.payload()?;
-        match without_metrics {
-            false => holder.push(&tenant, payload).await,
-            true => holder.push_without_metrics(&tenant, payload).await,
+        if without_metrics {
+            holder.push_without_metrics(&tenant, payload).await
+        } else {
+            holder.push(&tenant, payload).await
         }
     };
     let stored = join_all(request.parts.into_iter().map(store)).await;

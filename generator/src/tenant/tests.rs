@@ -40,7 +40,7 @@ fn attributes(pairs: &[(&str, Value)]) -> Vec<KeyValue> {
 }
 
 /// Returns a span that ended now, in trace 1.
-fn span(name: &str, kind: i32, (id, parent): (u64, u64), seconds: f64) -> Span {
+fn span(name: &str, kind: i32, id: u64, parent: u64, seconds: f64) -> Span {
     Span {
         trace_id: 1_u128.to_be_bytes().to_vec(),
         span_id: id.to_be_bytes().to_vec(),
@@ -113,7 +113,7 @@ const REQUESTS: &str = "traces_service_graph_request_total";
 
 #[test]
 fn a_span_counts_in_calls_latency_and_size() {
-    let one = |id| span("GET /", SERVER, (id, 0), 0.5);
+    let one = |id| span("GET /", SERVER, id, 0, 0.5);
     // A span without a status counts as if it had an empty one, which takes two bytes.
     let bytes = one(1).encoded_len() + 2;
     let mut tenant = tenant(r#""span-metrics""#, "{}");
@@ -132,12 +132,12 @@ fn a_span_counts_in_calls_latency_and_size() {
 #[test]
 fn old_spans_and_spans_with_impossible_ids_are_left_out() {
     let old = Span { end_time_unix_nano: NOW - 31_000_000_000, ..span("old", 1, (1, 0), 0.0) };
-    let zero = span("zero", 1, (0, 0), 0.0);
+    let zero = span("zero", 1, 0, 0, 0.0);
     let short =
-        Span { trace_id: vec![1], ..with(span("short", 1, (1, 0), 0.0), &[("d", text("x"))]) };
+        Span { trace_id: vec![1], ..with(span("short", 1, 1, 0, 0.0), &[("d", text("x"))]) };
     let mut tenant =
         tenant(r#""span-metrics-count""#, r#"{"span_metrics": {"dimensions": ["d"]}}"#);
-    tenant.take(&[service("a", vec![old, zero, short, span("good", 1, (1, 0), 0.0)])]);
+    tenant.take(&[service("a", vec![old, zero, short, span("good", 1, 1, 0, 0.0)])]);
     assert_eq!(tenant.lines().len(), 1);
     assert!(
         tenant.lines()[0].contains(r#"span_name="good""#) && !tenant.lines()[0].contains("{d=")
@@ -153,12 +153,12 @@ fn spans_that_are_sent_again_do_not_count() {
     let mut tenant = tenant(r#""span-metrics-count""#, settings);
     let own = |id, name: &str| {
         let pairs = [("d", text(name)), ("ratio", Value::DoubleValue(0.5))];
-        with(span(name, SERVER, (id, 0), 0.5), &pairs)
+        with(span(name, SERVER, id, 0, 0.5), &pairs)
     };
     let (stored, refused) = ([own(2, "b"), own(4, "b")], [own(1, "a"), own(3, "a"), own(5, "c")]);
     // A client span and a server span may share an id. So this span is new, although a server span
     // with the id 2 is stored.
-    let shared = span("shared", CLIENT, (2, 0), 0.5);
+    let shared = span("shared", CLIENT, 2, 0, 0.5);
     let [b, d] = stored.clone();
     let [a, c, e] = refused;
     let whole = service("shop", vec![a, b, c, d, e, shared]);
@@ -190,7 +190,7 @@ fn dimensions_come_from_the_resource_or_the_span() {
     let mut tenant = tenant(r#""span-metrics-count""#, settings);
     let pairs = [("http.status", Value::IntValue(200)), ("region", text("of span"))];
     let resource = [("region", text("eu"))];
-    tenant.take(&[of(&resource, vec![with(failed(span("x", 1, (1, 0), 0.0)), &pairs)])]);
+    tenant.take(&[of(&resource, vec![with(failed(span("x", 1, 1, 0, 0.0)), &pairs)])]);
     let labels = r#"http_status="200",place="eu/200",region="eu",status_message="broken""#;
     assert_eq!(tenant.values(CALLS), [format!("{labels} 1")]);
 }
@@ -201,7 +201,7 @@ fn a_sampled_span_stands_for_several() {
         r#""span-metrics", "service-graphs""#,
         r#"{"span_metrics": {"span_multiplier_key": "ratio", "intrinsic_dimensions": {"span_name": false}}}"#,
     );
-    let sampled = |id, ratio| with(span("x", 1, (id, 0), 2.0), &[("ratio", ratio)]);
+    let sampled = |id, ratio| with(span("x", 1, id, 0, 2.0), &[("ratio", ratio)]);
     tenant.take(&[service(
         "a",
         vec![
@@ -221,7 +221,7 @@ fn policies_decide_which_spans_count() {
          "exclude": {"match_type": "regex", "attributes": [{"key": "resource.service.name", "value": "^test-"}, {"key": "name", "value": "health"}]}}]}}"#;
     let mut tenant = tenant(r#""span-metrics-count""#, settings);
     let own = |id, kind, name: &str, code| {
-        with(span(name, kind, (id, 0), 0.0), &[("code", Value::IntValue(code))])
+        with(span(name, kind, id, 0, 0.0), &[("code", Value::IntValue(code))])
     };
     let spans = vec![
         own(1, SERVER, "good", 200),
@@ -246,21 +246,21 @@ fn target_info_has_the_attributes_of_the_resource() {
         ("secret", text("x")),
         ("4th", text("x")),
     ];
-    tenant.take(&[of(&resource, vec![span("x", 1, (1, 0), 0.0)])]);
+    tenant.take(&[of(&resource, vec![span("x", 1, 1, 0, 0.0)])]);
     assert_eq!(
         tenant.values("traces_target_info"),
         [r#"host_name="a",instance="7",job="eu/shop" 1"#]
     );
     assert!(tenant.values(CALLS)[0].starts_with(r#"instance="7",job="eu/shop",service="shop""#));
     // A resource that has only its service name gets no series.
-    tenant.take(&[service("bare", vec![span("x", 1, (1, 0), 0.0)])]);
+    tenant.take(&[service("bare", vec![span("x", 1, 1, 0, 0.0)])]);
     assert_eq!(tenant.values("traces_target_info").len(), 1);
 }
 
 #[test]
 fn client_and_server_meet_in_either_order_ten_seconds_apart() {
-    let client = service("shop", vec![span("call", CLIENT, (1, 0), 0.5)]);
-    let server = service("bank", vec![failed(span("called", SERVER, (2, 1), 0.25))]);
+    let client = service("shop", vec![span("call", CLIENT, 1, 0, 0.5)]);
+    let server = service("bank", vec![failed(span("called", SERVER, 2, 1, 0.25))]);
     for (first, second) in [(&client, &server), (&server, &client)] {
         let mut tenant = tenant(r#""service-graphs""#, "{}");
         tenant.take(std::slice::from_ref(first));
@@ -289,7 +289,7 @@ fn a_database_is_an_edge_without_a_second_span() {
     let mut tenant = tenant(r#""service-graphs""#, "{}");
     let query = |id, pairs: &[(&str, Value)]| {
         let pairs = [&[("db.name", text("orders"))], pairs].concat();
-        with(span("SELECT", CLIENT, (id, 0), 0.5), &pairs)
+        with(span("SELECT", CLIENT, id, 0, 0.5), &pairs)
     };
     tenant.take(&[service(
         "shop",
@@ -318,10 +318,10 @@ fn one_side_without_a_trace_is_a_virtual_node() {
     tenant.take(&[service(
         "shop",
         vec![
-            span("from outside", SERVER, (1, 0), 0.5),
-            span("lost parent", SERVER, (2, 99), 0.5),
-            with(span("to a stranger", CLIENT, (3, 0), 0.5), &[("peer.service", text("mail"))]),
-            span("to nobody", CLIENT, (4, 0), 0.5),
+            span("from outside", SERVER, 1, 0, 0.5),
+            span("lost parent", SERVER, 2, 99, 0.5),
+            with(span("to a stranger", CLIENT, 3, 0, 0.5), &[("peer.service", text("mail"))]),
+            span("to nobody", CLIENT, 4, 0, 0.5),
         ],
     )]);
     assert_eq!(tenant.values(REQUESTS), [""; 0]);
@@ -345,9 +345,9 @@ fn edges_have_a_gauge_of_their_own() {
     let name = "traces_service_graph_connection_info";
     let call = |database: bool| {
         let pairs = [("db.name", text("orders"))];
-        let client = span("call", CLIENT, (1, 0), 0.5);
+        let client = span("call", CLIENT, 1, 0, 0.5);
         let client = if database { with(client, &pairs) } else { client };
-        let server = failed(span("called", SERVER, (2, 1), 0.25));
+        let server = failed(span("called", SERVER, 2, 1, 0.25));
         [service("shop", vec![client]), service("bank", vec![server])]
     };
     let mut all = tenant(r#""service-graphs""#, "{}");
@@ -370,8 +370,8 @@ fn edges_have_a_gauge_of_their_own() {
 #[test]
 fn client_and_server_with_one_id_meet() {
     let shared = [("zipkin.shared", Value::BoolValue(true))];
-    let client = service("shop", vec![span("call", CLIENT, (1, 0), 0.5)]);
-    let server = service("bank", vec![with(span("call", SERVER, (1, 0), 0.25), &shared)]);
+    let client = service("shop", vec![span("call", CLIENT, 1, 0, 0.5)]);
+    let server = service("bank", vec![with(span("call", SERVER, 1, 0, 0.25), &shared)]);
     let mut tenant = tenant(r#""service-graphs""#, "{}");
     tenant.take(&[client, server.clone()]);
     let calls = [r#"client="shop",server="bank" 1"#];
@@ -392,10 +392,7 @@ fn messages_have_the_time_on_their_way() {
     let sent = with(sent, &[("queue", text("a"))]);
     tenant.take(&[
         service("shop", vec![sent]),
-        service(
-            "mail",
-            vec![with(span("receive", CONSUMER, (2, 1), 1.0), &[("queue", text("b"))])],
-        ),
+        service("mail", vec![with(span("receive", CONSUMER, 2, 1, 1.0), &[("queue", text("b"))])]),
     ]);
     assert_eq!(
         tenant.values("traces_service_graph_request_messaging_system_seconds_sum"),
@@ -410,7 +407,7 @@ fn hosts_are_named_by_the_first_attribute_that_they_have() {
     let mut tenant = tenant(r#""host-info""#, "{}");
     let node = [("k8s.node.name", text("n1")), ("host.id", text("h1"))];
     let host = [("host.id", text("h2"))];
-    let spans = || vec![span("x", 1, (1, 0), 0.0)];
+    let spans = || vec![span("x", 1, 1, 0, 0.0)];
     tenant.take(&[of(&node, spans()), of(&host, spans()), of(&host, spans()), of(&[], spans())]);
     assert_eq!(
         tenant.values("traces_host_info"),
@@ -426,11 +423,11 @@ fn a_new_dictionary_loses_neither_series_nor_halves_of_calls() {
     let mut tenant = tenant(r#""span-metrics", "service-graphs", "host-info""#, "{}");
     let client = of(
         &[("service.name", text("shop")), ("host.id", text("h"))],
-        vec![span("call", CLIENT, (1, 0), 0.5)],
+        vec![span("call", CLIENT, 1, 0, 0.5)],
     );
     tenant.take(std::slice::from_ref(&client));
     tenant.renew_dictionary();
-    tenant.take(&[service("bank", vec![span("called", SERVER, (2, 1), 0.25)]), client]);
+    tenant.take(&[service("bank", vec![span("called", SERVER, 2, 1, 0.25)]), client]);
     assert_eq!(tenant.values(REQUESTS), [r#"client="shop",server="bank" 1"#]);
     assert!(tenant.values(CALLS)[0].ends_with(" 2"), "{:?}", tenant.values(CALLS));
     assert_eq!(tenant.values("traces_host_info").len(), 1);
@@ -449,10 +446,10 @@ fn series_begin_after_the_last_sample() {
         });
         found
     };
-    tenant.take(&[service("a", vec![span("x", 1, (1, 0), 0.0)])]);
+    tenant.take(&[service("a", vec![span("x", 1, 1, 0, 0.0)])]);
     assert!(!tenant.is_due(now + 14_999) && tenant.is_due(now + 15_000));
     assert_eq!(since(&mut tenant, now + 15_000), [(1, true)]);
-    tenant.take(&[service("b", vec![span("x", 1, (1, 0), 0.0)])]);
+    tenant.take(&[service("b", vec![span("x", 1, 1, 0, 0.0)])]);
     assert_eq!(since(&mut tenant, now + 30_000), [(1, false), (15_001, true)]);
     assert_eq!(since(&mut tenant, now + 16 * 60_000), [], "stale after 15 minutes");
 }

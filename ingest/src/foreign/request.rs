@@ -108,7 +108,8 @@ impl MappedSpan {
     /// Adds a link.
     pub fn link(
         &mut self,
-        (trace_id, span_id): (u128, u64),
+        trace_id: u128,
+        span_id: u64,
         trace_state: &str,
         attributes: &Attributes<'_>,
         dropped: u32,
@@ -434,7 +435,7 @@ pub(crate) mod tests {
         mapped.times(5, 9);
         attributes.iter().for_each(|(key, value)| mapped.attribute(key, value));
         mapped.event(6, "e", &attributes, 7);
-        mapped.link((8, 9), "s=t", &attributes, 10);
+        mapped.link(8, 9, "s=t", &attributes, 10);
         mapped.dropped(11, 12, 13);
         mapped.status(StatusCode::Error, "why");
         let Decoded { resource, scope, span } = mapped.decoded();

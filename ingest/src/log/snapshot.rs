@@ -99,7 +99,7 @@ impl LogSnapshot {
                 let spans = generations.entry(key).or_insert_with(|| {
                     let blocks = catalog.snapshot(tenant);
                     let known = blocks.blocklist.known();
-                    (!is_covered(known, &id, (generation, segment))).then(SpanBuilder::default)
+                    (!is_covered(known, &id, generation, segment)).then(SpanBuilder::default)
                 });
                 match spans {
                     Some(spans) => Payload::of_record(payload)?.append_to(spans),

@@ -155,9 +155,10 @@ impl<'a> Columns<'a> {
                         | DataType::Duration(TimeUnit::Nanosecond)
                 )
         };
-        match is_right(value_type(&array)) {
-            true => Ok(Some(cast(&array, &DataType::Int64)?.as_primitive::<Int64Type>().clone())),
-            false => Err(self.wrong_type(name, "whole numbers, or times in nanoseconds", &array)),
+        if is_right(value_type(&array)) {
+            Ok(Some(cast(&array, &DataType::Int64)?.as_primitive::<Int64Type>().clone()))
+        } else {
+            Err(self.wrong_type(name, "whole numbers, or times in nanoseconds", &array))
         }
     }
 

@@ -265,9 +265,10 @@ impl Code {
             }
         }
         // The last byte is filled up with ones.
-        match length < 8 && code == (1 << length) - 1 {
-            true => Ok(out),
-            false => Err(wrong("an unfinished text")),
+        if length < 8 && code == (1 << length) - 1 {
+            Ok(out)
+        } else {
+            Err(wrong("an unfinished text"))
         }
     }
 }

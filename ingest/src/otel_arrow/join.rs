@@ -66,11 +66,12 @@ pub fn join(tables: &Tables) -> Result<Joined> {
 
 fn check_rows(kind: TableKind, table: &RecordBatch, most: usize) -> Result<()> {
     let (name, rows) = (kind.name(), table.num_rows());
-    match rows <= most {
-        true => Ok(()),
-        false => Err(Error::invalid(format!(
+    if rows <= most {
+        Ok(())
+    } else {
+        Err(Error::invalid(format!(
             "{name} has {rows} rows, at most {most} are taken: send smaller batches"
-        ))),
+        )))
     }
 }
 

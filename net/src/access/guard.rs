@@ -159,11 +159,10 @@ impl Access {
             Need::Operate => has(&key, Right::Admin)?,
         }
         let invalid = |error| Refusal { reason: "tenant", key: Some(key.name().into()), error };
-        let asked = match self.multitenancy_enabled {
-            true => {
-                asked_tenants(&mut request.headers, credentials, key.scope()).map_err(invalid)?
-            }
-            false => vec![TenantId::single()],
+        let asked = if self.multitenancy_enabled {
+            asked_tenants(&mut request.headers, credentials, key.scope()).map_err(invalid)?
+        } else {
+            vec![TenantId::single()]
         };
         asked.iter().try_for_each(|tenant| is_for(&key, tenant))?;
         let is_for_all = *key.scope() == Scope::All || !self.multitenancy_enabled;

@@ -190,7 +190,7 @@ impl Visit {
             return Err(Error::new(ErrorKind::Denied, message));
         }
         let begun = cookie(headers, provider::COOKIE).unwrap_or_default();
-        let (tokens, page) = provider.finish(&self.own_url, (code, state), begun).await?;
+        let (tokens, page) = provider.finish(&self.own_url, code, state, begun).await?;
         let mut reason = "the identity provider returned no token".to_owned();
         // Providers differ in which of their tokens names tenants and rights.
         for token in tokens {

@@ -104,7 +104,8 @@ impl Provider {
     pub(super) async fn finish(
         &self,
         own_url: &str,
-        (code, state): (&str, &str),
+        code: &str,
+        state: &str,
         cookie: &str,
     ) -> Result<(Vec<String>, String)> {
         let mut parts = cookie.split('.');

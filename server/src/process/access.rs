@@ -95,10 +95,8 @@ fn need(request: &Parts, api_prefix: &str) -> Need {
     }
     // Requests may have more slashes than needed, see `fits`.
     let is_below = |path: &str| fits(&format!("{api_prefix}/**"), path) || fits(api_prefix, path);
-    let api_path = match is_below(path) {
-        true => after(path, api_prefix),
-        false => return Need::Process(Right::Admin),
-    };
+    let api_path =
+        if is_below(path) { after(path, api_prefix) } else { return Need::Process(Right::Admin) };
     if fits(USER_OVERRIDES, &api_path) {
         let is_reading = matches!(request.method, Method::GET | Method::HEAD);
         return if is_reading { READ } else { Need::Tenant(Right::Admin) };

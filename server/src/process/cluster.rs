@@ -88,7 +88,8 @@ pub async fn serve(
     shared: Arc<Shared>,
     roles: Roles,
     receivers: ReceiverSettings,
-    (has_joined, ready): (impl FnOnce(SocketAddr), impl FnOnce(Addresses, StopHandle)),
+    has_joined: impl FnOnce(SocketAddr),
+    ready: impl FnOnce(Addresses, StopHandle),
 ) -> Result<()> {
     let settings = &shared.settings;
     let (stop, stop_asked) = StopHandle::new();
@@ -111,14 +112,11 @@ pub async fn serve(
     let generator = generator::open(&shared).await?;
     let user_overrides = user_overrides::open(&shared).await?;
 
-    let ingester = match roles.ingester {
-        true => {
-            Some(OwnIngester::new(&shared, &storage, (&joined, peers.clone()), metrics.clone())?)
-        }
-        false => {
-            joined.members.set_state(InstanceState::Active);
-            None
-        }
+    let ingester = if roles.ingester {
+        Some(OwnIngester::new(&shared, &storage, &joined, peers.clone(), metrics.clone())?)
+    } else {
+        joined.members.set_state(InstanceState::Active);
+        None
     };
     let live: Arc<dyn LiveSpans> = match &ingester {
         Some(own) => own.ingester.clone(),
@@ -134,8 +132,7 @@ pub async fn serve(
         worker =
             worker.with_holder(Arc::new(CountedIngester { sink, ingester: own.ingester.clone() }));
     }
-    let compaction =
-        compactor::spawn_in_cluster(&shared, &storage, (&joined, roles), peers.clone())?;
+    let compaction = compactor::spawn_in_cluster(&shared, &storage, &joined, roles, peers.clone())?;
     let mut routes = worker.routes();
     if let Some(queue) = compaction.queue {
         routes = routes.add_service(server(queue));
@@ -145,14 +142,13 @@ pub async fn serve(
         stopping_if_it_fails(stop.clone(), serving)
     });
 
-    let queries = match roles.query_frontend {
-        true => {
-            querier::keep_attribute_indexes(&shared, &engine);
-            let metrics = CoordinatorMetrics::new(&shared.registry)?;
-            let coordinator = Coordinator::new(engine, workers.clone(), peers.clone(), metrics);
-            querier::on_query_threads(&shared, Arc::new(coordinator))
-        }
-        false => querier::on_query_threads(&shared, Arc::new(NotHere)),
+    let queries = if roles.query_frontend {
+        querier::keep_attribute_indexes(&shared, &engine);
+        let metrics = CoordinatorMetrics::new(&shared.registry)?;
+        let coordinator = Coordinator::new(engine, workers.clone(), peers.clone(), metrics);
+        querier::on_query_threads(&shared, Arc::new(coordinator))
+    } else {
+        querier::on_query_threads(&shared, Arc::new(NotHere))
     };
     let ring = {
         let members = joined.members.clone();
@@ -173,8 +169,7 @@ pub async fn serve(
         lifecycle.clone(),
         stop.clone(),
     ));
-    let api =
-        query_frontend::open(&shared, (queries.queries, queries.sql), tables, process.clone())?;
+    let api = query_frontend::open(&shared, queries.queries, queries.sql, tables, process.clone())?;
 
     let pages = generator::pages(&generator, settings)
         .merge(ring_pages::pages(&joined.members, &shared.registry)?);
@@ -326,7 +321,8 @@ impl OwnIngester {
     fn new(
         shared: &Arc<Shared>,
         storage: &Storage,
-        (joined, peers): (&Joined, Peers),
+        joined: &Joined,
+        peers: Peers,
         metrics: Arc<Metrics>,
     ) -> Result<Self> {
         let neighbours = Arc::new(Ingesters::new(joined, peers));

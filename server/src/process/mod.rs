@@ -121,7 +121,7 @@ pub fn run(
 ) -> Result<()> {
     let io = runtime::io()?;
     let query = runtime::query()?;
-    let result = io.block_on(serve(loaded, query.handle().clone(), (joined, ready)));
+    let result = io.block_on(serve(loaded, query.handle().clone(), joined, ready));
     // Do not wait for tasks that still run. They were cancelled or have no effect any more.
     query.shutdown_background();
     io.shutdown_background();
@@ -131,7 +131,8 @@ pub fn run(
 async fn serve(
     loaded: Loaded,
     query: tokio::runtime::Handle,
-    (joined, ready): (impl FnOnce(SocketAddr), impl FnOnce(Addresses, StopHandle)),
+    joined: impl FnOnce(SocketAddr),
+    ready: impl FnOnce(Addresses, StopHandle),
 ) -> Result<()> {
     let Loaded { settings, receivers, tenant_file, .. } = loaded;
     let registry = Registry::new();
@@ -148,7 +149,7 @@ async fn serve(
     });
     control::register_metrics(&shared.registry, &shared.settings.target)?;
     if let Mode::Cluster(roles) = shared.settings.mode()? {
-        return cluster::serve(shared, roles, receivers, (joined, ready)).await;
+        return cluster::serve(shared, roles, receivers, joined, ready).await;
     }
     let (stop, stop_asked) = StopHandle::new();
     control::stop_on_signals(stop.clone())?;
@@ -169,8 +170,7 @@ async fn serve(
     ));
     let (receivers, tables) =
         distributor::open(&shared, receivers, ingester.sink.clone(), ingest_metrics).await?;
-    let api =
-        query_frontend::open(&shared, (querier.queries, querier.sql), tables, process.clone())?;
+    let api = query_frontend::open(&shared, querier.queries, querier.sql, tables, process.clone())?;
 
     let compacting = compactor::spawn(&shared, &storage)?;
     let pages = generator::pages(&generator, &shared.settings);

@@ -75,7 +75,7 @@ impl CommonTasks {
         ];
         let access = shared.access.clone();
         let api = Task::spawn("API", |stopped| {
-            let serving = api.serve(listeners, addresses, (settings, access), pages, stopped);
+            let serving = api.serve(listeners, addresses, settings, access, pages, stopped);
             stopping_if_it_fails(stop.clone(), serving)
         });
         Self { receivers, refreshers, api }

@@ -15,9 +15,10 @@ use skein_ring::instance::Role;
 use skein_wire::peers::Peers;
 
 use crate::process::{
-    Shared, tasks::Task,
+    Shared,
     members::{Joined, StoredLogs, addresses_of},
     storage::Storage,
+    tasks::Task,
 };
 
 /// Starts the compactor on the query threads. With `compactor.disabled` it neither merges nor
@@ -64,7 +65,8 @@ pub struct ClusterCompaction {
 pub fn spawn_in_cluster(
     shared: &Shared,
     storage: &Storage,
-    (joined, roles): (&Joined, Roles),
+    joined: &Joined,
+    roles: Roles,
     peers: Peers,
 ) -> Result<ClusterCompaction> {
     let mut compaction = ClusterCompaction { queue: None, tasks: Vec::new() };

@@ -66,7 +66,8 @@ pub struct Api(Arc<Frontend>);
 /// settings that cannot work.
 pub fn open(
     shared: &Shared,
-    (queries, sql): (Arc<dyn QueryService>, Arc<dyn SqlService>),
+    queries: Arc<dyn QueryService>,
+    sql: Arc<dyn SqlService>,
     writer: Arc<dyn SpanWriter>,
     operations: Arc<dyn Operations>,
 ) -> Result<Api> {
@@ -100,7 +101,8 @@ impl Api {
         self,
         listeners: Listeners,
         addresses: Addresses,
-        (settings, access): (Settings, Option<Arc<Access>>),
+        settings: Settings,
+        access: Option<Arc<Access>>,
         mut other_pages: Router,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<()> {

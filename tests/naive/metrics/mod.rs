@@ -66,11 +66,10 @@ impl MetricsCase {
     }
 
     fn expected(&self) -> Expected {
-        match self.refused {
-            true => Expected::Refusal,
-            false => {
-                Expected::new(&self.query, &structure::traces(self.world.all()), &self.times.grid())
-            }
+        if self.refused {
+            Expected::Refusal
+        } else {
+            Expected::new(&self.query, &structure::traces(self.world.all()), &self.times.grid())
         }
     }
 }
@@ -89,9 +88,10 @@ impl Question for MetricsCase {
     }
 
     fn misread(&self) -> Option<String> {
-        match self.refused {
-            true => parse(&self.text()).is_ok().then(|| format!("not refused: {}", self.text())),
-            false => misread(&self.text(), &self.query.to_string()),
+        if self.refused {
+            parse(&self.text()).is_ok().then(|| format!("not refused: {}", self.text()))
+        } else {
+            misread(&self.text(), &self.query.to_string())
         }
     }
 

@@ -97,16 +97,17 @@ impl MetricsQueries<'_> {
                 let compared =
                     MetricsExpr::Pipeline { pipeline: pipeline.clone(), function: self.compare() };
                 let other = self.operand();
-                return match self.random.random() {
-                    true => MetricsExpr::SecondStages {
+                return if self.random.random() {
+                    MetricsExpr::SecondStages {
                         input: Box::new(compared),
                         stages: vec![self.second_stage()],
-                    },
-                    false => MetricsExpr::Binary {
+                    }
+                } else {
+                    MetricsExpr::Binary {
                         op: one(self.random, &OPERATORS),
                         lhs: Box::new(compared),
                         rhs: Box::new(other),
-                    },
+                    }
                 };
             }
         };
@@ -132,9 +133,12 @@ impl MetricsQueries<'_> {
 
     fn arithmetic(&mut self, depth: u32) -> MetricsExpr {
         let op = one(self.random, &OPERATORS);
-        let mut side = || match depth > 1 && once_in(self.random, 4) {
-            true => self.arithmetic(depth - 1),
-            false => self.operand(),
+        let mut side = || {
+            if depth > 1 && once_in(self.random, 4) {
+                self.arithmetic(depth - 1)
+            } else {
+                self.operand()
+            }
         };
         let (lhs, rhs) = (side(), side());
         // Often use the same groups on both sides. Otherwise few series would have a partner.
@@ -297,9 +301,10 @@ impl MetricsQueries<'_> {
     }
 
     fn scalar(&mut self) -> Static {
-        match self.random.random() {
-            true => Static::Int(one(self.random, &[0, 1, 2, -3, 100])),
-            false => Static::Float(one(self.random, &[0.0, 0.5, -1.5, 1e6])),
+        if self.random.random() {
+            Static::Int(one(self.random, &[0, 1, 2, -3, 100]))
+        } else {
+            Static::Float(one(self.random, &[0.0, 0.5, -1.5, 1e6]))
         }
     }
 }

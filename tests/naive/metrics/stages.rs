@@ -75,9 +75,12 @@ fn second_stage(stage: &SecondStage, series: Vec<Series>) -> Evaluated {
         SecondStage::BottomK(limit) => best(series, *limit as usize, Ordering::Less),
         SecondStage::Filter { op, value } => {
             let threshold = of_scalar(value).value;
-            let passes = |point: Point| match point.slack > 0.0 && point.is_about(threshold) {
-                true => Err(Open("a sum is too close to a threshold")),
-                false => Ok(holds(*op, point.value, threshold)),
+            let passes = |point: Point| {
+                if point.slack > 0.0 && point.is_about(threshold) {
+                    Err(Open("a sum is too close to a threshold"))
+                } else {
+                    Ok(holds(*op, point.value, threshold))
+                }
             };
             map_points(series, |point| Ok(passes(point)?.then_some(point)))
         }

@@ -73,7 +73,8 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
     /// Prepares the columns of a row group that has `chunks` and `rows` rows. Of `metadata`, only
     /// the schema is used.
     pub(super) fn new(
-        (metadata, arrow_schema): (&'a ParquetMetaData, &'a Schema),
+        metadata: &'a ParquetMetaData,
+        arrow_schema: &'a Schema,
         chunks: &'a [Chunk],
         rows: usize,
         input: R,
@@ -228,7 +229,7 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
         let count = usize::try_from(chunk.entries)
             .map_err(|_| Error::data("a column has too many values"))?;
         let mut pages = self.row_group.pages(leaf, part)?;
-        Ok(LeafPages::read(&mut *pages, field.data_type(), shape, (self.rows, count), lists)?)
+        Ok(LeafPages::read(&mut *pages, field.data_type(), shape, self.rows, count, lists)?)
     }
 
     /// Returns the Arrow field of a leaf column. Within lists this is a field of their structs.

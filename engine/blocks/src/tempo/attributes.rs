@@ -184,13 +184,14 @@ impl Attributes {
     /// number of each entry and returns true if it is to be written.
     pub(super) fn write(
         &self,
-        (out, number): (&mut Vec<u8>, u32),
+        out: &mut Vec<u8>,
+        number: u32,
         owner: usize,
         is_meant: impl Fn(usize) -> bool,
     ) {
         for entry in self.entries.of(owner).filter(|&entry| is_meant(entry)) {
             let key = self.keys().value(self.key(entry)).as_bytes();
-            json::key_value((&mut *out, number), key, &self.value(entry));
+            json::key_value(&mut *out, number, key, &self.value(entry));
         }
     }
 
@@ -322,7 +323,8 @@ pub(super) fn own_values(owners: &StructArray, name: &str) -> Result<Option<Nest
 /// But here `is_meant` receives the number of values. Empty service names are left out, because
 /// Tempo stores one for each resource without a service name.
 pub(super) fn write_own(
-    (out, number): (&mut Vec<u8>, u32),
+    out: &mut Vec<u8>,
+    number: u32,
     columns: &[(&OwnColumn, Nested<ArrayRef>)],
     owner: usize,
     is_meant: impl Fn(usize) -> bool,
@@ -334,7 +336,7 @@ pub(super) fn write_own(
         }
         let value = any_value(values, owner, count > 1);
         if column.name != "ServiceName" || value != [1 << 3 | 2, 0] {
-            json::key_value((&mut *out, number), column.key.as_bytes(), &value);
+            json::key_value(&mut *out, number, column.key.as_bytes(), &value);
         }
     }
 }
@@ -346,7 +348,8 @@ pub(super) fn typed_column(
     kind: AttributeType,
     own: Option<&Nested<ArrayRef>>,
     listed: Option<(&Attributes, &[FoundEntry])>,
-    (owners, owner_count): (&[u32], usize),
+    owners: &[u32],
+    owner_count: usize,
 ) -> Result<ArrayRef> {
     let mut places = vec![NONE; owner_count];
     let values = listed.and_then(|(attributes, found)| {

@@ -312,9 +312,10 @@ impl Rows<'_> {
                 _ => None,
             })
             .collect();
-        let found = match attributes.is_empty() {
-            true => FoundAttributes { attributes: None, columns: Vec::new() },
-            false => FoundAttributes::of(items, &attributes)?,
+        let found = if attributes.is_empty() {
+            FoundAttributes { attributes: None, columns: Vec::new() }
+        } else {
+            FoundAttributes::of(items, &attributes)?
         };
         let mut next_attribute = 0;
         let mut arrays: Vec<ArrayRef> = Vec::with_capacity(parts.len());
@@ -445,7 +446,7 @@ fn attribute(
     let meant: Vec<OwnColumn> =
         own_columns.iter().filter(|own| own.key == key && own.kind == kind).cloned().collect();
     let own = own_of(&meant, items)?;
-    typed_column(kind, own.first().map(|(_, values)| values), listed, (owners, items.len()))
+    typed_column(kind, own.first().map(|(_, values)| values), listed, owners, items.len())
 }
 
 /// Builds the column of attributes that have no place in `columns`. Row `i` belongs to `owners[i]`.
@@ -462,9 +463,9 @@ fn rest(
     let mut fields = Vec::new();
     for &owner in owners {
         fields.clear();
-        write_own((&mut fields, 1), &own, owner as usize, |values| values > 1);
+        write_own(&mut fields, 1, &own, owner as usize, |values| values > 1);
         if let (Some(attributes), Some(without)) = (&attributes, &without) {
-            attributes.write((&mut fields, 1), owner as usize, |entry| without[entry]);
+            attributes.write(&mut fields, 1, owner as usize, |entry| without[entry]);
         }
         if fields.is_empty() { builder.append_null() } else { builder.append_value(&fields) }
     }
@@ -551,7 +552,7 @@ impl<'a> LinkColumns<'a> {
             write_bytes_field(&mut other, 3, state.as_bytes());
         }
         if let Some(attributes) = &self.attributes {
-            attributes.write((&mut other, 4), at, |_| true);
+            attributes.write(&mut other, 4, at, |_| true);
         }
         write_dropped(&mut other, 5, self.dropped.map_or(0, |dropped| dropped.value(at)));
         links.add(self.trace_ids.value(at), self.span_ids.value(at), &mut other);

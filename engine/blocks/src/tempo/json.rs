@@ -29,7 +29,7 @@ fn message(value: &Value) -> Vec<u8> {
                 for pair in items(value) {
                     let key = pair.get("key").and_then(Value::as_str).unwrap_or_default();
                     let value = pair.get("value").map(message).unwrap_or_default();
-                    key_value((&mut list, 1), key.as_bytes(), &value);
+                    key_value(&mut list, 1, key.as_bytes(), &value);
                 }
                 write_bytes_field(&mut out, 6, &list);
             }
@@ -98,7 +98,7 @@ fn of_message(AnyValue { value }: &AnyValue) -> Value {
 }
 
 /// Appends a `KeyValue` message as the field with this number. `value` is an `AnyValue` message.
-pub(super) fn key_value((out, number): (&mut Vec<u8>, u32), key: &[u8], value: &[u8]) {
+pub(super) fn key_value(out: &mut Vec<u8>, number: u32, key: &[u8], value: &[u8]) {
     let mut pair = Vec::with_capacity(key.len() + value.len() + 8);
     write_bytes_field(&mut pair, 1, key);
     write_bytes_field(&mut pair, 2, value);

@@ -263,10 +263,8 @@ impl TempoBlock {
             let decoded_traces = selection.as_deref().unwrap_or(std::slice::from_ref(&all_traces));
             set_decoded(places, decoded_traces, &mut pieces);
             let is_whole = rows.is_none();
-            let spans = match is_whole {
-                true => layout.spans.clone(),
-                false => spans_of_rows(&pieces, layout),
-            };
+            let spans =
+                if is_whole { layout.spans.clone() } else { spans_of_rows(&pieces, layout) };
             let rows = Rows {
                 block: self,
                 group: places,

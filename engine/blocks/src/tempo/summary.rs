@@ -343,9 +343,9 @@ impl<'a> Collector<'a> {
         let dropped = dropped(resources)?;
         let number = |at| {
             let mut message = Vec::new();
-            write_own((&mut message, 1), &own, at, |_| true);
+            write_own(&mut message, 1, &own, at, |_| true);
             if let Some(listed) = &listed {
-                listed.write((&mut message, 1), at, |_| true);
+                listed.write(&mut message, 1, at, |_| true);
             }
             write_dropped(&mut message, 2, dropped.as_deref().map_or(0, |dropped| dropped[at]));
             self.resources.add(message)
@@ -376,7 +376,7 @@ impl<'a> Collector<'a> {
                 }
             }
             if let Some(listed) = &listed {
-                listed.write((&mut message, 3), at, |_| true);
+                listed.write(&mut message, 3, at, |_| true);
             }
             write_dropped(&mut message, 4, dropped.as_deref().map_or(0, |dropped| dropped[at]));
             self.scopes.add(message)

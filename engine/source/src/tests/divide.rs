@@ -156,10 +156,8 @@ fn parts_have_their_spans_with_resources_and_scopes_as_sent() {
     for seed in 1..=2000 {
         let mut random = Random(seed);
         let request = random.request();
-        let bytes = match random.one_in(2) {
-            true => request.encode_to_vec(),
-            false => encoded(&mut random, request),
-        };
+        let bytes =
+            if random.one_in(2) { request.encode_to_vec() } else { encoded(&mut random, request) };
         let parts = [1, 2, 3, 100][random.below(4) as usize];
         filled[check_division(bytes, parts, &format!("seed {seed}"))] += 1;
     }

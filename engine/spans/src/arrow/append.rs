@@ -52,7 +52,7 @@ impl SpanBuilder {
             let share =
                 |row: usize| (record_bytes as u128 * row as u128 / table.rows as u128) as usize;
             let bytes = share(rows.end) - share(rows.start);
-            self.append_fixed(table, rows.clone(), (&resources, &scopes, &names), bytes);
+            self.append_fixed(table, rows.clone(), &resources, &scopes, &names, bytes);
             // The length of a slice's text is not known, so each slice counts the text of the whole
             // table. At worst, the builder ends its chunk early and begins a new one.
             self.head_bytes += bytes.max(table.text_bytes);
@@ -66,7 +66,9 @@ impl SpanBuilder {
         &mut self,
         table: &ArrowSpans,
         rows: Range<usize>,
-        (resources, scopes, names): (&[u32], &[u32], &[u32]),
+        resources: &[u32],
+        scopes: &[u32],
+        names: &[u32],
         bytes: usize,
     ) {
         let base = self.next_row();

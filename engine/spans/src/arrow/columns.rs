@@ -280,9 +280,10 @@ fn compact(array: &ArrayRef, budget: &mut Budget) -> Result<Texts> {
     // Count the text that the rows show, not the text of the dictionary.
     let values = values_of(dictionary)?;
     let used = used_values(&keys, &values, budget)?;
-    match used.iter().all(|used| *used) {
-        true => Ok(dictionary_of(keys, values)),
-        false => without_unused(&keys, dictionary.logical_nulls(), &values, used),
+    if used.iter().all(|used| *used) {
+        Ok(dictionary_of(keys, values))
+    } else {
+        without_unused(&keys, dictionary.logical_nulls(), &values, used)
     }
 }
 

@@ -130,9 +130,10 @@ fn wrong<const N: usize>(
     at: usize,
 ) -> skein_base::error::Error {
     let bytes = values.get(at);
-    let got = match values.is_text() {
-        true => format!("\"{}\"", String::from_utf8_lossy(bytes)),
-        false => format!("{} bytes", bytes.len()),
+    let got = if values.is_text() {
+        format!("\"{}\"", String::from_utf8_lossy(bytes))
+    } else {
+        format!("{} bytes", bytes.len())
     };
     given.wrong(row, &expected::<N>(), got)
 }

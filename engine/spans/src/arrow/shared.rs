@@ -256,10 +256,7 @@ fn split_by(codes: &Codes<'_>, runs: &[usize], numbers: &mut [u32], count: usize
 /// codes get different groups, numbered in order of their first run. Returns the new number of
 /// groups.
 fn split(numbers: &mut [u32], count: usize, size: usize, code_of: impl Fn(usize) -> u32) -> usize {
-    match is_one_each(numbers, count, &code_of) {
-        true => count,
-        false => fold(numbers, count, size, code_of),
-    }
+    if is_one_each(numbers, count, &code_of) { count } else { fold(numbers, count, size, code_of) }
 }
 
 /// Returns true if all runs of each group have the same code.

@@ -320,12 +320,11 @@ fn list_column(random: &mut Random, lists: Vec<Option<Vec<AnyValue>>>) -> ArrayR
         items,
         Some(nulls),
     ));
-    match random.one_in(2) {
-        true => list,
-        false => {
-            let DataType::List(item) = list.data_type().clone() else { panic!() };
-            cast(&list, &DataType::LargeList(item)).unwrap()
-        }
+    if random.one_in(2) {
+        list
+    } else {
+        let DataType::List(item) = list.data_type().clone() else { panic!() };
+        cast(&list, &DataType::LargeList(item)).unwrap()
     }
 }
 

@@ -198,7 +198,8 @@ impl World {
                 self.catalog.clone(),
                 self.live.clone(),
                 settings,
-                (memory, Pools::Same(pool.clone())),
+                memory,
+                Pools::Same(pool.clone()),
             ),
             pool,
         )

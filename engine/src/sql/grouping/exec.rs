@@ -153,14 +153,13 @@ impl Function {
         filter: Option<Arc<dyn PhysicalExpr>>,
     ) -> Result<Self> {
         let is_vectorised = function.groups_accumulator_supported();
-        let groups = match is_vectorised {
-            true => function.create_groups_accumulator()?,
-            false => {
-                let function = function.clone();
-                Box::new(Pending::new(GroupsAccumulatorAdapter::new(move || {
-                    function.create_accumulator()
-                })))
-            }
+        let groups = if is_vectorised {
+            function.create_groups_accumulator()?
+        } else {
+            let function = function.clone();
+            Box::new(Pending::new(GroupsAccumulatorAdapter::new(move || {
+                function.create_accumulator()
+            })))
         };
         Ok(Self { arguments, filter, constants: None, groups, is_vectorised })
     }

@@ -110,13 +110,12 @@ impl Texts {
 
     #[cold]
     fn first_of_key(&mut self, entries: &StringArray, key: usize) -> u32 {
-        let code = match entries.is_null(key) {
-            true => self.code_of_null(),
-            false => {
-                self.reserve(1);
-                let hash = self.hash(entries.value(key));
-                self.code(entries.value(key), hash)
-            }
+        let code = if entries.is_null(key) {
+            self.code_of_null()
+        } else {
+            self.reserve(1);
+            let hash = self.hash(entries.value(key));
+            self.code(entries.value(key), hash)
         };
         self.of_keys[key] = code;
         code

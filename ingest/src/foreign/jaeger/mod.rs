@@ -126,7 +126,7 @@ impl<'a> Span<'a> {
                 let mut attributes = Attributes::default();
                 let kind = if follows { "follows_from" } else { "child_of" };
                 attributes.push("opentracing.ref_type", Value::text(kind));
-                mapped.link((trace_id, span_id), "", &attributes, 0);
+                mapped.link(trace_id, span_id, "", &attributes, 0);
             }
         }
     }

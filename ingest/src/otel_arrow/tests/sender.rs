@@ -346,12 +346,11 @@ impl Sender {
     }
 
     fn id_column(&self, name: &str, ids: Vec<Option<u32>>, is_wide: bool) -> (Field, ArrayRef) {
-        let ids: ArrayRef = match is_wide {
-            true => Arc::new(UInt32Array::from(ids)),
-            false => {
-                let ids = ids.into_iter().map(|id| id.map(|id| id as u16));
-                Arc::new(ids.collect::<UInt16Array>())
-            }
+        let ids: ArrayRef = if is_wide {
+            Arc::new(UInt32Array::from(ids))
+        } else {
+            let ids = ids.into_iter().map(|id| id.map(|id| id as u16));
+            Arc::new(ids.collect::<UInt16Array>())
         };
         let (field, ids) = column(name, ids);
         if !self.form.has_plain_ids {

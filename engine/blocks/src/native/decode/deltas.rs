@@ -86,7 +86,7 @@ pub(super) fn add_numbers(
                 page.split_at_checked(of_part / 8 * usize::from(width)).ok_or_else(short)?;
             *page = rest;
             let here = of_part.min(left);
-            add_differences(packed, u32::from(width), here, (last, least), out);
+            add_differences(packed, u32::from(width), here, last, least, out);
             last = out.last().copied().unwrap_or(last);
             left -= here;
         }
@@ -100,13 +100,14 @@ fn add_differences(
     packed: &[u8],
     width: u32,
     count: usize,
-    (last, least): (i64, i64),
+    last: i64,
+    least: i64,
     out: &mut Vec<i64>,
 ) {
     macro_rules! by_width {
         ($($known:literal)*) => {
             match width {
-                $($known => add_known::<$known>(packed, count, (last, least), out),)*
+                $($known => add_known::<$known>(packed, count, last, least, out),)*
                 _ => out.extend((1..=count as i64).map(|at| last.wrapping_add(least.wrapping_mul(at)))),
             }
         };
@@ -122,7 +123,8 @@ fn add_differences(
 fn add_known<const WIDTH: usize>(
     packed: &[u8],
     count: usize,
-    (mut last, least): (i64, i64),
+    mut last: i64,
+    least: i64,
     out: &mut Vec<i64>,
 ) {
     let known = out.len();

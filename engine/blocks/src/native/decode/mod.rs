@@ -90,7 +90,8 @@ impl LeafPages {
         pages: &mut dyn PageReader,
         kind: &DataType,
         shape: Shape,
-        (rows, count): (usize, usize),
+        rows: usize,
+        count: usize,
         lists: bool,
     ) -> Result<Option<Self>> {
         // Refuse more entries than 32-bit offsets and positions can count.

@@ -43,9 +43,10 @@ impl PageTexts {
     /// per text.
     fn check(&self) -> Result<()> {
         let all = str::from_utf8(&self.bytes[..self.ends[self.ends.len() - 1] as usize])?;
-        match self.ends.iter().all(|&end| all.is_char_boundary(end as usize)) {
-            true => Ok(()),
-            false => Err(damaged("a text that begins within a character")),
+        if self.ends.iter().all(|&end| all.is_char_boundary(end as usize)) {
+            Ok(())
+        } else {
+            Err(damaged("a text that begins within a character"))
         }
     }
 }

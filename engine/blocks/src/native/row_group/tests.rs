@@ -273,12 +273,8 @@ fn agrees(file: &File, chosen: &[Range<usize>]) -> Result<(), TestCaseError> {
     let parquet = ArrowReaderMetadata::load(&bytes, ArrowReaderOptions::new()).unwrap();
     let leaves: Vec<usize> = (0..parquet.parquet_schema().num_columns()).collect();
     let chunks = chunks_of(&parquet);
-    let mut columns = FetchedColumns::new(
-        (parquet.metadata(), parquet.schema()),
-        &chunks,
-        file.lists.len(),
-        bytes,
-    );
+    let mut columns =
+        FetchedColumns::new(parquet.metadata(), parquet.schema(), &chunks, file.lists.len(), bytes);
     for leaves in [&leaves[..], &leaves[1..], &leaves[..1]] {
         let (ours, library) =
             (columns.decode(leaves, None).unwrap(), columns.by_library(leaves, None).unwrap());
@@ -334,7 +330,8 @@ fn does_no_harm(
     let columns = FetchedColumns {
         long_bytes: 0,
         ..FetchedColumns::new(
-            (parquet.metadata(), parquet.schema()),
+            parquet.metadata(),
+            parquet.schema(),
             &chunks,
             file.lists.len(),
             Bytes::from(bytes),
@@ -417,7 +414,8 @@ fn presence_of_values_reads_only_levels() {
     damaged[(start + length / 2) as usize..(start + length) as usize].fill(0xff);
     let chunks = chunks_of(&parquet);
     let columns = FetchedColumns::new(
-        (parquet.metadata(), parquet.schema()),
+        parquet.metadata(),
+        parquet.schema(),
         &chunks,
         ROWS,
         Bytes::from(damaged),
@@ -438,7 +436,7 @@ fn all_types_are_decoded_here() {
     let bytes = File::usual(columns.clone(), columns, vec![1; 1000]).bytes();
     let parquet = ArrowReaderMetadata::load(&bytes, ArrowReaderOptions::new()).unwrap();
     let chunks = chunks_of(&parquet);
-    let decoder = FetchedColumns::new((parquet.metadata(), parquet.schema()), &chunks, 1000, bytes);
+    let decoder = FetchedColumns::new(parquet.metadata(), parquet.schema(), &chunks, 1000, bytes);
     for kind in 0..KINDS {
         for leaf in [kind, KINDS + kind] {
             assert!(decoder.read_leaf(leaf, true, Part::All).unwrap().is_some(), "leaf {leaf}");

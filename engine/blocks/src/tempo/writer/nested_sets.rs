@@ -67,10 +67,8 @@ pub(super) fn nested_sets(spans: &[&Span]) -> Vec<NestedSet> {
 /// Returns the parent of `span` among the spans with the id of its parent. If there are two, the
 /// parent of a server span is the client span, and that of any other span is the server span.
 fn parent_of(span: &Span, candidates: &[usize], spans: &[&Span]) -> Option<usize> {
-    let wanted = match span.kind == SpanKind::Server as i32 {
-        true => SpanKind::Client,
-        false => SpanKind::Server,
-    };
+    let wanted =
+        if span.kind == SpanKind::Server as i32 { SpanKind::Client } else { SpanKind::Server };
     match candidates {
         [only] => Some(*only),
         several => several.iter().copied().find(|&at| spans[at].kind == wanted as i32),
