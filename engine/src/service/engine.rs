@@ -39,7 +39,7 @@ use datafusion::{
     execution::TaskContext,
     physical_plan::{ExecutionPlan, display::DisplayableExecutionPlan},
 };
-use futures::TryStreamExt;
+use futures::{TryStreamExt, future::BoxFuture};
 use object_store::ObjectStore;
 use prometheus::Registry;
 use skein_base::{
@@ -229,21 +229,25 @@ impl Engine {
     /// cache for opened blocks, or 128 MiB. If all blocks of a tenant are open then, its scattered
     /// traces are merged too. Failures are only logged: the query that needs the block will try
     /// again.
-    pub async fn warm(&self) {
-        let opened = self.open_newest().await;
-        // Queries that arrive right after the start merge the traces that they need themselves, and
-        // many need none. So leave the processors to these queries first.
-        pause(PAUSE_BEFORE_MERGING).await;
-        for tenant in self.core.catalog.tenants() {
-            let blocks = self.core.catalog.snapshot(&tenant);
-            if !blocks.blocklist.live().iter().all(|meta| opened.contains(&meta.id)) {
-                continue;
+    pub fn warm(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let opened = self.open_newest().await;
+            // Queries that arrive right after the start merge the traces that they need themselves, and
+            // many need none. So leave the processors to these queries first.
+            pause(PAUSE_BEFORE_MERGING).await;
+            for tenant in self.core.catalog.tenants() {
+                let blocks = self.core.catalog.snapshot(&tenant);
+                if !blocks.blocklist.live().iter().all(|meta| opened.contains(&meta.id)) {
+                    continue;
+                }
+                let metrics = ScanMetrics::default();
+                if let Err(error) =
+                    self.core.sources(&tenant, None, ColumnSet::Fixed, &metrics).await
+                {
+                    tracing::warn!(%tenant, %error, "traces in several blocks could not be brought together ahead of queries");
+                }
             }
-            let metrics = ScanMetrics::default();
-            if let Err(error) = self.core.sources(&tenant, None, ColumnSet::Fixed, &metrics).await {
-                tracing::warn!(%tenant, %error, "traces in several blocks could not be brought together ahead of queries");
-            }
-        }
+        })
     }
 
     async fn open_newest(&self) -> HashSet<BlockId> {
@@ -282,77 +286,110 @@ impl Engine {
 
     /// Returns the sources of a query that needs `columns` of whole traces. Errors: those of the
     /// store, `Exhausted`.
-    async fn sources(
-        &self,
-        tenant: &TenantId,
+    fn sources<'a>(
+        &'a self,
+        tenant: &'a TenantId,
         window: Option<Window>,
         columns: ColumnSet,
-    ) -> Result<Arc<SourceSet>> {
-        let opening = ScanMetrics::default();
-        let sources = self.core.sources(tenant, window, columns, &opening).await?;
-        let set = SourceSet::opened(tenant.clone(), sources, self.resolver());
-        set.metrics.add(&opening.snapshot());
-        Ok(Arc::new(set))
+    ) -> BoxFuture<'a, Result<Arc<SourceSet>>> {
+        Box::pin(async move {
+            let opening = ScanMetrics::default();
+            let sources = self.core.sources(tenant, window, columns, &opening).await?;
+            let set = SourceSet::opened(tenant.clone(), sources, self.resolver());
+            set.metrics.add(&opening.snapshot());
+            Ok(Arc::new(set))
+        })
     }
 
     /// Returns the plan of a search, with its sources. Errors: `Invalid` for a query that does not
     /// parse or validate, and those of opening the sources.
-    pub async fn plan_search(
-        &self,
-        tenant: &TenantId,
-        request: &SearchRequest,
-    ) -> Result<SearchPlan> {
-        let query = skein_traceql::parse(&request.query)?;
-        let sources = self.sources(tenant, request.window, columns::of_search(&query)).await?;
-        lower_search(query, sources, request, self.settings.partitions)
+    pub fn plan_search<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a SearchRequest,
+    ) -> BoxFuture<'a, Result<SearchPlan>> {
+        Box::pin(async move {
+            let query = skein_traceql::parse(&request.query)?;
+            let sources = self.sources(tenant, request.window, columns::of_search(&query)).await?;
+            lower_search(query, sources, request, self.settings.partitions)
+        })
     }
 
     /// Runs a plan to its end. Dropping the future stops it. Errors: those of the nodes.
-    pub async fn execute(
-        &self,
-        plan: &Arc<dyn ExecutionPlan>,
-    ) -> Result<Vec<arrow::record_batch::RecordBatch>> {
-        let stream = plan.execute(0, self.new_context())?;
-        Ok(stream.try_collect().await?)
+    pub fn execute<'a>(
+        &'a self,
+        plan: &'a Arc<dyn ExecutionPlan>,
+    ) -> BoxFuture<'a, Result<Vec<arrow::record_batch::RecordBatch>>> {
+        Box::pin(async move {
+            let stream = plan.execute(0, self.new_context())?;
+            Ok(stream.try_collect().await?)
+        })
     }
 
-    async fn run_search(
-        &self,
-        tenant: &TenantId,
-        request: &SearchRequest,
-        progress: Option<&Progress<SearchResult>>,
-    ) -> Result<SearchResult> {
-        let plan = self.plan_search(tenant, request).await?;
-        let sources = plan.sources.sources().await?;
-        let cost = || {
-            let mut stats = plan.sources.metrics.snapshot().plus(&stats_of_plan(&plan.plan));
-            set_block_totals(&mut stats, sources);
-            stats
-        };
-        // The pace in the context is the only difference between a search with progress and one
-        // without: the plan is the same.
-        let context = match progress {
-            Some(progress) => with_pace(&self.new_context(), progress.pace()),
-            None => self.new_context(),
-        };
-        let memory = Reservation::new("results of a search", &pool_of(&context));
-        let batches = plan.plan.execute(0, context)?;
-        let progress = progress.map(SearchProgress::new);
-        collect_results(batches, progress.as_ref(), row_groups_of(sources), cost, memory).await
+    fn explain<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a SearchRequest,
+        analyze: bool,
+    ) -> BoxFuture<'a, Result<String>> {
+        Box::pin(async move {
+            let SearchPlan { logical, plan, .. } = self.plan_search(tenant, request).await?;
+            let logical = logical.display_indent();
+            if !analyze {
+                return Ok(format!(
+                    "{logical}\n\n{}",
+                    DisplayableExecutionPlan::new(&*plan).indent(true)
+                ));
+            }
+            self.execute(&plan).await?;
+            Ok(format!(
+                "{logical}\n\n{}",
+                DisplayableExecutionPlan::with_metrics(&*plan).indent(true)
+            ))
+        })
     }
 
-    async fn run_metrics(
-        &self,
-        tenant: &TenantId,
-        request: &MetricsRequest,
-        progress: Option<&Progress<MetricsResult>>,
-    ) -> Result<MetricsResult> {
-        let columns = columns::of_metrics(request)?;
-        let sources = self.sources(tenant, Some(request.intervals.window()), columns).await?;
-        let partitions = self.settings.partitions;
-        let found =
-            metrics_over(sources, request, progress, partitions, &self.new_context()).await?;
-        Ok(found.into_result(&request.intervals))
+    fn run_search<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a SearchRequest,
+        progress: Option<&'a Progress<SearchResult>>,
+    ) -> BoxFuture<'a, Result<SearchResult>> {
+        Box::pin(async move {
+            let plan = self.plan_search(tenant, request).await?;
+            let sources = plan.sources.sources().await?;
+            let cost = || {
+                let mut stats = plan.sources.metrics.snapshot().plus(&stats_of_plan(&plan.plan));
+                set_block_totals(&mut stats, sources);
+                stats
+            };
+            // The pace in the context is the only difference between a search with progress and one
+            // without: the plan is the same.
+            let context = match progress {
+                Some(progress) => with_pace(&self.new_context(), progress.pace()),
+                None => self.new_context(),
+            };
+            let memory = Reservation::new("results of a search", &pool_of(&context));
+            let batches = plan.plan.execute(0, context)?;
+            let progress = progress.map(SearchProgress::new);
+            collect_results(batches, progress.as_ref(), row_groups_of(sources), cost, memory).await
+        })
+    }
+
+    fn run_metrics<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a MetricsRequest,
+        progress: Option<&'a Progress<MetricsResult>>,
+    ) -> BoxFuture<'a, Result<MetricsResult>> {
+        Box::pin(async move {
+            let columns = columns::of_metrics(request)?;
+            let sources = self.sources(tenant, Some(request.intervals.window()), columns).await?;
+            let partitions = self.settings.partitions;
+            let found =
+                metrics_over(sources, request, progress, partitions, &self.new_context()).await?;
+            Ok(found.into_result(&request.intervals))
+        })
     }
 }
 
@@ -392,16 +429,7 @@ impl QueryService for Engine {
         request: SearchRequest,
         analyze: bool,
     ) -> Result<String> {
-        let SearchPlan { logical, plan, .. } = self.plan_search(tenant, &request).await?;
-        let logical = logical.display_indent();
-        if !analyze {
-            return Ok(format!(
-                "{logical}\n\n{}",
-                DisplayableExecutionPlan::new(&*plan).indent(true)
-            ));
-        }
-        self.execute(&plan).await?;
-        Ok(format!("{logical}\n\n{}", DisplayableExecutionPlan::with_metrics(&*plan).indent(true)))
+        self.explain(tenant, &request, analyze).await
     }
 
     async fn metrics(

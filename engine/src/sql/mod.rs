@@ -73,6 +73,7 @@ mod tests;
 pub mod tree;
 mod undivided;
 mod utc;
+mod walk;
 mod warning;
 pub mod worker_memory;
 pub mod write;

@@ -7,10 +7,11 @@ use std::{collections::HashSet, ops::ControlFlow};
 use datafusion::sql::{
     parser::Statement,
     sqlparser::ast::{
-        self, Ident, OrderBy, OrderByKind, Query, Select, SelectItem, SetExpr, TableFactor, Value,
-        Visit, Visitor, VisitorMut, visit_expressions_mut,
+        self, Ident, OrderBy, OrderByKind, Query, SelectItem, SetExpr, TableFactor, Value,
     },
 };
+
+use super::walk::{self, Node};
 
 /// Puts the names in `columns` into quotes where `statement` has them without. Names that begin
 /// with a table of the statement mean its columns, as everywhere in SQL.
@@ -20,16 +21,13 @@ pub(super) fn quote(statement: &mut Statement, columns: &HashSet<String>) {
         Statement::Statement(statement) => statement,
         _ => return,
     };
-    let mut tables = Tables::default();
-    // The visitor never breaks, so the result says nothing.
-    let _ = statement.visit(&mut tables);
-    let _ = visit_expressions_mut(&mut **statement, |expr: &mut ast::Expr| {
+    let tables = table_names(statement);
+    walk::change_expressions(statement, &mut |expr| {
         if let ast::Expr::CompoundIdentifier(parts) = expr
-            && let Some(quoted) = quoted(parts, &tables.0, columns)
+            && let Some(quoted) = quoted(parts, &tables, columns)
         {
             *expr = quoted;
         }
-        ControlFlow::<()>::Continue(())
     });
 }
 
@@ -53,18 +51,15 @@ fn quoted(
     })
 }
 
-/// The names by which a statement can refer to its tables, in lower case.
-#[derive(Default)]
-struct Tables(HashSet<String>);
-
-impl Visitor for Tables {
-    type Break = ();
-
-    fn pre_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<()> {
+/// Returns the names by which a statement can refer to its tables, in lower case.
+fn table_names(statement: &ast::Statement) -> HashSet<String> {
+    let mut names = HashSet::new();
+    walk::read::<()>(statement, |node| {
+        let Node::Table(table) = node else { return ControlFlow::Continue(()) };
         let alias = match table {
             TableFactor::Table { name, alias, .. } => {
                 let name = name.0.last().map(ToString::to_string);
-                self.0.extend(name.map(|name| name.trim_matches('"').to_lowercase()));
+                names.extend(name.map(|name| name.trim_matches('"').to_lowercase()));
                 alias
             }
             TableFactor::Derived { alias, .. }
@@ -74,9 +69,10 @@ impl Visitor for Tables {
             | TableFactor::NestedJoin { alias, .. } => alias,
             _ => &None,
         };
-        self.0.extend(alias.iter().map(|alias| alias.name.value.to_lowercase()));
+        names.extend(alias.iter().map(|alias| alias.name.value.to_lowercase()));
         ControlFlow::Continue(())
-    }
+    });
+    names
 }
 
 /// Names each computed column to which `ORDER BY` refers by position, as in
@@ -85,37 +81,27 @@ impl Visitor for Tables {
 pub(super) fn name_sorted_columns(statement: &mut Statement) {
     match statement {
         Statement::Explain(explained) => name_sorted_columns(&mut explained.statement),
-        Statement::Statement(statement) => {
-            // The visitor never breaks, so the result says nothing.
-            let _ = ast::VisitMut::visit(&mut **statement, &mut SortedColumns);
-        }
+        Statement::Statement(statement) => walk::change_queries(statement, &mut name_in_query),
         _ => {}
     }
 }
 
-struct SortedColumns;
-
-impl VisitorMut for SortedColumns {
-    type Break = ();
-
-    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
-        let (SetExpr::Select(select), Some(OrderBy { kind: OrderByKind::Expressions(keys), .. })) =
-            (&mut *query.body, &query.order_by)
-        else {
-            return ControlFlow::Continue(());
-        };
-        for place in keys.iter().filter_map(|key| place_in(&key.expr)) {
-            let Some(item) = select.projection.get_mut(place) else { continue };
-            if let SelectItem::UnnamedExpr(expr) = item
-                && !matches!(expr, ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_))
-                && expr.visit(&mut Depth(0)).is_continue()
-            {
-                let alias = Ident::with_quote('"', expr.to_string());
-                let expr = std::mem::replace(expr, ast::Expr::value(Value::Null));
-                *item = SelectItem::ExprWithAlias { expr, alias };
-            }
+fn name_in_query(query: &mut Query) {
+    let (SetExpr::Select(select), Some(OrderBy { kind: OrderByKind::Expressions(keys), .. })) =
+        (&mut *query.body, &query.order_by)
+    else {
+        return;
+    };
+    for place in keys.iter().filter_map(|key| place_in(&key.expr)) {
+        let Some(item) = select.projection.get_mut(place) else { continue };
+        if let SelectItem::UnnamedExpr(expr) = item
+            && !matches!(expr, ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_))
+            && can_be_a_name(expr)
+        {
+            let alias = Ident::with_quote('"', expr.to_string());
+            let expr = std::mem::replace(expr, ast::Expr::value(Value::Null));
+            *item = SelectItem::ExprWithAlias { expr, alias };
         }
-        ControlFlow::Continue(())
     }
 }
 
@@ -127,56 +113,41 @@ fn place_in(key: &ast::Expr) -> Option<usize> {
     number.parse::<usize>().ok()?.checked_sub(1)
 }
 
-/// Ends the visit of an expression that has more levels than [`DEPTH_MAX`], or a subquery. Writing
-/// it as text would need stack for each level.
-struct Depth(usize);
-
 /// The most levels of an expression that becomes a name.
 const DEPTH_MAX: usize = 50;
 
-impl Visitor for Depth {
-    type Break = ();
-
-    fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
-        ControlFlow::Break(())
-    }
-
-    fn pre_visit_expr(&mut self, _: &ast::Expr) -> ControlFlow<()> {
-        self.0 += 1;
-        if self.0 > DEPTH_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    }
-
-    fn post_visit_expr(&mut self, _: &ast::Expr) -> ControlFlow<()> {
-        self.0 -= 1;
-        ControlFlow::Continue(())
-    }
+/// Returns false if `expr` has a subquery, or more levels than [`DEPTH_MAX`]. Writing it as text
+/// would need stack for each level.
+fn can_be_a_name(expr: &ast::Expr) -> bool {
+    let mut depth = 0;
+    let refused = walk::read(expr, |node| {
+        match node {
+            Node::Query(_) => return ControlFlow::Break(()),
+            Node::Expr(_) => depth += 1,
+            Node::ExprEnd => depth -= 1,
+            _ => {}
+        }
+        if depth > DEPTH_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+    refused.is_none()
 }
 
 /// Returns true if `AS` gives the name `name` to a column of a result in `statement`.
 pub(super) fn is_alias(statement: &Statement, name: &str) -> bool {
-    match statement {
-        Statement::Explain(explained) => is_alias(&explained.statement, name),
-        Statement::Statement(statement) => statement.visit(&mut Alias(name)).is_break(),
+    let statement = match statement {
+        Statement::Explain(explained) => return is_alias(&explained.statement, name),
+        Statement::Statement(statement) => &**statement,
+        _ => return false,
+    };
+    let has_name = |item: &SelectItem| match item {
+        SelectItem::ExprWithAlias { alias, .. } => alias.value.eq_ignore_ascii_case(name),
         _ => false,
-    }
-}
-
-/// Ends the visit at a column with this name.
-struct Alias<'a>(&'a str);
-
-impl Visitor for Alias<'_> {
-    type Break = ();
-
-    fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
-        for item in &select.projection {
-            if let SelectItem::ExprWithAlias { alias, .. } = item
-                && alias.value.eq_ignore_ascii_case(self.0)
-            {
-                return ControlFlow::Break(());
-            }
-        }
-        ControlFlow::Continue(())
-    }
+    };
+    let found = walk::read(statement, |node| match node {
+        Node::Select(select) if select.projection.iter().any(has_name) => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    });
+    found.is_some()
 }
 
 #[cfg(test)]

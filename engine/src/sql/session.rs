@@ -7,7 +7,6 @@
 use std::{
     collections::HashSet,
     fmt,
-    ops::ControlFlow,
     sync::{Arc, OnceLock},
 };
 
@@ -30,13 +29,11 @@ use datafusion::{
     logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, col, lit},
     physical_plan::{ExecutionPlan, ExecutionPlanProperties, execute_stream},
     prelude::{SessionConfig, SessionContext},
-    sql::{
-        parser::Statement,
-        sqlparser::ast::{self, visit_expressions_mut},
-    },
+    sql::{parser::Statement, sqlparser::ast},
 };
 use futures::{
     StreamExt,
+    future::BoxFuture,
     stream::{self, BoxStream},
 };
 use skein_base::{
@@ -71,7 +68,7 @@ use super::{
     system,
     table::SqlTable,
     undivided::needs_one_process,
-    utc,
+    utc, walk,
     warning::warning_of,
     worker_memory::RunOptions,
 };
@@ -103,16 +100,34 @@ pub const TEXT_BYTES_MAX: usize = 128 << 10;
 /// reads the same snapshot.
 #[derive(Clone)]
 pub struct SqlStatement {
-    context: SessionContext,
+    planned: Arc<dyn Planned>,
     tenant: TenantId,
     parts: SessionParts,
     language: Language,
     text: String,
-    plan: LogicalPlan,
     threads: Option<Handle>,
     limits: SqlLimits,
     memory: FunctionMemory,
     part: Option<usize>,
+}
+
+/// The logical plan of a statement, and the session in which it was made.
+///
+/// This trait hides their types. Otherwise, for each future that holds a statement, the compiler
+/// would prove `Send` for the whole syntax tree of SQL and generate the code that copies and drops it.
+trait Planned: Send + Sync {
+    fn session(&self) -> &SessionContext;
+    fn plan(&self) -> &LogicalPlan;
+}
+
+impl Planned for (SessionContext, LogicalPlan) {
+    fn session(&self) -> &SessionContext {
+        &self.0
+    }
+
+    fn plan(&self) -> &LogicalPlan {
+        &self.1
+    }
 }
 
 /// The rows of a running statement.
@@ -155,17 +170,21 @@ pub struct SqlCost {
 
 impl SqlCost {
     /// Returns the counters so far.
-    pub async fn stats(&self) -> Result<ScanStats> {
-        let mut stats = self.sources.metrics.snapshot().plus(&stats_of_plan(&self.plan));
-        set_block_totals(&mut stats, &self.sources.stored_and_others().await?.0);
-        Ok(stats)
+    pub fn stats(&self) -> BoxFuture<'_, Result<ScanStats>> {
+        Box::pin(async move {
+            let mut stats = self.sources.metrics.snapshot().plus(&stats_of_plan(&self.plan));
+            set_block_totals(&mut stats, &self.sources.stored_and_others().await?.0);
+            Ok(stats)
+        })
     }
 
     /// Returns how many row groups the statement reads or skips in total: those of all sources,
     /// once for each scan.
-    pub async fn row_groups(&self) -> Result<u64> {
-        let row_groups = row_groups_of(self.sources.sources().await?);
-        Ok(row_groups * scans_of(&self.plan))
+    pub fn row_groups(&self) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            let row_groups = row_groups_of(self.sources.sources().await?);
+            Ok(row_groups * scans_of(&self.plan))
+        })
     }
 }
 
@@ -202,14 +221,20 @@ pub struct SessionParts {
 impl SqlStatement {
     /// Parses, checks and plans `text` for `tenant`. Errors: `Invalid` if the text is not exactly
     /// one reading statement or cannot be planned.
-    pub async fn prepare(tenant: &TenantId, parts: SessionParts, text: &str) -> Result<Self> {
-        let running = parts.log.begin(tenant, Language::Sql, text);
-        let statement = Self::planned(tenant, parts, text).await;
-        match &statement {
-            Ok(_) => running.forget(),
-            Err(error) => running.end(Some(error)),
-        }
-        statement
+    pub fn prepare<'a>(
+        tenant: &'a TenantId,
+        parts: SessionParts,
+        text: &'a str,
+    ) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            let running = parts.log.begin(tenant, Language::Sql, text);
+            let statement = Self::planned(tenant, parts, text).await;
+            match &statement {
+                Ok(_) => running.forget(),
+                Err(error) => running.end(Some(error)),
+            }
+            statement
+        })
     }
 
     async fn planned(tenant: &TenantId, parts: SessionParts, text: &str) -> Result<Self> {
@@ -269,12 +294,11 @@ impl SqlStatement {
         }
         let (tenant, text) = (tenant.clone(), text.to_owned());
         Ok(Self {
-            context,
+            planned: Arc::new((context, plan)),
             tenant,
             parts,
             language: Language::Sql,
             text,
-            plan,
             threads: None,
             limits: SqlLimits::default(),
             memory,
@@ -297,12 +321,11 @@ impl SqlStatement {
         let plan = plan.map_err(|error| Error::internal("planning a search").with_source(error))?;
         let (tenant, text) = (tenant.clone(), query.to_owned());
         Ok(Self {
-            context,
+            planned: Arc::new((context, plan)),
             tenant,
             parts,
             language: Language::Traceql,
             text,
-            plan,
             threads: None,
             limits: SqlLimits::default(),
             memory,
@@ -329,48 +352,51 @@ impl SqlStatement {
     /// Returns the number of parts in which the rows can be read independently and in any order.
     /// All parts together are all rows. Errors: `Invalid` for parameters that are missing or have a
     /// wrong type.
-    pub async fn parts(&self, parameters: Option<ParamValues>) -> Result<usize> {
-        let spans = self
-            .parts
-            .sources
-            .sources()
-            .await?
-            .iter()
-            .flat_map(|source| source.row_groups())
-            .map(|group| u64::from(group.rows))
-            .sum();
-        if self.limits.rows > 0 && spans > self.limits.rows {
-            // The limit of rows is checked per stream. So an answer that may exceed it must come
-            // over one stream.
-            return Ok(1);
-        }
-        Ok(parts_of(&self.clone().physical(parameters).await?, spans))
+    pub fn parts(&self, parameters: Option<ParamValues>) -> BoxFuture<'_, Result<usize>> {
+        Box::pin(async move {
+            let spans = self
+                .parts
+                .sources
+                .sources()
+                .await?
+                .iter()
+                .flat_map(|source| source.row_groups())
+                .map(|group| u64::from(group.rows))
+                .sum();
+            if self.limits.rows > 0 && spans > self.limits.rows {
+                // The limit of rows is checked per stream. So an answer that may exceed it must come
+                // over one stream.
+                return Ok(1);
+            }
+            Ok(parts_of(&self.physical(parameters).await?, spans))
+        })
     }
 
     /// Returns a warning for the user if the statement probably computes something else than was
     /// meant.
     pub fn warning(&self) -> Option<&'static str> {
-        warning_of(&self.plan)
+        warning_of(self.planned.plan())
     }
 
     /// Returns the columns of the rows.
     pub fn schema(&self) -> SchemaRef {
-        Arc::new(Schema::clone(self.plan.schema().as_arrow()))
+        Arc::new(Schema::clone(self.planned.plan().schema().as_arrow()))
     }
 
     /// Returns the columns of the rows for a run with `parameters`. If a column is a parameter, it
     /// has the type of its value. Errors: `Invalid` for missing parameters.
     pub fn schema_with(&self, parameters: Option<&ParamValues>) -> Result<SchemaRef> {
         let Some(values) = parameters else { return Ok(self.schema()) };
-        let plan = self.plan.clone().with_param_values(values.clone()).map_err(sql_error)?;
+        let plan =
+            self.planned.plan().clone().with_param_values(values.clone()).map_err(sql_error)?;
         Ok(Arc::new(Schema::clone(plan.schema().as_arrow())))
     }
 
     /// Returns the types of the parameters by name. A type is None if the statement does not show
     /// it. Errors: `Invalid` if a parameter is used with several types.
     pub fn parameters(&self) -> Result<Vec<(String, Option<DataType>)>> {
-        let mut types = self.plan.get_parameter_types().map_err(sql_error)?;
-        for id in counts_in(&self.plan)? {
+        let mut types = self.planned.plan().get_parameter_types().map_err(sql_error)?;
+        for id in counts_in(self.planned.plan())? {
             types.insert(id, Some(DataType::Int64));
         }
         let mut all: Vec<_> = types.into_iter().collect();
@@ -379,11 +405,15 @@ impl SqlStatement {
     }
 
     /// Runs the statement. Errors: `Invalid` for parameters that are missing or have a wrong type.
-    pub async fn run(mut self, parameters: Option<ParamValues>) -> Result<SqlRows> {
-        match self.threads.take() {
-            Some(threads) => running::run_on(&threads, self.limits, self.noting(parameters)).await,
-            None => self.noting(parameters).await,
-        }
+    pub fn run(mut self, parameters: Option<ParamValues>) -> BoxFuture<'static, Result<SqlRows>> {
+        Box::pin(async move {
+            match self.threads.take() {
+                Some(threads) => {
+                    running::run_on(&threads, self.limits, self.noting(parameters)).await
+                }
+                None => self.noting(parameters).await,
+            }
+        })
     }
 
     async fn noting(self, parameters: Option<ParamValues>) -> Result<SqlRows> {
@@ -405,7 +435,7 @@ impl SqlStatement {
 
     async fn started(self, parameters: Option<ParamValues>) -> Result<SqlRows> {
         let Self { part, limits, parts: SessionParts { sources, .. }, memory, .. } = self.clone();
-        let mut state = self.context.state();
+        let mut state = self.planned.session().state();
         state.config_mut().options_mut().extensions.insert(RunOptions::new(&limits));
         let plan = self.physical(parameters).await?;
         let runtime = limits.runtime(state.runtime_env())?;
@@ -431,13 +461,14 @@ impl SqlStatement {
         Ok(SqlRows { schema, batches, cost: SqlCost { plan, sources } })
     }
 
-    async fn physical(self, parameters: Option<ParamValues>) -> Result<Arc<dyn ExecutionPlan>> {
+    async fn physical(&self, parameters: Option<ParamValues>) -> Result<Arc<dyn ExecutionPlan>> {
+        let plan = self.planned.plan().clone();
         let plan = match parameters {
-            Some(values) => self.plan.with_param_values(values).map_err(sql_error)?,
-            None => self.plan,
+            Some(values) => plan.with_param_values(values).map_err(sql_error)?,
+            None => plan,
         };
         check_given(&plan)?;
-        let state = self.context.state();
+        let state = self.planned.session().state();
         let plan =
             spell_constants(plan).and_then(|plan| state.optimize(&plan)).map_err(sql_error)?;
         statements::check_constants(&plan)?;
@@ -616,14 +647,13 @@ fn name_rare_attributes(statement: &mut Statement) -> Vec<String> {
         return name_rare_attributes(&mut explained.statement);
     }
     if let Statement::Statement(statement) = statement {
-        let _ = visit_expressions_mut(&mut **statement, |expr: &mut ast::Expr| {
+        walk::change_expressions(statement, &mut |expr| {
             if let Some(key) = rare_key(expr) {
                 *expr = ast::Expr::Identifier(ast::Ident::with_quote('"', rare_name(&key)));
                 if !keys.contains(&key) {
                     keys.push(key);
                 }
             }
-            ControlFlow::<()>::Continue(())
         });
     }
     keys

@@ -34,7 +34,7 @@ use datafusion::{
     sql::{
         parser::Statement,
         sqlparser::{
-            ast::{self, BinaryOperator, ObjectName, Query, Visit, Visitor},
+            ast::{self, BinaryOperator, ObjectName, Query},
             dialect::GenericDialect,
             keywords::Keyword,
             tokenizer::{Token, Tokenizer},
@@ -46,7 +46,10 @@ use skein_base::{
     memory::{Pool, Reservation},
 };
 
-use super::error::sql_error;
+use super::{
+    error::sql_error,
+    walk::{self, Node},
+};
 
 /// The longest value that a function may make, in bytes. A batch of 8192 such values has at most
 /// half a gigabyte.
@@ -594,18 +597,18 @@ pub(super) fn check_statement(statement: &Statement) -> EngineResult<()> {
         return Err(settings());
     }
     let mut tables = Tables::default();
-    match statement.visit(&mut tables) {
-        ControlFlow::Break(Refused::Settings) => Err(settings()),
-        ControlFlow::Break(Refused::Sample) => Err(Error::invalid(
+    match walk::read(&**statement, |node| tables.visit(node)) {
+        Some(Refused::Settings) => Err(settings()),
+        Some(Refused::Sample) => Err(Error::invalid(
             "TABLESAMPLE is not known, and all rows would be read: write WHERE random() < 0.01 for one row in a hundred",
         )),
-        ControlFlow::Break(Refused::Format(format)) => Err(Error::invalid(format!(
+        Some(Refused::Format(format)) => Err(Error::invalid(format!(
             "'{format}' has no part of a time: write to_char(start_time, '%Y-%m-%d %H:%M')"
         ))),
-        ControlFlow::Break(Refused::Tables) => Err(Error::invalid(format!(
+        Some(Refused::Tables) => Err(Error::invalid(format!(
             "the statement reads more than {TABLES_MAX} tables, counting each as often as common table expressions name it: split it up"
         ))),
-        ControlFlow::Continue(()) => Ok(()),
+        None => Ok(()),
     }
 }
 
@@ -679,10 +682,25 @@ fn address(query: &Query) -> usize {
     std::ptr::from_ref(query) as usize
 }
 
-impl Visitor for Tables {
-    type Break = Refused;
+impl Tables {
+    fn visit(&mut self, node: Node<'_>) -> ControlFlow<Refused> {
+        match node {
+            Node::Query(query) => self.begin_query(query),
+            Node::QueryEnd(query) => self.end_query(query),
+            Node::TableName(name) => self.count_table(name),
+            Node::Table(
+                ast::TableFactor::Table { sample: Some(_), .. }
+                | ast::TableFactor::Derived { sample: Some(_), .. },
+            ) => ControlFlow::Break(Refused::Sample),
+            Node::Expr(expr) => match useless_format(expr) {
+                Some(format) => ControlFlow::Break(Refused::Format(format)),
+                None => ControlFlow::Continue(()),
+            },
+            _ => ControlFlow::Continue(()),
+        }
+    }
 
-    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<Refused> {
+    fn begin_query(&mut self, query: &Query) -> ControlFlow<Refused> {
         let expressions = query.with.iter().flat_map(|with| &with.cte_tables);
         self.names.extend(
             expressions.map(|named| (address(&named.query), named.alias.name.value.to_lowercase())),
@@ -691,7 +709,7 @@ impl Visitor for Tables {
         ControlFlow::Continue(())
     }
 
-    fn post_visit_query(&mut self, query: &Query) -> ControlFlow<Refused> {
+    fn end_query(&mut self, query: &Query) -> ControlFlow<Refused> {
         let count = self.open.pop().unwrap_or(0);
         if let Some(name) = self.names.get(&address(query)) {
             let known = self.named.entry(name.clone()).or_default();
@@ -706,24 +724,7 @@ impl Visitor for Tables {
         }
     }
 
-    fn pre_visit_table_factor(&mut self, table: &ast::TableFactor) -> ControlFlow<Refused> {
-        match table {
-            ast::TableFactor::Table { sample: Some(_), .. }
-            | ast::TableFactor::Derived { sample: Some(_), .. } => {
-                ControlFlow::Break(Refused::Sample)
-            }
-            _ => ControlFlow::Continue(()),
-        }
-    }
-
-    fn pre_visit_expr(&mut self, expr: &ast::Expr) -> ControlFlow<Refused> {
-        match useless_format(expr) {
-            Some(format) => ControlFlow::Break(Refused::Format(format)),
-            None => ControlFlow::Continue(()),
-        }
-    }
-
-    fn pre_visit_relation(&mut self, relation: &ObjectName) -> ControlFlow<Refused> {
+    fn count_table(&mut self, relation: &ObjectName) -> ControlFlow<Refused> {
         let Some(name) = relation
             .0
             .last()

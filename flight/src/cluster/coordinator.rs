@@ -39,7 +39,7 @@ use datafusion_distributed::{
     DistributedExt, DistributedLeafExec, NetworkCoalesceExec, RouteTasksEvent,
     ScaleUpLeafNodeEvent, SessionStateBuilderExt, WorkerResolver,
 };
-use futures::TryStreamExt;
+use futures::{TryStreamExt, future::BoxFuture};
 use skein_base::{
     clock::Stopwatch,
     error::{Error, ErrorKind, Result},
@@ -167,12 +167,14 @@ impl Coordinator {
     /// Plans a search. The plan can [`run`](Self::run) once. Returns None if there is nothing to
     /// search. Errors: `Invalid` if the query cannot be parsed or validated, otherwise those of
     /// [`survey`](Self::survey).
-    pub async fn plan_search(
-        &self,
-        tenant: &TenantId,
-        request: &SearchRequest,
-    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-        Ok(self.plan_search_at(tenant, request, None).await?.map(|(plan, ..)| plan))
+    pub fn plan_search<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a SearchRequest,
+    ) -> BoxFuture<'a, Result<Option<Arc<dyn ExecutionPlan>>>> {
+        Box::pin(async move {
+            Ok(self.plan_search_at(tenant, request, None).await?.map(|(plan, ..)| plan))
+        })
     }
 
     /// Plans a search. Also returns the number of its row groups, and the cost of merging the
@@ -198,12 +200,12 @@ impl Coordinator {
     /// Plans a metrics query: one plan per operand, all over the same versions of the same sources.
     /// Each plan can [`run`](Self::run) once. Errors: `Invalid` if the query cannot be parsed or
     /// validated or is not a metrics query, otherwise those of [`survey`](Self::survey).
-    pub async fn plan_metrics(
-        &self,
-        tenant: &TenantId,
-        request: &MetricsRequest,
-    ) -> Result<MetricsPlan> {
-        self.plan_metrics_at(tenant, request, None).await
+    pub fn plan_metrics<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a MetricsRequest,
+    ) -> BoxFuture<'a, Result<MetricsPlan>> {
+        Box::pin(async move { self.plan_metrics_at(tenant, request, None).await })
     }
 
     /// Plans a metrics query. With `pace`, the shares send partial results.
@@ -300,16 +302,21 @@ impl Coordinator {
 
     /// Lets datafusion-distributed divide a plan: at the plan's own network nodes if it has some,
     /// else where datafusion-distributed chooses. Errors: `Internal`.
-    pub async fn distribute(&self, plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-        let mut session = self.session.clone();
-        session.config_mut().set_extension(Arc::new(FinishedPlan(plan)));
-        // datafusion-distributed divides plans only while it plans a query, and planning needs a
-        // logical plan. So it gets an empty one, and finds the finished plan in the configuration.
-        let nothing = LogicalPlan::EmptyRelation(EmptyRelation {
-            produce_one_row: false,
-            schema: Arc::new(DFSchema::empty()),
-        });
-        Ok(self.session.query_planner().create_physical_plan(&nothing, &session).await?)
+    pub fn distribute(
+        &self,
+        plan: Arc<dyn ExecutionPlan>,
+    ) -> BoxFuture<'_, Result<Arc<dyn ExecutionPlan>>> {
+        Box::pin(async move {
+            let mut session = self.session.clone();
+            session.config_mut().set_extension(Arc::new(FinishedPlan(plan)));
+            // datafusion-distributed divides plans only while it plans a query, and planning needs a
+            // logical plan. So it gets an empty one, and finds the finished plan in the configuration.
+            let nothing = LogicalPlan::EmptyRelation(EmptyRelation {
+                produce_one_row: false,
+                schema: Arc::new(DFSchema::empty()),
+            });
+            Ok(self.session.query_planner().create_physical_plan(&nothing, &session).await?)
+        })
     }
 
     /// Opens all sources in one set, as a single process would. SQL needs one set instead of one
@@ -332,68 +339,84 @@ impl Coordinator {
     }
 
     /// Makes one attempt to plan a statement.
-    async fn prepare_once(&self, tenant: &TenantId, text: &str) -> Result<SqlStatement> {
-        let sources = Arc::new(self.scan_sources(tenant).await?);
-        let (runtime, partitions) = (self.engine.pools().new_runtime(), self.engine.partitions());
-        let parts = SessionParts {
-            sources,
-            runtime,
-            partitions,
-            distribution: Some(self.distribution.clone()),
-            log: self.engine.query_log().clone(),
-        };
-        SqlStatement::prepare(tenant, parts, text).await
+    fn prepare_once<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        text: &'a str,
+    ) -> BoxFuture<'a, Result<SqlStatement>> {
+        Box::pin(async move {
+            let sources = Arc::new(self.scan_sources(tenant).await?);
+            let (runtime, partitions) =
+                (self.engine.pools().new_runtime(), self.engine.partitions());
+            let parts = SessionParts {
+                sources,
+                runtime,
+                partitions,
+                distribution: Some(self.distribution.clone()),
+                log: self.engine.query_log().clone(),
+            };
+            SqlStatement::prepare(tenant, parts, text).await
+        })
     }
 
     /// Runs a plan to its end. Dropping the future stops the work of all workers. Errors: those of
     /// the nodes, with the name of the worker.
-    pub async fn run(&self, plan: &Arc<dyn ExecutionPlan>) -> Result<Vec<RecordBatch>> {
-        Ok(self.start(plan, None)?.try_collect().await?)
+    pub fn run<'a>(
+        &'a self,
+        plan: &'a Arc<dyn ExecutionPlan>,
+    ) -> BoxFuture<'a, Result<Vec<RecordBatch>>> {
+        Box::pin(async move { Ok(self.start(plan, None)?.try_collect().await?) })
     }
 
     /// Makes one attempt at a search.
-    async fn search_once(
-        &self,
-        tenant: &TenantId,
-        request: &SearchRequest,
-        progress: Option<(&SearchProgress<'_>, Pace)>,
-    ) -> Result<SearchResult> {
-        let (reporting, pace) = progress.unzip();
-        let Some((plan, row_groups, read)) = self.plan_search_at(tenant, request, pace).await?
-        else {
-            return Ok(SearchResult::default());
-        };
-        let cost = || read.plus(&read_by_shares(&plan));
-        let (batches, memory) =
-            (self.start(&plan, pace)?, self.engine.reservation("results of a search"));
-        collect_results(batches, reporting, row_groups, cost, memory).await
+    fn search_once<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a SearchRequest,
+        progress: Option<(&'a SearchProgress<'a>, Pace)>,
+    ) -> BoxFuture<'a, Result<SearchResult>> {
+        Box::pin(async move {
+            let (reporting, pace) = progress.unzip();
+            let Some((plan, row_groups, read)) = self.plan_search_at(tenant, request, pace).await?
+            else {
+                return Ok(SearchResult::default());
+            };
+            let cost = || read.plus(&read_by_shares(&plan));
+            let (batches, memory) =
+                (self.start(&plan, pace)?, self.engine.reservation("results of a search"));
+            collect_results(batches, reporting, row_groups, cost, memory).await
+        })
     }
 
-    async fn explain_once(
-        &self,
-        tenant: &TenantId,
-        request: &SearchRequest,
+    fn explain_once<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a SearchRequest,
         analyze: bool,
-    ) -> Result<String> {
-        let Some(plan) = self.plan_search(tenant, request).await? else {
-            return Ok("nothing to search\n".into());
-        };
-        if analyze {
-            self.run(&plan).await?;
-        }
-        explained(&plan, analyze)
+    ) -> BoxFuture<'a, Result<String>> {
+        Box::pin(async move {
+            let Some(plan) = self.plan_search(tenant, request).await? else {
+                return Ok("nothing to search\n".into());
+            };
+            if analyze {
+                self.run(&plan).await?;
+            }
+            explained(&plan, analyze)
+        })
     }
 
     /// Makes one attempt at a metrics query.
-    async fn metrics_once(
-        &self,
-        tenant: &TenantId,
-        request: &MetricsRequest,
-        progress: Option<(&MetricsProgress<'_>, Pace)>,
-    ) -> Result<MetricsResult> {
-        let pace = progress.map(|(_, pace)| pace);
-        let plan = self.plan_metrics_at(tenant, request, pace).await?;
-        Ok(run_operands(plan, request, progress, self).await?.into_result(&request.intervals))
+    fn metrics_once<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a MetricsRequest,
+        progress: Option<(&'a MetricsProgress<'a>, Pace)>,
+    ) -> BoxFuture<'a, Result<MetricsResult>> {
+        Box::pin(async move {
+            let pace = progress.map(|(_, pace)| pace);
+            let plan = self.plan_metrics_at(tenant, request, pace).await?;
+            Ok(run_operands(plan, request, progress, self).await?.into_result(&request.intervals))
+        })
     }
 
     /// Runs `attempt` again with a new plan if live spans, a block or a worker disappeared after

@@ -8,7 +8,7 @@ use arrow_flight::{
         ActionCreatePreparedStatementRequest, Any, ProstMessageExt,
     },
 };
-use futures::StreamExt;
+use futures::{StreamExt, future::BoxFuture};
 use prost::Message;
 use skein_base::error::{Error, Result};
 use skein_net::access::{Right, require};
@@ -73,54 +73,58 @@ pub(crate) fn list() -> Messages<ActionType> {
 impl FlightSql {
     /// Runs `action`. `extensions` has the API key of the request. Errors: `Invalid`, `NotFound`;
     /// `Unimplemented` for an unknown action.
-    pub(crate) async fn act(
-        &self,
-        caller: &Caller,
+    pub(crate) fn act<'a>(
+        &'a self,
+        caller: &'a Caller,
         action: Action,
-        extensions: &Extensions,
-    ) -> Reply<Messages<arrow_flight::Result>> {
-        let body = match action.r#type.as_str() {
-            CREATE_PREPARED => {
-                let request: ActionCreatePreparedStatementRequest = unpack(&action)?;
-                no_transaction(request.transaction_id.as_deref())?;
-                self.create_prepared(caller, request.query).await?.as_any().encode_to_vec()
-            }
-            CLOSE_PREPARED => {
-                let request: ActionClosePreparedStatementRequest = unpack(&action)?;
-                self.close_prepared(caller, &request.prepared_statement_handle)?;
-                return Ok(futures::stream::empty().boxed());
-            }
-            CANCEL_QUERY => {
-                let request: ActionCancelQueryRequest = unpack(&action)?;
-                let info = FlightInfo::decode(&*request.info).map_err(|error| {
-                    Error::invalid("the query to cancel is no FlightInfo").with_source(error)
-                })?;
-                self.cancel(caller, &info)?;
-                ActionCancelQueryResult { result: CANCELLED }.as_any().encode_to_vec()
-            }
-            CANCEL_FLIGHT_INFO => {
-                let request = CancelFlightInfoRequest::decode(&*action.body).map_err(|error| {
-                    Error::invalid("reading a CancelFlightInfoRequest").with_source(error)
-                })?;
-                self.cancel(caller, &request.info.unwrap_or_default())?;
-                CancelFlightInfoResult { status: CancelStatus::Cancelled as i32 }.encode_to_vec()
-            }
-            SET_SESSION_OPTIONS => session::set(&caller.tenant, &action.body)?,
-            GET_SESSION_OPTIONS => session::get(&caller.tenant),
-            CLOSE_SESSION => session::close(),
-            FLUSH => {
-                require(extensions, Right::Admin)?;
-                self.backend.flush(caller.tenant.clone()).await?;
-                return Ok(futures::stream::empty().boxed());
-            }
-            EXPLAIN => self.explain(caller, &action.body).await?.into_bytes(),
-            other => {
-                return Err(unimplemented(format!(
-                    "there is no action '{other}'; ListActions names them"
-                )));
-            }
-        };
-        Ok(one(arrow_flight::Result { body: body.into() }))
+        extensions: &'a Extensions,
+    ) -> BoxFuture<'a, Reply<Messages<arrow_flight::Result>>> {
+        Box::pin(async move {
+            let body = match action.r#type.as_str() {
+                CREATE_PREPARED => {
+                    let request: ActionCreatePreparedStatementRequest = unpack(&action)?;
+                    no_transaction(request.transaction_id.as_deref())?;
+                    self.create_prepared(caller, request.query).await?.as_any().encode_to_vec()
+                }
+                CLOSE_PREPARED => {
+                    let request: ActionClosePreparedStatementRequest = unpack(&action)?;
+                    self.close_prepared(caller, &request.prepared_statement_handle)?;
+                    return Ok(futures::stream::empty().boxed());
+                }
+                CANCEL_QUERY => {
+                    let request: ActionCancelQueryRequest = unpack(&action)?;
+                    let info = FlightInfo::decode(&*request.info).map_err(|error| {
+                        Error::invalid("the query to cancel is no FlightInfo").with_source(error)
+                    })?;
+                    self.cancel(caller, &info)?;
+                    ActionCancelQueryResult { result: CANCELLED }.as_any().encode_to_vec()
+                }
+                CANCEL_FLIGHT_INFO => {
+                    let request =
+                        CancelFlightInfoRequest::decode(&*action.body).map_err(|error| {
+                            Error::invalid("reading a CancelFlightInfoRequest").with_source(error)
+                        })?;
+                    self.cancel(caller, &request.info.unwrap_or_default())?;
+                    CancelFlightInfoResult { status: CancelStatus::Cancelled as i32 }
+                        .encode_to_vec()
+                }
+                SET_SESSION_OPTIONS => session::set(&caller.tenant, &action.body)?,
+                GET_SESSION_OPTIONS => session::get(&caller.tenant),
+                CLOSE_SESSION => session::close(),
+                FLUSH => {
+                    require(extensions, Right::Admin)?;
+                    self.backend.flush(caller.tenant.clone()).await?;
+                    return Ok(futures::stream::empty().boxed());
+                }
+                EXPLAIN => self.explain(caller, &action.body).await?.into_bytes(),
+                other => {
+                    return Err(unimplemented(format!(
+                        "there is no action '{other}'; ListActions names them"
+                    )));
+                }
+            };
+            Ok(one(arrow_flight::Result { body: body.into() }))
+        })
     }
 
     /// Returns the plan of the query in `body` as text. Errors: those of planning and running.

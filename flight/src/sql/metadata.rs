@@ -26,7 +26,7 @@ use datafusion::{
     },
     common::ParamValues,
 };
-use futures::TryStreamExt;
+use futures::{TryStreamExt, future::BoxFuture};
 use prost::Message;
 use skein_base::error::{Error, Result};
 use skein_engine::sql::{
@@ -110,46 +110,54 @@ impl FlightSql {
     }
 
     /// Returns all tables as flights. Errors: those of running a statement.
-    pub(crate) async fn flights(&self, caller: &Caller) -> Result<Messages<FlightInfo>> {
-        let mut flights = Vec::new();
-        for table in self.listed(caller).await? {
-            let schema = caller.columns.schema(&*self.columns_of(caller, &table).await?);
-            let is_own = table.catalog == CATALOG && table.schema == schema_name(&caller.tenant);
-            let path = if is_own { vec![table.name] } else { vec![table.schema, table.name] };
-            let ticket = serde_json::json!({ "sql": format!("SELECT * FROM {}", path.iter().map(|name| identifier(name)).collect::<Vec<_>>().join(".")) });
-            let info = FlightInfo::new()
-                .try_with_schema(&schema)
-                .map_err(internal("encoding a schema"))?;
-            let endpoint = FlightEndpoint::new().with_ticket(Ticket::new(ticket.to_string()));
-            flights.push(
-                info.with_descriptor(FlightDescriptor::new_path(path))
-                    .with_endpoint(endpoint)
-                    .with_total_records(-1)
-                    .with_total_bytes(-1),
-            );
-        }
-        Ok(all(flights))
+    pub(crate) fn flights<'a>(
+        &'a self,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<Messages<FlightInfo>>> {
+        Box::pin(async move {
+            let mut flights = Vec::new();
+            for table in self.listed(caller).await? {
+                let schema = caller.columns.schema(&*self.columns_of(caller, &table).await?);
+                let is_own =
+                    table.catalog == CATALOG && table.schema == schema_name(&caller.tenant);
+                let path = if is_own { vec![table.name] } else { vec![table.schema, table.name] };
+                let ticket = serde_json::json!({ "sql": format!("SELECT * FROM {}", path.iter().map(|name| identifier(name)).collect::<Vec<_>>().join(".")) });
+                let info = FlightInfo::new()
+                    .try_with_schema(&schema)
+                    .map_err(internal("encoding a schema"))?;
+                let endpoint = FlightEndpoint::new().with_ticket(Ticket::new(ticket.to_string()));
+                flights.push(
+                    info.with_descriptor(FlightDescriptor::new_path(path))
+                        .with_endpoint(endpoint)
+                        .with_total_records(-1)
+                        .with_total_bytes(-1),
+                );
+            }
+            Ok(all(flights))
+        })
     }
 
     /// Returns the columns of the query in `descriptor`, with the types that the client will
     /// receive. Errors: those of planning; `Unimplemented` for an unknown command.
-    pub(crate) async fn schema_of(
-        &self,
-        caller: &Caller,
-        descriptor: &FlightDescriptor,
-    ) -> Reply<SchemaRef> {
-        let statement = match questions::of_descriptor(descriptor)? {
-            Question::Statement(statement) => statement,
-            Question::Command(Command::CommandStatementQuery(query)) => {
-                Statement::plain(query.query)
-            }
-            Question::Command(Command::CommandPreparedStatementQuery(query)) => {
-                self.prepared(caller, &query.prepared_statement_handle)?
-            }
-            Question::Command(command) => return schema_of_command(&command),
-        };
-        let planned = self.backend.prepare(&caller.tenant, &statement.text).await?;
-        Ok(caller.columns.schema(&*planned.schema_with(statement.parameters.as_ref())?))
+    pub(crate) fn schema_of<'a>(
+        &'a self,
+        caller: &'a Caller,
+        descriptor: &'a FlightDescriptor,
+    ) -> BoxFuture<'a, Reply<SchemaRef>> {
+        Box::pin(async move {
+            let statement = match questions::of_descriptor(descriptor)? {
+                Question::Statement(statement) => statement,
+                Question::Command(Command::CommandStatementQuery(query)) => {
+                    Statement::plain(query.query)
+                }
+                Question::Command(Command::CommandPreparedStatementQuery(query)) => {
+                    self.prepared(caller, &query.prepared_statement_handle)?
+                }
+                Question::Command(command) => return schema_of_command(&command),
+            };
+            let planned = self.backend.prepare(&caller.tenant, &statement.text).await?;
+            Ok(caller.columns.schema(&*planned.schema_with(statement.parameters.as_ref())?))
+        })
     }
 
     /// Returns the texts in the last column of a short answer, one line per row. Errors: those of

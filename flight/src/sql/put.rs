@@ -12,7 +12,7 @@ use arrow_flight::{
 };
 use bytes::Bytes;
 use datafusion::arrow::record_batch::RecordBatch;
-use futures::{Stream, StreamExt, TryStreamExt, stream};
+use futures::{Stream, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use prost::Message;
 use serde::Deserialize;
 use skein_base::{
@@ -50,42 +50,46 @@ enum Target {
 impl FlightSql {
     /// Receives the data of a `DoPut` call. `extensions` has the API key of the request,
     /// whose rights are checked here: only the first message shows which right is needed.
-    pub(crate) async fn put(
-        &self,
-        caller: &Caller,
+    pub(crate) fn put<'a>(
+        &'a self,
+        caller: &'a Caller,
         mut messages: Streaming<FlightData>,
-        extensions: &Extensions,
-    ) -> Reply<Messages<PutResult>> {
-        let first = messages.message().await.map_err(|status| unreadable(&status))?;
-        let first = first.ok_or_else(|| {
-            Error::invalid(
-                "DoPut without a message: the first one has the descriptor and the schema",
-            )
-        })?;
-        let descriptor = first
-            .flight_descriptor
-            .clone()
-            .ok_or_else(|| Error::invalid("the first message of DoPut has no descriptor"))?;
-        let target = target(&caller.tenant, &descriptor)?;
-        let is_query = matches!(target, Target::Parameters(_));
-        require(extensions, if is_query { Right::Read } else { Right::Write })?;
-        let batches = batches(stream::iter([Ok(first)]).chain(messages));
-        if let Target::Parameters(handle) = target {
-            let result = self.bind_prepared(caller, handle, batches).await?;
-            return Ok(one(PutResult { app_metadata: result.encode_to_vec().into() }));
-        }
-        let writer =
-            self.backend.writer().ok_or_else(|| unimplemented("this process takes no spans"))?;
-        let putting = Putting {
-            batches: batches.boxed(),
-            writer,
-            tenant: caller.tenant.clone(),
-            batch: 0,
-            spans: 0,
-        };
-        Ok(match target {
-            Target::Ingest => stream::once(putting.answer_at_end()).boxed(),
-            _ => putting.answer_each_batch().boxed(),
+        extensions: &'a Extensions,
+    ) -> BoxFuture<'a, Reply<Messages<PutResult>>> {
+        Box::pin(async move {
+            let first = messages.message().await.map_err(|status| unreadable(&status))?;
+            let first = first.ok_or_else(|| {
+                Error::invalid(
+                    "DoPut without a message: the first one has the descriptor and the schema",
+                )
+            })?;
+            let descriptor = first
+                .flight_descriptor
+                .clone()
+                .ok_or_else(|| Error::invalid("the first message of DoPut has no descriptor"))?;
+            let target = target(&caller.tenant, &descriptor)?;
+            let is_query = matches!(target, Target::Parameters(_));
+            require(extensions, if is_query { Right::Read } else { Right::Write })?;
+            let batches = batches(stream::iter([Ok(first)]).chain(messages));
+            if let Target::Parameters(handle) = target {
+                let result = self.bind_prepared(caller, handle, batches).await?;
+                return Ok(one(PutResult { app_metadata: result.encode_to_vec().into() }));
+            }
+            let writer = self
+                .backend
+                .writer()
+                .ok_or_else(|| unimplemented("this process takes no spans"))?;
+            let putting = Putting {
+                batches: batches.boxed(),
+                writer,
+                tenant: caller.tenant.clone(),
+                batch: 0,
+                spans: 0,
+            };
+            Ok(match target {
+                Target::Ingest => stream::once(putting.answer_at_end()).boxed(),
+                _ => putting.answer_each_batch().boxed(),
+            })
         })
     }
 }

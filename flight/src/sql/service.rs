@@ -8,15 +8,13 @@ use arrow_flight::{
     flight_service_server::FlightService, sql::Command,
 };
 use datafusion::arrow::error::ArrowError;
-use futures::{StreamExt, stream};
+use futures::{StreamExt, future::BoxFuture, stream};
 use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
 use skein_net::access::flight_token;
-use skein_wire::{
-    status::{client_status},
-};
+use skein_wire::status::client_status;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use super::{
@@ -111,44 +109,52 @@ impl FlightSql {
         }
     }
 
-    async fn info(&self, caller: &Caller, descriptor: FlightDescriptor) -> Reply<FlightInfo> {
-        match questions::of_descriptor(&descriptor)? {
-            Question::Statement(statement) => {
-                Ok(self.info_of(caller, descriptor, statement).await?)
+    fn info<'a>(
+        &'a self,
+        caller: &'a Caller,
+        descriptor: FlightDescriptor,
+    ) -> BoxFuture<'a, Reply<FlightInfo>> {
+        Box::pin(async move {
+            match questions::of_descriptor(&descriptor)? {
+                Question::Statement(statement) => {
+                    Ok(self.info_of(caller, descriptor, statement).await?)
+                }
+                Question::Command(Command::CommandStatementQuery(query)) => {
+                    no_transaction(query.transaction_id.as_deref())?;
+                    Ok(self
+                        .info_of(caller, descriptor, questions::Statement::plain(query.query))
+                        .await?)
+                }
+                Question::Command(Command::CommandPreparedStatementQuery(query)) => {
+                    let statement = self.prepared(caller, &query.prepared_statement_handle)?;
+                    Ok(self.info_of(caller, descriptor, statement).await?)
+                }
+                Question::Command(command) => self.metadata_info(&command, descriptor),
             }
-            Question::Command(Command::CommandStatementQuery(query)) => {
-                no_transaction(query.transaction_id.as_deref())?;
-                Ok(self
-                    .info_of(caller, descriptor, questions::Statement::plain(query.query))
-                    .await?)
-            }
-            Question::Command(Command::CommandPreparedStatementQuery(query)) => {
-                let statement = self.prepared(caller, &query.prepared_statement_handle)?;
-                Ok(self.info_of(caller, descriptor, statement).await?)
-            }
-            Question::Command(command) => self.metadata_info(&command, descriptor),
-        }
+        })
     }
 
-    async fn rows(
-        &self,
-        caller: &Caller,
-        ticket: &Ticket,
+    fn rows<'a>(
+        &'a self,
+        caller: &'a Caller,
+        ticket: &'a Ticket,
         encoding: Encoding,
-    ) -> Reply<Messages<FlightData>> {
-        match questions::of_bytes(&ticket.ticket)? {
-            Question::Statement(statement) => {
-                Ok(self.rows_of_statement(caller, statement, encoding).await?)
+    ) -> BoxFuture<'a, Reply<Messages<FlightData>>> {
+        Box::pin(async move {
+            match questions::of_bytes(&ticket.ticket)? {
+                Question::Statement(statement) => {
+                    Ok(self.rows_of_statement(caller, statement, encoding).await?)
+                }
+                Question::Command(Command::TicketStatementQuery(ticket)) => {
+                    Ok(self.rows_of_ticket(caller, &ticket, encoding).await?)
+                }
+                Question::Command(Command::CommandPreparedStatementQuery(query)) => {
+                    let statement = self.prepared(caller, &query.prepared_statement_handle)?;
+                    Ok(self.rows_of_statement(caller, statement, encoding).await?)
+                }
+                Question::Command(command) => self.metadata_rows(caller, command, encoding).await,
             }
-            Question::Command(Command::TicketStatementQuery(ticket)) => {
-                Ok(self.rows_of_ticket(caller, &ticket, encoding).await?)
-            }
-            Question::Command(Command::CommandPreparedStatementQuery(query)) => {
-                let statement = self.prepared(caller, &query.prepared_statement_handle)?;
-                Ok(self.rows_of_statement(caller, statement, encoding).await?)
-            }
-            Question::Command(command) => self.metadata_rows(caller, command, encoding).await,
-        }
+        })
     }
 }
 

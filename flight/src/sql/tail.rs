@@ -22,6 +22,7 @@ use datafusion::arrow::{
 };
 use futures::{
     StreamExt,
+    future::BoxFuture,
     stream::{self, BoxStream},
 };
 use serde::Deserialize;
@@ -214,24 +215,26 @@ impl Drop for Place {
 impl FlightSql {
     /// Starts a tail. Its schema is sent before the first matches. Errors: `Invalid`, `Exhausted`,
     /// otherwise those of the backend.
-    pub(crate) async fn tail(
-        &self,
-        caller: &Caller,
+    pub(crate) fn tail<'a>(
+        &'a self,
+        caller: &'a Caller,
         mut messages: Streaming<FlightData>,
         encoding: Encoding,
-    ) -> Result<Messages<FlightData>> {
-        let first = messages.message().await.map_err(|status| unreadable(&status))?;
-        let first =
-            first.ok_or_else(|| Error::invalid(format!("DoExchange without a message: {FORM}")))?;
-        check_without_data(&first)?;
-        let descriptor = first.flight_descriptor.ok_or_else(|| {
-            Error::invalid(format!("the first message has no descriptor: {FORM}"))
-        })?;
-        let request = request_of(&descriptor, self.backend.now_unix_nano())?;
-        let tails = &self.state.tails;
-        let (schema, batches) =
-            tails.open(self.backend.clone(), &caller.tenant, request, Some(messages)).await?;
-        Ok(encoding.messages(&schema, batches))
+    ) -> BoxFuture<'a, Result<Messages<FlightData>>> {
+        Box::pin(async move {
+            let first = messages.message().await.map_err(|status| unreadable(&status))?;
+            let first = first
+                .ok_or_else(|| Error::invalid(format!("DoExchange without a message: {FORM}")))?;
+            check_without_data(&first)?;
+            let descriptor = first.flight_descriptor.ok_or_else(|| {
+                Error::invalid(format!("the first message has no descriptor: {FORM}"))
+            })?;
+            let request = request_of(&descriptor, self.backend.now_unix_nano())?;
+            let tails = &self.state.tails;
+            let (schema, batches) =
+                tails.open(self.backend.clone(), &caller.tenant, request, Some(messages)).await?;
+            Ok(encoding.messages(&schema, batches))
+        })
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, future::BoxFuture, stream};
 use moka::{policy::EvictionPolicy, sync::Cache};
 use object_store::ObjectStoreExt;
 use parking_lot::Mutex;
@@ -98,16 +98,18 @@ impl AttributeIndexes {
 impl Engine {
     /// Keeps the attribute indexes of all tenants up to date, until the future is dropped. Returns
     /// at once if the store is a local disk, where an index would save little.
-    pub async fn keep_attribute_indexes(&self) {
-        if self.settings.bytes_per_wait == 0 {
-            return;
-        }
-        pause(FIRST_PAUSE).await;
-        for pass in 0.. {
-            // The second pass is the first thorough one, so that short-lived processes have one too.
-            self.update_attribute_indexes(pass % PASSES_PER_THOROUGH == 1).await;
-            pause(PASS_PERIOD).await;
-        }
+    pub fn keep_attribute_indexes(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.settings.bytes_per_wait == 0 {
+                return;
+            }
+            pause(FIRST_PAUSE).await;
+            for pass in 0.. {
+                // The second pass is the first thorough one, so that short-lived processes have one too.
+                self.update_attribute_indexes(pass % PASSES_PER_THOROUGH == 1).await;
+                pause(PASS_PERIOD).await;
+            }
+        })
     }
 
     /// Updates the indexes that lack many blocks. A thorough pass updates all that differ from the

@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use futures::future::{join_all, try_join_all};
+use futures::future::{BoxFuture, join_all, try_join_all};
 use skein_base::{
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
@@ -118,37 +118,41 @@ impl Engine {
     /// `block` is the id of their future block and `version` the listed version. Returns None if
     /// there are no such spans. Cost: about 2 µs per span. Errors: `Unavailable` if this version is
     /// gone.
-    pub async fn live_traces(
-        &self,
-        tenant: &TenantId,
+    pub fn live_traces<'a>(
+        &'a self,
+        tenant: &'a TenantId,
         block: BlockId,
         version: u64,
-        ids: Option<&[u128]>,
-    ) -> Result<Option<BlockObjects>> {
-        let source = self.core.listed(tenant, &self.core.live.live(tenant), block, version)?;
-        let Some(ids) = ids else { return self.block_of(source.spans().set.clone()) };
-        let (mut builder, memory) =
-            (SpanBuilder::default(), self.reservation("live spans for another process"));
-        let (source, metrics) = (source as SourceRef, ScanMetrics::default());
-        append_traces(ids, &source, &mut builder, &metrics, &memory).await?;
-        self.block_of(builder.snapshot())
+        ids: Option<&'a [u128]>,
+    ) -> BoxFuture<'a, Result<Option<BlockObjects>>> {
+        Box::pin(async move {
+            let source = self.core.listed(tenant, &self.core.live.live(tenant), block, version)?;
+            let Some(ids) = ids else { return self.block_of(source.spans().set.clone()) };
+            let (mut builder, memory) =
+                (SpanBuilder::default(), self.reservation("live spans for another process"));
+            let (source, metrics) = (source as SourceRef, ScanMetrics::default());
+            append_traces(ids, &source, &mut builder, &metrics, &memory).await?;
+            self.block_of(builder.snapshot())
+        })
     }
 
     /// Returns the live spans of the traces `ids` as a block, or None if there are none, and the
     /// newest blocks. The blocks are listed after the live spans are read.
-    pub async fn live_traces_of(
-        &self,
-        tenant: &TenantId,
-        ids: &BTreeSet<u128>,
-    ) -> Result<(Option<BlockObjects>, Vec<BlockId>)> {
-        let (live, pool) = (self.core.live.live(tenant), &self.core.pools.new_pool());
-        let wanted = ids.iter().copied().collect();
-        let parts = live
-            .iter()
-            .filter_map(|generation| live_traces(&generation.set, &wanted, pool).transpose())
-            .collect::<Result<Vec<SourceRef>>>()?;
-        let whole = merge_traces(ids, &parts, &ScanMetrics::default(), pool).await?;
-        Ok((self.block_of(whole.spans().set.clone())?, self.recent_blocks(tenant)))
+    pub fn live_traces_of<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        ids: &'a BTreeSet<u128>,
+    ) -> BoxFuture<'a, Result<(Option<BlockObjects>, Vec<BlockId>)>> {
+        Box::pin(async move {
+            let (live, pool) = (self.core.live.live(tenant), &self.core.pools.new_pool());
+            let wanted = ids.iter().copied().collect();
+            let parts = live
+                .iter()
+                .filter_map(|generation| live_traces(&generation.set, &wanted, pool).transpose())
+                .collect::<Result<Vec<SourceRef>>>()?;
+            let whole = merge_traces(ids, &parts, &ScanMetrics::default(), pool).await?;
+            Ok((self.block_of(whole.spans().set.clone())?, self.recent_blocks(tenant)))
+        })
     }
 
     /// Encodes a set as a block, the form in which spans go to another process. Returns None if it
@@ -167,28 +171,32 @@ impl Engine {
 
     /// Returns the attribute names of the live spans of this process, and the newest blocks.
     /// Errors: `Internal`.
-    pub async fn live_tag_names(
-        &self,
-        tenant: &TenantId,
-        request: &TagNamesRequest,
-    ) -> Result<(TagNames, Vec<BlockId>)> {
-        let names = self
-            .names_in(&self.live_sources(tenant), request, &ScanMetrics::default(), None)
-            .await?;
-        Ok((names, self.recent_blocks(tenant)))
+    pub fn live_tag_names<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a TagNamesRequest,
+    ) -> BoxFuture<'a, Result<(TagNames, Vec<BlockId>)>> {
+        Box::pin(async move {
+            let names = self
+                .names_in(&self.live_sources(tenant), request, &ScanMetrics::default(), None)
+                .await?;
+            Ok((names, self.recent_blocks(tenant)))
+        })
     }
 
     /// Returns the values of an attribute of the live spans of this process, and the newest blocks.
     /// Errors: those of [`tag_values`](skein_query::QueryService).
-    pub async fn live_tag_values(
-        &self,
-        tenant: &TenantId,
-        request: &TagValuesRequest,
-    ) -> Result<(TagValues, Vec<BlockId>)> {
-        let values = self
-            .values_in(&self.live_sources(tenant), request, &ScanMetrics::default(), None)
-            .await?;
-        Ok((values, self.recent_blocks(tenant)))
+    pub fn live_tag_values<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a TagValuesRequest,
+    ) -> BoxFuture<'a, Result<(TagValues, Vec<BlockId>)>> {
+        Box::pin(async move {
+            let values = self
+                .values_in(&self.live_sources(tenant), request, &ScanMetrics::default(), None)
+                .await?;
+            Ok((values, self.recent_blocks(tenant)))
+        })
     }
 
     pub(super) fn live_sources(&self, tenant: &TenantId) -> Vec<SourceRef> {
@@ -201,33 +209,37 @@ impl Engine {
 
     /// Returns the attribute names in the blocks of this engine and in the live spans of other
     /// processes. Progress only has names from blocks. Errors: those of `remote` and of the store.
-    pub async fn tag_names_with(
-        &self,
-        tenant: &TenantId,
-        request: &TagNamesRequest,
-        remote: &dyn RemoteLive,
-        progress: Option<&Progress<TagNames>>,
-    ) -> Result<TagNames> {
-        let (answers, recent_blocks) = remote.tag_names(tenant, request).await?;
-        let blocks = self.block_sources(tenant, request.window, &recent_blocks).await?;
-        let own = self.names_over(tenant, blocks, request, progress).await?;
-        Ok(answers.into_iter().fold(own, united_names))
+    pub fn tag_names_with<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a TagNamesRequest,
+        remote: &'a dyn RemoteLive,
+        progress: Option<&'a Progress<TagNames>>,
+    ) -> BoxFuture<'a, Result<TagNames>> {
+        Box::pin(async move {
+            let (answers, recent_blocks) = remote.tag_names(tenant, request).await?;
+            let blocks = self.block_sources(tenant, request.window, &recent_blocks).await?;
+            let own = self.names_over(tenant, blocks, request, progress).await?;
+            Ok(answers.into_iter().fold(own, united_names))
+        })
     }
 
     /// Returns the values of an attribute in the blocks of this engine and in the live spans of
     /// other processes. Progress only has values from blocks. Errors: those of `remote` and of the
     /// store, and `Invalid` if the tag is not an identifier.
-    pub async fn tag_values_with(
-        &self,
-        tenant: &TenantId,
-        request: &TagValuesRequest,
-        remote: &dyn RemoteLive,
-        progress: Option<&Progress<TagValues>>,
-    ) -> Result<TagValues> {
-        let (answers, recent_blocks) = remote.tag_values(tenant, request).await?;
-        let blocks = self.block_sources(tenant, request.window, &recent_blocks).await?;
-        let own = self.values_over(tenant, blocks, request, progress).await?;
-        Ok(answers.into_iter().fold(own, united_values))
+    pub fn tag_values_with<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a TagValuesRequest,
+        remote: &'a dyn RemoteLive,
+        progress: Option<&'a Progress<TagValues>>,
+    ) -> BoxFuture<'a, Result<TagValues>> {
+        Box::pin(async move {
+            let (answers, recent_blocks) = remote.tag_values(tenant, request).await?;
+            let blocks = self.block_sources(tenant, request.window, &recent_blocks).await?;
+            let own = self.values_over(tenant, blocks, request, progress).await?;
+            Ok(answers.into_iter().fold(own, united_values))
+        })
     }
 
     async fn block_sources(
@@ -245,48 +257,62 @@ impl Engine {
     /// processes. It asks for live spans first and reads the blocklist second, so that no span is
     /// missed. Live spans whose block is known are left out, and scattered traces are merged.
     /// Errors: those of `remote` and of the store.
-    pub async fn survey(
-        &self,
-        tenant: &TenantId,
+    pub fn survey<'a>(
+        &'a self,
+        tenant: &'a TenantId,
         window: Option<Window>,
-        remote: &dyn RemoteLive,
-    ) -> Result<Survey> {
-        let LiveListing { generations: mut live, recent_blocks } = remote.list(tenant).await?;
-        let blocklist = self.core.blocklist_with(tenant, &recent_blocks).await?;
-        let forms = live.iter().map(|generation| (generation.block, &*generation.replaces));
-        let outdated = outdated(forms, &blocklist);
-        live.retain(|generation| !outdated.contains(&generation.block));
-        let metas: Vec<_> = blocklist.overlapping(widened(window)).cloned().collect();
-        let blocks = self.core.open_all(&metas, ColumnSet::All).await?;
-        let metrics = ScanMetrics::default();
-        let versions = live.iter().map(|own| (own.block, own.at.version)).collect();
-        let lists: Vec<&[u128]> = live.iter().map(|own| own.trace_ids.as_slice()).collect();
-        let parts = |ids| live_parts(tenant, &live, ids, remote);
-        let merged = self
-            .core
-            .merged_sources_with_remote_live(tenant, (versions, &lists), parts, &blocks, &metrics)
-            .await?;
-        let scattered: BTreeSet<TraceId> =
-            merged.iter().filter_map(|(name, _)| name.merged_traces()).flatten().copied().collect();
-        let (scattered, read) = (scattered.into_iter().collect(), metrics.snapshot());
-        Ok(Survey { live, blocks, scattered, merged, read })
+        remote: &'a dyn RemoteLive,
+    ) -> BoxFuture<'a, Result<Survey>> {
+        Box::pin(async move {
+            let LiveListing { generations: mut live, recent_blocks } = remote.list(tenant).await?;
+            let blocklist = self.core.blocklist_with(tenant, &recent_blocks).await?;
+            let forms = live.iter().map(|generation| (generation.block, &*generation.replaces));
+            let outdated = outdated(forms, &blocklist);
+            live.retain(|generation| !outdated.contains(&generation.block));
+            let metas: Vec<_> = blocklist.overlapping(widened(window)).cloned().collect();
+            let blocks = self.core.open_all(&metas, ColumnSet::All).await?;
+            let metrics = ScanMetrics::default();
+            let versions = live.iter().map(|own| (own.block, own.at.version)).collect();
+            let lists: Vec<&[u128]> = live.iter().map(|own| own.trace_ids.as_slice()).collect();
+            let parts = |ids| live_parts(tenant, &live, ids, remote);
+            let merged = self
+                .core
+                .merged_sources_with_remote_live(
+                    tenant,
+                    (versions, &lists),
+                    parts,
+                    &blocks,
+                    &metrics,
+                )
+                .await?;
+            let scattered: BTreeSet<TraceId> = merged
+                .iter()
+                .filter_map(|(name, _)| name.merged_traces())
+                .flatten()
+                .copied()
+                .collect();
+            let (scattered, read) = (scattered.into_iter().collect(), metrics.snapshot());
+            Ok(Survey { live, blocks, scattered, merged, read })
+        })
     }
 
     /// Returns one trace from the blocks of this engine and the live spans of other processes.
     /// Errors: those of `remote` and of the store.
-    pub async fn trace_with(
-        &self,
-        tenant: &TenantId,
-        request: &TraceRequest,
-        remote: &dyn RemoteLive,
-    ) -> Result<TraceResult> {
-        let metrics = ScanMetrics::default();
-        let LiveTraces { mut sources, recent_blocks } =
-            remote.whole_traces(tenant, &[request.id]).await?;
-        let blocklist = self.core.blocklist_with(tenant, &recent_blocks).await?;
-        let metas: Vec<_> = blocklist.overlapping(request.window).cloned().collect();
-        sources.extend(self.core.blocks_with(&metas, request.id, &metrics).await?);
-        trace_in(&sources, request, &metrics, &self.core.pools.new_pool()).await
+    pub fn trace_with<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a TraceRequest,
+        remote: &'a dyn RemoteLive,
+    ) -> BoxFuture<'a, Result<TraceResult>> {
+        Box::pin(async move {
+            let metrics = ScanMetrics::default();
+            let LiveTraces { mut sources, recent_blocks } =
+                remote.whole_traces(tenant, &[request.id]).await?;
+            let blocklist = self.core.blocklist_with(tenant, &recent_blocks).await?;
+            let metas: Vec<_> = blocklist.overlapping(request.window).cloned().collect();
+            sources.extend(self.core.blocks_with(&metas, request.id, &metrics).await?);
+            trace_in(&sources, request, &metrics, &self.core.pools.new_pool()).await
+        })
     }
 }
 

@@ -30,7 +30,7 @@ use arrow::{
     record_batch::RecordBatch,
 };
 use datafusion::execution::runtime_env::RuntimeEnv;
-use futures::TryStreamExt;
+use futures::{TryStreamExt, future::BoxFuture};
 use skein_base::{
     error::{Error, Result},
     memory::{Reservation, batch_bytes},
@@ -114,19 +114,21 @@ pub struct TailPass {
 impl Tail {
     /// Starts a tail over the blocks of `engine` and its live spans or those `elsewhere`. See
     /// [`SqlService::tail`](super::SqlService::tail).
-    pub async fn open(
-        engine: &Engine,
-        tenant: &TenantId,
+    pub fn open<'a>(
+        engine: &'a Engine,
+        tenant: &'a TenantId,
         request: TailRequest,
         elsewhere: Option<LiveElsewhere>,
-    ) -> Result<Self> {
-        let running = engine.query_log().begin(tenant, Language::Traceql, &request.query);
-        let tail = Self::opened(engine, tenant, request, elsewhere).await;
-        match &tail {
-            Ok(_) => running.forget(),
-            Err(error) => running.end(Some(error)),
-        }
-        tail
+    ) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            let running = engine.query_log().begin(tenant, Language::Traceql, &request.query);
+            let tail = Self::opened(engine, tenant, request, elsewhere).await;
+            match &tail {
+                Ok(_) => running.forget(),
+                Err(error) => running.end(Some(error)),
+            }
+            tail
+        })
     }
 
     async fn opened(
@@ -194,26 +196,29 @@ impl Tail {
     /// Searches the traces that got new spans, up to 65,536 new spans, within `limits`. Errors:
     /// `Exhausted`, `Unavailable` if the tail is so far behind that spans would be missed, and
     /// those of the sources.
-    pub async fn pass(mut self, limits: SqlLimits) -> Result<(Self, TailPass)> {
-        let Some(ChangedTraces { sources, ids, window, has_more }) = self.watch.changed().await?
-        else {
-            return Ok((self, TailPass::default()));
-        };
-        let statement = self.statement(sources, window)?.within(limits);
-        let found = statement.run(None).await?;
-        let (mut rows, mut delivered, held) = (Vec::new(), Vec::new(), self.memory.another());
-        let mut batches = found.batches;
-        while let Some(batch) = batches.try_next().await? {
-            let fresh = self.fresh(&batch, &mut delivered)?;
-            held.grow(batch_bytes(&fresh, true))?;
-            rows.push(fresh);
-        }
-        drop(batches);
-        self.remember(&ids, delivered)?;
-        let spans = found.cost.stats().await?.spans;
-        let rows = concat_batches(&self.schema, &rows)?;
-        let rows = if rows.num_rows() > 0 { Some(held.attach(compact(&rows)?)?) } else { None };
-        Ok((self, TailPass { rows, spans, is_behind: has_more }))
+    pub fn pass(mut self, limits: SqlLimits) -> BoxFuture<'static, Result<(Self, TailPass)>> {
+        Box::pin(async move {
+            let Some(ChangedTraces { sources, ids, window, has_more }) =
+                self.watch.changed().await?
+            else {
+                return Ok((self, TailPass::default()));
+            };
+            let statement = self.statement(sources, window)?.within(limits);
+            let found = statement.run(None).await?;
+            let (mut rows, mut delivered, held) = (Vec::new(), Vec::new(), self.memory.another());
+            let mut batches = found.batches;
+            while let Some(batch) = batches.try_next().await? {
+                let fresh = self.fresh(&batch, &mut delivered)?;
+                held.grow(batch_bytes(&fresh, true))?;
+                rows.push(fresh);
+            }
+            drop(batches);
+            self.remember(&ids, delivered)?;
+            let spans = found.cost.stats().await?.spans;
+            let rows = concat_batches(&self.schema, &rows)?;
+            let rows = if rows.num_rows() > 0 { Some(held.attach(compact(&rows)?)?) } else { None };
+            Ok((self, TailPass { rows, spans, is_behind: has_more }))
+        })
     }
 
     /// Returns the search over `sources` as a SQL statement.

@@ -1,0 +1,103 @@
+//! Walks the syntax tree of a statement.
+//!
+//! The compiler generates the whole walk anew for each type of visitor, which is much code. So there
+//! is one visitor that reads and one that changes, and both call a function that is passed in.
+
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{
+    Expr, ObjectName, Query, Select, Statement, TableFactor, Visit, VisitMut, Visitor, VisitorMut,
+};
+
+/// A place that a walk reaches.
+#[derive(Clone, Copy)]
+pub(super) enum Node<'a> {
+    /// A query, before its parts.
+    Query(&'a Query),
+    /// A query, after its parts.
+    QueryEnd(&'a Query),
+    /// A `SELECT`, before its parts.
+    Select(&'a Select),
+    /// Anything that `FROM` or `JOIN` reads.
+    Table(&'a TableFactor),
+    /// The name of a table.
+    TableName(&'a ObjectName),
+    /// An expression, before its parts.
+    Expr(&'a Expr),
+    /// The end of an expression.
+    ExprEnd,
+}
+
+/// Passes each node of `tree` to `look`, until `look` breaks. Returns the value of that break.
+pub(super) fn read<B>(
+    tree: &impl Visit,
+    mut look: impl FnMut(Node<'_>) -> ControlFlow<B>,
+) -> Option<B> {
+    let mut found = None;
+    let mut look = |node: Node<'_>| look(node).map_break(|value| found = Some(value));
+    let _ = tree.visit(&mut Reader(&mut look));
+    found
+}
+
+/// Passes each expression of `statement` to `change`, after its parts.
+pub(super) fn change_expressions(statement: &mut Statement, change: &mut dyn FnMut(&mut Expr)) {
+    let _ = VisitMut::visit(statement, &mut Changer { query: &mut |_| {}, expression: change });
+}
+
+/// Passes each query of `statement` to `change`, before its parts.
+pub(super) fn change_queries(statement: &mut Statement, change: &mut dyn FnMut(&mut Query)) {
+    let _ = VisitMut::visit(statement, &mut Changer { query: change, expression: &mut |_| {} });
+}
+
+struct Reader<'a>(&'a mut dyn FnMut(Node<'_>) -> ControlFlow<()>);
+
+impl Visitor for Reader<'_> {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
+        self.0(Node::Query(query))
+    }
+
+    fn post_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
+        self.0(Node::QueryEnd(query))
+    }
+
+    fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
+        self.0(Node::Select(select))
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<()> {
+        self.0(Node::Table(table))
+    }
+
+    fn pre_visit_relation(&mut self, name: &ObjectName) -> ControlFlow<()> {
+        self.0(Node::TableName(name))
+    }
+
+    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+        self.0(Node::Expr(expr))
+    }
+
+    fn post_visit_expr(&mut self, _: &Expr) -> ControlFlow<()> {
+        self.0(Node::ExprEnd)
+    }
+}
+
+struct Changer<'a> {
+    query: &'a mut dyn FnMut(&mut Query),
+    expression: &'a mut dyn FnMut(&mut Expr),
+}
+
+impl VisitorMut for Changer<'_> {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        (self.query)(query);
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        (self.expression)(expr);
+        ControlFlow::Continue(())
+    }
+}
