@@ -6,12 +6,16 @@
 //! | [`tenant`] | ids of tenants |
 //! | [`clock`], [`time`] | the time of day and its text; windows and intervals of queries |
 //! | [`memory`] | reservations of memory, reused buffers |
+//! | [`cache`] | a cache in memory that counts hits, misses and evictions |
+//! | [`metrics`] | makes and registers the metrics of the process |
 //! | [`stop`] | ends work whose client has left |
 //! | [`text`] | reads text files in the encodings in which people save them |
 
+pub mod cache;
 pub mod clock;
 pub mod error;
 pub mod memory;
+pub mod metrics;
 pub mod stop;
 pub mod tenant;
 pub mod text;
