@@ -1,15 +1,19 @@
 //! Proves that other programs can open the `data.parquet` of a block, and that stored data of
 //! released versions can be read.
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::Arc;
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::Arc,
+};
 
 use serde_json::Value;
 
-use crate::harness::{Findings, Server, Transport, nothing_is_cut, tests_dir, wait};
-use crate::tools;
+use crate::{
+    harness::{Findings, Server, Transport, merge, nothing_is_cut, tests_dir, wait},
+    tools,
+};
 
 /// Prints `{service: spans}` over all files, once by each reader.
 const COUNT: &str = r#"
@@ -49,7 +53,7 @@ fn pyarrow_and_duckdb_count_by_service() {
 }
 
 /// `tests/formats` holds the log and the blocks of each released version, as its process left them
-/// when it was killed.
+/// when it was killed. If it ran with other settings than the defaults, they lie beside them.
 #[test]
 fn data_of_released_versions_opens_whole() {
     let mut findings = Findings::new();
@@ -59,7 +63,11 @@ fn data_of_released_versions_opens_whole() {
         findings.within(release.file_name().unwrap().to_string_lossy());
         let folder = Arc::new(tempfile::tempdir().unwrap());
         unpack(&release.join("data.tar.zst"), folder.path());
-        let mut server = Server::start_in(folder, nothing_is_cut());
+        let mut settings = nothing_is_cut();
+        if let Ok(own) = std::fs::read(release.join("settings.yaml")) {
+            merge(&mut settings, serde_yaml_ng::from_slice(&own).unwrap());
+        }
+        let mut server = Server::start_in(folder, settings);
         let answers: Vec<(String, String, usize, u64)> =
             serde_json::from_slice(&std::fs::read(release.join("answers.json")).unwrap()).unwrap();
         // The second start reads the log that this version has written itself.
