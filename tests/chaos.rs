@@ -24,6 +24,7 @@ use std::{
 
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::{Value, json};
+use skein_bucket::s3::{Bucket, Faults, Rules};
 use tempfile::TempDir;
 
 use self::fleet::{Fleet, Link, can_relay};
@@ -32,7 +33,7 @@ use crate::{
         self, Client, Compression, Findings, PATIENCE, Server, Transport, merge, until, wait,
     },
     otlp::{self, TraceId},
-    stores::bucket::{Bucket, Faults, Rules},
+    stores::start_bucket,
 };
 
 const WRITERS: u64 = 4;
@@ -380,7 +381,7 @@ impl Trial {
             .tempdir()
             .unwrap();
         println!("everything is in {}", dir.path().display());
-        let bucket = Bucket::start(Rules::default());
+        let bucket = start_bucket(Rules::default());
         let mut s3 = bucket.s3();
         let access = json!({
             "access_key": "test", "secret_key": "test", "forcepathstyle": true, "region": "us-east-1",

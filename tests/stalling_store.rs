@@ -192,7 +192,7 @@ async fn answer(State(shared): State<Arc<Shared>>, request: Request) -> Response
 }
 
 /// Returns an answer with the headers that clients expect of objects.
-pub fn respond(status: StatusCode, body: Vec<u8>) -> Response<Body> {
+fn respond(status: StatusCode, body: Vec<u8>) -> Response<Body> {
     let headers =
         [(header::ETAG, "\"1\""), (header::LAST_MODIFIED, "Thu, 01 Jan 2026 00:00:00 GMT")];
     let response = Response::builder().status(status);
@@ -204,7 +204,7 @@ pub fn respond(status: StatusCode, body: Vec<u8>) -> Response<Body> {
 }
 
 /// First and last byte of `bytes=a-b`, `bytes=a-` or `bytes=-n`.
-pub fn range_of(range: &str, size: usize) -> (usize, usize) {
+fn range_of(range: &str, size: usize) -> (usize, usize) {
     let (first, last) = range
         .strip_prefix("bytes=")
         .and_then(|range| range.split_once('-'))

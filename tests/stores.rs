@@ -3,19 +3,16 @@
 //! belongs to a server of the test.
 
 mod answers;
-pub mod bucket;
 
 use std::{sync::Arc, time::Duration};
 
 use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 use serde_json::{Value, json};
 use skein_base::error::Error;
+use skein_bucket::s3::{self, Bucket, Conditions, Rules, Tells};
 use skein_store::{Access, StoreMetrics, environment::Environment};
 
-use self::{
-    answers::Answers,
-    bucket::{Bucket, Conditions, Rules, Tells},
-};
+use self::answers::Answers;
 use crate::{
     harness::{
         Compression, Findings, PATIENCE, Server, Transport, merge, nothing_is_cut, until, wait,
@@ -24,6 +21,11 @@ use crate::{
     tools,
     truth::{self, Depth},
 };
+
+/// Starts an empty bucket, which runs until the tests end.
+pub fn start_bucket(rules: Rules) -> Bucket {
+    wait(Bucket::start(rules)).unwrap()
+}
 
 /// The datasets that are small enough to check every trace after all spans are in blocks.
 const SMALL: [&str; 3] = ["shellci", "genai", "nodedb"];
@@ -133,7 +135,7 @@ const MINIO: [(&str, &str); 2] = [("MINIO_ROOT_USER", "root"), ("MINIO_ROOT_PASS
 fn a_bucket_without_a_region_is_asked_for_it() {
     for tells_region in [Tells::Header, Tells::Text, Tells::Nothing] {
         let bucket =
-            Bucket::start(Rules { region: Some("eu-central-7"), tells_region, ..Rules::default() });
+            start_bucket(Rules { region: Some("eu-central-7"), tells_region, ..Rules::default() });
         write_and_read(&*open("s3", &bucket.s3(), &MINIO).unwrap()).unwrap();
         // A region in the settings overrides all others.
         let mut settings = bucket.s3();
@@ -145,7 +147,7 @@ fn a_bucket_without_a_region_is_asked_for_it() {
         );
     }
     // A client that accepts any region uses the default one, or the one in the environment.
-    let bucket = Bucket::start(Rules::default());
+    let bucket = start_bucket(Rules::default());
     write_and_read(&*open("s3", &bucket.s3(), &MINIO).unwrap()).unwrap();
 }
 
@@ -157,7 +159,7 @@ fn only_a_bucket_that_honours_conditions_serves_a_cluster() {
         (Conditions::Ignored, Some("it accepts If-None-Match but ignores it")),
         (Conditions::Refused, Some("it refuses a write with If-None-Match")),
     ] {
-        let bucket = Bucket::start(Rules { conditions, ..Rules::default() });
+        let bucket = start_bucket(Rules { conditions, ..Rules::default() });
         let store = open("s3", &bucket.s3(), &MINIO).unwrap();
         match (wait(skein_store::swap::check(&*store, &Path::from("@cluster"))), reason) {
             (Ok(()), None) => {}
@@ -170,7 +172,7 @@ fn only_a_bucket_that_honours_conditions_serves_a_cluster() {
 
 #[test]
 fn credentials_for_s3_are_found_in_the_places_of_tempo() {
-    let bucket = Bucket::start(Rules::default());
+    let bucket = start_bucket(Rules::default());
     let found = |settings: &Value, variables: &[(&str, &str)]| {
         write_and_read(&*open("s3", settings, variables).unwrap()).unwrap();
         bucket.signers()
@@ -242,7 +244,7 @@ fn credentials_for_s3_are_found_in_the_places_of_tempo() {
 
 #[test]
 fn a_google_account_of_another_provider_is_exchanged() {
-    let bucket = Bucket::start(Rules::default());
+    let bucket = start_bucket(Rules::default());
     let services = Answers::start(&[
         ("GET /identity", r#"{"id_token": "foreign"}"#),
         (
@@ -256,7 +258,7 @@ fn a_google_account_of_another_provider_is_exchanged() {
     ]);
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("account.json");
-    let settings = json!({ "bucket_name": bucket::NAME, "endpoint": format!("http://{}/storage/v1/", bucket.address) });
+    let settings = json!({ "bucket_name": s3::NAME, "endpoint": format!("http://{}/storage/v1/", bucket.address) });
     let found = |changes: Value| {
         let mut account = json!({
             "type": "external_account", "audience": "//iam.googleapis.com/pool", "subject_token_type": "urn:ietf:params:oauth:token-type:jwt",
@@ -300,17 +302,13 @@ fn a_google_account_of_another_provider_is_exchanged() {
 
 #[test]
 fn a_google_emulator_is_written_to_without_credentials() {
-    let bucket = Bucket::start(Rules::default());
-    let settings = json!({ "bucket_name": bucket::NAME, "endpoint": format!("http://{}", bucket.address), "insecure": true });
+    let bucket = start_bucket(Rules::default());
+    let settings = json!({ "bucket_name": s3::NAME, "endpoint": format!("http://{}", bucket.address), "insecure": true });
     write_and_read(&*open("gcs", &settings, &[]).unwrap()).unwrap();
     let address = bucket.address.to_string();
     write_and_read(
-        &*open(
-            "gcs",
-            &json!({ "bucket_name": bucket::NAME }),
-            &[("STORAGE_EMULATOR_HOST", &address)],
-        )
-        .unwrap(),
+        &*open("gcs", &json!({ "bucket_name": s3::NAME }), &[("STORAGE_EMULATOR_HOST", &address)])
+            .unwrap(),
     )
     .unwrap();
 }
@@ -352,7 +350,7 @@ fn an_object_may_take_longer_than_a_request() {
     // the 3 s that a single part may take.
     let write_time = Duration::from_millis(600);
     let part_timeout = Duration::from_secs(3);
-    let bucket = Bucket::start(Rules { write_time, lost_part: Some(7), ..Rules::default() });
+    let bucket = start_bucket(Rules { write_time, lost_part: Some(7), ..Rules::default() });
     let access =
         Access { environment: Environment::from_iter(MINIO), part_timeout, ..Access::default() };
     let store = open_with("s3", &bucket.s3(), &access).unwrap();
@@ -416,8 +414,7 @@ fn real_servers_take_parts_and_names_from_the_environment() {
 
 #[test]
 fn small_blocks_on_a_slow_store_do_not_hold_up_senders() {
-    let bucket =
-        Bucket::start(Rules { write_time: Duration::from_millis(150), ..Rules::default() });
+    let bucket = start_bucket(Rules { write_time: Duration::from_millis(150), ..Rules::default() });
     let mut s3 = bucket.s3();
     merge(&mut s3, json!({ "access_key": "a", "secret_key": "b" }));
     let server = Server::start(json!({
@@ -468,7 +465,7 @@ fn small_blocks_on_a_slow_store_do_not_hold_up_senders() {
 #[test]
 fn a_new_process_finds_the_values_of_small_blocks_in_their_index() {
     const BLOCKS: u64 = 60;
-    let bucket = Bucket::start(Rules::default());
+    let bucket = start_bucket(Rules::default());
     let mut s3 = bucket.s3();
     merge(&mut s3, json!({ "access_key": "a", "secret_key": "b" }));
     let mut server = Server::start(json!({

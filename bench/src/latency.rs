@@ -14,6 +14,10 @@ use skein_base::{
     clock::{Clock, Stopwatch, SystemClock},
     error::{Error, ErrorKind, Result},
 };
+use skein_bucket::{
+    chain::Traffic,
+    slow::{Delay, Faults},
+};
 use skein_cli::{
     child,
     child::Server,
@@ -26,10 +30,6 @@ use skein_cli::{
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
     trace::v1::{ResourceSpans, ScopeSpans, Span},
-};
-use skein_store::{
-    chain::Traffic,
-    slow::{Delay, Faults},
 };
 
 use super::{

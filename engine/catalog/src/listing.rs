@@ -201,7 +201,7 @@ mod tests {
     use std::sync::Arc;
 
     use object_store::{ObjectStoreExt, memory::InMemory};
-    use skein_store::slow::{Delay, SlowStore};
+    use skein_bucket::slow::{Delay, SlowStore};
 
     use super::*;
     use crate::{

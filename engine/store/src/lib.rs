@@ -13,12 +13,10 @@
 //! | `requests` | a second request if a read hangs, and a budget for retries |
 //! | `upload`, `metered`, `durable`, `cache` | the stores that wrap others |
 //! | [`swap`] | small objects that several processes change |
-//! | [`chain`], [`slow`] | for measurements: how many requests follow one another, and a slow store |
 
 mod aws_credentials;
 mod azure;
 mod cache;
-pub mod chain;
 mod durable;
 pub mod environment;
 mod external_account;
@@ -29,7 +27,6 @@ mod renewal;
 mod requests;
 mod s3;
 mod settings;
-pub mod slow;
 pub mod swap;
 mod upload;
 

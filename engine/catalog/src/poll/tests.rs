@@ -3,10 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use object_store::{ObjectStoreExt, memory::InMemory, path::Path};
-use skein_store::{
-    DurableLocal, MeteredStore, StoreMetrics,
-    slow::{Delay, SlowStore},
-};
+use skein_bucket::slow::{Delay, SlowStore};
+use skein_store::{DurableLocal, MeteredStore, StoreMetrics};
 use skein_testkit::faults::{FailingStore, LastChange};
 
 use super::*;

@@ -30,6 +30,7 @@ use skein_blocks::{
     native::{put::put_block, writer::write_block},
     open_block::OpenBlock,
 };
+use skein_bucket::slow::{Delay, SlowStore};
 use skein_catalog::{
     CatalogMetrics,
     meta::{DATA_NAME, INDEX_NAME, META_NAME},
@@ -44,10 +45,7 @@ use skein_spans::{
     schema::ColumnPolicy,
     set::SpanSet,
 };
-use skein_store::{
-    StorageSettings,
-    slow::{Delay, SlowStore},
-};
+use skein_store::StorageSettings;
 
 use super::*;
 

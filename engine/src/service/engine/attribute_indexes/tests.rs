@@ -8,6 +8,7 @@ use prost::Message;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use skein_base::time::Window;
 use skein_blocks::native::{put::put_block, writer::write_block};
+use skein_bucket::slow::{Delay, Faults, SlowStore};
 use skein_catalog::{Catalog, CatalogMetrics, meta::DATA_NAME};
 use skein_proto::otlp::{
     common::v1::{AnyValue, ArrayValue, InstrumentationScope, KeyValue, any_value::Value},
@@ -20,7 +21,6 @@ use skein_spans::{
     gather::OrderedSpans,
     schema::ColumnPolicy,
 };
-use skein_store::slow::{Delay, Faults, SlowStore};
 
 use super::*;
 use crate::service::engine::EngineSettings;
