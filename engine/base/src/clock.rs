@@ -11,8 +11,9 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
+use chrono::{DateTime, SecondsFormat};
+
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
-const SECONDS_PER_DAY: i64 = 86_400;
 
 /// The wall clock. Components receive one, so that tests can set it.
 pub trait Clock: Send + Sync + 'static {
@@ -87,115 +88,46 @@ pub fn nanos(duration: Duration) -> u64 {
 
 /// Formats a time as RFC 3339 in UTC. The fraction has as many digits as necessary, as in Go.
 pub fn format_rfc3339(unix_nano: u64) -> String {
-    let (seconds, fraction) = ((unix_nano / NANOS_PER_SECOND) as i64, unix_nano % NANOS_PER_SECOND);
-    let (days, of_day) = (seconds / SECONDS_PER_DAY, seconds % SECONDS_PER_DAY);
-    let (year, month, day) = date_of(days);
-    let mut text = format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}",
-        of_day / 3600,
-        of_day / 60 % 60,
-        of_day % 60
-    );
-    if fraction > 0 {
-        text.push('.');
-        text.push_str(format!("{fraction:09}").trim_end_matches('0'));
-    }
-    text.push('Z');
-    text
+    let time = DateTime::UNIX_EPOCH + Duration::from_nanos(unix_nano);
+    let text = time.to_rfc3339_opts(SecondsFormat::Nanos, true);
+    format!("{}Z", text.trim_end_matches(['Z', '0']).trim_end_matches('.'))
 }
 
 /// Parses an RFC 3339 time with `Z` or a numeric offset to Unix nanoseconds. Returns None for other
 /// text and for times before 1970 or after 2554. Digits of the fraction beyond the ninth are
 /// dropped.
 pub fn parse_rfc3339(text: &str) -> Option<u64> {
-    let bytes = text.as_bytes();
-    let number = |at: usize, digits: usize| -> Option<i64> {
-        let part = bytes.get(at..at + digits)?;
-        part.iter().try_fold(0i64, |value, byte| {
-            byte.is_ascii_digit().then(|| value * 10 + i64::from(byte - b'0'))
-        })
-    };
-    let separated =
-        |at: usize, allowed: &[u8]| bytes.get(at).is_some_and(|byte| allowed.contains(byte));
-    let well_separated = separated(4, b"-")
-        && separated(7, b"-")
-        && separated(10, b"Tt ")
-        && separated(13, b":")
-        && separated(16, b":");
-    let (year, month, day) = (number(0, 4)?, number(5, 2)?, number(8, 2)?);
-    let (hour, minute, second) = (number(11, 2)?, number(14, 2)?, number(17, 2)?);
-    let days = days_of(year, month, day);
-    if !well_separated
-        || date_of(days) != (year, month, day)
-        || hour > 23
-        || minute > 59
-        || second > 59
-    {
+    // Go allows a comma before the fraction, and chrono does not.
+    if text.contains(',') {
+        return parse_rfc3339(&text.replace(',', "."));
+    }
+    let time = DateTime::parse_from_rfc3339(text).ok()?;
+    let fraction = u64::from(time.timestamp_subsec_nanos());
+    // Unlike Go, chrono accepts the minus sign of Unicode and leap seconds.
+    if !text.is_ascii() || fraction >= NANOS_PER_SECOND {
         return None;
     }
-
-    let mut at = 19;
-    let mut fraction = 0;
-    if separated(at, b".,") {
-        let digits = bytes[at + 1..].iter().take_while(|byte| byte.is_ascii_digit()).count();
-        let used = digits.min(9);
-        fraction = number(at + 1, used).filter(|_| digits > 0)? * 10i64.pow(9 - used as u32);
-        at += 1 + digits;
-    }
-    let offset_seconds = match bytes.get(at)? {
-        b'Z' | b'z' if bytes.len() == at + 1 => 0,
-        sign @ (b'+' | b'-') if bytes.len() == at + 6 && separated(at + 3, b":") => {
-            let (hours, minutes) = (number(at + 1, 2)?, number(at + 4, 2)?);
-            let offset = (hours < 24 && minutes < 60).then_some(hours * 3600 + minutes * 60)?;
-            if *sign == b'-' { -offset } else { offset }
-        }
-        _ => return None,
-    };
-    let seconds = days * SECONDS_PER_DAY + hour * 3600 + minute * 60 + second - offset_seconds;
-    u64::try_from(seconds).ok()?.checked_mul(NANOS_PER_SECOND)?.checked_add(fraction as u64)
+    u64::try_from(time.timestamp()).ok()?.checked_mul(NANOS_PER_SECOND)?.checked_add(fraction)
 }
 
-/// Returns the number of days from 1970-01-01 to a date of the Gregorian calendar. It counts in
-/// eras of 400 years that begin on 1 March, so that a leap day is the last day of its year.
-fn days_of(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let (era, year_of_era) = (year.div_euclid(400), year.rem_euclid(400));
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
+/// A number with its unit, such as `30m` in `1h30m`.
+#[derive(Debug, Clone, Copy)]
+pub struct DurationTerm<'a> {
+    /// Digits and dots. It is not empty, but may be no valid number.
+    pub number: &'a str,
+    /// The length of the unit.
+    pub unit_nanos: u64,
 }
 
-/// Returns the date that is `days` after 1970-01-01, the inverse of [`days_of`].
-fn date_of(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let (era, day_of_era) = (days.div_euclid(146_097), days.rem_euclid(146_097));
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * day_of_year + 2) / 153;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-    let year = era * 400 + year_of_era + i64::from(month <= 2);
-    (year, month, day_of_year - (153 * shifted_month + 2) / 5 + 1)
-}
-
-/// Parses a duration in Go's notation (`1h30m`, `1.5s`, `100ms`, `0`). Days, weeks and years of 365
-/// days are allowed too (`14d`, `2w`, `1y`). Returns None for other text and for negative
-/// durations.
-pub fn parse_duration(text: &str) -> Option<Duration> {
-    let mut rest = text.trim();
-    if rest == "0" {
-        return Some(Duration::ZERO);
-    }
-    let mut total = 0f64;
-    let mut whole_nanos = 0u64;
-    if rest.is_empty() {
-        return None;
-    }
-    while !rest.is_empty() {
-        let number_bytes =
-            rest.find(|c: char| !c.is_ascii_digit() && c != '.').filter(|&end| end > 0)?;
-        let (number, tail) = rest.split_at(number_bytes);
-        let unit_bytes = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_bytes);
+/// Splits a duration such as `1h30m` into its terms. Returns None if a number or a unit is missing,
+/// or if a unit is unknown. The caller adds the terms up, because settings and TraceQL allow
+/// different terms and round differently.
+pub fn duration_terms(mut text: &str) -> Option<Vec<DurationTerm<'_>>> {
+    let is_of_number = |c: char| c.is_ascii_digit() || c == '.';
+    let mut terms = Vec::new();
+    while !text.is_empty() {
+        let (number, rest) = text.split_at(text.find(|c| !is_of_number(c)).filter(|&end| end > 0)?);
+        let (unit, rest) = rest.split_at(rest.find(is_of_number).unwrap_or(rest.len()));
         let unit_nanos: u64 = match unit {
             "ns" => 1,
             "us" | "µs" | "μs" => 1_000,
@@ -208,13 +140,30 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
             "y" => 365 * 24 * 3_600 * NANOS_PER_SECOND,
             _ => return None,
         };
+        terms.push(DurationTerm { number, unit_nanos });
+        text = rest;
+    }
+    Some(terms)
+}
+
+/// Parses a duration in Go's notation (`1h30m`, `1.5s`, `100ms`, `0`). Days, weeks and years of 365
+/// days are allowed too (`14d`, `2w`, `1y`). Returns None for other text and for negative
+/// durations.
+pub fn parse_duration(text: &str) -> Option<Duration> {
+    let text = text.trim();
+    match text {
+        "" => return None,
+        "0" => return Some(Duration::ZERO),
+        _ => {}
+    }
+    let (mut whole_nanos, mut other_nanos) = (0u64, 0f64);
+    for DurationTerm { number, unit_nanos } in duration_terms(text)? {
         match number.parse::<u64>() {
             Ok(number) => whole_nanos = whole_nanos.checked_add(number.checked_mul(unit_nanos)?)?,
-            Err(_) => total += number.parse::<f64>().ok()? * unit_nanos as f64,
+            Err(_) => other_nanos += number.parse::<f64>().ok()? * unit_nanos as f64,
         }
-        rest = tail;
     }
-    whole_nanos.checked_add(total.round() as u64).map(Duration::from_nanos)
+    whole_nanos.checked_add(other_nanos.round() as u64).map(Duration::from_nanos)
 }
 
 /// Formats a duration as Go does: `5m0s`, `1.5s`, `250ms`, `0s`.
@@ -313,6 +262,7 @@ mod tests {
     fn rfc3339_knows_offsets_and_refuses_nonsense() {
         assert_eq!(parse_rfc3339("1970-01-01T01:30:00+01:30"), Some(0));
         assert_eq!(parse_rfc3339("1969-12-31T23:00:00.25-01:00"), Some(250_000_000));
+        assert_eq!(parse_rfc3339("1970-01-01 00:00:00,5z"), Some(500_000_000));
         assert_eq!(parse_rfc3339("1970-01-01T00:00:00.1234567899Z"), Some(123_456_789));
         for bad in [
             "",
@@ -327,6 +277,9 @@ mod tests {
         for bad in [
             "1970-01-01T00:00:00.Z",
             "1970-01-01T00:00:00Zx",
+            "2016-12-31T23:59:60Z",
+            "1970-01-02T00:00:00+24:00",
+            "1970-01-01T00:00:00\u{2212}01:00",
             "1969-12-31T23:59:59Z",
             "9999-12-31T00:00:00Z",
             "é970-01-01T00:00:00Z",

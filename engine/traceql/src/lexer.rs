@@ -7,6 +7,8 @@
 
 use std::sync::Arc;
 
+use skein_base::clock::{DurationTerm, duration_terms};
+
 use super::{
     ast::{AttributeScope, FieldRef, INTRINSICS, Intrinsic, Kind, Static, Status},
     diagnostic::{Diagnostic, nearest},
@@ -531,71 +533,35 @@ impl<'a> Lexer<'a> {
 /// Parses `1w2d12h` (whole numbers, units from large to small) or Go's `1.5h30m`. Returns
 /// nanoseconds.
 pub(super) fn parse_duration(text: &str) -> Option<i64> {
-    parse_falling_duration(text).or_else(|| parse_go_duration(text))
-}
-
-fn parse_falling_duration(mut text: &str) -> Option<i64> {
-    const MILLI: i64 = 1_000_000;
-    const HOUR: i64 = 3_600_000 * MILLI;
-    const UNITS: [(&str, i64); 7] = [
-        ("y", 365 * 24 * HOUR),
-        ("w", 7 * 24 * HOUR),
-        ("d", 24 * HOUR),
-        ("h", HOUR),
-        ("m", 60_000 * MILLI),
-        ("s", 1000 * MILLI),
-        ("ms", MILLI),
-    ];
-    let mut total = 0_i64;
-    let mut larger = 0;
-    while !text.is_empty() {
-        let (digits, unit, rest) = split_number(text, |c| c.is_ascii_digit())?;
-        let index = larger + UNITS[larger..].iter().position(|(name, _)| *name == unit)?;
-        total = total.checked_add(digits.parse::<i64>().ok()?.checked_mul(UNITS[index].1)?)?;
-        larger = index + 1;
-        text = rest;
+    const MILLI: u64 = 1_000_000;
+    const HOUR: u64 = 3_600_000 * MILLI;
+    let terms = duration_terms(text)?;
+    let is_of_go = terms.iter().all(|term| term.unit_nanos <= HOUR);
+    let is_falling =
+        terms.iter().all(|term| term.unit_nanos >= MILLI && !term.number.contains('.'))
+            && terms.is_sorted_by(|first, second| first.unit_nanos > second.unit_nanos);
+    if !is_of_go && !is_falling {
+        return None;
     }
-    Some(total)
+    terms.iter().try_fold(0_i64, |total, term| total.checked_add(nanos_of(term)?))
 }
 
-fn parse_go_duration(mut text: &str) -> Option<i64> {
-    const UNITS: [(&str, i128); 7] = [
-        ("ns", 1),
-        ("us", 1000),
-        ("µs", 1000),
-        ("ms", 1_000_000),
-        ("s", 1_000_000_000),
-        ("m", 60_000_000_000),
-        ("h", 3_600_000_000_000),
-    ];
-    let mut total = 0_i64;
-    while !text.is_empty() {
-        let (number, unit, rest) = split_number(text, |c| c.is_ascii_digit() || c == '.')?;
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if whole.len() + fraction.len() == 0 || fraction.contains('.') {
-            return None;
-        }
-        let scale = UNITS.iter().find(|(name, _)| *name == unit)?.1;
-        let whole: i64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-        let fraction = &fraction[..fraction.len().min(18)];
-        let parts = if fraction.is_empty() {
-            0
-        } else {
-            fraction.parse::<i128>().ok()? * scale / 10_i128.pow(fraction.len() as u32)
-        };
-        total = total.checked_add(i64::try_from(i128::from(whole) * scale + parts).ok()?)?;
-        text = rest;
+/// Returns the nanoseconds of a term, rounded down. Returns None if its number is malformed or too
+/// large.
+fn nanos_of(term: &DurationTerm<'_>) -> Option<i64> {
+    let (whole, fraction) = term.number.split_once('.').unwrap_or((term.number, ""));
+    if whole.len() + fraction.len() == 0 || fraction.contains('.') {
+        return None;
     }
-    Some(total)
-}
-
-/// Splits `12.5ms…` into the number, the unit and the rest. Returns None if the number or the unit
-/// is empty.
-fn split_number(text: &str, of_number: impl Fn(char) -> bool) -> Option<(&str, &str, &str)> {
-    let (number, rest) = text.split_at(text.find(|c| !of_number(c))?);
-    let (unit, rest) =
-        rest.split_at(rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len()));
-    (!number.is_empty() && !unit.is_empty()).then_some((number, unit, rest))
+    let scale = i128::from(term.unit_nanos);
+    let whole: i64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
+    let fraction = &fraction[..fraction.len().min(18)];
+    let parts = if fraction.is_empty() {
+        0
+    } else {
+        fraction.parse::<i128>().ok()? * scale / 10_i128.pow(fraction.len() as u32)
+    };
+    i64::try_from(i128::from(whole) * scale + parts).ok()
 }
 
 impl Token {

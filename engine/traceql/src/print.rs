@@ -4,7 +4,12 @@
 //! Operands are in parentheses unless they are constants or fields. Strings have back quotes if
 //! possible. A float always looks like a float (`2.0`).
 
-use std::fmt::{self, Display, Formatter, Write as _};
+use std::{
+    fmt::{self, Display, Formatter, Write as _},
+    time::Duration,
+};
+
+use skein_base::clock::format_duration;
 
 use super::{
     ast::{
@@ -297,36 +302,10 @@ pub struct GoDuration(
 
 impl Display for GoDuration {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let nanos = self.0.unsigned_abs();
         if self.0 < 0 {
             f.write_char('-')?;
         }
-        let decimal = |f: &mut Formatter<'_>, value: u64, scale: u64, unit: &str| {
-            write!(f, "{}", value / scale)?;
-            let fraction = value % scale;
-            if fraction > 0 {
-                let width = scale.ilog10() as usize;
-                let digits = format!("{fraction:0width$}");
-                write!(f, ".{}", digits.trim_end_matches('0'))?;
-            }
-            f.write_str(unit)
-        };
-        match nanos {
-            0 => f.write_str("0s"),
-            1..1_000 => write!(f, "{nanos}ns"),
-            1_000..1_000_000 => decimal(f, nanos, 1_000, "µs"),
-            1_000_000..1_000_000_000 => decimal(f, nanos, 1_000_000, "ms"),
-            _ => {
-                let minutes = nanos / 60_000_000_000;
-                if minutes >= 60 {
-                    write!(f, "{}h", minutes / 60)?;
-                }
-                if minutes > 0 {
-                    write!(f, "{}m", minutes % 60)?;
-                }
-                decimal(f, nanos % 60_000_000_000, 1_000_000_000, "s")
-            }
-        }
+        f.write_str(&format_duration(Duration::from_nanos(self.0.unsigned_abs())))
     }
 }
 
