@@ -183,7 +183,7 @@ pub enum Found {
 /// A row group as a query reads it.
 #[derive(Debug)]
 #[allow(missing_docs)]
-pub struct Part<'a> {
+pub struct QueriedGroup<'a> {
     pub origin: Origin,
     pub group: usize,
     pub rows: &'a RowGroup,
@@ -230,7 +230,7 @@ impl PartialCache {
     /// is off or if there would be too many intervals.
     pub fn slot(
         &self,
-        parts: Vec<Part<'_>>,
+        parts: Vec<QueriedGroup<'_>>,
         shape: &Arc<str>,
         intervals: &Intervals,
         by_window: bool,
@@ -243,7 +243,7 @@ impl PartialCache {
         let start = parts.iter().map(|part| part.rows.trace_start_min).min()?;
         let end = parts.iter().map(|part| part.rows.trace_end_max).max()?;
         let (grid, own, offset) = place(start..=end, intervals, by_window)?;
-        let part_key = |Part { origin, group, excluded, .. }| PartKey {
+        let part_key = |QueriedGroup { origin, group, excluded, .. }| PartKey {
             origin,
             group: group as u32,
             excluded: excluded.into(),
@@ -389,8 +389,8 @@ mod tests {
         trace_end_max: 128,
     };
 
-    fn part(group: usize) -> Part<'static> {
-        Part {
+    fn part(group: usize) -> QueriedGroup<'static> {
+        QueriedGroup {
             origin: Origin::Block(BlockId(uuid::Uuid::nil())),
             group,
             rows: &ROWS,

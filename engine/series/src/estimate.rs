@@ -155,7 +155,7 @@ impl Estimate {
     /// Adds the spans of a trace.
     pub fn add(&mut self, trace: &TraceSpans) {
         self.weight += trace.weight();
-        self.variance.add(trace.covariance(Part::spans, Part::spans));
+        self.variance.add(trace.covariance(EqualWeightSpans::spans, EqualWeightSpans::spans));
     }
 
     /// Returns the sums that batches of partial series have besides the weight.
@@ -201,8 +201,8 @@ impl NumberEstimate {
         self.spans.add(trace);
         trace.parts().for_each(|part| self.sum.add(part.weight.as_f64() * part.sum));
         trace.parts().for_each(|part| self.negative.add(part.weight.as_f64() * part.negative));
-        self.sum_variance.add(trace.covariance(Part::sum, Part::sum));
-        self.covariance.add(trace.covariance(Part::sum, Part::spans));
+        self.sum_variance.add(trace.covariance(EqualWeightSpans::sum, EqualWeightSpans::sum));
+        self.covariance.add(trace.covariance(EqualWeightSpans::sum, EqualWeightSpans::spans));
     }
 
     /// Returns the sums that batches of partial series have besides the weight.
@@ -233,14 +233,14 @@ impl NumberEstimate {
 
 /// The spans of one trace in a cell that have the same weight.
 #[derive(Debug, Clone, Copy, Default)]
-struct Part {
+struct EqualWeightSpans {
     weight: Weight,
     spans: u64,
     sum: f64,
     negative: f64,
 }
 
-impl Part {
+impl EqualWeightSpans {
     fn spans(&self) -> f64 {
         self.spans as f64
     }
@@ -253,9 +253,9 @@ impl Part {
 /// The spans of one trace in a cell, by weight.
 #[derive(Debug, Clone, Default)]
 pub struct TraceSpans {
-    first: Part,
+    first: EqualWeightSpans,
     /// Spans of other weights. Few traces have any.
-    others: Vec<Part>,
+    others: Vec<EqualWeightSpans>,
 }
 
 impl TraceSpans {
@@ -269,7 +269,7 @@ impl TraceSpans {
         } else {
             let at =
                 self.others.iter().position(|part| part.weight == weight).unwrap_or_else(|| {
-                    self.others.push(Part { weight, ..Part::default() });
+                    self.others.push(EqualWeightSpans { weight, ..EqualWeightSpans::default() });
                     self.others.len() - 1
                 });
             &mut self.others[at]
@@ -279,7 +279,7 @@ impl TraceSpans {
         part.negative += value.min(0.0);
     }
 
-    fn parts(&self) -> impl Iterator<Item = &Part> {
+    fn parts(&self) -> impl Iterator<Item = &EqualWeightSpans> {
         std::iter::once(&self.first).chain(&self.others)
     }
 
@@ -292,12 +292,16 @@ impl TraceSpans {
     /// Returns the trace's contribution to the covariance of two totals. This is the formula at the
     /// top of this file, with the values `a` of one total in place of `yᵢ` and the values `b` of
     /// the other in place of `yⱼ`.
-    fn covariance(&self, a: impl Fn(&Part) -> f64, b: impl Fn(&Part) -> f64) -> f64 {
+    fn covariance(
+        &self,
+        a: impl Fn(&EqualWeightSpans) -> f64,
+        b: impl Fn(&EqualWeightSpans) -> f64,
+    ) -> f64 {
         if self.others.is_empty() {
             let weight = self.first.weight.as_f64();
             return weight * (weight - 1.0) * a(&self.first) * b(&self.first);
         }
-        let mut parts: Vec<&Part> = self.parts().collect();
+        let mut parts: Vec<&EqualWeightSpans> = self.parts().collect();
         parts.sort_by_key(|part| part.weight);
         let (mut below_a, mut below_b, mut total_a, mut total_b, mut both) =
             (0.0, 0.0, 0.0, 0.0, 0.0);
@@ -445,7 +449,8 @@ mod tests {
         // The formula at the top of this file, for weights 2, 4 and 4. (2 + 4 + 4)² = 100. Of the
         // nine pairs of spans, one has the larger weight 2 and eight have 4: 2 + 8·4 = 34.
         assert_eq!(
-            trace(&[(4.0, 0.0), (2.0, 0.0), (4.0, 0.0)]).covariance(Part::spans, Part::spans),
+            trace(&[(4.0, 0.0), (2.0, 0.0), (4.0, 0.0)])
+                .covariance(EqualWeightSpans::spans, EqualWeightSpans::spans),
             66.0
         );
         let mut certain = Estimate::default();
@@ -465,7 +470,11 @@ mod tests {
         );
         // Weights 2 and 4, values 3 and 5: (6 + 20)·(2 + 4) − (2·3·1 + 4·(5·1 + 5·1 + 1·3)) = 156 −
         // 58.
-        assert_eq!(trace(&[(2.0, 3.0), (4.0, 5.0)]).covariance(Part::sum, Part::spans), 98.0);
+        assert_eq!(
+            trace(&[(2.0, 3.0), (4.0, 5.0)])
+                .covariance(EqualWeightSpans::sum, EqualWeightSpans::spans),
+            98.0
+        );
     }
 
     #[test]
@@ -474,8 +483,10 @@ mod tests {
         // with 1/4, and none otherwise. So the estimated number of spans is 2 + 4, 2 or 0, with
         // mean 2 and variance 36/4 + 4/4 − 2² = 6. The mean of the estimated variances must be this
         // 6.
-        let both = trace(&[(2.0, 0.0), (4.0, 0.0)]).covariance(Part::spans, Part::spans);
-        let first = trace(&[(2.0, 0.0)]).covariance(Part::spans, Part::spans);
+        let both = trace(&[(2.0, 0.0), (4.0, 0.0)])
+            .covariance(EqualWeightSpans::spans, EqualWeightSpans::spans);
+        let first =
+            trace(&[(2.0, 0.0)]).covariance(EqualWeightSpans::spans, EqualWeightSpans::spans);
         assert_eq!(both / 4.0 + first / 4.0, 6.0);
     }
 

@@ -14,7 +14,7 @@ use skein_blocks::{
 };
 use skein_spans::{
     schema::{Column, EventColumn, RestScope, SpanSchema},
-    shared::Shared,
+    shared::SharedSnapshot,
 };
 
 use super::{SpanSource, stats::ScanMetrics};
@@ -25,11 +25,11 @@ impl SpanSource for OpenBlock {
         OpenBlock::schema(self)
     }
 
-    fn resources(&self) -> &Shared {
+    fn resources(&self) -> &SharedSnapshot {
         &self.index().resources
     }
 
-    fn scopes(&self) -> &Shared {
+    fn scopes(&self) -> &SharedSnapshot {
         &self.index().scopes
     }
 

@@ -56,7 +56,7 @@ use skein_blocks::{
 use skein_spans::{
     BlockId,
     schema::{Column, EventColumn, RestScope, SpanSchema},
-    shared::Shared,
+    shared::SharedSnapshot,
 };
 
 pub use self::memory::MemorySource;
@@ -68,9 +68,9 @@ pub trait SpanSource: Debug + Send + Sync {
     /// Returns the schema of the spans.
     fn schema(&self) -> &SpanSchema;
     /// Returns the table that resource ids refer to.
-    fn resources(&self) -> &Shared;
+    fn resources(&self) -> &SharedSnapshot;
     /// Returns the table that scope ids refer to.
-    fn scopes(&self) -> &Shared;
+    fn scopes(&self) -> &SharedSnapshot;
     /// Returns the row groups, newest first.
     fn row_groups(&self) -> &[RowGroup];
     /// Returns the ids of the traces and their rows.

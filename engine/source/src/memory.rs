@@ -16,7 +16,7 @@ use skein_spans::{
     gather::OrderedSpans,
     schema::{Column, ColumnPolicy, EventColumn, RestScope, SpanSchema},
     set::SpanSet,
-    shared::Shared,
+    shared::SharedSnapshot,
     tree::{SpanOrder, order_spans},
 };
 
@@ -104,11 +104,11 @@ impl SpanSource for MemorySource {
         &self.spans.schema
     }
 
-    fn resources(&self) -> &Shared {
+    fn resources(&self) -> &SharedSnapshot {
         &self.spans.set.resources
     }
 
-    fn scopes(&self) -> &Shared {
+    fn scopes(&self) -> &SharedSnapshot {
         &self.spans.set.scopes
     }
 

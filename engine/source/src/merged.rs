@@ -45,7 +45,7 @@ use skein_spans::{
     builder::SpanBuilder,
     otlp::assemble::entries,
     schema::{Column, EventColumn, RestScope, SpanSchema, link_fields},
-    shared::Shared,
+    shared::SharedSnapshot,
     tree::order_spans,
 };
 
@@ -104,7 +104,7 @@ struct View {
 pub struct MergedSpans {
     /// Distinguishes the columns of this source in the cache.
     number: u64,
-    parts: Vec<Part>,
+    parts: Vec<PartSource>,
     /// The spans without attributes, events and links.
     fixed: MemorySource,
     schema: SpanSchema,
@@ -130,7 +130,7 @@ pub struct MergedSpans {
 /// the merged source: the number of the same column in this source, or None if this source has no
 /// such column. `event_attributes` has the same for the attributes of events.
 #[derive(Debug)]
-struct Part {
+struct PartSource {
     /// The position of the source in the list of sources.
     at: usize,
     attributes: Vec<Option<u32>>,
@@ -211,7 +211,7 @@ impl MergedSource {
         let schema = SpanSchema::union(own.iter().map(|(at, _)| sources[*at].schema()));
         let spans = MergedSpans {
             number: ColumnCache::next_number(),
-            parts: own.iter().map(|(at, _)| Part::new(*at, &sources[*at], &schema)).collect(),
+            parts: own.iter().map(|(at, _)| PartSource::new(*at, &sources[*at], &schema)).collect(),
             schema,
             places,
             taken,
@@ -297,7 +297,7 @@ impl MergedSpans {
     }
 }
 
-impl Part {
+impl PartSource {
     fn new(at: usize, source: &SourceRef, merged: &SpanSchema) -> Self {
         let schema = source.schema();
         let attributes = merged.attributes.iter().map(|field| {
@@ -359,7 +359,7 @@ impl Part {
 
 impl View {
     /// Returns a part and its source.
-    fn part(&self, at: usize) -> (&Part, &SourceRef) {
+    fn part(&self, at: usize) -> (&PartSource, &SourceRef) {
         let part = &self.spans.parts[at];
         (part, &self.sources[part.at])
     }
@@ -515,11 +515,11 @@ impl SpanSource for MergedSource {
         &self.view.spans.schema
     }
 
-    fn resources(&self) -> &Shared {
+    fn resources(&self) -> &SharedSnapshot {
         self.view.spans.fixed.resources()
     }
 
-    fn scopes(&self) -> &Shared {
+    fn scopes(&self) -> &SharedSnapshot {
         self.view.spans.fixed.scopes()
     }
 

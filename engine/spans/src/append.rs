@@ -26,7 +26,7 @@ use super::{
     read::{Texts, Typed, binary_opt, ints, list_items, list_opt, small_ints, texts},
     schema::{AttributeField, RARE, SpanSchema},
     set::SpanChunk,
-    shared::Shared,
+    shared::SharedSnapshot,
 };
 
 /// The most rows that are appended at a time: half a chunk of a builder.
@@ -41,8 +41,8 @@ impl SpanBuilder {
         &mut self,
         batch: &RecordBatch,
         schema: &SpanSchema,
-        resources: &Shared,
-        scopes: &Shared,
+        resources: &SharedSnapshot,
+        scopes: &SharedSnapshot,
     ) -> Result<()> {
         let resources = translate(resources, small_ints(batch, "resource_id")?, |message, url| {
             self.resource(message, url)
@@ -178,7 +178,7 @@ fn append_sparse(head: &mut SpanChunk, base: u32, batch: &RecordBatch) -> Result
 /// Interns those entries of `table` that `used` refers to. Returns the builder's id of each entry
 /// by its id in `table`, and None for the entries that are not used.
 fn translate(
-    table: &Shared,
+    table: &SharedSnapshot,
     used: &Int32Array,
     mut intern: impl FnMut(Option<&[u8]>, &[u8]) -> u32,
 ) -> Vec<Option<u32>> {

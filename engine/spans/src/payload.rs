@@ -30,7 +30,7 @@ const TABLE_MARK: [u8; 8] = *b"\0SPANS\0\x01";
 
 /// The spans of a payload that belong together, such as those for one ingester.
 #[derive(Debug, Clone)]
-pub struct Part {
+pub struct PayloadPart {
     /// The spans.
     pub payload: Payload,
     /// The number of spans.
@@ -154,7 +154,7 @@ impl Payload {
         self,
         parts: usize,
         part_of: &mut dyn FnMut(TraceId) -> usize,
-    ) -> Result<Vec<Option<Part>>> {
+    ) -> Result<Vec<Option<PayloadPart>>> {
         let (mut last, mut runs) = (None, vec![0; parts]);
         let part_of_span = |trace_id: TraceId| match last {
             Some((known, part)) if known == trace_id => Ok(part),
@@ -223,16 +223,16 @@ fn parts_of<T>(
     parts: usize,
     whole: Payload,
     payload_of: impl Fn(usize, (T, u64)) -> Result<Payload>,
-) -> Result<Vec<Option<Part>>> {
+) -> Result<Vec<Option<PayloadPart>>> {
     match division {
         Division::Whole { part, spans } => {
-            let mut whole = Some(Part { payload: whole, spans });
+            let mut whole = Some(PayloadPart { payload: whole, spans });
             Ok((0..parts).map(|at| if at == part { whole.take() } else { None }).collect())
         }
         Division::Parts(parts) => {
             let part = |(at, part): (usize, Option<(T, u64)>)| {
                 part.map(|(content, spans)| {
-                    Ok(Part { payload: payload_of(at, (content, spans))?, spans })
+                    Ok(PayloadPart { payload: payload_of(at, (content, spans))?, spans })
                 })
                 .transpose()
             };

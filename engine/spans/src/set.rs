@@ -11,7 +11,7 @@ use super::{
     TraceId,
     attributes::AttributeChunk,
     columns::{AttributeColumn, BytesColumn, SparseColumn, Values},
-    shared::Shared,
+    shared::SharedSnapshot,
 };
 
 /// The integer fields that most spans lack.
@@ -125,8 +125,8 @@ pub struct SpanSet {
     pub event_attributes: Vec<(AttributeColumn, Arc<StringArray>)>,
     pub names: Arc<StringArray>,
     pub event_names: Arc<StringArray>,
-    pub resources: Arc<Shared>,
-    pub scopes: Arc<Shared>,
+    pub resources: Arc<SharedSnapshot>,
+    pub scopes: Arc<SharedSnapshot>,
     /// All trace numbers are below this. It is the number of distinct traces unless the set was
     /// selected from a larger one.
     pub traces: usize,

@@ -1,8 +1,8 @@
 //! Tables of resources and scopes. Many spans share a resource and a scope, so each is stored once,
 //! as the bytes of the request, and spans refer to it by number.
 //!
-//! A [`SharedTable`] grows with a builder. A snapshot of it is a [`Shared`], which also returns the
-//! attributes as values for queries.
+//! A [`SharedTable`] grows with a builder. A [`SharedSnapshot`] is an immutable copy, which also
+//! returns the attributes as values for queries.
 
 use std::{
     borrow::Cow,
@@ -38,7 +38,7 @@ pub struct SharedTable {
     kind: SharedKind,
     pool: Pool,
     scratch: Vec<u8>,
-    snapshot: Option<Arc<Shared>>,
+    snapshot: Option<Arc<SharedSnapshot>>,
 }
 
 impl SharedTable {
@@ -61,12 +61,12 @@ impl SharedTable {
     }
 
     /// Returns all entries so far. Cost: copies all entries again if there are new ones.
-    pub fn snapshot(&mut self) -> Arc<Shared> {
+    pub fn snapshot(&mut self) -> Arc<SharedSnapshot> {
         if let Some(snapshot) = &self.snapshot {
             return snapshot.clone();
         }
         let entries = (0..self.pool.len() as u32).map(|id| Arc::from(self.pool.get(id))).collect();
-        let snapshot = Arc::new(Shared::new(self.kind, entries));
+        let snapshot = Arc::new(SharedSnapshot::new(self.kind, entries));
         self.snapshot = Some(snapshot.clone());
         snapshot
     }
@@ -97,7 +97,7 @@ const ENTRY_BYTES: usize = 256;
 
 /// An immutable table of shared messages.
 #[derive(Debug, Default)]
-pub struct Shared {
+pub struct SharedSnapshot {
     kind: SharedKind,
     entries: Vec<Arc<[u8]>>,
     /// The attributes of each entry. Parsed when first needed.
@@ -112,7 +112,7 @@ pub struct Shared {
     has_text_services: OnceLock<bool>,
 }
 
-impl Shared {
+impl SharedSnapshot {
     /// Reads entries in the stored form. Damaged entries become empty messages; the checksums of
     /// stored tables were compared before.
     pub fn new(kind: SharedKind, entries: Vec<Arc<[u8]>>) -> Self {
@@ -439,7 +439,7 @@ mod tests {
             write_shared(&mut entry, Some(&resource.encode_to_vec()), b"");
             Arc::from(entry)
         });
-        let table = Shared::new(SharedKind::Resource, entries.collect());
+        let table = SharedSnapshot::new(SharedKind::Resource, entries.collect());
         for key in ["a", "b", "c", "ab", "", &long] {
             let searched = table.search(key);
             assert!(searched.is_some(), "{key}");
@@ -459,7 +459,7 @@ mod tests {
         assert!(!table.examples().is_empty());
         assert!(table.attributes.get().is_none(), "usual questions keep no parsed attributes");
 
-        let table = Shared::new(SharedKind::Resource, table.entries().to_vec());
+        let table = SharedSnapshot::new(SharedKind::Resource, table.entries().to_vec());
         (0..=SEARCHED_KEYS_MAX).for_each(|key| drop(table.values_of(&key.to_string())));
         assert!(table.attributes.get().is_some(), "after many keys, all attributes are parsed");
         assert_eq!(table.values_of("b")[2], Value::Int(2));

@@ -30,7 +30,7 @@ use skein_eval::{Frame, active_rows, spansets::SpansetPipeline};
 use skein_query::progress::{ProgressTimer, mark, with_mark};
 use skein_series::{
     batch,
-    cache::{Found, Origin, Part, PartialCache, Slot},
+    cache::{Found, Origin, PartialCache, QueriedGroup, Slot},
     detail::Detail,
     observe::{Observer, Reuse},
 };
@@ -400,8 +400,8 @@ impl Scan {
         let cache = self.work.sources.resolver().result_cache()?.downcast_ref::<PartialCache>()?;
         let Reuse { shape, by_window } = self.reuse.as_ref()?;
         let parts = bundle.iter().map(|&unit| self.cached_part(unit, &sources[unit.source]));
-        let parts: Vec<Part<'_>> = parts.collect::<Option<_>>()?;
-        let is_excluded = |part: &Part<'_>| {
+        let parts: Vec<QueriedGroup<'_>> = parts.collect::<Option<_>>()?;
+        let is_excluded = |part: &QueriedGroup<'_>| {
             part.excluded.iter().map(|(start, end)| end - start).sum::<u32>() == part.rows.rows
         };
         if parts.iter().all(is_excluded) {
@@ -411,7 +411,7 @@ impl Scan {
     }
 
     /// Describes a row group for the cache. Returns None if its spans may still change.
-    fn cached_part<'a>(&self, unit: ScanUnit, source: &'a SourceRef) -> Option<Part<'a>> {
+    fn cached_part<'a>(&self, unit: ScanUnit, source: &'a SourceRef) -> Option<QueriedGroup<'a>> {
         let origin = match self.work.sources.names()[unit.source] {
             SourceName::Block { id } => Origin::Block(id),
             SourceName::Merged { .. } => Origin::Merged(source.cached_number()?),
@@ -423,7 +423,7 @@ impl Scan {
             .iter()
             .map(|range| (own(range.start), own(range.end)))
             .collect();
-        Some(Part { origin, group: unit.group, rows, excluded })
+        Some(QueriedGroup { origin, group: unit.group, rows, excluded })
     }
 
     /// Reads a row group and adds its spans to `observer`. If the row group was skipped, returns

@@ -35,7 +35,7 @@ use skein_source::{
 use skein_spans::{
     read::{Texts, Typed},
     schema::{Column, EventColumn, RestScope},
-    shared::Shared,
+    shared::SharedSnapshot,
     value::Value,
 };
 use skein_traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic, Static};
@@ -81,7 +81,7 @@ pub fn all_names(sources: &[SourceRef]) -> NamesByScope {
     names
 }
 
-fn table_keys(table: &Shared) -> impl Iterator<Item = String> + '_ {
+fn table_keys(table: &SharedSnapshot) -> impl Iterator<Item = String> + '_ {
     table.keys().iter().map(|key| key.to_string())
 }
 

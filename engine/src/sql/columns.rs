@@ -24,7 +24,7 @@ use skein_source::SourceRef;
 use skein_spans::{
     columns::AttributeType,
     schema::{AttributeField, Column, EventColumn, RestScope, TextForm},
-    shared::Shared,
+    shared::SharedSnapshot,
     value::Value,
 };
 use skein_traceql::{AttributeScope, FieldRef, Intrinsic, Status};
@@ -664,7 +664,7 @@ fn type_of_field(field: &AttributeField) -> SqlType {
     }
 }
 
-fn note_table(types: &mut Types, table: &Shared) {
+fn note_table(types: &mut Types, table: &SharedSnapshot) {
     table.examples().iter().for_each(|(key, value)| note(types, key, SqlType::of(value.single())));
 }
 

@@ -57,7 +57,7 @@ impl OptimizerRule for DistinctCounts {
 
 /// The role of an aggregate in this rule.
 #[derive(Debug, PartialEq, Eq, Hash)]
-enum Part<'a> {
+enum AggregateRole<'a> {
     DistinctTexts(&'a Expr),
     Count(&'a Expr),
     /// An aggregate that can be computed from its results for parts of a group.
@@ -65,20 +65,20 @@ enum Part<'a> {
     Other,
 }
 
-fn part<'a>(aggregate: &'a Expr, schema: &DFSchema) -> Result<Part<'a>> {
+fn part<'a>(aggregate: &'a Expr, schema: &DFSchema) -> Result<AggregateRole<'a>> {
     let Expr::AggregateFunction(AggregateFunction { func, params }) = aggregate else {
-        return Ok(Part::Other);
+        return Ok(AggregateRole::Other);
     };
     let AggregateFunctionParams { args, distinct, filter: None, order_by, .. } = params else {
-        return Ok(Part::Other);
+        return Ok(AggregateRole::Other);
     };
-    let [value] = args.as_slice() else { return Ok(Part::Other) };
+    let [value] = args.as_slice() else { return Ok(AggregateRole::Other) };
     Ok(match (func.name(), distinct) {
-        _ if !order_by.is_empty() => Part::Other,
-        ("count", true) if is_text(&value.get_type(schema)?) => Part::DistinctTexts(value),
-        ("count", false) => Part::Count(value),
-        ("sum" | "min" | "max", false) => Part::AddsUp,
-        _ => Part::Other,
+        _ if !order_by.is_empty() => AggregateRole::Other,
+        ("count", true) if is_text(&value.get_type(schema)?) => AggregateRole::DistinctTexts(value),
+        ("count", false) => AggregateRole::Count(value),
+        ("sum" | "min" | "max", false) => AggregateRole::AddsUp,
+        _ => AggregateRole::Other,
     })
 }
 
@@ -100,19 +100,19 @@ fn is_worth_it(aggregate: &Aggregate) -> Result<bool> {
         .iter()
         .map(|expr| part(expr, aggregate.input.schema()))
         .collect::<Result<HashSet<_>>>()?;
-    let texts = parts.iter().filter(|part| matches!(part, Part::DistinctTexts(_))).count();
-    let counts = parts.iter().filter(|part| matches!(part, Part::Count(_))).count();
-    Ok(texts == 1 && counts > 0 && !parts.contains(&Part::Other))
+    let texts = parts.iter().filter(|part| matches!(part, AggregateRole::DistinctTexts(_))).count();
+    let counts = parts.iter().filter(|part| matches!(part, AggregateRole::Count(_))).count();
+    Ok(texts == 1 && counts > 0 && !parts.contains(&AggregateRole::Other))
 }
 
 fn with_sums(aggregate: Aggregate) -> Result<LogicalPlan> {
     let Aggregate { input, group_expr, aggr_expr, schema, .. } = aggregate;
     let is_count = aggr_expr
         .iter()
-        .map(|expr| Ok(matches!(part(expr, input.schema())?, Part::Count(_))))
+        .map(|expr| Ok(matches!(part(expr, input.schema())?, AggregateRole::Count(_))))
         .collect::<Result<Vec<_>>>()?;
     let sums = aggr_expr.into_iter().map(|expr| match part(&expr, input.schema())? {
-        Part::Count(value) => Ok(sum(presence(value, input.schema())?)),
+        AggregateRole::Count(value) => Ok(sum(presence(value, input.schema())?)),
         _ => Ok(expr),
     });
     let sums = sums.collect::<Result<Vec<_>>>()?;

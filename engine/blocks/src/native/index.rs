@@ -15,7 +15,7 @@ use bytes::Bytes;
 use skein_base::error::{Error, Result};
 use skein_spans::{
     otlp::wire::{read_varint, write_varint},
-    shared::{Shared, SharedKind},
+    shared::{SharedKind, SharedSnapshot},
     tree::TraceRows,
 };
 
@@ -241,8 +241,8 @@ impl TraceCursor<'_> {
 #[derive(Debug)]
 #[allow(missing_docs)]
 pub struct BlockIndex {
-    pub resources: Shared,
-    pub scopes: Shared,
+    pub resources: SharedSnapshot,
+    pub scopes: SharedSnapshot,
     pub traces: TraceIndex,
     pub row_groups: Vec<RowGroup>,
     /// The keys of span attributes that have no column.
@@ -294,13 +294,13 @@ impl BlockIndex {
             let keys = parse_strings(&section)?.into_iter();
             Ok(keys.map(|key| String::from_utf8_lossy(key).into()).collect())
         };
-        let resources = Shared::new(SharedKind::Resource, parse_resources(&sections)?);
+        let resources = SharedSnapshot::new(SharedKind::Resource, parse_resources(&sections)?);
         if let Some(section) = sections.find(TEXT_SERVICES)? {
             resources.set_text_services(*section.unpack()? == [1]);
         }
         Ok(Self {
             resources,
-            scopes: Shared::new(SharedKind::Scope, parse_entries(&sections.get(SCOPES)?)?),
+            scopes: SharedSnapshot::new(SharedKind::Scope, parse_entries(&sections.get(SCOPES)?)?),
             traces: parse_traces(&sections.get(TRACES)?, &sections.get(TRACE_STARTS)?)?,
             row_groups: parse_row_groups(&sections.get(ROW_GROUPS)?)?,
             span_rest_keys: keys(SPAN_REST_KEYS)?,
@@ -558,11 +558,11 @@ mod tests {
             .map(|(at, n)| trace(n << 6, 0, at as u32 * 10))
             .collect();
         BlockIndex {
-            resources: Shared::new(
+            resources: SharedSnapshot::new(
                 SharedKind::Resource,
                 vec![b"\x0a\x00".to_vec().into(), Arc::default()],
             ),
-            scopes: Shared::new(SharedKind::Scope, vec![]),
+            scopes: SharedSnapshot::new(SharedKind::Scope, vec![]),
             traces: TraceIndex::of(&traces),
             row_groups: vec![RowGroup {
                 first_row: 0,

@@ -35,7 +35,7 @@ thread_local! {
 
 /// The part of a column's pages that the caller needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum PagePart {
     All,
     /// The beginning of data pages, up to the end of their levels at least. Dictionary pages are
     /// left empty.
@@ -54,7 +54,7 @@ pub(super) struct FetchedRowGroup<'a, R> {
 
 impl<R: ChunkReader + 'static> FetchedRowGroup<'_, R> {
     /// Returns the pages of a column, or the beginning of each page.
-    pub(super) fn pages(&self, column: usize, part: Part) -> Result<Box<dyn PageReader>> {
+    pub(super) fn pages(&self, column: usize, part: PagePart) -> Result<Box<dyn PageReader>> {
         let chunk = &self.chunks[column];
         let column = self.metadata.file_metadata().schema_descr().column(column);
         let levels = [column.max_rep_level(), column.max_def_level()];
@@ -74,7 +74,7 @@ impl<R: ChunkReader + 'static> RowGroups for FetchedRowGroup<'_, R> {
     }
 
     fn column_chunks(&self, column: usize) -> Result<Box<dyn PageIterator>> {
-        Ok(Box::new(OneChunk(iter::once(Ok(self.pages(column, Part::All)?)))))
+        Ok(Box::new(OneChunk(iter::once(Ok(self.pages(column, PagePart::All)?)))))
     }
 
     /// The library needs these only for virtual columns, such as row numbers. Blocks have none.
@@ -104,7 +104,7 @@ impl PageIterator for OneChunk {}
 /// of version 1.
 struct ZstdPages<R: ChunkReader> {
     pages: SerializedPageReader<R>,
-    part: Part,
+    part: PagePart,
     /// How many kinds of levels (repetition, definition) the column has.
     kinds: usize,
     /// The unpacked size of the remaining pages, according to the footer. A damaged page must not
@@ -131,9 +131,11 @@ impl<R: ChunkReader> PageReader for ZstdPages<R> {
             }
         };
         let unpacked = match (self.part, entries) {
-            (Part::All, _) => decompressed(buf, self.bytes_left)?,
-            (Part::Levels, Some(entries)) => levels(buf, (self.kinds, entries), self.bytes_left)?,
-            (Part::Levels, None) => Bytes::new(),
+            (PagePart::All, _) => decompressed(buf, self.bytes_left)?,
+            (PagePart::Levels, Some(entries)) => {
+                levels(buf, (self.kinds, entries), self.bytes_left)?
+            }
+            (PagePart::Levels, None) => Bytes::new(),
         };
         self.bytes_left -= unpacked.len();
         *buf = unpacked;

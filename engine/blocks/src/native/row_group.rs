@@ -26,7 +26,7 @@ use skein_base::error::{Error, Result};
 use super::{
     chunk::Chunk,
     decode::{LeafPages, Shape, dictionary, dictionary_may_have, presence},
-    pages::{FetchedRowGroup, Part},
+    pages::{FetchedRowGroup, PagePart},
 };
 
 /// From this size on, it pays to decompress only the levels of a column first. If no wanted row has
@@ -110,7 +110,7 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
                 .filter(|_| self.chunk(leaf).unpacked_bytes >= self.long_bytes)
             {
                 Some(keep) => self.read_long_leaf(leaf, root, keep)?,
-                None => self.read_leaf(leaf, root.lists.is_none(), Part::All)?,
+                None => self.read_leaf(leaf, root.lists.is_none(), PagePart::All)?,
             };
             let Some(pages) = found else {
                 others.push(leaf);
@@ -141,12 +141,12 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
         root: &mut Root,
         keep: &BooleanBuffer,
     ) -> Result<Option<LeafPages>> {
-        let Some(levels) = self.read_leaf(leaf, root.lists.is_none(), Part::Levels)? else {
+        let Some(levels) = self.read_leaf(leaf, root.lists.is_none(), PagePart::Levels)? else {
             return Ok(None);
         };
         root.note_lists(&levels, Some(keep));
         if levels.any(root.kept(Some(keep))) {
-            self.read_leaf(leaf, false, Part::All)
+            self.read_leaf(leaf, false, PagePart::All)
         } else {
             Ok(Some(levels))
         }
@@ -166,7 +166,7 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
             Some(true) => BooleanBuffer::new_set(self.rows),
             Some(false) => BooleanBuffer::new_unset(self.rows),
             None if (described.max_rep_level(), described.max_def_level()) == (0, 1) => {
-                presence(&mut *self.row_group.pages(leaf, Part::Levels)?, self.rows)?
+                presence(&mut *self.row_group.pages(leaf, PagePart::Levels)?, self.rows)?
             }
             None => {
                 return Err(Error::data(format!(
@@ -189,13 +189,13 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
     /// Returns the texts in the dictionary of column `leaf`, or None if it has none. It is enough
     /// if the dictionary page was fetched. Errors: `Data`.
     pub(super) fn dictionary(&self, leaf: usize) -> Result<Option<StringArray>> {
-        Ok(dictionary(&mut *self.row_group.pages(leaf, Part::All)?)?)
+        Ok(dictionary(&mut *self.row_group.pages(leaf, PagePart::All)?)?)
     }
 
     /// Returns false if the dictionary of column `leaf` certainly lacks `text`. It is enough if the
     /// dictionary page was fetched. Errors: `Data`.
     pub(super) fn dictionary_may_have(&self, leaf: usize, text: &str) -> Result<bool> {
-        Ok(dictionary_may_have(&mut *self.row_group.pages(leaf, Part::All)?, text)?)
+        Ok(dictionary_may_have(&mut *self.row_group.pages(leaf, PagePart::All)?, text)?)
     }
 
     fn chunk(&self, leaf: usize) -> &Chunk {
@@ -208,7 +208,7 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
 
     /// Reads the pages of a column, or only the part that is needed. If `lists` is true, the starts
     /// of lists are collected. Returns None if [`decode`](super::decode) cannot handle the pages.
-    fn read_leaf(&self, leaf: usize, lists: bool, part: Part) -> Result<Option<LeafPages>> {
+    fn read_leaf(&self, leaf: usize, lists: bool, part: PagePart) -> Result<Option<LeafPages>> {
         let described = self.schema().column(leaf);
         let field = self.field(leaf)?;
         let shape = Shape { nullable: field.is_nullable(), listed: described.max_rep_level() > 0 };

@@ -24,7 +24,7 @@ use skein_spans::{
     gather::{OrderedSpans, note_keys},
     read::list_items,
     schema::{AttributeField, Column, TextForm},
-    shared::{Shared, SharedKind},
+    shared::{SharedKind, SharedSnapshot},
     tree::TraceRows,
 };
 
@@ -120,8 +120,11 @@ fn finish(
     let start_unix_nano = groups.iter().map(|group| group.trace_start_min).min().unwrap_or(0);
     let end_unix_nano = groups.iter().map(|group| group.trace_end_max).max().unwrap_or(0);
     let index = BlockIndex {
-        resources: Shared::new(SharedKind::Resource, spans.set.resources.entries().to_vec()),
-        scopes: Shared::new(SharedKind::Scope, spans.set.scopes.entries().to_vec()),
+        resources: SharedSnapshot::new(
+            SharedKind::Resource,
+            spans.set.resources.entries().to_vec(),
+        ),
+        scopes: SharedSnapshot::new(SharedKind::Scope, spans.set.scopes.entries().to_vec()),
         traces: TraceIndex::of(traces),
         row_groups: groups,
         span_rest_keys: keys.span,

@@ -17,7 +17,7 @@ use skein_spans::{
     TraceId,
     columns::AttributeType,
     schema::{Column, EventColumn, RareField, SpanSchema},
-    shared::{Shared, SharedKind},
+    shared::{SharedKind, SharedSnapshot},
     value::Value,
 };
 use tokio::sync::OnceCell;
@@ -70,7 +70,7 @@ pub(super) struct Services {
 }
 
 impl Services {
-    fn of(resources: &Shared) -> Self {
+    fn of(resources: &SharedSnapshot) -> Self {
         let mut names: Vec<Arc<str>> = Vec::new();
         let mut numbers = std::collections::HashMap::new();
         let number = |value: &Value| match value.single() {
@@ -131,8 +131,8 @@ impl TempoBlock {
     /// go on with the other blocks.
     pub fn unreadable(meta: &Arc<BlockMeta>) -> Self {
         let index = BlockIndex {
-            resources: Shared::new(SharedKind::Resource, Vec::new()),
-            scopes: Shared::new(SharedKind::Scope, Vec::new()),
+            resources: SharedSnapshot::new(SharedKind::Resource, Vec::new()),
+            scopes: SharedSnapshot::new(SharedKind::Scope, Vec::new()),
             traces: TraceIndex::of(&[]),
             row_groups: Vec::new(),
             span_rest_keys: Default::default(),

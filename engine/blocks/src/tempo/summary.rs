@@ -26,7 +26,7 @@ use skein_spans::{
     gather::note_keys,
     otlp::wire::{Field, Fields, KeyValue, write_bytes_field, write_varint},
     schema::{Column, RareField, SpanSchema},
-    shared::{Shared, SharedKind},
+    shared::{SharedKind, SharedSnapshot},
     tree::{TraceRows, newest_first},
 };
 
@@ -589,11 +589,11 @@ impl Table {
         sorted
     }
 
-    fn finish(self) -> Shared {
+    fn finish(self) -> SharedSnapshot {
         let mut entries = vec![Arc::default(); self.by_entry.len()];
         for (entry, number) in self.by_entry {
             entries[number as usize] = entry.into();
         }
-        Shared::new(self.kind, entries)
+        SharedSnapshot::new(self.kind, entries)
     }
 }

@@ -24,7 +24,7 @@ use skein_spans::{
     pool::utf8,
     read::{Texts, Typed},
     schema::Column,
-    shared::Shared,
+    shared::SharedSnapshot,
     value::{Value, value_of_any},
 };
 use skein_traceql::{AttributeScope, FieldRef};
@@ -198,7 +198,7 @@ impl<'a> Counter<'a> {
         &mut self,
         column: Column,
         scope: AttributeScope,
-        table: &Shared,
+        table: &SharedSnapshot,
     ) -> Result<()> {
         if (0..table.len()).all(|id| table.encoded_attributes(id).next().is_none()) {
             return Ok(());

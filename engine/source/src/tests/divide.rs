@@ -7,7 +7,7 @@ use bytes::Bytes;
 use skein_base::error::{ErrorKind, Result};
 use skein_spans::{
     otlp::wire::write_bytes_field,
-    payload::{Part, Payload},
+    payload::{Payload, PayloadPart},
 };
 
 use super::*;
@@ -95,7 +95,7 @@ fn part_of(trace_id: &[u8], parts: usize) -> usize {
     trace_id.iter().fold(7, |hash: usize, &byte| hash * 31 % 1_000_003 + usize::from(byte)) % parts
 }
 
-fn bytes_of(part: &Part) -> &Bytes {
+fn bytes_of(part: &PayloadPart) -> &Bytes {
     match &part.payload {
         Payload::Otlp(request) | Payload::Checked { request, .. } => request,
         Payload::Table { .. } => panic!("a request has become a table"),
@@ -118,7 +118,7 @@ fn check_division(request: Vec<u8>, parts: usize, case: &str) -> usize {
     let mut checked = Payload::Otlp(request.clone());
     checked.check().unwrap();
     let again = checked.divide(parts, &mut |trace_id| part_of(&trace_id.0, parts)).unwrap();
-    let bytes = |parts: &[Option<Part>]| -> Vec<Option<(Bytes, u64)>> {
+    let bytes = |parts: &[Option<PayloadPart>]| -> Vec<Option<(Bytes, u64)>> {
         parts.iter().map(|part| part.as_ref().map(|it| (bytes_of(it).clone(), it.spans))).collect()
     };
     assert_eq!(bytes(&again), bytes(&divided), "{case}: a check changes nothing");
@@ -236,7 +236,7 @@ fn a_request_without_spans_stays_whole() {
     }
 }
 
-fn divide_by_trace(request: &[u8], parts: usize) -> Result<Vec<Option<Part>>> {
+fn divide_by_trace(request: &[u8], parts: usize) -> Result<Vec<Option<PayloadPart>>> {
     Payload::Otlp(Bytes::copy_from_slice(request))
         .divide(parts, &mut |trace_id| part_of(&trace_id.0, parts))
 }

@@ -51,11 +51,11 @@ const LONG_BYTES: usize = 4 << 10;
 
 /// A batch as a stream, in pieces in the order of its bytes.
 pub(super) struct Stream {
-    parts: Vec<Part>,
+    parts: Vec<StreamPiece>,
 }
 
 /// A piece of a stream. Padding follows each piece.
-enum Part {
+enum StreamPiece {
     Bytes(Vec<u8>),
     Buffer(Buffer),
     /// Numbers that are written in 8 bits each. Numbers beneath nulls may have any value.
@@ -64,7 +64,7 @@ enum Part {
     Narrow16(ScalarBuffer<i32>),
 }
 
-impl Part {
+impl StreamPiece {
     fn len(&self) -> usize {
         match self {
             Self::Bytes(bytes) => bytes.len(),
@@ -107,16 +107,16 @@ impl Stream {
         for (array, field) in batch.columns().iter().zip(&fields) {
             body.add(array, field.data_type(), &mut dictionaries)?;
         }
-        let mut parts = vec![Part::Bytes(framed(&head(&Schema::new(fields)).ipc_message))];
+        let mut parts = vec![StreamPiece::Bytes(framed(&head(&Schema::new(fields)).ipc_message))];
         // A dictionary's id is its position in the schema. `Body::add` finds dictionaries in this
         // order.
         for (id, (rows, body)) in dictionaries.into_iter().enumerate() {
-            parts.push(Part::Bytes(heads.message(Some(id as i64), rows, &body)));
+            parts.push(StreamPiece::Bytes(heads.message(Some(id as i64), rows, &body)));
             parts.extend(body.parts);
         }
-        parts.push(Part::Bytes(heads.message(None, batch.num_rows(), &body)));
+        parts.push(StreamPiece::Bytes(heads.message(None, batch.num_rows(), &body)));
         parts.extend(body.parts);
-        parts.push(Part::Bytes(END.into()));
+        parts.push(StreamPiece::Bytes(END.into()));
         Ok(Self { parts })
     }
 
@@ -150,7 +150,7 @@ fn narrow(array: &ArrayRef) -> DataType {
 struct Body {
     nodes: Vec<FieldNode>,
     places: Vec<BufferPlace>,
-    parts: Vec<Part>,
+    parts: Vec<StreamPiece>,
     bytes: usize,
 }
 
@@ -158,7 +158,7 @@ struct Body {
 type Dictionaries = Vec<(usize, Body)>;
 
 impl Body {
-    fn push(&mut self, part: Part) {
+    fn push(&mut self, part: StreamPiece) {
         let length = part.len();
         self.places.push(BufferPlace::new(self.bytes as i64, length as i64));
         self.bytes += length.next_multiple_of(ALIGNMENT);
@@ -176,18 +176,23 @@ impl Body {
     ) -> Result<()> {
         self.nodes.push(FieldNode::new(array.len() as i64, array.null_count() as i64));
         let nulls = array.nulls().filter(|nulls| nulls.null_count() > 0);
-        self.push(Part::Buffer(nulls.map_or_else(Buffer::default, |nulls| nulls.inner().sliced())));
+        self.push(StreamPiece::Buffer(
+            nulls.map_or_else(Buffer::default, |nulls| nulls.inner().sliced()),
+        ));
         match array.data_type() {
-            DataType::Int64 => {
-                self.push(Part::Buffer(array.as_primitive::<Int64Type>().values().inner().clone()))
-            }
-            DataType::Float64 => self
-                .push(Part::Buffer(array.as_primitive::<Float64Type>().values().inner().clone())),
-            DataType::UInt32 => {
-                self.push(Part::Buffer(array.as_primitive::<UInt32Type>().values().inner().clone()))
-            }
+            DataType::Int64 => self.push(StreamPiece::Buffer(
+                array.as_primitive::<Int64Type>().values().inner().clone(),
+            )),
+            DataType::Float64 => self.push(StreamPiece::Buffer(
+                array.as_primitive::<Float64Type>().values().inner().clone(),
+            )),
+            DataType::UInt32 => self.push(StreamPiece::Buffer(
+                array.as_primitive::<UInt32Type>().values().inner().clone(),
+            )),
             DataType::Int32 => self.push(numbers(array.as_primitive::<Int32Type>().values(), kind)),
-            DataType::Boolean => self.push(Part::Buffer(array.as_boolean().values().sliced())),
+            DataType::Boolean => {
+                self.push(StreamPiece::Buffer(array.as_boolean().values().sliced()))
+            }
             DataType::Utf8 => self
                 .add_bytes(array.as_string::<i32>().offsets(), array.as_string::<i32>().values()),
             DataType::Binary => self
@@ -221,8 +226,8 @@ impl Body {
     fn add_offsets(&mut self, offsets: &OffsetBuffer<i32>) -> (usize, usize) {
         let (first, last) = (offsets[0], offsets[offsets.len() - 1]);
         self.push(match first {
-            0 => Part::Buffer(offsets.inner().inner().clone()),
-            _ => Part::Buffer(
+            0 => StreamPiece::Buffer(offsets.inner().inner().clone()),
+            _ => StreamPiece::Buffer(
                 offsets
                     .iter()
                     .map(|offset| offset - first)
@@ -235,7 +240,7 @@ impl Body {
 
     fn add_bytes(&mut self, offsets: &OffsetBuffer<i32>, values: &Buffer) {
         let (from, length) = self.add_offsets(offsets);
-        self.push(Part::Buffer(values.slice_with_length(from, length)));
+        self.push(StreamPiece::Buffer(values.slice_with_length(from, length)));
     }
 
     fn add_dictionary(
@@ -263,11 +268,11 @@ impl Body {
     }
 }
 
-fn numbers(values: &ScalarBuffer<i32>, kind: &DataType) -> Part {
+fn numbers(values: &ScalarBuffer<i32>, kind: &DataType) -> StreamPiece {
     match kind {
-        DataType::Int8 => Part::Narrow8(values.clone()),
-        DataType::Int16 => Part::Narrow16(values.clone()),
-        _ => Part::Buffer(values.inner().clone()),
+        DataType::Int8 => StreamPiece::Narrow8(values.clone()),
+        DataType::Int16 => StreamPiece::Narrow16(values.clone()),
+        _ => StreamPiece::Buffer(values.inner().clone()),
     }
 }
 
@@ -329,11 +334,13 @@ pub(super) fn write(mark: &[u8], streams: &[Stream], buffers: &Buffers) -> Vec<B
     let mut long = Vec::new();
     for part in streams.iter().flat_map(|stream| &stream.parts) {
         match part {
-            Part::Buffer(buffer) if part.is_long() => long.push((copied.len(), buffer)),
-            Part::Buffer(buffer) => copied.extend_from_slice(buffer),
-            Part::Bytes(bytes) => copied.extend_from_slice(bytes),
-            Part::Narrow8(numbers) => copied.extend(numbers.iter().map(|&number| number as u8)),
-            Part::Narrow16(numbers) => {
+            StreamPiece::Buffer(buffer) if part.is_long() => long.push((copied.len(), buffer)),
+            StreamPiece::Buffer(buffer) => copied.extend_from_slice(buffer),
+            StreamPiece::Bytes(bytes) => copied.extend_from_slice(bytes),
+            StreamPiece::Narrow8(numbers) => {
+                copied.extend(numbers.iter().map(|&number| number as u8))
+            }
+            StreamPiece::Narrow16(numbers) => {
                 let from = copied.len();
                 copied.resize(from + part.len(), 0);
                 let places = copied[from..].as_chunks_mut().0;

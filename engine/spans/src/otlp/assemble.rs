@@ -22,7 +22,7 @@ use crate::{
     builder::{ODD_PARENT_IS_ZERO, ODD_STATUS_IS_EMPTY},
     read::{Texts, Typed, binary_opt, ints, list_items, list_opt, small_ints, texts},
     schema::{AttributeField, RARE, SpanSchema},
-    shared::Shared,
+    shared::SharedSnapshot,
 };
 
 /// A resource or a scope in its stored form.
@@ -44,8 +44,8 @@ impl TraceAssembler {
         batch: &RecordBatch,
         rows: impl Iterator<Item = usize>,
         schema: &SpanSchema,
-        resources: &Shared,
-        scopes: &Shared,
+        resources: &SharedSnapshot,
+        scopes: &SharedSnapshot,
     ) -> Result<()> {
         let reader = SpanReader::new(batch, schema)?;
         let (resource_ids, scope_ids) =
@@ -64,12 +64,12 @@ impl TraceAssembler {
 
     fn scope_spans(
         &mut self,
-        resources: &Shared,
+        resources: &SharedSnapshot,
         resource: usize,
-        scopes: &Shared,
+        scopes: &SharedSnapshot,
         scope: usize,
     ) -> Result<&mut ScopeSpans> {
-        let entry = |table: &Shared, id: usize| {
+        let entry = |table: &SharedSnapshot, id: usize| {
             table
                 .entries()
                 .get(id)

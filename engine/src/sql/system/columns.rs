@@ -9,7 +9,7 @@ use skein_source::SourceRef;
 use skein_spans::{
     columns::AttributeType,
     schema::{Column, EventColumn, RestScope},
-    shared::Shared,
+    shared::SharedSnapshot,
     value::Value,
 };
 
@@ -87,7 +87,12 @@ fn add_columns(attributes: &mut Attributes, source: &SourceRef, block: Option<&O
     }
 }
 
-fn add_shared(attributes: &mut Attributes, scope: &'static str, table: &Shared, is_block: bool) {
+fn add_shared(
+    attributes: &mut Attributes,
+    scope: &'static str,
+    table: &SharedSnapshot,
+    is_block: bool,
+) {
     let mut seen = HashSet::new();
     let values = (0..table.len())
         .flat_map(|id| table.attributes(id))

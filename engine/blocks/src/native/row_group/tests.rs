@@ -343,7 +343,7 @@ fn does_no_harm(
             prop_assert_eq!(have.len(), file.lists.len());
         }
         // The Parquet library may panic on damaged pages, so it must not see them.
-        let ours = matches!(columns.read_leaf(leaf, true, Part::All), Ok(Some(_)));
+        let ours = matches!(columns.read_leaf(leaf, true, PagePart::All), Ok(Some(_)));
         if let Some(Ok(found)) = ours.then(|| columns.decode(&[leaf], Some(&chosen_rows))) {
             prop_assert_eq!(found.num_rows(), chosen.iter().filter(|chosen| **chosen).count());
             found.column(0).to_data().validate_full().unwrap();
@@ -351,7 +351,7 @@ fn does_no_harm(
     }
     for leaf in 0..chunks.len() {
         for keep in [None, Some(BooleanBuffer::from(chosen))] {
-            let Ok(Some(found)) = columns.read_leaf(leaf, true, Part::All) else { continue };
+            let Ok(Some(found)) = columns.read_leaf(leaf, true, PagePart::All) else { continue };
             let (lists, keep) = (found.lists(), keep.as_ref());
             let kept = lists.as_ref().zip(keep).map(|(lists, keep)| kept_entries(lists, keep));
             if let Ok(values) = found.decode(kept.as_ref().or(keep)) {
@@ -439,7 +439,7 @@ fn all_types_are_decoded_here() {
     let decoder = FetchedColumns::new(parquet.metadata(), parquet.schema(), &chunks, 1000, bytes);
     for kind in 0..KINDS {
         for leaf in [kind, KINDS + kind] {
-            assert!(decoder.read_leaf(leaf, true, Part::All).unwrap().is_some(), "leaf {leaf}");
+            assert!(decoder.read_leaf(leaf, true, PagePart::All).unwrap().is_some(), "leaf {leaf}");
         }
     }
 }

@@ -5,7 +5,7 @@ use skein_base::error::Result;
 use super::*;
 use crate::{
     TraceId,
-    payload::{Part, Payload},
+    payload::{Payload, PayloadPart},
 };
 
 fn payload_of(spans: &[Whole], random: &mut Random) -> Payload {
@@ -29,7 +29,7 @@ fn part_of(trace_id: &[u8], parts: usize) -> usize {
     trace_id.iter().fold(7, |hash: usize, &byte| hash * 31 % 1_000_003 + usize::from(byte)) % parts
 }
 
-fn divide(payload: Payload, parts: usize) -> Result<Vec<Option<Part>>> {
+fn divide(payload: Payload, parts: usize) -> Result<Vec<Option<PayloadPart>>> {
     payload.divide(parts, &mut |trace_id: TraceId| part_of(&trace_id.0, parts))
 }
 
