@@ -12,7 +12,7 @@ use skein_base::{
 use skein_blocks::{
     native::{put::put_block, writer::write_block},
     open_block::OpenBlock,
-    tempo::portions::TempoPortions,
+    tempo::slices::TempoSlices,
 };
 use skein_catalog::{
     Attempt, Catalog,
@@ -80,18 +80,18 @@ impl BlockMerger {
     async fn write_parts(
         &self,
         input: &BlockMeta,
-        portions: &TempoPortions,
+        slices: &TempoSlices,
         ids: &mut Vec<BlockId>,
     ) -> Result<Vec<BlockMeta>> {
         let (mut parts, mut builder) = (Vec::new(), SpanBuilder::default());
-        let all: u64 = portions.spans().sum();
+        let all: u64 = slices.spans().sum();
         let mut done = 0;
-        for (number, spans) in portions.spans().enumerate() {
+        for (number, spans) in slices.spans().enumerate() {
             if !builder.is_empty() && builder.len() as u64 + spans > self.spans_max {
                 parts.push(self.write_part(input, &mut builder, ids).await?);
                 tracing::info!(tenant = %input.tenant, block = %input.id, parts = parts.len(), percent = 100 * done / all.max(1), "rewriting a large block of Tempo");
             }
-            let block = OpenBlock::Tempo(portions.read(number).await?);
+            let block = OpenBlock::Tempo(slices.read(number).await?);
             append(&mut builder, &block).await?;
             done += spans;
         }
@@ -117,10 +117,10 @@ impl BlockMerger {
         &self,
         output: BlockId,
         input: &Arc<BlockMeta>,
-        portions: &TempoPortions,
+        slices: &TempoSlices,
     ) -> Result<BlockMeta> {
         let mut ids = Vec::new();
-        let error = match self.write_parts(input, portions, &mut ids).await {
+        let error = match self.write_parts(input, slices, &mut ids).await {
             Ok(parts) => return write_list(&*self.store, output, input, parts).await,
             Err(error) => error,
         };
@@ -147,10 +147,10 @@ impl Merger for BlockMerger {
         if let [input] = inputs
             && input.tempo.is_some()
         {
-            let portions = TempoPortions::open(self.store.clone(), input.clone(), self.spans_max);
-            let portions = portions.await.inspect_err(|error| self.report(input, error))?;
-            if portions.spans().sum::<u64>() > self.spans_max {
-                let divided = self.divide(output, input, &portions).await;
+            let slices = TempoSlices::open(self.store.clone(), input.clone(), self.spans_max);
+            let slices = slices.await.inspect_err(|error| self.report(input, error))?;
+            if slices.spans().sum::<u64>() > self.spans_max {
+                let divided = self.divide(output, input, &slices).await;
                 return divided.inspect_err(|error| self.report(input, error));
             }
         }

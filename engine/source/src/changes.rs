@@ -24,9 +24,9 @@ use skein_spans::BlockId;
 
 use super::live::{Arrivals, GenerationSize, LiveGeneration};
 
-/// A reader looks at traces in portions. A portion has the traces of about this many new spans.
+/// A reader looks at traces in rounds. A round has the traces of about this many new spans.
 /// Traces are looked at whole, so their older spans come on top.
-const PORTION_SPANS: usize = 65_536;
+const ROUND_SPANS: usize = 65_536;
 
 /// The live generations and blocks of a tenant at one moment. List the live generations before the
 /// blocks. Otherwise a generation that becomes a block in between is in neither list.
@@ -58,7 +58,7 @@ pub struct Marks {
     generations: HashMap<BlockId, Mark>,
     blocks: Arc<TenantBlocks>,
     backlog: Vec<Backlog>,
-    portion_spans: usize,
+    round_spans: usize,
 }
 
 /// A block with spans that were not looked at while they were live.
@@ -126,20 +126,20 @@ impl Backlog {
         Ok(Self { traces, times, window, _memory: memory })
     }
 
-    fn take(&mut self, portion_spans: usize) -> Portion {
+    fn take(&mut self, round_spans: usize) -> Round {
         let (mut spans, mut from) = (0, self.traces.len());
-        while from > 0 && spans < portion_spans {
+        while from > 0 && spans < round_spans {
             from -= 1;
             spans += self.traces[from].1;
         }
         let ids = self.traces.split_off(from).into_iter().map(|(id, _)| id).collect();
-        Portion { ids, times: self.times, window: self.window }
+        Round { ids, times: self.times, window: self.window }
     }
 }
 
 /// Traces that are looked at together.
 #[derive(Debug, Default)]
-pub struct Portion {
+pub struct Round {
     /// The ids of the traces.
     pub ids: HashSet<u128>,
     /// A time range in which blocks may have spans of the traces, in Unix nanoseconds. Blocks whose
@@ -179,7 +179,7 @@ impl Marks {
     }
 
     fn new(generations: HashMap<BlockId, Mark>, blocks: Arc<TenantBlocks>) -> Self {
-        Self { generations, blocks, backlog: Vec::new(), portion_spans: PORTION_SPANS }
+        Self { generations, blocks, backlog: Vec::new(), round_spans: ROUND_SPANS }
     }
 
     /// Returns the blocks as they were last seen.
@@ -217,9 +217,9 @@ impl Marks {
         traces
     }
 
-    /// Limits portions to `spans` new spans from now on. For tests.
-    pub fn in_portions_of(&mut self, spans: usize) {
-        self.portion_spans = spans;
+    /// Limits rounds to `spans` new spans from now on. For tests.
+    pub fn in_rounds_of(&mut self, spans: usize) {
+        self.round_spans = spans;
     }
 
     /// Adds traces that must be looked at.
@@ -244,7 +244,7 @@ impl Marks {
             || self.generations.iter().any(|(block, mark)| !mark.is_whole && !is_there(block))
     }
 
-    /// Returns true if the last portion did not cover everything in `seen`.
+    /// Returns true if the last round did not cover everything in `seen`.
     pub fn has_more(&self, seen: &Seen) -> bool {
         let looked_at = |live: &LiveGeneration| {
             self.generations.get(&live.block).map_or(0, |mark| mark.looked_at)
@@ -299,19 +299,19 @@ impl Marks {
     }
 
     /// Returns the next traces of the backlog, or None if it is empty.
-    pub fn next_of_backlog(&mut self) -> Option<Portion> {
-        let portion = self.backlog.first_mut()?.take(self.portion_spans);
+    pub fn next_of_backlog(&mut self) -> Option<Round> {
+        let round = self.backlog.first_mut()?.take(self.round_spans);
         self.backlog.retain(|backlog| !backlog.traces.is_empty());
-        Some(portion)
+        Some(round)
     }
 
     /// Returns the next traces to look at, first those from blocks, then those of new live spans.
-    /// The portion is empty if everything was looked at.
-    pub fn portion(&mut self, seen: &Seen) -> Portion {
-        if let Some(portion) = self.next_of_backlog() {
-            return portion;
+    /// The round is empty if everything was looked at.
+    pub fn next_round(&mut self, seen: &Seen) -> Round {
+        if let Some(round) = self.next_of_backlog() {
+            return round;
         }
-        let (mut ids, mut room) = (HashSet::new(), self.portion_spans);
+        let (mut ids, mut room) = (HashSet::new(), self.round_spans);
         for live in &seen.live {
             let mark = self.generations.entry(live.block).or_default();
             let until = live.set.len().min(mark.looked_at + room);
@@ -320,7 +320,7 @@ impl Marks {
             mark.looked_at = until;
             mark.is_whole = until == live.set.len() && seen.sealed.contains(&live.block);
         }
-        Portion { ids, ..Portion::default() }
+        Round { ids, ..Round::default() }
     }
 }
 

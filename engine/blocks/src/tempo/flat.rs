@@ -91,7 +91,7 @@ impl TempoFile {
     }
 
     /// Returns true if each span of the row group has exactly one value in a leaf column. Returns
-    /// false if only a portion of the row group belongs to the open block.
+    /// false if only a slice of the row group belongs to the open block.
     fn is_flat(&self, group: &Group, leaf: usize) -> bool {
         let column = self.parquet.parquet_schema().column(leaf);
         let chunk = self.chunk(group.number, leaf);

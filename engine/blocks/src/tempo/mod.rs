@@ -7,7 +7,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`reader`] | an open block, and which columns a read needs |
-//! | [`portions`] | opens a large block row group by row group, to rewrite it |
+//! | [`slices`] | opens a large block row group by row group, to rewrite it |
 //! | `kept` | reads columns through the cache of decoded columns |
 //! | `file` | finds the columns of the data file by name, fetches and decodes them |
 //! | `flat` | reads columns that every span has once, without the lists around them |
@@ -29,8 +29,8 @@ mod json;
 mod kept;
 mod layout;
 mod nested;
-pub mod portions;
 pub mod reader;
+pub mod slices;
 mod summary;
 #[cfg(test)]
 mod tests;

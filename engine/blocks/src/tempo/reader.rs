@@ -29,7 +29,7 @@ use super::{
     flat::Decoded,
     layout::{self, Layout},
     nested::binary,
-    summary::{self, Group, Portion, Summary},
+    summary::{self, Group, Slice, Summary},
 };
 use crate::{
     column_cache::ColumnCache,
@@ -110,7 +110,7 @@ impl TempoBlock {
                 let (traces, _) = file.read(group, &leaves, None).await?;
                 let mut ids = binary(&traces, "TraceID")?.iter().flatten().map(summary::trace_id);
                 if let Some(row) = ids.position(|other| other == id) {
-                    let trace = Portion { group, rows: Some(row..row + 1) };
+                    let trace = Slice { group, rows: Some(row..row + 1) };
                     let summary = summary::read(&file, Some(&trace)).await?;
                     return Ok(Some(Self::of_file(&meta, file, summary)));
                 }

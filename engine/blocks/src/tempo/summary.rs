@@ -72,7 +72,7 @@ pub(super) struct Summary {
 pub(super) struct Group {
     /// The number of the row group in the file. Row groups without spans are left out.
     pub(super) number: usize,
-    /// The first row that was read, if only a portion of the row group was read. None for a whole
+    /// The first row that was read, if only a slice of the row group was read. None for a whole
     /// row group.
     first: Option<usize>,
     /// The row of each trace in the file, counted from `first`. The traces are in block order.
@@ -91,7 +91,7 @@ struct Run {
 }
 
 impl Group {
-    /// Returns true if the whole row group of the file was read, not only a portion.
+    /// Returns true if the whole row group of the file was read, not only a slice.
     pub(super) fn is_whole(&self) -> bool {
         self.first.is_none()
     }
@@ -127,15 +127,15 @@ impl Group {
 
 /// Some traces of a block: a row group of its file, or some rows of one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Portion {
+pub(super) struct Slice {
     pub(super) group: usize,
-    /// The rows of the portion within the row group. None means all rows.
+    /// The rows of the slice within the row group. None means all rows.
     pub(super) rows: Option<Range<usize>>,
 }
 
-/// Reads the summary of a block, or of a portion of it. Cost: for a block, reads about a third of
+/// Reads the summary of a block, or of a slice of it. Cost: for a block, reads about a third of
 /// the file. Errors: `Data` if a column is missing or damaged, otherwise those of the store.
-pub(super) async fn read(file: &TempoFile, only: Option<&Portion>) -> Result<Summary> {
+pub(super) async fn read(file: &TempoFile, only: Option<&Slice>) -> Result<Summary> {
     if let Some(missing) = NEEDED.iter().find(|name| !file.has(name)) {
         return Err(Error::data(format!("column {missing} is missing")));
     }

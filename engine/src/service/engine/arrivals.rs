@@ -18,7 +18,7 @@ use std::{
 use skein_base::{error::Result, tenant::TenantId, time::Window};
 use skein_catalog::TenantBlocks;
 use skein_source::{
-    changes::{Backlog, Marks, Portion, Seen},
+    changes::{Backlog, Marks, Round, Seen},
     live::{ArrivalListing, Arrivals, GenerationSize, LiveTraces, RemoteLive},
     set::SourceName,
 };
@@ -120,8 +120,8 @@ impl Watch {
         if is_new {
             self.look_elsewhere(live).await?;
         }
-        let Some(mut portion) = self.marks.next_of_backlog() else { return Ok(None) };
-        let ids: Vec<TraceId> = portion.ids.iter().map(|id| TraceId(id.to_be_bytes())).collect();
+        let Some(mut round) = self.marks.next_of_backlog() else { return Ok(None) };
+        let ids: Vec<TraceId> = round.ids.iter().map(|id| TraceId(id.to_be_bytes())).collect();
         let LiveTraces { sources, recent_blocks } = live.whole_traces(&self.tenant, &ids).await?;
         let blocklist = self.core.blocklist_with(&self.tenant, &recent_blocks).await?;
         let sources: Vec<_> = sources
@@ -133,15 +133,15 @@ impl Watch {
         let known: HashSet<BlockId> =
             self.marks.blocks().blocklist.known().map(|meta| meta.id).collect();
         let new = blocklist.live().iter().filter(|meta| !known.contains(&meta.id));
-        portion.times = new
+        round.times = new
             .map(|meta| (meta.min_start_unix_nano, meta.max_end_unix_nano))
-            .chain(portion.times)
+            .chain(round.times)
             .reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)));
         // Spans that became a block a moment ago may also be in the list of live spans. Merging the
         // traces removes the copies.
-        let blocks = blocks_beside(&portion, &blocklist, &[], &sources);
-        let sources = self.core.with_scattered(&self.tenant, &portion, sources, &blocks).await?;
-        let Portion { ids, window, .. } = portion;
+        let blocks = blocks_beside(&round, &blocklist, &[], &sources);
+        let sources = self.core.with_scattered(&self.tenant, &round, sources, &blocks).await?;
+        let Round { ids, window, .. } = round;
         // If this pass took its traces from an old backlog, it has not asked for new spans. So
         // there may be some.
         let has_more = !is_new || self.marks.has_backlog();

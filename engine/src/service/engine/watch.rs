@@ -2,7 +2,7 @@
 //!
 //! [`Marks`] remembers how many spans of each live generation were looked at and which blocks there
 //! were. A pass is one call of [`Watch::changed`] and takes the traces of new spans. If they are
-//! many, it takes only a portion. Traces that were found in another way, such as in blocks or in
+//! many, it takes one round. Traces that were found in another way, such as in blocks or in
 //! other processes, wait in a backlog. The pass merges each trace from its live spans and from its
 //! spans in blocks, and searches only blocks within an hour of the trace. So the cost of a pass
 //! depends on what changed, plus one pass over the trace ids of live spans.
@@ -18,7 +18,7 @@ use skein_blocks::{native::index::TraceIndex, open_block::OpenBlock};
 use skein_catalog::{BlockMeta, Blocklist, TenantBlocks};
 use skein_source::{
     SourceRef,
-    changes::{Backlog, Marks, Portion, Seen, Unread},
+    changes::{Backlog, Marks, Round, Seen, Unread},
     scattered::{ids_in_several, merge_traces},
     set::{SourceName, SourceSet, scan_units},
     stats::ScanMetrics,
@@ -33,7 +33,7 @@ use super::{
 
 const SLACK_NANOS: u64 = SLACK_SECONDS as u64 * 1_000_000_000;
 
-/// Follows the new spans of a tenant and returns their traces in portions.
+/// Follows the new spans of a tenant and returns their traces in rounds.
 #[derive(Debug)]
 pub struct Watch {
     pub(super) core: Arc<Core>,
@@ -52,7 +52,7 @@ pub struct ChangedTraces {
     pub ids: HashSet<u128>,
     /// Only traces that overlap this window are wanted. None means all.
     pub window: Option<Window>,
-    /// True if more changed traces were waiting when this portion was taken.
+    /// True if more changed traces were waiting when this round was taken.
     pub has_more: bool,
 }
 
@@ -77,10 +77,10 @@ impl Engine {
 }
 
 impl Watch {
-    /// Limits portions to `spans` new spans from now on.
+    /// Limits rounds to `spans` new spans from now on.
     #[cfg(test)]
-    pub(crate) fn in_portions_of(&mut self, spans: usize) {
-        self.marks.in_portions_of(spans);
+    pub(crate) fn in_rounds_of(&mut self, spans: usize) {
+        self.marks.in_rounds_of(spans);
     }
 
     /// Returns the tenant whose spans are followed.
@@ -99,7 +99,7 @@ impl Watch {
         self.marks.is_behind(&sizes, self.core.catalog.snapshot(&self.tenant).version)
     }
 
-    /// Returns traces that got spans since the last call, or a portion of them if there are many.
+    /// Returns traces that got spans since the last call, or only one round if there are many.
     /// Returns None if no trace did. Cost: one pass over the trace ids of live spans, a few
     /// nanoseconds per span, then about 200 ns per span of the changed traces. If such a trace also
     /// has spans in blocks, these are read and merged. Errors: those of the sources, `Exhausted`,
@@ -113,15 +113,15 @@ impl Watch {
         let seen = self.core.look(&self.tenant);
         let live: Vec<BlockId> = seen.live.iter().map(|live| live.block).collect();
         self.take_up(&live, &seen.blocks).await?;
-        let portion = self.marks.portion(&seen);
-        if portion.ids.is_empty() {
+        let round = self.marks.next_round(&seen);
+        if round.ids.is_empty() {
             return Ok(None);
         }
-        let sources = self.core.whole_traces(&self.tenant, &portion, &seen).await?;
+        let sources = self.core.whole_traces(&self.tenant, &round, &seen).await?;
         Ok(Some(ChangedTraces {
             sources,
-            ids: portion.ids,
-            window: portion.window,
+            ids: round.ids,
+            window: round.window,
             has_more: self.marks.has_more(&seen),
         }))
     }
@@ -218,45 +218,45 @@ impl Core {
         )
     }
 
-    /// Returns the traces of `portion` with all their spans. A trace that lies in one live
+    /// Returns the traces of `round` with all their spans. A trace that lies in one live
     /// generation is taken as it is. Others are merged from all sources.
     async fn whole_traces(
         self: &Arc<Self>,
         tenant: &TenantId,
-        portion: &Portion,
+        round: &Round,
         seen: &Seen,
     ) -> Result<SourceSet> {
         let mut sources: Vec<(SourceName, SourceRef)> = Vec::new();
         for live in &seen.live {
-            if let Some(source) = live_traces(&live.set, &portion.ids, &self.pools.new_pool())? {
+            if let Some(source) = live_traces(&live.set, &round.ids, &self.pools.new_pool())? {
                 sources.push((SourceName::Live { id: live.block, at: None }, source));
             }
         }
         let live: Vec<BlockId> = seen.live.iter().map(|live| live.block).collect();
-        let blocks = blocks_beside(portion, &seen.blocks.blocklist, &live, &sources);
-        self.with_scattered(tenant, portion, sources, &blocks).await
+        let blocks = blocks_beside(round, &seen.blocks.blocklist, &live, &sources);
+        self.with_scattered(tenant, round, sources, &blocks).await
     }
 
-    /// Returns the `live` spans of the traces of `portion` together with their spans in `blocks`.
+    /// Returns the `live` spans of the traces of `round` together with their spans in `blocks`.
     pub(super) async fn with_scattered(
         self: &Arc<Self>,
         tenant: &TenantId,
-        portion: &Portion,
+        round: &Round,
         live: Vec<(SourceName, SourceRef)>,
         blocks: &[Arc<BlockMeta>],
     ) -> Result<SourceSet> {
         let metrics = ScanMetrics::default();
-        let merged = self.merged_of(portion, &live, blocks, &metrics).await?;
+        let merged = self.merged_of(round, &live, blocks, &metrics).await?;
         let sources = live.into_iter().chain(merged).collect();
         let set = SourceSet::opened(tenant.clone(), sources, self.resolver());
         set.metrics.add(&metrics.snapshot());
         Ok(set)
     }
 
-    /// Merges the traces of `portion` that lie in several live sources or also in blocks.
+    /// Merges the traces of `round` that lie in several live sources or also in blocks.
     async fn merged_of(
         self: &Arc<Self>,
-        portion: &Portion,
+        round: &Round,
         live: &[(SourceName, SourceRef)],
         blocks: &[Arc<BlockMeta>],
         metrics: &ScanMetrics,
@@ -267,7 +267,7 @@ impl Core {
         let blocks = self.open_all(blocks, ColumnSet::All).await?;
         let is_stored =
             |id: &&u128| blocks.iter().any(|block| block.index().traces.rows_of(**id).is_some());
-        ids.extend(portion.ids.iter().filter(is_stored));
+        ids.extend(round.ids.iter().filter(is_stored));
         if ids.is_empty() {
             return Ok(None);
         }
@@ -278,11 +278,11 @@ impl Core {
     }
 }
 
-/// Returns the blocks that may contain spans of the traces of `portion`: those within an hour of
-/// the spans in `sources` or of the times that `portion` has. Blocks whose spans are `live` as well
+/// Returns the blocks that may contain spans of the traces of `round`: those within an hour of
+/// the spans in `sources` or of the times that `round` has. Blocks whose spans are `live` as well
 /// are left out.
 pub(super) fn blocks_beside(
-    portion: &Portion,
+    round: &Round,
     blocklist: &Blocklist,
     live: &[BlockId],
     sources: &[(SourceName, SourceRef)],
@@ -290,7 +290,7 @@ pub(super) fn blocks_beside(
     let groups = sources.iter().flat_map(|(_, source)| source.row_groups());
     let times: Vec<(u64, u64)> = groups
         .map(|group| (group.trace_start_min, group.trace_end_max))
-        .chain(portion.times)
+        .chain(round.times)
         .collect();
     let is_near = |meta: &Arc<BlockMeta>| {
         let (from, until) = (

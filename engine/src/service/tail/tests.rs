@@ -400,20 +400,20 @@ async fn check_world(world: World, seed: u64) -> usize {
     let (mut at, mut tails, mut after) = (0, Vec::new(), BTreeSet::new());
     let begin = random.below(spans.len() as u64) as usize;
     while at < spans.len() {
-        let portion = &spans[at..spans.len().min(at + 1 + random.below(8) as usize)];
+        let pushed = &spans[at..spans.len().min(at + 1 + random.below(8) as usize)];
         if at >= begin && tails.is_empty() {
             for query in GROWING {
                 let mut tail = world.tail(query, &SHOWN, None).await.unwrap();
-                tail.watch.in_portions_of(1 + random.below(9) as usize);
+                tail.watch.in_rounds_of(1 + random.below(9) as usize);
                 tails.push((query, tail, Vec::new()));
             }
         }
-        at += portion.len();
-        world.push(portion);
+        at += pushed.len();
+        world.push(pushed);
         if !tails.is_empty() {
-            after.extend(portion.iter().map(|span| span.trace));
+            after.extend(pushed.iter().map(|span| span.trace));
             // Send some spans again. Copies count once.
-            let again = &portion[random.below(portion.len() as u64) as usize..];
+            let again = &pushed[random.below(pushed.len() as u64) as usize..];
             if random.below(3) == 0 {
                 world.push(again);
             }

@@ -1,4 +1,4 @@
-//! Reads a block in portions of whole traces, so that a block of any size can be rewritten.
+//! Reads a block in slices of whole traces, so that a block of any size can be rewritten.
 
 use std::{ops::Range, sync::Arc};
 
@@ -11,20 +11,20 @@ use super::{
     file::TempoFile,
     nested::Nested,
     reader::TempoBlock,
-    summary::{self, Portion},
+    summary::{self, Slice},
 };
 
-/// A block of Grafana Tempo that is read in portions. Its footer is in memory.
+/// A block of Grafana Tempo that is read in slices. Its footer is in memory.
 #[derive(Debug)]
-pub struct TempoPortions {
+pub struct TempoSlices {
     file: TempoFile,
-    /// The portions of the block, each with the number of its spans.
-    portions: Vec<(Portion, u64)>,
+    /// The slices of the block, each with the number of its spans.
+    slices: Vec<(Slice, u64)>,
 }
 
-impl TempoPortions {
-    /// Divides a block into portions, one per row group. A row group with more than `spans_max`
-    /// spans becomes several portions, but no trace is divided. Cost: one request, and one for each
+impl TempoSlices {
+    /// Divides a block into slices, one per row group. A row group with more than `spans_max`
+    /// spans becomes several slices, but no trace is divided. Cost: one request, and one for each
     /// row group that is divided. Errors: `Data` if the file is damaged, otherwise those of the
     /// store.
     pub async fn open(
@@ -34,34 +34,34 @@ impl TempoPortions {
     ) -> Result<Self> {
         let open = async {
             let file = TempoFile::open(store, meta.clone()).await?;
-            let mut portions = Vec::new();
+            let mut slices = Vec::new();
             for group in (0..file.row_groups()).filter(|&group| file.traces(group) > 0) {
                 let spans = file.spans(group);
                 if spans <= spans_max {
-                    portions.push((Portion { group, rows: None }, spans));
+                    slices.push((Slice { group, rows: None }, spans));
                     continue;
                 }
                 let divided = divide(&spans_of_traces(&file, group).await?, spans_max).into_iter();
-                let portion = |(rows, spans)| (Portion { group, rows: Some(rows) }, spans);
-                portions.extend(divided.map(portion));
+                let slice = |(rows, spans)| (Slice { group, rows: Some(rows) }, spans);
+                slices.extend(divided.map(slice));
             }
-            Ok(Self { file, portions })
+            Ok(Self { file, slices })
         };
         let doing = || format!("opening block {} of tenant {}", meta.id, meta.tenant);
         open.await.map_err(|e: Error| e.context(doing()))
     }
 
-    /// Returns the number of spans in each portion.
+    /// Returns the number of spans in each slice.
     pub fn spans(&self) -> impl ExactSizeIterator<Item = u64> {
-        self.portions.iter().map(|(_, spans)| *spans)
+        self.slices.iter().map(|(_, spans)| *spans)
     }
 
-    /// Opens a portion as if it were the whole block. Errors: `Data` if it is damaged, otherwise
+    /// Opens a slice as if it were the whole block. Errors: `Data` if it is damaged, otherwise
     /// those of the store.
     pub async fn read(&self, number: usize) -> Result<TempoBlock> {
-        let (file, (portion, _)) = (&self.file, &self.portions[number]);
-        let summary = summary::read(file, Some(portion)).await.map_err(|e| {
-            let (group, groups) = (portion.group + 1, file.row_groups());
+        let (file, (slice, _)) = (&self.file, &self.slices[number]);
+        let summary = summary::read(file, Some(slice)).await.map_err(|e| {
+            let (group, groups) = (slice.group + 1, file.row_groups());
             let BlockMeta { id, tenant, .. } = &*file.meta;
             e.context(format!(
                 "reading row group {group} of {groups} of block {id} of tenant {tenant}"
