@@ -130,8 +130,8 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
             written.push(export_block(&store, block, &*target, replication_factor).await?);
         }
         for generation in unwritten.iter().filter(|generation| generation.tenant == *tenant) {
-            let (set, name) = (generation.set.clone(), (tenant, generation.block));
-            written.push(export_spans(set, name, &*target, replication_factor).await?);
+            let (set, id) = (generation.set.clone(), generation.block);
+            written.push(export_spans(set, tenant, id, &*target, replication_factor).await?);
         }
         output::print(&format!(
             "{tenant}: {} blocks, {} traces, {}\n",

@@ -233,9 +233,10 @@ impl Gossip {
                 sighting.silent_rounds = 0;
             }
             if let Some(is_alive) = sighting.is_alive(alive.contains(id), silent_rounds_max) {
-                let signs = (is_alive, sighting.silent_rounds >= SILENT_ROUNDS);
+                let is_silent = sighting.silent_rounds >= SILENT_ROUNDS;
                 let previous = sighting.member.as_ref();
-                sighting.member = Member::from_gossip(node, previous, signs, sighting.heard);
+                sighting.member =
+                    Member::from_gossip(node, previous, is_alive, is_silent, sighting.heard);
             }
         }
         // chitchat forgets dead members after a while. If it has just been started again, it does

@@ -128,7 +128,8 @@ impl Member {
     pub(crate) fn from_gossip(
         node: &NodeState,
         previous: Option<&Self>,
-        (is_alive, is_silent): (bool, bool),
+        is_alive: bool,
+        is_silent: bool,
         heartbeat: SystemTime,
     ) -> Option<Self> {
         let id = node.chitchat_id();
@@ -244,7 +245,7 @@ mod tests {
     }
 
     fn member(node: &NodeState) -> Option<Member> {
-        Member::from_gossip(node, None, (true, false), UNIX_EPOCH)
+        Member::from_gossip(node, None, true, false, UNIX_EPOCH)
     }
 
     #[test]

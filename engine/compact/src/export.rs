@@ -70,7 +70,8 @@ pub async fn export_block(
 /// [`export_block`].
 pub async fn export_spans(
     set: SpanSet,
-    (tenant, id): (&TenantId, BlockId),
+    tenant: &TenantId,
+    id: BlockId,
     target: &dyn ObjectStore,
     replication_factor: u32,
 ) -> Result<BlockMeta> {

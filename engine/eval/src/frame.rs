@@ -241,7 +241,8 @@ impl Frame {
             &self.memory,
             &self.source,
             self.group,
-            (&columns, &events),
+            &columns,
+            &events,
             self.selection.as_deref(),
             metrics,
         )

@@ -162,7 +162,7 @@ impl SpanSource for MemorySource {
         let own: Vec<Column> =
             columns.iter().copied().filter(|&column| self.spans.schema.has(column)).collect();
         let (batch, first) = self.batch_around(group, rows, &own, events)?;
-        select_rows(&self.groups[group], (batch, first), rows)
+        select_rows(&self.groups[group], batch, first, rows)
     }
 }
 
@@ -170,7 +170,8 @@ impl SpanSource for MemorySource {
 /// from `first` on.
 pub(super) fn select_rows(
     group: &RowGroup,
-    (batch, first): (RecordBatch, usize),
+    batch: RecordBatch,
+    first: usize,
     rows: Option<&[Range<usize>]>,
 ) -> Result<RecordBatch> {
     match rows {

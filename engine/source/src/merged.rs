@@ -592,7 +592,7 @@ impl SpanSource for MergedSource {
             (FieldRef::new(merged.schema.field(column, events)), array)
         };
         let later = later.iter().zip(arrays).map(field).collect();
-        select_rows(&merged.fixed.groups[group], (with_columns(batch, later)?, first), rows)
+        select_rows(&merged.fixed.groups[group], with_columns(batch, later)?, first, rows)
     }
 
     fn rows_taken_from(&self, block: BlockId) -> Option<&[Range<usize>]> {

@@ -18,7 +18,8 @@ pub async fn read_reserved(
     memory: &Reservation,
     source: &SourceRef,
     group: usize,
-    (columns, events): (&[Column], &[EventColumn]),
+    columns: &[Column],
+    events: &[EventColumn],
     rows: Option<&[Range<usize>]>,
     metrics: &ScanMetrics,
 ) -> Result<RecordBatch> {

@@ -216,7 +216,8 @@ pub(super) async fn read_ranges(
                     stop::check()?;
                     let held = memory.another();
                     let batch =
-                        read_reserved(&held, source, group, needs, Some(&own), metrics).await?;
+                        read_reserved(&held, source, group, needs.0, needs.1, Some(&own), metrics)
+                            .await?;
                     Ok((batch, held))
                 }
                 .boxed(),

@@ -188,7 +188,8 @@ pub async fn names_where(
     sources: &[SourceRef],
     filter: &FieldExpr,
     window: Option<Window>,
-    (metrics, pool): (&ScanMetrics, &Pool),
+    metrics: &ScanMetrics,
+    pool: &Pool,
     report: &mut Report<'_, NamesByScope>,
 ) -> Result<NamesByScope> {
     let mut names = NamesByScope::new();
@@ -254,7 +255,8 @@ pub async fn values_of(
     field: &FieldRef,
     filter: Option<&FieldExpr>,
     window: Option<Window>,
-    (metrics, pool): (&ScanMetrics, &Pool),
+    metrics: &ScanMetrics,
+    pool: &Pool,
     report: &mut Report<'_, FoundValues>,
 ) -> Result<Vec<TagValue>> {
     if let FieldRef::Intrinsic(intrinsic) = field

@@ -58,7 +58,8 @@ pub async fn trace_in(
                 &reading,
                 &whole,
                 group,
-                (&columns, &events),
+                &columns,
+                &events,
                 Some(std::slice::from_ref(&rows)),
                 metrics,
             )

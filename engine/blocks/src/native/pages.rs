@@ -132,9 +132,7 @@ impl<R: ChunkReader> PageReader for ZstdPages<R> {
         };
         let unpacked = match (self.part, entries) {
             (PagePart::All, _) => decompressed(buf, self.bytes_left)?,
-            (PagePart::Levels, Some(entries)) => {
-                levels(buf, (self.kinds, entries), self.bytes_left)?
-            }
+            (PagePart::Levels, Some(entries)) => levels(buf, self.kinds, entries, self.bytes_left)?,
             (PagePart::Levels, None) => Bytes::new(),
         };
         self.bytes_left -= unpacked.len();
@@ -159,7 +157,7 @@ pub(super) fn decompressed(page: &[u8], bytes_max: usize) -> Result<Bytes> {
 
 /// Decompresses the levels at the start of a page, and perhaps some of the values behind them. The
 /// page has `kinds` kinds of levels for `count` entries. Errors: see [`decompressed`].
-fn levels(page: &[u8], (kinds, count): (usize, usize), bytes_max: usize) -> Result<Bytes> {
+fn levels(page: &[u8], kinds: usize, count: usize, bytes_max: usize) -> Result<Bytes> {
     // Half a byte per level is enough: eight levels of two bits take at most three bytes, headers
     // of runs included.
     let start = beginning(page, kinds * (LENGTH_BYTES + count / 2 + LENGTH_BYTES), bytes_max);
@@ -296,13 +294,13 @@ mod tests {
             let needed = page.len();
             page.extend((0..500_000_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8));
             let packed = zstd::bulk::compress(&page, 1).unwrap();
-            let found = levels(&packed, (kinds, count), page.len()).unwrap();
+            let found = levels(&packed, kinds, count, page.len()).unwrap();
             assert!(
                 page.starts_with(&found) && found.len() >= needed,
                 "{count} levels in {lengths:?} bytes"
             );
-            assert!(levels(&packed, (kinds, count), page.len() - 1).is_err());
-            assert!(levels(&packed[1..], (kinds, count), page.len()).is_err());
+            assert!(levels(&packed, kinds, count, page.len() - 1).is_err());
+            assert!(levels(&packed[1..], kinds, count, page.len()).is_err());
         }
         let short = zstd::bulk::compress(&[7, 0, 0, 0, 1], 1).unwrap();
         assert_eq!(

@@ -40,7 +40,8 @@ impl SpanBuilder {
                 &mut self.attributes,
                 base,
                 rows.clone(),
-                (&table.attributes, &table.sparse),
+                &table.attributes,
+                &table.sparse,
                 table.rest.as_ref(),
             );
             if let (Some(events), Some(names)) = (&table.events, &event_names) {
@@ -123,7 +124,8 @@ impl SpanBuilder {
             &mut self.event_attributes,
             first_event,
             entries.clone(),
-            (&events.attributes, &[]),
+            &events.attributes,
+            &[],
             events.rest.as_ref(),
         );
         let head = &mut self.head.events;
@@ -202,7 +204,8 @@ fn append_attributes(
     table: &mut AttributeTable,
     base: u32,
     rows: Range<usize>,
-    (dense, sparse): (&[Attribute], &[Sparse]),
+    dense: &[Attribute],
+    sparse: &[Sparse],
     rest: Option<&BinaryArray>,
 ) {
     let mut refused = Vec::new();

@@ -89,7 +89,7 @@ impl Update {
                 continue;
             }
             let mut report = |_: &FoundValues| None;
-            match tags::values_of(&block, &field, None, None, (&metrics, pool), &mut report).await {
+            match tags::values_of(&block, &field, None, None, &metrics, pool, &mut report).await {
                 Ok(values) => found.push((key, Some(values))),
                 Err(error) if error.kind() == ErrorKind::Data => {
                     self.leave_out(id);

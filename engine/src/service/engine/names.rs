@@ -92,8 +92,8 @@ impl Engine {
                 let mut reporter = progress
                     .map(|progress| NamesProgress::new(progress, request.scope, sources, metrics));
                 let mut report = |found: &NamesByScope| reporter.as_mut()?.report(found);
-                let (window, counted) = (request.window, (metrics, &self.core.pools.new_pool()));
-                tags::names_where(sources, &filter, window, counted, &mut report).await?
+                let (window, pool) = (request.window, self.core.pools.new_pool());
+                tags::names_where(sources, &filter, window, metrics, &pool, &mut report).await?
             }
             None => tags::all_names(sources),
         };
@@ -113,9 +113,10 @@ impl Engine {
         let filter = values_filter(request, &field);
         let mut reporter = progress.map(|progress| ValuesProgress::new(progress, sources, metrics));
         let mut report = |found: &FoundValues| reporter.as_mut()?.report(found);
-        let (window, counted) = (request.window, (metrics, &self.core.pools.new_pool()));
+        let (window, pool) = (request.window, self.core.pools.new_pool());
         let values =
-            tags::values_of(sources, &field, filter.as_ref(), window, counted, &mut report).await?;
+            tags::values_of(sources, &field, filter.as_ref(), window, metrics, &pool, &mut report)
+                .await?;
         Ok(TagValues { values, stats: cost(sources, metrics) })
     }
 }
