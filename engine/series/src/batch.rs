@@ -108,15 +108,13 @@ pub fn moved(batch: &RecordBatch, offset: i64, count: usize) -> Result<RecordBat
     let intervals = batch.column(at).as_primitive_opt::<UInt32Type>().ok_or_else(not_partial)?;
     let is_kept =
         |&interval: &u32| usize::try_from(place(interval)).is_ok_and(|place| place < count);
-    let batch = match intervals.values().iter().all(is_kept) {
-        true => batch.clone(),
-        false if !Columns::of(batch)?.value_counts.values().is_empty() => {
-            return Err(Error::internal("the counts of an attribute lie outside the query"));
-        }
-        false => filter_record_batch(
-            batch,
-            &BooleanArray::from(intervals.values().iter().map(is_kept).collect::<Vec<_>>()),
-        )?,
+    let batch = if intervals.values().iter().all(is_kept) {
+        batch.clone()
+    } else if Columns::of(batch)?.value_counts.values().is_empty() {
+        let kept: Vec<bool> = intervals.values().iter().map(is_kept).collect();
+        filter_record_batch(batch, &BooleanArray::from(kept))?
+    } else {
+        return Err(Error::internal("the counts of an attribute lie outside the query"));
     };
     let mut columns = batch.columns().to_vec();
     columns[at] = Arc::new(

@@ -272,17 +272,16 @@ impl Partial {
     /// Adds the series of a batch. Errors: `Internal` if it does not have the
     /// [`schema`](super::batch::schema) of partial series, `Exhausted`.
     pub fn merge_batch(&mut self, batch: &RecordBatch) -> Result<()> {
-        match self.is_empty() {
+        if self.is_empty() {
             // The labels of a batch are distinct, and so are its slots. So an empty set can take
             // the rows without any look-up.
-            true => self.merge_rows(batch, Self::push, |partial, slot, _, candidate| {
+            self.merge_rows(batch, Self::push, |partial, slot, _, candidate| {
                 partial.add_exemplar(slot, candidate()?)
-            }),
-            false => {
-                self.merge_rows(batch, Self::place_of_key, |partial, slot, hash, candidate| {
-                    partial.offer(slot, hash, candidate)
-                })
-            }
+            })
+        } else {
+            self.merge_rows(batch, Self::place_of_key, |partial, slot, hash, candidate| {
+                partial.offer(slot, hash, candidate)
+            })
         }
     }
 

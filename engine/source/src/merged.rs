@@ -376,7 +376,9 @@ impl View {
             sorted.sort_unstable();
             let mut pieces: Vec<Piece> = Vec::new();
             let mut rows = vec![(0, 0); sorted.len()];
-            // The rows of the last piece's row group, and how many of them belong to the piece.
+            // Rows are sorted by part and position, so only the last piece can grow. `all` is the
+            // range of rows of its row group: a row beyond it starts a new piece. `taken` counts the
+            // rows of this piece so far, which is the position of the next row in it.
             let (mut all, mut taken) = (0..0, 0);
             for ((part, row), at) in sorted {
                 let (part, row) = (part as usize, row as usize);

@@ -357,8 +357,9 @@ impl<'k> SearchedKey<'k> {
     /// Returns the attributes of `message` that have this key.
     fn pairs<'m>(&self, kind: SharedKind, message: &'m [u8]) -> impl Iterator<Item = KeyValue<'m>> {
         let Self { key, is_replaced, .. } = *self;
-        // Searching the bytes is much faster than parsing, and shows after how many pairs to stop.
-        // An empty key may be left out of a message.
+        // A search of the bytes is much faster than parsing. So count first how often the key can
+        // occur, and stop parsing after so many matches. The search cannot find a key with replaced
+        // characters, nor an empty key, which protobuf may omit. Then all pairs are parsed.
         let most = if is_replaced || key.is_empty() { usize::MAX } else { self.places_in(message) };
         pairs_of(kind, message)
             .filter(move |pair| {

@@ -159,10 +159,12 @@ async fn wait(pause: Duration) {
 /// Returns an endpoint as a URL. Adds a scheme if there is none, and removes slashes at the end.
 fn endpoint_url(endpoint: &str, insecure: bool) -> String {
     let endpoint = endpoint.trim_end_matches('/');
-    match endpoint.contains("://") {
-        true => endpoint.to_owned(),
-        false if insecure => format!("http://{endpoint}"),
-        false => format!("https://{endpoint}"),
+    if endpoint.contains("://") {
+        endpoint.to_owned()
+    } else if insecure {
+        format!("http://{endpoint}")
+    } else {
+        format!("https://{endpoint}")
     }
 }
 

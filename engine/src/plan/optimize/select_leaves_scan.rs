@@ -26,10 +26,12 @@ pub(super) fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         return Ok(Transformed::no(plan));
     };
     let mut pipeline = pipeline.0.clone();
-    Ok(match remove(&mut pipeline) {
-        false => Transformed::no(plan),
-        true if pipeline.stages.is_empty() => Transformed::yes(input.clone()),
-        true => Transformed::yes(logical::plan(SpansetStages::new(input.clone(), pipeline))),
+    Ok(if !remove(&mut pipeline) {
+        Transformed::no(plan)
+    } else if pipeline.stages.is_empty() {
+        Transformed::yes(input.clone())
+    } else {
+        Transformed::yes(logical::plan(SpansetStages::new(input.clone(), pipeline)))
     })
 }
 
