@@ -7,6 +7,7 @@ use object_store::{
     ClientOptions,
     client::{HttpClient, HttpConnector, HttpRequest, ReqwestConnector},
 };
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use skein_base::error::{Error, ErrorKind, Result};
 
 use super::wait;
@@ -158,16 +159,9 @@ fn without_query(url: &str) -> &str {
 
 /// Percent-encodes all but RFC 3986's unreserved characters.
 fn encoded(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                out.push(char::from(byte))
-            }
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// Returns the text of the first element `name`. This is only for the small XML answers of S3 and
