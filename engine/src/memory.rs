@@ -20,14 +20,11 @@ use datafusion::{
         runtime_env::RuntimeEnv,
     },
 };
-use prometheus::{
-    IntCounter, IntGauge, Registry,
-    core::{Collector, Desc},
-    proto::MetricFamily,
-};
+use prometheus::{IntCounter, Registry};
 use skein_base::{
-    error::{Error, Result},
+    error::Result,
     memory::{self, Account, Pool},
+    metrics::Register,
 };
 
 /// The limit divided by this number is the memory that only small queries may take.
@@ -235,53 +232,30 @@ impl QueryMemory {
 
     /// Registers the metrics of the pool. Errors: `Internal` if they are registered already.
     pub fn register(self: &Arc<Self>, registry: &Registry) -> Result<()> {
-        let failed = |e: prometheus::Error| {
-            Error::internal("registering the metrics of query memory").with_source(e)
-        };
-        let reserved = IntGauge::new(
-            "skein_engine_memory_reserved_bytes",
-            "Memory that queries have reserved",
-        )
-        .map_err(failed)?;
-        let limit =
-            IntGauge::new("skein_engine_memory_limit_bytes", "Memory that queries may reserve")
-                .map_err(failed)?;
-        let peak = IntGauge::new(
-            "skein_engine_memory_peak_bytes",
-            "The most memory that queries had reserved at a time",
-        )
-        .map_err(failed)?;
-        limit.set(i64::try_from(self.limit).unwrap_or(i64::MAX));
-        registry.register(Box::new(limit)).map_err(failed)?;
-        registry.register(Box::new(self.refused.clone())).map_err(failed)?;
-        registry
-            .register(Box::new(PoolGauge {
-                memory: self.clone(),
-                gauge: reserved,
-                value: |memory| memory.reserved(),
-            }))
-            .map_err(failed)?;
-        registry
-            .register(Box::new(PoolGauge { memory: self.clone(), gauge: peak, value: Self::peak }))
-            .map_err(failed)
-    }
-}
-
-/// A gauge that reads the pool when Prometheus asks for it.
-struct PoolGauge {
-    memory: Arc<QueryMemory>,
-    gauge: IntGauge,
-    value: fn(&QueryMemory) -> usize,
-}
-
-impl Collector for PoolGauge {
-    fn desc(&self) -> Vec<&Desc> {
-        self.gauge.desc()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        self.gauge.set(i64::try_from((self.value)(&self.memory)).unwrap_or(i64::MAX));
-        self.gauge.collect()
+        registry.add(self.refused.clone())?;
+        let memory = self.clone();
+        registry.computed(move |scrape| {
+            let show = |name: &str, help: &str, bytes: usize| {
+                scrape
+                    .gauge(name, help)
+                    .map(|gauge| gauge.set(bytes.try_into().unwrap_or(i64::MAX)))
+            };
+            show(
+                "skein_engine_memory_limit_bytes",
+                "Memory that queries may reserve",
+                memory.limit,
+            )?;
+            show(
+                "skein_engine_memory_reserved_bytes",
+                "Memory that queries have reserved",
+                memory.reserved(),
+            )?;
+            show(
+                "skein_engine_memory_peak_bytes",
+                "The most memory that queries had reserved at a time",
+                memory.peak(),
+            )
+        })
     }
 }
 

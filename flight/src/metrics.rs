@@ -1,7 +1,7 @@
 //! The metrics of coordinators, workers and tails.
 
-use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry, core::Collector};
-use skein_base::error::{Error, Result};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Registry};
+use skein_base::{error::Result, metrics::Register};
 
 /// Counts the answers of a worker to questions about its live spans.
 #[derive(Debug, Clone)]
@@ -14,28 +14,20 @@ pub struct WorkerMetrics {
 impl WorkerMetrics {
     /// Registers the metrics. Errors: `Internal` if the registry has them already.
     pub fn new(registry: &Registry) -> Result<Self> {
-        Self::register(registry)
-            .map_err(|e| Error::internal("registering the worker's metrics").with_source(e))
-    }
-
-    fn register(registry: &Registry) -> prometheus::Result<Self> {
-        let by_action = |name: &str, help: &str| {
-            let counter = IntCounterVec::new(Opts::new(name, help), &["action"])?;
-            registry.register(Box::new(counter.clone()))?;
-            prometheus::Result::Ok(counter)
-        };
-        let answers = by_action(
-            "skein_worker_live_answers_total",
-            "Questions about live spans answered, errors included",
-        )?;
-        let errors = by_action(
-            "skein_worker_live_errors_total",
-            "Questions about live spans answered by an error",
-        )?;
-        let bytes =
-            IntCounter::new("skein_worker_live_bytes_total", "Bytes of answers about live spans")?;
-        registry.register(Box::new(bytes.clone()))?;
-        Ok(Self { answers, errors, bytes })
+        Ok(Self {
+            answers: registry.counters(
+                "skein_worker_live_answers_total",
+                "Questions about live spans answered, errors included",
+                &["action"],
+            )?,
+            errors: registry.counters(
+                "skein_worker_live_errors_total",
+                "Questions about live spans answered by an error",
+                &["action"],
+            )?,
+            bytes: registry
+                .counter("skein_worker_live_bytes_total", "Bytes of answers about live spans")?,
+        })
     }
 
     /// Counts an answer. `action` must come from a fixed list, since it becomes a label.
@@ -61,16 +53,10 @@ pub struct CoordinatorMetrics {
 impl CoordinatorMetrics {
     /// Registers the metrics. Errors: `Internal` if the registry has them already.
     pub fn new(registry: &Registry) -> Result<Self> {
-        Self::register(registry)
-            .map_err(|e| Error::internal("registering the coordinator's metrics").with_source(e))
-    }
-
-    fn register(registry: &Registry) -> prometheus::Result<Self> {
-        let planned_again = IntCounter::new(
+        let planned_again = registry.counter(
             "skein_coordinator_replans_total",
             "Queries planned again because something listed was gone or away when it was read",
         )?;
-        registry.register(Box::new(planned_again.clone()))?;
         Ok(Self { planned_again })
     }
 
@@ -96,42 +82,17 @@ pub struct TailMetrics {
 impl TailMetrics {
     /// Registers the metrics. Errors: `Internal` if the registry has them already.
     pub fn new(registry: &Registry) -> Result<Self> {
-        Self::register(registry)
-            .map_err(|e| Error::internal("registering the metrics of tails").with_source(e))
-    }
-
-    fn register(registry: &Registry) -> prometheus::Result<Self> {
-        fn add<C: Collector + Clone + 'static>(
-            registry: &Registry,
-            made: prometheus::Result<C>,
-        ) -> prometheus::Result<C> {
-            let collector = made?;
-            registry.register(Box::new(collector.clone()))?;
-            Ok(collector)
-        }
         Ok(Self {
-            open: add(
-                registry,
-                IntGauge::new("skein_frontend_tails_open", "Tails of Arrow Flight that are open"),
+            open: registry
+                .gauge("skein_frontend_tails_open", "Tails of Arrow Flight that are open")?,
+            passes: registry.counter(
+                "skein_frontend_tail_passes_total",
+                "Passes of tails over traces that got spans",
             )?,
-            passes: add(
-                registry,
-                IntCounter::new(
-                    "skein_frontend_tail_passes_total",
-                    "Passes of tails over traces that got spans",
-                ),
-            )?,
-            spans: add(
-                registry,
-                IntCounter::new("skein_frontend_tail_spans_total", "Spans that tails looked at"),
-            )?,
-            rows: add(
-                registry,
-                IntCounter::new(
-                    "skein_frontend_tail_rows_total",
-                    "Rows of tails that clients took",
-                ),
-            )?,
+            spans: registry
+                .counter("skein_frontend_tail_spans_total", "Spans that tails looked at")?,
+            rows: registry
+                .counter("skein_frontend_tail_rows_total", "Rows of tails that clients took")?,
         })
     }
 }

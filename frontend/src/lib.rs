@@ -56,11 +56,12 @@ mod window;
 use std::sync::Arc;
 
 pub use metrics::Metrics;
-use prometheus::{IntGaugeVec, Opts, Registry};
+use prometheus::Registry;
 use regex::RegexSet;
 use skein_base::{
     clock::Clock,
     error::{Error, Result},
+    metrics::Register,
 };
 use skein_engine::service::SqlService;
 use skein_flight::sql::FlightState;
@@ -164,12 +165,8 @@ impl Frontend {
 }
 
 fn register_build_info(registry: &Registry, build: &BuildInfo) -> Result<()> {
-    let failed =
-        |e: prometheus::Error| Error::internal("registering tempo_build_info").with_source(e);
     let labels = ["version", "revision", "branch", "goversion", "goos", "goarch", "tags"];
-    let info =
-        IntGaugeVec::new(Opts::new("tempo_build_info", "What is running; always 1"), &labels)
-            .map_err(failed)?;
+    let info = registry.gauges("tempo_build_info", "What is running; always 1", &labels)?;
     let values = [&build.version, &build.revision, &build.branch, &build.go_version];
     let [version, revision, branch, go_version] = values.map(String::as_str);
     info.with_label_values(&[
@@ -182,5 +179,5 @@ fn register_build_info(registry: &Registry, build: &BuildInfo) -> Result<()> {
         "",
     ])
     .set(1);
-    registry.register(Box::new(info)).map_err(failed)
+    Ok(())
 }

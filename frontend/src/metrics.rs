@@ -1,23 +1,17 @@
 //! The metrics of the query frontend, with the same names as in Tempo.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
-use prometheus::{
-    HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
-    core::Collector,
-};
+use prometheus::{Histogram, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 use skein_base::{
     clock::Stopwatch,
-    error::{Error, Result},
+    error::Result,
+    metrics::{Register, TenantLabels, exponential_buckets},
 };
 
 /// The buckets of `tempo_request_duration_seconds`, the same as in Tempo.
 const REQUEST_SECONDS: [f64; 14] =
     [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 50.0, 100.0];
-
-/// The most tenants that have series of their own. All others share the label `other`.
-const TENANTS_LABELLED_MAX: usize = 1000;
 
 /// The metrics of the frontend. They are created once per registry.
 #[derive(Debug)]
@@ -30,109 +24,72 @@ pub struct Metrics {
     pub(crate) connections: IntGauge,
     pub(crate) queue_length: IntGaugeVec,
     pub(crate) discarded: IntCounterVec,
-    pub(crate) queue_seconds: prometheus::Histogram,
+    pub(crate) queue_seconds: Histogram,
     /// The queries that are running. See `queue`.
     pub(crate) queries_running: IntGauge,
     /// The calls of MCP tools. See `mcp`.
     pub(crate) mcp_calls: IntCounterVec,
-    tenants: Mutex<HashSet<String>>,
+    /// The values of the label `user`.
+    pub(crate) tenants: TenantLabels,
 }
 
 impl Metrics {
     /// Creates and registers the metrics. Errors: `Internal` if one of them is registered already.
     pub fn new(registry: &Registry) -> Result<Self> {
-        let seconds = |name, help| HistogramOpts::new(name, help).buckets(REQUEST_SECONDS.to_vec());
-        let bytes = |name, help| {
-            HistogramOpts::new(name, help).buckets((0..8).map(|n| 1024.0 * 8f64.powi(n)).collect())
-        };
-        let request_labels = ["method", "route"];
-        let tcp = IntGaugeVec::new(
-            Opts::new("tempo_tcp_connections", "Open TCP connections"),
-            &["protocol"],
-        );
+        let (request_labels, bytes) = (["method", "route"], exponential_buckets(1024.0, 8.0, 8));
         Ok(Self {
-            request_seconds: add(
-                registry,
-                HistogramVec::new(
-                    seconds("tempo_request_duration_seconds", "Time to serve a request"),
-                    &["method", "route", "status_code", "ws"],
-                ),
+            request_seconds: registry.histograms(
+                "tempo_request_duration_seconds",
+                "Time to serve a request",
+                &REQUEST_SECONDS,
+                &["method", "route", "status_code", "ws"],
             )?,
-            inflight: add(
-                registry,
-                IntGaugeVec::new(
-                    Opts::new("tempo_inflight_requests", "Requests being served"),
-                    &request_labels,
-                ),
+            inflight: registry.gauges(
+                "tempo_inflight_requests",
+                "Requests being served",
+                &request_labels,
             )?,
-            request_bytes: add(
-                registry,
-                HistogramVec::new(
-                    bytes("tempo_request_message_bytes", "Size of request bodies"),
-                    &request_labels,
-                ),
+            request_bytes: registry.histograms(
+                "tempo_request_message_bytes",
+                "Size of request bodies",
+                &bytes,
+                &request_labels,
             )?,
-            response_bytes: add(
-                registry,
-                HistogramVec::new(
-                    bytes("tempo_response_message_bytes", "Size of response bodies"),
-                    &request_labels,
-                ),
+            response_bytes: registry.histograms(
+                "tempo_response_message_bytes",
+                "Size of response bodies",
+                &bytes,
+                &request_labels,
             )?,
-            connections: add(registry, tcp)?.with_label_values(&["http"]),
-            queue_length: add(
-                registry,
-                IntGaugeVec::new(
-                    Opts::new("tempo_query_frontend_queue_length", "Queries that wait"),
-                    &["user"],
-                ),
+            connections: registry
+                .gauges("tempo_tcp_connections", "Open TCP connections", &["protocol"])?
+                .with_label_values(&["http"]),
+            queue_length: registry.gauges(
+                "tempo_query_frontend_queue_length",
+                "Queries that wait",
+                &["user"],
             )?,
-            discarded: add(
-                registry,
-                IntCounterVec::new(
-                    Opts::new(
-                        "tempo_query_frontend_discarded_requests_total",
-                        "Queries refused because the queue was full",
-                    ),
-                    &["user"],
-                ),
+            discarded: registry.counters(
+                "tempo_query_frontend_discarded_requests_total",
+                "Queries refused because the queue was full",
+                &["user"],
             )?,
-            queue_seconds: add(
-                registry,
-                prometheus::Histogram::with_opts(seconds(
-                    "tempo_query_frontend_queue_duration_seconds",
-                    "Time that queries waited",
-                )),
+            queue_seconds: registry.histogram(
+                "tempo_query_frontend_queue_duration_seconds",
+                "Time that queries waited",
+                &REQUEST_SECONDS,
             )?,
-            queries_running: add(
-                registry,
-                IntGauge::with_opts(Opts::new(
-                    "skein_frontend_queries_running",
-                    "Queries that run, at most max_concurrent_queries",
-                )),
+            queries_running: registry.gauge(
+                "skein_frontend_queries_running",
+                "Queries that run, at most max_concurrent_queries",
             )?,
-            mcp_calls: add(
-                registry,
-                IntCounterVec::new(
-                    Opts::new("tempo_query_frontend_mcp_calls_total", "Calls of MCP tools"),
-                    &["tool"],
-                ),
+            mcp_calls: registry.counters(
+                "tempo_query_frontend_mcp_calls_total",
+                "Calls of MCP tools",
+                &["tool"],
             )?,
-            tenants: Mutex::default(),
+            tenants: TenantLabels::new("other"),
         })
-    }
-
-    /// Returns the label of a tenant: its id, or `other` if too many tenants have a label.
-    pub(crate) fn tenant_label<'a>(&self, tenant: &'a str) -> &'a str {
-        let mut tenants = self.tenants.lock();
-        if tenants.contains(tenant) {
-            return tenant;
-        }
-        if tenants.len() >= TENANTS_LABELLED_MAX {
-            return "other";
-        }
-        tenants.insert(tenant.to_owned());
-        tenant
     }
 
     /// Counts a request as in progress until the returned guard is dropped.
@@ -146,18 +103,6 @@ impl Metrics {
             watch: Stopwatch::start(),
         }
     }
-}
-
-fn add<C: Collector + Clone + 'static>(
-    registry: &Registry,
-    made: prometheus::Result<C>,
-) -> Result<C> {
-    let failed = |error: prometheus::Error| {
-        Error::internal("registering a metric of the query frontend").with_source(error)
-    };
-    let collector = made.map_err(failed)?;
-    registry.register(Box::new(collector.clone())).map_err(failed)?;
-    Ok(collector)
 }
 
 /// A request in progress. If it is dropped without an answer, the client has left.

@@ -132,7 +132,7 @@ impl Queue {
             state.running += 1;
             return Ok(None);
         }
-        let label = self.metrics.tenant_label(tenant);
+        let label = self.metrics.tenants.label(tenant);
         let own = state.waiting.get(tenant).map_or(0, VecDeque::len);
         if own >= self.waiting_max || state.waiting_count >= WAITING_MAX {
             self.metrics.discarded.with_label_values(&[label]).inc();

@@ -1,25 +1,19 @@
 //! Metrics of the generator about itself, under Tempo's names where Tempo has them.
 
-use std::{collections::HashSet, sync::Arc};
-
-use parking_lot::Mutex;
-use prometheus::{
-    IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, core::Collector,
-};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 use skein_base::{
-    error::{Error, Result},
+    error::Result,
+    metrics::{Register, TenantLabels},
     tenant::TenantId,
 };
 
-/// The most tenants with a label of their own. Every label costs memory in Prometheus.
-const TENANTS_MAX: usize = 1000;
-/// The label of all other tenants.
+/// The label of the tenants beyond the limit.
 const OTHER_TENANTS: &str = "_other";
 
 /// All metrics. Clones share their values.
 #[derive(Debug, Clone)]
 pub struct Metrics {
-    seen: Arc<Mutex<HashSet<TenantId>>>,
+    tenants: TenantLabels,
     spans_received: IntCounterVec,
     bytes_received: IntCounterVec,
     spans_discarded: IntCounterVec,
@@ -89,32 +83,16 @@ pub struct SenderMetrics {
     pub pending: IntGauge,
 }
 
-fn register<C: Collector + Clone + 'static>(
-    registry: &Registry,
-    made: prometheus::Result<C>,
-) -> Result<C> {
-    let failed = |error: prometheus::Error| {
-        Error::internal("registering a metric of the generator").with_source(error)
-    };
-    let collector = made.map_err(failed)?;
-    registry.register(Box::new(collector.clone())).map_err(failed)?;
-    Ok(collector)
-}
-
 impl Metrics {
     /// Registers the metrics. Errors: `Internal` when one is there already.
     pub fn new(registry: &Registry) -> Result<Self> {
         let own = |name: &str| format!("tempo_metrics_generator_{name}");
         let remote = |name: &str| format!("prometheus_remote_storage_{name}");
-        let counter = |name: String, help, labels: &[&str]| {
-            register(registry, IntCounterVec::new(Opts::new(name, help), labels))
-        };
-        let gauge = |name: String, help, labels: &[&str]| {
-            register(registry, IntGaugeVec::new(Opts::new(name, help), labels))
-        };
+        let counter = |name: String, help, labels: &[&str]| registry.counters(&name, help, labels);
+        let gauge = |name: String, help, labels: &[&str]| registry.gauges(&name, help, labels);
         let (tenant, receiver) = (&["tenant"][..], &["tenant", "remote_name"][..]);
         Ok(Self {
-            seen: Arc::default(),
+            tenants: TenantLabels::new(OTHER_TENANTS),
             spans_received: counter(own("spans_received_total"), "Spans that came in", tenant)?,
             bytes_received: counter(own("bytes_received_total"), "Bytes of these", tenant)?,
             spans_discarded: counter(
@@ -179,19 +157,13 @@ impl Metrics {
                 "Halves of calls that were too many to wait",
                 tenant,
             )?,
-            queue_bytes: register(
-                registry,
-                IntGauge::new(
-                    "skein_metrics_generator_queue_bytes",
-                    "Bytes of spans that wait for the generator",
-                ),
+            queue_bytes: registry.gauge(
+                "skein_metrics_generator_queue_bytes",
+                "Bytes of spans that wait for the generator",
             )?,
-            busy_nanos: register(
-                registry,
-                IntCounter::new(
-                    "skein_metrics_generator_busy_nanoseconds_total",
-                    "Time that the generator worked on spans",
-                ),
+            busy_nanos: registry.counter(
+                "skein_metrics_generator_busy_nanoseconds_total",
+                "Time that the generator worked on spans",
             )?,
             sent: counter(remote("samples_total"), "Samples that were accepted", receiver)?,
             failed: counter(remote("samples_failed_total"), "Samples that were refused", receiver)?,
@@ -209,21 +181,12 @@ impl Metrics {
         })
     }
 
-    fn label(&self, tenant: &TenantId) -> String {
-        let mut seen = self.seen.lock();
-        if seen.len() >= TENANTS_MAX && !seen.contains(tenant) {
-            return OTHER_TENANTS.to_owned();
-        }
-        seen.insert(tenant.clone());
-        tenant.as_str().to_owned()
-    }
-
     /// Returns the metrics of `tenant`.
     pub fn of(&self, tenant: &TenantId) -> TenantMetrics {
-        let tenant = self.label(tenant);
-        let label = &[tenant.as_str()][..];
+        let tenant = self.tenants.label(tenant.as_str());
+        let label = &[tenant][..];
         let discarded = |reason: &str, processor: &str| {
-            self.spans_discarded.with_label_values(&[tenant.as_str(), reason, processor])
+            self.spans_discarded.with_label_values(&[tenant, reason, processor])
         };
         TenantMetrics {
             spans_received: self.spans_received.with_label_values(label),
@@ -243,20 +206,20 @@ impl Metrics {
             edges: self.edges.with_label_values(label),
             expired_edges: self.expired_edges.with_label_values(label),
             dropped_spans: self.dropped_spans.with_label_values(label),
-            tenant,
+            tenant: tenant.to_owned(),
         }
     }
 
     /// Returns the counter of the spans of `tenant` that were dropped because the queue of the
     /// generator's thread was full.
     pub fn queue_full(&self, tenant: &TenantId) -> IntCounter {
-        let tenant = self.label(tenant);
-        self.spans_discarded.with_label_values(&[tenant.as_str(), "queue_full", "all"])
+        let tenant = self.tenants.label(tenant.as_str());
+        self.spans_discarded.with_label_values(&[tenant, "queue_full", "all"])
     }
 
     /// Returns the counter of the requests of `tenant` whose client wanted no metrics.
     pub fn skipped_pushes(&self, tenant: &TenantId) -> IntCounter {
-        self.skipped_pushes.with_label_values(&[self.label(tenant).as_str()])
+        self.skipped_pushes.with_label_values(&[self.tenants.label(tenant.as_str())])
     }
 
     /// Shows whether `processor` runs for a tenant.
@@ -272,8 +235,8 @@ impl Metrics {
 
     /// Returns the metrics of the samples that `tenant` sends to `receiver`.
     pub fn of_receiver(&self, tenant: &TenantId, receiver: &str) -> SenderMetrics {
-        let tenant = self.label(tenant);
-        let labels = [tenant.as_str(), receiver];
+        let tenant = self.tenants.label(tenant.as_str());
+        let labels = [tenant, receiver];
         SenderMetrics {
             sent: self.sent.with_label_values(&labels),
             failed: self.failed.with_label_values(&labels),

@@ -18,10 +18,11 @@ use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
-use prometheus::{IntCounterVec, Opts, Registry};
+use prometheus::{IntCounterVec, Registry};
 use skein_base::{
     clock::Stopwatch,
     error::{Error, ErrorKind, Result},
+    metrics::Register,
     tenant::TenantId,
 };
 use skein_ring::{membership::RoleRing, token::trace_token};
@@ -97,14 +98,7 @@ impl Forward {
         ingest_metrics: Arc<Metrics>,
         registry: &Registry,
     ) -> Result<Self> {
-        let counter = |name: &str, help: &str| {
-            let counter = IntCounterVec::new(Opts::new(name, help), &["ingester"])?;
-            registry.register(Box::new(counter.clone()))?;
-            Ok(counter)
-        };
-        let failed = |error: prometheus::Error| {
-            Error::internal("registering the metrics of forwarding").with_source(error)
-        };
+        let counter = |name, help| registry.counters(name, help, &["ingester"]);
         Ok(Self {
             ring,
             peers,
@@ -114,13 +108,11 @@ impl Forward {
             appends: counter(
                 "tempo_distributor_ingester_appends_total",
                 "Calls that stored spans at an ingester",
-            )
-            .map_err(failed)?,
+            )?,
             failures: counter(
                 "tempo_distributor_ingester_append_failures_total",
                 "Calls to an ingester that failed",
-            )
-            .map_err(failed)?,
+            )?,
         })
     }
 

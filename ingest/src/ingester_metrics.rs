@@ -1,25 +1,18 @@
 //! The metrics of the ingester. They have the same names as in Tempo if Tempo has them.
 
-use std::sync::Arc;
-
-use prometheus::{
-    Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
-    exponential_buckets,
-};
+use prometheus::{Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 use skein_base::{
-    error::{Error, Result},
+    error::Result,
+    metrics::{Register, TenantLabels, exponential_buckets},
     tenant::TenantId,
 };
 
-use crate::{live::LiveSize, metrics::TenantLabels};
-
-/// The most tenants that have labels of their own.
-const TENANTS_MAX: usize = 1000;
+use crate::{live::LiveSize, metrics::tenant_labels};
 
 /// The metrics of [`crate::ingester::Ingester`]. Clones share their values.
 #[derive(Debug, Clone)]
 pub struct IngesterMetrics {
-    tenants: Arc<TenantLabels>,
+    tenants: TenantLabels,
     live_traces: IntGaugeVec,
     live_trace_bytes: IntGaugeVec,
     traces_created: IntCounterVec,
@@ -37,50 +30,27 @@ pub struct IngesterMetrics {
     replay_errors: IntCounter,
 }
 
-fn register<C: prometheus::core::Collector + Clone + 'static>(
-    registry: &Registry,
-    made: prometheus::Result<C>,
-) -> Result<C> {
-    let collector = made.map_err(|e| Error::internal("making a metric").with_source(e))?;
-    registry
-        .register(Box::new(collector.clone()))
-        .map_err(|e| Error::internal("registering a metric").with_source(e))?;
-    Ok(collector)
-}
-
 impl IngesterMetrics {
     /// Registers the metrics. Errors: `Internal` if one of them is registered already.
     pub fn new(registry: &Registry) -> Result<Self> {
-        let by_tenant =
-            |name, help| register(registry, IntCounterVec::new(Opts::new(name, help), &["tenant"]));
-        let gauge =
-            |name, help| register(registry, IntGaugeVec::new(Opts::new(name, help), &["tenant"]));
-        let counter = |name, help| register(registry, IntCounter::new(name, help));
-        let histogram = |name, help, first, factor| {
-            let buckets = exponential_buckets(first, factor, 10)
-                .map_err(|e| Error::internal("buckets").with_source(e))?;
-            register(
-                registry,
-                Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets)),
-            )
-        };
+        let gauge = |name, help| registry.gauges(name, help, &["tenant"]);
+        let counter = |name, help| registry.counter(name, help);
         Ok(Self {
-            tenants: Arc::new(TenantLabels::new(TENANTS_MAX)),
+            tenants: tenant_labels(),
             live_traces: gauge("tempo_ingester_live_traces", "Traces with live spans")?,
             live_trace_bytes: gauge(
                 "tempo_ingester_live_trace_bytes",
                 "Bytes of live spans, as they were sent",
             )?,
-            traces_created: by_tenant(
+            traces_created: registry.counters(
                 "tempo_ingester_traces_created_total",
                 "Traces that became live",
+                &["tenant"],
             )?,
-            bytes_received: register(
-                registry,
-                IntCounterVec::new(
-                    Opts::new("tempo_ingester_bytes_received_total", "Bytes of requests kept"),
-                    &["tenant", "data_type"],
-                ),
+            bytes_received: registry.counters(
+                "tempo_ingester_bytes_received_total",
+                "Bytes of requests kept",
+                &["tenant", "data_type"],
             )?,
             blocks_flushed: counter("tempo_ingester_blocks_flushed_total", "Blocks written")?,
             failed_flushes: counter(
@@ -95,12 +65,9 @@ impl IngesterMetrics {
                 "tempo_ingester_flush_failed_retries_total",
                 "Further tries to write a block that failed",
             )?,
-            flush_queue_length: register(
-                registry,
-                IntGauge::new(
-                    "tempo_ingester_flush_queue_length",
-                    "Blocks that are being written or wait for it",
-                ),
+            flush_queue_length: registry.gauge(
+                "tempo_ingester_flush_queue_length",
+                "Blocks that are being written or wait for it",
             )?,
             waiting_bytes: gauge(
                 "skein_ingester_waiting_bytes",
@@ -110,17 +77,15 @@ impl IngesterMetrics {
                 "skein_ingester_delayed_pushes_total",
                 "Requests that had to wait because blocks are written too slowly",
             )?,
-            flush_duration_seconds: histogram(
+            flush_duration_seconds: registry.histogram(
                 "tempo_ingester_flush_duration_seconds",
                 "Time to write a block",
-                1.0,
-                2.0,
+                &exponential_buckets(1.0, 2.0, 10),
             )?,
-            flush_size_bytes: histogram(
+            flush_size_bytes: registry.histogram(
                 "tempo_ingester_flush_size_bytes",
                 "Size of blocks written",
-                f64::from(1 << 20),
-                2.0,
+                &exponential_buckets(f64::from(1 << 20), 2.0, 10),
             )?,
             replayed_requests: counter(
                 "skein_ingester_replayed_requests_total",
@@ -135,7 +100,7 @@ impl IngesterMetrics {
 
     /// Sets the live traces and bytes of a tenant.
     pub fn live(&self, tenant: &TenantId, size: &LiveSize) {
-        let label = &[self.tenants.label(tenant)];
+        let label = &[self.tenants.label(tenant.as_str())];
         self.live_traces.with_label_values(label).set(size.traces as i64);
         let bytes = size.open.wire_bytes + size.waiting_bytes;
         self.live_trace_bytes.with_label_values(label).set(bytes as i64);
@@ -143,7 +108,7 @@ impl IngesterMetrics {
 
     /// Counts a request that was stored.
     pub fn received(&self, tenant: &TenantId, bytes: u64, traces: u64) {
-        let label = self.tenants.label(tenant);
+        let label = self.tenants.label(tenant.as_str());
         self.bytes_received.with_label_values(&[label, "trace"]).inc_by(bytes);
         self.traces_created.with_label_values(&[label]).inc_by(traces);
     }
@@ -169,13 +134,17 @@ impl IngesterMetrics {
     /// Adds `bytes` of spans that wait for their block.
     pub fn add_waiting(&self, tenant: &TenantId, bytes: u64) {
         self.flush_queue_length.inc();
-        self.waiting_bytes.with_label_values(&[self.tenants.label(tenant)]).add(bytes as i64);
+        self.waiting_bytes
+            .with_label_values(&[self.tenants.label(tenant.as_str())])
+            .add(bytes as i64);
     }
 
     /// Removes `bytes` of spans that are in their block now.
     pub fn remove_waiting(&self, tenant: &TenantId, bytes: u64) {
         self.flush_queue_length.dec();
-        self.waiting_bytes.with_label_values(&[self.tenants.label(tenant)]).sub(bytes as i64);
+        self.waiting_bytes
+            .with_label_values(&[self.tenants.label(tenant.as_str())])
+            .sub(bytes as i64);
     }
 
     /// Counts a push that has to wait for room.

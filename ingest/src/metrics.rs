@@ -2,22 +2,14 @@
 //! begin with `skein_ingest_`. They are created once and passed to all parts, so that tests can
 //! read them.
 
-use std::collections::HashSet;
-
-use parking_lot::RwLock;
-use prometheus::{
-    Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry, core::Collector,
-    exponential_buckets,
-};
+use prometheus::{Histogram, IntCounter, IntCounterVec, IntGauge, Registry};
 use skein_base::{
-    error::{Error, Result},
+    error::Result,
+    metrics::{Register, TenantLabels, exponential_buckets},
     tenant::TenantId,
 };
 
-/// The most tenants that have their own label value. All others share [`TENANT_OVERFLOW`].
-const TENANT_LABELS_MAX: usize = 1000;
-
-/// The label value that all further tenants share. Tempo uses the same word.
+/// The label value that the tenants beyond the limit share. Tempo uses the same word.
 const TENANT_OVERFLOW: &str = "__overflow__";
 
 /// The label value of a tenant whose id is [`TENANT_OVERFLOW`]. No id can have a space, so no other
@@ -32,8 +24,7 @@ const SYNC_SECONDS_BUCKETS: [f64; 12] =
 /// The metrics of receivers, distributor and log. [`crate::ingester_metrics`] has the others.
 #[derive(Debug)]
 pub struct Metrics {
-    /// Limits the number of `tenant` labels.
-    pub tenants: TenantLabels,
+    tenants: TenantLabels,
     ingress_bytes: IntCounterVec,
     spans_received: IntCounterVec,
     bytes_received: IntCounterVec,
@@ -55,58 +46,48 @@ impl Metrics {
     pub fn new(registry: &Registry) -> Result<Self> {
         let tenant = &["tenant"];
         Ok(Self {
-            tenants: TenantLabels::new(TENANT_LABELS_MAX),
-            ingress_bytes: counters(
-                registry,
+            tenants: tenant_labels(),
+            ingress_bytes: registry.counters(
                 "tempo_distributor_ingress_bytes_total",
                 "Bytes received, before limits",
                 tenant,
             )?,
-            spans_received: counters(
-                registry,
+            spans_received: registry.counters(
                 "tempo_distributor_spans_received_total",
                 "Spans received, after the rate limit",
                 tenant,
             )?,
-            bytes_received: counters(
-                registry,
+            bytes_received: registry.counters(
                 "tempo_distributor_bytes_received_total",
                 "Uncompressed bytes received, after the rate limit",
                 tenant,
             )?,
-            discarded_spans: counters(
-                registry,
+            discarded_spans: registry.counters(
                 "tempo_discarded_spans_total",
                 "Spans refused, by reason",
                 &["reason", "tenant"],
             )?,
-            accepted_spans: counters(
-                registry,
+            accepted_spans: registry.counters(
                 "tempo_receiver_accepted_spans",
                 "Spans taken from clients",
                 &["receiver", "transport"],
             )?,
-            refused_spans: counters(
-                registry,
+            refused_spans: registry.counters(
                 "tempo_receiver_refused_spans",
                 "Spans that clients were refused",
                 &["receiver", "transport"],
             )?,
-            traces_per_batch: histogram(
-                registry,
+            traces_per_batch: registry.histogram(
                 "tempo_distributor_traces_per_batch",
                 "Distinct traces of a request",
-                exponential_buckets(2.0, 2.0, 10)
-                    .map_err(|error| Error::internal("buckets").with_source(error))?,
+                &exponential_buckets(2.0, 2.0, 10),
             )?,
-            push_duration_seconds: histogram(
-                registry,
+            push_duration_seconds: registry.histogram(
                 "tempo_distributor_push_duration_seconds",
                 "Time from a request's bytes to its answer",
-                prometheus::DEFAULT_BUCKETS.to_vec(),
+                prometheus::DEFAULT_BUCKETS,
             )?,
-            inflight_bytes: gauge(
-                registry,
+            inflight_bytes: registry.gauge(
                 "skein_ingest_inflight_bytes",
                 "Request bytes accepted and not yet answered",
             )?,
@@ -116,23 +97,23 @@ impl Metrics {
 
     /// Returns `tempo_distributor_ingress_bytes_total` for `tenant`.
     pub fn ingress_bytes(&self, tenant: &TenantId) -> IntCounter {
-        self.ingress_bytes.with_label_values(&[self.tenants.label(tenant)])
+        self.ingress_bytes.with_label_values(&[self.tenants.label(tenant.as_str())])
     }
 
     /// Returns `tempo_distributor_spans_received_total` for `tenant`.
     pub fn spans_received(&self, tenant: &TenantId) -> IntCounter {
-        self.spans_received.with_label_values(&[self.tenants.label(tenant)])
+        self.spans_received.with_label_values(&[self.tenants.label(tenant.as_str())])
     }
 
     /// Returns `tempo_distributor_bytes_received_total` for `tenant`.
     pub fn bytes_received(&self, tenant: &TenantId) -> IntCounter {
-        self.bytes_received.with_label_values(&[self.tenants.label(tenant)])
+        self.bytes_received.with_label_values(&[self.tenants.label(tenant.as_str())])
     }
 
     /// Returns `tempo_discarded_spans_total` for `tenant` and `reason`. The reasons are those of
     /// Tempo: `rate_limited`, `invalid_trace_id`, `invalid_span_id`, ….
     pub fn discarded_spans(&self, reason: &str, tenant: &TenantId) -> IntCounter {
-        self.discarded_spans.with_label_values(&[reason, self.tenants.label(tenant)])
+        self.discarded_spans.with_label_values(&[reason, self.tenants.label(tenant.as_str())])
     }
 
     /// Returns `tempo_receiver_accepted_spans` for a receiver (`otlp/otlp_receiver`) and a
@@ -147,36 +128,9 @@ impl Metrics {
     }
 }
 
-/// Gives each tenant a label value, up to a limit. Without it, clients could create any number of
-/// series.
-#[derive(Debug)]
-pub struct TenantLabels {
-    seen: RwLock<HashSet<TenantId>>,
-    tenants_max: usize,
-}
-
-impl TenantLabels {
-    /// Gives labels to the first `tenants_max` tenants.
-    pub fn new(tenants_max: usize) -> Self {
-        Self { seen: RwLock::default(), tenants_max }
-    }
-
-    /// Returns the label value of `tenant`: its id, or the common value if the limit is reached.
-    pub fn label<'a>(&self, tenant: &'a TenantId) -> &'a str {
-        let own = match tenant.as_str() {
-            TENANT_OVERFLOW => TENANT_NAMED_OVERFLOW,
-            id => id,
-        };
-        if self.seen.read().contains(tenant) {
-            return own;
-        }
-        let mut seen = self.seen.write();
-        if seen.len() >= self.tenants_max && !seen.contains(tenant) {
-            return TENANT_OVERFLOW;
-        }
-        seen.insert(tenant.clone());
-        own
-    }
+/// Returns new `tenant` labels for the metrics of this crate.
+pub(crate) fn tenant_labels() -> TenantLabels {
+    TenantLabels::new(TENANT_OVERFLOW).with_namesake(TENANT_NAMED_OVERFLOW)
 }
 
 /// The metrics of [`crate::wal::Wal`]. Clones share their values.
@@ -216,100 +170,50 @@ impl WalMetrics {
     /// Creates and registers the metrics. Errors: `Internal` if `registry` has one of them already.
     pub fn new(registry: &Registry) -> Result<Self> {
         Ok(Self {
-            appended_bytes: counter(
-                registry,
-                "skein_ingest_wal_appended_bytes_total",
-                "Bytes written to the log",
-            )?,
-            records: counter(
-                registry,
-                "skein_ingest_wal_records_total",
-                "Records acknowledged by the log",
-            )?,
-            refused_records: counter(
-                registry,
+            appended_bytes: registry
+                .counter("skein_ingest_wal_appended_bytes_total", "Bytes written to the log")?,
+            records: registry
+                .counter("skein_ingest_wal_records_total", "Records acknowledged by the log")?,
+            refused_records: registry.counter(
                 "skein_ingest_wal_refused_records_total",
                 "Records that the log could not keep",
             )?,
-            batches: counter(
-                registry,
+            batches: registry.counter(
                 "skein_ingest_wal_batches_total",
                 "Writes to the log, each of one or more records",
             )?,
-            syncs: counter(registry, "skein_ingest_wal_syncs_total", "Syncs of log segments")?,
-            sync_failures: counter(
-                registry,
-                "skein_ingest_wal_sync_failures_total",
-                "Failed syncs of log segments",
-            )?,
-            write_failures: counter(
-                registry,
-                "skein_ingest_wal_write_failures_total",
-                "Failed writes to the log",
-            )?,
-            sync_duration_seconds: histogram(
-                registry,
+            syncs: registry.counter("skein_ingest_wal_syncs_total", "Syncs of log segments")?,
+            sync_failures: registry
+                .counter("skein_ingest_wal_sync_failures_total", "Failed syncs of log segments")?,
+            write_failures: registry
+                .counter("skein_ingest_wal_write_failures_total", "Failed writes to the log")?,
+            sync_duration_seconds: registry.histogram(
                 "skein_ingest_wal_sync_duration_seconds",
                 "Time of one sync of a log segment",
-                SYNC_SECONDS_BUCKETS.to_vec(),
+                &SYNC_SECONDS_BUCKETS,
             )?,
-            replayed_records: counter(
-                registry,
-                "skein_ingest_wal_replayed_records_total",
-                "Records read back at start",
-            )?,
-            truncated_records: counter(
-                registry,
+            replayed_records: registry
+                .counter("skein_ingest_wal_replayed_records_total", "Records read back at start")?,
+            truncated_records: registry.counter(
                 "skein_ingest_wal_truncated_records_total",
                 "Segments whose replay ended at a damaged record",
             )?,
-            truncated_bytes: counter(
-                registry,
+            truncated_bytes: registry.counter(
                 "skein_ingest_wal_truncated_bytes_total",
                 "Bytes given up after a damaged record",
             )?,
-            segments: gauge(registry, "skein_ingest_wal_segments", "Log segments on disk")?,
-            queue_records: gauge(
-                registry,
-                "skein_ingest_wal_queue_records",
-                "Records that wait for the log writer",
-            )?,
+            segments: registry.gauge("skein_ingest_wal_segments", "Log segments on disk")?,
+            queue_records: registry
+                .gauge("skein_ingest_wal_queue_records", "Records that wait for the log writer")?,
         })
     }
-}
-
-fn register<C: Collector + Clone + 'static>(
-    registry: &Registry,
-    name: &str,
-    metric: prometheus::Result<C>,
-) -> Result<C> {
-    let metric = metric
-        .map_err(|error| Error::internal(format!("building metric {name}")).with_source(error))?;
-    registry.register(Box::new(metric.clone())).map_err(|error| {
-        Error::internal(format!("registering metric {name}")).with_source(error)
-    })?;
-    Ok(metric)
-}
-
-fn counters(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> Result<IntCounterVec> {
-    register(registry, name, IntCounterVec::new(Opts::new(name, help), labels))
-}
-
-fn counter(registry: &Registry, name: &str, help: &str) -> Result<IntCounter> {
-    register(registry, name, IntCounter::new(name, help))
-}
-
-fn gauge(registry: &Registry, name: &str, help: &str) -> Result<IntGauge> {
-    register(registry, name, IntGauge::new(name, help))
-}
-
-fn histogram(registry: &Registry, name: &str, help: &str, buckets: Vec<f64>) -> Result<Histogram> {
-    register(registry, name, Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets)))
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use skein_base::metrics::TENANT_LABELS_MAX;
+
     use super::*;
 
     #[test]
@@ -321,11 +225,11 @@ mod tests {
 
     #[test]
     fn tenants_beyond_the_cap_share_a_label() {
-        let labels = TenantLabels::new(2);
-        let tenants = ["a", "b", "c", "a"].map(|id| TenantId::parse(id).unwrap());
+        let labels = tenant_labels();
+        assert!((2..TENANT_LABELS_MAX).all(|number| labels.admit(&number.to_string())));
         assert_eq!(
-            tenants.each_ref().map(|tenant| labels.label(tenant)),
-            ["a", "b", TENANT_OVERFLOW, "a"]
+            ["a", TENANT_OVERFLOW, "c", "a"].map(|tenant| labels.label(tenant)),
+            ["a", TENANT_NAMED_OVERFLOW, TENANT_OVERFLOW, "a"]
         );
     }
 }

@@ -1,17 +1,10 @@
 //! Metrics about the rings, with the names that Tempo's dashboards and alerts use. They are
 //! computed when Prometheus asks.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
-    time::UNIX_EPOCH,
-};
+use std::{collections::BTreeMap, sync::atomic::Ordering, time::UNIX_EPOCH};
 
-use prometheus::{
-    IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
-    core::{Collector, Desc},
-    proto::MetricFamily,
-};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
+use skein_base::{error::Result, metrics::Register};
 
 use crate::{
     instance::{InstanceState, Role},
@@ -26,22 +19,11 @@ const STATES: [&str; 5] = ["ACTIVE", "JOINING", "LEAVING", "PENDING", UNHEALTHY]
 const UNHEALTHY: &str = "Unhealthy";
 
 /// Registers the metrics of the rings that this process takes part in or reads. They are still
-/// reported after the process has left the cluster.
-pub fn register(registry: &Registry, membership: &Membership) -> prometheus::Result<()> {
-    registry.register(Box::new(RingMetrics {
-        shared: membership.shared.clone(),
-        descriptions: Families::new()?
-            .all()
-            .into_iter()
-            .flat_map(|it| it.desc())
-            .cloned()
-            .collect(),
-    }))
-}
-
-struct RingMetrics {
-    shared: Arc<Shared>,
-    descriptions: Vec<Desc>,
+/// reported after the process has left the cluster. Errors: `Internal` if the registry has them
+/// already.
+pub fn register(registry: &Registry, membership: &Membership) -> Result<()> {
+    let shared = membership.shared.clone();
+    registry.computed(move |scrape| Families::new(scrape).map(|families| families.show(&shared)))
 }
 
 /// The metrics of one scrape. Each scrape begins anew, so that zones without members disappear.
@@ -58,67 +40,49 @@ struct Families {
 }
 
 impl Families {
-    fn new() -> prometheus::Result<Self> {
-        let gauges = |name: &str, help: &str, labels: &[&str]| {
-            IntGaugeVec::new(Opts::new(name, help), labels)
-        };
+    fn new(registry: &Registry) -> Result<Self> {
         Ok(Self {
-            members: gauges(
+            members: registry.gauges(
                 "tempo_ring_members",
                 "The members of a ring by state",
                 &["name", "state"],
             )?,
-            zone_members: gauges(
+            zone_members: registry.gauges(
                 "tempo_ring_zone_members",
                 "The members of a ring by zone and state",
                 &["name", "state", "zone"],
             )?,
-            oldest_timestamp: gauges(
+            oldest_timestamp: registry.gauges(
                 "tempo_ring_oldest_member_timestamp",
                 "The Unix time of the oldest last heartbeat of the members in a state; 0 without members",
                 &["name", "state"],
             )?,
-            tokens: gauges("tempo_ring_tokens_total", "The tokens of a ring", &["name"])?,
-            own_heartbeats: IntCounterVec::new(
-                Opts::new(
-                    "tempo_ring_member_heartbeats_total",
-                    "The heartbeats that this process sent",
-                ),
+            tokens: registry
+                .gauges("tempo_ring_tokens_total", "The tokens of a ring", &["name"])?,
+            own_heartbeats: registry.counters(
+                "tempo_ring_member_heartbeats_total",
+                "The heartbeats that this process sent",
                 &["name"],
             )?,
-            own_tokens: gauges(
+            own_tokens: registry.gauges(
                 "tempo_ring_member_tokens_owned",
                 "The tokens with which this process takes part in a ring",
                 &["name"],
             )?,
-            own_tokens_wanted: gauges(
+            own_tokens_wanted: registry.gauges(
                 "tempo_ring_member_tokens_to_own",
                 "The tokens that this process has when it is ACTIVE",
                 &["name"],
             )?,
-            cluster_members: IntGauge::new(
+            cluster_members: registry.gauge(
                 "tempo_memberlist_client_cluster_members_count",
                 "The living members of the cluster",
             )?,
-            received: IntCounter::new(
+            received: registry.counter(
                 "tempo_memberlist_client_received_broadcasts_total",
                 "The gossip messages that this process received",
             )?,
         })
-    }
-
-    fn all(&self) -> [&dyn Collector; 9] {
-        [
-            &self.members,
-            &self.zone_members,
-            &self.oldest_timestamp,
-            &self.tokens,
-            &self.own_heartbeats,
-            &self.own_tokens,
-            &self.own_tokens_wanted,
-            &self.cluster_members,
-            &self.received,
-        ]
     }
 
     /// Counts the members of one ring.
@@ -145,42 +109,34 @@ impl Families {
         }
         self.tokens.with_label_values(&[name]).set(tokens as i64);
     }
-}
 
-impl Collector for RingMetrics {
-    fn desc(&self) -> Vec<&Desc> {
-        self.descriptions.iter().collect()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        let members = self.shared.members.borrow().clone();
-        let settings = &self.shared.settings;
-        // Fails only for wrong names, which `register` would have reported.
-        let Ok(families) = Families::new() else { return Vec::new() };
+    /// Sets all values.
+    fn show(&self, shared: &Shared) {
+        let members = shared.members.borrow().clone();
+        let settings = &shared.settings;
         for (name, role, readers) in RINGS {
-            let takes_part = self.shared.roles.contains(&role);
-            if takes_part || self.shared.roles.iter().any(|own| readers.contains(own)) {
+            let takes_part = shared.roles.contains(&role);
+            if takes_part || shared.roles.iter().any(|own| readers.contains(own)) {
                 // A process that has left the cluster is not a member any more.
                 let ring: Vec<&Member> = members
                     .iter()
                     .filter(|it| it.has_role(role) && it.state != InstanceState::Left)
                     .collect();
-                families.count(name, &ring);
+                self.count(name, &ring);
             }
             if takes_part {
                 let is_active =
                     members.iter().any(|it| it.id == settings.instance_id && it.is_active());
-                let heartbeats = self.shared.heartbeats.load(Ordering::Relaxed);
-                families.own_heartbeats.with_label_values(&[name]).inc_by(heartbeats);
+                let heartbeats = shared.heartbeats.load(Ordering::Relaxed);
+                self.own_heartbeats.with_label_values(&[name]).inc_by(heartbeats);
                 let wanted = settings.tokens as i64;
-                families.own_tokens_wanted.with_label_values(&[name]).set(wanted);
+                self.own_tokens_wanted.with_label_values(&[name]).set(wanted);
                 let owned = if is_active { wanted } else { 0 };
-                families.own_tokens.with_label_values(&[name]).set(owned);
+                self.own_tokens.with_label_values(&[name]).set(owned);
             }
         }
-        families.cluster_members.set(members.iter().filter(|it| it.is_alive).count() as i64);
-        families.received.inc_by(self.shared.traffic.received.load(Ordering::Relaxed));
-        families.all().into_iter().flat_map(|family| family.collect()).collect()
+        self.cluster_members.set(members.iter().filter(|it| it.is_alive).count() as i64);
+        self.received.inc_by(shared.traffic.received.load(Ordering::Relaxed));
     }
 }
 
@@ -217,7 +173,7 @@ mod tests {
             member("c", InstanceState::Joining, true, "y", 40),
             member("d", InstanceState::Active, false, "y", 5),
         ];
-        let families = Families::new().unwrap();
+        let families = Families::new(&Registry::new()).unwrap();
         families.count("ingester", &members.iter().collect::<Vec<_>>());
         let of = |family: &IntGaugeVec, labels: &[&str]| {
             family.get_metric_with_label_values(&[&["ingester"], labels].concat()).unwrap().get()

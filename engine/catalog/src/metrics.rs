@@ -1,20 +1,15 @@
 //! The metrics of the catalog and its polls.
 
-use std::collections::HashSet;
-
-use parking_lot::Mutex;
-use prometheus::{Histogram, HistogramOpts, IntCounterVec, IntGaugeVec, Opts, Registry};
+use prometheus::{Histogram, IntCounterVec, IntGaugeVec, Registry};
 use skein_base::{
-    error::{Error, Result},
+    error::Result,
+    metrics::{Register, TenantLabels},
     tenant::TenantId,
 };
 
 use super::{BlockMeta, Blocklist};
 
-/// The most tenants that have their own series. The counters of further tenants are added to
-/// [`OTHER_TENANTS`], and these tenants have no gauges. Without a limit, many tenants would
-/// overload Prometheus.
-const TENANT_LABELS_MAX: usize = 1_000;
+/// The label in the counters of tenants beyond the limit. These tenants have no gauges.
 const OTHER_TENANTS: &str = "other-tenants";
 
 /// Counters and gauges of the catalog and its polls.
@@ -26,72 +21,48 @@ pub struct CatalogMetrics {
     poll_errors: IntCounterVec,
     unreadable: IntGaugeVec,
     poll_seconds: Histogram,
-    tenants: Mutex<HashSet<TenantId>>,
+    tenants: TenantLabels,
 }
 
 impl CatalogMetrics {
     /// Registers the metrics. Errors: `Internal` if the registry has them already.
     pub fn new(registry: &Registry) -> Result<Self> {
-        Self::register(registry)
-            .map_err(|e| Error::internal("registering the catalog's metrics").with_source(e))
-    }
-
-    fn register(registry: &Registry) -> prometheus::Result<Self> {
-        let gauge = |name: &str, help: &str, labels: &[&str]| {
-            IntGaugeVec::new(Opts::new(name, help), labels)
-        };
-        let metrics = Self {
-            length: gauge("tempodb_blocklist_length", "Live blocks", &["tenant"])?,
-            traces: gauge(
+        Ok(Self {
+            length: registry.gauges("tempodb_blocklist_length", "Live blocks", &["tenant"])?,
+            traces: registry.gauges(
                 "tempodb_backend_objects_total",
                 "Traces in blocks",
                 &["tenant", "status"],
             )?,
-            bytes: gauge(
+            bytes: registry.gauges(
                 "tempodb_backend_bytes_total",
                 "Bytes of the blocks' data",
                 &["tenant", "status"],
             )?,
-            poll_errors: IntCounterVec::new(
-                Opts::new(
-                    "tempodb_blocklist_poll_errors_total",
-                    "Failed listings of a tenant's blocks, and unreadable metas found",
-                ),
+            poll_errors: registry.counters(
+                "tempodb_blocklist_poll_errors_total",
+                "Failed listings of a tenant's blocks, and unreadable metas found",
                 &["tenant"],
             )?,
-            unreadable: gauge(
+            unreadable: registry.gauges(
                 "skein_catalog_unreadable_blocks",
                 "Blocks of which a part or everything cannot be read",
                 &["tenant"],
             )?,
-            poll_seconds: Histogram::with_opts(
-                HistogramOpts::new(
-                    "tempodb_blocklist_poll_duration_seconds",
-                    "Time of a poll of all tenants, in seconds",
-                )
-                .buckets(vec![0.1, 0.5, 1., 5., 15., 30., 60., 120., 300.]),
+            poll_seconds: registry.histogram(
+                "tempodb_blocklist_poll_duration_seconds",
+                "Time of a poll of all tenants, in seconds",
+                &[0.1, 0.5, 1., 5., 15., 30., 60., 120., 300.],
             )?,
-            tenants: Mutex::default(),
-        };
-        registry.register(Box::new(metrics.length.clone()))?;
-        registry.register(Box::new(metrics.traces.clone()))?;
-        registry.register(Box::new(metrics.bytes.clone()))?;
-        registry.register(Box::new(metrics.poll_errors.clone()))?;
-        registry.register(Box::new(metrics.unreadable.clone()))?;
-        registry.register(Box::new(metrics.poll_seconds.clone()))?;
-        Ok(metrics)
-    }
-
-    /// Returns the label of a tenant, or None if too many tenants have one already.
-    fn label<'a>(&self, tenant: &'a TenantId) -> Option<&'a str> {
-        let mut tenants = self.tenants.lock();
-        let known = tenants.contains(tenant)
-            || (tenants.len() < TENANT_LABELS_MAX && tenants.insert(tenant.clone()));
-        known.then_some(tenant.as_str())
+            tenants: TenantLabels::new(OTHER_TENANTS),
+        })
     }
 
     pub(super) fn set_blocks(&self, tenant: &TenantId, list: &Blocklist) {
-        let Some(label) = self.label(tenant) else { return };
+        let label = tenant.as_str();
+        if !self.tenants.admit(label) {
+            return;
+        }
         if list.is_empty() {
             // Ignore the error: it only means that the series does not exist.
             let _ = self.length.remove_label_values(&[label]);
@@ -99,7 +70,7 @@ impl CatalogMetrics {
             // keep the gauge that shows how many these are.
             if self.unreadable.with_label_values(&[label]).get() == 0 {
                 let _ = self.unreadable.remove_label_values(&[label]);
-                self.tenants.lock().remove(tenant);
+                self.tenants.remove(label);
             }
             for status in ["live", "compacted"] {
                 let _ = self.traces.remove_label_values(&[label, status]);
@@ -140,17 +111,18 @@ impl CatalogMetrics {
     /// Counts a failed listing or a newly found unreadable meta. `tenant` is None if the list of
     /// tenants could not be read.
     pub(super) fn add_poll_error(&self, tenant: Option<&TenantId>) {
-        let label = tenant.map_or("", |tenant| self.label(tenant).unwrap_or(OTHER_TENANTS));
+        let label = tenant.map_or("", |tenant| self.tenants.label(tenant.as_str()));
         self.poll_errors.with_label_values(&[label]).inc();
     }
 
     pub(super) fn set_unreadable(&self, tenant: &TenantId, blocks: usize) {
+        let label = tenant.as_str();
         // The store may have folders that belong to no tenant, such as `overrides/`. Without this
         // check, each of them would get a label.
-        if blocks == 0 && !self.tenants.lock().contains(tenant) {
+        if blocks == 0 && !self.tenants.contains(label) {
             return;
         }
-        if let Some(label) = self.label(tenant) {
+        if self.tenants.admit(label) {
             self.unreadable.with_label_values(&[label]).set(blocks as i64);
         }
     }
@@ -161,6 +133,6 @@ impl CatalogMetrics {
 
     /// Returns the number of failed listings of a tenant plus the number of its unreadable metas.
     pub fn poll_errors(&self, tenant: &TenantId) -> u64 {
-        self.poll_errors.with_label_values(&[self.label(tenant).unwrap_or(OTHER_TENANTS)]).get()
+        self.poll_errors.with_label_values(&[self.tenants.label(tenant.as_str())]).get()
     }
 }

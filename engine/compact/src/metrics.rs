@@ -1,21 +1,16 @@
 //! The metrics of compaction and retention.
 
-use std::{collections::HashSet, sync::Arc};
+use std::sync::Arc;
 
-use parking_lot::Mutex;
-use prometheus::{
-    Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGaugeVec, Opts, Registry,
-};
+use prometheus::{Histogram, IntCounter, IntCounterVec, IntGaugeVec, Registry};
 use skein_base::{
-    error::{Error, Result},
+    error::Result,
+    metrics::{Register, TenantLabels},
     tenant::TenantId,
 };
 use skein_catalog::BlockMeta;
 
 use super::Job;
-
-/// The most tenants that have a gauge of their own.
-const TENANT_LABELS_MAX: usize = 1_000;
 
 /// Counters and gauges of compaction and retention. The label `level` is the highest level among
 /// the inputs of a merge.
@@ -28,7 +23,7 @@ pub struct CompactionMetrics {
     errors: IntCounter,
     outstanding: IntGaugeVec,
     tempo_bytes: IntGaugeVec,
-    outstanding_tenants: Mutex<HashSet<TenantId>>,
+    outstanding_tenants: TenantLabels,
     pub(super) retention_seconds: Histogram,
     pub(super) retention_errors: IntCounter,
     pub(super) marked: IntCounter,
@@ -38,42 +33,8 @@ pub struct CompactionMetrics {
 impl CompactionMetrics {
     /// Registers the metrics. Errors: `Internal` if the registry has them already.
     pub fn new(registry: &Registry) -> Result<Self> {
-        Self::register(registry)
-            .map_err(|e| Error::internal("registering compaction's metrics").with_source(e))
-    }
-
-    fn register(registry: &Registry) -> prometheus::Result<Self> {
-        let by_level = |name: &str, help: &str| {
-            let counter = IntCounterVec::new(Opts::new(name, help), &["level"])?;
-            registry.register(Box::new(counter.clone()))?;
-            prometheus::Result::Ok(counter)
-        };
-        let counter = |name: &str, help: &str| {
-            let counter = IntCounter::new(name, help)?;
-            registry.register(Box::new(counter.clone()))?;
-            prometheus::Result::Ok(counter)
-        };
-        let by_tenant = |name: &str, help: &str| {
-            let gauge = IntGaugeVec::new(Opts::new(name, help), &["tenant"])?;
-            registry.register(Box::new(gauge.clone()))?;
-            prometheus::Result::Ok(gauge)
-        };
-        let outstanding = by_tenant(
-            "tempodb_compaction_outstanding_blocks",
-            "Blocks that wait to be merged or rewritten",
-        )?;
-        let tempo_bytes = by_tenant(
-            "skein_compaction_tempo_bytes",
-            "Bytes of blocks of Grafana Tempo that are not rewritten",
-        )?;
-        let retention_seconds = Histogram::with_opts(
-            HistogramOpts::new(
-                "tempodb_retention_duration_seconds",
-                "Time of a retention pass that had something to do, in seconds",
-            )
-            .buckets(vec![0.1, 0.5, 1., 5., 15., 30., 60., 120., 300.]),
-        )?;
-        registry.register(Box::new(retention_seconds.clone()))?;
+        let by_level = |name, help| registry.counters(name, help, &["level"]);
+        let by_tenant = |name, help| registry.gauges(name, help, &["tenant"]);
         Ok(Self {
             blocks: by_level("tempodb_compaction_blocks_total", "Blocks merged into others")?,
             traces_written: by_level(
@@ -88,20 +49,30 @@ impl CompactionMetrics {
                 "tempodb_compaction_objects_combined_total",
                 "Traces that were in several inputs and are now in one block",
             )?,
-            errors: counter("tempodb_compaction_errors_total", "Merges that failed")?,
-            outstanding,
-            tempo_bytes,
-            outstanding_tenants: Mutex::default(),
-            retention_seconds,
-            retention_errors: counter(
+            errors: registry.counter("tempodb_compaction_errors_total", "Merges that failed")?,
+            outstanding: by_tenant(
+                "tempodb_compaction_outstanding_blocks",
+                "Blocks that wait to be merged or rewritten",
+            )?,
+            tempo_bytes: by_tenant(
+                "skein_compaction_tempo_bytes",
+                "Bytes of blocks of Grafana Tempo that are not rewritten",
+            )?,
+            outstanding_tenants: TenantLabels::default(),
+            retention_seconds: registry.histogram(
+                "tempodb_retention_duration_seconds",
+                "Time of a retention pass that had something to do, in seconds",
+                &[0.1, 0.5, 1., 5., 15., 30., 60., 120., 300.],
+            )?,
+            retention_errors: registry.counter(
                 "tempodb_retention_errors_total",
                 "Blocks that could not be marked or deleted",
             )?,
-            marked: counter(
+            marked: registry.counter(
                 "tempodb_retention_marked_for_deletion_total",
                 "Blocks marked because of their age",
             )?,
-            deleted: counter("tempodb_retention_deleted_total", "Blocks deleted")?,
+            deleted: registry.counter("tempodb_retention_deleted_total", "Blocks deleted")?,
         })
     }
 
@@ -134,10 +105,7 @@ impl CompactionMetrics {
     /// Sets the gauges of a tenant: the blocks in its planned merges, and the bytes of its blocks
     /// of Grafana Tempo that can still be rewritten.
     pub(super) fn set_outstanding(&self, tenant: &TenantId, jobs: &[Job], live: &[Arc<BlockMeta>]) {
-        let mut tenants = self.outstanding_tenants.lock();
-        let known = tenants.contains(tenant)
-            || (tenants.len() < TENANT_LABELS_MAX && tenants.insert(tenant.clone()));
-        if known {
+        if self.outstanding_tenants.admit(tenant.as_str()) {
             let blocks: usize = jobs.iter().map(|job| job.inputs.len()).sum();
             let is_rewritten =
                 |block: &&Arc<BlockMeta>| block.tempo.is_some() && !block.no_compaction;
@@ -150,12 +118,12 @@ impl CompactionMetrics {
 
     /// Removes the gauges of tenants that have no blocks any more.
     pub(super) fn keep_tenants(&self, tenants: &[TenantId]) {
-        self.outstanding_tenants.lock().retain(|tenant| {
-            let keep = tenants.contains(tenant);
+        self.outstanding_tenants.retain(|tenant| {
+            let keep = tenants.iter().any(|kept| kept.as_str() == tenant);
             if !keep {
                 for gauge in [&self.outstanding, &self.tempo_bytes] {
                     // Ignore the error: it only means that the series does not exist.
-                    let _ = gauge.remove_label_values(&[tenant.as_str()]);
+                    let _ = gauge.remove_label_values(&[tenant]);
                 }
             }
             keep

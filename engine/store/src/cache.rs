@@ -42,6 +42,7 @@ use queue::{Append, POSTPONED_FOR, Queue, Write};
 use skein_base::{
     clock::{Clock, SystemClock},
     error,
+    metrics::Register,
 };
 use tokio::sync::oneshot;
 
@@ -84,38 +85,24 @@ pub struct CacheMetrics {
 impl CacheMetrics {
     /// Registers the metrics. Errors: `Internal` if the registry has them already.
     pub fn new(registry: &Registry) -> error::Result<Self> {
-        Self::register(registry).map_err(|e| {
-            error::Error::internal("registering the disk cache's metrics").with_source(e)
-        })
-    }
-
-    fn register(registry: &Registry) -> prometheus::Result<Self> {
-        let counter = |name: &str, help: &str| {
-            let counter = IntCounter::new(name, help)?;
-            registry.register(Box::new(counter.clone()))?;
-            prometheus::Result::Ok(counter)
-        };
-        let bytes = IntGauge::new("skein_disk_cache_bytes", "Size of the disk cache")?;
-        registry.register(Box::new(bytes.clone()))?;
         Ok(Self {
-            hits: counter("skein_disk_cache_hits_total", "Ranges read from the disk cache")?,
-            misses: counter(
+            hits: registry
+                .counter("skein_disk_cache_hits_total", "Ranges read from the disk cache")?,
+            misses: registry.counter(
                 "skein_disk_cache_misses_total",
                 "Ranges that were not in the disk cache",
             )?,
-            read_bytes: counter(
-                "skein_disk_cache_read_bytes_total",
-                "Bytes read from the disk cache",
-            )?,
-            evictions: counter(
+            read_bytes: registry
+                .counter("skein_disk_cache_read_bytes_total", "Bytes read from the disk cache")?,
+            evictions: registry.counter(
                 "skein_disk_cache_evictions_total",
                 "Objects removed from the disk cache to make room",
             )?,
-            failures: counter(
+            failures: registry.counter(
                 "skein_disk_cache_failures_total",
                 "Writes that the disk refused, and damaged entries",
             )?,
-            bytes,
+            bytes: registry.gauge("skein_disk_cache_bytes", "Size of the disk cache")?,
         })
     }
 

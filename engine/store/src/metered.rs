@@ -11,8 +11,12 @@ use object_store::{
     ObjectMeta, ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload,
     PutResult, RenameOptions, Result, UploadPart, coalesce_ranges, path::Path,
 };
-use prometheus::{HistogramOpts, HistogramVec, IntCounter, Registry, core::Collector};
-use skein_base::{clock::Stopwatch, error};
+use prometheus::{HistogramVec, IntCounter, Registry, core::Collector};
+use skein_base::{
+    clock::Stopwatch,
+    error,
+    metrics::{Register, exponential_buckets},
+};
 
 /// Ranges with at most this gap between them are read with one request, since reading 128 KiB more
 /// takes only a few milliseconds. Ranges that are farther apart have requests of their own, which
@@ -40,45 +44,26 @@ pub struct StoreMetrics {
 impl StoreMetrics {
     /// Registers the metrics. Errors: `Internal` if the registry has them already.
     pub fn new(registry: &Registry) -> error::Result<Self> {
-        let failed = |e: prometheus::Error| {
-            error::Error::internal("registering the store's metrics").with_source(e)
-        };
-        let buckets = prometheus::exponential_buckets(0.005, 4., 6).map_err(failed)?;
-        let opts = HistogramOpts::new(
-            "tempodb_backend_request_duration_seconds",
-            "Time of requests to the object store, in seconds",
-        )
-        .buckets(buckets);
-        let metrics = Self {
-            request_seconds: HistogramVec::new(opts, &["operation", "status_code"])
-                .map_err(failed)?,
-            read_bytes: IntCounter::new(
-                "skein_store_read_bytes_total",
-                "Bytes read from the object store",
-            )
-            .map_err(failed)?,
-            written_bytes: IntCounter::new(
-                "skein_store_written_bytes_total",
-                "Bytes written to the object store",
-            )
-            .map_err(failed)?,
-            hedges: IntCounter::new(
+        Ok(Self {
+            request_seconds: registry.histograms(
+                "tempodb_backend_request_duration_seconds",
+                "Time of requests to the object store, in seconds",
+                &exponential_buckets(0.005, 4., 6),
+                &["operation", "status_code"],
+            )?,
+            read_bytes: registry
+                .counter("skein_store_read_bytes_total", "Bytes read from the object store")?,
+            written_bytes: registry
+                .counter("skein_store_written_bytes_total", "Bytes written to the object store")?,
+            hedges: registry.counter(
                 "tempodb_backend_hedged_roundtrips_total",
                 "Reads from the object store that were sent again because they hung",
-            )
-            .map_err(failed)?,
-            refused_retries: IntCounter::new(
+            )?,
+            refused_retries: registry.counter(
                 "skein_store_refused_retries_total",
                 "Failed requests that were not repeated because too many failed",
-            )
-            .map_err(failed)?,
-        };
-        registry.register(Box::new(metrics.request_seconds.clone())).map_err(failed)?;
-        registry.register(Box::new(metrics.read_bytes.clone())).map_err(failed)?;
-        registry.register(Box::new(metrics.written_bytes.clone())).map_err(failed)?;
-        registry.register(Box::new(metrics.hedges.clone())).map_err(failed)?;
-        registry.register(Box::new(metrics.refused_retries.clone())).map_err(failed)?;
-        Ok(metrics)
+            )?,
+        })
     }
 
     /// Returns the number of requests of one operation, with any status: `GET`, `HEAD`, `LIST`,

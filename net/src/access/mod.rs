@@ -42,11 +42,8 @@ use std::{
 };
 
 use axum::http::request;
-use prometheus::{IntCounterVec, Opts, Registry};
-use skein_base::{
-    clock::Stopwatch,
-    error::{Error, Result},
-};
+use prometheus::{IntCounterVec, Registry};
+use skein_base::{clock::Stopwatch, error::Result, metrics::Register};
 
 pub use self::{
     credentials::{flight_token, named_tenant},
@@ -106,17 +103,15 @@ impl Access {
     pub fn open(settings: AccessSettings, registry: &Registry) -> Result<Arc<Self>> {
         let AccessSettings { key_file, tokens, provider, gateways, multitenancy_enabled } =
             settings;
-        let refused = counters(
-            registry,
+        let refused = registry.counters(
             "skein_requests_refused_total",
             "Requests that were refused for their key, right, tenant or rate",
-            "reason",
+            &["reason"],
         )?;
-        let admitted = counters(
-            registry,
+        let admitted = registry.counters(
             "skein_requests_admitted_total",
             "Requests that were admitted, by the name of their API key",
-            "key",
+            &["key"],
         )?;
         Ok(Arc::new(Self {
             keys: key_file.map(|file| KeyFile::open(&file, admitted)).transpose()?,
@@ -159,17 +154,6 @@ impl Access {
             _ => Err("unknown key".to_owned()),
         }
     }
-}
-
-/// Returns counters with one label, which `registry` shows. Errors: `Internal` if it has them
-/// already.
-fn counters(registry: &Registry, name: &str, help: &str, label: &str) -> Result<IntCounterVec> {
-    let failed = |error: prometheus::Error| {
-        Error::internal(format!("registering {name}")).with_source(error)
-    };
-    let counters = IntCounterVec::new(Opts::new(name, help), &[label]).map_err(failed)?;
-    registry.register(Box::new(counters.clone())).map_err(failed)?;
-    Ok(counters)
 }
 
 impl fmt::Debug for Access {

@@ -10,11 +10,12 @@ use std::{
 };
 
 use async_trait::async_trait;
-use prometheus::{IntGaugeVec, Opts, Registry};
+use prometheus::Registry;
 use serde::Serialize;
 use serde_yaml_ng::{Mapping, Value};
 use skein_base::{
     error::{Error, Result},
+    metrics::Register,
     tenant::TenantId,
 };
 use skein_catalog::Catalog;
@@ -132,22 +133,15 @@ pub async fn pause(duration: Duration) {
 /// Registers the metrics of the process itself. Errors: `Internal` if the registry has them
 /// already.
 pub fn register_metrics(registry: &Registry, target: &str) -> Result<()> {
-    let failed = |error: prometheus::Error| {
-        Error::internal("registering the process's metrics").with_source(error)
-    };
-    let targets = IntGaugeVec::new(
-        Opts::new("skein_process_target", "The target that runs; always 1"),
-        &["target"],
-    )
-    .map_err(failed)?;
+    let targets =
+        registry.gauges("skein_process_target", "The target that runs; always 1", &["target"])?;
     targets.with_label_values(&[target]).set(1);
-    registry.register(Box::new(targets)).map_err(failed)?;
     // These are `process_cpu_seconds_total`, `process_resident_memory_bytes` and similar metrics,
     // which dashboards expect from every target.
     #[cfg(target_os = "linux")]
     registry
         .register(Box::new(prometheus::process_collector::ProcessCollector::for_self()))
-        .map_err(failed)?;
+        .map_err(|e| Error::internal("registering the process's metrics").with_source(e))?;
     Ok(())
 }
 

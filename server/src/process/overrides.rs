@@ -10,9 +10,10 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use prometheus::{IntCounter, IntGauge, IntGaugeVec, Opts, Registry, core::Collector};
+use prometheus::{IntCounter, IntGauge, IntGaugeVec, Registry};
 use skein_base::{
     error::{Error, Result},
+    metrics::{Register, TENANT_LABELS_MAX},
     tenant::TenantId,
 };
 use skein_compact::{TenantCompaction, TenantCompactions};
@@ -36,9 +37,6 @@ pub fn spawn(shared: &Shared) -> Task {
         Ok(())
     })
 }
-
-/// The most tenants whose limits are shown as metrics.
-const TENANTS_SHOWN_MAX: usize = 1000;
 
 /// The limits of all tenants.
 pub struct Overrides {
@@ -188,24 +186,29 @@ struct Metrics {
 
 impl Metrics {
     fn new(registry: &Registry) -> Result<Self> {
-        let reload = Opts::new(
+        let reloads = registry.gauges(
             "tempo_runtime_config_last_reload_successful",
             "1 if the limits per tenant were read the last time",
-        );
-        let failures = Opts::new(
-            "skein_overrides_reload_failures_total",
-            "Times that the limits per tenant could not be read",
-        );
-        let defaults = Opts::new("tempo_limits_defaults", "Limits of tenants without their own");
-        let tenants = Opts::new("tempo_limits_overrides", "Limits of tenants that have their own");
-        let last_successful =
-            add(registry, IntGaugeVec::new(reload, &["config"]))?.with_label_values(&["overrides"]);
+            &["config"],
+        )?;
+        let last_successful = reloads.with_label_values(&["overrides"]);
         last_successful.set(1);
         Ok(Self {
             last_successful,
-            failures: add(registry, IntCounter::with_opts(failures))?,
-            defaults: add(registry, IntGaugeVec::new(defaults, &["limit_name"]))?,
-            tenants: add(registry, IntGaugeVec::new(tenants, &["limit_name", "user"]))?,
+            failures: registry.counter(
+                "skein_overrides_reload_failures_total",
+                "Times that the limits per tenant could not be read",
+            )?,
+            defaults: registry.gauges(
+                "tempo_limits_defaults",
+                "Limits of tenants without their own",
+                &["limit_name"],
+            )?,
+            tenants: registry.gauges(
+                "tempo_limits_overrides",
+                "Limits of tenants that have their own",
+                &["limit_name", "user"],
+            )?,
         })
     }
 
@@ -217,7 +220,7 @@ impl Metrics {
 
     fn show_tenants(&self, tenants: &TenantLimits) {
         self.tenants.reset();
-        for (tenant, limits) in tenants.iter().take(TENANTS_SHOWN_MAX) {
+        for (tenant, limits) in tenants.iter().take(TENANT_LABELS_MAX) {
             for (name, value) in shown(limits) {
                 self.tenants.with_label_values(&[name, tenant.as_str()]).set(value);
             }
@@ -238,18 +241,6 @@ fn shown(limits: &LimitsSection) -> [(&'static str, i64); 5] {
             gauge(limits.read.max_bytes_per_tag_values_query as u64),
         ),
     ]
-}
-
-fn add<C: Collector + Clone + 'static>(
-    registry: &Registry,
-    made: prometheus::Result<C>,
-) -> Result<C> {
-    let failed = |error: prometheus::Error| {
-        Error::internal("registering a metric of limits").with_source(error)
-    };
-    let collector = made.map_err(failed)?;
-    registry.register(Box::new(collector.clone())).map_err(failed)?;
-    Ok(collector)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use axum::{
     routing::get,
 };
 use prometheus::Registry;
-use skein_base::error::{Error, Result};
+use skein_base::error::Result;
 use skein_ring::{
     instance::Role,
     member::Member,
@@ -38,8 +38,7 @@ const RINGS: [(&str, Role); 10] = [
 /// Returns the routes, and registers the metrics of the rings. Errors: `Internal` if the registry
 /// has them already.
 pub fn pages(members: &Arc<Membership>, registry: &Registry) -> Result<Router> {
-    metrics::register(registry, members)
-        .map_err(|e| Error::internal("registering the metrics of the rings").with_source(e))?;
+    metrics::register(registry, members)?;
     let mut router = Router::new();
     for (path, role) in RINGS {
         let (members, known) = (members.clone(), members);

@@ -7,11 +7,11 @@ use std::{
 
 use parking_lot::Mutex;
 use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
-    Registry, core::Collector, exponential_buckets,
+    Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
 };
 use skein_base::{
     error::{Error, ErrorKind, Result},
+    metrics::{Register, TenantLabels, exponential_buckets},
     tenant::TenantId,
 };
 
@@ -20,8 +20,7 @@ use crate::Job;
 
 /// The only kind of job that the scheduler hands out. The text is that of Tempo.
 const JOB_TYPE: &str = "JOB_TYPE_COMPACTION";
-/// The most tenants, and the most workers, that have series of their own. All others share one.
-const LABELS_MAX: usize = 1_000;
+/// The label of the tenants, and of the workers, beyond the limit.
 const OTHERS: &str = "others";
 const NANOS_PER_SECOND: f64 = 1e9;
 
@@ -42,40 +41,21 @@ pub struct SchedulerMetrics {
     writes: IntCounter,
     failed_writes: IntCounter,
     state_bytes: Histogram,
-    tenants: Labels,
-    workers: Labels,
+    tenants: TenantLabels,
+    workers: TenantLabels,
 }
 
 impl SchedulerMetrics {
     /// Registers the metrics. Errors: `Internal` if the registry has them already.
     pub fn new(registry: &Registry) -> Result<Self> {
-        Self::register(registry)
-            .map_err(|e| Error::internal("registering the scheduler's metrics").with_source(e))
-    }
-
-    fn register(registry: &Registry) -> prometheus::Result<Self> {
-        let named = |name: &str, help: &str| {
-            Opts::new(format!("tempo_backend_scheduler_{name}"), help.to_owned())
-        };
+        let named = |name: &str| format!("tempo_backend_scheduler_{name}");
         let of_jobs = ["tenant", "job_type"];
-        let counters = |name: &str, help: &str, labels: &[&str]| {
-            add(registry, IntCounterVec::new(named(name, help), labels)?)
+        let counter = |name, help| registry.counter(&named(name), help);
+        let counters = |name, help, labels: &[&str]| registry.counters(&named(name), help, labels);
+        let gauges = |name, help| -> Result<_> {
+            let gauges = registry.gauges(&named(name), help, &of_jobs)?;
+            Ok(TenantGauges { gauges, shown: Arc::default() })
         };
-        let gauges = |name: &str, help: &str| {
-            let gauges = add(registry, IntGaugeVec::new(named(name, help), &of_jobs)?)?;
-            prometheus::Result::Ok(TenantGauges { gauges, shown: Arc::default() })
-        };
-        let counter =
-            |name: &str, help: &str| add(registry, IntCounter::with_opts(named(name, help))?);
-        let seconds =
-            named("job_duration_seconds", "Time from handing out a merge to its end, in seconds");
-        let seconds = HistogramOpts::from(seconds).buckets(exponential_buckets(0.25, 2., 14)?);
-        let state_bytes = named(
-            "work_cache_file_size_bytes",
-            "Size of @cluster/scheduler at each write, in bytes",
-        );
-        let state_bytes =
-            HistogramOpts::from(state_bytes).buckets(exponential_buckets(256., 4., 7)?);
         Ok(Self {
             created: counters("jobs_created_total", "Merges begun", &of_jobs)?,
             created_merges: counters("compaction_jobs_created_total", "Merges begun", &["tenant"])?,
@@ -106,14 +86,16 @@ impl SchedulerMetrics {
             )?,
             active: gauges("jobs_active", "Merges handed out")?,
             pending: gauges("jobs_pending", "Merges that wait for a worker")?,
-            outstanding_blocks: add(
-                registry,
-                IntGauge::new(
-                    "tempo_compactor_outstanding_blocks",
-                    "Blocks of all tenants that wait for a worker",
-                )?,
+            outstanding_blocks: registry.gauge(
+                "tempo_compactor_outstanding_blocks",
+                "Blocks of all tenants that wait for a worker",
             )?,
-            seconds: add(registry, HistogramVec::new(seconds, &["job_type"])?)?,
+            seconds: registry.histograms(
+                &named("job_duration_seconds"),
+                "Time from handing out a merge to its end, in seconds",
+                &exponential_buckets(0.25, 2., 14),
+                &["job_type"],
+            )?,
             writes: counter(
                 "work_flushes_total",
                 "Writes of @cluster/scheduler, failed ones included",
@@ -122,9 +104,13 @@ impl SchedulerMetrics {
                 "work_flushes_failed_total",
                 "Failed writes of @cluster/scheduler",
             )?,
-            state_bytes: add(registry, Histogram::with_opts(state_bytes)?)?,
-            tenants: Labels::default(),
-            workers: Labels::default(),
+            state_bytes: registry.histogram(
+                &named("work_cache_file_size_bytes"),
+                "Size of @cluster/scheduler at each write, in bytes",
+                &exponential_buckets(256., 4., 7),
+            )?,
+            tenants: TenantLabels::new(OTHERS),
+            workers: TenantLabels::new(OTHERS),
         })
     }
 
@@ -183,26 +169,6 @@ impl SchedulerMetrics {
     }
 }
 
-/// The values of a label. Their number is limited.
-#[derive(Debug, Clone, Default)]
-struct Labels(Arc<Mutex<HashSet<String>>>);
-
-impl Labels {
-    /// Returns `value`. If there are [`LABELS_MAX`] other values already, returns [`OTHERS`]
-    /// instead.
-    fn label<'a>(&self, value: &'a str) -> &'a str {
-        let mut known = self.0.lock();
-        if known.contains(value) {
-            return value;
-        }
-        if known.len() >= LABELS_MAX {
-            return OTHERS;
-        }
-        known.insert(value.to_owned());
-        value
-    }
-}
-
 /// A gauge that counts merges per tenant.
 #[derive(Debug, Clone)]
 struct TenantGauges {
@@ -239,30 +205,16 @@ pub struct WorkerMetrics {
 impl WorkerMetrics {
     /// Registers the metrics. Errors: `Internal` if the registry has them already.
     pub fn new(registry: &Registry) -> Result<Self> {
-        Self::register(registry)
-            .map_err(|e| Error::internal("registering the worker's metrics").with_source(e))
-    }
-
-    fn register(registry: &Registry) -> prometheus::Result<Self> {
-        let named = |name: &str, help: &str| {
-            Opts::new(format!("tempo_backend_worker_{name}"), help.to_owned())
-        };
+        let named = |name: &str| format!("tempo_backend_worker_{name}");
         Ok(Self {
-            jobs: add(registry, IntCounter::with_opts(named("jobs_total", "Merges received"))?)?,
-            bad_jobs: add(
-                registry,
-                IntCounterVec::new(
-                    named("bad_jobs_received_total", "Answers of the scheduler that are no merge"),
-                    &["status"],
-                )?,
+            jobs: registry.counter(&named("jobs_total"), "Merges received")?,
+            bad_jobs: registry.counters(
+                &named("bad_jobs_received_total"),
+                "Answers of the scheduler that are no merge",
+                &["status"],
             )?,
-            retries: add(
-                registry,
-                IntCounter::with_opts(named(
-                    "call_retries_total",
-                    "Requests for a merge that failed",
-                ))?,
-            )?,
+            retries: registry
+                .counter(&named("call_retries_total"), "Requests for a merge that failed")?,
         })
     }
 
@@ -277,9 +229,4 @@ impl WorkerMetrics {
         }
         self.retries.inc();
     }
-}
-
-fn add<T: Collector + Clone + 'static>(registry: &Registry, metric: T) -> prometheus::Result<T> {
-    registry.register(Box::new(metric.clone()))?;
-    Ok(metric)
 }
