@@ -26,7 +26,7 @@ use tokio::{
 use crate::{
     Error, Result,
     member::{Member, OwnKeys},
-    membership::{MembershipSettings, Shared},
+    membership::{MembershipSettings, MembershipState},
     seeds,
     socket::{OpenSocket, Traffic},
 };
@@ -83,7 +83,7 @@ impl Sighting {
 
 /// The task that follows gossip.
 pub(crate) struct Gossip {
-    shared: Arc<Shared>,
+    shared: Arc<MembershipState>,
     transport: Box<dyn Transport>,
     sightings: HashMap<ChitchatId, Sighting>,
     /// The names in `join_members`, as `host:port`.
@@ -142,7 +142,7 @@ impl Gossip {
         Ok(handle)
     }
 
-    pub(crate) fn new(shared: Arc<Shared>, transport: Box<dyn Transport>) -> Self {
+    pub(crate) fn new(shared: Arc<MembershipState>, transport: Box<dyn Transport>) -> Self {
         let port = shared.gossip.lock().chitchat_id().gossip_advertise_addr.port();
         let seeds = shared.settings.join.iter().map(|it| seeds::host_and_port(it, port)).collect();
         Self {

@@ -138,7 +138,7 @@ impl RoleRing {
 }
 
 /// The state that the membership shares with the task that follows gossip.
-pub(crate) struct Shared {
+pub(crate) struct MembershipState {
     pub(crate) settings: MembershipSettings,
     /// The roles of this process.
     pub(crate) roles: Vec<Role>,
@@ -159,7 +159,7 @@ pub(crate) struct Shared {
     pub(crate) is_stopped: AtomicBool,
 }
 
-impl Shared {
+impl MembershipState {
     /// Replaces the list of members. Notifies watchers unless only heartbeats have changed.
     pub(crate) fn publish(&self, members: Vec<Member>) {
         let is_same = |old: &Member, new: &Member| {
@@ -182,7 +182,7 @@ impl Shared {
 /// The membership of this process in the cluster. If it is dropped without
 /// [`leave`](Self::leave), the others think that the process has crashed.
 pub struct Membership {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<MembershipState>,
     follower: AbortHandle,
 }
 
@@ -202,7 +202,7 @@ impl Membership {
         let keys = OwnKeys::new(&own, settings.tokens);
         let (changed, traffic) = (Arc::<Notify>::default(), Arc::<Traffic>::default());
         let handle = Gossip::open(&*transport, &settings, &keys, &changed, &traffic).await?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(MembershipState {
             settings,
             roles: own.roles,
             own: Mutex::new(keys),

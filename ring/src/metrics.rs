@@ -9,7 +9,7 @@ use skein_base::{error::Result, metrics::Register};
 use crate::{
     instance::{InstanceState, Role},
     member::Member,
-    membership::{Membership, Shared},
+    membership::{Membership, MembershipState},
 };
 
 /// The states that are always reported, also if no member has them.
@@ -111,7 +111,7 @@ impl Families {
     }
 
     /// Sets all values.
-    fn show(&self, shared: &Shared) {
+    fn show(&self, shared: &MembershipState) {
         let members = shared.members.borrow().clone();
         let settings = &shared.settings;
         for (name, role, readers) in RINGS {
