@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use skein_base::{error::Result, tenant::TenantId};
 use skein_spans::{
     payload::Payload,
-    sink::{PushSummary, TraceSink},
+    sink::{PushSummary, SpanMetrics, TraceSink},
 };
 
 use crate::generator::Generator;
@@ -24,25 +24,23 @@ pub struct GeneratorSink {
 
 #[async_trait]
 impl TraceSink for GeneratorSink {
-    async fn push(&self, tenant: &TenantId, payload: Payload) -> Result<PushSummary> {
-        if !self.generator.is_active(tenant) {
-            return self.ingester.push(tenant, payload).await;
-        }
-        // The bytes are shared, not copied.
-        let same = payload.clone();
-        let summary = self.ingester.push(tenant, payload).await?;
-        self.generator.count(tenant, same, summary.spans);
-        Ok(summary)
-    }
-
-    async fn push_without_metrics(
+    async fn push(
         &self,
         tenant: &TenantId,
         payload: Payload,
+        metrics: SpanMetrics,
     ) -> Result<PushSummary> {
-        if self.generator.is_active(tenant) {
-            self.generator.skip(tenant);
+        if !self.generator.is_active(tenant) {
+            return self.ingester.push(tenant, payload, metrics).await;
         }
-        self.ingester.push(tenant, payload).await
+        if metrics == SpanMetrics::Skip {
+            self.generator.skip(tenant);
+            return self.ingester.push(tenant, payload, metrics).await;
+        }
+        // The bytes are shared, not copied.
+        let same = payload.clone();
+        let summary = self.ingester.push(tenant, payload, metrics).await?;
+        self.generator.count(tenant, same, summary.spans);
+        Ok(summary)
     }
 }

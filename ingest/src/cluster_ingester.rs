@@ -26,7 +26,7 @@ use skein_catalog::poll::Poller;
 use skein_source::live::{GenerationSize, LiveGeneration, LiveSpans};
 use skein_spans::{
     payload::Payload,
-    sink::{PushSummary, TraceSink},
+    sink::{PushSummary, SpanMetrics, TraceSink},
 };
 use skein_wire::push::LogHolder;
 use tokio::{sync::watch, task::JoinHandle};
@@ -436,11 +436,16 @@ async fn pause() {
 
 #[async_trait]
 impl TraceSink for ClusterIngester {
-    async fn push(&self, tenant: &TenantId, payload: Payload) -> Result<PushSummary> {
+    async fn push(
+        &self,
+        tenant: &TenantId,
+        payload: Payload,
+        metrics: SpanMetrics,
+    ) -> Result<PushSummary> {
         let own = self.own.read().clone();
         match own {
             Some(held) if self.is_ready() => {
-                IngesterHandle(held.ingester).push(tenant, payload).await
+                IngesterHandle(held.ingester).push(tenant, payload, metrics).await
             }
             _ => Err(Error::unavailable("this ingester stores no spans now; retry")),
         }

@@ -16,7 +16,7 @@ use skein_base::{
 };
 use skein_spans::{
     payload::Payload,
-    sink::{PushSummary, TraceSink},
+    sink::{PushSummary, SpanMetrics, TraceSink},
 };
 use tokio::sync::Semaphore;
 
@@ -65,15 +65,6 @@ pub struct Source {
     pub receiver: &'static str,
     /// The transport, such as `grpc`.
     pub transport: &'static str,
-}
-
-/// Whether the metrics generator makes metrics of the spans of a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SpanMetrics {
-    /// The generator uses the spans, if it is on for the tenant.
-    Generate,
-    /// The generator does not see the spans, because the client asked for this.
-    Skip,
 }
 
 /// Applies limits to requests and passes them to the sink. The sink is the ingester of this
@@ -188,10 +179,7 @@ impl Distributor {
             let (sink, tenant, metrics) = (self.sink.clone(), tenant.clone(), self.metrics.clone());
             async move {
                 metrics.inflight_bytes.add(bytes as i64);
-                let pushed = match span_metrics {
-                    SpanMetrics::Generate => sink.push(&tenant, payload).await,
-                    SpanMetrics::Skip => sink.push_without_metrics(&tenant, payload).await,
-                };
+                let pushed = sink.push(&tenant, payload, span_metrics).await;
                 metrics.inflight_bytes.sub(bytes as i64);
                 drop(room);
                 pushed

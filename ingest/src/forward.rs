@@ -28,7 +28,7 @@ use skein_base::{
 use skein_ring::{membership::RoleRing, token::trace_token};
 use skein_spans::{
     payload::Payload,
-    sink::{PushSummary, TraceSink},
+    sink::{PushSummary, SpanMetrics, TraceSink},
 };
 use skein_wire::{
     peers::Peers,
@@ -291,15 +291,12 @@ impl Forward {
 
 #[async_trait]
 impl TraceSink for Forward {
-    async fn push(&self, tenant: &TenantId, payload: Payload) -> Result<PushSummary> {
-        self.store(tenant, payload, false).await
-    }
-
-    async fn push_without_metrics(
+    async fn push(
         &self,
         tenant: &TenantId,
         payload: Payload,
+        metrics: SpanMetrics,
     ) -> Result<PushSummary> {
-        self.store(tenant, payload, true).await
+        self.store(tenant, payload, metrics == SpanMetrics::Skip).await
     }
 }

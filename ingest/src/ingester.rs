@@ -36,7 +36,7 @@ use skein_source::live::{GenerationSize, LiveGeneration, LiveSpans};
 use skein_spans::{
     otlp::decode::{DecodeError, Rejected},
     payload::Payload,
-    sink::{PushSummary, TraceSink},
+    sink::{PushSummary, SpanMetrics, TraceSink},
 };
 use tokio::sync::{Notify, Semaphore};
 
@@ -479,7 +479,12 @@ pub struct IngesterHandle(pub Arc<Ingester>);
 
 #[async_trait]
 impl TraceSink for IngesterHandle {
-    async fn push(&self, tenant: &TenantId, payload: Payload) -> Result<PushSummary> {
+    async fn push(
+        &self,
+        tenant: &TenantId,
+        payload: Payload,
+        _: SpanMetrics,
+    ) -> Result<PushSummary> {
         if self.0.stopping.load(SeqCst) {
             return Err(Error::unavailable("Ingester is shutting down"));
         }

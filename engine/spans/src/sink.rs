@@ -14,17 +14,23 @@ pub trait TraceSink: Send + Sync + 'static {
     /// they are left out and counted in the summary. Errors: `Invalid` if the bytes cannot be
     /// decoded, or if no span is valid and the first id has a wrong length; `Exhausted` if a limit
     /// is reached; `Unavailable` if the disk is full or the process stops.
-    async fn push(&self, tenant: &TenantId, payload: Payload) -> Result<PushSummary>;
-
-    /// Stores `payload` like [`TraceSink::push`], for a client that wants no metrics made of its
-    /// spans. Sinks that lead to a metrics generator must not use this default.
-    async fn push_without_metrics(
+    ///
+    /// A sink that leads to a metrics generator must pass `metrics` on. Other sinks ignore it.
+    async fn push(
         &self,
         tenant: &TenantId,
         payload: Payload,
-    ) -> Result<PushSummary> {
-        self.push(tenant, payload).await
-    }
+        metrics: SpanMetrics,
+    ) -> Result<PushSummary>;
+}
+
+/// Whether the metrics generator makes metrics of the spans of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SpanMetrics {
+    /// The generator uses the spans, if it is on for the tenant.
+    Generate,
+    /// The generator does not see the spans, because the client asked for this.
+    Skip,
 }
 
 /// The counts of a push.

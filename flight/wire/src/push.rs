@@ -17,7 +17,7 @@ use skein_base::{
 };
 use skein_spans::{
     payload::{Payload, RequestFacts},
-    sink::{PushSummary, TraceSink},
+    sink::{PushSummary, SpanMetrics, TraceSink},
 };
 use tokio::time::timeout;
 
@@ -151,13 +151,9 @@ impl PartAnswer {
 pub async fn store_parts(holder: &Arc<dyn LogHolder>, body: Bytes) -> Result<Bytes> {
     let request: PushRequest = decode(body)?;
     let store = |part: PushPart| async move {
-        let (tenant, without_metrics) = (TenantId::parse(&part.tenant)?, part.without_metrics);
-        let payload = part.payload()?;
-        if without_metrics {
-            holder.push_without_metrics(&tenant, payload).await
-        } else {
-            holder.push(&tenant, payload).await
-        }
+        let tenant = TenantId::parse(&part.tenant)?;
+        let metrics = if part.without_metrics { SpanMetrics::Skip } else { SpanMetrics::Generate };
+        holder.push(&tenant, part.payload()?, metrics).await
     };
     let stored = join_all(request.parts.into_iter().map(store)).await;
     let answer = PushAnswer { parts: stored.into_iter().map(PartAnswer::new).collect() };

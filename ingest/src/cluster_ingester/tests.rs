@@ -118,7 +118,7 @@ impl Node {
     }
 
     async fn push(&self, number: u64) -> Result<PushSummary> {
-        self.ingester.push(&tenant(), Payload::Otlp(request(number))).await
+        self.ingester.push(&tenant(), Payload::Otlp(request(number)), SpanMetrics::Generate).await
     }
 
     /// Returns how many spans a query finds: live ones of this process and of `others`, and those
@@ -262,10 +262,14 @@ async fn no_push_is_acknowledged_into_a_log_that_ends() {
     let late = IngesterHandle(leaving.ingester.own.read().clone().unwrap().ingester);
     let (started, is_started) = tokio::sync::oneshot::channel();
     let pushing = tokio::spawn(async move {
-        late.push(&tenant(), Payload::Otlp(request(0))).await.unwrap();
+        late.push(&tenant(), Payload::Otlp(request(0)), SpanMetrics::Generate).await.unwrap();
         started.send(()).unwrap();
         let mut stored = 1;
-        while late.push(&tenant(), Payload::Otlp(request(stored))).await.is_ok() {
+        while late
+            .push(&tenant(), Payload::Otlp(request(stored)), SpanMetrics::Generate)
+            .await
+            .is_ok()
+        {
             stored += 1;
         }
         stored
@@ -304,7 +308,9 @@ async fn a_late_write_to_a_taken_log_is_refused() {
     writer.push(0).await.unwrap();
     view.hold("put @cluster/log/", "");
     let late = IngesterHandle(writer.ingester.own.read().clone().unwrap().ingester);
-    let late = tokio::spawn(async move { late.push(&tenant(), Payload::Otlp(request(1))).await });
+    let late = tokio::spawn(async move {
+        late.push(&tenant(), Payload::Otlp(request(1)), SpanMetrics::Generate).await
+    });
     view.holds_one().await;
     let other = Node::start("other", &store).await;
     other.suspicion.0.lock().insert("writer".into());

@@ -20,7 +20,12 @@ struct Gate {
 
 #[async_trait]
 impl TraceSink for Gate {
-    async fn push(&self, _tenant: &TenantId, _payload: Payload) -> Result<PushSummary> {
+    async fn push(
+        &self,
+        _tenant: &TenantId,
+        _payload: Payload,
+        _: SpanMetrics,
+    ) -> Result<PushSummary> {
         drop(self.open.acquire().await.unwrap());
         self.kept.fetch_add(1, SeqCst);
         Ok(PushSummary { spans: 1, trace_runs: 1, ..PushSummary::default() })

@@ -137,7 +137,9 @@ impl Process {
     }
 
     async fn push(&self, tenant: &TenantId, number: u64) -> Result<PushSummary> {
-        IngesterHandle(self.ingester.clone()).push(tenant, Payload::Otlp(request(number))).await
+        IngesterHandle(self.ingester.clone())
+            .push(tenant, Payload::Otlp(request(number)), SpanMetrics::Generate)
+            .await
     }
 
     /// Waits until `holds` returns true. It is checked whenever blocks or live spans change.

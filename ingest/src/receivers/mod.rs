@@ -58,10 +58,10 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_net::access::Access;
-use skein_spans::{otlp::decode::Rejected, payload::Payload};
+use skein_spans::{otlp::decode::Rejected, payload::Payload, sink::SpanMetrics};
 
 use crate::{
-    distributor::{Distributor, Source, SpanMetrics},
+    distributor::{Distributor, Source},
     foreign::request::{MappedRequest, Unread},
 };
 

@@ -10,9 +10,10 @@ use skein_query::writer::{SpanWriter, WriteRefusal};
 use skein_spans::{
     arrow::{ArrowSpans, RecordBatch},
     payload::Payload,
+    sink::SpanMetrics,
 };
 
-use crate::distributor::{Distributor, Source, SpanMetrics};
+use crate::distributor::{Distributor, Source};
 
 const SOURCE: Source = Source { receiver: "arrow/flight", transport: "grpc" };
 

@@ -73,7 +73,12 @@ impl Default for Recorder {
 
 #[async_trait]
 impl TraceSink for Recorder {
-    async fn push(&self, tenant: &TenantId, payload: Payload) -> Result<PushSummary> {
+    async fn push(
+        &self,
+        tenant: &TenantId,
+        payload: Payload,
+        _: SpanMetrics,
+    ) -> Result<PushSummary> {
         drop(self.gate.acquire().await.unwrap());
         if let Some(error) = self.error.lock().take() {
             return Err(error);

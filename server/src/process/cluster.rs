@@ -44,7 +44,7 @@ use skein_ring::{
 use skein_source::live::{LiveSpans, NoLiveSpans};
 use skein_spans::{
     payload::Payload,
-    sink::{PushSummary, TraceSink},
+    sink::{PushSummary, SpanMetrics, TraceSink},
 };
 use skein_store::swap;
 use skein_wire::{
@@ -356,16 +356,13 @@ struct CountedIngester {
 
 #[async_trait]
 impl TraceSink for CountedIngester {
-    async fn push(&self, tenant: &TenantId, payload: Payload) -> Result<PushSummary> {
-        self.sink.push(tenant, payload).await
-    }
-
-    async fn push_without_metrics(
+    async fn push(
         &self,
         tenant: &TenantId,
         payload: Payload,
+        metrics: SpanMetrics,
     ) -> Result<PushSummary> {
-        self.sink.push_without_metrics(tenant, payload).await
+        self.sink.push(tenant, payload, metrics).await
     }
 }
 
