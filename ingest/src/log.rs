@@ -12,8 +12,6 @@
 //! log without owning it.
 
 pub mod disk;
-#[cfg(test)]
-pub(crate) mod holding;
 pub mod objects;
 pub mod owner;
 pub mod snapshot;

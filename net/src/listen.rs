@@ -176,6 +176,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::net::IpAddr;
 
+    use skein_testkit::skip::or_skip_on_this_machine;
     use tokio::net::TcpStream;
 
     use super::*;
@@ -185,11 +186,9 @@ mod tests {
 
     /// Returns whether this machine has IPv6. If not, prints that the test is partly skipped.
     fn has_ipv6(test: &str) -> bool {
-        let has = std::net::TcpListener::bind((V6, 0)).is_ok();
-        if !has {
-            eprintln!("skipped in part: {test}: this machine has no IPv6");
-        }
-        has
+        let bound = std::net::TcpListener::bind((V6, 0))
+            .map_err(|error| format!("this machine has no IPv6: {error}"));
+        or_skip_on_this_machine(&format!("listening on {test}, over IPv6"), bound).is_some()
     }
 
     /// Returns the loopback addresses that accept connections on the port of `listeners`.

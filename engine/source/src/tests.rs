@@ -1,12 +1,11 @@
 #![allow(clippy::unwrap_used)]
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use arrow::{array::UInt32Array, compute::take_record_batch};
 use object_store::memory::InMemory;
 use prost::Message;
 use skein_base::{
-    clock::Stopwatch,
     memory::{Pool, Reservation},
     tenant::TenantId,
 };
@@ -31,7 +30,10 @@ use skein_spans::{
     schema::ColumnPolicy,
     set::SpanSet,
 };
-use skein_testkit::memory::unlimited_pool;
+use skein_testkit::{
+    memory::unlimited_pool,
+    random::{Random, fuzz_rounds, seed},
+};
 
 use crate::{
     MemorySource, SourceRef,
@@ -42,146 +44,123 @@ use crate::{
 
 mod divide;
 
-/// A small generator of repeatable random numbers (xorshift64*).
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
+fn random_text(random: &mut Random) -> String {
+    match random.below(8) {
+        0 => String::new(),
+        1 => "x".repeat(random.below(3000) as usize),
+        2 => format!("v{}", random.bits()),
+        3 => "é€𝄞\u{0}\n\"".into(),
+        _ => format!("value-{}", random.below(5)),
     }
+}
 
-    fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
+fn random_number(random: &mut Random) -> u64 {
+    match random.below(6) {
+        0 => 0,
+        1 => u64::MAX,
+        2 => 1 << 63,
+        3 => random.bits(),
+        _ => random.below(1000),
     }
+}
 
-    fn one_in(&mut self, bound: u64) -> bool {
-        self.below(bound) == 0
-    }
+fn random_value(random: &mut Random, depth: u32) -> Option<AnyValue> {
+    let value = match random.below(if depth > 3 { 7 } else { 10 }) {
+        0 | 1 => Some(Value::StringValue(random_text(random))),
+        2 => Some(Value::BoolValue(random.one_in(2))),
+        3 => Some(Value::IntValue(random_number(random) as i64)),
+        4 => Some(Value::DoubleValue(f64::from_bits(random_number(random)))),
+        5 => Some(Value::BytesValue(random.list(9, |r| r.bits() as u8))),
+        6 => None,
+        7 => Some(Value::ArrayValue(ArrayValue {
+            values: random
+                .list(3, |r| AnyValue { value: random_value(r, depth + 1).and_then(|v| v.value) }),
+        })),
+        8 => Some(Value::KvlistValue(KeyValueList {
+            values: random.list(3, |r| random_pair(r, depth + 1)),
+        })),
+        _ => return None,
+    };
+    Some(AnyValue { value })
+}
 
-    fn list<T>(&mut self, most: u64, mut item: impl FnMut(&mut Self) -> T) -> Vec<T> {
-        (0..self.below(most + 1)).map(|_| item(self)).collect()
-    }
+fn random_pair(random: &mut Random, depth: u32) -> KeyValue {
+    let key =
+        if random.one_in(20) { random_text(random) } else { format!("key.{}", random.below(12)) };
+    KeyValue { key, value: random_value(random, depth), ..Default::default() }
+}
 
-    fn text(&mut self) -> String {
-        match self.below(8) {
-            0 => String::new(),
-            1 => "x".repeat(self.below(3000) as usize),
-            2 => format!("v{}", self.next()),
-            3 => "é€𝄞\u{0}\n\"".into(),
-            _ => format!("value-{}", self.below(5)),
-        }
-    }
+fn random_pairs(random: &mut Random, most: u64) -> Vec<KeyValue> {
+    random.list(most, |r| random_pair(r, 0))
+}
 
-    fn number(&mut self) -> u64 {
-        match self.below(6) {
-            0 => 0,
-            1 => u64::MAX,
-            2 => 1 << 63,
-            3 => self.next(),
-            _ => self.below(1000),
-        }
+fn random_span(random: &mut Random) -> Span {
+    let start = random_number(random);
+    Span {
+        trace_id: u128::from(1 + random.below(4)).to_be_bytes().to_vec(),
+        span_id: (1 + random.below(9)).to_be_bytes().to_vec(),
+        trace_state: random_text(random),
+        parent_span_id: if random.one_in(3) {
+            Vec::new()
+        } else {
+            random.below(9).to_be_bytes().to_vec()
+        },
+        flags: random_number(random) as u32,
+        name: random_text(random),
+        kind: random.below(9) as i32 - 2,
+        start_time_unix_nano: start,
+        end_time_unix_nano: if random.one_in(2) {
+            start.wrapping_add(random.below(100))
+        } else {
+            random_number(random)
+        },
+        attributes: random_pairs(random, 8),
+        dropped_attributes_count: random_number(random) as u32,
+        events: random.list(3, |r| span::Event {
+            time_unix_nano: random_number(r),
+            name: random_text(r),
+            attributes: random_pairs(r, 4),
+            dropped_attributes_count: random_number(r) as u32,
+        }),
+        dropped_events_count: random_number(random) as u32,
+        links: random.list(2, |r| span::Link {
+            trace_id: r.list(16, |r| r.bits() as u8),
+            span_id: if r.one_in(2) { vec![7; 8] } else { r.list(9, |r| r.bits() as u8) },
+            trace_state: random_text(r),
+            attributes: random_pairs(r, 3),
+            dropped_attributes_count: random_number(r) as u32,
+            flags: random_number(r) as u32,
+        }),
+        dropped_links_count: random_number(random) as u32,
+        status: if random.one_in(3) {
+            None
+        } else {
+            Some(Status { message: random_text(random), code: random.below(5) as i32 - 1 })
+        },
     }
+}
 
-    fn value(&mut self, depth: u32) -> Option<AnyValue> {
-        let value = match self.below(if depth > 3 { 7 } else { 10 }) {
-            0 | 1 => Some(Value::StringValue(self.text())),
-            2 => Some(Value::BoolValue(self.one_in(2))),
-            3 => Some(Value::IntValue(self.number() as i64)),
-            4 => Some(Value::DoubleValue(f64::from_bits(self.number()))),
-            5 => Some(Value::BytesValue(self.list(9, |r| r.next() as u8))),
-            6 => None,
-            7 => Some(Value::ArrayValue(ArrayValue {
-                values: self
-                    .list(3, |r| AnyValue { value: r.value(depth + 1).and_then(|v| v.value) }),
-            })),
-            8 => Some(Value::KvlistValue(KeyValueList {
-                values: self.list(3, |r| r.pair(depth + 1)),
-            })),
-            _ => return None,
-        };
-        Some(AnyValue { value })
-    }
-
-    fn pair(&mut self, depth: u32) -> KeyValue {
-        let key = if self.one_in(20) { self.text() } else { format!("key.{}", self.below(12)) };
-        KeyValue { key, value: self.value(depth), ..Default::default() }
-    }
-
-    fn pairs(&mut self, most: u64) -> Vec<KeyValue> {
-        self.list(most, |r| r.pair(0))
-    }
-
-    fn span(&mut self) -> Span {
-        let start = self.number();
-        Span {
-            trace_id: u128::from(1 + self.below(4)).to_be_bytes().to_vec(),
-            span_id: (1 + self.below(9)).to_be_bytes().to_vec(),
-            trace_state: self.text(),
-            parent_span_id: if self.one_in(3) {
-                Vec::new()
-            } else {
-                self.below(9).to_be_bytes().to_vec()
-            },
-            flags: self.number() as u32,
-            name: self.text(),
-            kind: self.below(9) as i32 - 2,
-            start_time_unix_nano: start,
-            end_time_unix_nano: if self.one_in(2) {
-                start.wrapping_add(self.below(100))
-            } else {
-                self.number()
-            },
-            attributes: self.pairs(8),
-            dropped_attributes_count: self.number() as u32,
-            events: self.list(3, |r| span::Event {
-                time_unix_nano: r.number(),
-                name: r.text(),
-                attributes: r.pairs(4),
-                dropped_attributes_count: r.number() as u32,
-            }),
-            dropped_events_count: self.number() as u32,
-            links: self.list(2, |r| span::Link {
-                trace_id: r.list(16, |r| r.next() as u8),
-                span_id: if r.one_in(2) { vec![7; 8] } else { r.list(9, |r| r.next() as u8) },
-                trace_state: r.text(),
-                attributes: r.pairs(3),
-                dropped_attributes_count: r.number() as u32,
-                flags: r.number() as u32,
-            }),
-            dropped_links_count: self.number() as u32,
-            status: if self.one_in(3) {
-                None
-            } else {
-                Some(Status { message: self.text(), code: self.below(5) as i32 - 1 })
-            },
-        }
-    }
-
-    fn request(&mut self) -> ExportTraceServiceRequest {
-        let scope_spans = |r: &mut Self| ScopeSpans {
-            scope: (!r.one_in(3)).then(|| InstrumentationScope {
-                name: r.text(),
-                version: r.text(),
-                attributes: r.pairs(3),
-                dropped_attributes_count: r.number() as u32,
-            }),
-            spans: r.list(6, Self::span),
-            schema_url: r.text(),
-        };
-        let resource_spans = |r: &mut Self| ResourceSpans {
-            resource: (!r.one_in(3)).then(|| Resource {
-                attributes: r.pairs(4),
-                dropped_attributes_count: r.number() as u32,
-                ..Default::default()
-            }),
-            scope_spans: r.list(3, scope_spans),
-            schema_url: r.text(),
-        };
-        ExportTraceServiceRequest { resource_spans: self.list(3, resource_spans) }
-    }
+fn random_request(random: &mut Random) -> ExportTraceServiceRequest {
+    let scope_spans = |r: &mut Random| ScopeSpans {
+        scope: (!r.one_in(3)).then(|| InstrumentationScope {
+            name: random_text(r),
+            version: random_text(r),
+            attributes: random_pairs(r, 3),
+            dropped_attributes_count: random_number(r) as u32,
+        }),
+        spans: r.list(6, random_span),
+        schema_url: random_text(r),
+    };
+    let resource_spans = |r: &mut Random| ResourceSpans {
+        resource: (!r.one_in(3)).then(|| Resource {
+            attributes: random_pairs(r, 4),
+            dropped_attributes_count: random_number(r) as u32,
+            ..Default::default()
+        }),
+        scope_spans: r.list(3, scope_spans),
+        schema_url: random_text(r),
+    };
+    ExportTraceServiceRequest { resource_spans: random.list(3, resource_spans) }
 }
 
 /// Returns every distinct span with its resource and scope as text, each with the count 1. The
@@ -262,10 +241,10 @@ async fn check_reads_of_rows(source: &SourceRef, random: &mut Random) {
 
 #[tokio::test]
 async fn sent_spans_come_back_from_memory_blocks_and_merged_blocks() {
-    let mut random = Random(0x5eed);
+    let mut random = Random::new(0x5eed);
     for case in 0..400 {
         let requests: Vec<ExportTraceServiceRequest> =
-            (0..1 + random.below(3)).map(|_| random.request()).collect();
+            (0..1 + random.below(3)).map(|_| random_request(&mut random)).collect();
         let sent: Vec<ResourceSpans> =
             requests.iter().flat_map(|request| request.resource_spans.clone()).collect();
         let mut builder = SpanBuilder::default();
@@ -326,7 +305,7 @@ async fn sent_spans_come_back_from_memory_blocks_and_merged_blocks() {
         check("several blocks together", read_all(&together).await);
         check("the same from the cache", read_all(&together).await);
         for source in [source(builder.snapshot()), together] {
-            check_reads_of_rows(&source, &mut Random(case + 1)).await;
+            check_reads_of_rows(&source, &mut Random::new(case + 1)).await;
         }
         check("block of merged blocks", read_all(&block(merged.snapshot()).await).await);
     }
@@ -455,19 +434,12 @@ fn a_request_of_nothing_but_zeros_is_taken_and_empty() {
 /// Damaged requests must be refused or harmless, never panic. If `check` accepts a request,
 /// `decode` must accept it too. `SKEIN_FUZZ_SECONDS` sets how long this test runs.
 #[test]
-fn damaged_requests_never_panic_and_check_and_decode_agree() {
-    let started = Stopwatch::start();
-    let at_least = std::env::var("SKEIN_FUZZ_SECONDS")
-        .ok()
-        .and_then(|seconds| seconds.parse().ok())
-        .map_or(Duration::ZERO, Duration::from_secs);
-    let mut random = Random(0xf022);
+fn fuzz_damaged_requests_never_panic_and_check_and_decode_agree() {
+    let mut random = Random::new(seed("fuzz_damaged_requests"));
     let mut bytes = Vec::new();
-    let mut round = 0;
-    while round < 20_000 || started.elapsed() < at_least {
-        round += 1;
-        if round % 50 == 1 {
-            bytes = random.request().encode_to_vec();
+    for round in fuzz_rounds(20_000) {
+        if round % 50 == 0 {
+            bytes = random_request(&mut random).encode_to_vec();
         }
         let mut damaged = bytes.clone();
         for _ in 0..1 + random.below(4) {
@@ -476,10 +448,10 @@ fn damaged_requests_never_panic_and_check_and_decode_agree() {
             }
             let at = random.below(damaged.len() as u64) as usize;
             match random.below(4) {
-                0 => damaged[at] = random.next() as u8,
+                0 => damaged[at] = random.bits() as u8,
                 1 => damaged.truncate(at),
                 2 => drop(damaged.remove(at)),
-                _ => damaged.insert(at, random.next() as u8),
+                _ => damaged.insert(at, random.bits() as u8),
             }
         }
         let checked = check(&damaged);

@@ -1,10 +1,8 @@
 //! Tests of the whole front end: text in, printed tree or error out.
 #![allow(clippy::unwrap_used)]
 
-use std::time::Duration;
-
 use proptest::prelude::*;
-use skein_base::{clock::Stopwatch, error::ErrorKind};
+use skein_base::error::ErrorKind;
 
 use super::{ast::INTRINSICS, fold::fold_query, lexer::parse_duration, parser::STEPS, *};
 

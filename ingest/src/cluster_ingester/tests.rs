@@ -18,12 +18,10 @@ use skein_proto::otlp::{
     trace::v1::{ResourceSpans, ScopeSpans, Span},
 };
 use skein_store::StorageSettings;
+use skein_testkit::held::{HeldStore, Request};
 
 use super::*;
-use crate::{
-    ingester::IngesterSettings, ingester_metrics::IngesterMetrics, log::holding::HoldingStore,
-    metrics::Metrics,
-};
+use crate::{ingester::IngesterSettings, ingester_metrics::IngesterMetrics, metrics::Metrics};
 
 /// The longest time that any step may take on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -294,9 +292,9 @@ async fn a_restarted_ingester_takes_its_own_old_log() {
 
 /// Returns a store that all processes share, and two views of it. A test can hold up the requests
 /// that go through a view.
-fn shared_store() -> (Arc<dyn ObjectStore>, [Arc<HoldingStore>; 2]) {
+fn shared_store() -> (Arc<dyn ObjectStore>, [Arc<HeldStore>; 2]) {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let views = [store.clone(), store.clone()].map(HoldingStore::new);
+    let views = [store.clone(), store.clone()].map(HeldStore::new).map(Arc::new);
     (store, views)
 }
 
@@ -306,7 +304,7 @@ async fn a_late_write_to_a_taken_log_is_refused() {
     let (store, [view, _]) = shared_store();
     let writer = Node::start("writer", &(view.clone() as Arc<dyn ObjectStore>)).await;
     writer.push(0).await.unwrap();
-    view.hold("put @cluster/log/", "");
+    view.hold(|request, path| request == Request::Put && path.starts_with("@cluster/log/"));
     let late = IngesterHandle(writer.ingester.own.read().clone().unwrap().ingester);
     let late = tokio::spawn(async move {
         late.push(&tenant(), Payload::Otlp(request(1)), SpanMetrics::Generate).await
@@ -337,7 +335,9 @@ async fn spans_stay_in_the_log_until_their_block_is_written() {
     for number in 0..10 {
         writer.push(number).await.unwrap();
     }
-    view.hold("put t/", "meta.json");
+    view.hold(|request, path| {
+        request == Request::Put && path.starts_with("t/") && path.ends_with("meta.json")
+    });
     let flushing = writer.ingester.clone();
     let flushing = tokio::spawn(async move { flushing.flush(None).await });
     view.holds_one().await;
@@ -381,11 +381,13 @@ async fn a_block_that_is_finished_during_a_takeover_is_found() {
     }
     // Hold up the writer when it writes the meta of its block. By then it has checked that it still
     // holds the log.
-    of_writer.hold("put t/", "meta.json");
+    of_writer.hold(|request, path| {
+        request == Request::Put && path.starts_with("t/") && path.ends_with("meta.json")
+    });
     let flushing = writer.ingester.clone();
     let flushing = tokio::spawn(async move { flushing.flush(None).await });
     of_writer.holds_one().await;
-    of_taker.hold("get @cluster/log/", "");
+    of_taker.hold(|request, path| request == Request::Get && path.starts_with("@cluster/log/"));
     taker.suspicion.0.lock().insert("writer".into());
     of_taker.holds_one().await;
     of_writer.release();
@@ -409,7 +411,7 @@ async fn a_late_part_of_a_log_replaces_no_block() {
     for number in 0..10 {
         writer.push(number).await.unwrap();
     }
-    view.hold("put @cluster/log/", "");
+    view.hold(|request, path| request == Request::Put && path.starts_with("@cluster/log/"));
     let refused = writer.push(10).await;
     assert!(refused.is_err(), "the store is too slow");
     writer.ingester.flush(None).await.unwrap();

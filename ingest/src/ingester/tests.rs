@@ -1,13 +1,9 @@
 #![allow(clippy::unwrap_used)]
 
-use std::{fmt, path::Path as FilePath};
+use std::path::Path;
 
 use bytes::Bytes;
-use futures::stream::BoxStream;
-use object_store::{
-    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
-    PutMultipartOptions, PutOptions, PutPayload, PutResult, memory::InMemory, path::Path,
-};
+use object_store::memory::InMemory;
 use prost::Message;
 use skein_base::clock::SystemClock;
 use skein_catalog::{CatalogMetrics, poll::Poller};
@@ -16,7 +12,7 @@ use skein_proto::otlp::{
     trace::v1::{ResourceSpans, ScopeSpans, Span},
 };
 use skein_store::StorageSettings;
-use tokio::sync::watch;
+use skein_testkit::held::{HeldStore, Request};
 
 use super::*;
 use crate::{
@@ -29,80 +25,11 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The approximate size of a request with one span.
 const REQUEST_BYTES: usize = 200;
 
-/// An in-memory store that never answers writes to some paths.
-#[derive(Debug)]
-struct StuckStore {
-    objects: InMemory,
-    /// Writes to paths that contain this text get no answer.
-    stuck: watch::Sender<Option<String>>,
-}
-
-impl StuckStore {
-    fn new(objects: InMemory, stuck: Option<&str>) -> Arc<Self> {
-        Arc::new(Self { objects, stuck: watch::Sender::new(stuck.map(str::to_owned)) })
-    }
-}
-
-impl fmt::Display for StuckStore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("stuck")
-    }
-}
-
-#[async_trait]
-impl ObjectStore for StuckStore {
-    async fn put_opts(
-        &self,
-        location: &Path,
-        payload: PutPayload,
-        opts: PutOptions,
-    ) -> object_store::Result<PutResult> {
-        let is_free = |stuck: &Option<String>| {
-            stuck.as_ref().is_none_or(|part| !location.as_ref().contains(part))
-        };
-        self.stuck.subscribe().wait_for(is_free).await.unwrap();
-        self.objects.put_opts(location, payload, opts).await
-    }
-
-    async fn put_multipart_opts(
-        &self,
-        location: &Path,
-        opts: PutMultipartOptions,
-    ) -> object_store::Result<Box<dyn MultipartUpload>> {
-        self.objects.put_multipart_opts(location, opts).await
-    }
-
-    async fn get_opts(
-        &self,
-        location: &Path,
-        options: GetOptions,
-    ) -> object_store::Result<GetResult> {
-        self.objects.get_opts(location, options).await
-    }
-
-    fn delete_stream(
-        &self,
-        locations: BoxStream<'static, object_store::Result<Path>>,
-    ) -> BoxStream<'static, object_store::Result<Path>> {
-        self.objects.delete_stream(locations)
-    }
-
-    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, object_store::Result<ObjectMeta>> {
-        self.objects.list(prefix)
-    }
-
-    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> object_store::Result<ListResult> {
-        self.objects.list_with_delimiter(prefix).await
-    }
-
-    async fn copy_opts(
-        &self,
-        from: &Path,
-        to: &Path,
-        options: CopyOptions,
-    ) -> object_store::Result<()> {
-        self.objects.copy_opts(from, to, options).await
-    }
+/// Returns a store over `objects` that does not answer writes to paths that contain `stuck`.
+fn stuck_store(objects: InMemory, stuck: &'static str) -> Arc<HeldStore> {
+    let store = HeldStore::new(Arc::new(objects));
+    store.hold(move |request, path| request == Request::Put && path.contains(stuck));
+    Arc::new(store)
 }
 
 /// An ingester with a log, a store and metrics.
@@ -112,7 +39,7 @@ struct Process {
 }
 
 impl Process {
-    async fn start(log: &FilePath, store: Arc<StuckStore>, settings: IngesterSettings) -> Self {
+    async fn start(log: &Path, store: Arc<dyn ObjectStore>, settings: IngesterSettings) -> Self {
         let registry = prometheus::Registry::new();
         let metrics = Arc::new(Metrics::new(&registry).unwrap());
         let (wal, segments) = Wal::open(WalSettings::new(log), metrics.wal.clone()).unwrap();
@@ -203,12 +130,8 @@ fn small_blocks() -> IngesterSettings {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenant_whose_blocks_are_stuck_holds_nobody_up() {
     let folder = tempfile::tempdir().unwrap();
-    let process = Process::start(
-        folder.path(),
-        StuckStore::new(InMemory::new(), Some("slow/")),
-        small_blocks(),
-    )
-    .await;
+    let process =
+        Process::start(folder.path(), stuck_store(InMemory::new(), "slow/"), small_blocks()).await;
     let [slow, quick] = ["slow", "quick"].map(|tenant| TenantId::parse(tenant).unwrap());
     // Cut many more blocks than can be written at the same time.
     for number in 0..100 {
@@ -230,7 +153,7 @@ async fn pushes_wait_only_when_too_many_bytes_do() {
     const WAITING_BYTES_MAX: u64 = 100_000;
     const BLOCK_SPANS_MAX: usize = 50;
     let folder = tempfile::tempdir().unwrap();
-    let store = StuckStore::new(InMemory::new(), Some("t/"));
+    let store = stuck_store(InMemory::new(), "t/");
     let settings = IngesterSettings {
         waiting_bytes_max: WAITING_BYTES_MAX,
         max_block_spans: BLOCK_SPANS_MAX,
@@ -271,7 +194,7 @@ async fn pushes_wait_only_when_too_many_bytes_do() {
     );
     assert_eq!(process.metric("skein_ingester_delayed_pushes_total"), 1.0);
 
-    store.stuck.send_replace(None);
+    store.release();
     process.flush(&tenant).await;
     assert_eq!(process.spans(&tenant), (taken, 0));
     let nothing_waits = || {
@@ -286,7 +209,8 @@ async fn pushes_wait_only_when_too_many_bytes_do() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn blocks_that_overtake_each_other_lose_and_double_nothing_in_a_crash() {
     let [first, second] = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let store = StuckStore::new(InMemory::new(), Some("t/"));
+    let objects = InMemory::new();
+    let store = stuck_store(objects.clone(), "t/");
     let process = Process::start(first.path(), store.clone(), small_blocks()).await;
     let tenant = TenantId::parse("t").unwrap();
     let live = process.ingester.tenant(&tenant);
@@ -297,7 +221,7 @@ async fn blocks_that_overtake_each_other_lose_and_double_nothing_in_a_crash() {
     }
     // The first block is stuck, and later ones overtake it.
     let stuck = live.waiting_blocks()[0];
-    store.stuck.send_replace(Some(stuck.to_string()));
+    store.hold(move |request, path| request == Request::Put && path.contains(&stuck.to_string()));
     for _ in 0..30 {
         process.push(&tenant, sent).await.unwrap();
         sent += 1;
@@ -313,7 +237,7 @@ async fn blocks_that_overtake_each_other_lose_and_double_nothing_in_a_crash() {
             assert_eq!(error.kind(), std::io::ErrorKind::NotFound);
         }
     }
-    let store = StuckStore::new(store.objects.fork(), None);
+    let store = Arc::new(objects.fork());
     let process = Process::start(second.path(), store, small_blocks()).await;
     process.flush(&tenant).await;
     assert_eq!(process.spans(&tenant), (sent, 0));

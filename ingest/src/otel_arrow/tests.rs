@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use prost::Message;
 use skein_base::{
-    clock::Stopwatch,
     error::{ErrorKind, Result},
     memory::buffers::Buffers,
 };
@@ -17,6 +16,7 @@ use skein_proto::otlp::{
 };
 use skein_source::{MemorySource, SourceRef, stats::ScanMetrics};
 use skein_spans::{builder::SpanBuilder, otlp::assemble::TraceAssembler, payload::Payload};
+use skein_testkit::random::{Random, fuzz_rounds, seed};
 
 use self::sender::{Form, Sender};
 use super::{
@@ -29,133 +29,115 @@ use super::{
 
 pub(crate) mod sender;
 
-/// A small generator of repeatable random numbers (xorshift64*).
-struct Random(u64);
+fn random_text(random: &mut Random) -> String {
+    ["", "a", "b", "häßlich", "GET /"][random.below(5) as usize].to_owned()
+}
 
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
-    }
+fn random_count(random: &mut Random) -> u32 {
+    if random.below(4) == 0 { random.bits() as u32 } else { 0 }
+}
 
-    fn below(&mut self, bound: u64) -> u64 {
-        (self.next() >> 11) % bound
-    }
-
-    fn text(&mut self) -> String {
-        ["", "a", "b", "häßlich", "GET /"][self.below(5) as usize].to_owned()
-    }
-
-    fn count(&mut self) -> u32 {
-        if self.below(4) == 0 { self.next() as u32 } else { 0 }
-    }
-
-    fn any(&mut self, depth: u64) -> AnyValue {
-        let value = match self.below(if depth == 0 { 6 } else { 8 }) {
-            0 => None,
-            1 => Some(Value::StringValue(self.text())),
-            2 => {
-                Some(Value::IntValue([0, -1, 23, 300, i64::MIN, i64::MAX][self.below(6) as usize]))
-            }
-            3 => Some(Value::DoubleValue(self.below(3) as f64 / 2.0)),
-            4 => Some(Value::BoolValue(self.below(2) == 0)),
-            5 => Some(Value::BytesValue(vec![7; self.below(3) as usize])),
-            6 => {
-                let values = (0..self.below(3)).map(|_| self.any(depth - 1)).collect();
-                Some(Value::ArrayValue(ArrayValue { values }))
-            }
-            _ => Some(Value::KvlistValue(KeyValueList { values: self.pairs(3, depth - 1) })),
-        };
-        AnyValue { value }
-    }
-
-    /// Returns attributes. A key can have values of any type.
-    fn pairs(&mut self, most: u64, depth: u64) -> Vec<KeyValue> {
-        let keys: Vec<u64> = (0..most).filter(|_| self.below(2) == 0).collect();
-        let pair = |key| KeyValue {
-            key: format!("key.{key}"),
-            value: Some(self.any(depth)),
-            ..KeyValue::default()
-        };
-        let mut pairs: Vec<_> = keys.into_iter().map(pair).collect();
-        if self.below(8) == 0 && !pairs.is_empty() {
-            let key = pairs[0].key.clone();
-            pairs.push(KeyValue { key, value: Some(self.any(depth)), ..KeyValue::default() });
+fn random_any(random: &mut Random, depth: u64) -> AnyValue {
+    let value = match random.below(if depth == 0 { 6 } else { 8 }) {
+        0 => None,
+        1 => Some(Value::StringValue(random_text(random))),
+        2 => Some(Value::IntValue([0, -1, 23, 300, i64::MIN, i64::MAX][random.below(6) as usize])),
+        3 => Some(Value::DoubleValue(random.below(3) as f64 / 2.0)),
+        4 => Some(Value::BoolValue(random.below(2) == 0)),
+        5 => Some(Value::BytesValue(vec![7; random.below(3) as usize])),
+        6 => {
+            let values = (0..random.below(3)).map(|_| random_any(random, depth - 1)).collect();
+            Some(Value::ArrayValue(ArrayValue { values }))
         }
-        pairs
-    }
+        _ => Some(Value::KvlistValue(KeyValueList { values: random_pairs(random, 3, depth - 1) })),
+    };
+    AnyValue { value }
+}
 
-    fn span(&mut self, id: u64) -> Span {
-        let start = 1_700_000_000_000_000_000 + self.below(1000);
-        let event = |random: &mut Self| span::Event {
-            time_unix_nano: start + random.below(50),
-            name: random.text(),
-            attributes: random.pairs(4, 1),
-            dropped_attributes_count: random.count(),
-        };
-        let linked_id = |random: &mut Self, length| match random.below(4) {
-            0 => Vec::new(),
-            byte => vec![byte as u8; length],
-        };
-        let link = |random: &mut Self| span::Link {
-            trace_id: linked_id(random, 16),
-            span_id: linked_id(random, 8),
-            trace_state: random.text(),
-            attributes: random.pairs(4, 1),
-            dropped_attributes_count: random.count(),
-            flags: random.count(),
-        };
-        let has_parent = self.below(3) > 0;
-        Span {
-            trace_id: vec![self.below(9) as u8 + 1; 16],
-            span_id: (id + 1).to_be_bytes().to_vec(),
-            parent_span_id: if has_parent { vec![9; 8] } else { Vec::new() },
-            trace_state: self.text(),
-            flags: self.count(),
-            name: self.text(),
-            kind: self.below(6) as i32,
-            start_time_unix_nano: start,
-            end_time_unix_nano: start + self.below(100),
-            attributes: self.pairs(8, 2),
-            dropped_attributes_count: self.count(),
-            events: (0..self.below(4)).map(|_| event(self)).collect(),
-            dropped_events_count: self.count(),
-            links: (0..self.below(3)).map(|_| link(self)).collect(),
-            dropped_links_count: self.count(),
-            status: Some(Status { code: self.below(3) as i32, message: self.text() }),
-        }
+/// Returns attributes. A key can have values of any type.
+fn random_pairs(random: &mut Random, most: u64, depth: u64) -> Vec<KeyValue> {
+    let keys: Vec<u64> = (0..most).filter(|_| random.below(2) == 0).collect();
+    let pair = |key| KeyValue {
+        key: format!("key.{key}"),
+        value: Some(random_any(random, depth)),
+        ..KeyValue::default()
+    };
+    let mut pairs: Vec<_> = keys.into_iter().map(pair).collect();
+    if random.below(8) == 0 && !pairs.is_empty() {
+        let key = pairs[0].key.clone();
+        pairs.push(KeyValue { key, value: Some(random_any(random, depth)), ..KeyValue::default() });
     }
+    pairs
+}
 
-    /// Returns up to `most` spans of some resources and scopes. `next` is the id of the next span.
-    fn resources(&mut self, most: u64, next: &mut u64) -> Vec<ResourceSpans> {
-        let scope = |random: &mut Self, next: &mut u64| ScopeSpans {
-            scope: Some(InstrumentationScope {
-                name: random.text(),
-                version: random.text(),
-                attributes: random.pairs(3, 1),
-                dropped_attributes_count: random.count(),
-            }),
-            schema_url: random.text(),
-            spans: (0..random.below(most / 4 + 1))
-                .map(|_| {
-                    *next += 1;
-                    random.span(*next)
-                })
-                .collect(),
-        };
-        let resource = |random: &mut Self, next: &mut u64| ResourceSpans {
-            resource: Some(Resource {
-                attributes: random.pairs(5, 1),
-                dropped_attributes_count: random.count(),
-                ..Resource::default()
-            }),
-            schema_url: random.text(),
-            scope_spans: (0..random.below(3)).map(|_| scope(random, next)).collect(),
-        };
-        (0..1 + self.below(2)).map(|_| resource(self, next)).collect()
+fn random_span(random: &mut Random, id: u64) -> Span {
+    let start = 1_700_000_000_000_000_000 + random.below(1000);
+    let event = |random: &mut Random| span::Event {
+        time_unix_nano: start + random.below(50),
+        name: random_text(random),
+        attributes: random_pairs(random, 4, 1),
+        dropped_attributes_count: random_count(random),
+    };
+    let linked_id = |random: &mut Random, length| match random.below(4) {
+        0 => Vec::new(),
+        byte => vec![byte as u8; length],
+    };
+    let link = |random: &mut Random| span::Link {
+        trace_id: linked_id(random, 16),
+        span_id: linked_id(random, 8),
+        trace_state: random_text(random),
+        attributes: random_pairs(random, 4, 1),
+        dropped_attributes_count: random_count(random),
+        flags: random_count(random),
+    };
+    let has_parent = random.below(3) > 0;
+    Span {
+        trace_id: vec![random.below(9) as u8 + 1; 16],
+        span_id: (id + 1).to_be_bytes().to_vec(),
+        parent_span_id: if has_parent { vec![9; 8] } else { Vec::new() },
+        trace_state: random_text(random),
+        flags: random_count(random),
+        name: random_text(random),
+        kind: random.below(6) as i32,
+        start_time_unix_nano: start,
+        end_time_unix_nano: start + random.below(100),
+        attributes: random_pairs(random, 8, 2),
+        dropped_attributes_count: random_count(random),
+        events: (0..random.below(4)).map(|_| event(random)).collect(),
+        dropped_events_count: random_count(random),
+        links: (0..random.below(3)).map(|_| link(random)).collect(),
+        dropped_links_count: random_count(random),
+        status: Some(Status { code: random.below(3) as i32, message: random_text(random) }),
     }
+}
+
+/// Returns up to `most` spans of some resources and scopes. `next` is the id of the next span.
+fn random_resources(random: &mut Random, most: u64, next: &mut u64) -> Vec<ResourceSpans> {
+    let scope = |random: &mut Random, next: &mut u64| ScopeSpans {
+        scope: Some(InstrumentationScope {
+            name: random_text(random),
+            version: random_text(random),
+            attributes: random_pairs(random, 3, 1),
+            dropped_attributes_count: random_count(random),
+        }),
+        schema_url: random_text(random),
+        spans: (0..random.below(most / 4 + 1))
+            .map(|_| {
+                *next += 1;
+                random_span(random, *next)
+            })
+            .collect(),
+    };
+    let resource = |random: &mut Random, next: &mut u64| ResourceSpans {
+        resource: Some(Resource {
+            attributes: random_pairs(random, 5, 1),
+            dropped_attributes_count: random_count(random),
+            ..Resource::default()
+        }),
+        schema_url: random_text(random),
+        scope_spans: (0..random.below(3)).map(|_| scope(random, next)).collect(),
+    };
+    (0..1 + random.below(2)).map(|_| resource(random, next)).collect()
 }
 
 /// Returns each span as text, with its resource and its scope. The order of attributes, events and
@@ -210,7 +192,7 @@ fn read(streams: &mut Streams, batch: &BatchArrowRecords) -> Result<Joined> {
 
 #[tokio::test]
 async fn tables_of_any_form_give_the_same_spans() {
-    let (mut random, mut next) = (Random(0x07a9), 0);
+    let (mut random, mut next) = (Random::new(0x07a9), 0);
     for case in 0..32 {
         let bit = |at: u32| case >> at & 1 == 1;
         let form = Form {
@@ -224,7 +206,7 @@ async fn tables_of_any_form_give_the_same_spans() {
             // Only the last two cases have a large batch. In such a batch, some attributes are
             // stored only for the spans that have them.
             let most = if case < 30 { most.min(100) } else { most };
-            let sent = random.resources(most, &mut next);
+            let sent = random_resources(&mut random, most, &mut next);
             let Joined { table, rejected } = read(&mut streams, &sender.batch(&sent)).unwrap();
             assert!(rejected.is_empty());
             let Some(table) = table else {
@@ -246,8 +228,8 @@ async fn tables_of_any_form_give_the_same_spans() {
 
 #[tokio::test]
 async fn spans_without_valid_ids_are_left_out() {
-    let mut random = Random(0x1d5);
-    let mut spans: Vec<Span> = (0..6).map(|id| random.span(id)).collect();
+    let mut random = Random::new(0x1d5);
+    let mut spans: Vec<Span> = (0..6).map(|id| random_span(&mut random, id)).collect();
     spans[1].trace_id = vec![0; 16];
     spans[2].span_id = vec![0; 8];
     spans[4].span_id = Vec::new();
@@ -268,14 +250,14 @@ async fn spans_without_valid_ids_are_left_out() {
 
 #[test]
 fn a_stream_can_begin_anew_and_go_back() {
-    let (mut random, mut next) = (Random(0x5ead), 0);
+    let (mut random, mut next) = (Random::new(0x5ead), 0);
     let form = Form { has_dictionaries: true, ..Form::default() };
     let (mut one, mut other, mut streams) =
         (Sender::new(form), Sender::new(form), Streams::default());
     let mut check = |sender: &mut Sender, schema: &str| {
-        let mut sent = random.resources(200, &mut next);
+        let mut sent = random_resources(&mut random, 200, &mut next);
         sent[0].scope_spans.push(ScopeSpans {
-            spans: vec![random.span(next + 1_000_000)],
+            spans: vec![random_span(&mut random, next + 1_000_000)],
             ..ScopeSpans::default()
         });
         let mut batch = sender.batch(&sent);
@@ -293,7 +275,7 @@ fn a_stream_can_begin_anew_and_go_back() {
 
 #[test]
 fn errors_name_missing_and_unexpected_columns() {
-    let span = Random(1).span(1);
+    let span = random_span(&mut Random::new(1), 1);
     let scope_spans = vec![ScopeSpans { spans: vec![span], ..ScopeSpans::default() }];
     let sent = [ResourceSpans { scope_spans, ..ResourceSpans::default() }];
     let refused = |change: &dyn Fn(&mut BatchArrowRecords), expected: &str| {
@@ -327,12 +309,10 @@ fn errors_name_missing_and_unexpected_columns() {
 /// Damaged batches are refused, or read as something else, and nothing panics. `SKEIN_FUZZ_SECONDS`
 /// sets how long this test runs.
 #[test]
-fn damaged_batches_do_no_harm() {
-    let started = Stopwatch::start();
-    let seconds = std::env::var("SKEIN_FUZZ_SECONDS").ok().and_then(|it| it.parse().ok());
-    let (mut random, mut next, mut round, mut read_anyway) = (Random(0xbad), 0, 0, 0);
-    while round < 1000 || started.seconds() < seconds.unwrap_or(0.0) {
-        round += 1;
+fn fuzz_damaged_batches_do_no_harm() {
+    let mut random = Random::new(seed("fuzz_damaged_batches_do_no_harm"));
+    let (mut next, mut read_anyway) = (0, 0);
+    for round in fuzz_rounds(1500) {
         let form = Form {
             has_plain_ids: random.below(2) == 0,
             has_dictionaries: random.below(2) == 0,
@@ -341,13 +321,13 @@ fn damaged_batches_do_no_harm() {
         };
         let (mut sender, mut streams) = (Sender::new(form), Streams::default());
         for _ in 0..2 {
-            let mut batch = sender.batch(&random.resources(16, &mut next));
+            let mut batch = sender.batch(&random_resources(&mut random, 16, &mut next));
             for _ in 0..1 + random.below(3) {
                 let at = random.below(batch.arrow_payloads.len() as u64) as usize;
                 let payload = &mut batch.arrow_payloads[at];
                 let mut bytes = payload.record.to_vec();
                 let at = random.below(bytes.len() as u64) as usize;
-                bytes[at] = [0, 0xff, 0x7f, random.next() as u8][random.below(4) as usize];
+                bytes[at] = [0, 0xff, 0x7f, random.bits() as u8][random.below(4) as usize];
                 payload.record = bytes.into();
             }
             match read(&mut streams, &batch) {
@@ -367,12 +347,12 @@ fn damaged_batches_do_no_harm() {
             }
         }
         let bytes: Vec<u8> =
-            (0..random.below(40)).map(|_| random.next() as u8 | random.next() as u8).collect();
+            (0..random.below(40)).map(|_| random.bits() as u8 | random.bits() as u8).collect();
         drop(cbor::write_any_value(&mut Vec::new(), &bytes));
         drop(Decoder::default().decode(&bytes, |_, _| ()));
         drop(BatchArrowRecords::decode(Bytes::from(bytes)));
     }
-    assert!(read_anyway > 200, "{read_anyway} of {round} batches were read");
+    assert!(read_anyway > 200, "only {read_anyway} batches were read");
 }
 
 /// The examples of RFC 8949, appendix A, as far as OTLP has their values.

@@ -6,6 +6,7 @@ use std::{
 
 use prometheus::Registry;
 use skein_base::error::ErrorKind;
+use skein_testkit::random::{Random, fuzz_rounds, seed};
 use tempfile::TempDir;
 
 use super::*;
@@ -704,22 +705,6 @@ async fn cancelled_append_disturbs_no_other() {
 
 // --- Any bytes ---
 
-/// SplitMix64: a small random generator that gives the same numbers on every machine.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        (self.next() % bound.max(1) as u64) as usize
-    }
-}
-
 /// Reads the format with a second, simpler implementation.
 fn naive_records(bytes: &[u8]) -> Vec<(String, Vec<u8>)> {
     let mut records = Vec::new();
@@ -755,48 +740,42 @@ fn naive_records(bytes: &[u8]) -> Vec<(String, Vec<u8>)> {
 fn random_segment(random: &mut Random) -> (Vec<u8>, Vec<usize>) {
     let mut bytes = segment_of(&[]);
     let mut starts = Vec::new();
-    for _ in 0..random.below(6) {
+    for _ in 0..random.index(6) {
         starts.push(bytes.len());
-        let payload: Vec<u8> = (0..random.below(40)).map(|_| random.next() as u8).collect();
-        let record = segment_of(&[(["a", "tenant-1", "x.y_z"][random.below(3)], &payload)]);
+        let payload: Vec<u8> = (0..random.index(40)).map(|_| random.bits() as u8).collect();
+        let record = segment_of(&[(["a", "tenant-1", "x.y_z"][random.index(3)], &payload)]);
         bytes.extend(&record[16..]);
     }
     (bytes, starts)
 }
 
 fn damage(random: &mut Random, bytes: &mut Vec<u8>, starts: &[usize]) {
-    let at = random.below(bytes.len());
-    match random.below(7) {
+    let at = random.index(bytes.len());
+    match random.index(7) {
         0 => bytes.truncate(at),
         1 => bytes[at..].fill(0),
-        2 => bytes[at] ^= 1 << random.below(8),
-        3 => bytes.extend((0..random.below(50)).map(|_| random.next() as u8).collect::<Vec<_>>()),
-        4 => bytes.extend(vec![0; random.below(50)]),
-        5 => drop(bytes.drain(at..(at + random.below(9)).min(bytes.len()))),
+        2 => bytes[at] ^= 1 << random.index(8),
+        3 => bytes.extend((0..random.index(50)).map(|_| random.bits() as u8).collect::<Vec<_>>()),
+        4 => bytes.extend(vec![0; random.index(50)]),
+        5 => drop(bytes.drain(at..(at + random.index(9)).min(bytes.len()))),
         _ => {
             // Damage a body and update its checksum, so that only the content is wrong.
-            if let Some(&start) = starts.get(random.below(starts.len())) {
-                bytes[start + 8 + random.below(2)] = random.next() as u8;
+            if let Some(&start) = starts.get(random.index(starts.len())) {
+                bytes[start + 8 + random.index(2)] = random.bits() as u8;
                 reseal(bytes, start);
             }
         }
     }
 }
 
-/// `SKEIN_FUZZ_SECONDS` sets how long this test runs. `SKEIN_FUZZ_SEED` repeats a run.
+/// `SKEIN_FUZZ_SECONDS` sets how long this test runs.
 #[test]
-fn any_bytes_yield_only_records_with_a_valid_checksum() {
-    let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
-    let seed = number("SKEIN_FUZZ_SEED").unwrap_or(2);
-    let (fuzzed, seconds) = (Stopwatch::start(), number("SKEIN_FUZZ_SECONDS"));
-    println!("SKEIN_FUZZ_SEED={seed}");
-    let mut random = Random(seed);
-    let mut rounds = 0u64;
+fn fuzz_any_bytes_yield_only_records_with_a_valid_checksum() {
+    let mut random = Random::new(seed("fuzz_any_bytes"));
     let mut yielded = 0;
-    while seconds.map_or(rounds < 5_000, |seconds| fuzzed.elapsed() < Duration::from_secs(seconds))
-    {
+    for round in fuzz_rounds(5_000) {
         let (mut bytes, starts) = random_segment(&mut random);
-        if random.below(8) > 0 {
+        if random.index(8) > 0 {
             damage(&mut random, &mut bytes, &starts);
         }
         let mut records = Vec::new();
@@ -805,11 +784,10 @@ fn any_bytes_yield_only_records_with_a_valid_checksum() {
             Ok(())
         });
         let report = report.unwrap();
-        assert_eq!(records, naive_records(&bytes), "round {rounds}: {bytes:?}");
-        assert_eq!(report.good_bytes + report.lost_bytes, bytes.len() as u64, "round {rounds}");
-        assert_eq!(report.damage.is_none(), report.lost_bytes == 0, "round {rounds}: {report:?}");
+        assert_eq!(records, naive_records(&bytes), "round {round}: {bytes:?}");
+        assert_eq!(report.good_bytes + report.lost_bytes, bytes.len() as u64, "round {round}");
+        assert_eq!(report.damage.is_none(), report.lost_bytes == 0, "round {round}: {report:?}");
         yielded += records.len();
-        rounds += 1;
     }
     assert!(yielded > 0);
 }

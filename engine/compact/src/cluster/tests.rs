@@ -13,7 +13,6 @@ use std::{
 };
 
 use futures::{FutureExt, TryStreamExt};
-use held_store::HeldStore;
 use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory, path::Path};
 use prometheus::Registry;
 use skein_base::{
@@ -27,7 +26,10 @@ use skein_catalog::{
     poll::Poller,
 };
 use skein_store::{MeteredStore, StorageSettings, StoreMetrics};
-use skein_testkit::faults::{FailingStore, LastChange};
+use skein_testkit::{
+    faults::{FailingStore, LastChange},
+    held::HeldStore,
+};
 use tokio::sync::watch;
 
 use super::{
@@ -42,7 +44,6 @@ use crate::{
     span_lists::{ListMerger, PART_SPANS, of_tempo, visible_spans, write_block},
 };
 
-mod held_store;
 mod random;
 
 const STATE: &str = "@cluster/scheduler";
@@ -174,7 +175,7 @@ impl Cluster {
     async fn die_at_the_end(&self, merge: &Merge) -> Option<HeldStore> {
         let store = HeldStore::new(self.store.clone());
         let meta = object_path(&merge.tenant, merge.output, META_NAME);
-        store.hold(move |path| *path == meta);
+        store.delay(move |path| *path == meta);
         let (_, worker) = worker(Arc::new(store.clone()));
         let (_sender, mut stop) = watch::channel(false);
         // The memory store answers at once, so the work only waits for the held request.
@@ -516,7 +517,7 @@ async fn a_worker_that_finishes_after_its_merge_was_repeated_writes_no_meta() {
     let mut leader = cluster.leader().await;
     let merge = leader.next("slow").await.unwrap();
     let store = HeldStore::new(cluster.store.clone());
-    store.hold(|path| path.filename() == Some(DATA_NAME));
+    store.delay(|path| path.filename() == Some(DATA_NAME));
     let slow = tokio::spawn({
         let (merge, (queue, worker)) = (merge.clone(), worker(Arc::new(store.clone())));
         async move {

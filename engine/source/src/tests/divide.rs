@@ -154,8 +154,8 @@ fn check_division(request: Vec<u8>, parts: usize, case: &str) -> usize {
 fn parts_have_their_spans_with_resources_and_scopes_as_sent() {
     let mut filled = [0; 5];
     for seed in 1..=2000 {
-        let mut random = Random(seed);
-        let request = random.request();
+        let mut random = Random::new(seed);
+        let request = random_request(&mut random);
         let bytes =
             if random.one_in(2) { request.encode_to_vec() } else { encoded(&mut random, request) };
         let parts = [1, 2, 3, 100][random.below(4) as usize];
@@ -273,17 +273,17 @@ fn damaged_framing_and_wrong_parts_are_errors() {
 fn damaged_requests_never_panic() {
     let mut refused = 0;
     for seed in 1..=20_000 {
-        let mut random = Random(seed);
-        let request = random.request();
+        let mut random = Random::new(seed);
+        let request = random_request(&mut random);
         let mut damaged = encoded(&mut random, request);
         for _ in 0..1 + random.below(4) {
             let at = random.below(damaged.len().max(1) as u64) as usize;
             match random.below(4) {
                 _ if damaged.is_empty() => {}
-                0 => damaged[at] = random.next() as u8,
+                0 => damaged[at] = random.bits() as u8,
                 1 => damaged.truncate(at),
                 2 => drop(damaged.remove(at)),
-                _ => damaged.insert(at, random.next() as u8),
+                _ => damaged.insert(at, random.bits() as u8),
             }
         }
         let checked = check(&damaged).ok().filter(|summary| summary.rejected.is_empty());

@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use arrow::{
     array::{
@@ -19,12 +19,13 @@ use arrow::{
     },
 };
 use prost::Message;
-use skein_base::{clock::Stopwatch, error::ErrorKind, memory::buffers::Buffers};
+use skein_base::{error::ErrorKind, memory::buffers::Buffers};
 use skein_proto::otlp::{
     common::v1::{AnyValue, ArrayValue, InstrumentationScope, KeyValue, any_value::Value},
     resource::v1::Resource,
     trace::v1::{ResourceSpans, Span, Status, span},
 };
+use skein_testkit::random::{Random, fuzz_rounds, seed};
 
 use super::{values::Values, *};
 use crate::{
@@ -38,63 +39,43 @@ use crate::{
 mod divide;
 mod small_tables;
 
-/// A small generator of repeatable random numbers (xorshift64*).
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
+fn random_text(random: &mut Random) -> String {
+    match random.below(6) {
+        0 => "häßlich".into(),
+        1 => "x".repeat(random.below(40) as usize + 1),
+        other => format!("text-{other}-{}", random.below(3)),
     }
+}
 
-    fn below(&mut self, bound: u64) -> u64 {
-        (self.next() >> 11) % bound
-    }
-
-    fn one_in(&mut self, bound: u64) -> bool {
-        self.below(bound) == 0
-    }
-
-    fn text(&mut self) -> String {
-        match self.below(6) {
-            0 => "häßlich".into(),
-            1 => "x".repeat(self.below(40) as usize + 1),
-            other => format!("text-{other}-{}", self.below(3)),
+/// Returns a random value for key number `key`. The number decides its type.
+fn random_value(random: &mut Random, key: u64) -> Value {
+    match key % 5 {
+        0 => Value::StringValue(random_text(random)),
+        1 => Value::IntValue(random.below(5) as i64 - 2),
+        2 => Value::DoubleValue(random.below(5) as f64 / 2.0),
+        3 => Value::BoolValue(random.one_in(2)),
+        _ => {
+            let string = random_text(random);
+            let values = (0..random.below(4))
+                .map(|at| AnyValue { value: Some(Value::StringValue(format!("{string}{at}"))) })
+                .collect();
+            Value::ArrayValue(ArrayValue { values })
         }
     }
+}
 
-    /// Returns a random value for key number `key`. The number decides its type.
-    fn value(&mut self, key: u64) -> Value {
-        match key % 5 {
-            0 => Value::StringValue(self.text()),
-            1 => Value::IntValue(self.below(5) as i64 - 2),
-            2 => Value::DoubleValue(self.below(5) as f64 / 2.0),
-            3 => Value::BoolValue(self.one_in(2)),
-            _ => {
-                let string = self.text();
-                let values = (0..self.below(4))
-                    .map(|at| AnyValue { value: Some(Value::StringValue(format!("{string}{at}"))) })
-                    .collect();
-                Value::ArrayValue(ArrayValue { values })
-            }
-        }
-    }
+fn random_pairs(random: &mut Random, most: u64) -> Vec<KeyValue> {
+    let pair = |key: u64, random: &mut Random| KeyValue {
+        key: format!("key.{key}"),
+        value: Some(AnyValue { value: Some(random_value(random, key)) }),
+        ..KeyValue::default()
+    };
+    let keys: Vec<u64> = (0..most).filter(|_| !random.one_in(3)).collect();
+    keys.into_iter().map(|key| pair(key, random)).collect()
+}
 
-    fn pairs(&mut self, most: u64) -> Vec<KeyValue> {
-        let pair = |key: u64, random: &mut Self| KeyValue {
-            key: format!("key.{key}"),
-            value: Some(AnyValue { value: Some(random.value(key)) }),
-            ..KeyValue::default()
-        };
-        let keys: Vec<u64> = (0..most).filter(|_| !self.one_in(3)).collect();
-        keys.into_iter().map(|key| pair(key, self)).collect()
-    }
-
-    fn count(&mut self) -> u32 {
-        if self.one_in(4) { self.next() as u32 } else { 0 }
-    }
+fn random_count(random: &mut Random) -> u32 {
+    if random.one_in(4) { random.bits() as u32 } else { 0 }
 }
 
 /// A span with its resource and scope.
@@ -112,26 +93,26 @@ fn random_span(random: &mut Random, number: u64) -> Whole {
     let start = START + random.below(1000) * 1_000_000;
     let event = |random: &mut Random| span::Event {
         time_unix_nano: start + random.below(50) * 1_000_000,
-        name: random.text(),
-        attributes: random.pairs(7),
-        dropped_attributes_count: random.count(),
+        name: random_text(random),
+        attributes: random_pairs(random, 7),
+        dropped_attributes_count: random_count(random),
     };
     let link = |random: &mut Random| span::Link {
-        trace_id: random.next().to_be_bytes().repeat(2),
-        span_id: random.next().to_be_bytes().to_vec(),
-        trace_state: if random.one_in(2) { String::new() } else { random.text() },
-        attributes: random.pairs(6),
-        dropped_attributes_count: random.count(),
-        flags: random.count(),
+        trace_id: random.bits().to_be_bytes().repeat(2),
+        span_id: random.bits().to_be_bytes().to_vec(),
+        trace_state: if random.one_in(2) { String::new() } else { random_text(random) },
+        attributes: random_pairs(random, 6),
+        dropped_attributes_count: random_count(random),
+        flags: random_count(random),
     };
     let status = Status {
         code: random.below(3) as i32,
-        message: if random.one_in(2) { String::new() } else { random.text() },
+        message: if random.one_in(2) { String::new() } else { random_text(random) },
     };
     let scope = InstrumentationScope {
-        name: if random.one_in(3) { String::new() } else { random.text() },
+        name: if random.one_in(3) { String::new() } else { random_text(random) },
         version: if random.one_in(2) { String::new() } else { "1".into() },
-        attributes: if random.one_in(2) { random.pairs(3) } else { Vec::new() },
+        attributes: if random.one_in(2) { random_pairs(random, 3) } else { Vec::new() },
         ..InstrumentationScope::default()
     };
     let span = Span {
@@ -142,21 +123,25 @@ fn random_span(random: &mut Random, number: u64) -> Whole {
         } else {
             (random.below(number + 1) + 1).to_be_bytes().to_vec()
         },
-        name: random.text(),
+        name: random_text(random),
         kind: random.below(6) as i32,
         start_time_unix_nano: start,
         end_time_unix_nano: start + random.below(100) * 1_000_000,
         status: Some(status).filter(|status| *status != Status::default()),
         trace_state: if random.one_in(3) { "a=b".into() } else { String::new() },
-        flags: random.count(),
-        dropped_attributes_count: random.count(),
-        dropped_events_count: random.count(),
-        dropped_links_count: random.count(),
-        attributes: random.pairs(9),
+        flags: random_count(random),
+        dropped_attributes_count: random_count(random),
+        dropped_events_count: random_count(random),
+        dropped_links_count: random_count(random),
+        attributes: random_pairs(random, 9),
         events: (0..random.below(3)).map(|_| event(random)).collect(),
         links: (0..random.below(3)).map(|_| link(random)).collect(),
     };
-    Whole { resource: if random.one_in(6) { Vec::new() } else { random.pairs(5) }, scope, span }
+    Whole {
+        resource: if random.one_in(6) { Vec::new() } else { random_pairs(random, 5) },
+        scope,
+        span,
+    }
 }
 
 /// Returns text in a random Arrow type.
@@ -619,7 +604,7 @@ fn recorded(table: &ArrowSpans) -> (ArrowSpans, usize) {
 
 #[test]
 fn columns_of_any_type_give_the_same_spans() {
-    let mut random = Random(0x7ab1e);
+    let mut random = Random::new(0x7ab1e);
     for case in 0..300 {
         let mut builder = SpanBuilder::default();
         let mut all = Vec::new();
@@ -654,7 +639,7 @@ fn columns_of_any_type_give_the_same_spans() {
 
 #[test]
 fn long_tables_are_appended_in_slices() {
-    let mut random = Random(0x51ce5);
+    let mut random = Random::new(0x51ce5);
     let spans: Vec<Whole> = (0..70_000)
         .map(|number| match number % 1000 {
             0 => random_span(&mut random, number),
@@ -740,7 +725,7 @@ fn texts_of_one_span_each_are_kept() {
         Whole { resource: Vec::new(), scope: InstrumentationScope::default(), span }
     };
     let (mut random, mut builder, mut all, mut plain) =
-        (Random(0x7e87), SpanBuilder::default(), Vec::new(), [0, 0]);
+        (Random::new(0x7e87), SpanBuilder::default(), Vec::new(), [0, 0]);
     for from in (0..24_000).step_by(1_000) {
         let spans: Vec<Whole> = (from..from + 1_000).map(whole).collect();
         let longer = [&[whole(30_000), whole(30_001)][..], &spans, &[whole(30_000)]].concat();
@@ -785,7 +770,7 @@ fn attributes_without_a_column_of_their_own_are_kept() {
         span: span(number),
     };
     let spans: Vec<Whole> = (0..600).map(whole).collect();
-    let table = ArrowSpans::try_new(&table_of(&mut Random(0x6e75), &spans)).unwrap();
+    let table = ArrowSpans::try_new(&table_of(&mut Random::new(0x6e75), &spans)).unwrap();
     assert_eq!(table.sparse.iter().map(|sparse| sparse.attributes.len()).sum::<usize>(), 2400);
     let mut builder = SpanBuilder::default();
     builder.append_table(&table, 1 << 20);
@@ -795,27 +780,21 @@ fn attributes_without_a_column_of_their_own_are_kept() {
 /// Damaged records must be refused or harmless, never panic. The checksum of the log detects
 /// changed bytes, but not a wrong writer. `SKEIN_FUZZ_SECONDS` sets how long this test runs.
 #[test]
-fn damaged_records_never_panic() {
-    let started = Stopwatch::start();
-    let at_least = std::env::var("SKEIN_FUZZ_SECONDS")
-        .ok()
-        .and_then(|seconds| seconds.parse().ok())
-        .map_or(Duration::ZERO, Duration::from_secs);
-    let mut random = Random(0xda3a);
-    let (mut record, mut round, mut refused) = (Vec::new(), 0, 0);
-    while round < 20_000 || started.elapsed() < at_least {
+fn fuzz_damaged_records_never_panic() {
+    let mut random = Random::new(seed("fuzz_damaged_records_never_panic"));
+    let (mut record, mut refused) = (Vec::new(), 0);
+    for round in fuzz_rounds(20_000) {
         if round % 100 == 0 {
             let spans: Vec<Whole> =
                 (0..random.below(8)).map(|at| random_span(&mut random, at)).collect();
             record = record_of(&ArrowSpans::try_new(&table_of(&mut random, &spans)).unwrap());
         }
-        round += 1;
         let mut damaged = record.clone();
         for _ in 0..1 + random.below(4) {
-            let at = random.below(damaged.len().max(1) as u64) as usize;
+            let at = random.index(damaged.len());
             match random.below(5) {
                 _ if damaged.is_empty() => {}
-                0 | 1 => damaged[at] = random.next() as u8,
+                0 | 1 => damaged[at] = random.bits() as u8,
                 2 => damaged.truncate(at),
                 3 => damaged[at] = 0xff,
                 _ => damaged[at] = 0,
@@ -843,7 +822,7 @@ fn damaged_records_never_panic() {
 
 #[test]
 fn schema_urls_stay_with_their_resources() {
-    let mut random = Random(0x5c4e);
+    let mut random = Random::new(0x5c4e);
     let spans: Vec<Whole> = (0..50).map(|at| random_span(&mut random, at)).collect();
     let client = ArrowSpans::try_new(&table_of(&mut random, &spans)).unwrap();
     let urls = client.resource.codes.iter().map(|code| format!("url-{code}"));

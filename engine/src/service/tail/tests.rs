@@ -38,6 +38,7 @@ use skein_spans::{
     schema::ColumnPolicy,
     set::SpanSet,
 };
+use skein_testkit::random::Random;
 
 use super::*;
 use crate::service::{SqlService, engine::EngineSettings};
@@ -351,18 +352,6 @@ fn lines_of(batch: &RecordBatch) -> Vec<String> {
         .collect()
 }
 
-/// A pseudo-random number generator (SplitMix64).
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
-    }
-}
-
 /// Returns the spans of ten traces in random order, so that children arrive before parents and
 /// traces stay open for long.
 fn random_spans(random: &mut Random) -> Vec<Span> {
@@ -395,7 +384,7 @@ const GROWING: [&str; 7] = [
 const SHOWN: [&str; 4] = ["trace_id", "span_id", "name", "span.code"];
 
 async fn check_world(world: World, seed: u64) -> usize {
-    let mut random = Random(seed);
+    let mut random = Random::new(seed);
     let spans = random_spans(&mut random);
     let (mut at, mut tails, mut after) = (0, Vec::new(), BTreeSet::new());
     let begin = random.below(spans.len() as u64) as usize;
@@ -469,7 +458,7 @@ fn named_b(spans: &[Span], after: &BTreeSet<u64>) -> Vec<String> {
 async fn a_tail_finds_the_same_as_a_search_over_changed_traces() {
     for world in [World::new, World::of_two_processes] {
         let mut checked = 0;
-        for seed in 0..50 {
+        for seed in 0..70 {
             checked += check_world(world(), seed).await;
         }
         assert!(checked > 3_000, "{checked}");

@@ -37,67 +37,14 @@ fn failure() -> Error {
     Error::Generic { store: "bucket", source: "injected failure".into() }
 }
 
-/// Lets the test and the store under test share the bucket.
-#[derive(Debug, Clone)]
-struct Shared(Arc<Bucket>);
-
-impl fmt::Display for Shared {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("bucket")
-    }
-}
-
 #[async_trait]
-impl ObjectStore for Shared {
-    async fn put_opts(
-        &self,
-        location: &Path,
-        payload: PutPayload,
-        opts: PutOptions,
-    ) -> Result<PutResult> {
-        self.0.objects.put_opts(location, payload, opts).await
-    }
-
-    async fn put_multipart_opts(
-        &self,
-        location: &Path,
-        opts: PutMultipartOptions,
-    ) -> Result<Box<dyn MultipartUpload>> {
-        self.0.objects.put_multipart_opts(location, opts).await
-    }
-
-    async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        self.0.objects.get_opts(location, options).await
-    }
-
-    fn delete_stream(
-        &self,
-        locations: BoxStream<'static, Result<Path>>,
-    ) -> BoxStream<'static, Result<Path>> {
-        self.0.objects.delete_stream(locations)
-    }
-
-    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.0.objects.list(prefix)
-    }
-
-    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        self.0.objects.list_with_delimiter(prefix).await
-    }
-
-    async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        self.0.objects.copy_opts(from, to, options).await
-    }
-}
-
-#[async_trait]
-impl MultipartStore for Shared {
+impl MultipartStore for Bucket {
     async fn create_multipart(&self, _path: &Path) -> Result<MultipartId> {
-        if self.0.knows_no_parts {
+        if self.knows_no_parts {
             return Err(failure());
         }
-        let id = self.0.begun.fetch_add(1, SeqCst).to_string();
-        self.0.uploads.lock().insert(id.clone(), BTreeMap::new());
+        let id = self.begun.fetch_add(1, SeqCst).to_string();
+        self.uploads.lock().insert(id.clone(), BTreeMap::new());
         Ok(id)
     }
 
@@ -108,22 +55,21 @@ impl MultipartStore for Shared {
         number: usize,
         data: PutPayload,
     ) -> Result<PartId> {
-        let bucket = &self.0;
-        *bucket.sent.lock().entry(number).or_default() += 1;
-        bucket.under_way_most.fetch_max(bucket.under_way.fetch_add(1, SeqCst) + 1, SeqCst);
-        bucket.changed.notify_one();
-        if bucket.is_stuck {
+        *self.sent.lock().entry(number).or_default() += 1;
+        self.under_way_most.fetch_max(self.under_way.fetch_add(1, SeqCst) + 1, SeqCst);
+        self.changed.notify_one();
+        if self.is_stuck {
             std::future::pending::<()>().await;
         }
-        if let Some(together) = &bucket.together {
+        if let Some(together) = &self.together {
             together.wait().await;
         }
-        bucket.under_way.fetch_sub(1, SeqCst);
-        if let Some(times) = bucket.refused.lock().get_mut(&number).filter(|times| **times > 0) {
+        self.under_way.fetch_sub(1, SeqCst);
+        if let Some(times) = self.refused.lock().get_mut(&number).filter(|times| **times > 0) {
             *times -= 1;
             return Err(failure());
         }
-        bucket.uploads.lock().get_mut(id).unwrap().insert(number, data.into());
+        self.uploads.lock().get_mut(id).unwrap().insert(number, data.into());
         Ok(PartId { content_id: number.to_string() })
     }
 
@@ -133,15 +79,15 @@ impl MultipartStore for Shared {
         id: &MultipartId,
         parts: Vec<PartId>,
     ) -> Result<PutResult> {
-        let uploaded = self.0.uploads.lock().remove(id).unwrap();
+        let uploaded = self.uploads.lock().remove(id).unwrap();
         let named: Vec<usize> = parts.iter().map(|part| part.content_id.parse().unwrap()).collect();
         assert_eq!(named, uploaded.keys().copied().collect::<Vec<_>>());
-        self.0.objects.put(path, uploaded.into_values().collect()).await
+        self.objects.put(path, uploaded.into_values().collect()).await
     }
 
     async fn abort_multipart(&self, _path: &Path, id: &MultipartId) -> Result<()> {
-        self.0.uploads.lock().remove(id).unwrap();
-        self.0.changed.notify_one();
+        self.uploads.lock().remove(id).unwrap();
+        self.changed.notify_one();
         Ok(())
     }
 }
@@ -150,7 +96,8 @@ fn store(bucket: Bucket) -> (UploadingStore, Arc<Bucket>, StoreMetrics) {
     let bucket = Arc::new(bucket);
     let metrics = StoreMetrics::new(&prometheus::Registry::new()).unwrap();
     let mut store =
-        UploadingStore::new(Shared(bucket.clone()), Shared(bucket.clone()), metrics.clone());
+        UploadingStore::new(bucket.objects.clone(), bucket.objects.clone(), metrics.clone());
+    store.parts = bucket.clone();
     (store.part_bytes, store.pause) = (PART, Duration::ZERO);
     (store, bucket, metrics)
 }

@@ -1,5 +1,7 @@
 //! Long, deep and damaged queries: parsing stays fast and never panics.
 
+use skein_testkit::random::{Random, fuzz_rounds, seed};
+
 use super::*;
 
 #[track_caller]
@@ -197,66 +199,44 @@ const FRAGMENTS: &[&str] = &[
     "9999999999999999999",
 ];
 
-/// A small seeded random generator (xorshift), so that a failure can be repeated.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 % bound.max(1) as u64) as usize
+fn random_boundary(random: &mut Random, text: &str) -> usize {
+    let mut at = random.index(text.len() + 1);
+    while !text.is_char_boundary(at) {
+        at += 1;
     }
+    at
+}
 
-    fn pick<'a>(&mut self, items: &[&'a str]) -> &'a str {
-        items[self.below(items.len())]
-    }
-
-    fn boundary(&mut self, text: &str) -> usize {
-        let mut at = self.below(text.len() + 1);
-        while !text.is_char_boundary(at) {
-            at += 1;
+fn mutate(random: &mut Random, text: &mut String) {
+    let (a, b) = (random_boundary(random, text), random_boundary(random, text));
+    let (start, end) = (a.min(b), a.max(b));
+    match random.index(6) {
+        0 => text.insert_str(start, random.pick(FRAGMENTS)),
+        1 => text.replace_range(start..end, ""),
+        2 => {
+            let copy = text[start..end].to_owned();
+            text.insert_str(end, &copy);
         }
-        at
-    }
-
-    fn mutate(&mut self, text: &mut String) {
-        let (a, b) = (self.boundary(text), self.boundary(text));
-        let (start, end) = (a.min(b), a.max(b));
-        match self.below(6) {
-            0 => text.insert_str(start, self.pick(FRAGMENTS)),
-            1 => text.replace_range(start..end, ""),
-            2 => {
-                let copy = text[start..end].to_owned();
-                text.insert_str(end, &copy);
-            }
-            3 => {
-                let other = self.pick(CORPUS);
-                text.insert_str(start, other);
-            }
-            4 => text.truncate(end),
-            _ => {
-                let c = char::from_u32(self.below(0x180) as u32).unwrap_or('x');
-                text.insert(start, c);
-            }
+        3 => {
+            let other = random.pick(CORPUS);
+            text.insert_str(start, other);
+        }
+        4 => text.truncate(end),
+        _ => {
+            let c = char::from_u32(random.index(0x180) as u32).unwrap_or('x');
+            text.insert(start, c);
         }
     }
 }
 
 #[test]
-fn mutated_queries_never_panic() {
-    let mut random = Random(0x5eed_7ace_0001);
-    let started = Stopwatch::start();
-    let at_least = std::env::var("SKEIN_FUZZ_SECONDS")
-        .ok()
-        .and_then(|seconds| seconds.parse().ok())
-        .map_or(Duration::ZERO, Duration::from_secs);
-    let (mut parsed, mut round) = (0, 0);
-    while round < 100_000 || started.elapsed() < at_least {
-        round += 1;
+fn fuzz_mutated_queries_never_panic() {
+    let mut random = Random::new(seed("fuzz_mutated_queries_never_panic"));
+    let mut parsed = 0;
+    for round in fuzz_rounds(120_000) {
         let mut query = random.pick(CORPUS).to_owned();
-        for _ in 0..=random.below(3) {
-            random.mutate(&mut query);
+        for _ in 0..=random.index(3) {
+            mutate(&mut random, &mut query);
         }
         if let Ok(tree) = parse(&query) {
             parsed += 1;

@@ -11,7 +11,8 @@ use arrow::{
 };
 use arrow_flight::{decode::FlightRecordBatchStream, error::FlightError};
 use futures::{FutureExt, TryStreamExt};
-use skein_base::{clock::Stopwatch, error::ErrorKind};
+use skein_base::error::ErrorKind;
+use skein_testkit::random::{Random, fuzz_rounds, seed};
 
 use super::*;
 
@@ -312,23 +313,17 @@ fn sent_batches_are_decoded() {
 /// Damaged messages must be refused, or decoded to the same batches as by Arrow with all its
 /// checks. `SKEIN_FUZZ_SECONDS` sets how long this test runs.
 #[test]
-fn damaged_messages_are_read_as_arrow_does_or_refused() {
-    let started = Stopwatch::start();
-    let at_least = std::env::var("SKEIN_FUZZ_SECONDS")
-        .ok()
-        .and_then(|seconds| seconds.parse().ok())
-        .unwrap_or(0.0);
-    let mut state = 0x5eed_u64;
-    let mut below = |bound: usize| {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        (state % bound as u64) as usize
-    };
+fn fuzz_damaged_messages_are_read_as_arrow_does_or_refused() {
+    let mut random = Random::new(seed("fuzz_damaged_messages"));
+    let mut below = |bound| random.index(bound);
     let whole = encoded(&many(20), DictionaryHandling::Delta);
-    let (mut round, mut refused, mut read, mut more) = (0, 0, 0, 0);
-    while round < 5000 || started.seconds() < at_least {
-        round += 1;
+    let (mut refused, mut read, mut more) = (0, 0, 0);
+    let mut rounds = fuzz_rounds(7_500).fuse();
+    for round in 0.. {
+        // The share of `more` may be too high by chance in a short run. A longer run then decides.
+        if rounds.next().is_none() && (more < read / 50 || round >= 200_000) {
+            break;
+        }
         let mut damaged = whole.clone();
         for _ in 0..1 + below(3) {
             let at = below(damaged.len());

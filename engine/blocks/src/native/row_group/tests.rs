@@ -3,8 +3,6 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::time::Duration;
-
 use arrow::{
     array::{
         Array, BinaryArray, BooleanArray, DictionaryArray, Float64Array, Int32Array, Int64Array,
@@ -25,9 +23,9 @@ use parquet::{
 use proptest::{
     prelude::*,
     sample::select,
-    test_runner::{TestCaseError, TestRunner},
+    test_runner::{RngAlgorithm, TestCaseError, TestRng, TestRunner},
 };
-use skein_base::clock::Stopwatch;
+use skein_testkit::random::{Random, fuzz_rounds, seed};
 
 use super::*;
 
@@ -375,23 +373,17 @@ fn does_no_harm(
 
 /// `SKEIN_FUZZ_SECONDS` sets how long this test runs.
 #[test]
-fn damaged_pages_do_no_harm() {
-    let at_least = std::env::var("SKEIN_FUZZ_SECONDS")
-        .ok()
-        .and_then(|seconds| seconds.parse().ok())
-        .map_or(Duration::ZERO, Duration::from_secs);
+fn fuzz_damaged_pages_do_no_harm() {
+    let mut random = Random::new(seed("fuzz_damaged_pages_do_no_harm"));
     let places = proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4);
     let damaged = (files_and_rows(), places);
-    let started = Stopwatch::start();
-    loop {
+    for _ in fuzz_rounds(1) {
         let config =
             ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() };
-        TestRunner::new(config)
+        let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &random.bits().to_le_bytes().repeat(4));
+        TestRunner::new_with_rng(config, rng)
             .run(&damaged, |((file, chosen), places)| does_no_harm(file, &chosen, &places))
             .unwrap();
-        if started.elapsed() >= at_least {
-            break;
-        }
     }
 }
 

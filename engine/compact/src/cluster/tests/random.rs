@@ -7,6 +7,7 @@
 
 use std::{mem, sync::Arc};
 
+use skein_testkit::random::Random;
 use tokio::task::JoinHandle;
 
 use super::{
@@ -28,17 +29,6 @@ struct Reader {
     periods_since_poll: u32,
 }
 
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 20) as usize % limit
-    }
-}
-
 impl Reader {
     async fn new(cluster: &Cluster, spans: u32) -> Self {
         let store = HeldStore::new(cluster.store.clone());
@@ -51,7 +41,7 @@ impl Reader {
     /// also has the blocks of the other kind whose ids are odd.
     async fn list_half(&mut self, spans: u32, random: &mut Random) {
         let of_ingesters: Vec<_> = (0..SPANS_MAX).map(|number| id(number.into())).collect();
-        let (ingested_first, is_mixed) = (random.below(2) == 0, random.below(2) == 0);
+        let (ingested_first, is_mixed) = (random.index(2) == 0, random.index(2) == 0);
         self.store.cut(move |path| {
             is_of(path, &of_ingesters) == ingested_first || is_mixed && has_odd_id(path)
         });
@@ -93,7 +83,7 @@ fn has_odd_id(path: &Path) -> bool {
 #[tokio::test]
 async fn every_span_is_seen_once_after_every_step() {
     for run in 1..=RUNS {
-        let mut random = Random(run.wrapping_mul(0x9E37_79B9_7F4A_7C15));
+        let mut random = Random::new(run.wrapping_mul(0x9E37_79B9_7F4A_7C15));
         let is_of_tempo = run % 3 == 0;
         let cluster = if is_of_tempo { Cluster::of_tempo(3).await } else { Cluster::new(3).await };
         let mut spans = 3;
@@ -103,36 +93,36 @@ async fn every_span_is_seen_once_after_every_step() {
         let mut merges: Vec<Merge> = Vec::new();
         let mut late: Vec<(HeldStore, u32)> = Vec::new();
         for step in 0..STEPS {
-            match random.below(12) {
+            match random.index(12) {
                 0 if spans < SPANS_MAX => {
                     cluster.ingest(spans).await;
                     spans += 1;
                 }
                 1 | 2 => {
-                    let worker = ["a", "b", "c"][random.below(3)];
+                    let worker = ["a", "b", "c"][random.index(3)];
                     merges.extend(leader.next(worker).await);
                 }
                 3 | 4 if !merges.is_empty() => {
-                    let merge = merges.swap_remove(random.below(merges.len()));
+                    let merge = merges.swap_remove(random.index(merges.len()));
                     cluster.work(&mut leader, &merge).await;
                 }
                 5 if !merges.is_empty() => {
-                    let merge = merges.swap_remove(random.below(merges.len()));
+                    let merge = merges.swap_remove(random.index(merges.len()));
                     late.extend(cluster.die_at_the_end(&merge).await.map(|store| (store, 0)));
                 }
                 6 if !late.is_empty() => {
-                    late.swap_remove(random.below(late.len())).0.arrive().await;
+                    late.swap_remove(random.index(late.len())).0.arrive().await;
                 }
                 7 => drop(leader.querier.poller.poll_once().await.unwrap()),
                 8 => leader.upkeep.pass().await,
-                9 if random.below(4) == 0 => {
+                9 if random.index(4) == 0 => {
                     // The next scheduler may know the blocks as they were long ago.
                     let next = mem::replace(&mut standby, cluster.querier().await);
                     leader = cluster.take_over(next, pairs()).await;
                     leader.upkeep.list().await;
                 }
                 10 => {
-                    let reader = &mut readers[random.below(2)];
+                    let reader = &mut readers[random.index(2)];
                     match reader.listing {
                         None => reader.list_half(spans, &mut random).await,
                         Some(_) => reader.list_rest().await,
@@ -150,7 +140,7 @@ async fn every_span_is_seen_once_after_every_step() {
                     for (store, _) in
                         late.extract_if(.., |(_, periods)| mem::replace(periods, *periods + 1) > 0)
                     {
-                        if random.below(2) == 0 {
+                        if random.index(2) == 0 {
                             store.arrive().await;
                         }
                     }

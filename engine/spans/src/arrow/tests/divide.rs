@@ -39,7 +39,7 @@ fn parts_have_their_spans() {
     // columns.
     let (mut stay_sparse, mut become_dense) = (0, 0);
     for seed in 1..=300 {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let mut spans: Vec<Whole> =
             (0..random.below(60)).map(|at| random_span(&mut random, at)).collect();
         if random.one_in(2) {
@@ -101,7 +101,7 @@ fn parts_have_their_spans() {
 #[test]
 fn a_part_has_no_bytes_of_other_parts() {
     const SPANS: u64 = 20_000;
-    let mut random = Random(1);
+    let mut random = Random::new(1);
     let pairs = |key: &str, number: u64| {
         let text = format!("{key} {number} {}", "x".repeat(100));
         let value = Some(AnyValue { value: Some(Value::StringValue(text)) });

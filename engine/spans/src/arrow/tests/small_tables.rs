@@ -218,7 +218,7 @@ fn errors_in_sparse_columns_name_the_row() {
 fn wrong_entries_are_refused_by_row_entry_and_field() {
     let list = |lengths: [usize; 3], columns: Vec<(&str, ArrayRef)>| {
         let columns = columns.into_iter().map(|(name, array)| (name.to_owned(), array)).collect();
-        struct_list(&mut Random(1), lengths.to_vec(), columns)
+        struct_list(&mut Random::new(1), lengths.to_vec(), columns)
     };
     let check = |name: &str, array: ArrayRef, expected: &[&str]| {
         check_refused(&three(vec![(name, Some(array))]), expected)

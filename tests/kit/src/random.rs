@@ -1,0 +1,81 @@
+//! Seeds, repeatable random numbers, and the rounds of a fuzz test.
+//!
+//! The name of a test that uses [`fuzz_rounds`] begins with `fuzz_`, so that a long run can select
+//! these tests.
+
+use std::time::Duration;
+
+use skein_base::clock::Stopwatch;
+
+/// Returns the number in an environment variable, or None if the variable is not set.
+fn number_in(variable: &str) -> Option<u64> {
+    let text = std::env::var(variable).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a whole number, not {text:?}")))
+}
+
+/// Returns the seed of a test: `SKEIN_TEST_SEED` or a new one. The seed is printed, and the test
+/// runner shows it if the test fails.
+pub fn seed(test: &str) -> u64 {
+    let seed = number_in("SKEIN_TEST_SEED").unwrap_or_else(rand::random);
+    println!("{test}: SKEIN_TEST_SEED={seed}");
+    seed
+}
+
+/// Returns how long a fuzz test runs at least: `SKEIN_FUZZ_SECONDS`, or no time if that is not set.
+pub fn fuzz_duration() -> Duration {
+    Duration::from_secs(number_in("SKEIN_FUZZ_SECONDS").unwrap_or(0))
+}
+
+/// Counts the rounds of a fuzz test from 0. There are `rounds_min` of them however slow the machine
+/// is, so a test may assert how many inputs it has seen. More follow until [`fuzz_duration`] is
+/// over.
+pub fn fuzz_rounds(rounds_min: u64) -> impl Iterator<Item = u64> {
+    let (started, duration) = (Stopwatch::start(), fuzz_duration());
+    (0..).take_while(move |round| *round < rounds_min || started.elapsed() < duration)
+}
+
+/// A generator of random numbers (xorshift64*). Unlike those of `rand`, it gives the same numbers
+/// for a seed in every version. Tests with a constant seed rely on that.
+#[derive(Debug)]
+pub struct Random(u64);
+
+impl Random {
+    /// Returns the generator for `seed`.
+    pub fn new(seed: u64) -> Self {
+        // A state of zero would stay zero for ever.
+        Self(if seed == 0 { u64::MAX } else { seed })
+    }
+
+    /// Returns 64 random bits.
+    pub fn bits(&mut self) -> u64 {
+        self.0 ^= self.0 >> 12;
+        self.0 ^= self.0 << 25;
+        self.0 ^= self.0 >> 27;
+        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
+    }
+
+    /// Returns a number below `bound`, or 0 if `bound` is 0.
+    pub fn below(&mut self, bound: u64) -> u64 {
+        (self.bits() >> 11) % bound.max(1)
+    }
+
+    /// Returns a position among `length` items, or 0 if there are none.
+    pub fn index(&mut self, length: usize) -> usize {
+        self.below(length as u64) as usize
+    }
+
+    /// Returns true in one of `bound` calls, on average.
+    pub fn one_in(&mut self, bound: u64) -> bool {
+        self.below(bound) == 0
+    }
+
+    /// Returns one of `items`.
+    pub fn pick<T: Copy>(&mut self, items: &[T]) -> T {
+        items[self.index(items.len())]
+    }
+
+    /// Returns up to `most` items.
+    pub fn list<T>(&mut self, most: u64, mut item: impl FnMut(&mut Self) -> T) -> Vec<T> {
+        (0..self.below(most + 1)).map(|_| item(self)).collect()
+    }
+}
