@@ -91,7 +91,7 @@ pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
 /// Returns the bearer token with which a client of Arrow Flight can go on after a handshake:
 /// `tenant` and the secret in `headers`. Without a secret it names only the tenant.
 pub fn flight_token(tenant: &TenantId, headers: &HeaderMap) -> String {
-    let hex: String = tenant.as_str().bytes().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(tenant.as_str());
     match Credentials::of(headers) {
         Some(Credentials { secret, .. }) => format!("{FLIGHT_PREFIX}{hex}.{secret}"),
         None => format!("{FLIGHT_PREFIX}{hex}"),

@@ -88,7 +88,7 @@ fn hash(key: &str) -> Hash {
 
 /// Returns the hash of a key as it stands in the file.
 pub fn sha256(key: &str) -> String {
-    hash(key).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(hash(key))
 }
 
 type Keys = HashMap<Hash, Arc<Grant>>;
@@ -180,12 +180,7 @@ fn parse(text: &str, admitted: &IntCounterVec) -> Result<Keys> {
 
 fn from_hex(text: &str) -> Option<Hash> {
     let mut hash = [0; SHA256_OUTPUT_LEN];
-    if text.len() != 2 * hash.len() || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return None;
-    }
-    for (byte, digits) in hash.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
-        *byte = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
-    }
+    hex::decode_to_slice(text, &mut hash).ok()?;
     Some(hash)
 }
 

@@ -11,6 +11,7 @@ use axum::{
     response::{Html, IntoResponse, Redirect, Response},
     routing::get,
 };
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use skein_base::error::{Error, ErrorKind, Result};
 
@@ -103,12 +104,9 @@ pub(super) fn path_back_to(uri: &Uri) -> String {
 
 /// Writes a text so that it can stand in the query of an address, and in HTML.
 pub(super) fn escaped(text: &str) -> String {
-    text.bytes().fold(String::new(), |escaped, byte| match byte {
-        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'/' | b'-' | b'_' | b'.' => {
-            escaped + char::from(byte).encode_utf8(&mut [0; 4])
-        }
-        _ => escaped + &format!("%{byte:02X}"),
-    })
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// A request to this page.

@@ -1,8 +1,7 @@
 //! Access control. This is the only place that decides about keys, rights and tenants.
 //!
 //! A [`Guard`] stands in front of every port. [`serve`](crate::serve) asks it before any handler
-//! sees a request. So the same rules hold for HTTP, gRPC, Arrow Flight and all receivers, and a
-//! handler cannot forget them.
+//! sees a request. So the same rules hold for HTTP, gRPC, Arrow Flight and all receivers.
 //!
 //! 1. The caller of [`Access::guard`] says what a path [needs](Need). On the ports of receivers,
 //!    this is the right `write` for every path. On the other ports, a path that the caller does not
@@ -12,6 +11,13 @@
 //! 3. `keys` and [`tokens`] find the [`Grant`] of this secret: its tenants and rights.
 //! 4. The guard compares this grant with what the path needs, and writes the tenants into
 //!    `X-Scope-OrgID`. Handlers read only this header.
+//!
+//! The guard does not see the body of a request. If only the body shows the right or the tenant,
+//! the handler must check by itself, with [`require`] or [`require_tenant`]. Three handlers do:
+//!
+//! - `flight/src/sql/put.rs`: `DoPut` needs `read` for a query and `write` for spans.
+//! - `flight/src/sql/actions.rs`: the action that flushes needs `admin`.
+//! - `ingest/src/receivers/otel_arrow.rs`: each batch of a stream can name its own tenant.
 //!
 //! | module | job |
 //! |---|---|
