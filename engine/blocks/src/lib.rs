@@ -1,5 +1,12 @@
-//! Blocks: immutable files of spans on object storage. Each block format has its own folder, and
-//! [`open_block`] hides the difference.
+//! Blocks: immutable files of spans on object storage. This crate writes and reads single blocks.
+//! `skein-catalog` knows which blocks there are, and `engine/FORMAT.md` describes their bytes.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`open_block`] | an open block of any format. Begin here |
+//! | [`native`] | writes and reads Skein's own format |
+//! | [`tempo`] | the formats of Grafana Tempo |
+//! | [`column_cache`] | keeps decoded columns for later queries |
 
 pub mod column_cache;
 mod fetched;

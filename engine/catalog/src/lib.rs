@@ -1,4 +1,4 @@
-//! The catalog: which blocks each tenant has.
+//! The catalog: which blocks each tenant has. Begin with [`Catalog`], then read [`poll`].
 //!
 //! Polls read the state of the object store into the catalog. Queries and compaction take an
 //! immutable snapshot, [`TenantBlocks`], and can use it as long as they like: the objects of a

@@ -2,7 +2,7 @@
 //!
 //! Tempo's buckets have the same layout as ours: `<tenant>/<blockID>/meta.json`. The key `format`
 //! in this file tells the two kinds of blocks apart. Blocks of Tempo are read in place, see
-//! `block/tempo/`.
+//! `engine/blocks/src/tempo/`.
 
 use std::{collections::HashMap, io::Read, sync::Arc};
 

@@ -2,7 +2,8 @@
 //!
 //! In a single process, both run in the [`scheduler`], which works tenant by tenant: it selects
 //! blocks, merges them, writes the merged block, and marks the inputs as compacted, so that
-//! retention deletes them later. In a [`cluster`], one process decides and others merge.
+//! retention deletes them later. In a [`cluster`], one process decides and others merge. Begin
+//! with [`scheduler`].
 //!
 //! | module | job |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Evaluates TraceQL expressions over columns.
+//! Evaluates TraceQL expressions over columns. Begin with [`frame`], then read [`mask`].
 //!
 //! A [`Frame`] holds the loaded columns of one row group or of a few chosen rows. [`mask`]
 //! evaluates an expression to one bit per row. Comparisons with literals run once per dictionary

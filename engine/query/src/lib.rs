@@ -1,8 +1,14 @@
 //! The requests and answers of queries: the contract between the engine and the APIs in front of
 //! it.
 //!
-//! [`QueryService`] has one method per kind of question. The engine implements it for one process,
-//! and `skein-flight` for a cluster.
+//! Begin with [`QueryService`], which has one method per kind of question. `skein-engine`
+//! implements it for one process, and `skein-flight` for a cluster. This crate runs no query.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`progress`] | partial answers while a query runs |
+//! | [`history`] | the queries that run now or have ended lately |
+//! | [`writer`] | the trait that stores tables of spans from clients |
 
 pub mod history;
 pub mod progress;

@@ -1,7 +1,7 @@
-//! TraceQL metrics: turns spans into time series.
+//! TraceQL metrics: turns spans into time series. Begin with [`observe`], then read [`partial`].
 //!
-//! `MetricsScanExec` (in `skein-engine`) loads the columns of each
-//! row group into a **frame** ([`Frame`](skein_eval::Frame)) and gives the matching spans to an
+//! `MetricsScanExec` (in `skein-engine`) loads the columns of each row group into a **frame**
+//! ([`Frame`](skein_eval::Frame)) and gives the matching spans to an
 //! [`Observer`](observe::Observer). The observer adds each span to a cell of its series. A series
 //! has one cell per interval. Each partition and each worker reads only some of the spans, so its
 //! series are **partial**. `MetricsMergeExec` adds up all partial series. [`evaluate`] then turns

@@ -1,4 +1,5 @@
-//! Sources of spans: blocks and live spans behind one trait, [`SpanSource`].
+//! Sources of spans: blocks and live spans behind one trait, [`SpanSource`]. Begin with this trait,
+//! then read [`set`].
 //!
 //! A source has its traces in block order (newest first), in row groups that end where a trace
 //! ends.

@@ -203,6 +203,7 @@ pub(super) async fn read_ranges(
     metrics: &ScanMetrics,
     memory: &Reservation,
 ) -> Result<Vec<HeldRows>> {
+    let (columns, events) = needs;
     let mut reading: Vec<BoxFuture<'_, Result<HeldRows>>> = Vec::new();
     for (group, rows) in source.row_groups().iter().enumerate() {
         let first = rows.first_row as usize;
@@ -216,7 +217,7 @@ pub(super) async fn read_ranges(
                     stop::check()?;
                     let held = memory.another();
                     let batch =
-                        read_reserved(&held, source, group, needs.0, needs.1, Some(&own), metrics)
+                        read_reserved(&held, source, group, columns, events, Some(&own), metrics)
                             .await?;
                     Ok((batch, held))
                 }

@@ -2,7 +2,8 @@
 //!
 //! Everything that stores or queries spans uses this table. OTLP requests and Arrow batches go into
 //! a [`builder`]; a snapshot of it is a [`set`]; a set is read as record batches with the columns
-//! of [`schema`], which are also the columns of a block.
+//! of [`schema`], which are also the columns of a block. Begin with [`schema`], then read
+//! [`builder`].
 //!
 //! | module | job |
 //! |---|---|

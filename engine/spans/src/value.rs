@@ -12,7 +12,7 @@ use super::{
 };
 
 /// One value of one span. Numbers of different types are compared by size; see
-/// [`compare`](skein_eval::value).
+/// the module `value` of `skein-eval`.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(missing_docs)]
 pub enum Value {

@@ -1,5 +1,5 @@
-//! The object store, in which blocks are kept. It only knows keys and bytes, and nothing about
-//! blocks.
+//! The object store, in which blocks are kept. This crate knows only keys and bytes, and nothing
+//! about blocks. Begin with [`open`].
 //!
 //! [`open`] creates a store from the settings. It is wrapped in other stores: [`MeteredStore`]
 //! counts requests, [`UploadingStore`] writes large objects in parts, and [`DurableLocal`] keeps

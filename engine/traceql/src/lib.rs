@@ -1,5 +1,6 @@
 //! TraceQL: turns the text of a query into a validated syntax tree. It supports the whole language,
-//! metrics included, and knows nothing of spans, schemas or plans.
+//! metrics included, and knows nothing of spans, schemas or plans. Begin with [`parse`] and the
+//! tree in [`ast`].
 //!
 //! ```text
 //! text → lexer → parser → fold → validate → Query (ast)

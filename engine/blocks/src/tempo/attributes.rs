@@ -367,8 +367,8 @@ pub(super) fn typed_column(
     });
     let sources: Vec<Source<'_>> =
         own.into_iter().chain([listed]).filter(|source| source.values.is_some()).collect();
-    // An attribute can have a value in a dedicated column and in the general list of attributes.
-    // The dedicated column wins, because it comes first in `sources`. `place` returns the index of
+    // An attribute can have a value in a column of its own and in the general list of attributes.
+    // Its own column wins, because it comes first in `sources`. `place` returns the index of
     // the first source that has a value for an owner, and the position of the value in this source.
     let place = |&owner: &u32| {
         let mut places = sources.iter().map(|source| source.places[owner as usize]).enumerate();
