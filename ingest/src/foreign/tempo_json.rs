@@ -85,9 +85,9 @@ fn complete_ids(span: &mut Json) {
     let Some(fields) = span.as_object_mut() else { return };
     for (name, value) in fields {
         let complete = match (name.as_str(), &*value) {
-            ("traceId" | "trace_id", Json::String(text)) => id::<16>(text).map(hex),
+            ("traceId" | "trace_id", Json::String(text)) => id::<16>(text).map(hex::encode),
             ("spanId" | "span_id" | "parentSpanId" | "parent_span_id", Json::String(text)) => {
-                id::<8>(text).map(hex)
+                id::<8>(text).map(hex::encode)
             }
             ("links", _) => {
                 value.as_array_mut().into_iter().flatten().for_each(complete_ids);
@@ -99,10 +99,6 @@ fn complete_ids(span: &mut Json) {
             *value = Json::String(complete);
         }
     }
-}
-
-fn hex<const N: usize>(id: [u8; N]) -> String {
-    id.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -85,20 +85,20 @@ impl Default for ObjectLogSettings {
 
 /// A log whose segments are objects.
 pub struct ObjectLog {
-    shared: Arc<Shared>,
+    shared: Arc<LogState>,
     /// None for a log that this process has taken over. Such a log gets no more records.
     queue: Option<mpsc::Sender<Append>>,
     waiting: Arc<Semaphore>,
 }
 
-struct Shared {
+struct LogState {
     store: Arc<dyn ObjectStore>,
     clock: Arc<dyn Clock>,
     id: String,
     epoch: u64,
     /// The number of the next segment.
     next: AtomicU64,
-    /// How many times [`Shared::is_own`] was called.
+    /// How many times [`LogState::is_own`] was called.
     asked: AtomicU64,
     looked: tokio::sync::Mutex<Looked>,
     lost: watch::Sender<bool>,
@@ -109,7 +109,7 @@ struct Shared {
 /// The result of the last look at the owner record.
 #[derive(Default)]
 struct Looked {
-    /// How many calls of [`Shared::is_own`] this result answers: all that began before the record
+    /// How many calls of [`LogState::is_own`] this result answers: all that began before the record
     /// was read.
     answers: u64,
     is_own: bool,
@@ -125,7 +125,7 @@ struct Append {
 
 impl fmt::Debug for ObjectLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Shared { id, epoch, .. } = &*self.shared;
+        let LogState { id, epoch, .. } = &*self.shared;
         f.debug_struct("ObjectLog").field("id", id).field("epoch", epoch).finish_non_exhaustive()
     }
 }
@@ -252,7 +252,7 @@ impl ObjectLog {
     ) -> Result<Self> {
         let id = BlockId::random().to_string();
         owner::create(&*store, &id, holder, clock.now_unix_nano()).await?;
-        let shared = Arc::new(Shared::new(store, clock, id, 0));
+        let shared = Arc::new(LogState::new(store, clock, id, 0));
         let (queue, appends) = mpsc::channel(WAITING_APPENDS_MAX);
         tokio::spawn(shared.clone().write(appends, settings));
         let waiting = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
@@ -272,7 +272,7 @@ impl ObjectLog {
         }
         let taken = record.take(&*store, holder, clock.now_unix_nano()).await?;
         Ok(taken.map(|owner| Self {
-            shared: Arc::new(Shared::new(store, clock, record.log.clone(), owner.epoch)),
+            shared: Arc::new(LogState::new(store, clock, record.log.clone(), owner.epoch)),
             queue: None,
             waiting: Arc::new(Semaphore::new(0)),
         }))
@@ -292,7 +292,7 @@ impl ObjectLog {
     /// the caller must have written all spans of the log as blocks. Does nothing if another process
     /// has taken over the log. Errors: `Unavailable` if the log could not be ended.
     pub async fn end(&self) -> Result<()> {
-        let Shared { store, clock, id, epoch, blocks, .. } = &*self.shared;
+        let LogState { store, clock, id, epoch, blocks, .. } = &*self.shared;
         let Some(record) = owner::read(&**store, id).await? else { return Ok(()) };
         if record.owner.epoch != *epoch {
             return Ok(());
@@ -326,7 +326,7 @@ impl Log for ObjectLog {
     /// under which ids the processes before it may still write the same spans, and names these
     /// blocks as replaced.
     fn block_of(&self, tenant: &TenantId, generation: u64) -> FutureBlock {
-        let Shared { id, epoch, .. } = &*self.shared;
+        let LogState { id, epoch, .. } = &*self.shared;
         let of_epoch = |epoch| block_id(id, tenant, generation, epoch);
         FutureBlock { id: of_epoch(*epoch), replaces: (0..*epoch).map(of_epoch).collect() }
     }
@@ -393,7 +393,7 @@ fn taken() -> Error {
     Error::unavailable("another process has taken over the log of this one; retry")
 }
 
-impl Shared {
+impl LogState {
     fn new(store: Arc<dyn ObjectStore>, clock: Arc<dyn Clock>, id: String, epoch: u64) -> Self {
         Self {
             store,

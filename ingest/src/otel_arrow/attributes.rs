@@ -36,7 +36,7 @@ const ATTRIBUTES_MAX: usize = 1 << 22;
 const KEYS_MAX: usize = 2048;
 
 /// An attribute is stored only for the spans that have it, if at least this many spans and more
-/// than half of all spans lack it. The reason is the same as in `engine/src/spans/arrow/sparse.rs`.
+/// than half of all spans lack it. The reason is the same as in `engine/spans/src/arrow/sparse.rs`.
 const NULLS_MIN: usize = 512;
 
 /// The most values in all columns of event attributes, nulls included.

@@ -278,10 +278,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn bytes(hex: &str) -> Vec<u8> {
-        let digits: Vec<u8> = hex.bytes().filter(|byte| *byte != b' ').collect();
-        let pair = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16);
-        digits.chunks(2).map(|digits| pair(digits).unwrap()).collect()
+    fn bytes(digits: &str) -> Vec<u8> {
+        hex::decode(digits.replace(' ', "")).unwrap()
     }
 
     fn decoded(decoder: &mut Decoder, block: &[u8]) -> Result<Vec<String>> {

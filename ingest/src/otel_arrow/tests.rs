@@ -359,8 +359,7 @@ fn fuzz_damaged_batches_do_no_harm() {
 #[test]
 fn cbor_is_converted() {
     let check = |hex: &str, expected: Option<Value>| {
-        let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-        let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+        let bytes = hex::decode(hex).unwrap();
         let mut found = Vec::new();
         cbor::write_any_value(&mut found, &bytes).unwrap();
         assert_eq!(AnyValue::decode(&found[..]).unwrap().value, expected, "{hex}");

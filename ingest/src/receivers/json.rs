@@ -359,12 +359,7 @@ struct Id<const BYTES: usize>(Vec<u8>);
 impl<'de, const BYTES: usize> Deserialize<'de> for Id<BYTES> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Text(text) = Text::deserialize(deserializer)?;
-        let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
-        let byte = |pair: &[u8]| match pair {
-            &[high, low] => Some(digit(high)? << 4 | digit(low)?),
-            _ => None,
-        };
-        let hex = text.as_bytes().chunks(2).map(byte).collect::<Option<_>>();
+        let hex = hex::decode(text.as_bytes()).ok();
         let bytes = hex.or_else(|| decode_base64(&text).ok().filter(|bytes| bytes.len() == BYTES));
         bytes.map(Self).ok_or_else(|| de::Error::custom(format_args!("id {text:?} is not hex")))
     }

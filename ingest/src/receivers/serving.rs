@@ -88,7 +88,7 @@ pub(super) async fn signal(mut stopped: watch::Receiver<bool>) {
 /// Errors: `Unavailable` when a listener fails.
 pub(super) async fn http(port: Port, router: Router, stopped: watch::Receiver<bool>) -> Result<()> {
     let options = ServeOptions { streams_max: HTTP_STREAMS_MAX, ..ServeOptions::default() };
-    serve(port, ("HTTP", need_over_http), router, options, stopped).await
+    serve(port, "HTTP", need_over_http, router, options, stopped).await
 }
 
 /// Serves gRPC until `stopped` is true, and returns when the requests under way are answered.
@@ -117,12 +117,13 @@ pub(super) async fn grpc_for_browsers(
         router = router.layer(cors);
         need = need_over_http;
     }
-    serve(port, ("gRPC", need), router, options, stopped).await
+    serve(port, "gRPC", need, router, options, stopped).await
 }
 
 async fn serve(
     port: Port,
-    (protocol, need): (&str, fn(&Parts) -> Need),
+    protocol: &str,
+    need: fn(&Parts) -> Need,
     router: Router,
     options: ServeOptions,
     stopped: watch::Receiver<bool>,

@@ -16,7 +16,7 @@ use skein_proto::rpc::{RetryInfo, RpcStatus};
 use skein_spans::{
     otlp::decode::DecodeError,
     payload::Payload,
-    sink::{PushSummary, TraceSink},
+    sink::{PushSummary, SpanMetrics, TraceSink},
 };
 use tokio::sync::{Semaphore, oneshot};
 use tonic::{

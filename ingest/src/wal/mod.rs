@@ -162,13 +162,13 @@ pub fn open_segments(dir: &Path) -> Result<Vec<(SegmentId, File, u64)>> {
 /// The log. Share it in an `Arc`. Dropping it writes the waiting records and stops the writer.
 #[derive(Debug)]
 pub struct Wal {
-    shared: Arc<Shared>,
+    shared: Arc<WalState>,
     writer: Mutex<Option<JoinHandle<()>>>,
     /// Keeps the lock that excludes other processes.
     _lock: File,
 }
 
-struct Shared {
+struct WalState {
     settings: WalSettings,
     metrics: WalMetrics,
     store: Arc<dyn SegmentStore>,
@@ -179,9 +179,9 @@ struct Shared {
     bytes: Arc<Semaphore>,
 }
 
-impl fmt::Debug for Shared {
+impl fmt::Debug for WalState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shared").field("settings", &self.settings).finish_non_exhaustive()
+        f.debug_struct("WalState").field("settings", &self.settings).finish_non_exhaustive()
     }
 }
 
@@ -244,7 +244,7 @@ impl Wal {
         let old = segments_in(dir).map_err(|error| doing("listing", error))?;
         metrics.segments.set(old.len() as i64);
         let last = old.last().map_or(0, |id| id.0);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(WalState {
             active: Mutex::new(Active {
                 id: SegmentId(last),
                 next: SegmentId(last + 1),
@@ -407,7 +407,7 @@ impl Drop for Wal {
 
 /// Closes the queue when the writer thread ends, even by a panic. Otherwise appends would wait for
 /// ever.
-struct StopAtExit(Arc<Shared>);
+struct StopAtExit(Arc<WalState>);
 
 impl Drop for StopAtExit {
     fn drop(&mut self) {
@@ -416,7 +416,7 @@ impl Drop for StopAtExit {
     }
 }
 
-impl Shared {
+impl WalState {
     fn stop_taking(&self) {
         self.queue.lock().closed = true;
         self.slots.close();

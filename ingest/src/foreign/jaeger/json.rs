@@ -130,7 +130,7 @@ fn tag_value(tag: &Json, bytes_in_hex: bool) -> Value<'_> {
         "bool" => text.parse().ok().map(Value::Bool),
         "int64" => integer(&text).map(Value::Int),
         "float64" => text.parse().ok().map(Value::Double),
-        "binary" if bytes_in_hex => hex(&text).map(|bytes| Value::Bytes(bytes.into())),
+        "binary" if bytes_in_hex => hex::decode(&text).ok().map(|bytes| Value::Bytes(bytes.into())),
         "binary" => decode_base64(&text).ok().map(|bytes| Value::Bytes(bytes.into())),
         "" => match value {
             Json::Bool(value) => Some(Value::Bool(*value)),
@@ -146,12 +146,4 @@ fn tag_value(tag: &Json, bytes_in_hex: bool) -> Value<'_> {
 /// It then becomes the largest integer.
 fn integer(text: &str) -> Option<i64> {
     text.parse::<i128>().ok().map(|number| number.clamp(i64::MIN.into(), i64::MAX.into()) as i64)
-}
-
-fn hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |digit: u8| char::from(digit).to_digit(16);
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let bytes =
-        pairs.iter().map(|[high, low]| Some((digit(*high)? << 4 | digit(*low)?) as u8)).collect();
-    if rest.is_empty() { bytes } else { None }
 }

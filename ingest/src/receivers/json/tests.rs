@@ -262,10 +262,6 @@ fn values_nested_deep_are_read_and_bottomless_ones_refused() {
 
 // --- Any request, through an encoder written from the OTLP JSON rules, comes back equal ---
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn encode_value(value: &AnyValue) -> JsonValue {
     match &value.value {
         None => json!({}),
@@ -303,10 +299,10 @@ fn encode_span(span: &Span) -> JsonValue {
                 "droppedAttributesCount": event.dropped_attributes_count})
     };
     let link = |link: &Link| {
-        json!({"traceId": hex(&link.trace_id), "spanId": hex(&link.span_id), "traceState": link.trace_state,
+        json!({"traceId": hex::encode(&link.trace_id), "spanId": hex::encode(&link.span_id), "traceState": link.trace_state,
                 "attributes": encode_attributes(&link.attributes), "droppedAttributesCount": link.dropped_attributes_count, "flags": link.flags})
     };
-    json!({"traceId": hex(&span.trace_id), "spanId": hex(&span.span_id), "traceState": span.trace_state, "parentSpanId": hex(&span.parent_span_id),
+    json!({"traceId": hex::encode(&span.trace_id), "spanId": hex::encode(&span.span_id), "traceState": span.trace_state, "parentSpanId": hex::encode(&span.parent_span_id),
             "flags": span.flags, "name": span.name, "kind": span.kind, "startTimeUnixNano": span.start_time_unix_nano.to_string(),
             "endTimeUnixNano": span.end_time_unix_nano.to_string(), "attributes": encode_attributes(&span.attributes),
             "droppedAttributesCount": span.dropped_attributes_count, "events": span.events.iter().map(event).collect::<Vec<_>>(),
