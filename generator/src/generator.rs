@@ -39,7 +39,7 @@ use crate::{
         batch::BatchWriter,
         messages::v2::Request,
         queue::Queue,
-        sender::{Line, Receiver, compressed, header_map},
+        sender::{Target, TargetQueue, compressed, header_map},
     },
     series::table::Series,
     settings::{GeneratorOverrides, GeneratorSettings, StorageSettings, TenantSettings},
@@ -89,7 +89,7 @@ pub struct Generator {
 impl Generator {
     /// Starts the thread, and the tasks on `runtime` that send samples. Samples that an earlier
     /// process left in its queues are sent first. The caller waits while certificates and queues
-    /// are read from the disk. Errors: `Invalid` for a receiver that cannot be used; `Internal` if
+    /// are read from the disk. Errors: `Invalid` for a target that cannot be used; `Internal` if
     /// the thread cannot start, or if `registry` has the metrics already.
     pub fn start(
         settings: GeneratorSettings,
@@ -194,21 +194,21 @@ fn instance_id(settings: &GeneratorSettings) -> String {
     if host.is_empty() { "skein".to_owned() } else { host.to_owned() }
 }
 
-/// Returns the name of the folder with a receiver's queue: a hash of the receiver's address and
-/// name. So a receiver keeps its queue if the order of the receivers changes.
-fn queue_name(receiver: &Receiver) -> String {
-    let settings = receiver.settings();
+/// Returns the name of the folder with a target's queue: a hash of the target's address and
+/// name. So a target keeps its queue if the order of the targets changes.
+fn queue_name(target: &Target) -> String {
+    let settings = target.settings();
     format!("{:08x}", crc32fast::hash(format!("{} {}", settings.url, settings.name).as_bytes()))
 }
 
 /// The queues of all tenants with the tasks that send them.
 struct Senders {
     storage: StorageSettings,
-    receivers: Vec<Arc<Receiver>>,
+    targets: Vec<Arc<Target>>,
     metrics: Metrics,
     overrides: Arc<dyn OverridesSource>,
     runtime: Handle,
-    lines: Mutex<HashMap<TenantId, Vec<Arc<Line>>>>,
+    queues: Mutex<HashMap<TenantId, Vec<Arc<TargetQueue>>>>,
     tasks: Mutex<JoinSet<()>>,
     stop: watch::Sender<bool>,
 }
@@ -221,18 +221,18 @@ impl Senders {
         overrides: &Arc<dyn OverridesSource>,
         runtime: Handle,
     ) -> Result<Self> {
-        let receivers = storage
+        let targets = storage
             .remote_write
             .iter()
-            .map(|settings| Receiver::new(settings.clone(), clock.clone()).map(Arc::new))
+            .map(|settings| Target::new(settings.clone(), clock.clone()).map(Arc::new))
             .collect::<Result<_>>()?;
         Ok(Self {
             storage: storage.clone(),
-            receivers,
+            targets,
             metrics: metrics.clone(),
             overrides: overrides.clone(),
             runtime,
-            lines: Mutex::default(),
+            queues: Mutex::default(),
             tasks: Mutex::default(),
             stop: watch::Sender::new(false),
         })
@@ -252,8 +252,8 @@ impl Senders {
             let Ok(tenant) = TenantId::parse(&entry.file_name().to_string_lossy()) else {
                 continue;
             };
-            self.lines(&tenant);
-            let known: Vec<String> = self.receivers.iter().map(|it| queue_name(it)).collect();
+            self.queues(&tenant);
+            let known: Vec<String> = self.targets.iter().map(|it| queue_name(it)).collect();
             for queue in std::fs::read_dir(entry.path()).into_iter().flatten().flatten() {
                 if !known.iter().any(|name| **name == *queue.file_name()) {
                     let path = queue.path();
@@ -263,26 +263,26 @@ impl Senders {
         }
     }
 
-    /// Returns the queues of `tenant`, one per receiver. If they are not open, opens them and
+    /// Returns the queues of `tenant`, one per target. If they are not open, opens them and
     /// begins to send their requests. If one of them cannot be opened, returns none, and the next
     /// call tries again.
-    fn lines(&self, tenant: &TenantId) -> Vec<Arc<Line>> {
-        let mut lines = self.lines.lock();
-        if let Some(lines) = lines.get(tenant) {
-            return lines.clone();
+    fn queues(&self, tenant: &TenantId) -> Vec<Arc<TargetQueue>> {
+        let mut queues = self.queues.lock();
+        if let Some(queues) = queues.get(tenant) {
+            return queues.clone();
         }
         let headers = self.headers(tenant, &self.overrides.generator(tenant));
-        let open = |receiver: &Arc<Receiver>| {
-            let dir = self.dir().join(tenant.as_str()).join(queue_name(receiver));
+        let open = |target: &Arc<Target>| {
+            let dir = self.dir().join(tenant.as_str()).join(queue_name(target));
             let queue = Queue::open(dir, self.storage.remote_write_queue_bytes)?;
-            Ok(Arc::new(Line {
-                receiver: receiver.clone(),
+            Ok(Arc::new(TargetQueue {
+                target: target.clone(),
                 queue,
                 headers: RwLock::new(headers.clone()),
-                metrics: self.metrics.of_receiver(tenant, &receiver.settings().shown_name()),
+                metrics: self.metrics.of_target(tenant, &target.settings().shown_name()),
             }))
         };
-        let opened: Result<Vec<Arc<Line>>> = self.receivers.iter().map(open).collect();
+        let opened: Result<Vec<Arc<TargetQueue>>> = self.targets.iter().map(open).collect();
         let opened = match opened {
             Ok(opened) => opened,
             // Do not keep the empty list: the next collection tries again.
@@ -291,14 +291,16 @@ impl Senders {
                 return Vec::new();
             }
         };
-        for line in &opened {
-            self.tasks.lock().spawn_on(line.clone().run(self.stop.subscribe()), &self.runtime);
+        for target_queue in &opened {
+            self.tasks
+                .lock()
+                .spawn_on(target_queue.clone().run(self.stop.subscribe()), &self.runtime);
         }
-        lines.insert(tenant.clone(), opened.clone());
+        queues.insert(tenant.clone(), opened.clone());
         opened
     }
 
-    /// Returns the headers that requests to all receivers get for `tenant`.
+    /// Returns the headers that requests to all targets get for `tenant`.
     fn headers(&self, tenant: &TenantId, overrides: &GeneratorOverrides) -> HeaderMap {
         let own = header_map(overrides.remote_write_headers.iter().flatten());
         let mut headers = own.unwrap_or_else(|error| {
@@ -317,8 +319,8 @@ impl Senders {
     /// Takes over changed headers of a tenant's requests.
     fn set_headers(&self, tenant: &TenantId, overrides: &GeneratorOverrides) {
         let headers = self.headers(tenant, overrides);
-        for line in self.lines(tenant) {
-            *line.headers.write() = headers.clone();
+        for target_queue in self.queues(tenant) {
+            *target_queue.headers.write() = headers.clone();
         }
     }
 
@@ -489,10 +491,10 @@ impl Worker {
         now_unix_milli: i64,
         each: impl FnOnce(&mut dyn FnMut(&Series<'_>)),
     ) {
-        let lines = if settings.disable_collection { Vec::new() } else { self.senders.lines(id) };
-        let smallest = lines
+        let queues = if settings.disable_collection { Vec::new() } else { self.senders.queues(id) };
+        let smallest = queues
             .iter()
-            .map(|line| line.receiver.settings().queue_config.max_samples_per_send)
+            .map(|target_queue| target_queue.target.settings().queue_config.max_samples_per_send)
             .min();
         let Some(samples_max) = smallest else {
             return each(&mut |_| {});
@@ -506,13 +508,13 @@ impl Worker {
                 Ok(body) => body,
                 Err(error) => return lost(error),
             };
-            for line in &lines {
-                match line.queue.push(&body, samples) {
-                    Ok(dropped) => line.metrics.dropped.inc_by(dropped as u64),
-                    // The other receivers still get the request.
+            for target_queue in &queues {
+                match target_queue.queue.push(&body, samples) {
+                    Ok(dropped) => target_queue.metrics.dropped.inc_by(dropped as u64),
+                    // The other targets still get the request.
                     Err(error) => lost(error),
                 }
-                line.metrics.pending.set(line.queue.samples() as i64);
+                target_queue.metrics.pending.set(target_queue.queue.samples() as i64);
             }
         };
         let mut writer =

@@ -7,7 +7,7 @@
 //! 3. Each of the [`processors`] goes over the columns and finds the series of a span by these
 //!    numbers in [`series`].
 //! 4. Every `collection_interval` (15 seconds), the values go through [`remote_write`] into a queue
-//!    on the disk, and from there to the receivers: Prometheus, or other servers with its remote
+//!    on the disk, and from there to the targets: Prometheus, or other servers with its remote
 //!    write.
 //!
 //! | module | owns |

@@ -68,7 +68,7 @@ pub struct TenantMetrics {
     pub dropped_spans: IntCounter,
 }
 
-/// The metrics of the samples that one tenant sends to one receiver by remote write.
+/// The metrics of the samples that one tenant sends to one target by remote write.
 #[derive(Debug, Clone)]
 pub struct SenderMetrics {
     /// Samples that were accepted.
@@ -90,7 +90,7 @@ impl Metrics {
         let remote = |name: &str| format!("prometheus_remote_storage_{name}");
         let counter = |name: String, help, labels: &[&str]| registry.counters(&name, help, labels);
         let gauge = |name: String, help, labels: &[&str]| registry.gauges(&name, help, labels);
-        let (tenant, receiver) = (&["tenant"][..], &["tenant", "remote_name"][..]);
+        let (tenant, target) = (&["tenant"][..], &["tenant", "remote_name"][..]);
         Ok(Self {
             tenants: TenantLabels::new(OTHER_TENANTS),
             spans_received: counter(own("spans_received_total"), "Spans that came in", tenant)?,
@@ -165,19 +165,19 @@ impl Metrics {
                 "skein_metrics_generator_busy_nanoseconds_total",
                 "Time that the generator worked on spans",
             )?,
-            sent: counter(remote("samples_total"), "Samples that were accepted", receiver)?,
-            failed: counter(remote("samples_failed_total"), "Samples that were refused", receiver)?,
+            sent: counter(remote("samples_total"), "Samples that were accepted", target)?,
+            failed: counter(remote("samples_failed_total"), "Samples that were refused", target)?,
             dropped: counter(
                 remote("samples_dropped_total"),
                 "Samples that were too many to wait",
-                receiver,
+                target,
             )?,
             retried: counter(
                 remote("samples_retried_total"),
                 "Samples that were sent in vain and wait",
-                receiver,
+                target,
             )?,
-            pending: gauge(remote("samples_pending"), "Samples that wait", receiver)?,
+            pending: gauge(remote("samples_pending"), "Samples that wait", target)?,
         })
     }
 
@@ -233,10 +233,10 @@ impl Metrics {
         }
     }
 
-    /// Returns the metrics of the samples that `tenant` sends to `receiver`.
-    pub fn of_receiver(&self, tenant: &TenantId, receiver: &str) -> SenderMetrics {
+    /// Returns the metrics of the samples that `tenant` sends to `target`.
+    pub fn of_target(&self, tenant: &TenantId, target: &str) -> SenderMetrics {
         let tenant = self.tenants.label(tenant.as_str());
-        let labels = [tenant, receiver];
+        let labels = [tenant, target];
         SenderMetrics {
             sent: self.sent.with_label_values(&labels),
             failed: self.failed.with_label_values(&labels),

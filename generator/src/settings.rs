@@ -124,14 +124,14 @@ impl Default for RegistrySettings {
 pub struct StorageSettings {
     /// The folder in which samples wait until they are sent.
     pub path: PathBuf,
-    /// The receivers of the samples.
+    /// The targets of the samples.
     pub remote_write: Vec<RemoteWriteSettings>,
     /// How long a stopping process goes on sending. What remains waits for the next start.
     #[serde(with = "go_duration")]
     pub remote_write_flush_deadline: Duration,
     /// Whether requests name the tenant in `X-Scope-OrgID`.
     pub remote_write_add_org_id_header: bool,
-    /// Most bytes that wait on the disk for one receiver of one tenant. Beyond it, the oldest
+    /// Most bytes that wait on the disk for one target of one tenant. Beyond it, the oldest
     /// requests are dropped.
     pub remote_write_queue_bytes: u64,
 }
@@ -475,7 +475,7 @@ pub struct GeneratorOverrides {
     /// Replaces `metrics_ingestion_time_range_slack` unless it is 0.
     #[serde(with = "go_duration")]
     pub ingestion_time_range_slack: Duration,
-    /// Headers of requests to the receivers of samples. They may hold credentials.
+    /// Headers of requests to the targets of samples. They may hold credentials.
     #[serde(deserialize_with = "scalars::secrets_by_name")]
     pub remote_write_headers: Option<BTreeMap<String, Credential>>,
     /// How the processors work.

@@ -214,7 +214,7 @@ impl Tenant {
     }
 
     /// Returns the time of the next sample: now, but after the last sample, also when the clock was
-    /// set back. Receivers refuse a whole request for one sample that is not newer than the last
+    /// set back. Targets refuse a whole request for one sample that is not newer than the last
     /// one of its series.
     pub fn next_sample_unix_milli(&self, now_unix_milli: i64) -> i64 {
         now_unix_milli.max(self.written_unix_milli + 1)

@@ -1,7 +1,7 @@
 //! The messages of remote write 1.0 and 2.0.
 //!
 //! Samples wait on the disk in the form of 2.0, which has everything that 1.0 has and stores each
-//! text once. If a receiver wants 1.0, [`to_v1`] converts each request when it is sent.
+//! text once. If a target wants 1.0, [`to_v1`] converts each request when it is sent.
 //!
 //! Specifications: <https://prometheus.io/docs/specs/prw/remote_write_spec/> and
 //! <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>.

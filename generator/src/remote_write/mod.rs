@@ -2,14 +2,14 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`settings`] | a receiver, by the keys of Prometheus's `remote_write` |
+//! | [`settings`] | a target, by the keys of Prometheus's `remote_write` |
 //! | [`messages`] | the messages of 1.0 and 2.0 |
 //! | [`batch`] | series as requests |
 //! | [`queue`] | requests on the disk until they are accepted |
 //! | [`sender`] | sending, waiting, giving up |
 //!
-//! Each tenant has a queue per receiver, and each queue sends one request at a time: the samples of
-//! a series must arrive in order, and a receiver that refuses one tenant must not hold up others.
+//! Each tenant has a queue per target, and each queue sends one request at a time: the samples of
+//! a series must arrive in order, and a target that refuses one tenant must not hold up others.
 
 pub mod batch;
 pub mod messages;

@@ -1,4 +1,4 @@
-//! Requests that wait on the disk until their receiver has accepted them.
+//! Requests that wait on the disk until their target has accepted them.
 //!
 //! A queue is a folder with one file per request. The name of a file is its place in the order and
 //! its number of samples, as `00000000000000000017-2000`; its content is the body of a request of

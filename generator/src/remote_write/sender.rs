@@ -1,4 +1,4 @@
-//! Sends the requests of a queue, one after another, until the receiver has accepted or refused
+//! Sends the requests of a queue, one after another, until the target has accepted or refused
 //! each.
 //!
 //! | answer | what happens |
@@ -39,19 +39,19 @@ use crate::{metrics::SenderMetrics, settings::Credential};
 
 const USER_AGENT: &str = concat!("skein/", env!("CARGO_PKG_VERSION"));
 
-/// The longest pause that a receiver can ask for.
+/// The longest pause that a target can ask for.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// The longest part of an answer that is logged.
 const REASON_CHARS_MAX: usize = 500;
 
 /// A server that receives samples.
-pub struct Receiver {
+pub struct Target {
     settings: RemoteWriteSettings,
     client: Client,
     headers: HeaderMap,
     clock: Arc<dyn Clock>,
-    /// The receiver did not understand 2.0.
+    /// The target did not understand 2.0.
     speaks_only_v1: AtomicBool,
 }
 
@@ -78,8 +78,8 @@ enum Outcome {
     Refused(String),
 }
 
-impl Receiver {
-    /// Makes a client of the receiver. The caller waits while certificates are read. Errors:
+impl Target {
+    /// Makes a client of the target. The caller waits while certificates are read. Errors:
     /// `Invalid`.
     pub fn new(settings: RemoteWriteSettings, clock: Arc<dyn Clock>) -> Result<Self> {
         let wrong = |what: &str| {
@@ -108,7 +108,7 @@ impl Receiver {
         Ok(Self { settings, client, headers, clock, speaks_only_v1: AtomicBool::new(false) })
     }
 
-    /// Returns the settings of the receiver.
+    /// Returns the settings of the target.
     pub fn settings(&self) -> &RemoteWriteSettings {
         &self.settings
     }
@@ -157,8 +157,8 @@ impl Receiver {
     async fn outcome(&self, protocol: Protocol, response: Response) -> Outcome {
         let status = response.status();
         if status.is_success() {
-            // A receiver that knows only 1.0 and ignores the content type reads an empty request
-            // and accepts it. A receiver of 2.0 says in headers how many samples it has written.
+            // A target that knows only 1.0 and ignores the content type reads an empty request
+            // and accepts it. A target of 2.0 says in headers how many samples it has written.
             let says_how_much = response
                 .headers()
                 .keys()
@@ -293,21 +293,21 @@ pub fn compressed(message: &impl Message) -> Result<Vec<u8>> {
         .map_err(|error| Error::internal("compressing samples").with_source(error))
 }
 
-/// The samples of one tenant on their way to one receiver.
-pub struct Line {
+/// The samples of one tenant on their way to one target.
+pub struct TargetQueue {
     /// The server that receives them.
-    pub receiver: Arc<Receiver>,
+    pub target: Arc<Target>,
     /// The requests that wait.
     pub queue: Queue,
     /// The headers of this tenant.
     pub headers: RwLock<HeaderMap>,
-    /// The metrics of this tenant and receiver.
+    /// The metrics of this tenant and target.
     pub metrics: SenderMetrics,
 }
 
-impl Line {
+impl TargetQueue {
     /// Sends what comes into the queue until `stop`. Then it goes on until the queue is empty or
-    /// the receiver fails: the rest is sent by the next process.
+    /// the target fails: the rest is sent by the next process.
     pub async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
         loop {
             let Some(waiting) = self.queue.front() else {
@@ -331,8 +331,8 @@ impl Line {
     /// Sends a request until it was accepted or refused. Returns false if the process stopped
     /// before that.
     async fn deliver(&self, waiting: &Waiting, stop: &mut watch::Receiver<bool>) -> bool {
-        let name = self.receiver.settings.shown_name();
-        let queue_settings = &self.receiver.settings.queue_config;
+        let name = self.target.settings.shown_name();
+        let queue_settings = &self.target.settings.queue_config;
         let mut backoff = queue_settings.min_backoff;
         let mut is_told = false;
         loop {
@@ -350,7 +350,7 @@ impl Line {
                 }
             };
             let headers = self.headers.read().clone();
-            let (reason, after) = match self.receiver.send(&body, headers).await {
+            let (reason, after) = match self.target.send(&body, headers).await {
                 Outcome::Accepted => {
                     self.metrics.sent.inc_by(waiting.samples as u64);
                     self.done(waiting).await;
@@ -372,7 +372,7 @@ impl Line {
                         receiver = name,
                         "remote write 2.0 is not understood; 1.0 is used from now on"
                     );
-                    self.receiver.speaks_only_v1.store(true, Ordering::Relaxed);
+                    self.target.speaks_only_v1.store(true, Ordering::Relaxed);
                     continue;
                 }
                 Outcome::Later { reason, after } => (reason, after),

@@ -1,4 +1,4 @@
-//! A receiver of samples, by the keys of Prometheus's `remote_write`.
+//! A target of samples, by the keys of Prometheus's `remote_write`.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -31,7 +31,7 @@ pub enum Protocol {
 pub struct RemoteWriteSettings {
     /// Where requests go.
     pub url: String,
-    /// The receiver's name in metrics. If it is empty, its address is the name.
+    /// The target's name in metrics. If it is empty, its address is the name.
     pub name: String,
     /// How long a request may take.
     #[serde(with = "go_duration")]
@@ -64,7 +64,7 @@ pub struct RemoteWriteSettings {
     /// Has no effect: the tenant's `generate_native_histograms` decides.
     #[serde(skip_serializing)]
     pub send_native_histograms: IgnoredAny,
-    /// Has no effect: HTTP/2 is used where the receiver offers it.
+    /// Has no effect: HTTP/2 is used where the target offers it.
     #[serde(skip_serializing)]
     pub enable_http2: IgnoredAny,
     /// Has no effect: 2.0 sends the type of each metric with its samples, and 1.0 sends no types.
@@ -88,7 +88,7 @@ pub struct RemoteWriteSettings {
 }
 
 /// A key of Prometheus that is always refused. Without it, other samples would be sent than the
-/// user wants, or the receiver would refuse them.
+/// user wants, or the target would refuse them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Unsupported;
 
@@ -178,7 +178,7 @@ pub struct TlsSettings {
     pub ca: String,
     /// A file with trusted certificates.
     pub ca_file: String,
-    /// The certificate that is shown to the receiver, as PEM.
+    /// The certificate that is shown to the target, as PEM.
     pub cert: String,
     /// A file with the certificate.
     pub cert_file: String,
@@ -267,7 +267,7 @@ impl RemoteWriteSettings {
         Ok(())
     }
 
-    /// Returns the receiver's name in metrics and logs, without credentials.
+    /// Returns the target's name in metrics and logs, without credentials.
     pub fn shown_name(&self) -> String {
         if !self.name.is_empty() {
             return self.name.clone();

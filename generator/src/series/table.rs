@@ -21,8 +21,10 @@ use crate::labels::Label;
 /// they have only the labels that every series gets.
 const OVERFLOW: &str = "metric_overflow";
 
-/// The most counters and gauges of a table, and below it the most metrics of all kinds.
+/// The most counters and gauges that a table can have. Each entry keeps their values in an array
+/// of this size.
 const COUNTERS_MAX: usize = 2;
+/// The most metrics that a table can have: its counters and gauges, and its histograms.
 const METRICS_MAX: usize = COUNTERS_MAX + 3;
 
 /// The type of a series, as Prometheus has it.
