@@ -103,9 +103,9 @@ fn span(span: &Span) -> LlmSpan<'_> {
         .and_then(|status| StatusCode::try_from(status.code).ok())
         .unwrap_or(StatusCode::Unset);
     LlmSpan {
-        span_id: hex(&span.span_id),
+        span_id: hex::encode(&span.span_id),
         name: &span.name,
-        parent_span_id: hex(&span.parent_span_id),
+        parent_span_id: hex::encode(&span.parent_span_id),
         kind: SpanKind::try_from(span.kind).ok().filter(|kind| *kind != SpanKind::Unspecified).map(|kind| kind.as_str_name()),
         start_time_unix_nano: span.start_time_unix_nano.to_string(),
         end_time_unix_nano: span.end_time_unix_nano.to_string(),
@@ -119,7 +119,7 @@ fn span(span: &Span) -> LlmSpan<'_> {
         links: span
             .links
             .iter()
-            .map(|link| json!({ "traceId": hex(&link.trace_id), "spanId": hex(&link.span_id), "attributes": flat(&link.attributes) }))
+            .map(|link| json!({ "traceId": hex::encode(&link.trace_id), "spanId": hex::encode(&link.span_id), "attributes": flat(&link.attributes) }))
             .collect(),
         status: json!({ "code": code.as_str_name(), "message": status.map_or("", |status| status.message.as_str()) }),
     }
@@ -146,11 +146,7 @@ fn native(value: &AnyValue) -> Json {
         }
         Some(Value::ArrayValue(array)) => array.values.iter().map(native).collect(),
         Some(Value::KvlistValue(list)) => flat(&list.values).into(),
-        Some(Value::BytesValue(bytes)) => hex(bytes).into(),
+        Some(Value::BytesValue(bytes)) => hex::encode(bytes).into(),
         Some(Value::StringValueStrindex(index)) => (*index).into(),
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

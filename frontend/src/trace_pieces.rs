@@ -29,7 +29,7 @@ const SCOPE_SPANS: u32 = 2;
 const SPANS: u32 = 2;
 
 /// The next part of the answer: finished bytes, or spans to write.
-enum Part {
+enum AnswerPart {
     Bytes(Vec<u8>),
     Spans(Vec<Span>),
 }
@@ -43,7 +43,7 @@ enum Form {
 
 /// The pieces of an answer, in order.
 pub(crate) struct TracePieces {
-    parts: Box<dyn Iterator<Item = Part> + Send>,
+    parts: Box<dyn Iterator<Item = AnswerPart> + Send>,
     spans: vec::IntoIter<Span>,
     /// True if the next span is the first of its list.
     first: bool,
@@ -94,11 +94,12 @@ impl TracePieces {
 
     fn between(
         begin: Vec<u8>,
-        parts: impl Iterator<Item = Part> + Send + 'static,
+        parts: impl Iterator<Item = AnswerPart> + Send + 'static,
         end: Vec<u8>,
         form: Form,
     ) -> Self {
-        let parts = [Part::Bytes(begin)].into_iter().chain(parts).chain([Part::Bytes(end)]);
+        let parts =
+            [AnswerPart::Bytes(begin)].into_iter().chain(parts).chain([AnswerPart::Bytes(end)]);
         Self { parts: Box::new(parts), spans: Vec::new().into_iter(), first: true, form }
     }
 
@@ -128,8 +129,10 @@ impl Iterator for TracePieces {
                 continue;
             }
             match self.parts.next() {
-                Some(Part::Bytes(bytes)) => out.extend_from_slice(&bytes),
-                Some(Part::Spans(spans)) => (self.spans, self.first) = (spans.into_iter(), true),
+                Some(AnswerPart::Bytes(bytes)) => out.extend_from_slice(&bytes),
+                Some(AnswerPart::Spans(spans)) => {
+                    (self.spans, self.first) = (spans.into_iter(), true)
+                }
                 None => break,
             }
         }
@@ -139,7 +142,7 @@ impl Iterator for TracePieces {
 
 /// Returns the spans of a resource and the JSON around them. `at` is the position of the resource
 /// in its list.
-fn json_parts(style: Style, at: usize, mut resource: ResourceSpans) -> Vec<Part> {
+fn json_parts(style: Style, at: usize, mut resource: ResourceSpans) -> Vec<AnswerPart> {
     let scopes = take(&mut resource.scope_spans);
     let (mut parts, mut text) = (Vec::with_capacity(2 * scopes.len() + 1), String::new());
     text.push_str(if at == 0 { "{" } else { ",{" });
@@ -153,7 +156,7 @@ fn json_parts(style: Style, at: usize, mut resource: ResourceSpans) -> Vec<Part>
         text.push(']');
     }
     end_of_json(&resource.schema_url, &mut text);
-    parts.push(Part::Bytes(text.into_bytes()));
+    parts.push(AnswerPart::Bytes(text.into_bytes()));
     parts
 }
 
@@ -162,15 +165,15 @@ fn json_scope(
     at: usize,
     scope: ScopeSpans,
     text: &mut String,
-    parts: &mut Vec<Part>,
+    parts: &mut Vec<AnswerPart>,
 ) {
     text.push_str(if at == 0 { "{" } else { ",{" });
     let mut object = Object::open(text, style);
     object.message("scope", scope.scope.as_ref());
     if !scope.spans.is_empty() {
         object.begin("spans").push('[');
-        parts.push(Part::Bytes(take(text).into_bytes()));
-        parts.push(Part::Spans(scope.spans));
+        parts.push(AnswerPart::Bytes(take(text).into_bytes()));
+        parts.push(AnswerPart::Spans(scope.spans));
         text.push(']');
     }
     end_of_json(&scope.schema_url, text);
@@ -197,14 +200,14 @@ fn header(field: u32, bytes: usize) -> Vec<u8> {
     out
 }
 
-fn protobuf_parts(mut resource: ResourceSpans) -> Vec<Part> {
+fn protobuf_parts(mut resource: ResourceSpans) -> Vec<AnswerPart> {
     let mut begin = header(RESOURCE_SPANS, resource.encoded_len());
     let (scopes, end) = (
         take(&mut resource.scope_spans),
         ResourceSpans { schema_url: take(&mut resource.schema_url), ..Default::default() },
     );
     begin.extend(resource.encode_to_vec());
-    let mut parts = vec![Part::Bytes(begin)];
+    let mut parts = vec![AnswerPart::Bytes(begin)];
     for mut scope in scopes {
         let mut begin = header(SCOPE_SPANS, scope.encoded_len());
         let (spans, end) = (
@@ -212,9 +215,13 @@ fn protobuf_parts(mut resource: ResourceSpans) -> Vec<Part> {
             ScopeSpans { schema_url: take(&mut scope.schema_url), ..Default::default() },
         );
         begin.extend(scope.encode_to_vec());
-        parts.extend([Part::Bytes(begin), Part::Spans(spans), Part::Bytes(end.encode_to_vec())]);
+        parts.extend([
+            AnswerPart::Bytes(begin),
+            AnswerPart::Spans(spans),
+            AnswerPart::Bytes(end.encode_to_vec()),
+        ]);
     }
-    parts.push(Part::Bytes(end.encode_to_vec()));
+    parts.push(AnswerPart::Bytes(end.encode_to_vec()));
     parts
 }
 

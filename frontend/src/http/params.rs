@@ -13,6 +13,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
+use percent_encoding::percent_decode_str;
 use skein_base::{
     clock::{nanos, parse_duration},
     error::{Error, ErrorKind, Result},
@@ -166,18 +167,7 @@ fn is_harmless(name: &str) -> bool {
 
 /// Replaces escapes such as `%20` by the byte that they stand for. All other text stays unchanged.
 pub(crate) fn unescaped(text: &str) -> String {
-    let bytes = text.as_bytes();
-    let (mut out, mut at) = (Vec::with_capacity(bytes.len()), 0);
-    while at < bytes.len() {
-        let digits = text.get(at + 1..at + 3).filter(|digits| {
-            bytes[at] == b'%' && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
-        });
-        let escaped = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        out.push(escaped.unwrap_or(bytes[at]));
-        at += if escaped.is_some() { 3 } else { 1 };
-    }
-    String::from_utf8(out)
-        .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 impl<S: Sync> FromRequestParts<S> for Params {

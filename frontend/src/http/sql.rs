@@ -71,7 +71,9 @@ struct SqlInput {
 pub(super) async fn sql(
     State(frontend): State<Arc<Frontend>>,
     Extension(tenants): Extension<Tenants>,
-    (method, params, headers): (Method, Params, HeaderMap),
+    method: Method,
+    params: Params,
+    headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, HttpError> {
     let input = if method == Method::POST { posted(&headers, &body)? } else { in_url(&params)? };

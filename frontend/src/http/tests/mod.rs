@@ -135,11 +135,7 @@ fn attribute(key: &str, value: &str) -> KeyValue {
 
 fn trace_of(tenant: &TenantId) -> Vec<ResourceSpans> {
     let span = |id: u8, name: &str| Span {
-        trace_id: KNOWN_ID
-            .as_bytes()
-            .chunks(2)
-            .map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap())
-            .collect(),
+        trace_id: hex::decode(KNOWN_ID).unwrap(),
         span_id: vec![id; 8],
         name: name.into(),
         kind: 2,
