@@ -63,7 +63,7 @@ pub(super) struct Arguments {
 }
 
 /// The spans of a trace that one service sends.
-struct Part {
+struct ServiceSpans {
     spans: ResourceSpans,
     /// The time from the start of the trace until these spans are sent.
     after: Duration,
@@ -71,7 +71,7 @@ struct Part {
 
 #[derive(Default)]
 struct Trace {
-    parts: Vec<Part>,
+    parts: Vec<ServiceSpans>,
     spans: u64,
 }
 
@@ -116,7 +116,7 @@ fn read(files: &[PathBuf], over: Duration) -> Result<Vec<Trace>> {
                         scope_spans,
                         schema_url: schema_url.clone(),
                     };
-                    traces[at].parts.push(Part { spans, after: over.mul_f64(share) });
+                    traces[at].parts.push(ServiceSpans { spans, after: over.mul_f64(share) });
                 }
             }
         }

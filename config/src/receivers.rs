@@ -182,7 +182,7 @@ pub(super) fn read(receivers: &Value, text: &str, findings: &mut Findings) -> Re
         walk::check_below(node, &mut checked, &mut path, text, findings);
         // The check removes protocols without keys. But the name of a protocol alone turns it on,
         // so the original text is needed too.
-        let receiver = Part { name, asked: Some(config), checked: Some(&checked) };
+        let receiver = ReceiverSection { name, asked: Some(config), checked: Some(&checked) };
         match kind {
             "otlp" => read_otlp(&receiver, &mut settings.otlp, findings),
             "otelarrow" => {
@@ -257,7 +257,7 @@ pub(super) fn read(receivers: &Value, text: &str, findings: &mut Findings) -> Re
     settings
 }
 
-fn read_otlp(receiver: &Part<'_>, otlp: &mut OtlpSettings, findings: &mut Findings) {
+fn read_otlp(receiver: &ReceiverSection<'_>, otlp: &mut OtlpSettings, findings: &mut Findings) {
     let (defaults, protocols) = (OtlpSettings::default(), receiver.part("protocols"));
     let both = protocols.asked.is_none_or(|protocols| !protocols.is_mapping());
     let part = |protocol| {
@@ -278,7 +278,7 @@ fn read_otlp(receiver: &Part<'_>, otlp: &mut OtlpSettings, findings: &mut Findin
     }
 }
 
-fn read_otlp_grpc(grpc: &Part<'_>, otlp: &mut OtlpSettings, findings: &mut Findings) {
+fn read_otlp_grpc(grpc: &ReceiverSection<'_>, otlp: &mut OtlpSettings, findings: &mut Findings) {
     let endpoint = grpc.endpoint(OtlpSettings::default().grpc_endpoint.unwrap_or_default());
     grpc.claim(&mut otlp.grpc_endpoint, endpoint, findings);
     otlp.grpc_tls = grpc.tls(findings);
@@ -286,7 +286,7 @@ fn read_otlp_grpc(grpc: &Part<'_>, otlp: &mut OtlpSettings, findings: &mut Findi
 }
 
 /// A section of a receiver's configuration.
-struct Part<'a> {
+struct ReceiverSection<'a> {
     /// The path of the section.
     name: String,
     /// The section as the user wrote it.
@@ -295,7 +295,7 @@ struct Part<'a> {
     checked: Option<&'a Value>,
 }
 
-impl<'a> Part<'a> {
+impl<'a> ReceiverSection<'a> {
     /// Returns the section under `key`, which may be missing.
     fn part(&self, key: &str) -> Self {
         Self {

@@ -4,7 +4,7 @@
 
 use std::io::{self, BufRead, Read};
 
-use super::part::{Mistake, Part, Position};
+use super::part::{FilePart, Mistake, Position};
 
 /// The largest message. A greater length is taken for damage.
 pub const MESSAGE_BYTES_MAX: usize = 512 << 20;
@@ -62,7 +62,7 @@ impl<R: BufRead> Messages<R> {
 }
 
 impl<R: BufRead> Iterator for Messages<R> {
-    type Item = Result<Part, Mistake>;
+    type Item = Result<FilePart, Mistake>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.is_done {
@@ -77,7 +77,7 @@ impl<R: BufRead> Iterator for Messages<R> {
             Err(message) => return Some(Err(Mistake { position, message })),
         };
         match decompressed(message) {
-            Ok(message) => Some(Ok(Part { bytes: message.into(), position })),
+            Ok(message) => Some(Ok(FilePart { bytes: message.into(), position })),
             Err(error) => Some(Err(Mistake {
                 position,
                 message: format!("the message cannot be decompressed: {error}"),
@@ -119,7 +119,7 @@ mod tests {
         let packed = zstd::encode_all(&b"{}"[..], 1).unwrap();
         let file = file(&[b"\x0A\x00", &packed, b"", b"\x0A\x00"]);
         assert!(begin_with_length(&file));
-        let parts: Vec<Part> = Messages::new(&file[..]).map(Result::unwrap).collect();
+        let parts: Vec<FilePart> = Messages::new(&file[..]).map(Result::unwrap).collect();
         let bytes: Vec<&[u8]> = parts.iter().map(|part| &part.bytes[..]).collect();
         assert_eq!(bytes, [&b"\x0A\x00"[..], b"{}", b"", b"\x0A\x00"]);
         assert_eq!(parts[1].position, Position::Message { number: 2, byte: 6 });

@@ -34,7 +34,7 @@ use skein_base::error::{Error, Result};
 use self::{
     messages::{MESSAGE_BYTES_MAX, Messages},
     objects::Objects,
-    part::{Mistake, Part, Position},
+    part::{FilePart, Mistake, Position},
     requests::{Requests, no_spans},
     source::Source,
 };
@@ -95,7 +95,7 @@ fn requests(Source { head, bytes }: Source, file: Arc<str>) -> Result<Payloads> 
 }
 
 /// Reads a file that consists of a single message.
-fn whole(bytes: impl Read) -> Result<Part, Mistake> {
+fn whole(bytes: impl Read) -> Result<FilePart, Mistake> {
     let position = Position::Start;
     let mistake = |message: String| Mistake { position, message };
     let mut message = Vec::new();
@@ -106,5 +106,5 @@ fn whole(bytes: impl Read) -> Result<Part, Mistake> {
             "a single message of more than {MESSAGE_BYTES_MAX} bytes is taken for damage"
         )));
     }
-    Ok(Part { bytes: message.into(), position })
+    Ok(FilePart { bytes: message.into(), position })
 }

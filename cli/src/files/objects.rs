@@ -7,7 +7,7 @@
 
 use std::io::BufRead;
 
-use super::part::{Mistake, Part, Position};
+use super::part::{FilePart, Mistake, Position};
 
 /// The largest object. A longer one is taken for an object whose end is missing.
 const OBJECT_BYTES_MAX: usize = 2 << 30;
@@ -55,14 +55,18 @@ impl<R: BufRead> Objects<R> {
         Ok(Some(event))
     }
 
-    fn mistake(&mut self, line: u64, message: impl Into<String>) -> Option<Result<Part, Mistake>> {
+    fn mistake(
+        &mut self,
+        line: u64,
+        message: impl Into<String>,
+    ) -> Option<Result<FilePart, Mistake>> {
         self.has_mistakes = true;
         Some(Err(Mistake { position: Position::Line(line), message: message.into() }))
     }
 
     /// Reports the unfinished object as a mistake. The lines after its first one are scanned again,
     /// unless the whole object was written over several lines.
-    fn give_up(&mut self, why: &str) -> Option<Result<Part, Mistake>> {
+    fn give_up(&mut self, why: &str) -> Option<Result<FilePart, Mistake>> {
         let text = self.scan.take();
         let line = self.scan.begun.line;
         let first_line_end = text.iter().position(|byte| *byte == b'\n').unwrap_or(text.len());
@@ -82,7 +86,7 @@ impl<R: BufRead> Objects<R> {
 }
 
 impl<R: BufRead> Iterator for Objects<R> {
-    type Item = Result<Part, Mistake>;
+    type Item = Result<FilePart, Mistake>;
 
     fn next(&mut self) -> Option<Self::Item> {
         while !self.is_done {
@@ -97,7 +101,7 @@ impl<R: BufRead> Iterator for Objects<R> {
                 Ok(Some(Event::None)) => {}
                 Ok(Some(Event::Object)) => {
                     let bytes = self.scan.take().into();
-                    return Some(Ok(Part {
+                    return Some(Ok(FilePart {
                         bytes,
                         position: Position::Line(self.scan.begun.line),
                     }));
@@ -366,7 +370,7 @@ mod tests {
             let objects = Objects::new(BufReader::with_capacity(capacity, text.as_bytes()));
             let line =
                 |position: Position| if let Position::Line(line) = position { line } else { 0 };
-            let shown = |part: Result<Part, Mistake>| match part {
+            let shown = |part: Result<FilePart, Mistake>| match part {
                 Ok(part) => {
                     (line(part.position), String::from_utf8_lossy(&part.bytes).into_owned())
                 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// A JSON object or a protobuf message.
 #[derive(Debug, PartialEq)]
-pub struct Part {
+pub struct FilePart {
     /// The text or the bytes of the part.
     pub bytes: Bytes,
     /// The position at which the part begins.

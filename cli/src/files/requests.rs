@@ -22,7 +22,7 @@ use skein_ingest::{
 
 use super::{
     likeness,
-    part::{Mistake, Part, Place, Position},
+    part::{FilePart, Mistake, Place, Position},
     protobuf,
 };
 use crate::otlp::Payload;
@@ -48,7 +48,7 @@ pub struct Requests<P> {
     is_done: bool,
 }
 
-impl<P: Iterator<Item = Result<Part, Mistake>>> Requests<P> {
+impl<P: Iterator<Item = Result<FilePart, Mistake>>> Requests<P> {
     /// Returns the requests in `parts` of `file`.
     pub fn new(parts: P, file: Arc<str>) -> Self {
         Self {
@@ -64,7 +64,7 @@ impl<P: Iterator<Item = Result<Part, Mistake>>> Requests<P> {
         }
     }
 
-    fn take(&mut self, Part { bytes, position }: Part) {
+    fn take(&mut self, FilePart { bytes, position }: FilePart) {
         // JSON begins with a brace. A protobuf request begins with the key of its first field.
         if bytes.first() != Some(&b'{') {
             return match protobuf::request(bytes) {
@@ -168,7 +168,7 @@ pub fn no_spans(file: &str, likeness: &str) -> Error {
     Error::invalid(format!("{file} holds no spans: this looks like {likeness}"))
 }
 
-impl<P: Iterator<Item = Result<Part, Mistake>>> Iterator for Requests<P> {
+impl<P: Iterator<Item = Result<FilePart, Mistake>>> Iterator for Requests<P> {
     type Item = Result<Payload>;
 
     fn next(&mut self) -> Option<Self::Item> {

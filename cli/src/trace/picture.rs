@@ -72,7 +72,7 @@ pub enum Detail {
 pub fn render(resource_spans: &[ResourceSpans], style: Style) -> String {
     let nodes = tree::nodes(resource_spans);
     let Some(first) = nodes.first() else { return "no spans\n".to_owned() };
-    let id: String = first.span.trace_id.iter().map(|byte| format!("{byte:02x}")).collect();
+    let id = hex::encode(&first.span.trace_id);
     let start = nodes.iter().map(|node| node.interval().0).min().unwrap_or(0);
     let end = nodes.iter().map(|node| node.interval().1).max().unwrap_or(start);
     let lines = match style.detail {
@@ -265,12 +265,12 @@ impl<'a> Picture<'a> {
         let label =
             self.label_width.map_or_else(|| table::clean(&label), |width| shortened(&label, width));
         let bar = self.bar(&line.spans);
-        let (bar, label) = match first.is_error() {
-            true => (screen.red(&bar), screen.red(&label)),
-            false if line.spans.iter().any(|at| self.is_critical[*at]) => {
-                (screen.cyan(&bar), label)
-            }
-            false => (screen.dim(&bar), label),
+        let (bar, label) = if first.is_error() {
+            (screen.red(&bar), screen.red(&label))
+        } else if line.spans.iter().any(|at| self.is_critical[*at]) {
+            (screen.cyan(&bar), label)
+        } else {
+            (screen.dim(&bar), label)
         };
         let _ = writeln!(
             out,
@@ -427,8 +427,7 @@ fn details(out: &mut String, node: &Node<'_>, above: &[KeyValue]) {
         }
     }
     for link in &span.links {
-        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-        entry("link ", &format!("{} {}", hex(&link.trace_id), hex(&link.span_id)));
+        entry("link ", &format!("{} {}", hex::encode(&link.trace_id), hex::encode(&link.span_id)));
     }
 }
 
