@@ -744,11 +744,7 @@ fn people_log_in_at_the_identity_provider() {
     // The challenge in the first request must be the SHA-256 digest of the verifier that is sent
     // now (RFC 7636, section 4.6).
     let digest = sha256::hex_digest(sent["code_verifier"].as_bytes());
-    let digest = digest
-        .as_bytes()
-        .chunks(2)
-        .map(|digits| u8::from_str_radix(std::str::from_utf8(digits).unwrap(), 16).unwrap());
-    let challenge = BASE64_URL_SAFE_NO_PAD.encode(digest.collect::<Vec<_>>());
+    let challenge = BASE64_URL_SAFE_NO_PAD.encode(hex::decode(digest).unwrap());
     assert_eq!(challenge, asked["code_challenge"]);
 
     // The cookie opens pages of the tenant.

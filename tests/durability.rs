@@ -1,24 +1,32 @@
 //! Acknowledged spans survive: SIGKILL at random points, a damaged end of the log, a full disk.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::io::{Seek, SeekFrom, Write};
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    io::{Seek, SeekFrom, Write},
+    path::{Path, PathBuf},
+    process::Command,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
 
-use arrow::array::{ArrayRef, Int64Array, StringArray};
-use arrow::record_batch::RecordBatch;
+use arrow::{
+    array::{ArrayRef, Int64Array, StringArray},
+    record_batch::RecordBatch,
+};
 use futures::StreamExt;
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::json;
 
-use crate::harness::{
-    self, Client, Compression, Findings, PATIENCE, Server, Transport, nothing_is_cut, until, wait,
+use crate::{
+    harness::{
+        self, Client, Compression, Findings, PATIENCE, Server, Transport, nothing_is_cut, until,
+        wait,
+    },
+    otlp::{self, TraceId},
 };
-use crate::otlp::{self, TraceId};
 
 const TENANT: &str = "durable";
 const SENDERS: u64 = 5;
@@ -189,13 +197,12 @@ fn send_one(client: &Client, source: &mut Source, sent: &mut Sent, acknowledged:
     } else {
         send_request(client, source, &batch)
     };
-    let into = match written {
-        true => {
-            acknowledged.fetch_add(1, Ordering::Relaxed);
-            &mut sent.acknowledged
-        }
+    let into = if written {
+        acknowledged.fetch_add(1, Ordering::Relaxed);
+        &mut sent.acknowledged
+    } else {
         // Do not send the request again. Then no span may be stored twice.
-        false => &mut sent.unknown,
+        &mut sent.unknown
     };
     for (trace, id) in batch {
         into.entry(trace).or_default().insert(id);

@@ -1,15 +1,18 @@
 //! OTLP requests for tests: the recorded datasets, and a canonical form in which two traces can be
 //! compared.
 
-use std::collections::HashMap;
-use std::io::{BufReader, Read};
+use std::{
+    collections::HashMap,
+    io::{BufReader, Read},
+};
 
-use prost::Message;
-use prost::bytes::Bytes;
-use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
-use skein_proto::otlp::common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value};
-use skein_proto::otlp::resource::v1::Resource;
-use skein_proto::otlp::trace::v1::{ResourceSpans, ScopeSpans, Span, Status};
+use prost::{Message, bytes::Bytes};
+use skein_proto::otlp::{
+    collector::trace::v1::ExportTraceServiceRequest,
+    common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value},
+    resource::v1::Resource,
+    trace::v1::{ResourceSpans, ScopeSpans, Span, Status},
+};
 
 use crate::harness;
 
@@ -19,7 +22,7 @@ pub const DATASETS: [&str; 6] =
     ["nodedb", "genai", "shellci", "trainticket", "deathstar", "onlineboutique"];
 
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(bytes)
 }
 
 /// Reads a trace id as the APIs write it: leading zeros may be missing.

@@ -8,12 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use futures::StreamExt;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use skein_proto::otlp::trace::v1::{ResourceSpans, Span};
 
-use crate::harness::{Client, Findings, Server, Transport, nothing_is_cut, tests_dir, wait};
-use crate::otlp::{self, DATASETS, TraceId};
-use crate::sha256;
+use crate::{
+    harness::{Client, Findings, Server, Transport, nothing_is_cut, tests_dir, wait},
+    otlp::{self, DATASETS, TraceId},
+    sha256,
+};
 
 /// How much is asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -620,12 +623,9 @@ fn check_values(findings: &mut Findings, what: &str, figures: &Value, answer: &V
 
 /// Percent-encodes all but the unreserved characters.
 pub fn path_segment(text: &str) -> String {
-    let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-._~".contains(byte);
-    text.bytes()
-        .map(
-            |byte| if plain(&byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") },
-        )
-        .collect()
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[test]
