@@ -28,7 +28,6 @@ use skein_flight::{
     },
     metrics::{CoordinatorMetrics, WorkerMetrics},
 };
-use skein_generator::generator::Generator;
 use skein_ingest::{
     cluster_ingester::ClusterIngester, forward::Forward, log::owner::CLUSTER_FOLDER,
     metrics::Metrics, receivers::all::ReceiverSettings,
@@ -54,19 +53,19 @@ use skein_wire::{
 use tokio::net::TcpListener;
 
 use super::{
-    Addresses, Shared,
+    OpenRoles, Shared,
     members::{Joined, QueryWorkers, join},
     neighbours::Ingesters,
     not_here::NotHere,
-    ring_pages, storage,
+    storage,
     storage::Storage,
-    tasks::{CommonTasks, Ports, Task, stop_all, stopping_if_it_fails},
+    tasks::{Task, stopping_if_it_fails},
     user_overrides,
 };
 use crate::{
     process::{
         control,
-        control::{Process, StopHandle},
+        control::{Process, StopAsked, StopHandle},
     },
     roles::{
         compactor, distributor, generator,
@@ -83,25 +82,23 @@ const FRAME_BYTES_MAX: u32 = 1 << 20;
 /// How often a process checks whether the others that it needs are there.
 const OTHERS_LOOK: Duration = Duration::from_millis(250);
 
-/// Runs `roles` until the process is stopped. For `has_joined` and `ready` see [`run`](super::run).
-pub async fn serve(
-    shared: Arc<Shared>,
+/// Joins the cluster, builds `roles` and serves the cluster port. For `has_joined` see
+/// [`run`](super::run).
+pub(super) async fn open(
+    shared: &Arc<Shared>,
     roles: Roles,
     receivers: ReceiverSettings,
+    stop: &StopHandle,
     has_joined: impl FnOnce(SocketAddr),
-    ready: impl FnOnce(Addresses, StopHandle),
-) -> Result<()> {
+) -> Result<OpenRoles> {
     let settings = &shared.settings;
-    let (stop, stop_asked) = StopHandle::new();
-    control::stop_on_signals(stop.clone())?;
-    let listeners = query_frontend::bind(&settings.server).await?;
     let (port_tls, client_tls) = settings.cluster_tls().map_err(Error::invalid)?;
-    let port = ClusterPort::bind(&shared, port_tls).await?;
-    let storage = storage::open(&shared).await?;
+    let port = ClusterPort::bind(shared, port_tls).await?;
+    let storage = storage::open(shared).await?;
     swap::check(&*storage.store, &Path::from(CLUSTER_FOLDER)).await?;
     let joined = join(&settings.members()?, roles, port.number).await?;
     has_joined(joined.members.gossip_address());
-    share_limits(&shared, &joined.members, roles);
+    share_limits(shared, &joined.members, roles);
     let client_tls = client_tls.map(ClientTls::open).transpose();
     let peers = Peers::with_tls(
         client_tls.map_err(|e| Error::invalid("cluster.client_tls").with_source(e))?,
@@ -109,11 +106,11 @@ pub async fn serve(
     let workers: Arc<dyn Workers> =
         Arc::new(QueryWorkers::new(joined.members.clone(), &storage, settings.cluster.live_wait));
     let metrics = Arc::new(Metrics::new(&shared.registry)?);
-    let generator = generator::open(&shared).await?;
-    let user_overrides = user_overrides::open(&shared).await?;
+    let generator = generator::open(shared).await?;
+    let user_overrides = user_overrides::open(shared).await?;
 
     let ingester = if roles.ingester {
-        Some(OwnIngester::new(&shared, &storage, &joined, peers.clone(), metrics.clone())?)
+        Some(OwnIngester::new(shared, &storage, &joined, peers.clone(), metrics.clone())?)
     } else {
         joined.members.set_state(InstanceState::Active);
         None
@@ -122,7 +119,7 @@ pub async fn serve(
         Some(own) => own.ingester.clone(),
         None => Arc::new(NoLiveSpans),
     };
-    let engine = querier::engine(&shared, &storage, live)?;
+    let engine = querier::engine(shared, &storage, live)?;
     let reached = (workers.clone(), peers.clone());
     let worker_metrics = WorkerMetrics::new(&shared.registry)?;
     let mut worker = WorkerNode::new(engine.clone(), &joined.own.address, reached, worker_metrics)?
@@ -132,7 +129,7 @@ pub async fn serve(
         worker =
             worker.with_holder(Arc::new(CountedIngester { sink, ingester: own.ingester.clone() }));
     }
-    let compaction = compactor::spawn_in_cluster(&shared, &storage, &joined, roles, peers.clone())?;
+    let compaction = compactor::spawn_in_cluster(shared, &storage, &joined, roles, peers.clone())?;
     let mut routes = worker.routes();
     if let Some(queue) = compaction.queue {
         routes = routes.add_service(server(queue));
@@ -142,13 +139,13 @@ pub async fn serve(
         stopping_if_it_fails(stop.clone(), serving)
     });
 
-    let queries = if roles.query_frontend {
-        querier::keep_attribute_indexes(&shared, &engine);
+    let querier = if roles.query_frontend {
+        querier::keep_attribute_indexes(shared, &engine);
         let metrics = CoordinatorMetrics::new(&shared.registry)?;
         let coordinator = Coordinator::new(engine, workers.clone(), peers.clone(), metrics);
-        querier::on_query_threads(&shared, Arc::new(coordinator))
+        querier::on_query_threads(shared, Arc::new(coordinator))
     } else {
-        querier::on_query_threads(&shared, Arc::new(NotHere))
+        querier::on_query_threads(shared, Arc::new(NotHere))
     };
     let ring = {
         let members = joined.members.clone();
@@ -158,70 +155,72 @@ pub async fn serve(
     // Every process can store tables that clients send to its API, but only distributors listen for
     // senders.
     let receivers = if roles.distributor { receivers } else { no_receivers() };
-    let (receivers, tables) = distributor::open(&shared, receivers, sink, metrics).await?;
+    let (receivers, tables) = distributor::open(shared, receivers, sink, metrics).await?;
     let lifecycle: Arc<dyn Lifecycle> = match &ingester {
         Some(own) => Arc::new(ClusterLifecycle(own.ingester.clone())),
         None => Arc::new(NothingLive),
     };
-    let process = Arc::new(Process::new(
-        shared.clone(),
-        storage.catalog.clone(),
-        lifecycle.clone(),
-        stop.clone(),
-    ));
-    let api = query_frontend::open(&shared, queries.queries, queries.sql, tables, process.clone())?;
-
-    let pages = generator::pages(&generator, settings)
-        .merge(ring_pages::pages(&joined.members, &shared.registry)?);
-    let ports = Ports { receivers, api, listeners, pages };
-    let addresses = ports.addresses();
-    let tasks = CommonTasks::start(&shared, &storage, ports, user_overrides, &stop).await;
-    if let Some(own) = &ingester {
-        own.wait_until_ready(&stop_asked).await;
-    }
-    tokio::select! {
-        () = wait_for_others(roles, &joined.members, &*workers) => {}
-        () = stop_asked.asked() => {}
-    }
-    process.set_running();
-    ready(addresses, stop);
-
-    // Ignore whether a flush was requested. All live spans become blocks in any case, because
-    // nothing stays on this machine.
-    stop_asked.wait().await;
-    process.set_stopping();
-    tracing::info!("stopping");
-    control::pause(settings.shutdown_delay).await;
-    let running =
-        Running { tasks, ingester, generator, compaction: compaction.tasks, cluster_port };
-    let result = running.stop().await;
-    joined.members.leave().await;
-    tracing::info!("stopped");
-    result
+    let catalog = storage.catalog.clone();
+    let process = Arc::new(Process::new(shared.clone(), catalog, lifecycle, stop.clone()));
+    let member = Member {
+        members: joined.members,
+        compaction: compaction.tasks,
+        roles,
+        workers,
+        ingester,
+        cluster_port,
+    };
+    Ok(OpenRoles {
+        storage,
+        generator,
+        user_overrides,
+        querier,
+        process,
+        receivers,
+        tables,
+        ingester: None,
+        member: Some(member),
+    })
 }
 
-/// The running parts of a process.
-struct Running {
-    tasks: CommonTasks,
+/// The parts of a process that exist only in a cluster.
+pub(super) struct Member {
+    pub(super) members: Arc<Membership>,
+    /// The running tasks of compaction.
+    pub(super) compaction: Vec<Task>,
+    roles: Roles,
+    workers: Arc<dyn Workers>,
     ingester: Option<OwnIngester>,
-    generator: Arc<Generator>,
-    compaction: Vec<Task>,
     cluster_port: Task,
 }
 
-impl Running {
-    /// Stops the parts one after another, beginning with those that accept spans. Each part is
-    /// stopped even if an earlier one failed. Errors: the first one.
-    async fn stop(self) -> Result<()> {
-        let mut result = self.tasks.receivers.stop().await;
-        if let Some(own) = self.ingester {
-            result = result.and(own.leave().await);
+impl Member {
+    /// Waits until the ingester stores spans and the other processes that this one needs are there,
+    /// or until the process is asked to stop.
+    pub(super) async fn wait_until_ready(&self, stop: &StopAsked) {
+        if let Some(own) = &self.ingester {
+            own.wait_until_ready(stop).await;
         }
-        result = result.and(self.generator.stop().await);
-        result = result.and(stop_all(self.compaction).await);
-        result = result.and(stop_all(self.tasks.refreshers).await);
-        result = result.and(self.tasks.api.stop().await);
-        result.and(self.cluster_port.stop().await)
+        tokio::select! {
+            () = wait_for_others(self.roles, &self.members, &*self.workers) => {}
+            () = stop.asked() => {}
+        }
+    }
+
+    /// Stops the ingester, if this process has one. All live spans become blocks, whether or not a
+    /// flush was requested, because nothing stays on this machine.
+    pub(super) async fn stop_ingester(&mut self) -> Result<()> {
+        match self.ingester.take() {
+            Some(own) => own.leave().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Closes the cluster port and leaves the cluster. Errors: those of the port.
+    pub(super) async fn leave(self) -> Result<()> {
+        let result = self.cluster_port.stop().await;
+        self.members.leave().await;
+        result
     }
 }
 
@@ -326,13 +325,14 @@ impl OwnIngester {
         metrics: Arc<Metrics>,
     ) -> Result<Self> {
         let neighbours = Arc::new(Ingesters::new(joined, peers));
-        let own = (joined.own.clone(), shared.settings.cluster.join_wait);
-        let (ingester, keeping) = in_cluster(shared, storage, own, neighbours.clone(), metrics)?;
+        let (own, join_wait) = (joined.own.clone(), shared.settings.cluster.join_wait);
+        let (ingester, keeping) =
+            in_cluster(shared, storage, own, join_wait, neighbours.clone(), metrics)?;
         Ok(Self { ingester, neighbours, keeping })
     }
 
     /// Waits until the ingester stores spans, or until the process is asked to stop.
-    async fn wait_until_ready(&self, stop: &control::StopAsked) {
+    async fn wait_until_ready(&self, stop: &StopAsked) {
         tokio::select! {
             () = self.ingester.ready() => {}
             () = stop.asked() => {}

@@ -5,7 +5,8 @@
 //! |---|---|
 //! | [`storage`] | the object store, the list of blocks and its polling |
 //! | [`access`] | what each path needs, and the keys of the identity provider |
-//! | [`cluster`] | a process with a part of the roles, together with others |
+//! | `single` | builds all roles for one process |
+//! | [`cluster`] | builds a part of the roles, which work together with other processes |
 //! | [`members`] | the other processes of a cluster |
 //! | [`memory`] | how much memory queries may take |
 //! | [`control`] | readiness, signals, `/flush` and `/shutdown` |
@@ -24,7 +25,8 @@
 //!
 //! **Stop.** `/ready` fails for `shutdown_delay`. Then receivers end, then background work, and
 //! live spans are flushed or stay in the log. The API ends last, so that all acknowledged spans can
-//! be queried for as long as it answers.
+//! be queried for as long as it answers. In a cluster, the ingester flushes and leaves right after
+//! the receivers, and the process leaves the cluster after the API has ended.
 
 pub mod access;
 pub mod cluster;
@@ -36,13 +38,15 @@ mod neighbours;
 mod not_here;
 pub mod overrides;
 mod ring_pages;
+mod single;
 pub mod storage;
 pub mod tasks;
 pub mod tempo_log;
 pub mod user_overrides;
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{mem, net::SocketAddr, sync::Arc};
 
+use cluster::Member;
 use control::{Process, StopHandle};
 use overrides::Overrides;
 use prometheus::Registry;
@@ -51,11 +55,16 @@ use skein_base::{
     error::Result,
 };
 use skein_config::{Loaded, Settings, cluster::Mode};
+use skein_generator::generator::Generator;
+use skein_ingest::receivers::all::ReceiverServer;
 use skein_net::access::Access;
+use skein_query::writer::SpanWriter;
+use storage::Storage;
 use tasks::{CommonTasks, Ports, Task, stop_all};
+use user_overrides::UserOverridesStore;
 
 use crate::{
-    roles::{compactor, distributor, generator, ingester, querier, query_frontend},
+    roles::{compactor, generator, ingester::Ingester, querier::Querier, query_frontend},
     runtime,
 };
 
@@ -74,6 +83,23 @@ pub struct Shared {
     /// The threads for queries and compaction. The network, the log and live spans have other
     /// threads, see [`runtime`](crate::runtime).
     pub query: tokio::runtime::Handle,
+}
+
+/// The roles of a process after [`single::open`] or [`cluster::open`] has built them. Receivers and
+/// API are not served yet.
+struct OpenRoles {
+    storage: Storage,
+    generator: Arc<Generator>,
+    user_overrides: Option<Arc<UserOverridesStore>>,
+    querier: Querier,
+    process: Arc<Process>,
+    receivers: ReceiverServer,
+    /// Stores the tables of spans that clients send to the API.
+    tables: Arc<dyn SpanWriter>,
+    /// The ingester of a single process. In a cluster, `member` has the ingester.
+    ingester: Option<Ingester>,
+    /// None in a single process.
+    member: Option<Member>,
 }
 
 /// The addresses on which the process listens.
@@ -148,35 +174,41 @@ async fn serve(
         query,
     });
     control::register_metrics(&shared.registry, &shared.settings.target)?;
-    if let Mode::Cluster(roles) = shared.settings.mode()? {
-        return cluster::serve(shared, roles, receivers, joined, ready).await;
-    }
+    let mode = shared.settings.mode()?;
     let (stop, stop_asked) = StopHandle::new();
     control::stop_on_signals(stop.clone())?;
-
     let listeners = query_frontend::bind(&shared.settings.server).await?;
-    let storage = storage::open(&shared).await?;
-    let ingest_metrics = Arc::new(skein_ingest::metrics::Metrics::new(&shared.registry)?);
-    let mut ingester = ingester::open(&shared, &storage, ingest_metrics.clone()).await?;
-    let generator = generator::open(&shared).await?;
-    let user_overrides = user_overrides::open(&shared).await?;
-    ingester.sink = generator::with_generator(&generator, ingester.sink);
-    let querier = querier::open(&shared, &storage, ingester.live.clone())?;
-    let process = Arc::new(Process::new(
-        shared.clone(),
-        storage.catalog.clone(),
-        ingester.lifecycle.clone(),
-        stop.clone(),
-    ));
-    let (receivers, tables) =
-        distributor::open(&shared, receivers, ingester.sink.clone(), ingest_metrics).await?;
+    let roles = match mode {
+        Mode::Single => single::open(&shared, receivers, &stop).await?,
+        Mode::Cluster(roles) => cluster::open(&shared, roles, receivers, &stop, joined).await?,
+    };
+    let OpenRoles {
+        storage,
+        generator,
+        user_overrides,
+        querier,
+        process,
+        receivers,
+        tables,
+        ingester,
+        mut member,
+    } = roles;
     let api = query_frontend::open(&shared, querier.queries, querier.sql, tables, process.clone())?;
-
-    let compacting = compactor::spawn(&shared, &storage)?;
-    let pages = generator::pages(&generator, &shared.settings);
+    let compaction = match &mut member {
+        // A member has started these tasks already, because its cluster port serves their queue.
+        Some(member) => mem::take(&mut member.compaction),
+        None => vec![compactor::spawn(&shared, &storage)?],
+    };
+    let mut pages = generator::pages(&generator, &shared.settings);
+    if let Some(member) = &member {
+        pages = pages.merge(ring_pages::pages(&member.members, &shared.registry)?);
+    }
     let ports = Ports { receivers, api, listeners, pages };
     let addresses = ports.addresses();
     let tasks = CommonTasks::start(&shared, &storage, ports, user_overrides, &stop).await;
+    if let Some(member) = &member {
+        member.wait_until_ready(&stop_asked).await;
+    }
     process.set_running();
     ready(addresses, stop);
 
@@ -187,12 +219,20 @@ async fn serve(
     // The order matters, see the module. Each role is stopped even if an earlier one failed, and
     // the first error is returned.
     let mut result = tasks.receivers.stop().await;
+    if let Some(member) = &mut member {
+        result = result.and(member.stop_ingester().await);
+    }
     result = result.and(generator.stop().await);
-    result = result.and(compacting.stop().await);
+    result = result.and(stop_all(compaction).await);
     result = result.and(stop_all(tasks.refreshers).await);
-    result = result.and(ingester.cutting.stop().await);
-    result = result.and(ingester.lifecycle.stop(flush_all).await);
+    if let Some(ingester) = ingester {
+        result = result.and(ingester.cutting.stop().await);
+        result = result.and(ingester.lifecycle.stop(flush_all).await);
+    }
     result = result.and(tasks.api.stop().await);
+    if let Some(member) = member {
+        result = result.and(member.leave().await);
+    }
     tracing::info!("stopped");
     result
 }

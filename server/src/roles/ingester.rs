@@ -30,7 +30,9 @@ use skein_spans::sink::TraceSink;
 use skein_store::swap;
 use tokio::runtime::Handle;
 
-use crate::process::{Shared, tasks::Task, memory, storage::Storage, tempo_log::warn_of_unflushed_blocks};
+use crate::process::{
+    Shared, memory, storage::Storage, tasks::Task, tempo_log::warn_of_unflushed_blocks,
+};
 
 /// The default memory for queries, divided by this number, limits the live spans of a tenant that
 /// wait to be written to blocks, if this is less than the default limit of the ingester.
@@ -122,7 +124,7 @@ async fn open_in_store(
     swap::check(&*storage.store, &Path::from(CLUSTER_FOLDER)).await?;
     let own = Holder { instance: shared.settings.target.clone(), address: String::new() };
     let (ingester, cutting) =
-        in_cluster(shared, storage, (own, Duration::ZERO), Arc::new(Alone), metrics)?;
+        in_cluster(shared, storage, own, Duration::ZERO, Arc::new(Alone), metrics)?;
     ingester.ready().await;
     Ok(Ingester {
         sink: ingester.clone(),
@@ -138,7 +140,8 @@ async fn open_in_store(
 pub fn in_cluster(
     shared: &Arc<Shared>,
     storage: &Storage,
-    (own, join_wait): (Holder, Duration),
+    own: Holder,
+    join_wait: Duration,
     neighbours: Arc<dyn Neighbours>,
     metrics: Arc<Metrics>,
 ) -> Result<(Arc<ClusterIngester>, Task)> {

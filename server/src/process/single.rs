@@ -1,0 +1,42 @@
+//! A single process: it runs all roles, and they call each other directly.
+
+use std::sync::Arc;
+
+use skein_base::error::Result;
+use skein_ingest::{metrics::Metrics, receivers::all::ReceiverSettings};
+
+use super::{
+    OpenRoles, Shared,
+    control::{Process, StopHandle},
+    storage, user_overrides,
+};
+use crate::roles::{distributor, generator, ingester, querier};
+
+/// Lists the store, replays the log and builds the roles.
+pub(super) async fn open(
+    shared: &Arc<Shared>,
+    receivers: ReceiverSettings,
+    stop: &StopHandle,
+) -> Result<OpenRoles> {
+    let storage = storage::open(shared).await?;
+    let metrics = Arc::new(Metrics::new(&shared.registry)?);
+    let ingester = ingester::open(shared, &storage, metrics.clone()).await?;
+    let generator = generator::open(shared).await?;
+    let user_overrides = user_overrides::open(shared).await?;
+    let sink = generator::with_generator(&generator, ingester.sink.clone());
+    let querier = querier::open(shared, &storage, ingester.live.clone())?;
+    let (catalog, lifecycle) = (storage.catalog.clone(), ingester.lifecycle.clone());
+    let process = Arc::new(Process::new(shared.clone(), catalog, lifecycle, stop.clone()));
+    let (receivers, tables) = distributor::open(shared, receivers, sink, metrics).await?;
+    Ok(OpenRoles {
+        storage,
+        generator,
+        user_overrides,
+        querier,
+        process,
+        receivers,
+        tables,
+        ingester: Some(ingester),
+        member: None,
+    })
+}
