@@ -14,7 +14,7 @@ use skein_net::access::{
     tokens::Tokens,
 };
 
-use super::{Shared, Task};
+use super::{ProcessContext, Task};
 
 /// How long the provider may take to return its keys.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -175,7 +175,7 @@ pub fn gate(access: &Arc<Access>, settings: &Settings) -> Arc<dyn skein_net::Gat
 
 /// Reads the keys of the identity provider, and keeps reading them in the background. If they
 /// cannot be read, the process starts all the same, and accepts no tokens until they are.
-pub async fn spawn(shared: &Arc<Shared>) -> Task {
+pub async fn spawn(shared: &Arc<ProcessContext>) -> Task {
     let url = shared.settings.access.tokens.jwks_url.clone();
     let period = shared.settings.access.tokens.refresh_interval.max(FETCH_PAUSE);
     let tokens = shared.access.as_ref().and_then(|access| access.tokens().cloned());

@@ -53,7 +53,7 @@ use skein_wire::{
 use tokio::net::TcpListener;
 
 use super::{
-    OpenRoles, Shared,
+    OpenRoles, ProcessContext,
     members::{Joined, QueryWorkers, join},
     neighbours::Ingesters,
     not_here::NotHere,
@@ -85,7 +85,7 @@ const OTHERS_LOOK: Duration = Duration::from_millis(250);
 /// Joins the cluster, builds `roles` and serves the cluster port. For `has_joined` see
 /// [`run`](super::run).
 pub(super) async fn open(
-    shared: &Arc<Shared>,
+    shared: &Arc<ProcessContext>,
     roles: Roles,
     receivers: ReceiverSettings,
     stop: &StopHandle,
@@ -225,7 +225,7 @@ impl Member {
 }
 
 /// Divides the limits that count for the whole cluster among the processes that apply them.
-fn share_limits(shared: &Shared, members: &Arc<Membership>, roles: Roles) {
+fn share_limits(shared: &ProcessContext, members: &Arc<Membership>, roles: Roles) {
     let count = |role| {
         let members = members.clone();
         move || members.ring_of(role).members.len()
@@ -279,7 +279,7 @@ struct ClusterPort {
 }
 
 impl ClusterPort {
-    async fn bind(shared: &Shared, tls: Option<TlsSettings>) -> Result<Self> {
+    async fn bind(shared: &ProcessContext, tls: Option<TlsSettings>) -> Result<Self> {
         let section = &shared.settings.cluster;
         let host = match section.listen_address.as_str() {
             "" => "0.0.0.0",
@@ -318,7 +318,7 @@ struct OwnIngester {
 
 impl OwnIngester {
     fn new(
-        shared: &Arc<Shared>,
+        shared: &Arc<ProcessContext>,
         storage: &Storage,
         joined: &Joined,
         peers: Peers,

@@ -29,7 +29,7 @@ use tokio::{
     sync::watch,
 };
 
-use super::Shared;
+use super::ProcessContext;
 use crate::roles::ingester::Lifecycle;
 
 /// The states of the process. The numbers are stored in [`Process::state`].
@@ -147,7 +147,7 @@ pub fn register_metrics(registry: &Registry, target: &str) -> Result<()> {
 
 /// The running process.
 pub struct Process {
-    shared: Arc<Shared>,
+    shared: Arc<ProcessContext>,
     catalog: Arc<Catalog>,
     ingester: Arc<dyn Lifecycle>,
     stop: StopHandle,
@@ -157,7 +157,7 @@ pub struct Process {
 impl Process {
     /// Creates a process that is starting.
     pub fn new(
-        shared: Arc<Shared>,
+        shared: Arc<ProcessContext>,
         catalog: Arc<Catalog>,
         ingester: Arc<dyn Lifecycle>,
         stop: StopHandle,

@@ -69,7 +69,7 @@ use crate::{
 };
 
 /// The values that every role needs.
-pub struct Shared {
+pub struct ProcessContext {
     /// The settings.
     pub settings: Settings,
     /// The registry for metrics.
@@ -165,7 +165,7 @@ async fn serve(
     let overrides =
         Arc::new(Overrides::open(settings.overrides.defaults.clone(), tenant_file, &registry)?);
     let access = access::open(&settings, &registry)?;
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(ProcessContext {
         settings,
         registry,
         clock: Arc::new(SystemClock),

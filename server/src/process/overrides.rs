@@ -26,10 +26,10 @@ use skein_generator::{generator::OverridesSource, settings::GeneratorOverrides};
 use skein_ingest::limits::{IngestionLimits, LimitsSource};
 use tokio::sync::watch;
 
-use super::{Shared, Task, user_overrides::UserOverrides};
+use super::{ProcessContext, Task, user_overrides::UserOverrides};
 
 /// Starts to read the file regularly.
-pub fn spawn(shared: &Shared) -> Task {
+pub fn spawn(shared: &ProcessContext) -> Task {
     let (overrides, period) =
         (shared.overrides.clone(), shared.settings.overrides.per_tenant_override_period);
     Task::spawn_watching("limits", &tokio::runtime::Handle::current(), |stop| async move {

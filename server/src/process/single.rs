@@ -6,7 +6,7 @@ use skein_base::error::Result;
 use skein_ingest::{metrics::Metrics, receivers::all::ReceiverSettings};
 
 use super::{
-    OpenRoles, Shared,
+    OpenRoles, ProcessContext,
     control::{Process, StopHandle},
     storage, user_overrides,
 };
@@ -14,7 +14,7 @@ use crate::roles::{distributor, generator, ingester, querier};
 
 /// Lists the store, replays the log and builds the roles.
 pub(super) async fn open(
-    shared: &Arc<Shared>,
+    shared: &Arc<ProcessContext>,
     receivers: ReceiverSettings,
     stop: &StopHandle,
 ) -> Result<OpenRoles> {

@@ -10,7 +10,7 @@ use skein_base::{
 use skein_catalog::{Catalog, CatalogMetrics, poll::Poller};
 use skein_store::{Access, Backend, CacheMetrics, CachedStore, DiskCache, StoreMetrics};
 
-use super::{Shared, Task, misplaced::warn_of_misplaced_blocks};
+use super::{ProcessContext, Task, misplaced::warn_of_misplaced_blocks};
 
 /// The parts of the storage that the roles share.
 pub struct Storage {
@@ -24,7 +24,7 @@ pub struct Storage {
 
 /// Opens the store and lists its blocks once. Errors: `Unavailable` if the store does not answer.
 /// Without the list of blocks the process would give wrong answers.
-pub async fn open(shared: &Shared) -> Result<Storage> {
+pub async fn open(shared: &ProcessContext) -> Result<Storage> {
     let settings = &shared.settings.storage.trace.store;
     let store =
         skein_store::open(settings, &Access::default(), StoreMetrics::new(&shared.registry)?)
@@ -82,7 +82,7 @@ fn warn_of_other_tenants(catalog: &Catalog) {
 
 /// Opens the disk cache. Returns None if blocks are in a local folder, which is as fast, if the
 /// cache is turned off, or if the disk is not writable.
-fn disk_cache(shared: &Shared) -> Result<Option<DiskCache>> {
+fn disk_cache(shared: &ProcessContext) -> Result<Option<DiskCache>> {
     let trace = &shared.settings.storage.trace;
     let settings = &trace.store.disk_cache;
     if trace.store.backend == Backend::Local {

@@ -8,7 +8,7 @@ use skein_ingest::receivers::all::ReceiverServer;
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
-    Addresses, Shared, access, overrides, storage::Storage, user_overrides,
+    Addresses, ProcessContext, access, overrides, storage::Storage, user_overrides,
     user_overrides::UserOverridesStore,
 };
 use crate::{
@@ -55,7 +55,7 @@ pub struct CommonTasks {
 impl CommonTasks {
     /// Starts the tasks. If the receivers or the API fail, they stop the process.
     pub async fn start(
-        shared: &Arc<Shared>,
+        shared: &Arc<ProcessContext>,
         storage: &Storage,
         ports: Ports,
         user_overrides: Option<Arc<UserOverridesStore>>,

@@ -42,7 +42,7 @@ use skein_net::{status, tenant};
 use skein_store::{Access, StoreMetrics};
 use tokio::sync::watch;
 
-use super::{Shared, Task, overrides::Overrides};
+use super::{ProcessContext, Task, overrides::Overrides};
 
 /// The folder with the limits of all tenants.
 const FOLDER: &str = "overrides";
@@ -274,7 +274,7 @@ type Api = State<Arc<UserOverridesStore>>;
 /// Opens the store of `user_configurable_overrides` and reads the limits. Returns None if the API
 /// is turned off. Errors: `Invalid` for settings that cannot work, `Unavailable` if the store does
 /// not answer.
-pub async fn open(shared: &Shared) -> Result<Option<Arc<UserOverridesStore>>> {
+pub async fn open(shared: &ProcessContext) -> Result<Option<Arc<UserOverridesStore>>> {
     let settings = &shared.settings.overrides.user_configurable_overrides;
     if !settings.enabled {
         return Ok(None);

@@ -15,7 +15,7 @@ use skein_ring::instance::Role;
 use skein_wire::peers::Peers;
 
 use crate::process::{
-    Shared,
+    ProcessContext,
     members::{Joined, StoredLogs, addresses_of},
     storage::Storage,
     tasks::Task,
@@ -23,7 +23,7 @@ use crate::process::{
 
 /// Starts the compactor on the query threads. With `compactor.disabled` it neither merges nor
 /// deletes.
-pub fn spawn(shared: &Shared, storage: &Storage) -> Result<Task> {
+pub fn spawn(shared: &ProcessContext, storage: &Storage) -> Result<Task> {
     if shared.settings.compactor.disabled {
         return Ok(Task::spawn("compaction", |stop| async move {
             stop.await;
@@ -46,7 +46,7 @@ pub fn spawn(shared: &Shared, storage: &Storage) -> Result<Task> {
     }))
 }
 
-fn merger(shared: &Shared, storage: &Storage) -> BlockMerger {
+fn merger(shared: &ProcessContext, storage: &Storage) -> BlockMerger {
     let spans_max = shared.settings.compactor.compaction.max_compaction_spans;
     let merger = BlockMerger::new(storage.store.clone()).dividing_above(spans_max);
     merger.reporting_to(storage.catalog.clone())
@@ -63,7 +63,7 @@ pub struct ClusterCompaction {
 /// Starts the scheduler and the worker on the query threads, as far as `roles` has them. With
 /// `compactor.disabled` it starts neither.
 pub fn spawn_in_cluster(
-    shared: &Shared,
+    shared: &ProcessContext,
     storage: &Storage,
     joined: &Joined,
     roles: Roles,

@@ -15,12 +15,12 @@ use skein_ingest::{
 use skein_query::writer::SpanWriter;
 use skein_spans::sink::TraceSink;
 
-use crate::process::Shared;
+use crate::process::ProcessContext;
 
 /// Binds the receivers, which pass their spans to `sink`. Also creates the receiver for tables from
 /// the frontend. The receivers accept nothing before they are served.
 pub async fn open(
-    shared: &Shared,
+    shared: &ProcessContext,
     mut receivers: ReceiverSettings,
     sink: Arc<dyn TraceSink>,
     metrics: Arc<Metrics>,

@@ -8,10 +8,10 @@ use skein_config::Settings;
 use skein_generator::{generator::Generator, http, sink::GeneratorSink};
 use skein_spans::sink::TraceSink;
 
-use crate::process::Shared;
+use crate::process::ProcessContext;
 
 /// Starts the generator. Errors: `Invalid` for a remote write target that cannot be used.
-pub async fn open(shared: &Shared) -> Result<Arc<Generator>> {
+pub async fn open(shared: &ProcessContext) -> Result<Arc<Generator>> {
     let mut settings = shared.settings.metrics_generator.clone();
     if settings.instance_id.is_empty() {
         // Several processes on one machine have the same host name. With the same instance, the

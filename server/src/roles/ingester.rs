@@ -31,7 +31,7 @@ use skein_store::swap;
 use tokio::runtime::Handle;
 
 use crate::process::{
-    Shared, memory, storage::Storage, tasks::Task, tempo_log::warn_of_unflushed_blocks,
+    ProcessContext, memory, storage::Storage, tasks::Task, tempo_log::warn_of_unflushed_blocks,
 };
 
 /// The default memory for queries, divided by this number, limits the live spans of a tenant that
@@ -69,7 +69,7 @@ pub struct Ingester {
 /// Opens the log and restores the spans that are in no block yet. Errors: `Unavailable` if the
 /// log's folder cannot be used.
 pub async fn open(
-    shared: &Arc<Shared>,
+    shared: &Arc<ProcessContext>,
     storage: &Storage,
     metrics: Arc<Metrics>,
 ) -> Result<Ingester> {
@@ -117,7 +117,7 @@ pub async fn open(
 /// Begins a log in the object store. The spans of an earlier run can be queried soon after the
 /// start, when this process has taken over the log of that run.
 async fn open_in_store(
-    shared: &Arc<Shared>,
+    shared: &Arc<ProcessContext>,
     storage: &Storage,
     metrics: Arc<Metrics>,
 ) -> Result<Ingester> {
@@ -138,7 +138,7 @@ async fn open_in_store(
 /// and takes over the logs of processes that have died. `own` is the id and address by which others
 /// know this process, and `join_wait` the time that a new log waits before it takes spans.
 pub fn in_cluster(
-    shared: &Arc<Shared>,
+    shared: &Arc<ProcessContext>,
     storage: &Storage,
     own: Holder,
     join_wait: Duration,
@@ -190,7 +190,7 @@ pub fn in_cluster(
 
 /// Opens the log on the disk of this machine. Also returns the numbers of the segments, the files
 /// of the log, that earlier runs of the process have left. Their spans must be restored.
-async fn open_log(shared: &Shared, metrics: &Metrics) -> Result<(DiskLog, Vec<u64>)> {
+async fn open_log(shared: &ProcessContext, metrics: &Metrics) -> Result<(DiskLog, Vec<u64>)> {
     let section = &shared.settings.storage.trace.wal;
     let settings = WalSettings { sync: section.sync, ..WalSettings::new(&section.path) };
     let metrics = metrics.wal.clone();
@@ -204,7 +204,7 @@ async fn open_log(shared: &Shared, metrics: &Metrics) -> Result<(DiskLog, Vec<u6
         .map_err(|e| Error::internal("opening the log").with_source(e))?
 }
 
-fn ingester_settings(shared: &Shared) -> IngesterSettings {
+fn ingester_settings(shared: &ProcessContext) -> IngesterSettings {
     let section = &shared.settings.ingester;
     let defaults = IngesterSettings::default();
     IngesterSettings {

@@ -24,7 +24,7 @@ use skein_source::live::LiveSpans;
 use skein_store::Backend;
 use tokio::{runtime::Handle, task::JoinSet};
 
-use crate::process::{Shared, memory, overrides::Overrides, storage::Storage};
+use crate::process::{ProcessContext, memory, overrides::Overrides, storage::Storage};
 
 /// How many compressed bytes an object store sends in 50 ms, which is the usual time until an
 /// answer begins. If the gap between two ranges of an object is smaller than this, reading the gap
@@ -41,7 +41,11 @@ pub struct Querier {
 
 /// Creates an engine over the blocks of `storage` and the `live` spans of this process. It starts
 /// to open blocks before the first query. Errors: `Internal`.
-pub fn open(shared: &Shared, storage: &Storage, live: Arc<dyn LiveSpans>) -> Result<Querier> {
+pub fn open(
+    shared: &ProcessContext,
+    storage: &Storage,
+    live: Arc<dyn LiveSpans>,
+) -> Result<Querier> {
     let engine = engine(shared, storage, live)?;
     keep_attribute_indexes(shared, &engine);
     Ok(on_query_threads(shared, engine))
@@ -49,13 +53,16 @@ pub fn open(shared: &Shared, storage: &Storage, live: Arc<dyn LiveSpans>) -> Res
 
 /// Starts to update the attribute indexes in the store. Only the processes that answer queries for
 /// names and values do this, since only they read the indexes.
-pub fn keep_attribute_indexes(shared: &Shared, engine: &Arc<Engine>) {
+pub fn keep_attribute_indexes(shared: &ProcessContext, engine: &Arc<Engine>) {
     let engine = engine.clone();
     shared.query.spawn(async move { engine.keep_attribute_indexes().await });
 }
 
 /// Returns the services of the API, which run `service` on the query threads.
-pub fn on_query_threads(shared: &Shared, service: Arc<impl QueryService + SqlService>) -> Querier {
+pub fn on_query_threads(
+    shared: &ProcessContext,
+    service: Arc<impl QueryService + SqlService>,
+) -> Querier {
     let queries = Arc::new(OnQueryThreads {
         engine: service,
         threads: shared.query.clone(),
@@ -65,7 +72,11 @@ pub fn on_query_threads(shared: &Shared, service: Arc<impl QueryService + SqlSer
 }
 
 /// Creates an engine, see [`open`].
-pub fn engine(shared: &Shared, storage: &Storage, live: Arc<dyn LiveSpans>) -> Result<Arc<Engine>> {
+pub fn engine(
+    shared: &ProcessContext,
+    storage: &Storage,
+    live: Arc<dyn LiveSpans>,
+) -> Result<Arc<Engine>> {
     let (store, catalog) = (storage.store.clone(), storage.catalog.clone());
     let engine = Engine::new(store, catalog, live, engine_settings(shared));
     engine.register(&shared.registry)?;
@@ -78,7 +89,7 @@ pub fn engine(shared: &Shared, storage: &Storage, live: Arc<dyn LiveSpans>) -> R
     Ok(engine)
 }
 
-fn engine_settings(shared: &Shared) -> EngineSettings {
+fn engine_settings(shared: &ProcessContext) -> EngineSettings {
     let settings = &shared.settings.query_frontend;
     let store = &shared.settings.storage.trace.store;
     let (is_local, caches) = (store.backend == Backend::Local, store.memory_cache);

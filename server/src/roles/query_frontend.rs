@@ -21,7 +21,7 @@ use skein_net::{
 use skein_query::{QueryService, writer::SpanWriter};
 use tokio::net::TcpListener;
 
-use crate::process::{Addresses, Shared, access};
+use crate::process::{Addresses, ProcessContext, access};
 
 /// The version of Tempo that the API reports. Grafana enables its features by this version.
 const TEMPO_VERSION: &str = "2.9.0";
@@ -65,7 +65,7 @@ pub struct Api(Arc<Frontend>);
 /// Builds the API from the services that answer queries and accept spans. Errors: `Invalid` for
 /// settings that cannot work.
 pub fn open(
-    shared: &Shared,
+    shared: &ProcessContext,
     queries: Arc<dyn QueryService>,
     sql: Arc<dyn SqlService>,
     writer: Arc<dyn SpanWriter>,
