@@ -1,10 +1,16 @@
 //! A cache for columns that take long to read: those of merged traces, and those of Tempo's blocks.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
 
 use arrow::array::ArrayRef;
 use moka::sync::Cache;
-use skein_base::memory::array_bytes;
+use skein_base::{
+    cache::{CacheUsage, CountedCache},
+    memory::array_bytes,
+};
 use skein_spans::schema::{Column, EventColumn};
 
 /// The key of a cached column: the number of its source (an open block of Tempo, or a set of merged
@@ -14,14 +20,14 @@ pub type ColumnKey = (u64, usize, Column, Vec<EventColumn>);
 
 /// A cache for decoded columns. Clones share it.
 #[derive(Debug, Clone)]
-pub struct ColumnCache(Cache<ColumnKey, ArrayRef>);
+pub struct ColumnCache(Arc<CountedCache<ColumnKey, ArrayRef>>);
 
 impl ColumnCache {
     /// Returns an empty cache that takes at most `bytes_max`.
     pub fn new(bytes_max: u64) -> Self {
         let bytes =
             |_: &ColumnKey, array: &ArrayRef| u32::try_from(array_bytes(array)).unwrap_or(u32::MAX);
-        Self(Cache::builder().weigher(bytes).max_capacity(bytes_max).build())
+        Self(Arc::new(CountedCache::new(Cache::builder().weigher(bytes).max_capacity(bytes_max))))
     }
 
     /// Returns an unused number for a new source. The keys of its columns begin with this number.
@@ -30,9 +36,9 @@ impl ColumnCache {
         NUMBER.fetch_add(1, Relaxed)
     }
 
-    /// Returns a column, if it is in the cache.
+    /// Returns a column, if it is in the cache. Counts a hit or a miss.
     pub fn get(&self, key: &ColumnKey) -> Option<ArrayRef> {
-        self.0.get(key)
+        self.0.look_up(key)
     }
 
     /// Returns true if a column is in the cache.
@@ -43,5 +49,10 @@ impl ColumnCache {
     /// Keeps a column until others need the room.
     pub fn insert(&self, key: ColumnKey, column: ArrayRef) {
         self.0.insert(key, column);
+    }
+
+    /// Returns the counters and the size.
+    pub fn usage(&self) -> CacheUsage {
+        self.0.usage()
     }
 }

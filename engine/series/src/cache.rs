@@ -28,10 +28,12 @@ use std::{
 };
 
 use arrow::record_batch::RecordBatch;
-use moka::{Expiry, notification::RemovalCause, sync::Cache};
-use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+use moka::{Expiry, sync::Cache};
+use prometheus::{IntCounterVec, Opts, Registry};
 use skein_base::{
-    error::{Error, Result},
+    cache::{CacheUsage, CountedCache},
+    error::Result,
+    metrics::Register,
     time::intervals::{IntervalFinder, Intervals},
 };
 use skein_blocks::native::index::RowGroup;
@@ -144,17 +146,10 @@ impl Expiry<Key, Entry> for Expiring {
 /// A cache of partial series, limited by bytes. The least used entries are evicted first.
 #[derive(Debug)]
 pub struct PartialCache {
-    entries: Cache<Key, Entry>,
+    entries: CountedCache<Key, Entry>,
     bytes_max: u64,
-    metrics: CacheMetrics,
-}
-
-/// The counters of the cache.
-#[derive(Debug, Clone)]
-struct CacheMetrics {
-    requests: IntCounterVec,
-    bytes: IntGauge,
-    evictions: IntCounter,
+    /// Counts row groups. `entries` counts requests, and one request may be for several row groups.
+    row_groups: IntCounterVec,
 }
 
 /// The place in the cache for the partial series of some row groups, as one query needs them.
@@ -194,33 +189,24 @@ pub struct QueriedGroup<'a> {
 impl PartialCache {
     /// Creates an empty cache of at most `bytes_max` bytes. 0 turns it off.
     pub fn new(bytes_max: u64) -> Self {
-        let metrics = CacheMetrics::new();
-        let counted = metrics.clone();
-        let entries = Cache::builder()
-            .weigher(weight)
-            .max_capacity(bytes_max)
-            .expire_after(Expiring)
-            .eviction_listener(move |key: Arc<Key>, entry, cause| {
-                counted.bytes.sub(i64::from(weight(&key, &entry)));
-                if cause == RemovalCause::Size {
-                    counted.evictions.inc();
-                }
-            })
-            .build();
-        Self { entries, bytes_max, metrics }
+        let builder =
+            Cache::builder().weigher(weight).max_capacity(bytes_max).expire_after(Expiring);
+        let options = Opts::new(
+            "skein_engine_partial_cache_requests_total",
+            "Row groups of metrics queries looked for in the cache of partial series",
+        );
+        let row_groups = IntCounterVec::new(options, &["result"]).expect("the names are valid");
+        Self { entries: CountedCache::new(builder), bytes_max, row_groups }
     }
 
-    /// Registers the counters for hits, misses, bytes and evictions in `registry`. Errors:
-    /// `Internal` if they are registered already.
+    /// Registers the counter of row groups. Errors: `Internal` if it is registered already.
     pub fn register(&self, registry: &Registry) -> Result<()> {
-        let CacheMetrics { requests, bytes, evictions } = self.metrics.clone();
-        let registered = registry
-            .register(Box::new(requests))
-            .and_then(|()| registry.register(Box::new(bytes)))
-            .and_then(|()| registry.register(Box::new(evictions)));
-        registered.map_err(|e| {
-            Error::internal("registering the metrics of the cache of partial series").with_source(e)
-        })
+        registry.add(self.row_groups.clone()).map(drop)
+    }
+
+    /// Returns the counters and the size.
+    pub fn usage(&self) -> CacheUsage {
+        self.entries.usage()
     }
 
     /// Returns the place of the partial series of `parts` in `intervals`, for queries with this
@@ -256,8 +242,10 @@ impl PartialCache {
     /// Looks up `slot`. Errors: `Internal`.
     pub fn get(&self, slot: &Slot) -> Result<Found> {
         let entry = self.entries.get(&slot.key);
-        let result = if matches!(entry, Some(Entry::Kept(_))) { "hit" } else { "miss" };
-        self.metrics.requests.with_label_values(&[result]).inc_by(slot.key.parts.len() as u64);
+        let is_hit = matches!(entry, Some(Entry::Kept(_)));
+        self.entries.count(is_hit);
+        let result = if is_hit { "hit" } else { "miss" };
+        self.row_groups.with_label_values(&[result]).inc_by(slot.key.parts.len() as u64);
         Ok(match entry {
             Some(Entry::Kept(packed)) => {
                 Found::Series(slot.to_query(&packed.unpack(batch::nothing())?)?)
@@ -273,46 +261,14 @@ impl PartialCache {
         let in_query = slot.to_query(series)?;
         let packed = Entry::Kept(Arc::new(PackedBatch::of(series, batch::nothing())?));
         let fits = u64::from(weight(&slot.key, &packed)) <= self.bytes_max / ENTRY_PART;
-        self.insert(slot.key, if fits { packed } else { Entry::TooLarge });
+        self.entries.insert(slot.key, if fits { packed } else { Entry::TooLarge });
         Ok(in_query)
     }
 
     /// Remembers that the partial series of `slot` are too large to be computed in more intervals
     /// than those of the query.
     pub fn put_too_large(&self, slot: Slot) {
-        self.insert(slot.key, Entry::TooLarge);
-    }
-
-    fn insert(&self, key: Key, entry: Entry) {
-        self.metrics.bytes.add(i64::from(weight(&key, &entry)));
-        self.entries.insert(key, entry);
-    }
-
-    /// Waits for pending work of the cache, so that its limit holds and its counters are right.
-    #[cfg(test)]
-    fn settle(&self) {
-        self.entries.run_pending_tasks();
-    }
-}
-
-impl CacheMetrics {
-    fn new() -> Self {
-        const NAMES: &str = "the names of these metrics are valid";
-        let requests = Opts::new(
-            "skein_engine_partial_cache_requests_total",
-            "Row groups of metrics queries looked for in the cache of partial series",
-        );
-        let evictions = "Entries that made room for others in the cache of partial series";
-        Self {
-            requests: IntCounterVec::new(requests, &["result"]).expect(NAMES),
-            bytes: IntGauge::new(
-                "skein_engine_partial_cache_bytes",
-                "Bytes in the cache of partial series",
-            )
-            .expect(NAMES),
-            evictions: IntCounter::new("skein_engine_partial_cache_evictions_total", evictions)
-                .expect(NAMES),
-        }
+        self.entries.insert(slot.key, Entry::TooLarge);
     }
 }
 
@@ -512,12 +468,13 @@ mod tests {
         let cache = PartialCache::new(200_000);
         for group in 0..300 {
             cache.put(slot(&cache, group, steps(0, 200)).unwrap(), &batch(5, 3)).unwrap();
-            cache.settle();
+            cache.entries.run_pending_tasks();
         }
-        let bytes = cache.metrics.bytes.get();
+        let CacheUsage { bytes, evictions, .. } = cache.usage();
         assert!((100_000..=200_000).contains(&bytes), "{bytes}");
-        assert_eq!(bytes as u64, cache.entries.weighted_size());
-        assert_eq!(cache.metrics.evictions.get() + cache.entries.entry_count(), 300);
+        let weights = cache.entries.iter().map(|(key, entry)| u64::from(weight(&key, &entry)));
+        assert_eq!(bytes, weights.sum::<u64>());
+        assert_eq!(evictions + cache.entries.entry_count(), 300);
     }
 
     #[test]

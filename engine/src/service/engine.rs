@@ -8,7 +8,8 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`sources`] | finds and opens the sources of a query; caches opened blocks and ordered live spans |
+//! | [`sources`] | finds and opens the sources of a query |
+//! | [`caches`] | all caches in memory, with their sizes and metrics |
 //! | [`columns`] | tells whether a query needs only the fixed columns of small blocks |
 //! | [`merged_traces`] | merges traces that are scattered over several sources |
 //! | [`merged_portions`] | merges the traces that are scattered over blocks, in portions |
@@ -22,6 +23,7 @@
 
 mod arrivals;
 mod attribute_indexes;
+mod caches;
 mod columns;
 mod merged_portions;
 mod merged_traces;
@@ -42,12 +44,7 @@ use datafusion::{
 use futures::{TryStreamExt, future::BoxFuture};
 use object_store::ObjectStore;
 use prometheus::Registry;
-use skein_base::{
-    error::{Error, Result},
-    memory::Reservation,
-    tenant::TenantId,
-    time::Window,
-};
+use skein_base::{error::Result, memory::Reservation, tenant::TenantId, time::Window};
 use skein_blocks::native::put::SMALL_BLOCK_BYTES;
 use skein_catalog::{Catalog, meta::BlockMeta};
 use skein_query::{
@@ -172,12 +169,8 @@ impl Engine {
     /// Registers the engine's counters in `registry`. Errors: `Internal` if they are registered
     /// already.
     pub fn register(&self, registry: &Registry) -> Result<()> {
-        let evictions = Box::new(self.core.block_evictions.clone());
-        registry.register(evictions).map_err(|e| {
-            Error::internal("registering the metric of the cache of blocks").with_source(e)
-        })?;
         self.core.attribute_indexes.register(registry)?;
-        self.core.partials.register(registry)
+        self.core.caches.register(registry)
     }
 
     /// Returns the memory that queries of this process share.

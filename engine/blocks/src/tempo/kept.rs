@@ -37,8 +37,10 @@ impl TempoBlock {
         let columns: Vec<Column> =
             columns.iter().copied().filter(|&column| self.schema().has(column)).collect();
         let key = |column: Column| (*number, group, column, Vec::new());
-        let mut arrays: Vec<Option<ArrayRef>> =
-            columns.iter().map(|&column| cache.get(&key(column))).collect();
+        // A column that is never kept must not count as a miss.
+        let cached =
+            |&column: &Column| if is_kept(column) { cache.get(&key(column)) } else { None };
+        let mut arrays: Vec<Option<ArrayRef>> = columns.iter().map(cached).collect();
         let is_missing =
             |(column, array): (&Column, &Option<ArrayRef>)| array.is_none().then_some(*column);
         let missing = columns.iter().zip(&arrays).filter_map(is_missing);

@@ -11,23 +11,19 @@ use std::{
 };
 
 use futures::{StreamExt, future::BoxFuture, stream};
-use moka::{policy::EvictionPolicy, sync::Cache};
 use object_store::ObjectStoreExt;
 use parking_lot::Mutex;
 use prometheus::{IntCounter, Registry};
 use skein_base::{
     error::{Error, ErrorKind, Result},
+    metrics::Register,
     tenant::TenantId,
 };
 use skein_blocks::open_block::OpenBlock;
 use skein_catalog::meta::{BlockMeta, attribute_index_path};
 use skein_spans::{BlockId, schema::ColumnSet};
 
-use super::{
-    Engine, pause,
-    sources::{Core, weight},
-    turns::Turns,
-};
+use super::{Engine, pause, sources::Core, turns::Turns};
 use crate::service::attribute_index::{AttributeIndex, BLOCKS_MAX, Update};
 
 /// Larger blocks are not indexed. Reading them whole would cost more than queries save.
@@ -35,8 +31,6 @@ const BLOCK_BYTES_MAX: u64 = 1 << 20;
 /// A query opens this many blocks as quickly as one. So a tenant with at most this many small
 /// blocks has no index, and an index may lack this many.
 const FEW_BLOCKS: usize = 50;
-/// The memory for the indexes of all tenants.
-const CACHE_BYTES: u64 = 128 << 20;
 /// How many blocks are fetched at the same time while an index is updated.
 const BLOCKS_AT_ONCE: usize = 16;
 /// The pause before the first pass over all tenants. The first queries after a start go first.
@@ -46,10 +40,9 @@ const PASS_PERIOD: Duration = Duration::from_secs(30);
 /// This removes the values of deleted blocks from the store.
 const PASSES_PER_THOROUGH: u64 = 120;
 
-/// The attribute indexes that this process knows.
+/// What this process knows about attribute indexes, besides the cache of the indexes themselves.
 #[derive(Debug)]
 pub(super) struct AttributeIndexes {
-    cache: Cache<TenantId, Arc<AttributeIndex>>,
     /// The blocks that each tenant's index had at the last update. With this list, a pass over
     /// tenants without new blocks sends no request.
     indexed: Mutex<HashMap<TenantId, HashSet<BlockId>>>,
@@ -66,11 +59,6 @@ impl AttributeIndexes {
             IntCounter::new(name, help).expect("the name is that of a metric")
         };
         Self {
-            cache: Cache::builder()
-                .weigher(|_, index: &Arc<AttributeIndex>| weight(index.memory_bytes(), CACHE_BYTES))
-                .max_capacity(CACHE_BYTES)
-                .eviction_policy(EvictionPolicy::lru())
-                .build(),
             indexed: Mutex::default(),
             fetching: Turns::default(),
             hits: counter(
@@ -86,12 +74,8 @@ impl AttributeIndexes {
 
     /// Registers the counters. Errors: `Internal` if they are registered already.
     pub(super) fn register(&self, registry: &Registry) -> Result<()> {
-        [&self.hits, &self.failures]
-            .into_iter()
-            .try_for_each(|counter| registry.register(Box::new(counter.clone())))
-            .map_err(|e| {
-                Error::internal("registering the metrics of attribute indexes").with_source(e)
-            })
+        registry.add(self.hits.clone())?;
+        registry.add(self.failures.clone()).map(drop)
     }
 }
 
@@ -138,23 +122,23 @@ impl Core {
         tenant: &TenantId,
         blocks: &[Arc<BlockMeta>],
     ) -> Arc<AttributeIndex> {
-        let indexes = &self.attribute_indexes;
-        if let Some(index) = indexes.cache.get(tenant) {
+        let (indexes, cache) = (&self.attribute_indexes, &self.caches.attribute_indexes);
+        if let Some(index) = cache.get(tenant) {
+            cache.count(true);
             return index;
         }
         let small = blocks.iter().filter(|block| is_indexed(block)).count();
         if self.bytes_per_wait == 0 || small <= FEW_BLOCKS {
             return Arc::default();
         }
+        cache.count(false);
         let _turn = indexes.fetching.take(tenant.clone()).await;
-        if let Some(index) = indexes.cache.get(tenant) {
+        if let Some(index) = cache.get(tenant) {
             return index;
         }
         match self.stored_attribute_index(tenant).await {
             // An update may have ended in the meantime. Its index is newer.
-            Ok(index) => {
-                indexes.cache.get_with_by_ref(tenant, || Arc::new(index.unwrap_or_default()))
-            }
+            Ok(index) => cache.get_with_by_ref(tenant, || Arc::new(index.unwrap_or_default())),
             Err(error) => {
                 indexes.failures.inc();
                 tracing::warn!(%tenant, %error, "the attribute index cannot be read; reading each block");
@@ -190,7 +174,7 @@ impl Core {
     /// Updates the index of a tenant, see [`Engine::update_attribute_indexes`]. Errors: those of the
     /// store, `Exhausted`.
     async fn update_attribute_index(&self, tenant: &TenantId, is_thorough: bool) -> Result<()> {
-        let indexes = &self.attribute_indexes;
+        let (indexes, cache) = (&self.attribute_indexes, &self.caches.attribute_indexes);
         let blocks = self.blocks_to_index(tenant);
         let wanted: HashSet<BlockId> = blocks.iter().map(|block| block.id).collect();
         let ids = |index: &AttributeIndex| index.slots().into_keys().collect::<HashSet<BlockId>>();
@@ -202,7 +186,7 @@ impl Core {
         let path = attribute_index_path(tenant);
         let stored = self.stored_attribute_index(tenant).await?;
         if wanted.is_empty() {
-            indexes.cache.invalidate(tenant);
+            cache.invalidate(tenant);
             indexes.indexed.lock().remove(tenant);
             let deleted = if stored.is_some() { self.store.delete(&path).await } else { Ok(()) };
             return match deleted.map_err(Error::from) {
@@ -214,7 +198,7 @@ impl Core {
         }
         let keep = |index: AttributeIndex| {
             indexes.indexed.lock().insert(tenant.clone(), ids(&index));
-            indexes.cache.insert(tenant.clone(), Arc::new(index));
+            cache.insert(tenant.clone(), Arc::new(index));
         };
         let stored = stored.unwrap_or_default();
         let in_store = ids(&stored);
@@ -224,7 +208,7 @@ impl Core {
             return Ok(());
         }
         // If this process may not write to the store, its own index has more blocks.
-        let own = indexes.cache.get(tenant).filter(|own| missing(&ids(own)) < missing(&in_store));
+        let own = cache.get(tenant).filter(|own| missing(&ids(own)) < missing(&in_store));
         let index = own.map_or(stored, Arc::unwrap_or_clone);
         let (known, mut update) = (ids(&index), Update::keeping(index, &wanted));
         let new = blocks.into_iter().filter(|block| !known.contains(&block.id)).collect();

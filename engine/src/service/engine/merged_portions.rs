@@ -102,7 +102,7 @@ impl Core {
         reads_at_once: usize,
         pool: Pool,
     ) -> Result<(Arc<MergedPortion>, SourceRef, ScanStats)> {
-        let (columns, metrics) = (&self.merged_traces.columns, ScanMetrics::default());
+        let (columns, metrics) = (&self.caches.columns, ScanMetrics::default());
         let (mut source, left_out) =
             MergedSource::of(&ids, &blocks, reads_at_once, columns, &metrics, &pool).await?;
         let traces = ids.difference(&left_out).map(|id| TraceId(id.to_be_bytes())).collect();

@@ -19,14 +19,13 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use hashbrown::HashMap;
-use moka::{policy::EvictionPolicy, sync::Cache};
 use skein_base::{
     error::Result,
     memory::{Reservation, interner::Interner},
     stop::spawned,
     tenant::TenantId,
 };
-use skein_blocks::{column_cache::ColumnCache, open_block::OpenBlock};
+use skein_blocks::open_block::OpenBlock;
 use skein_source::{
     MemorySource, SourceRef, SpanSource,
     portions::ScatteredTrace,
@@ -38,13 +37,13 @@ use skein_spans::{BlockId, TraceId, builder::SpanBuilder};
 
 use super::{
     merged_portions::{MergedPortion, PlacedPortion},
-    sources::{Core, REQUESTS_AT_ONCE, source_bytes, weight},
+    sources::{Core, REQUESTS_AT_ONCE, source_bytes},
     turns::Turns,
 };
 
 /// The cache key of merged traces: the blocks and the live generations they come from.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct MergedKey {
+pub(super) struct MergedKey {
     tenant: TenantId,
     blocks: Arc<[BlockId]>,
     live: Vec<BlockId>,
@@ -52,11 +51,11 @@ struct MergedKey {
 
 /// Merged traces, and the versions of the live generations they come from. A later version replaces
 /// them in the cache, since nobody asks for the earlier one again.
-type KeptTraces = (Arc<[u64]>, Arc<[MergedEntry]>);
+pub(super) type KeptTraces = (Arc<[u64]>, Arc<[MergedEntry]>);
 
 /// Scattered traces and their spans, in the cache.
 #[derive(Debug, Clone)]
-struct MergedEntry {
+pub(super) struct MergedEntry {
     traces: Arc<[TraceId]>,
     spans: KeptSpans,
 }
@@ -71,7 +70,7 @@ enum KeptSpans {
 
 impl MergedEntry {
     /// Estimates the memory.
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         match &self.spans {
             KeptSpans::Whole(spans) => source_bytes(spans),
             KeptSpans::OfBlocks(portion) => portion.merged.memory_bytes(),
@@ -94,91 +93,33 @@ impl MergedEntry {
 
 /// The traces that are scattered over a set of blocks.
 #[derive(Debug)]
-struct Scattered {
+pub(super) struct Scattered {
     blocks: HashSet<BlockId>,
     /// The blocks of each scattered trace.
     places: HashMap<u128, Vec<BlockId>>,
+}
+
+impl Scattered {
+    /// Estimates the memory. Most scattered traces lie in two blocks.
+    pub(super) fn bytes(&self) -> usize {
+        let trace_bytes = size_of::<(u128, Vec<BlockId>)>() + 2 * size_of::<BlockId>();
+        self.blocks.len() * size_of::<BlockId>() + self.places.len() * trace_bytes
+    }
 }
 
 /// If more new blocks than this arrive at once, comparing all blocks again is faster than comparing
 /// each new one with all others.
 const NEW_BLOCKS_MAX: usize = 8;
 
-/// The caches for scattered traces.
-#[derive(Debug)]
+/// Lets queries share the work of merging.
+#[derive(Debug, Default)]
 pub(super) struct MergedTraces {
-    /// Which traces are scattered: the last result per tenant and per number of blocks, rounded
-    /// down to a power of two. Queries over an hour and over a day alternate. So each can start
-    /// from the last result for about as many blocks, and compare only the new ones.
-    scattered: Cache<(TenantId, u32), Arc<Scattered>>,
-    /// The spans of each block that belong to the scattered traces asked for so far.
-    parts: Cache<BlockId, Arc<MemorySource>>,
-    /// The merged traces of earlier queries. If `live` in the key is empty, the entry has the
-    /// traces that are scattered over blocks only. Otherwise it has those with live spans.
-    entries: Cache<MergedKey, KeptTraces>,
-    /// The portions that are in `entries`, or that a query is about to put there.
+    /// The portions that are in the cache of merged traces, or that a query is about to put there.
     pub(super) portions: Interner<MergedPortion>,
-    /// The attributes, events and links that queries have read of merged traces, and the columns
-    /// that they have read of Tempo's blocks.
-    pub(super) columns: ColumnCache,
     /// Keeps two queries from reading the same part of a block.
     reading: Turns<BlockId>,
     /// Keeps two queries of a tenant from merging the same traces.
     merging: Turns<TenantId>,
-}
-
-impl MergedTraces {
-    /// Starts empty. The parts of blocks, the merged sources and their columns take at most a third
-    /// of `bytes_max` each, or a single entry that is larger.
-    pub(super) fn new(bytes_max: u64) -> Self {
-        let bytes_max = bytes_max / 3;
-        let merged_weight = move |_: &MergedKey, (_, merged): &KeptTraces| {
-            weight(merged.iter().map(MergedEntry::bytes).sum::<usize>() + 64, bytes_max)
-        };
-        Self {
-            scattered: Cache::new(256),
-            parts: Cache::builder()
-                .weigher(move |_, part: &Arc<MemorySource>| weight(source_bytes(part), bytes_max))
-                .max_capacity(bytes_max)
-                .eviction_policy(EvictionPolicy::lru())
-                .build(),
-            entries: Cache::builder()
-                .weigher(merged_weight)
-                .max_capacity(bytes_max)
-                .eviction_policy(EvictionPolicy::lru())
-                .build(),
-            portions: Interner::default(),
-            columns: ColumnCache::new(bytes_max),
-            reading: Turns::default(),
-            merging: Turns::default(),
-        }
-    }
-
-    /// Returns the traces that lie in several of `blocks`. Cost: one step per such trace. If some
-    /// blocks were not compared before, also one pass over their trace ids and those of all others.
-    fn scattered_over(&self, tenant: &TenantId, blocks: &[Arc<OpenBlock>]) -> Vec<ScatteredTrace> {
-        let key = (tenant.clone(), blocks.len().max(1).ilog2());
-        let ids: HashSet<BlockId> = blocks.iter().map(|block| block.meta().id).collect();
-        let known = self.scattered.get(&key);
-        let is_new = |block: &&Arc<OpenBlock>| {
-            known.as_ref().is_none_or(|known| !known.blocks.contains(&block.meta().id))
-        };
-        let new: Vec<&Arc<OpenBlock>> = blocks.iter().filter(is_new).collect();
-        let places = match &known {
-            Some(known) if new.is_empty() => return in_several(&known.places, blocks),
-            Some(known) if new.len() <= NEW_BLOCKS_MAX => places_with(known, &ids, &new, blocks),
-            _ => places_of(blocks),
-        };
-        let found = in_several(&places, blocks);
-        self.scattered.insert(key, Arc::new(Scattered { blocks: ids, places }));
-        found
-    }
-
-    #[cfg(test)]
-    pub(super) fn merged_count(&self) -> u64 {
-        self.entries.run_pending_tasks();
-        self.entries.entry_count()
-    }
 }
 
 /// Returns those traces of `places` that lie in several of `blocks`.
@@ -283,11 +224,16 @@ impl Core {
         let sources: Vec<SourceRef> =
             blocks.iter().map(|block| block.clone() as SourceRef).collect();
         let cached = |key: &MergedKey, versions: &[u64]| -> Option<Vec<(SourceName, SourceRef)>> {
-            let (known, merged) = self.merged_traces.entries.get(key)?;
+            let (known, merged) = self.caches.merged_traces.get(key)?;
             (*known == *versions)
                 .then(|| merged.iter().map(|merged| merged.source(&sources)).collect())
         };
-        let mut merged = match cached(&key, &[]) {
+        let counted = |key: &MergedKey, versions: &[u64]| {
+            let found = cached(key, versions);
+            self.caches.merged_traces.count(found.is_some());
+            found
+        };
+        let mut merged = match counted(&key, &[]) {
             Some(merged) => merged,
             None => {
                 // Right after the start, several queries need the same merged traces. Let one of
@@ -301,7 +247,7 @@ impl Core {
         };
         if !versions.is_empty() {
             key.live = generations;
-            merged.extend(match cached(&key, &versions) {
+            merged.extend(match counted(&key, &versions) {
                 Some(merged) => merged,
                 None => {
                     let scattered = partly_live(lists, blocks);
@@ -312,12 +258,33 @@ impl Core {
                     };
                     let merged = self.merge(&scattered, parts, blocks, metrics).await?;
                     let (kept, source) = merged.into_iter().unzip::<_, _, Vec<_>, Vec<_>>();
-                    self.merged_traces.entries.insert(key, (versions.into(), kept.into()));
+                    self.caches.merged_traces.insert(key, (versions.into(), kept.into()));
                     source
                 }
             });
         }
         Ok(merged)
+    }
+
+    /// Returns the traces that lie in several of `blocks`. Cost: one step per such trace. If some
+    /// blocks were not compared before, also one pass over their trace ids and those of all others.
+    fn scattered_over(&self, tenant: &TenantId, blocks: &[Arc<OpenBlock>]) -> Vec<ScatteredTrace> {
+        let key = (tenant.clone(), blocks.len().max(1).ilog2());
+        let ids: HashSet<BlockId> = blocks.iter().map(|block| block.meta().id).collect();
+        let known = self.caches.scattered_traces.get(&key);
+        let is_new = |block: &&Arc<OpenBlock>| {
+            known.as_ref().is_none_or(|known| !known.blocks.contains(&block.meta().id))
+        };
+        let new: Vec<&Arc<OpenBlock>> = blocks.iter().filter(is_new).collect();
+        self.caches.scattered_traces.count(known.is_some() && new.is_empty());
+        let places = match &known {
+            Some(known) if new.is_empty() => return in_several(&known.places, blocks),
+            Some(known) if new.len() <= NEW_BLOCKS_MAX => places_with(known, &ids, &new, blocks),
+            _ => places_of(blocks),
+        };
+        let found = in_several(&places, blocks);
+        self.caches.scattered_traces.insert(key, Arc::new(Scattered { blocks: ids, places }));
+        found
     }
 
     /// Merges the traces that are scattered over `blocks`, and puts the result into the cache.
@@ -329,7 +296,7 @@ impl Core {
         sources: &[SourceRef],
         metrics: &ScanMetrics,
     ) -> Result<Vec<(SourceName, SourceRef)>> {
-        let scattered = self.merged_traces.scattered_over(&key.tenant, blocks);
+        let scattered = self.scattered_over(&key.tenant, blocks);
         let mut merged: Vec<(MergedEntry, (SourceName, SourceRef))> = Vec::new();
         let mut left_out = BTreeSet::new();
         for (portion, source) in self.merge_portions(&scattered, sources, metrics).await? {
@@ -343,7 +310,7 @@ impl Core {
         }
         merged.extend(self.merge(&left_out, Vec::new(), blocks, metrics).await?);
         let (kept, sources): (Vec<MergedEntry>, Vec<_>) = merged.into_iter().unzip();
-        self.merged_traces.entries.insert(key.clone(), (Arc::default(), kept.into()));
+        self.caches.merged_traces.insert(key.clone(), (Arc::default(), kept.into()));
         Ok(sources)
     }
 
@@ -421,11 +388,12 @@ impl Core {
         let (id, metrics) = (block.meta().id, Arc::new(ScanMetrics::default()));
         // Let only one query read this part. The others wait and then find it in the cache.
         let _turn = self.merged_traces.reading.take(id).await;
-        let known = self.merged_traces.parts.get(&id);
+        let known = self.caches.block_parts.get(&id);
         let is_missing = |id: &u128| {
             known.as_ref().is_none_or(|known| known.trace_index().rows_of(*id).is_none())
         };
         let missing: Vec<u128> = ids.into_iter().filter(is_missing).collect();
+        self.caches.block_parts.count(missing.is_empty());
         if let Some(known) = &known
             && missing.is_empty()
         {
@@ -440,7 +408,7 @@ impl Core {
         let block = block as SourceRef;
         append_traces(&missing, &block, &mut builder, &metrics, &memory).await?;
         let part = Arc::new(MemorySource::new(builder.snapshot()).holding(memory));
-        self.merged_traces.parts.insert(id, Arc::new(part.for_cache()));
+        self.caches.block_parts.insert(id, Arc::new(part.for_cache()));
         Ok((part, metrics))
     }
 }

@@ -326,7 +326,8 @@ impl Core {
         block: BlockId,
         version: u64,
     ) -> Result<Arc<MemorySource>> {
-        if let Some(source) = self.ordered.get(&(tenant.clone(), block, version)) {
+        if let Some(source) = self.caches.live_spans.get(&(tenant.clone(), block, version)) {
+            self.caches.live_spans.count(true);
             return Ok(source);
         }
         let same = live
@@ -378,7 +379,7 @@ impl Core {
         tenant: &TenantId,
         id: BlockId,
     ) -> Result<Arc<BlockMeta>> {
-        if let Some(block) = self.blocks.get(&id) {
+        if let Some(block) = self.caches.blocks.get(&id) {
             return Ok(block.meta().clone());
         }
         match read_meta(&*self.store, tenant, id).await {

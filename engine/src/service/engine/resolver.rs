@@ -48,7 +48,7 @@ impl SourceResolver for Resolver {
     }
 
     fn result_cache(&self) -> Option<&(dyn Any + Send + Sync)> {
-        Some(&self.core.partials)
+        Some(&self.core.caches.partial_series)
     }
 }
 

@@ -11,10 +11,8 @@ use std::{
 };
 
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use moka::{policy::EvictionPolicy, sync::Cache};
 use object_store::{ObjectStore, ObjectStoreExt};
 use parking_lot::Mutex;
-use prometheus::IntCounter;
 use skein_base::{
     error::{Error, ErrorKind, Result},
     memory::{Pool, Reservation},
@@ -30,7 +28,6 @@ use skein_catalog::{
     Attempt, Catalog,
     meta::{BlockMeta, bloom_name},
 };
-use skein_series::cache::PartialCache;
 use skein_source::{
     MemorySource, SourceRef,
     live::{LiveGeneration, LiveSpans, outdated},
@@ -40,7 +37,10 @@ use skein_source::{
 use skein_spans::{BlockId, TraceId, schema::ColumnSet, set::SpanSet};
 use tokio::sync::OnceCell;
 
-use super::{EngineSettings, attribute_indexes::AttributeIndexes, merged_traces::MergedTraces};
+use super::{
+    EngineSettings, attribute_indexes::AttributeIndexes, caches::Caches,
+    merged_traces::MergedTraces,
+};
 use crate::memory::Pools;
 
 /// How many sources are read at the same time. Stores answer many requests as quickly as one.
@@ -62,17 +62,11 @@ pub(super) struct Core {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) catalog: Arc<Catalog>,
     pub(super) live: Arc<dyn LiveSpans>,
-    pub(super) blocks: Cache<BlockId, Arc<OpenBlock>>,
-    /// Counts the blocks that had no room in `blocks`.
-    pub(super) block_evictions: IntCounter,
+    pub(super) caches: Arc<Caches>,
     /// Blocks that are being opened. A second query that needs such a block waits for the same
     /// requests.
     opening: Mutex<HashMap<BlockId, Arc<OnceCell<Arc<OpenBlock>>>>>,
-    /// Bloom filters of trace ids by block and shard, each with its size in bytes.
-    blooms: Cache<(BlockId, u32), (Arc<Bloom>, u32)>,
-    pub(super) ordered: Cache<(TenantId, BlockId, u64), Arc<MemorySource>>,
     pub(super) merged_traces: MergedTraces,
-    pub(super) partials: PartialCache,
     pub(super) attribute_indexes: AttributeIndexes,
     pub(super) pools: Pools,
     pub(super) bytes_per_wait: usize,
@@ -98,14 +92,6 @@ pub(super) fn block_bytes(block: &OpenBlock, bytes_per_wait: usize) -> usize {
     block.memory_bytes() + if is_in_memory { block.meta().data_bytes as usize } else { 0 }
 }
 
-/// Returns the weight of an entry of `bytes` in a cache for `bytes_max`. No entry weighs more than
-/// half of the cache, however large it is. With its true weight, the cache would refuse an entry
-/// that is larger than the cache, such as a trace of a million spans. Then every query would build
-/// it again.
-pub(super) fn weight(bytes: usize, bytes_max: u64) -> u32 {
-    u32::try_from((bytes as u64).min(bytes_max / 2)).unwrap_or(u32::MAX)
-}
-
 impl Core {
     pub(super) fn new(
         store: Arc<dyn ObjectStore>,
@@ -114,50 +100,23 @@ impl Core {
         settings: &EngineSettings,
         pools: Pools,
     ) -> Self {
-        let (bytes_per_wait, memory_source_bytes) =
-            (settings.bytes_per_wait, settings.memory_source_bytes);
-        let bytes_of =
-            move |block: &Arc<OpenBlock>| u32::try_from(block_bytes(block, bytes_per_wait));
-        let help = "Open blocks that were dropped from memory to make room";
-        let block_evictions = IntCounter::new("skein_block_cache_evictions_total", help)
-            .expect("the name is that of a metric");
-        let evictions = block_evictions.clone();
         Self {
             store,
             catalog,
             live,
-            blocks: Cache::builder()
-                .weigher(move |_, block| bytes_of(block).unwrap_or(u32::MAX))
-                .max_capacity(settings.block_cache_bytes)
-                .eviction_listener(move |_, _, cause| evictions.inc_by(cause.was_evicted().into()))
-                .build(),
-            block_evictions,
+            caches: Arc::new(Caches::new(settings)),
             opening: Mutex::default(),
-            blooms: Cache::builder()
-                .weigher(|_, (_, bytes)| *bytes)
-                .max_capacity(settings.bloom_cache_bytes)
-                .build(),
-            // Evict the least recently used entry. Never refuse a new one: the plan that was just
-            // made will ask for it.
-            ordered: Cache::builder()
-                .weigher(move |_, source: &Arc<MemorySource>| {
-                    weight(source_bytes(source), memory_source_bytes)
-                })
-                .max_capacity(memory_source_bytes)
-                .eviction_policy(EvictionPolicy::lru())
-                .build(),
-            merged_traces: MergedTraces::new(memory_source_bytes),
-            partials: PartialCache::new(settings.partial_cache_bytes),
+            merged_traces: MergedTraces::default(),
             attribute_indexes: AttributeIndexes::new(),
             pools,
-            bytes_per_wait,
+            bytes_per_wait: settings.bytes_per_wait,
             small_block_bytes: settings.small_block_bytes,
         }
     }
 
     /// Returns a block from the cache, unless its objects were replaced since, as after a restore.
     fn opened(&self, meta: &BlockMeta) -> Option<Arc<OpenBlock>> {
-        self.blocks.get(&meta.id).filter(|block| block.meta().revision == meta.revision)
+        self.caches.blocks.get(&meta.id).filter(|block| block.meta().revision == meta.revision)
     }
 
     /// Opens a block for a query that may read any column. Errors: those of
@@ -177,7 +136,7 @@ impl Core {
         let fetched = spawned(async move { block.fetch_columns().await.map(|()| block) }).await;
         if let Some(damage) = fetched.as_ref().err().filter(|e| e.kind() == ErrorKind::Data) {
             self.catalog.add_unreadable(&meta.tenant, meta.id, Attempt::Open, damage.to_string());
-            self.blocks.invalidate(&meta.id);
+            self.caches.blocks.invalidate(&meta.id);
         }
         fetched
     }
@@ -196,12 +155,14 @@ impl Core {
         if self.catalog.is_left_out(meta) {
             return Ok(nothing());
         }
-        if let Some(block) = self.opened(meta) {
+        let cached = self.opened(meta);
+        self.caches.blocks.count(cached.is_some());
+        if let Some(block) = cached {
             // Damage of a Tempo block may show only when a query reads its rows. From then on leave
             // the block out, as if it could not have been opened.
             let Some(damage) = block.damage() else { return Ok(block) };
             self.catalog.add_unreadable(&meta.tenant, meta.id, Attempt::Read, damage.to_owned());
-            self.blocks.invalidate(&meta.id);
+            self.caches.blocks.invalidate(&meta.id);
             return Ok(nothing());
         }
         let cell = self.opening.lock().entry(meta.id).or_default().clone();
@@ -232,8 +193,8 @@ impl Core {
             };
             self.catalog.forget_failures(&meta);
             let block = block.with_bytes_per_wait(bytes_per_wait);
-            let block = Arc::new(block.keeping_columns(&self.merged_traces.columns));
-            self.blocks.insert(block.meta().id, block.clone());
+            let block = Arc::new(block.keeping_columns(&self.caches.columns));
+            self.caches.blocks.insert(block.meta().id, block.clone());
             Ok(block)
         };
         let opened = cell.get_or_try_init(open).await.cloned();
@@ -267,7 +228,9 @@ impl Core {
         let at_once = CONNECTIONS_MAX - double.min(CONNECTIONS_MAX / 2);
         // Only `open_once` notices new damage in a block of Tempo.
         let ready = |meta: &Arc<BlockMeta>| {
-            self.opened(meta).filter(|block| meta.tempo.is_none() && !block.lacks(columns))
+            let block =
+                self.opened(meta).filter(|block| meta.tempo.is_none() && !block.lacks(columns));
+            block.inspect(|_| self.caches.blocks.count(true))
         };
         let open = |meta| self.open_for(meta, columns);
         known_or_else(metas, ready, open, at_once).await
@@ -306,7 +269,7 @@ impl Core {
         if let Some(Ok(bloom)) = meta.bloom_copy.as_ref().map(|copy| Bloom::parse(meta, copy)) {
             return Some(bloom.may_contain(id));
         }
-        let (bloom, _) = self.blooms.get(&(meta.id, Bloom::shard_of(meta, id)))?;
+        let (bloom, _) = self.caches.blooms.look_up(&(meta.id, Bloom::shard_of(meta, id)))?;
         Some(bloom.may_contain(id))
     }
 
@@ -331,7 +294,7 @@ impl Core {
             read => read?,
         };
         let weight = u32::try_from(bytes).unwrap_or(u32::MAX);
-        self.blooms.insert((meta.id, shard), (bloom.clone(), weight));
+        self.caches.blooms.insert((meta.id, shard), (bloom.clone(), weight));
         Ok(bloom.may_contain(id))
     }
 
@@ -343,7 +306,13 @@ impl Core {
         generation: &LiveGeneration,
     ) -> Arc<MemorySource> {
         let key = (tenant.clone(), generation.block, generation.set.version);
-        self.ordered.get_with(key, || Arc::new(MemorySource::new(generation.set.clone())))
+        let mut is_hit = true;
+        let source = self.caches.live_spans.get_with(key, || {
+            is_hit = false;
+            Arc::new(MemorySource::new(generation.set.clone()))
+        });
+        self.caches.live_spans.count(is_hit);
+        source
     }
 
     /// Returns the live generations and the blocks that a query reads. Live spans are read first:

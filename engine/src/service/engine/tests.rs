@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod caches;
 mod empty_blocks;
 mod fixed_columns;
 mod series;
@@ -25,7 +26,11 @@ use futures::{FutureExt, future::BoxFuture};
 use object_store::{ObjectStoreExt, memory::InMemory};
 use prometheus::Registry;
 use prost::Message;
-use skein_base::{clock::Stopwatch, error::ErrorKind, time::intervals::Intervals};
+use skein_base::{
+    clock::Stopwatch,
+    error::{Error, ErrorKind},
+    time::intervals::Intervals,
+};
 use skein_blocks::{
     native::{put::put_block, writer::write_block},
     open_block::OpenBlock,
@@ -561,12 +566,18 @@ async fn small_blocks_without_a_trace_are_skipped_without_a_request() {
     }
 }
 
+/// Returns the number of entries in the cache of merged traces.
+fn merged_count(engine: &Engine) -> u64 {
+    engine.core.caches.merged_traces.run_pending_tasks();
+    engine.core.caches.merged_traces.entry_count()
+}
+
 #[tokio::test]
 async fn blocks_are_opened_ahead_of_queries_the_newest_first() {
     let world = World::new().await;
     let opened = |engine: &Engine| {
-        engine.core.blocks.run_pending_tasks();
-        let mut ids: Vec<BlockId> = engine.core.blocks.iter().map(|(id, _)| *id).collect();
+        engine.core.caches.blocks.run_pending_tasks();
+        let mut ids: Vec<BlockId> = engine.core.caches.blocks.iter().map(|(id, _)| *id).collect();
         ids.sort();
         ids
     };
@@ -576,21 +587,17 @@ async fn blocks_are_opened_ahead_of_queries_the_newest_first() {
     let mut all: Vec<BlockId> = metas.iter().map(|meta| meta.id).collect();
     all.sort();
     assert_eq!(opened(&engine), all);
-    assert_eq!(engine.core.merged_traces.merged_count(), 2, "of blocks, and with live spans");
+    assert_eq!(merged_count(&engine), 2, "of blocks, and with live spans");
 
     metas.sort_by_key(|meta| meta.max_end_unix_nano);
     let newest = metas.pop().unwrap();
-    let one = engine.core.blocks.get(&newest.id).unwrap().memory_bytes() as u64;
+    let one = engine.core.caches.blocks.get(&newest.id).unwrap().memory_bytes() as u64;
     let settings = EngineSettings { block_cache_bytes: 2 * one, ..EngineSettings::default() };
     let small =
         Engine::new(world.store.clone(), world.catalog.clone(), world.live.clone(), settings);
     small.warm().await;
     assert_eq!(opened(&small), [newest.id], "half the cache is for queries");
-    assert_eq!(
-        small.core.merged_traces.merged_count(),
-        0,
-        "traces may lie in blocks that are not open"
-    );
+    assert_eq!(merged_count(&small), 0, "traces may lie in blocks that are not open");
 
     world.store.delete(&newest.object_path(DATA_NAME)).await.unwrap();
     let damaged = world.limited(1 << 30);
@@ -607,7 +614,7 @@ async fn merged_traces_that_are_larger_than_their_cache_are_kept() {
     let engine =
         Engine::new(world.store.clone(), world.catalog.clone(), world.live.clone(), settings);
     engine.warm().await;
-    assert_eq!(engine.core.merged_traces.merged_count(), 2, "of blocks, and with live spans");
+    assert_eq!(merged_count(&engine), 2, "of blocks, and with live spans");
 }
 
 /// A block that a Tempo wrote is overwritten with zeros, and later restored. A poll finds that it

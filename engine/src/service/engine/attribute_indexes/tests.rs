@@ -252,6 +252,7 @@ async fn names_and_values_of_many_blocks_take_one_request() {
     let (engine, request) = (world.engine(), TagNamesRequest::default());
     let (_, traffic) = world.store.during(engine.tag_names(&tenant(), request, None)).await;
     assert_eq!((traffic.requests, engine.core.attribute_indexes.hits.get()), (1, all as u64));
+    assert!(engine.core.caches.attribute_indexes.usage().bytes > 0);
 }
 
 #[tokio::test]

@@ -1,0 +1,195 @@
+//! All caches of data that an engine keeps in memory: their sizes, and their metrics.
+//!
+//! | label `cache` | keeps | limit |
+//! |---|---|---|
+//! | `blocks` | footers and indexes of opened blocks; small blocks whole | `block_cache_bytes` |
+//! | `blooms` | bloom filters of trace ids | `bloom_cache_bytes` |
+//! | `live_spans` | live spans in block order | `memory_source_bytes` |
+//! | `block_parts` | the spans that blocks have of scattered traces | a third of `memory_source_bytes` |
+//! | `merged_traces` | merged traces | another third |
+//! | `columns` | decoded columns of merged traces and of Tempo's blocks | another third |
+//! | `scattered_traces` | which traces lie in several blocks | [`SCATTERED_ENTRIES_MAX`] |
+//! | `partial_series` | partial series of metrics queries | `partial_cache_bytes` |
+//! | `attribute_indexes` | the attribute indexes of tenants | [`ATTRIBUTE_INDEX_BYTES`] |
+
+use std::{hash::Hash, sync::Arc};
+
+use moka::{policy::EvictionPolicy, sync::Cache};
+use prometheus::Registry;
+use skein_base::{
+    cache::{CacheUsage, CountedCache},
+    error::Result,
+    metrics::Register,
+    tenant::TenantId,
+};
+use skein_blocks::{
+    column_cache::ColumnCache,
+    open_block::{Bloom, OpenBlock},
+};
+use skein_series::cache::PartialCache;
+use skein_source::MemorySource;
+use skein_spans::BlockId;
+
+use super::{
+    EngineSettings,
+    merged_traces::{KeptTraces, MergedEntry, MergedKey, Scattered},
+    sources::{block_bytes, source_bytes},
+};
+use crate::service::attribute_index::AttributeIndex;
+
+/// The most entries of [`Caches::scattered_traces`].
+const SCATTERED_ENTRIES_MAX: u64 = 256;
+/// The memory for the attribute indexes of all tenants.
+const ATTRIBUTE_INDEX_BYTES: u64 = 128 << 20;
+
+/// The caches of an engine. The name of a field is the value of the label `cache`.
+#[derive(Debug)]
+pub(super) struct Caches {
+    pub(super) blocks: CountedCache<BlockId, Arc<OpenBlock>>,
+    /// By block and shard. Each filter comes with its size in bytes.
+    pub(super) blooms: CountedCache<(BlockId, u32), (Arc<Bloom>, u32)>,
+    /// By tenant, generation and version.
+    pub(super) live_spans: CountedCache<(TenantId, BlockId, u64), Arc<MemorySource>>,
+    /// The spans of each block that belong to the scattered traces asked for so far.
+    pub(super) block_parts: CountedCache<BlockId, Arc<MemorySource>>,
+    /// If `live` in the key is empty, the entry has the traces that are scattered over blocks only.
+    /// Otherwise it has those with live spans.
+    pub(super) merged_traces: CountedCache<MergedKey, KeptTraces>,
+    /// The attributes, events and links that queries have read of merged traces, and the columns
+    /// that they have read of Tempo's blocks.
+    pub(super) columns: ColumnCache,
+    /// The last result per tenant and per number of blocks, rounded down to a power of two. Queries
+    /// over an hour and over a day alternate. So each can start from the last result for about as
+    /// many blocks, and compare only the new ones.
+    pub(super) scattered_traces: CountedCache<(TenantId, u32), Arc<Scattered>>,
+    pub(super) partial_series: PartialCache,
+    pub(super) attribute_indexes: CountedCache<TenantId, Arc<AttributeIndex>>,
+}
+
+impl Caches {
+    /// Creates empty caches.
+    pub(super) fn new(settings: &EngineSettings) -> Self {
+        let (bytes_per_wait, third) = (settings.bytes_per_wait, settings.memory_source_bytes / 3);
+        let blocks = Cache::builder().weigher(move |_: &BlockId, block: &Arc<OpenBlock>| {
+            u32::try_from(block_bytes(block, bytes_per_wait)).unwrap_or(u32::MAX)
+        });
+        let blooms = Cache::builder().weigher(|_, (_, bytes): &(Arc<Bloom>, u32)| *bytes);
+        let spans_bytes = |spans: &Arc<MemorySource>| source_bytes(spans);
+        Self {
+            blocks: CountedCache::new(blocks.max_capacity(settings.block_cache_bytes)),
+            blooms: CountedCache::new(blooms.max_capacity(settings.bloom_cache_bytes)),
+            live_spans: keeping_the_newest(settings.memory_source_bytes, spans_bytes),
+            block_parts: keeping_the_newest(third, spans_bytes),
+            merged_traces: keeping_the_newest(third, |(_, merged): &KeptTraces| {
+                merged.iter().map(MergedEntry::bytes).sum::<usize>() + 64
+            }),
+            columns: ColumnCache::new(third),
+            scattered_traces: CountedCache::new(
+                Cache::builder().max_capacity(SCATTERED_ENTRIES_MAX),
+            ),
+            partial_series: PartialCache::new(settings.partial_cache_bytes),
+            attribute_indexes: keeping_the_newest(
+                ATTRIBUTE_INDEX_BYTES,
+                |index: &Arc<AttributeIndex>| index.memory_bytes(),
+            ),
+        }
+    }
+
+    /// Returns the label and the usage of each cache.
+    fn usage(&self) -> [(&'static str, CacheUsage); 9] {
+        // This cache weighs each entry as 1, so its own figures are not bytes.
+        let scattered = CacheUsage {
+            bytes: self.scattered_traces.iter().map(|(_, entry)| entry.bytes() as u64).sum(),
+            bytes_max: None,
+            ..self.scattered_traces.usage()
+        };
+        [
+            ("blocks", self.blocks.usage()),
+            ("blooms", self.blooms.usage()),
+            ("live_spans", self.live_spans.usage()),
+            ("block_parts", self.block_parts.usage()),
+            ("merged_traces", self.merged_traces.usage()),
+            ("columns", self.columns.usage()),
+            ("scattered_traces", scattered),
+            ("partial_series", self.partial_series.usage()),
+            ("attribute_indexes", self.attribute_indexes.usage()),
+        ]
+    }
+
+    /// Registers the metrics of the caches. Errors: `Internal` if they are registered already.
+    pub(super) fn register(self: &Arc<Self>, registry: &Registry) -> Result<()> {
+        self.partial_series.register(registry)?;
+        let caches = self.clone();
+        registry.computed(move |scrape| {
+            caches.show(scrape)?;
+            caches.show_under_own_names(scrape)
+        })
+    }
+
+    fn show(&self, scrape: &Registry) -> Result<()> {
+        let requests = scrape.counters(
+            "skein_engine_cache_requests_total",
+            "Requests to a cache in memory",
+            &["cache", "result"],
+        )?;
+        let evictions = scrape.counters(
+            "skein_engine_cache_evictions_total",
+            "Entries that a cache in memory dropped or refused for lack of room",
+            &["cache"],
+        )?;
+        let bytes =
+            scrape.gauges("skein_engine_cache_bytes", "Bytes in a cache in memory", &["cache"])?;
+        let limits = scrape.gauges(
+            "skein_engine_cache_limit_bytes",
+            "Bytes that a cache in memory may take",
+            &["cache"],
+        )?;
+        for (cache, usage) in self.usage() {
+            requests.with_label_values(&[cache, "hit"]).inc_by(usage.hits);
+            requests.with_label_values(&[cache, "miss"]).inc_by(usage.misses);
+            evictions.with_label_values(&[cache]).inc_by(usage.evictions);
+            bytes.with_label_values(&[cache]).set(usage.bytes as i64);
+            if let Some(bytes_max) = usage.bytes_max {
+                limits.with_label_values(&[cache]).set(bytes_max.try_into().unwrap_or(i64::MAX));
+            }
+        }
+        Ok(())
+    }
+
+    /// Shows the released metrics of single caches, which dashboards and alerts use.
+    fn show_under_own_names(&self, scrape: &Registry) -> Result<()> {
+        let (blocks, series) = (self.blocks.usage(), self.partial_series.usage());
+        scrape
+            .counter(
+                "skein_block_cache_evictions_total",
+                "Open blocks that were dropped from memory to make room",
+            )?
+            .inc_by(blocks.evictions);
+        scrape
+            .counter(
+                "skein_engine_partial_cache_evictions_total",
+                "Entries that made room for others in the cache of partial series",
+            )?
+            .inc_by(series.evictions);
+        scrape
+            .gauge("skein_engine_partial_cache_bytes", "Bytes in the cache of partial series")?
+            .set(series.bytes as i64);
+        Ok(())
+    }
+}
+
+/// Returns a cache for `bytes_max` that evicts the least recently used entry. It never refuses a new
+/// one: the plan that was just made will ask for it.
+fn keeping_the_newest<K: Hash + Eq + Send + Sync + 'static, V: Clone + Send + Sync + 'static>(
+    bytes_max: u64,
+    bytes: fn(&V) -> usize,
+) -> CountedCache<K, V> {
+    // No entry weighs more than half of the cache, however large it is. With its true weight, the
+    // cache would refuse an entry that is larger than the cache, such as a trace of a million spans.
+    // Then every query would build it again.
+    let weight = move |_: &K, entry: &V| {
+        u32::try_from((bytes(entry) as u64).min(bytes_max / 2)).unwrap_or(u32::MAX)
+    };
+    let builder = Cache::builder().weigher(weight).max_capacity(bytes_max);
+    CountedCache::new(builder.eviction_policy(EvictionPolicy::lru()))
+}

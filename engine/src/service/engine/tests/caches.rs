@@ -1,0 +1,157 @@
+//! Tests the metrics that all caches share.
+
+use super::*;
+
+const MIB: u64 = 1 << 20;
+
+/// An engine over the blocks of a [`World`], and its metrics.
+struct Observed {
+    engine: Engine,
+    registry: Registry,
+}
+
+impl Observed {
+    fn new(world: &World, settings: EngineSettings) -> Self {
+        let engine =
+            Engine::new(world.store.clone(), world.catalog.clone(), world.live.clone(), settings);
+        let registry = Registry::new();
+        engine.register(&registry).unwrap();
+        Self { engine, registry }
+    }
+
+    /// Returns the value of a series, if a scrape has it.
+    fn value(&self, series: &str) -> Option<u64> {
+        let text =
+            prometheus::TextEncoder::new().encode_to_string(&self.registry.gather()).unwrap();
+        let value = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '))?;
+        Some(value.parse().unwrap())
+    }
+
+    fn of_cache(&self, ending: &str, cache: &str) -> Option<u64> {
+        self.value(&format!(r#"skein_engine_cache_{ending}{{cache="{cache}"}}"#))
+    }
+
+    /// Returns the hits and the misses of a cache.
+    fn requests(&self, cache: &str) -> [u64; 2] {
+        ["hit", "miss"].map(|result| {
+            let labels = format!(r#"cache="{cache}",result="{result}""#);
+            self.value(&format!("skein_engine_cache_requests_total{{{labels}}}")).unwrap()
+        })
+    }
+}
+
+fn metas(world: &World) -> Vec<Arc<BlockMeta>> {
+    world.catalog.snapshot(&TenantId::single()).blocklist.live().to_vec()
+}
+
+#[tokio::test]
+async fn every_cache_begins_empty_and_shows_its_limit() {
+    let settings = EngineSettings {
+        block_cache_bytes: MIB,
+        bloom_cache_bytes: 2 * MIB,
+        memory_source_bytes: 9 * MIB,
+        partial_cache_bytes: 4 * MIB,
+        ..EngineSettings::default()
+    };
+    let observed = Observed::new(&World::new().await, settings);
+    for (cache, limit) in [
+        ("blocks", Some(MIB)),
+        ("blooms", Some(2 * MIB)),
+        ("live_spans", Some(9 * MIB)),
+        ("block_parts", Some(3 * MIB)),
+        ("merged_traces", Some(3 * MIB)),
+        ("columns", Some(3 * MIB)),
+        ("scattered_traces", None),
+        ("partial_series", Some(4 * MIB)),
+        ("attribute_indexes", Some(128 * MIB)),
+    ] {
+        let shown = ["bytes", "evictions_total", "limit_bytes"]
+            .map(|ending| observed.of_cache(ending, cache));
+        assert_eq!(
+            (observed.requests(cache), shown),
+            ([0, 0], [Some(0), Some(0), limit]),
+            "{cache}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn every_cache_of_queries_counts_hits_misses_and_bytes() {
+    let (world, tenant, scan) = (World::new().await, TenantId::single(), ScanMetrics::default());
+    let observed = Observed::new(&world, EngineSettings::default());
+    let (core, metas) = (&observed.engine.core, metas(&world));
+
+    // A filter is fetched only if its block is not open and its meta has no copy.
+    let without_copy = [Arc::new(BlockMeta { bloom_copy: None, ..(*metas[0]).clone() })];
+    for _ in 0..2 {
+        core.candidates(&without_copy, TraceId([7; 16]), &scan).await.unwrap();
+    }
+    assert_eq!(observed.requests("blooms"), [1, 1]);
+
+    let mut blocks = core.open_all(&metas, ColumnSet::All).await.unwrap();
+    core.open_all(&metas, ColumnSet::All).await.unwrap();
+    assert_eq!(observed.requests("blocks"), [2, 2]);
+
+    for _ in 0..2 {
+        core.parts_of(&BTreeSet::from([u128::from(SPLIT)]), &blocks, &scan).await.unwrap();
+    }
+    assert_eq!(observed.requests("block_parts"), [2, 2]);
+
+    core.merged_sources(&tenant, &[], &blocks, &scan).await.unwrap();
+    // Another order of the blocks is another key of merged traces, but the same traces are scattered.
+    blocks.reverse();
+    for _ in 0..2 {
+        core.merged_sources(&tenant, &[], &blocks, &scan).await.unwrap();
+    }
+    assert_eq!(observed.requests("merged_traces"), [1, 2]);
+    assert_eq!(observed.requests("scattered_traces"), [1, 1]);
+
+    // The second query finds the series of the first, and the third its column.
+    for query in [
+        "{ } | rate() by (span.user)",
+        "{ } | rate() by (span.user)",
+        "{ } | max_over_time(duration) by (span.user)",
+    ] {
+        Ask::Metrics(query).of(&observed.engine).await.unwrap();
+    }
+    for cache in [
+        "blocks",
+        "blooms",
+        "live_spans",
+        "block_parts",
+        "merged_traces",
+        "columns",
+        "scattered_traces",
+        "partial_series",
+    ] {
+        let ([hits, misses], bytes) =
+            (observed.requests(cache), observed.of_cache("bytes", cache).unwrap());
+        assert!(hits > 0 && misses > 0 && bytes > 0, "{cache}: {hits}, {misses}, {bytes}");
+    }
+    assert_eq!(
+        observed.value("skein_engine_partial_cache_bytes"),
+        observed.of_cache("bytes", "partial_series")
+    );
+}
+
+#[tokio::test]
+async fn an_attribute_index_is_a_miss_only_if_a_query_needs_one() {
+    let (world, tenant) = (World::new().await, TenantId::single());
+    let settings = EngineSettings { bytes_per_wait: 4 << 20, ..EngineSettings::default() };
+    let observed = Observed::new(&world, settings);
+    let many = vec![metas(&world)[0].clone(); 100];
+    for (blocks, requests) in [(&many[..1], [0, 0]), (&many[..], [0, 1]), (&many[..], [1, 1])] {
+        observed.engine.core.attribute_index(&tenant, blocks).await;
+        assert_eq!(observed.requests("attribute_indexes"), requests);
+    }
+}
+
+#[tokio::test]
+async fn blocks_without_room_are_counted_under_both_names() {
+    let world = World::new().await;
+    let settings = EngineSettings { block_cache_bytes: 1, ..EngineSettings::default() };
+    let observed = Observed::new(&world, settings);
+    observed.engine.core.open_all(&metas(&world), ColumnSet::All).await.unwrap();
+    assert_eq!(observed.of_cache("evictions_total", "blocks"), Some(2));
+    assert_eq!(observed.value("skein_block_cache_evictions_total"), Some(2));
+}
