@@ -1,4 +1,5 @@
-//! Reads Tempo's YAML and flags into [`Settings`].
+//! Reads Tempo's YAML and flags into [`Settings`]. Begin with [`settings`], then read
+//! [`load`](mod@load).
 //!
 //! | module | owns |
 //! |---|---|

@@ -1,5 +1,6 @@
 //! Arrow on the network: record batches between the processes of a cluster, and to and from
-//! clients.
+//! clients. Begin with [`cluster::coordinator`] for queries in a cluster, and with [`sql`] for
+//! clients. The parts that need no query engine are in `skein-wire`, in the folder `wire`.
 //!
 //! | module | job |
 //! |---|---|

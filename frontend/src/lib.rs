@@ -1,6 +1,6 @@
 //! The APIs for people and Grafana: Tempo's HTTP and gRPC query API, SQL, and tools for language
 //! models. They use a [`QueryService`](skein_query::QueryService) and know nothing of
-//! blocks, the log or plans.
+//! blocks, the log or plans. Begin with `http::search`, then read `service`.
 //!
 //! The way of a search:
 //!

@@ -1,4 +1,5 @@
-//! Metrics from spans: span metrics, the service graph and host info, sent by remote write.
+//! Metrics from spans: span metrics, the service graph and host info, sent by remote write. Begin
+//! with [`generator`].
 //!
 //! The way of a request, after the ingester has stored it:
 //! 1. [`sink`] hands it to [`generator`], whose thread has all series.

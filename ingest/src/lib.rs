@@ -1,4 +1,5 @@
 //! The write path: receives spans, makes them durable and queryable, and writes them as blocks.
+//! Begin with [`distributor`], then read [`ingester`].
 //!
 //! | step | module | job |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! The network side of Skein's servers.
+//! The network side of Skein's servers. Begin with [`serve()`], then read [`access`].
 //!
 //! | module | job |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! The cluster: which processes there are, and which ingester owns a trace. This crate knows
-//! nothing of spans.
+//! nothing of spans. Begin with [`ring`], then read [`membership`].
 //!
 //! The ring is a circle of 2^32 positions, called tokens. A trace has one token, and each instance
 //! has many. A trace belongs to the ingester with the first token at or above that of the trace;

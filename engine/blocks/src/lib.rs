@@ -6,7 +6,7 @@
 //! | [`open_block`] | an open block of any format. Begin here |
 //! | [`native`] | writes and reads Skein's own format |
 //! | [`tempo`] | the formats of Grafana Tempo |
-//! | [`column_cache`] | keeps decoded columns for later queries |
+//! | [`column_cache`] | keeps columns that take long to read |
 
 pub mod column_cache;
 mod fetched;

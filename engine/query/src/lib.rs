@@ -7,7 +7,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`progress`] | partial answers while a query runs |
-//! | [`history`] | the queries that run now or have ended lately |
+//! | [`history`] | the latest queries of each tenant |
 //! | [`writer`] | the trait that stores tables of spans from clients |
 
 pub mod history;
