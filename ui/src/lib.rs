@@ -1,4 +1,5 @@
-//! The page for people: files that are part of the binary, and the paths that lead to them.
+//! The web UI: files that are part of the binary, and the paths that lead to them. Begin with
+//! [`router`].
 //!
 //! | path | answer |
 //! |---|---|
