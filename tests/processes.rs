@@ -1,10 +1,12 @@
 //! A cluster of real processes, started by `skein cluster`: it answers like one process, and the
 //! death of an ingester loses and doubles nothing.
 
-use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader};
-use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
+use std::{
+    collections::BTreeMap,
+    io::{BufRead, BufReader},
+    net::SocketAddr,
+    process::{Child, Command, Stdio},
+};
 
 use serde_json::{Value, json};
 use skein_proto::tempo::{SearchRequest, streaming_querier_client::StreamingQuerierClient};
@@ -110,7 +112,7 @@ impl Drop for Processes {
 }
 
 fn load(otlp_http: SocketAddr) {
-    load_file(otlp_http, "src/cli/demo-data/trainticket.otlp.zst", &[]);
+    load_file(otlp_http, "cli/src/demo-data/trainticket.otlp.zst", &[]);
 }
 
 /// Sends a file of the repository. Requests that are refused for a moment are sent again.

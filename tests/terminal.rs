@@ -5,13 +5,17 @@
 //! new pictures. Look at each of them before it is committed: only eyes can tell whether it reads
 //! well.
 
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::{
+    path::PathBuf,
+    process::{Command, Stdio},
+};
 
 use serde_json::json;
 
-use crate::harness::{self, Server, nothing_is_cut, tests_dir};
-use crate::tools;
+use crate::{
+    harness::{self, Server, nothing_is_cut, tests_dir},
+    tools,
+};
 
 /// A search for tickets that waits for the network.
 const SLOW_TRACE: &str = "5b142b6ba55cfcb1e9c9ae5a238bdf24";
@@ -52,7 +56,7 @@ fn answers_look_as_in_their_pictures() {
     harness::merge(&mut settings, json!({ "multitenancy_enabled": false }));
     let server = Server::start(settings);
     let addresses = &server.client().addresses;
-    let shop = tests_dir().with_file_name("src/cli/demo-data/trainticket.otlp.zst");
+    let shop = tests_dir().with_file_name("cli/src/demo-data/trainticket.otlp.zst");
     let loaded = Command::new(harness::binary())
         .args(["load", "--url", &format!("http://{}", addresses.otlp_http)])
         .arg(shop)

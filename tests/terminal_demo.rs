@@ -10,7 +10,7 @@ use std::{
 
 use crate::harness::{self, PATIENCE, terminate};
 
-/// Spans of the shop, as `src/cli/demo-data/README.md` says.
+/// Spans of the shop, as `cli/src/demo-data/README.md` says.
 const SPANS: u64 = 10_305;
 
 /// A running demo; killed when dropped.
