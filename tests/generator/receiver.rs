@@ -1,12 +1,19 @@
 //! A receiver of remote write 2.0 that checks what the specification demands of senders:
 //! <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>.
 
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::Instant,
+};
 
-use axum::http::{HeaderMap, HeaderName, StatusCode};
-use axum::{Router, body::Bytes, extract::State, routing::post};
+use axum::{
+    Router,
+    body::Bytes,
+    extract::State,
+    http::{HeaderMap, HeaderName, StatusCode},
+    routing::post,
+};
 use prost::Message;
 
 use crate::harness::{spawn, wait};
@@ -160,7 +167,7 @@ fn labels(request: &Request, refs: &[u32]) -> Vec<(String, String)> {
 }
 
 #[derive(Default)]
-struct Shared {
+struct ReceiverState {
     received: Mutex<Vec<Received>>,
     refusal: Mutex<Option<(u16, Option<String>)>>,
     speaks_only_v1: Mutex<bool>,
@@ -168,12 +175,12 @@ struct Shared {
 
 pub struct Receiver {
     address: SocketAddr,
-    shared: Arc<Shared>,
+    shared: Arc<ReceiverState>,
 }
 
 impl Receiver {
     pub fn start() -> Self {
-        let shared = Arc::<Shared>::default();
+        let shared = Arc::<ReceiverState>::default();
         let router = Router::new().route("/write", post(write)).with_state(shared.clone());
         let listener = wait(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
@@ -222,7 +229,7 @@ impl Receiver {
 }
 
 async fn write(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<ReceiverState>>,
     headers: HeaderMap,
     body: Bytes,
 ) -> (StatusCode, HeaderMap) {
