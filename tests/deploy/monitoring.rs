@@ -1,14 +1,18 @@
 //! Dashboards and alerts: Prometheus understands them, and every metric and label in them exists.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-use std::process::Command;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    process::Command,
+};
 
 use serde_json::{Value, json};
 
 use super::chart;
-use crate::harness::{Findings, Server, Transport, tests_dir, wait};
-use crate::tools::{self, or_skip};
+use crate::{
+    harness::{Findings, Server, Transport, tests_dir, wait},
+    tools::{self, or_skip},
+};
 
 /// Labels that Prometheus adds to every metric, and the label `le` of histograms.
 const OF_PROMETHEUS: [&str; 5] = ["cluster", "namespace", "job", "instance", "le"];
@@ -69,8 +73,8 @@ fn sources() -> String {
     }
     let mut text = String::new();
     for part in [
-        "src",
-        "engine/src",
+        "server/src",
+        "engine",
         "ingest/src",
         "frontend/src",
         "flight/src",
