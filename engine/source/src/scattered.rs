@@ -1,6 +1,6 @@
 //! Finds and merges traces whose spans are scattered over several sources. The merged traces become
 //! a source of their own, and the other sources leave them out. This keeps invariant EX-1 of
-//! [`source`](super).
+//! [this crate](crate).
 
 use std::{
     collections::BTreeSet,

@@ -178,11 +178,8 @@ fn text_column(random: &mut Random, values: Vec<Option<String>>) -> ArrayRef {
 /// Returns ids in a random form. An empty id means none.
 fn id_column(random: &mut Random, ids: &[&[u8]]) -> ArrayRef {
     let some = |id: &&[u8]| (!id.is_empty()).then(|| id.to_vec());
-    let digits = |id: &[u8], upper: bool| {
-        id.iter()
-            .map(|byte| if upper { format!("{byte:02X}") } else { format!("{byte:02x}") })
-            .collect::<String>()
-    };
+    let digits =
+        |id: &[u8], upper: bool| if upper { hex::encode_upper(id) } else { hex::encode(id) };
     let upper = random.one_in(2);
     match random.below(4) {
         0 => Arc::new(BinaryArray::from_iter(ids.iter().map(some))),
