@@ -2,16 +2,22 @@
 //! unanswered when it is told to. So a test can hold a query in the middle, for as long as it
 //! likes, see whether anybody still waits for it, and let it go on.
 
-use std::collections::{BTreeSet, HashMap};
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::time::{Duration, Instant};
+use std::{
+    collections::{BTreeSet, HashMap},
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+    time::{Duration, Instant},
+};
 
-use axum::body::Body;
-use axum::extract::{Query, Request, State};
-use axum::http::{Method, Response, StatusCode, header};
+use axum::{
+    body::Body,
+    extract::{Query, Request, State},
+    http::{Method, Response, StatusCode, header},
+};
 use serde_json::{Value, json};
 use skein_proto::otlp::trace::v1::Span;
 use tokio::sync::watch;
@@ -39,7 +45,7 @@ pub fn filled(mut spans: Vec<Span>) -> Vec<Span> {
 /// The running server.
 pub struct StallingStore {
     address: SocketAddr,
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
 }
 
 /// Which reads of spans are left unanswered.
@@ -61,7 +67,7 @@ impl Stalls {
     }
 }
 
-struct Shared {
+struct StoreState {
     folder: PathBuf,
     stalls: watch::Sender<Stalls>,
     waiting: AtomicUsize,
@@ -71,7 +77,7 @@ struct Shared {
 impl StallingStore {
     /// Serves `folder`; everything is answered at first.
     pub fn start(folder: &Path) -> Self {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(StoreState {
             folder: folder.to_owned(),
             stalls: watch::Sender::new(Stalls::None),
             waiting: AtomicUsize::new(0),
@@ -135,7 +141,7 @@ impl StallingStore {
     }
 }
 
-struct Waiting(Arc<Shared>);
+struct Waiting(Arc<StoreState>);
 
 impl Drop for Waiting {
     fn drop(&mut self) {
@@ -143,7 +149,7 @@ impl Drop for Waiting {
     }
 }
 
-async fn answer(State(shared): State<Arc<Shared>>, request: Request) -> Response<Body> {
+async fn answer(State(shared): State<Arc<StoreState>>, request: Request) -> Response<Body> {
     let key = request
         .uri()
         .path()

@@ -92,10 +92,10 @@ pub struct Faults {
 pub struct Bucket {
     /// A port of localhost.
     pub address: SocketAddr,
-    shared: Arc<Shared>,
+    shared: Arc<BucketState>,
 }
 
-struct Shared {
+struct BucketState {
     store: Arc<dyn ObjectStore>,
     rules: Rules,
     faults: Mutex<Faults>,
@@ -113,7 +113,7 @@ impl Bucket {
     /// Serves `store` on a free port of localhost, until the runtime ends. Errors: `Unavailable` if
     /// there is no such port.
     pub async fn serve(store: Arc<dyn ObjectStore>, rules: Rules) -> Result<Self> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(BucketState {
             store,
             rules,
             faults: Mutex::default(),
@@ -170,7 +170,7 @@ impl Bucket {
     }
 }
 
-impl Shared {
+impl BucketState {
     async fn take_write_time(&self) {
         // Even a wait of no time lasts until the next tick of the timer.
         if !self.rules.write_time.is_zero() {
@@ -182,7 +182,10 @@ impl Shared {
 type Answer = object_store::Result<Response<Body>>;
 type Parameters = HashMap<String, String>;
 
-async fn answer_with_faults(State(shared): State<Arc<Shared>>, request: Request) -> Response<Body> {
+async fn answer_with_faults(
+    State(shared): State<Arc<BucketState>>,
+    request: Request,
+) -> Response<Body> {
     let faults = *shared.faults.lock();
     if !faults.delay.is_zero() {
         wait(faults.delay.mul_f64(rand::random())).await;
@@ -202,7 +205,7 @@ async fn answer_with_faults(State(shared): State<Arc<Shared>>, request: Request)
     })
 }
 
-async fn answer(shared: &Shared, request: Request) -> Answer {
+async fn answer(shared: &BucketState, request: Request) -> Answer {
     let (head, body) = request.into_parts();
     let path = head.uri.path().trim_start_matches('/');
     let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
