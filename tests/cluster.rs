@@ -16,7 +16,6 @@ mod sql;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     fs::File,
     net::Ipv4Addr,
     sync::{
@@ -26,7 +25,6 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use datafusion::{
     arrow::{
         array::{AsArray, RecordBatch},
@@ -49,11 +47,7 @@ use datafusion::{
         union::UnionExec,
     },
 };
-use futures::stream::BoxStream;
-use object_store::{
-    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
-    PutMultipartOptions, PutOptions, PutPayload, PutResult, memory::InMemory, path::Path,
-};
+use object_store::{ObjectStore, memory::InMemory};
 use prometheus::Registry;
 use prost::Message;
 use skein_base::{
@@ -101,6 +95,10 @@ use skein_spans::{
     set::SpanSet,
 };
 use skein_store::{MeteredStore, StoreMetrics};
+use skein_testkit::{
+    held::{HeldStore, Request},
+    sources::TestLive,
+};
 use skein_traceql::QueryBody;
 use skein_wire::peers::Peers;
 use tokio::{net::TcpListener, runtime::Runtime};
@@ -110,35 +108,6 @@ use crate::ports::locked_listener;
 /// A deadline for what must happen soon.
 const SOON: Duration = Duration::from_secs(30);
 const SECOND: u64 = 1_000_000_000;
-
-/// Live spans that a test can change.
-#[derive(Debug, Default)]
-pub struct TestLive(Mutex<Vec<LiveGeneration>>);
-
-impl TestLive {
-    fn new(sets: impl IntoIterator<Item = SpanSet>) -> Arc<Self> {
-        let generations = sets.into_iter().map(|set| LiveGeneration {
-            block: BlockId::random(),
-            replaces: Default::default(),
-            set,
-        });
-        Arc::new(Self(Mutex::new(generations.collect())))
-    }
-
-    fn replace(&self, generations: Vec<LiveGeneration>) {
-        *self.0.lock().unwrap() = generations;
-    }
-}
-
-impl LiveSpans for TestLive {
-    fn live(&self, _: &TenantId) -> Vec<LiveGeneration> {
-        self.0.lock().unwrap().clone()
-    }
-
-    fn tenants(&self) -> Vec<TenantId> {
-        vec![TenantId::single()]
-    }
-}
 
 /// A worker on a runtime of its own, so that it can die with all its connections.
 struct Node {
@@ -295,7 +264,7 @@ impl TestCluster {
                     .enable_all()
                     .build()
                     .unwrap();
-                let (live, catalog) = (TestLive::new(sets), catalog());
+                let (live, catalog) = (TestLive::of(sets), catalog());
                 let (store, reads) = metered(&worker_store);
                 let engine = Arc::new(Engine::new(store, catalog.clone(), live.clone(), settings));
                 let registry = Registry::new();
@@ -401,7 +370,7 @@ async fn one_process(live: Vec<SpanSet>, blocks: Vec<SpanSet>) -> Engine {
     for set in blocks {
         add_block(&*store, BlockId::random(), set, std::slice::from_ref(&catalog)).await;
     }
-    Engine::new(store, catalog, TestLive::new(live), settings())
+    Engine::new(store, catalog, TestLive::of(live), settings())
 }
 
 const TRACES: u64 = 60;
@@ -754,88 +723,11 @@ async fn a_wrong_query_is_the_users_mistake() {
     );
 }
 
-/// A store whose reads of data files never end, and which counts those that wait.
-#[derive(Debug)]
-struct StuckStore {
-    inner: Arc<dyn ObjectStore>,
-    waiting: Arc<AtomicUsize>,
-}
-
-/// Counts a read that is waiting, until it is dropped.
-struct Waiting(Arc<AtomicUsize>);
-
-impl Drop for Waiting {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, SeqCst);
-    }
-}
-
-impl fmt::Display for StuckStore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("stuck")
-    }
-}
-
-#[async_trait]
-impl ObjectStore for StuckStore {
-    async fn put_opts(
-        &self,
-        location: &Path,
-        payload: PutPayload,
-        opts: PutOptions,
-    ) -> object_store::Result<PutResult> {
-        self.inner.put_opts(location, payload, opts).await
-    }
-
-    async fn put_multipart_opts(
-        &self,
-        location: &Path,
-        opts: PutMultipartOptions,
-    ) -> object_store::Result<Box<dyn MultipartUpload>> {
-        self.inner.put_multipart_opts(location, opts).await
-    }
-
-    async fn get_opts(
-        &self,
-        location: &Path,
-        options: GetOptions,
-    ) -> object_store::Result<GetResult> {
-        self.inner.get_opts(location, options).await
-    }
-
-    async fn get_ranges(
-        &self,
-        _: &Path,
-        _: &[std::ops::Range<u64>],
-    ) -> object_store::Result<Vec<bytes::Bytes>> {
-        self.waiting.fetch_add(1, SeqCst);
-        let _waiting = Waiting(self.waiting.clone());
-        std::future::pending().await
-    }
-
-    fn delete_stream(
-        &self,
-        locations: BoxStream<'static, object_store::Result<Path>>,
-    ) -> BoxStream<'static, object_store::Result<Path>> {
-        self.inner.delete_stream(locations)
-    }
-
-    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, object_store::Result<ObjectMeta>> {
-        self.inner.list(prefix)
-    }
-
-    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> object_store::Result<ListResult> {
-        self.inner.list_with_delimiter(prefix).await
-    }
-
-    async fn copy_opts(
-        &self,
-        from: &Path,
-        to: &Path,
-        options: CopyOptions,
-    ) -> object_store::Result<()> {
-        self.inner.copy_opts(from, to, options).await
-    }
+/// Returns a connection to `store` whose reads of data files never end.
+fn stuck_store(store: &Arc<dyn ObjectStore>) -> Arc<HeldStore> {
+    let stuck = HeldStore::new(store.clone());
+    stuck.hold(|request, _| request == Request::GetRanges);
+    Arc::new(stuck)
 }
 
 /// Waits until `condition` holds, at most [`SOON`].
@@ -851,15 +743,14 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 #[tokio::test]
 async fn dropping_a_search_stops_the_workers() {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let waiting = Arc::new(AtomicUsize::new(0));
-    let stuck = Arc::new(StuckStore { inner: store.clone(), waiting: waiting.clone() });
+    let stuck = stuck_store(&store);
     let whole_blocks = (0..6u64)
         .map(|block| set_of(all_spans().filter(|&(trace, _)| trace % 6 == block)))
         .collect();
     let cluster = Arc::new(
         TestCluster::over(
             store,
-            stuck,
+            stuck.clone(),
             settings(),
             vec![Vec::new(), Vec::new(), Vec::new()],
             whole_blocks,
@@ -875,8 +766,8 @@ async fn dropping_a_search_stops_the_workers() {
                 .map(|result| result.traces.len())
         }
     });
-    until("reading on all workers", || waiting.load(SeqCst) >= 3).await;
+    until("reading on all workers", || stuck.waiting() >= 3).await;
     searching.abort();
     assert!(searching.await.unwrap_err().is_cancelled());
-    until("the end of all reads", || waiting.load(SeqCst) == 0).await;
+    until("the end of all reads", || stuck.waiting() == 0).await;
 }

@@ -26,10 +26,10 @@ use skein_proto::otlp::{
     },
 };
 use skein_query::{MetricsRequest, QueryService};
-use skein_source::live::{LiveGeneration, LiveSpans};
 use skein_spans::{
     BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet,
 };
+use skein_testkit::sources::TestLive;
 
 use crate::harness::{self, wait};
 
@@ -300,19 +300,6 @@ fn set_of<'a>(spans: impl Iterator<Item = &'a Known>) -> SpanSet {
     builder.snapshot()
 }
 
-#[derive(Debug)]
-struct Live(Option<LiveGeneration>);
-
-impl LiveSpans for Live {
-    fn live(&self, _: &TenantId) -> Vec<LiveGeneration> {
-        self.0.clone().into_iter().collect()
-    }
-
-    fn tenants(&self) -> Vec<TenantId> {
-        vec![TenantId::single()]
-    }
-}
-
 async fn engine(live: Option<SpanSet>, blocks: Vec<(SpanSet, ColumnPolicy)>) -> Engine {
     let blocks = blocks.into_iter().map(|(set, policy)| objects_of(set, policy)).collect();
     engine_over(EngineSettings { partitions: 2, ..EngineSettings::default() }, live, blocks).await
@@ -334,12 +321,7 @@ async fn engine_over(
             put_block(&*store, &TenantId::single(), BlockId::random(), objects).await.unwrap(),
         );
     }
-    let live = Live(live.map(|set| LiveGeneration {
-        block: BlockId::random(),
-        replaces: Default::default(),
-        set,
-    }));
-    Engine::new(store, catalog, Arc::new(live), settings)
+    Engine::new(store, catalog, TestLive::of(live), settings)
 }
 
 #[test]

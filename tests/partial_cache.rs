@@ -2,7 +2,7 @@
 //! whatever the window and the step, while spans are written, flushed and merged. A row group whose
 //! partial series are in the cache must not be read again.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use object_store::{ObjectStore, memory::InMemory};
 use prometheus::Registry;
@@ -19,8 +19,8 @@ use skein_proto::otlp::{
     trace::v1::{ResourceSpans, ScopeSpans, Span, Status, TracesData, span::Event},
 };
 use skein_query::{MetricsRequest, MetricsResult, QueryService};
-use skein_source::live::{LiveGeneration, LiveSpans};
 use skein_spans::{BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy};
+use skein_testkit::sources::{TestLive, generation};
 
 use crate::harness::{self, wait};
 
@@ -49,25 +49,12 @@ const QUERIES: [&str; 14] = [
     "({ status = error } | rate()) / ({ } | rate())",
 ];
 
-#[derive(Debug, Default)]
-struct Live(Mutex<Vec<LiveGeneration>>);
-
-impl LiveSpans for Live {
-    fn live(&self, _: &TenantId) -> Vec<LiveGeneration> {
-        self.0.lock().unwrap().clone()
-    }
-
-    fn tenants(&self) -> Vec<TenantId> {
-        vec![TenantId::single()]
-    }
-}
-
 /// Two engines over the same spans, and the spans' way from memory into blocks.
 struct World {
     random: StdRng,
     store: Arc<dyn ObjectStore>,
     catalog: Arc<Catalog>,
-    live: Arc<Live>,
+    live: Arc<TestLive>,
     /// Spans that are not in a block yet.
     head: (BlockId, Vec<ResourceSpans>),
     /// How often something was flushed.
@@ -83,7 +70,7 @@ impl World {
     fn new(seed: u64, split_in: u64) -> Self {
         let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
         let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
-        let live = Arc::new(Live::default());
+        let live = Arc::new(TestLive::default());
         let engine = |partial_cache_bytes| {
             let settings =
                 EngineSettings { partitions: 2, partial_cache_bytes, ..EngineSettings::default() };
@@ -118,12 +105,7 @@ impl World {
             })
             .collect();
         self.head.1.extend(spans);
-        let generation = LiveGeneration {
-            block: self.head.0,
-            replaces: Default::default(),
-            set: set_of(&self.head.1),
-        };
-        *self.live.0.lock().unwrap() = vec![generation];
+        self.live.replace(vec![generation(self.head.0, set_of(&self.head.1))]);
     }
 
     /// Writes the live spans to a block.
@@ -136,7 +118,7 @@ impl World {
         let objects = write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)).unwrap();
         self.catalog
             .add_block(put_block(&*self.store, &TenantId::single(), id, objects).await.unwrap());
-        self.live.0.lock().unwrap().clear();
+        self.live.replace(Vec::new());
         self.flushes += 1;
     }
 

@@ -189,16 +189,16 @@ async fn a_listed_version_that_is_gone_is_an_error_and_the_query_plans_again() {
 
 #[tokio::test]
 async fn a_worker_that_dies_in_the_middle_is_named() {
-    let (store, waiting) = (in_memory(), Arc::new(AtomicUsize::new(0)));
-    let stuck = Arc::new(StuckStore { inner: store.clone(), waiting: waiting.clone() });
-    let mut cluster = over_blocks(store, stuck, vec![Vec::new(); 3]).await;
+    let store = in_memory();
+    let stuck = stuck_store(&store);
+    let mut cluster = over_blocks(store, stuck.clone(), vec![Vec::new(); 3]).await;
     let asking = tokio::spawn({
         let coordinator = cluster.coordinator.clone();
         async move {
             coordinator.metrics(&TenantId::single(), counting("{ } | rate() by (name)"), None).await
         }
     });
-    until("reading on all workers", || waiting.load(SeqCst) >= 3).await;
+    until("reading on all workers", || stuck.waiting() >= 3).await;
     cluster.nodes[1].die();
     let error = tokio::time::timeout(SOON, asking)
         .await
@@ -207,14 +207,14 @@ async fn a_worker_that_dies_in_the_middle_is_named() {
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     assert!(error.message().contains(&*cluster.nodes[1].url), "{error}");
-    until("the end of all reads", || waiting.load(SeqCst) == 0).await;
+    until("the end of all reads", || stuck.waiting() == 0).await;
 }
 
 #[tokio::test]
 async fn dropping_a_metrics_query_stops_the_workers() {
-    let (store, waiting) = (in_memory(), Arc::new(AtomicUsize::new(0)));
-    let stuck = Arc::new(StuckStore { inner: store.clone(), waiting: waiting.clone() });
-    let cluster = over_blocks(store, stuck, vec![Vec::new(); 3]).await;
+    let store = in_memory();
+    let stuck = stuck_store(&store);
+    let cluster = over_blocks(store, stuck.clone(), vec![Vec::new(); 3]).await;
     let asking = tokio::spawn({
         let coordinator = cluster.coordinator.clone();
         async move {
@@ -224,8 +224,8 @@ async fn dropping_a_metrics_query_stops_the_workers() {
                 .map(|result| result.stats)
         }
     });
-    until("reading on all workers", || waiting.load(SeqCst) >= 3).await;
+    until("reading on all workers", || stuck.waiting() >= 3).await;
     asking.abort();
     assert!(asking.await.unwrap_err().is_cancelled());
-    until("the end of all reads", || waiting.load(SeqCst) == 0).await;
+    until("the end of all reads", || stuck.waiting() == 0).await;
 }

@@ -15,10 +15,10 @@ use skein_catalog::{BlockMeta, Catalog, CatalogMetrics};
 use skein_compact::{BlockMerger, Merger};
 use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_query::QueryService;
-use skein_source::live::{LiveGeneration, LiveSpans};
 use skein_spans::{
     BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet,
 };
+use skein_testkit::sources::TestLive;
 
 use super::{
     model::{Span, request},
@@ -113,16 +113,10 @@ async fn engine_over(
     for meta in metas {
         catalog.add_block(BlockMeta::clone(&meta));
     }
-    let generation = |set: &SpanSet| LiveGeneration {
-        block: BlockId::random(),
-        replaces: Default::default(),
-        set: set.clone(),
-    };
-    let live = live.iter().filter(|set| !set.is_empty()).map(generation).collect();
     Arc::new(Engine::new(
         store,
         catalog,
-        Arc::new(Live(live)),
+        TestLive::of(live.iter().filter(|set| !set.is_empty()).cloned()),
         EngineSettings { partitions: 2, ..EngineSettings::default() },
     ))
 }
@@ -155,17 +149,4 @@ pub fn spans<'a>(spans: impl Iterator<Item = &'a Span>) -> SpanSet {
         skein_spans::otlp::decode::decode(&bytes, &mut builder).unwrap();
     }
     builder.snapshot()
-}
-
-#[derive(Debug)]
-struct Live(Vec<LiveGeneration>);
-
-impl LiveSpans for Live {
-    fn live(&self, _: &TenantId) -> Vec<LiveGeneration> {
-        self.0.clone()
-    }
-
-    fn tenants(&self) -> Vec<TenantId> {
-        vec![TenantId::single()]
-    }
 }

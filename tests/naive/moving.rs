@@ -8,7 +8,6 @@ use object_store::{
     memory::InMemory,
     throttle::{ThrottleConfig, ThrottledStore},
 };
-use parking_lot::RwLock;
 use prometheus::Registry;
 use rand::{SeedableRng, rngs::StdRng};
 use skein_base::tenant::TenantId;
@@ -16,8 +15,9 @@ use skein_catalog::{BlockMeta, Catalog, CatalogMetrics};
 use skein_compact::{BlockMerger, Merger};
 use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_query::QueryService;
-use skein_source::live::{LiveGeneration, LiveSpans};
+use skein_source::live::LiveSpans;
 use skein_spans::{BlockId, schema::ColumnPolicy, set::SpanSet};
+use skein_testkit::sources::{TestLive, generation};
 
 use super::{
     Case, Question, ask,
@@ -30,24 +30,11 @@ const WORLDS: u64 = 30;
 /// Queries after each arrival.
 const QUERIES_PER_ARRIVAL: usize = 5;
 
-/// Live spans with one generation per place of a world.
-#[derive(Debug, Default)]
-struct Live(RwLock<Vec<LiveGeneration>>);
-
-impl LiveSpans for Live {
-    fn live(&self, _: &TenantId) -> Vec<LiveGeneration> {
-        self.0.read().clone()
-    }
-
-    fn tenants(&self) -> Vec<TenantId> {
-        vec![TenantId::single()]
-    }
-}
-
 struct Tenant {
     store: Arc<dyn ObjectStore>,
     catalog: Arc<Catalog>,
-    live: Arc<Live>,
+    /// One generation per place of a world.
+    live: Arc<TestLive>,
 }
 
 impl Tenant {
@@ -81,7 +68,7 @@ impl Tenant {
             let (set, id) = (generation.set.clone(), generation.block);
             let meta = put(&*self.store, id, set, ColumnPolicy::BLOCK).await;
             self.catalog.add_block(meta.clone());
-            self.live.0.write().retain(|other| other.block != id);
+            self.live.remove(id);
             metas.push(Arc::new(meta));
         }
         while let [first, second, ..] = &*metas {
@@ -120,9 +107,7 @@ fn queries_agree_while_spans_arrive_and_become_blocks_that_are_merged() {
         for place in 0..PLACES {
             let set: SpanSet = spans(world.at(place));
             if !set.is_empty() {
-                let block = BlockId::random();
-                let generation = LiveGeneration { block, replaces: Default::default(), set };
-                tenant.live.0.write().push(generation);
+                tenant.live.push(generation(BlockId::random(), set));
             }
             let has_arrived = |places: u8| places & ((1 << (place + 1)) - 1) != 0;
             let arrived = world.spans.iter().filter(|(_, places)| has_arrived(*places));

@@ -25,7 +25,6 @@ use skein_proto::otlp::{
     resource::v1::Resource,
 };
 use skein_query::{QueryService, ScanStats, SearchRequest};
-use skein_source::live::{LiveGeneration, LiveSpans};
 use skein_spans::{
     BlockId,
     builder::{SpanBuilder, SpanFields},
@@ -33,6 +32,7 @@ use skein_spans::{
     schema::ColumnPolicy,
     set::SpanSet,
 };
+use skein_testkit::sources::TestLive;
 
 use super::{SqlRows, advice::FUNCTIONS};
 use crate::service::{
@@ -146,19 +146,6 @@ fn set_of(spans: &[Span]) -> SpanSet {
     builder.snapshot()
 }
 
-#[derive(Debug)]
-struct Live(Vec<LiveGeneration>);
-
-impl LiveSpans for Live {
-    fn live(&self, _: &TenantId) -> Vec<LiveGeneration> {
-        self.0.clone()
-    }
-
-    fn tenants(&self) -> Vec<TenantId> {
-        vec![TenantId::single()]
-    }
-}
-
 /// Returns an engine with the first `stored` spans in a block and the others live.
 async fn engine(stored: usize) -> Engine {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
@@ -180,12 +167,10 @@ fn engine_with(
     catalog: Arc<Catalog>,
     live: Option<SpanSet>,
 ) -> Engine {
-    let generation =
-        |set| LiveGeneration { block: BlockId::random(), replaces: Default::default(), set };
     Engine::new(
         store,
         catalog,
-        Arc::new(Live(live.into_iter().map(generation).collect())),
+        TestLive::of(live),
         EngineSettings { partitions: 2, ..EngineSettings::default() },
     )
 }

@@ -90,26 +90,13 @@ mod tests {
 
     use std::collections::HashSet;
 
-    use async_trait::async_trait;
-    use skein_source::{
-        SourceRef,
-        set::{LiveAt, SourceResolver},
-    };
+    use skein_source::set::LiveAt;
     use skein_spans::{BlockId, TraceId};
+    use skein_testkit::sources::NeverOpened;
 
     use super::*;
 
     const SCATTERED: TraceId = TraceId([7; 16]);
-
-    #[derive(Debug)]
-    struct Nothing;
-
-    #[async_trait]
-    impl SourceResolver for Nothing {
-        async fn resolve(&self, _: &SourceSet) -> Result<Vec<SourceRef>> {
-            Err(Error::internal("a placement opens no sources"))
-        }
-    }
 
     fn live(worker: &str, number: u128) -> SourceName {
         let at = Some(LiveAt { worker: worker.into(), version: 1 });
@@ -120,7 +107,7 @@ mod tests {
         let mut names = vec![live("ingester-0", 100), live("ingester-1", 101)];
         names.extend((0..40).map(|number| SourceName::Block { id: BlockId::from_u128(number) }));
         names.push(SourceName::Merged { traces: vec![SCATTERED] });
-        SourceSet::new(TenantId::single(), names, Arc::new(Nothing))
+        SourceSet::new(TenantId::single(), names, Arc::new(NeverOpened))
     }
 
     /// Returns the placement on two ingesters and up to two queriers.

@@ -1,31 +1,18 @@
 #![allow(clippy::unwrap_used)]
 
-use async_trait::async_trait;
 use datafusion::physical_plan::displayable;
 use skein_base::tenant::TenantId;
-use skein_source::{
-    SourceRef,
-    set::{SourceName, SourceResolver},
-};
+use skein_source::set::SourceName;
 use skein_spans::BlockId;
+use skein_testkit::sources::NoSources;
 
 use super::*;
-
-#[derive(Debug)]
-struct Nothing;
-
-#[async_trait]
-impl SourceResolver for Nothing {
-    async fn resolve(&self, _: &SourceSet) -> Result<Vec<SourceRef>> {
-        Ok(Vec::new())
-    }
-}
 
 fn sources() -> Arc<SourceSet> {
     Arc::new(SourceSet::new(
         TenantId::single(),
         vec![SourceName::Block { id: BlockId::random() }],
-        Arc::new(Nothing),
+        Arc::new(NoSources),
     ))
 }
 

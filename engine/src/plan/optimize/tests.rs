@@ -4,19 +4,15 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use skein_base::{
-    error::Result as EngineResult,
     tenant::TenantId,
     time::{Window, intervals::Intervals},
 };
 use skein_query::SearchRequest;
 use skein_series::detail::Detail;
-use skein_source::{
-    SourceRef,
-    set::{SourceName, SourceResolver, SourceSet},
-};
+use skein_source::set::{SourceName, SourceSet};
 use skein_spans::BlockId;
+use skein_testkit::sources::NoSources;
 use skein_traceql::{MetricsExpr, QueryBody, SpansetExpr, Stage};
 
 use super::*;
@@ -25,21 +21,11 @@ use crate::plan::lower::{logical_metrics, logical_search};
 /// The limit of the searches below.
 pub(super) const LIMIT: usize = 20;
 
-#[derive(Debug)]
-struct Nothing;
-
-#[async_trait]
-impl SourceResolver for Nothing {
-    async fn resolve(&self, _: &SourceSet) -> EngineResult<Vec<SourceRef>> {
-        Ok(Vec::new())
-    }
-}
-
 fn sources() -> Arc<SourceSet> {
     Arc::new(SourceSet::new(
         TenantId::single(),
         vec![SourceName::Block { id: BlockId::from_u128(1) }],
-        Arc::new(Nothing),
+        Arc::new(NoSources),
     ))
 }
 

@@ -10,30 +10,21 @@ use datafusion::{
     prelude::{DataFrame, SessionConfig, SessionContext},
 };
 use futures::TryStreamExt;
-use skein_base::{error::Result as EngineResult, tenant::TenantId};
+use skein_base::tenant::TenantId;
 use skein_query::SearchRequest;
 use skein_source::{
     MemorySource, SourceRef,
-    set::{SourceName, SourceResolver, SourceSet},
+    set::{SourceName, SourceSet},
 };
 use skein_spans::{
     BlockId,
     builder::{SpanBuilder, SpanFields},
 };
+use skein_testkit::sources::NoSources;
 use skein_traceql::QueryBody;
 
 use super::*;
 use crate::plan::{logical, lower::logical_search, optimize};
-
-#[derive(Debug)]
-struct Nothing;
-
-#[async_trait]
-impl SourceResolver for Nothing {
-    async fn resolve(&self, _: &SourceSet) -> EngineResult<Vec<SourceRef>> {
-        Ok(Vec::new())
-    }
-}
 
 /// Returns traces 1 to 40. Trace `n` starts `n` seconds after 1970 began and has a span named
 /// `root`. If `n` is even, the root has two children named `leaf`.
@@ -60,7 +51,7 @@ fn sources() -> Arc<SourceSet> {
     }
     let source: SourceRef = Arc::new(MemorySource::new(builder.snapshot()));
     let name = SourceName::Live { id: BlockId::from_u128(1), at: None };
-    Arc::new(SourceSet::opened(TenantId::single(), vec![(name, source)], Arc::new(Nothing)))
+    Arc::new(SourceSet::opened(TenantId::single(), vec![(name, source)], Arc::new(NoSources)))
 }
 
 /// Plans with DataFusion's planner and ours.

@@ -42,7 +42,6 @@ use skein_catalog::{
     poll::Poller,
 };
 use skein_proto::otlp::common::v1::{AnyValue, KeyValue, any_value};
-use skein_source::live::LiveGeneration;
 use skein_spans::{
     TraceId,
     builder::{SpanBuilder, SpanFields},
@@ -51,6 +50,7 @@ use skein_spans::{
     set::SpanSet,
 };
 use skein_store::StorageSettings;
+use skein_testkit::sources::TestLive;
 
 use super::*;
 
@@ -106,19 +106,6 @@ fn spans(at: u64) -> SpanSet {
     builder.snapshot()
 }
 
-#[derive(Debug)]
-struct Live(BlockId, SpanSet);
-
-impl LiveSpans for Live {
-    fn live(&self, _: &TenantId) -> Vec<LiveGeneration> {
-        vec![LiveGeneration { block: self.0, replaces: Default::default(), set: self.1.clone() }]
-    }
-
-    fn tenants(&self) -> Vec<TenantId> {
-        vec![TenantId::single()]
-    }
-}
-
 /// A pool without a limit that refuses only growth number `refuse`.
 #[derive(Debug)]
 struct RefusesOnce {
@@ -164,7 +151,7 @@ impl MemoryPool for RefusesOnce {
 struct World {
     store: Arc<dyn ObjectStore>,
     catalog: Arc<Catalog>,
-    live: Arc<Live>,
+    live: Arc<TestLive>,
 }
 
 impl World {
@@ -178,7 +165,7 @@ impl World {
                 put_block(&*store, &TenantId::single(), BlockId::random(), objects).await.unwrap(),
             );
         }
-        Self { store, catalog, live: Arc::new(Live(BlockId::random(), spans(2))) }
+        Self { store, catalog, live: TestLive::of([spans(2)]) }
     }
 
     /// Returns an engine with empty caches, and its pool.
@@ -489,7 +476,7 @@ async fn many_small_blocks_take_few_rounds_and_stay_within_memory() {
             small_block_bytes,
             ..EngineSettings::default()
         };
-        let live = Arc::new(Live(BlockId::random(), SpanBuilder::default().snapshot()));
+        let live = TestLive::of([SpanBuilder::default().snapshot()]);
         Engine::new(store.clone(), catalog.clone(), live, settings)
     };
     let ask = async |engine: &Engine| {
@@ -552,7 +539,7 @@ async fn small_blocks_without_a_trace_are_skipped_without_a_request() {
     let json = serde_json::to_string(&meta).unwrap();
     let has = async |json: &str, trace: u64| {
         let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
-        let live = Arc::new(Live(BlockId::random(), spans(2)));
+        let live = TestLive::of([spans(2)]);
         let engine = Engine::new(store.clone(), catalog, live, EngineSettings::default());
         let metas = [Arc::new(serde_json::from_str(json).unwrap())];
         let (id, metrics) = (TraceId(u128::from(trace).to_be_bytes()), ScanMetrics::default());
@@ -637,7 +624,7 @@ async fn a_damaged_block_of_tempo_costs_one_attempt_until_it_is_restored() {
     let poller = Poller::new(store.clone(), catalog.clone(), &StorageSettings::default());
     poller.poll_once().await.unwrap();
     let slow = Arc::new(SlowStore::new(store.clone(), Delay::Rounds));
-    let live = Arc::new(Live(BlockId::random(), SpanBuilder::default().snapshot()));
+    let live = TestLive::of([SpanBuilder::default().snapshot()]);
     let engine = Engine::new(slow.clone(), catalog.clone(), live, EngineSettings::default());
     // Returns the number of blocks that a query reads, and that of its requests.
     let ask = async || {

@@ -51,7 +51,7 @@ async fn read_of(query: &str) -> (usize, ScanStats) {
     let engine = Engine::new(
         store,
         catalog,
-        Arc::new(Live(Vec::new())),
+        TestLive::of([]),
         EngineSettings { partitions: 1, ..EngineSettings::default() },
     );
     let run = engine.prepare(&TenantId::single(), query).await.unwrap().run(None).await.unwrap();

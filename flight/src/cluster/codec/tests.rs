@@ -25,10 +25,7 @@ use skein_engine::{
 };
 use skein_query::SearchRequest;
 use skein_series::{cells::Cells, detail::Extrapolation, partial::Partial};
-use skein_source::{
-    live::{LiveGeneration, LiveSpans},
-    set::LiveAt,
-};
+use skein_source::set::LiveAt;
 use skein_spans::{
     BlockId,
     builder::{SpanBuilder, SpanFields},
@@ -36,6 +33,7 @@ use skein_spans::{
     schema::ColumnPolicy,
     set::SpanSet,
 };
+use skein_testkit::sources::{NoSources, TestLive};
 
 use super::*;
 
@@ -71,19 +69,6 @@ fn spans(even: bool) -> SpanSet {
     builder.snapshot()
 }
 
-#[derive(Debug)]
-struct Live(BlockId, SpanSet);
-
-impl LiveSpans for Live {
-    fn live(&self, _: &TenantId) -> Vec<LiveGeneration> {
-        vec![LiveGeneration { block: self.0, replaces: Default::default(), set: self.1.clone() }]
-    }
-
-    fn tenants(&self) -> Vec<TenantId> {
-        vec![TenantId::single()]
-    }
-}
-
 async fn engine() -> Engine {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
     let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
@@ -95,7 +80,7 @@ async fn engine() -> Engine {
     Engine::new(
         store,
         catalog,
-        Arc::new(Live(BlockId::random(), spans(false))),
+        TestLive::of([spans(false)]),
         EngineSettings { partitions: 2, ..EngineSettings::default() },
     )
 }
@@ -239,7 +224,7 @@ fn work_of<W: ScanWork>(plan: &Arc<dyn ExecutionPlan>) -> &W {
 /// optimise again.
 #[test]
 fn decisions_of_the_optimiser_are_sent_with_the_plan() {
-    let codec = PlanCodec::new(Arc::new(Nothing));
+    let codec = PlanCodec::new(Arc::new(NoSources));
     let sources = Arc::new(SourceSet::new(TenantId::single(), Vec::new(), codec.resolver.clone()));
     let term = |expr, prunes_by| FilterTerm { expr: filter(expr).unwrap(), prunes_by };
     let dearest_first = || FilterTerms {
@@ -284,7 +269,7 @@ fn decisions_of_the_optimiser_are_sent_with_the_plan() {
 
 #[test]
 fn the_first_row_group_alone_is_carried() {
-    let codec = PlanCodec::new(Arc::new(Nothing));
+    let codec = PlanCodec::new(Arc::new(NoSources));
     for alone in [false, true] {
         let nothing: Arc<dyn ExecutionPlan> = Arc::new(EmptyExec::new(matches::schema()));
         let plan: Arc<dyn ExecutionPlan> =
@@ -342,7 +327,8 @@ async fn a_share_of_a_search_leaves_traces_out_and_reports_its_cost() {
     let engine = engine().await;
     let request = search_for("{ }");
     let sources = sources_without(&engine, (1..=30).chain([32, 36, 40])).await;
-    let search = lower_search(skein_traceql::parse("{ }").unwrap(), sources, &request, 2).unwrap().plan;
+    let search =
+        lower_search(skein_traceql::parse("{ }").unwrap(), sources, &request, 2).unwrap().plan;
     let plan: Arc<dyn ExecutionPlan> = Arc::new(NewestResultsExec::new(shared(search, "w"), 4));
     let plan = round_trip(&plan, &PlanCodec::new(engine.resolver())).1;
     assert_eq!(reports_of(&plan), [None], "nothing has run");
@@ -393,22 +379,9 @@ async fn a_share_of_metrics_leaves_traces_out_and_reports_its_cost() {
     assert_eq!(report.nodes.len(), 2, "merge, scan");
 }
 
-#[derive(Debug)]
-struct Nothing;
-
-#[async_trait::async_trait]
-impl SourceResolver for Nothing {
-    async fn resolve(
-        &self,
-        _: &SourceSet,
-    ) -> skein_base::error::Result<Vec<skein_source::SourceRef>> {
-        Ok(Vec::new())
-    }
-}
-
 #[test]
 fn damaged_nodes_are_errors() {
-    let codec = PlanCodec::new(Arc::new(Nothing));
+    let codec = PlanCodec::new(Arc::new(NoSources));
     let context = SessionContext::new().task_ctx();
     let converter = datafusion_proto::physical_plan::DefaultPhysicalProtoConverter {};
     for bytes in [
@@ -437,7 +410,7 @@ fn a_field_of_another_version_is_refused_with_a_hint() {
             "window":null,"traces":1,"spans_per_spanset":1,"partitions":1{in_node}}}}}"#
         );
         let converter = datafusion_proto::physical_plan::DefaultPhysicalProtoConverter {};
-        let (codec, session) = (PlanCodec::new(Arc::new(Nothing)), SessionContext::new());
+        let (codec, session) = (PlanCodec::new(Arc::new(NoSources)), SessionContext::new());
         codec.try_decode(node.as_bytes(), &[], &session.task_ctx(), &converter)
     };
     decode("", "").unwrap();

@@ -71,7 +71,7 @@ impl Bucket {
 
     /// Returns a new engine. With `bytes_per_wait` of 0 it reads as from a local disk.
     fn engine(&self, bytes_per_wait: usize) -> Engine {
-        let live = Arc::new(Live(BlockId::random(), SpanBuilder::default().snapshot()));
+        let live = TestLive::of([SpanBuilder::default().snapshot()]);
         let settings = EngineSettings { bytes_per_wait, ..EngineSettings::default() };
         Engine::new(self.store.clone(), self.catalog.clone(), live, settings)
     }

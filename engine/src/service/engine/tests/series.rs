@@ -17,7 +17,6 @@ use skein_proto::{
 };
 use skein_query::{MetricsRequest, QueryService};
 use skein_series::{result::label_text, sketch};
-use skein_source::live::{LiveGeneration, LiveSpans};
 use skein_spans::{
     BlockId,
     builder::{SpanBuilder, SpanFields},
@@ -25,6 +24,7 @@ use skein_spans::{
     schema::ColumnPolicy,
     set::SpanSet,
 };
+use skein_testkit::sources::TestLive;
 
 use crate::service::engine::{Engine, EngineSettings};
 
@@ -77,27 +77,6 @@ fn set_of(spans: &[Span]) -> SpanSet {
     builder.snapshot()
 }
 
-#[derive(Debug)]
-struct Live(SpanSet);
-
-impl LiveSpans for Live {
-    fn live(&self, _: &TenantId) -> Vec<LiveGeneration> {
-        if self.0.is_empty() {
-            Vec::new()
-        } else {
-            vec![LiveGeneration {
-                block: BlockId::random(),
-                replaces: Default::default(),
-                set: self.0.clone(),
-            }]
-        }
-    }
-
-    fn tenants(&self) -> Vec<TenantId> {
-        vec![TenantId::single()]
-    }
-}
-
 /// Returns an engine with `live` spans and one block for each of `blocks`.
 async fn engine_of(live: &[Span], blocks: &[&[Span]], partitions: usize) -> Engine {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
@@ -112,7 +91,7 @@ async fn engine_of(live: &[Span], blocks: &[&[Span]], partitions: usize) -> Engi
     Engine::new(
         store,
         catalog,
-        Arc::new(Live(set_of(live))),
+        TestLive::of((!live.is_empty()).then(|| set_of(live))),
         EngineSettings { partitions, ..EngineSettings::default() },
     )
 }

@@ -55,7 +55,7 @@ fn spans_at(places: impl Fn(u64, u64) -> Vec<u64>, wanted: impl Fn(u64) -> bool)
 impl World {
     fn with_live(live: SpanSet) -> Self {
         let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
-        let live = Arc::new(Live(BlockId::random(), live));
+        let live = TestLive::of([live]);
         Self { store: Arc::new(InMemory::new()), catalog, live }
     }
 
