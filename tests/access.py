@@ -8,11 +8,11 @@ import sys
 
 import adbc_driver_flightsql.dbapi as flightsql
 import adbc_driver_manager
-import pyarrow.flight as flight
 from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter as GrpcExporter
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter as HttpExporter
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor, SpanExportResult
+from pyarrow import flight
 
 GRPC, OTLP_GRPC, OTLP_HTTP, TENANT, KEY, OTHER_KEY = sys.argv[1:]
 SQL = "SELECT name FROM spans ORDER BY name"

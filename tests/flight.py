@@ -6,6 +6,7 @@ Arguments: the gRPC address, the HTTP address, the tenant, and the spans that th
 
 import json
 import sys
+from pathlib import Path
 
 import adbc_driver_flightsql
 import adbc_driver_flightsql.dbapi as flightsql
@@ -13,10 +14,10 @@ import adbc_driver_manager
 import duckdb
 import polars
 import pyarrow
-import pyarrow.flight as flight
+from pyarrow import flight
 
 GRPC, HTTP, TENANT, FILE = sys.argv[1:]
-SPANS = json.load(open(FILE))
+SPANS = json.loads(Path(FILE).read_bytes())
 AUTH = [(b"x-scope-orgid", TENANT.encode())]
 ERRORS = (flight.FlightError, pyarrow.ArrowException)
 COLUMNS = "trace_id, span_id, parent_span_id, name, start_time, duration_nanos, \"resource.service.name\" AS service"

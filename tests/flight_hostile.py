@@ -9,7 +9,7 @@ import sys
 
 import grpc
 import pyarrow as pa
-import pyarrow.flight as flight
+from pyarrow import flight
 
 ADDRESS, TENANT, SEED = sys.argv[1:]
 RANDOM = random.Random(int(SEED))
@@ -164,14 +164,14 @@ def bound(handle, batch):
     writer.close()
 
 
-for batch in (batch, pa.record_batch([["x", "y"]], names=["a"]), pa.record_batch([[{"a": 1}]], names=["a"])):
+for wrong in (batch, pa.record_batch([["x", "y"]], names=["a"]), pa.record_batch([[{"a": 1}]], names=["a"])):
     try:
-        bound(handle, batch)
+        bound(handle, wrong)
         client.do_get(flight.Ticket(any_of("CommandPreparedStatementQuery", field(1, handle))), options).read_all()
     except pa.ArrowInvalid:
         told["refused"] += 1
     else:
-        raise AssertionError(f"bound {batch}")
+        raise AssertionError(f"bound {wrong}")
 
 # Handles of another tenant, and expired ones.
 stranger = [("x-scope-orgid", "stranger")]

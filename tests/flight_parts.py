@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import adbc_driver_flightsql
 import adbc_driver_flightsql.dbapi as flightsql
 import pyarrow
-import pyarrow.flight as flight
+from pyarrow import flight
 
 GRPC, TENANT, SPANS, ENDPOINTS = sys.argv[1], sys.argv[2], int(sys.argv[3]), int(sys.argv[4])
 AUTH = flight.FlightCallOptions(headers=[(b"x-scope-orgid", TENANT.encode())])

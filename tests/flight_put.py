@@ -14,7 +14,7 @@ import adbc_driver_manager
 import pandas
 import polars
 import pyarrow as pa
-import pyarrow.flight as flight
+from pyarrow import flight
 
 GRPC, WHAT, *TENANTS = sys.argv[1:]
 CLIENT = flight.connect(f"grpc://{GRPC}")

@@ -14,12 +14,13 @@ Arguments: how the driver names itself, the gRPC address, the tenant, and the sp
 import datetime
 import json
 import sys
+from pathlib import Path
 
 import pyarrow as pa
-import pyarrow.flight as flight
+from pyarrow import flight
 
 AGENT, GRPC, TENANT, FILE = sys.argv[1:]
-SPANS = json.load(open(FILE))
+SPANS = json.loads(Path(FILE).read_bytes())
 TYPE_URL = "type.googleapis.com/arrow.flight.protocol.sql."
 
 

@@ -105,10 +105,22 @@ fn the_package_is_typed() {
 }
 
 #[test]
-fn the_package_passes_its_linter() {
-    let Some(package) = Package::install("the_package_passes_its_linter") else { return };
+fn the_other_python_programs_are_typed() {
+    let Some(package) = Package::install("the_other_python_programs_are_typed") else { return };
     let mut command = package.python_command();
-    command.args(["-m", "ruff", "check", "--no-cache", "."]).current_dir(notebooks());
+    command
+        .args(["-m", "mypy", "--ignore-missing-imports", "bench/src/sql.py", "deploy/docker/shop"])
+        .args(["deploy/monitoring", "deploy/packages", "--cache-dir"])
+        .arg(package.dir.path().join("cache"))
+        .current_dir(notebooks().join(".."));
+    package.check("mypy", &mut command);
+}
+
+#[test]
+fn all_python_files_pass_the_linter() {
+    let Some(package) = Package::install("all_python_files_pass_the_linter") else { return };
+    let mut command = package.python_command();
+    command.args(["-m", "ruff", "check", "--no-cache", "."]).current_dir(notebooks().join(".."));
     package.check("ruff", &mut command);
 }
 

@@ -10,7 +10,7 @@ import time
 import urllib.request
 
 import pyarrow
-import pyarrow.flight as flight
+from pyarrow import flight
 
 GRPC, HTTP, OTLP, PART = sys.argv[1:]
 ERRORS = (flight.FlightError, pyarrow.ArrowException)

@@ -69,8 +69,8 @@ CACHE = (
     "percentunit",
     [
         (
-            "sum (rate(skein_disk_cache_hits_total{@}[$__rate_interval])) / (sum (rate(skein_disk_cache_hits_total{@}[$__rate_interval]))"
-            " + sum (rate(skein_disk_cache_misses_total{@}[$__rate_interval])))",
+            ("sum (rate(skein_disk_cache_hits_total{@}[$__rate_interval])) / (sum (rate(skein_disk_cache_hits_total{@}[$__rate_interval]))"
+            " + sum (rate(skein_disk_cache_misses_total{@}[$__rate_interval])))"),
             "all",
         )
     ],

@@ -23,15 +23,15 @@ import licences
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
-VERSION = re.search(r'^version = "(.+)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE).group(1)
+VERSION = re.findall(r'^version = "(.+)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[0]
 #: The processor, as Rust and Python name it, with Debian's name.
 MACHINE, DEBIAN = {"x86_64": ("x86_64", "amd64"), "aarch64": ("aarch64", "arm64")}[platform.machine()]
 #: Where shells look for completions, below /usr/share.
 COMPLETIONS = {"bash": "bash-completion/completions/skein", "zsh": "zsh/vendor-completions/_skein", "fish": "fish/vendor_completions.d/skein.fish"}
 
 
-def run(*command: object, **more: object) -> str:
-    return subprocess.run([str(word) for word in command], check=True, text=True, stdout=subprocess.PIPE, **more).stdout
+def run(*command: object, cwd: pathlib.Path | None = None) -> str:
+    return subprocess.run([str(word) for word in command], check=True, text=True, stdout=subprocess.PIPE, cwd=cwd).stdout
 
 
 def built() -> pathlib.Path:

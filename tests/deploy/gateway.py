@@ -14,10 +14,10 @@ import time
 import urllib.error
 import urllib.parse
 import urllib.request
+from pathlib import Path
 
 import adbc_driver_manager
 import grpc
-import pyarrow.flight as flight
 from adbc_driver_flightsql import DatabaseOptions
 from adbc_driver_flightsql import dbapi as flightsql
 from adbc_driver_manager import DatabaseOptions as Login
@@ -26,13 +26,14 @@ from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExport
 from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor, SpanExportResult
+from pyarrow import flight
 
 # The library `requests` prefers these files to the one that it is given.
 for variable in ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"):
     os.environ.pop(variable, None)
 
 QUERIES, SPANS, CERTIFICATE, KEY, GRPC, *OTHERS = sys.argv[1:]
-ROOTS = open(CERTIFICATE, "rb").read() if CERTIFICATE else None
+ROOTS = Path(CERTIFICATE).read_bytes() if CERTIFICATE else None
 HOST = urllib.parse.urlparse(QUERIES).netloc
 
 

@@ -6,7 +6,8 @@ import sys
 from opentelemetry import trace
 from opentelemetry.exporter.jaeger.proto.grpc import JaegerExporter as JaegerGrpc
 from opentelemetry.exporter.jaeger.thrift import JaegerExporter as JaegerThrift
-from opentelemetry.exporter.zipkin.json import Protocol, ZipkinExporter as ZipkinJson
+from opentelemetry.exporter.zipkin.json import Protocol
+from opentelemetry.exporter.zipkin.json import ZipkinExporter as ZipkinJson
 from opentelemetry.exporter.zipkin.proto.http import ZipkinExporter as ZipkinProtobuf
 from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace import TracerProvider

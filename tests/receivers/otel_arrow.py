@@ -332,7 +332,7 @@ def is_default(value):
 
 def sortable(value):
     """A value that can be compared with others of its type, which an empty one and NaN cannot."""
-    return 0 if value is None else math.inf if value != value else value
+    return 0 if value is None else math.inf if isinstance(value, float) and math.isnan(value) else value
 
 
 def encode_ids(rows):

@@ -5,12 +5,12 @@ usage: otel_arrow_check.py FILE [REQUESTS [JOIN]]
 It prints a line for each exporter: its name, and the numbers of messages, spans, IPC streams, and schemas, dictionaries and record batches in them.
 """
 
+import itertools
 import struct
 import sys
 from collections import Counter, defaultdict
 
 import pyarrow as pa
-
 from otel_arrow import (
     EXPORTERS,
     RESOURCE_ATTRS,
@@ -138,7 +138,7 @@ def rows_of(table, batch):
                 row[name] = plain = plain + row[name]
     if "parent_id" in encoded:
         compared = {SPAN_EVENTS: ["name"], SPAN_LINKS: ["trace_id"]}.get(table, ["type", "key", "str", "int", "double", "bool", "bytes"])
-        for before, row in zip(rows, rows[1:]):
+        for before, row in itertools.pairwise(rows):
             same = all(before[name] == row[name] for name in compared)
             if row["type"] is not None:
                 same &= row["type"] not in (0, 5, 6) and not (needs_values and own_value(row) is None)

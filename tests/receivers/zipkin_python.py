@@ -46,10 +46,9 @@ for encoding in TYPES:
         binary_annotations={"http.path": "/é", "empty": ""},
         annotations={"retry": START + 0.5},
         **common,
-    ) as root:
-        with zipkin_client_span(span_name="call", timestamp=START + 1, duration=0.25, **common) as call:
-            call.add_sa_binary_annotation(port=5432, service_name="db", host="10.0.0.2")
-            call.update_binary_annotations({"error": "no money"})
+    ) as root, zipkin_client_span(span_name="call", timestamp=START + 1, duration=0.25, **common) as call:
+        call.add_sa_binary_annotation(port=5432, service_name="db", host="10.0.0.2")
+        call.update_binary_annotations({"error": "no money"})
     trace, root_id, call_id = root.zipkin_attrs.trace_id, root.zipkin_attrs.span_id, call.zipkin_attrs.span_id
     # In v1 an endpoint belongs to the resource, in v2 to the span.
     is_v1 = encoding in (Encoding.V1_JSON, Encoding.V1_THRIFT)

@@ -48,9 +48,11 @@ class Service:
     def call(self, other: "Service", route: str) -> Iterator[Span]:
         """A request to another service: a span of the client, and in it one of the server."""
         method, path = route.split()
-        with self.span(method, SpanKind.CLIENT, server_address=other.name, url_path=path):
-            with other.span(route, SpanKind.SERVER, http_request_method=method, http_route=path) as span:
-                yield span
+        with (
+            self.span(method, SpanKind.CLIENT, server_address=other.name, url_path=path),
+            other.span(route, SpanKind.SERVER, http_request_method=method, http_route=path) as span,
+        ):
+            yield span
 
     def end(self) -> None:
         self.spans.shutdown()
@@ -94,7 +96,7 @@ def main() -> None:
         import pyroscope
 
         pyroscope.configure(application_name="shop", server_address=os.environ["PYROSCOPE_SERVER_ADDRESS"])
-    services = [Service(name) for name in ("frontend", "cart", "payment")]
+    services = (Service("frontend"), Service("cart"), Service("payment"))
     orders = os.environ.get("SHOP_ORDERS")
     try:
         for number in range(int(orders)) if orders else itertools.count():
