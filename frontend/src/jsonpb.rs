@@ -7,21 +7,20 @@
 //!
 //! Spans can also be written as OTLP JSON, which has ids in hexadecimal digits and enums as
 //! numbers.
+//!
+//! This file has the writer. The module `fields` lists the fields of each message. It is generated
+//! from the schemas by `proto/tests/gen/json_fields.rs`, which also names the exceptions.
+
+#[rustfmt::skip]
+mod fields;
 
 use std::{collections::BTreeMap, fmt::Write};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use skein_base::stop;
-use skein_proto::{
-    otlp::{
-        common::v1::{
-            AnyValue, ArrayValue, EntityRef, InstrumentationScope, KeyValue, KeyValueList,
-            any_value::Value,
-        },
-        resource::v1::Resource,
-        trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span, status},
-    },
-    tempo,
+use skein_proto::otlp::{
+    common::v1::{AnyValue, any_value::Value},
+    trace::v1::ResourceSpans,
 };
 
 /// The kind of JSON.
@@ -177,7 +176,22 @@ impl<'a> Object<'a> {
         self.out.push(']');
     }
 
+    /// Writes a map as an object. An empty map is left out.
+    fn map(&mut self, key: &str, values: &BTreeMap<String, impl ToJson>) {
+        if !values.is_empty() {
+            self.message(key, Some(&ByName(values)));
+        }
+    }
+
+    /// Writes a list of strings. An empty list is left out.
     fn strings(&mut self, key: &str, values: &[String]) {
+        if !values.is_empty() {
+            self.whole_strings(key, values);
+        }
+    }
+
+    /// Writes a list of strings. An empty list becomes `[]`.
+    fn whole_strings(&mut self, key: &str, values: &[String]) {
         self.key(key);
         self.out.push('[');
         for (index, value) in values.iter().enumerate() {
@@ -317,180 +331,12 @@ impl ToJson for AnyValue {
     }
 }
 
-impl ToJson for ArrayValue {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.list("values", &self.values);
-    }
-}
-
-impl ToJson for KeyValueList {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.list("values", &self.values);
-    }
-}
-
-impl ToJson for KeyValue {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.string("key", &self.key);
-        object.message("value", self.value.as_ref());
-    }
-}
-
-impl ToJson for EntityRef {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.string("schemaUrl", &self.schema_url);
-        object.string("type", &self.r#type);
-        if !self.id_keys.is_empty() {
-            object.strings("idKeys", &self.id_keys);
-        }
-        if !self.description_keys.is_empty() {
-            object.strings("descriptionKeys", &self.description_keys);
-        }
-    }
-}
-
-impl ToJson for Resource {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.list("attributes", &self.attributes);
-        object.number("droppedAttributesCount", self.dropped_attributes_count);
-        object.list("entityRefs", &self.entity_refs);
-    }
-}
-
-impl ToJson for InstrumentationScope {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.string("name", &self.name);
-        object.string("version", &self.version);
-        object.list("attributes", &self.attributes);
-        object.number("droppedAttributesCount", self.dropped_attributes_count);
-    }
-}
-
-impl ToJson for ResourceSpans {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.message("resource", self.resource.as_ref());
-        object.list("scopeSpans", &self.scope_spans);
-        object.string("schemaUrl", &self.schema_url);
-    }
-}
-
-impl ToJson for ScopeSpans {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.message("scope", self.scope.as_ref());
-        object.list("spans", &self.spans);
-        object.string("schemaUrl", &self.schema_url);
-    }
-}
-
-impl ToJson for Span {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.id("traceId", &self.trace_id);
-        object.id("spanId", &self.span_id);
-        object.string("traceState", &self.trace_state);
-        object.id("parentSpanId", &self.parent_span_id);
-        object.number("flags", self.flags);
-        object.string("name", &self.name);
-        object.symbol(
-            "kind",
-            self.kind,
-            span::SpanKind::try_from(self.kind).ok().map(|kind| kind.as_str_name()),
-        );
-        object.long("startTimeUnixNano", self.start_time_unix_nano);
-        object.long("endTimeUnixNano", self.end_time_unix_nano);
-        object.list("attributes", &self.attributes);
-        object.number("droppedAttributesCount", self.dropped_attributes_count);
-        object.list("events", &self.events);
-        object.number("droppedEventsCount", self.dropped_events_count);
-        object.list("links", &self.links);
-        object.number("droppedLinksCount", self.dropped_links_count);
-        object.message("status", self.status.as_ref());
-    }
-}
-
-impl ToJson for span::Event {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.long("timeUnixNano", self.time_unix_nano);
-        object.string("name", &self.name);
-        object.list("attributes", &self.attributes);
-        object.number("droppedAttributesCount", self.dropped_attributes_count);
-    }
-}
-
-impl ToJson for span::Link {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.id("traceId", &self.trace_id);
-        object.id("spanId", &self.span_id);
-        object.string("traceState", &self.trace_state);
-        object.list("attributes", &self.attributes);
-        object.number("droppedAttributesCount", self.dropped_attributes_count);
-        object.number("flags", self.flags);
-    }
-}
-
-impl ToJson for Status {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.string("message", &self.message);
-        object.symbol(
-            "code",
-            self.code,
-            status::StatusCode::try_from(self.code).ok().map(|code| code.as_str_name()),
-        );
-    }
-}
-
-impl ToJson for tempo::Trace {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.list("resourceSpans", &self.resource_spans);
-    }
-}
-
 /// A trace as `/api/traces/{traceID}` returns it: the list of resources is called `batches`.
 pub(crate) struct Batches<'a>(pub(crate) &'a [ResourceSpans]);
 
 impl ToJson for Batches<'_> {
     fn fields(&self, object: &mut Object<'_>) {
         object.list("batches", self.0);
-    }
-}
-
-impl ToJson for tempo::TraceByIdResponse {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.message("trace", self.trace.as_ref());
-        object.message("metrics", self.metrics.as_ref());
-        object.symbol(
-            "status",
-            self.status,
-            tempo::PartialStatus::try_from(self.status).ok().map(|status| status.as_str_name()),
-        );
-        object.string("message", &self.message);
-    }
-}
-
-impl ToJson for tempo::TraceByIdMetrics {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.long("inspectedBytes", self.inspected_bytes);
-    }
-}
-
-impl ToJson for tempo::SearchResponse {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.whole_list("traces", &self.traces);
-        object.message("metrics", self.metrics.as_ref());
-    }
-}
-
-impl ToJson for tempo::TraceSearchMetadata {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.string("traceID", &self.trace_id);
-        object.string("rootServiceName", &self.root_service_name);
-        object.string("rootTraceName", &self.root_trace_name);
-        object.long("startTimeUnixNano", self.start_time_unix_nano);
-        object.number("durationMs", self.duration_ms);
-        object.message("spanSet", self.span_set.as_ref());
-        object.list("spanSets", &self.span_sets);
-        if !self.service_stats.is_empty() {
-            object.message("serviceStats", Some(&ByName(&self.service_stats)));
-        }
     }
 }
 
@@ -502,149 +348,6 @@ impl<M: ToJson> ToJson for ByName<'_, M> {
         for (name, message) in self.0 {
             object.message(name, Some(message));
         }
-    }
-}
-
-impl ToJson for tempo::ServiceStats {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.number("spanCount", self.span_count);
-        object.number("errorCount", self.error_count);
-    }
-}
-
-impl ToJson for tempo::SpanSet {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.list("spans", &self.spans);
-        object.number("matched", self.matched);
-        object.list("attributes", &self.attributes);
-    }
-}
-
-impl ToJson for tempo::Span {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.string("spanID", &self.span_id);
-        object.string("name", &self.name);
-        object.long("startTimeUnixNano", self.start_time_unix_nano);
-        object.long("durationNanos", self.duration_nanos);
-        object.list("attributes", &self.attributes);
-    }
-}
-
-impl ToJson for tempo::SearchMetrics {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.number("inspectedTraces", self.inspected_traces);
-        object.long("inspectedBytes", self.inspected_bytes);
-        object.number("totalBlocks", self.total_blocks);
-        object.number("completedJobs", self.completed_jobs);
-        object.number("totalJobs", self.total_jobs);
-        object.long("totalBlockBytes", self.total_block_bytes);
-        object.long("inspectedSpans", self.inspected_spans);
-    }
-}
-
-impl ToJson for tempo::QueryRangeResponse {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.whole_list("series", &self.series);
-        object.message("metrics", self.metrics.as_ref());
-        partial_status(object, self.status);
-        object.string("message", &self.message);
-    }
-}
-
-impl ToJson for tempo::QueryInstantResponse {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.list("series", &self.series);
-        object.message("metrics", self.metrics.as_ref());
-        partial_status(object, self.status);
-        object.string("message", &self.message);
-    }
-}
-
-fn partial_status(object: &mut Object<'_>, status: i32) {
-    if status == tempo::PartialStatus::Partial as i32 {
-        object.string("status", "PARTIAL");
-    }
-}
-
-impl ToJson for tempo::TimeSeries {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.list("labels", &self.labels);
-        object.list("samples", &self.samples);
-        object.list("exemplars", &self.exemplars);
-    }
-}
-
-impl ToJson for tempo::InstantSeries {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.list("labels", &self.labels);
-        object.double("value", self.value);
-    }
-}
-
-impl ToJson for tempo::Sample {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.signed_long("timestampMs", self.timestamp_ms);
-        object.double("value", self.value);
-    }
-}
-
-impl ToJson for tempo::Exemplar {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.list("labels", &self.labels);
-        object.double("value", self.value);
-        object.signed_long("timestampMs", self.timestamp_ms);
-    }
-}
-
-impl ToJson for tempo::MetadataMetrics {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.long("inspectedBytes", self.inspected_bytes);
-        object.number("totalJobs", self.total_jobs);
-        object.number("completedJobs", self.completed_jobs);
-        object.number("totalBlocks", self.total_blocks);
-        object.long("totalBlockBytes", self.total_block_bytes);
-    }
-}
-
-impl ToJson for tempo::SearchTagsResponse {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.strings("tagNames", &self.tag_names);
-        object.message("metrics", self.metrics.as_ref());
-    }
-}
-
-impl ToJson for tempo::SearchTagsV2Response {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.whole_list("scopes", &self.scopes);
-        object.message("metrics", self.metrics.as_ref());
-    }
-}
-
-impl ToJson for tempo::SearchTagsV2Scope {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.string("name", &self.name);
-        object.strings("tags", &self.tags);
-    }
-}
-
-impl ToJson for tempo::SearchTagValuesResponse {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.strings("tagValues", &self.tag_values);
-        object.message("metrics", self.metrics.as_ref());
-    }
-}
-
-impl ToJson for tempo::SearchTagValuesV2Response {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.whole_list("tagValues", &self.tag_values);
-        object.message("metrics", self.metrics.as_ref());
-    }
-}
-
-impl ToJson for tempo::TagValue {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.string("type", &self.r#type);
-        object.string("value", &self.value);
     }
 }
 

@@ -1,5 +1,14 @@
 //! Tests the JSON form of messages.
 
+use skein_proto::{
+    otlp::{
+        common::v1::{ArrayValue, KeyValue, KeyValueList},
+        resource::v1::Resource,
+        trace::v1::{Span, Status, span},
+    },
+    tempo,
+};
+
 use super::*;
 
 fn any(value: Value) -> AnyValue {
