@@ -25,6 +25,7 @@ use skein_base::{
     metrics::Register,
     tenant::TenantId,
 };
+use skein_proto::push::PushPart;
 use skein_ring::{membership::RoleRing, token::trace_token};
 use skein_spans::{
     payload::Payload,
@@ -32,7 +33,7 @@ use skein_spans::{
 };
 use skein_wire::{
     peers::Peers,
-    push::{PushPart, send_parts},
+    push::{part_of, send_parts},
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
@@ -132,7 +133,7 @@ impl Forward {
             ring.ring.owner(trace_token(tenant.as_str(), &trace.0)).map_or(0, |at| stand_ins[at])
         })?;
         let delivering = parts.into_iter().enumerate().filter_map(|(owner, part)| {
-            let part = PushPart::new(tenant, &part?.payload, without_metrics);
+            let part = part_of(tenant, &part?.payload, without_metrics);
             Some(self.deliver_part(&ring, owner, part))
         });
         try_join_all(delivering).await.map(drop)

@@ -2,7 +2,7 @@
 //!
 //! A message has the parts of many requests, because a distributor that serves many small requests
 //! would otherwise make a call for each of them and each ingester. Each part has an answer of its
-//! own.
+//! own. The schema of the messages is `proto/proto/push.proto`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,6 +15,7 @@ use skein_base::{
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };
+use skein_proto::push::{Check, PartAnswer, PushAnswer, PushPart, PushRequest};
 use skein_spans::{
     payload::{Payload, RequestFacts},
     sink::{PushSummary, SpanMetrics, TraceSink},
@@ -39,111 +40,48 @@ pub trait LogHolder: TraceSink {
     fn logs(&self) -> Vec<String>;
 }
 
-/// Spans for one ingester.
-#[derive(Clone, PartialEq, Message)]
-pub struct PushRequest {
-    /// The spans of one or more requests.
-    #[prost(message, repeated, tag = "1")]
-    pub parts: Vec<PushPart>,
+/// Makes a part with the spans of `payload`, and with the result of its check if it was checked.
+pub fn part_of(tenant: &TenantId, payload: &Payload, without_metrics: bool) -> PushPart {
+    let record = match payload.record_pieces() {
+        [whole] => whole.clone(),
+        pieces => Bytes::from(pieces.concat()),
+    };
+    let check = match payload {
+        Payload::Checked { facts, .. } => Some(Check {
+            checksum: crc32fast::hash(&record),
+            spans: facts.spans,
+            trace_runs: facts.trace_runs,
+            repeats_trace_ids: facts.repeats_trace_ids,
+        }),
+        _ => None,
+    };
+    PushPart { tenant: tenant.to_string(), record, without_metrics, check }
 }
 
-/// Spans of one request.
-#[derive(Clone, PartialEq, Message)]
-pub struct PushPart {
-    /// The tenant.
-    #[prost(string, tag = "1")]
-    pub tenant: String,
-    /// The spans, in the form of a log record: an OTLP request or a table.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub record: Bytes,
-    /// Whether the metrics generator leaves these spans out.
-    #[prost(bool, tag = "3")]
-    pub without_metrics: bool,
-    /// The result of the distributor's check of an OTLP request, so that the ingester need not
-    /// repeat it.
-    #[prost(message, optional, tag = "4")]
-    pub check: Option<Check>,
-}
-
-/// The result of checking an OTLP request.
-#[derive(Clone, Copy, PartialEq, Message)]
-pub struct Check {
-    /// The CRC-32 of the request. If the received bytes have the same one, they are those that were
-    /// checked.
-    #[prost(fixed32, tag = "1")]
-    checksum: u32,
-    #[prost(uint64, tag = "2")]
-    spans: u64,
-    #[prost(uint64, tag = "3")]
-    trace_runs: u64,
-    #[prost(bool, tag = "4")]
-    repeats_trace_ids: bool,
-}
-
-impl PushPart {
-    /// Makes a part with the spans of `payload`, and with the result of its check if it was
-    /// checked.
-    pub fn new(tenant: &TenantId, payload: &Payload, without_metrics: bool) -> Self {
-        let record = match payload.record_pieces() {
-            [whole] => whole.clone(),
-            pieces => Bytes::from(pieces.concat()),
-        };
-        let check = match payload {
-            Payload::Checked { facts, .. } => Some(Check {
-                checksum: crc32fast::hash(&record),
-                spans: facts.spans,
-                trace_runs: facts.trace_runs,
-                repeats_trace_ids: facts.repeats_trace_ids,
-            }),
-            _ => None,
-        };
-        Self { tenant: tenant.to_string(), record, without_metrics, check }
-    }
-
-    /// Returns the spans. Errors: `Data` if a table cannot be read.
-    fn payload(self) -> Result<Payload> {
-        match self.check {
-            Some(Check { checksum, spans, trace_runs, repeats_trace_ids })
-                if checksum == crc32fast::hash(&self.record) =>
-            {
-                let facts = RequestFacts { spans, trace_runs, repeats_trace_ids };
-                Ok(Payload::Checked { request: self.record, facts })
-            }
-            _ => Payload::of_record(self.record),
+/// Returns the spans of a part. Errors: `Data` if a table cannot be read.
+fn payload_of(part: PushPart) -> Result<Payload> {
+    match part.check {
+        Some(Check { checksum, spans, trace_runs, repeats_trace_ids })
+            if checksum == crc32fast::hash(&part.record) =>
+        {
+            let facts = RequestFacts { spans, trace_runs, repeats_trace_ids };
+            Ok(Payload::Checked { request: part.record, facts })
         }
+        _ => Payload::of_record(part.record),
     }
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct PushAnswer {
-    /// One answer per part, in their order.
-    #[prost(message, repeated, tag = "1")]
-    parts: Vec<PartAnswer>,
+fn answer_of(stored: Result<PushSummary>) -> PartAnswer {
+    let Err(error) = stored else { return PartAnswer::default() };
+    PartAnswer { error: name_of_kind(error.kind()).to_owned(), message: error.to_string() }
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct PartAnswer {
-    /// The name of the kind of error. Empty if the spans were stored.
-    #[prost(string, tag = "1")]
-    error: String,
-    /// The text of the error.
-    #[prost(string, tag = "2")]
-    message: String,
-}
-
-impl PartAnswer {
-    fn new(stored: Result<PushSummary>) -> Self {
-        let Err(error) = stored else { return Self::default() };
-        Self { error: name_of_kind(error.kind()).to_owned(), message: error.to_string() }
+fn result_of(answer: PartAnswer) -> Result<()> {
+    if answer.error.is_empty() {
+        return Ok(());
     }
-
-    fn stored(self) -> Result<()> {
-        if self.error.is_empty() {
-            return Ok(());
-        }
-        let kind = kind_of_name(&self.error).unwrap_or(ErrorKind::Unavailable);
-        Err(Error::new(kind, self.message))
-    }
+    let kind = kind_of_name(&answer.error).unwrap_or(ErrorKind::Unavailable);
+    Err(Error::new(kind, answer.message))
 }
 
 /// Stores the parts of a message, all at the same time, and returns the encoded answer. Errors:
@@ -153,10 +91,10 @@ pub async fn store_parts(holder: &Arc<dyn LogHolder>, body: Bytes) -> Result<Byt
     let store = |part: PushPart| async move {
         let tenant = TenantId::parse(&part.tenant)?;
         let metrics = if part.without_metrics { SpanMetrics::Skip } else { SpanMetrics::Generate };
-        holder.push(&tenant, part.payload()?, metrics).await
+        holder.push(&tenant, payload_of(part)?, metrics).await
     };
     let stored = join_all(request.parts.into_iter().map(store)).await;
-    let answer = PushAnswer { parts: stored.into_iter().map(PartAnswer::new).collect() };
+    let answer = PushAnswer { parts: stored.into_iter().map(answer_of).collect() };
     Ok(answer.encode_to_vec().into())
 }
 
@@ -182,7 +120,7 @@ pub async fn send_parts(
         if answer.parts.len() != count {
             return Err(Error::internal("an answer to another number of parts"));
         }
-        Ok(answer.parts.into_iter().map(PartAnswer::stored).collect())
+        Ok(answer.parts.into_iter().map(result_of).collect())
     };
     let sent = timeout(time_max, sending).await;
     let late = |_| Error::unavailable(format!("worker {worker}: no answer within {time_max:?}"));
@@ -204,12 +142,12 @@ mod tests {
         }
         let mut payload = Payload::Otlp(request.into());
         assert_eq!(payload.check().unwrap().spans, 1);
-        let part = PushPart::new(&TenantId::single(), &payload, false);
-        let received = part.clone().payload().unwrap();
+        let part = part_of(&TenantId::single(), &payload, false);
+        let received = payload_of(part.clone()).unwrap();
         let Payload::Checked { request, facts } = received else { panic!("checked again") };
         assert_eq!((&request, facts.spans, facts.trace_runs), (&part.record, 1, 1));
         let record = Bytes::from([&part.record[..], &[0x0A, 0]].concat());
-        let other = PushPart { record, ..part }.payload().unwrap();
+        let other = payload_of(PushPart { record, ..part }).unwrap();
         assert!(matches!(other, Payload::Otlp(_)), "these bytes were not checked");
     }
 }
