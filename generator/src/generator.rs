@@ -25,6 +25,7 @@ use skein_base::{
     tenant::{SINGLE_TENANT, TenantId},
 };
 use skein_net::tenant::TENANT_HEADER;
+use skein_proto::remote_write_v2::Request;
 use skein_spans::payload::Payload;
 use tokio::{
     runtime::Handle,
@@ -37,7 +38,6 @@ use crate::{
     metrics::Metrics,
     remote_write::{
         batch::BatchWriter,
-        messages::v2::Request,
         queue::Queue,
         sender::{Target, TargetQueue, compressed, header_map},
     },

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use hashbrown::HashMap;
-
-use super::messages::{
-    STALE,
-    v2::{BucketSpan, Exemplar, Histogram, Metadata, MetricType, Request, Sample, TimeSeries},
+use skein_proto::remote_write_v2::{
+    BucketSpan, Exemplar, Histogram, Metadata, MetricType, Request, Sample, TimeSeries,
 };
+
+use super::messages::STALE;
 use crate::{
     labels::Label,
     series::{

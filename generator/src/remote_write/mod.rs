@@ -3,7 +3,7 @@
 //! | module | owns |
 //! |---|---|
 //! | [`settings`] | a target, by the keys of Prometheus's `remote_write` |
-//! | [`messages`] | the messages of 1.0 and 2.0 |
+//! | [`messages`] | converts messages of 2.0 to 1.0 |
 //! | [`batch`] | series as requests |
 //! | [`queue`] | requests on the disk until they are accepted |
 //! | [`sender`] | sending, waiting, giving up |

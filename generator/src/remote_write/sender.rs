@@ -28,10 +28,11 @@ use skein_base::{
     clock::Clock,
     error::{Error, Result, advice},
 };
+use skein_proto::remote_write_v2 as v2;
 use tokio::sync::watch;
 
 use super::{
-    messages::{to_v1, v2},
+    messages::to_v1,
     queue::{Queue, Waiting},
     settings::{Protocol, RemoteWriteSettings, TlsSettings},
 };
