@@ -2,49 +2,13 @@
 //! tenant determines both. So nothing is stored, and an option can only be set to the value that it
 //! has already.
 
-use std::collections::HashMap;
-
 use prost::Message;
 use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
 use skein_engine::sql::session::{CATALOG, schema_name};
-
-/// `SetSessionOptionsRequest` of Flight.proto. `GetSessionOptionsResult` has the same field.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct SessionOptions {
-    #[prost(map = "string, message", tag = "1")]
-    pub(crate) options: HashMap<String, OptionValue>,
-}
-
-/// `SessionOptionValue` of Flight.proto. Only texts are read.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct OptionValue {
-    #[prost(string, optional, tag = "1")]
-    pub(crate) text: Option<String>,
-}
-
-/// `SetSessionOptionsResult` of Flight.proto.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct OptionErrors {
-    #[prost(map = "string, message", tag = "1")]
-    pub(crate) errors: HashMap<String, OptionError>,
-}
-
-/// `SetSessionOptionsResult.Error` of Flight.proto.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct OptionError {
-    #[prost(int32, tag = "1")]
-    pub(crate) value: i32,
-}
-
-/// `CloseSessionResult` of Flight.proto.
-#[derive(Clone, PartialEq, Message)]
-struct Closed {
-    #[prost(int32, tag = "1")]
-    status: i32,
-}
+use skein_proto::flight_session::{Closed, OptionError, OptionErrors, OptionValue, SessionOptions};
 
 /// `INVALID_NAME` of Flight.proto: the option does not exist.
 const INVALID_NAME: i32 = 1;
