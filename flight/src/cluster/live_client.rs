@@ -26,7 +26,11 @@ use skein_engine::{
     memory::Pools,
     sql::columns::{SqlColumn, add_columns},
 };
-use skein_query::{ScanStats, TagNames, TagNamesRequest, TagValues, TagValuesRequest};
+use skein_proto::live::{
+    ArrivalsPiece, ArrivalsRequest, BlockHeader, BlockPiece, ColumnsPiece, LivePiece, LiveRequest,
+    NamesPiece, TraceRequest, TracesRequest, ValuesPiece,
+};
+use skein_query::{TagNames, TagNamesRequest, TagValues, TagValuesRequest};
 use skein_source::{
     SourceRef,
     live::{ArrivalListing, Arrivals, ListedGeneration, LiveListing, LiveTraces, RemoteLive},
@@ -40,11 +44,9 @@ use tokio::{net::TcpStream, time::timeout};
 use tonic::Streaming;
 
 use crate::cluster::messages::{
-    ARRIVALS, ArrivalsPiece, ArrivalsRequest, BlockHeader, BlockPiece, COLUMNS, ColumnsPiece,
-    IDS_PER_MESSAGE, LIVE, LOGS, LivePiece, LiveRequest, MESSAGE_BYTES_MAX, NamesPiece,
-    NamesRequest, TAG_NAMES, TAG_VALUES, TRACE, TRACES, TraceRequest, TracesRequest, ValuesPiece,
-    ValuesRequest, block_id_from_bytes, block_ids_from_bytes, block_ids_to_bytes, logs_of,
-    trace_ids_from_bytes, trace_ids_to_bytes,
+    ARRIVALS, COLUMNS, IDS_PER_MESSAGE, LIVE, LOGS, MESSAGE_BYTES_MAX, TAG_NAMES, TAG_VALUES,
+    TRACE, TRACES, add_names, block_id_from_bytes, block_ids_from_bytes, block_ids_to_bytes,
+    logs_of, names_message, stats_of, trace_ids_from_bytes, trace_ids_to_bytes, values_message,
 };
 
 /// The largest block in one answer. A generation, the live spans that will become one block, is
@@ -464,12 +466,12 @@ impl RemoteLive for LiveClient {
         tenant: &TenantId,
         request: &TagNamesRequest,
     ) -> Result<(Vec<TagNames>, Vec<BlockId>)> {
-        let request = NamesRequest::new(tenant.as_str(), request);
+        let request = names_message(tenant.as_str(), request);
         let read = |mut pieces: Pieces| async move {
             let (mut names, mut recent_blocks) = (TagNames::default(), Vec::new());
             while let Some(piece) = pieces.next::<NamesPiece>().await? {
                 recent_blocks.extend(block_ids_from_bytes(&piece.recent_blocks)?);
-                piece.add_to(&mut names)?;
+                add_names(&mut names, piece)?;
             }
             Ok((names, recent_blocks))
         };
@@ -481,14 +483,13 @@ impl RemoteLive for LiveClient {
         tenant: &TenantId,
         request: &TagValuesRequest,
     ) -> Result<(Vec<TagValues>, Vec<BlockId>)> {
-        let request = ValuesRequest::new(tenant.as_str(), request);
+        let request = values_message(tenant.as_str(), request);
         let read = |mut pieces: Pieces| async move {
             let (mut values, mut recent_blocks) = (TagValues::default(), Vec::new());
             while let Some(piece) = pieces.next::<ValuesPiece>().await? {
                 recent_blocks.extend(block_ids_from_bytes(&piece.recent_blocks)?);
                 values.values.extend(piece.values);
-                values.stats =
-                    values.stats.plus(&piece.looked_at.map(ScanStats::from).unwrap_or_default());
+                values.stats = values.stats.plus(&stats_of(piece.looked_at));
             }
             Ok((values, recent_blocks))
         };

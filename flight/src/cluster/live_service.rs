@@ -1,16 +1,9 @@
-//! Answers the questions of other processes about the live spans of this one, and stores spans that
-//! distributors send.
-//! [`ticket`](crate::cluster::messages) describes the questions and their messages.
+//! Answers the questions of other processes about the live spans of this one.
+//! `proto/proto/live.proto` describes the questions and their messages.
 
 use std::sync::Arc;
 
-use arrow_flight::{
-    Action, ActionType, Criteria, Empty, FlightData, FlightDescriptor, FlightInfo,
-    HandshakeRequest, HandshakeResponse, PollInfo, PutResult, SchemaResult, Ticket,
-    flight_service_server::{FlightService, FlightServiceServer},
-};
 use bytes::Bytes;
-use futures::{StreamExt, stream, stream::BoxStream};
 use prost::Message;
 use skein_base::{
     error::{Error, Result},
@@ -18,87 +11,53 @@ use skein_base::{
 };
 use skein_blocks::native::writer::BlockObjects;
 use skein_engine::service::engine::Engine;
+use skein_proto::live::{
+    ArrivalsPiece, ArrivalsRequest, BlockHeader, BlockPiece, ColumnsPiece, LivePiece, LiveRequest,
+    NamesPiece, NamesRequest, TraceRequest, TracesRequest, ValuesPiece, ValuesRequest,
+};
 use skein_source::SpanSource;
 use skein_spans::BlockId;
-use skein_wire::{
-    peers::decode,
-    push::{LogHolder, PUSH, PUSH_BYTES_MAX, store_parts},
-    status::to_status,
-};
-use tonic::{Request, Response, Status, Streaming};
+use skein_wire::peers::decode;
 
-use crate::{
-    cluster::{
-        messages::{
-            ARRIVALS, AnswerCost, ArrivalsPiece, ArrivalsRequest, BlockHeader, BlockPiece, COLUMNS,
-            ColumnsPiece, IDS_PER_MESSAGE, LIVE, LOGS, LivePiece, LiveRequest, MESSAGE_BYTES_MAX,
-            NamesPiece, NamesRequest, PIECE_BYTES, TAG_NAMES, TAG_VALUES, TRACE, TRACES,
-            TraceRequest, TracesRequest, ValuesPiece, ValuesRequest, block_id_from_bytes,
-            block_ids_from_bytes, block_ids_to_bytes, name_logs, pieces, scope_number,
-            trace_ids_from_bytes, trace_ids_to_bytes,
-        },
-        threads::QueryThreads,
-    },
-    metrics::WorkerMetrics,
+use crate::cluster::messages::{
+    ARRIVALS, COLUMNS, IDS_PER_MESSAGE, LIVE, LOGS, PIECE_BYTES, TAG_NAMES, TAG_VALUES, TRACE,
+    TRACES, block_id_from_bytes, block_ids_from_bytes, block_ids_to_bytes, cost_of, names_request,
+    pieces, scope_number, trace_ids_from_bytes, trace_ids_to_bytes, values_request,
 };
 
 /// The messages of an answer. Each is encoded when it is sent.
-type Pieces = Box<dyn Iterator<Item = Bytes> + Send>;
-type StatusResult<T> = std::result::Result<T, Status>;
-type Answer<T> = BoxStream<'static, StatusResult<T>>;
+pub(super) type Pieces = Box<dyn Iterator<Item = Bytes> + Send>;
 
 /// Answers questions with the live spans of an engine.
 #[derive(Clone)]
-pub struct LiveService {
+pub(super) struct LiveService {
     engine: Arc<Engine>,
-    holder: Option<Arc<dyn LogHolder>>,
-    metrics: WorkerMetrics,
-    threads: QueryThreads,
 }
 
 impl LiveService {
-    /// Returns the service in the form that tonic needs. `holder` is the ingester of this process,
-    /// if it has one: it stores the spans that distributors send. Questions are answered on
-    /// `threads`.
-    pub fn server(
-        engine: Arc<Engine>,
-        holder: Option<Arc<dyn LogHolder>>,
-        metrics: WorkerMetrics,
-        threads: QueryThreads,
-    ) -> FlightServiceServer<Self> {
-        FlightServiceServer::new(Self { engine, holder, metrics, threads })
-            .max_decoding_message_size(PUSH_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+    pub(super) fn new(engine: Arc<Engine>) -> Self {
+        Self { engine }
     }
 
-    /// Returns the logs whose live spans this process serves.
-    fn logs(&self) -> Vec<String> {
-        self.holder.as_ref().map(|holder| holder.logs()).unwrap_or_default()
-    }
-
-    async fn push(&self, body: Bytes) -> Result<Pieces> {
-        let Some(holder) = &self.holder else {
-            return Err(Error::invalid("this process is no ingester, so it stores no spans"));
-        };
-        Ok(Box::new(std::iter::once(store_parts(holder, body).await?)))
-    }
-
-    async fn answer(&self, action: Action) -> StatusResult<Pieces> {
-        let (name, answer) = match action.r#type.as_str() {
-            LIVE => (LIVE, async { self.live(decode(action.body)?) }.await),
-            TRACES => (TRACES, async { self.traces(decode(action.body)?).await }.await),
-            PUSH => (PUSH, self.push(action.body).await),
+    /// Returns the name of the action, as a label for metrics, and the answer. Returns None if there
+    /// is no such action.
+    pub(super) async fn answer(
+        &self,
+        action: &str,
+        body: Bytes,
+    ) -> Option<(&'static str, Result<Pieces>)> {
+        Some(match action {
+            LIVE => (LIVE, async { self.live(decode(body)?) }.await),
+            TRACES => (TRACES, async { self.traces(decode(body)?).await }.await),
             // No message is needed: the header of every answer names the logs of this process.
             LOGS => (LOGS, Ok(Box::new(std::iter::empty()) as Pieces)),
-            TRACE => (TRACE, async { self.trace(decode(action.body)?).await }.await),
-            ARRIVALS => (ARRIVALS, async { self.arrivals(decode(action.body)?) }.await),
-            COLUMNS => (COLUMNS, async { self.columns(decode(action.body)?) }.await),
-            TAG_NAMES => (TAG_NAMES, async { self.tag_names(decode(action.body)?).await }.await),
-            TAG_VALUES => (TAG_VALUES, async { self.tag_values(decode(action.body)?).await }.await),
-            other => return Err(Status::unimplemented(format!("there is no action '{other}'"))),
-        };
-        self.metrics.answered(name, answer.is_err());
-        answer.map_err(|error| to_status(&error))
+            TRACE => (TRACE, async { self.trace(decode(body)?).await }.await),
+            ARRIVALS => (ARRIVALS, async { self.arrivals(decode(body)?) }.await),
+            COLUMNS => (COLUMNS, async { self.columns(decode(body)?) }.await),
+            TAG_NAMES => (TAG_NAMES, async { self.tag_names(decode(body)?).await }.await),
+            TAG_VALUES => (TAG_VALUES, async { self.tag_values(decode(body)?).await }.await),
+            _ => return None,
+        })
     }
 
     fn live(&self, request: LiveRequest) -> Result<Pieces> {
@@ -189,11 +148,11 @@ impl LiveService {
     async fn tag_names(&self, request: NamesRequest) -> Result<Pieces> {
         let (names, recent_blocks) = self
             .engine
-            .live_tag_names(&TenantId::parse(&request.tenant)?, &request.request()?)
+            .live_tag_names(&TenantId::parse(&request.tenant)?, &names_request(&request)?)
             .await?;
         let last = NamesPiece {
             recent_blocks: block_ids_to_bytes(&recent_blocks),
-            looked_at: Some(AnswerCost::from(names.stats)),
+            looked_at: Some(cost_of(names.stats)),
             ..NamesPiece::default()
         };
         let scopes = names.scopes.into_iter().flat_map(|(scope, names)| {
@@ -209,11 +168,11 @@ impl LiveService {
     async fn tag_values(&self, request: ValuesRequest) -> Result<Pieces> {
         let (values, recent_blocks) = self
             .engine
-            .live_tag_values(&TenantId::parse(&request.tenant)?, &request.request())
+            .live_tag_values(&TenantId::parse(&request.tenant)?, &values_request(&request))
             .await?;
         let last = ValuesPiece {
             recent_blocks: block_ids_to_bytes(&recent_blocks),
-            looked_at: Some(AnswerCost::from(values.stats)),
+            looked_at: Some(cost_of(values.stats)),
             ..ValuesPiece::default()
         };
         let groups = pieces(values.values, |value| value.value.len() + value.r#type.len());
@@ -260,115 +219,4 @@ fn slices(bytes: Bytes) -> impl Iterator<Item = Bytes> + Send {
     (0..bytes.len())
         .step_by(PIECE_BYTES)
         .map(move |from| bytes.slice(from..bytes.len().min(from + PIECE_BYTES)))
-}
-
-fn not_offered<T>(what: &str) -> StatusResult<T> {
-    Err(Status::unimplemented(format!(
-        "{what} is not offered; live spans are asked for by actions"
-    )))
-}
-
-#[tonic::async_trait]
-impl FlightService for LiveService {
-    type HandshakeStream = Answer<HandshakeResponse>;
-    type ListFlightsStream = Answer<FlightInfo>;
-    type DoGetStream = Answer<FlightData>;
-    type DoPutStream = Answer<PutResult>;
-    type DoExchangeStream = Answer<FlightData>;
-    type DoActionStream = Answer<arrow_flight::Result>;
-    type ListActionsStream = Answer<ActionType>;
-
-    async fn do_action(
-        &self,
-        request: Request<Action>,
-    ) -> StatusResult<Response<Self::DoActionStream>> {
-        // An answer covers a log only if this process served it before and after the spans were
-        // read.
-        let before = self.logs();
-        let (action, this) = (request.into_inner(), self.clone());
-        let pieces = if action.r#type == PUSH {
-            self.answer(action).await?
-        } else {
-            self.threads.run(async move { this.answer(action).await }).await?
-        };
-        let after = self.logs();
-        let covered: Vec<String> = before.into_iter().filter(|log| after.contains(log)).collect();
-        let metrics = self.metrics.clone();
-        let pieces = pieces.map(move |body| {
-            metrics.sent(body.len());
-            Ok(arrow_flight::Result { body })
-        });
-        let mut response = Response::new(stream::iter(pieces).boxed());
-        name_logs(response.metadata_mut(), &covered);
-        Ok(response)
-    }
-
-    async fn list_actions(
-        &self,
-        _: Request<Empty>,
-    ) -> StatusResult<Response<Self::ListActionsStream>> {
-        let action = |name: &str| {
-            Ok(ActionType { r#type: name.into(), description: "live spans of this process".into() })
-        };
-        Ok(Response::new(
-            stream::iter(
-                [LIVE, TRACES, TRACE, ARRIVALS, COLUMNS, TAG_NAMES, TAG_VALUES, PUSH, LOGS]
-                    .map(action),
-            )
-            .boxed(),
-        ))
-    }
-
-    async fn handshake(
-        &self,
-        _: Request<Streaming<HandshakeRequest>>,
-    ) -> StatusResult<Response<Self::HandshakeStream>> {
-        not_offered("a handshake")
-    }
-
-    async fn list_flights(
-        &self,
-        _: Request<Criteria>,
-    ) -> StatusResult<Response<Self::ListFlightsStream>> {
-        not_offered("a list of flights")
-    }
-
-    async fn get_flight_info(
-        &self,
-        _: Request<FlightDescriptor>,
-    ) -> StatusResult<Response<FlightInfo>> {
-        not_offered("a flight")
-    }
-
-    async fn poll_flight_info(
-        &self,
-        _: Request<FlightDescriptor>,
-    ) -> StatusResult<Response<PollInfo>> {
-        not_offered("a flight")
-    }
-
-    async fn get_schema(
-        &self,
-        _: Request<FlightDescriptor>,
-    ) -> StatusResult<Response<SchemaResult>> {
-        not_offered("a schema")
-    }
-
-    async fn do_get(&self, _: Request<Ticket>) -> StatusResult<Response<Self::DoGetStream>> {
-        not_offered("getting")
-    }
-
-    async fn do_put(
-        &self,
-        _: Request<Streaming<FlightData>>,
-    ) -> StatusResult<Response<Self::DoPutStream>> {
-        not_offered("putting")
-    }
-
-    async fn do_exchange(
-        &self,
-        _: Request<Streaming<FlightData>>,
-    ) -> StatusResult<Response<Self::DoExchangeStream>> {
-        not_offered("an exchange")
-    }
 }

@@ -5,7 +5,8 @@
 //! part of a query that one process runs is its *share*.
 //!
 //! ```text
-//! coordinator ──questions about live spans──▶ live_service ┐
+//! distributor ──spans───────────────────────▶ push_service ┐
+//! coordinator ──questions about live spans──▶ live_service │
 //!             ──plans as bytes (codec)──────▶ worker       ├ one port per worker
 //!             ◀─record batches──────────────               ┘
 //! ```
@@ -18,23 +19,27 @@
 //! | [`spread`] | divides scans of SQL into tasks, and sends tasks to workers |
 //! | `placement` | chooses the worker and the sources of each task of such a scan |
 //! | [`codec`] | encodes the engine's plan nodes |
-//! | [`messages`] | the messages for questions about live spans |
-//! | [`live_service`], [`live_client`] | answer and ask these questions |
+//! | [`messages`] | the actions for questions about live spans, and conversions of their messages |
+//! | `live_service`, [`live_client`] | answer and ask these questions |
+//! | `push_service` | stores the spans that distributors send |
+//! | `action_service` | routes the Flight actions on the port to these two services |
 //! | `plan_channels` | the connections that carry plans and their batches |
 //! | [`threads`] | runs the work of queries apart from that of the port |
 //! | [`peer_errors`] | keeps the kind of errors on their way through a plan |
 //! | `explain` | prints a plan and its shares |
 
+mod action_service;
 pub mod codec;
 pub mod compaction;
 pub mod coordinator;
 mod explain;
 pub mod live_client;
-pub mod live_service;
+mod live_service;
 pub mod messages;
 pub mod peer_errors;
 mod placement;
 mod plan_channels;
+mod push_service;
 pub mod spread;
 pub mod threads;
 pub mod worker;

@@ -1,7 +1,7 @@
 //! A worker: a process whose live spans and CPUs other processes use. (The target `backend-worker`,
 //! which merges blocks, is something else.) It has one port for two services: the worker service of
-//! datafusion-distributed runs parts of plans, and [`LiveService`] answers questions about live
-//! spans.
+//! datafusion-distributed runs parts of plans, and `action_service` receives pushed spans and
+//! questions about live spans.
 
 use std::{
     future::{Future, ready},
@@ -29,11 +29,13 @@ use tonic::service::Routes;
 
 use crate::{
     cluster::{
+        action_service::ActionService,
         codec::PlanCodec,
         live_client::LiveClient,
         live_service::LiveService,
         peer_errors::keep_kinds,
         plan_channels::PlanChannels,
+        push_service::PushService,
         threads::{OnQueryThreads, QueryThreads},
     },
     metrics::WorkerMetrics,
@@ -89,9 +91,14 @@ impl WorkerNode {
     /// Returns the services of this worker, for a server that has more of them.
     pub fn routes(self) -> Routes {
         let threads = self.threads;
-        let live = LiveService::server(self.engine, self.holder, self.metrics, threads.clone());
+        let actions = ActionService {
+            pushes: PushService::new(self.holder),
+            live: LiveService::new(self.engine),
+            metrics: self.metrics,
+            threads: threads.clone(),
+        };
         let plans = OnQueryThreads { service: self.worker.into_worker_server(), threads };
-        Routes::new(plans).add_service(live)
+        Routes::new(plans).add_service(actions.into_server())
     }
 
     /// Serves requests until `stop` ends, then finishes those in progress. Errors: none, as in
