@@ -19,7 +19,8 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use prost::Message;
 use rcgen::{KeyPair, PKCS_ED25519, PublicKeyData, SigningKey};
 use serde_json::{Value, json};
-use skein_ingest::otel_arrow::messages::{ArrowPayload, BatchArrowRecords, BatchStatus, TableKind};
+use skein_ingest::otel_arrow::table_kind::TableKind;
+use skein_proto::otel_arrow::{ArrowPayload, BatchArrowRecords, BatchStatus};
 use tempfile::TempDir;
 
 use crate::{

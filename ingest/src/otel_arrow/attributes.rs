@@ -25,7 +25,7 @@ use super::{
     cbor,
     columns::{Column, Columns, Numbers},
     ids::{self, Places},
-    messages::TableKind,
+    table_kind::TableKind,
 };
 
 /// The most attributes in a table. Without this limit, a few compressed bytes could stand for any

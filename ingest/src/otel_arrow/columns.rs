@@ -16,7 +16,7 @@ use arrow::{
 use skein_base::error::{Error, Result};
 use skein_spans::arrow::Budget;
 
-use super::messages::TableKind;
+use super::table_kind::TableKind;
 
 /// The columns of a table, or the fields of a struct column.
 pub(super) struct Columns<'a> {

@@ -141,7 +141,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::otel_arrow::messages::TableKind;
+    use crate::otel_arrow::table_kind::TableKind;
 
     fn table(name: &str, ids: ArrayRef) -> RecordBatch {
         RecordBatch::try_from_iter([(name, ids)]).unwrap()

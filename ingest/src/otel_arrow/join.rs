@@ -27,8 +27,8 @@ use super::{
     attributes::{Attributes, Entries, KeyColumns, OfIds},
     columns::{Columns, Numbers},
     ids::{self, Places},
-    messages::TableKind,
     streams::Tables,
+    table_kind::TableKind,
 };
 
 /// The spans of a batch.

@@ -14,7 +14,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`messages`] | the protobuf messages, and the kinds of tables |
+//! | [`table_kind`] | the kinds of tables; the messages that carry them are in `proto/proto/otel_arrow.proto` |
 //! | [`hpack`] | decodes the headers of a batch |
 //! | [`streams`] | decodes tables; their schemas and dictionaries last as long as the gRPC stream |
 //! | [`join`] | joins the tables of a batch |
@@ -29,7 +29,7 @@ mod columns;
 pub mod hpack;
 mod ids;
 pub mod join;
-pub mod messages;
 pub mod streams;
+pub mod table_kind;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -10,9 +10,10 @@ use arrow::{
 };
 use bytes::Bytes;
 use skein_base::error::{Error, Result};
+use skein_proto::otel_arrow::ArrowPayload;
 use skein_wire::incoming::Incoming;
 
-use super::messages::{ArrowPayload, TableKind};
+use super::table_kind::TableKind;
 
 /// The most bytes that the tables of a batch may have after decompression.
 const BATCH_BYTES_MAX: usize = 64 << 20;

@@ -7,12 +7,15 @@ use skein_base::{
     error::{ErrorKind, Result},
     memory::buffers::Buffers,
 };
-use skein_proto::otlp::{
-    common::v1::{
-        AnyValue, ArrayValue, InstrumentationScope, KeyValue, KeyValueList, any_value::Value,
+use skein_proto::{
+    otel_arrow::BatchArrowRecords,
+    otlp::{
+        common::v1::{
+            AnyValue, ArrayValue, InstrumentationScope, KeyValue, KeyValueList, any_value::Value,
+        },
+        resource::v1::Resource,
+        trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span},
     },
-    resource::v1::Resource,
-    trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span},
 };
 use skein_source::{MemorySource, SourceRef, stats::ScanMetrics};
 use skein_spans::{builder::SpanBuilder, otlp::assemble::TraceAssembler, payload::Payload};
@@ -23,8 +26,8 @@ use super::{
     cbor,
     hpack::Decoder,
     join::{Joined, join},
-    messages::{BatchArrowRecords, TableKind},
     streams::Streams,
+    table_kind::TableKind,
 };
 
 pub(crate) mod sender;

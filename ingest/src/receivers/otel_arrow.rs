@@ -29,6 +29,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_net::{access::require_tenant, tenant::TENANT_HEADER};
+use skein_proto::otel_arrow::{BatchArrowRecords, BatchStatus};
 use skein_spans::{otlp::decode::Rejected, payload::Payload};
 use tokio::sync::watch;
 use tonic::{
@@ -41,7 +42,6 @@ use crate::{
     otel_arrow::{
         hpack,
         join::{Joined, join},
-        messages::{BatchArrowRecords, BatchStatus},
         streams::{Streams, Tables},
     },
 };

@@ -16,12 +16,15 @@ use arrow::{
     },
     record_batch::RecordBatch,
 };
-use skein_proto::otlp::{
-    common::v1::{AnyValue, KeyValue, any_value::Value},
-    trace::v1::{ResourceSpans, Span, span},
+use skein_proto::{
+    otel_arrow::{ArrowPayload, BatchArrowRecords},
+    otlp::{
+        common::v1::{AnyValue, KeyValue, any_value::Value},
+        trace::v1::{ResourceSpans, Span, span},
+    },
 };
 
-use crate::otel_arrow::messages::{ArrowPayload, BatchArrowRecords, TableKind};
+use crate::otel_arrow::table_kind::TableKind;
 
 /// The choices that the protocol leaves to the client.
 #[derive(Debug, Clone, Copy, Default)]

@@ -1,13 +1,11 @@
 //! OTel-Arrow over gRPC.
 
 use futures::{SinkExt, channel::mpsc};
+use skein_proto::otel_arrow::{BatchArrowRecords, BatchStatus};
 use tonic::{Request, Streaming};
 
 use super::{otlp::*, *};
-use crate::otel_arrow::{
-    messages::{BatchArrowRecords, BatchStatus},
-    tests::sender::{Form, Sender},
-};
+use crate::otel_arrow::tests::sender::{Form, Sender};
 
 /// A stream of batches and its answers.
 struct Client {

@@ -1,51 +1,6 @@
-//! The messages of `opentelemetry.proto.experimental.arrow.v1`, and the kinds of tables that a
-//! batch of spans has.
+//! The kinds of tables that a batch of spans has.
 
-use bytes::Bytes;
-use prost::Message;
 use skein_base::error::{Error, Result};
-
-/// A batch: the tables of some spans.
-#[derive(Clone, PartialEq, Message)]
-pub struct BatchArrowRecords {
-    /// The number of the batch in its stream. The answer repeats it.
-    #[prost(int64, tag = "1")]
-    pub batch_id: i64,
-    /// The tables.
-    #[prost(message, repeated, tag = "2")]
-    pub arrow_payloads: Vec<ArrowPayload>,
-    /// Headers for this batch alone, in HPACK.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub headers: Bytes,
-}
-
-/// A table.
-#[derive(Clone, PartialEq, Message)]
-pub struct ArrowPayload {
-    /// Names the Arrow stream to which `record` belongs, together with the kind of table.
-    #[prost(string, tag = "1")]
-    pub schema_id: String,
-    /// The number of a [`TableKind`].
-    #[prost(int32, tag = "2")]
-    pub kind: i32,
-    /// The next messages of the Arrow stream.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub record: Bytes,
-}
-
-/// The answer to a batch.
-#[derive(Clone, PartialEq, Message)]
-pub struct BatchStatus {
-    /// The id of the batch.
-    #[prost(int64, tag = "1")]
-    pub batch_id: i64,
-    /// A gRPC code.
-    #[prost(int32, tag = "2")]
-    pub status_code: i32,
-    /// An explanation for the client's log.
-    #[prost(string, tag = "3")]
-    pub status_message: String,
-}
 
 /// The tables of spans, with their numbers and names in `ArrowPayloadType`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
