@@ -39,8 +39,8 @@ impl LiveService {
         Self { engine }
     }
 
-    /// Returns the name of the action, as a label for metrics, and the answer. Returns None if there
-    /// is no such action.
+    /// Returns the name of the action, as a label for metrics, and the answer. Returns None if
+    /// there is no such action.
     pub(super) async fn answer(
         &self,
         action: &str,
