@@ -1,22 +1,26 @@
 //! Limits of single queries, and the end of work for clients that have left.
 
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use futures::future;
 use serde_json::{Value, json};
-use skein_proto::otlp::trace::v1::Span;
-use skein_proto::tempo::{
-    QueryRangeRequest, SearchRequest, streaming_querier_client::StreamingQuerierClient,
+use skein_proto::{
+    otlp::trace::v1::Span,
+    tempo::{QueryRangeRequest, SearchRequest, streaming_querier_client::StreamingQuerierClient},
 };
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
+use skein_testkit::skip::or_skip_on_this_machine;
+use tokio::{io::AsyncWriteExt, net::TcpStream};
 
-use crate::harness::{
-    Client, Compression, PATIENCE, Reply, Server, Transport, merge, nothing_is_cut, until, wait,
+use crate::{
+    harness::{
+        Client, Compression, PATIENCE, Reply, Server, Transport, merge, nothing_is_cut, until, wait,
+    },
+    otlp::{self, TraceId},
+    stalling_store::{self, StallingStore},
 };
-use crate::otlp::{self, TraceId};
-use crate::stalling_store::{self, StallingStore};
 
 const START: u64 = 1_700_000_000_000_000_000;
 const SECONDS: (u64, u64) = (1_699_999_000, 1_700_001_000);
@@ -279,7 +283,8 @@ fn a_client_that_leaves_stops_a_long_computation() {
             (first..first + REQUEST_SPANS).map(|id| large_span(id, 100_000)).collect(),
         );
     }
-    let Some(before) = server.processor_ticks() else { return };
+    let test = "a_client_that_leaves_stops_a_long_computation";
+    let Some(before) = server.processor_ticks_or_skip(test) else { return };
     let conditions: Vec<String> = (1..=3500).map(|number| format!("duration*{number}=0")).collect();
     let asking = ask(
         server.client(),
@@ -483,7 +488,8 @@ fn check_large(server: &Server, spans: u64, phase: &str) {
     );
     // Measured: while the process answers with the trace, it needs about 800 bytes of memory per
     // span.
-    if let Some(peak) = server.peak_bytes() {
+    let peak = server.peak_bytes().ok_or("this system does not report the peak memory".to_owned());
+    if let Some(peak) = or_skip_on_this_machine("the memory for a large trace", peak) {
         let bound = (192 << 20) + 1200 * spans;
         assert!(peak < bound, "{phase}: {peak} bytes at the peak, more than {bound}");
     }

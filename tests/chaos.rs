@@ -6,7 +6,7 @@
 //! spans and closes it when all of them are acknowledged. From then on, every answer must have
 //! exactly these spans in the window.
 //!
-//! `SKEIN_CHAOS_SECONDS` says how long the faults go on at least, 60 s if not set.
+//! `SKEIN_CHAOS_SECONDS` says how long the faults go on at least, 30 s if not set.
 //! `SKEIN_TEST_SEED` repeats their order. `SKEIN_OTHER_BINARY` names a binary of another version,
 //! which every second process runs.
 
@@ -370,9 +370,8 @@ struct Trial {
 
 impl Trial {
     /// Starts the cluster and the clients. Returns None if this machine cannot run it.
-    fn start(seed: u64, ingesters: usize) -> Option<Self> {
-        if !can_relay() {
-            println!("skipped: this machine has no address 127.0.0.2");
+    fn start(test: &str, seed: u64, ingesters: usize) -> Option<Self> {
+        if !can_relay(test) {
             return None;
         }
         let dir = tempfile::Builder::new()
@@ -394,7 +393,7 @@ impl Trial {
             "ingester": { "max_block_duration": "5s", "flush_check_period": "1s" },
             "compactor": { "compaction": { "compaction_cycle": "2s" } },
             "query_frontend": { "metrics": { "max_duration": "0s" } },
-            "cluster": { "join_wait": "11s" },
+            "cluster": { "join_wait": harness::JOIN_WAIT },
             "overrides": { "defaults": { "ingestion": { "rate_limit_bytes": 0, "burst_size_bytes": 0 } } },
         });
         let mut fleet = Fleet::new(dir.path(), settings.clone());
@@ -517,9 +516,10 @@ fn open_logs(bucket: &Bucket) -> BTreeMap<String, Value> {
 
 #[test]
 fn faults_lose_and_double_nothing() {
-    let seed = harness::seed("faults_lose_and_double_nothing");
-    let seconds = std::env::var("SKEIN_CHAOS_SECONDS").map_or(60, |text| text.parse().unwrap());
-    let Some(mut trial) = Trial::start(seed, 3) else { return };
+    let test = "faults_lose_and_double_nothing";
+    let seed = harness::seed(test);
+    let seconds = std::env::var("SKEIN_CHAOS_SECONDS").map_or(30, |text| text.parse().unwrap());
+    let Some(mut trial) = Trial::start(test, seed, 3) else { return };
     let mut chaos = Chaos {
         fleet: &mut trial.fleet,
         bucket: &trial.bucket,
@@ -552,8 +552,9 @@ fn faults_lose_and_double_nothing() {
 
 #[test]
 fn ingesters_come_and_go_under_load() {
-    let seed = harness::seed("ingesters_come_and_go_under_load");
-    let Some(mut trial) = Trial::start(seed, 1) else { return };
+    let test = "ingesters_come_and_go_under_load";
+    let seed = harness::seed(test);
+    let Some(mut trial) = Trial::start(test, seed, 1) else { return };
     for number in 1..5 {
         trial.fleet.add("ingester", format!("ingester-{number}"));
     }

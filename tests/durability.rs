@@ -19,6 +19,7 @@ use arrow::{
 use futures::StreamExt;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::json;
+use skein_testkit::skip::or_skip_on_this_machine;
 
 use crate::{
     harness::{
@@ -463,15 +464,9 @@ impl Drop for SmallDisk {
 fn a_full_disk_refuses_and_recovers() {
     const DISK: u64 = 8 << 20;
     let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());
-    let disk = match SmallDisk::mount(dir.path().join("small"), DISK) {
-        Ok(disk) => disk,
-        Err(reason) => {
-            let _ = writeln!(
-                std::io::stderr().lock(),
-                "skipped: a_full_disk_refuses_and_recovers: {reason}"
-            );
-            return;
-        }
+    let disk = SmallDisk::mount(dir.path().join("small"), DISK);
+    let Some(disk) = or_skip_on_this_machine("a_full_disk_refuses_and_recovers", disk) else {
+        return;
     };
     let mut settings = nothing_is_cut();
     harness::merge(

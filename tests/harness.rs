@@ -1,32 +1,39 @@
 //! The process under test: started on a temporary folder, asked over HTTP and OTLP, killed when
 //! dropped.
 
-use std::fs::File;
-use std::io::{BufRead, BufReader};
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, OnceLock, mpsc};
-use std::time::{Duration, Instant};
+use std::{
+    fs::File,
+    io::{BufRead, BufReader},
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+    sync::{Arc, Mutex, OnceLock, mpsc},
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use futures::StreamExt;
 use prost::Message;
 use reqwest::header::HeaderMap;
 use serde_json::{Value, json};
-use skein_proto::otlp::collector::trace::v1::{
-    ExportTraceServiceRequest, ExportTraceServiceResponse,
+use skein_proto::otlp::{
+    collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse},
+    trace::v1::ResourceSpans,
 };
-use skein_proto::otlp::trace::v1::ResourceSpans;
-use tonic::codec::CompressionEncoding;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::Channel;
+pub use skein_testkit::random::seed;
+use skein_testkit::skip::or_skip_on_this_machine;
+use tonic::{codec::CompressionEncoding, codegen::http::uri::PathAndQuery, transport::Channel};
 
-use crate::otlp::{self, TraceId};
-use crate::otlp_json;
+use crate::{
+    otlp::{self, TraceId},
+    otlp_json,
+};
 
 /// The longest that anything may take on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(120);
+
+/// The value of `cluster.join_wait` in tests. The process refuses ten seconds and less.
+pub const JOIN_WAIT: &str = "11s";
 
 /// Returns the binary under test.
 pub fn binary() -> &'static Path {
@@ -65,16 +72,6 @@ pub fn until(what: &str, patience: Duration, mut condition: impl FnMut() -> bool
         assert!(Instant::now() < deadline, "waited {patience:?} for {what}");
         std::thread::park_timeout(Duration::from_millis(20));
     }
-}
-
-/// Returns the seed of a test: `SKEIN_TEST_SEED` or a new one, printed so that a failure can be
-/// repeated.
-pub fn seed(test: &str) -> u64 {
-    let seed = std::env::var("SKEIN_TEST_SEED")
-        .map(|text| text.parse().expect("SKEIN_TEST_SEED is a number"))
-        .unwrap_or_else(|_| rand::random());
-    println!("{test}: SKEIN_TEST_SEED={seed}");
-    seed
 }
 
 /// The differences that a test has found. They are reported together.
@@ -603,6 +600,12 @@ impl Server {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
         Some(fields.next()?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?)
+    }
+
+    /// Returns the same as [`processor_ticks`](Self::processor_ticks). None skips `test`.
+    pub fn processor_ticks_or_skip(&self, test: &str) -> Option<u64> {
+        let missing = || "this system does not report the CPU time of a process".to_owned();
+        or_skip_on_this_machine(test, self.processor_ticks().ok_or_else(missing))
     }
 
     /// Ends the process at once, with SIGKILL.

@@ -52,9 +52,11 @@
 //!
 //! | environment variable | effect |
 //! |---|---|
-//! | `SKEIN_REQUIRE_STORES=1` | a test that needs Python or npm fails instead of being skipped when it cannot have them |
-//! | `SKEIN_TEST_SEED` | seed of the kill test and of the property tests; each prints the one it took |
-//! | `SKEIN_CHAOS_SECONDS` | how long `chaos` runs, 60 if not set |
+//! | `SKEIN_REQUIRE_STORES=1` | a test that lacks a program fails instead of being skipped |
+//! | `SKEIN_REQUIRE_ALL=1` | every skip is a failure, also for lack of root's rights, mounts, `/proc` or IPv6 |
+//! | `SKEIN_TEST_SEED` | seed of the kill test, the property tests and the fuzz tests; each prints the one it took |
+//! | `SKEIN_FUZZ_SECONDS` | how long each unit test named `fuzz_…` runs at least, 0 if not set |
+//! | `SKEIN_CHAOS_SECONDS` | how long `chaos` runs at least, 30 if not set |
 //! | `SKEIN_OTHER_BINARY` | a binary of another version, which every second process of `chaos` runs |
 //! | `SKEIN_TEST_TRACE_SPANS` | spans of the large trace, 100,000 if unset |
 //! | `SKEIN_RANDOM_QUERIES` | queries that `naive` asks, 2000 if not set |

@@ -43,12 +43,20 @@ impl Processes {
     /// Starts a cluster that asks for keys. The command itself asks it for its members.
     fn start_with_key(arguments: &[&str], key: &str) -> Self {
         let dir = TempDir::new().unwrap();
+        let mut settings = json!({ "cluster": { "join_wait": harness::JOIN_WAIT } });
+        // The command takes only one `--config`.
+        let mut arguments = arguments.to_vec();
+        if let Some(at) = arguments.iter().position(|argument| *argument == "--config") {
+            harness::merge(&mut settings, serde_yaml_ng::from_str(arguments[at + 1]).unwrap());
+            arguments.drain(at..at + 2);
+        }
         let mut command = Command::new(harness::binary())
             .env("SKEIN_KEY", key)
             .arg("cluster")
             .arg("--dir")
             .arg(dir.path())
             .args(arguments)
+            .args(["--config", &settings.to_string()])
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -432,8 +440,7 @@ fn truth_files_agree_over_every_protocol() {
 
 #[test]
 fn processes_speak_tls_and_ask_for_certificates() {
-    if !can_relay() {
-        println!("skipped: this machine has no address 127.0.0.2");
+    if !can_relay("processes_speak_tls_and_ask_for_certificates") {
         return;
     }
     let dir = TempDir::new().unwrap();
@@ -453,7 +460,7 @@ fn processes_speak_tls_and_ask_for_certificates() {
         json!({
             "server": { "grpc_tls_config": server },
             "ingester_client": { "grpc_client_config": to_others },
-            "cluster": { "join_wait": "11s" },
+            "cluster": { "join_wait": harness::JOIN_WAIT },
             "storage": { "trace": { "backend": "local", "local": { "path": dir.path().join("blocks") } } },
         }),
     );

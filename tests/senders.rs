@@ -1,17 +1,23 @@
 //! Proves that exporters reach the receivers whatever compression, address and path they use.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
-use std::process::Command;
+use std::{
+    net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream},
+    process::Command,
+};
 
 use prost::Message;
 use serde_json::{Value, json};
 use skein_proto::otlp::common::v1::any_value;
-use tonic::codegen::{Service, http};
-use tonic::transport::Channel;
+use tonic::{
+    codegen::{Service, http},
+    transport::Channel,
+};
 
-use crate::harness::{self, Server, wait};
-use crate::otlp::{self, assert_same};
-use crate::tools;
+use crate::{
+    harness::{self, Server, wait},
+    otlp::{self, assert_same},
+    tools,
+};
 
 const TENANT: &str = "senders";
 const PROTOBUF: (&str, &str) = ("Content-Type", "application/x-protobuf");
@@ -163,7 +169,7 @@ fn snappy_over_grpc_arrives() {
 fn localhost_is_reached_over_ipv4_and_ipv6() {
     let ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0))
         .map_err(|error| format!("this machine has no IPv6: {error}"));
-    if tools::or_skip("localhost_is_reached_over_ipv4_and_ipv6", ipv6).is_none() {
+    if tools::or_skip_on_this_machine("localhost_is_reached_over_ipv4_and_ipv6", ipv6).is_none() {
         return;
     }
     let server = Server::start(json!({

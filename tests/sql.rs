@@ -10,8 +10,10 @@ use serde_json::{Value, json};
 use skein_proto::otlp::common::v1::any_value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::harness::{Compression, Findings, PATIENCE, Reply, Server, Transport, until, wait};
-use crate::otlp::{self, attribute, text};
+use crate::{
+    harness::{Compression, Findings, PATIENCE, Reply, Server, Transport, until, wait},
+    otlp::{self, attribute, text},
+};
 
 const TENANT: &str = "shop";
 const START: u64 = 1_700_000_000_000_000_001;
@@ -509,8 +511,11 @@ fn a_client_that_leaves_ends_its_statement() {
         until("the statement has ended", PATIENCE, || running() == 0.0);
     }
     // All statements have stopped: the process uses less CPU time than a single one of them would.
-    let ticks = || server.processor_ticks().unwrap_or(0);
-    let mut before = ticks();
+    let Some(mut before) = server.processor_ticks_or_skip("the CPU time after SQL clients left")
+    else {
+        return;
+    };
+    let ticks = || server.processor_ticks().unwrap();
     until("the process is idle", PATIENCE, || {
         let now = ticks();
         std::mem::replace(&mut before, now) == now

@@ -2,28 +2,32 @@
 //! answer. Then a query cannot end, and the tests see what it sends before its end, however fast
 //! the machine is.
 
-use std::net::SocketAddr;
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::{
+    net::SocketAddr,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use prost::Message;
 use serde_json::{Value, json};
-use skein_proto::otlp::common::v1::any_value;
-use skein_proto::otlp::trace::v1::Span;
-use skein_proto::tempo::streaming_querier_client::StreamingQuerierClient;
-use skein_proto::tempo::{
-    QueryInstantRequest, QueryRangeRequest, QueryRangeResponse, SearchRequest, SearchResponse,
-    SearchTagValuesRequest, SearchTagsRequest, TagValue, TimeSeries,
+use skein_proto::{
+    otlp::{common::v1::any_value, trace::v1::Span},
+    tempo::{
+        QueryInstantRequest, QueryRangeRequest, QueryRangeResponse, SearchRequest, SearchResponse,
+        SearchTagValuesRequest, SearchTagsRequest, TagValue, TimeSeries,
+        streaming_querier_client::StreamingQuerierClient,
+    },
 };
-use tonic::transport::Channel;
-use tonic::{Status, Streaming};
+use tonic::{Status, Streaming, transport::Channel};
 
-use crate::harness::{
-    Compression, PATIENCE, Server, Transport, merge, nothing_is_cut, spawn, until, wait,
+use crate::{
+    harness::{
+        Compression, PATIENCE, Server, Transport, merge, nothing_is_cut, spawn, until, wait,
+    },
+    otlp,
+    stalling_store::{StallingStore, filled},
+    tools::{or_skip, python, run_python},
 };
-use crate::otlp;
-use crate::stalling_store::{StallingStore, filled};
-use crate::tools::{or_skip, python, run_python};
 
 const TENANT: &str = "shop";
 /// The start of the traces in the older block. Those in the newer block start ten minutes later.
@@ -395,7 +399,7 @@ fn a_client_that_leaves_stops_a_computing_query() {
         };
         send(&server, (first..first + REQUEST_SPANS).map(span).collect());
     }
-    if server.processor_ticks().is_none() {
+    if server.processor_ticks_or_skip("a_client_that_leaves_stops_a_computing_query").is_none() {
         return;
     }
     let grpc = server.client().addresses.grpc;

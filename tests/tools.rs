@@ -2,14 +2,20 @@
 //! of Parquet. They are installed once into the target folder; a test that cannot have them says
 //! why and is skipped, or fails under `SKEIN_REQUIRE_STORES=1`.
 
-use std::io::{Seek, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::OnceLock;
+use std::{
+    io::{Seek, Write},
+    net::{SocketAddr, TcpStream},
+    path::{Path, PathBuf},
+    process::{Child, Command, Output, Stdio},
+    sync::OnceLock,
+};
 
-use crate::harness::{PATIENCE, until};
-use crate::ports::free_port;
+pub use skein_testkit::skip::{or_skip, or_skip_on_this_machine};
+
+use crate::{
+    harness::{PATIENCE, until},
+    ports::free_port,
+};
 
 /// The Python packages that the tests need, with the versions for which the tests were written.
 const PYTHON_PACKAGES: [&str; 19] = [
@@ -43,23 +49,6 @@ pub const AZURE_ACCOUNT: &str = "devstoreaccount1";
 pub const AZURE_KEY: &str =
     "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
 
-/// Returns the program that a test needs. If it is missing, prints the reason and returns None, so
-/// that the test can end.
-pub fn or_skip<T>(test: &str, needed: Result<T, String>) -> Option<T> {
-    match needed {
-        Ok(needed) => Some(needed),
-        Err(reason) if std::env::var("SKEIN_REQUIRE_STORES").is_ok_and(|value| value == "1") => {
-            panic!("{test} must run, but {reason}")
-        }
-        Err(reason) => {
-            // Write to stderr directly. The test runner hides the output of `eprintln!`, but a
-            // skipped test must be seen.
-            let _ = writeln!(std::io::stderr().lock(), "skipped: {test}: {reason}");
-            None
-        }
-    }
-}
-
 fn target_dir() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR"))
         .parent()
@@ -86,6 +75,9 @@ fn installed(
     wanted: &str,
     install: impl FnOnce() -> Result<(), String>,
 ) -> Result<(), String> {
+    // Tests run at the same time, and two installations into one folder would damage each other.
+    let lock = std::fs::File::create(folder.with_extension("lock")).unwrap();
+    lock.lock().unwrap();
     let mark = folder.join(".installed");
     if std::fs::read_to_string(&mark).is_ok_and(|found| found == wanted) {
         return Ok(());

@@ -219,9 +219,7 @@ mod tests {
 
     #[test]
     fn random_rings_agree_with_the_definition() {
-        let seed = std::env::var("SKEIN_RING_SEED")
-            .map_or_else(|_| rand::rng().random(), |seed| seed.parse().unwrap());
-        println!("SKEIN_RING_SEED={seed}");
+        let seed = skein_testkit::random::seed("random_rings_agree_with_the_definition");
         let mut random = StdRng::seed_from_u64(seed);
         for _ in 0..300 {
             // Some rings have all their tokens close together, so that they share one entry of the

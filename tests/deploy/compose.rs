@@ -1,17 +1,21 @@
 //! The Compose files: their form is right, and the processes that they describe work together. Each
 //! service is a process with an address of its own in 127.0.0.0/8, instead of a container.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
 
 use serde_json::{Value, json};
 
 use super::rewrite;
-use crate::harness::{self, Addresses, Client, PATIENCE, binary, tests_dir, until, wait};
-use crate::tools::{self, or_skip};
+use crate::{
+    harness::{self, Addresses, Client, PATIENCE, binary, tests_dir, until, wait},
+    tools::{self, or_skip},
+};
 
 const ORDERS: usize = 40;
 
@@ -293,7 +297,11 @@ fn microservices_work_behind_the_gateway() {
     try_out(name, "microservices.yaml", |stack, python, nginx| {
         let gateway = &stack.hosts()["skein"][0];
         // Without TLS, an old nginx speaks only HTTP/1.
-        let grpc = if nginx < rewrite::NEW_NGINX { "no-grpc" } else { "grpc" };
+        let is_new = (nginx >= rewrite::NEW_NGINX)
+            .then_some("grpc")
+            .ok_or("this system has an nginx before 1.25.1".to_owned());
+        let grpc = tools::or_skip_on_this_machine("gRPC on the HTTP port of the gateway", is_new)
+            .unwrap_or("no-grpc");
         let arguments =
             [&format!("http://{gateway}:3200"), &format!("http://{gateway}:4317"), "", "", grpc];
         let told = tools::run_python(python, include_str!("gateway.py"), &arguments);

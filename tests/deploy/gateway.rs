@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     access::{Ask, FOREIGN, Keys, Needs, OWN, PATHS, clients, methods},
-    harness::{self, PATIENCE, until, wait},
+    harness::{self, JOIN_WAIT, PATIENCE, until, wait},
     tls::Authority,
     tools::{self, or_skip},
 };
@@ -114,7 +114,7 @@ fn two_tenants_share_a_cluster_behind_a_gateway() {
     let folder = tempfile::tempdir().unwrap();
     let settings = json!({
         "storage": { "trace": { "backend": "local", "s3": null, "local": { "path": folder.path() } } },
-        "cluster": { "join_wait": "11s" },
+        "cluster": { "join_wait": JOIN_WAIT },
         "access": { "trusted_gateways": ["127.0.0.0/8"] },
     });
     let objects = objects(&helm);

@@ -1,12 +1,15 @@
 //! The packages: each is built as for a release, and works outside of the checkout.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
-
-use crate::harness::{binary, tests_dir};
-use crate::tools::{self, or_skip};
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use super::runbook::{commands_of, type_in};
+use crate::{
+    harness::{binary, tests_dir},
+    tools::{self, or_skip, or_skip_on_this_machine},
+};
 
 /// Runs a command in `folder`, and returns what it printed.
 fn run(folder: &Path, program: impl AsRef<std::ffi::OsStr>, arguments: &[&str]) -> String {
@@ -92,7 +95,9 @@ fn every_package_works_outside_of_the_checkout() {
     let unit = std::fs::read_to_string(root.join("usr/lib/systemd/system/skein.service")).unwrap();
     let unit = unit.replace("/usr/bin/skein", root.join("usr/bin/skein").to_str().unwrap());
     std::fs::write(dir.join("skein.service"), unit).unwrap();
-    if Command::new("systemd-analyze").arg("--version").output().is_ok() {
+    let found = Command::new("systemd-analyze").arg("--version").output();
+    let found = found.map_err(|error| format!("systemd-analyze does not start: {error}"));
+    if or_skip("the check of the systemd unit", found).is_some() {
         run(dir, "systemd-analyze", &["verify", "--man=no", "./skein.service"]);
     }
 
@@ -122,6 +127,12 @@ fn every_package_works_outside_of_the_checkout() {
     assert!(told.starts_with(site.trim()) && told.trim().ends_with("[{'spans': 47}]"), "{told}");
 }
 
+/// Returns an error unless this process has the rights of root, which `action` needs.
+fn as_root(action: &str) -> Result<(), String> {
+    let is_root = run(Path::new("/"), "id", &["-u"]).trim() == "0";
+    is_root.then_some(()).ok_or_else(|| format!("only root can {action}"))
+}
+
 /// Lays out the Debian package around an empty program.
 const PACK: &str = r#"
 import pathlib, sys
@@ -136,10 +147,8 @@ build.debian(folder / "usr", folder, 1)
 #[test]
 fn the_debian_package_keeps_what_an_administrator_has_chosen() {
     let name = "the_debian_package_keeps_what_an_administrator_has_chosen";
+    let Some(()) = or_skip_on_this_machine(name, as_root("install packages")) else { return };
     let needed = || {
-        if run(Path::new("/"), "id", &["-u"]).trim() != "0" {
-            return Err("only root can install packages".to_owned());
-        }
         for program in ["dpkg", "deb-systemd-helper", "python3"] {
             let found = Command::new(program).arg("--version").output();
             found.map_err(|error| format!("{program} does not start: {error}"))?;
@@ -192,13 +201,7 @@ fn the_debian_package_keeps_what_an_administrator_has_chosen() {
 #[test]
 fn the_container_image_has_everything_that_skein_needs() {
     let name = "the_container_image_has_everything_that_skein_needs";
-    let user = run(Path::new("/"), "id", &["-u"]);
-    let is_root = if user.trim() == "0" {
-        Ok(())
-    } else {
-        Err("only root can change the root folder".into())
-    };
-    let Some(()) = or_skip(name, is_root) else { return };
+    let Some(()) = or_skip_on_this_machine(name, as_root("change the root folder")) else { return };
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("image");
     let script = tests_dir().with_file_name("deploy/image/files");

@@ -107,7 +107,7 @@ impl Processes {
             "ingester": {
                 "max_block_duration": "24h", "flush_check_period": "1h", "log": { "linger": "1ms" },
             },
-            "cluster": { "join_wait": "11s" },
+            "cluster": { "join_wait": harness::JOIN_WAIT },
             "overrides": { "defaults": { "ingestion": { "rate_limit_bytes": 0, "burst_size_bytes": 0 } } },
         });
         let mut fleet = Fleet::new(dir.path(), settings);
@@ -227,8 +227,7 @@ impl QueryService for OfTenant {
 
 #[test]
 fn processes_agree_with_the_naive_evaluator() {
-    if !can_relay() {
-        println!("skipped: this machine has no address 127.0.0.2");
+    if !can_relay("processes_agree_with_the_naive_evaluator") {
         return;
     }
     let processes = Processes::start();

@@ -213,9 +213,7 @@ async fn clusters_with_other_labels_do_not_mix() {
 #[tokio::test]
 async fn garbage_does_no_harm() {
     let a = join("a", &[]).await;
-    let seed = std::env::var("SKEIN_RING_SEED")
-        .map_or_else(|_| rand::rng().random(), |seed| seed.parse().unwrap());
-    println!("SKEIN_RING_SEED={seed}");
+    let seed = skein_testkit::random::seed("garbage_does_no_harm");
     let mut random = StdRng::seed_from_u64(seed);
     let socket = tokio::net::UdpSocket::bind(LOOPBACK).await.unwrap();
     for round in 0..2000 {
