@@ -40,9 +40,12 @@ pub struct Messages {
 
 impl Messages {
     pub fn open(dataset: &str) -> Self {
-        let path = harness::tests_dir().join(format!("data/{dataset}.otlp.zst"));
-        let file = std::fs::File::open(&path)
-            .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        Self::of_file(&harness::tests_dir().join(format!("data/{dataset}.otlp.zst")))
+    }
+
+    pub fn of_file(path: &std::path::Path) -> Self {
+        let file =
+            std::fs::File::open(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         Self {
             stream: Box::new(BufReader::with_capacity(1 << 20, zstd::Decoder::new(file).unwrap())),
         }

@@ -3,7 +3,9 @@
 //!
 //! The data are those of the demo at the times of their recording. `SKEIN_TEST_PICTURES=1` writes
 //! new pictures. Look at each of them before it is committed: only eyes can tell whether it reads
-//! well.
+//! well. `figures` checks a figure in each of them.
+
+mod figures;
 
 use std::{
     path::PathBuf,
@@ -22,6 +24,12 @@ const SLOW_TRACE: &str = "5b142b6ba55cfcb1e9c9ae5a238bdf24";
 /// A search for tickets that fails.
 const FAILED_TRACE: &str = "7a462ee422c70f4aa33a5d6188000cec";
 const WINDOW: [&str; 4] = ["--start", "2023-01-29 10:10", "--end", "2023-01-29 10:15"];
+const WIDTHS: [usize; 3] = [80, 120, 200];
+
+/// Returns the file with the spans of the demo.
+fn shop() -> PathBuf {
+    tests_dir().with_file_name("cli/src/demo-data/trainticket.otlp.zst")
+}
 
 fn word(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
@@ -56,10 +64,9 @@ fn answers_look_as_in_their_pictures() {
     harness::merge(&mut settings, json!({ "multitenancy_enabled": false }));
     let server = Server::start(settings);
     let addresses = &server.client().addresses;
-    let shop = tests_dir().with_file_name("cli/src/demo-data/trainticket.otlp.zst");
     let loaded = Command::new(harness::binary())
         .args(["load", "--url", &format!("http://{}", addresses.otlp_http)])
-        .arg(shop)
+        .arg(shop())
         .output()
         .unwrap();
     assert!(loaded.status.success(), "{loaded:?}");
@@ -97,7 +104,7 @@ fn answers_look_as_in_their_pictures() {
     ];
     let mut wrong = Vec::new();
     for (name, arguments) in pictures {
-        for columns in [80, 120, 200] {
+        for columns in WIDTHS {
             let Some(text) = tools::or_skip(test, printed(&url, &arguments, columns)) else {
                 return;
             };
