@@ -19,12 +19,13 @@ use std::{
     fs::File,
     net::Ipv4Addr,
     sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst},
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
 };
 
+use async_trait::async_trait;
 use datafusion::{
     arrow::{
         array::{AsArray, RecordBatch},
