@@ -58,6 +58,11 @@ impl Payload {
         self.request.len()
     }
 
+    /// Returns the request in protobuf.
+    pub fn bytes(&self) -> &[u8] {
+        &self.request
+    }
+
     /// Returns the number of spans in the request.
     pub fn span_count(&self) -> u64 {
         self.span_count
@@ -311,6 +316,13 @@ impl Sender {
             }
         };
         Ok(Self { wire, endpoint: shown, access, compression, waiting: None })
+    }
+
+    /// Returns a sender that names another tenant and shares the connections of this one.
+    pub fn for_tenant(&self, tenant: String) -> Self {
+        let mut sender = self.clone();
+        sender.access.tenant = Some(tenant);
+        sender
     }
 
     /// Calls `waiting` with the reason before each new attempt.
