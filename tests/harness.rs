@@ -582,10 +582,14 @@ impl Server {
         lines[lines.len().saturating_sub(60)..].join("\n")
     }
 
+    pub fn pid(&self) -> u32 {
+        self.process.as_ref().expect("the process runs").child.id()
+    }
+
     /// Returns the peak memory of the process since its start, or None if the system does not
     /// report it.
     pub fn peak_bytes(&self) -> Option<u64> {
-        let pid = self.process.as_ref().expect("the process runs").child.id();
+        let pid = self.pid();
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
         let kibibytes = status
             .lines()
@@ -596,7 +600,7 @@ impl Server {
     /// Returns the CPU time of the process in hundredths of a second, or None if the system does
     /// not report it.
     pub fn processor_ticks(&self) -> Option<u64> {
-        let pid = self.process.as_ref().expect("the process runs").child.id();
+        let pid = self.pid();
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
         Some(fields.next()?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?)
