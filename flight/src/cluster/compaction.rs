@@ -102,9 +102,11 @@ fn from_response(response: NextJobResponse) -> Result<Merge> {
         };
         // A scheduler that does not know `replaces` leaves it empty. Then the merged block would
         // not replace its inputs, and their spans would count twice.
-        match merge.inputs.iter().all(|input| merge.replaces.contains(input)) {
-            true if !merge.inputs.is_empty() => Ok(merge),
-            _ => Err(Error::data("blocks are missing")),
+        let replaces_all = merge.inputs.iter().all(|input| merge.replaces.contains(input));
+        if replaces_all && !merge.inputs.is_empty() {
+            Ok(merge)
+        } else {
+            Err(Error::data("blocks are missing"))
         }
     };
     read().map_err(|error: Error| {
