@@ -9,7 +9,7 @@ use axum::{
 use bytes::Bytes;
 use object_store::{ObjectStoreExt, path::Path};
 
-use super::{Answer, Parameters, Shared, no_content, ok, refusal, written};
+use super::{Answer, BucketState, Parameters, no_content, ok, refusal, written};
 
 #[derive(Default)]
 pub(super) struct Uploads {
@@ -20,7 +20,7 @@ pub(super) struct Uploads {
     pub(super) attempts: BTreeMap<(String, usize), usize>,
 }
 
-pub(super) fn begin(shared: &Shared) -> Response<Body> {
+pub(super) fn begin(shared: &BucketState) -> Response<Body> {
     let mut uploads = shared.uploads.lock();
     uploads.begun += 1;
     let id = format!("{:08}", uploads.begun);
@@ -31,7 +31,7 @@ pub(super) fn begin(shared: &Shared) -> Response<Body> {
 }
 
 pub(super) async fn put_part(
-    shared: &Shared,
+    shared: &BucketState,
     upload: &str,
     query: &Parameters,
     bytes: Bytes,
@@ -57,7 +57,7 @@ pub(super) async fn put_part(
     written(None)
 }
 
-pub(super) async fn complete(shared: &Shared, upload: &str, key: &Path) -> Answer {
+pub(super) async fn complete(shared: &BucketState, upload: &str, key: &Path) -> Answer {
     let Some(parts) = shared.uploads.lock().open.remove(upload) else { return Ok(unknown()) };
     let e_tag =
         shared.store.put(key, parts.into_values().collect()).await?.e_tag.unwrap_or_default();
@@ -66,7 +66,7 @@ pub(super) async fn complete(shared: &Shared, upload: &str, key: &Path) -> Answe
     )))
 }
 
-pub(super) fn abort(shared: &Shared, upload: &str) -> Response<Body> {
+pub(super) fn abort(shared: &BucketState, upload: &str) -> Response<Body> {
     shared.uploads.lock().open.remove(upload);
     no_content()
 }
