@@ -227,8 +227,8 @@ impl BlockReader {
         input: FetchedRanges,
     ) -> FetchedColumns<'_, FetchedRanges> {
         let rows = self.index.row_groups[group].rows as usize;
-        let schemas = (self.footer.parquet(), self.footer.arrow_schema().as_ref());
-        FetchedColumns::new(schemas, self.footer.chunks(group), rows, input)
+        let (metadata, schema) = (self.footer.parquet(), self.footer.arrow_schema().as_ref());
+        FetchedColumns::new(metadata, schema, self.footer.chunks(group), rows, input)
     }
 
     /// Returns those of `columns` that must be read from the file.
