@@ -37,7 +37,7 @@ pub fn to_v1(request: v2::Request) -> v1::WriteRequest {
         histograms: series
             .histograms
             .into_iter()
-            .map(|histogram| v1::Histogram { start_timestamp: 0, ..histogram })
+            .map(|histogram| v2::Histogram { start_timestamp: 0, ..histogram })
             .collect(),
     };
     v1::WriteRequest { timeseries: request.timeseries.into_iter().map(series).collect() }
