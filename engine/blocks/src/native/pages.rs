@@ -304,7 +304,7 @@ mod tests {
         }
         let short = zstd::bulk::compress(&[7, 0, 0, 0, 1], 1).unwrap();
         assert_eq!(
-            levels(&short, (1, 1_000), 5).unwrap().len(),
+            levels(&short, 1, 1_000, 5).unwrap().len(),
             5,
             "what is missing is missed by who reads them"
         );

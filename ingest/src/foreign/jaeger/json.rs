@@ -130,7 +130,9 @@ fn tag_value(tag: &Json, bytes_in_hex: bool) -> Value<'_> {
         "bool" => text.parse().ok().map(Value::Bool),
         "int64" => integer(&text).map(Value::Int),
         "float64" => text.parse().ok().map(Value::Double),
-        "binary" if bytes_in_hex => hex::decode(&text).ok().map(|bytes| Value::Bytes(bytes.into())),
+        "binary" if bytes_in_hex => {
+            hex::decode(text.as_bytes()).ok().map(|bytes| Value::Bytes(bytes.into()))
+        }
         "binary" => decode_base64(&text).ok().map(|bytes| Value::Bytes(bytes.into())),
         "" => match value {
             Json::Bool(value) => Some(Value::Bool(*value)),
