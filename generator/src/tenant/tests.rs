@@ -131,7 +131,7 @@ fn a_span_counts_in_calls_latency_and_size() {
 
 #[test]
 fn old_spans_and_spans_with_impossible_ids_are_left_out() {
-    let old = Span { end_time_unix_nano: NOW - 31_000_000_000, ..span("old", 1, (1, 0), 0.0) };
+    let old = Span { end_time_unix_nano: NOW - 31_000_000_000, ..span("old", 1, 1, 0, 0.0) };
     let zero = span("zero", 1, 0, 0, 0.0);
     let short =
         Span { trace_id: vec![1], ..with(span("short", 1, 1, 0, 0.0), &[("d", text("x"))]) };
@@ -388,7 +388,7 @@ fn messages_have_the_time_on_their_way() {
     let settings = r#"{"service_graphs": {"enable_messaging_system_latency_histogram": true, "dimensions": ["queue"], "enable_client_server_prefix": true}}"#;
     let mut tenant = tenant(r#""service-graphs""#, settings);
     let sent =
-        Span { end_time_unix_nano: NOW - 3_000_000_000, ..span("send", PRODUCER, (1, 0), 4.0) };
+        Span { end_time_unix_nano: NOW - 3_000_000_000, ..span("send", PRODUCER, 1, 0, 4.0) };
     let sent = with(sent, &[("queue", text("a"))]);
     tenant.take(&[
         service("shop", vec![sent]),

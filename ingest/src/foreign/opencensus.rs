@@ -408,7 +408,7 @@ fn read_links<'a>(
                     }
                     Ok(())
                 })?;
-                mapped.link(ids, &state, attributes, dropped);
+                mapped.link(ids.0, ids.1, &state, attributes, dropped);
             }
             2 => dropped = field.varint()? as u32,
             _ => {}

@@ -374,8 +374,8 @@ fn links(tags: &mut Attributes<'_>, mapped: &mut MappedSpan) {
         let ids = (id::<16>(parts.next()?)?, id::<8>(parts.next()?)?);
         let trace_state = parts.next()?;
         let (attributes, dropped) = attributes_and_dropped(parts.next()?)?;
-        let ids = (u128::from_be_bytes(ids.0), u64::from_be_bytes(ids.1));
-        mapped.link(ids, trace_state, &attributes, dropped);
+        let (trace_id, span_id) = (u128::from_be_bytes(ids.0), u64::from_be_bytes(ids.1));
+        mapped.link(trace_id, span_id, trace_state, &attributes, dropped);
         Some(())
     };
     for index in 0..LINKS_MAX {
