@@ -50,21 +50,7 @@
 //! comparison), `otlp_json` (an encoder), `ports` (for servers that cannot choose one), `sha256`,
 //! `stalling_store` (an object store that does not answer), `tools` (Python and Node programs).
 //!
-//! | environment variable | effect |
-//! |---|---|
-//! | `SKEIN_REQUIRE_STORES=1` | a test that lacks a program fails instead of being skipped |
-//! | `SKEIN_REQUIRE_ALL=1` | every skip is a failure, also for lack of root's rights, mounts, `/proc` or IPv6 |
-//! | `SKEIN_TEST_SEED` | seed of the kill test, the property tests and the fuzz tests; each prints the one it took |
-//! | `SKEIN_FUZZ_SECONDS` | how long each unit test named `fuzz_…` runs at least, 0 if not set |
-//! | `SKEIN_CHAOS_SECONDS` | how long `chaos` runs at least, 30 if not set |
-//! | `SKEIN_OTHER_BINARY` | a binary of another version, which every second process of `chaos` runs |
-//! | `SKEIN_TEST_TRACE_SPANS` | spans of the large trace, 100,000 if unset |
-//! | `SKEIN_RANDOM_QUERIES` | queries that `naive` asks, 2000 if not set |
-//! | `SKEIN_RANDOM_METRICS` | metrics queries that `naive` asks, 1000 if not set |
-//! | `SKEIN_RANDOM_PROCESS_QUERIES`, `SKEIN_RANDOM_PROCESS_METRICS` | the same of a cluster of processes, 200 if not set |
-//! | `SKEIN_RANDOM_TOLD` | wrong answers after which `naive` stops, 1 if not set |
-//! | `SKEIN_TEST_PICTURES=1` | `terminal` writes new pictures instead of comparing them |
-//! | `SKEIN_TEST_KEEP=1` | the temporary folders stay |
+//! `CONTRIBUTING.md` lists the environment variables of the tests.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, missing_docs, unreachable_pub)]
 
 mod access;
