@@ -8,6 +8,7 @@ use arrow::{
     record_batch::RecordBatch,
 };
 use bytes::Bytes;
+use prometheus::proto::MetricFamily;
 use skein_base::{error::ErrorKind, memory::Reservation};
 
 use super::*;
