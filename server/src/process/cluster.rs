@@ -120,10 +120,15 @@ pub(super) async fn open(
         None => Arc::new(NoLiveSpans),
     };
     let engine = querier::engine(shared, &storage, live)?;
-    let reached = (workers.clone(), peers.clone());
     let worker_metrics = WorkerMetrics::new(&shared.registry)?;
-    let mut worker = WorkerNode::new(engine.clone(), &joined.own.address, reached, worker_metrics)?
-        .with_query_threads(shared.query.clone());
+    let mut worker = WorkerNode::new(
+        engine.clone(),
+        &joined.own.address,
+        workers.clone(),
+        peers.clone(),
+        worker_metrics,
+    )?
+    .with_query_threads(shared.query.clone());
     if let Some(own) = &ingester {
         let sink = generator::with_generator(&generator, own.ingester.clone());
         worker =
