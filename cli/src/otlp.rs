@@ -58,6 +58,11 @@ impl Payload {
         self.request.len()
     }
 
+    /// Returns true if the request has no bytes.
+    pub fn is_empty(&self) -> bool {
+        self.request.is_empty()
+    }
+
     /// Returns the request in protobuf.
     pub fn bytes(&self) -> &[u8] {
         &self.request
