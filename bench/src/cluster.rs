@@ -35,7 +35,8 @@ use skein_cli::{
 };
 
 use super::{
-    Asked, CYCLE, IDLE_CPU_MICROS, IDLE_PERIOD, QUERIES, make_folder, parse_questions,
+    CYCLE, IDLE_CPU_MICROS, IDLE_PERIOD, make_folder,
+    query::{Asked, QUERIES, parse_questions},
     temporary_folder,
 };
 

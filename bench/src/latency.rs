@@ -33,8 +33,8 @@ use skein_proto::otlp::{
 };
 
 use super::{
-    IDLE_CPU_MICROS, IDLE_PERIOD, NO_COMPACTION, Question, SETTLE_MAX, bucket::Bucket, make_folder,
-    temporary_folder,
+    IDLE_CPU_MICROS, IDLE_PERIOD, NO_COMPACTION, SETTLE_MAX, bucket::Bucket, make_folder,
+    query::Question, temporary_folder,
 };
 
 /// The speed at which the bucket sends an answer.

@@ -34,7 +34,10 @@ use skein_proto::otlp::{
     trace::v1::{ResourceSpans, ScopeSpans},
 };
 
-use super::{entries, live_blocks_of, make_folder, parse_latency, temporary_folder};
+use super::{
+    blocks::{entries, live_blocks_of},
+    make_folder, parse_latency, temporary_folder,
+};
 
 /// Parts that are due in the same interval of this length are sent in one request.
 const TICK: Duration = Duration::from_millis(100);

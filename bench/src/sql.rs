@@ -18,7 +18,7 @@ use skein_base::{
 };
 use skein_cli::{child, child::Server, http::Api, table, table::Align};
 
-use super::live_blocks_of;
+use super::blocks::live_blocks_of;
 
 /// The script that asks DuckDB. Its first lines describe its input and output.
 const SCRIPT: &str = include_str!("sql.py");
