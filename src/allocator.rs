@@ -7,7 +7,7 @@
 /// once, and the next allocation costs page faults. This was a quarter of the cost of a query of a
 /// small tenant, and a tenth of the cost of writing a table or of a statement with many groups.
 /// Does nothing with another C library.
-pub fn keep_freed_memory() {
+pub(crate) fn keep_freed_memory() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
         /// An arena returns free memory to the system only beyond this many bytes.

@@ -10,7 +10,7 @@ async fn scan(
 ) -> Arc<dyn ExecutionPlan> {
     let all = cluster.coordinator.scan_sources(&TenantId::single()).await.unwrap();
     let sources = all.part(all.plain_names().iter().filter(|name| wanted(name)).cloned().collect());
-    let QueryBody::Search(pipeline) = traceql::parse("{ }").unwrap().body else {
+    let QueryBody::Search(pipeline) = skein_traceql::parse("{ }").unwrap().body else {
         panic!("not a search")
     };
     let limits = ScanLimits { window: None, traces: 1000, spans_per_spanset: 1 };

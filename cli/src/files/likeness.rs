@@ -46,7 +46,7 @@ const SHOWN_CHARS_MAX: usize = 80;
 const SHOWN_KEYS_MAX: usize = 5;
 
 /// Describes a JSON object that has no spans.
-pub fn of_json(object: &Value) -> String {
+pub(super) fn of_json(object: &Value) -> String {
     if let Some((_, kind)) = JSON_KINDS.iter().find(|(key, _)| object.get(key).is_some()) {
         return (*kind).to_owned();
     }
@@ -65,7 +65,7 @@ pub fn of_json(object: &Value) -> String {
 }
 
 /// Describes a file that begins with `head` and is neither JSON nor OTLP in protobuf.
-pub fn of_bytes(head: &[u8]) -> String {
+pub(super) fn of_bytes(head: &[u8]) -> String {
     if let Some((_, kind)) = MAGICS.iter().find(|(magic, _)| head.starts_with(magic)) {
         return (*kind).to_owned();
     }
@@ -92,14 +92,14 @@ pub fn of_bytes(head: &[u8]) -> String {
 
 /// Returns true if `head` is text: its only control characters are white space, page breaks and
 /// record separators, and colours of a terminal.
-pub fn is_text(head: &[u8]) -> bool {
+pub(super) fn is_text(head: &[u8]) -> bool {
     head.iter()
         .all(|byte| *byte >= b' ' || matches!(byte, b'\t' | b'\n' | b'\r' | 0x0C | 0x1B | 0x1E))
 }
 
 /// Returns true if `head` is text that begins like JSON, or has a line that does. Some programs
 /// print spans between the lines of their log.
-pub fn is_json(head: &[u8]) -> bool {
+pub(super) fn is_json(head: &[u8]) -> bool {
     let mut significant = head
         .strip_prefix(b"\xEF\xBB\xBF")
         .unwrap_or(head)

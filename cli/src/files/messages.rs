@@ -7,14 +7,14 @@ use std::io::{self, BufRead, Read};
 use super::part::{FilePart, Mistake, Position};
 
 /// The largest message. A greater length is taken for damage.
-pub const MESSAGE_BYTES_MAX: usize = 512 << 20;
+pub(super) const MESSAGE_BYTES_MAX: usize = 512 << 20;
 /// The first bytes of data that was compressed with zstd.
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xB5, 0x2F, 0xFD];
 /// Bytes of a length.
 const LENGTH_BYTES: usize = 4;
 
 /// Returns true if `head`, the first bytes of a file, begins with a length and a message.
-pub fn begin_with_length(head: &[u8]) -> bool {
+pub(super) fn begin_with_length(head: &[u8]) -> bool {
     let Some((length, message)) = head.split_first_chunk::<LENGTH_BYTES>() else { return false };
     match u32::from_be_bytes(*length) as usize {
         // An empty message, so the next length follows.
@@ -28,7 +28,7 @@ pub fn begin_with_length(head: &[u8]) -> bool {
 }
 
 /// The messages of a file.
-pub struct Messages<R> {
+pub(super) struct Messages<R> {
     bytes: R,
     number: u64,
     /// Offset of the next message.
@@ -38,7 +38,7 @@ pub struct Messages<R> {
 
 impl<R: BufRead> Messages<R> {
     /// Reads messages from `bytes`.
-    pub fn new(bytes: R) -> Self {
+    pub(super) fn new(bytes: R) -> Self {
         Self { bytes, number: 0, at: 0, is_done: false }
     }
 

@@ -15,7 +15,7 @@ const OBJECT_BYTES_MAX: usize = 2 << 30;
 const SHOWN_BYTES_MAX: usize = 60;
 
 /// The objects of a text.
-pub struct Objects<R> {
+pub(super) struct Objects<R> {
     text: R,
     scan: Scan,
     /// Lines that are scanned a second time, because they seemed to belong to a torn object, and
@@ -28,7 +28,7 @@ pub struct Objects<R> {
 
 impl<R: BufRead> Objects<R> {
     /// Reads objects from `text`.
-    pub fn new(text: R) -> Self {
+    pub(super) fn new(text: R) -> Self {
         Self {
             text,
             scan: Scan::new(),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// A JSON object or a protobuf message.
 #[derive(Debug, PartialEq)]
-pub struct FilePart {
+pub(super) struct FilePart {
     /// The text or the bytes of the part.
     pub bytes: Bytes,
     /// The position at which the part begins.
@@ -15,7 +15,7 @@ pub struct FilePart {
 
 /// A place where something is wrong.
 #[derive(Debug, PartialEq)]
-pub struct Mistake {
+pub(super) struct Mistake {
     /// The position at which the mistake begins.
     pub position: Position,
     /// The mistake and its consequence.

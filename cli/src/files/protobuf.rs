@@ -19,7 +19,7 @@ pub fn span_count(request: &[u8]) -> u64 {
 }
 
 /// Returns true if `request` has spans, all with ids of the right length.
-pub fn has_whole_spans(request: &[u8]) -> bool {
+pub(super) fn has_whole_spans(request: &[u8]) -> bool {
     let (mut spans, mut with_ids) = (0, 0);
     visit(request, &PATH_TO_SPANS, &mut |span| {
         spans += 1;
@@ -30,7 +30,7 @@ pub fn has_whole_spans(request: &[u8]) -> bool {
 
 /// Returns the request in `message`, which is a request or the answer to a query for one trace.
 /// Errors: a text that says what `message` looks like.
-pub fn request(message: Bytes) -> Result<Bytes, &'static str> {
+pub(super) fn request(message: Bytes) -> Result<Bytes, &'static str> {
     if has_whole_spans(&message) {
         return Ok(message);
     }

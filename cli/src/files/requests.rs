@@ -32,7 +32,7 @@ const SPANS_PER_REQUEST: usize = 1_000;
 
 /// The requests in the parts of a file. Errors: `Invalid` for each wrong part, and at the end for a
 /// file without spans; `NotFound` for parts without spans in a file that also has spans.
-pub struct Requests<P> {
+pub(super) struct Requests<P> {
     parts: P,
     file: Arc<str>,
     /// The requests and errors that will be returned next.
@@ -50,7 +50,7 @@ pub struct Requests<P> {
 
 impl<P: Iterator<Item = Result<FilePart, Mistake>>> Requests<P> {
     /// Returns the requests in `parts` of `file`.
-    pub fn new(parts: P, file: Arc<str>) -> Self {
+    pub(super) fn new(parts: P, file: Arc<str>) -> Self {
         Self {
             parts,
             file,
@@ -164,7 +164,7 @@ impl<P: Iterator<Item = Result<FilePart, Mistake>>> Requests<P> {
 }
 
 /// Returns the error for a file that holds no span.
-pub fn no_spans(file: &str, likeness: &str) -> Error {
+pub(super) fn no_spans(file: &str, likeness: &str) -> Error {
     Error::invalid(format!("{file} holds no spans: this looks like {likeness}"))
 }
 

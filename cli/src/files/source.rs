@@ -24,7 +24,7 @@ const COMPRESSIONS_MAX: usize = 4;
 const UTF16_CHUNK_BYTES: usize = 64 << 10;
 
 /// The bytes of a file. The first ones can be looked at before they are read.
-pub struct Source {
+pub(super) struct Source {
     /// The first bytes: [`HEAD_BYTES`], or all if the file is shorter.
     pub head: Vec<u8>,
     /// All bytes, the first included.
@@ -33,7 +33,7 @@ pub struct Source {
 
 /// Opens a file, or standard input for `-`. `read` counts the bytes that were read of it, as they
 /// are on disk. Errors: `Invalid`.
-pub fn open(path: &Path, read: Arc<AtomicU64>) -> Result<Source> {
+pub(super) fn open(path: &Path, read: Arc<AtomicU64>) -> Result<Source> {
     let source: Box<dyn Read + Send> = if path == Path::new("-") {
         Box::new(io::stdin())
     } else {
@@ -44,7 +44,7 @@ pub fn open(path: &Path, read: Arc<AtomicU64>) -> Result<Source> {
 }
 
 /// Removes compressions, and converts UTF-16 to UTF-8.
-pub fn unpack(mut bytes: Box<dyn Read + Send>) -> io::Result<Source> {
+pub(super) fn unpack(mut bytes: Box<dyn Read + Send>) -> io::Result<Source> {
     for _ in 0..COMPRESSIONS_MAX {
         let source = peek(bytes)?;
         bytes = match &source.head[..] {

@@ -63,7 +63,7 @@ const RENAMED: &[(&str, &str)] = &[
 ];
 
 /// Returns the reason why `question` has an empty answer, or None if none is found soon.
-pub async fn reason(api: &Api, question: &Question) -> Option<String> {
+pub(super) async fn reason(api: &Api, question: &Question) -> Option<String> {
     let reason = tokio::time::timeout(PATIENCE, find(api, question)).await.ok().flatten()?;
     let crashed = tokio::time::timeout(PATIENCE, crashed_requests(api, question)).await;
     Some(reason + crashed.ok().flatten().unwrap_or_default())
@@ -71,7 +71,7 @@ pub async fn reason(api: &Api, question: &Question) -> Option<String> {
 
 /// Returns advice on an attribute in `by (…)` or `select(…)` that no span in `answer` has, if no
 /// other span has it either.
-pub async fn unknown_attribute(
+pub(super) async fn unknown_attribute(
     api: &Api,
     question: &Question,
     query: &Query,
@@ -83,7 +83,7 @@ pub async fn unknown_attribute(
 }
 
 /// Returns advice on a condition with `!~` whose pattern matches no whole text, but parts of some.
-pub async fn idle_negation(api: &Api, question: &Question, query: &Query) -> Option<String> {
+pub(super) async fn idle_negation(api: &Api, question: &Question, query: &Query) -> Option<String> {
     let pipeline = match &query.body {
         QueryBody::Search(pipeline) => pipeline,
         QueryBody::Metrics(metrics) => pipeline_of(metrics)?,

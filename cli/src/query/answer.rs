@@ -3,18 +3,18 @@
 use serde_json::Value;
 
 /// Returns the list under `key`; an empty one if there is none.
-pub fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
+pub(super) fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
     value.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
 /// Returns the text under `key`; an empty one if there is none.
-pub fn text(value: &Value, key: &str) -> String {
+pub(super) fn text(value: &Value, key: &str) -> String {
     value.get(key).and_then(Value::as_str).unwrap_or_default().to_owned()
 }
 
 /// Returns the integer under `key`. Protobuf's JSON writes 64-bit integers as text and leaves out
 /// 0.
-pub fn integer(value: &Value, key: &str) -> u64 {
+pub(super) fn integer(value: &Value, key: &str) -> u64 {
     match value.get(key) {
         Some(Value::String(text)) => text.parse().unwrap_or(0),
         Some(value) => value.as_u64().unwrap_or(0),
@@ -24,7 +24,7 @@ pub fn integer(value: &Value, key: &str) -> u64 {
 
 /// Returns the number under `key`. Protobuf's JSON writes numbers that are not finite as text, and
 /// leaves out 0.
-pub fn float(value: &Value, key: &str) -> f64 {
+pub(super) fn float(value: &Value, key: &str) -> f64 {
     match value.get(key) {
         Some(Value::String(text)) => match text.as_str() {
             "Infinity" => f64::INFINITY,
@@ -37,7 +37,7 @@ pub fn float(value: &Value, key: &str) -> f64 {
 }
 
 /// Returns the keys and plain values of the attributes under `key`.
-pub fn attributes(value: &Value, key: &str) -> Vec<(String, Value)> {
+pub(super) fn attributes(value: &Value, key: &str) -> Vec<(String, Value)> {
     list(value, key)
         .iter()
         .map(|attribute| {
@@ -63,7 +63,7 @@ fn plain(value: &Value) -> Value {
 }
 
 /// Returns a plain value as text for people.
-pub fn shown(value: &Value) -> String {
+pub(super) fn shown(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),

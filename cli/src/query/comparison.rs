@@ -39,7 +39,7 @@ const GROUP_LABEL: &str = "__meta_type";
 /// Returns `query`, changed to ask for as many values per attribute as possible. For each group of
 /// spans, the server returns only the most frequent values. If it returned few, a value that is
 /// frequent in one group and rare in the other would seem to be absent from the other.
-pub fn with_all_values(query: &Query) -> String {
+pub(super) fn with_all_values(query: &Query) -> String {
     let mut query = query.clone();
     if let Some(values) = values_of(&mut query) {
         *values = VALUES_MAX;
@@ -155,7 +155,7 @@ fn percent(share: f64) -> String {
 }
 
 /// Returns the ranking, with the greatest difference first.
-pub fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: Screen) -> String {
+pub(super) fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: Screen) -> String {
     let comparison = Comparison::of(answer, query);
     let spans = |spans: f64| table::count(spans.round() as u64, "span");
     if comparison.selection == 0.0 || comparison.baseline == 0.0 {
@@ -207,7 +207,7 @@ pub fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: Screen)
 }
 
 /// Returns the ranking with counts of spans.
-pub fn batch(answer: &Value, query: &Query) -> Result<RecordBatch> {
+pub(super) fn batch(answer: &Value, query: &Query) -> Result<RecordBatch> {
     let comparison = Comparison::of(answer, query);
     let rows = &comparison.rows;
     let texts = |of: fn(&Row) -> &String| -> ArrayRef {

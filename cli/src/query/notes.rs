@@ -50,14 +50,14 @@ fn filled_ends(answer: &Value) -> Option<(u64, u64)> {
 }
 
 /// Returns the note on the values themselves, whether they stand in a table or in a file.
-pub fn of_values(answer: &Value, query: &Query) -> Option<String> {
+pub(super) fn of_values(answer: &Value, query: &Query) -> Option<String> {
     let text = "rough quantiles: put 'with (exact=true)' behind the query for exact ones";
     (has_rough_quantiles(query) && filled_ends(answer).is_some()).then(|| text.to_owned())
 }
 
 /// Returns the end of the last step whose spans have arrived at the time `now`, if later steps of a
 /// count or rate are still growing. Their values would look like a drop of the traffic.
-pub fn settled_end(answer: &Value, query: &Query, now_unix_nano: u64) -> Option<u64> {
+pub(super) fn settled_end(answer: &Value, query: &Query, now_unix_nano: u64) -> Option<u64> {
     let points = series_of(answer).into_iter().flat_map(|series| series.points);
     let (settled, growing): (Vec<u64>, Vec<u64>) =
         points.map(|(end, _)| end).partition(|end| end + ARRIVAL_NANOS <= now_unix_nano);
@@ -66,7 +66,7 @@ pub fn settled_end(answer: &Value, query: &Query, now_unix_nano: u64) -> Option<
 }
 
 /// Returns the notes on the mean, highest and latest value that a table shows at the time `now`.
-pub fn of_table(answer: &Value, query: &Query, now_unix_nano: u64) -> Vec<String> {
+pub(super) fn of_table(answer: &Value, query: &Query, now_unix_nano: u64) -> Vec<String> {
     let has_steps = series_of(answer).iter().any(|series| series.points.len() > 1);
     if !has_steps || filled_ends(answer).is_none() {
         return Vec::new();
@@ -89,7 +89,7 @@ pub fn of_table(answer: &Value, query: &Query, now_unix_nano: u64) -> Vec<String
 
 /// Returns the notes on a `step` that the user has chosen. `window` has the start and the end, if
 /// the user has named them.
-pub fn of_step(
+pub(super) fn of_step(
     answer: &Value,
     query: &Query,
     (start, end): (Option<u64>, Option<u64>),

@@ -6,7 +6,7 @@ const BLOCKS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█
 /// Divides the time from `start` to `end` into `width` equal parts and returns the greatest value
 /// in each part, or None if it has no value. `points` are pairs of a time and a value. Values that
 /// are not finite count as missing.
-pub fn parts(points: &[(u64, f64)], start: u64, end: u64, width: usize) -> Vec<Option<f64>> {
+pub(super) fn parts(points: &[(u64, f64)], start: u64, end: u64, width: usize) -> Vec<Option<f64>> {
     let mut parts: Vec<Option<f64>> = vec![None; width];
     let length = u128::from(end.saturating_sub(start).max(1));
     for (time, value) in points.iter().filter(|(_, value)| value.is_finite()) {
@@ -20,7 +20,7 @@ pub fn parts(points: &[(u64, f64)], start: u64, end: u64, width: usize) -> Vec<O
 
 /// Returns a plot of one line. Each part is a block whose height is its share of `most`. A part
 /// without a value is blank, and one with zero or less is the lowest line.
-pub fn line(parts: &[Option<f64>], most: f64) -> String {
+pub(super) fn line(parts: &[Option<f64>], most: f64) -> String {
     let block = |value: &f64| {
         let share = (value / most).clamp(0.0, 1.0);
         if share > 0.0 { BLOCKS[((share * 8.0).ceil() as usize).clamp(1, 8) - 1] } else { '_' }
@@ -29,7 +29,7 @@ pub fn line(parts: &[Option<f64>], most: f64) -> String {
 }
 
 /// Returns a plot of `height` lines, the highest first.
-pub fn chart(parts: &[Option<f64>], most: f64, height: usize) -> Vec<String> {
+pub(super) fn chart(parts: &[Option<f64>], most: f64, height: usize) -> Vec<String> {
     let eighths =
         |value: f64| ((value / most).clamp(0.0, 1.0) * (height * 8) as f64).ceil() as usize;
     (0..height)
@@ -49,7 +49,7 @@ pub fn chart(parts: &[Option<f64>], most: f64, height: usize) -> Vec<String> {
 }
 
 /// Returns a bar of `width` characters for a share of one.
-pub fn bar(share: f64, width: usize) -> String {
+pub(super) fn bar(share: f64, width: usize) -> String {
     let eighths = (share.clamp(0.0, 1.0) * (width * 8) as f64).round() as usize;
     // The last character of the bar, filled from the left: from nothing to seven eighths.
     const PARTS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];

@@ -32,7 +32,7 @@ const DETAILS: [&str; 3] = ["service.name", "status", "statusMessage"];
 
 /// Returns `query` with a `select()` of all fields that a match is shown with. A search returns
 /// only fields that the query names.
-pub fn with_details(query: &Query) -> String {
+pub(super) fn with_details(query: &Query) -> String {
     let mut query = query.clone();
     if let QueryBody::Search(pipeline) = &mut query.body {
         pipeline.stages.push(Stage::Select(vec![
@@ -154,7 +154,7 @@ fn matches(answer: &Value) -> Vec<(Vec<Match>, u64)> {
 
 /// Returns the matches as a table: service, operation, duration and status of each, and what the
 /// query selects or groups by.
-pub fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: Screen) -> String {
+pub(super) fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: Screen) -> String {
     let traces = matches(answer);
     if traces.is_empty() {
         return "no trace matches\n".to_owned();
@@ -260,7 +260,7 @@ pub fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: Screen)
 
 /// Returns a remark if `limit` or the limit of spans per spanset may have kept matches out of
 /// `answer`.
-pub fn left_out(answer: &Value, limit: Option<u32>) -> Option<String> {
+pub(super) fn left_out(answer: &Value, limit: Option<u32>) -> Option<String> {
     let traces = matches(answer);
     let mut remarks = Vec::new();
     if !traces.is_empty() && traces.len() >= limit.unwrap_or(LIMIT_DEFAULT) as usize {
@@ -277,7 +277,7 @@ pub fn left_out(answer: &Value, limit: Option<u32>) -> Option<String> {
 
 /// Returns a row for each matching span, with a column for each attribute that the answer has. Such
 /// a column has the type of its values, or text if they differ.
-pub fn batch(answer: &Value) -> Result<RecordBatch> {
+pub(super) fn batch(answer: &Value) -> Result<RecordBatch> {
     let spans: Vec<Match> = matches(answer).into_iter().flat_map(|(spans, _)| spans).collect();
     let mut fields: Vec<Field> = Vec::new();
     let mut columns: Vec<ArrayRef> = Vec::new();

@@ -41,10 +41,10 @@ const CHART_HEIGHT: usize = 6;
 const NAME_LABEL: &str = "__name__";
 /// The label with the upper end of a histogram's bucket.
 const BUCKET_LABEL: &str = "__bucket";
-pub const DAY_NANOS: u64 = 86_400_000_000_000;
+pub(super) const DAY_NANOS: u64 = 86_400_000_000_000;
 
 /// One series of an answer.
-pub struct Series {
+pub(super) struct Series {
     labels: Vec<(String, Value)>,
     /// Unix nanoseconds and values.
     pub points: Vec<(u64, f64)>,
@@ -89,7 +89,7 @@ impl Series {
     }
 }
 
-pub fn series_of(answer: &Value) -> Vec<Series> {
+pub(super) fn series_of(answer: &Value) -> Vec<Series> {
     let of = |series: &Value| Series {
         labels: attributes(series, "labels")
             .into_iter()
@@ -181,7 +181,7 @@ impl Unit {
 }
 
 /// Returns the metrics function of the query, or None for arithmetic over several.
-pub fn function_of(metrics: &MetricsExpr) -> Option<&MetricsFunction> {
+pub(super) fn function_of(metrics: &MetricsExpr) -> Option<&MetricsFunction> {
     match metrics {
         MetricsExpr::Pipeline { function, .. } => Some(function),
         MetricsExpr::SecondStages { input, .. } => function_of(input),
@@ -206,13 +206,13 @@ fn clock(unix_nano: u64, length_nanos: u64) -> String {
 
 /// Returns true if `query` keeps some series in each step, as `topk` and comparisons do. In other
 /// steps a series has no value.
-pub fn is_chosen_per_step(query: &Query) -> bool {
+pub(super) fn is_chosen_per_step(query: &Query) -> bool {
     matches!(&query.body, QueryBody::Metrics(MetricsExpr::SecondStages { .. }))
 }
 
 /// Returns the answer of an instant query in the form of a range query: each series has one sample,
 /// at the end of the window.
-pub fn as_range(mut instant: Value, end_unix_nano: u64) -> Value {
+pub(super) fn as_range(mut instant: Value, end_unix_nano: u64) -> Value {
     for series in instant.get_mut("series").and_then(Value::as_array_mut).into_iter().flatten() {
         let value = series.get("value").cloned().unwrap_or(Value::from(0));
         series["samples"] = json!([{ "timestampMs": end_unix_nano / 1_000_000, "value": value }]);
@@ -221,7 +221,7 @@ pub fn as_range(mut instant: Value, end_unix_nano: u64) -> Value {
 }
 
 /// Returns true if the values of `query` are quantiles from buckets by powers of two.
-pub fn has_rough_quantiles(query: &Query) -> bool {
+pub(super) fn has_rough_quantiles(query: &Query) -> bool {
     let QueryBody::Metrics(metrics) = &query.body else { return false };
     let is_exact = |hint: &Hint| hint.name == "exact" && hint.value == Static::Bool(true);
     matches!(function_of(metrics), Some(MetricsFunction::QuantileOverTime { .. }))
@@ -229,7 +229,7 @@ pub fn has_rough_quantiles(query: &Query) -> bool {
 }
 
 /// Returns the series, highest first. With a `settled_end`, later steps do not count as the latest.
-pub fn render(
+pub(super) fn render(
     answer: &Value,
     query: &Query,
     settled_end: Option<u64>,
@@ -386,7 +386,7 @@ fn chart(
 }
 
 /// Returns a row for each point of each series: its time, its labels as text, its value.
-pub fn batch(answer: &Value, query: &Query) -> Result<RecordBatch> {
+pub(super) fn batch(answer: &Value, query: &Query) -> Result<RecordBatch> {
     let mut series = series_of(answer);
     if has_rough_quantiles(query) {
         series.iter_mut().for_each(Series::forget_zeros);

@@ -25,7 +25,7 @@ struct Calls<'a> {
 /// Returns the statement or URL that took most of the time of an operation, and how often it was
 /// called. If other calls of the operation took time too, it begins with its own time. Returns None
 /// if the spans have no statement or URL, or if their name says the same.
-pub fn slowest_call(nodes: &[Node<'_>], service: &str, name: &str) -> Option<String> {
+pub(super) fn slowest_call(nodes: &[Node<'_>], service: &str, name: &str) -> Option<String> {
     let (mut all, mut nanos): (BTreeMap<String, Calls<'_>>, u64) = (BTreeMap::new(), 0);
     for node in nodes.iter().filter(|node| node.service == service && node.span.name == name) {
         nanos += node.critical_nanos;

@@ -13,7 +13,7 @@ const ALIKE_MIN: usize = 3;
 
 /// A line of the picture.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Line {
+pub(super) struct Line {
     /// The spans of this line, as indices into the list of nodes. There are several if similar
     /// siblings share the line, ordered by start. Never empty.
     pub spans: Vec<usize>,
@@ -24,7 +24,7 @@ pub struct Line {
 }
 
 /// Returns a line for each span, in tree order.
-pub fn single(nodes: &[Node<'_>]) -> Vec<Line> {
+pub(super) fn single(nodes: &[Node<'_>]) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::with_capacity(nodes.len());
     for (at, node) in nodes.iter().enumerate() {
         let depth = node.parent.map_or(0, |parent| lines[parent].depth + 1);
@@ -45,7 +45,7 @@ struct Likeness<'a> {
 
 /// Returns lines in tree order, with similar siblings on one line. The children of similar siblings
 /// count as siblings too, so that they also share lines.
-pub fn folded(nodes: &[Node<'_>]) -> Vec<Line> {
+pub(super) fn folded(nodes: &[Node<'_>]) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();
     let tops = (0..nodes.len()).filter(|at| nodes[*at].parent.is_none()).collect();
     let mut open: Vec<Line> = Vec::new();
@@ -114,7 +114,7 @@ fn children<'a>(nodes: &'a [Node<'_>], at: usize) -> impl Iterator<Item = usize>
 
 /// Returns the numbers of at most `lines_max` lines, ascending. Failures come first, then the
 /// longest spans, each with all lines above it.
-pub fn weightiest(nodes: &[Node<'_>], lines: &[Line], lines_max: usize) -> Vec<usize> {
+pub(super) fn weightiest(nodes: &[Node<'_>], lines: &[Line], lines_max: usize) -> Vec<usize> {
     let mut weights: Vec<(bool, u64)> = lines
         .iter()
         .map(|line| {

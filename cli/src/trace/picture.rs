@@ -45,7 +45,7 @@ const REASON_LINES_MAX: usize = 4;
 
 /// How a trace is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Style {
+pub(super) struct Style {
     /// The screen on which the trace is shown.
     pub screen: Screen,
     /// How much of the trace is shown.
@@ -54,7 +54,7 @@ pub struct Style {
 
 /// How much of a trace is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Detail {
+pub(super) enum Detail {
     /// Similar siblings on one line. A terminal shows only the failures and the longest spans, if
     /// there are too many lines.
     Summary,
@@ -69,7 +69,7 @@ pub enum Detail {
 }
 
 /// Draws the spans as a tree, parents first, siblings by start.
-pub fn render(resource_spans: &[ResourceSpans], style: Style) -> String {
+pub(super) fn render(resource_spans: &[ResourceSpans], style: Style) -> String {
     let nodes = tree::nodes(resource_spans);
     let Some(first) = nodes.first() else { return "no spans\n".to_owned() };
     let id = hex::encode(&first.span.trace_id);

@@ -12,7 +12,7 @@ use skein_spans::{
 
 /// One span in its tree.
 #[derive(Debug, Clone)]
-pub struct Node<'a> {
+pub(super) struct Node<'a> {
     /// The span.
     pub span: &'a Span,
     /// The name of its service; `?` without one.
@@ -32,26 +32,26 @@ pub struct Node<'a> {
 
 impl Node<'_> {
     /// Start and end, Unix nanoseconds. A span that ends before it starts has no length.
-    pub fn interval(&self) -> (u64, u64) {
+    pub(super) fn interval(&self) -> (u64, u64) {
         let start = self.span.start_time_unix_nano;
         (start, self.span.end_time_unix_nano.max(start))
     }
 
     /// Returns its length in nanoseconds.
-    pub fn length(&self) -> u64 {
+    pub(super) fn length(&self) -> u64 {
         let (start, end) = self.interval();
         end - start
     }
 
     /// Returns true if its status is error.
-    pub fn is_error(&self) -> bool {
+    pub(super) fn is_error(&self) -> bool {
         self.span.status.as_ref().is_some_and(|status| status.code == StatusCode::Error as i32)
     }
 }
 
 /// Returns the spans in tree order: parents before their children, siblings by start. Parents, self
 /// times and critical paths are those of the server, as `docs/sql.md` defines them.
-pub fn nodes(resource_spans: &[ResourceSpans]) -> Vec<Node<'_>> {
+pub(super) fn nodes(resource_spans: &[ResourceSpans]) -> Vec<Node<'_>> {
     let mut spans = Vec::new();
     for resource_span in resource_spans {
         let resource =

@@ -12,7 +12,7 @@ const FOLDERS_MAX: usize = 8;
 
 /// Where the blocks are, seen from the folder in the settings.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Place {
+pub(super) enum Place {
     /// One folder too high is configured: the blocks are below this one.
     BlocksBelow(Path),
     /// One folder too low is configured: it belongs to a single tenant.
@@ -21,7 +21,7 @@ pub enum Place {
 
 /// Warns if the storage, which seems to have no blocks, has some in another place. Cost: some
 /// listings of folders.
-pub async fn warn_of_misplaced_blocks(store: &dyn ObjectStore) {
+pub(super) async fn warn_of_misplaced_blocks(store: &dyn ObjectStore) {
     match find(store).await {
         Ok(Some(Place::BlocksBelow(folder))) => tracing::warn!(
             %folder,

@@ -34,7 +34,7 @@ use super::members::{Joined, is_here};
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// The other ingesters, as the ingester of this process sees them.
-pub struct Ingesters {
+pub(super) struct Ingesters {
     members: Arc<Membership>,
     peers: Peers,
     own: String,
@@ -53,13 +53,13 @@ impl fmt::Debug for Ingesters {
 
 impl Ingesters {
     /// Uses the members of a cluster, reached through `peers`.
-    pub fn new(joined: &Joined, peers: Peers) -> Self {
+    pub(super) fn new(joined: &Joined, peers: Peers) -> Self {
         let (members, own) = (joined.members.clone(), joined.own.instance.clone());
         Self { members, peers, own, silent: Mutex::default(), is_leaving: AtomicBool::new(false) }
     }
 
     /// Tells the others that this process stores no more spans.
-    pub fn leave(&self) {
+    pub(super) fn leave(&self) {
         self.is_leaving.store(true, SeqCst);
         self.members.set_state(InstanceState::Leaving);
     }

@@ -19,7 +19,7 @@ use skein_query::{
 
 /// Refuses all queries.
 #[derive(Debug, Clone, Copy)]
-pub struct NotHere;
+pub(super) struct NotHere;
 
 fn not_here<T>() -> Result<T> {
     Err(Error::not_found(

@@ -37,7 +37,7 @@ const RINGS: [(&str, Role); 10] = [
 
 /// Returns the routes, and registers the metrics of the rings. Errors: `Internal` if the registry
 /// has them already.
-pub fn pages(members: &Arc<Membership>, registry: &Registry) -> Result<Router> {
+pub(super) fn pages(members: &Arc<Membership>, registry: &Registry) -> Result<Router> {
     metrics::register(registry, members)?;
     let mut router = Router::new();
     for (path, role) in RINGS {

@@ -23,7 +23,7 @@ use crate::process::{
 
 /// Starts the compactor on the query threads. With `compactor.disabled` it neither merges nor
 /// deletes.
-pub fn spawn(shared: &ProcessContext, storage: &Storage) -> Result<Task> {
+pub(crate) fn spawn(shared: &ProcessContext, storage: &Storage) -> Result<Task> {
     if shared.settings.compactor.disabled {
         return Ok(Task::spawn("compaction", |stop| async move {
             stop.await;
@@ -53,7 +53,7 @@ fn merger(shared: &ProcessContext, storage: &Storage) -> BlockMerger {
 }
 
 /// Compaction in a cluster: one process schedules, any number of them merge.
-pub struct ClusterCompaction {
+pub(crate) struct ClusterCompaction {
     /// Hands out merges to the workers of the cluster. None if this process does not schedule.
     pub queue: Option<Arc<dyn MergeQueue>>,
     /// The tasks of this process.
@@ -62,7 +62,7 @@ pub struct ClusterCompaction {
 
 /// Starts the scheduler and the worker on the query threads, as far as `roles` has them. With
 /// `compactor.disabled` it starts neither.
-pub fn spawn_in_cluster(
+pub(crate) fn spawn_in_cluster(
     shared: &ProcessContext,
     storage: &Storage,
     joined: &Joined,

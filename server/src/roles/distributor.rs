@@ -19,7 +19,7 @@ use crate::process::ProcessContext;
 
 /// Binds the receivers, which pass their spans to `sink`. Also creates the receiver for tables from
 /// the frontend. The receivers accept nothing before they are served.
-pub async fn open(
+pub(crate) async fn open(
     shared: &ProcessContext,
     mut receivers: ReceiverSettings,
     sink: Arc<dyn TraceSink>,

@@ -11,7 +11,7 @@ use skein_spans::sink::TraceSink;
 use crate::process::ProcessContext;
 
 /// Starts the generator. Errors: `Invalid` for a remote write target that cannot be used.
-pub async fn open(shared: &ProcessContext) -> Result<Arc<Generator>> {
+pub(crate) async fn open(shared: &ProcessContext) -> Result<Arc<Generator>> {
     let mut settings = shared.settings.metrics_generator.clone();
     if settings.instance_id.is_empty() {
         // Several processes on one machine have the same host name. With the same instance, the
@@ -30,7 +30,7 @@ pub async fn open(shared: &ProcessContext) -> Result<Arc<Generator>> {
 }
 
 /// Returns a sink that passes spans to `ingester`, and those that it accepts also to the generator.
-pub fn with_generator(
+pub(crate) fn with_generator(
     generator: &Arc<Generator>,
     ingester: Arc<dyn TraceSink>,
 ) -> Arc<dyn TraceSink> {
@@ -38,6 +38,6 @@ pub fn with_generator(
 }
 
 /// Returns the generator's pages on the HTTP port.
-pub fn pages(generator: &Arc<Generator>, settings: &Settings) -> Router {
+pub(crate) fn pages(generator: &Arc<Generator>, settings: &Settings) -> Router {
     http::router(generator.clone(), settings.multitenancy_enabled)
 }

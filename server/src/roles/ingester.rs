@@ -55,7 +55,7 @@ pub trait Lifecycle: Send + Sync + 'static {
 }
 
 /// The ingester as the other roles use it.
-pub struct Ingester {
+pub(crate) struct Ingester {
     /// Accepts spans.
     pub sink: Arc<dyn TraceSink>,
     /// Shows live spans to queries.
@@ -68,7 +68,7 @@ pub struct Ingester {
 
 /// Opens the log and restores the spans that are in no block yet. Errors: `Unavailable` if the
 /// log's folder cannot be used.
-pub async fn open(
+pub(crate) async fn open(
     shared: &Arc<ProcessContext>,
     storage: &Storage,
     metrics: Arc<Metrics>,
@@ -137,7 +137,7 @@ async fn open_in_store(
 /// Makes an ingester whose log is in the object store. Also starts the task that begins this log
 /// and takes over the logs of processes that have died. `own` is the id and address by which others
 /// know this process, and `join_wait` the time that a new log waits before it takes spans.
-pub fn in_cluster(
+pub(crate) fn in_cluster(
     shared: &Arc<ProcessContext>,
     storage: &Storage,
     own: Holder,
@@ -220,7 +220,7 @@ fn ingester_settings(shared: &ProcessContext) -> IngesterSettings {
 
 /// The lifecycle of an ingester whose log is in the object store. When it stops, all live spans
 /// become blocks.
-pub struct ClusterLifecycle(pub Arc<ClusterIngester>);
+pub(crate) struct ClusterLifecycle(pub Arc<ClusterIngester>);
 
 #[async_trait]
 impl Lifecycle for ClusterLifecycle {

@@ -9,9 +9,9 @@
 //! | [`querier`] | the engine over blocks and live spans |
 //! | [`query_frontend`] | the HTTP and gRPC API |
 
-pub mod compactor;
-pub mod distributor;
-pub mod generator;
-pub mod ingester;
-pub mod querier;
-pub mod query_frontend;
+pub(crate) mod compactor;
+pub(crate) mod distributor;
+pub(crate) mod generator;
+pub(crate) mod ingester;
+pub(crate) mod querier;
+pub(crate) mod query_frontend;

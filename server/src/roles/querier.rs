@@ -32,7 +32,7 @@ use crate::process::{ProcessContext, memory, overrides::Overrides, storage::Stor
 const BYTES_PER_WAIT: usize = 8 << 20;
 
 /// The query services over all spans.
-pub struct Querier {
+pub(crate) struct Querier {
     /// Answers the queries of the API.
     pub queries: Arc<dyn QueryService>,
     /// Runs SQL statements and tails.
@@ -41,7 +41,7 @@ pub struct Querier {
 
 /// Creates an engine over the blocks of `storage` and the `live` spans of this process. It starts
 /// to open blocks before the first query. Errors: `Internal`.
-pub fn open(
+pub(crate) fn open(
     shared: &ProcessContext,
     storage: &Storage,
     live: Arc<dyn LiveSpans>,
@@ -53,13 +53,13 @@ pub fn open(
 
 /// Starts to update the attribute indexes in the store. Only the processes that answer queries for
 /// names and values do this, since only they read the indexes.
-pub fn keep_attribute_indexes(shared: &ProcessContext, engine: &Arc<Engine>) {
+pub(crate) fn keep_attribute_indexes(shared: &ProcessContext, engine: &Arc<Engine>) {
     let engine = engine.clone();
     shared.query.spawn(async move { engine.keep_attribute_indexes().await });
 }
 
 /// Returns the services of the API, which run `service` on the query threads.
-pub fn on_query_threads(
+pub(crate) fn on_query_threads(
     shared: &ProcessContext,
     service: Arc<impl QueryService + SqlService>,
 ) -> Querier {
@@ -72,7 +72,7 @@ pub fn on_query_threads(
 }
 
 /// Creates an engine, see [`open`].
-pub fn engine(
+pub(crate) fn engine(
     shared: &ProcessContext,
     storage: &Storage,
     live: Arc<dyn LiveSpans>,

@@ -40,7 +40,7 @@ pub struct Listeners {
 
 /// Binds both ports. Errors: `Unavailable`, with the address; `Invalid` if the certificates cannot
 /// be read.
-pub async fn bind(settings: &ServerSettings) -> Result<Listeners> {
+pub(crate) async fn bind(settings: &ServerSettings) -> Result<Listeners> {
     let http_tls = certificates("server.http_tls_config", settings.http_tls()?)?;
     let grpc_tls = certificates("server.grpc_tls_config", settings.grpc_tls()?)?;
     let (http, http_address) = listen(&settings.http_endpoint()).await?;
@@ -49,7 +49,10 @@ pub async fn bind(settings: &ServerSettings) -> Result<Listeners> {
 }
 
 /// Reads the certificates of a port. Errors: `Invalid`, with the name of the section.
-pub fn certificates(section: &str, settings: Option<TlsSettings>) -> Result<Option<Arc<Tls>>> {
+pub(crate) fn certificates(
+    section: &str,
+    settings: Option<TlsSettings>,
+) -> Result<Option<Arc<Tls>>> {
     settings.map(Tls::open).transpose().map_err(|error| Error::invalid(section).with_source(error))
 }
 
@@ -64,7 +67,7 @@ pub struct Api(Arc<Frontend>);
 
 /// Builds the API from the services that answer queries and accept spans. Errors: `Invalid` for
 /// settings that cannot work.
-pub fn open(
+pub(crate) fn open(
     shared: &ProcessContext,
     queries: Arc<dyn QueryService>,
     sql: Arc<dyn SqlService>,
