@@ -54,7 +54,6 @@ impl Payload {
     }
 
     /// Returns the size without compression.
-    #[expect(clippy::len_without_is_empty, reason = "a request is never empty")]
     pub fn len(&self) -> usize {
         self.request.len()
     }
