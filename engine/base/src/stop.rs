@@ -31,6 +31,7 @@ pub struct Stop(Arc<AtomicBool>);
 
 impl Stop {
     /// Returns the stop signal of the scope in which this code runs, or None outside of any scope.
+    #[inline]
     pub fn current() -> Option<Self> {
         CURRENT.try_with(Self::clone).ok()
     }
@@ -46,6 +47,7 @@ impl Stop {
     }
 
     /// Returns a guard that stops the work when it is dropped.
+    #[inline]
     pub fn on_drop(&self) -> StopOnDrop {
         StopOnDrop(self.clone())
     }
@@ -63,6 +65,7 @@ impl Drop for StopOnDrop {
 }
 
 /// Returns true if the work in this scope must stop. Cost: a few nanoseconds.
+#[inline]
 pub fn is_stopped() -> bool {
     CURRENT.try_with(|stop| stop.0.load(Relaxed)).unwrap_or(false)
 }

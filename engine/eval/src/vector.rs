@@ -60,6 +60,7 @@ impl Vector {
 }
 
 /// Converts an OTLP status code.
+#[inline]
 pub fn status_of(code: i32) -> Status {
     match code {
         1 => Status::Ok,
@@ -69,6 +70,7 @@ pub fn status_of(code: i32) -> Status {
 }
 
 /// Converts an OTLP span kind.
+#[inline]
 pub fn kind_of(kind: i32) -> Kind {
     match kind {
         1 => Kind::Internal,
@@ -129,11 +131,13 @@ impl Vector {
     }
 
     /// Returns true if there are no rows.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Returns the value of `row` for uses that need exactly one. See [`Value::single`].
+    #[inline]
     pub fn single(&self, row: usize) -> Value {
         self.get(row).single().clone()
     }

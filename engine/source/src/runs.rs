@@ -10,6 +10,7 @@ use skein_spans::BlockId;
 
 /// Returns true if a run ends with `block`, which has `rows` rows. On average, runs have about
 /// `run_rows` rows. This number must not be 0.
+#[inline]
 pub fn ends_run(block: BlockId, rows: u64, run_rows: u64) -> bool {
     FixedState::default().hash_one(block) % run_rows < rows
 }

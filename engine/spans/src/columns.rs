@@ -106,6 +106,7 @@ impl BytesColumn {
     }
 
     /// Returns the value with number `at`, counting only rows that have one.
+    #[inline]
     pub fn get(&self, at: usize) -> &[u8] {
         let start = if at == 0 { 0 } else { self.ends[at - 1] as usize };
         &self.bytes[start..self.ends[at] as usize]
@@ -127,6 +128,7 @@ pub struct SparseColumn {
 impl SparseColumn {
     /// Returns the string with number `at`, counting only rows that have one. `pool` is the string
     /// pool of this column.
+    #[inline]
     pub fn text<'a>(&'a self, at: usize, pool: &'a Pool) -> &'a [u8] {
         match &self.values {
             Values::Coded(codes) => pool.get(codes[at]),

@@ -20,6 +20,7 @@ impl TraceId {
     }
 
     /// Returns the two halves as the span table stores them, the most significant half first.
+    #[inline]
     pub fn halves(self) -> (i64, i64) {
         let value = u128::from_be_bytes(self.0);
         ((value >> 64) as i64, value as i64)
@@ -74,6 +75,7 @@ pub struct SpanId(pub [u8; 8]);
 
 impl SpanId {
     /// Returns the id for an integer of the span table.
+    #[inline]
     pub fn from_i64(value: i64) -> Self {
         Self(value.to_be_bytes())
     }
@@ -97,11 +99,13 @@ pub struct BlockId(pub Uuid);
 
 impl BlockId {
     /// Returns a new random id.
+    #[inline]
     pub fn random() -> Self {
         Self(Uuid::new_v4())
     }
 
     /// Returns the id with this number.
+    #[inline]
     pub fn from_u128(number: u128) -> Self {
         Self(Uuid::from_u128(number))
     }

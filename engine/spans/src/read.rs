@@ -39,6 +39,7 @@ impl Texts {
     }
 
     /// Returns the rows without a string. In a dictionary only keys can be null, never values.
+    #[inline]
     pub fn nulls(&self) -> Option<&NullBuffer> {
         match self {
             Self::Dictionary(dictionary, _) => dictionary.keys().nulls(),
@@ -48,6 +49,7 @@ impl Texts {
     }
 
     /// Returns true if `row` has a string.
+    #[inline]
     pub fn is_valid(&self, row: usize) -> bool {
         self.nulls().is_none_or(|nulls| nulls.is_valid(row))
     }
@@ -91,6 +93,7 @@ impl Typed {
     }
 
     /// Returns the rows without a value.
+    #[inline]
     pub fn nulls(&self) -> Option<&NullBuffer> {
         match self {
             Self::Text(texts) => texts.nulls(),
@@ -101,6 +104,7 @@ impl Typed {
     }
 
     /// Returns true if `row` has a value.
+    #[inline]
     pub fn is_valid(&self, row: usize) -> bool {
         self.nulls().is_none_or(|nulls| nulls.is_valid(row))
     }
@@ -116,18 +120,21 @@ pub fn column<'a>(batch: &'a RecordBatch, name: &str) -> Result<&'a ArrayRef> {
 }
 
 /// Returns column `name` as 64-bit integers. Errors: `Data`.
+#[inline]
 pub fn ints<'a>(batch: &'a RecordBatch, name: &str) -> Result<&'a Int64Array> {
     let array = column(batch, name)?;
     array.as_primitive_opt::<Int64Type>().ok_or_else(|| wrong_type(array))
 }
 
 /// Returns column `name` as 32-bit integers. Errors: `Data`.
+#[inline]
 pub fn small_ints<'a>(batch: &'a RecordBatch, name: &str) -> Result<&'a Int32Array> {
     let array = column(batch, name)?;
     array.as_primitive_opt::<Int32Type>().ok_or_else(|| wrong_type(array))
 }
 
 /// Returns column `name` as strings. Errors: `Data`.
+#[inline]
 pub fn texts(batch: &RecordBatch, name: &str) -> Result<Texts> {
     Texts::of(column(batch, name)?)
 }
@@ -153,6 +160,7 @@ pub fn list_opt<'a>(batch: &'a RecordBatch, name: &str) -> Result<Option<&'a Lis
 /// Returns the structs of a list as a batch, so that nested columns are read like all others. The
 /// entries of row `i` lie between the list's offsets `i` and `i + 1`. Errors: `Data` if the items
 /// are not structs.
+#[inline]
 pub fn list_items(list: &ListArray) -> Result<RecordBatch> {
     let structs = list.values().as_struct_opt().ok_or_else(|| wrong_type(list.values()))?;
     Ok(RecordBatch::from(structs))

@@ -71,16 +71,19 @@ pub struct SpanChunk {
 
 impl SpanChunk {
     /// Returns the number of spans.
+    #[inline]
     pub fn len(&self) -> usize {
         self.span_id.len()
     }
 
     /// Returns true if the chunk has no spans.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.span_id.is_empty()
     }
 
     /// Returns the trace id of the span in `row`.
+    #[inline]
     pub fn trace_id(&self, row: usize) -> u128 {
         u128::from_be_bytes(TraceId::from_halves(self.trace_id_high[row], self.trace_id_low[row]).0)
     }
@@ -136,6 +139,7 @@ pub struct SpanSet {
 
 impl SpanSet {
     /// Returns the number of spans in all chunks.
+    #[inline]
     pub fn len(&self) -> usize {
         self.chunks.iter().map(|chunk| chunk.len()).sum()
     }
@@ -212,6 +216,7 @@ impl SpanSet {
     }
 
     /// Returns true if the set has no spans.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.chunks.iter().all(|chunk| chunk.is_empty())
     }

@@ -115,6 +115,7 @@ pub struct SharedSnapshot {
 impl SharedSnapshot {
     /// Reads entries in the stored form. Damaged entries become empty messages; the checksums of
     /// stored tables were compared before.
+    #[inline]
     pub fn new(kind: SharedKind, entries: Vec<Arc<[u8]>>) -> Self {
         Self { kind, entries, ..Self::default() }
     }
@@ -159,6 +160,7 @@ impl SharedSnapshot {
     }
 
     /// Estimates the memory of the table as long as not all attributes are parsed.
+    #[inline]
     pub fn memory_bytes(&self) -> usize {
         self.entries.iter().map(|entry| entry.len() + ENTRY_BYTES).sum()
     }
@@ -178,21 +180,25 @@ impl SharedSnapshot {
     }
 
     /// Returns the number of entries.
+    #[inline]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// Returns true if the table has no entries.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
     /// Returns the entries in the stored form.
+    #[inline]
     pub fn entries(&self) -> &[Arc<[u8]>] {
         &self.entries
     }
 
     /// Returns the attributes of entry `id`.
+    #[inline]
     pub fn attributes(&self, id: usize) -> &Attributes {
         &self.all_attributes()[id]
     }
@@ -200,6 +206,7 @@ impl SharedSnapshot {
     /// Returns the key and the `AnyValue` message of each attribute of entry `id`, in the order in
     /// which they were sent. Unlike [`attributes`](Self::attributes), this parses no other entry
     /// and keeps nothing in memory.
+    #[inline]
     pub fn encoded_attributes(&self, id: usize) -> impl Iterator<Item = (Cow<'_, str>, &[u8])> {
         let pairs = pairs_of(self.kind, self.message(id).unwrap_or_default());
         pairs.filter_map(|pair| Some((utf8(pair.key), pair.value?)))
@@ -260,6 +267,7 @@ impl SharedSnapshot {
 
     /// Sets the answer of [`has_text_services`](Self::has_text_services), if it was stored with the
     /// table. Then the messages need not be searched.
+    #[inline]
     pub fn set_text_services(&self, has_text_services: bool) {
         self.has_text_services.get_or_init(|| has_text_services);
     }
@@ -275,6 +283,7 @@ impl SharedSnapshot {
     }
 
     /// Returns the message of entry `id` as it was sent, or None if there was none.
+    #[inline]
     pub fn message(&self, id: usize) -> Option<&[u8]> {
         split(&self.entries[id]).0
     }
@@ -285,11 +294,13 @@ impl SharedSnapshot {
     }
 
     /// Returns entry `id` as a resource. An unreadable message gives an empty resource.
+    #[inline]
     pub fn resource(&self, id: usize) -> Option<Resource> {
         self.message(id).map(|message| prost::Message::decode(message).unwrap_or_default())
     }
 
     /// Returns entry `id` as a scope. An unreadable message gives an empty scope.
+    #[inline]
     pub fn scope(&self, id: usize) -> Option<InstrumentationScope> {
         self.message(id).map(|message| prost::Message::decode(message).unwrap_or_default())
     }

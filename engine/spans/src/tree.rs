@@ -93,6 +93,7 @@ pub struct TraceRows {
 
 impl TraceRows {
     /// Returns the trace id.
+    #[inline]
     pub fn id(&self) -> TraceId {
         TraceId::from_halves(self.id_high, self.id_low)
     }
@@ -145,12 +146,14 @@ pub struct TreeBuilder {
 
 impl TreeBuilder {
     /// Adds a span to the open trace.
+    #[inline]
     pub fn add_span(&mut self, span_id: i64, parent_span_id: i64, start: u64, kind: i32) {
         let row = (0, self.nodes.len() as u32);
         self.nodes.push(Node { row, span_id, parent_span_id, start, kind });
     }
 
     /// Ends the open trace, which must have a span. `trace` has its id and times.
+    #[inline]
     pub fn finish_trace(&mut self, trace: TraceRows) {
         self.nodes.sort_by_key(place);
         append_trace(&mut self.order, trace, &self.nodes, &mut self.scratch);
@@ -159,12 +162,14 @@ impl TreeBuilder {
 
     /// Returns the order of all traces. The second number of each [`RowRef`] counts the spans of
     /// its trace as they were added. Copies of spans are not dropped.
+    #[inline]
     pub fn finish(self) -> SpanOrder {
         self.order
     }
 }
 
 /// Compares two traces in block order: by start, newest first, then by id.
+#[inline]
 pub fn newest_first(a: &TraceRows, b: &TraceRows) -> Ordering {
     let id = |trace: &TraceRows| (trace.id_high as u64, trace.id_low as u64);
     (b.start_unix_nano as u64).cmp(&(a.start_unix_nano as u64)).then_with(|| id(a).cmp(&id(b)))

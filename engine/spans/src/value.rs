@@ -46,6 +46,7 @@ struct Several {
 impl Values {
     /// Returns true if these are the values of a repeated key, and false if they are the elements
     /// of a list.
+    #[inline]
     pub fn are_of_repeated_key(&self) -> bool {
         self.0.of_repeated_key
     }
@@ -54,6 +55,7 @@ impl Values {
 impl Deref for Values {
     type Target = [Value];
 
+    #[inline]
     fn deref(&self) -> &[Value] {
         &self.0.values
     }
@@ -80,6 +82,7 @@ impl Value {
 
     /// Returns the value to use where only one can count, as in a grouping or a sum. For a repeated
     /// key this is the first value.
+    #[inline]
     pub fn single(&self) -> &Self {
         match self {
             Self::Array(values) if values.are_of_repeated_key() => &values[0],
@@ -122,6 +125,7 @@ impl From<&Static> for Value {
 
 impl Value {
     /// Returns the value as a double if it is a number or a duration (in nanoseconds).
+    #[inline]
     pub fn as_f64(&self) -> Option<f64> {
         match self {
             Self::Int(value) | Self::Duration(value) => Some(*value as f64),
@@ -147,6 +151,7 @@ impl Value {
     }
 
     /// Returns the name of the type in the tag value API.
+    #[inline]
     pub fn type_name(&self) -> &'static str {
         match self {
             Self::Nil | Self::String(_) | Self::Array(_) => "string",

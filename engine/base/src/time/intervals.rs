@@ -52,26 +52,31 @@ impl Intervals {
     }
 
     /// Returns the number of intervals.
+    #[inline]
     pub fn count(&self) -> usize {
         self.count as usize
     }
 
     /// Returns the length of an interval in nanoseconds.
+    #[inline]
     pub fn step(&self) -> u64 {
         self.step
     }
 
     /// Returns the start of the first interval, which is not part of it.
+    #[inline]
     pub fn start(&self) -> u64 {
         self.start
     }
 
     /// Returns the end of the last interval, which is part of it.
+    #[inline]
     pub fn end(&self) -> u64 {
         self.start + self.step * u64::from(self.count)
     }
 
     /// Returns the end of interval `at` in Unix milliseconds, which is the time of its sample.
+    #[inline]
     pub fn timestamp_ms(&self, at: usize) -> i64 {
         ((self.start + self.step * (at as u64 + 1)) / 1_000_000) as i64
     }
@@ -80,6 +85,7 @@ impl Intervals {
     /// of steps from the start of this grid to their start, and is negative if they begin earlier.
     /// Returns None if there are more than `count_max` intervals or if they would begin before
     /// 1970.
+    #[inline]
     pub fn covering(&self, times: RangeInclusive<u64>, count_max: u64) -> Option<(Self, i64)> {
         let phase = self.start % self.step;
         let start = phase + times.start().checked_sub(phase + 1)? / self.step * self.step;
@@ -92,6 +98,7 @@ impl Intervals {
     }
 
     /// Returns a window in seconds that covers all intervals.
+    #[inline]
     pub fn window(&self) -> Window {
         let seconds = |nanos: u64| u32::try_from(nanos).unwrap_or(u32::MAX);
         Window {
@@ -102,6 +109,7 @@ impl Intervals {
 
     /// Returns the first interval that begins at or after `time`. If there is none, returns the
     /// number of intervals.
+    #[inline]
     pub fn first_after(&self, time: u64) -> usize {
         usize::try_from(time.saturating_sub(self.start).div_ceil(self.step))
             .unwrap_or(usize::MAX)
@@ -109,6 +117,7 @@ impl Intervals {
     }
 
     /// Returns a finder of intervals, which is fastest for ascending times.
+    #[inline]
     pub fn finder(&self) -> IntervalFinder {
         IntervalFinder { intervals: *self, at: 0, after: 0, until: 0 }
     }

@@ -110,29 +110,34 @@ impl TraceIndex {
     }
 
     /// Returns the trace ids in ascending order.
+    #[inline]
     pub fn ids(&self) -> &[u128] {
         &self.ids
     }
 
     /// Returns the rows of trace `id`, or None if the block lacks it.
+    #[inline]
     pub fn rows_of(&self, id: u128) -> Option<Range<usize>> {
         let at = self.ids.binary_search(&id).ok()?;
         Some(self.range(at))
     }
 
     /// Returns the id and the rows of each trace, by ascending id.
+    #[inline]
     pub fn all(&self) -> impl Iterator<Item = (u128, Range<usize>)> + '_ {
         self.ids.iter().enumerate().map(|(at, &id)| (id, self.range(at)))
     }
 
     /// Returns a cursor that stands before the first trace. Cost: the first call sorts the traces
     /// by row.
+    #[inline]
     pub fn cursor(&self) -> TraceCursor<'_> {
         TraceCursor { index: self, order: self.row_order(), next: 0 }
     }
 
     /// Returns true if the index has the start of each trace, and every row belongs to exactly one
     /// trace. Cost: see [`cursor`](Self::cursor).
+    #[inline]
     pub fn has_starts(&self) -> bool {
         !self.starts.is_empty() && self.starts.len() == self.row_order().ends.len()
     }
@@ -168,6 +173,7 @@ impl TraceIndex {
     }
 
     /// Returns the memory that the index takes.
+    #[inline]
     pub fn memory_bytes(&self) -> usize {
         self.ids.len() * (size_of::<u128>() + 4 * size_of::<u32>()) + size_of_val(&*self.starts)
     }
@@ -206,6 +212,7 @@ pub struct RowTraces<'a> {
 
 impl RowTraces<'_> {
     /// Returns the id of trace number `at`.
+    #[inline]
     pub fn id(&self, at: usize) -> u128 {
         self.ids[self.positions[at] as usize]
     }
