@@ -321,6 +321,19 @@ fn each_round_has_new_traces_in_its_own_time() {
 }
 
 #[test]
+fn the_folder_of_a_tempo_is_left_alone() {
+    let block = "nodedb/0f6e6582-ef4c-49eb-be05-2d0cefb272b9";
+    let dir = tempfile::tempdir().unwrap();
+    let copy = dir.path().join("blocks").join(block);
+    std::fs::create_dir_all(&copy).unwrap();
+    let meta = tests_dir().join("data/tempo-blocks/vParquet4").join(block).join("meta.json");
+    std::fs::copy(meta, copy.join("meta.json")).unwrap();
+    let arguments = ["ingest", &small_recording().0, "--dir", dir.path().to_str().unwrap()];
+    assert!(complaint(&arguments).contains("has blocks already"));
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "nothing was written");
+}
+
+#[test]
 fn requests_go_to_the_tenants_in_turn() {
     let (file, spans, _) = small_recording();
     let dir = tempfile::tempdir().unwrap();

@@ -40,13 +40,15 @@ use super::{
 
 /// The name of the thread in which the server makes metrics of spans.
 const GENERATOR_THREAD: &str = "metrics-generator";
+/// Each request that is under way is in memory, and `--rounds` can make any number of them.
+const CONNECTIONS_MAX: usize = 1024;
 
 #[derive(Args)]
 pub(super) struct Arguments {
     /// Files of spans, as for `skein load`.
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// Requests at the same time.
+    /// Requests at the same time; at most 1024 are used.
     #[arg(long, default_value_t = 2)]
     connections: usize,
     /// Work in this folder and keep it. Default: a temporary one, which is removed.
@@ -62,7 +64,8 @@ pub(super) struct Arguments {
     metrics: bool,
     #[command(flatten)]
     rounds: rounds::Arguments,
-    /// Send the requests to the tenants t0, t1 and so on in turn. Default: name no tenant.
+    /// Send the requests to the tenants t0, t1 and so on in turn. A trace that spans several
+    /// requests is then divided between tenants. Default: name no tenant.
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u16).range(1..=1000))]
     tenants: Option<u16>,
     /// Send to the server with this query API, instead of starting one.
@@ -199,7 +202,8 @@ async fn measure_own(arguments: &Arguments, input: &Input) -> Result<Value> {
     let temporary = temporary_folder();
     let dir = arguments.dir.clone().unwrap_or_else(|| temporary.clone());
     make_folder(&dir)?;
-    if live_blocks(&dir.join("blocks"))?.spans > 0 {
+    // Count blocks, not spans: the metas of a Tempo have no number of spans.
+    if live_blocks(&dir.join("blocks"))?.count > 0 {
         return Err(Error::invalid(format!(
             "{} has blocks already; take an empty folder",
             dir.display()
@@ -321,7 +325,8 @@ async fn send(
             })
         }
     });
-    let answers = futures::stream::iter(sends).buffer_unordered(connections.max(1));
+    let answers =
+        futures::stream::iter(sends).buffer_unordered(connections.clamp(1, CONNECTIONS_MAX));
     answers.try_fold(Sent::default(), |all, sent| async move { Ok(all.and(sent)) }).await
 }
 

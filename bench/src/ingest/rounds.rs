@@ -77,7 +77,13 @@ impl Input {
     /// `Invalid` for files without spans and for times out of range, `Exhausted` for too many
     /// traces.
     pub(super) fn new(files: &[PathBuf], arguments: &Arguments) -> Result<Self> {
-        let Arguments { rounds, first_round, start, round_seconds, .. } = *arguments;
+        let Arguments { rounds, first_round, start, round_seconds, late } = *arguments;
+        if late > 0.0 && u64::from(first_round) + u64::from(rounds) <= LATE_ROUNDS {
+            // This is no error, because a later run with --first-round sends these spans.
+            eprintln!(
+                "warning: --late sends a span {LATE_ROUNDS} rounds after its trace, so this run sends none"
+            );
+        }
         if (rounds, first_round, start, round_seconds) == (1, 0, None, None) {
             return Ok(Self::Files(files.to_vec()));
         }
