@@ -164,14 +164,14 @@ def bound(handle, batch):
     writer.close()
 
 
-for wrong in (batch, pa.record_batch([["x", "y"]], names=["a"]), pa.record_batch([[{"a": 1}]], names=["a"])):
+for refused_batch in (batch, pa.record_batch([["x", "y"]], names=["a"]), pa.record_batch([[{"a": 1}]], names=["a"])):
     try:
-        bound(handle, wrong)
+        bound(handle, refused_batch)
         client.do_get(flight.Ticket(any_of("CommandPreparedStatementQuery", field(1, handle))), options).read_all()
     except pa.ArrowInvalid:
         told["refused"] += 1
     else:
-        raise AssertionError(f"bound {wrong}")
+        raise AssertionError(f"bound {refused_batch}")
 
 # Handles of another tenant, and expired ones.
 stranger = [("x-scope-orgid", "stranger")]

@@ -57,9 +57,11 @@ fn pyarrow_and_duckdb_count_by_service() {
 #[test]
 fn data_of_released_versions_opens_whole() {
     let mut findings = Findings::new();
-    for release in
-        std::fs::read_dir(tests_dir().join("formats")).unwrap().map(|entry| entry.unwrap().path())
-    {
+    let entries = std::fs::read_dir(tests_dir().join("formats")).unwrap();
+    let releases: Vec<_> =
+        entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()).collect();
+    assert!(releases.len() >= 3, "{releases:?}");
+    for release in releases {
         findings.within(release.file_name().unwrap().to_string_lossy());
         let folder = Arc::new(tempfile::tempdir().unwrap());
         unpack(&release.join("data.tar.zst"), folder.path());

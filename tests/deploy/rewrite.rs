@@ -89,7 +89,10 @@ pub const NEW_NGINX: u32 = 1_025_001;
 /// Has nginx listen on `ip` only. Before [`NEW_NGINX`], `http2` stands in the line of the port, as
 /// `deploy/README.md` says.
 pub fn nginx(text: &str, ip: &str, version: u32) -> String {
-    let text = text.replace("listen ", &format!("listen {ip}:"));
+    // By default, some builds of nginx change to a group `nobody`, which Debian does not have.
+    let group = Command::new("id").args(["-gn", "nobody"]).output().unwrap().stdout;
+    let user = format!("user nobody {};\n", String::from_utf8(group).unwrap().trim());
+    let text = user + &text.replace("listen ", &format!("listen {ip}:"));
     if version < NEW_NGINX {
         text.replace(" ssl;", " ssl http2;").replace("http2 on;", "")
     } else {
