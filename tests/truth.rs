@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use futures::StreamExt;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use skein_proto::otlp::trace::v1::{ResourceSpans, Span};
 
@@ -341,6 +342,26 @@ pub fn check(findings: &mut Findings, client: &Client, dataset: &str, phase: &st
     check_attributes(findings, client, &truth);
 }
 
+/// The numbers in the answer of a search. There are thousands of answers with thousands of traces
+/// each, and reading them as a [`Value`] would take most of the time of these tests.
+#[derive(Deserialize)]
+struct Counts {
+    #[serde(default)]
+    traces: Vec<TraceCounts>,
+}
+
+#[derive(Deserialize)]
+struct TraceCounts {
+    #[serde(default, rename = "spanSets")]
+    spansets: Vec<SpansetCount>,
+}
+
+#[derive(Deserialize)]
+struct SpansetCount {
+    #[serde(default)]
+    matched: u64,
+}
+
 fn check_questions(findings: &mut Findings, client: &Client, truth: &Truth, depth: Depth) {
     let asked = truth.questions(depth).into_iter().map(|question| async move {
         let reply = client.search(&truth.dataset, &question.q, truth.seconds(), 1).await;
@@ -354,10 +375,15 @@ fn check_questions(findings: &mut Findings, client: &Client, truth: &Truth, dept
             findings.holds(&what, false, || format!("{} {}", reply.status, reply.text()));
             continue;
         }
-        let answer = reply.json();
-        let traces = answer["traces"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let Counts { traces } = serde_json::from_slice(&reply.body)
+            .unwrap_or_else(|error| panic!("{what}: {error}: {}", reply.text()));
         if let Some(expected) = question.spans {
-            findings.equal(&format!("{what}, spans"), expected, traces.iter().map(matched).sum());
+            let spansets = traces.iter().flat_map(|trace| &trace.spansets);
+            findings.equal(
+                &format!("{what}, spans"),
+                expected,
+                spansets.map(|set| set.matched).sum(),
+            );
         }
         if let Some(expected) = question.traces {
             findings.equal(&format!("{what}, traces"), expected, traces.len() as u64);
