@@ -71,7 +71,7 @@ pub(super) struct Step {
     pub(super) logs: Vec<(i64, String)>,
 }
 
-/// What a span does. It decides the attributes and the scope.
+/// The role of a span, which decides its attributes and its scope.
 pub(super) enum Role {
     HttpServer { route: String },
     HttpClient { route: String },

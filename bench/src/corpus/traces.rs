@@ -41,7 +41,7 @@ const DEPLOYMENTS: u64 = 12;
 /// Links lead to one of so many recent traces.
 const LINKED_TRACES: usize = 200;
 
-/// What a corpus holds. Times are Unix nanoseconds.
+/// The figures of a corpus, for its truth file. Times are Unix nanoseconds.
 #[derive(Default, Serialize)]
 pub(super) struct Truth {
     pub(super) spans: u64,

@@ -139,7 +139,7 @@ pub(super) struct Rounds {
     /// The start of the first trace in the files, and the time in which all traces begin.
     earliest: u64,
     covered_nanos: u64,
-    /// The same for round 0.
+    /// The start of round 0, and the time in which the traces of one round begin.
     start: u64,
     round_nanos: u64,
 }

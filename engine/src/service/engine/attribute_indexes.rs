@@ -40,7 +40,7 @@ const PASS_PERIOD: Duration = Duration::from_secs(30);
 /// This removes the values of deleted blocks from the store.
 const PASSES_PER_THOROUGH: u64 = 120;
 
-/// What this process knows about attribute indexes, besides the cache of the indexes themselves.
+/// The state of the attribute indexes in this process. The indexes themselves are in a cache.
 #[derive(Debug)]
 pub(super) struct AttributeIndexes {
     /// The blocks that each tenant's index had at the last update. With this list, a pass over
