@@ -37,7 +37,9 @@ pub const JOIN_WAIT: &str = "11s";
 
 /// Returns the binary under test.
 pub fn binary() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_skein"))
+    static PATH: OnceLock<PathBuf> = OnceLock::new();
+    let built = || env!("CARGO_BIN_EXE_skein").into();
+    PATH.get_or_init(|| std::env::var_os("SKEIN_TEST_BINARY").unwrap_or_else(built).into())
 }
 
 /// Returns the folder that holds this file.

@@ -10,6 +10,7 @@
 //! | `sql_truth` | figures of the truth files in SQL; `traceql()` finds what the search API finds |
 //! | `stores` | the same over S3 and Azure servers that the tests start |
 //! | `durability` | no acknowledged span is lost or doubled by SIGKILL, a torn log or a full disk |
+//! | `defence` | mistakes of operators, old logs, little memory and awkward clients delete nothing and stop nobody |
 //! | `receive` | good and bad OTLP input; accepted spans come back as they were sent |
 //! | `api` | wrong parameters and special cases of the HTTP API |
 //! | `bounds` | limits of tenants, clients that leave, a large trace |
@@ -63,6 +64,7 @@ mod client_tls;
 mod cluster;
 mod compare;
 mod conformance;
+mod defence;
 mod deploy;
 mod durability;
 mod files;

@@ -1,0 +1,1 @@
+//! Idle connections and readers that pause stop nobody else.

@@ -1,0 +1,1 @@
+//! Skein deletes only its own objects, and only when it is certain.

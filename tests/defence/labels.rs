@@ -1,0 +1,1 @@
+//! Attributes of spans cannot break or forge the labels of generated metrics.

@@ -1,0 +1,1 @@
+//! A cluster answers exactly, and only with members that share its store.

@@ -1,0 +1,1 @@
+//! The process stays within its memory, whatever senders and the store do.

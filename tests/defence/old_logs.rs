@@ -1,0 +1,1 @@
+//! A takeover and a stop are short, whatever the age of the log.

@@ -1,0 +1,1 @@
+//! The cost of a query follows its window and its input.

@@ -1,0 +1,1 @@
+//! No SQL statement ends the process or keeps its threads and memory.
