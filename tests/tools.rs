@@ -106,6 +106,16 @@ pub fn python_with(folder: &str, packages: &[&str]) -> Result<PathBuf, String> {
     Ok(python)
 }
 
+/// Installs packages of conda-forge. Returns the folder that has their programs.
+pub fn conda(folder: &str, packages: &[&str]) -> Result<PathBuf, String> {
+    let folder = target_dir().join(folder);
+    installed(&folder, &packages.join(" "), || {
+        let create = ["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"];
+        run(Command::new("micromamba").args(create).arg(&folder).args(packages)).map(drop)
+    })?;
+    Ok(folder.join("bin"))
+}
+
 /// Runs a program with `input` on its standard input. Returns its output.
 pub fn run_with_input(command: &mut Command, input: &[u8]) -> String {
     let mut file = tempfile::tempfile().unwrap();
@@ -135,20 +145,7 @@ pub fn helm() -> Result<PathBuf, String> {
             return Ok("helm".into());
         }
         if starts("micromamba") {
-            let folder = target_dir().join("test-helm");
-            installed(&folder, "kubernetes-helm", || {
-                let mut command = Command::new("micromamba");
-                command.args([
-                    "create",
-                    "--yes",
-                    "--quiet",
-                    "--channel",
-                    "conda-forge",
-                    "--prefix",
-                ]);
-                run(command.arg(&folder).arg("kubernetes-helm")).map(drop)
-            })?;
-            return Ok(folder.join("bin/helm"));
+            return Ok(conda("test-helm", &["kubernetes-helm"])?.join("helm"));
         }
         let python =
             python_with("test-helm-template", &["helm-python-sdk==0.2.2", "pyyaml==6.0.3"])?;
@@ -195,7 +192,8 @@ impl Drop for Helper {
 }
 
 impl Helper {
-    fn start(command: impl FnOnce(u16, &Path) -> Command) -> Result<Self, String> {
+    /// Starts the command that is made for a free port and a new folder, and waits until it listens.
+    pub fn start(command: impl FnOnce(u16, &Path) -> Command) -> Result<Self, String> {
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
         let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
         let mut command = command(address.port(), dir.path());
