@@ -6,6 +6,7 @@ mod endpoints;
 use std::time::Duration;
 
 use serde_yaml_ng::Value;
+use skein_base::clock::go_duration;
 use skein_ingest::receivers::{
     all::ReceiverSettings,
     cors::Cors,
@@ -14,12 +15,12 @@ use skein_ingest::receivers::{
     otlp::OtlpSettings,
     zipkin::ZipkinSettings,
 };
-use skein_net::tls::TlsSettings;
+use skein_net::{Timeouts, tls::TlsSettings};
 
 use super::{
     schema::{
-        Kind::{Bool, Free, Integer, Text},
-        Node::{self, Ignored, Key, Refused, Section},
+        Kind::{self, Bool, Free, Integer, Text},
+        Node::{self, Ignored, Key, Refused, Section, Unneeded},
     },
     tls::{self, RECEIVER_TLS},
     walk::{self, Findings},
@@ -29,6 +30,20 @@ const NO_AUTH: &str =
     "authenticators are not part of this version; authenticate in a proxy in front";
 
 const NO_SAMPLING: &str = "sampling strategies are not served; the collector has an extension for them, jaegerremotesampling";
+
+const KEEPALIVE: Node = Section(&[
+    (
+        "server_parameters",
+        Section(&[
+            (
+                "max_connection_idle max_connection_age max_connection_age_grace",
+                Key(Kind::Duration),
+            ),
+            ("time timeout", Key(Kind::Duration)),
+        ]),
+    ),
+    ("enforcement_policy", Unneeded("not needed, as clients may ping as often as they like")),
+]);
 
 /// Defines a section with the keys of the collector's gRPC servers, and with the given further
 /// keys.
@@ -43,7 +58,7 @@ macro_rules! grpc_server {
             ("max_concurrent_streams", Ignored),
             ("read_buffer_size", Ignored),
             ("write_buffer_size", Ignored),
-            ("keepalive", Ignored),
+            ("keepalive", KEEPALIVE),
             ("include_metadata", Ignored),
             ("middlewares", Ignored),
             $($more),*
@@ -72,10 +87,7 @@ macro_rules! http_server {
             ("include_metadata", Ignored),
             ("response_headers", Ignored),
             ("compression_algorithms", Ignored),
-            ("read_timeout", Ignored),
-            ("read_header_timeout", Ignored),
-            ("write_timeout", Ignored),
-            ("idle_timeout", Ignored),
+            ("read_timeout read_header_timeout write_timeout idle_timeout", Key(Kind::Duration)),
             ("keep_alives_enabled", Ignored),
             ("middlewares", Ignored),
             $($more),*
@@ -197,6 +209,7 @@ pub(super) fn read(receivers: &Value, text: &str, findings: &mut Findings) -> Re
                     let grpc_settings = GrpcSettings {
                         endpoint: grpc.endpoint(defaults.endpoint),
                         tls: grpc.tls(findings),
+                        timeouts: grpc.grpc_timeouts(),
                         message_bytes_max: grpc.message_bytes_max(defaults.message_bytes_max),
                     };
                     grpc.claim(&mut jaeger.grpc, grpc_settings, findings);
@@ -206,6 +219,7 @@ pub(super) fn read(receivers: &Value, text: &str, findings: &mut Findings) -> Re
                     let http_settings = HttpSettings {
                         endpoint: http.endpoint(defaults.endpoint),
                         tls: http.tls(findings),
+                        timeouts: http.http_timeouts(),
                         body_bytes_max: http.body_bytes_max(defaults.body_bytes_max),
                         cors: http.cors(findings),
                     };
@@ -225,6 +239,7 @@ pub(super) fn read(receivers: &Value, text: &str, findings: &mut Findings) -> Re
                 let opencensus = OpenCensusSettings {
                     endpoint: receiver.endpoint(defaults.endpoint),
                     tls: receiver.tls(findings),
+                    timeouts: receiver.grpc_timeouts(),
                     message_bytes_max: receiver.message_bytes_max(defaults.message_bytes_max),
                     cors: Cors {
                         allowed_origins: receiver.texts("cors_allowed_origins", findings),
@@ -242,6 +257,7 @@ pub(super) fn read(receivers: &Value, text: &str, findings: &mut Findings) -> Re
                 let zipkin = ZipkinSettings {
                     endpoint: http.endpoint(defaults.endpoint),
                     tls: http.tls(findings),
+                    timeouts: http.http_timeouts(),
                     body_bytes_max: http.body_bytes_max(defaults.body_bytes_max),
                     parse_string_tags: receiver
                         .value("parse_string_tags")
@@ -270,6 +286,7 @@ fn read_otlp(receiver: &ReceiverSection<'_>, otlp: &mut OtlpSettings, findings: 
         let endpoint = http.endpoint(defaults.http_endpoint.unwrap_or_default());
         http.claim(&mut otlp.http_endpoint, endpoint, findings);
         otlp.http_tls = http.tls(findings);
+        otlp.http_timeouts = http.http_timeouts();
         otlp.http_body_bytes_max = http.body_bytes_max(otlp.http_body_bytes_max);
         if let Some(path) = http.text("traces_url_path") {
             otlp.http_traces_path = format!("/{}", path.trim_start_matches('/'));
@@ -282,6 +299,7 @@ fn read_otlp_grpc(grpc: &ReceiverSection<'_>, otlp: &mut OtlpSettings, findings:
     let endpoint = grpc.endpoint(OtlpSettings::default().grpc_endpoint.unwrap_or_default());
     grpc.claim(&mut otlp.grpc_endpoint, endpoint, findings);
     otlp.grpc_tls = grpc.tls(findings);
+    otlp.grpc_timeouts = grpc.grpc_timeouts();
     otlp.grpc_message_bytes_max = grpc.message_bytes_max(otlp.grpc_message_bytes_max);
 }
 
@@ -338,6 +356,37 @@ impl<'a> ReceiverSection<'a> {
 
     fn body_bytes_max(&self, default: usize) -> usize {
         self.number("max_request_body_size").unwrap_or(default)
+    }
+
+    /// Returns the duration under `key`, or `default` if it is missing or zero.
+    fn duration(&self, key: &str, default: Duration) -> Duration {
+        let given = self.value(key).and_then(|value| go_duration::deserialize(value).ok());
+        given.filter(|duration| !duration.is_zero()).unwrap_or(default)
+    }
+
+    fn grpc_timeouts(&self) -> Timeouts {
+        let (given, defaults) = (self.part("keepalive").part("server_parameters"), Timeouts::GRPC);
+        Timeouts {
+            idle_http2: given.duration("max_connection_idle", defaults.idle_http2),
+            age: given.duration("max_connection_age", defaults.age),
+            age_grace: given.duration("max_connection_age_grace", defaults.age_grace),
+            ping_interval: given.duration("time", defaults.ping_interval),
+            ping: given.duration("timeout", defaults.ping),
+            ..defaults
+        }
+    }
+
+    fn http_timeouts(&self) -> Timeouts {
+        let defaults = Timeouts::HTTP;
+        let idle = self.duration("idle_timeout", defaults.idle_http1);
+        Timeouts {
+            first_request: self.duration("read_header_timeout", defaults.first_request),
+            read: self.duration("read_timeout", defaults.read),
+            write: self.duration("write_timeout", defaults.write),
+            idle_http1: idle,
+            idle_http2: idle,
+            ..defaults
+        }
     }
 
     fn agent(&self, endpoint: &str) -> AgentSettings {
@@ -555,7 +604,10 @@ mod tests {
         ] {
             assert_eq!(check(text).1.errors.len(), errors, "{text}");
         }
-        let ignored = check("jaeger: {protocols: {grpc: {keepalive: {a: b}}}}").1;
-        assert!(format!("{ignored:?}").contains("jaeger.protocols.grpc.keepalive"), "{ignored:?}");
+        let ignored = check("jaeger: {protocols: {grpc: {middlewares: {a: b}}}}").1;
+        assert!(
+            format!("{ignored:?}").contains("jaeger.protocols.grpc.middlewares"),
+            "{ignored:?}"
+        );
     }
 }

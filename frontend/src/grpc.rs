@@ -4,13 +4,13 @@
 //! If a query takes longer than `stream_first_after`, partial answers with results that are certain
 //! are sent first, then the whole answer. If the client does not read its messages, one partial
 //! answer waits in the channel, a second one waits for room, and then the query itself waits. If
-//! the client leaves, its query is stopped.
+//! the client leaves, or pauses for longer than its port allows, its query is stopped.
 
 mod flight;
 
 use std::{sync::Arc, time::Duration, vec};
 
-use axum::{Router, http::Uri};
+use axum::{Router, http::Uri, middleware::from_fn_with_state};
 pub(crate) use flight::Backend;
 use futures::{
     FutureExt, StreamExt,
@@ -31,6 +31,7 @@ use tonic::{Request, Response, Status, metadata::MetadataMap, server::NamedServi
 
 use crate::{
     Frontend,
+    answer_memory::MESSAGES_FACTOR,
     http::NO_RECEIVER,
     merge,
     packets::{Packets, packets},
@@ -40,6 +41,7 @@ use crate::{
         metrics_query::MetricsInput,
         tags::{NamesInput, ValuesInput},
     },
+    threads,
     window::{Times, metrics_window},
 };
 
@@ -74,7 +76,7 @@ pub fn routes_within(frontend: Arc<Frontend>, limits: MessageLimits) -> Router {
         Arc::new(flight::Backend(frontend.clone())),
         frontend.flight.clone(),
     );
-    let querier = StreamingQuerierServer::new(Querier(frontend))
+    let querier = StreamingQuerierServer::new(Querier(frontend.clone()))
         .max_decoding_message_size(limits.received_bytes)
         .max_encoding_message_size(limits.sent_bytes);
     // This finishes at once, since nothing else uses the reporter yet.
@@ -82,6 +84,7 @@ pub fn routes_within(frontend: Arc<Frontend>, limits: MessageLimits) -> Router {
     Router::new()
         .route_service(&path_of(&querier), querier)
         .route_service(&path_of(&flight), flight)
+        .route_layer(from_fn_with_state(frontend, threads::grpc))
         .route_service(&path_of(&health_service), health_service)
         .fallback(async |uri: Uri| unknown_service(&uri).into_http::<axum::body::Body>())
 }
@@ -121,16 +124,25 @@ impl Querier {
             self.0.tenants(header.as_deref()).map(|tenants| ask(self.0.clone(), tenants, client));
         let frontend = self.0.clone();
         let packet_bytes = frontend.settings.max_grpc_streaming_packet_size;
+        let memory = Arc::new(frontend.answer_memory());
+        let growing = memory.clone();
+        let counted = async move {
+            let whole = asked?.await?;
+            growing.grow(whole.encoded_len() * MESSAGES_FACTOR).map(|()| whole)
+        };
         let work = async move {
             let timer =
                 frontend.metrics.request("gRPC", &format!("/tempopb.StreamingQuerier/{method}"));
-            let answer = within(frontend.settings.api_timeout, async { asked?.await }).await;
+            let answer = within(frontend.settings.api_timeout, counted).await;
             timer.answered(if answer.is_ok() { "success" } else { "error" }, None, None);
             answer
         };
         let mut messages = RunningAnswer::start(work, parts, packet_bytes).messages();
         // If the first message is an error, return it as the answer itself, without a stream.
         let first = messages.next().await.transpose()?;
+        let messages = messages.inspect(move |_| {
+            let _until_sent = &memory;
+        });
         Ok(Response::new(stream::iter(first.map(Ok)).chain(messages).boxed()))
     }
 }

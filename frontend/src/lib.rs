@@ -21,6 +21,9 @@
 //! | [`operations`] | the trait through which the API controls the process |
 //! | `service` | checks and runs queries; HTTP and gRPC share it |
 //! | `queue` | limits how many queries run and wait |
+//! | `threads` | keeps the work for queries off the threads that acknowledge spans |
+//! | `readers` | ends statements whose reader pauses |
+//! | `answer_memory` | counts answers in the memory of queries until they are sent |
 //! | `named_queries` | statements whose progress clients ask for |
 //! | `progress`, `packets` | partial answers for gRPC clients; messages of limited size |
 //! | `merge` | joins the answers of several tenants |
@@ -31,6 +34,7 @@
 //! | `parity` | optionally removes data that Tempo would not return |
 //! | `window`, `tag_names`, `logfmt` | parse parts of a request |
 
+mod answer_memory;
 mod diff;
 pub mod grpc;
 pub mod http;
@@ -47,9 +51,11 @@ mod parity;
 mod ports;
 mod progress;
 mod queue;
+mod readers;
 mod service;
 pub mod settings;
 mod tag_names;
+mod threads;
 mod trace_pieces;
 mod window;
 
@@ -63,9 +69,10 @@ use skein_base::{
     error::{Error, Result},
     metrics::Register,
 };
-use skein_engine::service::SqlService;
+use skein_engine::{memory::Pools, service::SqlService};
 use skein_flight::sql::FlightState;
 use skein_query::{QueryService, writer::SpanWriter};
+use tokio::runtime::Handle;
 pub use window::read_time;
 
 use crate::{
@@ -98,6 +105,10 @@ pub struct FrontendParts {
     pub registry: Registry,
     /// The wall clock.
     pub clock: Arc<dyn Clock>,
+    /// The threads that parse queries and write answers.
+    pub threads: Handle,
+    /// The memory of all queries.
+    pub memory: Pools,
 }
 
 /// The query API of a process. All connections share it.
@@ -112,6 +123,8 @@ pub struct Frontend {
     build: BuildInfo,
     registry: Registry,
     clock: Arc<dyn Clock>,
+    threads: Handle,
+    memory: Pools,
     metrics: Arc<Metrics>,
     queue: Arc<Queue>,
     flight: Arc<FlightState>,
@@ -135,7 +148,11 @@ impl Frontend {
         let metrics = Arc::new(Metrics::new(&parts.registry)?);
         register_build_info(&parts.registry, &parts.build)?;
         Ok(Arc::new(Self {
-            queue: Arc::new(Queue::new(&parts.settings, metrics.clone())),
+            queue: Arc::new(Queue::new(
+                &parts.settings,
+                parts.multitenancy_enabled,
+                metrics.clone(),
+            )),
             flight: Arc::new(FlightState::new(&parts.registry)?),
             named_queries: Arc::default(),
             http_api_prefix: prefix.to_owned(),
@@ -152,6 +169,8 @@ impl Frontend {
             build: parts.build,
             registry: parts.registry,
             clock: parts.clock,
+            threads: parts.threads,
+            memory: parts.memory,
             metrics,
             url_deny_list,
         }))

@@ -1,6 +1,8 @@
 //! The trait through which the HTTP API controls the process, and the information that it shows
 //! about it.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use skein_base::{error::Result, tenant::TenantId};
 
@@ -54,6 +56,11 @@ pub trait Operations: Send + Sync + 'static {
     fn limits(&self, tenant: &TenantId) -> QueryLimits {
         let _ = tenant;
         QueryLimits::default()
+    }
+
+    /// Returns `max_sql_duration` of a tenant. Zero means no limit.
+    fn sql_duration_max(&self, _tenant: &TenantId) -> Duration {
+        Duration::ZERO
     }
 
     /// Returns all limits of `tenant` as YAML, including those for ingestion.

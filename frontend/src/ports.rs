@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skein_net::ServeOptions;
+use skein_net::{ServeOptions, Timeouts};
 
 use crate::Frontend;
 
@@ -16,8 +16,7 @@ impl Frontend {
             // pieces. How much a client may send ahead is limited by the flow-control windows,
             // which are larger.
             frame_bytes_max: 256 << 10,
-            header_timeout: Some(Duration::from_secs(30)),
-            keep_alive_interval: Some(Duration::from_secs(60)),
+            timeouts: Timeouts::HTTP,
             grace: Duration::from_secs(30),
             connections: Some(self.metrics.connections.clone()),
             tls: None,

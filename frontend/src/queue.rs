@@ -5,10 +5,14 @@
 //! to run. So even if a tenant sends a thousand queries, another tenant waits for only one of them
 //! each time.
 //!
+//! With multi-tenancy, the last tenth of the turns is kept for tenants that have none. So long
+//! queries of one tenant never make another tenant wait for its first turn. A query of several
+//! tenants, `a|b`, counts for each of them.
+//!
 //! Invariant QU-1: at most `max_concurrent_queries` turns exist, at most
 //! `max_outstanding_per_tenant` queries of a tenant wait, and at most [`WAITING_MAX`] in total.
-//! Invariant QU-2: queries wait only while all turns are in use. A turn that ends goes to the next
-//! waiting query.
+//! Invariant QU-2: a query waits only while no turn is free for its tenant. A turn that ends goes to
+//! the next waiting query that may have it.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -28,10 +32,12 @@ use crate::{metrics::Metrics, settings::FrontendSettings};
 /// clients can invent tenants.
 const WAITING_MAX: usize = 100_000;
 
+/// One in so many turns is kept for tenants that have none.
+const KEPT_DIVISOR: usize = 10;
+
 /// The queue of all queries.
 #[derive(Debug)]
 pub(crate) struct Queue {
-    running_max: usize,
     waiting_max: usize,
     state: Mutex<State>,
     metrics: Arc<Metrics>,
@@ -39,7 +45,12 @@ pub(crate) struct Queue {
 
 #[derive(Debug, Default)]
 struct State {
+    running_max: usize,
+    /// The number of turns that are only for tenants without a turn.
+    kept: usize,
     running: usize,
+    /// The turns in use, by tenant. No number is zero.
+    held: HashMap<String, usize>,
     /// The waiting queries, by tenant and then by arrival. No list is empty.
     waiting: HashMap<String, VecDeque<Waiting>>,
     /// The tenants in `waiting`, in the order of their next turns.
@@ -56,18 +67,51 @@ struct Waiting {
 }
 
 impl State {
-    /// Removes and returns the query that is next.
-    fn next(&mut self) -> Option<Waiting> {
-        let tenant = self.turns.pop_front()?;
+    /// Returns the most turns that one of the tenants in the name `tenant` has.
+    fn held_by(&self, tenant: &str) -> usize {
+        tenant.split('|').filter_map(|one| self.held.get(one).copied()).max().unwrap_or(0)
+    }
+
+    fn has_turn_for(&self, tenant: &str) -> bool {
+        let free = self.running_max - self.running;
+        free > self.kept || (free > 0 && self.held_by(tenant) == 0)
+    }
+
+    fn take_turn(&mut self, tenant: &str) {
+        self.running += 1;
+        for one in tenant.split('|') {
+            *self.held.entry(one.to_owned()).or_default() += 1;
+        }
+    }
+
+    fn return_turn(&mut self, tenant: &str) {
+        self.running -= 1;
+        for one in tenant.split('|') {
+            match self.held.get_mut(one) {
+                Some(held) if *held > 1 => *held -= 1,
+                _ => {
+                    self.held.remove(one);
+                }
+            }
+        }
+    }
+
+    /// Removes the next query for which a turn is free, and returns it with its tenant.
+    fn next(&mut self) -> Option<(String, Waiting)> {
+        if self.running == self.running_max {
+            return None;
+        }
+        let at = self.turns.iter().position(|tenant| self.has_turn_for(tenant))?;
+        let tenant = self.turns.remove(at)?;
         let own = self.waiting.get_mut(&tenant)?;
         let next = own.pop_front();
         self.waiting_count -= usize::from(next.is_some());
         if own.is_empty() {
             self.waiting.remove(&tenant);
         } else {
-            self.turns.push_back(tenant);
+            self.turns.push_back(tenant.clone());
         }
-        next
+        Some((tenant, next?))
     }
 
     fn wait(&mut self, tenant: &str) -> (u64, oneshot::Receiver<()>) {
@@ -100,11 +144,16 @@ impl State {
 }
 
 impl Queue {
-    pub(crate) fn new(settings: &FrontendSettings, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(
+        settings: &FrontendSettings,
+        multitenancy_enabled: bool,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        let running_max = settings.max_concurrent_queries;
+        let kept = if multitenancy_enabled { running_max.div_ceil(KEPT_DIVISOR) } else { 0 };
         Self {
-            running_max: settings.max_concurrent_queries,
             waiting_max: settings.max_outstanding_per_tenant,
-            state: Mutex::default(),
+            state: Mutex::new(State { running_max, kept, ..State::default() }),
             metrics,
         }
     }
@@ -114,7 +163,7 @@ impl Queue {
     pub(crate) async fn admit(self: &Arc<Self>, tenant: &str) -> Result<Turn> {
         let Some(mut place) = self.enter(tenant)? else {
             self.metrics.queue_seconds.observe(0.0);
-            return Ok(Turn::begin(self.clone()));
+            return Ok(Turn::begin(self.clone(), tenant));
         };
         let watch = Stopwatch::start();
         let granted = (&mut place.turn_signal).await;
@@ -122,14 +171,16 @@ impl Queue {
         place.has_turn = granted.is_ok();
         drop(place);
         // The channel closes without a message only if the queue itself is dropped.
-        granted.map(|()| Turn::begin(self.clone())).map_err(|_| Error::unavailable("shutting down"))
+        granted
+            .map(|()| Turn::begin(self.clone(), tenant))
+            .map_err(|_| Error::unavailable("shutting down"))
     }
 
     /// Takes a free turn and returns None, or returns a place in the queue.
     fn enter<'a>(&'a self, tenant: &'a str) -> Result<Option<Place<'a>>> {
         let mut state = self.state.lock();
-        if state.running < self.running_max {
-            state.running += 1;
+        if state.has_turn_for(tenant) {
+            state.take_turn(tenant);
             return Ok(None);
         }
         let label = self.metrics.tenants.label(tenant);
@@ -143,19 +194,26 @@ impl Queue {
         Ok(Some(Place { queue: self, tenant, label, number, turn_signal, has_turn: false }))
     }
 
-    /// Gives a turn to the next waiting query, or frees it if none is waiting.
-    fn end_turn(&self) {
-        loop {
-            let next = {
-                let mut state = self.state.lock();
-                let next = state.next();
-                state.running -= usize::from(next.is_none());
-                next
-            };
-            // If the client of this query has just left, sending fails. Then give the turn to the
-            // next query.
-            if next.is_none_or(|next| next.granted.send(()).is_ok()) {
-                return;
+    /// Returns true if a tenant with fewer turns than `tenant` waits.
+    pub(crate) fn keeps_others_waiting(&self, tenant: &str) -> bool {
+        let state = self.state.lock();
+        let held = state.held_by(tenant);
+        state.turns.iter().any(|other| state.held_by(other) < held)
+    }
+
+    /// Returns true if a query of `tenant` waits.
+    pub(crate) fn has_waiting(&self, tenant: &str) -> bool {
+        self.state.lock().waiting.contains_key(tenant)
+    }
+
+    /// Frees a turn of `tenant`, and starts the waiting queries that may run now.
+    fn end_turn(&self, tenant: &str) {
+        let mut state = self.state.lock();
+        state.return_turn(tenant);
+        while let Some((tenant, next)) = state.next() {
+            // Sending fails if the client of this query has just left.
+            if next.granted.send(()).is_ok() {
+                state.take_turn(&tenant);
             }
         }
     }
@@ -163,19 +221,22 @@ impl Queue {
 
 /// The permission for one query to run.
 #[derive(Debug)]
-pub(crate) struct Turn(Arc<Queue>);
+pub(crate) struct Turn {
+    queue: Arc<Queue>,
+    tenant: String,
+}
 
 impl Turn {
-    fn begin(queue: Arc<Queue>) -> Self {
+    fn begin(queue: Arc<Queue>, tenant: &str) -> Self {
         queue.metrics.queries_running.inc();
-        Self(queue)
+        Self { queue, tenant: tenant.to_owned() }
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.0.metrics.queries_running.dec();
-        self.0.end_turn();
+        self.queue.metrics.queries_running.dec();
+        self.queue.end_turn(&self.tenant);
     }
 }
 
@@ -199,7 +260,7 @@ impl Drop for Place<'_> {
         // If a turn was given in this moment, pass it on. Otherwise it would be lost.
         self.turn_signal.close();
         if self.turn_signal.try_recv().is_ok() {
-            self.queue.end_turn();
+            self.queue.end_turn(self.tenant);
         }
     }
 }
@@ -215,6 +276,10 @@ mod tests {
     use super::*;
 
     fn queue(running: usize, waiting: usize) -> Arc<Queue> {
+        queue_with(running, waiting, false)
+    }
+
+    fn queue_with(running: usize, waiting: usize, multitenancy_enabled: bool) -> Arc<Queue> {
         let settings = FrontendSettings {
             max_concurrent_queries: running,
             max_outstanding_per_tenant: waiting,
@@ -222,6 +287,7 @@ mod tests {
         };
         Arc::new(Queue::new(
             &settings,
+            multitenancy_enabled,
             Arc::new(Metrics::new(&prometheus::Registry::new()).unwrap()),
         ))
     }
@@ -241,7 +307,31 @@ mod tests {
             (state.running, state.waiting_count, state.waiting.len(), state.turns.len()),
             (0, 0, 0, 0)
         );
-        assert_eq!(queue.metrics.queries_running.get(), 0);
+        assert_eq!((queue.metrics.queries_running.get(), state.held.len()), (0, 0));
+    }
+
+    #[test]
+    fn the_last_turns_are_for_tenants_that_have_none() {
+        let all = |queue: &Arc<Queue>, tenant: &str| -> Vec<Turn> {
+            std::iter::from_fn(|| queue.admit(tenant).now_or_never()?.ok()).collect()
+        };
+        assert_eq!(all(&queue(20, 5), "single-tenant").len(), 20);
+        assert_eq!(all(&queue_with(1, 5, true), "a").len(), 1);
+        assert_eq!(all(&queue_with(2, 5, true), "a").len(), 1);
+
+        let queue = queue_with(20, 5, true);
+        let [loud, joined, b, c] = ["loud", "loud|x", "b", "c"].map(|tenant| all(&queue, tenant));
+        assert_eq!([loud.len(), joined.len(), b.len(), c.len()], [18, 0, 1, 1]);
+        let mut more = waiting(&queue, "loud");
+        assert!(queue.has_waiting("loud") && !queue.keeps_others_waiting("b"));
+        let d = waiting(&queue, "d");
+        assert!(queue.keeps_others_waiting("loud"));
+        drop((b, c));
+        drop(d.now_or_never().unwrap().unwrap());
+        assert!(more.as_mut().now_or_never().is_none());
+        drop(loud);
+        drop(more.now_or_never().unwrap().unwrap());
+        assert_idle(&queue);
     }
 
     #[test]

@@ -201,6 +201,9 @@ impl Default for MetricsSettings {
 pub struct McpSettings {
     /// Enables `/api/mcp`.
     pub enabled: bool,
+    /// The web pages that may call `/api/mcp`, such as `https://chat.example.com`. Tempo does not
+    /// have this key.
+    pub allowed_origins: Vec<String>,
 }
 
 /// The limits for the queries of one tenant, with the keys of Tempo's overrides. 0 means no limit.

@@ -17,4 +17,7 @@ pub mod tenant;
 pub mod tls;
 
 pub use listen::{Listeners, listen};
-pub use serve::{Client, Gate, ServeOptions, is_grpc, paths, serve};
+pub use serve::{
+    Client, Gate, LongerPause, Pass, ServeOptions, Timeouts, is_grpc, paths,
+    raise_open_files_limit, serve,
+};

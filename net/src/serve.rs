@@ -1,4 +1,18 @@
 //! Serves HTTP/1.1, HTTP/2 and gRPC on one TCP port, with or without TLS.
+//!
+//! | module | job |
+//! |---|---|
+//! | `timeouts` | the time limits of a port |
+//! | `lifetime` | closes connections that are idle or old |
+//! | `room` | the limit of open files, and the connections that count against it |
+//! | `bodies` | ends requests whose client stalls or has lost its key |
+//! | `pause` | ends answers that nobody reads |
+
+mod bodies;
+mod lifetime;
+mod pause;
+mod room;
+mod timeouts;
 
 use std::{
     convert::Infallible, fmt, future::poll_fn, io, net::SocketAddr, pin::Pin, sync::Arc,
@@ -10,22 +24,34 @@ use axum::{
     body::{Body, HttpBody},
     http::{HeaderMap, HeaderValue, Request, Response, Version, header, request::Parts},
 };
-use hyper::body::Incoming;
+use hyper::{body::Incoming, service::Service};
 use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
-    server::{conn::auto, graceful::GracefulShutdown},
-    service::TowerToHyperService,
+    rt::{TokioIo, TokioTimer},
+    server::conn::auto,
 };
 use prometheus::IntGauge;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::{
+    io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::{Semaphore, watch},
     task::JoinSet,
     time::timeout,
 };
 use tokio_rustls::server::TlsStream;
+use tonic::Status;
 use tower::ServiceExt;
 
+use self::{
+    bodies::Exchange,
+    lifetime::{Lifetime, OpenRequest, Requests},
+    pause::StreamTasks,
+    room::Room,
+};
+pub use self::{
+    room::raise_open_files_limit,
+    timeouts::{LongerPause, Timeouts},
+};
 use crate::{
     tenant::{TENANT_HEADER, TENANT_IGNORED_HEADER},
     tls::Tls,
@@ -34,6 +60,10 @@ use crate::{
 /// The pause after the system could not accept a connection, for example because it has no more
 /// file handles.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// After this time of silence, and again at this interval, the system asks whether the client's
+/// machine still exists. Go programs use the same time.
+const TCP_KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 /// How long a client may take to agree on TLS.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,25 +89,33 @@ pub struct Client {
 
 /// Decides which requests may pass, before any handler sees them.
 pub trait Gate: fmt::Debug + Send + Sync {
-    /// Checks a request, and may change its headers. Errors: the answer to a refused one.
-    fn admit(&self, request: &mut Parts, client: Client) -> Result<(), Box<Response<Body>>>;
+    /// Checks a request, and may change its headers. Returns its pass, or None if the request needs
+    /// no key. Errors: the answer to a refused one.
+    fn admit(
+        &self,
+        request: &mut Parts,
+        client: Client,
+    ) -> Result<Option<Arc<dyn Pass>>, Box<Response<Body>>>;
+}
+
+/// The permission of an admitted request. It is checked again while the request sends or receives.
+pub trait Pass: Send + Sync {
+    /// Checks that the request may go on. Errors: the status with which it ends.
+    fn check(&self) -> Result<(), Status>;
 }
 
 /// The limits of a port.
 #[derive(Debug, Clone)]
 pub struct ServeOptions {
-    /// The most connections at the same time. Further ones wait in the system's queue.
+    /// The most connections at the same time. Further ones wait in the system's queue, and idle
+    /// ones are closed for them.
     pub connections_max: usize,
     /// The most concurrent requests per HTTP/2 connection.
     pub streams_max: u32,
     /// The largest HTTP/2 frame that a client may send.
     pub frame_bytes_max: u32,
-    /// How long an HTTP/1 client may take to send the headers of a request. The time between two
-    /// requests counts too. None means no limit.
-    pub header_timeout: Option<Duration>,
-    /// How often clients with HTTP/2 connections are pinged. If a client does not answer, its
-    /// connection is closed. None means never.
-    pub keep_alive_interval: Option<Duration>,
+    /// How long the port waits for its clients.
+    pub timeouts: Timeouts,
     /// How long running requests may take after the shutdown has begun.
     pub grace: Duration,
     /// A gauge that shows the number of open connections.
@@ -92,15 +130,14 @@ pub struct ServeOptions {
 }
 
 impl Default for ServeOptions {
-    /// Returns options without limits, except for the frames: they have the smallest size that
-    /// HTTP/2 allows as a limit.
+    /// Returns options without limits for numbers, and with the time limits within a cluster.
+    /// Frames have the smallest size that HTTP/2 allows as a limit.
     fn default() -> Self {
         Self {
             connections_max: Semaphore::MAX_PERMITS,
             streams_max: u32::MAX,
             frame_bytes_max: 16 << 10,
-            header_timeout: None,
-            keep_alive_interval: None,
+            timeouts: Timeouts::CLUSTER,
             grace: Duration::MAX,
             connections: None,
             tls: None,
@@ -110,28 +147,51 @@ impl Default for ServeOptions {
     }
 }
 
-/// The handlers behind a port, and the gate that checks requests before them.
-#[derive(Clone)]
-struct Routers {
+/// The handlers behind a port, and its limits.
+struct Port {
     http: Router,
     grpc: Option<Router>,
-    gate: Option<Arc<dyn Gate>>,
+    options: ServeOptions,
+    builder: auto::Builder<StreamTasks>,
 }
 
-impl Routers {
+impl Port {
+    fn new(http: Router, grpc: Option<Router>, options: ServeOptions) -> Self {
+        let Timeouts { ping_interval, ping, .. } = options.timeouts;
+        let pings = !ping_interval.is_zero() && !ping.is_zero();
+        let mut builder = auto::Builder::new(StreamTasks);
+        // `Lifetime` has this limit. hyper's would not cover a client that sends no byte at all.
+        builder.http1().header_read_timeout(None);
+        builder
+            .http2()
+            .timer(TokioTimer::new())
+            .keep_alive_interval(pings.then_some(ping_interval))
+            .keep_alive_timeout(ping)
+            .max_concurrent_streams(options.streams_max)
+            .max_frame_size(options.frame_bytes_max);
+        Self { http, grpc, options, builder }
+    }
+
     async fn answer(
-        self,
+        &self,
         request: Request<Body>,
         client: Client,
-    ) -> Result<Response<Body>, Infallible> {
-        let Self { http, grpc, gate } = self;
+        open: OpenRequest,
+    ) -> Response<Body> {
         let is_grpc = request.version() == Version::HTTP_2 && is_grpc(request.headers());
-        let router = grpc.filter(|_| is_grpc).unwrap_or(http);
-        let Some(gate) = gate else { return router.oneshot(request).await };
+        let router = self.grpc.as_ref().filter(|_| is_grpc).unwrap_or(&self.http).clone();
         let (mut parts, body) = request.into_parts();
-        parts.extensions.insert(client);
-        match gate.admit(&mut parts, client) {
-            Ok(()) => router.oneshot(Request::from_parts(parts, body)).await,
+        let admitted = self.options.gate.as_ref().map_or(Ok(None), |gate| {
+            parts.extensions.insert(client);
+            gate.admit(&mut parts, client)
+        });
+        match admitted {
+            Ok(pass) => {
+                let exchange = Exchange::new(self.options.timeouts, is_grpc, pass);
+                let request = Request::from_parts(parts, exchange.request(body));
+                let Ok(answer) = router.oneshot(request).await;
+                exchange.answer(answer, open)
+            }
             Err(refused) => {
                 // A client that expects `100 Continue` has not sent its body yet. Reading it would
                 // make the client send it.
@@ -141,10 +201,69 @@ impl Routers {
                     // The answer is the same, whether the body ends in time or not.
                     let _ = timeout(longest, drain(body)).await;
                 }
-                Ok(*refused)
+                *refused
             }
         }
     }
+}
+
+/// Answers the requests of one connection.
+struct Connection {
+    port: Arc<Port>,
+    client: Client,
+    requests: Requests,
+}
+
+impl Service<Request<Incoming>> for Connection {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+
+    fn call(&self, request: Request<Incoming>) -> Self::Future {
+        let (port, client) = (self.port.clone(), self.client);
+        let open = self.requests.begin(request.version());
+        let is_ignored =
+            port.options.ignores_tenants && request.headers().contains_key(TENANT_HEADER);
+        Box::pin(async move {
+            let mut answer = port.answer(request.map(Body::new), client, open).await;
+            if is_ignored {
+                answer
+                    .headers_mut()
+                    .insert(TENANT_IGNORED_HEADER, HeaderValue::from_static("true"));
+            }
+            Ok(answer)
+        })
+    }
+}
+
+/// Serves a connection until its client leaves, its lifetime is over, or the port has stopped.
+async fn serve_connection(
+    port: Arc<Port>,
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    lifetime: Lifetime,
+    mut stopped: watch::Receiver<()>,
+) {
+    let client = Client { address: lifetime.client, speaks_tls: port.options.tls.is_some() };
+    let service = Connection { port: port.clone(), client, requests: lifetime.requests.clone() };
+    let mut serving = std::pin::pin!(port.builder.serve_connection(TokioIo::new(stream), service));
+    let grace = tokio::select! {
+        biased;
+        ended = &mut serving => {
+            if let Err(error) = ended {
+                log_end(client, error.as_ref());
+            }
+            return;
+        }
+        grace = lifetime.ends() => grace,
+        _ = stopped.changed() => Duration::ZERO,
+    };
+    serving.as_mut().graceful_shutdown();
+    tokio::select! {
+        biased;
+        _ = serving => {}
+        () = lifetime.is_over(grace) => {}
+    }
+    tracing::debug!(client = %client.address, "closed a connection");
 }
 
 /// Reads a body up to [`REFUSED_BYTES_MAX`].
@@ -169,17 +288,10 @@ pub async fn serve(
     options: ServeOptions,
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(options.header_timeout);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .keep_alive_interval(options.keep_alive_interval)
-        .max_concurrent_streams(options.streams_max)
-        .max_frame_size(options.frame_bytes_max);
-    let routers = Routers { http, grpc, gate: options.gate.clone() };
-
-    let graceful = GracefulShutdown::new();
+    let port = Arc::new(Port::new(http, grpc, options));
+    let options = &port.options;
+    let keep_alive = TcpKeepalive::new().with_time(TCP_KEEP_ALIVE).with_interval(TCP_KEEP_ALIVE);
+    let port_room = Room::new(options.connections_max);
     let (stopping, stopped) = watch::channel(());
     let places = Arc::new(Semaphore::new(options.connections_max));
     let mut connections = JoinSet::new();
@@ -205,31 +317,19 @@ pub async fn serve(
         };
         // Send small answers at once, because clients are waiting for them.
         let _ = stream.set_nodelay(true);
+        let _ = SockRef::from(&stream).set_tcp_keepalive(&keep_alive);
         let counted = options.connections.clone().map(Counted::new);
-        let (builder, routers) = (builder.clone(), routers.clone());
-        let other_end = Client { address: client, speaks_tls: options.tls.is_some() };
-        let ignores_tenants = options.ignores_tenants;
-        let service =
-            TowerToHyperService::new(tower::service_fn(move |request: Request<Incoming>| {
-                let is_ignored = ignores_tenants && request.headers().contains_key(TENANT_HEADER);
-                let answering = routers.clone().answer(request.map(Body::new), other_end);
-                async move {
-                    let Ok(mut answer) = answering.await;
-                    if is_ignored {
-                        answer
-                            .headers_mut()
-                            .insert(TENANT_IGNORED_HEADER, HeaderValue::from_static("true"));
-                    }
-                    Ok::<_, Infallible>(answer)
-                }
-            }));
-        let (watcher, tls, mut stopped) =
-            (graceful.watcher(), options.tls.clone(), stopped.clone());
-        connections.spawn(async move {
-            let ended = match tls {
-                None => {
-                    watcher.watch(builder.serve_connection(TokioIo::new(stream), service)).await
-                }
+        let lifetime = Lifetime {
+            timeouts: options.timeouts,
+            requests: Requests::default(),
+            client,
+            in_port: port_room.enter(),
+            in_process: room::PROCESS.enter(),
+        };
+        let (port, tls, mut stopped) = (port.clone(), options.tls.clone(), stopped.clone());
+        connections.spawn(pause::limited(Box::pin(async move {
+            match tls {
+                None => serve_connection(port, stream, lifetime, stopped).await,
                 Some(tls) => {
                     let agreed = tokio::select! {
                         agreed = agree_on_tls(&tls, stream, client) => agreed,
@@ -237,18 +337,16 @@ pub async fn serve(
                         _ = stopped.changed() => return,
                     };
                     let Some(stream) = agreed else { return };
-                    watcher.watch(builder.serve_connection(TokioIo::new(stream), service)).await
+                    serve_connection(port, stream, lifetime, stopped).await;
                 }
-            };
-            if let Err(error) = ended {
-                log_end(other_end, error.as_ref());
             }
             drop((counted, place));
-        });
+        })));
     }
 
     drop((listener, stopping));
-    if timeout(options.grace, graceful.shutdown()).await.is_err() {
+    let all_ended = async { while connections.join_next().await.is_some() {} };
+    if timeout(options.grace, all_ended).await.is_err() {
         tracing::warn!(connections = connections.len(), "cutting off requests that still run");
     }
     connections.shutdown().await;

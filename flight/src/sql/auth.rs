@@ -15,7 +15,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use super::FlightBackend;
 
 /// Returns the tenant of a call. Errors: `Denied` if a tenant is required but missing; `Invalid`.
-pub(crate) fn tenant_of(backend: &dyn FlightBackend, metadata: &MetadataMap) -> Result<TenantId> {
+pub fn tenant_of(backend: &dyn FlightBackend, metadata: &MetadataMap) -> Result<TenantId> {
     let headers = metadata.as_ref();
     let header = tenant::only(headers).or_else(|| named_tenant(headers).map(Cow::Owned));
     backend.tenant(header.as_deref())

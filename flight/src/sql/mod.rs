@@ -56,10 +56,10 @@ use skein_query::writer::SpanWriter;
 use skein_wire::incoming::MESSAGE_BYTES_MAX;
 use tonic::Status;
 
+pub use self::{auth::tenant_of, service::FlightSql, tail::tail_request};
 use self::{
     handles::HandleStore, prepared::PreparedStatement, statements::WaitingStatement, tail::Tails,
 };
-pub use self::{service::FlightSql, tail::tail_request};
 use crate::metrics::TailMetrics;
 
 /// A stream of messages to a client.

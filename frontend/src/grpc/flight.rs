@@ -18,7 +18,7 @@ use skein_net::tenant::Tenants;
 use skein_query::writer::SpanWriter;
 use tokio::time::{Instant, timeout_at};
 
-use crate::{Frontend, metrics::RequestTimer};
+use crate::{Frontend, metrics::RequestTimer, readers::beyond_api_timeout};
 
 /// The prefix of Flight's methods in the request metrics.
 const SERVICE: &str = "/arrow.flight.protocol.FlightService/";
@@ -120,9 +120,9 @@ impl Backend {
 async fn before<T>(deadline: Option<Instant>, work: impl Future<Output = Result<T>>) -> Result<T> {
     match deadline {
         None => work.await,
-        Some(deadline) => timeout_at(deadline, work)
-            .await
-            .unwrap_or_else(|_| Err(Error::unavailable("the query took longer than query_frontend.api_timeout: ask for less, or a shorter time"))),
+        Some(deadline) => {
+            timeout_at(deadline, work).await.unwrap_or_else(|_| Err(beyond_api_timeout()))
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use hyper::body::Frame;
 
 /// A stream of frames as a body. Empty frames are left out, since an empty chunk means the end of
 /// the body in HTTP/1.1.
-pub(super) struct Frames<E>(pub(super) BoxStream<'static, Result<Frame<Bytes>, E>>);
+pub(crate) struct Frames<E>(pub(crate) BoxStream<'static, Result<Frame<Bytes>, E>>);
 
 impl<E> HttpBody for Frames<E> {
     type Data = Bytes;

@@ -44,6 +44,7 @@ pub(super) async fn range(
     let step = params.get("step").map(parse_step).transpose()?.map(nanos);
     let asked = frontend.query_range(&tenants, input(&frontend, &params, step)?, None).await;
     let (answer, cost) = asked.map_err(|error| params.with_curl_advice(error, &headers))?;
+    let _memory = frontend.memory_to_write(&answer)?;
     Ok(Format::Json.write(&answer, &cost))
 }
 
@@ -55,6 +56,7 @@ pub(super) async fn instant(
 ) -> Result<Response, HttpError> {
     let asked = frontend.query_instant(&tenants, input(&frontend, &params, None)?, None).await;
     let (answer, cost) = asked.map_err(|error| params.with_curl_advice(error, &headers))?;
+    let _memory = frontend.memory_to_write(&answer)?;
     Ok(Format::Json.write(&answer, &cost))
 }
 

@@ -37,12 +37,13 @@ use axum::{
 };
 pub(crate) use error::HttpError;
 pub(crate) use format::{LLM_ASKED, cost_figures};
+pub(crate) use frames::Frames;
 pub(crate) use params::unescaped;
 pub(crate) use paths::NO_RECEIVER;
 use tower::ServiceExt;
 
 use self::paths::Paths;
-use crate::{Frontend, mcp::service};
+use crate::{Frontend, answer_memory, mcp::service, readers, threads};
 
 /// Returns all endpoints of the HTTP port. Queries are answered for the tenants in `X-Scope-OrgID`.
 /// `other_paths` are the paths of the routers that get each request before this one.
@@ -57,6 +58,8 @@ pub fn router(frontend: Arc<Frontend>, other_paths: Vec<String>) -> Router {
     let takes_in_url = |parameters: &'static [&'static str]| {
         from_fn_with_state((frontend.clone(), parameters), params::of_url)
     };
+    let off_network = || from_fn_with_state(frontend.clone(), threads::http);
+    let counted = || from_fn_with_state(frontend.clone(), answer_memory::until_sent);
     let queries = Router::new()
         .route(&api("/api/traces/{traceID}"), any(trace::v1).layer(takes(trace::PARAMETERS_V1)))
         .route(&api("/api/v2/traces/{traceID}"), any(trace::v2).layer(takes(trace::PARAMETERS_V2)))
@@ -76,12 +79,17 @@ pub fn router(frontend: Arc<Frontend>, other_paths: Vec<String>) -> Router {
         )
         .route(&api("/api/traceql"), any(traceql::check).layer(takes(traceql::PARAMETERS)))
         .route(&api("/api/queries/{name}"), get(queries::progress).layer(takes_in_url(&[])))
+        .layer(counted())
+        .layer(off_network())
         .layer(from_fn_with_state(frontend.clone(), layers::time_limit))
-        .layer(from_fn(gzip::whole));
+        .layer(from_fn(gzip::whole))
+        .layer(counted());
     // These answers are sent while the query runs, so they are compressed piece by piece.
     let sql = Router::new()
-        .route(&api("/api/tail"), get(tail::tail).layer(takes_in_url(tail::PARAMETERS)))
         .route(&api("/api/sql"), get(sql::sql).post(sql::sql).layer(takes_in_url(sql::PARAMETERS)))
+        .route_layer(from_fn_with_state(frontend.clone(), readers::of_http))
+        .route(&api("/api/tail"), get(tail::tail).layer(takes_in_url(tail::PARAMETERS)))
+        .layer(off_network())
         .layer(from_fn_with_state(frontend.clone(), layers::time_limit))
         .layer(from_fn(gzip::streamed));
     let queries = queries.merge(sql).layer(from_fn_with_state(frontend.clone(), layers::tenants));
@@ -112,8 +120,11 @@ pub fn router(frontend: Arc<Frontend>, other_paths: Vec<String>) -> Router {
         Router::new()
             .route(&api("/api/mcp"), any(mcp::mcp))
             .with_state(service(frontend.clone(), queries.clone().with_state(frontend.clone())))
+            .layer(off_network())
             .layer(from_fn(gzip::whole))
+            .layer(counted())
             .layer(from_fn_with_state(frontend.clone(), layers::tenants))
+            .layer(from_fn_with_state(frontend.clone(), mcp::known_origin))
     } else {
         Router::new()
     };

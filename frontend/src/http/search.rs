@@ -43,6 +43,7 @@ pub(super) async fn search(
     }
     let asked = frontend.search(&tenants, input(&frontend, &params)?, None).await;
     let (answer, cost) = asked.map_err(|error| params.with_curl_advice(error, &headers))?;
+    let _memory = frontend.memory_to_write(&answer)?;
     Ok(Format::of(&headers).write(&answer, &cost))
 }
 

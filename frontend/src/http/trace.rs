@@ -59,7 +59,7 @@ pub(super) const PARAMETERS_V2: &[&str] = &[
 /// built as JSON values first, and then written as text.
 pub(super) const LLM_MEMORY_FACTOR: usize = 8;
 
-/// The most spans that are written on a network thread, which takes some milliseconds. Traces with
+/// The most spans that are written on a thread of the API, which takes some milliseconds. Traces with
 /// more spans are written on threads for blocking work.
 pub(super) const SPANS_WRITTEN_HERE: usize = 5_000;
 
@@ -199,7 +199,7 @@ fn streamed(content_type: &'static str, pieces: TracePieces, memory: Reservation
     format::body(content_type, Body::from_stream(written))
 }
 
-/// Runs `write` on a thread for blocking work, so that the network threads are free. Stops it if
+/// Runs `write` on a thread for blocking work, so that other requests need not wait. Stops it if
 /// the client leaves.
 pub(super) async fn write_elsewhere(
     write: impl FnOnce() -> Response + Send + 'static,

@@ -9,7 +9,7 @@ use axum::{
 use futures::future::{BoxFuture, try_join_all};
 use skein_base::error::{Error, Result};
 use skein_net::{
-    Gate, Listeners, ServeOptions,
+    Gate, Listeners, ServeOptions, Timeouts,
     access::{Access, Need, Right},
     tls::{Tls, TlsSettings},
 };
@@ -25,16 +25,13 @@ use super::{
 /// collector sends all its requests over one connection.
 const HTTP_STREAMS_MAX: u32 = 200;
 
-/// How long an HTTP/1 client may take to send headers to a port of gRPC. The ports of HTTP have no
-/// such limit, because exporters keep connections open between requests, which can be far apart.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// A bound port that does not accept requests yet.
 pub(super) struct Port {
     /// The bound address.
     pub(super) address: SocketAddr,
     sockets: Vec<TcpListener>,
     tls: Option<Arc<Tls>>,
+    timeouts: Timeouts,
     access: Option<Arc<Access>>,
     ignores_tenants: bool,
 }
@@ -46,6 +43,7 @@ impl Port {
     pub(super) async fn bind(
         endpoint: &str,
         tls: Option<TlsSettings>,
+        timeouts: Timeouts,
         receiver: &Receiver,
     ) -> Result<Self> {
         let tls = tls.map(Tls::open).transpose().map_err(|error| {
@@ -58,6 +56,7 @@ impl Port {
             address,
             sockets,
             tls,
+            timeouts,
             access: receiver.access.clone(),
             ignores_tenants: !receiver.multitenancy_enabled,
         })
@@ -109,15 +108,13 @@ pub(super) async fn grpc_for_browsers(
     cors: Option<CorsLayer>,
     stopped: watch::Receiver<bool>,
 ) -> Result<()> {
-    // Accept HTTP/1 too, so that such clients learn that this is a gRPC port.
-    let options = ServeOptions { header_timeout: Some(HEADER_TIMEOUT), ..ServeOptions::default() };
     let mut router = Router::new().fallback_service(GrpcService(service));
     let mut need: fn(&Parts) -> Need = need_over_grpc;
     if let Some(cors) = cors {
         router = router.layer(cors);
         need = need_over_http;
     }
-    serve(port, "gRPC", need, router, options, stopped).await
+    serve(port, "gRPC", need, router, ServeOptions::default(), stopped).await
 }
 
 async fn serve(
@@ -128,9 +125,9 @@ async fn serve(
     options: ServeOptions,
     stopped: watch::Receiver<bool>,
 ) -> Result<()> {
-    let Port { address, sockets, tls, access, ignores_tenants } = port;
+    let Port { address, sockets, tls, timeouts, access, ignores_tenants } = port;
     let gate = access.map(|access| Arc::new(access.guard(need)) as Arc<dyn Gate>);
-    let options = ServeOptions { tls, gate, ignores_tenants, ..options };
+    let options = ServeOptions { tls, timeouts, gate, ignores_tenants, ..options };
     let served = try_join_all(sockets.into_iter().map(|listener| {
         let stop = signal(stopped.clone());
         skein_net::serve(listener, router.clone(), None, options.clone(), stop)

@@ -129,6 +129,16 @@ impl Grant {
         self.rights.contains(&right)
     }
 
+    /// Returns true if this grant has all rights and tenants of `other`.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        let has_tenants = match &other.scope {
+            scope if *scope == self.scope => true,
+            Scope::All => false,
+            Scope::Some(tenants) => tenants.iter().all(|tenant| self.scope.contains(tenant)),
+        };
+        has_tenants && other.rights.iter().all(|right| self.has(*right))
+    }
+
     /// Counts a request at `now`, measured from any fixed moment. `processes` returns how many
     /// share the limit. Errors: the rate that this process admits, if there are too many requests.
     pub(super) fn admit(

@@ -25,7 +25,7 @@ use super::{
     login,
 };
 use crate::{
-    serve::{Client, Gate, is_grpc},
+    serve::{Client, Gate, Pass, is_grpc},
     status,
     tenant::{TENANT_HEADER, Tenants},
 };
@@ -72,6 +72,34 @@ struct Admitted {
     key: Arc<Grant>,
     sender: Sender,
     uri: Uri,
+}
+
+/// The secret of a running request, and the grant with which the request was admitted.
+struct KeyPass {
+    admitted: Admitted,
+    method: Method,
+    secret: String,
+}
+
+impl Pass for KeyPass {
+    fn check(&self) -> std::result::Result<(), Status> {
+        let Admitted { access, key, sender, uri } = &self.admitted;
+        let (code, refusal) = match access.grant(&self.secret) {
+            Ok(now) if now.covers(key) => return Ok(()),
+            // Only the handler knows which rights and tenants a stream uses. The key may still
+            // have them, so choose a code upon which clients try again.
+            Ok(_) => {
+                let message = format!(
+                    "the key '{}' has lost a right or a tenant: send the request again",
+                    key.name()
+                );
+                (Code::Unavailable, Refusal::of(key, "right", message))
+            }
+            Err(reason) => (Code::Unauthenticated, Refusal::of(key, Refusal::UNKNOWN, reason)),
+        };
+        access.log(&refusal, sender, self.method.as_str(), uri.path(), None);
+        Err(Status::new(code, refusal.error.message()))
+    }
 }
 
 #[cfg(test)]
@@ -256,17 +284,20 @@ impl Gate for Guard {
         &self,
         request: &mut Parts,
         client: Client,
-    ) -> std::result::Result<(), Box<Response<Body>>> {
+    ) -> std::result::Result<Option<Arc<dyn Pass>>, Box<Response<Body>>> {
         let need = (self.need)(request);
         if need == Need::Open {
-            return Ok(());
+            return Ok(None);
         }
         let sender = Sender::new(client.address, &request.headers, &self.access.gateways);
         match self.access.check(need, request) {
             Ok(key) => {
                 let (access, uri) = (self.access.clone(), request.uri.clone());
-                request.extensions.insert(Admitted { access, key, sender, uri });
-                Ok(())
+                let admitted = Admitted { access, key, sender, uri };
+                request.extensions.insert(admitted.clone());
+                let secret = Credentials::of(&request.headers).map(|found| found.secret);
+                let (method, secret) = (request.method.clone(), secret.unwrap_or_default());
+                Ok(Some(Arc::new(KeyPass { admitted, method, secret })))
             }
             Err(refusal) => {
                 let tenant = request.headers.get(TENANT_HEADER);

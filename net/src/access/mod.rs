@@ -11,6 +11,8 @@
 //! 3. `keys` and [`tokens`] find the [`Grant`] of this secret: its tenants and rights.
 //! 4. The guard compares this grant with what the path needs, and writes the tenants into
 //!    `X-Scope-OrgID`. Handlers read only this header.
+//! 5. While a request sends or receives, its secret is checked again every second. So a removed
+//!    key or an expired token loses its streams.
 //!
 //! The guard does not see the body of a request. If only the body shows the right or the tenant,
 //! the handler must check by itself, with [`require`] or [`require_tenant`]. Three handlers do:

@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use serde::Serialize;
 use skein_base::error::{Error, Result};
 use skein_config::{ServerSettings, Settings};
-use skein_engine::service::SqlService;
+use skein_engine::memory::Pools;
 use skein_frontend::{
     Frontend, FrontendParts, grpc, http,
     operations::{BuildInfo, Operations},
@@ -18,10 +18,14 @@ use skein_net::{
     serve,
     tls::{Tls, TlsSettings},
 };
-use skein_query::{QueryService, writer::SpanWriter};
+use skein_query::writer::SpanWriter;
 use tokio::net::TcpListener;
 
-use crate::process::{Addresses, ProcessContext, access};
+use super::querier::Querier;
+use crate::{
+    process::{Addresses, ProcessContext, access},
+    runtime,
+};
 
 /// The version of Tempo that the API reports. Grafana enables its features by this version.
 const TEMPO_VERSION: &str = "2.9.0";
@@ -38,9 +42,10 @@ pub struct Listeners {
     pub grpc_address: SocketAddr,
 }
 
-/// Binds both ports. Errors: `Unavailable`, with the address; `Invalid` if the certificates cannot
-/// be read.
+/// Raises the limit of open files and binds both ports. Errors: `Unavailable`, with the address;
+/// `Invalid` if the certificates cannot be read.
 pub(crate) async fn bind(settings: &ServerSettings) -> Result<Listeners> {
+    skein_net::raise_open_files_limit();
     let http_tls = certificates("server.http_tls_config", settings.http_tls()?)?;
     let grpc_tls = certificates("server.grpc_tls_config", settings.grpc_tls()?)?;
     let (http, http_address) = listen(&settings.http_endpoint()).await?;
@@ -69,8 +74,7 @@ pub struct Api(Arc<Frontend>);
 /// settings that cannot work.
 pub(crate) fn open(
     shared: &ProcessContext,
-    queries: Arc<dyn QueryService>,
-    sql: Arc<dyn SqlService>,
+    querier: Querier,
     writer: Arc<dyn SpanWriter>,
     operations: Arc<dyn Operations>,
 ) -> Result<Api> {
@@ -80,9 +84,13 @@ pub(crate) fn open(
         revision: format!("skein-{}", env!("CARGO_PKG_VERSION")),
         ..BuildInfo::default()
     };
+    let memory = shared.query_memory.get();
+    let memory = memory.ok_or_else(|| Error::internal("the API is opened before the engine"))?;
     let parts = FrontendParts {
-        queries,
-        sql,
+        queries: querier.queries,
+        sql: querier.sql,
+        memory: Pools::Sharing(memory.clone()),
+        threads: runtime::api()?,
         writer: Some(writer),
         operations,
         settings: settings.query_frontend.clone(),
@@ -114,8 +122,9 @@ impl Api {
             .filter(|streams| *streams > 0)
             .unwrap_or(u32::MAX);
         let gate = access.as_ref().map(|access| access::gate(access, &settings));
-        let options = |tls| ServeOptions {
+        let options = |tls, timeouts| ServeOptions {
             tls,
+            timeouts,
             gate: gate.clone(),
             grace: server.graceful_shutdown_timeout,
             streams_max,
@@ -145,15 +154,18 @@ impl Api {
         let rpc_on_http_port = settings.stream_over_http_enabled.then(rpc);
         // `localhost` has two addresses, each with its own socket.
         let Listeners { http, http_tls, grpc, grpc_tls, .. } = listeners;
-        let http_port =
-            http.into_iter().map(|listener| (listener, rpc_on_http_port.clone(), http_tls.clone()));
-        let grpc_port = grpc.into_iter().map(|listener| (listener, Some(rpc()), grpc_tls.clone()));
-        let ports = try_join_all(http_port.chain(grpc_port).map(|(listener, rpc, tls)| {
+        let http_port = http.into_iter().map(|listener| {
+            (listener, rpc_on_http_port.clone(), options(http_tls.clone(), server.http_timeouts()))
+        });
+        let grpc_port = grpc.into_iter().map(|listener| {
+            (listener, Some(rpc()), options(grpc_tls.clone(), server.grpc_timeouts()))
+        });
+        let ports = try_join_all(http_port.chain(grpc_port).map(|(listener, rpc, options)| {
             serve(
                 listener,
                 pages.clone(),
                 rpc,
-                options(tls),
+                options,
                 crate::process::tasks::stopped(watched.clone()),
             )
         }));

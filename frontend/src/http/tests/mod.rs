@@ -29,6 +29,7 @@ use skein_base::{
     time::Window,
 };
 use skein_engine::{
+    memory::{Pools, QueryMemory},
     service::{
         SqlService,
         tail::{Tail, TailPass, TailRequest},
@@ -456,6 +457,8 @@ impl Api {
             queries: queries.clone(),
             sql: queries.clone(),
             writer: None,
+            threads: tokio::runtime::Handle::current(),
+            memory: Pools::Sharing(Arc::new(QueryMemory::new(1 << 30))),
             operations: operations.clone(),
             settings,
             multitenancy_enabled,

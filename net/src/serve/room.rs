@@ -1,0 +1,70 @@
+//! Counts connections, so that idle ones are closed before they use up the open files of the
+//! process or the places of a port.
+
+use std::sync::{
+    Arc, LazyLock,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
+
+use tokio::sync::Notify;
+
+/// The connections of all ports. A quarter of the open files is left for the log, the blocks and
+/// the connections to the store.
+pub(super) static PROCESS: LazyLock<Arc<Room>> =
+    LazyLock::new(|| Room::new(raise_open_files_limit() / 4 * 3));
+
+/// Raises the soft limit of open files to the hard limit, as Go programs do. Containers and shells
+/// often start a process with 1,024. Returns the limit that holds afterwards.
+#[allow(unsafe_code)]
+pub fn raise_open_files_limit() -> usize {
+    let mut limit = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: libc::RLIM_INFINITY };
+    // SAFETY: both calls get a pointer to a valid `rlimit`, and do not keep it.
+    let is_raised = unsafe {
+        libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) == 0 && {
+            let raised = libc::rlimit { rlim_cur: limit.rlim_max, ..limit };
+            libc::setrlimit(libc::RLIMIT_NOFILE, &raised) == 0
+        }
+    };
+    usize::try_from(if is_raised { limit.rlim_max } else { limit.rlim_cur }).unwrap_or(usize::MAX)
+}
+
+/// A number of open connections, with the number at which idle ones must go.
+#[derive(Debug)]
+pub(super) struct Room {
+    open: AtomicUsize,
+    full_at: usize,
+    filled: Notify,
+}
+
+impl Room {
+    pub(super) fn new(full_at: usize) -> Arc<Self> {
+        Arc::new(Self { open: AtomicUsize::new(0), full_at, filled: Notify::new() })
+    }
+
+    /// Counts a connection until the result is dropped.
+    pub(super) fn enter(self: &Arc<Self>) -> Seat {
+        if self.open.fetch_add(1, Relaxed) + 1 >= self.full_at {
+            self.filled.notify_one();
+        }
+        Seat(self.clone())
+    }
+}
+
+/// One connection in a [`Room`].
+#[derive(Debug)]
+pub(super) struct Seat(Arc<Room>);
+
+impl Seat {
+    /// Resolves if the room is full. Each new connection wakes the one that has waited longest.
+    pub(super) async fn is_needed(&self) {
+        while self.0.open.load(Relaxed) < self.0.full_at {
+            self.0.filled.notified().await;
+        }
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.0.open.fetch_sub(1, Relaxed);
+    }
+}
