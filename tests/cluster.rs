@@ -335,13 +335,13 @@ impl QueryService for TestCluster {
         self.coordinator.explain_search(tenant, request, analyze).await
     }
 
-    async fn metrics(
+    async fn metrics_of_tenants(
         &self,
-        tenant: &TenantId,
+        tenants: &[TenantId],
         request: MetricsRequest,
         progress: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult> {
-        self.coordinator.metrics(tenant, request, progress).await
+        self.coordinator.metrics_of_tenants(tenants, request, progress).await
     }
 
     async fn tag_names(

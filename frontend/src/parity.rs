@@ -119,13 +119,13 @@ impl QueryService for TempoParity {
         self.0.explain_search(tenant, request, analyze).await
     }
 
-    async fn metrics(
+    async fn metrics_of_tenants(
         &self,
-        tenant: &TenantId,
+        tenants: &[TenantId],
         request: MetricsRequest,
         progress: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult> {
-        self.0.metrics(tenant, request, progress).await
+        self.0.metrics_of_tenants(tenants, request, progress).await
     }
 
     async fn tag_names(

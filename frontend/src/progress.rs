@@ -82,6 +82,15 @@ impl<T: Found> ClientProgress<T> {
         }
     }
 
+    /// Returns the receiver for partial answers of a query that reads all tenants itself.
+    pub(crate) fn of_all_tenants(&self) -> Progress<T> {
+        let send = self.send.clone();
+        Progress::new(self.pace, move |PartialAnswer { found, row_groups }: PartialAnswer<T>| {
+            let stats = found.stats();
+            send(found, ReadSoFar { stats, row_groups })
+        })
+    }
+
     /// Returns the receiver for partial answers about one of the tenants.
     pub(crate) fn of_tenant(&self, tenant: &TenantId) -> Progress<T> {
         let place = self.tenants.ids().iter().position(|other| other == tenant).unwrap_or_default();

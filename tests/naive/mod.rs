@@ -345,14 +345,14 @@ impl QueryService for Forgetful {
         self.0.explain_search(tenant, request, analyze).await
     }
 
-    async fn metrics(
+    async fn metrics_of_tenants(
         &self,
-        tenant: &TenantId,
+        tenants: &[TenantId],
         request: MetricsRequest,
         progress: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult> {
         let forgets = request.query.contains("event");
-        let mut result = self.0.metrics(tenant, request, progress).await?;
+        let mut result = self.0.metrics_of_tenants(tenants, request, progress).await?;
         if forgets && !result.series.is_empty() {
             result.series.remove(0);
         }

@@ -197,9 +197,9 @@ impl QueryService for OfTenant {
         self.engine.explain_search(&self.tenant, request, analyze).await
     }
 
-    async fn metrics(
+    async fn metrics_of_tenants(
         &self,
-        _: &TenantId,
+        _: &[TenantId],
         request: MetricsRequest,
         progress: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult> {

@@ -282,6 +282,18 @@ pub trait QueryService: Send + Sync + 'static {
         tenant: &TenantId,
         request: MetricsRequest,
         progress: Option<&Progress<MetricsResult>>,
+    ) -> Result<MetricsResult> {
+        self.metrics_of_tenants(std::slice::from_ref(tenant), request, progress).await
+    }
+
+    /// Runs a metrics query over the spans of all `tenants`, which must be distinct. A caller could
+    /// not compute averages or quantiles from one answer per tenant. If there are several tenants,
+    /// partial answers have no series. Errors: see [`QueryService::metrics`].
+    async fn metrics_of_tenants(
+        &self,
+        tenants: &[TenantId],
+        request: MetricsRequest,
+        progress: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult>;
 
     /// Returns attribute names. Intrinsics are left out, since every tenant has the same ones.

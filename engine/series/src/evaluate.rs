@@ -121,6 +121,17 @@ pub fn finish_operand(
 ) -> Result<Vec<Series>> {
     let mut partial = Partial::new(detail.cell_kind(function), request.intervals.count(), held);
     batches.iter().try_for_each(|batch| partial.merge_batch(batch))?;
+    finish_partial(query, function, request, detail, partial)
+}
+
+/// Works like [`finish_operand`], for partial series that are added up already.
+pub fn finish_partial(
+    query: &MetricsExpr,
+    function: &MetricsFunction,
+    request: &MetricsRequest,
+    detail: &Detail,
+    partial: Partial,
+) -> Result<Vec<Series>> {
     // The answer takes exemplars in rounds, one per series and round. If no later stage and no
     // limit removes series, most series therefore need only their first few exemplars.
     let in_turn = matches!(query, MetricsExpr::Pipeline { .. })

@@ -69,6 +69,7 @@ pub mod share;
 pub mod share_results;
 pub mod spanset_scan;
 pub mod stats;
+pub mod tenant_series;
 pub mod trace_details;
 
 /// Returns the properties of a node with `partitions` partitions and no declared order.

@@ -42,7 +42,7 @@ use crate::{
 };
 
 /// The memory of one value of a series, once as computed and once in the answer, in bytes.
-const VALUE_BYTES: usize = 24;
+pub(super) const VALUE_BYTES: usize = 24;
 
 /// A metrics query and the plans of its operands.
 #[derive(Debug)]
@@ -159,9 +159,9 @@ pub async fn run_operands(
 }
 
 /// Runs plans over opened sources in this process.
-struct InProcess<'a> {
-    context: &'a Arc<TaskContext>,
-    sources: &'a [SourceRef],
+pub(crate) struct InProcess<'a> {
+    pub(crate) context: &'a Arc<TaskContext>,
+    pub(crate) sources: &'a [SourceRef],
 }
 
 impl PlanRunner for InProcess<'_> {
@@ -188,16 +188,14 @@ impl PlanRunner for InProcess<'_> {
     }
 }
 
-/// Runs a metrics query over `sources` in this process, with `partitions` partitions per scan.
-pub async fn metrics_over(
-    sources: Arc<SourceSet>,
+/// Plans a metrics query over `sources` in this process. `opened` are the sources of this set.
+pub(crate) fn plan_over(
+    sources: &Arc<SourceSet>,
+    opened: &[SourceRef],
     request: &MetricsRequest,
-    progress: Option<&Progress<MetricsResult>>,
     partitions: usize,
-    context: &Arc<TaskContext>,
-) -> Result<FoundSeries> {
+) -> Result<MetricsPlan> {
     let (query, detail) = evaluate::parse_request(request)?;
-    let opened = sources.sources().await?;
     let mut operands = Vec::new();
     for (key, (pipeline, function)) in distinct_operands(&query) {
         let (sources, intervals) = (sources.clone(), request.intervals);
@@ -207,7 +205,19 @@ pub async fn metrics_over(
     let mut read = sources.metrics.snapshot();
     set_block_totals(&mut read, opened);
     let row_groups = row_groups_of(opened) * operands.len() as u64;
-    let plan = MetricsPlan { query, detail, operands, row_groups, read };
+    Ok(MetricsPlan { query, detail, operands, row_groups, read })
+}
+
+/// Runs a metrics query over `sources` in this process, with `partitions` partitions per scan.
+pub async fn metrics_over(
+    sources: Arc<SourceSet>,
+    request: &MetricsRequest,
+    progress: Option<&Progress<MetricsResult>>,
+    partitions: usize,
+    context: &Arc<TaskContext>,
+) -> Result<FoundSeries> {
+    let opened = sources.sources().await?;
+    let plan = plan_over(&sources, opened, request, partitions)?;
     // Progress holds memory of its own: its series exist beside those of the plan.
     let reserved = || Reservation::new("series of a part", &pool_of(context));
     let reporting = progress.map(|progress| MetricsProgress::new(progress, request, reserved()));

@@ -75,9 +75,10 @@ use crate::{
     plan::{
         lower::{SearchPlan, lower_search},
         pace::with_pace,
-        run_metrics::{metrics_over, row_groups_of},
+        run_metrics::{InProcess, metrics_over, plan_over, row_groups_of},
         run_search::{SearchProgress, collect_results},
         stats::stats_of_plan,
+        tenant_series::{TenantSeries, sum_of_tenants},
     },
     sql::{SqlLimits, SqlStatement, session::SessionParts},
 };
@@ -369,6 +370,23 @@ impl Engine {
         })
     }
 
+    /// Reads one tenant's part of a metrics query over several tenants.
+    fn tenant_series<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a MetricsRequest,
+        context: &'a Arc<TaskContext>,
+    ) -> BoxFuture<'a, Result<TenantSeries>> {
+        let reading = Box::pin(async move {
+            let columns = columns::of_metrics(request)?;
+            let sources = self.sources(tenant, Some(request.intervals.window()), columns).await?;
+            let opened = sources.sources().await?;
+            let plan = plan_over(&sources, opened, request, self.settings.partitions)?;
+            TenantSeries::read(plan, &InProcess { context, sources: opened }).await
+        });
+        TenantSeries::logged(reading, &self.log, tenant, request)
+    }
+
     fn run_metrics<'a>(
         &'a self,
         tenant: &'a TenantId,
@@ -425,12 +443,20 @@ impl QueryService for Engine {
         self.explain(tenant, &request, analyze).await
     }
 
-    async fn metrics(
+    async fn metrics_of_tenants(
         &self,
-        tenant: &TenantId,
+        tenants: &[TenantId],
         request: MetricsRequest,
         progress: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult> {
+        let [tenant] = tenants else {
+            let context = self.new_context();
+            let readings = tenants
+                .iter()
+                .map(|tenant| self.tenant_series(tenant, &request, &context))
+                .collect();
+            return sum_of_tenants(readings, &request, progress, pool_of(&context)).await;
+        };
         let running = self.log.begin(tenant, Language::Traceql, &request.query);
         let result = self.run_metrics(tenant, &request, progress).await;
         running.end_with(&result, |found| (found.series.len(), found.stats));

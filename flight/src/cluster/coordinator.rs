@@ -56,6 +56,7 @@ use skein_engine::{
         run_search::{SearchProgress, collect_results},
         share::{ShareExec, sources_of},
         share_results::{ShareResultsExec, read_by_shares},
+        tenant_series::{TenantSeries, sum_of_tenants},
     },
     service::{
         SqlService,
@@ -405,6 +406,20 @@ impl Coordinator {
         })
     }
 
+    /// Reads one tenant's part of a metrics query over several tenants.
+    fn tenant_series<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        request: &'a MetricsRequest,
+    ) -> BoxFuture<'a, Result<TenantSeries>> {
+        let attempt = move || async move {
+            let plan = self.plan_metrics(tenant, request).await?;
+            TenantSeries::read(plan, self).await
+        };
+        let reading = Box::pin(self.planning_again(tenant, attempt));
+        TenantSeries::logged(reading, self.engine.query_log(), tenant, request)
+    }
+
     /// Makes one attempt at a metrics query.
     fn metrics_once<'a>(
         &'a self,
@@ -506,12 +521,17 @@ impl QueryService for Coordinator {
         self.planning_again(tenant, || self.explain_once(tenant, &request, analyze)).await
     }
 
-    async fn metrics(
+    async fn metrics_of_tenants(
         &self,
-        tenant: &TenantId,
+        tenants: &[TenantId],
         request: MetricsRequest,
         progress: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult> {
+        let [tenant] = tenants else {
+            let readings =
+                tenants.iter().map(|tenant| self.tenant_series(tenant, &request)).collect();
+            return sum_of_tenants(readings, &request, progress, self.pool()).await;
+        };
         let running = self.engine.query_log().begin(tenant, Language::Traceql, &request.query);
         let reserved = || self.engine.reservation("series of a part");
         let reporting =

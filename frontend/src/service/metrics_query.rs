@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 
 use crate::{
     Frontend, merge,
-    progress::{ClientProgress, ReadSoFar, progress_of},
+    progress::{ClientProgress, ReadSoFar},
     service::own_or,
 };
 
@@ -177,11 +177,6 @@ impl Frontend {
         exemplars: u32,
         client: Option<ClientProgress<MetricsResult>>,
     ) -> Result<(MetricsResult, String)> {
-        if tenants.ids().len() > 1 {
-            return Err(Error::invalid(
-                "a metrics query takes one tenant: values of several cannot be told apart",
-            ));
-        }
         let own = self.settings.metrics.max_response_series;
         let max_series = if own > 0 && (input.max_series == 0 || input.max_series > own) {
             own
@@ -197,13 +192,10 @@ impl Frontend {
             exemplars,
             sampling_attribute,
         };
-        let results = self
-            .for_each_tenant(tenants, |tenant| {
-                let (request, progress) = (request.clone(), progress_of(&client, &tenant));
-                async move { self.queries.metrics(&tenant, request, progress.as_ref()).await }
-            })
-            .await?;
-        let result = results.into_iter().next().unwrap_or_default();
+        let progress = client.as_ref().map(ClientProgress::of_all_tenants);
+        let _turn = self.queue.admit(&tenants.name()).await?;
+        let result =
+            self.queries.metrics_of_tenants(tenants.ids(), request, progress.as_ref()).await?;
         let message = if result.truncated {
             format!(
                 "Response exceeds maximum series limit of {max_series}, a partial response is returned. Warning: the accuracy of each individual \

@@ -46,9 +46,9 @@ impl QueryService for NotHere {
         not_here()
     }
 
-    async fn metrics(
+    async fn metrics_of_tenants(
         &self,
-        _: &TenantId,
+        _: &[TenantId],
         _: MetricsRequest,
         _: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult> {

@@ -160,14 +160,18 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
         self.run(async move { engine.explain_search(&tenant, request, analyze).await }).await
     }
 
-    async fn metrics(
+    async fn metrics_of_tenants(
         &self,
-        tenant: &TenantId,
+        tenants: &[TenantId],
         request: MetricsRequest,
         progress: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult> {
-        let (engine, tenant, progress) = (self.engine.clone(), tenant.clone(), progress.cloned());
-        self.run(async move { engine.metrics(&tenant, request, progress.as_ref()).await }).await
+        let (engine, tenants, progress) =
+            (self.engine.clone(), tenants.to_vec(), progress.cloned());
+        self.run(
+            async move { engine.metrics_of_tenants(&tenants, request, progress.as_ref()).await },
+        )
+        .await
     }
 
     async fn tag_names(
