@@ -17,7 +17,9 @@ use skein_base::{
 };
 use skein_net::tenant::Tenants;
 use skein_proto::tempo;
-use skein_query::{ScanStats, SearchRequest, TraceRequest, TraceResult, progress::Pace};
+use skein_query::{
+    ScanStats, SearchRequest, TraceOrder, TraceRequest, TraceResult, progress::Pace,
+};
 use skein_traceql::{Query, QueryBody};
 use tokio::sync::mpsc;
 
@@ -142,10 +144,12 @@ impl Frontend {
                 .iter()
                 .any(|tenant| self.operations.limits(tenant).left_pad_trace_ids),
         };
-        let request = self.search_request(tenants, input)?;
+        let (request, order) = self.search_request(tenants, input)?;
         let limit = request.limit;
+        // The longest traces are known only at the end, so their partial answers have none.
+        let part_limit = if order.is_newest() { limit } else { 0 };
         let part = move |found, read: ReadSoFar| tempo::SearchResponse {
-            traces: shown.of(merge::search::merge(vec![found], limit).traces),
+            traces: shown.of(merge::search::merge(vec![found], part_limit, order).traces),
             metrics: Some(merge::stats::partial_metrics(&read)),
         };
         let client = client.map(|client| self.client_progress(tenants, client, part));
@@ -156,7 +160,7 @@ impl Frontend {
             })
             .await
             .map_err(as_search_error)?;
-        let result = merge::search::merge(results, limit);
+        let result = merge::search::merge(results, limit, order);
         let metrics = Some(merge::stats::search_metrics(&result.stats));
         Ok((tempo::SearchResponse { traces: shown.of(result.traces), metrics }, result.stats))
     }
@@ -168,7 +172,7 @@ impl Frontend {
         input: SearchInput,
         analyze: bool,
     ) -> Result<String> {
-        let request = self.search_request(tenants, input)?;
+        let (request, _) = self.search_request(tenants, input)?;
         let explained = self
             .for_each_tenant(tenants, |tenant| {
                 let request = request.clone();
@@ -181,7 +185,11 @@ impl Frontend {
 
     /// Converts a search to a request for the engine. Errors: `Invalid` if a limit is exceeded or
     /// the query cannot be parsed.
-    fn search_request(&self, tenants: &Tenants, input: SearchInput) -> Result<SearchRequest> {
+    fn search_request(
+        &self,
+        tenants: &Tenants,
+        input: SearchInput,
+    ) -> Result<(SearchRequest, TraceOrder)> {
         let settings = &self.settings.search;
         self.check_query_size(&input.query)?;
         if !input.query.is_empty() && !input.tags.is_empty() {
@@ -211,19 +219,22 @@ impl Frontend {
         let window = self.window(tenants, input.times)?;
 
         let by_tags = input.query.is_empty();
+        let mut order = TraceOrder::Newest;
         let query = if by_tags {
             let tags = input.tags.iter().map(|(key, value)| (key.as_str(), value.as_str()));
             logfmt::to_traceql(tags, durations[0], durations[1])
         } else {
             let parsed = skein_traceql::parse(&input.query).map_err(as_search_error)?;
+            order = TraceOrder::of(&parsed)?;
             if durations == [0, 0] { input.query } else { of_durations(parsed, durations)? }
         };
-        Ok(SearchRequest {
+        let request = SearchRequest {
             query,
             limit: limit as usize,
             spans_per_spanset: if by_tags { 1 } else { spans as usize },
             window: Some(window),
-        })
+        };
+        Ok((request, order))
     }
 
     /// Returns a trace, which is empty if no tenant has it. Keep the turn until the answer is

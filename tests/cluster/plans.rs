@@ -13,7 +13,7 @@ async fn scan(
     let QueryBody::Search(pipeline) = skein_traceql::parse("{ }").unwrap().body else {
         panic!("not a search")
     };
-    let limits = ScanLimits { window: None, traces: 1000, spans_per_spanset: 1 };
+    let limits = ScanLimits { traces: 1000, spans_per_spanset: 1, ..ScanLimits::NONE };
     Arc::new(SourceScanExec::new(SpansetWork::new(Arc::new(sources), pipeline, limits), partitions))
 }
 

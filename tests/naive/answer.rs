@@ -54,7 +54,7 @@ struct SpanAnswer {
 
 /// The answer that the specification requires.
 pub struct Expected {
-    /// All matching traces, newest first, also those beyond the limit.
+    /// All matching traces in order, also those beyond the limit.
     traces: Vec<TraceAnswer>,
     limit: usize,
 }

@@ -56,6 +56,7 @@ fn check(spans: &[(Span, u8)], query: &str, matched: &[u32]) {
     let world = World { spans: spans.to_vec() };
     for spans_per_spanset in [1, 100] {
         let case = Case {
+            longest_first: false,
             world: world.clone(),
             query: pipeline.clone(),
             spelling: 0,

@@ -67,6 +67,8 @@ pub struct Case {
     pub query: Pipeline,
     /// Selects one of several texts with the same meaning.
     spelling: u64,
+    /// True if the query asks for the longest traces instead of the newest.
+    longest_first: bool,
     pub limit: usize,
     pub spans_per_spanset: usize,
     pub window: Option<Window>,
@@ -86,11 +88,13 @@ impl Case {
             limit: if random.random() { 100 } else { random.random_range(1..=3) },
             spans_per_spanset: if random.random() { 100 } else { random.random_range(1..=4) },
             window,
+            longest_first: once_in(random, 5),
         }
     }
 
     fn text(&self) -> String {
-        text::text(&self.query, self.spelling)
+        let hint = if self.longest_first { " with (order=`duration`)" } else { "" };
+        text::text(&self.query, self.spelling) + hint
     }
 
     fn request(&self) -> SearchRequest {
@@ -103,7 +107,11 @@ impl Case {
     }
 
     fn expected(&self) -> Expected {
-        Expected::new(&self.query, &self.request(), &structure::traces(self.world.all()))
+        let mut traces = structure::traces(self.world.all());
+        if self.longest_first {
+            traces.sort_by_key(|trace| (std::cmp::Reverse(trace.duration()), trace.id));
+        }
+        Expected::new(&self.query, &self.request(), &traces)
     }
 }
 

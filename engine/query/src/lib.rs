@@ -11,6 +11,7 @@
 //! | [`writer`] | the trait that stores tables of spans from clients |
 
 pub mod history;
+mod order;
 pub mod progress;
 pub mod writer;
 
@@ -26,6 +27,7 @@ use skein_proto::{otlp::trace::v1::ResourceSpans, tempo};
 use skein_spans::TraceId;
 use skein_traceql::FieldExpr;
 
+pub use self::order::TraceOrder;
 use self::progress::Progress;
 
 /// The amount of data that a query read. The API returns these figures as `metrics`.
@@ -95,11 +97,14 @@ pub struct SearchRequest {
     pub window: Option<Window>,
 }
 
-/// The answer to a search: the newest matching traces, newest first, then by trace id.
+/// The answer to a search: the first matching traces in the [`TraceOrder`] of the query.
 #[derive(Debug, Default)]
 pub struct SearchResult {
     /// The traces, at most `limit`.
     pub traces: Vec<tempo::TraceSearchMetadata>,
+    /// The duration of each trace, since `traces` has only whole milliseconds. Empty in partial
+    /// answers.
+    pub durations_nanos: Vec<i64>,
     /// The amount of data that was read.
     pub stats: ScanStats,
     /// The memory of the result. Keep it as long as the result.

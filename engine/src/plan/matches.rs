@@ -21,6 +21,8 @@ use skein_spans::TraceId;
 #[allow(missing_docs)]
 pub struct MatchedTrace {
     pub start_unix_nano: u64,
+    /// The start or the duration; see [`TraceOrder::key`](skein_query::TraceOrder::key).
+    pub sort_key: u64,
     pub id: TraceId,
     /// The number of the source in the plan.
     pub source: u32,
@@ -58,9 +60,9 @@ impl MatchedTrace {
         size_of::<Self>() + self.spansets.iter().map(spanset).sum::<usize>()
     }
 
-    /// Returns the sort key of a match: newest first, then by trace id.
+    /// Returns the place of a match in the answer: largest sort key first, then by trace id.
     pub fn rank(&self) -> (std::cmp::Reverse<u64>, TraceId) {
-        (std::cmp::Reverse(self.start_unix_nano), self.id)
+        (std::cmp::Reverse(self.sort_key), self.id)
     }
 }
 
@@ -80,6 +82,7 @@ static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
             false,
         ),
         Field::new("attributes", DataType::Binary, false),
+        Field::new("sort_key", DataType::UInt64, false),
     ]))
 });
 
@@ -96,7 +99,7 @@ pub fn none() -> RecordBatch {
 
 /// Converts matches to a batch. Errors: `Internal`.
 pub fn to_batch(traces: &[MatchedTrace]) -> Result<RecordBatch> {
-    let mut starts = Vec::new();
+    let (mut starts, mut sort_keys) = (Vec::new(), Vec::new());
     let mut ids = FixedSizeBinaryBuilder::new(16);
     let mut numbers: [Vec<u32>; 5] = Default::default();
     let mut span_rows = ListBuilder::new(UInt32Builder::new());
@@ -104,6 +107,7 @@ pub fn to_batch(traces: &[MatchedTrace]) -> Result<RecordBatch> {
     for trace in traces {
         for spanset in &trace.spansets {
             starts.push(trace.start_unix_nano);
+            sort_keys.push(trace.sort_key);
             ids.append_value(trace.id.0)?;
             for (column, value) in numbers.iter_mut().zip([
                 trace.source,
@@ -125,6 +129,7 @@ pub fn to_batch(traces: &[MatchedTrace]) -> Result<RecordBatch> {
         .extend(numbers.into_iter().map(|column| Arc::new(UInt32Array::from(column)) as ArrayRef));
     columns.push(Arc::new(span_rows.finish()));
     columns.push(Arc::new(attributes.finish()));
+    columns.push(Arc::new(UInt64Array::from(sort_keys)));
     Ok(RecordBatch::try_new(schema(), columns)?)
 }
 
@@ -134,6 +139,7 @@ pub fn from_batch(batch: &RecordBatch) -> Result<Vec<MatchedTrace>> {
         return Err(Error::internal("a batch is not one of matches"));
     }
     let starts = batch.column(0).as_primitive::<UInt64Type>();
+    let sort_keys = batch.column(9).as_primitive::<UInt64Type>();
     let ids = batch.column(1).as_fixed_size_binary();
     let number = |column: usize| batch.column(column).as_primitive::<UInt32Type>();
     let (span_rows, attributes) =
@@ -156,6 +162,7 @@ pub fn from_batch(batch: &RecordBatch) -> Result<Vec<MatchedTrace>> {
             Some(last) => last.spansets.push(spanset),
             None => traces.push(MatchedTrace {
                 start_unix_nano: starts.value(row),
+                sort_key: sort_keys.value(row),
                 id,
                 source: number(2).value(row),
                 group: number(3).value(row),
@@ -185,6 +192,7 @@ mod tests {
         };
         let trace = |n: u128, spansets| MatchedTrace {
             start_unix_nano: u64::MAX - 1,
+            sort_key: 5,
             id: TraceId(n.to_be_bytes()),
             source: 1,
             group: 2,

@@ -1,4 +1,4 @@
-//! `NewestResultsExec` keeps the newest results of all shares of a search on a cluster.
+//! `NewestResultsExec` keeps the newest or longest results of all shares of a search on a cluster.
 
 use std::{
     cmp::Reverse,
@@ -8,7 +8,7 @@ use std::{
 };
 
 use arrow::{
-    array::{ArrayRef, AsArray, BinaryArray, FixedSizeBinaryBuilder, UInt64Array},
+    array::{ArrayRef, AsArray, BinaryArray, FixedSizeBinaryBuilder, Int64Array, UInt64Array},
     datatypes::{DataType, Field, Schema, SchemaRef, UInt64Type},
     record_batch::RecordBatch,
 };
@@ -25,40 +25,61 @@ use skein_base::{
     error::{Error, Result},
     memory::Reservation,
 };
-use skein_query::progress::{ProgressTimer, reached, with_reached};
+use skein_query::{
+    TraceOrder,
+    progress::{ProgressTimer, reached, with_reached},
+};
 use skein_spans::TraceId;
 
 use super::{
     node::{PartitionBatch, start_partitions, unary_node},
     properties,
+    trace_details::trace_durations,
 };
 use crate::{memory::pool_of, plan::pace::timer_of};
 
 static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
     Arc::new(Schema::new(vec![
-        Field::new("trace_start_unix_nano", DataType::UInt64, false),
+        Field::new("sort_key", DataType::UInt64, false),
         Field::new("trace_id", DataType::FixedSizeBinary(16), false),
         Field::new("metadata", DataType::Binary, false),
+        Field::new("trace_duration_nanos", DataType::Int64, false),
     ]))
 });
 
 /// Keeps the newest `limit` results of all partitions of its input. The partitions return results
 /// of [`TraceDetailsExec`](super::trace_details::TraceDetailsExec).
 ///
-/// **Shape**: one partition with batches of start, id and `metadata`, newest trace first, ties by
-/// trace id, in the order of [`NewestTracesExec`](super::newest_traces::NewestTracesExec). There is
+/// **Shape**: one partition with batches of sort key, id, `metadata` and duration. The rows are
+/// in the order of [`NewestTracesExec`](super::newest_traces::NewestTracesExec). There is
 /// one batch, or several if progress is reported as in that node. **Memory**: `limit` results.
 #[derive(Debug)]
 pub struct NewestResultsExec {
     input: Arc<dyn ExecutionPlan>,
     limit: usize,
+    order: TraceOrder,
     properties: Arc<PlanProperties>,
 }
 
 impl NewestResultsExec {
     /// Keeps the newest `limit` results of `input`.
     pub fn new(input: Arc<dyn ExecutionPlan>, limit: usize) -> Self {
-        Self { input, limit, properties: properties(SCHEMA.clone(), 1, EmissionType::Final) }
+        Self {
+            input,
+            limit,
+            order: TraceOrder::Newest,
+            properties: properties(SCHEMA.clone(), 1, EmissionType::Final),
+        }
+    }
+
+    /// Returns the same node for shares whose scans have this order.
+    pub fn with_order(self, order: TraceOrder) -> Self {
+        Self { order, ..self }
+    }
+
+    /// Returns the order of the results.
+    pub fn order(&self) -> TraceOrder {
+        self.order
     }
 
     /// Returns how many results are kept.
@@ -68,14 +89,14 @@ impl NewestResultsExec {
 }
 
 /// The memory of a result without its message, in bytes.
-const RESULT_BYTES: usize = size_of::<(Reverse<u64>, TraceId, Vec<u8>)>();
+const RESULT_BYTES: usize = size_of::<(Reverse<u64>, TraceId, Vec<u8>, i64)>();
 
-/// Results in the order of the answer.
-type Newest = BTreeMap<(Reverse<u64>, TraceId), Vec<u8>>;
+/// The message and the duration of each result, in the order of the answer.
+type Newest = BTreeMap<(Reverse<u64>, TraceId), (Vec<u8>, i64)>;
 
 /// Adds the results of a batch and drops those beyond `limit`. Errors: `Internal` if the batch does
 /// not have the columns of results.
-fn add(newest: &mut Newest, batch: &RecordBatch, limit: usize) -> Result<()> {
+fn add(newest: &mut Newest, batch: &RecordBatch, limit: usize, order: TraceOrder) -> Result<()> {
     let column = |name| {
         batch
             .column_by_name(name)
@@ -86,9 +107,10 @@ fn add(newest: &mut Newest, batch: &RecordBatch, limit: usize) -> Result<()> {
         column("trace_start_unix_nano")?.as_primitive_opt::<UInt64Type>().ok_or_else(wrong)?;
     let ids = column("trace_id")?.as_fixed_size_binary_opt().ok_or_else(wrong)?;
     let metadata: &BinaryArray = column("metadata")?.as_binary_opt().ok_or_else(wrong)?;
-    for row in 0..batch.num_rows() {
+    for (row, &duration_nanos) in trace_durations(batch)?.iter().enumerate() {
         let id = TraceId(ids.value(row).try_into().map_err(|_| wrong())?);
-        newest.insert((Reverse(starts.value(row)), id), metadata.value(row).to_vec());
+        let key = order.key(starts.value(row), duration_nanos);
+        newest.insert((Reverse(key), id), (metadata.value(row).to_vec(), duration_nanos));
         if newest.len() > limit {
             newest.pop_last();
         }
@@ -100,9 +122,10 @@ fn to_batch(newest: Newest) -> Result<RecordBatch> {
     let mut ids = FixedSizeBinaryBuilder::with_capacity(newest.len(), 16);
     newest.keys().try_for_each(|(_, id)| ids.append_value(id.0))?;
     let columns: Vec<ArrayRef> = vec![
-        Arc::new(UInt64Array::from_iter_values(newest.keys().map(|(start, _)| start.0))),
+        Arc::new(UInt64Array::from_iter_values(newest.keys().map(|(key, _)| key.0))),
         Arc::new(ids.finish()),
-        Arc::new(BinaryArray::from_iter_values(newest.into_values())),
+        Arc::new(BinaryArray::from_iter_values(newest.values().map(|(metadata, _)| metadata))),
+        Arc::new(Int64Array::from_iter_values(newest.into_values().map(|(_, nanos)| nanos))),
     ];
     Ok(RecordBatch::try_new(SCHEMA.clone(), columns)?)
 }
@@ -113,6 +136,7 @@ struct Merging {
     newest: Newest,
     /// How many more results are wanted.
     limit: usize,
+    order: TraceOrder,
     held: Reservation,
     timer: Option<ProgressTimer>,
     /// For each partition, the latest start that a trace in a later batch can have.
@@ -130,15 +154,21 @@ impl Merging {
             match batch.transpose()? {
                 Some(batch) => {
                     self.held.grow(batch.get_array_memory_size())?;
-                    add(&mut self.newest, &batch, self.limit)?;
+                    add(&mut self.newest, &batch, self.limit, self.order)?;
                     self.held.settle(
-                        self.newest.values().map(|metadata| RESULT_BYTES + metadata.len()).sum(),
+                        self.newest
+                            .values()
+                            .map(|(metadata, _)| RESULT_BYTES + metadata.len())
+                            .sum(),
                     )?;
                     self.unread[partition] = reached(&batch).unwrap_or(self.unread[partition]);
                 }
                 None => self.unread[partition] = 0,
             }
-            let unread = self.unread.iter().copied().max().unwrap_or(0);
+            let unread = match self.order {
+                TraceOrder::Newest => self.unread.iter().copied().max().unwrap_or(0),
+                TraceOrder::Longest => u64::MAX,
+            };
             let has_certain =
                 self.newest.first_key_value().is_some_and(|((start, _), _)| start.0 > unread);
             if self.timer.as_mut().is_some_and(|timer| timer.is_due_if(has_certain)) {
@@ -160,12 +190,12 @@ impl Merging {
 
 impl DisplayAs for NewestResultsExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "NewestResultsExec: limit={}", self.limit)
+        write!(f, "NewestResultsExec: limit={}{}", self.limit, self.order.remark())
     }
 }
 
 impl ExecutionPlan for NewestResultsExec {
-    unary_node!(node, input => Self::new(input, node.limit));
+    unary_node!(node, input => Self::new(input, node.limit).with_order(node.order));
 
     fn execute(
         &self,
@@ -180,6 +210,7 @@ impl ExecutionPlan for NewestResultsExec {
             inputs,
             newest: Newest::new(),
             limit: self.limit,
+            order: self.order,
             held,
             timer,
             unread: vec![u64::MAX; partitions],

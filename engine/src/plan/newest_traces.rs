@@ -1,4 +1,4 @@
-//! `NewestTracesExec` keeps the newest traces of all partitions.
+//! `NewestTracesExec` keeps the newest traces of all partitions, or the longest.
 
 use std::{cmp::Reverse, collections::BTreeMap, fmt, sync::Arc};
 
@@ -13,7 +13,10 @@ use datafusion::{
 };
 use futures::{StreamExt, stream, stream::BoxStream};
 use skein_base::memory::Reservation;
-use skein_query::progress::{ProgressTimer, with_reached};
+use skein_query::{
+    TraceOrder,
+    progress::{ProgressTimer, with_reached},
+};
 use skein_source::stats::ScanMetrics;
 use skein_spans::TraceId;
 
@@ -35,6 +38,9 @@ use crate::{memory::pool_of, plan::pace::timer_of};
 /// groups ([`reached`](skein_query::progress::reached)). The last batch has the rest. **Memory**:
 /// `limit` matches. If the input is a scan in the same process, the node raises the scan's
 /// [`NewestBound`], so that the scan skips row groups that are too old for the answer.
+///
+/// The scan gives each trace its sort key. If it orders by duration, this node keeps the longest
+/// traces instead, and its progress has no traces.
 #[derive(Debug)]
 pub struct NewestTracesExec {
     input: Arc<dyn ExecutionPlan>,
@@ -69,6 +75,12 @@ impl NewestTracesExec {
     }
 }
 
+/// Returns the order of the scan `input`.
+fn order_of(input: &Arc<dyn ExecutionPlan>) -> TraceOrder {
+    let work = SourceScanExec::leaf(input).and_then(SourceScanExec::work::<SpansetWork>);
+    work.map(|work| work.limits().order).unwrap_or_default()
+}
+
 /// The newest traces so far, without those that were returned as progress.
 struct Newest {
     traces: BTreeMap<(Reverse<u64>, TraceId), MatchedTrace>,
@@ -96,7 +108,7 @@ impl Newest {
         if self.traces.len() == self.limit
             && let (Some(bound), Some(last)) = (&self.bound, self.traces.last_key_value())
         {
-            bound.raise(last.1.start_unix_nano);
+            bound.raise(last.1.sort_key);
         }
     }
 
@@ -143,6 +155,7 @@ impl RowGroupsRead {
 struct ProgressState {
     timer: ProgressTimer,
     read: RowGroupsRead,
+    order: TraceOrder,
 }
 
 /// The state of a running node.
@@ -195,7 +208,7 @@ impl Merging {
             let (row_groups, _) = scan.row_groups().await?;
             let starts = row_groups.into_iter().map(|unit| unit.newest).collect();
             let read = RowGroupsRead { starts, covered: vec![0; scan.partitions()] };
-            self.progress = Some(ProgressState { timer, read });
+            self.progress = Some(ProgressState { timer, read, order: order_of(&self.input) });
         }
         let mut first = self.input.execute(0, self.context.clone())?;
         let batch = if self.alone { first.next().await } else { None };
@@ -219,7 +232,10 @@ impl Merging {
         if let Some(covered) = row_groups_in(batch) {
             progress.read.covered[partition] = covered;
         }
-        let unread = progress.read.latest_unread();
+        let unread = match progress.order {
+            TraceOrder::Newest => progress.read.latest_unread(),
+            TraceOrder::Longest => u64::MAX,
+        };
         if !progress.timer.is_due_if(self.newest.has_certain(unread)) {
             return Ok(None);
         }
@@ -237,7 +253,7 @@ impl Merging {
 impl DisplayAs for NewestTracesExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let alone = if self.first_row_group_alone { ", first row group alone" } else { "" };
-        write!(f, "NewestTracesExec: limit={}{alone}", self.limit)
+        write!(f, "NewestTracesExec: limit={}{}{alone}", self.limit, order_of(&self.input).remark())
     }
 }
 
@@ -276,6 +292,7 @@ mod tests {
     fn found(start: u64, id: u128) -> MatchedTrace {
         MatchedTrace {
             start_unix_nano: start,
+            sort_key: start,
             id: TraceId(id.to_be_bytes()),
             source: 0,
             group: 0,

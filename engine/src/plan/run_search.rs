@@ -17,7 +17,7 @@ use skein_query::{
     progress::{PartialAnswer, Progress, is_last},
 };
 
-use super::trace_details::search_results;
+use super::trace_details::{search_results, trace_durations};
 
 /// The memory of a search result, as a multiple of its encoded size.
 const DECODED_FACTOR: usize = 2;
@@ -48,7 +48,7 @@ pub async fn collect_results(
     cost: impl Fn() -> ScanStats,
     memory: Reservation,
 ) -> Result<SearchResult> {
-    let mut whole = Vec::new();
+    let (mut whole, mut durations_nanos) = (Vec::new(), Vec::new());
     let mut batches = pin!(batches.peekable());
     while let Some(batch) = batches.next().await {
         let batch = batch?;
@@ -68,6 +68,7 @@ pub async fn collect_results(
             progress.report(PartialAnswer { found, row_groups }).await;
         }
         whole.extend(traces);
+        durations_nanos.extend_from_slice(trace_durations(&batch)?);
     }
-    Ok(SearchResult { traces: whole, stats: cost(), memory })
+    Ok(SearchResult { traces: whole, durations_nanos, stats: cost(), memory })
 }

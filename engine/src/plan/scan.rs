@@ -62,6 +62,9 @@ pub trait ScanWork: Any + fmt::Debug + Send + Sync {
     /// turn. Returns None if the scan needs all row groups, because then no read can be wasted.
     fn wasted_bytes(&self, source: &SourceRef, group: usize) -> Option<usize>;
 
+    /// Sorts the row groups into the order in which they are read. They come newest first.
+    fn sort(&self, _sources: &[SourceRef], _units: &mut [ScanUnit]) {}
+
     /// Writes the details of the node that `explain` shows.
     fn describe(
         &self,
@@ -120,9 +123,10 @@ impl Partition {
         Ok(ReadAhead::new(own, depth, self.pool().clone(), read))
     }
 
-    /// Returns the row groups that all partitions read, newest first.
+    /// Returns the row groups that all partitions read, in the order of `work`.
     fn units(&self, work: &dyn ScanWork, sources: &[SourceRef]) -> Vec<ScanUnit> {
-        let (units, outside) = scan_units(sources, work.window());
+        let (mut units, outside) = scan_units(sources, work.window());
+        work.sort(sources, &mut units);
         // Every partition sees the same list. Only the first one counts the skipped row groups, so
         // that they are counted once.
         if self.number == 0 {

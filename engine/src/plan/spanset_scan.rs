@@ -4,8 +4,12 @@
 //! Row groups are ruled out as early as possible: by time window, by the traces that were already
 //! found ([`NewestBound`]), and by resources, statistics and bloom filters while the pipeline loads
 //! columns.
+//!
+//! A search for the longest traces works in the same way, with durations in the place of starts. It
+//! begins with the row group that can have the longest trace.
 
 use std::{
+    cmp::Reverse,
     fmt,
     sync::{
         Arc,
@@ -13,7 +17,7 @@ use std::{
     },
 };
 
-use arrow::{datatypes::SchemaRef, record_batch::RecordBatch};
+use arrow::{buffer::BooleanBuffer, datatypes::SchemaRef, record_batch::RecordBatch};
 use datafusion::physical_plan::{DisplayFormatType, execution_plan::EmissionType};
 use futures::{
     FutureExt, StreamExt, TryStreamExt,
@@ -24,7 +28,10 @@ use skein_eval::{
     ColumnNeeds, Frame, active_rows,
     spansets::{Spanset, SpansetPipeline, TraceMatch},
 };
-use skein_query::progress::{mark, with_mark};
+use skein_query::{
+    TraceOrder,
+    progress::{mark, with_mark},
+};
 use skein_source::{
     SourceRef,
     set::{ScanUnit, SourceSet},
@@ -39,17 +46,17 @@ use super::{
 };
 use crate::plan::pace::timer_of;
 
-/// The start of the oldest trace that can still be in the answer. The node that keeps the newest
-/// traces raises it, so that scans below skip older row groups. It starts at zero, so a scan
+/// The smallest sort key of a trace that can still be in the answer. The node that keeps the first
+/// traces raises it, so that scans below skip row groups. It starts at zero, so a scan
 /// without such a node reads everything. Processes of a cluster do not share it; this costs time
 /// but changes no answer.
 #[derive(Debug, Default)]
 pub struct NewestBound(AtomicU64);
 
 impl NewestBound {
-    /// Excludes all traces that start before `start_unix_nano`.
-    pub fn raise(&self, start_unix_nano: u64) {
-        self.0.fetch_max(start_unix_nano, Relaxed);
+    /// Excludes all traces whose sort key is below `key`.
+    pub fn raise(&self, key: u64) {
+        self.0.fetch_max(key, Relaxed);
     }
 
     fn get(&self) -> u64 {
@@ -62,15 +69,22 @@ impl NewestBound {
 pub struct ScanLimits {
     /// Only traces in this window are returned. None returns all.
     pub window: Option<Window>,
-    /// The most traces per row group. Rows lie newest first, so these are the newest ones.
+    /// The most traces per row group. These are the first ones in `order`.
     pub traces: usize,
+    /// The order of the answer.
+    pub order: TraceOrder,
     /// The most spans to keep per spanset.
     pub spans_per_spanset: usize,
 }
 
 impl ScanLimits {
     /// Returns all spans of all traces.
-    pub const NONE: Self = Self { window: None, traces: usize::MAX, spans_per_spanset: usize::MAX };
+    pub const NONE: Self = Self {
+        window: None,
+        traces: usize::MAX,
+        order: TraceOrder::Newest,
+        spans_per_spanset: usize::MAX,
+    };
 }
 
 /// Writes the limits in words, and leaves out those that are not set.
@@ -89,7 +103,7 @@ impl fmt::Display for ScanLimits {
                 write!(f, ", {name}={limit}")?;
             }
         }
-        Ok(())
+        f.write_str(self.order.remark())
     }
 }
 
@@ -154,8 +168,52 @@ pub(super) fn row_groups_in(batch: &RecordBatch) -> Option<usize> {
 
 impl SpansetWork {
     /// Returns true if no trace of a row group can be in the answer any more.
-    fn is_too_old(&self, unit: &ScanUnit) -> bool {
-        unit.newest < self.bound.get()
+    fn is_below_bound(&self, sources: &[SourceRef], unit: &ScanUnit) -> bool {
+        self.sort_key_max(&sources[unit.source], unit) < self.bound.get()
+    }
+
+    /// Returns a number that no sort key in a row group of `source` exceeds.
+    fn sort_key_max(&self, source: &SourceRef, unit: &ScanUnit) -> u64 {
+        if self.limits.order.is_newest() {
+            return unit.newest;
+        }
+        let rows = source.row_groups()[unit.group];
+        match source.int_range(unit.group, Column::TraceDuration) {
+            Some(nanos) => (*nanos.end()).max(0) as u64,
+            None => rows.trace_end_max.saturating_sub(rows.trace_start_min),
+        }
+    }
+
+    /// Returns the matches of a row group that come first in the order of the answer.
+    async fn first_matches(
+        &self,
+        frame: &mut Frame,
+        group: usize,
+        mut active: BooleanBuffer,
+        metrics: &ScanMetrics,
+    ) -> Result<Vec<TraceMatch>> {
+        if self.limits.order.is_newest() {
+            // Rows lie newest first, so the pipeline can stop at the limit.
+            return self.pipeline.run(frame, group, &active, self.limits.traces, metrics).await;
+        }
+        let needs = ColumnNeeds { columns: vec![Column::TraceDuration], events: Vec::new() };
+        // Once the answer is full, most traces are too short and need no spansets.
+        let least = self.bound.get() as i64;
+        if least > 0 && active.count_set_bits() > 0 {
+            frame.load(&needs, metrics).await?;
+            let nanos = frame.ints(Column::TraceDuration)?.values();
+            active = &active & &BooleanBuffer::collect_bool(nanos.len(), |row| nanos[row] >= least);
+        }
+        let mut found = self.pipeline.run(frame, group, &active, usize::MAX, metrics).await?;
+        if !found.is_empty() {
+            frame.load(&needs, metrics).await?;
+            let nanos = frame.ints(Column::TraceDuration)?.values();
+            found.sort_unstable_by_key(|trace| {
+                (Reverse(nanos[trace.rows.start as usize].max(0)), trace.id)
+            });
+            found.truncate(self.limits.traces);
+        }
+        Ok(found)
     }
 
     /// Returns the batches of `units`.
@@ -180,7 +238,7 @@ impl SpansetWork {
         .boxed()
     }
 
-    /// Returns the batch of the next row group. Drops row groups that have become too old, and skips
+    /// Returns the batch of the next row group. Drops row groups that are below the bound, and skips
     /// the following ones if their index rules them out. An empty batch for each of a thousand small
     /// blocks would cost more than the search itself.
     async fn next_batch(
@@ -188,9 +246,10 @@ impl SpansetWork {
         units: &mut ReadAhead<ScanUnit, RecordBatch>,
         metrics: &ScanMetrics,
     ) -> Result<Option<RecordBatch>> {
-        let dropped = units.drop_last(|unit| self.is_too_old(unit));
+        let sources = self.sources.sources().await?;
+        let dropped = units.drop_last(|unit| self.is_below_bound(sources, unit));
         metrics.pruned(Pruned::Limit, dropped as u64);
-        let (batch, sources) = (units.next().await?, self.sources.sources().await?);
+        let batch = units.next().await?;
         units.skip_next(SKIPPED_AT_ONCE, |unit| {
             let why = self.pipeline.ruled_out_by_index(&sources[unit.source], unit.group);
             why.inspect(|&why| metrics.pruned(why, 1)).is_some()
@@ -222,14 +281,18 @@ impl SpansetWork {
     ) -> Result<Vec<MatchedTrace>> {
         stop::check()?;
         let metrics = &*partition.metrics;
-        // Newer row groups have filled the answer already, so this one is not read at all.
-        if self.is_too_old(&unit) {
+        let sources = self.sources.sources().await?;
+        // Other row groups have filled the answer already, so this one is not read at all.
+        if self.is_below_bound(sources, &unit) {
             metrics.pruned(Pruned::Limit, 1);
             return Ok(Vec::new());
         }
-        let source: SourceRef = self.sources.sources().await?[unit.source].clone();
+        let source: SourceRef = sources[unit.source].clone();
         let mut expected = self.pipeline.needs(&source);
         expected.add(Column::TraceStart);
+        if !self.limits.order.is_newest() {
+            expected.add(Column::TraceDuration);
+        }
         let mut frame = Frame::new(source, unit.group, None, partition.pool()).expecting(expected);
         let excluded = self.sources.excluded_rows(unit.source, frame.source());
         let active =
@@ -240,8 +303,7 @@ impl SpansetWork {
         if active.count_set_bits() == 0 {
             frame.rule_out(Pruned::Scattered);
         }
-        let found =
-            self.pipeline.run(&mut frame, unit.group, &active, self.limits.traces, metrics).await?;
+        let found = self.first_matches(&mut frame, unit.group, active, metrics).await?;
         match frame.pruned() {
             Some(why) if found.is_empty() => metrics.pruned(why, 1),
             _ => metrics.row_group(frame.len() as u64),
@@ -261,7 +323,7 @@ impl SpansetWork {
                 .iter()
                 .map(|found| self.describe_match(&frame, unit, found))
                 .collect::<Result<Vec<_>>>()?;
-            let described = described.into_iter().filter(|trace| trace.start_unix_nano >= bound);
+            let described = described.into_iter().filter(|trace| trace.sort_key >= bound);
             let before = traces.len();
             traces.extend(described);
             held.grow(traces[before..].iter().map(MatchedTrace::memory_bytes).sum())?;
@@ -285,8 +347,14 @@ impl SpansetWork {
                 .map(|(key, value)| key_value(key, value))
                 .collect(),
         };
+        let start_unix_nano = frame.ints(Column::TraceStart)?.value(first) as u64;
+        let sort_key = match self.limits.order {
+            TraceOrder::Newest => start_unix_nano,
+            TraceOrder::Longest => frame.ints(Column::TraceDuration)?.value(first).max(0) as u64,
+        };
         Ok(MatchedTrace {
-            start_unix_nano: frame.ints(Column::TraceStart)?.value(first) as u64,
+            start_unix_nano,
+            sort_key,
             id: TraceId(found.id.to_be_bytes()),
             source: unit.source as u32,
             group: unit.group as u32,
@@ -326,6 +394,13 @@ impl ScanWork for SpansetWork {
         let needs = self.pipeline.needs(source);
         let ends_early = self.limits.traces < usize::MAX;
         ends_early.then(|| source.read_bytes(group, &needs.columns, &needs.events, None))
+    }
+
+    fn sort(&self, sources: &[SourceRef], units: &mut [ScanUnit]) {
+        if !self.limits.order.is_newest() {
+            units
+                .sort_by_cached_key(|unit| Reverse(self.sort_key_max(&sources[unit.source], unit)));
+        }
     }
 
     fn describe(

@@ -132,6 +132,16 @@ pub fn search_results(batch: &RecordBatch) -> Result<Vec<tempo::TraceSearchMetad
     messages.iter().flatten().map(decode).collect()
 }
 
+/// Returns the duration of each trace of a result batch in nanoseconds. Errors: `Internal` if the
+/// batch has other columns.
+pub(super) fn trace_durations(batch: &RecordBatch) -> Result<&[i64]> {
+    let durations: &Int64Array = batch
+        .column_by_name("trace_duration_nanos")
+        .and_then(|column| column.as_any().downcast_ref())
+        .ok_or_else(|| Error::internal("search results have no durations"))?;
+    Ok(durations.values())
+}
+
 /// How many row groups are read at the same time if the store is slow to answer.
 const GROUPS_AT_ONCE: usize = 64;
 

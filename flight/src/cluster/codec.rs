@@ -41,7 +41,7 @@ use skein_eval::{
     prune::Evidence,
     spansets::{FilterTerm, FilterTerms, SpansetPipeline},
 };
-use skein_query::MetricsRequest;
+use skein_query::{MetricsRequest, TraceOrder};
 use skein_series::{cells::CellKind, detail::Detail};
 use skein_source::{
     packed_ids,
@@ -62,6 +62,9 @@ enum Node {
         query: String,
         window: Option<(u32, u32)>,
         traces: usize,
+        /// Left out for the usual order, so that workers without this field run such plans.
+        #[serde(default, skip_serializing_if = "TraceOrder::is_newest")]
+        order: TraceOrder,
         spans_per_spanset: usize,
         partitions: usize,
         /// The decisions of the optimiser. None runs the query as it is written.
@@ -88,6 +91,8 @@ enum Node {
     ShareResults {},
     NewestResults {
         limit: usize,
+        #[serde(default, skip_serializing_if = "TraceOrder::is_newest")]
+        order: TraceOrder,
     },
     MetricsScan {
         sources: Sources,
@@ -260,6 +265,7 @@ fn scan_node(node: &SourceScanExec) -> Result<Node> {
             query: work.pipeline().to_string(),
             window: limits.window.map(bounds_of),
             traces: limits.traces,
+            order: limits.order,
             spans_per_spanset: limits.spans_per_spanset,
             partitions,
             planned: Some(work.pipeline().into()),
@@ -326,12 +332,13 @@ impl PhysicalExtensionCodec for PlanCodec {
                 query,
                 window,
                 traces,
+                order,
                 spans_per_spanset,
                 partitions,
                 planned: how,
             } => {
                 let limits =
-                    ScanLimits { window: window.map(window_of), traces, spans_per_spanset };
+                    ScanLimits { window: window.map(window_of), traces, order, spans_per_spanset };
                 let pipeline = planned(pipeline(&query)?, how)?;
                 let work = SpansetWork::new(self.sources(sources)?, pipeline, limits);
                 Arc::new(SourceScanExec::new(work, partitions))
@@ -354,8 +361,8 @@ impl PhysicalExtensionCodec for PlanCodec {
                 Arc::new(ShareExec::new(only_input(inputs)?, worker)?.with_progress(parts))
             }
             Node::ShareResults {} => Arc::new(ShareResultsExec::new(only_input(inputs)?)?),
-            Node::NewestResults { limit } => {
-                Arc::new(NewestResultsExec::new(only_input(inputs)?, limit))
+            Node::NewestResults { limit, order } => {
+                Arc::new(NewestResultsExec::new(only_input(inputs)?, limit).with_order(order))
             }
             Node::MetricsScan { sources, query, intervals, detail, partitions, planned: how } => {
                 let (pipeline, function) = operand(&query)?;
@@ -434,7 +441,7 @@ impl PhysicalExtensionCodec for PlanCodec {
         } else if node.is::<ShareResultsExec>() {
             Node::ShareResults {}
         } else if let Some(newest) = node.downcast_ref::<NewestResultsExec>() {
-            Node::NewestResults { limit: newest.limit() }
+            Node::NewestResults { limit: newest.limit(), order: newest.order() }
         } else if node.is::<GroupByCodesExec>() {
             Node::GroupByCodes {}
         } else if let Some(node) = node.downcast_ref::<SqlMetricsExec>() {

@@ -71,7 +71,7 @@ use skein_engine::{
 };
 use skein_query::{
     MetricsRequest, MetricsResult, QueryService, ScanStats, SearchRequest, SearchResult, TagNames,
-    TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult,
+    TagNamesRequest, TagValues, TagValuesRequest, TraceOrder, TraceRequest, TraceResult,
     history::Language,
     progress::{Pace, Progress},
 };
@@ -187,14 +187,15 @@ impl Coordinator {
         pace: Option<Pace>,
     ) -> Result<Option<(Arc<dyn ExecutionPlan>, u64, ScanStats)>> {
         let query = skein_traceql::parse(&request.query)?;
+        let order = TraceOrder::of(&query)?;
         let (survey, shares) = self.survey(tenant, request.window).await?;
         let partitions = self.engine.partitions();
         let lower = |sources| Ok(lower_search(query.clone(), sources, request, partitions)?.plan);
         let Some(results) = self.share_results(tenant, &survey, &shares, pace, lower)? else {
             return Ok(None);
         };
-        let plan =
-            self.distribute(Arc::new(NewestResultsExec::new(results, request.limit))).await?;
+        let first = NewestResultsExec::new(results, request.limit).with_order(order);
+        let plan = self.distribute(Arc::new(first)).await?;
         Ok(Some((plan, survey.row_groups(), survey.read)))
     }
 

@@ -1,34 +1,40 @@
 //! Joins search results. A trace that several results contain is returned once.
 
-use std::collections::HashMap;
+use std::{cmp::Reverse, collections::HashMap};
 
 use skein_engine::plan::trace_details::NO_ROOT;
 use skein_proto::tempo::{SpanSet, TraceSearchMetadata};
-use skein_query::SearchResult;
+use skein_query::{SearchResult, TraceOrder};
 
-/// Joins results and keeps the newest `limit` traces, newest first, then by trace id.
-pub(crate) fn merge(results: Vec<SearchResult>, limit: usize) -> SearchResult {
+/// Joins results and keeps the first `limit` traces in `order`.
+pub(crate) fn merge(results: Vec<SearchResult>, limit: usize, order: TraceOrder) -> SearchResult {
     let mut merged = SearchResult::default();
+    let mut traces: Vec<(TraceSearchMetadata, i64)> = Vec::new();
     let mut places: HashMap<String, usize> = HashMap::new();
     for result in results {
         merged.stats = merged.stats.plus(&result.stats);
         merged.memory.absorb(result.memory);
-        for trace in result.traces {
+        let durations = result.durations_nanos.into_iter().chain(std::iter::repeat(0));
+        for (trace, nanos) in result.traces.into_iter().zip(durations) {
             match places.get(&trace.trace_id) {
-                Some(&place) => join(&mut merged.traces[place], trace),
+                Some(&place) => {
+                    let (kept, kept_nanos) = &mut traces[place];
+                    join(kept, trace);
+                    *kept_nanos = nanos.max(*kept_nanos);
+                }
                 None => {
-                    places.insert(trace.trace_id.clone(), merged.traces.len());
-                    merged.traces.push(trace);
+                    places.insert(trace.trace_id.clone(), traces.len());
+                    traces.push((trace, nanos));
                 }
             }
         }
     }
-    merged.traces.sort_by(|a, b| {
-        b.start_time_unix_nano
-            .cmp(&a.start_time_unix_nano)
-            .then_with(|| a.trace_id.cmp(&b.trace_id))
+    // Ids have no leading zeros. Compare them as numbers, as the engine did when it cut each result.
+    traces.sort_by_cached_key(|(trace, nanos)| {
+        let id = u128::from_str_radix(&trace.trace_id, 16).ok();
+        (Reverse(order.key(trace.start_time_unix_nano, *nanos)), id)
     });
-    merged.traces.truncate(limit);
+    (merged.traces, merged.durations_nanos) = traces.into_iter().take(limit).unzip();
     for trace in &mut merged.traces {
         trace.span_set = trace.span_sets.first().cloned();
     }
@@ -120,7 +126,8 @@ mod tests {
         for root in [("shop", "GET /"), ("", "GET /")] {
             let (without, with) = (described(NO_ROOT, ""), described(root.0, root.1));
             for traces in [[without.clone(), with.clone()], [with, without]] {
-                let merged = merge(traces.map(|trace| result(vec![trace])).into(), 1);
+                let merged =
+                    merge(traces.map(|trace| result(vec![trace])).into(), 1, TraceOrder::Newest);
                 let [trace] = &merged.traces[..] else { panic!("one trace: {:?}", merged.traces) };
                 assert_eq!((&*trace.root_service_name, &*trace.root_trace_name), root);
             }
@@ -135,6 +142,7 @@ mod tests {
                 result(vec![found("d", 9), found("b", 5)]),
             ],
             3,
+            TraceOrder::Newest,
         );
         assert_eq!(
             merged.traces.iter().map(|trace| trace.trace_id.as_str()).collect::<Vec<_>>(),
@@ -162,7 +170,9 @@ mod tests {
             service_stats: stats(2, 1),
             ..found("a", 50)
         };
-        let merged = merge(vec![result(vec![one]), result(vec![other])], 10).traces.remove(0);
+        let merged = merge(vec![result(vec![one]), result(vec![other])], 10, TraceOrder::Newest)
+            .traces
+            .remove(0);
         assert_eq!(
             (merged.root_service_name.as_str(), merged.root_trace_name.as_str()),
             ("svc", "root")

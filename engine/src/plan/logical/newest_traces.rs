@@ -3,6 +3,7 @@
 use std::fmt;
 
 use datafusion::logical_expr::{LogicalPlan, UserDefinedLogicalNodeCore};
+use skein_query::TraceOrder;
 
 use super::logical_unary;
 
@@ -14,6 +15,8 @@ pub struct NewestTraces {
     pub input: LogicalPlan,
     /// How many traces to keep.
     pub limit: usize,
+    /// Tells whether the longest traces are kept instead of the newest.
+    pub order: TraceOrder,
     /// If true, the newest row group of the scan below is read before any other. It often has
     /// enough traces for the whole answer.
     pub first_row_group_alone: bool,
@@ -22,9 +25,9 @@ pub struct NewestTraces {
 impl NewestTraces {
     const NAME: &str = "NewestTraces";
 
-    /// Keeps the newest `limit` traces of `input`.
-    pub fn new(input: LogicalPlan, limit: usize) -> Self {
-        Self { input, limit, first_row_group_alone: false }
+    /// Keeps the first `limit` traces of `input` in `order`.
+    pub fn new(input: LogicalPlan, limit: usize, order: TraceOrder) -> Self {
+        Self { input, limit, order, first_row_group_alone: false }
     }
 }
 
@@ -33,6 +36,6 @@ impl UserDefinedLogicalNodeCore for NewestTraces {
 
     fn fmt_for_explain(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let alone = if self.first_row_group_alone { ", first row group alone" } else { "" };
-        write!(f, "NewestTraces: limit={}{alone}", self.limit)
+        write!(f, "NewestTraces: limit={}{}{alone}", self.limit, self.order.remark())
     }
 }

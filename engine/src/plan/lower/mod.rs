@@ -11,7 +11,7 @@ use skein_base::{
     error::{Error, Result},
     time::intervals::Intervals,
 };
-use skein_query::SearchRequest;
+use skein_query::{SearchRequest, TraceOrder};
 use skein_series::detail::Detail;
 use skein_source::set::SourceSet;
 use skein_traceql::{MetricsExpr, MetricsFunction, Pipeline, Query, QueryBody};
@@ -36,16 +36,17 @@ pub struct SearchPlan {
     pub sources: Arc<SourceSet>,
 }
 
-/// Returns the logical plan of a search with `pipeline` over `sources`: the details of the newest
-/// traces that its stages keep.
+/// Returns the logical plan of a search with `pipeline` over `sources`: the details of the first
+/// traces in `order` that its stages keep.
 pub fn logical_search(
     pipeline: &Pipeline,
     sources: &Arc<SourceSet>,
     request: &SearchRequest,
+    order: TraceOrder,
 ) -> LogicalPlan {
     let traces = Traces::new(sources.clone(), request.window);
     let spansets = SpansetStages::new(logical::plan(traces), pipeline.clone());
-    let newest = NewestTraces::new(logical::plan(spansets), request.limit);
+    let newest = NewestTraces::new(logical::plan(spansets), request.limit, order);
     logical::plan(TraceDetails::new(
         logical::plan(newest),
         sources.clone(),
@@ -81,18 +82,19 @@ pub fn logical_metrics(
 
 /// Lowers a search over `sources` to a plan of scan, newest traces and details. For a metrics query
 /// the plan searches the spans that the query would count. Errors: `Invalid` for arithmetic on
-/// metrics.
+/// metrics, and for an unknown order.
 pub fn lower_search(
     query: Query,
     sources: Arc<SourceSet>,
     request: &SearchRequest,
     partitions: usize,
 ) -> Result<SearchPlan> {
+    let order = TraceOrder::of(&query)?;
     let pipeline = match query.body {
         QueryBody::Search(pipeline) => pipeline,
         QueryBody::Metrics(metrics) => spans_of_metrics(metrics)?,
     };
-    let logical = optimize(logical_search(&pipeline, &sources, request))?;
+    let logical = optimize(logical_search(&pipeline, &sources, request, order))?;
     let plan = physical_plan(&logical, partitions)?;
     Ok(SearchPlan { logical, plan, sources })
 }

@@ -1,5 +1,6 @@
 //! Limits the scan to the traces and spans that the nodes above it will use:
-//! - Rows lie newest first, so the first `limit` traces of each row group are enough.
+//! - Rows lie newest first, so the first `limit` traces of each row group are enough. If the
+//!   search orders by duration, the scan learns this here and keeps the longest `limit` instead.
 //! - The answer shows the number of spans of each spanset, and a few of these spans. The scan keeps
 //!   only that.
 //! - The newest row group alone often has `limit` traces, and then all others are skipped. So it is
@@ -38,12 +39,14 @@ pub(super) fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 }
 
 fn limit_traces(newest: &NewestTraces) -> Option<LogicalPlan> {
-    let scan =
-        head::<SpansetScan>(&newest.input).filter(|scan| scan.limits.traces > newest.limit)?;
-    let limits = Comparable(ScanLimits { traces: newest.limit, ..scan.limits.0 });
+    let scan = head::<SpansetScan>(&newest.input)
+        .filter(|scan| scan.limits.traces > newest.limit || scan.limits.order != newest.order)?;
+    let limits =
+        Comparable(ScanLimits { traces: newest.limit, order: newest.order, ..scan.limits.0 });
     Some(logical::plan(NewestTraces {
         input: logical::plan(SpansetScan { limits, ..scan.clone() }),
         limit: newest.limit,
+        order: newest.order,
         first_row_group_alone: newest.limit <= ROW_GROUP_ROWS,
     }))
 }

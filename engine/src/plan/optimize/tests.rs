@@ -8,7 +8,7 @@ use skein_base::{
     tenant::TenantId,
     time::{Window, intervals::Intervals},
 };
-use skein_query::SearchRequest;
+use skein_query::{SearchRequest, TraceOrder};
 use skein_series::detail::Detail;
 use skein_source::set::{SourceName, SourceSet};
 use skein_spans::BlockId;
@@ -38,6 +38,7 @@ fn search(query: &str, limit: usize) -> LogicalPlan {
         &pipeline,
         &sources(),
         &SearchRequest { query: query.into(), limit, spans_per_spanset: 3, window },
+        TraceOrder::Newest,
     )
 }
 

@@ -11,7 +11,7 @@ use datafusion::{
 };
 use futures::TryStreamExt;
 use skein_base::tenant::TenantId;
-use skein_query::SearchRequest;
+use skein_query::{SearchRequest, TraceOrder};
 use skein_source::{
     MemorySource, SourceRef,
     set::{SourceName, SourceSet},
@@ -91,7 +91,7 @@ fn search(query: &str, limit: usize) -> (LogicalPlan, LogicalPlan) {
         panic!("{query} is no search")
     };
     let request = SearchRequest { query: query.into(), limit, spans_per_spanset: 3, window: None };
-    let details = logical_search(&pipeline, &sources(), &request);
+    let details = logical_search(&pipeline, &sources(), &request, TraceOrder::Newest);
     (logical::head::<TraceDetails>(&details).unwrap().input.clone(), details)
 }
 
@@ -188,7 +188,7 @@ fn nodes_are_equal_when_they_ask_the_same_of_the_same_sources() {
     let plan = |limit, sources: &Arc<SourceSet>, pipeline| {
         let request =
             SearchRequest { query: String::new(), limit, spans_per_spanset: 3, window: None };
-        optimize::optimize(logical_search(pipeline, sources, &request)).unwrap()
+        optimize::optimize(logical_search(pipeline, sources, &request, TraceOrder::Newest)).unwrap()
     };
     let first = plan(10, &sources, &pipeline);
     assert_eq!(first, plan(10, &sources, &pipeline));

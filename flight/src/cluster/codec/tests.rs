@@ -322,6 +322,19 @@ async fn every_node_of_a_cluster_search_is_the_same_after_the_wire() {
     );
 }
 
+/// Released workers refuse fields that they do not know. They must run usual searches, and must not
+/// take a search for the longest traces for one of them.
+#[tokio::test]
+async fn a_plan_names_its_order_only_if_it_is_by_duration() {
+    let engine = engine().await;
+    for (query, is_named) in [("{ }", false), ("{ } with (order=`duration`)", true)] {
+        let plan = engine.plan_search(&TenantId::single(), &search_for(query)).await.unwrap().plan;
+        let (bytes, decoded) = round_trip(&plan, &PlanCodec::new(engine.resolver()));
+        assert_eq!(String::from_utf8_lossy(&bytes).contains(r#""order":"#), is_named);
+        assert_eq!(results(&engine, &decoded).await, results(&engine, &plan).await);
+    }
+}
+
 #[tokio::test]
 async fn a_share_of_a_search_leaves_traces_out_and_reports_its_cost() {
     let engine = engine().await;
