@@ -285,16 +285,7 @@ pub async fn values_of(
     let visit = |found: &mut FoundValues, frame: &Frame, rows: &BooleanBuffer| -> Result<()> {
         let vector = frame.vector(field)?;
         match level_of(field) {
-            FieldLevel::Span => {
-                note_distinct(found, &vector, rows);
-                if matches!(
-                    field,
-                    FieldRef::Intrinsic(Intrinsic::RootName | Intrinsic::RootService)
-                ) && has_null(&vector, rows)
-                {
-                    found.note(&Value::from(""));
-                }
-            }
+            FieldLevel::Span => note_distinct(found, &vector, rows),
             level => {
                 let bindings =
                     frame.bindings(rows, level == FieldLevel::Event, level == FieldLevel::Link)?;
@@ -335,7 +326,8 @@ impl FoundValues {
             value => {
                 let text = value.to_string();
                 let bytes = size_of::<(&str, String)>() + size_of::<TagValue>() + text.len();
-                if self.values.insert((value.type_name(), text)) {
+                // In JSON, the empty text would be an entry without a value.
+                if !text.is_empty() && self.values.insert((value.type_name(), text)) {
                     self.bytes += bytes;
                 }
             }
@@ -431,14 +423,6 @@ fn fixed_values(intrinsic: Intrinsic) -> Option<Vec<TagValue>> {
         | Intrinsic::NestedSetParent
         | Intrinsic::Parent => Some(Vec::new()),
         _ => None,
-    }
-}
-
-/// Returns true if a row has no text. For root fields this means that the trace has no root.
-fn has_null(vector: &Vector, rows: &BooleanBuffer) -> bool {
-    match vector {
-        Vector::Text(texts, _) => rows.set_indices().any(|row| texts.get(row).is_none()),
-        _ => false,
     }
 }
 
