@@ -17,13 +17,17 @@ use skein_spans::{gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet};
 use crate::{
     ingester::Ingester,
     live::{SealedGeneration, TenantLive},
-    log,
 };
 
 /// The waiting time after the first failed flush. It doubles with each further failure, up to the
 /// maximum below.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
+
+/// Each of `concurrent_flushes` has this many places. A block takes one per [`PLACE_BYTES`], and at
+/// most these. Small blocks only wait for the store, and a stop writes one for each tenant.
+pub(crate) const PLACES_PER_FLUSH: u64 = 64;
+const PLACE_BYTES: u64 = 1 << 20;
 
 impl Ingester {
     /// Writes a sealed generation as a block, in the background. Repeats after failures until it
@@ -34,6 +38,7 @@ impl Ingester {
         live: Arc<TenantLive>,
         sealed: Arc<SealedGeneration>,
     ) {
+        self.metrics.add_waiting(&tenant, sealed.wire_bytes);
         tokio::spawn(async move {
             let mut pause = RETRY_FIRST;
             let mut is_retry = false;
@@ -43,6 +48,16 @@ impl Ingester {
                 tracing::warn!(%tenant, block = %sealed.block.id, %error, retry_in = ?pause, "a block could not be written");
                 pause = retry_pause(pause).await;
             }
+            // Free the memory first, because pushes may wait for it.
+            let wire_bytes = sealed.wire_bytes;
+            drop(sealed);
+            self.remove_segments().await;
+            self.metrics.remove_waiting(&tenant, wire_bytes);
+            // The next generation may have become full while it had to wait for this one.
+            let size = live.size();
+            self.metrics.live(&tenant, &size);
+            self.cut_if_due(&tenant, &live, &size, |_| false);
+            self.generations_changed.notify_waiters();
         });
     }
 
@@ -58,13 +73,15 @@ impl Ingester {
         // permits that all tenants share while it waits for its own. Waiting tasks get permits in
         // order, so older generations come first.
         let _place_of_tenant = live.flushes.acquire().await.map_err(ended)?;
-        let _place = self.flushes.acquire().await.map_err(ended)?;
+        let places = (sealed.memory.bytes() / PLACE_BYTES).clamp(1, PLACES_PER_FLUSH);
+        let _places = self.flushes.acquire_many(places as u32).await.map_err(ended)?;
         if is_retry {
             self.metrics.retried_flush();
         }
         let began = self.clock.now_unix_nano();
         let objects = {
             let _turn = self.encodings.acquire().await.map_err(ended)?;
+            let _memory = self.settings.memory.encoding.wait_for(sealed.memory.bytes()).await;
             let set = sealed.set.clone();
             tokio::task::spawn_blocking(move || block_objects(set))
                 .await
@@ -77,8 +94,6 @@ impl Ingester {
         // block would then repeat the spans, so do not add it.
         if !self.log.is_own().await? {
             live.forget(sealed.block.id);
-            self.metrics.remove_waiting(tenant, sealed.wire_bytes);
-            self.generations_changed.notify_waiters();
             return Ok(());
         }
         // Write `meta.json` last: with it the block exists, and a replay skips its records in the
@@ -89,16 +104,10 @@ impl Ingester {
         // First add the block, then drop the live copy. The other order would hide the spans for a
         // moment. Queries leave out live spans whose block is known, so no span is counted twice.
         self.catalog.add_block(meta);
-        self.log.note_block(tenant, sealed.block.id);
-        live.forget(sealed.block.id);
+        // Release the segments before the spans are forgotten. From then on, a replay that waits for
+        // an early block notes further segments for the same generation, and these must stay.
         self.segments.note_flushed(tenant, sealed.number);
-        self.remove_segments().await;
-        self.metrics.remove_waiting(tenant, sealed.wire_bytes);
-        // The next generation may have become full while it had to wait for this one.
-        let size = live.size();
-        self.metrics.live(tenant, &size);
-        self.cut_if_due(tenant, live, &size, |_| false);
-        self.generations_changed.notify_waiters();
+        live.forget(sealed.block.id);
         Ok(())
     }
 
@@ -106,7 +115,7 @@ impl Ingester {
         meta.created_unix_nano = self.clock.now_unix_nano();
         meta.replication_factor = 1;
         meta.replaces = sealed.block.replaces.to_vec();
-        meta.wal = log::covered(self.log.id(), sealed.number, sealed.old_segments);
+        meta.wal = sealed.wal.clone();
     }
 }
 

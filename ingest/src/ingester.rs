@@ -7,8 +7,9 @@
 //!
 //! [`live`](crate::live) describes the states of a generation. A generation is cut when it is full
 //! or old: it begins to close, and a new one opens. While the one before it is closing, it may grow
-//! to twice the usual number of spans. Pushes wait only if the open generation has its largest size
-//! and too many bytes wait for their blocks.
+//! to twice the usual number of spans. Pushes wait if the open generation has its largest size and
+//! too many bytes wait for their blocks. [`bounds`](crate::bounds) has the limits of all tenants
+//! together.
 //!
 //! Lock order: a tenant's `cutting`, its state, then [`SegmentUse`]. No lock is held during a write
 //! to the object store.
@@ -41,11 +42,13 @@ use skein_spans::{
 use tokio::sync::{Notify, Semaphore};
 
 use crate::{
+    flush::PLACES_PER_FLUSH,
     ingester_metrics::IngesterMetrics,
-    live::{Closed, LiveSize, OpenSize, TenantLive, closing_time},
+    live::{Closed, GenerationMemory, LiveSize, OpenSize, TenantLive, closing_time},
+    live_memory::LiveMemory,
     log::{self, Log},
     metrics::Metrics,
-    segments::SegmentUse,
+    segments::{LogLength, SegmentUse},
 };
 
 /// While earlier blocks wait to be written, a generation may grow to this many bytes even if
@@ -78,8 +81,12 @@ pub struct IngesterSettings {
     pub room_wait: Duration,
     /// The number of blocks that are written at the same time. A single tenant may write at most
     /// this number minus one, so that other tenants need not wait for it. If this is 1, a single
-    /// tenant may write one.
+    /// tenant may write one. Small blocks of different tenants count as a fraction of a block.
     pub concurrent_flushes: usize,
+    /// The memory for live spans. All ingesters of a process share it.
+    pub memory: LiveMemory,
+    /// If the log is longer, its oldest generations are cut.
+    pub log_max: LogLength,
 }
 
 impl Default for IngesterSettings {
@@ -93,6 +100,9 @@ impl Default for IngesterSettings {
             waiting_bytes_max: 500 << 20,
             room_wait: Duration::from_secs(20),
             concurrent_flushes: 4,
+            memory: LiveMemory::new(4 << 30),
+            // A log in the store gets at most 9,000 small segments within `max_block_duration`.
+            log_max: LogLength { segments: 10_000, bytes: 1 << 30 },
         }
     }
 }
@@ -135,7 +145,8 @@ impl Ingester {
         metrics: IngesterMetrics,
         ingest_metrics: Arc<Metrics>,
     ) -> Self {
-        let flushes = Semaphore::new(settings.concurrent_flushes.max(1));
+        let places = settings.concurrent_flushes.max(1).saturating_mul(PLACES_PER_FLUSH as usize);
+        let flushes = Semaphore::new(places.min(Semaphore::MAX_PERMITS));
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             log,
@@ -163,14 +174,19 @@ impl Ingester {
             .write()
             .entry(tenant.clone())
             .or_insert_with(|| {
-                let flushes = self.flushes_per_tenant();
-                Arc::new(TenantLive::new(tenant.clone(), self.log.clone(), flushes))
+                let (memory, flushes) = (self.settings.memory.clone(), self.flushes_per_tenant());
+                Arc::new(TenantLive::new(tenant.clone(), self.log.clone(), memory, flushes))
             })
             .clone()
     }
 
     pub(crate) fn tenants(&self) -> Vec<(TenantId, Arc<TenantLive>)> {
         self.tenants.read().iter().map(|(tenant, live)| (tenant.clone(), live.clone())).collect()
+    }
+
+    /// Returns the generations of all tenants that have spans and are not sealed.
+    pub(crate) fn generations(&self) -> Vec<GenerationMemory> {
+        self.tenants().iter().flat_map(|(_, live)| live.generations()).collect()
     }
 
     /// Returns true if the tenant has had live spans since the process started.
@@ -189,15 +205,18 @@ impl Ingester {
     pub(crate) fn has_usual_size(&self, open: &OpenSize) -> bool {
         open.spans >= self.settings.max_block_spans
             || open.wire_bytes >= self.settings.max_block_bytes
+            || open.memory_bytes >= self.settings.memory.generation_bytes_max()
     }
 
     /// Returns true if the open generation has the largest allowed size. This is the usual size,
     /// with two exceptions: while the generation before it is closing, it may have
-    /// [`GROWTH_WHILE_CLOSING`] times as many spans; and it may always have [`GROWN_BLOCK_BYTES`].
+    /// [`GROWTH_WHILE_CLOSING`] times as many spans; and it may have [`GROWN_BLOCK_BYTES`].
+    /// The limit of its memory has no exception.
     pub(crate) fn is_at_limit(&self, size: &LiveSize) -> bool {
         let growth = if size.is_closing { GROWTH_WHILE_CLOSING } else { 1 };
         size.open.spans >= self.settings.max_block_spans.saturating_mul(growth)
             || size.open.wire_bytes >= self.settings.max_block_bytes.max(GROWN_BLOCK_BYTES)
+            || size.open.memory_bytes >= self.settings.memory.generation_bytes_max()
     }
 
     /// Returns true if the open generation may be cut now. It may not if too many bytes wait for
@@ -208,12 +227,14 @@ impl Ingester {
         size.waiting_bytes < self.settings.waiting_bytes_max && (is_turn || self.is_at_limit(size))
     }
 
-    fn has_room(&self, size: &LiveSize) -> bool {
-        !self.is_at_limit(size) || self.may_cut(size)
+    /// Returns true if a tenant is within its own limits.
+    pub(crate) fn has_room(&self, size: &LiveSize) -> bool {
+        size.waiting_memory_bytes < self.settings.memory.tenant_waiting_bytes_max()
+            && (!self.is_at_limit(size) || self.may_cut(size))
     }
 
-    /// Cuts generations that are too old. Checks them periodically until `stop` is true or its
-    /// sender is gone.
+    /// Cuts generations that are too old, or that keep the log too long. Checks them periodically
+    /// until `stop` is true or its sender is gone.
     pub async fn run(self: Arc<Self>, mut stop: tokio::sync::watch::Receiver<bool>) {
         while tokio::time::timeout(self.settings.flush_check_period, stop.wait_for(|stop| *stop))
             .await
@@ -230,6 +251,7 @@ impl Ingester {
                 };
                 self.cut_if_due(&tenant, &live, &size, is_old);
             }
+            self.cut_oldest();
         }
     }
 
@@ -265,7 +287,7 @@ impl Ingester {
 
     /// Waits until `done` returns true. Calls it whenever a generation was cut or a block was
     /// written.
-    async fn wait_until(&self, done: impl Fn() -> bool) {
+    pub(crate) async fn wait_until(&self, done: impl Fn() -> bool) {
         loop {
             let generations_changed = self.generations_changed.notified();
             tokio::pin!(generations_changed);
@@ -307,7 +329,6 @@ impl Ingester {
             Ok(segment) => self.segments.note_closed(segment),
             Err(error) => tracing::warn!(%error, "the log keeps its current segment"),
         }
-        self.metrics.add_waiting(tenant, sealed.wire_bytes);
         self.clone().spawn_flush(tenant.clone(), live.clone(), sealed);
         self.generations_changed.notify_waiters();
     }
@@ -369,11 +390,12 @@ impl Ingester {
 
     /// Removes the log segments that are no longer needed.
     pub(crate) async fn remove_segments(&self) {
-        for segment in self.segments.take_unneeded() {
-            if let Err(error) = self.log.remove(segment).await {
-                self.segments.note_segment(segment);
-                tracing::warn!(segment, %error, "a log segment could not be removed");
-            }
+        let unneeded = self.segments.take_unneeded();
+        if !unneeded.is_empty()
+            && let Err(error) = self.log.remove(&unneeded).await
+        {
+            unneeded.iter().for_each(|segment| self.segments.note_segment(*segment, 0));
+            tracing::warn!(segments = unneeded.len(), %error, "log segments could not be removed");
         }
     }
 
@@ -386,15 +408,7 @@ impl Ingester {
         let (payload, summary) = valid_spans(&self.ingest_metrics, &tenant, payload)?;
         let Some(payload) = payload else { return Ok(summary) };
         let live = self.tenant(&tenant);
-        if !self.has_room(&live.size()) {
-            self.metrics.delayed_push();
-            let room = self.wait_until(|| self.has_room(&live.size()));
-            if tokio::time::timeout(self.settings.room_wait, room).await.is_err() {
-                return Err(Error::unavailable(
-                    "blocks cannot be written as fast as spans arrive; retry later",
-                ));
-            }
-        }
+        let room = self.room_for(&live, payload.bytes(), summary.spans).await?;
         let bytes = payload.bytes() as u64;
         // An entry keeps its generation from being sealed until the spans are live. Otherwise the
         // block of the generation could lack spans of its log records.
@@ -407,7 +421,7 @@ impl Ingester {
             .map(|entry| self.log.append(&tenant, log::record(entry.generation, &entry.payload)));
         let segments = try_join_all(appending).await?;
         for (entry, segment) in entries.iter().zip(segments) {
-            self.segments.note(&tenant, entry.generation, segment);
+            self.segments.note(&tenant, entry.generation, segment, entry.payload.bytes() as u64);
         }
         drop(under_way);
         let now = self.clock.now_unix_nano();
@@ -416,9 +430,11 @@ impl Ingester {
             let (now_live, added) = live.add(&entry, now)?;
             (size, new_traces) = (now_live, new_traces + added as u64);
         }
+        drop(room);
         self.metrics.live(&tenant, &size);
         self.metrics.received(&tenant, bytes, new_traces);
         self.cut_if_due(&tenant, &live, &size, |_| false);
+        self.cut_largest();
         Ok(summary)
     }
 }

@@ -24,6 +24,7 @@ pub struct IngesterMetrics {
     flush_queue_length: IntGauge,
     waiting_bytes: IntGaugeVec,
     delayed_pushes: IntCounter,
+    early_cuts: IntCounterVec,
     flush_duration_seconds: Histogram,
     flush_size_bytes: Histogram,
     replayed_requests: IntCounter,
@@ -76,6 +77,11 @@ impl IngesterMetrics {
             delayed_pushes: counter(
                 "skein_ingester_delayed_pushes_total",
                 "Requests that had to wait because blocks are written too slowly",
+            )?,
+            early_cuts: registry.counters(
+                "skein_ingester_early_cuts_total",
+                "Blocks that were cut before their size or age, to bound the memory or the log",
+                &["reason"],
             )?,
             flush_duration_seconds: registry.histogram(
                 "tempo_ingester_flush_duration_seconds",
@@ -150,6 +156,11 @@ impl IngesterMetrics {
     /// Counts a push that has to wait for room.
     pub fn delayed_push(&self) {
         self.delayed_pushes.inc();
+    }
+
+    /// Counts a block that was cut before its size or age.
+    pub fn cut_early(&self, reason: &str) {
+        self.early_cuts.with_label_values(&[reason]).inc();
     }
 
     /// Counts the results of a replay.

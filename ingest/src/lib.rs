@@ -7,9 +7,11 @@
 //! | | [`foreign`] | converts spans of other formats to OTLP |
 //! | | [`otel_arrow`] | joins the tables of OTel-Arrow |
 //! | 2 | [`distributor`] | rate limit, back-pressure and counters |
+//! | | [`span_log`] | one line per received or discarded span, if the operator asks for it |
 //! | 3 | [`ingester`] | checks and logs a request, then adds it to the live spans |
 //! | | [`log`] | the write-ahead log: [`wal`] on this disk, or objects in the store |
 //! | | [`live`] | the live spans of a tenant |
+//! | | [`bounds`], [`live_memory`], [`budget`] | bound the memory of live spans and the length of the log |
 //! | 4 | [`flush`] | writes live spans as blocks |
 //! | at start | [`replay`] | reads the log back into live spans |
 //! | in a cluster | [`forward`] | between steps 2 and 3: sends spans to the ingesters that own their traces |
@@ -22,6 +24,8 @@
 //! [`TraceSink::push`](skein_spans::sink::TraceSink::push) has returned, and this happens
 //! only after the write-ahead log has the request and queries see its spans.
 
+pub mod bounds;
+pub mod budget;
 pub mod cluster_ingester;
 pub mod distributor;
 pub mod flush;
@@ -32,10 +36,12 @@ pub mod ingester;
 pub mod ingester_metrics;
 pub mod limits;
 pub mod live;
+pub mod live_memory;
 pub mod log;
 pub mod metrics;
 pub mod otel_arrow;
 pub mod receivers;
 pub mod replay;
 pub mod segments;
+pub mod span_log;
 pub mod wal;

@@ -29,11 +29,17 @@ use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
+use skein_catalog::WalRange;
 use skein_source::live::{GenerationSize, LiveGeneration};
 use skein_spans::{BlockId, TraceId, builder::SpanBuilder, payload::Payload, set::SpanSet};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock, Semaphore};
 
-use crate::log::{FutureBlock, Log};
+use crate::{
+    budget::Claim,
+    live_memory::{LiveMemory, memory_bytes},
+    log::{self, FutureBlock, Log},
+    replay::covered::{Position, record_range},
+};
 
 /// A range of log segments, both ends included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,10 +67,10 @@ pub struct SealedGeneration {
     pub block: FutureBlock,
     /// The spans of the generation.
     pub set: SpanSet,
-    /// The log segments of Skein's first release that have spans of this generation. Their records
-    /// name no generation, so the meta of the block names the segments. None if there are no such
-    /// segments.
-    pub old_segments: Option<SegmentRange>,
+    /// The records of the log that the block covers.
+    pub wal: Vec<WalRange>,
+    /// The memory of the spans.
+    pub memory: Claim,
     /// The number of its traces.
     pub traces: usize,
     /// The size of its spans as they were sent.
@@ -77,7 +83,15 @@ struct Generation {
     number: u64,
     block: FutureBlock,
     builder: SpanBuilder,
+    /// The memory of the spans, as a part of all live spans.
+    memory: Claim,
+    /// The same bytes as a part of the open and closing generations. None in a closed generation.
+    growing: Option<Claim>,
+    /// The log segments of Skein's first release that have spans of this generation. Their records
+    /// name no generation, so the meta of the block names the segments.
     old_segments: Option<SegmentRange>,
+    /// The records that a replay has added to `builder`.
+    restored: Option<WalRange>,
     since_unix_nano: u64,
     /// A lock that pushes hold for reading from before a request is logged until its spans are
     /// live. Sealing takes it for writing, so a sealed generation has all spans of its log records.
@@ -90,12 +104,15 @@ struct Generation {
 }
 
 impl Generation {
-    fn new(number: u64, block: FutureBlock) -> Self {
+    fn new(number: u64, block: FutureBlock, memory: &LiveMemory) -> Self {
         Self {
             number,
             block,
             builder: SpanBuilder::default(),
+            memory: memory.all.claim(0),
+            growing: Some(memory.growing.claim(0)),
             old_segments: None,
+            restored: None,
             since_unix_nano: 0,
             pushes: Arc::default(),
             arriving: Vec::new(),
@@ -111,6 +128,36 @@ impl Generation {
         let push = self.pushes.clone().try_read_owned();
         let _push = push.map_err(|_| Error::internal("an open generation is being sealed"))?;
         Ok(Entry { generation: self.number, payload, _push })
+    }
+
+    /// Adds the spans of a checked payload, and counts their memory.
+    fn append(&mut self, payload: &Payload, now_unix_nano: u64) -> Result<()> {
+        let spans = self.builder.len();
+        if spans == 0 {
+            self.since_unix_nano = now_unix_nano;
+        }
+        payload.append_to(&mut self.builder)?;
+        let bytes = memory_bytes(payload.bytes(), (self.builder.len() - spans) as u64);
+        self.memory.grow(bytes);
+        if let Some(growing) = &mut self.growing {
+            growing.grow(bytes);
+        }
+        Ok(())
+    }
+
+    /// Moves all spans out of the generation, to be written as `block`.
+    fn take_spans(&mut self, block: FutureBlock, wal: Vec<WalRange>) -> Arc<SealedGeneration> {
+        let mut builder = std::mem::take(&mut self.builder);
+        drop(self.growing.as_mut().map(Claim::take));
+        Arc::new(SealedGeneration {
+            number: self.number,
+            block,
+            set: builder.snapshot(),
+            wal,
+            memory: self.memory.take(),
+            traces: builder.traces_len(),
+            wire_bytes: builder.wire_bytes(),
+        })
     }
 
     /// Remembers spans that are being logged. Cost: a few steps on average, however many pushes
@@ -144,6 +191,7 @@ impl Generation {
             spans: self.builder.len(),
             traces: self.builder.traces_len(),
             wire_bytes: self.builder.wire_bytes(),
+            memory_bytes: self.memory.bytes(),
             since_unix_nano: self.since_unix_nano,
         }
     }
@@ -156,7 +204,17 @@ pub struct OpenSize {
     pub spans: usize,
     pub traces: usize,
     pub wire_bytes: u64,
+    pub memory_bytes: u64,
     pub since_unix_nano: u64,
+}
+
+/// The memory of a generation that is not sealed yet.
+#[derive(Debug, Clone)]
+#[allow(missing_docs)]
+pub struct GenerationMemory {
+    pub tenant: TenantId,
+    pub number: u64,
+    pub memory_bytes: u64,
 }
 
 /// The size of a tenant's live spans.
@@ -173,6 +231,8 @@ pub struct LiveSize {
     pub waiting: usize,
     /// The size of all generations except the open one, as their spans were sent.
     pub waiting_bytes: u64,
+    /// The memory of the closed and sealed generations.
+    pub waiting_memory_bytes: u64,
 }
 
 /// The part of a push that belongs to one generation. The generation is not sealed while the entry
@@ -210,6 +270,7 @@ pub struct TenantLive {
     pub flushes: Semaphore,
     tenant: TenantId,
     log: Arc<dyn Log>,
+    memory: LiveMemory,
     state: Mutex<State>,
 }
 
@@ -226,11 +287,11 @@ struct State {
 impl TenantLive {
     /// Starts without spans. Pushes are logged in `log`. `flushes` blocks of the tenant may be
     /// written at the same time.
-    pub fn new(tenant: TenantId, log: Arc<dyn Log>, flushes: usize) -> Self {
+    pub fn new(tenant: TenantId, log: Arc<dyn Log>, memory: LiveMemory, flushes: usize) -> Self {
         let first = log.first_generation();
         let state = State {
             next: first + 1,
-            open: Generation::new(first, log.block_of(&tenant, first)),
+            open: Generation::new(first, log.block_of(&tenant, first), &memory),
             closing: None,
             closed: Vec::new(),
             sealed: VecDeque::new(),
@@ -240,6 +301,7 @@ impl TenantLive {
             flushes: Semaphore::new(flushes),
             tenant,
             log,
+            memory,
             state: Mutex::new(state),
         }
     }
@@ -278,16 +340,13 @@ impl TenantLive {
             .growing()
             .find(|generation| generation.number == entry.generation)
             .ok_or_else(|| Error::internal("a generation was sealed during a push"))?;
-        if generation.builder.is_empty() {
-            generation.since_unix_nano = now_unix_nano;
-        }
         let traces = generation.builder.traces_len();
-        entry.payload.append_to(&mut generation.builder)?;
+        generation.append(&entry.payload, now_unix_nano)?;
         let new_traces = generation.builder.traces_len() - traces;
         Ok((state.size(), new_traces))
     }
 
-    /// Adds the spans of a log record during a replay, and returns the number of their generation.
+    /// Adds the spans of a log record during a replay, and returns their generation.
     /// If the record names a generation that is not live, that generation comes back as a closed
     /// one. Records of the first release name none, so their spans go to the open generation.
     /// Errors: see [`add`](Self::add).
@@ -295,25 +354,36 @@ impl TenantLive {
         &self,
         payload: &Payload,
         generation: Option<u64>,
-        segment: u64,
+        position: Position,
         now_unix_nano: u64,
-    ) -> Result<u64> {
+    ) -> Result<GenerationMemory> {
         let mut state = self.state.lock();
         let number = generation.unwrap_or(state.open.number);
         if !state.growing().any(|generation| generation.number == number) {
             let block = self.log.block_of(&self.tenant, number);
-            state.closed.push(Generation::new(number, block));
+            state.close(Generation::new(number, block, &self.memory));
         }
-        if let Some(target) = state.growing().find(|generation| generation.number == number) {
-            if target.builder.is_empty() {
-                target.since_unix_nano = now_unix_nano;
-            }
-            if generation.is_none() {
-                target.old_segments = Some(SegmentRange::including(target.old_segments, segment));
-            }
-            payload.append_to(&mut target.builder)?;
+        let target = state.growing().find(|generation| generation.number == number);
+        let target = target.ok_or_else(|| Error::internal("a restored generation is gone"))?;
+        if generation.is_none() {
+            target.old_segments =
+                Some(SegmentRange::including(target.old_segments, position.segment));
         }
-        Ok(number)
+        let first = || record_range(self.log.id(), generation, position);
+        target.restored.get_or_insert_with(first).last = position.number();
+        target.append(payload, now_unix_nano)?;
+        Ok(self.memory_of(target))
+    }
+
+    /// Seals the spans that a replay has added to a generation so far, for an early block. The
+    /// generation stays, and takes its further records. Returns None if it has no restored spans.
+    pub fn seal_restored(&self, number: u64) -> Option<Arc<SealedGeneration>> {
+        let mut state = self.state.lock();
+        let generation = state.growing().find(|generation| generation.number == number)?;
+        let records = generation.restored.take()?;
+        let sealed = generation.take_spans(FutureBlock::random(), vec![records]);
+        state.sealed.push_back(sealed.clone());
+        Some(sealed)
     }
 
     /// Makes the newest closed generation the open one, if the open one has no spans. Called after
@@ -327,6 +397,7 @@ impl TenantLive {
         let newest = (0..state.closed.len()).max_by_key(|at| state.closed[*at].number);
         if let Some(newest) = newest {
             state.open = state.closed.remove(newest);
+            state.open.growing = Some(self.memory.growing.claim(state.open.memory.bytes()));
         }
     }
 
@@ -345,10 +416,7 @@ impl TenantLive {
         if is_idle || state.closing.is_some() {
             return None;
         }
-        let next = state.next;
-        state.next += 1;
-        let block = self.log.block_of(&self.tenant, next);
-        let mut closing = std::mem::replace(&mut state.open, Generation::new(next, block));
+        let mut closing = self.open_next(&mut state);
         if let Err(error) = closing.note_expected_traces() {
             // Then some traces lie in two blocks, and queries merge them.
             tracing::warn!(tenant = %self.tenant, %error, "the traces of some spans are not known");
@@ -365,9 +433,38 @@ impl TenantLive {
         let closing = state
             .closing
             .take_if(|closing| number.is_none_or(|number| closing.number == number))?;
-        let closed = Closed { number: closing.number, pushes: closing.pushes.clone() };
-        state.closed.push(closing);
-        Some(closed)
+        Some(state.close(closing))
+    }
+
+    /// Closes the generation with this number at once. Returns None unless it was open or closing.
+    pub fn close(&self, number: u64) -> Option<Closed> {
+        let mut state = self.state.lock();
+        let generation = if state.open.number == number {
+            self.open_next(&mut state)
+        } else {
+            state.closing.take_if(|closing| closing.number == number)?
+        };
+        Some(state.close(generation))
+    }
+
+    /// Opens a new generation, and returns the one that was open.
+    fn open_next(&self, state: &mut State) -> Generation {
+        let next = state.next;
+        state.next += 1;
+        let block = self.log.block_of(&self.tenant, next);
+        std::mem::replace(&mut state.open, Generation::new(next, block, &self.memory))
+    }
+
+    /// Returns the memory of each generation that has spans and is not sealed.
+    pub fn generations(&self) -> Vec<GenerationMemory> {
+        let mut state = self.state.lock();
+        let filled = state.growing().filter(|generation| !generation.builder.is_empty());
+        filled.map(|generation| self.memory_of(generation)).collect()
+    }
+
+    fn memory_of(&self, generation: &Generation) -> GenerationMemory {
+        let (number, memory_bytes) = (generation.number, generation.memory.bytes());
+        GenerationMemory { tenant: self.tenant.clone(), number, memory_bytes }
     }
 
     /// Returns the generations that a replay has restored and that nobody seals yet.
@@ -395,15 +492,8 @@ impl TenantLive {
         if generation.builder.is_empty() {
             return None;
         }
-        let wire_bytes = generation.builder.wire_bytes();
-        let sealed = Arc::new(SealedGeneration {
-            number: generation.number,
-            block: generation.block,
-            set: generation.builder.snapshot(),
-            old_segments: generation.old_segments,
-            traces: generation.builder.traces_len(),
-            wire_bytes,
-        });
+        let wal = log::covered(self.log.id(), generation.number, generation.old_segments);
+        let sealed = generation.take_spans(generation.block.clone(), wal);
         state.sealed.push_back(sealed.clone());
         Some(sealed)
     }
@@ -462,6 +552,12 @@ impl TenantLive {
 }
 
 impl State {
+    fn close(&mut self, generation: Generation) -> Closed {
+        let closed = Closed { number: generation.number, pushes: generation.pushes.clone() };
+        self.closed.push(Generation { growing: None, ..generation });
+        closed
+    }
+
     /// Returns the generations that are not sealed: closed, closing, open.
     fn growing(&mut self) -> impl Iterator<Item = &mut Generation> {
         self.closed.iter_mut().chain(&mut self.closing).chain([&mut self.open])
@@ -474,12 +570,15 @@ impl State {
         let traces = traces.chain(self.sealed.iter().map(|generation| generation.traces));
         let closed = closed().map(SpanBuilder::wire_bytes);
         let sealed = self.sealed.iter().map(|generation| generation.wire_bytes);
+        let claims = self.closed.iter().map(|generation| &generation.memory);
+        let claims = claims.chain(self.sealed.iter().map(|generation| &generation.memory));
         LiveSize {
             traces: open.traces + traces.sum::<usize>(),
             open,
             is_closing: self.closing.is_some(),
             waiting: self.closed.len() + self.sealed.len(),
             waiting_bytes: closed.chain(sealed).sum(),
+            waiting_memory_bytes: claims.map(Claim::bytes).sum(),
         }
     }
 }
@@ -492,105 +591,4 @@ pub fn closing_time(open: Duration, longest: Duration) -> Duration {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use prost::Message;
-    use skein_proto::otlp::{
-        collector::trace::v1::ExportTraceServiceRequest,
-        trace::v1::{ResourceSpans, ScopeSpans, Span},
-    };
-
-    use super::*;
-    use crate::{
-        log::disk::DiskLog,
-        metrics::WalMetrics,
-        wal::{Wal, WalSettings},
-    };
-
-    /// Returns a request with one span for each pair of a trace and a span id.
-    fn spans(ids: &[(u128, u64)]) -> Payload {
-        let span = |(trace, span): &(u128, u64)| Span {
-            trace_id: trace.to_be_bytes().to_vec(),
-            span_id: span.to_be_bytes().to_vec(),
-            ..Default::default()
-        };
-        let scope_spans =
-            vec![ScopeSpans { spans: ids.iter().map(span).collect(), ..Default::default() }];
-        let resource_spans = vec![ResourceSpans { scope_spans, ..Default::default() }];
-        Payload::Otlp(ExportTraceServiceRequest { resource_spans }.encode_to_vec().into())
-    }
-
-    fn open(dir: &std::path::Path) -> TenantLive {
-        let metrics = WalMetrics::new(&prometheus::Registry::new()).unwrap();
-        let (wal, _) = Wal::open(WalSettings::new(dir), metrics).unwrap();
-        let log = Arc::new(DiskLog::new(wal, "log".to_owned()));
-        TenantLive::new(TenantId::single(), log, 1)
-    }
-
-    #[tokio::test]
-    async fn a_closing_generation_gets_the_rest_of_its_traces() {
-        let dir = tempfile::tempdir().unwrap();
-        let live = open(dir.path());
-        for entry in live.enter(spans(&[(1, 1), (2, 1)])).unwrap() {
-            live.add(&entry, 1).unwrap();
-        }
-        let closing = live.begin_closing().unwrap();
-        let entries = live.enter(spans(&[(3, 1), (1, 2), (3, 2), (2, 2)])).unwrap();
-        let generations: Vec<u64> = entries.iter().map(|entry| entry.generation).collect();
-        assert_eq!(generations, [closing, closing + 1]);
-        for entry in entries {
-            live.add(&entry, 2).unwrap();
-        }
-        let closed = live.end_closing(Some(closing)).unwrap();
-        let sealed = live.seal(closed).await.unwrap();
-        assert_eq!((sealed.number, sealed.set.len()), (closing, 4), "traces 1 and 2 are whole");
-        assert_eq!((live.size().open.spans, live.size().open.traces), (2, 1), "trace 3 is new");
-        let [entry] = &live.enter(spans(&[(1, 3)])).unwrap()[..] else { panic!("one generation") };
-        assert_eq!(entry.generation, closing + 1, "a sealed generation gets nothing more");
-    }
-
-    #[tokio::test]
-    async fn a_closing_generation_also_gets_the_traces_of_pushes_that_are_under_way() {
-        let dir = tempfile::tempdir().unwrap();
-        let live = open(dir.path());
-        let arriving: Vec<Entry> =
-            (1..=100).flat_map(|trace| live.enter(spans(&[(trace, 1)])).unwrap()).collect();
-        let refused = live.enter(spans(&[(101, 1)])).unwrap();
-        drop(refused);
-        let closing = live.begin_closing().unwrap();
-        let generations = |ids: &[(u128, u64)]| -> Vec<u64> {
-            live.enter(spans(ids)).unwrap().iter().map(|entry| entry.generation).collect()
-        };
-        assert_eq!(generations(&[(1, 2), (100, 2)]), [closing]);
-        assert_eq!(generations(&[(50, 2), (101, 2)]), [closing, closing + 1]);
-        drop(arriving);
-        assert_eq!(generations(&[(102, 1)]), [closing + 1]);
-    }
-
-    #[tokio::test]
-    async fn a_generation_is_sealed_after_its_last_push() {
-        let dir = tempfile::tempdir().unwrap();
-        let live = Arc::new(open(dir.path()));
-        let late = live.enter(spans(&[(1, 1)])).unwrap();
-        let number = live.begin_closing().unwrap();
-        let closed = live.end_closing(Some(number)).unwrap();
-        let sealing = tokio::spawn({
-            let live = live.clone();
-            async move { live.seal(closed).await }
-        });
-        tokio::task::yield_now().await;
-        assert!(!sealing.is_finished(), "a push is under way");
-        for entry in late {
-            live.add(&entry, 1).unwrap();
-        }
-        assert_eq!(sealing.await.unwrap().unwrap().set.len(), 1);
-    }
-
-    #[test]
-    fn a_generation_that_was_full_in_a_moment_closes_soon() {
-        let longest = Duration::from_secs(10);
-        assert_eq!(closing_time(Duration::from_millis(20), longest), Duration::from_millis(200));
-        assert_eq!(closing_time(Duration::from_secs(5), longest), longest);
-        assert_eq!(closing_time(Duration::from_secs(5), Duration::ZERO), Duration::ZERO);
-    }
-}
+mod tests;

@@ -1,17 +1,28 @@
 //! Replay: logged spans that are in no block yet become live again, at the start of the process or
 //! when it takes the log of another one.
+//!
+//! The spans may not fit into memory: their writer may have had more, and an ingester that takes
+//! over a log has spans of its own. Then the replay writes the records of the largest generations
+//! that it has read so far as *early blocks*. The meta of an early block names these records, so a
+//! replay after another crash skips them. The generation's own block gets the rest.
 
-use std::{collections::HashMap, sync::Arc};
+pub mod covered;
+mod reader;
 
-use skein_base::{
-    error::{Error, Result},
-    tenant::TenantId,
-};
+use std::{cmp::Reverse, sync::Arc};
+
+use skein_base::error::{Error, Result};
 use skein_spans::payload::Payload;
 
+use self::{
+    covered::{Covered, Position},
+    reader::{LogReader, SegmentReader},
+};
 use crate::{
     ingester::Ingester,
-    log::{self, Scan},
+    live::GenerationMemory,
+    log::{self, Segment},
+    wal::Damage,
 };
 
 /// The result of a replay.
@@ -33,6 +44,8 @@ impl Ingester {
     /// restart leaves no small blocks behind. The catalog must have been polled before. Errors: see
     /// [`read_log`](Self::read_log).
     pub async fn replay(self: &Arc<Self>, segments: Vec<u64>) -> Result<ReplaySummary> {
+        // Opening a file reads nothing into memory.
+        let segments = segments.into_iter().map(|number| Segment { number, bytes: 0 }).collect();
         let summary = self.read_log(segments).await?;
         self.tenants().iter().for_each(|(_, live)| live.reopen_newest());
         self.write_restored().await;
@@ -42,25 +55,18 @@ impl Ingester {
     /// Makes the spans of `segments` live again, oldest first. Skips records whose spans are in a
     /// block that the catalog knows: the process ended after it had written the block and before it
     /// removed the segment. Damaged segments are reported in the result and are no error. Errors:
-    /// `Unavailable` if a segment cannot be fetched; `Data` if a table cannot be read although its
-    /// checksum is right.
-    pub async fn read_log(self: &Arc<Self>, segments: Vec<u64>) -> Result<ReplaySummary> {
+    /// `Unavailable` if a segment cannot be fetched or read; `Data` if a table cannot be read although
+    /// its checksum is right.
+    pub async fn read_log(self: &Arc<Self>, segments: Vec<Segment>) -> Result<ReplaySummary> {
         let mut summary = ReplaySummary::default();
-        let covered = Arc::new(parking_lot::Mutex::new(HashMap::new()));
-        for segment in segments {
-            let scan = self.log.open(segment).await?;
-            let (this, covered) = (self.clone(), covered.clone());
-            let replaying = move || this.replay_segment(segment, scan, &mut covered.lock());
-            let part = tokio::task::spawn_blocking(replaying)
-                .await
-                .map_err(|e| Error::internal("replaying the log").with_source(e))??;
-            summary.requests += part.requests;
-            summary.in_blocks += part.in_blocks;
-            summary.damaged_segments += part.damaged_segments;
-            summary.lost_bytes += part.lost_bytes;
-            self.segments.note_closed(segment);
-            self.cut_full_generations().await;
+        let mut covered = Covered::new(self.log.id());
+        let ahead_bytes = self.settings.memory.generation_bytes_max();
+        let mut reader = LogReader::new(self.log.clone(), segments, ahead_bytes);
+        self.segments.set_replaying(true);
+        while let Some(segment) = reader.next_segment().await? {
+            self.replay_segment(segment, &mut covered, &mut summary).await?;
         }
+        self.segments.set_replaying(false);
         if summary.lost_bytes > 0 {
             tracing::warn!(
                 damaged_segments = summary.damaged_segments,
@@ -98,39 +104,87 @@ impl Ingester {
         self.remove_segments().await;
     }
 
-    /// Replays one segment. `covered` remembers which generations are in blocks, and which segments
-    /// of the first release. So the blocks are searched only once for each of them.
-    fn replay_segment(
-        &self,
-        segment: u64,
-        scan: Scan,
-        covered: &mut HashMap<(TenantId, Option<u64>, u64), bool>,
-    ) -> Result<ReplaySummary> {
-        let mut summary = ReplaySummary::default();
-        self.segments.note_segment(segment);
-        let now = self.clock.now_unix_nano();
-        let report = scan(&mut |tenant, record| {
-            let (generation, payload) = log::read_record(record);
-            // Blocks list records of the first release by segment, and all others by generation.
-            let old_segment = if generation.is_none() { segment } else { 0 };
-            let is_covered =
-                *covered.entry((tenant.clone(), generation, old_segment)).or_insert_with(|| {
-                    let blocks = self.catalog.snapshot(tenant);
-                    log::is_covered(blocks.blocklist.known(), self.log.id(), generation, segment)
-                });
-            if is_covered {
-                summary.in_blocks += 1;
-                return Ok(());
+    async fn replay_segment(
+        self: &Arc<Self>,
+        mut reader: SegmentReader,
+        covered: &mut Covered,
+        summary: &mut ReplaySummary,
+    ) -> Result<()> {
+        let (segment, now) = (reader.number, self.clock.now_unix_nano());
+        let (mut records, mut unneeded_bytes, mut is_of_first_release) = (0, 0, false);
+        while let Some(batch) = reader.next_batch().await {
+            for (tenant, record) in batch {
+                let (position, bytes) =
+                    (Position { segment, record: records }, record.len() as u64);
+                records += 1;
+                let (generation, payload) = log::read_record(record);
+                if covered.has(&self.catalog, &tenant, generation, position) {
+                    summary.in_blocks += 1;
+                    unneeded_bytes += bytes;
+                    continue;
+                }
+                is_of_first_release |= generation.is_none();
+                let payload = Payload::of_record(payload)?;
+                let restored = self.tenant(&tenant).restore(&payload, generation, position, now)?;
+                self.segments.note(&tenant, restored.number, segment, bytes);
+                summary.requests += 1;
+                // A closing generation passes the size at which it was cut, so allow for more.
+                if restored.memory_bytes > self.settings.memory.generation_bytes_max() * 3 / 2 {
+                    self.write_early_blocks(vec![restored]).await;
+                }
             }
-            let payload = Payload::of_record(payload)?;
-            let generation = self.tenant(tenant).restore(&payload, generation, segment, now)?;
-            self.segments.note(tenant, generation, segment);
-            summary.requests += 1;
-            Ok(())
-        })?;
-        summary.damaged_segments = u64::from(report.damage.is_some());
-        summary.lost_bytes = report.lost_bytes;
-        Ok(summary)
+            self.write_early_blocks(self.generations_without_room()).await;
+        }
+        let report = reader.finish().await?;
+        if let Some(cause @ (Damage::Unreadable(_) | Damage::UnknownVersion(_))) = &report.damage {
+            // The file may be sound. If the replay went on, it would remove the file.
+            return Err(Error::unavailable(format!(
+                "the file {segment:020}.wal in storage.trace.wal.path cannot be replayed ({cause}): let this user read it, or start the version that wrote it. To give up its spans, empty the file"
+            )));
+        }
+        summary.damaged_segments += u64::from(report.damage.is_some());
+        summary.lost_bytes += report.lost_bytes;
+        self.segments.note_segment(segment, unneeded_bytes);
+        self.segments.note_closed(segment);
+        if is_of_first_release {
+            self.cut_full_generations().await;
+        }
+        Ok(())
+    }
+
+    /// If the memory is full, returns the largest generations that together free a quarter of it.
+    fn generations_without_room(&self) -> Vec<GenerationMemory> {
+        let all = &self.settings.memory.all;
+        // Allow a little more than pushes do. Then a restart with the same memory writes no early
+        // block, and works although the store takes no writes.
+        if all.used() <= all.limit() + all.limit() / 8 {
+            return Vec::new();
+        }
+        let mut generations = self.generations();
+        generations.sort_unstable_by_key(|generation| Reverse(generation.memory_bytes));
+        let mut missing = all.limit() / 4;
+        generations.retain(|generation| {
+            let is_needed = missing > 0;
+            missing = missing.saturating_sub(generation.memory_bytes);
+            is_needed
+        });
+        generations
+    }
+
+    /// Writes the spans that `generations` have so far, and waits for the blocks. The wait also
+    /// ensures that a generation's own block, which covers all of its records, is written last.
+    async fn write_early_blocks(self: &Arc<Self>, generations: Vec<GenerationMemory>) {
+        let mut blocks = Vec::new();
+        for GenerationMemory { tenant, number, .. } in generations {
+            let live = self.tenant(&tenant);
+            let Some(sealed) = live.seal_restored(number) else { continue };
+            self.metrics.cut_early("replay");
+            blocks.push((live.clone(), sealed.block.id));
+            self.clone().spawn_flush(tenant, live, sealed);
+        }
+        for (live, block) in blocks {
+            self.wait_until(|| !live.waiting_blocks().contains(&block)).await;
+        }
     }
 
     /// Cuts open generations that are full. A replay adds only records of the first release to an
@@ -139,8 +193,6 @@ impl Ingester {
     async fn cut_full_generations(self: &Arc<Self>) {
         for (tenant, live) in self.tenants() {
             let size = live.size();
-            // The log has no more than what was in memory before the restart, so the replay need
-            // not wait for room.
             if (self.has_usual_size(&size.open) && self.may_cut(&size) || self.is_at_limit(&size))
                 && let Some(closed) =
                     live.begin_closing().and_then(|number| live.end_closing(Some(number)))

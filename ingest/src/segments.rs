@@ -16,11 +16,42 @@ pub struct SegmentUse {
 
 #[derive(Debug, Default)]
 struct State {
-    needed_by: BTreeMap<u64, BTreeSet<(TenantId, u64)>>,
+    segments: BTreeMap<u64, Contents>,
     /// The number of requests that are being logged, by the lowest segment that may receive them.
     under_way: BTreeMap<u64, usize>,
     /// All segments below this one are closed.
     open: u64,
+    /// True until a replay has read all segments. Unread ones must not be removed.
+    is_replaying: bool,
+}
+
+#[derive(Debug, Default)]
+struct Contents {
+    needed_by: BTreeSet<(TenantId, u64)>,
+    bytes: u64,
+}
+
+impl State {
+    /// Records that all segments below `open` are closed.
+    fn advance(&mut self, open: u64) {
+        // A segment whose appends have all failed was never noted, but it may exist. A log lives
+        // for weeks, so such segments must be removed like the others.
+        if !self.is_replaying {
+            for segment in self.open.max(1)..open {
+                self.segments.entry(segment).or_default();
+            }
+        }
+        self.open = self.open.max(open);
+    }
+}
+
+/// The length of a log.
+#[derive(Debug, Clone, Copy)]
+pub struct LogLength {
+    /// The number of segments.
+    pub segments: usize,
+    /// The size of their records, uncompressed.
+    pub bytes: u64,
 }
 
 /// A request that is being logged. Drop it after the segment was noted, or if the request failed.
@@ -51,43 +82,65 @@ impl SegmentUse {
         UnderWay { segments: self, floor }
     }
 
-    /// Records that `segment` has spans of this generation of `tenant`.
-    pub fn note(&self, tenant: &TenantId, generation: u64, segment: u64) {
-        let mut state = self.state.lock();
-        state.open = state.open.max(segment);
-        state.needed_by.entry(segment).or_default().insert((tenant.clone(), generation));
+    /// Says whether a replay is under way. Meanwhile no segment is removed.
+    pub fn set_replaying(&self, is_replaying: bool) {
+        self.state.lock().is_replaying = is_replaying;
     }
 
-    /// Records that `segment` exists, perhaps without any needed spans.
-    pub fn note_segment(&self, segment: u64) {
-        self.state.lock().needed_by.entry(segment).or_default();
+    /// Records that `segment` has a further `bytes` of spans of this generation of `tenant`.
+    pub fn note(&self, tenant: &TenantId, generation: u64, segment: u64, bytes: u64) {
+        let mut state = self.state.lock();
+        state.advance(segment);
+        let contents = state.segments.entry(segment).or_default();
+        contents.needed_by.insert((tenant.clone(), generation));
+        contents.bytes += bytes;
+    }
+
+    /// Records that `segment` exists, and has a further `bytes` that nobody needs.
+    pub fn note_segment(&self, segment: u64, bytes: u64) {
+        self.state.lock().segments.entry(segment).or_default().bytes += bytes;
     }
 
     /// Records that all segments up to `segment` are closed.
     pub fn note_closed(&self, segment: u64) {
-        let mut state = self.state.lock();
-        state.open = state.open.max(segment + 1);
+        self.state.lock().advance(segment + 1);
     }
 
-    /// Records that the spans of a generation are in a block.
+    /// Records that all spans that were noted for a generation are in blocks.
     pub fn note_flushed(&self, tenant: &TenantId, generation: u64) {
         let key = (tenant.clone(), generation);
-        for generations in self.state.lock().needed_by.values_mut() {
-            generations.remove(&key);
+        for contents in self.state.lock().segments.values_mut() {
+            contents.needed_by.remove(&key);
         }
+    }
+
+    /// Returns the generations that must become blocks, so that the needed segments are at most
+    /// `longest`. These generations have spans in the oldest segments.
+    pub fn generations_beyond(&self, longest: LogLength) -> BTreeSet<(TenantId, u64)> {
+        let state = self.state.lock();
+        let (mut segments, mut bytes) = (0, 0);
+        let needed = state.segments.values().rev().filter(|found| !found.needed_by.is_empty());
+        let beyond = needed.skip_while(|contents| {
+            (segments, bytes) = (segments + 1, bytes + contents.bytes);
+            segments <= longest.segments && bytes <= longest.bytes
+        });
+        beyond.flat_map(|contents| contents.needed_by.iter().cloned()).collect()
     }
 
     /// Returns the segments that can be removed now, and forgets them.
     pub fn take_unneeded(&self) -> Vec<u64> {
         let mut state = self.state.lock();
+        if state.is_replaying {
+            return Vec::new();
+        }
         let limit = state.under_way.keys().next().copied().unwrap_or(state.open).min(state.open);
         let unneeded: Vec<u64> = state
-            .needed_by
+            .segments
             .range(..limit)
-            .filter(|(_, generations)| generations.is_empty())
+            .filter(|(_, contents)| contents.needed_by.is_empty())
             .map(|(&segment, _)| segment)
             .collect();
-        unneeded.iter().for_each(|segment| drop(state.needed_by.remove(segment)));
+        unneeded.iter().for_each(|segment| drop(state.segments.remove(segment)));
         unneeded
     }
 }
@@ -102,9 +155,9 @@ mod tests {
     fn a_closed_segment_that_nobody_needs_is_removed() {
         let (a, b) = (TenantId::parse("a").unwrap(), TenantId::parse("b").unwrap());
         let segments = SegmentUse::default();
-        segments.note(&a, 7, 1);
-        segments.note(&b, 7, 1);
-        segments.note(&a, 7, 2);
+        segments.note(&a, 7, 1, 10);
+        segments.note(&b, 7, 1, 10);
+        segments.note(&a, 7, 2, 10);
         segments.note_flushed(&a, 7);
         assert_eq!(segments.take_unneeded(), [0u64; 0], "b needs segment 1, segment 2 is open");
         segments.note_flushed(&b, 7);
@@ -114,10 +167,26 @@ mod tests {
     }
 
     #[test]
+    fn the_generations_of_the_oldest_segments_make_a_log_too_long() {
+        let (tenant, log) = (TenantId::single(), SegmentUse::default());
+        (1..=5).for_each(|segment| log.note(&tenant, segment * 10, segment, 100));
+        let beyond = |segments, bytes| -> Vec<u64> {
+            let found = log.generations_beyond(LogLength { segments, bytes });
+            found.into_iter().map(|(_, generation)| generation).collect()
+        };
+        assert_eq!(beyond(5, 500), [0u64; 0]);
+        assert_eq!(beyond(3, 500), [10, 20]);
+        assert_eq!(beyond(5, 499), [10]);
+        log.note_flushed(&tenant, 30);
+        assert_eq!(beyond(3, 500), [10], "a segment that nobody needs does not count");
+    }
+
+    #[test]
     fn a_request_under_way_keeps_its_possible_segments() {
         let tenant = TenantId::single();
         let segments = SegmentUse::default();
-        segments.note(&tenant, 1, 5);
+        segments.note(&tenant, 1, 5, 10);
+        assert_eq!(segments.take_unneeded(), [1, 2, 3, 4], "their appends have failed");
         let request = segments.begin();
         segments.note_closed(5);
         segments.note_flushed(&tenant, 1);

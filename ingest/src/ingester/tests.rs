@@ -242,3 +242,82 @@ async fn blocks_that_overtake_each_other_lose_and_double_nothing_in_a_crash() {
     process.flush(&tenant).await;
     assert_eq!(process.spans(&tenant), (sent, 0));
 }
+
+fn with_memory(bytes: u64) -> IngesterSettings {
+    IngesterSettings {
+        memory: LiveMemory::new(bytes),
+        closing_max: Duration::ZERO,
+        ..Default::default()
+    }
+}
+
+fn tenants(count: usize) -> Vec<TenantId> {
+    (0..count).map(|number| TenantId::parse(&format!("t{number}")).unwrap()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_tenants_together_keep_to_the_memory() {
+    const LIMIT: u64 = 40_000;
+    let folder = tempfile::tempdir().unwrap();
+    let store = stuck_store(InMemory::new(), "data.parquet");
+    let settings = IngesterSettings { room_wait: Duration::from_millis(1), ..with_memory(LIMIT) };
+    let process = Process::start(folder.path(), store.clone(), settings).await;
+    let (memory, tenants) = (&process.ingester.settings.memory.all, tenants(10));
+    let quiet = TenantId::parse("quiet").unwrap();
+    process.push(&quiet, 0).await.unwrap();
+    let mut taken = 0;
+    while process.push(&tenants[taken as usize % 10], taken).await.is_ok() {
+        taken += 1;
+        assert!(memory.used() <= LIMIT, "{} after {taken} requests", memory.used());
+    }
+    assert!(memory.used() > LIMIT - 1000, "refused too early");
+    store.release();
+    process.until("the largest generations to be written", || memory.used() <= LIMIT / 2).await;
+    assert_eq!(process.spans(&quiet), (0, 1), "a small generation stays");
+    process.ingester.flush(None).await.unwrap();
+    assert_eq!(tenants.iter().map(|tenant| process.spans(tenant).0).sum::<u64>(), taken);
+    process.until("all memory to be free", || memory.used() == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replays_with_too_little_memory_store_each_span_once() {
+    let (folder, tenants) = (tempfile::tempdir().unwrap(), tenants(6));
+    let store = Arc::new(InMemory::new());
+    let process = Process::start(folder.path(), store.clone(), with_memory(1 << 30)).await;
+    for number in 0..300 {
+        process.push(&tenants[number as usize % 6], number).await.unwrap();
+    }
+    // Each start finds the whole log, and the early blocks of the starts before it.
+    for limit in [30_000, 10_000, 1 << 30] {
+        let copy = tempfile::tempdir().unwrap();
+        for file in std::fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap()) {
+            std::fs::copy(file.path(), copy.path().join(file.file_name())).unwrap();
+        }
+        let process = Process::start(copy.path(), store.clone(), with_memory(limit)).await;
+        let memory = &process.ingester.settings.memory.all;
+        process.until("the memory to be free", || memory.used() <= limit + limit / 8).await;
+        for tenant in &tenants {
+            let (stored, live) = process.spans(tenant);
+            assert!(stored > 0 && stored + live == 50, "{limit}: {stored} + {live}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quiet_tenant_does_not_keep_a_long_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let log_max = LogLength { segments: 3, bytes: u64::MAX };
+    let settings = IngesterSettings { log_max, ..Default::default() };
+    let process = Process::start(folder.path(), Arc::new(InMemory::new()), settings).await;
+    let [quiet, busy] = ["quiet", "busy"].map(|tenant| TenantId::parse(tenant).unwrap());
+    for segment in 0..4 {
+        assert_eq!(process.spans(&quiet), (0, segment));
+        process.push(&quiet, segment).await.unwrap();
+        process.push(&busy, segment).await.unwrap();
+        process.flush(&busy).await;
+        process.ingester.cut_oldest();
+    }
+    let segments = || crate::wal::open_segments(folder.path()).unwrap().len();
+    process.until("only the open segment to be left", || segments() == 1).await;
+    assert_eq!(process.spans(&quiet).0, 4);
+}

@@ -1,0 +1,79 @@
+//! Keeps the live spans within their [memory](crate::live_memory), and the log within its length.
+//! The ingester first cuts generations before their time. If this is not enough, pushes wait.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
+
+use crate::{budget::Claim, ingester::Ingester, live::TenantLive, live_memory::memory_bytes};
+
+impl Ingester {
+    /// Waits until there is room for a request, and claims its memory. Errors: `Unavailable` after
+    /// `room_wait`, or at once if too many requests wait.
+    pub(crate) async fn room_for(
+        self: &Arc<Self>,
+        live: &TenantLive,
+        request_bytes: usize,
+        spans: u64,
+    ) -> Result<Claim> {
+        let memory = &self.settings.memory;
+        // Growing generations may keep their part for long, so a request that waited for more than
+        // the rest would never pass.
+        let rest = memory.all.limit() - memory.growing.limit();
+        let bytes = memory_bytes(request_bytes, spans).min(rest);
+        if self.has_room(&live.size())
+            && let Some(claim) = memory.all.try_claim(bytes)
+        {
+            return Ok(claim);
+        }
+        self.metrics.delayed_push();
+        self.cut_largest();
+        let _delayed = memory.delayed.try_claim(request_bytes as u64).ok_or_else(no_room)?;
+        let room = async {
+            self.wait_until(|| self.has_room(&live.size())).await;
+            memory.all.wait_for(bytes).await
+        };
+        tokio::time::timeout(self.settings.room_wait, room).await.map_err(|_| no_room())
+    }
+
+    /// Cuts the largest generations until those that receive spans are within their limit. Cost:
+    /// nothing if they are, otherwise one look at each tenant.
+    pub(crate) fn cut_largest(self: &Arc<Self>) {
+        let growing = &self.settings.memory.growing;
+        let is_full = || growing.used() > growing.limit();
+        if !is_full() {
+            return;
+        }
+        let mut generations = self.generations();
+        generations.sort_unstable_by_key(|generation| Reverse(generation.memory_bytes));
+        for generation in generations.into_iter().take_while(|_| is_full()) {
+            self.cut_early(generation.tenant, generation.number, "memory");
+        }
+    }
+
+    /// If the log is too long, cuts the generations that need its oldest segments. Otherwise one
+    /// quiet tenant would keep the segments of all others, and a replay would read them all.
+    pub(crate) fn cut_oldest(self: &Arc<Self>) {
+        for (tenant, number) in self.segments.generations_beyond(self.settings.log_max) {
+            self.cut_early(tenant, number, "log");
+        }
+    }
+
+    /// Writes a generation as a block without a closing time. Does nothing if it is closed already.
+    fn cut_early(self: &Arc<Self>, tenant: TenantId, number: u64, reason: &str) {
+        let live = self.tenant(&tenant);
+        let Some(closed) = live.close(number) else { return };
+        self.metrics.cut_early(reason);
+        let this = self.clone();
+        tokio::spawn(async move { this.seal_and_flush(&tenant, &live, closed).await });
+    }
+}
+
+fn no_room() -> Error {
+    Error::unavailable(
+        "blocks cannot be written as fast as spans arrive; retry later. If the object store is well, give the ingester more memory (memory.limit_bytes)",
+    )
+}

@@ -1,0 +1,74 @@
+//! The memory for the live spans of all tenants and all logs of a process.
+//!
+//! | part of the limit | when it is reached |
+//! |---|---|
+//! | a quarter in one generation | this generation is cut |
+//! | half in all generations that receive spans | the largest of them is cut |
+//! | half in generations of one tenant that wait for their blocks | pushes of this tenant wait |
+//! | all | all pushes wait; a replay writes early blocks |
+//!
+//! [`bounds`](crate::bounds) and [`replay`](crate::replay) apply these rules.
+
+use prometheus::Registry;
+use skein_base::{error::Result, metrics::Register};
+
+use crate::budget::Budget;
+
+/// The memory of a span besides its texts: the fixed columns, and its place in the order of spans.
+const SPAN_BYTES: u64 = 128;
+
+/// Returns the memory that a request counts for. This is too much if texts repeat, since
+/// dictionaries keep them once. But it is known before the request is logged, and a replay comes to
+/// the same figure.
+pub fn memory_bytes(request_bytes: usize, spans: u64) -> u64 {
+    request_bytes as u64 + spans * SPAN_BYTES
+}
+
+/// The limits of live spans, in the measure of [`memory_bytes`]. Clones share their counts.
+#[derive(Debug, Clone)]
+pub struct LiveMemory {
+    /// All generations, and the pushes that are being logged.
+    pub(crate) all: Budget,
+    /// The open and closing generations.
+    pub(crate) growing: Budget,
+    /// The requests of pushes that wait for room.
+    pub(crate) delayed: Budget,
+    /// The generations that are being encoded. Encoding takes up to three times their memory.
+    pub(crate) encoding: Budget,
+}
+
+impl LiveMemory {
+    /// Makes the limits for `bytes_max` of live spans.
+    pub fn new(bytes_max: u64) -> Self {
+        Self {
+            all: Budget::new(bytes_max),
+            growing: Budget::new(bytes_max / 2),
+            delayed: Budget::new(bytes_max / 4),
+            encoding: Budget::new(bytes_max / 4),
+        }
+    }
+
+    /// Returns the size at which a generation is cut.
+    pub(crate) fn generation_bytes_max(&self) -> u64 {
+        self.all.limit() / 4
+    }
+
+    /// Returns the most memory of one tenant's generations that may wait for their blocks.
+    pub(crate) fn tenant_waiting_bytes_max(&self) -> u64 {
+        self.all.limit() / 2
+    }
+
+    /// Registers the metrics. Errors: `Internal` if they are registered already.
+    pub fn register(&self, registry: &Registry) -> Result<()> {
+        let all = self.all.clone();
+        registry.computed(move |scrape| {
+            scrape
+                .gauge("skein_ingester_memory_bytes", "Memory that live spans count for")?
+                .set(all.used() as i64);
+            scrape
+                .gauge("skein_ingester_memory_limit_bytes", "Memory that live spans may take")?
+                .set(all.limit() as i64);
+            Ok(())
+        })
+    }
+}

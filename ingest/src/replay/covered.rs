@@ -1,0 +1,81 @@
+//! Tells which records of a log are in blocks already.
+
+use std::{collections::HashMap, ops::RangeInclusive};
+
+use skein_base::tenant::TenantId;
+use skein_catalog::{Catalog, WalRange};
+
+use crate::log::is_covered;
+
+/// The place of a record in its log.
+#[derive(Debug, Clone, Copy)]
+pub struct Position {
+    /// The number of the segment.
+    pub segment: u64,
+    /// The number of records before this one in the segment.
+    pub record: u64,
+}
+
+impl Position {
+    /// Returns the position as block metas have it. Later records have higher numbers. A segment
+    /// has far fewer than 2^24 records.
+    pub fn number(self) -> u64 {
+        (self.segment << 24) | self.record
+    }
+}
+
+/// Returns the entry for the meta of an early block that has one record of a generation. For each
+/// further record, the caller raises `last`.
+pub fn record_range(log: &str, generation: Option<u64>, position: Position) -> WalRange {
+    WalRange {
+        log: records_name(log, generation),
+        first: position.number(),
+        last: position.number(),
+    }
+}
+
+/// Records of the first release name no generation. They get 0, which no generation has.
+fn records_name(log: &str, generation: Option<u64>) -> String {
+    format!("{log}/records/{}", generation.unwrap_or(0))
+}
+
+/// A tenant, a generation, and a segment if the record names no generation.
+type Key = (TenantId, Option<u64>, u64);
+
+/// The records of one log that are in blocks. Searches the blocks once per generation.
+#[derive(Debug)]
+pub struct Covered {
+    log: String,
+    positions: HashMap<Key, Vec<RangeInclusive<u64>>>,
+}
+
+impl Covered {
+    /// Starts with the log of this id.
+    pub fn new(log: &str) -> Self {
+        Self { log: log.to_owned(), positions: HashMap::new() }
+    }
+
+    /// Returns true if a block in `catalog` has the spans of a record.
+    pub fn has(
+        &mut self,
+        catalog: &Catalog,
+        tenant: &TenantId,
+        generation: Option<u64>,
+        position: Position,
+    ) -> bool {
+        // Blocks list records of the first release by segment, and all others by generation.
+        let old_segment = if generation.is_none() { position.segment } else { 0 };
+        let search = || {
+            let blocks = catalog.snapshot(tenant);
+            if is_covered(blocks.blocklist.known(), &self.log, generation, position.segment) {
+                return vec![0..=u64::MAX];
+            }
+            let name = records_name(&self.log, generation);
+            let ranges = blocks.blocklist.known().flat_map(|block| &block.wal);
+            ranges.filter(|range| range.log == name).map(|range| range.first..=range.last).collect()
+        };
+        let key = (tenant.clone(), generation, old_segment);
+        let ranges = self.positions.entry(key).or_insert_with(search);
+        ranges.iter().any(|range| range.contains(&position.number()))
+    }
+}

@@ -1,0 +1,109 @@
+//! Reads the records of a log in order, while later segments are being fetched.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use bytes::Bytes;
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
+use tokio::{
+    sync::mpsc,
+    task::{JoinError, JoinHandle},
+};
+
+use crate::{
+    log::{Log, Scan, Segment},
+    wal::ReplayReport,
+};
+
+/// The most segments that are fetched at the same time. The longest log then takes 40 rounds.
+const FETCHES_MAX: usize = 256;
+/// Records go from the reading thread to the replay in batches of this size.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Records that follow each other in a segment.
+type Batch = Vec<(TenantId, Bytes)>;
+
+/// Fetches segments ahead of the one that is being read.
+pub(super) struct LogReader {
+    log: Arc<dyn Log>,
+    waiting: VecDeque<Segment>,
+    fetching: VecDeque<(Segment, JoinHandle<Result<Scan>>)>,
+    bytes_max: u64,
+}
+
+impl LogReader {
+    /// Reads `segments` in their order. Fetches at most `bytes_max` ahead, or a single segment.
+    pub(super) fn new(log: Arc<dyn Log>, segments: Vec<Segment>, bytes_max: u64) -> Self {
+        Self { log, waiting: segments.into(), fetching: VecDeque::new(), bytes_max }
+    }
+
+    /// Returns the next segment, or None after the last. Errors: those of [`Log::open`].
+    pub(super) async fn next_segment(&mut self) -> Result<Option<SegmentReader>> {
+        let mut bytes: u64 = self.fetching.iter().map(|(segment, _)| segment.bytes).sum();
+        while let Some(&segment) = self.waiting.front()
+            && self.fetching.len() < FETCHES_MAX
+            && (self.fetching.is_empty() || bytes + segment.bytes <= self.bytes_max)
+        {
+            self.waiting.pop_front();
+            bytes += segment.bytes;
+            let log = self.log.clone();
+            let fetch = tokio::spawn(async move { log.open(segment.number).await });
+            self.fetching.push_back((segment, fetch));
+        }
+        let Some((segment, fetch)) = self.fetching.pop_front() else { return Ok(None) };
+        Ok(Some(SegmentReader::start(segment.number, fetch.await.map_err(failed)??)))
+    }
+}
+
+impl Drop for LogReader {
+    fn drop(&mut self) {
+        self.fetching.iter().for_each(|(_, fetch)| fetch.abort());
+    }
+}
+
+/// Reads one segment on a thread that may block. A segment on disk may be larger than the memory
+/// for live spans, so the thread waits while the replay writes blocks.
+pub(super) struct SegmentReader {
+    pub(super) number: u64,
+    batches: mpsc::Receiver<Batch>,
+    scanning: JoinHandle<Result<ReplayReport>>,
+}
+
+impl SegmentReader {
+    fn start(number: u64, scan: Scan) -> Self {
+        let (sender, batches) = mpsc::channel(1);
+        let scanning = tokio::task::spawn_blocking(move || {
+            let send = |batch: Batch| {
+                sender.blocking_send(batch).map_err(|_| Error::unavailable("the replay has ended"))
+            };
+            let (mut batch, mut bytes) = (Batch::new(), 0);
+            let report = scan(&mut |tenant, record| {
+                bytes += record.len();
+                batch.push((tenant.clone(), record));
+                if bytes < BATCH_BYTES {
+                    return Ok(());
+                }
+                bytes = 0;
+                send(std::mem::take(&mut batch))
+            })?;
+            send(batch).map(|()| report)
+        });
+        Self { number, batches, scanning }
+    }
+
+    /// Returns the next records, or None after the last. Then call [`finish`](Self::finish).
+    pub(super) async fn next_batch(&mut self) -> Option<Batch> {
+        self.batches.recv().await
+    }
+
+    /// Returns how the segment has ended. Errors: those of its [`Scan`].
+    pub(super) async fn finish(self) -> Result<ReplayReport> {
+        self.scanning.await.map_err(failed)?
+    }
+}
+
+fn failed(error: JoinError) -> Error {
+    Error::internal("reading the log").with_source(error)
+}
