@@ -102,7 +102,7 @@ fn a_tenant_has_its_own_limits_and_they_change_while_the_process_runs() {
     let request = otlp::request("shop", span());
     let refused = wait(client.send(Transport::HttpProtobuf, Compression::None, "scoped", &request))
         .unwrap_err();
-    assert!(refused.retryable && refused.reason.contains("RATE_LIMITED"), "{refused:?}");
+    assert!(!refused.retryable && refused.reason.contains("burst: 1 bytes"), "{refused:?}");
     send(client, "flat", span());
     send(client, "other", span());
     let trace = format!("/api/traces/{}", otlp::hex(&[7; 16]));

@@ -1,6 +1,7 @@
 //! OTLP receivers: the requests that they accept and refuse.
 
-pub mod round_trips;
+pub mod operators;
+mod round_trips;
 
 use prost::Message;
 use serde_json::json;

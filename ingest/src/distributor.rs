@@ -18,11 +18,13 @@ use skein_spans::{
     payload::Payload,
     sink::{PushSummary, SpanMetrics, TraceSink},
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
+    budget::Budget,
     limits::{IngestionLimits, LimitsSource, RateLimiter},
     metrics::Metrics,
+    span_log::SpanLog,
 };
 
 /// Returns the time since a fixed moment. Never goes backwards.
@@ -37,6 +39,8 @@ pub fn monotonic_clock() -> MonotonicClock {
 /// The settings of the distributor, for all tenants together.
 #[derive(Debug, Clone)]
 pub struct DistributorSettings {
+    /// The most bytes of requests that are arriving, or that wait for room. Further ones are refused.
+    pub arriving_bytes_max: u64,
     /// The most bytes of requests between arrival and acknowledgement. A larger request is accepted
     /// only if no other one is in progress.
     pub inflight_bytes_max: usize,
@@ -46,14 +50,21 @@ pub struct DistributorSettings {
     /// refusal. Zero sends no `RetryInfo`. The default is 5 s, as in Tempo 3.x: without
     /// `RetryInfo`, OTLP clients drop the refused spans.
     pub retry_after_on_resource_exhausted: Duration,
+    /// The setting `log_received_spans`.
+    pub log_received: SpanLog,
+    /// The setting `log_discarded_spans`.
+    pub log_discarded: SpanLog,
 }
 
 impl Default for DistributorSettings {
     fn default() -> Self {
         Self {
+            arriving_bytes_max: 1 << 30,
             inflight_bytes_max: 256 << 20,
             inflight_wait: Duration::from_secs(2),
             retry_after_on_resource_exhausted: Duration::from_secs(5),
+            log_received: SpanLog::default(),
+            log_discarded: SpanLog::default(),
         }
     }
 }
@@ -75,6 +86,7 @@ pub struct Distributor {
     limiter: RateLimiter,
     metrics: Arc<Metrics>,
     settings: DistributorSettings,
+    arriving: Budget,
     room: Arc<Semaphore>,
     clock: MonotonicClock,
 }
@@ -90,14 +102,21 @@ impl Distributor {
     ) -> Self {
         let room =
             Arc::new(Semaphore::new(settings.inflight_bytes_max.clamp(1, u32::MAX as usize)));
-        Self { sink, limits, limiter: RateLimiter::default(), metrics, settings, room, clock }
+        let (limiter, arriving) =
+            (RateLimiter::default(), Budget::new(settings.arriving_bytes_max));
+        Self { sink, limits, limiter, metrics, settings, arriving, room, clock }
+    }
+
+    /// Returns the memory for requests that are not on their way to the sink yet.
+    pub(crate) fn arriving(&self) -> &Budget {
+        &self.arriving
     }
 
     /// Stores `payload`, which has `spans` spans. `metrics` says whether the metrics generator
     /// receives them. Returns after the spans are durable and visible to queries, and at once if
     /// there are none. If the client leaves after the sink has received the payload, it is still
-    /// stored. Errors: `Exhausted` for the rate limit and for back-pressure, and the errors of the
-    /// sink.
+    /// stored. Errors: `Exhausted` for the rate limit and for back-pressure, `Invalid` for a
+    /// request above the burst, `Unavailable` if too many requests wait, and the errors of the sink.
     pub async fn push(
         &self,
         source: Source,
@@ -107,7 +126,17 @@ impl Distributor {
         metrics: SpanMetrics,
     ) -> Result<PushSummary> {
         let began = (self.clock)();
+        let DistributorSettings { log_received, log_discarded, .. } = self.settings;
+        log_received.received(tenant, &payload);
+        let kept = log_discarded.enabled.then(|| payload.clone());
         let pushed = self.checked_push(tenant, payload, spans, metrics).await;
+        match (&kept, &pushed) {
+            (Some(payload), Err(error)) => log_discarded.refused(tenant, payload, error),
+            (Some(payload), Ok(summary)) if !summary.rejected.is_empty() => {
+                log_discarded.rejected(tenant, payload);
+            }
+            _ => {}
+        }
         self.metrics
             .push_duration_seconds
             .observe((self.clock)().saturating_sub(began).as_secs_f64());
@@ -155,23 +184,9 @@ impl Distributor {
         self.metrics.spans_received(tenant).inc_by(spans);
         self.metrics.bytes_received(tenant).inc_by(bytes);
 
-        // One permit per byte. A request that is larger than the limit takes all permits, so that
-        // it can pass at all.
-        let permits =
-            payload.bytes().clamp(1, self.settings.inflight_bytes_max.clamp(1, u32::MAX as usize))
-                as u32;
-        let room = tokio::time::timeout(
-            self.settings.inflight_wait,
-            self.room.clone().acquire_many_owned(permits),
-        )
-        .await;
-        let Ok(Ok(room)) = room else {
+        let room = self.room_for(tenant, bytes).await.inspect_err(|_| {
             self.metrics.discarded_spans("too_many_inflight_bytes", tenant).inc_by(spans);
-            let limit = self.settings.inflight_bytes_max;
-            return Err(Error::exhausted(format!(
-                "too many bytes in flight (limit {limit}) while adding {bytes} bytes for user {tenant}"
-            )));
-        };
+        })?;
 
         // Use a task of its own, which goes on if the client leaves. If a push ended after logging
         // its spans and before making them live, no query would see them until the next restart.
@@ -191,25 +206,53 @@ impl Distributor {
         self.metrics.traces_per_batch.observe(summary.trace_runs as f64);
         Ok(summary)
     }
+
+    /// Waits until a further `bytes` may be on their way to the sink. Errors: `Exhausted` after
+    /// `inflight_wait`, `Unavailable` if too many requests wait.
+    async fn room_for(&self, tenant: &TenantId, bytes: u64) -> Result<OwnedSemaphorePermit> {
+        // One permit per byte. A request that is larger than the limit takes all permits, so that
+        // it can pass at all.
+        let limit = self.settings.inflight_bytes_max;
+        let permits = bytes.clamp(1, limit.clamp(1, u32::MAX as usize) as u64) as u32;
+        if let Ok(room) = self.room.clone().try_acquire_many_owned(permits) {
+            return Ok(room);
+        }
+        let _waiting = self.arriving.try_claim(bytes).ok_or_else(no_memory)?;
+        let room = self.room.clone().acquire_many_owned(permits);
+        match tokio::time::timeout(self.settings.inflight_wait, room).await {
+            Ok(Ok(room)) => Ok(room),
+            _ => Err(Error::exhausted(format!(
+                "too many bytes in flight (limit {limit}) while adding {bytes} bytes for user {tenant}"
+            ))),
+        }
+    }
 }
 
-/// Returns Tempo's message about the rate limit. Tempo has one text for requests that are larger
-/// than both the rate and the burst, and another one for all others. If the limits apply to this
-/// process alone, the global limit is shown as 0.
+/// Returns the error for a request that finds the memory for requests full. All senders repeat a
+/// request after `Unavailable`.
+pub(crate) fn no_memory() -> Error {
+    Error::unavailable(
+        "the memory for arriving requests is full; retry later. If this lasts, give the distributor more memory (memory.limit_bytes)",
+    )
+}
+
+/// Returns the error about the rate limit. It begins with Tempo's text, which alerts search for. If
+/// the limits apply to this process alone, the global limit is shown as 0.
 fn rate_limited(tenant: &TenantId, limits: &IngestionLimits, bytes: u64) -> Error {
     let IngestionLimits { rate_limit_bytes: rate, burst_size_bytes: burst, .. } = limits;
     let global = limits.shared_rate_bytes;
-    Error::exhausted(if bytes > *rate && bytes > *burst {
-        format!(
-            "RATE_LIMITED: batch size ({bytes} bytes) exceeds ingestion limit (local: {rate} bytes/s, global: {global} bytes/s, burst: {burst} bytes) \
-             while adding {bytes} bytes for user {tenant}. consider reducing batch size or increasing rate limit."
-        )
-    } else {
-        format!(
-            "RATE_LIMITED: ingestion rate limit (local: {rate} bytes/s, global: {global} bytes/s, burst: {burst} bytes) exceeded \
-             while adding {bytes} bytes for user {tenant}. consider increasing the limit or reducing ingestion rate."
-        )
-    })
+    let limits = format!("(local: {rate} bytes/s, global: {global} bytes/s, burst: {burst} bytes)");
+    if bytes > *burst {
+        // No waiting helps, so the sender must not repeat the request.
+        return Error::invalid(format!(
+            "RATE_LIMITED: batch size ({bytes} bytes) exceeds ingestion limit {limits} while adding {bytes} bytes for user {tenant}. \
+             Send smaller batches, or raise ingestion.burst_size_bytes in the overrides."
+        ));
+    }
+    Error::exhausted(format!(
+        "RATE_LIMITED: ingestion rate limit {limits} exceeded while adding {bytes} bytes for user {tenant}. \
+         consider increasing the limit or reducing ingestion rate."
+    ))
 }
 
 #[cfg(test)]

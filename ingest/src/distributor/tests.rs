@@ -136,10 +136,12 @@ async fn rate_limit_refuses_and_recovers_with_tempo_s_words() {
         1,
         "counted after the limit"
     );
+    let above_burst = fixture.push(21, 1).await.unwrap_err();
+    assert_eq!(above_burst.kind(), ErrorKind::Invalid, "sending it again cannot help");
     assert_eq!(
-        fixture.push(21, 1).await.unwrap_err().message(),
+        above_burst.message(),
         "RATE_LIMITED: batch size (21 bytes) exceeds ingestion limit (local: 10 bytes/s, global: 0 bytes/s, burst: 20 bytes) while adding 21 bytes \
-             for user single-tenant. consider reducing batch size or increasing rate limit."
+             for user single-tenant. Send smaller batches, or raise ingestion.burst_size_bytes in the overrides."
     );
     fixture.millis.store(500, SeqCst);
     fixture.push(5, 1).await.unwrap();

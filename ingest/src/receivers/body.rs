@@ -1,15 +1,24 @@
 //! Bodies of HTTP requests. Reading has a size limit. Large bodies are decompressed and parsed on
 //! other threads than those of the network.
 
+use std::sync::LazyLock;
+
 use axum::{
-    body::{Body, to_bytes},
+    body::Body,
     http::{HeaderMap, header},
 };
 use bytes::Bytes;
-use http_body_util::LengthLimitError;
+use http_body_util::BodyExt;
 use skein_base::error::{Error, Result};
+use tokio::sync::Semaphore;
 
-use super::encoding;
+use super::{Receiver, encoding, endpoints::drain};
+use crate::{budget::Claim, distributor::no_memory};
+
+/// One turn per processor to decode a large body. Its decompressed bytes are counted only
+/// afterwards, so more turns would take memory and gain no time.
+static DECODING: LazyLock<Semaphore> =
+    LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)));
 
 /// The smallest body that is handled on another thread.
 const BLOCKING_BYTES_MIN: usize = 64 << 10;
@@ -20,25 +29,44 @@ pub(super) struct Compressed {
     pub(super) bytes: Bytes,
     /// The value of `Content-Encoding`. Empty if the body is not compressed.
     encoding: String,
+    _claim: Claim,
 }
 
 impl Compressed {
-    /// Reads a body of up to `bytes_max` bytes. Errors: `Invalid`.
-    pub(super) async fn read(headers: &HeaderMap, body: Body, bytes_max: usize) -> Result<Self> {
-        let bytes = to_bytes(body, bytes_max).await.map_err(|error| {
-            let mut cause = std::error::Error::source(&error);
-            while let Some(inner) = cause {
-                if inner.is::<LengthLimitError>() {
-                    return Error::invalid(encoding::TOO_LARGE);
-                }
-                cause = inner.source();
+    /// Reads a body of up to `bytes_max` bytes. Errors: `Invalid`; `Unavailable` if the memory for
+    /// requests is full.
+    pub(super) async fn read(
+        receiver: &Receiver,
+        headers: &HeaderMap,
+        mut body: Body,
+        bytes_max: usize,
+    ) -> Result<Self> {
+        // Count the bytes that have arrived, not those that were announced. Otherwise a few senders
+        // that stall would take all memory from the others.
+        let mut claim = receiver.distributor.arriving().claim(0);
+        let mut pieces: Vec<Bytes> = Vec::new();
+        while let Some(frame) = body.frame().await {
+            let frame = frame
+                .map_err(|error| Error::invalid("reading the request body").with_source(error))?;
+            let Ok(piece) = frame.into_data() else { continue };
+            if claim.bytes() + piece.len() as u64 > bytes_max as u64 {
+                return Err(Error::invalid(encoding::TOO_LARGE));
             }
-            Error::invalid("reading the request body").with_source(error)
-        })?;
+            if !claim.try_grow(piece.len() as u64) {
+                drop((claim, pieces, piece));
+                drain(body, bytes_max).await;
+                return Err(no_memory());
+            }
+            pieces.push(piece);
+        }
+        let bytes = match &pieces[..] {
+            [whole] => whole.clone(),
+            pieces => pieces.concat().into(),
+        };
         let encoding = headers
             .get(header::CONTENT_ENCODING)
             .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
-        Ok(Self { bytes, encoding: encoding.unwrap_or_default() })
+        Ok(Self { bytes, encoding: encoding.unwrap_or_default(), _claim: claim })
     }
 
     /// Returns true if the body is not compressed.
@@ -72,8 +100,10 @@ impl Compressed {
         if self.bytes.len() < BLOCKING_BYTES_MIN {
             return work(self);
         }
-        tokio::task::spawn_blocking(move || work(self))
+        let turn = DECODING.acquire().await;
+        let (decoded, _turn) = tokio::task::spawn_blocking(move || (work(self), turn))
             .await
-            .map_err(|error| Error::internal("decoding a request body").with_source(error))?
+            .map_err(|error| Error::internal("decoding a request body").with_source(error))?;
+        decoded
     }
 }

@@ -30,7 +30,7 @@ const ACCEPTED_ENCODINGS: http::HeaderValue =
     http::HeaderValue::from_static("identity,gzip,zstd,snappy,deflate,lz4");
 
 /// The bytes before a message: one says whether it is compressed, and four have its length.
-const FRAME_HEAD_BYTES: usize = 5;
+pub(super) const FRAME_HEAD_BYTES: usize = 5;
 
 /// Answers the calls of one port, whatever their method.
 pub(super) trait Answer: Clone + Send + 'static {

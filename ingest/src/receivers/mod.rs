@@ -15,6 +15,7 @@
 //! | [`json`] | converts OTLP JSON to OTLP protobuf |
 //! | `serving` | runs the servers of all protocols and stops them |
 //! | `grpc`, [`raw_codec`] | handle gRPC calls without decoding their messages |
+//! | `grpc_body` | counts the memory of gRPC messages while they arrive |
 //! | `body`, `plain` | reads bodies of HTTP requests; writes answers in plain text |
 //! | [`encoding`] | decompresses requests, up to a size limit |
 //! | [`cors`] | which web pages may send traces |
@@ -32,6 +33,7 @@ pub mod count;
 pub mod encoding;
 pub mod endpoints;
 mod grpc;
+mod grpc_body;
 pub mod jaeger;
 pub mod json;
 pub mod opencensus;

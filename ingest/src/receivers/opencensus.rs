@@ -20,7 +20,7 @@ use skein_base::{
     clock::{Clock, SystemClock},
     error::{Error, ErrorKind, Result},
 };
-use skein_net::tls::TlsSettings;
+use skein_net::{Timeouts, tls::TlsSettings};
 use tokio::sync::watch;
 use tonic::{
     Request, Response, Status, Streaming, body::Body, codegen::http, metadata::MetadataMap,
@@ -33,6 +33,7 @@ use super::{
     body::Compressed,
     cors::Cors,
     grpc::{self, Answer},
+    grpc_body::counted,
     plain,
     serving::{self, Port},
     status,
@@ -63,6 +64,8 @@ pub struct OpenCensusSettings {
     pub endpoint: String,
     /// How the port speaks TLS; `None` for no TLS.
     pub tls: Option<TlsSettings>,
+    /// How long the port waits for its clients.
+    pub timeouts: Timeouts,
     /// Largest message, uncompressed.
     pub message_bytes_max: usize,
     /// Which web pages may send traces.
@@ -75,6 +78,7 @@ impl Default for OpenCensusSettings {
         Self {
             endpoint: "localhost:55678".into(),
             tls: None,
+            timeouts: Timeouts::GRPC,
             message_bytes_max: 4 << 20,
             cors: Cors::default(),
         }
@@ -94,7 +98,9 @@ impl OpenCensusServer {
     /// that cannot be read and `cors` with impossible headers.
     pub async fn bind(settings: &OpenCensusSettings, receiver: Arc<Receiver>) -> Result<Self> {
         let cors = settings.cors.layer()?;
-        let port = Port::bind(&settings.endpoint, settings.tls.clone(), &receiver).await?;
+        let port =
+            Port::bind(&settings.endpoint, settings.tls.clone(), settings.timeouts, &receiver)
+                .await?;
         Ok(Self { port, receiver, message_bytes_max: settings.message_bytes_max, cors })
     }
 
@@ -122,6 +128,7 @@ impl Answer for OpenCensus {
     fn answer(self, request: http::Request<Body>) -> BoxFuture<'static, http::Response<Body>> {
         Box::pin(async move {
             if request.uri().path() == EXPORT {
+                let request = counted(&self.receiver, request);
                 return grpc::server(self.message_bytes_max).streaming(self, request).await;
             }
             let is_json = request.uri().path() == JSON_PATH;
@@ -164,7 +171,9 @@ impl OpenCensus {
 
     async fn receive_json(&self, headers: &HeaderMap, body: Body) -> Result<(), Refusal> {
         let bytes_max = self.message_bytes_max;
-        let body = Compressed::read(headers, axum::body::Body::new(body), bytes_max).await?;
+        let body =
+            Compressed::read(&self.receiver, headers, axum::body::Body::new(body), bytes_max)
+                .await?;
         let mapped = body.work(move |body| read_json(&body.inflate(bytes_max)?)).await?;
         self.receiver.receive_mapped(SOURCE_HTTP, headers, mapped).await
     }

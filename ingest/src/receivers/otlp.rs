@@ -5,7 +5,7 @@ use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use skein_base::error::Result;
-use skein_net::{access::Access, tls::TlsSettings};
+use skein_net::{Timeouts, access::Access, tls::TlsSettings};
 use tokio::sync::watch;
 use tower_http::cors::CorsLayer;
 
@@ -30,6 +30,10 @@ pub struct OtlpSettings {
     pub grpc_tls: Option<TlsSettings>,
     /// How the HTTP listener speaks TLS; `None` for no TLS.
     pub http_tls: Option<TlsSettings>,
+    /// How long the gRPC listener waits for its clients.
+    pub grpc_timeouts: Timeouts,
+    /// How long the HTTP listener waits for its clients.
+    pub http_timeouts: Timeouts,
     /// Largest gRPC message, uncompressed.
     pub grpc_message_bytes_max: usize,
     /// Largest HTTP body, compressed and uncompressed.
@@ -54,6 +58,8 @@ impl Default for OtlpSettings {
             http_endpoint: Some("localhost:4318".into()),
             grpc_tls: None,
             http_tls: None,
+            grpc_timeouts: Timeouts::GRPC,
+            http_timeouts: Timeouts::HTTP,
             grpc_message_bytes_max: 4 << 20,
             http_body_bytes_max: 20 << 20,
             http_traces_path: "/v1/traces".into(),
@@ -81,12 +87,17 @@ impl OtlpServer {
         let cors = settings.http_cors.layer()?;
         let receiver = Receiver::new(distributor, settings.multitenancy_enabled);
         let receiver = Arc::new(receiver.with_access(settings.access.clone()));
-        let bind = async |endpoint: &Option<String>, tls: &Option<TlsSettings>| match endpoint {
-            Some(endpoint) => Port::bind(endpoint, tls.clone(), &receiver).await.map(Some),
-            None => Ok(None),
-        };
-        let grpc = bind(&settings.grpc_endpoint, &settings.grpc_tls).await?;
-        let http = bind(&settings.http_endpoint, &settings.http_tls).await?;
+        let bind =
+            async |endpoint: &Option<String>, tls: &Option<TlsSettings>, timeouts| match endpoint {
+                Some(endpoint) => {
+                    Port::bind(endpoint, tls.clone(), timeouts, &receiver).await.map(Some)
+                }
+                None => Ok(None),
+            };
+        let grpc =
+            bind(&settings.grpc_endpoint, &settings.grpc_tls, settings.grpc_timeouts).await?;
+        let http =
+            bind(&settings.http_endpoint, &settings.http_tls, settings.http_timeouts).await?;
         Ok(Self { grpc, http, cors, receiver, settings })
     }
 

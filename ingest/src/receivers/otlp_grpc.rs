@@ -13,6 +13,7 @@ use super::{
     Receiver, accepted,
     endpoints::{self, Endpoints},
     grpc::{self, Answer},
+    grpc_body::counted,
     otel_arrow::{self, OtelArrow},
     status,
 };
@@ -52,10 +53,11 @@ impl Answer for OtlpGrpc {
         let Self { receiver, message_bytes_max, endpoints, otel_arrow } = self;
         Box::pin(async move {
             if request.uri().path() == EXPORT_PATH {
+                let request = counted(&receiver, request);
                 return grpc::unary(Export(receiver), request, message_bytes_max).await;
             }
             if request.uri().path() == otel_arrow::PATH {
-                return otel_arrow.answer(request).await;
+                return otel_arrow.answer(counted(&receiver, request)).await;
             }
             if skein_net::is_grpc(request.headers()) {
                 let sentence = endpoints.answer_on_other_method(request.uri().path());

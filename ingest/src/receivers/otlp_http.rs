@@ -139,18 +139,20 @@ async fn receive(
     request: Request,
 ) -> Result<Rejected, Refusal> {
     let (parts, body) = request.into_parts();
-    let message = message(media_type, &parts.headers, body, otlp.body_bytes_max).await?;
+    let message =
+        message(&otlp.receiver, media_type, &parts.headers, body, otlp.body_bytes_max).await?;
     otlp.receiver.receive(SOURCE, &parts.headers, message).await
 }
 
 /// Reads a body and returns its request as protobuf.
 async fn message(
+    receiver: &Receiver,
     media_type: MediaType,
     headers: &HeaderMap,
     body: Body,
     body_bytes_max: usize,
 ) -> Result<Bytes> {
-    let body = Compressed::read(headers, body, body_bytes_max).await?;
+    let body = Compressed::read(receiver, headers, body, body_bytes_max).await?;
     if body.is_plain() && media_type == MediaType::Protobuf {
         return Ok(body.bytes);
     }

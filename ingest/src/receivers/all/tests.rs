@@ -118,7 +118,7 @@ async fn jaeger_over_grpc_has_the_tenants_and_codes_of_otlp() {
         IngestionLimits { rate_limit_bytes: 1, burst_size_bytes: 1, ..IngestionLimits::default() };
     let fixture = serve(limits, false).await;
     let refused = fixture.post_spans(jaeger(&[1]), "a").await.unwrap_err();
-    assert_eq!(refused.code(), Code::ResourceExhausted);
+    assert_eq!(refused.code(), Code::InvalidArgument, "the request is above the burst");
     assert_eq!(fixture.metrics.refused_spans("jaeger/jaeger_receiver", "grpc").get(), 1);
 }
 

@@ -10,6 +10,7 @@ use super::{
     super::{
         Receiver,
         grpc::{self, Answer},
+        grpc_body::counted,
         status,
     },
     RECEIVER,
@@ -46,6 +47,7 @@ impl Answer for JaegerGrpc {
         let Self { receiver, message_bytes_max } = self;
         Box::pin(async move {
             if request.uri().path() == POST_SPANS {
+                let request = counted(&receiver, request);
                 return grpc::unary(PostSpans(receiver), request, message_bytes_max).await;
             }
             grpc::refuse_other_call(request, WHAT_IT_TAKES, message_bytes_max).await

@@ -68,7 +68,7 @@ async fn answer(State(batches): State<Arc<Batches>>, request: Request) -> Respon
 async fn receive(batches: &Batches, request: Request) -> Result<(), Refusal> {
     let (parts, body) = request.into_parts();
     let bytes_max = batches.body_bytes_max;
-    let body = Compressed::read(&parts.headers, body, bytes_max).await?;
+    let body = Compressed::read(&batches.receiver, &parts.headers, body, bytes_max).await?;
     let mapped = body.work(move |body| {
         let (body, mut builder) = (body.inflate(bytes_max)?, RequestBuilder::default());
         thrift::read(&body, &mut builder);

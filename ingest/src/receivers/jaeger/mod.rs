@@ -16,7 +16,7 @@ use std::{net::SocketAddr, sync::Arc};
 use agent::{AgentSettings, AgentSockets};
 use futures::future::BoxFuture;
 use skein_base::error::Result;
-use skein_net::tls::TlsSettings;
+use skein_net::{Timeouts, tls::TlsSettings};
 use tokio::sync::watch;
 use tower_http::cors::CorsLayer;
 
@@ -49,6 +49,8 @@ pub struct GrpcSettings {
     pub endpoint: String,
     /// How the port speaks TLS; `None` for no TLS.
     pub tls: Option<TlsSettings>,
+    /// How long the port waits for its clients.
+    pub timeouts: Timeouts,
     /// Largest message, uncompressed.
     pub message_bytes_max: usize,
 }
@@ -56,7 +58,12 @@ pub struct GrpcSettings {
 impl Default for GrpcSettings {
     /// Returns the collector's port and limit.
     fn default() -> Self {
-        Self { endpoint: "localhost:14250".into(), tls: None, message_bytes_max: 4 << 20 }
+        Self {
+            endpoint: "localhost:14250".into(),
+            tls: None,
+            timeouts: Timeouts::GRPC,
+            message_bytes_max: 4 << 20,
+        }
     }
 }
 
@@ -67,6 +74,8 @@ pub struct HttpSettings {
     pub endpoint: String,
     /// How the port speaks TLS; `None` for no TLS.
     pub tls: Option<TlsSettings>,
+    /// How long the port waits for its clients.
+    pub timeouts: Timeouts,
     /// Largest body, compressed and uncompressed.
     pub body_bytes_max: usize,
     /// Which web pages may send spans.
@@ -79,6 +88,7 @@ impl Default for HttpSettings {
         Self {
             endpoint: "localhost:14268".into(),
             tls: None,
+            timeouts: Timeouts::HTTP,
             body_bytes_max: 20 << 20,
             cors: Cors::default(),
         }
@@ -98,14 +108,15 @@ impl JaegerServer {
     /// that cannot be read and `cors` with impossible headers.
     pub async fn bind(settings: JaegerSettings, receiver: Arc<Receiver>) -> Result<Self> {
         let grpc = match settings.grpc {
-            Some(grpc) => {
-                Some((Port::bind(&grpc.endpoint, grpc.tls.clone(), &receiver).await?, grpc))
-            }
+            Some(grpc) => Some((
+                Port::bind(&grpc.endpoint, grpc.tls.clone(), grpc.timeouts, &receiver).await?,
+                grpc,
+            )),
             None => None,
         };
         let http = match settings.thrift_http {
             Some(http) => Some((
-                Port::bind(&http.endpoint, http.tls.clone(), &receiver).await?,
+                Port::bind(&http.endpoint, http.tls.clone(), http.timeouts, &receiver).await?,
                 http.cors.layer()?,
                 http,
             )),

@@ -106,16 +106,24 @@ async fn refused_batches_leave_the_stream_open() {
     fixture.fail_next(Error::unavailable("no disk"));
     assert_eq!(client.send(batch.clone()).await, (Code::Unavailable as i32, "no disk".to_owned()));
 
-    let limits =
-        IngestionLimits { rate_limit_bytes: 1, burst_size_bytes: 1, ..IngestionLimits::default() };
+    let limits = IngestionLimits {
+        rate_limit_bytes: 0,
+        burst_size_bytes: 20_000,
+        ..IngestionLimits::default()
+    };
     for (retry_info_enabled, expected) in
         [(true, Code::Unavailable), (false, Code::ResourceExhausted)]
     {
         let limits = IngestionLimits { retry_info_enabled, ..limits };
         let fixture = serve_with(OtlpSettings::default(), limits).await;
         let mut client = Client::open(&fixture, "", "zstd").await;
-        let batch = client.batch(1);
-        let (code, message) = client.send(batch).await;
+        let mut answer = OK;
+        // Far fewer batches use up the burst.
+        for _ in 0..100 {
+            let batch = client.batch(1);
+            answer = client.send(batch).await;
+        }
+        let (code, message) = answer;
         assert_eq!(code, expected as i32, "{message}");
         assert!(message.starts_with("RATE_LIMITED"), "{message}");
     }

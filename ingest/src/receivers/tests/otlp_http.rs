@@ -277,17 +277,18 @@ async fn http_empty_requests_succeed_without_tenant() {
 async fn http_rate_limit_is_429_with_retry_after_if_enabled() {
     for (retry_info_enabled, retry_after) in [(true, Some("5".to_string())), (false, None)] {
         let limits = IngestionLimits {
-            rate_limit_bytes: 1,
-            burst_size_bytes: 1,
+            rate_limit_bytes: 0,
+            burst_size_bytes: request().len() as u64 * 3 / 2,
             retry_info_enabled,
             ..IngestionLimits::default()
         };
         let fixture = serve_with(OtlpSettings::default(), limits).await;
+        fixture.post(PROTOBUF, request()).await;
         let answer = fixture.post(PROTOBUF, request()).await;
         assert_eq!(answer.retry_after, retry_after);
         let (status, code, message) = answer.proto_status();
         assert_eq!((status, code), (429, 8));
-        assert!(message.starts_with("RATE_LIMITED: batch size"), "{message}");
+        assert!(message.starts_with("RATE_LIMITED: ingestion rate"), "{message}");
         let json: serde_json::Value =
             serde_json::from_slice(&fixture.post(JSON, request_json()).await.body).unwrap();
         assert_eq!(json["details"][0]["retryDelay"].as_str(), retry_info_enabled.then_some("5s"));

@@ -17,7 +17,7 @@ use skein_base::{
     clock::{Clock, SystemClock},
     error::Result,
 };
-use skein_net::tls::TlsSettings;
+use skein_net::{Timeouts, tls::TlsSettings};
 use tokio::sync::watch;
 use tower_http::cors::CorsLayer;
 
@@ -45,6 +45,8 @@ pub struct ZipkinSettings {
     pub endpoint: String,
     /// How the port speaks TLS; `None` for no TLS.
     pub tls: Option<TlsSettings>,
+    /// How long the port waits for its clients.
+    pub timeouts: Timeouts,
     /// Largest body, compressed and uncompressed.
     pub body_bytes_max: usize,
     /// Whether the text of tags is converted to numbers and bools where possible.
@@ -59,6 +61,7 @@ impl Default for ZipkinSettings {
         Self {
             endpoint: "localhost:9411".into(),
             tls: None,
+            timeouts: Timeouts::HTTP,
             body_bytes_max: 20 << 20,
             parse_string_tags: false,
             cors: Cors::default(),
@@ -83,11 +86,12 @@ impl ZipkinServer {
     /// Binds the listener. Errors: `Unavailable`, naming the endpoint; `Invalid` for certificates
     /// that cannot be read and `cors` with impossible headers.
     pub async fn bind(settings: &ZipkinSettings, receiver: Arc<Receiver>) -> Result<Self> {
-        let ZipkinSettings { endpoint, tls, body_bytes_max, parse_string_tags, cors } = settings;
+        let ZipkinSettings { endpoint, tls, timeouts, body_bytes_max, parse_string_tags, cors } =
+            settings;
         let (body_bytes_max, parse_string_tags) = (*body_bytes_max, *parse_string_tags);
         Ok(Self {
             cors: cors.layer()?,
-            port: Port::bind(endpoint, tls.clone(), &receiver).await?,
+            port: Port::bind(endpoint, tls.clone(), *timeouts, &receiver).await?,
             zipkin: Arc::new(Zipkin { receiver, body_bytes_max, parse_string_tags }),
         })
     }
@@ -157,7 +161,7 @@ async fn receive(zipkin: &Zipkin, request: Request) -> Result<(), Refusal> {
         parse_string_tags: zipkin.parse_string_tags,
     };
     let bytes_max = zipkin.body_bytes_max;
-    let body = Compressed::read(&parts.headers, body, bytes_max).await?;
+    let body = Compressed::read(&zipkin.receiver, &parts.headers, body, bytes_max).await?;
     let mapped = body.work(move |body| {
         let (body, mut builder) =
             (body.inflate_if_compressed(bytes_max)?, RequestBuilder::default());
