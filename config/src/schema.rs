@@ -62,7 +62,6 @@ const BY_ITSELF: &str = "not needed, as Skein decides this by itself";
 const OWN_BLOCKS: &str = "not needed, as Skein has its own format of blocks";
 const NO_CACHE: &str = "not needed, as what is read often is kept in memory";
 const IN_COLLECTOR: &str = "spans are not forwarded; have the collector send them to both places";
-const NOT_LOGGED: &str = "single spans are not logged; find them with a search";
 const NO_REQUEST_LOG: &str = "requests are not logged; /metrics counts them by route and status";
 const SOURCE_ADDRESSES: &str = "only refused requests are logged, with the client's address; behind a gateway, set access.trusted_gateways";
 const NO_KAFKA: &str = "spans do not go through Kafka; they are stored directly";
@@ -306,16 +305,14 @@ const SERVER: Node = Section(&[
     ),
     (
         "http_server_read_timeout http_server_read_header_timeout http_server_write_timeout http_server_idle_timeout",
-        Unneeded(BY_ITSELF),
+        Key(Duration),
     ),
     (
         "grpc_server_max_connection_idle grpc_server_max_connection_age grpc_server_max_connection_age_grace",
-        Unneeded(BY_ITSELF),
+        Key(Duration),
     ),
-    (
-        "grpc_server_keepalive_time grpc_server_keepalive_timeout grpc_server_min_time_between_pings",
-        Unneeded(BY_ITSELF),
-    ),
+    ("grpc_server_keepalive_time grpc_server_keepalive_timeout", Key(Duration)),
+    ("grpc_server_min_time_between_pings", Unneeded(BY_ITSELF)),
     (
         "grpc_server_ping_without_stream_allowed grpc_server_num_workers grpc_server_stats_tracking_enabled",
         Unneeded(BY_ITSELF),
@@ -391,7 +388,7 @@ const QUERY_FRONTEND: Node = Section(&[
     ("multi_tenant_queries_enabled tempo_parity", Key(Bool)),
     ("api_timeout query_end_cutoff stream_first_after stream_interval", Key(Duration)),
     ("url_deny_list", Key(Texts)),
-    ("mcp_server", Section(&[("enabled", Key(Bool))])),
+    ("mcp_server", Section(&[("allowed_origins", Key(Texts)), ("enabled", Key(Bool))])),
     (
         "trace_by_id max_batch_size max_retries response_consumers weights rf1_after skip_ast_transformations",
         Unneeded(BY_ITSELF),
@@ -426,7 +423,8 @@ const S3: Node = Section(&[
         Unneeded(BY_ITSELF),
     ),
     ("part_size list_blocks_concurrency native_aws_auth_enabled", Unneeded(BY_ITSELF)),
-    ("retry_max_attempts retry_backoff_initial retry_backoff_max", Unneeded(BY_ITSELF)),
+    ("retry_max_attempts", Key(Integer)),
+    ("retry_backoff_initial retry_backoff_max", Key(Duration)),
 ]);
 
 const GCS: Node = Section(&[
@@ -435,7 +433,8 @@ const GCS: Node = Section(&[
     ("hedge_requests_at", Key(Duration)),
     ("hedge_requests_up_to", Key(Integer)),
     ("object_cache_control object_metadata", Missing("objects are written without it")),
-    ("chunk_buffer_size list_blocks_concurrency max_retries", Unneeded(BY_ITSELF)),
+    ("max_retries", Key(Integer)),
+    ("chunk_buffer_size list_blocks_concurrency", Unneeded(BY_ITSELF)),
 ]);
 
 const AZURE: Node = Section(&[
@@ -502,7 +501,15 @@ pub const ROOT: Node = Section(&[
     ("enable_go_runtime_metrics", Unneeded("not needed, as there is no Go runtime")),
     (
         "memory",
-        Unneeded("not needed, as query_frontend.max_memory_bytes bounds the memory of queries"),
+        Section(&[
+            ("limit_bytes", Key(Integer)),
+            (
+                "automemlimit_enabled automemlimit_ratio automemlimit_refresh_interval",
+                Unneeded(
+                    "not needed, as all sizes follow the container's limit or memory.limit_bytes",
+                ),
+            ),
+        ]),
     ),
     ("server", SERVER),
     (
@@ -522,8 +529,11 @@ pub const ROOT: Node = Section(&[
                 Unneeded(ONE_PROCESS),
             ),
             ("max_attribute_bytes", Unneeded("not needed, as attributes are kept whole")),
-            ("log_received_spans log_discarded_spans", MissingIf("enabled", NOT_LOGGED)),
-            ("log_received_traces", Missing(NOT_LOGGED)),
+            (
+                "log_received_spans log_discarded_spans",
+                Section(&[("enabled include_all_attributes filter_by_status_error", Key(Bool))]),
+            ),
+            ("log_received_traces", Key(Bool)),
             (
                 "metric_received_spans",
                 MissingIf(

@@ -11,8 +11,11 @@ use skein_base::{
 use skein_compact::CompactionSettings;
 use skein_frontend::settings::FrontendSettings;
 use skein_generator::settings::GeneratorSettings;
-use skein_ingest::wal::SyncMode;
-use skein_net::tls::{TlsSettings, client::ClientTlsSettings};
+use skein_ingest::{span_log::SpanLog, wal::SyncMode};
+use skein_net::{
+    Timeouts,
+    tls::{TlsSettings, client::ClientTlsSettings},
+};
 use skein_store::StorageSettings;
 use skein_ui::UiSettings;
 
@@ -41,6 +44,8 @@ pub struct Settings {
     /// Whether the gRPC query API is also served on the HTTP port. Grafana needs this for
     /// streaming, so it is on by default, unlike in Tempo.
     pub stream_over_http_enabled: bool,
+    /// `memory`.
+    pub memory: MemorySection,
     /// `server`.
     pub server: ServerSettings,
     /// `distributor`.
@@ -109,6 +114,7 @@ impl Default for Settings {
             http_api_prefix: String::new(),
             shutdown_delay: Duration::ZERO,
             stream_over_http_enabled: true,
+            memory: MemorySection::default(),
             server: ServerSettings::default(),
             distributor: DistributorSection::default(),
             ingester: IngesterSection::default(),
@@ -123,6 +129,14 @@ impl Default for Settings {
             access: AccessSection::default(),
         }
     }
+}
+
+/// `memory`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct MemorySection {
+    /// The memory of the whole process. 0 means that of the container or machine.
+    pub limit_bytes: u64,
 }
 
 /// `server`.
@@ -149,6 +163,33 @@ pub struct ServerSettings {
     /// How long running requests may take after the process was asked to stop.
     #[serde(with = "go_duration")]
     pub graceful_shutdown_timeout: Duration,
+    /// The longest pause of a client within a request. Here and below, 0 means no limit.
+    #[serde(with = "go_duration")]
+    pub http_server_read_timeout: Duration,
+    /// The time for the first headers of a connection. 0 means `http_server_read_timeout`.
+    #[serde(with = "go_duration")]
+    pub http_server_read_header_timeout: Duration,
+    /// The longest pause of a client while it reads an answer.
+    #[serde(with = "go_duration")]
+    pub http_server_write_timeout: Duration,
+    /// How long a connection to the HTTP port stays open without a request.
+    #[serde(with = "go_duration")]
+    pub http_server_idle_timeout: Duration,
+    /// How long a connection to the gRPC port stays open without a request.
+    #[serde(with = "go_duration")]
+    pub grpc_server_max_connection_idle: Duration,
+    /// The age at which a client of the gRPC port is asked to connect again.
+    #[serde(with = "go_duration")]
+    pub grpc_server_max_connection_age: Duration,
+    /// How long requests may go on after that age.
+    #[serde(with = "go_duration")]
+    pub grpc_server_max_connection_age_grace: Duration,
+    /// The silence after which a client of HTTP/2 is pinged.
+    #[serde(with = "go_duration")]
+    pub grpc_server_keepalive_time: Duration,
+    /// The time in which a client must answer a ping.
+    #[serde(with = "go_duration")]
+    pub grpc_server_keepalive_timeout: Duration,
     /// The longest request over gRPC, in bytes.
     pub grpc_server_max_recv_msg_size: usize,
     /// The longest message of an answer over gRPC, in bytes.
@@ -176,6 +217,15 @@ impl Default for ServerSettings {
             tls_min_version: String::new(),
             tls_cipher_suites: String::new(),
             graceful_shutdown_timeout: Duration::from_secs(30),
+            http_server_read_timeout: Timeouts::HTTP.read,
+            http_server_read_header_timeout: Duration::ZERO,
+            http_server_write_timeout: Timeouts::HTTP.write,
+            http_server_idle_timeout: Duration::from_secs(120),
+            grpc_server_max_connection_idle: Duration::ZERO,
+            grpc_server_max_connection_age: Duration::ZERO,
+            grpc_server_max_connection_age_grace: Duration::ZERO,
+            grpc_server_keepalive_time: Timeouts::GRPC.ping_interval,
+            grpc_server_keepalive_timeout: Timeouts::GRPC.ping,
             grpc_server_max_recv_msg_size: 16 << 20,
             grpc_server_max_send_msg_size: 16 << 20,
             // With Tempo's default of 100, requests on one connection of a busy client would have
@@ -205,6 +255,31 @@ impl ServerSettings {
     /// `host:port` of the gRPC server.
     pub fn grpc_endpoint(&self) -> String {
         endpoint(&self.grpc_listen_address, self.grpc_listen_port)
+    }
+
+    /// Returns how long the HTTP port waits for its clients.
+    pub fn http_timeouts(&self) -> Timeouts {
+        let (header, read) = (self.http_server_read_header_timeout, self.http_server_read_timeout);
+        Timeouts {
+            first_request: if header.is_zero() { read } else { header },
+            read,
+            write: self.http_server_write_timeout,
+            idle_http1: self.http_server_idle_timeout,
+            idle_http2: self.http_server_idle_timeout,
+            ping_interval: self.grpc_server_keepalive_time,
+            ping: self.grpc_server_keepalive_timeout,
+            ..Timeouts::HTTP
+        }
+    }
+
+    /// Returns how long the gRPC port waits for its clients.
+    pub fn grpc_timeouts(&self) -> Timeouts {
+        Timeouts {
+            idle_http2: self.grpc_server_max_connection_idle,
+            age: self.grpc_server_max_connection_age,
+            age_grace: self.grpc_server_max_connection_age_grace,
+            ..self.http_timeouts()
+        }
     }
 
     /// Returns how the HTTP port speaks TLS, or None if it does not. Errors: `Invalid`, with the
@@ -250,11 +325,23 @@ pub struct DistributorSection {
     /// How long a refused client is asked to wait.
     #[serde(with = "go_duration")]
     pub retry_after_on_resource_exhausted: Duration,
+    /// Logs each span that arrives.
+    pub log_received_spans: SpanLog,
+    /// The older name of `log_received_spans.enabled`.
+    pub log_received_traces: bool,
+    /// Logs each span that is refused.
+    pub log_discarded_spans: SpanLog,
 }
 
 impl Default for DistributorSection {
     fn default() -> Self {
-        Self { receivers: Value::Null, retry_after_on_resource_exhausted: Duration::from_secs(5) }
+        Self {
+            receivers: Value::Null,
+            retry_after_on_resource_exhausted: Duration::from_secs(5),
+            log_received_spans: SpanLog::default(),
+            log_received_traces: false,
+            log_discarded_spans: SpanLog::default(),
+        }
     }
 }
 
@@ -311,14 +398,15 @@ pub struct LogSection {
     /// `disk`: in `storage.trace.wal.path`. `store`: in the object store, so that the process needs
     /// no disk. Processes of a cluster always use the store.
     pub backend: LogBackend,
-    /// The shortest time between two writes of the log to the object store.
-    #[serde(with = "go_duration")]
-    pub linger: Duration,
+    /// The shortest time between two writes of the log to the object store. If it is not set, the
+    /// time follows the load.
+    #[serde(with = "crate::cluster::optional_duration")]
+    pub linger: Option<Duration>,
 }
 
 impl Default for LogSection {
     fn default() -> Self {
-        Self { backend: LogBackend::Disk, linger: Duration::from_millis(200) }
+        Self { backend: LogBackend::Disk, linger: None }
     }
 }
 

@@ -11,6 +11,9 @@ use super::{
     walk::{self, Findings},
 };
 
+/// A smaller `memory.limit_bytes` is likely to be in another unit.
+const MEMORY_BYTES_MIN: u64 = 128 << 20;
+
 /// Replaces settings that are zero or empty by their defaults, and warns about them. They could not
 /// work, but Tempo starts with such values, so they are not an error.
 macro_rules! replace_zeros {
@@ -130,6 +133,11 @@ fn check_sections(settings: &Settings, findings: &mut Findings) {
     findings.errors.extend(
         parts.into_iter().filter_map(|part| part.err()).map(|error| error.message().to_owned()),
     );
+    if (1..MEMORY_BYTES_MIN).contains(&settings.memory.limit_bytes) {
+        findings.errors.push(format!(
+            "memory.limit_bytes: must be at least {MEMORY_BYTES_MIN} (128 MiB), or 0 for the memory of the container"
+        ));
+    }
     findings.errors.extend(settings.ui.validate().err());
     findings.warnings.extend(settings.overrides.defaults.generator_warnings());
 }

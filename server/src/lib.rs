@@ -6,7 +6,9 @@
 //! | [`process`] | starts and stops everything. Begin here |
 //! | `roles` | the roles that `-target` chooses from |
 //! | [`runtime`] | the threads |
+//! | `allocator` | how much freed memory the process keeps |
 
+mod allocator;
 pub mod process;
 mod roles;
 pub mod runtime;

@@ -1,8 +1,10 @@
-//! The runtimes. Network and storage run on one, queries on another, so that a heavy query does not
-//! delay an acknowledgement.
+//! The runtimes. Network and storage run on one, queries and their answers on two others, so that a
+//! heavy query does not delay an acknowledgement.
+
+use std::sync::OnceLock;
 
 use skein_base::error::{Error, Result};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 
 /// Stack size of the threads for queries. The syntax trees and plans of SQL are walked recursively,
 /// so large ones need a large stack. Only the used part takes memory.
@@ -19,6 +21,17 @@ pub fn io() -> Result<Runtime> {
 /// Returns the runtime for queries and compaction.
 pub fn query() -> Result<Runtime> {
     build("query", std::thread::available_parallelism().map_or(2, usize::from), QUERY_STACK_BYTES)
+}
+
+/// Returns the threads that parse queries and write answers. They are not those of queries, so that
+/// refusals and finished answers do not wait for scans. They last as long as the process.
+pub fn api() -> Result<Handle> {
+    static API: OnceLock<Result<Runtime>> = OnceLock::new();
+    let threads = std::thread::available_parallelism().map_or(2, usize::from);
+    match API.get_or_init(|| build("api", threads, QUERY_STACK_BYTES)) {
+        Ok(runtime) => Ok(runtime.handle().clone()),
+        Err(error) => Err(Error::internal(error.to_string())),
+    }
 }
 
 /// Returns the runtime of the client subcommands.

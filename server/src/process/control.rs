@@ -197,7 +197,7 @@ impl Operations for Process {
 
     fn readiness(&self) -> Result<(), String> {
         match self.state() {
-            RUNNING => Ok(()),
+            RUNNING => self.ingester.trouble().map_or(Ok(()), Err),
             STOPPING => Err("Application is stopping".into()),
             _ => Err(format!("Some services are not Running:\nStarting: {}\n", SERVICES.len())),
         }
@@ -242,6 +242,10 @@ impl Operations for Process {
 
     fn limits(&self, tenant: &TenantId) -> QueryLimits {
         self.shared.overrides.limits(tenant).query_limits()
+    }
+
+    fn sql_duration_max(&self, tenant: &TenantId) -> std::time::Duration {
+        self.shared.overrides.limits(tenant).sql_limits().duration
     }
 
     fn limits_yaml(&self, tenant: &TenantId) -> String {

@@ -1,40 +1,92 @@
-//! Decides how much memory the queries and the largest caches of this process may take.
+//! Divides the memory of this process between its parts. `docs/memory.md` has the same table.
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
+use prometheus::Registry;
+use skein_base::{error::Result, metrics::Register};
+use skein_config::{Settings, cluster::Mode};
+
 /// The assumed memory if the system does not say how much there is.
 const UNKNOWN_BYTES: u64 = 4 << 30;
-/// The memory is divided by this number to get the default for queries. The rest is for live spans,
-/// caches and compaction.
-const QUERY_MEMORY_DIVISOR: u64 = 2;
-/// The memory is divided by this number to get the default for open blocks. With 16 GiB, this is
-/// enough for some 700 full blocks.
-const BLOCKS_MEMORY_DIVISOR: u64 = 16;
-/// The memory is divided by this number to get the default for cached series. With 16 GiB, this is
-/// enough for a `compare()` of some four million spans.
-const SERIES_MEMORY_DIVISOR: u64 = 32;
+/// The least memory with which the shares leave enough for the program itself.
+const ADVISED_BYTES_MIN: u64 = 512 << 20;
 
-/// Returns a sixteenth of the memory of the container or machine.
-pub fn blocks_bytes() -> u64 {
-    memory_bytes(Path::new("/")).unwrap_or(UNKNOWN_BYTES) / BLOCKS_MEMORY_DIVISOR
+/// The memory of each part of the process. The rest is for writing blocks, for connections and for
+/// the program itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemoryShares {
+    /// `memory.limit_bytes`, or the memory of the container or machine if that is less.
+    pub total_bytes: u64,
+    /// The live spans of all tenants, including those that wait for their blocks.
+    pub live_bytes: u64,
+    /// Requests with spans, from their first byte to their answer.
+    pub requests_bytes: u64,
+    /// All queries, unless `query_frontend.max_memory_bytes` is set.
+    pub queries_bytes: u64,
+    /// All caches whose size is not set.
+    pub caches_bytes: u64,
+    /// All merges of blocks.
+    pub compaction_bytes: u64,
+    /// Requests that wait for the metrics generator.
+    pub generator_bytes: u64,
 }
 
-/// Returns 1/32 of the memory of the container or machine.
-pub fn series_bytes() -> u64 {
-    memory_bytes(Path::new("/")).unwrap_or(UNKNOWN_BYTES) / SERIES_MEMORY_DIVISOR
-}
+impl MemoryShares {
+    /// Returns the shares of a process with these settings.
+    pub fn of(settings: &Settings) -> Self {
+        let set = Some(settings.memory.limit_bytes).filter(|bytes| *bytes > 0);
+        let least = set.into_iter().chain(memory_bytes(Path::new("/"))).min();
+        let total_bytes = least.unwrap_or(UNKNOWN_BYTES);
+        let (has_spans, has_queries) = match settings.mode() {
+            Ok(Mode::Cluster(roles)) => {
+                (roles.ingester, roles.ingester || roles.querier || roles.query_frontend)
+            }
+            _ => (true, true),
+        };
+        Self {
+            total_bytes,
+            live_bytes: total_bytes / 6,
+            requests_bytes: total_bytes / if has_queries { 12 } else { 4 },
+            queries_bytes: total_bytes / if has_spans { 4 } else { 2 },
+            caches_bytes: total_bytes / 8,
+            compaction_bytes: total_bytes / if has_queries { 8 } else { 2 },
+            generator_bytes: total_bytes / 32,
+        }
+    }
 
-/// Returns `set`, or half of the memory of the container or machine if `set` is 0.
-pub fn query_bytes(set: u64) -> usize {
-    let bytes = if set > 0 {
-        set
-    } else {
-        memory_bytes(Path::new("/")).unwrap_or(UNKNOWN_BYTES) / QUERY_MEMORY_DIVISOR
-    };
-    usize::try_from(bytes).unwrap_or(usize::MAX)
+    /// Shows the memory in `/metrics`, and warns if it may not be enough. Errors: `Internal`.
+    pub(super) fn announce(&self, settings: &Settings, registry: &Registry) -> Result<()> {
+        self.warnings(settings).iter().for_each(|warning| tracing::warn!("{warning}"));
+        let help = "Memory from which the process derives all of its sizes";
+        registry.gauge("skein_memory_limit_bytes", help)?.set(self.total_bytes as i64);
+        Ok(())
+    }
+
+    fn warnings(&self, settings: &Settings) -> Vec<String> {
+        let (total, frontend) = (self.total_bytes, &settings.query_frontend);
+        let caches = settings.storage.trace.store.memory_cache;
+        let series_bytes = frontend.metrics.partial_cache_bytes.unwrap_or(0);
+        let caches = [caches.blocks_bytes, caches.blooms_bytes, caches.spans_bytes, series_bytes];
+        let sizes = [
+            ("query_frontend.max_memory_bytes", frontend.max_memory_bytes, self.queries_bytes),
+            (
+                "storage.trace.memory_cache with query_frontend.metrics.partial_cache_bytes",
+                caches.into_iter().fold(0, u64::saturating_add),
+                self.caches_bytes,
+            ),
+        ];
+        let beyond = sizes.into_iter().filter(|(_, set, share)| set > share);
+        let mut warnings: Vec<String> = beyond
+            .map(|(key, set, share)| format!("{key}: {set} bytes are more than the share of {share}, so the process may pass its memory of {total} bytes"))
+            .collect();
+        if total < ADVISED_BYTES_MIN {
+            warnings.push(format!("this process has {total} bytes of memory, which it may pass under load; give it at least 512 MiB"));
+        }
+        warnings
+    }
 }
 
 /// Returns the smallest of the machine's memory and the limits of this process's control groups, or
@@ -127,8 +179,14 @@ mod tests {
     }
 
     #[test]
-    fn the_configured_memory_limit_is_used() {
-        assert_eq!(query_bytes(12345), 12345);
-        assert!(query_bytes(0) > 0);
+    fn a_size_beyond_its_share_is_named() {
+        let mut settings = Settings::default();
+        settings.memory.limit_bytes = 512 * MIB;
+        settings.query_frontend.max_memory_bytes = 200 * MIB;
+        let warnings = MemoryShares::of(&settings).warnings(&settings);
+        assert_eq!(warnings.len(), 1);
+        assert!(warnings[0].starts_with("query_frontend.max_memory_bytes"), "{warnings:?}");
+        settings.target = "querier".into();
+        assert_eq!(MemoryShares::of(&settings).warnings(&settings), [""; 0], "no live spans here");
     }
 }

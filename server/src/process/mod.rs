@@ -8,7 +8,8 @@
 //! | `single` | builds all roles for one process |
 //! | [`cluster`] | builds a part of the roles, which work together with other processes |
 //! | [`members`] | the other processes of a cluster |
-//! | [`memory`] | how much memory queries may take |
+//! | `admission` | which of these processes share the store of this one |
+//! | [`memory`] | how much memory each part may take |
 //! | [`control`] | readiness, signals, `/flush` and `/shutdown` |
 //! | `tempo_log` | a warning about spans that a Tempo has left in its log |
 //! | `misplaced` | a warning about blocks that lie one folder away from where the settings look |
@@ -29,6 +30,7 @@
 //! the receivers, and the process leaves the cluster after the API has ended.
 
 pub mod access;
+mod admission;
 pub mod cluster;
 pub mod control;
 pub mod members;
@@ -44,10 +46,15 @@ pub mod tasks;
 pub mod tempo_log;
 pub mod user_overrides;
 
-use std::{mem, net::SocketAddr, sync::Arc};
+use std::{
+    mem,
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+};
 
 use cluster::Member;
 use control::{Process, StopHandle};
+use memory::MemoryShares;
 use overrides::Overrides;
 use prometheus::Registry;
 use skein_base::{
@@ -55,6 +62,7 @@ use skein_base::{
     error::Result,
 };
 use skein_config::{Loaded, Settings, cluster::Mode};
+use skein_engine::memory::QueryMemory;
 use skein_generator::generator::Generator;
 use skein_ingest::receivers::all::ReceiverServer;
 use skein_net::access::Access;
@@ -64,6 +72,7 @@ use tasks::{CommonTasks, Ports, Task, stop_all};
 use user_overrides::UserOverridesStore;
 
 use crate::{
+    allocator,
     roles::{compactor, generator, ingester::Ingester, querier::Querier, query_frontend},
     runtime,
 };
@@ -83,6 +92,8 @@ pub struct ProcessContext {
     /// The threads for queries and compaction. The network, the log and live spans have other
     /// threads, see [`runtime`](crate::runtime).
     pub query: tokio::runtime::Handle,
+    /// The memory of all queries, once the engine exists. The API counts its answers in it.
+    pub query_memory: OnceLock<Arc<QueryMemory>>,
 }
 
 /// The roles of a process after [`single::open`] or [`cluster::open`] has built them. Receivers and
@@ -145,6 +156,7 @@ pub fn run(
     joined: impl FnOnce(SocketAddr),
     ready: impl FnOnce(Addresses, StopHandle),
 ) -> Result<()> {
+    allocator::keep_within(MemoryShares::of(&loaded.settings).total_bytes);
     let io = runtime::io()?;
     let query = runtime::query()?;
     let result = io.block_on(serve(loaded, query.handle().clone(), joined, ready));
@@ -162,10 +174,12 @@ async fn serve(
 ) -> Result<()> {
     let Loaded { settings, receivers, tenant_file, .. } = loaded;
     let registry = Registry::new();
+    MemoryShares::of(&settings).announce(&settings, &registry)?;
     let overrides =
         Arc::new(Overrides::open(settings.overrides.defaults.clone(), tenant_file, &registry)?);
     let access = access::open(&settings, &registry)?;
     let shared = Arc::new(ProcessContext {
+        query_memory: OnceLock::new(),
         settings,
         registry,
         clock: Arc::new(SystemClock),
@@ -193,7 +207,7 @@ async fn serve(
         ingester,
         mut member,
     } = roles;
-    let api = query_frontend::open(&shared, querier.queries, querier.sql, tables, process.clone())?;
+    let api = query_frontend::open(&shared, querier, tables, process.clone())?;
     let compaction = match &mut member {
         // A member has started these tasks already, because its cluster port serves their queue.
         Some(member) => mem::take(&mut member.compaction),

@@ -15,7 +15,7 @@ use skein_ingest::{
 use skein_query::writer::SpanWriter;
 use skein_spans::sink::TraceSink;
 
-use crate::process::ProcessContext;
+use crate::process::{ProcessContext, memory::MemoryShares};
 
 /// Binds the receivers, which pass their spans to `sink`. Also creates the receiver for tables from
 /// the frontend. The receivers accept nothing before they are served.
@@ -37,9 +37,17 @@ pub(crate) async fn open(
             "spans of Jaeger over UDP are dropped: their packets cannot name a tenant, and multitenancy is enabled"
         );
     }
+    let (section, defaults) = (&settings.distributor, DistributorSettings::default());
+    let half = MemoryShares::of(settings).requests_bytes / 2;
+    let mut log_received = section.log_received_spans;
+    log_received.enabled |= section.log_received_traces;
     let behaviour = DistributorSettings {
-        retry_after_on_resource_exhausted: settings.distributor.retry_after_on_resource_exhausted,
-        ..DistributorSettings::default()
+        arriving_bytes_max: half,
+        inflight_bytes_max: half.min(defaults.inflight_bytes_max as u64) as usize,
+        retry_after_on_resource_exhausted: section.retry_after_on_resource_exhausted,
+        log_received,
+        log_discarded: section.log_discarded_spans,
+        ..defaults
     };
     let distributor = Arc::new(Distributor::new(
         sink,

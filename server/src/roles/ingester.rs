@@ -17,12 +17,14 @@ use skein_ingest::{
     identity::log_id,
     ingester::{Ingester as SpanIngester, IngesterHandle, IngesterSettings},
     ingester_metrics::IngesterMetrics,
+    live_memory::LiveMemory,
     log::{
         disk::DiskLog,
         objects::ObjectLogSettings,
         owner::{CLUSTER_FOLDER, Holder},
     },
     metrics::Metrics,
+    segments::LogLength,
     wal::{Wal, WalSettings},
 };
 use skein_source::live::LiveSpans;
@@ -31,16 +33,13 @@ use skein_store::swap;
 use tokio::runtime::Handle;
 
 use crate::process::{
-    ProcessContext, memory, storage::Storage, tasks::Task, tempo_log::warn_of_unflushed_blocks,
+    ProcessContext, memory::MemoryShares, storage::Storage, tasks::Task,
+    tempo_log::warn_of_unflushed_blocks,
 };
 
-/// The default memory for queries, divided by this number, limits the live spans of a tenant that
-/// wait to be written to blocks, if this is less than the default limit of the ingester.
-const WAITING_MEMORY_DIVISOR: u64 = 4;
-/// A log in the object store ends when all its spans are in blocks. Its owner record, which then
-/// names the newest of these blocks, stays for this many polls of the list of blocks. By then,
-/// every process that polls has found the blocks by itself.
-const POLLS_OF_ENDED_LOGS: u32 = 3;
+/// The log may have this many times the memory for live spans. It also keeps records that are in
+/// blocks, as long as their segments have other records.
+const LOG_PER_LIVE_BYTES: u64 = 2;
 
 /// The operations of the ingester that the process needs besides writing spans.
 #[async_trait]
@@ -52,6 +51,11 @@ pub trait Lifecycle: Send + Sync + 'static {
     /// Stops accepting spans and ends. With `flush_all`, all live spans are written to blocks
     /// first. Otherwise they stay in the log.
     async fn stop(&self, flush_all: bool) -> Result<()>;
+
+    /// Returns the reason if the ingester cannot store spans now.
+    fn trouble(&self) -> Option<String> {
+        None
+    }
 }
 
 /// The ingester as the other roles use it.
@@ -83,7 +87,7 @@ pub(crate) async fn open(
         storage.store.clone(),
         storage.catalog.clone(),
         shared.clock.clone(),
-        ingester_settings(shared),
+        ingester_settings(shared)?,
         IngesterMetrics::new(&shared.registry)?,
         metrics,
     ));
@@ -150,20 +154,21 @@ pub(crate) fn in_cluster(
     let holder = HolderSettings {
         own,
         join_wait,
-        ended_stay: settings.storage.trace.store.poll_interval() * POLLS_OF_ENDED_LOGS,
+        ended_stay: settings.storage.trace.store.time_to_find_blocks(),
+        recent_block_age: settings.storage.trace.store.recent_block_age(),
         log: ObjectLogSettings { linger: settings.ingester.log.linger },
     };
     let of_ingester = IngesterMetrics::new(&shared.registry)?;
     let make = {
         let (shared, store) = (shared.clone(), storage.store.clone());
-        let catalog = storage.catalog.clone();
+        let (catalog, settings) = (storage.catalog.clone(), ingester_settings(&shared)?);
         Box::new(move |log| {
             Arc::new(SpanIngester::new(
                 log,
                 store.clone(),
                 catalog.clone(),
                 shared.clock.clone(),
-                ingester_settings(&shared),
+                settings.clone(),
                 of_ingester.clone(),
                 metrics.clone(),
             ))
@@ -204,18 +209,23 @@ async fn open_log(shared: &ProcessContext, metrics: &Metrics) -> Result<(DiskLog
         .map_err(|e| Error::internal("opening the log").with_source(e))?
 }
 
-fn ingester_settings(shared: &ProcessContext) -> IngesterSettings {
+/// Returns the settings, and registers the metrics of their memory. Call it once per process.
+fn ingester_settings(shared: &ProcessContext) -> Result<IngesterSettings> {
     let section = &shared.settings.ingester;
     let defaults = IngesterSettings::default();
-    IngesterSettings {
+    let live_bytes = MemoryShares::of(&shared.settings).live_bytes;
+    let memory = LiveMemory::new(live_bytes);
+    memory.register(&shared.registry)?;
+    let log_bytes = defaults.log_max.bytes.max(LOG_PER_LIVE_BYTES * live_bytes);
+    Ok(IngesterSettings {
         max_block_duration: section.max_block_duration,
         max_block_bytes: section.max_block_bytes,
         flush_check_period: section.flush_check_period,
         concurrent_flushes: section.concurrent_flushes,
-        waiting_bytes_max: (memory::query_bytes(0) as u64 / WAITING_MEMORY_DIVISOR)
-            .min(defaults.waiting_bytes_max),
+        memory,
+        log_max: LogLength { bytes: log_bytes, ..defaults.log_max },
         ..defaults
-    }
+    })
 }
 
 /// The lifecycle of an ingester whose log is in the object store. When it stops, all live spans
@@ -230,6 +240,10 @@ impl Lifecycle for ClusterLifecycle {
 
     async fn stop(&self, _: bool) -> Result<()> {
         self.0.leave().await
+    }
+
+    fn trouble(&self) -> Option<String> {
+        self.0.trouble()
     }
 }
 

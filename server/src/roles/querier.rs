@@ -24,7 +24,9 @@ use skein_source::live::LiveSpans;
 use skein_store::Backend;
 use tokio::{runtime::Handle, task::JoinSet};
 
-use crate::process::{ProcessContext, memory, overrides::Overrides, storage::Storage};
+use crate::process::{
+    ProcessContext, memory::MemoryShares, overrides::Overrides, storage::Storage,
+};
 
 /// How many compressed bytes an object store sends in 50 ms, which is the usual time until an
 /// answer begins. If the gap between two ranges of an object is smaller than this, reading the gap
@@ -81,10 +83,11 @@ pub(crate) fn engine(
     let engine = Engine::new(store, catalog, live, engine_settings(shared));
     engine.register(&shared.registry)?;
     engine.memory().register(&shared.registry)?;
+    shared.query_memory.get_or_init(|| engine.memory().clone());
     let engine = Arc::new(engine);
     shared.query.spawn({
         let engine = engine.clone();
-        async move { engine.warm().await }
+        async move { tokio::join!(engine.warm(), engine.keep_caches_tidy()) }
     });
     Ok(engine)
 }
@@ -93,16 +96,19 @@ fn engine_settings(shared: &ProcessContext) -> EngineSettings {
     let settings = &shared.settings.query_frontend;
     let store = &shared.settings.storage.trace.store;
     let (is_local, caches) = (store.backend == Backend::Local, store.memory_cache);
-    let defaults = EngineSettings::default();
+    let shares = MemoryShares::of(&shared.settings);
+    let defaults = EngineSettings::with_cache_bytes(shares.caches_bytes);
     let or = |set: u64, default: u64| if set > 0 { set } else { default };
-    let blocks_bytes = memory::blocks_bytes().max(defaults.block_cache_bytes);
-    let series_bytes = memory::series_bytes().max(defaults.partial_cache_bytes);
     EngineSettings {
-        block_cache_bytes: or(caches.blocks_bytes, blocks_bytes),
+        block_cache_bytes: or(caches.blocks_bytes, defaults.block_cache_bytes),
         bloom_cache_bytes: or(caches.blooms_bytes, defaults.bloom_cache_bytes),
         memory_source_bytes: or(caches.spans_bytes, defaults.memory_source_bytes),
-        query_memory_bytes: memory::query_bytes(settings.max_memory_bytes),
-        partial_cache_bytes: settings.metrics.partial_cache_bytes.unwrap_or(series_bytes),
+        query_memory_bytes: or(settings.max_memory_bytes, shares.queries_bytes) as usize,
+        partial_cache_bytes: settings
+            .metrics
+            .partial_cache_bytes
+            .unwrap_or(defaults.partial_cache_bytes),
+        recent_block_age: store.recent_block_age(),
         bytes_per_wait: if is_local { 0 } else { BYTES_PER_WAIT },
         ..defaults
     }
