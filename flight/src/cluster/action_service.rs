@@ -8,7 +8,10 @@ use arrow_flight::{
     flight_service_server::{FlightService, FlightServiceServer},
 };
 use futures::{StreamExt, stream, stream::BoxStream};
+use skein_base::tenant::TenantId;
+use skein_proto::live::LiveRequest;
 use skein_wire::{
+    peers::decode,
     push::{PUSH, PUSH_BYTES_MAX},
     status::to_status,
 };
@@ -65,6 +68,14 @@ impl ActionService {
     }
 }
 
+/// Returns the tenant of a question about live spans. Each question begins like a [`LiveRequest`].
+fn asked_tenant(action: &Action) -> Option<TenantId> {
+    if action.r#type == PUSH || action.r#type == LOGS {
+        return None;
+    }
+    TenantId::parse(&decode::<LiveRequest>(action.body.clone()).ok()?.tenant).ok()
+}
+
 fn not_offered<T>(what: &str) -> StatusResult<T> {
     Err(Status::unimplemented(format!(
         "{what} is not offered; live spans are asked for by actions"
@@ -85,11 +96,12 @@ impl FlightService for ActionService {
         &self,
         request: Request<Action>,
     ) -> StatusResult<Response<Self::DoActionStream>> {
+        let tenant = asked_tenant(request.get_ref());
         // An answer covers a log only if this process served it before and after the spans were
         // read.
-        let before = self.pushes.logs();
+        let before = self.pushes.logs(tenant.as_ref());
         let pieces = self.answer(request.into_inner()).await?;
-        let after = self.pushes.logs();
+        let after = self.pushes.logs(tenant.as_ref());
         let covered: Vec<String> = before.into_iter().filter(|log| after.contains(log)).collect();
         let metrics = self.metrics.clone();
         let pieces = pieces.map(move |body| {

@@ -161,7 +161,12 @@ impl Coordinator {
         let blocks: Vec<_> =
             survey.blocks.iter().map(|block| (block.meta().id, block.meta().data_bytes)).collect();
         let workers = self.peers.reachable(worker_names(&*self.workers)?);
-        let shares = deal(&workers, &survey.live, &blocks)?;
+        let mut shares = deal(&workers, &survey.live, &blocks)?;
+        // An ingester of another version gets no plan. Another worker fetches its live spans.
+        let others = shares.iter_mut().filter(|own| !self.workers.understands_plans(&own.worker));
+        for (share, worker) in others.zip(workers.iter().cycle()) {
+            share.worker = worker.clone();
+        }
         Ok((survey, shares))
     }
 

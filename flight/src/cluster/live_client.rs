@@ -4,7 +4,12 @@
 //! missing, the whole question fails with an error that names the worker: an incomplete answer
 //! would look like missing spans.
 
-use std::{collections::HashSet, io, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    io,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use arrow_flight::{Action, flight_service_client::FlightServiceClient};
 use async_trait::async_trait;
@@ -59,6 +64,9 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(250);
 /// by now. A process that hangs keeps its connections open, so an error of the connection would
 /// come much later.
 const SLOW_ANSWER: Duration = Duration::from_secs(2);
+/// After a question has waited in vain for a log, the tenant's questions do not wait for this long.
+/// Otherwise a query would wait again with each of its plans.
+const GIVEN_UP_FOR: Duration = Duration::from_secs(1);
 
 /// Reads the live spans of all workers of a cluster.
 #[derive(Debug, Clone)]
@@ -66,13 +74,25 @@ pub struct LiveClient {
     workers: Arc<dyn Workers>,
     peers: Peers,
     pools: Pools,
+    /// The tenants whose questions have just waited in vain.
+    given_up: Arc<Mutex<HashMap<TenantId, Stopwatch>>>,
 }
 
 impl LiveClient {
     /// Makes a client for `workers`, which uses the connections of `peers`. Fetched spans take
     /// memory from `pools`.
     pub fn new(workers: Arc<dyn Workers>, peers: Peers, pools: Pools) -> Self {
-        Self { workers, peers, pools }
+        Self { workers, peers, pools, given_up: Arc::default() }
+    }
+
+    /// Returns true if a question that has `waited` for a log must fail now.
+    fn gives_up(&self, tenant: &TenantId, waited: Duration) -> bool {
+        let mut given_up = self.given_up.lock().unwrap_or_else(PoisonError::into_inner);
+        given_up.retain(|_, since| since.elapsed() < GIVEN_UP_FOR);
+        if waited >= self.workers.live_wait() {
+            given_up.insert(tenant.clone(), Stopwatch::start());
+        }
+        given_up.contains_key(tenant)
     }
 
     async fn ask(&self, worker: &str, action: &str, body: impl Message) -> Result<Pieces> {
@@ -103,6 +123,7 @@ impl LiveClient {
             let logs = pieces.logs.clone();
             Ok((read(pieces).await?, logs))
         };
+        self.workers.refresh_blocks(tenant).await?;
         let Some(mut logs) = self.workers.logs(false).await? else {
             let workers = worker_names(&*self.workers)?;
             let answers = try_join_all(workers.into_iter().map(ask)).await?;
@@ -117,6 +138,7 @@ impl LiveClient {
             let answers = tokio::select! {
                 answers = answers => answers,
                 moved = self.moved(&logs), if waited.elapsed() < self.workers.live_wait() => {
+                    self.workers.refresh_blocks(tenant).await?;
                     logs = moved;
                     continue;
                 }
@@ -138,7 +160,7 @@ impl LiveClient {
                 let of_tenant = logs.ended_blocks.iter().filter(|(owner, _)| owner == tenant);
                 return Ok((found, of_tenant.map(|(_, block)| *block).collect()));
             };
-            if waited.elapsed() >= self.workers.live_wait() {
+            if self.gives_up(tenant, waited.elapsed()) {
                 let HeldLog { log, worker } = missing;
                 let message = format!(
                     "the newest spans are not readable now: log {log} of {worker} has no new holder yet"
@@ -154,6 +176,7 @@ impl LiveClient {
                 has_warned = true;
             }
             pause(ASK_AGAIN_AFTER).await;
+            self.workers.refresh_blocks(tenant).await?;
             logs = self.workers.logs(true).await?.unwrap_or_default();
         }
     }

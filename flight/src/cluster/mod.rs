@@ -43,3 +43,10 @@ mod push_service;
 pub mod spread;
 pub mod threads;
 pub mod worker;
+
+/// The version of the protocol between processes, which each of them names in gossip. Plans go only
+/// to workers with the same number. Raise it once per release if plans or their results change in
+/// form or meaning, which includes a new version of DataFusion.
+///
+/// Processes of protocol 1 do not read the number. So their plans must still run on this version.
+pub const PROTOCOL: u32 = 2;

@@ -4,7 +4,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use skein_base::error::{Error, Result};
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
 use skein_wire::push::{LogHolder, store_parts};
 
 /// Answers the action `skein.push`.
@@ -27,8 +30,8 @@ impl PushService {
         store_parts(holder, body).await
     }
 
-    /// Returns the logs whose live spans this process serves.
-    pub(super) fn logs(&self) -> Vec<String> {
-        self.holder.as_ref().map(|holder| holder.logs()).unwrap_or_default()
+    /// Returns the logs whose live spans this process serves, see [`LogHolder::logs`].
+    pub(super) fn logs(&self, tenant: Option<&TenantId>) -> Vec<String> {
+        self.holder.as_ref().map(|holder| holder.logs(tenant)).unwrap_or_default()
     }
 }

@@ -69,6 +69,21 @@ pub trait Workers: fmt::Debug + Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns true if the worker understands the plans of this process. This holds for all workers
+    /// of [`urls`](Self::urls) and [`live_urls`](Self::live_urls). The live spans of other workers
+    /// must be fetched.
+    fn understands_plans(&self, worker: &str) -> bool {
+        let _ = worker;
+        true
+    }
+
+    /// Lists the blocks of a tenant again if workers may no longer name all those that the catalog
+    /// lacks. Errors: `Unavailable`.
+    async fn refresh_blocks(&self, tenant: &TenantId) -> Result<()> {
+        let _ = tenant;
+        Ok(())
+    }
+
     /// Returns the logs with live spans, or None if every worker of [`urls`](Self::urls) may have
     /// some. With `fresh`, the list is read again, because an earlier one led to a process that is
     /// gone. Errors: `Unavailable`.

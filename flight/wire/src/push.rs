@@ -36,8 +36,9 @@ pub const PUSH_BYTES_MAX: usize = 256 << 20;
 /// distributors send.
 #[async_trait]
 pub trait LogHolder: TraceSink {
-    /// Returns the ids of the logs whose live spans this process serves.
-    fn logs(&self) -> Vec<String>;
+    /// Returns the ids of the logs whose live spans this process serves. With `tenant`, returns
+    /// only the logs for which its answers about this tenant are complete.
+    fn logs(&self, tenant: Option<&TenantId>) -> Vec<String>;
 }
 
 /// Makes a part with the spans of `payload`, and with the result of its check if it was checked.

@@ -6,13 +6,13 @@
 //! moment ago are found even if the coordinator's catalog has not polled the store since.
 
 use std::{
-    cmp::Reverse,
     collections::{BTreeSet, HashSet},
     sync::Arc,
 };
 
 use futures::future::{BoxFuture, join_all, try_join_all};
 use skein_base::{
+    clock::{Clock, SystemClock, nanos},
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
     time::Window,
@@ -50,10 +50,6 @@ use super::{
     sources::{Core, PlainSources, REQUESTS_AT_ONCE, SPAN_BYTES, live_traces, widened},
 };
 use crate::service::trace::trace_in;
-
-/// How many of its newest blocks a process lists besides its live spans. This is far more than are
-/// written between two polls of a catalog.
-const RECENT_BLOCKS: usize = 256;
 
 /// The live spans of this process, for other processes.
 #[derive(Debug, Default)]
@@ -106,12 +102,16 @@ impl Engine {
         LocalListing { generations, recent_blocks: self.recent_blocks(tenant) }
     }
 
-    /// Returns the ids of the newest blocks.
+    /// Returns the ids of all blocks that are so new that other catalogs may lack them.
     pub(super) fn recent_blocks(&self, tenant: &TenantId) -> Vec<BlockId> {
         let blocks = self.core.catalog.snapshot(tenant);
-        let mut newest: Vec<&Arc<BlockMeta>> = blocks.blocklist.live().iter().collect();
-        newest.sort_by_key(|meta| (Reverse(meta.created_unix_nano), meta.id));
-        newest.into_iter().take(RECENT_BLOCKS).map(|meta| meta.id).collect()
+        let blocks = blocks.blocklist.live();
+        // Count back from the earlier of two times. Then neither a clock that has jumped ahead nor
+        // a block from the future hides any block.
+        let newest = blocks.iter().map(|meta| meta.created_unix_nano).max().unwrap_or_default();
+        let age = nanos(self.settings.recent_block_age);
+        let since = newest.min(SystemClock.now_unix_nano()).saturating_sub(age);
+        blocks.iter().filter(|meta| meta.created_unix_nano >= since).map(|meta| meta.id).collect()
     }
 
     /// Returns live spans as a block, for another process: those of the traces `ids`, or all.
@@ -348,7 +348,8 @@ impl Core {
         tenant: &TenantId,
         recent: &[BlockId],
     ) -> Result<Blocklist> {
-        let mut blocklist = self.catalog.snapshot(tenant).blocklist.clone();
+        let blocks = self.catalog.snapshot(tenant);
+        let blocklist = &blocks.blocklist;
         let known: HashSet<BlockId> = blocklist
             .known()
             .flat_map(|meta| meta.replaces.iter().copied().chain([meta.id]))
@@ -357,11 +358,12 @@ impl Core {
             recent.iter().copied().filter(|id| !known.contains(id)).collect();
         missing.sort_unstable();
         missing.dedup();
+        let mut added = Vec::new();
         for some in missing.chunks(REQUESTS_AT_ONCE) {
             let reading: Vec<_> = some.iter().map(|id| self.meta_in_store(tenant, *id)).collect();
             for meta in join_all(reading).await {
                 match meta {
-                    Ok(meta) => blocklist = blocklist.with(&Change::Added(meta)),
+                    Ok(meta) => added.push(meta),
                     // The block was merged into another one and deleted. Its spans are in a block
                     // that is in the catalog or in `recent`.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -369,7 +371,11 @@ impl Core {
                 }
             }
         }
-        Ok(blocklist)
+        Ok(if added.is_empty() {
+            blocklist.clone()
+        } else {
+            blocklist.with(&Change::AddedTogether(added))
+        })
     }
 
     /// Reads the meta of a block that the catalog does not know yet. The block may have been
