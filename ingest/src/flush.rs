@@ -11,7 +11,7 @@ use skein_blocks::native::{
     put::put_block,
     writer::{BlockObjects, write_block},
 };
-use skein_catalog::meta::{BlockMeta, write_meta};
+use skein_catalog::meta::{BlockMeta, unpacked_bytes, write_meta};
 use skein_spans::{gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet};
 
 use crate::{
@@ -116,6 +116,7 @@ impl Ingester {
         meta.replication_factor = 1;
         meta.replaces = sealed.block.replaces.to_vec();
         meta.wal = sealed.wal.clone();
+        meta.unpacked_bytes = Some(unpacked_bytes(&sealed.set));
     }
 }
 
