@@ -109,8 +109,8 @@ pub fn parse_request(request: &MetricsRequest) -> Result<(MetricsExpr, Detail)> 
 }
 
 /// Computes the series of one operand from the batches of its plan. `function` is the operand's
-/// function in `query`. `held` reserves memory while the series are added up. Errors: `Internal`
-/// for batches that are not partial series, `Exhausted`.
+/// function in `query`. `held` reserves memory while the series are added up, and `answer` the
+/// memory of the result. Errors: `Internal` for batches that are not partial series, `Exhausted`.
 pub fn finish_operand(
     query: &MetricsExpr,
     function: &MetricsFunction,
@@ -118,10 +118,11 @@ pub fn finish_operand(
     detail: &Detail,
     batches: &[RecordBatch],
     held: Reservation,
+    answer: &Reservation,
 ) -> Result<Vec<Series>> {
     let mut partial = Partial::new(detail.cell_kind(function), request.intervals.count(), held);
     batches.iter().try_for_each(|batch| partial.merge_batch(batch))?;
-    finish_partial(query, function, request, detail, partial)
+    finish_partial(query, function, request, detail, partial, answer)
 }
 
 /// Works like [`finish_operand`], for partial series that are added up already.
@@ -131,12 +132,13 @@ pub fn finish_partial(
     request: &MetricsRequest,
     detail: &Detail,
     partial: Partial,
+    answer: &Reservation,
 ) -> Result<Vec<Series>> {
     // The answer takes exemplars in rounds, one per series and round. If no later stage and no
     // limit removes series, most series therefore need only their first few exemplars.
     let in_turn = matches!(query, MetricsExpr::Pipeline { .. })
         && (request.max_series == 0 || partial.len() <= request.max_series);
-    result::finish(function, &request.intervals, detail, partial, in_turn)
+    result::finish(function, &request.intervals, detail, partial, in_turn, answer)
 }
 
 /// Returns a partial answer to `query`, for progress. The whole answer comes from
@@ -154,6 +156,7 @@ pub fn partial_answer(
             .map(|series| result::to_proto(series, &request.intervals))
             .collect(),
         truncated,
+        memory: Reservation::default(),
         stats,
     }
 }

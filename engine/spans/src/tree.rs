@@ -10,6 +10,8 @@
 //! ordered by their content. So two processes that store the same spans return them in the same
 //! order.
 
+mod growth;
+
 use std::{cmp::Ordering, collections::HashMap};
 
 use super::{
@@ -112,16 +114,22 @@ struct Node {
 /// Sorts the rows of `set` into block order. Cost: some 200 ns per span, and 40 bytes of temporary
 /// memory per span.
 pub fn order_spans(set: &SpanSet) -> SpanOrder {
-    let mut nodes = nodes_by_trace(set);
-    let mut spans_of: Vec<(TraceRows, &mut [Node])> = Vec::with_capacity(set.traces);
+    order_traces(set, |_| true)
+}
+
+/// Sorts the rows of those traces whose number in `set` is wanted.
+fn order_traces(set: &SpanSet, is_wanted: impl Fn(u32) -> bool) -> SpanOrder {
+    let mut nodes = nodes_by_trace(set, is_wanted);
+    let rows = nodes.len();
+    let mut spans_of: Vec<(TraceRows, &mut [Node])> = Vec::with_capacity(set.traces.min(rows));
     for nodes in nodes.chunk_by_mut(|a, b| trace_of(set, a.row) == trace_of(set, b.row)) {
         spans_of.push((summarise(set, nodes), nodes));
     }
     spans_of.sort_unstable_by(|(a, _), (b, _)| newest_first(a, b));
     let mut order = SpanOrder::default();
-    order.rows.reserve(set.len());
-    order.parent_distance.reserve(set.len());
-    order.descendants.reserve(set.len());
+    order.rows.reserve(rows);
+    order.parent_distance.reserve(rows);
+    order.descendants.reserve(rows);
     let mut scratch = Scratch::default();
     for (trace, nodes) in spans_of {
         nodes.sort_by_key(place);
@@ -179,11 +187,12 @@ fn trace_of(set: &SpanSet, (chunk, row): RowRef) -> u32 {
     set.chunks[chunk as usize].trace[row as usize]
 }
 
-/// Groups all rows by trace with a counting sort. The rows of a trace stay in order of arrival.
-fn nodes_by_trace(set: &SpanSet) -> Vec<Node> {
+/// Groups the rows of the wanted traces with a counting sort. The rows of a trace stay in order of
+/// arrival.
+fn nodes_by_trace(set: &SpanSet, is_wanted: impl Fn(u32) -> bool) -> Vec<Node> {
     let mut next = vec![0u32; set.traces + 1];
     for chunk in &set.chunks {
-        for &trace in &chunk.trace {
+        for &trace in chunk.trace.iter().filter(|&&trace| is_wanted(trace)) {
             next[trace as usize + 1] += 1;
         }
     }
@@ -191,9 +200,9 @@ fn nodes_by_trace(set: &SpanSet) -> Vec<Node> {
         next[at] += next[at - 1];
     }
     let blank = Node { row: (0, 0), span_id: 0, parent_span_id: 0, start: 0, kind: 0 };
-    let mut nodes = vec![blank; set.len()];
+    let mut nodes = vec![blank; next[set.traces] as usize];
     for (number, chunk) in set.chunks.iter().enumerate() {
-        for row in 0..chunk.len() {
+        for row in (0..chunk.len()).filter(|&row| is_wanted(chunk.trace[row])) {
             let at = &mut next[chunk.trace[row] as usize];
             nodes[*at as usize] = Node {
                 row: (number as u32, row as u32),

@@ -41,9 +41,6 @@ use crate::{
     plan::{pace::with_pace, stats::stats_of_plan},
 };
 
-/// The memory of one value of a series, once as computed and once in the answer, in bytes.
-pub(super) const VALUE_BYTES: usize = 24;
-
 /// A metrics query and the plans of its operands.
 #[derive(Debug)]
 pub struct MetricsPlan {
@@ -95,6 +92,8 @@ pub struct FoundSeries {
     pub series: Vec<Series>,
     /// True if the limit cut off further series.
     pub truncated: bool,
+    /// The memory of the series, also for their form in the API.
+    pub memory: Reservation,
     /// The counters of the query.
     pub stats: ScanStats,
 }
@@ -102,9 +101,9 @@ pub struct FoundSeries {
 impl FoundSeries {
     /// Converts the series to the form of the API.
     pub fn into_result(self, intervals: &Intervals) -> MetricsResult {
-        let Self { series, truncated, stats } = self;
+        let Self { series, truncated, memory, stats } = self;
         let series = series.into_iter().map(|series| to_proto(series, intervals)).collect();
-        MetricsResult { series, truncated, stats }
+        MetricsResult { series, truncated, memory, stats }
     }
 }
 
@@ -150,12 +149,12 @@ pub async fn run_operands(
             stats = stats.plus_of_same_blocks(&runner.cost(&plan));
         }
         let held = hold("series of the answer");
-        let series = evaluate::finish_operand(&query, &function, request, &detail, &given, held)?;
-        values.grow(series.len() * request.intervals.count() * VALUE_BYTES)?;
+        let series =
+            evaluate::finish_operand(&query, &function, request, &detail, &given, held, &values)?;
         operands.insert(key, series);
     }
     let (series, truncated) = evaluate::finish_series(&query, operands, request);
-    Ok(FoundSeries { series, truncated, stats })
+    Ok(FoundSeries { series, truncated, memory: values, stats })
 }
 
 /// Runs plans over opened sources in this process.

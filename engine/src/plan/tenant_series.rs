@@ -23,7 +23,7 @@ use skein_series::{
     partial::Partial,
 };
 
-use super::run_metrics::{FoundSeries, MetricsPlan, PlanRunner, VALUE_BYTES};
+use super::run_metrics::{FoundSeries, MetricsPlan, PlanRunner};
 
 /// The most tenants that are read at the same time. Each holds its own series in memory.
 const TENANTS_AT_ONCE: usize = 4;
@@ -92,12 +92,11 @@ pub fn sum_of_tenants<'a>(
         let stats = add_up(readings, &mut sums, progress).await?;
         let mut finished = Operands::new();
         for ((key, (_, function)), sum) in operands.into_iter().zip(sums) {
-            let series = evaluate::finish_partial(&query, function, request, &detail, sum)?;
-            held.grow(series.len() * intervals * VALUE_BYTES)?;
+            let series = evaluate::finish_partial(&query, function, request, &detail, sum, &held)?;
             finished.insert(key, series);
         }
         let (series, truncated) = evaluate::finish_series(&query, finished, request);
-        Ok(FoundSeries { series, truncated, stats }.into_result(&request.intervals))
+        Ok(FoundSeries { series, truncated, memory: held, stats }.into_result(&request.intervals))
     })
 }
 

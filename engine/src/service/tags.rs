@@ -222,10 +222,14 @@ pub async fn names_where(
         ] {
             let ids = frame.small_ints(column)?;
             let used: BTreeSet<i32> = rows.set_indices().map(|row| ids.value(row)).collect();
-            let keys = used
-                .into_iter()
-                .flat_map(|id| table.attributes(id as usize).keys().map(|key| key.to_string()));
-            names.entry(scope).or_default().extend(keys);
+            let known = names.entry(scope).or_default();
+            for (key, value) in
+                used.into_iter().flat_map(|id| table.encoded_attributes(id as usize))
+            {
+                if !known.contains(&*key) && skein_spans::value::value_of_any(value) != Value::Nil {
+                    known.insert(key.into_owned());
+                }
+            }
         }
         if source.schema().has(Column::Rest) {
             let rest = arrow::array::AsArray::as_binary::<i32>(frame.column(Column::Rest)?);
@@ -285,7 +289,16 @@ pub async fn values_of(
     let visit = |found: &mut FoundValues, frame: &Frame, rows: &BooleanBuffer| -> Result<()> {
         let vector = frame.vector(field)?;
         match level_of(field) {
-            FieldLevel::Span => note_distinct(found, &vector, rows),
+            FieldLevel::Span => {
+                note_distinct(found, &vector, rows);
+                if matches!(
+                    field,
+                    FieldRef::Intrinsic(Intrinsic::RootName | Intrinsic::RootService)
+                ) && has_null(&vector, rows)
+                {
+                    found.note(&Value::from(""));
+                }
+            }
             level => {
                 let bindings =
                     frame.bindings(rows, level == FieldLevel::Event, level == FieldLevel::Link)?;
@@ -326,8 +339,7 @@ impl FoundValues {
             value => {
                 let text = value.to_string();
                 let bytes = size_of::<(&str, String)>() + size_of::<TagValue>() + text.len();
-                // In JSON, the empty text would be an entry without a value.
-                if !text.is_empty() && self.values.insert((value.type_name(), text)) {
+                if self.values.insert((value.type_name(), text)) {
                     self.bytes += bytes;
                 }
             }
@@ -345,11 +357,12 @@ impl FoundValues {
         }
     }
 
-    /// Returns the values that are not in `reported`, and adds them there.
+    /// Returns the values that are not in `reported`, and adds them there. Leaves out the empty
+    /// text, which the frontend also removes from the whole answer.
     pub fn take_new(&self, reported: &mut BTreeSet<(&'static str, String)>) -> Vec<TagValue> {
         let new: Vec<_> = self.values.difference(reported).cloned().collect();
         reported.extend(new.iter().cloned());
-        new.into_iter().map(to_tag_value).collect()
+        new.into_iter().filter(|(_, text)| !text.is_empty()).map(to_tag_value).collect()
     }
 
     fn into_values(self) -> Vec<TagValue> {
@@ -423,6 +436,14 @@ fn fixed_values(intrinsic: Intrinsic) -> Option<Vec<TagValue>> {
         | Intrinsic::NestedSetParent
         | Intrinsic::Parent => Some(Vec::new()),
         _ => None,
+    }
+}
+
+/// Returns true if a row has no text. For root fields this means that the trace has no root.
+fn has_null(vector: &Vector, rows: &BooleanBuffer) -> bool {
+    match vector {
+        Vector::Text(texts, _) => rows.set_indices().any(|row| texts.get(row).is_none()),
+        _ => false,
     }
 }
 
