@@ -170,8 +170,11 @@ const UNLISTED: [&str; 8] = [
 /// Removes the known differences between a recorded answer and that of Skein, and no others. Skein
 /// also returns data that the recorded answers lack (`docs/differences.md`, "Results"): span flags,
 /// the names of well-known attributes, and the names of `status` and `kind` instead of their
-/// numbers.
+/// numbers. It leaves the empty text out of lists of values.
 fn without_known_differences(entry: &Value, mut wanted: Value, mut found: Value) -> (Value, Value) {
+    if let ("values", Some(values)) = (string(entry, "kind"), wanted.as_array_mut()) {
+        values.retain(|value| value[1] != "");
+    }
     match string(entry, "kind") {
         "trace" => {
             for span in found.as_array_mut().into_iter().flatten() {

@@ -219,7 +219,9 @@ impl Frontend {
                         async move { self.queries.tag_values(&tenant, request, progress.as_ref()).await }
                     })
                     .await?;
-                let found = merge::tags::values(results);
+                let mut found = merge::tags::values(results);
+                // In JSON, the empty text would be an entry without a value. Tempo sends it.
+                found.values.retain(|value| self.settings.tempo_parity || !value.value.is_empty());
                 let has_blocks = found.stats.blocks > 0;
                 cost = cost.plus(&found.stats);
                 if !found.values.is_empty() {
