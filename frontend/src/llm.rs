@@ -109,7 +109,7 @@ fn span(span: &Span) -> LlmSpan<'_> {
         kind: SpanKind::try_from(span.kind).ok().filter(|kind| *kind != SpanKind::Unspecified).map(|kind| kind.as_str_name()),
         start_time_unix_nano: span.start_time_unix_nano.to_string(),
         end_time_unix_nano: span.end_time_unix_nano.to_string(),
-        duration_ms: span.end_time_unix_nano.saturating_sub(span.start_time_unix_nano) as f64 / 1e6,
+        duration_ms: skein_spans::times::duration_of(span).unwrap_or(0) as f64 / 1e6,
         attributes: flat(&span.attributes),
         events: span
             .events

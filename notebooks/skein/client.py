@@ -151,7 +151,7 @@ class Client:
         return _columns([*known, "spanset"]) + added if added else "*"
 
     def _matches(self, query: str, start: Time | None, end: Time | None, columns: str, limit: int | None = None) -> pa.Table:
-        newest = "" if limit is None else f" ORDER BY start_time DESC LIMIT {int(limit)}"
+        newest = "" if limit is None else f" ORDER BY start_time DESC NULLS LAST LIMIT {int(limit)}"
         try:
             return self.sql(f"SELECT {columns} FROM traceql({_arguments(query, start, end)}){newest}")
         except errors.InvalidRequest as problem:

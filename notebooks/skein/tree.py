@@ -129,10 +129,20 @@ def _read(table: Table) -> Iterator[Span]:
     statuses = columns["status"].to_pylist() if "status" in columns else ["unset"] * found.num_rows
     child_counts = columns["child_count"].to_pylist() if "child_count" in columns else [0] * found.num_rows
     needed = {name: columns[name].to_pylist() for name in _NEEDED}
+    needed["start_time"] = _known_starts(needed["trace_id"], needed["start_time"])
     present = Counter(zip(needed["trace_id"], needed["parent_span_id"]))
     for trace_id, span_id, parent, name, start, duration, service, status, children in zip(*needed.values(), statuses, child_counts):
         lacks_children = (children or 0) > present[trace_id, span_id]
         yield Span(trace_id, span_id, name, service or "", status, start, duration, parent or None, lacks_children=lacks_children)
+
+
+def _known_starts(trace_ids: list[str], starts: list[int | None]) -> list[int]:
+    """Returns `starts`. A span without a start gets the first start of its trace."""
+    first: dict[str, int] = {}
+    for trace_id, start in zip(trace_ids, starts):
+        if start is not None:
+            first[trace_id] = min(start, first.get(trace_id, start))
+    return [first.get(trace_id, 0) if start is None else start for trace_id, start in zip(trace_ids, starts)]
 
 
 def _cast(columns: dict[str, pa.ChunkedArray], name: str, kind: pa.DataType) -> pa.ChunkedArray:

@@ -162,7 +162,7 @@ fn span_answer(trace: &Trace<'_>, at: usize, looks: &[Look<'_>]) -> SpanAnswer {
         id: format!("{:016x}", span.id),
         name: name.map(|_| span.name.clone()).unwrap_or_default(),
         start: span.start,
-        duration: span.end.saturating_sub(span.start),
+        duration: span.duration().unwrap_or(0),
         attributes,
     }
 }

@@ -98,6 +98,11 @@ pub struct Span {
 }
 
 impl Span {
+    /// Returns the duration. A span without a start, or with an end before it, has none.
+    pub fn duration(&self) -> Option<u64> {
+        (self.start != 0 && self.start <= self.end).then(|| self.end - self.start)
+    }
+
     /// Returns the span with its resource and scope as OTLP.
     pub fn to_otlp(&self) -> ResourceSpans {
         let scope = self.scope.as_ref().map(|scope| InstrumentationScope {

@@ -109,7 +109,7 @@ fn smaller_spans(span: &Span) -> Vec<Span> {
     add(span.status.is_some(), &|span| span.status = None);
     add(span.parent.is_some(), &|span| span.parent = None);
     add(span.kind != 0, &|span| span.kind = 0);
-    add(span.end != span.start, &|span| span.end = span.start);
+    add(span.start != 0 && span.end != span.start, &|span| span.end = span.start);
     add(!span.name.is_empty(), &|span| span.name.clear());
     for at in 0..span.attributes.len() {
         add(true, &|span| drop(span.attributes.remove(at)));

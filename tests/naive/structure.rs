@@ -92,18 +92,21 @@ impl<'a> Trace<'a> {
         self.nodes[position].nested_right = *counter;
     }
 
+    /// Returns the spans that have a start. Only these count for the times of the trace.
+    fn started(&self) -> impl Iterator<Item = &Span> {
+        self.nodes.iter().map(|node| node.span).filter(|span| span.start != 0)
+    }
+
+    /// Returns the earliest start of a span. If no span has a start, returns the latest end.
     pub fn start(&self) -> u64 {
-        self.nodes.iter().map(|node| node.span.start).min().expect("a trace has spans")
+        let latest_end = self.nodes.iter().map(|node| node.span.end).max();
+        self.started().map(|span| span.start).min().or(latest_end).expect("a trace has spans")
     }
 
     /// Returns the latest end of a span. A span that ends before it starts counts as ending at its
     /// start.
     pub fn end(&self) -> u64 {
-        self.nodes
-            .iter()
-            .map(|node| node.span.end.max(node.span.start))
-            .max()
-            .expect("a trace has spans")
+        self.started().map(|span| span.end.max(span.start)).max().unwrap_or_else(|| self.start())
     }
 
     pub fn duration(&self) -> i64 {

@@ -77,7 +77,7 @@ fn assert_rows(what: &str, query: &str, found: &Rows, mut expected: Rows) {
 }
 
 fn duration(span: &Span) -> u64 {
-    (span.end.wrapping_sub(span.start) as i64).max(0) as u64
+    span.duration().unwrap_or(0)
 }
 
 fn end(span: &Span) -> u64 {
@@ -235,14 +235,18 @@ fn service_rows(traces: &[Trace<'_>]) -> Rows {
         known.0.insert(trace.id);
         known.1.push(node.span);
     }
+    // A span without a start is seen at the start of its trace.
+    let starts: BTreeMap<u128, u64> =
+        traces.iter().map(|trace| (trace.id, trace.start())).collect();
+    let seen = |span: &Span, time: u64| time.max(starts[&span.trace]);
     let row = |(service, (traces, spans)): (String, (BTreeSet<u128>, Vec<&Span>))| {
         vec![
             service,
             spans.len().to_string(),
             spans.iter().filter(|span| is_error(span)).count().to_string(),
             traces.len().to_string(),
-            spans.iter().map(|span| span.start).min().unwrap_or_default().to_string(),
-            spans.iter().map(|span| end(span)).max().unwrap_or_default().to_string(),
+            spans.iter().map(|span| seen(span, span.start)).min().unwrap_or_default().to_string(),
+            spans.iter().map(|span| seen(span, end(span))).max().unwrap_or_default().to_string(),
         ]
     };
     services.into_iter().map(row).collect()
@@ -267,10 +271,7 @@ fn edges(traces: &[Trace<'_>]) -> Edges {
             }
             let messaging = caller.kind == PRODUCER || node.span.kind == CONSUMER;
             let connection = if messaging { "messaging_system" } else { "" };
-            let call = (
-                is_error(caller) || is_error(node.span),
-                node.span.end.checked_sub(node.span.start),
-            );
+            let call = (is_error(caller) || is_error(node.span), node.span.duration());
             edges.entry([client, server, connection.to_owned()]).or_default().push(call);
         }
     }

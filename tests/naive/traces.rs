@@ -90,7 +90,9 @@ impl World {
             let place = places.trailing_zeros();
             let later = u64::from(PLACES as u32 - 1 - place) * SECONDS_OF_A_TURN * 1_000 * MILLI;
             let mut span = span.clone();
-            span.start += later;
+            if span.start != 0 {
+                span.start += later;
+            }
             span.end += later;
             span.events.iter_mut().for_each(|event| event.time += later);
             (span, 1 << place)
@@ -265,7 +267,7 @@ fn random_span(
         } else {
             random.random_range(0..=5)
         },
-        start,
+        start: if end != 0 && once_in(random, 30) { 0 } else { start },
         end,
         status: random_status(random),
         attributes: random_attributes(random, 5),
@@ -408,7 +410,7 @@ fn repeat_some(random: &mut StdRng, spans: &mut Vec<Span>) {
             match random.random_range(0..4) {
                 0 => twin.kind = random.random_range(0..=5),
                 1 => twin.attributes = random_attributes(random, 3),
-                2 => twin.start += MILLI,
+                2 if twin.start != 0 => twin.start += MILLI,
                 _ => twin.name = one(random, &NAMES).to_owned(),
             }
             spans.push(twin);

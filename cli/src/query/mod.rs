@@ -270,7 +270,7 @@ impl Question {
             _ => self.advice(api, &query, &answer).await,
         };
         // A table says in its own lines what it leaves out.
-        let cut = search::left_out(&answer, self.limit).filter(|_| format != Format::Table);
+        let cut = search::left_out(&answer, &query, self.limit).filter(|_| format != Format::Table);
         let notes = match format {
             Format::Json => Vec::new(),
             Format::Table if screen.width.is_some() => self.notes_of_step(&query, &answer),

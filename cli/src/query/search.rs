@@ -194,7 +194,7 @@ pub(super) fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: 
                 // by one. People need to see it only once per trace.
                 let is_shown = number == 0 || screen.width.is_none();
                 row.push(if is_shown { span.trace_id.clone() } else { String::new() });
-                row.push(table::seconds(span.start_unix_nano));
+                row.push(table::seconds(span.start_unix_nano.max(span.trace_start_unix_nano)));
             }
             row.extend([
                 span.service.clone().unwrap_or_default(),
@@ -252,20 +252,33 @@ pub(super) fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: 
     );
     let limit = limit.unwrap_or(LIMIT_DEFAULT);
     if traces.len() >= limit as usize {
-        let _ = write!(out, "; the newest, --limit {} shows more", limit.saturating_mul(5));
+        let _ = write!(
+            out,
+            "; the {}, --limit {} shows more",
+            order_word(query),
+            limit.saturating_mul(5)
+        );
     }
     out.push('\n');
     out
 }
 
+/// Returns the word for the traces that `query` returns if more match than its limit allows.
+fn order_word(query: &Query) -> &'static str {
+    match query.hints.iter().find(|hint| hint.name == "order").map(|hint| &hint.value) {
+        Some(skein_traceql::Static::String(order)) if &**order == "duration" => "longest",
+        _ => "newest",
+    }
+}
+
 /// Returns a remark if `limit` or the limit of spans per spanset may have kept matches out of
 /// `answer`.
-pub(super) fn left_out(answer: &Value, limit: Option<u32>) -> Option<String> {
+pub(super) fn left_out(answer: &Value, query: &Query, limit: Option<u32>) -> Option<String> {
     let traces = matches(answer);
     let mut remarks = Vec::new();
     if !traces.is_empty() && traces.len() >= limit.unwrap_or(LIMIT_DEFAULT) as usize {
-        let newest = table::count(traces.len() as u64, "trace");
-        remarks.push(format!("there may be more than the newest {newest} (--limit)"));
+        let shown = table::count(traces.len() as u64, "trace");
+        remarks.push(format!("there may be more than the {} {shown} (--limit)", order_word(query)));
     }
     let more: u64 = traces.iter().map(|(_, more)| more).sum();
     if more > 0 {

@@ -419,7 +419,7 @@ fn details(out: &mut String, node: &Node<'_>, above: &[KeyValue]) {
         }
     }
     for event in &span.events {
-        let after = event.time_unix_nano.saturating_sub(span.start_time_unix_nano);
+        let after = event.time_unix_nano.saturating_sub(node.interval().0);
         entry(&format!("event +{} ", duration(Duration::from_nanos(after))), &event.name);
         for attribute in &event.attributes {
             let name = format!("  {} = ", table::clean(&attribute.key));

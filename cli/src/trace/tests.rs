@@ -16,6 +16,8 @@ use super::{
 use crate::table::Screen;
 
 const MILLI: u64 = 1_000_000;
+/// The time from which spans count. It is not 0, which means that a span has no start.
+const BASE: u64 = 1_000 * MILLI;
 
 /// Returns a span. `start` and `end` are in milliseconds. The parent 0 means none.
 fn span(id: u64, parent: u64, start: u64, end: u64, name: &str) -> Span {
@@ -23,8 +25,8 @@ fn span(id: u64, parent: u64, start: u64, end: u64, name: &str) -> Span {
         trace_id: vec![0xab; 16],
         span_id: id.to_be_bytes().to_vec(),
         parent_span_id: if parent == 0 { Vec::new() } else { parent.to_be_bytes().to_vec() },
-        start_time_unix_nano: start * MILLI,
-        end_time_unix_nano: end * MILLI,
+        start_time_unix_nano: BASE + start * MILLI,
+        end_time_unix_nano: BASE + end * MILLI,
         name: name.to_owned(),
         ..Span::default()
     }
@@ -65,6 +67,15 @@ fn names(trace: &[ResourceSpans], detail: Detail) -> Vec<String> {
 }
 
 #[test]
+fn a_span_without_a_start_stands_at_the_start_of_its_trace() {
+    let without = Span { start_time_unix_nano: 0, ..span(2, 1, 0, 20, "child") };
+    let trace = [of_service("shop", vec![span(1, 0, 0, 50, "root"), without])];
+    let times: Vec<_> =
+        nodes(&trace).iter().map(|node| (node.interval(), node.self_nanos)).collect();
+    assert_eq!(times, [((BASE, BASE + 50 * MILLI), 50 * MILLI), ((BASE, BASE), 0)]);
+}
+
+#[test]
 fn children_stand_below_their_parent_by_start() {
     let trace = [of_service(
         "shop",
@@ -78,7 +89,7 @@ fn children_stand_below_their_parent_by_start() {
     assert_eq!(
         shown(&trace, terminal(120, Detail::Summary)),
         [
-            "trace abababababababababababababababab  1970-01-01 00:00:00 UTC",
+            "trace abababababababababababababababab  1970-01-01 00:00:01 UTC",
             "100 ms: 4 spans, 1 service, 0 errors",
             "",
             "   total     self  0                 100 ms  service · operation",
@@ -208,7 +219,7 @@ fn a_failure_has_its_reason_and_its_stack_trace() {
     let stack = "NoMoney: 3 missing\n\tat pay(till.py:3)\n\tat main";
     failed.events = vec![Event {
         name: "exception".to_owned(),
-        time_unix_nano: MILLI / 2,
+        time_unix_nano: BASE + MILLI / 2,
         attributes: vec![
             string("exception.type", "NoMoney"),
             string("exception.message", "3 missing"),

@@ -7,6 +7,7 @@ use skein_proto::otlp::{
 };
 use skein_spans::{
     builder::{SpanBuilder, SpanFields},
+    times::{duration_of, trace_times_of},
     tree::order_spans,
 };
 
@@ -28,19 +29,19 @@ pub(super) struct Node<'a> {
     pub self_nanos: u64,
     /// Its own time on the critical path of its root, in nanoseconds.
     pub critical_nanos: u64,
+    /// Its start, or the start of its trace if it has none.
+    start_unix_nano: u64,
 }
 
 impl Node<'_> {
-    /// Start and end, Unix nanoseconds. A span that ends before it starts has no length.
+    /// Start and end, Unix nanoseconds. A span without a duration has no length.
     pub(super) fn interval(&self) -> (u64, u64) {
-        let start = self.span.start_time_unix_nano;
-        (start, self.span.end_time_unix_nano.max(start))
+        (self.start_unix_nano, self.start_unix_nano + self.length())
     }
 
     /// Returns its length in nanoseconds.
     pub(super) fn length(&self) -> u64 {
-        let (start, end) = self.interval();
-        end - start
+        duration_of(self.span).unwrap_or(0)
     }
 
     /// Returns true if its status is error.
@@ -98,13 +99,13 @@ pub(super) fn nodes(resource_spans: &[ResourceSpans]) -> Vec<Node<'_>> {
     let place = |&(chunk, row): &(u32, u32)| first_of_chunk[chunk as usize] + row as usize;
     let ordered: Vec<_> = order.rows.iter().map(|row| spans[place(row)]).collect();
 
-    let first_start = ordered.iter().map(|(span, ..)| span.start_time_unix_nano).min().unwrap_or(0);
-    let offsets: Vec<i64> =
-        ordered.iter().map(|(span, ..)| (span.start_time_unix_nano - first_start) as i64).collect();
-    let durations: Vec<i64> = ordered
+    let (first_start, _) = trace_times_of(ordered.iter().map(|(span, ..)| *span));
+    let offsets: Vec<i64> = ordered
         .iter()
-        .map(|(span, ..)| span.end_time_unix_nano.saturating_sub(span.start_time_unix_nano) as i64)
+        .map(|(span, ..)| span.start_time_unix_nano.saturating_sub(first_start) as i64)
         .collect();
+    let durations: Vec<i64> =
+        ordered.iter().map(|(span, ..)| duration_of(span).unwrap_or(0) as i64).collect();
     let tree = TimedTree::new(&order.parent_distance, &order.descendants, &offsets, &durations);
     let times = tree.self_nanos(tree.rows()).into_iter().zip(tree.critical_path_nanos(tree.rows()));
     ordered
@@ -121,6 +122,7 @@ pub(super) fn nodes(resource_spans: &[ResourceSpans]) -> Vec<Node<'_>> {
                 descendants: order.descendants[at] as usize,
                 self_nanos: self_nanos.max(0) as u64,
                 critical_nanos: critical_nanos.max(0) as u64,
+                start_unix_nano: span.start_time_unix_nano.max(first_start),
             }
         })
         .collect()

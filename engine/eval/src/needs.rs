@@ -74,7 +74,18 @@ impl ColumnNeeds {
         }
     }
 
+    /// Adds the columns for [`Frame::has_start`](crate::Frame::has_start). Most sources need none.
+    pub fn add_has_start(&mut self, source: &SourceRef) {
+        if source.may_lack_starts() {
+            self.add(Column::TraceStart);
+            self.add(Column::StartOffset);
+        }
+    }
+
     fn add_intrinsic(&mut self, intrinsic: Intrinsic, source: &SourceRef) {
+        if matches!(intrinsic, Intrinsic::Duration | Intrinsic::EventTimeSinceStart) {
+            self.add_has_start(source);
+        }
         let columns: &[Column] = match intrinsic {
             Intrinsic::Name => &[Column::Name],
             Intrinsic::Duration => &[Column::Duration],

@@ -108,6 +108,13 @@ impl SpanSource for OpenBlock {
         }
     }
 
+    fn may_lack_starts(&self) -> bool {
+        match self {
+            Self::Native(block) => block.may_lack_starts(),
+            Self::Tempo(block) => block.may_lack_starts(),
+        }
+    }
+
     fn block(&self) -> Option<&OpenBlock> {
         Some(self)
     }

@@ -127,6 +127,9 @@ pub trait SpanSource: Debug + Send + Sync {
     fn int_range(&self, _group: usize, _column: Column) -> Option<RangeInclusive<i64>> {
         None
     }
+    /// Returns false if every span certainly has a start. Otherwise a query must read the starts to
+    /// know which spans have a duration.
+    fn may_lack_starts(&self) -> bool;
     /// Returns the block if this source is one.
     fn block(&self) -> Option<&OpenBlock> {
         None

@@ -112,6 +112,10 @@ impl SpanSource for MemorySource {
         &self.spans.set.scopes
     }
 
+    fn may_lack_starts(&self) -> bool {
+        self.spans.order.lacks_starts
+    }
+
     fn row_groups(&self) -> &[RowGroup] {
         &self.groups
     }

@@ -525,6 +525,10 @@ impl SpanSource for MergedSource {
         self.view.spans.fixed.scopes()
     }
 
+    fn may_lack_starts(&self) -> bool {
+        self.view.spans.fixed.may_lack_starts()
+    }
+
     fn row_groups(&self) -> &[RowGroup] {
         self.view.spans.fixed.row_groups()
     }

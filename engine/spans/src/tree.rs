@@ -18,6 +18,7 @@ use super::{
     TraceId,
     content::{Essence, SpanContent},
     set::SpanSet,
+    times::trace_times,
 };
 
 /// The parent distance of the first row of a trace.
@@ -43,6 +44,8 @@ pub struct SpanOrder {
     pub traces: Vec<TraceRows>,
     /// The number of copies that were dropped.
     pub duplicates: usize,
+    /// True if some span was sent without a start.
+    pub lacks_starts: bool,
     /// The positions in `traces` of those traces that have several spans with the same id and
     /// start, ascending. The order of such spans depends on their content.
     twins: Vec<u32>,
@@ -57,6 +60,7 @@ impl SpanOrder {
             return Vec::new();
         }
         let (all, mut left_out) = (std::mem::take(self), Vec::new());
+        self.lacks_starts = all.lacks_starts;
         for (trace, number) in all.traces.iter().zip(0..) {
             if all.twins.binary_search(&number).is_ok() {
                 left_out.push(u128::from_be_bytes(trace.id().0));
@@ -83,7 +87,7 @@ pub struct TraceRows {
     /// The position of its first row.
     pub first: u32,
     pub rows: u32,
-    /// The earliest start of its spans.
+    /// The earliest start of its spans; see [`trace_times`].
     pub start_unix_nano: i64,
     /// The latest end of its spans minus the earliest start.
     pub duration_nanos: i64,
@@ -218,13 +222,12 @@ fn nodes_by_trace(set: &SpanSet, is_wanted: impl Fn(u32) -> bool) -> Vec<Node> {
 }
 
 fn summarise(set: &SpanSet, nodes: &[Node]) -> TraceRows {
-    let (mut start, mut end, mut wire_bytes) = (u64::MAX, 0, 0);
-    for node in nodes {
+    let mut wire_bytes = 0;
+    let (start, end) = trace_times(nodes.iter().map(|node| {
         let (chunk, row) = (&set.chunks[node.row.0 as usize], node.row.1 as usize);
-        start = start.min(node.start);
-        end = end.max(node.start).max(node.start.wrapping_add(chunk.duration_nanos[row] as u64));
         wire_bytes += u64::from(chunk.wire_bytes[row]);
-    }
+        (node.start, node.start.wrapping_add(chunk.duration_nanos[row] as u64))
+    }));
     let (chunk, row) = (&set.chunks[nodes[0].row.0 as usize], nodes[0].row.1 as usize);
     TraceRows {
         id_high: chunk.trace_id_high[row],
@@ -263,6 +266,7 @@ fn append_trace(
     nodes: &[Node],
     scratch: &mut Scratch,
 ) {
+    order.lacks_starts |= nodes.first().is_some_and(|earliest| earliest.start == 0);
     link_parents(nodes, scratch);
     trace.first = order.rows.len() as u32;
     trace.rows = nodes.len() as u32;

@@ -314,11 +314,12 @@ fn all_spans(
     let offsets = frame.ints(Column::StartOffset)?;
     let span = |&(row, trace_start): &(u32, u64)| {
         let row = row as usize;
+        let start = trace_start.wrapping_add(offsets.value(row) as u64);
         tempo::Span {
             span_id: SpanId::from_i64(ids.value(row)).to_string(),
-            start_time_unix_nano: trace_start.wrapping_add(offsets.value(row) as u64),
-            // A span that ends before it starts is shown with duration 0.
-            duration_nanos: u64::try_from(durations.value(row)).unwrap_or(0),
+            start_time_unix_nano: start,
+            // A span without a duration is shown with 0.
+            duration_nanos: if start == 0 { 0 } else { durations.value(row).max(0) as u64 },
             ..Default::default()
         }
     };

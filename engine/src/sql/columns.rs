@@ -245,7 +245,10 @@ impl SqlColumn {
                 &[Column::TraceStart, Column::StartOffset]
             }
             Content::LinkTraceId | Content::LinkSpanId => &[Column::Links],
-            Content::SelfTime | Content::CriticalPath => &TIMED_TREE,
+            Content::SelfTime | Content::CriticalPath => {
+                needs.add_has_start(source);
+                &TIMED_TREE
+            }
             Content::Ordinal | Content::GroupSpans => &[],
             Content::Depth => &[Column::ParentDistance],
             Content::Path => &[Column::ParentDistance, Column::Name],
@@ -375,6 +378,10 @@ impl SqlColumn {
                 return Ok(Arc::new(hex_array(ids.iter().map(|id| id.to_be_bytes()), None)?));
             }
             Content::ParentSpanId => return parent_ids(frame, selection),
+            // Plans of earlier versions allow no null here.
+            Content::StartTime if self.nullable && frame.source().may_lack_starts() => {
+                return Ok(known_times(starts(frame, selection)?));
+            }
             Content::StartTime => return Ok(times(starts(frame, selection)?)),
             Content::EndTime => return end_times(frame, selection),
             Content::TraceStartTime => times(frame.ints(Column::TraceStart)?.values().to_vec()),
@@ -434,13 +441,20 @@ impl SqlColumn {
             }
             Content::GroupStart => {
                 let starts = starts(frame, &Selection::of(None))?;
-                times(groups.fold(i64::MAX, |first, row| first.min(starts[row])))
+                let traces = frame.ints(Column::TraceStart)?.values();
+                // A span without a start counts as seen at the start of its trace.
+                times(groups.fold(i64::MAX, |first, row| match starts[row] {
+                    0 => first.min(traces[row]),
+                    start => first.min(start),
+                }))
             }
             Content::GroupEnd => {
                 let starts = starts(frame, &Selection::of(None))?;
                 let durations = frame.ints(Column::Duration)?.values();
-                times(groups.fold(i64::MIN, |last, row| {
-                    last.max(starts[row].wrapping_add(durations[row].max(0)))
+                let traces = frame.ints(Column::TraceStart)?.values();
+                times(groups.fold(i64::MIN, |last, row| match starts[row] {
+                    0 => last.max(traces[row]),
+                    start => last.max(start.wrapping_add(durations[row].max(0))),
                 }))
             }
             _ => ints(groups.fold(0, |spans, _| spans + 1)),
@@ -483,8 +497,14 @@ fn end_times(frame: &Frame, selection: &Selection) -> Result<ArrayRef> {
     let ends = starts(frame, selection)?
         .into_iter()
         .zip(&*durations)
-        .map(|(start, duration)| Some(start.wrapping_add(*duration)).filter(|end| *end != 0));
-    Ok(Arc::new(TimestampNanosecondArray::from_iter(ends).with_timezone(UTC)))
+        .map(|(start, duration)| start.wrapping_add(*duration));
+    Ok(known_times(ends))
+}
+
+/// Returns times with a null for each 0, which stands for a missing time in OTLP.
+fn known_times(nanos: impl IntoIterator<Item = i64>) -> ArrayRef {
+    let known = nanos.into_iter().map(|nanos| (nanos != 0).then_some(nanos));
+    Arc::new(TimestampNanosecondArray::from_iter(known).with_timezone(UTC))
 }
 
 fn parent_ids(frame: &Frame, selection: &Selection) -> Result<ArrayRef> {
@@ -567,7 +587,7 @@ static SPAN_COLUMNS: LazyLock<Vec<SqlColumn>> = LazyLock::new(|| {
         column("parent_span_id", Hex, Content::ParentSpanId, true),
         column("name", Dictionary, intrinsic(Intrinsic::Name), false),
         column("kind", Dictionary, intrinsic(Intrinsic::Kind), false),
-        column("start_time", Time, Content::StartTime, false),
+        column("start_time", Time, Content::StartTime, true),
         column("end_time", Time, Content::EndTime, true),
         column("duration_nanos", Int, intrinsic(Intrinsic::Duration), true),
         column("status", Dictionary, intrinsic(Intrinsic::Status), false),
@@ -733,7 +753,7 @@ pub fn event_columns(sources: &[SourceRef]) -> Vec<SqlColumn> {
         false,
     ));
     let since_start = Content::Field(FieldRef::Intrinsic(Intrinsic::EventTimeSinceStart));
-    columns.push(SqlColumn::new("since_start_nanos", SqlType::Int, since_start, false));
+    columns.push(SqlColumn::new("since_start_nanos", SqlType::Int, since_start, true));
     columns.extend(
         types
             .into_iter()

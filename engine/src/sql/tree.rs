@@ -8,7 +8,10 @@
 
 use std::{cmp::Reverse, sync::Arc};
 
-use arrow::array::{ArrayRef, StringViewBuilder, UInt32Array};
+use arrow::{
+    array::{ArrayRef, StringViewBuilder, UInt32Array},
+    buffer::NullBuffer,
+};
 use skein_base::error::Result;
 use skein_eval::Frame;
 use skein_spans::{read::Texts, schema::Column};
@@ -53,6 +56,8 @@ pub struct TimedTree<'a> {
     descendants: &'a [i32],
     offsets: &'a [i64],
     durations: &'a [i64],
+    /// Tells which spans have a start. The others have no length. None if all have one.
+    has_start: Option<NullBuffer>,
 }
 
 impl<'a> TimedTree<'a> {
@@ -64,10 +69,11 @@ impl<'a> TimedTree<'a> {
         offsets: &'a [i64],
         durations: &'a [i64],
     ) -> Self {
-        Self { distance, descendants, offsets, durations }
+        Self { distance, descendants, offsets, durations, has_start: None }
     }
 
-    /// Creates the trees of `frame`, which must have loaded [`TIMED_TREE`]. The caller may ask for
+    /// Creates the trees of `frame`, which must have loaded [`TIMED_TREE`] and the columns for
+    /// [`Frame::has_start`]. The caller may ask for
     /// the times of the first `rows` rows only, since memory is reserved for these. Errors:
     /// `Internal` if columns are missing, `Exhausted`.
     pub fn of(frame: &'a Frame, rows: usize) -> Result<Self> {
@@ -77,10 +83,14 @@ impl<'a> TimedTree<'a> {
             descendants: frame.small_ints(Column::Descendants)?.values(),
             offsets: frame.ints(Column::StartOffset)?.values(),
             durations: frame.ints(Column::Duration)?.values(),
+            has_start: frame.has_start()?,
         })
     }
 
     fn interval(&self, row: usize) -> Interval {
+        if self.has_start.as_ref().is_some_and(|known| known.is_null(row)) {
+            return Interval::EMPTY;
+        }
         let start = self.offsets[row] as u64;
         Interval { start, end: start.saturating_add(self.durations[row].max(0) as u64) }
     }

@@ -210,10 +210,11 @@ impl SpanColumns {
         self.span_id.is_empty()
     }
 
-    /// Returns the duration in seconds; 0 for a span that ends before it begins.
+    /// Returns the duration in seconds; 0 for a span that has none, such as one without a start.
     #[inline]
     pub fn seconds(&self, row: usize) -> f64 {
-        self.end_unix_nano[row].saturating_sub(self.start_unix_nano[row]) as f64 / 1e9
+        let (start, end) = (self.start_unix_nano[row], self.end_unix_nano[row]);
+        skein_spans::times::duration_nanos(start, end).unwrap_or(0) as f64 / 1e9
     }
 
     /// Returns the text of a wanted attribute, by its place in [`Wanted`]; [`EMPTY`] if the span

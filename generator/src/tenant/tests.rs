@@ -112,6 +112,16 @@ const CALLS: &str = "traces_spanmetrics_calls_total";
 const REQUESTS: &str = "traces_service_graph_request_total";
 
 #[test]
+fn a_span_without_a_start_adds_no_latency() {
+    let whole = span("GET /", SERVER, 1, 0, 0.5);
+    let without = Span { start_time_unix_nano: 0, ..span("GET /", SERVER, 2, 1, 0.5) };
+    let mut tenant = tenant(r#""span-metrics""#, "{}");
+    tenant.take(&[service("shop", vec![whole, without])]);
+    assert!(tenant.values(CALLS)[0].ends_with(" 2"));
+    assert!(tenant.values("traces_spanmetrics_latency_sum")[0].ends_with(" 0.5"));
+}
+
+#[test]
 fn a_span_counts_in_calls_latency_and_size() {
     let one = |id| span("GET /", SERVER, id, 0, 0.5);
     // A span without a status counts as if it had an empty one, which takes two bytes.

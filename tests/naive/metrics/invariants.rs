@@ -95,7 +95,8 @@ impl Grid {
     fn random(random: &mut StdRng, world: &World) -> Self {
         let (span, _) = &world.spans[random.random_range(0..world.spans.len())];
         let step = one(random, &[MILLI, 3 * MILLI, 250 * MILLI, SECOND, 60 * SECOND]);
-        let start = span.start / step * step - random.random_range(0..6) * step;
+        let time = if span.start == 0 { span.end } else { span.start };
+        let start = time / step * step - random.random_range(0..6) * step;
         Self { start, step, count: random.random_range(3..20) }
     }
 

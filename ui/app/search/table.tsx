@@ -112,7 +112,7 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
   });
   const start = plain("start_time", "Start", {
     tone: () => "soft",
-    cell: (row) => clock(Number(row.start_time), utc, true),
+    cell: (row) => (row.start_time === null ? "" : clock(Number(row.start_time), utc, true)),
   });
   const length = plain("duration_nanos", "Duration", {
     cell: (row) => (

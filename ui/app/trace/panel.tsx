@@ -215,7 +215,9 @@ function Long({ text }: { text: string }) {
 
 function Events({ it: { span } }: { it: Found }) {
   if (!span.events?.length) return null;
-  const since = (time?: string) => Number(BigInt(time ?? 0) - BigInt(span.startTimeUnixNano ?? 0));
+  // If the span has no start, times count from its first event.
+  const start = BigInt(span.startTimeUnixNano ?? 0) || BigInt(span.events[0].timeUnixNano ?? 0);
+  const since = (time?: string) => Number(BigInt(time ?? 0) - start);
   return (
     <>
       <h3>Events</h3>

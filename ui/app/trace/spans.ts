@@ -119,7 +119,12 @@ export class Spans {
   }
 
   private addStarts(starts: Column<unknown>, first: number) {
-    if (first === 0) this.startNanos = (starts.data[0].values as BigInt64Array)[0];
+    // A span without a start must not set `startNanos`. It is drawn there.
+    for (const batch of starts.data) {
+      for (let row = 0; this.startNanos === 0n && row < batch.length; row++) {
+        if (batch.nullCount === 0 || batch.isValid(row)) this.startNanos = (batch.values as BigInt64Array)[row];
+      }
+    }
     fill(starts, first, this.start, this.startNanos);
   }
 

@@ -163,7 +163,7 @@ export function Live() {
   ];
   const cell = (row: number, column: number) => {
     const span = shown[row];
-    if (column === 0) return clock(Date.parse(String(span.start_time)), tz === "utc", true);
+    if (column === 0) return span.start_time ? clock(Date.parse(String(span.start_time)), tz === "utc", true) : "";
     if (column === 1) return span.duration_nanos === null ? "–" : duration(Number(span.duration_nanos));
     if (column === 2) return <b>{span["resource.service.name"]}</b>;
     if (column === 3) {

@@ -357,6 +357,15 @@ impl BlockReader {
         })
     }
 
+    /// Returns false if every span certainly has a start. A span without one lies before its trace.
+    /// In blocks of earlier versions, its trace starts at 0 instead.
+    pub fn may_lack_starts(&self) -> bool {
+        self.index.row_groups.iter().enumerate().any(|(group, rows)| {
+            let offsets = self.int_range(group, Column::StartOffset);
+            rows.trace_start_min == 0 || offsets.is_none_or(|offsets| *offsets.start() < 0)
+        })
+    }
+
     /// Returns the smallest and the largest number in an integer column of row group `group`,
     /// according to its statistics. Returns None if there are no statistics.
     pub fn int_range(&self, group: usize, column: Column) -> Option<RangeInclusive<i64>> {

@@ -176,6 +176,15 @@ impl TempoFile {
         } && values_of(chunk) > 0)
     }
 
+    /// Returns false if column `name`, which has 64-bit numbers, certainly has no zero.
+    pub(super) fn may_have_zero(&self, name: &str) -> bool {
+        let Some(&leaf) = self.leaves.get(name) else { return false };
+        self.chunks(leaf).any(|chunk| match chunk.statistics() {
+            Some(Statistics::Int64(numbers)) => numbers.min_opt().is_none_or(|least| *least <= 0),
+            _ => true,
+        })
+    }
+
     /// Returns the path of the file in the store.
     pub(super) fn data_path(&self) -> Path {
         self.meta.object_path(DATA_NAME)

@@ -217,6 +217,11 @@ impl TempoBlock {
         &self.summary.index
     }
 
+    /// Returns false if every span certainly has a start.
+    pub fn may_lack_starts(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| file.may_have_zero("rs.ss.Spans.StartTimeUnixNano"))
+    }
+
     pub(super) fn services(&self) -> &Services {
         &self.services
     }

@@ -278,7 +278,9 @@ impl Frame {
                 None => Vector::Const(Value::Nil, 0),
             },
             Intrinsic::EventTimeSinceStart => match self.events.get(&EventColumn::TimeOffset) {
-                Some(offsets) => Vector::Duration(offsets.as_primitive::<Int64Type>().clone()),
+                Some(offsets) => {
+                    Vector::Duration(self.times_since_start(offsets.as_primitive::<Int64Type>())?)
+                }
                 None => Vector::Const(Value::Nil, 0),
             },
             Intrinsic::LinkTraceId | Intrinsic::LinkSpanId => self.link_ids(intrinsic)?,
@@ -286,20 +288,45 @@ impl Frame {
         })
     }
 
-    /// Returns the duration of each span. It is null for a span that ends before it starts, such as
-    /// one without an end time, because its real duration is unknown. Cost: nothing if the column's
-    /// statistics exclude such spans.
+    /// Returns which spans have a start, or None if all have one. The frame needs the columns of
+    /// [`ColumnNeeds::add_has_start`](crate::ColumnNeeds::add_has_start). Errors: those of
+    /// [`Frame::column`].
+    pub fn has_start(&self) -> Result<Option<NullBuffer>> {
+        if !self.source.may_lack_starts() {
+            return Ok(None);
+        }
+        let traces = self.ints(Column::TraceStart)?.values();
+        let offsets = self.ints(Column::StartOffset)?.values();
+        let has_start = |row: usize| traces[row].wrapping_add(offsets[row]) != 0;
+        let known = NullBuffer::new(BooleanBuffer::collect_bool(self.rows, has_start));
+        Ok((known.null_count() > 0).then_some(known))
+    }
+
+    /// Returns the `offsets` of all events, with nulls for the events of spans without a start.
+    fn times_since_start(&self, offsets: &Int64Array) -> Result<Int64Array> {
+        let Some(has_start) = self.has_start()? else { return Ok(offsets.clone()) };
+        let mut is_known = vec![true; offsets.len()];
+        for row in (0..self.rows).filter(|&row| has_start.is_null(row)) {
+            is_known[entries_of(self.event_list.as_ref(), row)].fill(false);
+        }
+        Ok(Int64Array::new(offsets.values().clone(), Some(is_known.into())))
+    }
+
+    /// Returns the duration of each span. It is null for a span without a start, and for a span that
+    /// ends before it starts, such as one without an end. Cost: nothing if the statistics exclude
+    /// such spans.
     fn durations(&self) -> Result<Int64Array> {
-        let durations = self.ints(Column::Duration)?;
+        let (durations, has_start) = (self.ints(Column::Duration)?, self.has_start()?);
         let least = self.source.int_range(self.group, Column::Duration).map(|range| *range.start());
         // The sign bit of all numbers combined is set if one of them is negative.
         if least.is_some_and(|least| least >= 0)
             || durations.values().iter().fold(0, |all, nanos| all | nanos) >= 0
         {
-            return Ok(durations.clone());
+            return Ok(Int64Array::new(durations.values().clone(), has_start));
         }
-        let is_known = durations.values().iter().map(|&nanos| nanos >= 0).collect();
-        Ok(Int64Array::new(durations.values().clone(), Some(is_known)))
+        let has_end: NullBuffer = durations.values().iter().map(|&nanos| nanos >= 0).collect();
+        let is_known = NullBuffer::union(has_start.as_ref(), Some(&has_end));
+        Ok(Int64Array::new(durations.values().clone(), is_known))
     }
 
     /// Checks that the frame has whole traces. Fields that look at other spans of a trace need

@@ -148,7 +148,7 @@ impl ArrowSpans {
         let parts = Parts::of(batch)?;
         let (trace_id_high, trace_id_low) = ids::trace_ids(&parts.required("trace_id")?)?;
         let span_id = ids::span_ids(&parts.required("span_id")?)?;
-        let start = columns::times(&parts.required("start_time")?)?;
+        let start = start_of(&parts)?;
         let duration = duration_of(&parts, &start)?;
         let (dense, sparse) = sparse::split("span", &parts.span, &mut budget)?;
         let (attributes, lists): (Vec<_>, Vec<_>) =
@@ -333,6 +333,19 @@ fn shared_attributes(
         found.extend(Attribute::shared(key, &Given::column(&name, array), budget)?);
     }
     Ok(found)
+}
+
+/// Returns the start of every span. A query returns a span without a start with nulls for its start
+/// and its duration. Such a row gets the start zero, as in OTLP. Any other null is a mistake.
+fn start_of(parts: &Parts<'_>) -> Result<ScalarBuffer<i64>> {
+    let given = parts.required("start_time")?;
+    let (start, missing) = columns::where_given(&given, columns::times)?;
+    let Some(missing) = missing else { return Ok(start) };
+    let durations = parts.find("duration_nanos").and_then(|given| given.array.logical_nulls());
+    match (0..start.len()).find(|&row| missing.is_null(row) && !is_null(&durations, row)) {
+        Some(row) => Err(given.wrong(row, "a time, unless duration_nanos is null too", "null")),
+        None => Ok(start),
+    }
 }
 
 /// Returns the duration of every span. Clients may send the duration, or the end, or both if they

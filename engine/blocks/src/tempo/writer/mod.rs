@@ -234,8 +234,7 @@ impl TraceColumns<'_> {
             .flat_map(|resource| &resource.scope_spans)
             .flat_map(|scope| &scope.spans)
             .collect();
-        let start = spans.iter().map(|span| span.start_time_unix_nano).min().unwrap_or(0);
-        let end = spans.iter().map(|span| span.end_time_unix_nano).max().unwrap_or(0);
+        let (start, end) = skein_spans::times::trace_times_of(spans.iter().copied());
         let (root_service, root_name) = root_of(resource_spans);
         self.bytes(top, &id.0);
         self.bytes(top, id.to_short_hex().as_bytes());

@@ -381,6 +381,8 @@ fn null_columns_count_as_missing() {
     ];
     ArrowSpans::try_new(&three(optional.map(|name| (name, nulls())).to_vec())).unwrap();
     check_refused(&three(vec![("span_id", nulls())]), &["column \"span_id\", row 0", "null"]);
+    let without_start = three(vec![("start_time", nulls()), ("duration_nanos", nulls())]);
+    assert_eq!(ArrowSpans::try_new(&without_start).unwrap().start_unix_nano[..], [0; 3]);
     check_refused(&three(vec![("start_time", nulls())]), &["column \"start_time\", row 0", "null"]);
     let empty =
         three(vec![("parent_span_id", Some(texts([Some(""), None, Some("0000000000000000")])))]);
