@@ -2,6 +2,7 @@
 //!
 //! This file has what the tests share: a process that holds two traces, and calls of its API.
 
+mod answers;
 mod process;
 mod search;
 mod tags;

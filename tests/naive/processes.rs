@@ -131,13 +131,17 @@ impl Processes {
         Self { fleet, coordinator: Arc::new(coordinator), worlds: AtomicUsize::new(0), _dir: dir }
     }
 
-    /// Sends a world under a tenant of its own: the spans of the last place stay live, and those of
-    /// each other place are in blocks.
-    fn engines(&self, world: &World) -> Engines {
-        let tenant = format!("world-{}", self.worlds.fetch_add(1, SeqCst));
+    /// Divides the traces of a world among `tenants` tenants of its own. The spans of the last place
+    /// stay live, and those of each other place are in blocks.
+    fn engines(&self, world: &World, tenants: u128) -> Engines {
+        let number = self.worlds.fetch_add(1, SeqCst);
+        let name = |part: u128| format!("world-{number}-{part}");
         let distributor = &self.fleet.clients("distributor")[0];
-        for place in 0..PLACES {
-            let bytes = request(world.at(place));
+        for (place, part) in
+            (0..PLACES).flat_map(|place| (0..tenants).map(move |part| (place, part)))
+        {
+            let tenant = name(part);
+            let bytes = request(world.at(place).filter(|span| span.trace % tenants == part));
             let request = ExportTraceServiceRequest::decode(&*bytes).unwrap();
             if request.resource_spans.is_empty() {
                 continue;
@@ -153,30 +157,31 @@ impl Processes {
                 self.fleet.clients("ingester").iter().for_each(harness::Client::flush);
             }
         }
-        let tenant = TenantId::parse(&tenant).unwrap();
+        let tenants = (0..tenants).map(|part| TenantId::parse(&name(part)).unwrap()).collect();
         let engine: Arc<dyn QueryService> =
-            Arc::new(OfTenant { engine: self.coordinator.clone(), tenant });
+            Arc::new(OfTenant { engine: self.coordinator.clone(), tenants });
         vec![("processes", engine)]
     }
 
-    fn agree<Q: Question>(&self, test: &str, variable: &str) {
+    fn agree<Q: Question>(&self, test: &str, variable: &str, tenants: u128) {
         let count = number_of(variable, QUERIES);
         let (seed, change) = (harness::seed(test), World::with_valid_ids);
-        let seen = run::<Q>(seed, count, 1, change, |world| self.engines(world));
+        let seen = run::<Q>(seed, count, 1, change, |world| self.engines(world, tenants));
         println!("{test}: {:?}", seen.unwrap_or_else(|report| panic!("{report}")));
     }
 }
 
-/// Sends all queries for one tenant, whatever tenant the caller names.
+/// Sends all queries for its own tenants, whatever tenant the caller names. Only metrics queries
+/// read more than the first.
 struct OfTenant {
     engine: Arc<Coordinator>,
-    tenant: TenantId,
+    tenants: Vec<TenantId>,
 }
 
 #[async_trait]
 impl QueryService for OfTenant {
     async fn trace_by_id(&self, _: &TenantId, request: TraceRequest) -> Result<TraceResult> {
-        self.engine.trace_by_id(&self.tenant, request).await
+        self.engine.trace_by_id(&self.tenants[0], request).await
     }
 
     async fn search(
@@ -185,7 +190,7 @@ impl QueryService for OfTenant {
         request: SearchRequest,
         progress: Option<&Progress<SearchResult>>,
     ) -> Result<SearchResult> {
-        self.engine.search(&self.tenant, request, progress).await
+        self.engine.search(&self.tenants[0], request, progress).await
     }
 
     async fn explain_search(
@@ -194,7 +199,7 @@ impl QueryService for OfTenant {
         request: SearchRequest,
         analyze: bool,
     ) -> Result<String> {
-        self.engine.explain_search(&self.tenant, request, analyze).await
+        self.engine.explain_search(&self.tenants[0], request, analyze).await
     }
 
     async fn metrics_of_tenants(
@@ -203,7 +208,7 @@ impl QueryService for OfTenant {
         request: MetricsRequest,
         progress: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult> {
-        self.engine.metrics(&self.tenant, request, progress).await
+        self.engine.metrics_of_tenants(&self.tenants, request, progress).await
     }
 
     async fn tag_names(
@@ -212,7 +217,7 @@ impl QueryService for OfTenant {
         request: TagNamesRequest,
         progress: Option<&Progress<TagNames>>,
     ) -> Result<TagNames> {
-        self.engine.tag_names(&self.tenant, request, progress).await
+        self.engine.tag_names(&self.tenants[0], request, progress).await
     }
 
     async fn tag_values(
@@ -221,7 +226,7 @@ impl QueryService for OfTenant {
         request: TagValuesRequest,
         progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
-        self.engine.tag_values(&self.tenant, request, progress).await
+        self.engine.tag_values(&self.tenants[0], request, progress).await
     }
 }
 
@@ -231,6 +236,7 @@ fn processes_agree_with_the_naive_evaluator() {
         return;
     }
     let processes = Processes::start();
-    processes.agree::<Case>("processes", "SKEIN_RANDOM_PROCESS_QUERIES");
-    processes.agree::<MetricsCase>("processes, metrics", "SKEIN_RANDOM_PROCESS_METRICS");
+    processes.agree::<Case>("processes", "SKEIN_RANDOM_PROCESS_QUERIES", 1);
+    processes.agree::<MetricsCase>("processes, metrics", "SKEIN_RANDOM_PROCESS_METRICS", 1);
+    processes.agree::<MetricsCase>("metrics of two tenants", "SKEIN_RANDOM_PROCESS_METRICS", 2);
 }

@@ -212,6 +212,11 @@ impl Merging {
         }
         let mut first = self.input.execute(0, self.context.clone())?;
         let batch = if self.alone { first.next().await } else { None };
+        // Raise the bound before the other partitions start, or they would read row groups in vain.
+        let part = match batch {
+            Some(batch) => self.add(0, &batch?)?,
+            None => None,
+        };
         let mut inputs = stream::SelectAll::new();
         inputs.push(start_partition(0, first, 1));
         for partition in 1..self.input.output_partitioning().partition_count() {
@@ -219,10 +224,7 @@ impl Merging {
             inputs.push(start_partition(partition, batches, 1));
         }
         self.inputs = Some(inputs);
-        match batch {
-            Some(batch) => self.add(0, &batch?),
-            None => Ok(None),
-        }
+        Ok(part)
     }
 
     /// Adds the traces of a batch. Returns progress if it is due.
