@@ -169,7 +169,7 @@ impl Keys {
     }
 }
 
-fn start(keys: &Path, overlay: Value) -> Server {
+pub fn start(keys: &Path, overlay: Value) -> Server {
     let endpoint = json!({ "endpoint": "127.0.0.1:0" });
     let folder = keys.parent().unwrap();
     let mut settings = json!({
@@ -429,7 +429,7 @@ fn the_body_of_a_flight_call_can_need_another_right() {
 }
 
 /// Returns a batch of OTel-Arrow with one span. Only the batch itself names the tenant.
-fn arrow_batch(tenant: &str) -> Vec<u8> {
+pub fn arrow_batch(tenant: &str) -> Vec<u8> {
     let id = |length: usize| {
         let ids = FixedSizeBinaryArray::try_from_iter([vec![1; length]].into_iter());
         Arc::new(ids.unwrap()) as ArrayRef
@@ -644,10 +644,14 @@ impl Provider {
     }
 
     fn token(&self, tenants: &[&str]) -> String {
+        self.token_until(tenants, 4_102_444_800)
+    }
+
+    fn token_until(&self, tenants: &[&str], unix_seconds: u64) -> String {
         let (key, id) = &*self.key.lock().unwrap();
         let header = json!({ "alg": "EdDSA", "kid": id.to_string() });
         let claims = json!({
-            "iss": "https://login.example", "aud": "skein", "exp": 4_102_444_800_u64, "sub": "ann",
+            "iss": "https://login.example", "aud": "skein", "exp": unix_seconds, "sub": "ann",
             "tenants": tenants, "scope": "openid skein:read",
         });
         let part = |value: &Value| BASE64_URL_SAFE_NO_PAD.encode(value.to_string());
@@ -672,17 +676,29 @@ fn tokens_of_an_identity_provider_are_accepted() {
         let headers = [("Authorization", token.as_str()), ("X-Scope-OrgID", tenant)];
         get(server.client(), path, &headers).status
     };
-    let token = provider.token(&[OWN, "third"]);
+    let token = provider.token(&["Domain Users", OWN, "third"]);
     assert_eq!(status(&token, "/api/search", OWN), 200);
     assert_eq!(status(&token, "/api/search", "third"), 200);
     assert_eq!(status(&token, "/api/search", FOREIGN), 403);
     assert_eq!(status(&token, "/status", OWN), 403);
     assert_eq!(status(&Provider::start().token(&[OWN]), "/api/search", OWN), 401);
+    // A token counts for one minute after its end, since clocks differ.
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let tail = clients(None).0.get(url(server.client().addresses.http) + "/api/tail");
+    let tail = tail.bearer_auth(provider.token_until(&[OWN], now - 50));
+    let tail = wait(async { tail.send().await }).unwrap();
+    assert_eq!(tail.status(), 200);
+    assert!(!wait(tail.bytes()).unwrap_err().is_timeout());
+    assert!(server.log().contains("the token has expired"));
     // The provider now signs with a new key. A token with an unknown signature makes the server
     // fetch the provider's keys again.
     provider.rotate();
     let new = provider.token(&[OWN]);
-    until("the new key", PATIENCE, || status(&new, "/api/search", OWN) == 200);
+    until("the new key", PATIENCE, || {
+        let status = status(&new, "/api/search", OWN);
+        assert!(matches!(status, 200 | 503), "senders do not try again after {status}");
+        status == 200
+    });
     assert_eq!(status(&token, "/api/search", OWN), 401, "the provider took its old key back");
 }
 

@@ -95,7 +95,9 @@ impl Pass for KeyPass {
                 );
                 (Code::Unavailable, Refusal::of(key, "right", message))
             }
-            Err(reason) => (Code::Unauthenticated, Refusal::of(key, Refusal::UNKNOWN, reason)),
+            Err(reason) => {
+                (Code::Unauthenticated, Refusal::of(key, Refusal::UNKNOWN, reason.to_string()))
+            }
         };
         access.log(&refusal, sender, self.method.as_str(), uri.path(), None);
         Err(Status::new(code, refusal.error.message()))
@@ -174,7 +176,11 @@ impl Access {
                 "this server needs a key, as a bearer token or as the password of basic authentication",
             ));
         };
-        let key = self.grant(&credentials.secret).map_err(Refusal::unknown)?;
+        let key = self.grant(&credentials.secret).map_err(|error| Refusal {
+            reason: Refusal::UNKNOWN,
+            key: None,
+            error,
+        })?;
         if need == Need::Operate && credentials.is_cookie && request.method != Method::POST {
             // Otherwise, a link on any web page could stop or change the process, since the browser
             // of an operator would send the cookie.
@@ -248,7 +254,8 @@ impl Guard {
 
     /// Returns the answer to a refused request.
     fn answer(&self, refusal: &Refusal, request: &Parts) -> Response<Body> {
-        let is_unknown = refusal.reason == Refusal::UNKNOWN;
+        let is_unknown =
+            refusal.reason == Refusal::UNKNOWN && refusal.error.kind() == ErrorKind::Denied;
         let message = refusal.error.message();
         if request.version == Version::HTTP_2 && is_grpc(&request.headers) {
             let code = match status::grpc(&refusal.error) {
@@ -268,7 +275,7 @@ impl Guard {
             let challenge = HeaderValue::from_static("Bearer realm=\"skein\"");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
         }
-        if code == StatusCode::TOO_MANY_REQUESTS {
+        if matches!(code, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
         // Some exporters write only the status line into their log, so put the reason there too.

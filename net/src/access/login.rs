@@ -200,7 +200,7 @@ impl Visit {
                     return Ok((token, page));
                 }
                 Ok(grant) => reason = format!("the token of '{}' has no rights", grant.name()),
-                Err(refused) => reason = refused,
+                Err(refused) => reason = refused.to_string(),
             }
         }
         Err(Error::new(ErrorKind::Denied, reason))
@@ -247,7 +247,9 @@ async fn log_in(
     let key = sent.map(|Query(sent)| sent.key.trim().to_owned()).unwrap_or_default();
     match visit.access.grant(&key) {
         Ok(_) => visit.admit(&key, &visit.asked.to),
-        Err(reason) => visit.refuse(StatusCode::UNAUTHORIZED, &reason, "This key is not known."),
+        Err(reason) => {
+            visit.refuse(StatusCode::UNAUTHORIZED, reason.message(), "This key is not known.")
+        }
     }
 }
 

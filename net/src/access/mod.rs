@@ -51,7 +51,11 @@ use std::{
 
 use axum::http::request;
 use prometheus::{IntCounterVec, Registry};
-use skein_base::{clock::Stopwatch, error::Result, metrics::Register};
+use skein_base::{
+    clock::Stopwatch,
+    error::{Error, ErrorKind, Result},
+    metrics::Register,
+};
 
 pub use self::{
     credentials::{flight_token, named_tenant},
@@ -152,14 +156,15 @@ impl Access {
         Guard::new(self.clone(), Arc::new(need))
     }
 
-    /// Returns what `secret` allows. Errors: the reason why it allows nothing.
-    fn grant(&self, secret: &str) -> std::result::Result<Arc<Grant>, String> {
+    /// Returns what `secret` allows. Errors: `Denied`, with the reason; `Unavailable` for a token
+    /// that cannot be checked yet.
+    fn grant(&self, secret: &str) -> Result<Arc<Grant>> {
         if let Some(grant) = self.keys.as_ref().and_then(|keys| keys.find(secret)) {
             return Ok(grant);
         }
         match &self.tokens {
             Some(tokens) if tokens::is_token(secret) => tokens.grant(secret).map(Arc::new),
-            _ => Err("unknown key".to_owned()),
+            _ => Err(Error::new(ErrorKind::Denied, "unknown key")),
         }
     }
 }

@@ -4,28 +4,81 @@
 //! from the provider (`iss`), and not be expired. Two of its claims name the tenants and the
 //! rights. This module does no requests: the binary reads the provider's keys and passes them to
 //! [`Tokens::set_keys`].
+//!
+//! Providers may sign with a new key at once. Senders drop their spans after a 401, so a token with
+//! an unknown key gets a 503 until the provider's keys have been read again.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use jsonwebtoken::{
-    Algorithm, DecodingKey, DecodingKeyKind, Validation,
-    crypto::{CryptoProvider, JwkUtils, JwtVerifier},
-    decode, decode_header,
-    errors::ErrorKind,
+    Algorithm, DecodingKey, DecodingKeyKind,
     jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, PublicKeyUse},
-    signature::{self, Verifier},
 };
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use ring::signature as ring_signature;
+use serde::Deserialize;
 use serde_json::{Map, Value};
-use skein_base::error::{Error, Result};
+use skein_base::{
+    clock::{Clock, SystemClock},
+    error::{Error, ErrorKind, Result},
+    tenant::TenantId,
+};
 use tokio::{sync::Notify, time::timeout};
 
-use super::grant::{Grant, Right, Scope};
+use super::{
+    grant::{Grant, Right, Scope},
+    keys::sha256,
+};
 
 /// The prefix that a right may have in a claim, as in `skein:read`. It is useful if the claim also
 /// has values for other programs.
 const RIGHT_PREFIX: &str = "skein:";
+
+/// By how many seconds the clock of the provider may differ.
+const LEEWAY_SECONDS: f64 = 60.0;
+
+/// How often the provider's keys are read before a missing key counts as wrong. One read is not
+/// enough, since it may have begun before the key was published.
+const READS_FOR_CERTAINTY: u8 = 2;
+
+/// The most missing keys that are remembered. Clients can invent any number of them.
+const MISSING_MAX: usize = 1024;
+
+/// The header of a token. Its other fields may have any type, which the library does not allow.
+#[derive(Deserialize)]
+struct Header {
+    alg: Algorithm,
+    kid: Option<String>,
+    /// Extensions that a reader must understand. Skein knows none.
+    crit: Option<Vec<String>>,
+}
+
+/// A token whose signature has not been checked.
+struct Token<'a> {
+    header: Header,
+    claims: Map<String, Value>,
+    signed: &'a str,
+    signature: Vec<u8>,
+}
+
+impl<'a> Token<'a> {
+    fn read(text: &'a str) -> Option<Self> {
+        let (signed, signature) = text.rsplit_once('.')?;
+        let (header, claims) = signed.split_once('.')?;
+        let bytes = |part: &str| BASE64_URL_SAFE_NO_PAD.decode(part.trim_end_matches('=')).ok();
+        Some(Self {
+            header: serde_json::from_slice(&bytes(header)?).ok()?,
+            claims: serde_json::from_slice(&bytes(claims)?).ok()?,
+            signed,
+            signature: bytes(signature)?,
+        })
+    }
+}
+
+fn denied(reason: &str) -> Error {
+    Error::new(ErrorKind::Denied, format!("the token {reason}"))
+}
 
 /// The rules for valid tokens, and the names of the claims with tenants and rights.
 #[derive(Debug, Clone)]
@@ -55,6 +108,9 @@ pub struct Tokens {
     /// Notified if a token is signed with an unknown key. Then [`Tokens::wait`] returns, and the
     /// binary reads the provider's keys again.
     unknown: Notify,
+    /// The keys that were asked for in vain, by the hash of their id, each with the number of reads
+    /// that may still bring it.
+    missing: Mutex<HashMap<String, u8>>,
 }
 
 /// Returns true if `secret` has the form of a token.
@@ -65,9 +121,12 @@ pub(super) fn is_token(secret: &str) -> bool {
 impl Tokens {
     /// Makes a checker that refuses every token until [`set_keys`](Self::set_keys) has been called.
     pub fn new(settings: TokenSettings) -> Arc<Self> {
-        // An error means that an earlier call has installed `RING` already.
-        let _ = RING.install_default();
-        Arc::new(Self { settings, keys: RwLock::new(Arc::new([])), unknown: Notify::new() })
+        Arc::new(Self {
+            settings,
+            keys: RwLock::new(Arc::new([])),
+            unknown: Notify::new(),
+            missing: Mutex::default(),
+        })
     }
 
     /// Replaces the provider's keys by those in a JSON Web Key Set. Keys that cannot sign tokens
@@ -82,7 +141,11 @@ impl Tokens {
             return Err(Error::invalid("the answer has no key for signatures"));
         }
         let count = keys.len();
-        *self.keys.write() = keys;
+        let before = std::mem::replace(&mut *self.keys.write(), keys);
+        let mut missing = self.missing.lock();
+        missing.values_mut().for_each(|reads| *reads = reads.saturating_sub(1));
+        // If one of the earlier keys is missing from now on, the provider has taken it back.
+        missing.extend(before.iter().filter_map(|key| Some((sha256(key.id.as_ref()?), 0))));
         Ok(count)
     }
 
@@ -94,42 +157,74 @@ impl Tokens {
         let _ = timeout(period, self.unknown.notified()).await;
     }
 
-    /// Returns what `token` allows. Errors: the reason why it is not accepted.
-    pub(super) fn grant(&self, token: &str) -> std::result::Result<Grant, String> {
-        let refused = |error: jsonwebtoken::errors::Error| match error.kind() {
-            ErrorKind::ExpiredSignature => "the token has expired".to_owned(),
-            ErrorKind::ImmatureSignature => "the token is not valid yet".to_owned(),
-            ErrorKind::InvalidIssuer => "the token has another issuer".to_owned(),
-            ErrorKind::InvalidAudience => "the token is for another audience".to_owned(),
-            ErrorKind::MissingRequiredClaim(claim) => format!("the token has no claim '{claim}'"),
-            _ => "the token is not valid".to_owned(),
-        };
-        let header = decode_header(token).map_err(refused)?;
+    /// Returns what a token allows. Errors: `Denied`, with the reason; `Unavailable` if its key may
+    /// be a new one.
+    pub(super) fn grant(&self, text: &str) -> Result<Grant> {
+        let Token { header, claims, signed, signature } =
+            Token::read(text).ok_or_else(|| denied("is not valid"))?;
+        if header.crit.is_some_and(|extensions| !extensions.is_empty()) {
+            return Err(denied("needs an extension ('crit') that is not supported"));
+        }
         let keys = self.keys.read().clone();
-        let fits = |key: &&ProviderKey| {
-            key.algorithms.contains(&header.alg) && (header.kid.is_none() || key.id == header.kid)
+        let is_named = |key: &ProviderKey| header.kid.is_none() || key.id == header.kid;
+        let has_signed = |key: &ProviderKey| {
+            key.algorithms.contains(&header.alg)
+                && verify(header.alg, &key.key, signed.as_bytes(), &signature)
         };
-        let Some(key) = keys.iter().find(fits) else {
-            self.unknown.notify_one();
-            return Err("the token has an unknown key".to_owned());
-        };
-        let mut validation = Validation::new(header.alg);
-        validation.set_issuer(&[&self.settings.issuer]);
-        validation.set_audience(&[&self.settings.audience]);
-        validation.set_required_spec_claims(&["exp", "iss", "aud"]);
-        validation.validate_nbf = true;
-        let claims: Map<String, Value> =
-            decode(token, &key.key, &validation).map_err(refused)?.claims;
-        self.settings.grant(&claims)
+        if keys.iter().any(|key| is_named(key) && has_signed(key)) {
+            return self.settings.check(&claims).and_then(|()| self.settings.grant(&claims));
+        }
+        if header.kid.is_some() && keys.iter().any(is_named) {
+            return Err(denied("is not valid"));
+        }
+        self.unknown.notify_one();
+        if self.settings.check(&claims).is_ok()
+            && self.may_come(header.kid.as_deref().unwrap_or(text))
+        {
+            return Err(Error::unavailable(
+                "the token has a key that has not been read from the identity provider yet: try again",
+            ));
+        }
+        Err(denied("has an unknown key"))
+    }
+
+    /// Returns true if one of the next reads may still bring the missing key `id`.
+    fn may_come(&self, id: &str) -> bool {
+        let mut missing = self.missing.lock();
+        if missing.len() > MISSING_MAX {
+            missing.clear();
+        }
+        *missing.entry(sha256(id)).or_insert(READS_FOR_CERTAINTY) > 0
     }
 }
 
 impl TokenSettings {
-    fn grant(&self, claims: &Map<String, Value>) -> std::result::Result<Grant, String> {
+    /// Checks the times, the issuer and the audience of a token. Errors: `Denied`.
+    fn check(&self, claims: &Map<String, Value>) -> Result<()> {
+        let claim =
+            |name: &str| claims.get(name).ok_or_else(|| denied(&format!("has no claim '{name}'")));
+        let seconds =
+            |time: &Value| time.as_f64().ok_or_else(|| denied("has a time that is no number"));
+        let names = |value: &Value, wanted: &str| match value {
+            Value::Array(values) => values.iter().any(|value| value.as_str() == Some(wanted)),
+            value => value.as_str() == Some(wanted),
+        };
+        let now = Duration::from_nanos(SystemClock.now_unix_nano()).as_secs_f64();
+        let begins = claims.get("nbf").filter(|time| !time.is_null()).map_or(Ok(0.0), seconds)?;
+        match () {
+            () if seconds(claim("exp")?)? < now - LEEWAY_SECONDS => Err(denied("has expired")),
+            () if begins > now + LEEWAY_SECONDS => Err(denied("is not valid yet")),
+            () if !names(claim("iss")?, &self.issuer) => Err(denied("has another issuer")),
+            () if !names(claim("aud")?, &self.audience) => Err(denied("is for another audience")),
+            () => Ok(()),
+        }
+    }
+
+    fn grant(&self, claims: &Map<String, Value>) -> Result<Grant> {
         let name = claims.get("sub").and_then(Value::as_str).unwrap_or("token").to_owned();
         let tenants = texts(claims, &self.tenants_claim);
-        let scope = Scope::parse(tenants.iter().copied())
-            .map_err(|error| format!("the claim '{}': {error}", self.tenants_claim))?;
+        // A claim with groups also has names such as "Domain Users", which no tenant can have.
+        let scope = Scope::parse(tenants.into_iter().filter(|name| TenantId::parse(name).is_ok()))?;
         let named = texts(claims, &self.rights_claim);
         let is_named = |right: &Right| {
             let is_it =
@@ -159,13 +254,27 @@ fn texts<'a>(claims: &'a Map<String, Value>, path: &str) -> Vec<&'a str> {
 impl ProviderKey {
     /// Reads a key of a set. None if it has another purpose or a form that is not supported.
     fn read(value: &Value) -> Option<Self> {
-        let jwk: Jwk = serde_json::from_value(value.clone()).ok()?;
+        let mut value = value.clone();
+        // Some providers write these numbers with padding, or in the other alphabet of base64.
+        for name in ["n", "e", "x", "y"] {
+            if let Some(Value::String(text)) = value.get_mut(name) {
+                *text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
+            }
+        }
+        let jwk: Jwk = serde_json::from_value(value).ok()?;
         if matches!(&jwk.common.public_key_use, Some(purpose) if *purpose != PublicKeyUse::Signature)
         {
             return None;
         }
         let algorithms = match (&jwk.algorithm, jwk.common.key_algorithm) {
-            (AlgorithmParameters::RSA(_), None) => vec![Algorithm::RS256],
+            (AlgorithmParameters::RSA(_), None) => vec![
+                Algorithm::RS256,
+                Algorithm::RS384,
+                Algorithm::RS512,
+                Algorithm::PS256,
+                Algorithm::PS384,
+                Algorithm::PS512,
+            ],
             (AlgorithmParameters::RSA(_), Some(algorithm)) => vec![match algorithm {
                 KeyAlgorithm::RS256 => Algorithm::RS256,
                 KeyAlgorithm::RS384 => Algorithm::RS384,
@@ -192,67 +301,49 @@ impl ProviderKey {
     }
 }
 
-/// Verifies signatures with the library that TLS uses.
-static RING: CryptoProvider = CryptoProvider {
-    signer_factory: |_, _| Err(ErrorKind::InvalidAlgorithm.into()),
-    verifier_factory: |algorithm, key| Ok(Box::new(RingVerifier(*algorithm, key.clone()))),
-    jwk_utils: JwkUtils::new_unimplemented(),
-};
-
-struct RingVerifier(Algorithm, DecodingKey);
-
-impl Verifier<Vec<u8>> for RingVerifier {
-    fn verify(
-        &self,
-        message: &[u8],
-        signature: &Vec<u8>,
-    ) -> std::result::Result<(), signature::Error> {
-        let Self(algorithm, key) = self;
-        let verified = match key.kind() {
-            DecodingKeyKind::RsaModulusExponent { n, e } => {
-                let parameters = match algorithm {
-                    Algorithm::RS256 => &ring_signature::RSA_PKCS1_2048_8192_SHA256,
-                    Algorithm::RS384 => &ring_signature::RSA_PKCS1_2048_8192_SHA384,
-                    Algorithm::RS512 => &ring_signature::RSA_PKCS1_2048_8192_SHA512,
-                    Algorithm::PS256 => &ring_signature::RSA_PSS_2048_8192_SHA256,
-                    Algorithm::PS384 => &ring_signature::RSA_PSS_2048_8192_SHA384,
-                    Algorithm::PS512 => &ring_signature::RSA_PSS_2048_8192_SHA512,
-                    _ => return Err(signature::Error::new()),
-                };
-                ring_signature::RsaPublicKeyComponents { n, e }
-                    .verify(parameters, message, signature)
-            }
-            DecodingKeyKind::SecretOrDer(public) => {
-                let parameters: &dyn ring_signature::VerificationAlgorithm = match algorithm {
-                    Algorithm::ES256 => &ring_signature::ECDSA_P256_SHA256_FIXED,
-                    Algorithm::ES384 => &ring_signature::ECDSA_P384_SHA384_FIXED,
-                    Algorithm::EdDSA => &ring_signature::ED25519,
-                    _ => return Err(signature::Error::new()),
-                };
-                ring_signature::UnparsedPublicKey::new(parameters, public)
-                    .verify(message, signature)
-            }
-        };
-        verified.map_err(|_| signature::Error::new())
-    }
+/// Returns a big-endian number without the zeros that some providers put before it.
+fn without_leading_zeros(number: &[u8]) -> &[u8] {
+    &number[number.iter().take_while(|byte| **byte == 0).count()..]
 }
 
-impl JwtVerifier for RingVerifier {
-    fn algorithm(&self) -> Algorithm {
-        self.0
-    }
+/// Verifies a signature with the library that TLS uses.
+fn verify(algorithm: Algorithm, key: &DecodingKey, message: &[u8], signature: &[u8]) -> bool {
+    let verified = match key.kind() {
+        DecodingKeyKind::RsaModulusExponent { n, e } => {
+            let parameters = match algorithm {
+                Algorithm::RS256 => &ring_signature::RSA_PKCS1_2048_8192_SHA256,
+                Algorithm::RS384 => &ring_signature::RSA_PKCS1_2048_8192_SHA384,
+                Algorithm::RS512 => &ring_signature::RSA_PKCS1_2048_8192_SHA512,
+                Algorithm::PS256 => &ring_signature::RSA_PSS_2048_8192_SHA256,
+                Algorithm::PS384 => &ring_signature::RSA_PSS_2048_8192_SHA384,
+                Algorithm::PS512 => &ring_signature::RSA_PSS_2048_8192_SHA512,
+                _ => return false,
+            };
+            let (n, e) = (without_leading_zeros(n), without_leading_zeros(e));
+            ring_signature::RsaPublicKeyComponents { n, e }.verify(parameters, message, signature)
+        }
+        DecodingKeyKind::SecretOrDer(public) => {
+            let parameters: &dyn ring_signature::VerificationAlgorithm = match algorithm {
+                Algorithm::ES256 => &ring_signature::ECDSA_P256_SHA256_FIXED,
+                Algorithm::ES384 => &ring_signature::ECDSA_P384_SHA384_FIXED,
+                Algorithm::EdDSA => &ring_signature::ED25519,
+                _ => return false,
+            };
+            ring_signature::UnparsedPublicKey::new(parameters, public).verify(message, signature)
+        }
+    };
+    verified.is_ok()
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     #![allow(clippy::unwrap_used)]
-    use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
+    use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as BASE64};
     use ring::{
         rand::SystemRandom,
         signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair},
     };
     use serde_json::json;
-    use skein_base::clock::{Clock, SystemClock};
 
     use super::*;
 
@@ -280,7 +371,10 @@ pub(super) mod tests {
         }
 
         pub(crate) fn sign(&self, claims: &Value) -> String {
-            let header = json!({ "alg": "ES256", "typ": "JWT", "kid": self.id });
+            self.sign_with(json!({ "alg": "ES256", "typ": "JWT", "kid": self.id }), claims)
+        }
+
+        fn sign_with(&self, header: Value, claims: &Value) -> String {
             let part = |value: &Value| BASE64.encode(value.to_string());
             let message = format!("{}.{}", part(&header), part(claims));
             let signature = self.pair.sign(&SystemRandom::new(), message.as_bytes()).unwrap();
@@ -324,7 +418,7 @@ pub(super) mod tests {
         let (provider, tokens) = (Provider::new("1"), Tokens::new(settings()));
         tokens.set_keys(&provider.jwks()).unwrap();
         let check = |token: &str, expected: &str| {
-            assert_eq!(tokens.grant(token).unwrap_err(), expected);
+            assert_eq!(tokens.grant(token).unwrap_err().message(), expected);
         };
         let with = |claim: &str, value: Value| {
             let mut claims = claims(60);
@@ -335,11 +429,14 @@ pub(super) mod tests {
         check(&with("iss", json!("https://other")), "the token has another issuer");
         check(&with("aud", json!("other")), "the token is for another audience");
         check(&with("nbf", json!(i32::MAX as i64 * 10)), "the token is not valid yet");
+        check(&with("exp", json!("never")), "the token has a time that is no number");
+        check(&with("aud", json!([])), "the token is for another audience");
+        check(&with("iss", Value::Null), "the token has another issuer");
         let mut endless = claims(60);
         endless.as_object_mut().unwrap().remove("exp");
         check(&provider.sign(&endless), "the token has no claim 'exp'");
         check(&Provider::new("1").sign(&claims(60)), "the token is not valid");
-        check(&Provider::new("2").sign(&claims(60)), "the token has an unknown key");
+        check(&Provider::new("2").sign(&claims(-3600)), "the token has an unknown key");
         // A token without a signature, one that claims a symmetric algorithm, and one whose claims
         // were changed after it was signed.
         let token = provider.sign(&claims(60));
@@ -347,10 +444,46 @@ pub(super) mod tests {
         let none = BASE64.encode(r#"{"alg":"none"}"#);
         check(&format!("{none}.{payload}."), "the token is not valid");
         let hmac = BASE64.encode(r#"{"alg":"HS256","kid":"1"}"#);
-        check(&format!("{hmac}.{payload}.{signature}"), "the token has an unknown key");
+        check(&format!("{hmac}.{payload}.{signature}"), "the token is not valid");
         let (head, changed) =
             (token.split('.').next().unwrap(), BASE64.encode(claims(99).to_string()));
         check(&format!("{head}.{changed}.{signature}"), "the token is not valid");
+    }
+
+    #[test]
+    fn headers_and_groups_may_have_values_for_other_programs() {
+        let (provider, tokens) = (Provider::new("1"), Tokens::new(settings()));
+        let key =
+            |of: &Provider| serde_json::from_slice::<Value>(&of.jwks()).unwrap()["keys"][1].clone();
+        let both = json!({ "keys": [key(&Provider::new("0")), key(&provider)] });
+        tokens.set_keys(both.to_string().as_bytes()).unwrap();
+        let mut claims = claims(60);
+        claims["tenants"] = json!(["Domain Users", "/a/b", "", 7, "shop"]);
+        let grant = |header: Value| tokens.grant(&provider.sign_with(header, &claims));
+        for header in [
+            json!({ "alg": "ES256", "kid": "1", "gty": ["password"], "oiat": 17 }),
+            json!({ "alg": "ES256" }),
+        ] {
+            assert_eq!(grant(header).unwrap().scope(), &Scope::parse(["shop"]).unwrap());
+        }
+        assert!(grant(json!({ "alg": "ES256", "crit": ["b64"] })).is_err());
+    }
+
+    #[test]
+    fn a_key_is_wrong_only_after_the_provider_was_asked_for_it() {
+        let ([old, new, foreign], tokens) =
+            (["1", "2", "3"].map(Provider::new), Tokens::new(settings()));
+        let after_reading = |published: &Provider| {
+            tokens.set_keys(&published.jwks()).unwrap();
+            [&old, &new, &foreign]
+                .map(|of| tokens.grant(&of.sign(&claims(60))).err().map(|error| error.kind()))
+        };
+        let (later, never) = (Some(ErrorKind::Unavailable), Some(ErrorKind::Denied));
+        assert_eq!(after_reading(&old), [None, later, later]);
+        assert_eq!(after_reading(&new), [never, None, later]);
+        assert_eq!(after_reading(&new), [never, None, never]);
+        assert!((10..3 * MISSING_MAX).all(|id| tokens.may_come(&id.to_string())));
+        assert!(tokens.missing.lock().len() <= MISSING_MAX + 1);
     }
 
     #[test]
@@ -369,10 +502,17 @@ pub(super) mod tests {
         let n = "ofgWCuLjybRlzo0tZWJjNiuSfb4p4fAkd_wWJcyQoTbji9k0l8W26mPddxHmfHQp-Vaw-4qPCJrcS2mJPMEzP1Pt0Bm4d4QlL-yRT-SFd2lZS-pCgNMsD1W_YpRPEwOWvG6b32690r2jZ47soMZo9wGzjb_7OMg0LOL-bSf63kpaSHSXndS5z5rexMdbBYUsLA9e-KXBdQOS-UTo7WTBEMa2R2CapHg665xsmtdVMTBQY4uDZlxvb3qCo5ZwKh9kG4LT6_I5IhlJH7aGhyxXFvUK-DWNmoudF8NAco9_h9iaGNj8q2ethFkMLs91kzk2PAcDTW9gb54h4FRWyuXpoQ";
         let message = "eyJhbGciOiJSUzI1NiJ9.eyJpc3MiOiJqb2UiLA0KICJleHAiOjEzMDA4MTkzODAsDQogImh0dHA6Ly9leGFtcGxlLmNvbS9pc19yb290Ijp0cnVlfQ";
         let signature = "cC4hiUPoj9Eetdgtv3hF80EGrhuB__dzERat0XF9g2VtQgr9PJbu3XOiZj5RZmh7AAuHIm4Bh-0Qc_lF5YKt_O8W2Fp5jujGbds9uJdbF9CUAr7t1dnZcAcQjbKBYNX4BAynRFdiuB--f_nZLgrnbyTyWzO75vRK5h6xBArLIARNPvkSjtQBMHlb1L07Qe7K0GarZRmB_eSN9383LcOLn6_dO--xi12jzDwusC-eOkHWEsqtFZESc6BfI7noOPqvhJ1phCnvWh6IeYI2w9QOYEUipUTI8np6LbgGY9Fs98rqVt5AXLIhWkWywlVmtVrBp0igcN_IoypGlUPQGe77Rw";
-        let key = DecodingKey::from_rsa_components(n, "AQAB").unwrap();
-        let verifier = RingVerifier(Algorithm::RS256, key);
         let signature = BASE64.decode(signature).unwrap();
-        assert!(verifier.verify(message.as_bytes(), &signature).is_ok());
-        assert!(verifier.verify(&message.as_bytes()[1..], &signature).is_err());
+        let with_zero_and_padding =
+            BASE64_STANDARD.encode([vec![0], BASE64.decode(n).unwrap()].concat());
+        for n in [n, &with_zero_and_padding] {
+            let ProviderKey { key, algorithms, .. } =
+                ProviderKey::read(&json!({ "kty": "RSA", "n": n, "e": "AQAB" })).unwrap();
+            assert!(
+                algorithms.contains(&Algorithm::RS512) && algorithms.contains(&Algorithm::PS256)
+            );
+            assert!(verify(Algorithm::RS256, &key, message.as_bytes(), &signature));
+            assert!(!verify(Algorithm::RS256, &key, &message.as_bytes()[1..], &signature));
+        }
     }
 }
