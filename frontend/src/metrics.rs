@@ -27,6 +27,8 @@ pub struct Metrics {
     pub(crate) queue_seconds: Histogram,
     /// The queries that are running. See `queue`.
     pub(crate) queries_running: IntGauge,
+    /// The searches among them, once per tenant.
+    searches_running: IntGauge,
     /// The calls of MCP tools. See `mcp`.
     pub(crate) mcp_calls: IntCounterVec,
     /// The values of the label `user`.
@@ -83,6 +85,8 @@ impl Metrics {
                 "skein_frontend_queries_running",
                 "Queries that run, at most max_concurrent_queries",
             )?,
+            searches_running: registry
+                .gauge("tempo_querier_inflight_search_requests", "Searches that run")?,
             mcp_calls: registry.counters(
                 "tempo_query_frontend_mcp_calls_total",
                 "Calls of MCP tools",
@@ -90,6 +94,12 @@ impl Metrics {
             )?,
             tenants: TenantLabels::new("other"),
         })
+    }
+
+    /// Counts a search as running until the result is dropped.
+    pub(crate) fn search(&self) -> RunningSearch<'_> {
+        self.searches_running.inc();
+        RunningSearch(&self.searches_running)
     }
 
     /// Counts a request as in progress until the returned guard is dropped.
@@ -102,6 +112,15 @@ impl Metrics {
             status: None,
             watch: Stopwatch::start(),
         }
+    }
+}
+
+/// A search that has its turn.
+pub(crate) struct RunningSearch<'a>(&'a IntGauge);
+
+impl Drop for RunningSearch<'_> {
+    fn drop(&mut self) {
+        self.0.dec();
     }
 }
 

@@ -156,7 +156,10 @@ impl Frontend {
         let results = self
             .for_each_tenant(tenants, |tenant| {
                 let (request, progress) = (request.clone(), progress_of(&client, &tenant));
-                async move { self.queries.search(&tenant, request, progress.as_ref()).await }
+                async move {
+                    let _running = self.metrics.search();
+                    self.queries.search(&tenant, request, progress.as_ref()).await
+                }
             })
             .await
             .map_err(as_search_error)?;

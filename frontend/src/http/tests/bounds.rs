@@ -137,6 +137,7 @@ async fn bounds_have_their_grpc_codes() {
         (tonic::Code::ResourceExhausted, "job queue full".to_owned())
     );
     assert!(api.metrics().contains("skein_frontend_queries_running 1\n"));
+    assert!(api.metrics().contains("tempo_querier_inflight_search_requests 1\n"));
     slow.abort();
     api.queries.dropped.notified().await;
 
@@ -153,4 +154,5 @@ async fn bounds_have_their_grpc_codes() {
         api.metrics().contains("skein_frontend_queries_running 0\n"),
         "the query ended with the request"
     );
+    assert!(api.metrics().contains("tempo_querier_inflight_search_requests 0\n"));
 }
