@@ -6,13 +6,10 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`allocator`] | settings of the C library's allocator |
 //! | [`commands`] | reads the command line |
 
-mod allocator;
 mod commands;
 
 fn main() -> std::process::ExitCode {
-    allocator::keep_freed_memory();
     commands::run()
 }
