@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use serde_json::Value as Json;
 use serde_yaml_ng::Value;
 use skein_base::error::{Error, ErrorKind, Result};
+use skein_config::yaml;
 use skein_server::runtime;
 use tokio::{
     runtime::Handle,
@@ -263,8 +264,9 @@ fn configuration(
         quoted(&dir.join(name).join("generator")),
     );
     let read = |text: &str| -> Result<Value> {
-        let wrong = |error| Error::invalid("cluster: reading --config").with_source(error);
-        serde_yaml_ng::from_str(text).map_err(wrong)
+        let document =
+            yaml::read(text).map_err(|error| error.context("cluster: reading --config"))?;
+        Ok(yaml::plain(document.content))
     };
     let mut settings = read(&own)?;
     add(&mut settings, read(extra)?);

@@ -63,6 +63,14 @@ const RENAMED: &[(&str, &str)] = &[
     ("server.grpc-tls-ca-path", "server.grpc_tls_config.client_ca_file"),
     ("log.level", "server.log_level"),
     ("log.format", "server.log_format"),
+    (
+        "distributor.log-received-spans.include-attributes",
+        "distributor.log_received_spans.include_all_attributes",
+    ),
+    (
+        "distributor.log-discarded-spans.include-attributes",
+        "distributor.log_discarded_spans.include_all_attributes",
+    ),
     ("mcp-server.enabled", "query_frontend.mcp_server.enabled"),
     ("config.per-user-override-config", "overrides.per_tenant_override_config"),
     ("config.per-user-override-period", "overrides.per_tenant_override_period"),
@@ -489,7 +497,7 @@ mod tests {
     #[test]
     fn flags_without_effect_take_their_value_and_say_so() {
         let flags = parsed(
-            "-mem-ballast-size-mbs 1024 -memberlist.host-port a:7946 -distributor.log-received-spans.enabled -target=all -reporting.enabled=false",
+            "-mem-ballast-size-mbs 1024 -memberlist.host-port a:7946 -distributor.metric-received-spans.enabled -target=all -reporting.enabled=false",
         );
         let flags = flags.unwrap();
         assert_eq!(flags.keys, [("target".to_owned(), Value::from("all"))]);
@@ -497,7 +505,7 @@ mod tests {
             flags.findings.into_warnings().iter().map(ToString::to_string).collect();
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(
-            warnings[0].starts_with("flag -distributor.log-received-spans.enabled: "),
+            warnings[0].starts_with("flag -distributor.metric-received-spans.enabled: "),
             "{warnings:?}"
         );
     }

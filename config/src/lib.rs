@@ -8,6 +8,7 @@
 //! | [`load`](mod@load) | reading the file and the flags |
 //! | `validate` | rules between keys |
 //! | [`schema`] | the keys: which are read, which are accepted without effect |
+//! | `missing` | values of unread keys that ask for a function that Skein lacks |
 //! | [`yaml`] | the text of a file to values, as Tempo's parser reads it |
 //! | [`walk`] | refuses unknown keys and values of a wrong type |
 //! | [`access`] | which keys and tokens clients must show |
@@ -31,6 +32,7 @@ pub mod envsubst;
 pub mod flags;
 pub mod limits;
 pub mod load;
+mod missing;
 pub mod receivers;
 pub mod schema;
 pub mod settings;

@@ -10,9 +10,12 @@ use skein_base::{
 use skein_ingest::receivers::{all::ReceiverSettings, jaeger::JaegerSettings};
 
 use super::{
-    Settings, envsubst,
+    Settings,
+    cluster::Mode,
+    envsubst,
     flags::Flags,
     receivers,
+    schema::ONE_PROCESS,
     tenants::TenantFile,
     tls,
     validate::validate,
@@ -36,6 +39,10 @@ pub struct Loaded {
 /// The largest configuration file that is read. It is about a thousand times larger than a file
 /// that a person writes.
 const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// Replaces the reason [`ONE_PROCESS`] in a cluster.
+const OWN_CLUSTER: &str =
+    "not needed, as the sections memberlist and cluster say how processes work together";
 
 /// Reads a configuration file in any encoding that editors write. If `expand_env` is true, `${…}`
 /// is replaced. This blocks. Errors: `Invalid`.
@@ -126,6 +133,11 @@ fn read_expanded(text: &str, flags: &Flags) -> Result<Loaded> {
     validate(&mut settings, &mut findings);
     if !findings.errors.is_empty() {
         return Err(invalid(&findings.errors));
+    }
+    if matches!(settings.mode(), Ok(Mode::Cluster(_)))
+        && let Some(keys) = findings.harmless.remove(ONE_PROCESS)
+    {
+        findings.harmless.insert(OWN_CLUSTER, keys);
     }
     let path = &settings.overrides.per_tenant_override_config;
     let tenant_file =

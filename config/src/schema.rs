@@ -34,7 +34,8 @@ pub enum Node {
     Key(Kind),
     /// The key is accepted with a warning.
     Ignored,
-    /// The key is accepted. A warning says why nothing is lost without it.
+    /// The key is accepted. A note says why nothing is lost without it. `missing.rs` lists the
+    /// values that get a warning instead.
     Unneeded(&'static str),
     /// The key is accepted. A warning says which function is missing.
     Missing(&'static str),
@@ -321,8 +322,9 @@ const SERVER: Node = Section(&[
         "grpc_server_recv_buffer_pools_enabled grpc_server_read_buffer_size grpc_server_write_buffer_size",
         Unneeded(BY_ITSELF),
     ),
+    ("register_instrumentation", AlwaysOn("/metrics is always served")),
     (
-        "register_instrumentation report_grpc_codes_in_instrumentation_label_enabled metrics_cache_duration",
+        "report_grpc_codes_in_instrumentation_label_enabled metrics_cache_duration",
         Unneeded(BY_ITSELF),
     ),
     ("enable_open_metrics_text_created_samples throughput", Unneeded(BY_ITSELF)),
@@ -714,6 +716,9 @@ pub const LEGACY_OVERRIDES: &[(&str, &str)] = &[
     ("max_metrics_duration", "read.max_metrics_duration"),
     ("max_bytes_per_tag_values_query", "read.max_bytes_per_tag_values_query"),
     ("max_blocks_per_tag_values_query", "read.max_blocks_per_tag_values_query"),
+    ("max_condition_groups_per_tag_query", "read.max_condition_groups_per_tag_query"),
+    ("left_pad_trace_ids", "read.left_pad_trace_ids"),
+    ("metrics_spanonly_fetch", "read.metrics_spanonly_fetch"),
     ("unsafe_query_hints", "read.unsafe_query_hints"),
     ("block_retention", "compaction.block_retention"),
     ("compaction_window", "compaction.compaction_window"),

@@ -11,6 +11,7 @@ use serde_yaml_ng::{Mapping, Value};
 use skein_base::clock::parse_duration;
 
 use super::{
+    missing,
     schema::{Kind, LEGACY_GENERATOR_SECTIONS, LEGACY_OVERRIDES, Node, ROOT},
     yaml,
 };
@@ -95,8 +96,23 @@ impl fmt::Display for Warning {
 pub fn check(config: &mut Value, text: &str) -> Findings {
     let mut findings = Findings::default();
     move_legacy_overrides(config, &mut findings);
+    check_memberlist(config, &mut findings);
     check_below(&ROOT, config, &mut Vec::new(), text, &mut findings);
     findings
+}
+
+/// Checks `memberlist`, whose keys the schema does not list.
+fn check_memberlist(config: &mut Value, findings: &mut Findings) {
+    let Some(memberlist) = config.get_mut("memberlist") else { return };
+    missing::warn("memberlist", memberlist, findings);
+    // These are texts even if they look like numbers.
+    for key in ["node_name", "cluster_label"] {
+        if let Some(value) = memberlist.get_mut(key)
+            && let Ok(text) = typed(Kind::Text, value)
+        {
+            *value = text;
+        }
+    }
 }
 
 /// Checks the part of a configuration at `path` against `node`.
@@ -223,7 +239,11 @@ pub fn note(
     match node {
         Node::Key(_) | Node::Section(_) | Node::AlwaysOn(_) => {}
         Node::Ignored => findings.warnings.push(format!("{name}: has no effect here")),
-        Node::Unneeded(reason) => findings.harmless(name, reason),
+        Node::Unneeded(reason) => {
+            if missing::warn(&name, value, findings) {
+                findings.harmless(name, reason);
+            }
+        }
         Node::Missing(what) => findings.warnings.push(format!("{name}: {what}")),
         // A flag has no section around it, so its value is the switch.
         Node::MissingIf(switch, what) => {
@@ -595,8 +615,8 @@ mod tests {
 
     #[test]
     fn keys_without_effect_are_named_once_for_each_reason_and_removed() {
-        let text = "ingester_client: {pool_config: {checkinterval: 1s}}\nquerier: {search: {query_timeout: 1m}}\nserver: {http_listen_port: 1}\n\
-                    distributor:\n  forwarders: [{name: a}]\n  log_received_spans: {enabled: true}\n";
+        let text = "ingester_client: {pool_config: {checkinterval: 1s}}\nquerier: {max_concurrent_queries: 5}\nserver: {http_listen_port: 1}\n\
+                    distributor:\n  forwarders: [{name: a}]\n  metric_received_spans: {enabled: true}\n";
         let (config, findings) = checked(text);
         assert_eq!(
             config,
@@ -619,7 +639,7 @@ mod tests {
     #[test]
     fn keys_that_ask_for_nothing_are_not_named() {
         let text = "memberlist: {join_members: [], rejoin_interval: 0s}\nquerier: {}\nusage_report: {reporting_enabled: no}\ningest: {enabled: false, kafka: {topic: a}}\n\
-                    distributor: {log_received_spans: {enabled: off, include_all_attributes: true}, forwarders: []}\nserver: {log_source_ips_regex: ''}\n";
+                    distributor: {metric_received_spans: {enabled: off, root_only: true}, forwarders: []}\nserver: {log_source_ips_regex: ''}\n";
         assert_eq!(checked(text).1, Findings::default());
     }
 

@@ -17,7 +17,10 @@ use std::{borrow::Cow, fmt};
 
 use serde::{
     Deserialize,
-    de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor},
+    de::{
+        DeserializeSeed, EnumAccess, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor,
+        value::EnumAccessDeserializer,
+    },
 };
 use serde_yaml_ng::{
     Deserializer, Mapping, Value,
@@ -41,7 +44,7 @@ pub struct Document {
 /// solution if there is one.
 pub fn read(text: &str) -> Result<Document> {
     let mut documents = Deserializer::from_str(text);
-    let mut next = || documents.next().map(Value::deserialize);
+    let mut next = || documents.next().map(|document| Shape.deserialize(document));
     let shape = next().unwrap_or(Ok(Value::Null)).map_err(|error| explained(error, text))?;
     let is_another = next().is_some_and(|document| !matches!(document, Ok(Value::Null)));
     let content = match Deserializer::from_str(text).next() {
@@ -108,6 +111,73 @@ fn explained(error: serde_yaml_ng::Error, text: &str) -> Error {
     Error::invalid(format!("reading YAML: {complaint}{remedy}"))
 }
 
+/// Reads a node for the first time. `Value` cannot read itself here, because it refuses whole
+/// numbers of more than 64 bits, such as an unquoted secret of 30 digits.
+struct Shape;
+
+impl<'de> DeserializeSeed<'de> for Shape {
+    type Value = Value;
+
+    fn deserialize<D: serde::Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+/// Defines methods of a visitor for scalars whose text [`AsText`] reads later.
+macro_rules! visit_unquoted {
+    ($($method:ident: $scalar:ty),*) => {
+        $(fn $method<E>(self, _: $scalar) -> Result<Value, E> {
+            Ok(Value::from(0))
+        })*
+    };
+}
+
+impl<'de> Visitor<'de> for Shape {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("any YAML value")
+    }
+
+    visit_unquoted!(visit_bool: bool, visit_f64: f64, visit_i64: i64, visit_u64: u64);
+    visit_unquoted!(visit_i128: i128, visit_u128: u128);
+
+    fn visit_str<E>(self, text: &str) -> Result<Value, E> {
+        Ok(text.into())
+    }
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_none<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
+        let mut list = Vec::new();
+        while let Some(item) = items.next_element_seed(Self)? {
+            list.push(item);
+        }
+        Ok(Value::Sequence(list))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
+        let mut map = Mapping::new();
+        // Read keys as text, because a tenant may be called 007 or 1e3.
+        while let Some(key) = entries.next_key::<String>()? {
+            if map.insert(key.as_str().into(), entries.next_value_seed(Self)?).is_some() {
+                return Err(A::Error::custom(format!("duplicate key: {key} stands here twice")));
+            }
+        }
+        Ok(Value::Mapping(map))
+    }
+
+    fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<Value, A::Error> {
+        Value::deserialize(EnumAccessDeserializer::new(tagged))
+    }
+}
+
 /// Reads a node for the second time. Its structure is known from the first time, so this keeps the
 /// text of its values.
 struct AsText<'a>(&'a Value);
@@ -149,13 +219,12 @@ impl<'de> Visitor<'de> for AsText<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let (mut map, mut bases) = (Mapping::new(), Vec::new());
         for shape in self.0.as_mapping().into_iter().flat_map(Mapping::values) {
-            // Read keys as text, because a tenant may be called 007 or 1e3.
             let Some(key) = entries.next_key::<String>()? else { break };
             let value = entries.next_value_seed(AsText(shape))?;
             if key == "<<" {
                 bases.push(value);
-            } else if map.insert(Value::from(key.as_str()), value).is_some() {
-                return Err(A::Error::custom(format!("the key {key} stands here twice")));
+            } else {
+                map.insert(key.into(), value);
             }
         }
         while let Some(base) = bases.pop() {
@@ -197,7 +266,12 @@ pub fn plain(value: Value) -> Value {
         }
         Value::Sequence(list) => Value::Sequence(list.into_iter().map(plain).collect()),
         Value::Tagged(tagged) if tagged.tag == UNQUOTED => {
-            let parsed = tagged.value.as_str().and_then(|text| serde_yaml_ng::from_str(text).ok());
+            // A whole number of more than 64 bits stays text, or it would lose digits.
+            let fits = |text: &&str| {
+                !text.bytes().all(|byte| byte.is_ascii_digit()) || text.parse::<u64>().is_ok()
+            };
+            let text = tagged.value.as_str().filter(fits);
+            let parsed = text.and_then(|text| serde_yaml_ng::from_str(text).ok());
             parsed.unwrap_or(tagged.value)
         }
         other => other,
@@ -292,6 +366,16 @@ mod tests {
         )
         .unwrap();
         assert_eq!(plain(content), expected);
+    }
+
+    #[test]
+    fn long_numbers_keep_every_digit() {
+        for written in ["7".repeat(20), "123".repeat(10), "9".repeat(64), format!("0x{:a<30}", "")]
+        {
+            let content = content(&format!("{written}: [{written}]"));
+            assert_eq!(text(&content[&written][0]).as_deref(), Some(&*written));
+            assert_eq!(plain(content)[&written][0].as_str(), Some(&*written));
+        }
     }
 
     #[test]

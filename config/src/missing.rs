@@ -1,0 +1,150 @@
+//! Finds requests for missing functions among the keys that Skein does not read.
+//!
+//! Most values of such keys only tune Tempo, so [`super::schema`] calls them unneeded, often a
+//! whole section at once. But some values ask for a function, such as `kvstore.store: consul` in
+//! any ring. These get a warning instead of a note.
+
+use serde_yaml_ng::Value;
+use skein_base::clock::parse_duration;
+
+use super::{
+    walk::{Findings, is_blank},
+    yaml,
+};
+
+const NO_QUERY_TIMEOUT: &str =
+    "these queries have no time limit of their own; set query_frontend.api_timeout";
+
+/// Each row has the ends of the paths of keys, their harmless values, and the warning for all other
+/// values. Keys and values are separated by spaces. Tempo's defaults are harmless, because
+/// generated files contain them although nobody has asked for them.
+const FUNCTIONS: &[(&str, &str, &str)] = &[
+    (
+        "kvstore.store ring.store",
+        "memberlist inmemory",
+        "Consul and etcd are not used; processes find each other only by memberlist.join_members",
+    ),
+    ("memberlist.tls_enabled", "", "gossip is not encrypted; keep its port in a private network"),
+    (
+        "memberlist.cluster_label_verification_disabled",
+        "",
+        "processes with different labels never meet; give all the same memberlist.cluster_label",
+    ),
+    (
+        "memberlist.abort_if_cluster_join_fails memberlist.abort_if_cluster_fast_join_fails",
+        "",
+        "a process that finds no other member does not stop, but keeps trying",
+    ),
+    (
+        "ring.instance_addr lifecycler.address",
+        "127.0.0.1 localhost",
+        "other processes do not use this address; set memberlist.advertise_addr",
+    ),
+    (
+        "ring.instance_interface_names lifecycler.interface_names",
+        "eth0 en0 lo",
+        "the address is not chosen by interface; set memberlist.advertise_addr",
+    ),
+    (
+        "zone_awareness_enabled excluded_zones zone_aware_routing.enabled",
+        "",
+        "zones are not considered; spans survive the loss of a zone if the bucket does",
+    ),
+    (
+        "tenant_shard_size metrics_generator.ring_size shuffle_sharding_ingesters_enabled",
+        "",
+        "every tenant uses all ingesters; bound a tenant with ingestion.rate_limit_bytes",
+    ),
+    ("secondary_ingester_ring", "", "only the ingesters of this cluster are asked"),
+    (
+        "trace_by_id.external.endpoint trace_by_id.external_enabled",
+        "",
+        "traces are not fetched from another system; add it to Grafana as a second data source",
+    ),
+    (
+        "search.external_endpoints search.external_backend",
+        "",
+        "searches are not sent to serverless functions; add queriers instead",
+    ),
+    ("querier.search.query_timeout", "30s", NO_QUERY_TIMEOUT),
+    ("querier.trace_by_id.query_timeout querier.query_timeout", "10s", NO_QUERY_TIMEOUT),
+    ("provider.redaction", "", "single traces cannot be deleted; only retention deletes spans"),
+    (
+        "live_store.wal.path",
+        "/var/tempo/live-store/traces",
+        "nothing is written there; storage.trace.wal.path has the write-ahead log",
+    ),
+    ("max_attribute_bytes", "2048", "attributes are kept whole; shorten them in the collector"),
+    (
+        "max_blocks_per_tag_values_query",
+        "",
+        "all blocks of the window are read; max_bytes_per_tag_values_query bounds the answer",
+    ),
+    ("limiter_type", "series", "series are limited by max_active_series"),
+    (
+        "duration_slo throughput_bytes_slo",
+        "",
+        "requests are not counted against a target; use tempo_request_duration_seconds",
+    ),
+    (
+        "http_listen_conn_limit grpc_listen_conn_limit",
+        "",
+        "connections are not limited to this number; limit them in the load balancer",
+    ),
+    (
+        "log_request_headers log_request_at_info_level_enabled log_query_request_headers \
+         http_log_closed_connections_without_response_enabled log_source_ips_enabled",
+        "",
+        "there is no log of all requests with their headers or addresses; let a gateway write it",
+    ),
+    ("span_profiling trace_request_headers", "", "Skein does not profile or trace itself"),
+    ("s3.signature_v2", "", "requests are always signed with version 4"),
+    ("s3.enable_dual_stack", "", "set endpoint to s3.dualstack.REGION.amazonaws.com instead"),
+    ("s3.tls_server_name", "", "the certificate of the store must have the name of its endpoint"),
+    (
+        "s3.tls_min_version grpc_client_config.tls_min_version",
+        "VersionTLS10 VersionTLS11 VersionTLS12",
+        "TLS 1.2 is accepted too; demand TLS 1.3 on the server",
+    ),
+    (
+        "s3.tls_cipher_suites grpc_client_config.tls_cipher_suites",
+        "",
+        "all of Skein's cipher suites are offered; restrict them on the server",
+    ),
+];
+
+/// Warns about each missing function that the key or flag `name`, or a key below it, asks for.
+/// Returns true if `value` also sets something else.
+pub(super) fn warn(name: &str, value: &Value, findings: &mut Findings) -> bool {
+    if is_blank(value) {
+        return false;
+    }
+    let path = format!(".{}", name.trim_start_matches("flag -").replace('-', "_"));
+    let ends_with = |key: &str| path.strip_suffix(key).is_some_and(|rest| rest.ends_with('.'));
+    let function = FUNCTIONS.iter().find(|(keys, ..)| keys.split(' ').any(ends_with));
+    if let Some((_, harmless, warning)) = function
+        && !is_one_of(harmless, value)
+    {
+        findings.warn(format!("{name}: {warning}"));
+        return false;
+    }
+    let Value::Mapping(section) = value else { return true };
+    let mut sets_more = false;
+    for (key, value) in section {
+        let key = yaml::text(key).unwrap_or_default();
+        sets_more |= warn(&format!("{name}.{key}"), value, findings);
+    }
+    sets_more
+}
+
+/// Returns true if `value`, or each item of a list, is one of `words`.
+fn is_one_of(words: &str, value: &Value) -> bool {
+    if let Value::Sequence(items) = value {
+        return items.iter().all(|item| is_one_of(words, item));
+    }
+    let Some(text) = yaml::text(value) else { return false };
+    let duration = parse_duration(&text);
+    words
+        .split_whitespace()
+        .any(|word| word == text || (duration.is_some() && parse_duration(word) == duration))
+}
