@@ -72,3 +72,11 @@ def test_only_an_index_with_a_name_is_a_column() -> None:
     frame = pandas.DataFrame({"a": [1, 2, 3], "b": [7, 9, 8]})
     assert arrow_of(frame[frame.a != 2]).column_names == ["a", "b"]
     assert arrow_of(frame.set_index("b")).column_names == ["a", "b"]
+
+
+def test_a_span_without_a_start_stands_at_the_start_of_its_trace() -> None:
+    rows = SHOP.to_pylist()
+    rows[1].update(start_time=None, duration_nanos=None)
+    found = skein.spans_of(pa.Table.from_pylist(rows))
+    without = next(span for span in found if span.span_id == rows[1]["span_id"])
+    assert (without.start_unix_nano, without.duration_nanos) == (found[0].start_unix_nano, 0)
