@@ -25,11 +25,10 @@ use skein_server::{
 use super::{
     files,
     http::Api,
-    load,
+    load, logging,
     otlp::{self, Compression, Payload, Protocol, Renewal, Sender},
     output,
     query::Question,
-    serve,
     table::{self, Screen},
     trace,
 };
@@ -109,7 +108,7 @@ pub struct Arguments {
 /// Runs the demo until Ctrl-C.
 pub fn run(arguments: Arguments) -> Result<ExitCode> {
     let loaded = settings(&arguments)?;
-    serve::start_logging("warn");
+    logging::start("warn", "logfmt");
     let (report, failed) = std::sync::mpsc::channel();
     let ready = |addresses, stop: StopHandle| {
         // Use a thread of its own. This code blocks, and calls the server over the network like any

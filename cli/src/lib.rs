@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`serve`] | the server itself, which runs if there is no subcommand |
+//! | `logging` | the log of the server, as text or JSON |
 //! | [`http`], [`otlp`], [`access`], [`server`] | how commands reach a server |
 //! | [`files`] | reads files of traces |
 //! | [`output`], [`table`] | prints results |
@@ -20,6 +21,7 @@ pub mod http;
 pub mod inspect;
 pub mod key;
 pub mod load;
+mod logging;
 pub mod manual;
 pub mod otlp;
 pub mod output;

@@ -5,11 +5,10 @@ use std::{process::ExitCode, time::Duration};
 use skein_base::error::{Error, Result};
 use skein_config::{flags, flags::Flags, walk::Warning};
 use skein_server::process;
-use tracing_subscriber::EnvFilter;
 
 use crate::{
     access::{Access, advice, innermost},
-    http, output,
+    http, logging, output,
 };
 
 /// The help text above the list of all flags.
@@ -69,7 +68,7 @@ pub fn run(args: &[String], command_in: fn(&[String]) -> Option<&str>) -> Result
         output::print("skein: the settings are valid\n")?;
         return Ok(ExitCode::SUCCESS);
     }
-    start_logging(&loaded.settings.server.log_level);
+    logging::start(&loaded.settings.server.log_level, &loaded.settings.server.log_format);
     loaded.warnings.iter().for_each(Warning::log);
     let listening = |name, address| format!("skein: {name} listening on {address}\n");
     process::run(
@@ -132,17 +131,4 @@ async fn check_health(flags: &Flags) -> Result<ExitCode> {
     }
     eprintln!("skein is not ready: {status}: {}", answer.text().await.unwrap_or_default().trim());
     Ok(ExitCode::FAILURE)
-}
-
-/// Starts to log to stderr, from `level` on. The libraries below log only warnings and errors.
-pub fn start_logging(level: &str) {
-    let filter = EnvFilter::new(format!(
-        "{level},h2=warn,hyper=warn,hyper_util=warn,tower=warn,tonic=warn,reqwest=warn,datafusion=warn"
-    ));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(false)
-        .with_target(false)
-        .init();
 }

@@ -201,7 +201,7 @@ pub struct ServerSettings {
     pub http_path_prefix: String,
     /// `debug`, `info`, `warn` or `error`.
     pub log_level: String,
-    /// `logfmt` or `json`. Skein logs plain text in both cases.
+    /// `logfmt` for plain text, or `json`.
     pub log_format: String,
 }
 

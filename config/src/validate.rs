@@ -161,7 +161,4 @@ fn check_combinations(settings: &Settings, findings: &mut Findings) {
     if matches!(settings.server.tls_min_version.as_str(), "VersionTLS10" | "VersionTLS11") {
         findings.warnings.push("server.tls_min_version: clients need TLS 1.2 or 1.3".to_owned());
     }
-    if settings.server.log_format != "logfmt" {
-        findings.warnings.push("server.log_format: only text is logged".to_owned());
-    }
 }

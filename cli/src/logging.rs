@@ -1,0 +1,95 @@
+//! Writes the log of the process to stderr, as text or as JSON.
+
+use std::fmt;
+
+use serde_json::{Map, Value};
+use skein_base::clock::{Clock, SystemClock, format_rfc3339};
+use tracing::{
+    Event, Subscriber,
+    field::{Field, Visit},
+};
+use tracing_subscriber::{
+    EnvFilter,
+    fmt::{FmtContext, FormatEvent, FormatFields, format::Writer},
+    registry::LookupSpan,
+};
+
+/// Starts to log, from `level` on. `format` is the value of `server.log_format`. The libraries below
+/// log only warnings and errors.
+pub(crate) fn start(level: &str, format: &str) {
+    let filter = EnvFilter::new(format!(
+        "{level},h2=warn,hyper=warn,hyper_util=warn,tower=warn,tonic=warn,reqwest=warn,datafusion=warn"
+    ));
+    let log = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr)
+        .with_ansi(false)
+        .with_target(false);
+    if format == "json" {
+        log.event_format(JsonLines).init();
+    } else {
+        log.init();
+    }
+}
+
+/// Writes one flat object per line. The keys `ts`, `level` and `msg` are those of Tempo, so that
+/// existing queries of its log keep working.
+struct JsonLines;
+
+impl<S, N> FormatEvent<S, N> for JsonLines
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(
+        &self,
+        _: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let mut line = Line(Map::new());
+        line.add("ts", format_rfc3339(SystemClock.now_unix_nano()));
+        line.add("level", event.metadata().level().as_str().to_ascii_lowercase());
+        event.record(&mut line);
+        writeln!(writer, "{}", Value::Object(line.0))
+    }
+}
+
+struct Line(Map<String, Value>);
+
+impl Line {
+    fn add(&mut self, name: &str, value: impl Into<Value>) {
+        let mut key = String::from(if name == "message" { "msg" } else { name });
+        // A field such as the `level` of a block must not replace the level of the line.
+        while self.0.contains_key(&key) {
+            key.push('_');
+        }
+        self.0.insert(key, value.into());
+    }
+}
+
+impl Visit for Line {
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        self.add(field.name(), format!("{value:?}"));
+    }
+
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.add(field.name(), value);
+    }
+
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.add(field.name(), value);
+    }
+
+    fn record_i64(&mut self, field: &Field, value: i64) {
+        self.add(field.name(), value);
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.add(field.name(), value);
+    }
+
+    fn record_f64(&mut self, field: &Field, value: f64) {
+        self.add(field.name(), value);
+    }
+}
