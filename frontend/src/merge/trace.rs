@@ -1,5 +1,4 @@
-//! Joins the parts of a trace, and cuts a trace to a size. Span ids are never changed. Unlike here,
-//! Tempo gives new ids if a client span and a server span have the same id.
+//! Joins the parts of a trace, and cuts a trace to a size.
 
 use std::collections::HashSet;
 
