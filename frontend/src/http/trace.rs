@@ -72,7 +72,11 @@ pub(super) async fn v1(
 ) -> Result<Response, HttpError> {
     let id = TraceId::parse_hex(&id)?;
     let request = TraceRequest { id, window: window(&frontend, &params)?, filter: None };
-    let (found, _turn) = frontend.trace(&tenants, request).await?;
+    let (mut found, _turn) = frontend.trace(&tenants, request).await?;
+    // OTLP is for sending the trace elsewhere, so it has the ids as they were received.
+    if Format::of(&headers) != Format::Otlp {
+        merge::shared_ids::separate(&mut found.resource_spans);
+    }
     if found.resource_spans.is_empty() {
         return Ok(StatusCode::NOT_FOUND.into_response());
     }
@@ -121,6 +125,7 @@ pub(super) async fn v2(
     let id = TraceId::parse_hex(&id)?;
     let request =
         TraceRequest { id, window: window(&frontend, &params)?, filter: filter(&params)? };
+    let has_filter = request.filter.is_some();
     let (mut found, _turn) = frontend.trace(&tenants, request).await?;
     let format = Format::of(&headers);
     if format == Format::Otlp {
@@ -131,6 +136,10 @@ pub(super) async fn v2(
         return Ok(format::with_cost(answer, &found.stats));
     }
     let bytes_max = frontend.strictest(&tenants, |limits| limits.max_bytes_per_trace);
+    // A filter such as `{ span:id = "…" }` must return spans with the id that it names.
+    if !has_filter {
+        merge::shared_ids::separate(&mut found.resource_spans);
+    }
     let mut left_out = Vec::new();
     if bytes_max > 0 && merge::trace::encoded_bytes(&found.resource_spans) > bytes_max {
         merge::trace::cut(&mut found.resource_spans, bytes_max);
