@@ -259,9 +259,9 @@ impl QueryService for FakeQueries {
         Ok("SpansetScanExec\n".to_owned())
     }
 
-    async fn metrics(
+    async fn metrics_of_tenants(
         &self,
-        tenant: &TenantId,
+        tenants: &[TenantId],
         request: MetricsRequest,
         _: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult> {
@@ -270,7 +270,7 @@ impl QueryService for FakeQueries {
         let (start, step, count) = (intervals.start(), intervals.step(), intervals.count());
         let known = self
             .note(
-                tenant,
+                &tenants[0],
                 format!("metrics {query} max {max_series} exemplars {exemplars} by {sampling_attribute:?} from {start} by {step} count {count}"),
             )
             .await?;
