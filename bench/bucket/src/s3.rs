@@ -18,7 +18,7 @@ use axum::{
     serve::ListenerExt,
 };
 use bytes::Bytes;
-use futures::{TryStreamExt, executor::block_on};
+use futures::{FutureExt, TryStreamExt, executor::block_on, future::BoxFuture};
 use object_store::{
     Error as StoreError, ObjectStore, ObjectStoreExt, memory::InMemory, path::Path,
 };
@@ -59,6 +59,10 @@ pub enum Conditions {
     /// Honoured, but a write that succeeds is answered with an error. The client repeats the write,
     /// and the bucket refuses the repetition.
     AnswersLost,
+    /// Honoured, but an ETag is sent in quotes and matches only without them, as in Ceph.
+    WithoutQuotes,
+    /// Honoured, but `If-Match` holds for an object that is gone, as in older versions of MinIO.
+    MatchesMissing,
     /// Every write succeeds.
     Ignored,
     /// No write with a condition succeeds.
@@ -95,10 +99,14 @@ pub struct Bucket {
     shared: Arc<BucketState>,
 }
 
+/// See [`Bucket::intercept`].
+type Interceptor = Arc<dyn Fn(String) -> BoxFuture<'static, Option<u16>> + Send + Sync>;
+
 struct BucketState {
     store: Arc<dyn ObjectStore>,
     rules: Rules,
     faults: Mutex<Faults>,
+    interceptor: Mutex<Option<Interceptor>>,
     uploads: Mutex<Uploads>,
     /// The names of all signers, each once.
     signers: Mutex<BTreeSet<String>>,
@@ -117,6 +125,7 @@ impl Bucket {
             store,
             rules,
             faults: Mutex::default(),
+            interceptor: Mutex::default(),
             uploads: Mutex::default(),
             signers: Mutex::default(),
         });
@@ -162,6 +171,25 @@ impl Bucket {
     pub fn object(&self, key: &str) -> Option<Bytes> {
         let key = Path::parse(key).ok()?;
         block_on(async { self.shared.store.get(&key).await?.bytes().await }).ok()
+    }
+
+    /// Lets each later request wait for `interceptor`, which gets its method and key, such as
+    /// `PUT a/b` or `POST ?delete`. If it returns a status, the request is refused with this status.
+    pub fn intercept<F>(&self, interceptor: impl Fn(String) -> F + Send + Sync + 'static)
+    where
+        F: Future<Output = Option<u16>> + Send + 'static,
+    {
+        *self.shared.interceptor.lock() = Some(Arc::new(move |name| interceptor(name).boxed()));
+    }
+
+    /// Writes an object, or removes it if `bytes` is None. Only for a bucket in memory.
+    pub fn set_object(&self, key: &str, bytes: Option<Bytes>) {
+        let (store, key) = (&self.shared.store, Path::from(key));
+        let changed = match bytes {
+            Some(bytes) => block_on(store.put(&key, bytes.into())).map(drop),
+            None => block_on(store.delete(&key)),
+        };
+        changed.expect("a change in memory cannot fail");
     }
 
     /// Sets the faults of later requests.
@@ -230,10 +258,19 @@ async fn answer(shared: &BucketState, request: Request) -> Answer {
     let Ok(body) = axum::body::to_bytes(body, usize::MAX).await else {
         return Ok(refusal(StatusCode::BAD_REQUEST, "IncompleteBody"));
     };
+    let interceptor = shared.interceptor.lock().clone();
+    if let Some(interceptor) = interceptor {
+        let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+        let status = interceptor(format!("{} {key}{query}", head.method)).await;
+        if let Some(status) = status.and_then(|status| StatusCode::from_u16(status).ok()) {
+            return Ok(refusal(status, "Intercepted"));
+        }
+    }
     match (&head.method, query.get("uploadId")) {
         (&Method::GET, _) if key.as_ref().is_empty() => objects::list(store, &query).await,
         (&Method::GET | &Method::HEAD, _) => {
-            objects::get(store, &key, &head.headers, head.method == Method::HEAD).await
+            objects::get(store, &key, &head.headers, head.method == Method::HEAD, rules.conditions)
+                .await
         }
         (&Method::PUT, None) => {
             shared.take_write_time().await;

@@ -264,7 +264,10 @@ fn instance_role(
         builder = builder.with_metadata_endpoint(endpoint.trim_end_matches('/'));
     }
     let options = options.clone().with_connect_timeout(INSTANCE_CONNECT_TIMEOUT);
-    let store = builder.with_client_options(options).with_retry(super::retry()).build();
+    let store = builder
+        .with_client_options(options)
+        .with_retry(super::retries::Retries::BRIEF.config())
+        .build();
     store
         .map(|store| store.credentials().clone())
         .map_err(|e| Error::invalid("asking the instance for credentials").with_source(e))

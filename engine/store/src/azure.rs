@@ -8,7 +8,8 @@ use object_store::azure::{MicrosoftAzure, MicrosoftAzureBuilder};
 use skein_base::error::{Error, Result};
 
 use super::{
-    Access, client, environment::Environment, requests::Connector, retry, settings::AzureSettings,
+    Access, client, environment::Environment, requests::Connector, retries::Retries,
+    settings::AzureSettings,
 };
 
 /// The path at the metadata service that returns tokens of a managed identity.
@@ -20,7 +21,7 @@ pub(super) fn open(
     settings: &AzureSettings,
     access: &Access,
     connector: &Connector,
-) -> Result<[MicrosoftAzure; 2]> {
+) -> Result<(MicrosoftAzure, MicrosoftAzure)> {
     let account = settings
         .account_name(&access.environment)
         .ok_or_else(|| Error::invalid("storage.trace.azure.storage_account_name must be set"))?;
@@ -30,14 +31,14 @@ pub(super) fn open(
         .with_account(account)
         .with_container_name(&settings.container_name)
         .with_endpoint(url)
-        .with_retry(retry())
+        .with_retry(Retries::default().config())
         .with_http_connector(connector.clone());
     let open = |timeout| {
         let store =
             builder.clone().with_client_options(options.clone().with_timeout(timeout)).build();
         store.map_err(|e| Error::invalid("opening the Azure container").with_source(e))
     };
-    Ok([open(access.request_timeout)?, open(access.part_timeout)?])
+    Ok((open(access.request_timeout)?, open(access.part_timeout)?))
 }
 
 /// Returns a builder with credentials.

@@ -15,7 +15,7 @@ use skein_base::error::{Error, Result};
 
 use super::{
     Access, client, endpoint_url, environment::Environment, external_account, requests::Connector,
-    retry, settings::GcsSettings,
+    retries::Retries, settings::GcsSettings,
 };
 
 /// Opens the bucket twice, for reading and for writing, because the two have different time limits.
@@ -24,7 +24,7 @@ pub(super) fn open(
     settings: &GcsSettings,
     access: &Access,
     connector: &Connector,
-) -> Result<[GoogleCloudStorage; 2]> {
+) -> Result<(GoogleCloudStorage, GoogleCloudStorage)> {
     let emulator =
         access.environment.get("STORAGE_EMULATOR_HOST").filter(|_| settings.endpoint.is_empty());
     let is_insecure = settings.insecure || emulator.is_some();
@@ -55,14 +55,14 @@ pub(super) fn open(
     }
     builder = builder
         .with_bucket_name(&settings.bucket_name)
-        .with_retry(retry())
+        .with_retry(Retries { attempts_max: settings.max_retries, ..Retries::default() }.config())
         .with_http_connector(connector.clone());
     let open = |timeout| {
         let store =
             builder.clone().with_client_options(options.clone().with_timeout(timeout)).build();
         store.map_err(|e| Error::invalid("opening the GCS bucket").with_source(e))
     };
-    Ok([open(access.request_timeout)?, open(access.part_timeout)?])
+    Ok((open(access.request_timeout)?, open(access.part_timeout)?))
 }
 
 /// Sets further options of the `object_store` library from the environment, such as
@@ -71,7 +71,10 @@ fn further_options(
     mut builder: GoogleCloudStorageBuilder,
     environment: &Environment,
 ) -> GoogleCloudStorageBuilder {
-    if let Some(path) = environment.get("SERVICE_ACCOUNT") {
+    // In Kubernetes, this variable often has the name of an account instead of a file.
+    if let Some(path) = environment.get("SERVICE_ACCOUNT")
+        && std::path::Path::new(path).is_file()
+    {
         builder = builder.with_service_account_path(path);
     }
     for (name, value) in environment.starting_with("GOOGLE_") {

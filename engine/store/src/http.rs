@@ -10,7 +10,7 @@ use object_store::{
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use skein_base::error::{Error, ErrorKind, Result};
 
-use super::wait;
+use super::{retries::Retries, wait};
 
 /// How often a request is tried if the server does not answer or reports an error of its own.
 const TRIES: u32 = 3;
@@ -112,6 +112,23 @@ impl Http {
         }
     }
 
+    /// Sends a request, and repeats it while the server answers that it is busy or has a fault.
+    /// Errors: `Unavailable` if there is no answer.
+    pub(super) async fn send_while_busy(
+        &self,
+        request: HttpRequest,
+        retries: Retries,
+    ) -> Result<Answer> {
+        for pause in retries.pauses() {
+            let answer = self.send(request.clone()).await?;
+            if !may_pass(answer.status) {
+                return Ok(answer);
+            }
+            wait(pause).await;
+        }
+        self.send(request).await
+    }
+
     /// Sends a request once. Errors: `Unavailable` if there is no answer.
     pub(super) async fn send(&self, request: HttpRequest) -> Result<Answer> {
         let failed = |e| Error::unavailable("no answer").with_source(e);
@@ -130,7 +147,7 @@ impl Http {
 /// Returns true if the same request may succeed later: the server has a fault of its own, or is too
 /// busy.
 fn may_pass(status: u16) -> bool {
-    matches!(status, 408 | 429 | 500..)
+    matches!(status, 408 | 429 | 500 | 502..)
 }
 
 /// Creates a request. Errors: `Invalid` for a wrong address or header.
@@ -158,7 +175,7 @@ fn without_query(url: &str) -> &str {
 }
 
 /// Percent-encodes all but RFC 3986's unreserved characters.
-fn encoded(text: &str) -> String {
+pub(super) fn encoded(text: &str) -> String {
     const ESCAPED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(text, ESCAPED).to_string()

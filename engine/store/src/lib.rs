@@ -11,6 +11,8 @@
 //! | `aws_credentials`, `external_account` | credentials that `object_store` does not find itself |
 //! | `renewal`, `http`, [`environment`] | renewing credentials, small requests, environment variables |
 //! | `requests` | a second request if a read hangs, and a budget for retries |
+//! | `retries` | how often a failed request is repeated |
+//! | `s3_deletes` | deleting in stores that lack `DeleteObjects` |
 //! | `upload`, `metered`, `durable`, `cache` | the stores that wrap others |
 //! | [`swap`] | small objects that several processes change |
 
@@ -25,7 +27,9 @@ mod http;
 mod metered;
 mod renewal;
 mod requests;
+mod retries;
 mod s3;
+mod s3_deletes;
 mod settings;
 pub mod swap;
 mod upload;
@@ -37,8 +41,7 @@ pub use durable::DurableLocal;
 use environment::Environment;
 pub use metered::{MeteredStore, StoreMetrics};
 use object_store::{
-    BackoffConfig, ClientOptions, ObjectStore, RetryConfig, multipart::MultipartStore, path::Path,
-    prefix::PrefixStore,
+    ClientOptions, ObjectStore, multipart::MultipartStore, path::Path, prefix::PrefixStore,
 };
 use requests::Connector;
 pub use settings::{
@@ -55,12 +58,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// share a slow link.
 const PART_TIMEOUT: Duration = Duration::from_secs(300);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The limits for retries of one operation: their number, and the time since its first request.
-/// Retries reuse the signature of the first request, which is valid for 15 minutes.
-const RETRIES_MAX: usize = 5;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(240);
-const BACKOFF_FIRST: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// The environment variables and time limits with which a store is opened.
 #[derive(Debug, Clone)]
@@ -117,8 +114,8 @@ pub async fn open(
 }
 
 /// Wraps a store on the network that was opened twice, for reading and for writing.
-fn remote<T: ObjectStore + MultipartStore>(
-    [reads, writes]: [T; 2],
+fn remote(
+    (reads, writes): (impl ObjectStore, impl ObjectStore + MultipartStore),
     prefix: &str,
     metrics: StoreMetrics,
 ) -> Result<Arc<dyn ObjectStore>> {
@@ -133,14 +130,6 @@ fn remote<T: ObjectStore + MultipartStore>(
             metrics,
         ))
     })
-}
-
-fn retry() -> RetryConfig {
-    RetryConfig {
-        backoff: BackoffConfig { init_backoff: BACKOFF_FIRST, max_backoff: BACKOFF_MAX, base: 2. },
-        max_retries: RETRIES_MAX,
-        retry_timeout: RETRY_TIMEOUT,
-    }
 }
 
 fn client(allow_http: bool, skip_verify: bool) -> ClientOptions {

@@ -1,13 +1,13 @@
 //! Sends requests to a store on the network, with hedging: if a read takes much longer than usual,
-//! it is sent a second time, and the first answer counts. If many requests fail, they are not
-//! repeated any more, because a store in trouble does not recover from more requests.
+//! it is sent a second time, and the first answer counts. If many requests fail for long, they are
+//! not repeated any more, because a store in trouble does not recover from more requests.
 //!
 //! The `object_store` library repeats failed requests with growing pauses. [`Connector`] sits below
 //! this library and sees each request that is sent.
 
 use std::{
     collections::VecDeque,
-    fmt,
+    fmt, io,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -54,6 +54,9 @@ const HEDGES_SAVED_MAX: u64 = 10;
 /// failure allow, and the most that can be saved up.
 const RETRIES_PERCENT: u64 = 20;
 const RETRIES_SAVED_MAX: u64 = 100;
+/// Failures need no budget for this long after the first of them, so that a query with hundreds of
+/// requests outlasts a short outage. This time begins anew after as long a time without failures.
+const OUTAGE_MAX: Duration = Duration::from_secs(10);
 
 /// A budget that grows with each request and is spent on extra ones.
 #[derive(Debug)]
@@ -119,7 +122,22 @@ struct State {
     times: [Times; KINDS],
     hedges: Budget,
     retries: Budget,
+    /// The times of the first and the last failure of the newest outage.
+    outage: Mutex<Option<(Stopwatch, Stopwatch)>>,
+    /// [`OUTAGE_MAX`], except in tests.
+    outage_max: Duration,
     metrics: StoreMetrics,
+}
+
+impl State {
+    /// Records a failure. Returns true if the request may be repeated.
+    fn allows_retry(&self) -> bool {
+        let (mut outage, now) = (self.outage.lock(), Stopwatch::start());
+        let current = outage.filter(|(_, last)| last.elapsed() < self.outage_max);
+        let first = current.map_or(now, |(first, _)| first);
+        *outage = Some((first, now));
+        first.elapsed() < self.outage_max || self.retries.spend()
+    }
 }
 
 impl Connector {
@@ -129,6 +147,8 @@ impl Connector {
             times: Default::default(),
             hedges: Budget::new(HEDGES_PERCENT, HEDGES_SAVED_MAX),
             retries: Budget::new(RETRIES_PERCENT, RETRIES_SAVED_MAX),
+            outage: Mutex::default(),
+            outage_max: OUTAGE_MAX,
             metrics,
         }))
     }
@@ -157,6 +177,11 @@ impl HttpService for Client {
         };
         let reason = match &answer {
             Ok(response) => match response.status().as_u16() {
+                // The library would repeat this request for seconds, in vain.
+                501 => {
+                    let reason = "the store answered 501: it does not implement this request";
+                    return Err(HttpError::new(HttpErrorKind::Unknown, io::Error::other(reason)));
+                }
                 status @ (408 | 429 | 500..) => format!("the store answered {status}"),
                 status => {
                     self.state.retries.earn();
@@ -172,7 +197,7 @@ impl HttpService for Client {
             Err(error) if may_repeat(error) => error.to_string(),
             Err(_) => return answer,
         };
-        if self.state.retries.spend() {
+        if self.state.allows_retry() {
             return answer;
         }
         self.state.metrics.refused_retry();
@@ -400,8 +425,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_store_in_trouble_is_left_alone() {
-        let client =
-            client(HedgeSettings::default(), |number| Some(if number < 200 { 503 } else { 200 }));
+        let mut client =
+            client(HedgeSettings::default(), |number| Some(if number < 500 { 503 } else { 200 }));
+        for _ in 0..300 {
+            get(&client).await.expect("a short outage needs no budget");
+        }
+        Arc::get_mut(&mut client.state).unwrap().outage_max = Duration::ZERO;
         for _ in 0..100 {
             let answer = client.call(HttpRequest::new(String::new().into())).await.unwrap();
             assert_eq!(answer.status().as_u16(), 503, "the library will repeat it");

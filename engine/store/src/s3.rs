@@ -16,7 +16,8 @@ use super::{
     environment::Environment,
     http::{Answer, Http, request, xml_text},
     requests::Connector,
-    retry,
+    retries::Retries,
+    s3_deletes::DeletingS3,
     settings::S3Settings,
     wait,
 };
@@ -38,7 +39,7 @@ pub(super) async fn open(
     settings: &S3Settings,
     access: &Access,
     connector: &Connector,
-) -> Result<[AmazonS3; 2]> {
+) -> Result<(DeletingS3, AmazonS3)> {
     let environment = &access.environment;
     let mut settings = settings.clone();
     if settings.endpoint.is_empty() {
@@ -49,6 +50,12 @@ pub(super) async fn open(
     }
     let options = options(&settings)?;
     let credentials = aws_credentials::find(&settings, environment, &options).await?;
+    let http = Http::new(&options)?;
+    let retries = Retries {
+        attempts_max: settings.retry_max_attempts,
+        pause_first: settings.retry_backoff_initial,
+        pause_max: settings.retry_backoff_max,
+    };
     let region = match settings.known_region() {
         Some(region) => region,
         None => {
@@ -62,8 +69,9 @@ pub(super) async fn open(
                 bucket_url: &Target::of(&settings, first).bucket_url(&settings),
                 first,
                 credential: credential.as_deref(),
+                retries,
             };
-            question.ask(&Http::new(&options)?).await
+            question.ask(&http).await
         }
     };
     let target = Target::of(&settings, &region);
@@ -92,17 +100,24 @@ pub(super) async fn open(
     };
     builder = builder
         .with_bucket_name(&settings.bucket)
-        .with_region(region)
-        .with_endpoint(target.endpoint)
+        .with_region(&region)
+        .with_endpoint(&target.endpoint)
         .with_virtual_hosted_style_request(target.virtual_hosted)
-        .with_retry(retry())
+        .with_retry(retries.config())
         .with_http_connector(connector.clone());
     let open = |timeout| {
         let store =
             builder.clone().with_client_options(options.clone().with_timeout(timeout)).build();
         store.map_err(|e| Error::invalid("opening the S3 bucket").with_source(e))
     };
-    Ok([open(access.request_timeout)?, open(access.part_timeout)?])
+    let reads = DeletingS3 {
+        inner: open(access.request_timeout)?,
+        http,
+        bucket_url: target.bucket_url(&settings).into(),
+        region: region.into(),
+        retries,
+    };
+    Ok((reads, open(access.part_timeout)?))
 }
 
 fn no_key() -> AwsCredential {
@@ -272,6 +287,7 @@ struct RegionQuestion<'a> {
     /// The region that is tried first.
     first: &'a str,
     credential: Option<&'a AwsCredential>,
+    retries: Retries,
 }
 
 impl RegionQuestion<'_> {
@@ -281,7 +297,7 @@ impl RegionQuestion<'_> {
         const QUESTION: &str = "list-type=2&max-keys=1";
         let mut answer = self.send(http, QUESTION).await;
         for _ in 1..REGION_TRIES {
-            if answer.as_ref().is_some_and(|answer| answer.status < 500) {
+            if answer.is_some() {
                 break;
             }
             wait(REGION_PAUSE).await;
@@ -329,7 +345,7 @@ impl RegionQuestion<'_> {
         if let Some(credential) = self.credential {
             AwsAuthorizer::new(credential, "s3", self.first).authorize(&mut request, None);
         }
-        http.send(request)
+        http.send_while_busy(request, self.retries)
             .await
             .inspect_err(|error| tracing::warn!(%error, "cannot ask the S3 bucket for its region"))
             .ok()

@@ -94,6 +94,10 @@ pub struct StorageSettings {
 const BLOCKLIST_POLL: Duration = Duration::from_secs(300);
 const BLOCKLIST_POLL_CONCURRENCY: usize = 50;
 const BLOCKLIST_POLL_TENANT_CONCURRENCY: usize = 16;
+/// A query uses no list of blocks that is older than two periods of polling. One more is a margin.
+const POLLS_TO_FIND_BLOCKS: u32 = 3;
+/// A block may seem this much older than it is: writing its meta takes time, and clocks differ.
+const BLOCK_AGE_ERROR: Duration = Duration::from_secs(600);
 
 impl Default for StorageSettings {
     fn default() -> Self {
@@ -116,6 +120,16 @@ impl StorageSettings {
     /// Returns the poll period, with the default instead of 0.
     pub fn poll_interval(&self) -> Duration {
         if self.blocklist_poll.is_zero() { BLOCKLIST_POLL } else { self.blocklist_poll }
+    }
+
+    /// Returns the time after which the queries of all processes know a new block.
+    pub fn time_to_find_blocks(&self) -> Duration {
+        self.poll_interval().saturating_mul(POLLS_TO_FIND_BLOCKS)
+    }
+
+    /// Returns the age, by its meta, up to which a block may be unknown to other processes.
+    pub fn recent_block_age(&self) -> Duration {
+        self.time_to_find_blocks().saturating_add(BLOCK_AGE_ERROR)
     }
 
     /// Returns how many `meta.json` files are read at the same time per tenant. This is at least
@@ -296,6 +310,14 @@ pub struct S3Settings {
     /// The most requests for one read, including the first. 0 means 2 if a time is set and 3
     /// otherwise. 1 turns hedging off.
     pub hedge_requests_up_to: u32,
+    /// The most attempts at a request that fails, including the first. 0 means 10.
+    pub retry_max_attempts: u32,
+    /// The pause after the first attempt. 0 means 100 ms.
+    #[serde(with = "go_duration")]
+    pub retry_backoff_initial: Duration,
+    /// The longest pause between two attempts. 0 means 1 s.
+    #[serde(with = "go_duration")]
+    pub retry_backoff_max: Duration,
 }
 
 /// `storage.trace.s3.sse`: encryption by the server.
@@ -330,6 +352,8 @@ pub struct GcsSettings {
     /// The most requests for one read, including the first. 0 means 2 if a time is set and 3
     /// otherwise. 1 turns hedging off.
     pub hedge_requests_up_to: u32,
+    /// The most attempts at a request that fails, including the first. 0 means 10.
+    pub max_retries: u32,
 }
 
 /// `storage.trace.azure`: a container of Azure Blob Storage.

@@ -4,6 +4,9 @@
 //! A store must honour the conditions `If-None-Match` and `If-Match` for this. Some stores accept
 //! these headers and ignore them, so a process that relies on them calls [`check`] first.
 //!
+//! Some stores, such as Ceph, send an ETag in quotes but accept it only without them. So a write
+//! that is refused although its condition holds is sent again in this form.
+//!
 //! Every written text must be unique, for example because it names its writer and a counter. If a
 //! store gives no clear answer to a write, the object is read again, and its text shows whether the
 //! write took place.
@@ -69,8 +72,28 @@ pub async fn replace(
 }
 
 async fn write(store: &dyn ObjectStore, path: &Path, bytes: Bytes, mode: PutMode) -> Result<Swap> {
-    let written = write_if(store, path, bytes, mode).await;
-    written.map_err(|e| Error::from(e).context(format!("writing {path}")))
+    let failed = |e: StoreError| Error::from(e).context(format!("writing {path}"));
+    let mut outcome = write_if(store, path, bytes.clone(), mode.clone()).await.map_err(failed)?;
+    if outcome == Outcome::RefusedWrongly
+        && let PutMode::Update(version) = mode
+    {
+        outcome = write_if(store, path, bytes, without_quotes(version)).await.map_err(failed)?;
+    }
+    Ok(if outcome == Outcome::Written { Swap::Done } else { Swap::Lost })
+}
+
+/// The outcome of one conditional request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Written,
+    Refused,
+    /// Refused, although the object still has the expected version.
+    RefusedWrongly,
+}
+
+fn without_quotes(version: UpdateVersion) -> PutMode {
+    let e_tag = version.e_tag.map(|e_tag| e_tag.trim_matches('"').to_owned());
+    PutMode::Update(UpdateVersion { e_tag, ..version })
 }
 
 /// Writes an object if the condition in `mode` holds.
@@ -79,19 +102,23 @@ async fn write_if(
     path: &Path,
     bytes: Bytes,
     mode: PutMode,
-) -> Result<Swap, StoreError> {
-    let Err(error) = store.put_opts(path, PutPayload::from(bytes.clone()), mode.into()).await
+) -> Result<Outcome, StoreError> {
+    let Err(error) =
+        store.put_opts(path, PutPayload::from(bytes.clone()), mode.clone().into()).await
     else {
-        return Ok(Swap::Done);
+        return Ok(Outcome::Written);
     };
     // The HTTP client repeats a request whose answer was lost. If the first request has written the
     // object, the condition of the second one fails.
-    let is_ours = fetch(store, path).await?.is_some_and(|found| found.bytes == bytes);
+    let found = fetch(store, path).await?;
+    let is_ours = found.as_ref().is_some_and(|found| found.bytes == bytes);
+    let is_unchanged = found.is_some_and(|found| mode == PutMode::Update(found.version));
     match error {
-        _ if is_ours => Ok(Swap::Done),
+        _ if is_ours => Ok(Outcome::Written),
+        StoreError::Precondition { .. } if is_unchanged => Ok(Outcome::RefusedWrongly),
         StoreError::AlreadyExists { .. }
         | StoreError::Precondition { .. }
-        | StoreError::NotFound { .. } => Ok(Swap::Lost),
+        | StoreError::NotFound { .. } => Ok(Outcome::Refused),
         error => Err(error),
     }
 }
@@ -102,8 +129,14 @@ async fn write_if(
 pub async fn check(store: &dyn ObjectStore, folder: &Path) -> Result<()> {
     let path = folder.clone().join(format!("trial-{}", Uuid::new_v4()));
     let outcome = try_conditions(store, &path).await;
-    // The trial object harms nobody if it stays.
-    let _ = store.delete(&path).await;
+    if let Err(error) = store.delete(&path).await
+        && matches!(outcome, Ok(None))
+    {
+        tracing::warn!(
+            %error,
+            "the store does not delete objects, so logs and old blocks will stay for ever; check the rights of this process"
+        );
+    }
     let flaw = outcome.map_err(|error| {
         let message = "this store cannot be shared by several processes: it refused a conditional \
                        write (If-None-Match, If-Match)";
@@ -142,18 +175,20 @@ async fn try_conditions(store: &dyn ObjectStore, path: &Path) -> Result<Option<F
     let write_twice = async |condition, mode: PutMode| {
         let write =
             |number| write_if(store, path, format!("{condition} {number}").into(), mode.clone());
-        Ok::<_, StoreError>(match (write(1).await?, write(2).await?) {
-            (Swap::Done, Swap::Lost) => None,
-            (Swap::Lost, _) => Some(Flaw::Refuses(condition)),
-            (_, Swap::Done) => Some(Flaw::Ignores(condition)),
-        })
+        if write(1).await? != Outcome::Written {
+            return Ok::<_, StoreError>(Some(Flaw::Refuses(condition)));
+        }
+        Ok((write(2).await? == Outcome::Written).then_some(Flaw::Ignores(condition)))
     };
     if let Some(flaw) = write_twice("If-None-Match", PutMode::Create).await? {
         return Ok(Some(flaw));
     }
     let meta = store.head(path).await?;
     let version = UpdateVersion { e_tag: meta.e_tag, version: meta.version };
-    write_twice("If-Match", PutMode::Update(version)).await
+    match write_twice("If-Match", PutMode::Update(version.clone())).await? {
+        Some(Flaw::Refuses(_)) => write_twice("If-Match", without_quotes(version)).await,
+        flaw => Ok(flaw),
+    }
 }
 
 #[cfg(test)]

@@ -69,12 +69,15 @@ pub(super) async fn get(
     key: &Path,
     headers: &HeaderMap,
     head: bool,
+    conditions: Conditions,
 ) -> Answer {
     let range = header_text(headers, header::RANGE).and_then(parse_range);
     let is_part = range.is_some();
     let result = store.get_opts(key, GetOptions { range, head, ..Default::default() }).await?;
+    let e_tag = result.meta.e_tag.as_deref().unwrap_or("\"0\"");
+    let quote = if conditions == Conditions::WithoutQuotes { "\"" } else { "" };
     let mut response = Response::builder()
-        .header(header::ETAG, result.meta.e_tag.as_deref().unwrap_or("\"0\""))
+        .header(header::ETAG, format!("{quote}{e_tag}{quote}"))
         .header(header::LAST_MODIFIED, result.meta.last_modified.to_rfc2822())
         .header(header::CONTENT_LENGTH, result.range.end - result.range.start);
     if is_part {
@@ -104,9 +107,11 @@ pub(super) async fn put(
     headers: &HeaderMap,
     conditions: Conditions,
 ) -> Answer {
+    let matches_any = conditions == Conditions::MatchesMissing && store.head(key).await.is_err();
     let mode = match header_text(headers, header::IF_MATCH) {
         _ if conditions == Conditions::Ignored => PutMode::Overwrite,
         _ if headers.contains_key(header::IF_NONE_MATCH) => PutMode::Create,
+        Some(_) if matches_any => PutMode::Overwrite,
         Some(e_tag) => PutMode::Update(UpdateVersion { e_tag: Some(e_tag.into()), version: None }),
         None => PutMode::Overwrite,
     };
