@@ -150,6 +150,30 @@ impl Default for ClusterSection {
     }
 }
 
+/// Reads and writes a duration in Go's notation that need not be set.
+pub(crate) mod optional_duration {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use super::{Duration, go_duration};
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(transparent)]
+    struct GoDuration(#[serde(with = "go_duration")] Duration);
+
+    pub(crate) fn serialize<S: Serializer>(
+        duration: &Option<Duration>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        duration.map(GoDuration).serialize(serializer)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<Duration>, D::Error> {
+        Ok(Option::<GoDuration>::deserialize(deserializer)?.map(|duration| duration.0))
+    }
+}
+
 /// The keys of `memberlist` that Skein reads. Tempo has many more, for a protocol that Skein does
 /// not use.
 #[derive(Debug, Clone, PartialEq, Deserialize)]

@@ -14,11 +14,11 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use futures::future::join_all;
+use futures::future::{join_all, try_join};
 use object_store::ObjectStore;
 use parking_lot::RwLock;
 use skein_base::{
-    clock::{Clock, Stopwatch},
+    clock::{Clock, Stopwatch, nanos},
     error::{Error, Result},
     tenant::TenantId,
 };
@@ -35,17 +35,18 @@ use crate::{
     ingester::{Ingester, IngesterHandle},
     log::{
         Log,
-        objects::{ObjectLog, ObjectLogSettings, remove_segments, segments, sweep},
-        owner::{self, Holder, Record},
+        folder::{remove_all, segments, sweep},
+        objects::{ObjectLog, ObjectLogSettings},
+        owner::{self, EndedBlock, Holder, Record},
     },
 };
 
 /// How often this process reads which process holds each log, as long as nothing seems wrong (W5).
 const LOOK_PERIOD: Duration = Duration::from_secs(10);
 /// A new process accepts spans only after it has taken over the logs of its earlier runs. After
-/// more takeovers than this, it accepts spans even if such logs are left, because one of them may
-/// be unreadable.
-const TAKES_BEFORE_START: usize = 16;
+/// more failed takeovers than this, it accepts spans even if such logs are left, because one of
+/// them may be unreadable.
+const FAILURES_BEFORE_START: usize = 16;
 /// How often segments without an owner record are looked for.
 const SWEEP_PERIOD: Duration = Duration::from_secs(3600);
 /// How often this process checks whether another one has died.
@@ -108,6 +109,8 @@ pub struct HolderSettings {
     /// How long the owner record of an ended log is kept. In this time, the catalogs of all
     /// processes find the blocks with the spans of the log.
     pub ended_stay: Duration,
+    /// The record of an ended log names the blocks of the log up to this age.
+    pub recent_block_age: Duration,
     /// The settings of the log.
     pub log: ObjectLogSettings,
 }
@@ -120,6 +123,9 @@ pub type MakeIngester = Box<dyn Fn(Arc<dyn Log>) -> Arc<Ingester> + Send + Sync>
 struct Held {
     log: Arc<ObjectLog>,
     ingester: Arc<Ingester>,
+    /// The tenants whose blocks could not be listed since the log was taken over. The old writer may
+    /// have left blocks of them that this process does not know.
+    unlisted: Arc<RwLock<Vec<TenantId>>>,
     /// Ends the task that cuts old generations.
     _cutting: Arc<watch::Sender<bool>>,
 }
@@ -177,6 +183,12 @@ impl ClusterIngester {
         *self.is_ready.borrow()
     }
 
+    /// Returns the reason if this process has not been able to write its log for some seconds.
+    pub fn trouble(&self) -> Option<String> {
+        let error = self.own.read().as_ref()?.log.trouble()?;
+        Some(format!("The ingester cannot store spans: {error}"))
+    }
+
     /// Waits until this process stores spans.
     pub async fn ready(&self) {
         // The sender lives as long as this ingester.
@@ -193,14 +205,14 @@ impl ClusterIngester {
         let ingester = (self.make)(log.clone());
         let (cutting, stop) = watch::channel(false);
         tokio::spawn(ingester.clone().run(stop));
-        Held { log, ingester, _cutting: Arc::new(cutting) }
+        Held { log, ingester, unlisted: Arc::default(), _cutting: Arc::new(cutting) }
     }
 
     /// Begins a new log of this process's own. It takes no spans yet. Errors: `Unavailable`.
     pub async fn begin_log(&self) -> Result<()> {
         let (store, clock) = (self.store.clone(), self.clock.clone());
         let HolderSettings { own, log, .. } = &self.settings;
-        let log = Arc::new(ObjectLog::create(store, clock, own.clone(), log.clone()).await?);
+        let log = Arc::new(ObjectLog::create(store, clock, own.clone(), *log).await?);
         tracing::info!(log = log.id(), "began a log in the object store");
         *self.own.write() = Some(self.held(log));
         self.set_ready(false);
@@ -211,10 +223,10 @@ impl ClusterIngester {
     /// process has taken it over, and takes over the logs of processes that have died.
     pub async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
         let (mut joined, mut looked) = (Stopwatch::start(), None::<Stopwatch>);
-        let mut taking: Option<JoinHandle<()>> = None;
+        let mut taking: Option<JoinHandle<bool>> = None;
         // `is_settled` is true if the last check found no log to take over and no takeover was in
-        // progress. `taken` counts the takeovers that this process has begun.
-        let (mut is_settled, mut taken) = (false, 0);
+        // progress. `failures` counts the takeovers that have failed.
+        let (mut is_settled, mut failures) = (false, 0);
         let (mut is_told, mut swept) = (false, Stopwatch::start());
         loop {
             let own = self.own.read().clone();
@@ -243,10 +255,13 @@ impl ClusterIngester {
             let is_time = looked.as_ref().is_none_or(|looked| looked.elapsed() >= LOOK_PERIOD);
             if is_time || self.neighbours.has_died() {
                 looked = Some(Stopwatch::start());
-                let is_busy = taking.as_ref().is_some_and(|taking| !taking.is_finished());
+                if let Some(ended) = taking.take_if(|taking| taking.is_finished()) {
+                    failures += usize::from(!ended.await.unwrap_or(false));
+                }
+                let is_busy = taking.is_some();
                 match self.look(is_busy).await {
                     Ok(Some(record)) => {
-                        (is_settled, taken) = (false, taken + 1);
+                        is_settled = false;
                         let this = self.clone();
                         taking = Some(tokio::spawn(async move { this.take_over(record).await }));
                         // Check again at the next tick, because other logs may need a new holder,
@@ -266,19 +281,16 @@ impl ClusterIngester {
                 if self.neighbours.is_next("sweep") {
                     let (store, now) = (self.store.clone(), self.clock.now_unix_nano());
                     tokio::spawn(async move {
-                        match sweep(&*store, now).await {
-                            Ok(0) => {}
-                            Ok(segments) => {
-                                tracing::info!(segments, "removed the rest of ended logs")
-                            }
-                            Err(error) => tracing::warn!(%error, "the rest of ended logs stays"),
+                        if let Err(error) = sweep(&*store, now).await {
+                            tracing::warn!(%error, "the rest of ended logs stays");
                         }
                     });
                 }
             }
             // Wait until the spans of the last run are live again, so that queries find them. But
             // if a log cannot be read, start without it after some attempts.
-            let may_start = self.own.read().is_some() && (is_settled || taken > TAKES_BEFORE_START);
+            let may_start =
+                self.own.read().is_some() && (is_settled || failures > FAILURES_BEFORE_START);
             if !self.is_ready() && joined.elapsed() >= self.settings.join_wait {
                 if may_start {
                     tracing::info!("this ingester takes spans now");
@@ -318,7 +330,7 @@ impl ClusterIngester {
                 }
             } else if !is_busy
                 && orphan.is_none()
-                && !self.logs().contains(&record.log)
+                && !self.logs(None).contains(&record.log)
                 && self.should_take(&record)
                 && !self.neighbours.answers(&record.owner.holder, &record.log).await
             {
@@ -331,7 +343,7 @@ impl ClusterIngester {
     /// Removes the segments of an ended log, and then its owner record. Segments are left if the
     /// last holder died before it had removed them, or if a put arrived late.
     async fn remove_log(&self, log: &str) -> Result<()> {
-        remove_segments(&*self.store, log).await?;
+        remove_all(&*self.store, log).await?;
         owner::remove(&*self.store, log).await
     }
 
@@ -346,7 +358,8 @@ impl ClusterIngester {
                 && self.neighbours.is_next(log)
     }
 
-    async fn take_over(&self, record: Record) {
+    /// Takes over a log and logs the outcome. Returns false if the takeover must be repeated.
+    async fn take_over(&self, record: Record) -> bool {
         let (log, since) = (record.log.clone(), Stopwatch::start());
         let from = record.owner.holder.instance.clone();
         match self.take_log(&record).await {
@@ -357,8 +370,10 @@ impl ClusterIngester {
             Err(error) => {
                 tracing::warn!(log, from, %error, "a log could not be taken over; retrying");
                 pause().await;
+                return false;
             }
         }
+        true
     }
 
     /// Takes over a log. Returns after all its spans are in blocks, or false if another process was
@@ -370,15 +385,19 @@ impl ClusterIngester {
             return Ok(false);
         };
         let held = self.held(Arc::new(log));
-        let numbers = segments(&*self.store, &record.log).await?;
-        let summary = held.ingester.read_log(numbers).await?;
+        // This first poll only saves memory: spans whose block is known are not loaded.
+        let (listed, _) =
+            try_join(segments(&*self.store, &record.log), self.poller.poll_urgently()).await?;
+        let summary = held.ingester.read_log(listed).await?;
         // T1: list the blocks after the segments were read. In the other order, the old writer
         // could finish a block after the listing and remove its segments before they are read. Then
         // this process would find the spans in neither place.
-        self.poller.poll_once().await?;
+        let report = self.poller.poll_urgently().await?;
+        *held.unlisted.write() = report.failed_tenants;
         held.ingester.forget_covered();
         tracing::info!(log = record.log, ?summary, "the spans of a taken log can be queried");
         self.taken.write().push(held.clone());
+        self.list_remaining_tenants(&held).await;
         held.ingester.write_restored().await;
         while let Err(error) = self.end(&held).await {
             tracing::warn!(log = record.log, %error, "a taken log could not be ended; retrying");
@@ -387,13 +406,63 @@ impl ClusterIngester {
         Ok(true)
     }
 
+    /// Returns when the blocks of all tenants have been listed. Before, no block of a taken log may
+    /// be written: the rest of a generation could replace the block that has all its spans (T2).
+    async fn list_remaining_tenants(&self, held: &Held) {
+        loop {
+            let unlisted = held.unlisted.read().clone();
+            for tenant in unlisted {
+                match self.poller.poll_tenant(&tenant).await {
+                    Ok(()) => {
+                        held.ingester.forget_covered();
+                        held.unlisted.write().retain(|other| *other != tenant);
+                    }
+                    Err(error) => tracing::warn!(
+                        log = held.log.id(), %tenant, %error,
+                        "a taken log and the tenant's queries wait until its blocks can be listed"
+                    ),
+                }
+            }
+            if held.unlisted.read().is_empty() {
+                return;
+            }
+            pause().await;
+        }
+    }
+
+    /// Returns the blocks with spans of a log that other catalogs may lack, whoever wrote them.
+    fn recent_blocks(&self, held: &Held) -> Vec<EndedBlock> {
+        let since =
+            self.clock.now_unix_nano().saturating_sub(nanos(self.settings.recent_block_age));
+        let (catalog, mut blocks) = (&held.ingester.catalog, Vec::new());
+        for tenant in catalog.tenants() {
+            for meta in catalog.snapshot(&tenant).blocklist.known() {
+                if meta.created_unix_nano >= since
+                    && meta.wal.iter().any(|range| range.log.starts_with(held.log.id()))
+                {
+                    blocks.push(EndedBlock {
+                        tenant: tenant.to_string(),
+                        block: meta.id.to_string(),
+                    });
+                }
+            }
+        }
+        blocks
+    }
+
     /// Writes all live spans of a log as blocks and ends it.
     async fn end(&self, held: &Held) -> Result<()> {
+        if let Some(tenant) = held.unlisted.read().first() {
+            return Err(Error::unavailable(format!(
+                "log {} is left to another ingester: the blocks of tenant {tenant} cannot be listed",
+                held.log.id()
+            )));
+        }
         // Refuse appends first. Otherwise a push that began earlier could be acknowledged between
         // the flush and the end of the log, and its spans would be lost.
         held.log.close().await?;
         held.ingester.flush(None).await?;
-        held.log.end().await?;
+        held.log.end(self.recent_blocks(held)).await?;
         self.taken.write().retain(|own| !Arc::ptr_eq(&own.log, &held.log));
         Ok(())
     }
@@ -453,8 +522,9 @@ impl TraceSink for ClusterIngester {
 }
 
 impl LogHolder for ClusterIngester {
-    fn logs(&self) -> Vec<String> {
-        self.all().iter().map(|held| held.log.id().to_owned()).collect()
+    fn logs(&self, tenant: Option<&TenantId>) -> Vec<String> {
+        let is_served = |held: &&Held| tenant.is_none_or(|it| !held.unlisted.read().contains(it));
+        self.all().iter().filter(is_served).map(|held| held.log.id().to_owned()).collect()
     }
 }
 

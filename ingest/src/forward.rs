@@ -40,18 +40,22 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{ingester::valid_spans, metrics::Metrics};
+use crate::{ingester::valid_spans, log::objects::ObjectLogSettings, metrics::Metrics};
 
-/// How long one ingester may take. Then another one gets the part.
-const TRY_MAX: Duration = Duration::from_secs(2);
-/// How long a push may take. Collectors give up after 5 s and send it again.
+/// An ingester may take this much longer than an append to its log. Then another one gets the part.
+const NETWORK_MAX: Duration = Duration::from_millis(200);
+/// How long a push may take, unless a long linger needs more. Collectors give up after 5 s and send
+/// it again.
 const PUSH_MAX: Duration = Duration::from_millis(4_500);
 /// How long an ingester that did not answer gets no parts.
 const AVOIDED_FOR: Duration = Duration::from_secs(10);
 /// Parts are added to a call until it has this many bytes.
 const CALL_BYTES: usize = 1 << 20;
-/// The most calls to one ingester that are under way at the same time.
+/// With this many calls to one ingester under way, further parts wait and gather.
 const CALLS_AT_ONCE: usize = 4;
+/// The longest time that parts gather. All calls may be waiting for the same write of the log, and
+/// these parts should not miss it.
+const GATHERING_MAX: Duration = Duration::from_millis(100);
 /// The most bytes that wait for one ingester.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 /// The most parts that wait for one ingester.
@@ -64,6 +68,8 @@ pub type IngesterRing = Box<dyn Fn() -> Arc<RoleRing> + Send + Sync>;
 pub struct Forward {
     ring: IngesterRing,
     peers: Peers,
+    /// How long one ingester may take.
+    try_max: Duration,
     queues: Mutex<HashMap<String, Queue>>,
     avoided: Mutex<HashMap<String, Stopwatch>>,
     ingest_metrics: Arc<Metrics>,
@@ -91,11 +97,12 @@ struct Waiting {
 }
 
 impl Forward {
-    /// Sends to the ingesters of `ring`. Errors: `Internal` if the registry has the metrics
-    /// already.
+    /// Sends to the ingesters of `ring`, whose logs have the settings `log`. Errors: `Internal` if
+    /// the registry has the metrics already.
     pub fn new(
         ring: IngesterRing,
         peers: Peers,
+        log: ObjectLogSettings,
         ingest_metrics: Arc<Metrics>,
         registry: &Registry,
     ) -> Result<Self> {
@@ -103,6 +110,7 @@ impl Forward {
         Ok(Self {
             ring,
             peers,
+            try_max: log.append_max().saturating_add(NETWORK_MAX),
             queues: Mutex::default(),
             avoided: Mutex::default(),
             ingest_metrics,
@@ -193,7 +201,7 @@ impl Forward {
             queue.parts.send(waiting).await.map_err(|_| gone())?;
             answer.await.map_err(|_| gone())?
         };
-        timeout(TRY_MAX, sending).await.unwrap_or_else(|_| Err(gone()))
+        timeout(self.try_max, sending).await.unwrap_or_else(|_| Err(gone()))
     }
 
     fn queue(&self, address: &str) -> Queue {
@@ -207,6 +215,7 @@ impl Forward {
         let caller = Caller {
             address: address.to_owned(),
             peers: self.peers.clone(),
+            try_max: self.try_max,
             appends: of(&self.appends),
             failures: of(&self.failures),
         };
@@ -229,6 +238,7 @@ fn is_of_ingester(error: &Error) -> bool {
 struct Caller {
     address: String,
     peers: Peers,
+    try_max: Duration,
     appends: prometheus::IntCounter,
     failures: prometheus::IntCounter,
 }
@@ -237,7 +247,7 @@ impl Caller {
     async fn run(self: Arc<Self>, mut waiting: mpsc::Receiver<Waiting>) {
         let calls = Arc::new(Semaphore::new(CALLS_AT_ONCE));
         while let Some(first) = waiting.recv().await {
-            let Ok(call) = calls.clone().acquire_owned().await else { return };
+            let call = timeout(GATHERING_MAX, calls.clone().acquire_owned()).await;
             let (mut bytes, mut parts) = (first.part.record.len(), vec![first]);
             while bytes < CALL_BYTES
                 && let Ok(next) = waiting.try_recv()
@@ -258,7 +268,7 @@ impl Caller {
             .into_iter()
             .map(|waiting| (waiting.part, (waiting.done, waiting._bytes)))
             .unzip();
-        let stored = send_parts(&self.peers, &self.address, parts, TRY_MAX).await;
+        let stored = send_parts(&self.peers, &self.address, parts, self.try_max).await;
         let counter = if stored.is_ok() { &self.appends } else { &self.failures };
         counter.inc();
         match stored {
@@ -284,7 +294,7 @@ impl Forward {
         if let Some(payload) = payload {
             let late = |_| Error::unavailable("ingesters are too slow; retry");
             let delivering = self.deliver(tenant, payload, without_metrics);
-            timeout(PUSH_MAX, delivering).await.map_err(late)??;
+            timeout(PUSH_MAX.max(self.try_max), delivering).await.map_err(late)??;
         }
         Ok(summary)
     }

@@ -9,9 +9,12 @@
 //! Live spans are divided into generations, each of which becomes a block. A record names its
 //! generation by a number, which is unique for the tenant in this log. The meta of the block names
 //! the same number, so a replay knows which records are in a block already. [`snapshot`] reads a
-//! log without owning it.
+//! log without owning it. A log in the store also has a [`folder`] of segments, an [`owner`] record,
+//! and a `linger` between two writes.
 
 pub mod disk;
+pub mod folder;
+mod linger;
 pub mod objects;
 pub mod owner;
 pub mod snapshot;
@@ -50,6 +53,15 @@ impl FutureBlock {
     pub fn random() -> Self {
         Self { id: BlockId::random(), replaces: Arc::default() }
     }
+}
+
+/// A closed segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Segment {
+    /// The number of the segment in its log.
+    pub number: u64,
+    /// The bytes that the segment takes in memory while it is open.
+    pub bytes: u64,
 }
 
 /// A function that is called with each undamaged record of a segment, in order, until it returns an
@@ -91,13 +103,9 @@ pub trait Log: fmt::Debug + Send + Sync + 'static {
         Ok(true)
     }
 
-    /// Tells the log that a block with spans of the log is in the store. The default does nothing.
-    fn note_block(&self, tenant: &TenantId, block: BlockId) {
-        let _ = (tenant, block);
-    }
-
-    /// Removes a closed segment. Succeeds if it does not exist. Errors: `Unavailable`.
-    async fn remove(&self, segment: u64) -> Result<()>;
+    /// Removes closed segments, many at the same time. They need not exist. Errors: `Unavailable`;
+    /// then any of them may be left.
+    async fn remove(&self, segments: &[u64]) -> Result<()>;
 
     /// Refuses further appends. Those that are in the log's queue are still written.
     async fn close(&self) -> Result<()>;

@@ -12,11 +12,12 @@ use bytes::Bytes;
 use object_store::memory::InMemory;
 use prost::Message;
 use skein_base::clock::SystemClock;
-use skein_catalog::{Catalog, CatalogMetrics};
+use skein_catalog::{BlockMeta, Catalog, CatalogMetrics, meta::write_meta};
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
     trace::v1::{ResourceSpans, ScopeSpans, Span},
 };
+use skein_spans::BlockId;
 use skein_store::StorageSettings;
 use skein_testkit::held::{HeldStore, Request};
 
@@ -99,7 +100,8 @@ impl Node {
             own: Holder { instance: name.into(), address: format!("http://{name}") },
             join_wait,
             ended_stay: Duration::from_secs(3600),
-            log: ObjectLogSettings { linger: Duration::from_millis(1) },
+            recent_block_age: Duration::from_secs(3600),
+            log: ObjectLogSettings { linger: Some(Duration::from_millis(1)) },
         };
         let suspicion = Arc::new(Suspicion::default());
         let ingester = Arc::new(ClusterIngester::new(
@@ -193,7 +195,7 @@ async fn another_ingester_has_the_spans_of_a_dead_one() {
     }
     other.push(50).await.unwrap();
     assert_eq!(other.spans(&[&dying]).await, 51);
-    let log = dying.ingester.logs().remove(0);
+    let log = dying.ingester.logs(None).remove(0);
     dying.kill();
     other.suspicion.0.lock().insert("dying".into());
     until("the spans of the dead ingester", || async { other.spans(&[]).await == 51 }).await;
@@ -210,7 +212,7 @@ async fn another_ingester_has_the_spans_of_a_dead_one() {
 async fn an_ingester_that_is_wrongly_thought_dead_loses_and_doubles_nothing() {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
     let (slow, other) = (Node::start("slow", &store).await, Node::start("other", &store).await);
-    let log = slow.ingester.logs().remove(0);
+    let log = slow.ingester.logs(None).remove(0);
     let mut stored = 0;
     for number in 0..20 {
         slow.push(number).await.unwrap();
@@ -221,7 +223,7 @@ async fn an_ingester_that_is_wrongly_thought_dead_loses_and_doubles_nothing() {
     // again, so it may be stored twice. Queries would count it once, but this test allows for one
     // more span per refusal.
     let mut refused = 0;
-    while !slow.ingester.logs().iter().any(|own| *own != log) {
+    while !slow.ingester.logs(None).iter().any(|own| *own != log) {
         match slow.push(stored).await {
             Ok(_) => stored += 1,
             Err(_) => refused += 1,
@@ -243,7 +245,7 @@ async fn who_leaves_hands_over_everything() {
     for number in 0..10 {
         leaving.push(number).await.unwrap();
     }
-    let log = leaving.ingester.logs().remove(0);
+    let log = leaving.ingester.logs(None).remove(0);
     leaving.leave().await;
     assert_eq!(other.spans(&[]).await, 10);
     let record = owner::read(&*store, &log).await.unwrap().unwrap();
@@ -363,10 +365,10 @@ async fn an_idle_writer_begins_a_new_log_when_its_own_was_taken() {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
     let (idle, other) = (Node::start("idle", &store).await, Node::start("other", &store).await);
     idle.push(0).await.unwrap();
-    let log = idle.ingester.logs().remove(0);
+    let log = idle.ingester.logs(None).remove(0);
     other.suspicion.0.lock().insert("idle".into());
-    until("a new log", || async { idle.ingester.logs().iter().any(|own| *own != log) }).await;
-    assert!(!idle.ingester.logs().contains(&log));
+    until("a new log", || async { idle.ingester.logs(None).iter().any(|own| *own != log) }).await;
+    assert!(!idle.ingester.logs(None).contains(&log));
 }
 
 /// T1: while the taker reads the log, the old writer finishes a block and removes the segments with
@@ -411,12 +413,12 @@ async fn a_late_part_of_a_log_replaces_no_block() {
     for number in 0..10 {
         writer.push(number).await.unwrap();
     }
-    view.hold(|request, path| request == Request::Put && path.starts_with("@cluster/log/"));
+    view.delay(|path| path.as_ref().starts_with("@cluster/log/"));
     let refused = writer.push(10).await;
     assert!(refused.is_err(), "the store is too slow");
     writer.ingester.flush(None).await.unwrap();
-    let log = writer.ingester.logs().remove(0);
-    view.release();
+    let log = writer.ingester.logs(None).remove(0);
+    view.arrive().await;
     until("the late part", || async { segments(&*store, &log).await.unwrap().len() == 1 }).await;
     writer.kill();
     let other = Node::start("other", &store).await;
@@ -450,14 +452,19 @@ async fn objects_of_ended_logs_are_removed_after_a_day() {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
     let own = Holder { instance: "a".into(), address: String::new() };
     owner::create(&*store, "known", own, 1).await.unwrap();
-    for log in ["known", "ended"] {
-        let path = object_store::path::Path::from(format!("@cluster/log/{log}/1"));
+    let name = format!("{:020}", 1);
+    let foreign =
+        ["ended/1".to_owned(), "ended/notes.txt".to_owned(), format!("ended/copy/{name}")];
+    for key in [format!("known/{name}"), format!("ended/{name}")].iter().chain(&foreign) {
+        let path = object_store::path::Path::from(format!("@cluster/log/{key}"));
         object_store::ObjectStoreExt::put(&*store, &path, "x".into()).await.unwrap();
     }
     let now = SystemClock.now_unix_nano();
     assert_eq!(sweep(&*store, now).await.unwrap(), 0, "a put may still be under way");
     assert_eq!(sweep(&*store, now + 2 * 86_400_000_000_000).await.unwrap(), 1);
-    assert_eq!(segments(&*store, "known").await.unwrap(), [1]);
+    assert_eq!(segments(&*store, "known").await.unwrap().len(), 1);
+    let left = futures::StreamExt::count(store.list(Some(&"@cluster/log/ended".into()))).await;
+    assert_eq!(left, foreign.len());
     assert!(segments(&*store, "ended").await.unwrap().is_empty());
 }
 
@@ -468,11 +475,30 @@ async fn an_ingester_that_answers_keeps_its_log() {
     let (living, lonely) =
         (Node::start("living", &store).await, Node::start("lonely", &store).await);
     living.push(0).await.unwrap();
-    let log = living.ingester.logs().remove(0);
+    let log = living.ingester.logs(None).remove(0);
     lonely.suspicion.1.lock().insert("living".into());
     lonely.suspicion.0.lock().insert("living".into());
     until("the question", || async { lonely.suspicion.2.load(SeqCst) > 2 }).await;
     assert_eq!(owner::read(&*store, &log).await.unwrap().unwrap().owner.epoch, 0);
     lonely.suspicion.1.lock().clear();
-    until("the taken log", || async { !living.ingester.logs().contains(&log) }).await;
+    until("the taken log", || async { !living.ingester.logs(None).contains(&log) }).await;
+}
+
+/// Q3: the taker may leave at once. Then only the record names the blocks of the dead writer.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_ended_log_names_all_its_recent_blocks_whoever_wrote_them() {
+    let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
+    let holder = Holder { instance: "a".into(), address: String::new() };
+    owner::create(&*store, "dead", holder, 1).await.unwrap();
+    let now = SystemClock.now_unix_nano();
+    let blocks = std::iter::repeat_n(("dead", now), 1100).chain([("dead", 1), ("other", now)]);
+    for (generation, (log, created_unix_nano)) in (1..).zip(blocks) {
+        let mut meta = BlockMeta::new(BlockId::random(), tenant());
+        meta.wal = crate::log::covered(log, generation, None);
+        meta.created_unix_nano = created_unix_nano;
+        write_meta(&*store, &meta).await.unwrap();
+    }
+    let _taker = Node::start("a", &store).await;
+    let record = owner::read(&*store, "dead").await.unwrap().unwrap();
+    assert_eq!(record.owner.ended.unwrap().len(), 1100);
 }

@@ -74,8 +74,14 @@ impl Log for DiskLog {
         self.blocking(|wal| Ok(wal.rotate()?.get())).await
     }
 
-    async fn remove(&self, segment: u64) -> Result<()> {
-        self.blocking(move |wal| wal.remove(SegmentId::new(segment))).await
+    async fn remove(&self, segments: &[u64]) -> Result<()> {
+        let segments: Vec<SegmentId> = segments.iter().copied().map(SegmentId::new).collect();
+        self.blocking(move |wal| {
+            // A file that cannot be removed must not keep the later ones.
+            let removed: Vec<_> = segments.into_iter().map(|segment| wal.remove(segment)).collect();
+            removed.into_iter().collect()
+        })
+        .await
     }
 
     async fn close(&self) -> Result<()> {

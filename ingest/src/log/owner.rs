@@ -123,7 +123,7 @@ pub async fn read(store: &dyn ObjectStore, log: &str) -> Result<Option<Record>> 
 
 /// Returns the ids of all logs that have a record, sorted. Cost: one listing. Errors:
 /// `Unavailable`.
-pub async fn ids(store: &dyn ObjectStore) -> Result<Vec<String>> {
+async fn ids(store: &dyn ObjectStore) -> Result<Vec<String>> {
     let listed = store.list_with_delimiter(Some(&folder())).await?;
     let mut logs: Vec<String> = listed
         .objects
@@ -153,6 +153,11 @@ impl Record {
         holder: Holder,
         now_unix_nano: u64,
     ) -> Result<Option<Owner>> {
+        // This process may have hung since it read the record. Some stores, such as older versions
+        // of MinIO, ignore the condition if the record is gone, and would bring it back.
+        if read(store, &self.log).await?.is_none() {
+            return Ok(None);
+        }
         let owner = Owner::new(self.owner.epoch + 1, holder, now_unix_nano);
         self.replace(store, owner).await
     }

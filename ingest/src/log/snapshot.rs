@@ -7,13 +7,21 @@
 
 use std::{collections::BTreeMap, io::BufReader, path::Path};
 
+use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectStore;
 use skein_base::{error::Result, tenant::TenantId};
 use skein_catalog::Catalog;
 use skein_spans::{BlockId, builder::SpanBuilder, payload::Payload, set::SpanSet};
 
-use super::{Scan, Visit, covered_generations, is_covered, objects, owner, read_record};
-use crate::{identity::find_log_id, wal};
+use super::{Scan, Visit, covered_generations, folder, objects, owner, read_record};
+use crate::{
+    identity::find_log_id,
+    replay::covered::{Covered, Position},
+    wal,
+};
+
+/// How many segments are fetched at the same time.
+const READS_AT_ONCE: usize = 128;
 
 /// A log as it was when it was opened.
 pub struct LogSnapshot {
@@ -56,11 +64,13 @@ impl LogSnapshot {
             if record.owner.ended.is_some() {
                 continue;
             }
-            let mut segments = Vec::new();
-            for segment in objects::segments(store, &record.log).await? {
-                let scan = objects::open_segment(store, &record.log, segment).await?;
-                segments.push((segment, scan));
-            }
+            let listed = folder::segments(store, &record.log).await?;
+            let numbers: Vec<u64> = listed.iter().map(|segment| segment.number).collect();
+            let reads: Vec<_> =
+                numbers.iter().map(|number| folder::open(store, &record.log, *number)).collect();
+            let scans: Vec<Scan> =
+                stream::iter(reads).buffered(READS_AT_ONCE).try_collect().await?;
+            let segments = numbers.into_iter().zip(scans).collect();
             logs.push(Self { id: record.log, epoch: record.owner.epoch, segments });
         }
         Ok(logs)
@@ -86,32 +96,28 @@ impl LogSnapshot {
         let Self { id, epoch, segments } = self;
         // The key is the tenant, the generation and the segment. Only records of the first release
         // have a segment there: they name no generation, and blocks list them by segment. All
-        // others have 0. The value is None if the spans are in a block already.
-        let mut generations: BTreeMap<(TenantId, Option<u64>, u64), Option<SpanBuilder>> =
-            BTreeMap::new();
+        // others have 0.
+        let mut generations: BTreeMap<(TenantId, Option<u64>, u64), SpanBuilder> = BTreeMap::new();
+        let mut covered = Covered::new(&id);
         for (segment, scan) in segments {
+            let mut records = 0;
             // Ignore the report about damage: a file may end within a record that is being written,
             // and nothing after it was acknowledged.
             scan(&mut |tenant, record| {
                 let (generation, payload) = read_record(record);
+                let position = Position { segment, record: records };
+                records += 1;
+                if covered.has(catalog, tenant, generation, position) {
+                    return Ok(());
+                }
                 let old_segment = if generation.is_none() { segment } else { 0 };
                 let key = (tenant.clone(), generation, old_segment);
-                let spans = generations.entry(key).or_insert_with(|| {
-                    let blocks = catalog.snapshot(tenant);
-                    let known = blocks.blocklist.known();
-                    (!is_covered(known, &id, generation, segment)).then(SpanBuilder::default)
-                });
-                match spans {
-                    Some(spans) => Payload::of_record(payload)?.append_to(spans),
-                    None => Ok(()),
-                }
+                Payload::of_record(payload)?.append_to(generations.entry(key).or_default())
             })?;
         }
         let mut unwritten = Vec::new();
-        for ((tenant, generation, old_segment), spans) in generations {
-            if let Some(mut spans) = spans
-                && !spans.is_empty()
-            {
+        for ((tenant, generation, old_segment), mut spans) in generations {
+            if !spans.is_empty() {
                 let number = generation.unwrap_or(old_segment);
                 let block = objects::block_id(&id, &tenant, number, epoch);
                 unwritten.push(UnwrittenGeneration { tenant, block, set: spans.snapshot() });

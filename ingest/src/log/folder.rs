@@ -1,0 +1,165 @@
+//! The segments of a log in the object store: writes, lists, reads and removes them.
+//!
+//! A segment is the object `@cluster/log/<log>/<number>`: a segment of [`wal`](crate::wal) in its
+//! usual format, compressed with zstd. Objects with other names are never read or removed.
+
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, path::Path};
+use skein_base::error::{Error, Result};
+
+use super::{
+    Scan, Segment,
+    owner::{self, CLUSTER_FOLDER},
+};
+use crate::wal::{Records, ReplayReport, scan};
+
+/// The level of compression. A segment is kept only until its spans are in blocks, and read only if
+/// its writer dies. So speed matters more than size: level 1 would take more than twice the time,
+/// and its segments would have two thirds of the size.
+const ZSTD_LEVEL: i32 = -8;
+/// The most bytes of an unpacked segment, so that a damaged one takes no endless memory.
+const UNPACKED_BYTES_MAX: u64 = 1 << 30;
+/// Segments are removed in up to this many groups at the same time. S3 and Azure take a group in
+/// one or two requests. Other stores need a request per segment, and send ten at a time per group.
+const REMOVED_GROUPS_MAX: usize = 40;
+/// The fewest segments for which a further group is begun.
+const REMOVED_GROUP_SEGMENTS_MIN: usize = 50;
+/// The segments of a log that has no owner record are removed when they have this age.
+const SWEPT_AFTER: Duration = Duration::from_secs(86_400);
+
+fn all_folders() -> Path {
+    Path::from(CLUSTER_FOLDER).join("log")
+}
+
+fn folder(log: &str) -> Path {
+    all_folders().join(log)
+}
+
+/// Numbers have a fixed width, so that listings are in order.
+fn path(log: &str, segment: u64) -> Path {
+    folder(log).join(format!("{segment:020}"))
+}
+
+/// Writes a segment. Errors: `Unavailable`.
+pub async fn put(store: &dyn ObjectStore, log: &str, segment: u64, records: Records) -> Result<()> {
+    let packing = move || zstd::bulk::compress(&records.segment(), ZSTD_LEVEL);
+    let packed = tokio::task::spawn_blocking(packing)
+        .await
+        .map_err(|e| Error::internal("packing a log segment").with_source(e))?
+        .map_err(|e| Error::internal("packing a log segment").with_source(e))?;
+    store.put(&path(log, segment), packed.into()).await?;
+    Ok(())
+}
+
+/// Returns the segments of a log, oldest first. Cost: one request per 1,000 segments. Errors:
+/// `Unavailable`.
+pub async fn segments(store: &dyn ObjectStore, log: &str) -> Result<Vec<Segment>> {
+    let objects = objects(store, log).await?.into_iter();
+    Ok(objects.map(|(number, object)| Segment { number, bytes: object.size }).collect())
+}
+
+/// Returns the number and the object of each segment, oldest first.
+async fn objects(store: &dyn ObjectStore, log: &str) -> Result<Vec<(u64, ObjectMeta)>> {
+    let folder = folder(log);
+    let listed: Vec<ObjectMeta> = store
+        .list(Some(&folder))
+        .try_collect()
+        .await
+        .map_err(|e| Error::from(e).context(format!("listing {folder}")))?;
+    let numbered = |object: ObjectMeta| {
+        let number: u64 = object.location.filename()?.parse().ok()?;
+        (object.location == path(log, number)).then_some((number, object))
+    };
+    let mut objects: Vec<_> = listed.into_iter().filter_map(numbered).collect();
+    objects.sort_unstable_by_key(|(number, _)| *number);
+    Ok(objects)
+}
+
+/// Fetches a segment. It is empty if its writer has removed it. Errors: `Unavailable`. The scan
+/// returns `Data` if the segment is damaged.
+pub async fn open(store: &dyn ObjectStore, log: &str, segment: u64) -> Result<Scan> {
+    let path = path(log, segment);
+    let packed = match store.get(&path).await {
+        Ok(found) => found.bytes().await,
+        // The writer of the log has removed this object, because all its spans are in blocks.
+        Err(object_store::Error::NotFound { .. }) => {
+            return Ok(Box::new(|_| Ok(ReplayReport::default())));
+        }
+        Err(error) => Err(error),
+    };
+    let packed = packed.map_err(|e| Error::from(e).context(format!("reading {path}")))?;
+    Ok(Box::new(move |visit| {
+        let size = zstd::zstd_safe::get_frame_content_size(&packed).ok().flatten();
+        let size = size.unwrap_or(UNPACKED_BYTES_MAX).min(UNPACKED_BYTES_MAX);
+        let bytes = zstd::bulk::decompress(&packed, size as usize)
+            .map_err(|e| Error::data(format!("unpacking {path}")).with_source(e))?;
+        let length = bytes.len() as u64;
+        let report = scan(&bytes[..], length, visit)?;
+        match &report.damage {
+            // The store keeps an object whole or not at all. So damage cannot come from an
+            // unfinished write, and is an error.
+            Some(damage) => Err(Error::data(format!("{path}: {damage}"))),
+            None => Ok(report),
+        }
+    }))
+}
+
+/// Removes segments, many at the same time. They need not exist. Errors: `Unavailable`.
+pub async fn remove(store: &dyn ObjectStore, log: &str, segments: &[u64]) -> Result<()> {
+    let length = segments.len().div_ceil(REMOVED_GROUPS_MAX).max(REMOVED_GROUP_SEGMENTS_MIN);
+    let mut removing = stream::SelectAll::new();
+    for group in segments.chunks(length) {
+        let paths: Vec<_> = group.iter().map(|segment| Ok(path(log, *segment))).collect();
+        removing.push(store.delete_stream(stream::iter(paths).boxed()));
+    }
+    while let Some(removed) = removing.next().await {
+        match removed {
+            Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+            Err(error) => {
+                return Err(Error::from(error).context(format!("removing from {}", folder(log))));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Removes all segments of a log that has ended. Errors: `Unavailable`.
+pub async fn remove_all(store: &dyn ObjectStore, log: &str) -> Result<()> {
+    let segments = segments(store, log).await?;
+    let numbers: Vec<u64> = segments.iter().map(|segment| segment.number).collect();
+    remove(store, log, &numbers).await
+}
+
+/// Removes old segments of logs that have no owner record any more. There are some if a process
+/// that hung for a long time put a segment and then died. Returns their number. Cost: one listing,
+/// one request per log, and one listing per log without a record. Errors: `Unavailable`; `Data` if
+/// a record is damaged.
+pub async fn sweep(store: &dyn ObjectStore, now_unix_nano: u64) -> Result<usize> {
+    // List the segments first. A log gets its record before its first segment, so a log without a
+    // record has ended.
+    let folders = store.list_with_delimiter(Some(&all_folders())).await?.common_prefixes;
+    let mut removed = 0;
+    for folder in folders {
+        let Some(log) = folder.filename() else { continue };
+        // Ask for the record itself. A listing that lacks it would not prove that it is gone.
+        if owner::read(store, log).await?.is_some() {
+            continue;
+        }
+        let mut old = Vec::new();
+        for (number, object) in objects(store, log).await? {
+            let modified = object.last_modified.timestamp_nanos_opt();
+            let age = modified.and_then(|at| now_unix_nano.checked_sub(at.try_into().ok()?));
+            if age.is_some_and(|age| Duration::from_nanos(age) >= SWEPT_AFTER) {
+                old.push(number);
+            }
+        }
+        if !old.is_empty() {
+            remove(store, log, &old).await?;
+            tracing::info!(log, segments = old.len(), "removed the rest of an ended log");
+            removed += old.len();
+        }
+    }
+    Ok(removed)
+}
