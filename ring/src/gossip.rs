@@ -248,16 +248,32 @@ impl Gossip {
         let own_heartbeat = self.sightings.get(gossip.chitchat_id()).map_or(0, |it| it.heartbeat);
         drop(chitchat);
         self.shared.heartbeats.store(own_heartbeat, Ordering::Relaxed);
-        self.shared.publish(self.members());
+        let (runs, applicants) = self.admitted_and_applicants(gossip.chitchat_id());
+        self.shared.publish(Self::members(runs));
+        self.shared.applicants.send_replace(applicants);
+    }
+
+    /// Returns the runs of members, and the living processes that were not admitted. Forgets the
+    /// admissions of processes that gossip has forgotten.
+    fn admitted_and_applicants(&self, own: &ChitchatId) -> (Vec<&Member>, Vec<Member>) {
+        let mut admitted = self.shared.admitted.lock();
+        let is_admitted = |run: &&Member| {
+            let is_own = *run.id == *own.node_id && run.gossip_address == own.gossip_advertise_addr;
+            is_own || !self.shared.settings.needs_admission || admitted.contains(&run.identity())
+        };
+        let all = self.sightings.values().filter_map(|sighting| sighting.member.as_ref());
+        let (runs, others): (Vec<&Member>, Vec<&Member>) = all.partition(is_admitted);
+        *admitted = runs.iter().map(|run| run.identity()).collect();
+        (runs, others.into_iter().filter(|run| run.is_alive).cloned().collect())
     }
 
     /// Returns the members sorted by id. After a restart, an instance is known twice. Then the
-    /// living run counts. If both are alive or both are dead, the later one counts. Dead members
-    /// that an operator has removed are left out.
-    fn members(&self) -> Vec<Member> {
+    /// living run counts. If both are alive or both are dead, one with a proof counts, and then the
+    /// later one. Dead members that an operator has removed are left out.
+    fn members(runs: Vec<&Member>) -> Vec<Member> {
         let mut members: BTreeMap<&str, &Member> = BTreeMap::new();
-        for member in self.sightings.values().filter_map(|sighting| sighting.member.as_ref()) {
-            let rank = |member: &Member| (member.is_alive, member.registered);
+        for member in runs {
+            let rank = |run: &Member| (run.is_alive, !run.proof.is_empty(), run.registered);
             members
                 .entry(&member.id)
                 .and_modify(|known| {

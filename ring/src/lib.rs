@@ -15,17 +15,20 @@
 //! | [`membership`] | joins the cluster, lists its members, leaves it |
 //! | [`page`], [`metrics`] | show the members to people, programs and Prometheus |
 //! | `gossip`, `socket`, `seeds` | run gossip with the library chitchat, watch its socket, find other processes to join |
+//! | `transport`, `packets` | send gossip in packets that every network carries |
 
 mod gossip;
 pub mod instance;
 pub mod member;
 pub mod membership;
 pub mod metrics;
+mod packets;
 pub mod page;
 pub mod ring;
 mod seeds;
 mod socket;
 pub mod token;
+mod transport;
 
 use std::net::SocketAddr;
 

@@ -35,6 +35,10 @@ pub struct Own {
     /// The versions of the write-ahead log's format that the process can read. Only a process that
     /// can read a log may take it over.
     pub formats: Vec<u32>,
+    /// The version of the protocol between processes.
+    pub protocol: u32,
+    /// A text by which others can check that the process belongs to them. May be empty.
+    pub proof: String,
 }
 
 /// A process of the cluster, as gossip describes it.
@@ -60,6 +64,10 @@ pub struct Member {
     /// The versions of the write-ahead log's format that the process can read. Only a process that
     /// can read a log may take it over.
     pub formats: Vec<u32>,
+    /// The version of the protocol between processes.
+    pub protocol: u32,
+    /// A text by which others can check that the process belongs to them. May be empty.
+    pub proof: String,
     /// The id of the write-ahead log that the process writes to the object store. None if it writes
     /// none: only ingesters do.
     pub log: Option<String>,
@@ -102,6 +110,11 @@ impl Member {
         format!("{}/{}", self.id, started.as_millis())
     }
 
+    /// Returns the facts for which an admission holds.
+    pub(crate) fn identity(&self) -> (String, String) {
+        (self.run_id(), self.address.clone())
+    }
+
     #[cfg(test)]
     pub(crate) fn for_test(id: &str, state: InstanceState, is_alive: bool) -> Self {
         Self {
@@ -114,6 +127,8 @@ impl Member {
             address: String::new(),
             version: "1.0.0".to_owned(),
             formats: vec![1],
+            protocol: 1,
+            proof: String::new(),
             log: None,
             forgotten: Vec::new(),
             tokens: Arc::from([]),
@@ -153,6 +168,9 @@ impl Member {
             address: value(keys::ADDRESS).to_owned(),
             version: value(keys::VERSION).to_owned(),
             formats: value(keys::FORMATS).split(',').filter_map(|it| it.parse().ok()).collect(),
+            // The first protocol had no key for its number.
+            protocol: value(keys::PROTOCOL).parse().unwrap_or(1),
+            proof: value(keys::PROOF).to_owned(),
             forgotten: split(value(keys::FORGOTTEN)),
             log: Some(value(keys::LOG)).filter(|log| !log.is_empty()).map(str::to_owned),
             tokens,
@@ -177,6 +195,8 @@ pub(crate) mod keys {
     pub(crate) const FORGOTTEN: &str = "forgotten";
     pub(crate) const FORMATS: &str = "formats";
     pub(crate) const LOG: &str = "log";
+    pub(crate) const PROOF: &str = "proof";
+    pub(crate) const PROTOCOL: &str = "protocol";
     pub(crate) const ROLES: &str = "roles";
     pub(crate) const STATE: &str = "state";
     pub(crate) const TOKENS: &str = "tokens";
@@ -198,6 +218,8 @@ impl OwnKeys {
             (keys::ADDRESS, own.address.clone()),
             (keys::VERSION, own.version.clone()),
             (keys::FORMATS, formats.join(",")),
+            (keys::PROTOCOL, own.protocol.to_string()),
+            (keys::PROOF, own.proof.clone()),
             (keys::TOKENS, token_count.to_string()),
             (keys::LOG, String::new()),
             (keys::STATE, InstanceState::Pending.to_string()),
@@ -256,6 +278,8 @@ mod tests {
             address: "http://10.0.0.1:7947".to_owned(),
             version: "1.2.3".to_owned(),
             formats: vec![1, 2],
+            protocol: 7,
+            proof: "abc".to_owned(),
         };
         let mut own_keys = OwnKeys::new(&own, 16);
         own_keys.set(keys::LOG, "log-1".to_owned());
@@ -273,6 +297,7 @@ mod tests {
             (member.zone, member.address, member.version),
             (own.zone, own.address, own.version)
         );
+        assert_eq!((member.protocol, member.proof), (7, own.proof));
         assert_eq!(member.formats, [1, 2]);
         assert_eq!(member.log.as_deref(), Some("log-1"));
         assert_eq!(*member.tokens, instance_tokens("test-node", 16));
@@ -294,7 +319,7 @@ mod tests {
         assert_eq!(newer.formats, [2, 3]);
         assert!(newer.tokens.is_empty());
         assert_eq!(newer.state, InstanceState::Pending);
-        assert_eq!(newer.log, None);
+        assert_eq!((newer.log, newer.protocol), (None, 1));
         let greedy = member(&node(&[("tokens", "4000000000"), ("state", "ACTIVE")])).unwrap();
         assert_eq!(greedy.tokens.len(), TOKENS_MAX);
     }

@@ -5,7 +5,7 @@
 //! takes over without need.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     net::SocketAddr,
     sync::{
         Arc,
@@ -14,10 +14,7 @@ use std::{
     time::Duration,
 };
 
-use chitchat::{
-    ChitchatHandle,
-    transport::{Transport, UdpTransport},
-};
+use chitchat::{ChitchatHandle, transport::Transport};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
@@ -33,6 +30,7 @@ use crate::{
     ring::Ring,
     socket::Traffic,
     token::Token,
+    transport::SmallPackets,
 };
 
 /// The most other processes that a leaving process informs directly. They inform the rest.
@@ -67,6 +65,8 @@ pub struct MembershipSettings {
     pub forget_after: Duration,
     /// How long [`Membership::leave`] tries to inform the others.
     pub leave_timeout: Duration,
+    /// If true, another process becomes a member only by [`Membership::admit`].
+    pub needs_admission: bool,
 }
 
 impl MembershipSettings {
@@ -83,6 +83,7 @@ impl MembershipSettings {
             phi: 8.0,
             forget_after: Duration::from_secs(600),
             leave_timeout: Duration::from_secs(5),
+            needs_admission: false,
         }
     }
 
@@ -149,6 +150,10 @@ pub(crate) struct MembershipState {
     /// The running chitchat. If it fails, a new one takes its place.
     pub(crate) gossip: Mutex<Arc<ChitchatHandle>>,
     pub(crate) members: watch::Sender<Arc<[Member]>>,
+    /// The living processes in gossip that were not admitted.
+    pub(crate) applicants: watch::Sender<Vec<Member>>,
+    /// The [identities](Member::identity) of the admitted processes.
+    pub(crate) admitted: Mutex<HashSet<(String, String)>>,
     /// The rings that somebody asked for since the members changed. To avoid a deadlock, lock this
     /// before `members`.
     rings: Mutex<HashMap<Role, Arc<RoleRing>>>,
@@ -190,7 +195,7 @@ impl Membership {
     /// Opens the gossip socket and begins to look for other members. This process starts as
     /// PENDING.
     pub async fn start(settings: MembershipSettings, own: Own) -> Result<Self> {
-        Self::start_on(Box::new(UdpTransport), settings, own).await
+        Self::start_on(Box::new(SmallPackets), settings, own).await
     }
 
     async fn start_on(
@@ -209,6 +214,8 @@ impl Membership {
             changed,
             gossip: Mutex::new(Arc::new(handle)),
             members: watch::Sender::new(Arc::from([])),
+            applicants: watch::Sender::new(Vec::new()),
+            admitted: Mutex::default(),
             rings: Mutex::default(),
             traffic,
             heartbeats: AtomicU64::new(0),
@@ -240,6 +247,23 @@ impl Membership {
     /// log.
     pub fn set_log(&self, log: Option<&str>) {
         self.set(keys::LOG, log.unwrap_or_default().to_owned());
+    }
+
+    /// Changes the [proof](Own::proof) of this process.
+    pub fn set_proof(&self, proof: String) {
+        self.set(keys::PROOF, proof);
+    }
+
+    /// Returns the living processes that take part in gossip and were not admitted. The receiver is
+    /// notified at least once per round of gossip.
+    pub fn applicants(&self) -> watch::Receiver<Vec<Member>> {
+        self.shared.applicants.subscribe()
+    }
+
+    /// Makes an applicant a member, until it starts again.
+    pub fn admit(&self, applicant: &Member) {
+        self.shared.admitted.lock().insert(applicant.identity());
+        self.shared.changed.notify_one();
     }
 
     /// Removes a dead process from the list, here and in all other processes. Does nothing if it is

@@ -100,7 +100,7 @@ pub fn ring_html(role: Role, members: &[Member], now: SystemTime) -> String {
             escaped(&member.zone),
             shown_state(member).to_owned(),
             escaped(&member.address),
-            escaped(&member.version),
+            shown_version(member),
             escaped(member.log.as_deref().unwrap_or_default()),
             time(member.registered),
             ago(now, member.heartbeat),
@@ -154,11 +154,15 @@ pub fn memberlist_html(members: &[Member], now: SystemTime) -> String {
             member.gossip_address.to_string(),
             shown_state(member).to_owned(),
             roles.join(", "),
-            escaped(&member.version),
+            shown_version(member),
             ago(now, member.heartbeat),
         ]
     });
     html("Memberlist", &columns, rows, now)
+}
+
+fn shown_version(member: &Member) -> String {
+    format!("{}, protocol {}", escaped(&member.version), member.protocol)
 }
 
 fn shown_state(member: &Member) -> &'static str {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use chitchat::{
     ChitchatEnvelope,
-    transport::{RecvOutcome, SendOutcome, Socket},
+    transport::{RecvOutcome, SendOutcome, Socket, UdpTransport},
 };
 use rand::{Rng, RngCore, SeedableRng, rngs::StdRng};
 
@@ -35,6 +35,7 @@ fn own() -> Own {
         address: "http://127.0.0.1:7947".to_owned(),
         version: "1.0.0".to_owned(),
         formats: vec![1],
+        ..Own::default()
     }
 }
 
@@ -208,6 +209,21 @@ async fn clusters_with_other_labels_do_not_mix() {
     wait_until(&b, |members| members.len() == 2).await;
     wait_until(&a, |members| members.len() == 2).await;
     assert_eq!(x.members().len(), 1);
+}
+
+#[tokio::test]
+async fn large_messages_reach_members_with_and_without_pieces() {
+    let mut random = StdRng::seed_from_u64(1);
+    let zone: String = (0..10_000).map(|_| random.random_range('a'..='z')).collect();
+    let large = || Own { zone: zone.clone(), ..own() };
+    let transports: [Box<dyn Transport>; 2] = [Box::new(SmallPackets), Box::new(UdpTransport)];
+    for transport in transports {
+        let a = Membership::start(settings("a", &[]), large()).await.unwrap();
+        let b = Membership::start_on(transport, settings("b", &[&a]), large()).await.unwrap();
+        for member in [&a, &b] {
+            wait_until(member, |all| all.iter().filter(|it| it.zone == zone).count() == 2).await;
+        }
+    }
 }
 
 #[tokio::test]

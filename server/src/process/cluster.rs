@@ -29,8 +29,11 @@ use skein_flight::{
     metrics::{CoordinatorMetrics, WorkerMetrics},
 };
 use skein_ingest::{
-    cluster_ingester::ClusterIngester, forward::Forward, log::owner::CLUSTER_FOLDER,
-    metrics::Metrics, receivers::all::ReceiverSettings,
+    cluster_ingester::ClusterIngester,
+    forward::Forward,
+    log::{objects::ObjectLogSettings, owner::CLUSTER_FOLDER},
+    metrics::Metrics,
+    receivers::all::ReceiverSettings,
 };
 use skein_net::{
     ServeOptions,
@@ -54,7 +57,8 @@ use tokio::net::TcpListener;
 
 use super::{
     OpenRoles, ProcessContext,
-    members::{Joined, QueryWorkers, join},
+    admission::MergesForMembers,
+    members::{Joined, QueryWorkers, is_here, join},
     neighbours::Ingesters,
     not_here::NotHere,
     storage,
@@ -96,7 +100,7 @@ pub(super) async fn open(
     let port = ClusterPort::bind(shared, port_tls).await?;
     let storage = storage::open(shared).await?;
     swap::check(&*storage.store, &Path::from(CLUSTER_FOLDER)).await?;
-    let joined = join(&settings.members()?, roles, port.number).await?;
+    let joined = join(&settings.members()?, storage.store.clone(), roles, port.number).await?;
     has_joined(joined.members.gossip_address());
     share_limits(shared, &joined.members, roles);
     let client_tls = client_tls.map(ClientTls::open).transpose();
@@ -104,7 +108,7 @@ pub(super) async fn open(
         client_tls.map_err(|e| Error::invalid("cluster.client_tls").with_source(e))?,
     );
     let workers: Arc<dyn Workers> =
-        Arc::new(QueryWorkers::new(joined.members.clone(), &storage, settings.cluster.live_wait));
+        Arc::new(QueryWorkers::new(&joined, &storage, settings.cluster.live_wait));
     let metrics = Arc::new(Metrics::new(&shared.registry)?);
     let generator = generator::open(shared).await?;
     let user_overrides = user_overrides::open(shared).await?;
@@ -137,7 +141,8 @@ pub(super) async fn open(
     let compaction = compactor::spawn_in_cluster(shared, &storage, &joined, roles, peers.clone())?;
     let mut routes = worker.routes();
     if let Some(queue) = compaction.queue {
-        routes = routes.add_service(server(queue));
+        let queue = MergesForMembers { queue, members: joined.members.clone() };
+        routes = routes.add_service(server(Arc::new(queue)));
     }
     let cluster_port = Task::spawn("cluster port", |stopped| {
         let serving = serve_routes(routes, port.listener, port.options, stopped);
@@ -147,7 +152,7 @@ pub(super) async fn open(
     let querier = if roles.query_frontend {
         querier::keep_attribute_indexes(shared, &engine);
         let metrics = CoordinatorMetrics::new(&shared.registry)?;
-        let coordinator = Coordinator::new(engine, workers.clone(), peers.clone(), metrics);
+        let coordinator = Coordinator::new(engine, workers, peers.clone(), metrics);
         querier::on_query_threads(shared, Arc::new(coordinator))
     } else {
         querier::on_query_threads(shared, Arc::new(NotHere))
@@ -156,7 +161,8 @@ pub(super) async fn open(
         let members = joined.members.clone();
         Box::new(move || members.ring_of(Role::Ingester))
     };
-    let sink = Arc::new(Forward::new(ring, peers, metrics.clone(), &shared.registry)?);
+    let log = ObjectLogSettings { linger: settings.ingester.log.linger };
+    let sink = Arc::new(Forward::new(ring, peers, log, metrics.clone(), &shared.registry)?);
     // Every process can store tables that clients send to its API, but only distributors listen for
     // senders.
     let receivers = if roles.distributor { receivers } else { no_receivers() };
@@ -171,7 +177,6 @@ pub(super) async fn open(
         members: joined.members,
         compaction: compaction.tasks,
         roles,
-        workers,
         ingester,
         cluster_port,
     };
@@ -194,7 +199,6 @@ pub(super) struct Member {
     /// The running tasks of compaction.
     pub(super) compaction: Vec<Task>,
     roles: Roles,
-    workers: Arc<dyn Workers>,
     ingester: Option<OwnIngester>,
     cluster_port: Task,
 }
@@ -207,7 +211,7 @@ impl Member {
             own.wait_until_ready(stop).await;
         }
         tokio::select! {
-            () = wait_for_others(self.roles, &self.members, &*self.workers) => {}
+            () = wait_for_others(self.roles, &self.members) => {}
             () = stop.asked() => {}
         }
     }
@@ -244,13 +248,14 @@ fn share_limits(shared: &ProcessContext, members: &Arc<Membership>, roles: Roles
 
 /// Waits until the processes that `roles` depend on are members of the cluster. Only then can this
 /// process do its work and report that it is ready.
-async fn wait_for_others(roles: Roles, members: &Membership, workers: &dyn Workers) {
+async fn wait_for_others(roles: Roles, members: &Membership) {
     if roles.distributor {
         let has_ingester = || !members.ring_of(Role::Ingester).members.is_empty();
         wait_for("an ingester that takes spans", has_ingester).await;
     }
     if roles.query_frontend {
-        wait_for("a querier", || !workers.urls().is_empty()).await;
+        let has = |role| members.members().iter().any(|it| is_here(it) && it.has_role(role));
+        wait_for("a querier", || has(Role::Querier) || has(Role::Ingester)).await;
     }
 }
 
@@ -372,8 +377,8 @@ impl TraceSink for CountedIngester {
 }
 
 impl LogHolder for CountedIngester {
-    fn logs(&self) -> Vec<String> {
-        self.ingester.logs()
+    fn logs(&self, tenant: Option<&TenantId>) -> Vec<String> {
+        self.ingester.logs(tenant)
     }
 }
 

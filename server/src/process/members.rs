@@ -3,7 +3,7 @@
 
 use std::{
     fmt,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -19,6 +19,7 @@ use skein_base::{
 use skein_catalog::{meta::BlockMeta, poll::Poller};
 use skein_compact::cluster::IngesterLogs;
 use skein_config::cluster::{LOGS_AGE_MAX, Memberlist, Roles};
+use skein_flight::cluster::PROTOCOL;
 use skein_ingest::log::{
     covered_generations,
     objects::block_id,
@@ -33,7 +34,10 @@ use skein_spans::BlockId;
 use skein_wire::peers::{HeldLog, Logs, Workers};
 use tokio::net::lookup_host;
 
-use super::storage::Storage;
+use super::{
+    admission::{Admission, is_proven},
+    storage::Storage,
+};
 
 /// The cluster as this process sees it.
 #[derive(Clone)]
@@ -44,15 +48,23 @@ pub struct Joined {
     pub own: Holder,
 }
 
-/// Joins the cluster. `port` is the cluster port of this process. Errors: `Invalid` for addresses
-/// that cannot be used, `Unavailable` if the port for gossip is taken.
-pub async fn join(settings: &Memberlist, roles: Roles, port: u16) -> Result<Joined> {
+/// Joins the cluster of the processes that share `store`. `port` is the cluster port of this
+/// process. Errors: `Invalid` for addresses that cannot be used, `Unavailable` if the port for
+/// gossip is taken, and those of the store.
+pub async fn join(
+    settings: &Memberlist,
+    store: Arc<dyn ObjectStore>,
+    roles: Roles,
+    port: u16,
+) -> Result<Joined> {
     let name = match settings.node_name.as_str() {
         "" => host_name(),
         name => name.to_owned(),
     };
     let address = advertised(settings, &name).await?;
     let listen: IpAddr = match settings.bind_addr.first().map(String::as_str) {
+        // A socket for IPv4 cannot send to members that have only IPv6.
+        None | Some("" | "0.0.0.0") if address.is_ipv6() => Ipv6Addr::UNSPECIFIED.into(),
         None | Some("") => Ipv4Addr::UNSPECIFIED.into(),
         Some(text) => text.parse().map_err(|error| {
             Error::invalid(format!("memberlist.bind_addr '{text}'")).with_source(error)
@@ -63,25 +75,32 @@ pub async fn join(settings: &Memberlist, roles: Roles, port: u16) -> Result<Join
     let membership = MembershipSettings {
         cluster_label: settings.cluster_label.clone(),
         join: settings.join_members.clone(),
+        needs_admission: true,
         ..MembershipSettings::new(
             &name,
             SocketAddr::new(listen, settings.bind_port),
             SocketAddr::new(address, gossip_port),
         )
     };
+    let holder =
+        Holder { instance: name, address: format!("http://{}", SocketAddr::new(address, port)) };
+    let admission = Admission::open(store, holder.clone()).await?;
     let own = Own {
         roles: ring_roles(roles),
         zone: String::new(),
-        address: format!("http://{}", SocketAddr::new(address, port)),
+        address: holder.address.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         formats: vec![FORMAT],
+        protocol: PROTOCOL,
+        proof: admission.own_proof(),
     };
-    tracing::info!(name, address = own.address, "joining the cluster");
-    let holder = Holder { instance: name, address: own.address.clone() };
+    tracing::info!(name = holder.instance, address = own.address, "joining the cluster");
     let members = Membership::start(membership, own)
         .await
         .map_err(|error| Error::unavailable("joining the cluster").with_source(error))?;
-    Ok(Joined { members: Arc::new(members), own: holder })
+    let members = Arc::new(members);
+    admission.spawn(&members);
+    Ok(Joined { members, own: holder })
 }
 
 fn ring_roles(roles: Roles) -> Vec<Role> {
@@ -130,10 +149,12 @@ pub(crate) fn is_here(member: &Member) -> bool {
     member.is_alive && member.state != InstanceState::Left
 }
 
-/// Returns the addresses of the living members with a role.
+/// Returns the addresses of the living members with a role that are known to share the store.
 pub fn addresses_of(members: &Membership, role: Role) -> Vec<Arc<str>> {
     let members = members.members();
-    let found = members.iter().filter(|member| is_here(member) && member.has_role(role));
+    let found = members
+        .iter()
+        .filter(|member| is_here(member) && member.has_role(role) && is_proven(member));
     found.map(|member| member.address.as_str().into()).collect()
 }
 
@@ -186,6 +207,8 @@ impl IngesterLogs for StoredLogs {
 
 /// Tells queries which processes read blocks and which have live spans.
 pub struct QueryWorkers {
+    /// The address of this process.
+    own: Arc<str>,
     members: Arc<Membership>,
     store: Arc<dyn ObjectStore>,
     poller: Arc<Poller>,
@@ -211,19 +234,20 @@ impl fmt::Debug for QueryWorkers {
 impl QueryWorkers {
     /// Uses the members of a cluster, and the owner records in the store, which name the holder of
     /// each log. For `live_wait` see [`ClusterSection`](skein_config::cluster::ClusterSection).
-    pub fn new(members: Arc<Membership>, storage: &Storage, live_wait: Duration) -> Self {
+    pub fn new(joined: &Joined, storage: &Storage, live_wait: Duration) -> Self {
         let (store, poller) = (storage.store.clone(), storage.poller.clone());
-        Self { members, store, poller, live_wait, logs: Arc::default() }
+        let (own, members) = (joined.own.address.as_str().into(), joined.members.clone());
+        Self { own, members, store, poller, live_wait, logs: Arc::default() }
     }
 
-    /// Returns the addresses of the living members with a role. Plans go only to processes of this
-    /// version, because plan nodes may change between versions.
+    /// Returns the addresses of the living members with a role that understand the plans of this
+    /// process.
     fn with_role(&self, role: Role) -> Vec<Arc<str>> {
         let is_usable = |member: &&Member| {
             is_here(member)
                 && member.has_role(role)
                 && member.state != InstanceState::Leaving
-                && member.version == env!("CARGO_PKG_VERSION")
+                && member.protocol == PROTOCOL
         };
         self.members
             .members()
@@ -278,24 +302,32 @@ impl LogList {
 #[async_trait]
 impl Workers for QueryWorkers {
     /// Blocks are read by queriers, so that a heavy query does not slow down writing. Without
-    /// queriers, ingesters read them.
+    /// queriers, ingesters read them. If these run another version too, this process reads them.
     fn urls(&self) -> Vec<Arc<str>> {
-        let queriers = self.with_role(Role::Querier);
-        if queriers.is_empty() { self.with_role(Role::Ingester) } else { queriers }
+        let mut readers = [Role::Querier, Role::Ingester].into_iter().map(|it| self.with_role(it));
+        readers.find(|urls| !urls.is_empty()).unwrap_or_else(|| vec![self.own.clone()])
     }
 
     fn live_urls(&self) -> Vec<Arc<str>> {
         let kept = self.logs.kept.lock();
         let held = kept.iter().flat_map(|(_, logs)| &logs.held);
-        held.map(|held| held.worker.clone()).collect()
+        held.map(|held| held.worker.clone()).filter(|it| self.understands_plans(it)).collect()
     }
 
-    async fn logs(&self, fresh: bool) -> Result<Option<Logs>> {
+    fn understands_plans(&self, worker: &str) -> bool {
+        let members = self.members.members();
+        members.iter().any(|it| is_here(it) && it.address == worker && it.protocol == PROTOCOL)
+    }
+
+    async fn refresh_blocks(&self, tenant: &TenantId) -> Result<()> {
         // A log has ended when all its spans are in blocks. Its owner record then stays for three
         // polls of the list of blocks, so that every catalog has these blocks before the record is
         // removed (rule Q4 of `docs/scale.md`). But if the polls of this process have failed, or if
         // it was suspended for a while, its catalog may be too old. So poll again.
-        self.poller.refresh_if_old().await?;
+        self.poller.refresh_tenant_if_old(tenant).await
+    }
+
+    async fn logs(&self, fresh: bool) -> Result<Option<Logs>> {
         let asked = Stopwatch::start();
         if !fresh && let Some(logs) = self.logs.younger_than(LOGS_AGE_MAX) {
             if self.logs.younger_than(LOGS_AGE_MAX / 2).is_none() {

@@ -1,0 +1,196 @@
+//! Decides which processes in gossip are members: those that share the store of this one. A
+//! stranger with another bucket or prefix would acknowledge spans that no query finds.
+//!
+//! | process | is a member if |
+//! |---|---|
+//! | with an ingester | the owner record of its log is in the store and names it |
+//! | another one | its proof in gossip was made with the secret in `@cluster/secret` |
+//! | another one of protocol 1, which knows no secret | always, but it gets no plans and no merges |
+//!
+//! This protects against mistakes. Against an attacker in the network, only client certificates do.
+
+use std::{
+    collections::HashSet,
+    sync::{Arc, Weak},
+};
+
+use async_trait::async_trait;
+use futures::future::join_all;
+use object_store::{ObjectStore, path::Path};
+use ring::hmac;
+use skein_base::error::{Error, Result};
+use skein_compact::cluster::{Merge, MergeQueue, Progress};
+use skein_flight::cluster::PROTOCOL;
+use skein_ingest::log::owner::{self, CLUSTER_FOLDER, Holder};
+use skein_ring::{Member, Membership, Role};
+use skein_spans::BlockId;
+use skein_store::swap;
+use tokio::sync::watch;
+
+/// Admits the processes that share a store.
+pub(super) struct Admission {
+    store: Arc<dyn ObjectStore>,
+    own: Holder,
+    secret: Vec<u8>,
+}
+
+enum Verdict {
+    Member,
+    Stranger,
+    /// An ingester that has no log of its own at the moment.
+    Undecided,
+}
+
+/// Returns false for a member that was admitted although it cannot show that it shares the store.
+pub(super) fn is_proven(member: &Member) -> bool {
+    member.protocol > 1 || member.has_role(Role::Ingester)
+}
+
+/// Returns the facts on which the verdict about a process depends.
+fn evidence(process: &Member) -> (String, String, Option<String>) {
+    (process.run_id(), process.proof.clone(), process.log.clone())
+}
+
+impl Admission {
+    /// Reads the secret of `store`, or makes one. `own` is this process. Errors: those of the store.
+    pub(super) async fn open(store: Arc<dyn ObjectStore>, own: Holder) -> Result<Self> {
+        let mut admission = Self { store, own, secret: BlockId::random().to_string().into() };
+        admission.read_secret().await?;
+        Ok(admission)
+    }
+
+    /// Takes the secret of the store. If the store has none, gives it the one of this process.
+    async fn read_secret(&mut self) -> Result<()> {
+        let (store, path) = (&*self.store, Path::from(CLUSTER_FOLDER).join("secret"));
+        let mut found = swap::read(store, &path).await?;
+        if found.is_none() {
+            swap::create(store, &path, self.secret.clone().into()).await?;
+            found = swap::read(store, &path).await?;
+        }
+        let gone = || Error::unavailable(format!("{path} was removed right after it was written"));
+        self.secret = found.ok_or_else(gone)?.bytes.to_vec();
+        Ok(())
+    }
+
+    /// Returns the proof of this process.
+    pub(super) fn own_proof(&self) -> String {
+        self.proof(&self.own.instance, &self.own.address)
+    }
+
+    /// Gossip is not encrypted. So a proof holds for one process only, and hides the secret.
+    fn proof(&self, id: &str, address: &str) -> String {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.secret);
+        hex::encode(&hmac::sign(&key, format!("{id} {address}").as_bytes()).as_ref()[..16])
+    }
+
+    fn has_proof(&self, process: &Member) -> bool {
+        process.proof == self.proof(&process.id, &process.address)
+    }
+
+    /// Judges applicants for as long as `members` exists. Cost: one request per new ingester, and
+    /// one or two per new stranger.
+    pub(super) fn spawn(self, members: &Arc<Membership>) {
+        tokio::spawn(self.run(Arc::downgrade(members), members.applicants()));
+    }
+
+    async fn run(
+        mut self,
+        members: Weak<Membership>,
+        mut applicants: watch::Receiver<Vec<Member>>,
+    ) {
+        let mut judged = HashSet::new();
+        while applicants.changed().await.is_ok() {
+            let Some(members) = members.upgrade() else { return };
+            let mut new = applicants.borrow_and_update().clone();
+            judged =
+                new.iter().map(evidence).filter(|it| judged.contains(it)).collect::<HashSet<_>>();
+            new.retain(|process| !judged.contains(&evidence(process)));
+            // If the secret was deleted, the next process that started has made a new one.
+            if new.iter().any(|process| !process.proof.is_empty() && !self.has_proof(process)) {
+                if let Err(error) = self.read_secret().await {
+                    tracing::warn!(%error, "new processes wait until the store answers");
+                    continue;
+                }
+                members.set_proof(self.own_proof());
+            }
+            let judging: Vec<_> =
+                new.iter().map(|process| self.decide(&members, process)).collect();
+            let outcomes = join_all(judging).await;
+            for (process, outcome) in new.iter().zip(outcomes) {
+                match outcome {
+                    Ok(()) => {
+                        judged.insert(evidence(process));
+                    }
+                    Err(error) => {
+                        tracing::warn!(name = process.id, %error, "a new ingester waits until the store answers");
+                    }
+                }
+            }
+        }
+    }
+
+    /// Admits a process, or logs that it is a stranger. Errors: those of the store.
+    async fn decide(&self, members: &Membership, process: &Member) -> Result<()> {
+        let Member { id: name, address, protocol, .. } = process;
+        match self.verdict(process).await? {
+            Verdict::Member => {
+                members.admit(process);
+                if *protocol != PROTOCOL {
+                    tracing::info!(
+                        name,
+                        address,
+                        protocol,
+                        own_protocol = PROTOCOL,
+                        "a member runs another version of Skein, and gets no plans from this process"
+                    );
+                }
+            }
+            Verdict::Stranger => tracing::warn!(
+                name,
+                address,
+                "a process in gossip does not share the store of this one, so it gets no spans, plans or merges; give both the same bucket and prefix, or different values of memberlist.cluster_label"
+            ),
+            Verdict::Undecided => {}
+        }
+        Ok(())
+    }
+
+    async fn verdict(&self, process: &Member) -> Result<Verdict> {
+        if !process.has_role(Role::Ingester) {
+            let is_member = !is_proven(process) || self.has_proof(process);
+            return Ok(if is_member { Verdict::Member } else { Verdict::Stranger });
+        }
+        // The secret would not be enough here: a copy of the bucket has it too.
+        let Some(log) = &process.log else { return Ok(Verdict::Undecided) };
+        let holder = Holder { instance: process.id.clone(), address: process.address.clone() };
+        Ok(match owner::read(&*self.store, log).await? {
+            Some(record) if record.owner.holder == holder => Verdict::Member,
+            Some(_) => Verdict::Undecided,
+            None => Verdict::Stranger,
+        })
+    }
+}
+
+/// Hands out the merges of `queue` only to workers that share the store.
+pub(super) struct MergesForMembers {
+    pub(super) queue: Arc<dyn MergeQueue>,
+    pub(super) members: Arc<Membership>,
+}
+
+#[async_trait]
+impl MergeQueue for MergesForMembers {
+    async fn next(&self, worker: &str) -> Result<Option<Merge>> {
+        let members = self.members.members();
+        if members.iter().any(|member| member.id == worker && is_proven(member)) {
+            return self.queue.next(worker).await;
+        }
+        // With this kind of error, a worker goes on to the other schedulers that it knows.
+        Err(Error::unavailable(format!(
+            "worker {worker} gets no merges yet: it has just started, runs an older version, or uses another store"
+        )))
+    }
+
+    async fn update(&self, output: BlockId, progress: Progress) -> Result<bool> {
+        self.queue.update(output, progress).await
+    }
+}
