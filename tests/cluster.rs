@@ -241,7 +241,7 @@ impl TestCluster {
 
     /// Starts a cluster with any number of generations per worker. Workers read through
     /// `worker_store`.
-    async fn over(
+    pub async fn over(
         store: Arc<dyn ObjectStore>,
         worker_store: Arc<dyn ObjectStore>,
         settings: EngineSettings,

@@ -8,7 +8,8 @@ async fn scan(
     partitions: usize,
     wanted: impl Fn(&SourceName) -> bool,
 ) -> Arc<dyn ExecutionPlan> {
-    let all = cluster.coordinator.scan_sources(&TenantId::single()).await.unwrap();
+    let needs = [skein_engine::sql::block_choice::BlockNeed::around(None)];
+    let all = cluster.coordinator.scan_sources(&TenantId::single(), &needs).await.unwrap();
     let sources = all.part(all.plain_names().iter().filter(|name| wanted(name)).cloned().collect());
     let QueryBody::Search(pipeline) = skein_traceql::parse("{ }").unwrap().body else {
         panic!("not a search")

@@ -60,12 +60,11 @@ use skein_engine::{
     },
     service::{
         SqlService,
-        engine::{Engine, Survey},
+        engine::{Engine, StatementSources, Survey},
         tail::{LiveElsewhere, Tail, TailPass, TailRequest},
     },
     sql::{
-        SqlLimits, SqlStatement,
-        session::{Distribution, SessionParts},
+        SqlLimits, SqlStatement, block_choice::BlockNeed, session::Distribution,
         worker_memory::RunOptions,
     },
 };
@@ -78,6 +77,7 @@ use skein_query::{
 use skein_series::{evaluate, evaluate::distinct_operands, progress::MetricsProgress};
 use skein_source::{
     SourceRef,
+    live::RemoteLive,
     set::{SourceName, SourceResolver, SourceSet},
     shares::{Share, deal},
 };
@@ -157,7 +157,8 @@ impl Coordinator {
         tenant: &TenantId,
         window: Option<Window>,
     ) -> Result<(Survey, Vec<Share>)> {
-        let survey = self.engine.survey(tenant, window, &*self.remote).await?;
+        let survey =
+            self.engine.survey(tenant, &[BlockNeed::around(window)], &*self.remote).await?;
         let blocks: Vec<_> =
             survey.blocks.iter().map(|block| (block.meta().id, block.meta().data_bytes)).collect();
         let workers = self.peers.reachable(worker_names(&*self.workers)?);
@@ -326,13 +327,13 @@ impl Coordinator {
         })
     }
 
-    /// Opens all sources in one set, as a single process would. SQL needs one set instead of one
+    /// Opens the sources of `needs` in one set, as a single process would. SQL needs one set instead of one
     /// share per worker, because datafusion-distributed divides its scans. Cost: that of
     /// [`survey`](Self::survey), and fetching all live spans, whose columns a statement must know.
     /// Errors: those of `survey`.
-    pub async fn scan_sources(&self, tenant: &TenantId) -> Result<SourceSet> {
+    pub async fn scan_sources(&self, tenant: &TenantId, needs: &[BlockNeed]) -> Result<SourceSet> {
         let Survey { live, blocks, merged, .. } =
-            self.engine.survey(tenant, None, &*self.remote).await?;
+            self.engine.survey(tenant, needs, &*self.remote).await?;
         let names =
             live.into_iter().map(|own| SourceName::Live { id: own.block, at: Some(own.at) });
         let live = self.sources(tenant, names.collect());
@@ -343,27 +344,6 @@ impl Coordinator {
             .map(|block| (SourceName::Block { id: block.meta().id }, block as SourceRef));
         let all = live.chain(blocks).chain(merged).collect();
         Ok(SourceSet::opened(tenant.clone(), all, self.resolver.clone()))
-    }
-
-    /// Makes one attempt to plan a statement.
-    fn prepare_once<'a>(
-        &'a self,
-        tenant: &'a TenantId,
-        text: &'a str,
-    ) -> BoxFuture<'a, Result<SqlStatement>> {
-        Box::pin(async move {
-            let sources = Arc::new(self.scan_sources(tenant).await?);
-            let (runtime, partitions) =
-                (self.engine.pools().new_runtime(), self.engine.partitions());
-            let parts = SessionParts {
-                sources,
-                runtime,
-                partitions,
-                distribution: Some(self.distribution.clone()),
-                log: self.engine.query_log().clone(),
-            };
-            SqlStatement::prepare(tenant, parts, text).await
-        })
     }
 
     /// Runs a plan to its end. Dropping the future stops the work of all workers. Errors: those of
@@ -474,6 +454,20 @@ impl Coordinator {
     }
 }
 
+impl StatementSources for Coordinator {
+    fn open<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        needs: &'a [BlockNeed],
+    ) -> BoxFuture<'a, Result<Arc<SourceSet>>> {
+        Box::pin(async move { self.scan_sources(tenant, needs).await.map(Arc::new) })
+    }
+
+    fn cluster(&self) -> Option<(&Distribution, &dyn RemoteLive)> {
+        Some((&self.distribution, &*self.remote))
+    }
+}
+
 impl PlanRunner for Coordinator {
     fn start(
         &self,
@@ -574,7 +568,7 @@ impl QueryService for Coordinator {
 #[async_trait]
 impl SqlService for Coordinator {
     async fn prepare(&self, tenant: &TenantId, text: &str) -> Result<SqlStatement> {
-        self.planning_again(tenant, || self.prepare_once(tenant, text)).await
+        self.planning_again(tenant, || self.engine.prepare_over(self, tenant, text)).await
     }
 
     async fn tail(&self, tenant: &TenantId, request: TailRequest) -> Result<Tail> {
