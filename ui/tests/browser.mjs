@@ -372,6 +372,17 @@ test("SQL with keys alone: run, read, open the trace", async () => {
   await page.waitForURL(/\/ui\/trace\//);
 });
 
+test("an exported CSV has no cell that a spreadsheet would run", async () => {
+  // A short statement is saved through a link, and a long one is posted.
+  for (const padding of ["", "x".repeat(8000)]) {
+    await open(`/ui/sql?q=${encodeURIComponent(`SELECT '=1+1' AS cell, -1 AS number WHERE 'a' != '${padding}'`)}`);
+    await page.getByRole("columnheader", { name: "cell" }).waitFor();
+    const saving = page.waitForEvent("download");
+    await page.getByRole("button", { name: "CSV" }).click();
+    assert.equal(await readFile(await (await saving).path(), "utf8"), "cell,number\n'=1+1,-1\n");
+  }
+});
+
 test("a mistake in a statement is told in the server's words", async () => {
   await open(`/ui/sql?q=${encodeURIComponent("SELECT nam FROM spans")}`);
   await page.getByRole("alert").getByText("nam").waitFor();

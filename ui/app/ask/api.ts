@@ -200,7 +200,9 @@ const ADDRESS_MAX = 8000;
 
 /** Saves the answer to a statement as a file. */
 export async function download(statement: string, format: keyof typeof TYPES, name: string): Promise<void> {
-  const parameters = new URLSearchParams({ query: statement, format, name });
+  // Anybody who sends spans chooses their texts, and a spreadsheet would run a cell such as =1+1.
+  const options: Record<string, string> = format === "csv" ? { formulas: "escape" } : {};
+  const parameters = new URLSearchParams({ query: statement, format, name, ...options });
   const address = `${settings.api_prefix}/api/sql?${parameters}`;
   // With a link, the browser writes the file while it arrives. But a link cannot send a tenant, and its length is
   // limited.
@@ -212,7 +214,8 @@ export async function download(statement: string, format: keyof typeof TYPES, na
     return;
   }
   const headers = { Accept: TYPES[format], "Content-Type": "application/sql" };
-  save(await ask("/api/sql", { method: "POST", body: statement, headers }, (answer) => answer.blob()), name);
+  const path = `/api/sql?${new URLSearchParams(options)}`;
+  save(await ask(path, { method: "POST", body: statement, headers }, (answer) => answer.blob()), name);
 }
 
 /** Saves a trace as OTLP JSON, which any receiver takes. */
