@@ -44,6 +44,18 @@ impl Frontend {
     }
 }
 
+/// Counts a piece of a streamed answer until the connection has sent it. The last pieces outlive
+/// their statement and its turn. Errors: `Exhausted`.
+pub(crate) fn counted_frame(frame: Frame<Bytes>, of_answer: &Reservation) -> Result<Frame<Bytes>> {
+    let bytes = frame.data_ref().map_or(0, Bytes::len);
+    if (bytes as u64) < COUNTED_BYTES_MIN {
+        return Ok(frame);
+    }
+    let memory = of_answer.another();
+    memory.grow(bytes)?;
+    Ok(frame.map_data(|data| memory.attach_to_bytes(data)))
+}
+
 /// An extension of an answer with the size of its counted body. If the size differs, compression
 /// has replaced that body.
 #[derive(Clone, Copy, PartialEq)]

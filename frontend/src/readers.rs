@@ -28,7 +28,7 @@ use skein_wire::status::client_status;
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 use tonic::metadata::MetadataMap;
 
-use crate::{Frontend, grpc::Backend, http::Frames};
+use crate::{Frontend, answer_memory::counted_frame, grpc::Backend, http::Frames};
 
 /// The longest pause of a reader while other queries wait for its turn.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -150,13 +150,15 @@ impl Frontend {
     }
 }
 
-/// Passes the frames of `body` to `client`. Errors: those of [`Reader::check`].
+/// Passes the frames of `body` to `client`. Errors: those of [`Reader::check`], and `Exhausted`
+/// if a frame does not fit into the memory of queries.
 async fn write(
     mut body: Body,
     client: mpsc::Sender<Written>,
     reader: Option<Reader>,
 ) -> Result<()> {
     let (begun, mut last_frame) = (Stopwatch::start(), Stopwatch::start());
+    let memory = reader.as_ref().map(|it| it.frontend.answer_memory()).unwrap_or_default();
     loop {
         match timeout(CHECK_INTERVAL, client.reserve()).await {
             Ok(Ok(room)) => {
@@ -167,7 +169,10 @@ async fn write(
                 if let Some(reader) = reader.as_ref().filter(|_| !is_last) {
                     reader.check(begun.elapsed(), Duration::ZERO)?;
                 }
-                room.send(frame);
+                room.send(match frame {
+                    Ok(frame) => Ok(counted_frame(frame, &memory)?),
+                    failed => failed,
+                });
                 if is_last {
                     return Ok(());
                 }
