@@ -46,21 +46,21 @@ fn select_one(server: &Server, tenant: &str) {
 #[test]
 fn the_time_limit_of_a_statement_holds_while_its_reader_pauses() {
     let server = Server::start(
-        json!({ "overrides": { "defaults": { "read": { "max_sql_duration": "4s" } } } }),
+        json!({ "server": { "http_server_write_timeout": "10s" }, "overrides": { "defaults": { "read": { "max_sql_duration": "4s" } } } }),
     );
     let (http1, http2) = clients(None);
     let [first, second] =
         [&http1, &http2].map(|client| paused(&server, client, "/api/sql", &[("query", ROWS)]));
     let flight = paused_flight(&server);
     until_zero(&server, RUNNING);
-    until_zero(&server, RESERVED);
-    broken_off(first);
-    broken_off(second);
     let ended = status(flight);
     assert!(
         ended.code() == Code::ResourceExhausted && ended.message().contains("max_sql_duration"),
         "{ended}"
     );
+    until_zero(&server, RESERVED);
+    broken_off(first);
+    broken_off(second);
 
     let server = Server::start(json!({ "query_frontend": { "api_timeout": "2s" } }));
     let flight = paused_flight(&server);
