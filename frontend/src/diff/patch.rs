@@ -204,9 +204,9 @@ impl<'a> Patch<'a> {
             let Some(b) = pairs.of_base[a] else { continue };
             let (before, after) = (&base.nodes[a], &compare.nodes[b]);
             let mut fields = field_changes(before, after);
-            let path = depth(base, a);
+            let path = before.depth;
             let moved = pairs.moved(base, compare, a, b);
-            if moved && room.take(path + depth(compare, b)) {
+            if moved && room.take(path + after.depth) {
                 fields.push(field("path", base.path(a).into(), compare.path(b).into()));
             }
             let attributes = attribute_changes(before, after);
@@ -230,10 +230,6 @@ impl<'a> Patch<'a> {
     }
 }
 
-fn depth(tree: &Tree<'_>, at: usize) -> usize {
-    std::iter::successors(Some(at), |&at| tree.nodes[at].parent).take(PATH_NUMBERS_MAX + 1).count()
-}
-
 fn span_ref<'a>(tree: &Tree<'a>, at: usize) -> SpanRef<'a> {
     let node = &tree.nodes[at];
     SpanRef { path: tree.path(at), service: node.service, name: &node.span.name, kind: node.kind() }
@@ -245,7 +241,7 @@ fn span_change<'a>(
     is_added: bool,
     room: &mut PathBudget,
 ) -> Option<SpanChange<'a>> {
-    if room.full || !room.take(2 * depth(tree, at)) {
+    if !room.take(2 * tree.nodes[at].depth) {
         return None;
     }
     let node = &tree.nodes[at];

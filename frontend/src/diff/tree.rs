@@ -24,6 +24,8 @@ pub(super) struct Node<'a> {
     pub(super) children: Vec<usize>,
     /// The position among its siblings.
     pub(super) index: usize,
+    /// The length of its path: 1 for a root.
+    pub(super) depth: usize,
 }
 
 impl<'a> Node<'a> {
@@ -32,7 +34,7 @@ impl<'a> Node<'a> {
     }
 
     pub(super) fn duration_nanos(&self) -> u64 {
-        self.span.end_time_unix_nano.saturating_sub(self.span.start_time_unix_nano)
+        skein_spans::times::duration_of(self.span).unwrap_or(0)
     }
 
     pub(super) fn kind(&self) -> &'static str {
@@ -109,6 +111,11 @@ impl<'a> Tree<'a> {
         let mut tree =
             Self { id: side.id, nodes, roots, pre_order: Vec::new(), warnings: Vec::new() };
         tree.pre_order = tree.walk();
+        for &at in &tree.pre_order {
+            if let Some(parent) = tree.nodes[at].parent {
+                tree.nodes[at].depth = tree.nodes[parent].depth + 1;
+            }
+        }
         tree.warn(repeated);
         Ok(tree)
     }
@@ -159,9 +166,9 @@ impl<'a> Tree<'a> {
 
     /// Returns the time from the first start to the last end.
     pub(super) fn duration_nanos(&self) -> u64 {
-        let start = self.nodes.iter().map(|node| node.span.start_time_unix_nano).min().unwrap_or(0);
-        let end = self.nodes.iter().map(|node| node.span.end_time_unix_nano).max().unwrap_or(0);
-        end.saturating_sub(start)
+        let spans = self.nodes.iter().map(|node| node.span);
+        let (start, end) = skein_spans::times::trace_times_of(spans);
+        end - start
     }
 
     /// Returns the sum of all durations.
@@ -192,6 +199,7 @@ fn nodes_of(resource_spans: &[ResourceSpans]) -> Vec<Node<'_>> {
             parent: None,
             children: Vec::new(),
             index: 0,
+            depth: 1,
         }));
     }
     nodes
