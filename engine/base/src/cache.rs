@@ -43,9 +43,21 @@ pub struct CacheUsage {
 impl<K: Hash + Eq + Send + Sync + 'static, V: Clone + Send + Sync + 'static> CountedCache<K, V> {
     /// Builds an empty cache. Replaces the eviction listener of `builder`.
     pub fn new(builder: CacheBuilder<K, V, Cache<K, V>>) -> Self {
+        Self::with_listener(builder, drop)
+    }
+
+    /// Builds an empty cache that passes each entry to `removed` when it is evicted, refused or
+    /// invalidated, but not when it is replaced.
+    pub fn with_listener(
+        builder: CacheBuilder<K, V, Cache<K, V>>,
+        removed: impl Fn(V) + Send + Sync + 'static,
+    ) -> Self {
         let evictions = Arc::new(AtomicU64::new(0));
         let counter = evictions.clone();
-        let builder = builder.eviction_listener(move |_, _, cause| {
+        let builder = builder.eviction_listener(move |_, value, cause| {
+            if cause != RemovalCause::Replaced {
+                removed(value);
+            }
             if cause == RemovalCause::Size {
                 counter.fetch_add(1, Relaxed);
             }

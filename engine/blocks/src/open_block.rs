@@ -5,7 +5,10 @@ use std::{ops::Range, sync::Arc};
 use arrow::record_batch::RecordBatch;
 use futures::future::try_join_all;
 use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory};
-use skein_base::error::{Error, Result};
+use skein_base::{
+    error::{Error, Result},
+    memory::Reservation,
+};
 use skein_catalog::meta::{BlockMeta, DATA_NAME, INDEX_NAME};
 use skein_spans::{
     TraceId,
@@ -149,6 +152,15 @@ impl OpenBlock {
             Self::Native(block) => block.index(),
             Self::Tempo(block) => block.index(),
         }
+    }
+
+    /// Keeps `memory` reserved until the block is dropped, unless the block has a reservation.
+    pub fn hold(&self, memory: Reservation) {
+        let own = match self {
+            Self::Native(block) => &block.memory,
+            Self::Tempo(block) => &block.memory,
+        };
+        own.get_or_init(|| memory);
     }
 
     /// Estimates the memory of the open block.

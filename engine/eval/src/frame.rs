@@ -5,6 +5,7 @@
 //! made by [`Frame::of_rows`]. It copies one such field from a frame with whole traces.
 
 mod fields;
+mod nested;
 
 use std::{cell::RefCell, collections::HashMap, ops::Range, sync::Arc};
 
@@ -24,7 +25,7 @@ use skein_source::{
     stats::{Pruned, ScanMetrics},
 };
 use skein_spans::{
-    read::{Texts, list_items},
+    read::{ColumnFinder, Texts, list_items},
     schema::{Column, EventColumn},
 };
 use skein_traceql::{FieldExpr, FieldRef, Intrinsic};
@@ -254,10 +255,11 @@ impl Frame {
                 self.rows
             )));
         }
+        let finder = ColumnFinder::new(&batch);
         for column in columns {
             let name = self.source.schema().field(column, &events).name().clone();
-            let array = batch
-                .column_by_name(&name)
+            let array = finder
+                .find(&name)
                 .ok_or_else(|| Error::data(format!("column {name} was not read")))?;
             if column == Column::Events {
                 self.keep_events(array, &events)?
@@ -275,9 +277,10 @@ impl Frame {
         let list =
             array.as_list_opt::<i32>().ok_or_else(|| Error::data("events are not a list"))?;
         let items = list_items(list)?;
+        let finder = ColumnFinder::new(&items);
         for (&part, field) in parts.iter().zip(self.source.schema().event_fields(parts).iter()) {
-            let values = items
-                .column_by_name(field.name())
+            let values = finder
+                .find(field.name())
                 .ok_or_else(|| Error::data("a part of the events was not read"))?;
             self.events.insert(part, values.clone());
         }

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use moka::sync::Cache;
+use moka::{policy::EvictionPolicy, sync::Cache};
 use parking_lot::Mutex;
 use skein_base::{
     clock::{Clock, Stopwatch, SystemClock, nanos},
@@ -15,9 +15,8 @@ use super::ScanStats;
 /// The most queries that are remembered per tenant.
 const QUERIES_MAX: usize = 256;
 
-/// The most tenants whose queries are remembered. Tenants without recent queries are forgotten
-/// first.
-const TENANTS_MAX: u64 = 1024;
+/// The queries of one tenant take at most one part in this many of the log.
+const TENANT_DIVISOR: usize = 4;
 
 /// The most bytes that are remembered of the text of a query. Its error has the same limit.
 const TEXT_BYTES_MAX: usize = 4096;
@@ -63,19 +62,44 @@ pub struct EndedQuery {
     pub stats: ScanStats,
 }
 
-/// The latest queries of each tenant, up to fixed limits.
-#[derive(Debug)]
-pub struct QueryLog {
-    tenants: Cache<TenantId, Arc<Mutex<VecDeque<EndedQuery>>>>,
-}
-
-impl Default for QueryLog {
-    fn default() -> Self {
-        Self { tenants: Cache::new(TENANTS_MAX) }
+impl EndedQuery {
+    fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.text.len() + self.error.as_ref().map_or(0, String::len)
     }
 }
 
+type Queries = Arc<Mutex<VecDeque<EndedQuery>>>;
+
+/// The latest queries of each tenant. Tenants without recent queries are forgotten first.
+#[derive(Debug)]
+pub struct QueryLog {
+    /// The queries of each tenant, and their bytes.
+    tenants: Cache<TenantId, (Queries, u32)>,
+    tenant_bytes_max: usize,
+}
+
 impl QueryLog {
+    /// Returns an empty log that takes at most `bytes_max`.
+    pub fn new(bytes_max: u64) -> Self {
+        let tenants = Cache::builder()
+            .weigher(|_: &TenantId, (_, bytes): &(Queries, u32)| *bytes)
+            .max_capacity(bytes_max)
+            .eviction_policy(EvictionPolicy::lru());
+        Self { tenants: tenants.build(), tenant_bytes_max: bytes_max as usize / TENANT_DIVISOR }
+    }
+
+    fn add(&self, tenant: &TenantId, query: EndedQuery) {
+        let (shared, _) = self.tenants.get_with(tenant.clone(), Default::default);
+        let mut queries = shared.lock();
+        queries.push_back(query);
+        let mut bytes: usize = queries.iter().map(EndedQuery::memory_bytes).sum();
+        while queries.len() > QUERIES_MAX || bytes > self.tenant_bytes_max {
+            bytes -= queries.pop_front().map_or(0, |oldest| oldest.memory_bytes());
+        }
+        // The cache weighs an entry only when it is inserted.
+        self.tenants.insert(tenant.clone(), (shared.clone(), bytes as u32));
+    }
+
     /// Records the beginning of a query. The query appears in the log when the returned value is
     /// ended or dropped.
     pub fn begin(
@@ -106,7 +130,7 @@ impl QueryLog {
     pub fn latest(&self, tenant: &TenantId) -> Vec<EndedQuery> {
         self.tenants
             .get(tenant)
-            .map(|queries| queries.lock().iter().rev().cloned().collect())
+            .map(|(queries, _)| queries.lock().iter().rev().cloned().collect())
             .unwrap_or_default()
     }
 }
@@ -176,12 +200,7 @@ impl Drop for RunningQuery {
             );
         }
         self.query.duration_nanos = nanos(elapsed);
-        let queries = self.log.tenants.get_with(self.tenant.clone(), Arc::default);
-        let mut queries = queries.lock();
-        if queries.len() == QUERIES_MAX {
-            queries.pop_front();
-        }
-        queries.push_back(self.query.clone());
+        self.log.add(&self.tenant, self.query.clone());
     }
 }
 
@@ -191,7 +210,7 @@ mod tests {
 
     #[test]
     fn the_log_is_bounded_and_of_one_tenant() {
-        let log = Arc::new(QueryLog::default());
+        let log = Arc::new(QueryLog::new(16 << 20));
         for number in 0..QUERIES_MAX + 3 {
             log.begin(
                 &TenantId::single(),

@@ -77,7 +77,8 @@ impl<'a> MetricsProgress<'a> {
         if stats.row_groups + stats.row_groups_skipped >= row_groups {
             return Ok(());
         }
-        let mut found = MetricsResult { stats, ..MetricsResult::default() };
+        let mut found =
+            MetricsResult { stats, memory: self.memory.another(), ..MetricsResult::default() };
         let is_last = || distinct_operands(query).last().is_some_and(|(last, _)| last == key);
         if let Some(from) = reached(batch).and_then(|from| usize::try_from(from).ok())
             && is_by_interval(query, detail)
@@ -98,6 +99,7 @@ impl<'a> MetricsProgress<'a> {
                         &detail,
                         batch,
                         self.memory.another(),
+                        &found.memory,
                     )?,
                 );
                 found.series = self

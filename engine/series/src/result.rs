@@ -6,7 +6,7 @@ use std::{
 };
 
 use prost::Message;
-use skein_base::{error::Result, time::intervals::Intervals};
+use skein_base::{error::Result, memory::Reservation, time::intervals::Intervals};
 use skein_proto::{
     otlp::common::v1::{AnyValue, KeyValue, any_value::Value as OtlpValue},
     tempo::{self, Sample, TimeSeries},
@@ -24,7 +24,7 @@ use super::{
     estimate::{self, Bounds, Estimate, NumberEstimate, Variance, Weight},
     exemplars::{Candidate, Stretches, spread},
     numbers::value_field,
-    partial::{Labels, Partial},
+    partial::{Labels, Partial, too_many_series},
     sketch,
 };
 
@@ -60,18 +60,35 @@ pub struct Exemplar {
 
 const NANOS: f64 = 1e9;
 
+/// The memory of one value of a series, once as computed and once in the answer.
+const VALUE_BYTES: usize = 24;
+
+/// Returns the memory of a series in the answer. `text_bytes` is the size of its labels.
+pub(crate) fn answer_bytes(values: usize, text_bytes: usize) -> usize {
+    size_of::<Series>() + size_of::<TimeSeries>() + values * VALUE_BYTES + text_bytes
+}
+
+impl Series {
+    /// Returns the memory of the series in the answer. Each of its bounds becomes another series.
+    fn answer_bytes(&self) -> usize {
+        let labels = self.labels.iter().map(|label| size_of::<KeyValue>() + label.encoded_len());
+        answer_bytes(self.values.len(), labels.sum()) * if self.bounds.is_some() { 3 } else { 1 }
+    }
+}
+
 /// Returns the series of a function that have points. Counts and rates without grouping have a
 /// series even if no span matches. If `in_turn` is true, the caller takes the exemplars of all
 /// series with the function [`in_turn`]. Then each series gets only as many exemplars as the answer
-/// can need.
+/// can need. `memory` grows while the series are made: one series of `partial` can become hundreds.
 ///
-/// Errors: `Internal` if labels cannot be decoded.
+/// Errors: `Internal` if labels cannot be decoded, `Exhausted`.
 pub fn finish(
     function: &MetricsFunction,
     intervals: &Intervals,
     detail: &Detail,
     partial: Partial,
     in_turn: bool,
+    memory: &Reservation,
 ) -> Result<Vec<Series>> {
     // Exemplars with values go to the series of their quantile or bucket, and some to none. So it
     // is not known how many each series needs.
@@ -81,7 +98,7 @@ pub fn finish(
     let mut of_places = exemplars_by_place(&partial, intervals, detail.exemplars, in_turn)?;
     if let MetricsFunction::Compare { top_n, .. } = function {
         let top_n = usize::try_from(*top_n).unwrap_or(usize::MAX);
-        return answer::series_of(partial, of_places, top_n, detail.exemplars as usize);
+        return answer::series_of(partial, of_places, top_n, detail.exemplars as usize, memory);
     }
     let shape = Shape {
         function,
@@ -99,13 +116,20 @@ pub fn finish(
             Cells::new(detail.cell_kind(function), intervals.count()),
         ));
     }
-    let of_cells = |(place, (labels, cells))| {
-        let mut series = shape.of_cells(labels, cells);
-        shape.attach(&mut series, of_places.remove(&place).unwrap_or_default());
-        series
-    };
-    let mut series: Vec<Series> = all.into_iter().enumerate().flat_map(of_cells).collect();
-    series.retain(|series| series.values.iter().any(|value| !value.is_nan()));
+    let mut series: Vec<Series> = Vec::with_capacity(all.len());
+    for (place, (labels, cells)) in all.into_iter().enumerate() {
+        // A query may name thousands of quantiles, so reserve for these before they are computed.
+        let before = memory.bytes();
+        let hold = |bytes: usize| {
+            memory.settle(before + bytes).map_err(|error| too_many_series(error, series.len()))
+        };
+        hold(shape.quantiles().len() * answer_bytes(intervals.count(), 0))?;
+        let mut own = shape.of_cells(labels, cells);
+        shape.attach(&mut own, of_places.remove(&place).unwrap_or_default());
+        own.retain(|series| series.values.iter().any(|value| !value.is_nan()));
+        hold(own.iter().map(Series::answer_bytes).sum())?;
+        series.append(&mut own);
+    }
     Ok(series)
 }
 
@@ -571,10 +595,11 @@ pub fn to_proto(series: Series, intervals: &Intervals) -> TimeSeries {
         .filter_map(|exemplar| shown_exemplar(exemplar, &series.values))
         .collect();
     exemplars.sort_by_key(|exemplar| exemplar.timestamp_ms);
-    let points = series.values.into_iter().enumerate().filter(|(_, value)| !value.is_nan());
-    let samples = points
-        .map(|(at, value)| Sample { value, timestamp_ms: intervals.timestamp_ms(at) })
-        .collect();
+    let points = series.values.iter().enumerate().filter(|(_, value)| !value.is_nan());
+    let mut samples = Vec::with_capacity(points.clone().count());
+    samples.extend(
+        points.map(|(at, &value)| Sample { value, timestamp_ms: intervals.timestamp_ms(at) }),
+    );
     TimeSeries { labels: shown(series.labels), samples, exemplars }
 }
 
@@ -597,8 +622,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use std::collections::BTreeMap;
-
-    use skein_base::memory::Reservation;
 
     use super::*;
     use crate::cells::CellKind;

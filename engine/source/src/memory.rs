@@ -38,16 +38,52 @@ impl MemorySource {
         Self::ordered(set, order)
     }
 
+    /// Puts `set` into block order. If it is a later version of this source's set, only the traces
+    /// with new spans are sorted, see [`SpanOrder::extended`].
+    pub fn extended(&self, set: SpanSet) -> Self {
+        let (earlier, known) = (&self.spans.set, &self.spans.order);
+        let shared = earlier.chunks.iter().zip(&set.chunks).filter(|(a, b)| Arc::ptr_eq(a, b));
+        if shared.count() < earlier.chunks.len() {
+            return Self::new(set);
+        }
+        let order = known.extended(&set, earlier.chunks.len());
+        let mut by_number = vec![None; set.traces];
+        for trace in &order.traces {
+            by_number[order.trace_number(&set, trace.first as usize)] = Some(trace);
+        }
+        let numbers = self.traces.all().map(|(_, rows)| known.trace_number(earlier, rows.start));
+        let presorted = numbers.chain(0..set.traces).filter_map(|at| by_number[at].take());
+        let traces = TraceIndex::of_presorted(&order.traces, presorted);
+        Self::indexed(set, order, traces)
+    }
+
     pub(super) fn ordered(set: SpanSet, order: SpanOrder) -> Self {
+        let traces = TraceIndex::of(&order.traces);
+        Self::indexed(set, order, traces)
+    }
+
+    fn indexed(set: SpanSet, order: SpanOrder, traces: TraceIndex) -> Self {
         let schema = SpanSchema::of(&set, ColumnPolicy::MEMORY);
         let groups = if order.rows.is_empty() { Vec::new() } else { row_groups(&order.traces) };
-        let traces = TraceIndex::of(&order.traces);
         Self {
             spans: Arc::new(OrderedSpans::new(set, order, schema)),
             groups: groups.into(),
             traces: Arc::new(traces),
             _memory: Reservation::default(),
         }
+    }
+
+    /// Estimates the memory that the order of `set` takes besides the set itself.
+    pub fn order_bytes(set: &SpanSet) -> usize {
+        const SPAN_BYTES: usize = 28;
+        const TRACE_BYTES: usize = 96;
+        let spans = set.len();
+        spans * SPAN_BYTES + set.traces.min(spans) * TRACE_BYTES
+    }
+
+    /// Estimates the memory of the spans and their order.
+    pub fn memory_bytes(&self) -> usize {
+        self.spans.set.memory_bytes() + Self::order_bytes(&self.spans.set)
     }
 
     /// Attaches the reservation of the memory that the source takes. It is released with the
@@ -86,15 +122,20 @@ impl MemorySource {
         columns: &[Column],
         events: &[EventColumn],
     ) -> Result<(RecordBatch, usize)> {
+        let around = self.rows_around(group, rows);
+        let first = around.start - self.groups[group].first_row as usize;
+        Ok((self.spans.batch(around, columns, events)?, first))
+    }
+
+    /// Returns the rows of the source that [`batch_around`](Self::batch_around) reads.
+    fn rows_around(&self, group: usize, rows: Option<&[Range<usize>]>) -> Range<usize> {
         let all = rows_of(&self.groups[group]);
-        let around = match rows.and_then(|rows| rows.first().zip(rows.last())) {
+        match rows.and_then(|rows| rows.first().zip(rows.last())) {
             Some((first, last)) if first.start < last.end => {
                 self.spans.whole_traces(all.start + first.start..all.start + last.end)
             }
-            _ => all.clone(),
-        };
-        let first = around.start - all.start;
-        Ok((self.spans.batch(around, columns, events)?, first))
+            _ => all,
+        }
     }
 }
 
@@ -136,14 +177,13 @@ impl SpanSource for MemorySource {
         self.spans.rest_keys(scope)
     }
 
-    /// The estimate is for the whole row group, even if `rows` needs less. For text that is not a
-    /// dictionary only the offsets are counted.
+    /// For text that is not a dictionary only the offsets are counted.
     fn read_bytes(
         &self,
         group: usize,
         columns: &[Column],
         events: &[EventColumn],
-        _rows: Option<&[Range<usize>]>,
+        rows: Option<&[Range<usize>]>,
     ) -> usize {
         let own = columns.iter().filter(|&&column| self.spans.schema.has(column));
         let made = |column: Column| {
@@ -152,7 +192,7 @@ impl SpanSource for MemorySource {
         let width: usize = own
             .map(|&column| least_width(self.spans.schema.field(made(column), events).data_type()))
             .sum();
-        self.groups[group].rows as usize * width
+        self.rows_around(group, rows).len() * width
     }
 
     async fn read(

@@ -67,9 +67,6 @@ pub fn add_common(a: &[u128], b: &[u128], out: &mut BTreeSet<u128>) {
     }
 }
 
-/// The memory that sorting takes per span, in bytes.
-const ORDER_BYTES: usize = 32;
-
 /// How many row groups are read at the same time if the store is slow to answer.
 const READS_AT_ONCE: usize = 64;
 
@@ -99,8 +96,10 @@ pub async fn merge_traces(
         append(rows, source, &mut builder, &memory)?;
     }
     drop(read);
-    memory.grow(builder.len() * ORDER_BYTES)?;
-    Ok(Arc::new(MemorySource::new(builder.snapshot()).holding(memory)))
+    let set = builder.snapshot();
+    drop(builder);
+    memory.settle(set.memory_bytes() + MemorySource::order_bytes(&set))?;
+    Ok(Arc::new(MemorySource::new(set).holding(memory)))
 }
 
 /// Appends the spans of the traces `ids` in `source` to `builder`. `memory` grows by the size of

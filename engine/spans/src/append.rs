@@ -23,7 +23,7 @@ use super::{
         wire::{Fields, KeyValue},
     },
     pool::Pool,
-    read::{Texts, Typed, binary_opt, ints, list_items, list_opt, small_ints, texts},
+    read::{ColumnFinder, Texts, Typed, binary_opt, ints, list_items, list_opt, small_ints, texts},
     schema::{AttributeField, RARE, SpanSchema},
     set::SpanChunk,
     shared::SharedSnapshot,
@@ -228,8 +228,9 @@ fn append_attributes(
 ) -> Result<()> {
     let mut columns: HashMap<&str, Vec<(AttributeType, Typed)>> = HashMap::new();
     let mut refused: Vec<(&AttributeField, Typed)> = Vec::new();
+    let finder = ColumnFinder::new(batch);
     for field in fields {
-        let Some(array) = batch.column_by_name(&field.name) else { continue };
+        let Some(array) = finder.find(&field.name) else { continue };
         if array.null_count() == array.len() {
             continue;
         }

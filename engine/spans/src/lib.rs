@@ -18,6 +18,7 @@
 //! | [`arrow`] | record batches that clients send, into a builder |
 //! | [`otlp`] | OTLP requests into a builder, and record batches back to OTLP |
 //! | [`payload`], [`sink`] | the spans of one push, and the trait that stores them |
+//! | [`times`] | the times of spans and traces if a start or an end is missing |
 //! | [`value`] | attribute values for TraceQL |
 //! | [`weight`] | estimates the memory of spans as OTLP messages |
 
@@ -35,8 +36,10 @@ pub mod pool;
 pub mod read;
 pub mod schema;
 pub mod set;
+mod set_bytes;
 pub mod shared;
 pub mod sink;
+pub mod times;
 pub mod tree;
 pub mod value;
 pub mod weight;

@@ -1,6 +1,6 @@
 //! Typed access to the columns of a record batch of the span table.
 
-use std::sync::Arc;
+use std::{cell::Cell, sync::Arc};
 
 use arrow::{
     array::{
@@ -12,6 +12,29 @@ use arrow::{
     record_batch::RecordBatch,
 };
 use skein_base::error::{Error, Result};
+
+/// Finds many columns of a batch by name. Each search begins where the last one ended, so columns
+/// that are asked for in their order take one step each, however many the batch has.
+#[derive(Debug)]
+pub struct ColumnFinder<'a> {
+    batch: &'a RecordBatch,
+    next: Cell<usize>,
+}
+
+impl<'a> ColumnFinder<'a> {
+    /// Starts at the first column of `batch`.
+    pub fn new(batch: &'a RecordBatch) -> Self {
+        Self { batch, next: Cell::new(0) }
+    }
+
+    /// Returns the column `name`, if the batch has it.
+    pub fn find(&self, name: &str) -> Option<&'a ArrayRef> {
+        let (fields, next) = (self.batch.schema_ref().fields(), self.next.get());
+        let at = (next..fields.len()).chain(0..next).find(|&at| fields[at].name() == name)?;
+        self.next.set(at + 1);
+        Some(self.batch.column(at))
+    }
+}
 
 /// A column of strings in any of the three forms that the span table uses.
 #[derive(Debug, Clone)]

@@ -621,8 +621,9 @@ impl AttributeCounts {
         let mut kept: Vec<usize> = (0..columns.len()).filter(|&id| enough(id)).collect();
         kept.sort_by_key(|&id| std::cmp::Reverse(self.values[id]));
         kept.truncate(policy.columns_max);
+        kept.sort_unstable();
         let demoted = (0..columns.len())
-            .filter(|id| self.values[*id] > 0 && !kept.contains(id))
+            .filter(|id| self.values[*id] > 0 && kept.binary_search(id).is_err())
             .map(|id| id as u32)
             .collect();
         kept.sort_by(|&a, &b| {

@@ -4,11 +4,16 @@
 //! A [`SharedTable`] grows with a builder. A [`SharedSnapshot`] is an immutable copy, which also
 //! returns the attributes as values for queries.
 
+mod by_key;
+
 use std::{
     borrow::Cow,
     collections::BTreeSet,
     mem::{Discriminant, discriminant},
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use hashbrown::HashMap;
@@ -16,6 +21,7 @@ use memchr::memmem::Finder;
 use parking_lot::Mutex;
 use skein_proto::otlp::{common::v1::InstrumentationScope, resource::v1::Resource};
 
+use self::by_key::AttributesByKey;
 use super::{
     otlp::wire::{AnyValue, Fields, KeyValue, write_bytes_field, write_varint},
     pool::{Pool, utf8},
@@ -89,19 +95,21 @@ fn write_shared(out: &mut Vec<u8>, message: Option<&[u8]>, schema_url: &[u8]) {
 pub type Attributes = HashMap<Box<str>, Value, foldhash::fast::FixedState>;
 
 /// How many keys are searched in the messages one by one before all attributes are parsed. Queries
-/// need only a few keys, and all attributes take several times the memory of the messages.
+/// mostly need only a few keys.
 const SEARCHED_KEYS_MAX: usize = 16;
 
-/// The estimated memory per entry besides its message, mostly for the values of a few keys.
-const ENTRY_BYTES: usize = 256;
+/// The estimated memory per entry or key besides its bytes.
+const ENTRY_BYTES: usize = 64;
 
 /// An immutable table of shared messages.
 #[derive(Debug, Default)]
 pub struct SharedSnapshot {
     kind: SharedKind,
     entries: Vec<Arc<[u8]>>,
-    /// The attributes of each entry. Parsed when first needed.
-    attributes: OnceLock<Vec<Attributes>>,
+    /// The memory of the entries, and of all that was parsed from them so far.
+    bytes: AtomicUsize,
+    /// All attributes. Parsed when first needed.
+    attributes: OnceLock<AttributesByKey>,
     /// The value of every entry, for the keys that were searched in the messages.
     searched: Mutex<HashMap<Box<str>, Arc<[Value]>>>,
     /// The keys of all entries. Collected when first needed.
@@ -117,21 +125,34 @@ impl SharedSnapshot {
     /// stored tables were compared before.
     #[inline]
     pub fn new(kind: SharedKind, entries: Vec<Arc<[u8]>>) -> Self {
-        Self { kind, entries, ..Self::default() }
+        let bytes = AtomicUsize::new(entries.iter().map(|entry| entry.len() + ENTRY_BYTES).sum());
+        Self { kind, entries, bytes, ..Self::default() }
     }
 
     fn messages(&self) -> impl Iterator<Item = &[u8]> {
         (0..self.len()).map(|id| self.message(id).unwrap_or_default())
     }
 
-    fn all_attributes(&self) -> &[Attributes] {
+    fn count_bytes(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes, Relaxed);
+    }
+
+    fn all_attributes(&self) -> &AttributesByKey {
         self.attributes.get_or_init(|| {
-            self.messages().map(|message| attributes_of(self.kind, message)).collect()
+            let attributes = AttributesByKey::of(self.kind, self.messages());
+            self.count_bytes(attributes.memory_bytes());
+            attributes
         })
     }
 
     fn names(&self) -> &[(Value, Value)] {
-        self.names.get_or_init(|| self.messages().map(scope_names).collect())
+        self.names.get_or_init(|| {
+            let names: Vec<(Value, Value)> = self.messages().map(scope_names).collect();
+            let texts =
+                names.iter().map(|(name, version)| name.text_bytes() + version.text_bytes());
+            self.count_bytes(size_of_val(&*names) + texts.sum::<usize>());
+            names
+        })
     }
 
     /// Returns the value of `key` for every entry. The messages are searched once per key. Returns
@@ -146,23 +167,25 @@ impl SharedSnapshot {
         }
         let wanted = SearchedKey::new(key);
         // Neighbours often have the same text. Sharing it saves memory, and makes searches faster.
-        let mut last = Value::Nil;
+        let (mut last, mut text_bytes) = (Value::Nil, key.len());
         let shared = |value: Value| {
             if !matches!(value, Value::String(_)) || value != last {
+                text_bytes += value.text_bytes();
                 last = value;
             }
             last.clone()
         };
         let found = self.messages().map(|message| attribute_of(self.kind, message, &wanted));
         let values: Arc<[Value]> = found.map(shared).collect();
+        self.count_bytes(size_of_val(&*values) + text_bytes);
         searched.insert(key.into(), values.clone());
         Some(values)
     }
 
-    /// Estimates the memory of the table as long as not all attributes are parsed.
+    /// Estimates the memory of the table. It grows when queries ask for attributes.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
-        self.entries.iter().map(|entry| entry.len() + ENTRY_BYTES).sum()
+        self.bytes.load(Relaxed)
     }
 
     /// Returns the keys for which some entry has a value. Cost: the first call reads all messages.
@@ -172,6 +195,7 @@ impl SharedSnapshot {
             for pair in self.messages().flat_map(|message| pairs_of(self.kind, message)) {
                 let key = utf8(pair.key);
                 if !keys.contains(&*key) && value_of(&pair) != Value::Nil {
+                    self.count_bytes(key.len() + ENTRY_BYTES);
                     keys.insert(key.into());
                 }
             }
@@ -197,15 +221,13 @@ impl SharedSnapshot {
         &self.entries
     }
 
-    /// Returns the attributes of entry `id`.
-    #[inline]
-    pub fn attributes(&self, id: usize) -> &Attributes {
-        &self.all_attributes()[id]
+    /// Parses the attributes of entry `id`. The table does not keep them.
+    pub fn attributes(&self, id: usize) -> Attributes {
+        attributes_of(self.kind, self.message(id).unwrap_or_default())
     }
 
     /// Returns the key and the `AnyValue` message of each attribute of entry `id`, in the order in
-    /// which they were sent. Unlike [`attributes`](Self::attributes), this parses no other entry
-    /// and keeps nothing in memory.
+    /// which they were sent. Unlike [`attributes`](Self::attributes), this allocates nothing.
     #[inline]
     pub fn encoded_attributes(&self, id: usize) -> impl Iterator<Item = (Cow<'_, str>, &[u8])> {
         let pairs = pairs_of(self.kind, self.message(id).unwrap_or_default());
@@ -215,8 +237,20 @@ impl SharedSnapshot {
     /// Returns the value of `key` for every entry: `Nil` if the entry lacks the key, all values if
     /// the key was sent more than once.
     pub fn values_of(&self, key: &str) -> Arc<[Value]> {
-        let value = |attributes: &Attributes| attributes.get(key).cloned().unwrap_or(Value::Nil);
-        self.search(key).unwrap_or_else(|| self.all_attributes().iter().map(value).collect())
+        let parsed = || self.all_attributes().values(key, 0..self.len() as u32).collect();
+        self.search(key).unwrap_or_else(parsed)
+    }
+
+    /// Returns the value of `key` for the entries `ids`, which must ascend. Cost: once the table has
+    /// been searched or parsed, one look-up per id.
+    pub fn values_at(&self, key: &str, ids: &[u32]) -> Arc<[Value]> {
+        let ids = ids.iter().copied();
+        match self.search(key) {
+            Some(all) => {
+                ids.map(|id| all.get(id as usize).cloned().unwrap_or(Value::Nil)).collect()
+            }
+            None => self.all_attributes().values(key, ids).collect(),
+        }
     }
 
     /// Returns one example value per attribute key and type, sorted by key. Keys that were sent
@@ -224,20 +258,17 @@ impl SharedSnapshot {
     /// attributes of all entries.
     pub fn examples(&self) -> &[(Box<str>, Value)] {
         self.examples.get_or_init(|| {
-            // Do not keep the parsed attributes: the first SQL statement asks all blocks for this.
-            let parsed: Vec<Attributes> =
-                self.messages().map(|message| attributes_of(self.kind, message)).collect();
-            let mut known: HashMap<(&str, Discriminant<Value>, bool), &Value> = HashMap::new();
-            let values = parsed.iter().flatten().filter(|(_, value)| **value != Value::Nil);
-            values.for_each(|(key, value)| {
-                known
-                    .entry((key, discriminant(value.single()), value != value.single()))
-                    .or_insert(value);
-            });
-            let mut examples: Vec<(Box<str>, Value)> = known
-                .into_iter()
-                .map(|((key, ..), value)| (Box::from(key), value.clone()))
-                .collect();
+            // Parse one entry at a time, and keep none: a SQL statement asks all its blocks for this.
+            let mut known: HashMap<(Box<str>, Discriminant<Value>, bool), Value> = HashMap::new();
+            for (key, value) in (0..self.len()).flat_map(|id| self.attributes(id)) {
+                let place = (key, discriminant(value.single()), value != *value.single());
+                known.entry(place).or_insert(value);
+            }
+            let mut examples: Vec<(Box<str>, Value)> =
+                known.into_iter().map(|((key, ..), value)| (key, value)).collect();
+            let bytes =
+                examples.iter().map(|(key, value)| ENTRY_BYTES + key.len() + value.text_bytes());
+            self.count_bytes(bytes.sum());
             examples.sort_by(|one, other| one.0.cmp(&other.0));
             examples
         })
@@ -461,6 +492,9 @@ mod tests {
                 })
                 .map(|attributes| attributes.get(key).cloned().unwrap_or(Value::Nil))
                 .collect();
+            let all = AttributesByKey::of(SharedKind::Resource, table.messages());
+            assert_eq!(all.values(key, 0..5).collect::<Vec<_>>(), parsed, "{key}");
+            assert_eq!(all.values(key, 2..4).collect::<Vec<_>>(), parsed[2..4], "{key}");
             assert_eq!(searched, Some(parsed.into()), "{key}");
         }
         (0..100).for_each(|_| drop(table.values_of("a")));

@@ -12,7 +12,7 @@ use skein_proto::otlp::{
 };
 
 use super::{
-    read::Texts,
+    read::{ColumnFinder, Texts},
     schema::{Column, SpanSchema},
 };
 
@@ -27,7 +27,8 @@ const MESSAGES_PER_COLUMN: usize = 4;
 /// columns of `schema`. Text in dictionaries counts with its mean length. Cost: a few operations
 /// per column. Errors: `Data`.
 pub fn assembled_bytes(batch: &RecordBatch, schema: &SpanSchema) -> Result<usize> {
-    let column = |column: Column| batch.column_by_name(schema.field(column, &[]).name());
+    let finder = ColumnFinder::new(batch);
+    let column = |column: Column| finder.find(schema.field(column, &[]).name());
     let mut bytes = batch.num_rows() * (size_of::<Span>() + IDS_BYTES);
     for text in [Column::Name, Column::StatusMessage, Column::TraceState] {
         bytes += column(text).map_or(Ok(0), texts_bytes)?;
@@ -68,23 +69,33 @@ fn texts_bytes(array: &ArrayRef) -> Result<usize> {
 
 /// Returns the memory of a trace. Cost: some ten nanoseconds per span and attribute.
 pub fn trace_bytes(trace: &[ResourceSpans]) -> usize {
-    let scope = |scope: &ScopeSpans| {
-        size_of::<ScopeSpans>()
-            + scope.spans.capacity() * size_of::<Span>()
-            + scope.spans.iter().map(span_bytes).sum::<usize>()
-    };
-    let resource = |resource: &ResourceSpans| {
-        let attributes =
-            resource.resource.as_ref().map_or(0, |resource| attributes_bytes(&resource.attributes));
-        size_of::<ResourceSpans>()
-            + attributes
-            + resource.scope_spans.iter().map(scope).sum::<usize>()
-    };
-    trace.iter().map(resource).sum()
+    trace.iter().map(resource_bytes).sum()
+}
+
+/// Returns the memory of a resource with its scopes and spans.
+pub(super) fn resource_bytes(spans: &ResourceSpans) -> usize {
+    size_of::<ResourceSpans>()
+        + allocated(spans.schema_url.capacity())
+        + spans.resource.as_ref().map_or(0, |resource| attributes_bytes(&resource.attributes))
+        + spans.scope_spans.iter().map(scope_bytes).sum::<usize>()
+}
+
+/// Returns the memory of a scope with its spans.
+pub(super) fn scope_bytes(spans: &ScopeSpans) -> usize {
+    let own = spans.scope.as_ref().map_or(0, |scope| {
+        allocated(scope.name.capacity())
+            + allocated(scope.version.capacity())
+            + attributes_bytes(&scope.attributes)
+    });
+    size_of::<ScopeSpans>()
+        + own
+        + allocated(spans.schema_url.capacity())
+        + spans.spans.capacity() * size_of::<Span>()
+        + spans.spans.iter().map(span_bytes).sum::<usize>()
 }
 
 /// Returns the heap memory of a span, without the message itself.
-fn span_bytes(span: &Span) -> usize {
+pub(super) fn span_bytes(span: &Span) -> usize {
     let event = |event: &span::Event| {
         size_of::<span::Event>()
             + allocated(event.name.capacity())

@@ -9,7 +9,10 @@
 //! | module | owns |
 //! |---|---|
 //! | [`sources`] | finds and opens the sources of a query |
+//! | [`statements`] | plans a SQL statement over the blocks that it needs |
+//! | [`settings`] | the limits of an engine |
 //! | [`caches`] | all caches in memory, with their sizes and metrics |
+//! | [`block_cache`], [`live_cache`] | the caches of open blocks and of ordered live spans |
 //! | [`columns`] | tells whether a query needs only the fixed columns of small blocks |
 //! | [`merged_traces`] | merges traces that are scattered over several sources |
 //! | [`merged_portions`] | merges the traces that are scattered over blocks, in portions |
@@ -23,14 +26,18 @@
 
 mod arrivals;
 mod attribute_indexes;
+mod block_cache;
 mod caches;
 mod columns;
+mod live_cache;
 mod merged_portions;
 mod merged_traces;
 mod names;
 mod remote;
 mod resolver;
+mod settings;
 mod sources;
+mod statements;
 mod turns;
 mod watch;
 
@@ -45,7 +52,6 @@ use futures::{TryStreamExt, future::BoxFuture};
 use object_store::ObjectStore;
 use prometheus::Registry;
 use skein_base::{error::Result, memory::Reservation, tenant::TenantId, time::Window};
-use skein_blocks::native::put::SMALL_BLOCK_BYTES;
 use skein_catalog::{Catalog, meta::BlockMeta};
 use skein_query::{
     MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
@@ -62,6 +68,8 @@ use skein_spans::{BlockId, schema::ColumnSet};
 
 pub use self::{
     remote::{LocalListing, Survey},
+    settings::EngineSettings,
+    statements::StatementSources,
     watch::{ChangedTraces, Watch},
 };
 use self::{resolver::Resolver, sources::Core};
@@ -80,50 +88,8 @@ use crate::{
         stats::stats_of_plan,
         tenant_series::{TenantSeries, sum_of_tenants},
     },
-    sql::{SqlLimits, SqlStatement, session::SessionParts},
+    sql::{SqlLimits, SqlStatement, block_choice::BlockNeed},
 };
-
-/// Limits of the engine's caches, memory and parallelism.
-#[derive(Debug, Clone, Copy)]
-pub struct EngineSettings {
-    /// Memory for the footers and indexes of opened blocks.
-    pub block_cache_bytes: u64,
-    /// Memory for bloom filters.
-    pub bloom_cache_bytes: u64,
-    /// Memory for the cache of live spans that were put into block order. The caches of traces that
-    /// are scattered over several sources may take the same amount in addition.
-    pub memory_source_bytes: u64,
-    /// Memory for partial series of metrics queries. 0 turns this cache off.
-    pub partial_cache_bytes: u64,
-    /// The number of partitions of each scan. They are read at the same time.
-    pub partitions: usize,
-    /// Memory that all queries may take together, besides the caches.
-    pub query_memory_bytes: usize,
-    /// How many bytes the store sends in the time in which a request waits for its answer: some
-    /// megabytes for an object store, 0 for a local disk. If it is not 0, many row groups are read
-    /// at the same time.
-    pub bytes_per_wait: usize,
-    /// In a slow store (`bytes_per_wait` is not 0), a block with at most this much data is kept in
-    /// memory. One request fetches all its columns, or only the fixed ones if a query needs no
-    /// more. This matters if there are a thousand such blocks.
-    pub small_block_bytes: u64,
-}
-
-impl Default for EngineSettings {
-    fn default() -> Self {
-        let partitions = std::thread::available_parallelism().map_or(2, usize::from);
-        Self {
-            block_cache_bytes: 256 << 20,
-            bloom_cache_bytes: 64 << 20,
-            memory_source_bytes: 256 << 20,
-            partial_cache_bytes: 128 << 20,
-            partitions,
-            query_memory_bytes: 2 << 30,
-            bytes_per_wait: 0,
-            small_block_bytes: SMALL_BLOCK_BYTES,
-        }
-    }
-}
 
 /// After the start, scattered traces are merged before a query asks for them. This is the pause
 /// between opening the newest blocks and merging.
@@ -131,6 +97,11 @@ const PAUSE_BEFORE_MERGING: Duration = Duration::from_millis(500);
 
 /// The memory limit for the blocks that are opened before the first query.
 const WARM_BYTES_MAX: u64 = 128 << 20;
+
+/// How often flushed live spans are dropped from their cache.
+const TIDY_PERIOD: Duration = Duration::from_millis(250);
+/// All other caches are trimmed once in this many periods.
+const PERIODS_PER_TRIM: usize = 4;
 
 /// Answers queries over the blocks of a store and the live spans of this process.
 #[derive(Debug)]
@@ -164,7 +135,9 @@ impl Engine {
         pools: Pools,
     ) -> Self {
         let core = Core::new(store, catalog, live, &settings, pools);
-        Self { core: Arc::new(core), memory, settings, log: Arc::default() }
+        skein_eval::matcher::keep_patterns_within(settings.pattern_cache_bytes);
+        let log = Arc::new(QueryLog::new(settings.query_log_bytes));
+        Self { core: Arc::new(core), memory, settings, log }
     }
 
     /// Registers the engine's counters in `registry`. Errors: `Internal` if they are registered
@@ -234,14 +207,28 @@ impl Engine {
                 if !blocks.blocklist.live().iter().all(|meta| opened.contains(&meta.id)) {
                     continue;
                 }
-                let metrics = ScanMetrics::default();
-                if let Err(error) =
-                    self.core.sources(&tenant, None, ColumnSet::Fixed, &metrics).await
-                {
+                if let Err(error) = self.sources(&tenant, None, ColumnSet::Fixed).await {
                     tracing::warn!(%tenant, %error, "traces in several blocks could not be brought together ahead of queries");
                 }
             }
         })
+    }
+
+    /// Frees flushed live spans and keeps the caches within their limits, until the future is dropped.
+    pub fn keep_caches_tidy(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            loop {
+                for _ in 0..PERIODS_PER_TRIM {
+                    pause(TIDY_PERIOD).await;
+                    self.core.caches.live_spans.tidy(&*self.core.live, TIDY_PERIOD);
+                }
+                self.core.caches.trim();
+            }
+        })
+    }
+
+    fn warm_bytes_max(&self) -> u64 {
+        WARM_BYTES_MAX.min(self.settings.block_cache_bytes / 2)
     }
 
     async fn open_newest(&self) -> HashSet<BlockId> {
@@ -255,7 +242,7 @@ impl Engine {
         // read far more than the cache holds. So start with one and double the number.
         let mut rest = metas.as_slice();
         let mut together = 1;
-        let bytes_max = WARM_BYTES_MAX.min(self.settings.block_cache_bytes / 2);
+        let bytes_max = self.warm_bytes_max();
         while !rest.is_empty() && bytes < bytes_max {
             let (some, later) = rest.split_at(together.min(rest.len()));
             (rest, together) = (later, (together * 2).min(sources::REQUESTS_AT_ONCE / 2));
@@ -286,9 +273,18 @@ impl Engine {
         window: Option<Window>,
         columns: ColumnSet,
     ) -> BoxFuture<'a, Result<Arc<SourceSet>>> {
+        self.sources_for(tenant, vec![BlockNeed::around(window)], columns)
+    }
+
+    fn sources_for<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        needs: Vec<BlockNeed>,
+        columns: ColumnSet,
+    ) -> BoxFuture<'a, Result<Arc<SourceSet>>> {
         Box::pin(async move {
             let opening = ScanMetrics::default();
-            let sources = self.core.sources(tenant, window, columns, &opening).await?;
+            let sources = self.core.sources(tenant, &needs, columns, &opening).await?;
             let set = SourceSet::opened(tenant.clone(), sources, self.resolver());
             set.metrics.add(&opening.snapshot());
             Ok(Arc::new(set))
@@ -488,14 +484,7 @@ impl QueryService for Engine {
 #[async_trait]
 impl SqlService for Engine {
     async fn prepare(&self, tenant: &TenantId, text: &str) -> Result<SqlStatement> {
-        let parts = SessionParts {
-            sources: self.sources(tenant, None, ColumnSet::All).await?,
-            runtime: self.pools().new_runtime(),
-            partitions: self.settings.partitions,
-            distribution: None,
-            log: self.log.clone(),
-        };
-        SqlStatement::prepare(tenant, parts, text).await
+        self.prepare_over(self, tenant, text).await
     }
 
     async fn tail(&self, tenant: &TenantId, request: TailRequest) -> Result<Tail> {

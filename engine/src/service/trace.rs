@@ -65,7 +65,7 @@ pub async fn trace_in(
             )
             .await?;
             result.memory.grow(assembled_bytes(&batch, whole.schema())?)?;
-            let mut assembler = TraceAssembler::default();
+            let mut assembler = TraceAssembler::within(&result.memory);
             assembler.add(
                 &batch,
                 kept.set_indices(),

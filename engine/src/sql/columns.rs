@@ -3,7 +3,7 @@
 
 use std::{
     borrow::Cow,
-    collections::BTreeMap,
+    collections::{BTreeMap, HashMap},
     sync::{Arc, LazyLock},
 };
 
@@ -56,6 +56,8 @@ pub enum SqlType {
     Time,
     /// `List(Utf8)`. No field of TraceQL has this type.
     TextList,
+    /// `Null`, which every operator accepts. Only drafts of plans have it, and they never run.
+    Unknown,
 }
 
 /// The time zone of all times.
@@ -74,6 +76,7 @@ impl SqlType {
             Self::Float => DataType::Float64,
             Self::Bool => DataType::Boolean,
             Self::Time => DataType::Timestamp(TimeUnit::Nanosecond, Some(UTC.into())),
+            Self::Unknown => DataType::Null,
             Self::TextList => DataType::List(Arc::new(Field::new("item", DataType::Utf8, false))),
         }
     }
@@ -191,6 +194,56 @@ impl SqlColumn {
         Self::new(format!("{}.{key}", scope_name(scope)), kind, Content::Field(field), true)
     }
 
+    /// Returns the column of the attribute `name`, such as `span.http.route`. Returns None if the
+    /// name does not begin with a scope.
+    pub(crate) fn of_name(name: &str, kind: SqlType) -> Option<Self> {
+        use AttributeScope::{Event, Instrumentation, Link, Resource, Span};
+        let (prefix, key) = name.split_once('.')?;
+        let mut scopes = [Span, Resource, Instrumentation, Event, Link].into_iter();
+        Some(Self::attribute(scopes.find(|&scope| scope_name(scope) == prefix)?, key, kind))
+    }
+
+    /// If the column is an attribute, returns whether spans, events or links have it.
+    pub(crate) fn attribute_level(&self) -> Option<FieldLevel> {
+        match &self.content {
+            Content::Field(field @ FieldRef::Attribute { .. }) => {
+                Some(skein_eval::needs::level_of(field))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns true if a value depends on one span alone, and not on the other spans of its trace.
+    pub(super) fn is_of_one_span(&self) -> bool {
+        use Content::*;
+        match &self.content {
+            Field(FieldRef::Intrinsic(intrinsic)) => matches!(
+                intrinsic,
+                Intrinsic::Name
+                    | Intrinsic::Kind
+                    | Intrinsic::Duration
+                    | Intrinsic::Status
+                    | Intrinsic::StatusMessage
+                    | Intrinsic::InstrumentationName
+                    | Intrinsic::InstrumentationVersion
+                    | Intrinsic::EventName
+                    | Intrinsic::EventTimeSinceStart
+            ),
+            content => matches!(
+                content,
+                Field(_)
+                    | TraceId
+                    | SpanId
+                    | ParentSpanId
+                    | StartTime
+                    | EndTime
+                    | EventTime
+                    | LinkTraceId
+                    | LinkSpanId
+            ),
+        }
+    }
+
     /// Returns the column of an attribute of the span or, if it has none, of its resource. Values
     /// of any type are text. In SQL this is `attr('key')`. The key may begin with its scope, as the
     /// name of a column does, unless `sources` have an attribute of this very name (`span.kind`).
@@ -304,8 +357,16 @@ impl Selection {
         are_spans.then(|| Self::of(Some(first())))
     }
 
+    /// Keeps only the first `rows` rows of a selection in a frame of `spans` spans. The selection
+    /// must have that many.
+    pub(super) fn truncate(&mut self, rows: usize, spans: usize) {
+        self.spans = Some(self.rows(spans).slice(0, rows));
+        self.entries = self.entries.take().map(|entries| entries.slice(0, rows));
+        self.spansets = self.spansets.take().map(|numbers| numbers.slice(0, rows));
+    }
+
     /// Returns the number of spans up to the last selected one in a frame of `spans` spans.
-    fn end(&self, spans: usize) -> usize {
+    pub(super) fn end(&self, spans: usize) -> usize {
         let last = self.spans.as_ref().map(|rows| rows.values().iter().max());
         last.map_or(spans, |last| last.map_or(0, |&last| last as usize + 1))
     }
@@ -341,15 +402,6 @@ impl Selection {
             Some(rows) => take(&array, rows, None)?,
             None => array,
         })
-    }
-
-    /// Returns the values of a field at `level` for each row.
-    fn values_of(&self, vector: Vector, level: FieldLevel) -> Result<Vector> {
-        let chosen = if level == FieldLevel::Span { &self.spans } else { &self.entries };
-        match chosen {
-            Some(rows) => vector.take(rows),
-            None => Ok(vector),
-        }
     }
 }
 
@@ -468,7 +520,11 @@ impl SqlColumn {
         selection: &Selection,
     ) -> Result<ArrayRef> {
         let level = skein_eval::needs::level_of(field);
-        let vector = selection.values_of(frame.vector(field)?, level)?;
+        let chosen = if level == FieldLevel::Span { &selection.spans } else { &selection.entries };
+        let vector = match chosen {
+            Some(rows) => frame.vector_at(field, rows)?,
+            None => frame.vector(field)?,
+        };
         arrays::of_vector(&vector, self.kind)
     }
 }
@@ -721,10 +777,15 @@ pub fn attribute_columns(sources: &[SourceRef]) -> Vec<SqlColumn> {
 /// Adds the columns of `more` to `columns`. A column that both have gets the type that can hold the
 /// values of both.
 pub fn add_columns(columns: &mut Vec<SqlColumn>, more: Vec<SqlColumn>) {
+    let mut places: HashMap<String, usize> =
+        columns.iter().map(|column| column.name.clone()).zip(0..).collect();
     for column in more {
-        match columns.iter_mut().find(|known| known.name == column.name) {
-            Some(known) => known.kind = known.kind.with(column.kind),
-            None => columns.push(column),
+        match places.get(&column.name).copied() {
+            Some(at) => columns[at].kind = columns[at].kind.with(column.kind),
+            None => {
+                places.insert(column.name.clone(), columns.len());
+                columns.push(column);
+            }
         }
     }
 }

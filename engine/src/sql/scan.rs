@@ -37,7 +37,7 @@ use skein_traceql::{FieldRef, Intrinsic, Pipeline};
 use super::{
     calls::{CALLS, Calls},
     columns::{Selection, SqlColumn},
-    groups::Groups,
+    groups::{Groups, Traces},
     pushdown::ScanBounds,
 };
 use crate::plan::{
@@ -119,15 +119,20 @@ impl SqlScan {
             0 => None,
             _ => Some(self.selected(&mut frame, unit.group, &active, kept, metrics).await?),
         };
-        let selected = selected.filter(|selected| selected.len(frame.len()) > 0);
-        if selected.is_some() {
+        let spans = frame.len();
+        let mut selected = selected.filter(|selected| selected.len(spans) > 0);
+        if let Some(selected) = &mut selected {
+            if let Some(limit) = self.limit.filter(|&limit| limit < selected.len(spans)) {
+                selected.truncate(limit, spans);
+                frame = first_traces(frame, unit.group, selected, pool)?;
+            }
             let mut needs = ColumnNeeds::default();
             self.columns.iter().for_each(|column| column.add_needs(&mut needs, frame.source()));
             frame.load(&needs, metrics).await?;
         }
         match frame.pruned() {
             Some(why) if selected.is_none() => metrics.pruned(why, 1),
-            _ => metrics.row_group(frame.len() as u64),
+            _ => metrics.row_group(spans as u64),
         }
         let Some(selected) = selected else { return Ok(None) };
         let rows = selected.len(frame.len());
@@ -263,6 +268,21 @@ struct LaterRows {
     selected: Selection,
     /// The number of rows that were returned before.
     first: usize,
+}
+
+/// Returns a frame that ends with the last selected trace, so that the other columns are not read for
+/// later rows. Returns `frame` if this saves little, or costs another request to a slow store.
+/// Errors: `Data`.
+fn first_traces(frame: Frame, group: usize, selected: &Selection, pool: &Pool) -> Result<Frame> {
+    if selected.groups.is_some() || frame.source().bytes_per_wait() > 0 {
+        return Ok(frame);
+    }
+    let end = selected.end(frame.len());
+    let last = Traces::of(&frame, group)?.rows().find(|rows| rows.end >= end);
+    Ok(match last.map(|rows| 0..rows.end).filter(|rows| 2 * rows.end < frame.len()) {
+        Some(rows) => Frame::new(frame.source().clone(), group, Some(vec![rows]), pool),
+        None => frame,
+    })
 }
 
 fn bits_of(ranges: &[Range<usize>], length: usize) -> BooleanBuffer {

@@ -18,6 +18,7 @@ use skein_spans::TraceId;
 use skein_traceql::Pipeline;
 
 use super::{
+    block_choice::BlockNeed,
     columns::SqlColumn,
     pushdown::ScanBounds,
     scan::{SpanRows, SqlScan},
@@ -72,6 +73,23 @@ impl SqlTable {
     /// Keeps only the traces with these ids.
     pub fn only(self, traces: Vec<TraceId>) -> Self {
         Self { traces: Some(traces), ..self }
+    }
+
+    /// Returns the blocks that a scan with this projection and these filters needs.
+    pub(super) fn block_need(&self, projection: Option<&[usize]>, filters: &[Expr]) -> BlockNeed {
+        let bounds = ScanBounds::of(filters, &self.columns);
+        // The projection has the columns of all filters too, except those that only test whether
+        // an attribute exists.
+        let of_single_spans = self.rows == SpanRows::Matches
+            && self.pipeline.is_none()
+            && self.window.is_none()
+            && projection
+                .is_some_and(|all| all.iter().all(|&at| self.columns[at].is_of_one_span()));
+        BlockNeed {
+            window: self.window.or(bounds.window()),
+            traces: self.traces.clone().or(bounds.traces),
+            whole_traces: !of_single_spans,
+        }
     }
 }
 

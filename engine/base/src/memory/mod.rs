@@ -83,6 +83,13 @@ impl Reservation {
         self.0.as_ref().map_or(Ok(()), |account| account.try_grow(bytes))
     }
 
+    /// Counts memory that is in use already, even if the pool has too little left.
+    pub fn grow_beyond_limit(&self, bytes: usize) {
+        if let Some(account) = &self.0 {
+            account.grow(bytes);
+        }
+    }
+
     /// Reserves more or releases some, so that exactly `bytes` are reserved. Errors: see
     /// [`grow`](Self::grow).
     pub fn settle(&self, bytes: usize) -> Result<()> {

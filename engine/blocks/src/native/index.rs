@@ -81,9 +81,18 @@ struct RowOrder {
 impl TraceIndex {
     /// Makes the index of `traces`, which must be in row order.
     pub fn of(traces: &[TraceRows]) -> Self {
+        Self::of_presorted(traces, traces.iter())
+    }
+
+    /// Works like [`of`](Self::of). `presorted` has the same traces in any order. If most of them
+    /// ascend by id already, they are not sorted again.
+    pub fn of_presorted<'a>(
+        traces: &[TraceRows],
+        presorted: impl Iterator<Item = &'a TraceRows>,
+    ) -> Self {
         let mut by_id: Vec<(u128, &TraceRows)> =
-            traces.iter().map(|trace| (u128::from_be_bytes(trace.id().0), trace)).collect();
-        by_id.sort_unstable_by_key(|&(id, _)| id);
+            presorted.map(|trace| (u128::from_be_bytes(trace.id().0), trace)).collect();
+        by_id.sort_by_key(|&(id, _)| id);
         Self {
             ids: by_id.iter().map(|&(id, _)| id).collect(),
             first: by_id.iter().map(|(_, trace)| trace.first).collect(),
@@ -261,6 +270,16 @@ pub struct BlockIndex {
 }
 
 impl BlockIndex {
+    /// Estimates the memory of the index. It grows when queries ask for attributes of resources.
+    pub fn memory_bytes(&self) -> usize {
+        const KEY_BYTES: usize = 80;
+        let keys = self.span_rest_keys.len() + self.event_rest_keys.len() + self.link_keys.len();
+        self.traces.memory_bytes()
+            + self.resources.memory_bytes()
+            + self.scopes.memory_bytes()
+            + keys * KEY_BYTES
+    }
+
     /// Encodes the index as the object `index` of a block. Errors: `Internal`.
     pub fn write(&self) -> Result<Bytes> {
         let mut traces = Vec::with_capacity(self.traces.ids.len() * 24 + 8);

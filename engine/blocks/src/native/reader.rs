@@ -3,7 +3,7 @@
 
 use std::{
     ops::{Range, RangeInclusive},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use arrow::{
@@ -61,10 +61,9 @@ pub struct BlockReader {
     file: DataFile,
     footer: Footer,
     index: BlockIndex,
-    /// The memory reserved for the objects of the block, if they are in memory for one query. In a
-    /// cluster, live spans come from ingesters as such a block. Otherwise this is an empty
-    /// reservation.
-    _memory: Reservation,
+    /// The reservation of a block that no cache counts. In a cluster, live spans come from ingesters
+    /// as such a block.
+    pub(crate) memory: OnceLock<Reservation>,
     /// The number of bytes that the store sends in the time that a request waits for its answer. 0
     /// for a store that answers at once, and for a block that was opened in memory.
     bytes_per_wait: usize,
@@ -118,8 +117,8 @@ impl BlockReader {
         if footer.row_groups().len() != index.row_groups.len() {
             return Err(Error::data("footer and index name different row groups"));
         }
-        let _memory = Reservation::default();
-        Ok(Self { meta: meta.clone(), file, footer, index, _memory, bytes_per_wait: 0 })
+        let memory = OnceLock::new();
+        Ok(Self { meta: meta.clone(), file, footer, index, memory, bytes_per_wait: 0 })
     }
 
     /// Returns true if the block has its fixed columns in memory, but not yet the others.
@@ -140,7 +139,7 @@ impl BlockReader {
     /// Ties `memory` to this reader. It is the reservation for the objects of a block that lies in
     /// memory, and is released when the reader is dropped.
     pub fn holding(self, memory: Reservation) -> Self {
-        Self { _memory: memory, ..self }
+        Self { memory: memory.into(), ..self }
     }
 
     /// Sets [`bytes_per_wait`](Self::bytes_per_wait), which depends on the store of the block.
@@ -172,10 +171,7 @@ impl BlockReader {
 
     /// Estimates the memory of the footer and the index.
     pub fn memory_bytes(&self) -> usize {
-        self.footer.memory_bytes()
-            + self.index.traces.memory_bytes()
-            + self.index.resources.memory_bytes()
-            + self.index.scopes.memory_bytes()
+        self.footer.memory_bytes() + self.index.memory_bytes()
     }
 
     /// Reads `columns` of row group `group`, and returns them with the number of bytes fetched.

@@ -11,7 +11,10 @@ use arrow::{
     record_batch::{RecordBatch, RecordBatchOptions},
 };
 use object_store::ObjectStore;
-use skein_base::error::{Error, ErrorKind, Result};
+use skein_base::{
+    error::{Error, ErrorKind, Result},
+    memory::Reservation,
+};
 use skein_catalog::meta::BlockMeta;
 use skein_spans::{
     TraceId,
@@ -60,6 +63,8 @@ pub struct TempoBlock {
     pub(super) kept: Option<Box<(ColumnCache, u64)>>,
     /// Why a read failed, if the file turned out to be damaged.
     damage: Box<OnceLock<String>>,
+    /// The reservation of a block that no cache counts.
+    pub(crate) memory: OnceLock<Reservation>,
 }
 
 /// The distinct service names, and the service name of each resource.
@@ -163,6 +168,7 @@ impl TempoBlock {
             bytes_per_wait: 0,
             kept: None,
             damage: Box::default(),
+            memory: OnceLock::new(),
         }
     }
 
@@ -229,9 +235,7 @@ impl TempoBlock {
     /// Estimates the memory of the open block when all its row groups were read.
     pub fn memory_bytes(&self) -> usize {
         self.file.as_ref().map_or(0, TempoFile::memory_bytes)
-            + self.index().traces.memory_bytes()
-            + self.index().resources.memory_bytes()
-            + self.index().scopes.memory_bytes()
+            + self.index().memory_bytes()
             + self.meta.total_spans as usize * layout::SPAN_BYTES
     }
 

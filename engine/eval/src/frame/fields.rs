@@ -76,6 +76,34 @@ impl Frame {
         Ok(vector)
     }
 
+    /// Returns the values of `field` at the positions `rows` of its [`vector`](Self::vector). If few
+    /// rows are wanted, an attribute of resources or scopes is looked up only for these. Errors:
+    /// those of `vector`.
+    pub fn vector_at(&self, field: &FieldRef, rows: &UInt32Array) -> Result<Vector> {
+        let of_all = || self.vector(field)?.take(rows);
+        let FieldRef::Attribute { scope, name } = field else { return of_all() };
+        let (column, table) = match scope {
+            AttributeScope::Resource => {
+                (resource_column(name, &self.source), self.source.resources())
+            }
+            AttributeScope::Instrumentation => (Column::Scope, self.source.scopes()),
+            _ => return of_all(),
+        };
+        if column == Column::Service || rows.len() >= table.len() {
+            return of_all();
+        }
+        let all = self.small_ints(column)?.values();
+        let ids = rows.values().iter().map(|&row| all[row as usize] as u32);
+        let mut distinct: Vec<u32> = ids.clone().collect();
+        distinct.sort_unstable();
+        distinct.dedup();
+        let keys = ids.map(|id| distinct.partition_point(|&other| other < id) as i32);
+        let vector =
+            Vector::Indexed(Int32Array::from_iter_values(keys), table.values_at(name, &distinct));
+        self.hold(vector.made_bytes())?;
+        Ok(vector)
+    }
+
     /// Returns one value of `field` per row. For a field of events or links, this is the value of
     /// the last event or link of the span that has one.
     pub fn vector_of_spans(&self, field: &FieldRef) -> Result<Vector> {
@@ -211,7 +239,7 @@ impl Frame {
         Ok(with_rest(columns, self.events.get(&EventColumn::Rest), key, self.event_count()))
     }
 
-    fn event_part(&self, part: EventColumn) -> Result<&ArrayRef> {
+    pub(super) fn event_part(&self, part: EventColumn) -> Result<&ArrayRef> {
         self.events
             .get(&part)
             .ok_or_else(|| Error::internal(format!("event part {part:?} is not loaded")))
@@ -221,7 +249,7 @@ impl Frame {
         self.event_list.as_ref().map_or(0, |list| list.values().len())
     }
 
-    fn links(&self) -> Result<Option<(ListArray, RecordBatch)>> {
+    pub(super) fn links(&self) -> Result<Option<(ListArray, RecordBatch)>> {
         let Some(array) = self.columns.get(&Column::Links) else { return Ok(None) };
         let list = array.as_list_opt::<i32>().ok_or_else(|| Error::data("links are not a list"))?;
         Ok(Some((list.clone(), list_items(list)?)))

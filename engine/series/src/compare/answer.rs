@@ -6,7 +6,10 @@ use std::{
 };
 
 use prost::Message;
-use skein_base::error::{Error, Result};
+use skein_base::{
+    error::{Error, Result},
+    memory::Reservation,
+};
 use skein_proto::otlp::common::v1::AnyValue;
 
 use super::labels::{group_label, labels_of_total, labels_of_value, not_compared};
@@ -14,7 +17,7 @@ use crate::{
     cells::Cells,
     estimate::Weight,
     partial::{Labels, Partial},
-    result::{Exemplar, Series, in_turn, label_text, label_type},
+    result::{Exemplar, Series, answer_bytes, in_turn, label_text, label_type},
     value_counts::{Count, ValueCounts, ValueSeries},
 };
 
@@ -24,12 +27,13 @@ type ExemplarsByValue = Vec<(Vec<u8>, Vec<Exemplar>)>;
 /// Returns the series of `compare()`: the most frequent values of each attribute in both groups,
 /// and the total of each attribute. An attribute with too many values has only its total. Exemplars
 /// were chosen by span name, so the totals of the span name have them. Errors: `Internal` for the
-/// series of another function.
+/// series of another function, `Exhausted` if `memory` cannot grow by the size of the answer.
 pub fn series_of(
     partial: Partial,
     mut exemplars: HashMap<usize, Vec<Exemplar>>,
     top_n: usize,
     exemplars_max: usize,
+    memory: &Reservation,
 ) -> Result<Vec<Series>> {
     let (intervals, selection) = (partial.intervals(), group_label(true));
     let mut attributes = BTreeMap::new();
@@ -50,9 +54,10 @@ pub fn series_of(
     let mut out = Vec::new();
     for (name, counts) in attributes {
         let attribute = Attribute::new(&counts, intervals);
-        out.extend(attribute.series_of_values(&name, top_n)?);
+        out.extend(attribute.series_of_values(&name, top_n, memory)?);
         for (selected, totals) in [false, true].into_iter().zip(&attribute.totals) {
             if totals.iter().any(|&spans| spans > Weight::default()) {
+                memory.grow(answer_bytes(intervals, name.len()))?;
                 let lists = examples.remove(&(name.clone(), selected));
                 let exemplars = lists.map(|it| attribute.exemplars(selected, it, exemplars_max));
                 let total = series(labels_of_total(selected, &name), totals);
@@ -94,12 +99,21 @@ impl<'a> Attribute<'a> {
     }
 
     /// Returns the series of the `top_n` most frequent values of each group.
-    fn series_of_values(&self, name: &str, top_n: usize) -> Result<Vec<Series>> {
+    fn series_of_values(
+        &self,
+        name: &str,
+        top_n: usize,
+        memory: &Reservation,
+    ) -> Result<Vec<Series>> {
         let shown = [false, true].map(|selected| self.most_frequent(selected, top_n)).concat();
+        let intervals = self.totals[0].len();
+        let bytes =
+            shown.iter().map(|(value, _)| answer_bytes(intervals, name.len() + value.len()));
+        memory.grow(bytes.sum())?;
         // The lists of series that are not shown stay empty.
         let mut by_interval = vec![Vec::new(); self.spans.len()];
         for (_, series) in &shown {
-            by_interval[series.number()] = vec![Weight::default(); self.totals[0].len()];
+            by_interval[series.number()] = vec![Weight::default(); intervals];
         }
         for &Count { spans, interval, series } in self.counts.counts() {
             if let Some(sum) = by_interval[series.number()].get_mut(interval as usize) {

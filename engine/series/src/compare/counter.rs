@@ -30,7 +30,7 @@ use skein_spans::{
 use skein_traceql::{AttributeScope, FieldRef};
 
 use super::{
-    fields::{INTRINSICS, event_attributes, nested_fields, span_attributes},
+    fields::{INTRINSICS, NESTED_INTRINSICS, span_attributes},
     labels::{counts_of, labels_of_attribute},
 };
 use crate::{
@@ -230,19 +230,31 @@ impl<'a> Counter<'a> {
     }
 
     fn count_nested(&mut self) -> Result<()> {
-        let mut fields = nested_fields(self.frame.source());
-        if self.frame.has_events(&self.rows) {
-            fields.extend(event_attributes(self.frame.source()));
-        }
-        for field in fields {
-            let values = self.frame.nested_values(&field, &self.rows)?;
+        let (frame, rows) = (self.frame, self.rows.clone());
+        for field in NESTED_INTRINSICS.map(FieldRef::Intrinsic) {
+            let values = frame.nested_values(&field, &rows)?;
             if !values.is_empty() {
-                let attribute = self.attribute(&field)?;
-                for (row, value) in values {
-                    if write_value(&mut self.value, &value) {
-                        self.add_row(attribute, row as usize)?;
-                    }
-                }
+                self.count_rows(&field, &mut values.into_iter())?;
+            }
+        }
+        for scope in [AttributeScope::Link, AttributeScope::Event] {
+            frame.visit_nested_attributes(scope, &rows, |key, values| {
+                self.count_rows(&FieldRef::Attribute { scope, name: key.to_owned() }, values)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Counts the values of `field`, each of which comes with its row.
+    fn count_rows(
+        &mut self,
+        field: &FieldRef,
+        values: &mut dyn Iterator<Item = (u32, Value)>,
+    ) -> Result<()> {
+        let attribute = self.attribute(field)?;
+        for (row, value) in values {
+            if write_value(&mut self.value, &value) {
+                self.add_row(attribute, row as usize)?;
             }
         }
         Ok(())
@@ -254,9 +266,9 @@ impl<'a> Counter<'a> {
         let Some(messages) = self.frame.rest() else { return Ok(()) };
         let schema = self.frame.source().schema();
         let mut numbers: HashMap<&[u8], Option<usize>> = HashMap::new();
-        let mut counted: Vec<usize> = Vec::new();
+        // The last row in which each attribute was counted.
+        let mut counted: HashMap<usize, usize> = HashMap::new();
         for row in self.valid(messages).set_indices() {
-            counted.clear();
             let mut fields = Fields::new(messages.value(row));
             while let Ok(Some((1, field))) = fields.next_field() {
                 let Ok(pair) = field.bytes().and_then(KeyValue::parse) else { continue };
@@ -270,10 +282,10 @@ impl<'a> Counter<'a> {
                     }
                 };
                 if let (Some(attribute), Some(value)) = (attribute, pair.value)
-                    && !counted.contains(&attribute)
+                    && counted.get(&attribute) != Some(&row)
                     && write_encoded(&mut self.value, value)
                 {
-                    counted.push(attribute);
+                    counted.insert(attribute, row);
                     self.add_row(attribute, row)?;
                 }
             }

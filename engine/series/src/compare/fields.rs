@@ -1,18 +1,16 @@
 //! The fields whose values `compare()` counts, and the columns to read for them.
 
-use std::collections::BTreeSet;
-
 use arrow::buffer::BooleanBuffer;
 use skein_eval::{ColumnNeeds, Frame};
 use skein_source::SourceRef;
-use skein_spans::schema::{Column, RestScope};
+use skein_spans::schema::{Column, EventColumn, RestScope};
 use skein_traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic};
 
 use super::labels::has_too_many;
 use crate::partial::Partial;
 
 /// The intrinsics that are compared. They describe what a span is, not when it ran or which one it
-/// is. Those of events and links are in [`nested_fields`].
+/// is. Those of events and links are in [`NESTED_INTRINSICS`].
 pub(super) const INTRINSICS: [Intrinsic; 9] = [
     Intrinsic::Name,
     Intrinsic::Kind,
@@ -24,6 +22,10 @@ pub(super) const INTRINSICS: [Intrinsic; 9] = [
     Intrinsic::InstrumentationName,
     Intrinsic::InstrumentationVersion,
 ];
+
+/// The intrinsics of events and links that are compared.
+pub(super) const NESTED_INTRINSICS: [Intrinsic; 3] =
+    [Intrinsic::EventName, Intrinsic::LinkTraceId, Intrinsic::LinkSpanId];
 
 /// The child count is computed from the parents of all spans of a trace. So it is read for all
 /// spans of a row group, not only for the chosen ones.
@@ -62,28 +64,6 @@ pub(super) fn span_attributes(source: &SourceRef) -> Vec<SpanAttribute> {
     by_key.chunk_by(|&a, &b| key(a) == key(b)).map(attribute).collect()
 }
 
-/// Returns the name of events, and all fields of links.
-pub(super) fn nested_fields(source: &SourceRef) -> Vec<FieldRef> {
-    let link =
-        |key: Box<str>| FieldRef::Attribute { scope: AttributeScope::Link, name: key.to_string() };
-    let intrinsics = [Intrinsic::EventName, Intrinsic::LinkTraceId, Intrinsic::LinkSpanId];
-    intrinsics
-        .into_iter()
-        .map(FieldRef::Intrinsic)
-        .chain(source.rest_keys(RestScope::Link).into_iter().map(link))
-        .collect()
-}
-
-/// Returns the attributes of events.
-pub(super) fn event_attributes(source: &SourceRef) -> Vec<FieldRef> {
-    let mut keys: BTreeSet<String> =
-        source.schema().event_attributes.iter().map(|field| field.column.key.to_string()).collect();
-    keys.extend(source.rest_keys(RestScope::Event).iter().map(|key| key.to_string()));
-    keys.into_iter()
-        .map(|name| FieldRef::Attribute { scope: AttributeScope::Event, name })
-        .collect()
-}
-
 /// Returns the columns that `compare()` reads for all spans of a row group: the times of the spans,
 /// the fields of `selection`, and the number of children, which needs the whole trace.
 pub fn needs(selection: &FieldExpr, source: &SourceRef) -> ColumnNeeds {
@@ -105,14 +85,13 @@ pub(super) fn needs_of_spans(frame: &Frame, counted: &mut Partial) -> ColumnNeed
             !frame.has(Column::Attribute(*column)) && has_too_many(counted, &attribute.field)
         };
         match attribute.only_column().filter(is_unread) {
-            Some(column) => needs.add(Column::Presence(column)),
-            None => {
-                attribute.columns.iter().for_each(|&column| needs.add(Column::Attribute(column)))
-            }
+            Some(column) => needs.columns.push(Column::Presence(column)),
+            None => needs.columns.extend(attribute.columns.into_iter().map(Column::Attribute)),
         }
     }
     let own = INTRINSICS.into_iter().map(FieldRef::Intrinsic).filter(|field| *field != CHILD_COUNT);
-    own.chain(nested_fields(source)).for_each(|field| needs.add_field(&field, source));
+    own.chain(NESTED_INTRINSICS.map(FieldRef::Intrinsic))
+        .for_each(|field| needs.add_field(&field, source));
     if source.schema().has(Column::Rest) {
         needs.add(Column::Rest);
     }
@@ -123,10 +102,8 @@ pub(super) fn needs_of_spans(frame: &Frame, counted: &mut Partial) -> ColumnNeed
 /// long, so they are not read otherwise.
 pub(super) fn needs_of_events(frame: &Frame, rows: &BooleanBuffer) -> Option<ColumnNeeds> {
     frame.has_events(rows).then(|| {
-        let mut needs = ColumnNeeds::default();
-        event_attributes(frame.source())
-            .iter()
-            .for_each(|field| needs.add_field(field, frame.source()));
-        needs
+        let mut events = frame.source().schema().event_columns();
+        events.retain(|part| matches!(part, EventColumn::Attribute(_) | EventColumn::Rest));
+        ColumnNeeds { columns: Vec::new(), events }
     })
 }

@@ -1,7 +1,13 @@
 //! Converts rows of the span table back to OTLP, as `ResourceSpans`. Queries for whole traces
 //! answer with these messages.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{
+        HashMap,
+        hash_map::Entry::{Occupied, Vacant},
+    },
+    sync::Arc,
+};
 
 use arrow::{
     array::{Array, ListArray},
@@ -10,6 +16,7 @@ use arrow::{
 use prost::Message;
 use skein_base::{
     error::{Error, Result},
+    memory::Reservation,
     stop,
 };
 use skein_proto::otlp::{
@@ -20,9 +27,10 @@ use skein_proto::otlp::{
 use super::wire::Fields;
 use crate::{
     builder::{ODD_PARENT_IS_ZERO, ODD_STATUS_IS_EMPTY},
-    read::{Texts, Typed, binary_opt, ints, list_items, list_opt, small_ints, texts},
+    read::{ColumnFinder, Texts, Typed, binary_opt, ints, list_items, list_opt, small_ints, texts},
     schema::{AttributeField, RARE, SpanSchema},
     shared::SharedSnapshot,
+    weight::{resource_bytes, scope_bytes, span_bytes},
 };
 
 /// A resource or a scope in its stored form.
@@ -30,15 +38,24 @@ type Entry = Arc<[u8]>;
 
 /// Groups spans by resource and scope. Both stay in order of their first span.
 #[derive(Debug, Default)]
-pub struct TraceAssembler {
+pub struct TraceAssembler<'m> {
     resource_spans: Vec<ResourceSpans>,
     by_shared: HashMap<(Entry, Entry), (usize, usize)>,
     by_resource: HashMap<Entry, usize>,
+    /// The memory of the messages so far.
+    bytes: usize,
+    memory: Option<&'m Reservation>,
 }
 
-impl TraceAssembler {
+impl<'m> TraceAssembler<'m> {
+    /// Returns an assembler that grows `memory` as soon as its messages take more. No estimate from
+    /// the columns is safe, because they hold a long text only once, however often it occurs.
+    pub fn within(memory: &'m Reservation) -> Self {
+        Self { memory: Some(memory), ..Self::default() }
+    }
+
     /// Adds `rows` of `batch`. The batch must have all columns of `schema` and contain whole
-    /// traces, since a parent is found by its distance. Errors: `Data`.
+    /// traces, since a parent is found by its distance. Errors: `Data`, `Exhausted`.
     pub fn add(
         &mut self,
         batch: &RecordBatch,
@@ -50,6 +67,8 @@ impl TraceAssembler {
         let reader = SpanReader::new(batch, schema)?;
         let (resource_ids, scope_ids) =
             (small_ints(batch, "resource_id")?, small_ints(batch, "scope_id")?);
+        // Finding a place by its entries hashes all their bytes, so do that once and not per span.
+        let mut places = HashMap::new();
         for row in rows {
             if row % stop::ROWS_BETWEEN_CHECKS == 0 {
                 stop::check()?;
@@ -57,18 +76,29 @@ impl TraceAssembler {
             let span = reader.span(row)?;
             let (resource, scope) =
                 (resource_ids.value(row) as usize, scope_ids.value(row) as usize);
-            self.scope_spans(resources, resource, scopes, scope)?.spans.push(span);
+            let (at, within) = match places.entry((resource, scope)) {
+                Occupied(known) => *known.get(),
+                Vacant(new) => *new.insert(self.place_of(resources, resource, scopes, scope)?),
+            };
+            if let Some(memory) = self.memory {
+                self.bytes += size_of::<Span>() + span_bytes(&span);
+                if self.bytes > memory.bytes() {
+                    memory.settle(self.bytes + self.bytes / 16)?;
+                }
+            }
+            self.resource_spans[at].scope_spans[within].spans.push(span);
         }
         Ok(())
     }
 
-    fn scope_spans(
+    /// Returns the position of a resource, and of a scope in it. Adds them if they are new.
+    fn place_of(
         &mut self,
         resources: &SharedSnapshot,
         resource: usize,
         scopes: &SharedSnapshot,
         scope: usize,
-    ) -> Result<&mut ScopeSpans> {
+    ) -> Result<(usize, usize)> {
         let entry = |table: &SharedSnapshot, id: usize| {
             table
                 .entries()
@@ -85,15 +115,17 @@ impl TraceAssembler {
                 scope_spans: Vec::new(),
                 schema_url,
             });
+            self.bytes += all.last().map_or(0, resource_bytes);
             all.len() - 1
         });
         let (at, within) = *self.by_shared.entry((resource_key, scope_key)).or_insert_with(|| {
             let schema_url = String::from_utf8_lossy(scopes.schema_url(scope)).into_owned();
             let list = &mut all[at].scope_spans;
             list.push(ScopeSpans { scope: scopes.scope(scope), spans: Vec::new(), schema_url });
+            self.bytes += list.last().map_or(0, scope_bytes);
             (at, list.len() - 1)
         });
-        Ok(&mut self.resource_spans[at].scope_spans[within])
+        Ok((at, within))
     }
 
     /// Returns the spans. Frees memory that was reserved but not used.
@@ -108,11 +140,12 @@ impl TraceAssembler {
 
 /// The columns of a batch, found once, so that rows can be read one by one.
 struct SpanReader<'a> {
-    batch: &'a RecordBatch,
+    /// The columns other than attributes, of which there may be thousands. Each span searches these
+    /// by name.
+    batch: RecordBatch,
     attributes: Attributes<'a>,
-    events: Option<(&'a ListArray, RecordBatch)>,
+    events: Option<(&'a ListArray, RecordBatch, Attributes<'a>)>,
     links: Option<(&'a ListArray, RecordBatch)>,
-    event_schema: &'a [AttributeField],
     name: Texts,
 }
 
@@ -121,18 +154,24 @@ impl<'a> SpanReader<'a> {
         let items = |name| -> Result<Option<(&'a ListArray, RecordBatch)>> {
             list_opt(batch, name)?.map(|list| Ok((list, list_items(list)?))).transpose()
         };
+        let events = items("events")?.map(|(list, items)| {
+            let attributes = Attributes::new(&items, &schema.event_attributes, "attributes_rest")?;
+            Ok::<_, Error>((list, items, attributes))
+        });
+        let fields = batch.schema_ref().fields();
+        let others: Vec<usize> =
+            (0..fields.len()).filter(|&at| !fields[at].name().starts_with("span.")).collect();
         Ok(Self {
-            batch,
+            batch: batch.project(&others)?,
             attributes: Attributes::new(batch, &schema.attributes, "span_attributes_rest")?,
-            events: items("events")?,
+            events: events.transpose()?,
             links: items("links")?,
-            event_schema: &schema.event_attributes,
             name: texts(batch, "name")?,
         })
     }
 
     fn span(&self, row: usize) -> Result<Span> {
-        let batch = self.batch;
+        let batch = &self.batch;
         let int = |name| ints(batch, name).map(|values| values.value(row));
         let rare = |at: usize| match batch.column_by_name(RARE[at].2) {
             Some(_) => ints(batch, RARE[at].2)
@@ -173,14 +212,14 @@ impl<'a> SpanReader<'a> {
     }
 
     fn parent(&self, row: usize, oddities: i64) -> Result<Vec<u8>> {
-        let distance = small_ints(self.batch, "parent_distance")?.value(row);
+        let distance = small_ints(&self.batch, "parent_distance")?.value(row);
         if distance > 0 {
             let parent = row
                 .checked_sub(distance as usize)
                 .ok_or_else(|| Error::data("a parent lies before its trace"))?;
-            return Ok(ints(self.batch, "span_id")?.value(parent).to_be_bytes().to_vec());
+            return Ok(ints(&self.batch, "span_id")?.value(parent).to_be_bytes().to_vec());
         }
-        let absent = ints(self.batch, "parent_span_id")?;
+        let absent = ints(&self.batch, "parent_span_id")?;
         Ok(if absent.is_valid(row) {
             absent.value(row).to_be_bytes().to_vec()
         } else if oddities & ODD_PARENT_IS_ZERO != 0 {
@@ -191,12 +230,11 @@ impl<'a> SpanReader<'a> {
     }
 
     fn events(&self, row: usize, start_unix_nano: u64) -> Result<Vec<span::Event>> {
-        let Some((list, items)) = &self.events else { return Ok(Vec::new()) };
+        let Some((list, items, attributes)) = &self.events else { return Ok(Vec::new()) };
         let range = entries(list, row);
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        let attributes = Attributes::new(items, self.event_schema, "attributes_rest")?;
         let (offsets, names) = (ints(items, "time_offset_nanos")?, texts(items, "name")?);
         let dropped = items
             .column_by_name("dropped_attributes_count")
@@ -269,8 +307,9 @@ struct Attributes<'a> {
 impl<'a> Attributes<'a> {
     fn new(batch: &RecordBatch, fields: &'a [AttributeField], rest: &str) -> Result<Self> {
         let mut columns = Vec::with_capacity(fields.len());
+        let finder = ColumnFinder::new(batch);
         for field in fields {
-            if let Some(array) = batch.column_by_name(&field.name)
+            if let Some(array) = finder.find(&field.name)
                 && array.null_count() < array.len()
             {
                 columns.push((field, Typed::of(array)?));

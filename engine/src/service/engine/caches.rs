@@ -8,9 +8,9 @@
 //! | `block_parts` | the spans that blocks have of scattered traces | a third of `memory_source_bytes` |
 //! | `merged_traces` | merged traces | another third |
 //! | `columns` | decoded columns of merged traces and of Tempo's blocks | another third |
-//! | `scattered_traces` | which traces lie in several blocks | [`SCATTERED_ENTRIES_MAX`] |
+//! | `scattered_traces` | which traces lie in several blocks | `scattered_cache_bytes` |
 //! | `partial_series` | partial series of metrics queries | `partial_cache_bytes` |
-//! | `attribute_indexes` | the attribute indexes of tenants | [`ATTRIBUTE_INDEX_BYTES`] |
+//! | `attribute_indexes` | the attribute indexes of tenants | `attribute_index_bytes` |
 
 use std::{hash::Hash, sync::Arc};
 
@@ -19,37 +19,34 @@ use prometheus::Registry;
 use skein_base::{
     cache::{CacheUsage, CountedCache},
     error::Result,
+    memory::Pool,
     metrics::Register,
     tenant::TenantId,
 };
-use skein_blocks::{
-    column_cache::ColumnCache,
-    open_block::{Bloom, OpenBlock},
-};
+use skein_blocks::{column_cache::ColumnCache, open_block::Bloom};
 use skein_series::cache::PartialCache;
 use skein_source::MemorySource;
 use skein_spans::BlockId;
 
 use super::{
     EngineSettings,
+    block_cache::BlockCache,
+    live_cache::LiveCache,
     merged_traces::{KeptTraces, MergedEntry, MergedKey, Scattered},
-    sources::{block_bytes, source_bytes},
 };
 use crate::service::attribute_index::AttributeIndex;
 
-/// The most entries of [`Caches::scattered_traces`].
-const SCATTERED_ENTRIES_MAX: u64 = 256;
-/// The memory for the attribute indexes of all tenants.
-const ATTRIBUTE_INDEX_BYTES: u64 = 128 << 20;
+/// Merged traces are kept even if they are larger than their cache, because every query would have to
+/// merge them again. They may then take the memory of queries divided by this number.
+const OVERSIZE_DIVISOR: usize = 8;
 
 /// The caches of an engine. The name of a field is the value of the label `cache`.
 #[derive(Debug)]
 pub(super) struct Caches {
-    pub(super) blocks: CountedCache<BlockId, Arc<OpenBlock>>,
+    pub(super) blocks: BlockCache,
     /// By block and shard. Each filter comes with its size in bytes.
     pub(super) blooms: CountedCache<(BlockId, u32), (Arc<Bloom>, u32)>,
-    /// By tenant, generation and version.
-    pub(super) live_spans: CountedCache<(TenantId, BlockId, u64), Arc<MemorySource>>,
+    pub(super) live_spans: LiveCache,
     /// The spans of each block that belong to the scattered traces asked for so far.
     pub(super) block_parts: CountedCache<BlockId, Arc<MemorySource>>,
     /// If `live` in the key is empty, the entry has the traces that are scattered over blocks only.
@@ -67,42 +64,47 @@ pub(super) struct Caches {
 }
 
 impl Caches {
-    /// Creates empty caches.
-    pub(super) fn new(settings: &EngineSettings) -> Self {
-        let (bytes_per_wait, third) = (settings.bytes_per_wait, settings.memory_source_bytes / 3);
-        let blocks = Cache::builder().weigher(move |_: &BlockId, block: &Arc<OpenBlock>| {
-            u32::try_from(block_bytes(block, bytes_per_wait)).unwrap_or(u32::MAX)
-        });
+    /// Creates empty caches. Open blocks for which there is no room count in `pool`.
+    pub(super) fn new(settings: &EngineSettings, pool: Pool) -> Self {
+        let third = settings.memory_source_bytes / 3;
+        let oversize_max = settings.query_memory_bytes / OVERSIZE_DIVISOR;
         let blooms = Cache::builder().weigher(|_, (_, bytes): &(Arc<Bloom>, u32)| *bytes);
-        let spans_bytes = |spans: &Arc<MemorySource>| source_bytes(spans);
         Self {
-            blocks: CountedCache::new(blocks.max_capacity(settings.block_cache_bytes)),
+            blocks: BlockCache::new(settings, pool),
             blooms: CountedCache::new(blooms.max_capacity(settings.bloom_cache_bytes)),
-            live_spans: keeping_the_newest(settings.memory_source_bytes, spans_bytes),
-            block_parts: keeping_the_newest(third, spans_bytes),
-            merged_traces: keeping_the_newest(third, |(_, merged): &KeptTraces| {
-                merged.iter().map(MergedEntry::bytes).sum::<usize>() + 64
+            live_spans: LiveCache::new(settings.memory_source_bytes),
+            block_parts: keeping_the_newest(third, |_, spans: &Arc<MemorySource>| {
+                spans.memory_bytes()
             }),
+            merged_traces: keeping_the_newest(
+                third,
+                move |key: &MergedKey, (_, merged): &KeptTraces| {
+                    let bytes = key.bytes() + merged.iter().map(MergedEntry::bytes).sum::<usize>();
+                    // A query needs two entries: that of its blocks, and that with live spans.
+                    if bytes <= oversize_max { bytes.min(third as usize / 2) } else { bytes }
+                },
+            ),
             columns: ColumnCache::new(third),
-            scattered_traces: CountedCache::new(
-                Cache::builder().max_capacity(SCATTERED_ENTRIES_MAX),
+            scattered_traces: keeping_the_newest(
+                settings.scattered_cache_bytes,
+                |_, traces: &Arc<Scattered>| traces.bytes(),
             ),
             partial_series: PartialCache::new(settings.partial_cache_bytes),
             attribute_indexes: keeping_the_newest(
-                ATTRIBUTE_INDEX_BYTES,
-                |index: &Arc<AttributeIndex>| index.memory_bytes(),
+                settings.attribute_index_bytes,
+                |_, index: &Arc<AttributeIndex>| index.memory_bytes(),
             ),
         }
     }
 
-    /// Returns the label and the usage of each cache.
+    /// Brings every cache within its limit. By itself, a cache evicts only while it is used.
+    pub(super) fn trim(&self) {
+        self.blocks.weigh_again();
+        self.usage();
+    }
+
+    /// Returns the label and the usage of each cache, after its pending evictions.
     fn usage(&self) -> [(&'static str, CacheUsage); 9] {
-        // This cache weighs each entry as 1, so its own figures are not bytes.
-        let scattered = CacheUsage {
-            bytes: self.scattered_traces.iter().map(|(_, entry)| entry.bytes() as u64).sum(),
-            bytes_max: None,
-            ..self.scattered_traces.usage()
-        };
         [
             ("blocks", self.blocks.usage()),
             ("blooms", self.blooms.usage()),
@@ -110,7 +112,7 @@ impl Caches {
             ("block_parts", self.block_parts.usage()),
             ("merged_traces", self.merged_traces.usage()),
             ("columns", self.columns.usage()),
-            ("scattered_traces", scattered),
+            ("scattered_traces", self.scattered_traces.usage()),
             ("partial_series", self.partial_series.usage()),
             ("attribute_indexes", self.attribute_indexes.usage()),
         ]
@@ -178,18 +180,13 @@ impl Caches {
     }
 }
 
-/// Returns a cache for `bytes_max` that evicts the least recently used entry. It never refuses a new
-/// one: the plan that was just made will ask for it.
+/// Returns a cache for `bytes_max` that evicts the least recently used entry. It refuses a new one
+/// only if that is larger than the cache: the plan that was just made will ask for it.
 fn keeping_the_newest<K: Hash + Eq + Send + Sync + 'static, V: Clone + Send + Sync + 'static>(
     bytes_max: u64,
-    bytes: fn(&V) -> usize,
+    bytes: impl Fn(&K, &V) -> usize + Send + Sync + 'static,
 ) -> CountedCache<K, V> {
-    // No entry weighs more than half of the cache, however large it is. With its true weight, the
-    // cache would refuse an entry that is larger than the cache, such as a trace of a million spans.
-    // Then every query would build it again.
-    let weight = move |_: &K, entry: &V| {
-        u32::try_from((bytes(entry) as u64).min(bytes_max / 2)).unwrap_or(u32::MAX)
-    };
+    let weight = move |key: &K, entry: &V| u32::try_from(bytes(key, entry)).unwrap_or(u32::MAX);
     let builder = Cache::builder().weigher(weight).max_capacity(bytes_max);
     CountedCache::new(builder.eviction_policy(EvictionPolicy::lru()))
 }

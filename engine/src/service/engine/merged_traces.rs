@@ -37,7 +37,7 @@ use skein_spans::{BlockId, TraceId, builder::SpanBuilder};
 
 use super::{
     merged_portions::{MergedPortion, PlacedPortion},
-    sources::{Core, REQUESTS_AT_ONCE, source_bytes},
+    sources::{Core, REQUESTS_AT_ONCE},
     turns::Turns,
 };
 
@@ -47,6 +47,13 @@ pub(super) struct MergedKey {
     tenant: TenantId,
     blocks: Arc<[BlockId]>,
     live: Vec<BlockId>,
+}
+
+impl MergedKey {
+    /// Estimates the memory.
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() + size_of_val(&*self.blocks) + size_of_val(&*self.live)
+    }
 }
 
 /// Merged traces, and the versions of the live generations they come from. A later version replaces
@@ -72,7 +79,7 @@ impl MergedEntry {
     /// Estimates the memory.
     pub(super) fn bytes(&self) -> usize {
         match &self.spans {
-            KeptSpans::Whole(spans) => source_bytes(spans),
+            KeptSpans::Whole(spans) => spans.memory_bytes(),
             KeptSpans::OfBlocks(portion) => portion.merged.memory_bytes(),
         }
     }
@@ -103,7 +110,9 @@ impl Scattered {
     /// Estimates the memory. Most scattered traces lie in two blocks.
     pub(super) fn bytes(&self) -> usize {
         let trace_bytes = size_of::<(u128, Vec<BlockId>)>() + 2 * size_of::<BlockId>();
-        self.blocks.len() * size_of::<BlockId>() + self.places.len() * trace_bytes
+        size_of::<Self>()
+            + self.blocks.len() * size_of::<BlockId>()
+            + self.places.len() * trace_bytes
     }
 }
 

@@ -164,8 +164,6 @@ pub(super) fn united_names(one: TagNames, other: TagNames) -> TagNames {
 pub(super) fn united_values(one: TagValues, other: TagValues) -> TagValues {
     let mut values = one.values;
     values.extend(other.values);
-    // Attribute indexes and ingesters of earlier versions list the empty text.
-    values.retain(|value| !value.value.is_empty());
     values.sort_by(|a, b| (&a.r#type, &a.value).cmp(&(&b.r#type, &b.value)));
     values.dedup();
     TagValues { values, stats: one.stats.plus(&other.stats) }

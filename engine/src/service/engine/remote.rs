@@ -47,9 +47,9 @@ use skein_spans::{
 use super::{
     Engine,
     names::{united_names, united_values},
-    sources::{Core, PlainSources, REQUESTS_AT_ONCE, SPAN_BYTES, live_traces, widened},
+    sources::{Core, PlainSources, REQUESTS_AT_ONCE, live_traces},
 };
-use crate::service::trace::trace_in;
+use crate::{service::trace::trace_in, sql::block_choice::BlockNeed};
 
 /// The live spans of this process, for other processes.
 #[derive(Debug, Default)]
@@ -94,7 +94,7 @@ impl Engine {
     pub fn list_live(&self, tenant: &TenantId) -> LocalListing {
         let live = self.core.live.live(tenant);
         let ordered = |generation: LiveGeneration| {
-            let source = self.core.order(tenant, &generation);
+            let source = self.core.caches.live_spans.order(tenant, &generation, true);
             (generation, source)
         };
         let generations =
@@ -162,7 +162,7 @@ impl Engine {
             return Ok(None);
         }
         let memory = self.reservation("a block for another process");
-        memory.grow(set.len() * SPAN_BYTES)?;
+        memory.grow(set.memory_bytes() + MemorySource::order_bytes(&set))?;
         let mut objects = write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK))?;
         memory.settle(objects.data.len() + objects.index.len())?;
         objects.data = memory.attach_to_bytes(objects.data);
@@ -260,7 +260,7 @@ impl Engine {
     pub fn survey<'a>(
         &'a self,
         tenant: &'a TenantId,
-        window: Option<Window>,
+        needs: &'a [BlockNeed],
         remote: &'a dyn RemoteLive,
     ) -> BoxFuture<'a, Result<Survey>> {
         Box::pin(async move {
@@ -269,9 +269,9 @@ impl Engine {
             let forms = live.iter().map(|generation| (generation.block, &*generation.replaces));
             let outdated = outdated(forms, &blocklist);
             live.retain(|generation| !outdated.contains(&generation.block));
-            let metas: Vec<_> = blocklist.overlapping(widened(window)).cloned().collect();
-            let blocks = self.core.open_all(&metas, ColumnSet::All).await?;
             let metrics = ScanMetrics::default();
+            let metas = self.core.needed_blocks(&blocklist, needs, &metrics).await?;
+            let blocks = self.core.open_all(&metas, ColumnSet::All).await?;
             let versions = live.iter().map(|own| (own.block, own.at.version)).collect();
             let lists: Vec<&[u128]> = live.iter().map(|own| own.trace_ids.as_slice()).collect();
             let parts = |ids| live_parts(tenant, &live, ids, remote);
@@ -326,8 +326,7 @@ impl Core {
         block: BlockId,
         version: u64,
     ) -> Result<Arc<MemorySource>> {
-        if let Some(source) = self.caches.live_spans.get(&(tenant.clone(), block, version)) {
-            self.caches.live_spans.count(true);
+        if let Some(source) = self.caches.live_spans.get(tenant, block, version) {
             return Ok(source);
         }
         let same = live
@@ -338,7 +337,8 @@ impl Core {
                 "version {version} of the live spans of block {block} is gone"
             ))
         };
-        same.map(|generation| self.order(tenant, generation)).ok_or_else(gone)
+        same.map(|generation| self.caches.live_spans.order(tenant, generation, true))
+            .ok_or_else(gone)
     }
 
     /// Returns the blocklist of the catalog, with the blocks of `recent` that the catalog does not

@@ -25,7 +25,7 @@ use skein_blocks::{
     tempo::reader::TempoBlock,
 };
 use skein_catalog::{
-    Attempt, Catalog,
+    Attempt, Blocklist, Catalog, TenantBlocks,
     meta::{BlockMeta, bloom_name},
 };
 use skein_source::{
@@ -35,13 +35,13 @@ use skein_source::{
     stats::ScanMetrics,
 };
 use skein_spans::{BlockId, TraceId, schema::ColumnSet, set::SpanSet};
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 
 use super::{
     EngineSettings, attribute_indexes::AttributeIndexes, caches::Caches,
     merged_traces::MergedTraces,
 };
-use crate::memory::Pools;
+use crate::{memory::Pools, sql::block_choice::BlockNeed};
 
 /// How many sources are read at the same time. Stores answer many requests as quickly as one.
 pub(super) const REQUESTS_AT_ONCE: usize = 128;
@@ -51,10 +51,11 @@ pub(super) const REQUESTS_AT_ONCE: usize = 128;
 const CONNECTIONS_MAX: usize = 2 * REQUESTS_AT_ONCE;
 
 /// How far outside a query's window other spans of its traces are searched for.
-pub(super) const SLACK_SECONDS: u32 = 3600;
+const SLACK_SECONDS: u32 = 3600;
+pub(super) const SLACK_NANOS: u64 = SLACK_SECONDS as u64 * 1_000_000_000;
 
-/// The estimated memory of a span.
-pub(super) const SPAN_BYTES: usize = 400;
+/// With more trace ids than this, a bloom filter rules out too few blocks to be worth its request.
+const LOOKED_UP_TRACES_MAX: usize = 32;
 
 /// The state of an engine that outlives a query: caches, catalog and live spans.
 #[derive(Debug)]
@@ -66,6 +67,9 @@ pub(super) struct Core {
     /// Blocks that are being opened. A second query that needs such a block waits for the same
     /// requests.
     opening: Mutex<HashMap<BlockId, Arc<OnceCell<Arc<OpenBlock>>>>>,
+    /// One permit per KiB of the blocks that are being opened. No cache or pool counts them yet.
+    opening_room: Arc<Semaphore>,
+    opening_kib_max: u32,
     pub(super) merged_traces: MergedTraces,
     pub(super) attribute_indexes: AttributeIndexes,
     pub(super) pools: Pools,
@@ -77,11 +81,6 @@ pub(super) struct Core {
 pub(super) struct PlainSources {
     pub(super) live: Vec<SourceRef>,
     pub(super) blocks: Vec<Arc<BlockMeta>>,
-}
-
-/// Returns the estimated memory of a source in a cache.
-pub(super) fn source_bytes(source: &MemorySource) -> usize {
-    source.spans().len() * SPAN_BYTES
 }
 
 /// Returns the estimated memory of a block in the cache. `bytes_per_wait` is that of the store.
@@ -100,18 +99,36 @@ impl Core {
         settings: &EngineSettings,
         pools: Pools,
     ) -> Self {
+        let opening_bytes = settings.block_cache_bytes.max(settings.query_memory_bytes as u64 / 4);
+        let opening_kib_max = u32::try_from(opening_bytes >> 10).unwrap_or(u32::MAX).max(1);
         Self {
             store,
             catalog,
             live,
-            caches: Arc::new(Caches::new(settings)),
+            caches: Arc::new(Caches::new(settings, pools.new_pool())),
             opening: Mutex::default(),
+            opening_room: Arc::new(Semaphore::new(opening_kib_max as usize)),
+            opening_kib_max,
             merged_traces: MergedTraces::default(),
             attribute_indexes: AttributeIndexes::new(),
             pools,
             bytes_per_wait: settings.bytes_per_wait,
             small_block_bytes: settings.small_block_bytes,
         }
+    }
+
+    /// Returns true if the data of the block is kept in memory.
+    fn is_small(&self, meta: &BlockMeta) -> bool {
+        self.bytes_per_wait > 0 && meta.data_bytes <= self.small_block_bytes
+    }
+
+    /// Estimates the memory that a block will take when it is open.
+    pub(super) fn expected_bytes(&self, meta: &BlockMeta) -> usize {
+        const FOOTER_BYTES: u64 = 32 << 10;
+        const TRACE_BYTES: u64 = 40;
+        // The meta does not say how large the resources are. They grow with the data.
+        let of_data = if self.is_small(meta) { meta.data_bytes } else { meta.data_bytes / 32 };
+        (FOOTER_BYTES + meta.total_traces * TRACE_BYTES + of_data) as usize
     }
 
     /// Returns a block from the cache, unless its objects were replaced since, as after a restore.
@@ -145,7 +162,7 @@ impl Core {
     /// another query is opening the block already, waits for that. If the block cannot be read and
     /// queries may go on without it, returns a block without spans. Cost: one request, or two at
     /// the same time. None if the block is in the cache or left out. Errors: those of
-    /// [`OpenBlock::open`].
+    /// [`OpenBlock::open`], `Exhausted`.
     pub(super) async fn open_once(
         &self,
         meta: &Arc<BlockMeta>,
@@ -168,18 +185,24 @@ impl Core {
         let cell = self.opening.lock().entry(meta.id).or_default().clone();
         let open = || async {
             let (store, meta) = (self.store.clone(), meta.clone());
-            let is_small = self.bytes_per_wait > 0 && meta.data_bytes <= self.small_block_bytes;
+            let is_small = self.is_small(&meta);
             let bytes_per_wait = if is_small { 0 } else { self.bytes_per_wait };
             // Use a separate task: parsing a wide footer takes milliseconds, and many blocks that
             // are opened together should use all CPUs.
             let opened = {
-                let meta = meta.clone();
+                let (meta, caches, room) =
+                    (meta.clone(), self.caches.clone(), self.opening_room.clone());
+                let kib = (self.expected_bytes(&meta) >> 10).min(self.opening_kib_max as usize);
                 spawned(async move {
-                    if is_small {
-                        OpenBlock::open_in_memory(store, meta, columns).await
+                    let _room = room.acquire_many(kib as u32).await;
+                    let block = if is_small {
+                        OpenBlock::open_in_memory(store, meta, columns).await?
                     } else {
-                        OpenBlock::open(store, meta).await
-                    }
+                        OpenBlock::open(store, meta).await?
+                    };
+                    let block = block.with_bytes_per_wait(bytes_per_wait);
+                    let block = Arc::new(block.keeping_columns(&caches.columns));
+                    caches.blocks.insert(&block).map(|()| block)
                 })
                 .await
             };
@@ -192,9 +215,6 @@ impl Core {
                 opened => opened?,
             };
             self.catalog.forget_failures(&meta);
-            let block = block.with_bytes_per_wait(bytes_per_wait);
-            let block = Arc::new(block.keeping_columns(&self.caches.columns));
-            self.caches.blocks.insert(block.meta().id, block.clone());
             Ok(block)
         };
         let opened = cell.get_or_try_init(open).await.cloned();
@@ -298,21 +318,14 @@ impl Core {
         Ok(bloom.may_contain(id))
     }
 
-    /// Returns the spans of a live generation in block order. Cost: about 200 ns per span, once per
-    /// version.
+    /// Returns the spans of a live generation in block order. Cost: once per version, about 200 ns per
+    /// span of the traces that have grown, and a copy of the order of the others.
     pub(super) fn order(
         &self,
         tenant: &TenantId,
         generation: &LiveGeneration,
     ) -> Arc<MemorySource> {
-        let key = (tenant.clone(), generation.block, generation.set.version);
-        let mut is_hit = true;
-        let source = self.caches.live_spans.get_with(key, || {
-            is_hit = false;
-            Arc::new(MemorySource::new(generation.set.clone()))
-        });
-        self.caches.live_spans.count(is_hit);
-        source
+        self.caches.live_spans.order(tenant, generation, false)
     }
 
     /// Returns the live generations and the blocks that a query reads. Live spans are read first:
@@ -323,6 +336,11 @@ impl Core {
         tenant: &TenantId,
         window: Option<Window>,
     ) -> (Vec<LiveGeneration>, Vec<Arc<BlockMeta>>) {
+        let (live, blocks) = self.whole_snapshot(tenant);
+        (live, blocks.blocklist.overlapping(window).cloned().collect())
+    }
+
+    fn whole_snapshot(&self, tenant: &TenantId) -> (Vec<LiveGeneration>, Arc<TenantBlocks>) {
         let mut live = self.live.live(tenant);
         let blocks = self.catalog.snapshot(tenant);
         let forms = live.iter().map(|generation| (generation.block, &*generation.replaces));
@@ -330,7 +348,40 @@ impl Core {
         live.retain(|generation| {
             !generation.set.is_empty() && !outdated.contains(&generation.block)
         });
-        (live, blocks.blocklist.overlapping(window).cloned().collect())
+        (live, blocks)
+    }
+
+    /// Returns the blocks that any of `needs` asks for, newest first. Cost: for a need that names
+    /// traces, that of [`candidates`](Self::candidates). Errors: those of the store.
+    pub(super) async fn needed_blocks(
+        &self,
+        blocklist: &Blocklist,
+        needs: &[BlockNeed],
+        metrics: &ScanMetrics,
+    ) -> Result<Vec<Arc<BlockMeta>>> {
+        let mut ids: HashSet<BlockId> = HashSet::new();
+        for need in needs {
+            // Other spans of a matching trace may lie outside the window. Without them the trace
+            // would be incomplete, so look a bit further.
+            let mut metas: Vec<_> = blocklist.overlapping(widened(need.window)).cloned().collect();
+            if !need.whole_traces {
+                // The times in a meta of Tempo need not include all spans.
+                let within: HashSet<BlockId> =
+                    blocklist.overlapping(need.window).map(|meta| meta.id).collect();
+                metas.retain(|meta| meta.tempo.is_some() || within.contains(&meta.id));
+            }
+            match &need.traces {
+                Some(traces) if traces.len() <= LOOKED_UP_TRACES_MAX => {
+                    for &id in traces {
+                        let found = self.candidates(&metas, id, metrics).await?;
+                        ids.extend(found.iter().map(|meta| meta.id));
+                    }
+                }
+                _ if needs.len() == 1 => return Ok(metas),
+                _ => ids.extend(metas.iter().map(|meta| meta.id)),
+            }
+        }
+        Ok(blocklist.live().iter().filter(|meta| ids.contains(&meta.id)).cloned().collect())
     }
 
     /// Opens the sources of a query that needs `columns` of whole traces. Merged sources come last.
@@ -338,13 +389,12 @@ impl Core {
     pub(super) async fn sources(
         self: &Arc<Self>,
         tenant: &TenantId,
-        window: Option<Window>,
+        needs: &[BlockNeed],
         columns: ColumnSet,
         metrics: &ScanMetrics,
     ) -> Result<Vec<(SourceName, SourceRef)>> {
-        // Other spans of a matching trace may lie outside the window. Without them the trace would
-        // be incomplete, so look a bit further.
-        let (live, metas) = self.snapshot(tenant, widened(window));
+        let (live, listed) = self.whole_snapshot(tenant);
+        let metas = self.needed_blocks(&listed.blocklist, needs, metrics).await?;
         let blocks = self.open_all(&metas, columns).await?;
         let live: Vec<(BlockId, u64, Arc<MemorySource>)> =
             live.iter().map(|own| (own.block, own.set.version, self.order(tenant, own))).collect();
@@ -477,7 +527,7 @@ fn may_be_left_out(block: &BlockMeta, error: &Error) -> bool {
 }
 
 /// Returns the window in which other spans of the traces of `window` are searched for.
-pub(super) fn widened(window: Option<Window>) -> Option<Window> {
+fn widened(window: Option<Window>) -> Option<Window> {
     window.map(|window| Window {
         start_seconds: window.start_seconds.saturating_sub(SLACK_SECONDS),
         end_seconds: window.end_seconds.saturating_add(SLACK_SECONDS),
@@ -493,6 +543,10 @@ pub(super) fn live_traces(
 ) -> Result<Option<SourceRef>> {
     let Some(set) = set.only_traces(ids) else { return Ok(None) };
     let memory = Reservation::new("the live spans of a trace", pool);
-    memory.grow(set.len() * SPAN_BYTES)?;
+    // The set shares its dictionaries, and whole chunks, with the ingester.
+    let copied = set.chunks.iter().filter(|chunk| Arc::strong_count(chunk) == 1);
+    memory.grow(
+        MemorySource::order_bytes(&set) + copied.map(|chunk| chunk.memory_bytes()).sum::<usize>(),
+    )?;
     Ok(Some(Arc::new(MemorySource::new(set).holding(memory))))
 }

@@ -563,8 +563,9 @@ fn merged_count(engine: &Engine) -> u64 {
 async fn blocks_are_opened_ahead_of_queries_the_newest_first() {
     let world = World::new().await;
     let opened = |engine: &Engine| {
-        engine.core.caches.blocks.run_pending_tasks();
-        let mut ids: Vec<BlockId> = engine.core.caches.blocks.iter().map(|(id, _)| *id).collect();
+        let all = world.catalog.snapshot(&TenantId::single());
+        let mut ids: Vec<BlockId> = all.blocklist.live().iter().map(|meta| meta.id).collect();
+        ids.retain(|id| engine.core.caches.blocks.get(id).is_some());
         ids.sort();
         ids
     };
@@ -578,7 +579,8 @@ async fn blocks_are_opened_ahead_of_queries_the_newest_first() {
 
     metas.sort_by_key(|meta| meta.max_end_unix_nano);
     let newest = metas.pop().unwrap();
-    let one = engine.core.caches.blocks.get(&newest.id).unwrap().memory_bytes() as u64;
+    let one =
+        OpenBlock::open(world.store.clone(), newest.clone()).await.unwrap().memory_bytes() as u64;
     let settings = EngineSettings { block_cache_bytes: 2 * one, ..EngineSettings::default() };
     let small =
         Engine::new(world.store.clone(), world.catalog.clone(), world.live.clone(), settings);

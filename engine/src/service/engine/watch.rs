@@ -28,10 +28,8 @@ use skein_spans::{BlockId, TraceId, schema::ColumnSet};
 use super::{
     Engine,
     arrivals::Elsewhere,
-    sources::{Core, SLACK_SECONDS, live_traces},
+    sources::{Core, SLACK_NANOS, live_traces},
 };
-
-const SLACK_NANOS: u64 = SLACK_SECONDS as u64 * 1_000_000_000;
 
 /// Follows the new spans of a tenant and returns their traces in rounds.
 #[derive(Debug)]
@@ -68,11 +66,6 @@ impl Engine {
             marks.add(core.traces_within(&tenant, &seen, window).await?);
         }
         Ok(Watch { core, tenant, marks, elsewhere: None })
-    }
-
-    /// Returns all blocks and live spans of `tenant` as sources, without merging scattered traces.
-    pub async fn sources_apart(&self, tenant: &TenantId) -> Result<Vec<SourceRef>> {
-        self.core.open_plain(self.core.plain_sources(tenant, None)).await
     }
 }
 

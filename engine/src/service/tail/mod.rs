@@ -47,6 +47,7 @@ use super::engine::{ChangedTraces, Engine, Watch};
 use crate::sql::{
     SqlLimits,
     arrays::only_used,
+    block_choice::lacking,
     columns::{SqlColumn, add_columns, span_columns},
     session::{SessionParts, SqlStatement},
     table::SqlTable,
@@ -144,13 +145,19 @@ impl Tail {
                 "a tail takes a search: ask for the values of a metrics query again and again, with traceql_metrics()",
             ));
         };
-        let sources =
-            if names_attributes { engine.sources_apart(tenant).await? } else { Vec::new() };
-        let mut known = span_columns(&sources);
+        let mut known = span_columns(&[]);
         let live = elsewhere.map(|LiveElsewhere { live, columns }| {
             add_columns(&mut known, columns);
             live
         });
+        if names_attributes {
+            let wanted = lacking(&columns::named(columns.as_deref(), known.clone())?, &known);
+            let wanted: Vec<_> =
+                wanted.into_iter().filter(|it| it.attribute_level().is_some()).collect();
+            let mut found = engine.newest_attributes(tenant, &wanted).await?;
+            found.retain(|column| column.attribute_level() == Some(FieldLevel::Span));
+            add_columns(&mut known, found);
+        }
         let mut columns = columns::named(columns.as_deref(), known)?;
         let schema =
             Arc::new(Schema::new(columns.iter().map(SqlColumn::field).collect::<Vec<_>>()));
@@ -228,7 +235,14 @@ impl Tail {
             .found_by(self.pipeline.clone())
             .within(window);
         let (runtime, partitions, log) = (self.runtime.clone(), self.partitions, self.log.clone());
-        let parts = SessionParts { sources, runtime, partitions, distribution: None, log };
+        let parts = SessionParts {
+            sources,
+            premises: Arc::default(),
+            runtime,
+            partitions,
+            distribution: None,
+            log,
+        };
         SqlStatement::of_search(self.watch.tenant(), parts, &self.query, table)
     }
 

@@ -1,7 +1,10 @@
 //! `system.columns`: the attributes of blocks and live spans, with their sizes. They come from the
 //! footers and indexes of the blocks.
 
-use std::collections::{BTreeMap, HashSet};
+use std::{
+    collections::{BTreeMap, HashSet},
+    hash::BuildHasher,
+};
 
 use arrow::{array::ArrayRef, datatypes::Field};
 use skein_blocks::{native::reader::ColumnSize, open_block::OpenBlock};
@@ -21,8 +24,9 @@ struct Attribute {
     blocks: u64,
     /// The size of its columns, if it has any.
     size: Option<ColumnSize>,
-    /// The distinct values, for attributes of resources and scopes.
-    distinct: Option<HashSet<String>>,
+    /// The hashes of the distinct values, for attributes of resources and scopes. The values
+    /// themselves could take as much memory as all open blocks.
+    distinct: Option<HashSet<u64>>,
 }
 
 /// The type that is shown for attributes without a column.
@@ -94,13 +98,12 @@ fn add_shared(
     is_block: bool,
 ) {
     let mut seen = HashSet::new();
-    let values = (0..table.len())
-        .flat_map(|id| table.attributes(id))
-        .map(|(key, value)| (key, value.single()));
-    for (key, value) in values.filter(|(_, value)| **value != Value::Nil) {
+    for (key, value) in (0..table.len()).flat_map(|id| table.attributes(id)) {
+        let value = value.single();
         let place = (scope, key.to_string(), type_of(value));
         let attribute = attributes.entry(place.clone()).or_default();
-        attribute.distinct.get_or_insert_default().insert(value.to_string());
+        let distinct = attribute.distinct.get_or_insert_default();
+        distinct.insert(distinct.hasher().hash_one(value.to_string()));
         if is_block && seen.insert(place) {
             attribute.blocks += 1;
         }

@@ -65,9 +65,16 @@ impl Content {
 
 /// A table whose few rows are built when it is scanned.
 #[derive(Debug)]
-struct SystemTable {
+pub(super) struct SystemTable {
     content: Content,
     schema: SchemaRef,
+}
+
+impl SystemTable {
+    /// Returns true if the rows describe blocks and live spans.
+    pub(super) fn reads_sources(&self) -> bool {
+        matches!(self.content, Content::Blocks(_) | Content::Columns(_))
+    }
 }
 
 /// Adds the tables for `tenant` to `schema`. Errors: those of DataFusion.

@@ -51,6 +51,8 @@ async fn every_cache_begins_empty_and_shows_its_limit() {
         bloom_cache_bytes: 2 * MIB,
         memory_source_bytes: 9 * MIB,
         partial_cache_bytes: 4 * MIB,
+        scattered_cache_bytes: 5 * MIB,
+        attribute_index_bytes: 6 * MIB,
         ..EngineSettings::default()
     };
     let observed = Observed::new(&World::new().await, settings);
@@ -61,9 +63,9 @@ async fn every_cache_begins_empty_and_shows_its_limit() {
         ("block_parts", Some(3 * MIB)),
         ("merged_traces", Some(3 * MIB)),
         ("columns", Some(3 * MIB)),
-        ("scattered_traces", None),
+        ("scattered_traces", Some(5 * MIB)),
         ("partial_series", Some(4 * MIB)),
-        ("attribute_indexes", Some(128 * MIB)),
+        ("attribute_indexes", Some(6 * MIB)),
     ] {
         let shown = ["bytes", "evictions_total", "limit_bytes"]
             .map(|ending| observed.of_cache(ending, cache));
@@ -154,4 +156,51 @@ async fn blocks_without_room_are_counted_under_both_names() {
     observed.engine.core.open_all(&metas(&world), ColumnSet::All).await.unwrap();
     assert_eq!(observed.of_cache("evictions_total", "blocks"), Some(2));
     assert_eq!(observed.value("skein_block_cache_evictions_total"), Some(2));
+}
+
+#[tokio::test]
+async fn the_limits_of_all_caches_add_up_to_the_given_memory() {
+    let settings = EngineSettings::with_cache_bytes(96 * MIB);
+    let families = Observed::new(&World::new().await, settings).registry.gather();
+    let limits = families.iter().find(|it| it.name() == "skein_engine_cache_limit_bytes").unwrap();
+    let shown: f64 = limits.get_metric().iter().map(|it| it.get_gauge().get_value()).sum();
+    assert_eq!(shown as u64 + settings.pattern_cache_bytes + settings.query_log_bytes, 96 * MIB);
+}
+
+#[tokio::test]
+async fn a_block_is_weighed_again_when_its_resources_were_parsed() {
+    let world = World::new().await;
+    let observed = Observed::new(&world, EngineSettings::default());
+    let core = &observed.engine.core;
+    let block = core.open(&metas(&world)[0]).await.unwrap();
+    let before = block.memory_bytes();
+    (0..20).for_each(|key| drop(block.index().resources.values_of(&key.to_string())));
+    core.caches.trim();
+    assert!(block.memory_bytes() > before);
+    assert_eq!(observed.of_cache("bytes", "blocks"), Some(block.memory_bytes() as u64));
+    assert_eq!(observed.engine.memory().reserved(), 0, "the block has stayed in the cache");
+}
+
+#[tokio::test]
+async fn flushed_spans_stay_only_for_the_plans_of_other_processes() {
+    let tenant = TenantId::single();
+    // Whether the spans were listed, the size of the cache, and the seconds for which they stay.
+    for (is_listed, memory_source_bytes, expected) in
+        [(false, MIB, 0), (true, 1, 1), (true, MIB, 299)]
+    {
+        let world = World::new().await;
+        let settings = EngineSettings { memory_source_bytes, ..EngineSettings::default() };
+        let engine = Observed::new(&world, settings).engine;
+        let chunk = Arc::downgrade(&world.live.live(&tenant)[0].set.chunks[0]);
+        engine.sources(&tenant, None, ColumnSet::All).await.unwrap();
+        if is_listed {
+            engine.list_live(&tenant);
+        }
+        world.live.replace(Vec::new());
+        let stays = |_: &u32| {
+            engine.core.caches.live_spans.tidy(&*world.live, Duration::from_secs(1));
+            chunk.strong_count() > 0
+        };
+        assert_eq!((0..1000).take_while(stays).count(), expected);
+    }
 }

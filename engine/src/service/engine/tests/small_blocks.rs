@@ -93,7 +93,11 @@ async fn series(engine: &Engine, query: &str, intervals: Intervals) -> MetricsRe
 /// Returns the numbers of the merged portions.
 async fn portions(engine: &Engine) -> BTreeSet<u64> {
     let (tenant, metrics) = (TenantId::single(), ScanMetrics::default());
-    let sources = engine.core.sources(&tenant, None, ColumnSet::All, &metrics).await.unwrap();
+    let sources = engine
+        .core
+        .sources(&tenant, &[BlockNeed::around(None)], ColumnSet::All, &metrics)
+        .await
+        .unwrap();
     sources.iter().filter_map(|(_, source)| source.cached_number()).collect()
 }
 

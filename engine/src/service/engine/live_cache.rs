@@ -1,0 +1,202 @@
+//! The cache of live spans in block order.
+//!
+//! An entry shares its spans with the ingester, so only its order counts. The order of a new version
+//! is made from that of the last one. An entry goes when there is a newer version or the generation
+//! is flushed, unless it was **listed**: then plans of other processes may still ask for it. After
+//! the flush, such an entry counts with all its spans.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use skein_base::{cache::CacheUsage, tenant::TenantId};
+use skein_source::{
+    MemorySource,
+    live::{LiveGeneration, LiveSpans},
+};
+use skein_spans::BlockId;
+
+/// How long a listed version stays after its last use if it is outdated and there is room.
+const LISTED_TIME: Duration = Duration::from_secs(300);
+/// How long the newest entries stay after their last use if they are outdated and there is no room.
+/// A plan follows its listing within this time.
+const PLANNING_TIME: Duration = Duration::from_secs(2);
+/// This many entries stay whatever their size. A tenant has one open generation, and often one that
+/// is being flushed. Without their entries, each query would sort all spans again.
+const ENTRIES_MIN: usize = 2;
+
+#[derive(Debug)]
+struct Entry {
+    tenant: TenantId,
+    block: BlockId,
+    version: u64,
+    /// Empty while a query makes the order. Other queries wait for it.
+    source: Arc<OnceLock<Arc<MemorySource>>>,
+    bytes: u64,
+    is_listed: bool,
+    has_successor: bool,
+    is_flushed: bool,
+    unused_for: Duration,
+}
+
+impl Entry {
+    fn is_of(&self, tenant: &TenantId, block: BlockId) -> bool {
+        self.block == block && self.tenant == *tenant
+    }
+
+    fn is_wanted(&self, listed_time: Duration) -> bool {
+        !(self.has_successor || self.is_flushed) || self.is_listed && self.unused_for < listed_time
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The least recently used first.
+    entries: Vec<Entry>,
+    hits: u64,
+    misses: u64,
+    evictions: u64,
+}
+
+impl State {
+    /// Returns an entry, and makes it the most recently used one.
+    fn hit(&mut self, tenant: &TenantId, block: BlockId, version: u64) -> Option<&mut Entry> {
+        let at =
+            self.entries.iter().rposition(|it| it.version == version && it.is_of(tenant, block))?;
+        self.hits += 1;
+        self.entries[at].unused_for = Duration::ZERO;
+        self.entries[at..].rotate_left(1);
+        self.entries.last_mut()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.entries.iter().map(|entry| entry.bytes).sum()
+    }
+
+    fn trim(&mut self, bytes_max: u64) {
+        self.entries.retain(|entry| entry.is_wanted(LISTED_TIME));
+        let (mut bytes, mut left) = (self.bytes(), self.entries.len());
+        self.entries.retain(|entry| {
+            let is_protected =
+                bytes_max > 0 && left <= ENTRIES_MIN && entry.is_wanted(PLANNING_TIME);
+            left -= 1;
+            let stays = bytes <= bytes_max || is_protected;
+            if !stays {
+                bytes -= entry.bytes;
+                self.evictions += 1;
+            }
+            stays
+        });
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct LiveCache {
+    state: Mutex<State>,
+    bytes_max: u64,
+}
+
+impl LiveCache {
+    pub(super) fn new(bytes_max: u64) -> Self {
+        Self { state: Mutex::default(), bytes_max }
+    }
+
+    /// Returns the spans of `generation` in block order. `is_listed` says that another process learns
+    /// of this version. Cost: see [`MemorySource::extended`].
+    pub(super) fn order(
+        &self,
+        tenant: &TenantId,
+        generation: &LiveGeneration,
+        is_listed: bool,
+    ) -> Arc<MemorySource> {
+        let (block, set) = (generation.block, &generation.set);
+        let mut state = self.state.lock();
+        let own =
+            state.entries.iter().filter(|it| it.is_of(tenant, block) && it.version < set.version);
+        let earlier =
+            own.filter_map(|it| it.source.get()).max_by_key(|it| it.spans().set.version).cloned();
+        let cell = if let Some(entry) = state.hit(tenant, block, set.version) {
+            entry.is_listed |= is_listed;
+            entry.source.clone()
+        } else {
+            let source = Arc::new(OnceLock::new());
+            state.misses += 1;
+            state.entries.push(Entry {
+                tenant: tenant.clone(),
+                block,
+                version: set.version,
+                source: source.clone(),
+                bytes: (MemorySource::order_bytes(set) + set.dictionary_bytes()) as u64,
+                is_listed,
+                has_successor: false,
+                is_flushed: false,
+                unused_for: Duration::ZERO,
+            });
+            source
+        };
+        drop(state);
+        let source = cell.get_or_init(|| {
+            Arc::new(match earlier {
+                Some(earlier) => earlier.extended(set.clone()),
+                None => MemorySource::new(set.clone()),
+            })
+        });
+        // Drop earlier versions only now: until here, a query for a later one had to start from them.
+        let mut state = self.state.lock();
+        for entry in state.entries.iter_mut().filter(|it| it.is_of(tenant, block)) {
+            entry.has_successor |= entry.version < set.version;
+        }
+        state.trim(self.bytes_max);
+        source.clone()
+    }
+
+    /// Returns a version if it is still there.
+    pub(super) fn get(
+        &self,
+        tenant: &TenantId,
+        block: BlockId,
+        version: u64,
+    ) -> Option<Arc<MemorySource>> {
+        self.state.lock().hit(tenant, block, version)?.source.get().cloned()
+    }
+
+    /// Finds the generations that are no longer `live`, and drops the entries that nobody wants.
+    /// `passed` is the time since the last call.
+    pub(super) fn tidy(&self, live: &dyn LiveSpans, passed: Duration) {
+        let mut flushed: HashMap<TenantId, HashSet<BlockId>> = HashMap::new();
+        for entry in self.state.lock().entries.iter().filter(|entry| !entry.is_flushed) {
+            flushed.entry(entry.tenant.clone()).or_default().insert(entry.block);
+        }
+        // Do not hold the lock here. Queries of all tenants would wait for one tenant's ingest.
+        for (tenant, blocks) in &mut flushed {
+            for size in live.sizes(tenant) {
+                blocks.remove(&size.block);
+            }
+        }
+        let mut state = self.state.lock();
+        for entry in &mut state.entries {
+            entry.unused_for += passed;
+            if flushed.get(&entry.tenant).is_some_and(|blocks| blocks.contains(&entry.block))
+                && let Some(source) = entry.source.get()
+            {
+                (entry.is_flushed, entry.bytes) = (true, source.memory_bytes() as u64);
+            }
+        }
+        state.trim(self.bytes_max);
+    }
+
+    pub(super) fn usage(&self) -> CacheUsage {
+        let state = self.state.lock();
+        let State { hits, misses, evictions, .. } = *state;
+        CacheUsage {
+            hits,
+            misses,
+            evictions,
+            bytes: state.bytes(),
+            bytes_max: Some(self.bytes_max),
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! The settings of an engine, and how its caches divide their memory.
+
+use std::time::Duration;
+
+use skein_blocks::native::put::SMALL_BLOCK_BYTES;
+
+/// Limits of the engine's caches, memory and parallelism.
+#[derive(Debug, Clone, Copy)]
+pub struct EngineSettings {
+    /// Memory for the footers and indexes of opened blocks.
+    pub block_cache_bytes: u64,
+    /// Memory for bloom filters.
+    pub bloom_cache_bytes: u64,
+    /// Memory for the cache of live spans that were put into block order. The caches of traces that
+    /// are scattered over several sources may take the same amount in addition.
+    pub memory_source_bytes: u64,
+    /// Memory for partial series of metrics queries. 0 turns this cache off.
+    pub partial_cache_bytes: u64,
+    /// Memory for the attribute indexes of all tenants.
+    pub attribute_index_bytes: u64,
+    /// Memory for the lists of traces that lie in several blocks.
+    pub scattered_cache_bytes: u64,
+    /// Memory for compiled patterns. All engines of a process share that of the first.
+    pub pattern_cache_bytes: u64,
+    /// Memory for the latest queries of all tenants.
+    pub query_log_bytes: u64,
+    /// The number of partitions of each scan. They are read at the same time.
+    pub partitions: usize,
+    /// Memory that all queries may take together, besides the caches.
+    pub query_memory_bytes: usize,
+    /// How many bytes the store sends in the time in which a request waits for its answer: some
+    /// megabytes for an object store, 0 for a local disk. If it is not 0, many row groups are read
+    /// at the same time.
+    pub bytes_per_wait: usize,
+    /// In a slow store (`bytes_per_wait` is not 0), a block with at most this much data is kept in
+    /// memory. One request fetches all its columns, or only the fixed ones if a query needs no
+    /// more. This matters if there are a thousand such blocks.
+    pub small_block_bytes: u64,
+    /// A process names its blocks up to this age to others, whose catalogs may not have them yet.
+    pub recent_block_age: Duration,
+}
+
+impl Default for EngineSettings {
+    fn default() -> Self {
+        Self::with_cache_bytes(1 << 30)
+    }
+}
+
+impl EngineSettings {
+    /// Returns the default settings for caches that take `bytes` together.
+    pub fn with_cache_bytes(bytes: u64) -> Self {
+        let part = bytes / 32;
+        let partitions = std::thread::available_parallelism().map_or(2, usize::from);
+        Self {
+            block_cache_bytes: 12 * part,
+            bloom_cache_bytes: part,
+            // Twice this amount is taken.
+            memory_source_bytes: 4 * part,
+            partial_cache_bytes: 6 * part,
+            attribute_index_bytes: part,
+            scattered_cache_bytes: part,
+            pattern_cache_bytes: 2 * part,
+            query_log_bytes: part,
+            partitions,
+            query_memory_bytes: 2 << 30,
+            bytes_per_wait: 0,
+            small_block_bytes: SMALL_BLOCK_BYTES,
+            recent_block_age: Duration::from_secs(25 * 60),
+        }
+    }
+}

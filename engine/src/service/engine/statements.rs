@@ -1,0 +1,222 @@
+//! Plans a SQL statement over the blocks that it needs, see [`block_choice`](crate::sql::block_choice).
+//!
+//! If a value depends on the whole trace, blocks up to an hour from the bounds are read too, as in a
+//! search. If a tenant is so small that its blocks are open anyway, all are read for such a value.
+
+use std::sync::Arc;
+
+use futures::future::{BoxFuture, try_join_all};
+use skein_base::{
+    clock::{Clock, SystemClock},
+    error::{ErrorKind, Result},
+    tenant::TenantId,
+    time::Window,
+};
+use skein_catalog::meta::BlockMeta;
+use skein_query::history::Language;
+use skein_source::{SourceRef, live::RemoteLive, set::SourceSet};
+use skein_spans::schema::ColumnSet;
+
+use super::{
+    Engine,
+    sources::{REQUESTS_AT_ONCE, SLACK_NANOS},
+};
+use crate::sql::{
+    SqlStatement,
+    block_choice::{BlockNeed, Premises, attributes_named_in, attributes_of, lacking},
+    columns::{SqlColumn, add_columns},
+    session::{Distribution, SessionParts},
+};
+
+/// The search for an attribute begins with this many blocks, and doubles their number.
+const FIRST_BLOCKS: usize = 4;
+
+/// Opens the sources of statements, in one process or on a cluster.
+pub trait StatementSources: Sync {
+    /// Opens all live spans and the blocks of `needs`. Errors: those of the sources, `Exhausted`.
+    fn open<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        needs: &'a [BlockNeed],
+    ) -> BoxFuture<'a, Result<Arc<SourceSet>>>;
+
+    /// On a cluster, returns how plans are distributed, and the live spans of the other processes.
+    fn cluster(&self) -> Option<(&Distribution, &dyn RemoteLive)> {
+        None
+    }
+}
+
+impl StatementSources for Engine {
+    fn open<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        needs: &'a [BlockNeed],
+    ) -> BoxFuture<'a, Result<Arc<SourceSet>>> {
+        self.sources_for(tenant, needs.to_vec(), ColumnSet::All)
+    }
+}
+
+impl Engine {
+    /// Parses, checks and plans `text`. Errors: `Invalid` if the text is not exactly one reading
+    /// statement or cannot be planned, and those of `sources`.
+    pub fn prepare_over<'a>(
+        &'a self,
+        sources: &'a dyn StatementSources,
+        tenant: &'a TenantId,
+        text: &'a str,
+    ) -> BoxFuture<'a, Result<SqlStatement>> {
+        Box::pin(async move {
+            let running = self.log.begin(tenant, Language::Sql, text);
+            let now_unix_nano = SystemClock.now_unix_nano();
+            let planning = Planning { engine: self, sources, tenant, text, now_unix_nano };
+            let statement = planning.statement().await;
+            match &statement {
+                // A coordinator tries again and again while a process is away.
+                Err(error) if error.kind() != ErrorKind::Unavailable => running.end(Some(error)),
+                _ => running.forget(),
+            }
+            statement
+        })
+    }
+
+    /// Returns the attribute columns of the live spans of this process, and of the newest blocks up
+    /// to those that have the last of `wanted`. Errors: those of the store, `Exhausted`.
+    pub(crate) async fn newest_attributes(
+        &self,
+        tenant: &TenantId,
+        wanted: &[SqlColumn],
+    ) -> Result<Vec<SqlColumn>> {
+        let sources = self.core.plain_sources(tenant, None);
+        self.find_attributes(wanted, attributes_of(&sources.live), &sources.blocks).await
+    }
+
+    /// Adds the attribute columns of the first `blocks` to `found`, until all of `wanted` are there.
+    /// No block stays open for this.
+    async fn find_attributes(
+        &self,
+        wanted: &[SqlColumn],
+        mut found: Vec<SqlColumn>,
+        mut blocks: &[Arc<BlockMeta>],
+    ) -> Result<Vec<SqlColumn>> {
+        let mut together = FIRST_BLOCKS;
+        loop {
+            let (some, later) = blocks.split_at(together.min(blocks.len()));
+            (blocks, together) = (later, REQUESTS_AT_ONCE.min(2 * together));
+            let reading: Vec<_> = some.iter().map(|meta| self.attributes_in(meta)).collect();
+            add_columns(&mut found, try_join_all(reading).await?.concat());
+            if blocks.is_empty() || lacking(wanted, &found).is_empty() {
+                return Ok(found);
+            }
+        }
+    }
+
+    async fn attributes_in(&self, meta: &Arc<BlockMeta>) -> Result<Vec<SqlColumn>> {
+        let block: SourceRef = self.core.open_once(meta, ColumnSet::Fixed).await?;
+        Ok(attributes_of(&[block]))
+    }
+}
+
+/// One statement on its way to a plan.
+struct Planning<'a> {
+    engine: &'a Engine,
+    sources: &'a dyn StatementSources,
+    tenant: &'a TenantId,
+    text: &'a str,
+    now_unix_nano: u64,
+}
+
+impl Planning<'_> {
+    async fn statement(&self) -> Result<SqlStatement> {
+        let listed = self.engine.core.catalog.snapshot(self.tenant);
+        let (blocks, all) = (listed.blocklist.live(), [BlockNeed::around(None)]);
+        let bytes: usize = blocks.iter().map(|meta| self.engine.core.expected_bytes(meta)).sum();
+        let is_small = bytes as u64 <= self.engine.warm_bytes_max();
+        let ends = blocks.first().zip(blocks.last());
+        let (newest, oldest) =
+            ends.map_or((0, 0), |(a, b)| (a.max_end_unix_nano, b.max_end_unix_nano));
+        if is_small && newest - oldest <= SLACK_NANOS {
+            // A search reads all these blocks too, so a draft would cost more than it saves.
+            return self.over(&all, &[]).await;
+        }
+        let settled = |needs: Vec<BlockNeed>| {
+            let needs_all = |need: &BlockNeed| {
+                is_small && need.whole_traces || need.window.is_none() && need.traces.is_none()
+            };
+            if needs.iter().any(needs_all) { all.to_vec() } else { needs }
+        };
+        let named = lacking(&attributes_named_in(self.text), &attributes_of(&[]));
+        let needs = match self.needs_of_draft(named.clone()).await {
+            Err(error) if error.kind() == ErrorKind::Invalid => {
+                // The statement is wrong, or a function refuses an attribute of unknown type. The
+                // real columns of the newest spans tell which, and give the better message.
+                let since = u32::try_from(newest / 1_000_000_000).unwrap_or(u32::MAX);
+                let recent = settled(vec![BlockNeed::around(Some(Window::since(since)))]);
+                let statement = self.over(&recent, &named).await?;
+                if recent == all {
+                    return Ok(statement);
+                }
+                let typed = self.needs_of_draft(statement.attributes().await?).await;
+                // The plan may be impossible to optimise until its parameters have values.
+                typed.unwrap_or_else(|_| all.to_vec())
+            }
+            needs => needs?,
+        };
+        let chosen = settled(needs.clone());
+        let statement = self.over(&chosen, &named).await?;
+        // With the real types, the optimiser might keep a scan that it has removed from the draft.
+        let is_covered = |real: Vec<BlockNeed>| real.iter().all(|need| needs.contains(need));
+        if chosen == all || named.is_empty() || statement.block_needs().await.is_ok_and(is_covered)
+        {
+            return Ok(statement);
+        }
+        self.over(&all, &[]).await
+    }
+
+    async fn needs_of_draft(&self, attributes: Vec<SqlColumn>) -> Result<Vec<BlockNeed>> {
+        self.plan(None, attributes).await?.block_needs().await
+    }
+
+    /// Plans over the blocks of `needs`. If they lack some of the `named` attributes, takes the types
+    /// of these from other blocks: a statement must not fail because its window was a quiet one.
+    async fn over(&self, needs: &[BlockNeed], named: &[SqlColumn]) -> Result<SqlStatement> {
+        if needs.is_empty() {
+            return self.plan(None, Vec::new()).await;
+        }
+        let sources = self.sources.open(self.tenant, needs).await?;
+        let error = match self.plan(Some(sources.clone()), Vec::new()).await {
+            Err(error) if error.kind() == ErrorKind::Invalid => error,
+            planned => return planned,
+        };
+        let missing = lacking(named, &attributes_of(sources.sources().await?));
+        if missing.is_empty() || needs == [BlockNeed::around(None)] {
+            return Err(error);
+        }
+        let recent = match self.sources.cluster() {
+            Some((_, remote)) => remote.list(self.tenant).await?.recent_blocks,
+            None => Vec::new(),
+        };
+        let blocks = self.engine.core.blocklist_with(self.tenant, &recent).await?;
+        let found = self.engine.find_attributes(&missing, Vec::new(), blocks.live()).await?;
+        self.plan(Some(sources), found).await
+    }
+
+    /// Plans over `sources`. Without any, the plan is for this process alone.
+    async fn plan(
+        &self,
+        sources: Option<Arc<SourceSet>>,
+        attributes: Vec<SqlColumn>,
+    ) -> Result<SqlStatement> {
+        let Self { engine, tenant, .. } = *self;
+        let cluster = self.sources.cluster().filter(|_| sources.is_some());
+        let none = || Arc::new(SourceSet::opened(tenant.clone(), Vec::new(), engine.resolver()));
+        let parts = SessionParts {
+            sources: sources.unwrap_or_else(none),
+            premises: Arc::new(Premises { attributes, now_unix_nano: Some(self.now_unix_nano) }),
+            runtime: engine.pools().new_runtime(),
+            partitions: engine.settings.partitions,
+            distribution: cluster.map(|(distribution, _)| distribution.clone()),
+            log: engine.log.clone(),
+        };
+        SqlStatement::prepare(tenant, parts, self.text).await
+    }
+}

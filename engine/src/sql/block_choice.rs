@@ -1,0 +1,165 @@
+//! Finds out which blocks a statement needs, before any is opened.
+//!
+//! The columns of a table come from its blocks, and the blocks come from the filters of the plan. A
+//! **draft** breaks this circle. It is a plan over no sources, in which each attribute that the text
+//! names is a column of unknown type. DataFusion moves the filters of the draft into its scans, and
+//! the bounds of these scans choose the blocks.
+
+use std::collections::{BTreeSet, HashSet};
+
+use arrow::temporal_conversions::timestamp_ns_to_datetime;
+use datafusion::{
+    catalog::information_schema::INFORMATION_SCHEMA,
+    common::tree_node::TreeNodeRecursion,
+    datasource::source_as_provider,
+    execution::SessionState,
+    logical_expr::{LogicalPlan, TableScan},
+    prelude::SessionContext,
+    sql::sqlparser::tokenizer::Token,
+};
+use skein_base::{error::Result, time::Window};
+use skein_eval::needs::FieldLevel;
+use skein_source::SourceRef;
+use skein_spans::TraceId;
+
+use super::{
+    columns::{SqlColumn, SqlType, attribute_columns, event_columns, link_columns},
+    metrics_scan::SqlMetrics,
+    placeholders::tokens,
+    system::SystemTable,
+    table::SqlTable,
+};
+
+/// The blocks that one scan needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BlockNeed {
+    /// The time of the wanted spans. None means all times.
+    pub window: Option<Window>,
+    /// The only traces that are wanted.
+    pub traces: Option<Vec<TraceId>>,
+    /// True if the answer also depends on the other spans of the same traces.
+    pub whole_traces: bool,
+}
+
+impl BlockNeed {
+    /// Returns the need for the whole traces of `window`, or for all blocks if it is None.
+    pub fn around(window: Option<Window>) -> Self {
+        Self { window, traces: None, whole_traces: true }
+    }
+}
+
+/// The facts that a plan takes from elsewhere than its sources.
+#[derive(Debug, Clone, Default)]
+pub struct Premises {
+    /// Attributes that are columns even if the sources lack them.
+    pub attributes: Vec<SqlColumn>,
+    /// The value of `now()`, so that a statement runs with the bounds that chose its blocks. None
+    /// takes the time at which it runs.
+    pub now_unix_nano: Option<u64>,
+}
+
+impl Premises {
+    /// Returns `columns` of the table at `level`, followed by the attributes that they lack.
+    pub(super) fn completed(
+        &self,
+        level: FieldLevel,
+        mut columns: Vec<SqlColumn>,
+    ) -> Vec<SqlColumn> {
+        if !self.attributes.is_empty() {
+            let own = self.attributes.iter().filter(|it| it.attribute_level() == Some(level));
+            columns.extend(lacking(own, &columns));
+        }
+        columns
+    }
+
+    /// Returns the state in which `session` plans.
+    pub(super) fn state_of(&self, session: &SessionContext) -> SessionState {
+        let mut state = session.state();
+        if let Some(now) = self.now_unix_nano.and_then(|now| timestamp_ns_to_datetime(now as i64)) {
+            state.execution_props_mut().query_execution_start_time = Some(now.and_utc());
+        }
+        state
+    }
+}
+
+/// Returns those of `wanted` whose names are not among `known`.
+pub(crate) fn lacking<'a>(
+    wanted: impl IntoIterator<Item = &'a SqlColumn>,
+    known: &[SqlColumn],
+) -> Vec<SqlColumn> {
+    let names: HashSet<&String> = known.iter().map(|column| &column.name).collect();
+    wanted.into_iter().filter(|column| !names.contains(&column.name)).cloned().collect()
+}
+
+/// Returns the attribute columns of all tables over `sources`.
+pub(crate) fn attributes_of(sources: &[SourceRef]) -> Vec<SqlColumn> {
+    let nested = event_columns(sources).into_iter().chain(link_columns(sources));
+    let is_own = |column: &SqlColumn| {
+        column.attribute_level().is_some_and(|level| level != FieldLevel::Span)
+    };
+    attribute_columns(sources).into_iter().chain(nested.filter(is_own)).collect()
+}
+
+/// Returns a column of unknown type for each name in `text` that may be an attribute.
+pub(crate) fn attributes_named_in(text: &str) -> Vec<SqlColumn> {
+    let (mut names, mut goes_on) = (Vec::<Vec<String>>::new(), false);
+    for token in tokens(text).into_iter().map(|token| token.token) {
+        let is_period = token == Token::Period;
+        match (token, names.last_mut()) {
+            (Token::Whitespace(_), _) => continue,
+            (Token::Word(word), Some(parts)) if goes_on => parts.push(word.value),
+            (Token::Word(word), _) => names.push(vec![word.value]),
+            _ => {}
+        }
+        goes_on = is_period;
+    }
+    // The name of a table, with its schema and catalog, may stand before that of the column.
+    let column_in = |parts: &Vec<String>| {
+        let mut endings = (0..parts.len().min(4)).map(|from| parts[from..].join("."));
+        let is_attribute = |name: &String| SqlColumn::of_name(name, SqlType::Unknown).is_some();
+        parts.last().cloned().filter(is_attribute).or_else(|| endings.find(is_attribute))
+    };
+    let names: BTreeSet<String> = names.iter().filter_map(column_in).collect();
+    names.iter().filter_map(|name| SqlColumn::of_name(name, SqlType::Unknown)).collect()
+}
+
+/// Returns the needs of a statement, from its plan before and after optimising. Errors: those of
+/// DataFusion.
+pub(super) fn needs_of(plan: &LogicalPlan, optimized: &LogicalPlan) -> Result<Vec<BlockNeed>> {
+    let needs = needs_of_scans(optimized)?;
+    // Tools ask for the columns of a table with `LIMIT 0` or `WHERE 1 = 0`, which leave no scan.
+    if needs.is_empty() { needs_of_scans(plan) } else { Ok(needs) }
+}
+
+fn needs_of_scans(plan: &LogicalPlan) -> Result<Vec<BlockNeed>> {
+    let mut needs = Vec::new();
+    plan.apply_with_subqueries(|node| {
+        let need = match node {
+            LogicalPlan::TableScan(scan) => need_of(scan),
+            LogicalPlan::DescribeTable(_) => Some(BlockNeed::around(None)),
+            _ => None,
+        };
+        needs.extend(need.filter(|need| !needs.contains(need)));
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(needs)
+}
+
+/// Returns None if the scan reads nothing of blocks, like that of `range()`.
+fn need_of(scan: &TableScan) -> Option<BlockNeed> {
+    let provider = source_as_provider(&scan.source).ok()?;
+    if let Some(table) = provider.downcast_ref::<SqlTable>() {
+        return Some(table.block_need(scan.projection.as_deref(), &scan.filters));
+    }
+    if let Some(metrics) = provider.downcast_ref::<SqlMetrics>() {
+        // Without times, the function takes those of all spans. In a draft they begin at zero.
+        let window = Some(metrics.request.intervals.window());
+        return Some(BlockNeed::around(window.filter(|window| window.start_seconds > 0)));
+    }
+    let name = &scan.table_name;
+    let needs_all = provider.downcast_ref::<SystemTable>().is_some_and(SystemTable::reads_sources)
+        || provider.get_logical_plan().is_some()
+        || name.schema() == Some(INFORMATION_SCHEMA)
+            && name.table().eq_ignore_ascii_case("columns");
+    needs_all.then(|| BlockNeed::around(None))
+}
