@@ -77,8 +77,9 @@ impl MemorySource {
     pub fn order_bytes(set: &SpanSet) -> usize {
         const SPAN_BYTES: usize = 28;
         const TRACE_BYTES: usize = 96;
+        const CHUNK_BYTES: usize = 96;
         let spans = set.len();
-        spans * SPAN_BYTES + set.traces.min(spans) * TRACE_BYTES
+        spans * SPAN_BYTES + set.traces.min(spans) * TRACE_BYTES + set.chunks.len() * CHUNK_BYTES
     }
 
     /// Estimates the memory of the spans and their order.

@@ -159,7 +159,7 @@ fn the_diff_of_two_chains() {
 /// Spans arrive late, twice and before their parents, and move their traces to other places.
 #[test]
 fn an_extended_order_equals_a_new_one() {
-    let mut random = Random::new(seed());
+    let mut random = Random::new(seed("an_extended_order_equals_a_new_one"));
     let mut builder = SpanBuilder::default();
     let (resource, scope) = (builder.resource(None, b""), builder.scope(None, b""));
     let mut source = MemorySource::new(builder.snapshot());

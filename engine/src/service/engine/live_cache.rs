@@ -27,6 +27,8 @@ const PLANNING_TIME: Duration = Duration::from_secs(2);
 /// This many entries stay whatever their size. A tenant has one open generation, and often one that
 /// is being flushed. Without their entries, each query would sort all spans again.
 const ENTRIES_MIN: usize = 2;
+/// The estimated memory of an entry besides its order and dictionaries, mostly for its schema.
+const ENTRY_BYTES: usize = 32 << 10;
 
 #[derive(Debug)]
 struct Entry {
@@ -78,12 +80,16 @@ impl State {
 
     fn trim(&mut self, bytes_max: u64) {
         self.entries.retain(|entry| entry.is_wanted(LISTED_TIME));
-        let (mut bytes, mut left) = (self.bytes(), self.entries.len());
+        self.evict(bytes_max, |entry, _| !entry.is_wanted(PLANNING_TIME));
+        self.evict(bytes_max, |_, newer| newer >= ENTRIES_MIN || bytes_max == 0);
+    }
+
+    /// Drops entries that `may_go` until the others fit. It gets the number of newer entries too.
+    fn evict(&mut self, bytes_max: u64, may_go: impl Fn(&Entry, usize) -> bool) {
+        let (mut bytes, mut newer) = (self.bytes(), self.entries.len());
         self.entries.retain(|entry| {
-            let is_protected =
-                bytes_max > 0 && left <= ENTRIES_MIN && entry.is_wanted(PLANNING_TIME);
-            left -= 1;
-            let stays = bytes <= bytes_max || is_protected;
+            newer -= 1;
+            let stays = bytes <= bytes_max || !may_go(entry, newer);
             if !stays {
                 bytes -= entry.bytes;
                 self.evictions += 1;
@@ -129,7 +135,8 @@ impl LiveCache {
                 block,
                 version: set.version,
                 source: source.clone(),
-                bytes: (MemorySource::order_bytes(set) + set.dictionary_bytes()) as u64,
+                bytes: (ENTRY_BYTES + MemorySource::order_bytes(set) + set.dictionary_bytes())
+                    as u64,
                 is_listed,
                 has_successor: false,
                 is_flushed: false,
@@ -182,7 +189,8 @@ impl LiveCache {
             if flushed.get(&entry.tenant).is_some_and(|blocks| blocks.contains(&entry.block))
                 && let Some(source) = entry.source.get()
             {
-                (entry.is_flushed, entry.bytes) = (true, source.memory_bytes() as u64);
+                (entry.is_flushed, entry.bytes) =
+                    (true, (ENTRY_BYTES + source.memory_bytes()) as u64);
             }
         }
         state.trim(self.bytes_max);

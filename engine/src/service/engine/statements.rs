@@ -100,7 +100,9 @@ impl Engine {
     ) -> Result<Vec<SqlColumn>> {
         let mut together = FIRST_BLOCKS;
         loop {
-            let (some, later) = blocks.split_at(together.min(blocks.len()));
+            let bytes = blocks.first().map_or(1, |meta| self.core.expected_bytes(meta));
+            let fitting = (self.warm_bytes_max() as usize / bytes).max(FIRST_BLOCKS);
+            let (some, later) = blocks.split_at(together.min(fitting).min(blocks.len()));
             (blocks, together) = (later, REQUESTS_AT_ONCE.min(2 * together));
             let reading: Vec<_> = some.iter().map(|meta| self.attributes_in(meta)).collect();
             add_columns(&mut found, try_join_all(reading).await?.concat());
