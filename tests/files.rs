@@ -1,5 +1,7 @@
 //! Proves that `skein load` takes traces in the forms in which people have them.
 
+mod exporters;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -399,12 +401,10 @@ fn recorded_traces_of_zipkin_have_the_figures_of_their_truth_file() {
             loader.trace(name, &std::fs::read(golden(&format!("zipkin/{name}.json"))).unwrap(), id);
         let spans = spans(&trace);
         findings.equal("spans", truth["span_objects"].as_u64().unwrap(), spans.len() as u64);
-        let ids: BTreeSet<&[u8]> = spans.iter().map(|(_, span)| span.span_id.as_slice()).collect();
-        findings.equal(
-            "distinct ids",
-            truth["distinct_span_ids"].as_u64().unwrap(),
-            ids.len() as u64,
-        );
+        // The answer has new ids for servers that share theirs with a client, so ask SQL.
+        let tenant = name.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+        let ids = rows(loader.client(), &tenant, "SELECT count(DISTINCT span_id) FROM spans");
+        findings.equal("distinct ids", vec![truth["distinct_span_ids"].to_string()], ids);
         let count = |key: &dyn Fn(&ResourceSpans, &Span) -> String| {
             let mut counts = BTreeMap::<String, u64>::new();
             spans

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use prost::Message;
 use serde_json::{Value, json};
-use skein_proto::otlp::trace::v1::ResourceSpans;
+use skein_proto::otlp::trace::v1::{ResourceSpans, TracesData};
 
 use crate::harness::{self, PATIENCE, Reply, Server, tests_dir, until, wait};
 use crate::otlp;
@@ -27,6 +28,21 @@ fn post(
 
 fn span_count(trace: &[ResourceSpans]) -> usize {
     trace.iter().flat_map(|resource| &resource.scope_spans).map(|scope| scope.spans.len()).sum()
+}
+
+/// Returns the body of the answer for a trace in the format `accept`.
+fn fetch(server: &Server, path: &str, query: &[(&str, &str)], accept: &str) -> bytes::Bytes {
+    let reply =
+        wait(server.client().request("GET", path, query, &[("Accept", accept)], Vec::new()));
+    assert_eq!(reply.status, 200, "{}", reply.text());
+    reply.body
+}
+
+/// Returns a trace with the span ids that were sent.
+fn as_sent(server: &Server, id: &str) -> Vec<ResourceSpans> {
+    let json = fetch(server, &format!("/api/traces/{id}"), &[], "application/otlp+json");
+    let request = skein_ingest::receivers::json::to_protobuf(&json).unwrap();
+    TracesData::decode(request).unwrap().resource_spans
 }
 
 /// Converts a span of Zipkin v2 to OTLP, by the collector's table. The recorded traces have only
@@ -90,7 +106,7 @@ fn recorded_traces_of_zipkin_are_kept_whole() {
         };
         assert_eq!((reply.status, reply.text().as_str()), (202, ""), "{name}");
         let id = otlp::trace_id(truth["trace_ids"][0].as_str().unwrap());
-        let mut found = shown_spans(&wait(server.client().trace("", id)).unwrap());
+        let mut found = shown_spans(&as_sent(&server, &otlp::hex(&id)));
         assert_eq!(found.len() as u64, truth["span_objects"].as_u64().unwrap(), "{name}");
         for spans in [&mut expected, &mut found] {
             spans.sort_by_key(Value::to_string);
@@ -105,6 +121,83 @@ fn recorded_traces_of_zipkin_are_kept_whole() {
     );
     let metrics = wait(server.client().get("", "/metrics", &[])).text();
     assert!(metrics.contains(&accepted), "{metrics}");
+}
+
+#[test]
+fn a_server_with_the_id_of_its_client_gets_its_own_below_it() {
+    let server = receive_everything(json!({}));
+    // In the order of time: the kind, the id and the parent as sent, and both in the answer. The ids
+    // 1 and 2 are in use, so the new ones begin with 3.
+    let spans = [
+        ("SERVER", ["1", ""], ["1", ""]),
+        ("CLIENT", ["a", "1"], ["a", "1"]),
+        ("SERVER", ["a", "1"], ["3", "a"]),
+        ("CLIENT", ["b", "a"], ["b", "3"]),
+        ("SERVER", ["b", "a"], ["4", "b"]),
+        // A proxy has repeated the first call.
+        ("SERVER", ["a", "1"], ["5", "a"]),
+        ("PRODUCER", ["c", "a"], ["c", "5"]),
+        ("CONSUMER", ["d", "2"], ["d", "2"]),
+    ];
+    for (at, (kind, [id, parent], _)) in spans.iter().enumerate().rev() {
+        let span = json!([{"traceId": "9", "id": id, "parentId": parent, "kind": kind,
+            "timestamp": 1_700_000_000_000_000 + at, "duration": 1}]);
+        assert_eq!(post(&server, "zipkin", "/api/v2/spans", &[JSON], span.to_string()).status, 202);
+    }
+    let ids = |trace: &[ResourceSpans]| -> Vec<[String; 2]> {
+        let mut spans = shown_spans(trace);
+        spans.sort_by_key(|span| span["start"].as_u64());
+        let short = |id: &Value| id.as_str().unwrap().trim_start_matches('0').to_owned();
+        spans.iter().map(|span| [short(&span["id"]), short(&span["parent"])]).collect()
+    };
+    for state in ["live", "in a block"] {
+        let v1 = fetch(&server, "/api/traces/9", &[], "application/protobuf");
+        let v1 = TracesData::decode(v1).unwrap().resource_spans;
+        let v2 = wait(server.client().trace("", 9_u128.to_be_bytes())).unwrap();
+        assert_eq!(ids(&v1), spans.map(|span| span.2), "{state}");
+        assert_eq!(ids(&v2), spans.map(|span| span.2), "{state}");
+        assert_eq!(ids(&as_sent(&server, "9")), spans.map(|span| span.1), "{state}");
+        let query = [("q", r#"{ span:id = "000000000000000b" }"#)];
+        let filtered = fetch(&server, "/api/v2/traces/9", &query, "application/protobuf");
+        let filtered = skein_proto::tempo::TraceByIdResponse::decode(filtered).unwrap();
+        assert_eq!(ids(&filtered.trace.unwrap().resource_spans), [["b", "a"]; 2], "{state}");
+        server.client().flush();
+    }
+}
+
+#[test]
+fn exponents_and_kinds_in_small_letters_are_read_in_every_json() {
+    let server = receive_everything(json!({}));
+    let v2 = r#"[{"traceId": "7", "id": "1", "kind": "server", "timestamp": 1.79843653e+15,
+        "duration": 1.2345e+4, "localEndpoint": {"port": 8.08e3}}]"#;
+    let v1 = r#"[{"traceId": "7", "id": "2", "annotations": [
+        {"value": "sr", "timestamp": 1.79843653e+15}, {"value": "ss", "timestamp": 1.798436530012345E15}]}]"#;
+    let census = r#"{"node": {}, "spans": [{"traceId": "AAAAAAAAAAAAAAAAAAAABw==", "spanId": "AAAAAAAAAAM=",
+        "kind": "server", "startTime": "2026-12-28T05:42:10Z", "endTime": "2026-12-28T05:42:10.012345Z",
+        "attributes": {"attributeMap": {"size": {"intValue": 1.5e3}}}}]}"#;
+    for (receiver, path, body) in [
+        ("zipkin", "/api/v2/spans", v2),
+        ("zipkin", "/api/v1/spans", v1),
+        ("opencensus", "/v1/trace", census),
+    ] {
+        let reply = post(&server, receiver, path, &[JSON], body);
+        assert!(reply.status < 300, "{path}: {}", reply.text());
+    }
+    let request = r#"{"resourceSpans": [{"scopeSpans": [{"spans": [{
+        "traceId": "00000000000000000000000000000007", "spanId": "0000000000000004", "kind": "server",
+        "startTimeUnixNano": 1.79843653e+18, "endTimeUnixNano": 1.798436530012345e+18,
+        "status": {"code": "error"}}]}]}]}"#;
+    assert_eq!(wait(server.client().post(&[JSON], request.into())).unwrap().status, 200);
+
+    let mut found = shown_spans(&as_sent(&server, "7"));
+    found.sort_by_key(|span| span["id"].to_string());
+    let expected = json!(["SERVER", 1_798_436_530_000_000_000_u64, 1_798_436_530_012_345_000_u64]);
+    for span in &found {
+        assert_eq!(json!([span["kind"], span["start"], span["end"]]), expected, "{span}");
+    }
+    assert_eq!(found[0]["attributes"]["net.host.port"], 8080);
+    assert_eq!(found[2]["attributes"]["size"], 1500);
+    assert_eq!(found[3]["status"][0], "ERROR");
 }
 
 /// The calls between services of the recorded traces, as their client and server spans have them.
@@ -236,7 +329,7 @@ fn bad_input_is_explained_and_the_rest_is_kept() {
 #[test]
 fn limits_and_tenants_work_as_for_otlp() {
     let limits =
-        json!({"rate_limit_bytes": 100, "burst_size_bytes": 100, "retry_info_enabled": true});
+        json!({"rate_limit_bytes": 1, "burst_size_bytes": 1000, "retry_info_enabled": true});
     let server = receive_everything(json!({
         "multitenancy_enabled": true,
         "overrides": {"defaults": {"ingestion": limits}},
@@ -258,8 +351,12 @@ fn limits_and_tenants_work_as_for_otlp() {
         assert_eq!(reply.status, 401, "{receiver}");
         assert!(reply.text().contains("X-Scope-OrgID"), "{}", reply.text());
     }
-    let reply =
-        post(&server, "jaeger thrift_http", "/api/traces", &[THRIFT, of_tenant], batch.clone());
+    let send = |batch: Vec<u8>| {
+        post(&server, "jaeger thrift_http", "/api/traces", &[THRIFT, of_tenant], batch)
+    };
+    let reply = send(jaeger_batch(&[1; 100]));
+    assert!(reply.status == 400 && reply.text().contains("burst_size_bytes"), "{}", reply.text());
+    let reply = (0..20).map(|_| send(batch.clone())).find(|reply| reply.status != 202).unwrap();
     assert_eq!((reply.status, reply.header("retry-after")), (429, "5"), "{}", reply.text());
     assert!(reply.text().contains("RATE_LIMITED"), "{}", reply.text());
 

@@ -62,7 +62,8 @@ impl AtOnce {
 #[derive(Args)]
 pub struct Arguments {
     /// Files of traces, or - for standard input: OTLP in JSON or protobuf, answers of Tempo, what
-    /// Grafana and Jaeger save, Zipkin's JSON, files of the collector; also compressed.
+    /// Grafana and Jaeger save, Zipkin's JSON, dumps of Elasticsearch, files of the collector,
+    /// output of console exporters; also compressed.
     #[arg(required = true)]
     files: Vec<PathBuf>,
     /// Where to send: http://HOST:PORT or grpc://HOST:PORT of an OTLP receiver. Default:
@@ -125,7 +126,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
         .filter_map(move |payload| match payload {
             Ok(payload) => Some(Ok(payload)),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                mistaken.note(error.message());
+                mistaken.bar.suspend(|| eprintln!("skein: {}", error.message()));
                 None
             }
             Err(error) => {

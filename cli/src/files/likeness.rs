@@ -38,6 +38,18 @@ const MAGICS: [(&[u8], &str); 8] = [
     (b"%PDF", "a PDF document"),
 ];
 
+/// Texts that only one exporter prints, and that exporter. Their output is not read.
+const EXPORTERS: [(&str, &str); 5] = [
+    (
+        " [tracer: ",
+        "Java's console exporter, which has no times: set OTEL_TRACES_EXPORTER=logging-otlp",
+    ),
+    ("ResourceSpans #", "the collector's debug exporter: use its file exporter"),
+    ("OpenTelemetry::SDK::Trace::SpanData", "Ruby's console exporter: use its OTLP exporter"),
+    ("\n  span kind     :", "the ostream exporter of C++: use its OTLP file exporter"),
+    ("\tInstrumentation Scope", "Rust's stdout exporter: use its OTLP exporter"),
+];
+
 /// The offset of the magic text in a tar archive.
 const TAR_MAGIC_AT: usize = 257;
 /// The most characters of a text that are shown.
@@ -76,6 +88,9 @@ pub(super) fn of_bytes(head: &[u8]) -> String {
         return "a binary file of an unknown kind".to_owned();
     }
     let text = String::from_utf8_lossy(head);
+    if let Some((_, exporter)) = EXPORTERS.iter().find(|(mark, _)| text.contains(mark)) {
+        return format!("the output of {exporter}");
+    }
     let first_line: String =
         text.trim().lines().next().unwrap_or("").chars().take(SHOWN_CHARS_MAX).collect();
     let lower = first_line.to_lowercase();

@@ -8,13 +8,18 @@
 //! | [`messages`] | messages of a binary file |
 //! | [`part`] | objects and messages alike, with their positions in the file |
 //! | [`requests`] | OTLP requests from objects and messages, also from spans of Jaeger and Zipkin, which `skein_ingest::foreign` maps |
+//! | [`console`] | spans of OpenTelemetry's console exporters |
+//! | [`literal`], [`dotnet`] | the notations of these exporters |
 //! | [`protobuf`] | messages, as far as needed to know what they are |
 //! | [`likeness`] | the first bytes or keys of a file without spans, to say what it looks like |
 //!
 //! Files are read step by step. If a file consists of lines or messages, only one of them is in
 //! memory at a time.
 
+mod console;
+mod dotnet;
 mod likeness;
+mod literal;
 mod messages;
 mod objects;
 mod part;
@@ -24,7 +29,7 @@ mod source;
 
 use std::{
     fs,
-    io::{self, BufReader, Read},
+    io::{self, BufReader, Cursor, Read},
     path::Path,
     sync::{Arc, atomic::AtomicU64},
 };
@@ -32,8 +37,9 @@ use std::{
 use skein_base::error::{Error, Result};
 
 use self::{
+    dotnet::Activities,
     messages::{MESSAGE_BYTES_MAX, Messages},
-    objects::Objects,
+    objects::{LOGGED_OTLP, Objects},
     part::{FilePart, Mistake, Position},
     requests::{Requests, no_spans},
     source::Source,
@@ -43,6 +49,8 @@ use super::otlp::Payloads;
 
 /// The number of bytes that are read from the file at a time.
 const BUFFER_BYTES: usize = 256 << 10;
+/// The number of bytes at the front of a log in which its first span must begin.
+const LOG_HEAD_BYTES: u64 = 16 << 20;
 
 /// Returns the requests of a file, or of standard input for `-`. `read` counts the bytes of the
 /// file that were read. Errors: `Invalid` if the file has no traces. The message says what the file
@@ -80,7 +88,7 @@ pub fn is_lasting(path: &Path) -> bool {
 
 fn requests(Source { head, bytes }: Source, file: Arc<str>) -> Result<Payloads> {
     let bytes = BufReader::with_capacity(BUFFER_BYTES, bytes);
-    if likeness::is_json(&head) {
+    if likeness::is_json(&head) && !has_activities(&String::from_utf8_lossy(&head)) {
         return Ok(Box::new(Requests::new(Objects::new(bytes), file)));
     }
     // The first field of a request has the key 0x0A. As the first byte of a length it would
@@ -91,7 +99,31 @@ fn requests(Source { head, bytes }: Source, file: Arc<str>) -> Result<Payloads> 
     if messages::begin_with_length(&head) {
         return Ok(Box::new(Requests::new(Messages::new(bytes), file)));
     }
+    if likeness::is_text(&head) {
+        return requests_of_log(bytes, file);
+    }
     Err(no_spans(&file, &likeness::of_bytes(&head)))
+}
+
+/// Returns the requests in the output of a program, which may print much before its first span.
+fn requests_of_log(mut bytes: BufReader<Box<dyn Read + Send>>, file: Arc<str>) -> Result<Payloads> {
+    let mut head = Vec::new();
+    let read = bytes.by_ref().take(LOG_HEAD_BYTES).read_to_end(&mut head);
+    read.map_err(|error| Error::invalid(format!("{file}: reading")).with_source(error))?;
+    let text = String::from_utf8_lossy(&head).into_owned();
+    let bytes = Cursor::new(head).chain(bytes);
+    if has_activities(&text) {
+        return Ok(Box::new(Requests::new(Activities::new(bytes), file)));
+    }
+    let marks = [LOGGED_OTLP, "\n{\"", "\"span_id\": ", "\"SpanID\": ", " traceId: '"];
+    if marks.iter().any(|mark| text.contains(mark)) {
+        return Ok(Box::new(Requests::new(Objects::new(bytes), file)));
+    }
+    Err(no_spans(&file, &likeness::of_bytes(text.as_bytes())))
+}
+
+fn has_activities(text: &str) -> bool {
+    text.trim_start_matches('\u{FEFF}').lines().any(|line| line.starts_with(dotnet::FIRST_KEY))
 }
 
 /// Reads a file that consists of a single message.

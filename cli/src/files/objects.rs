@@ -4,6 +4,9 @@
 //! If a line is torn, as the last one of a program that was killed, only its object is lost. At
 //! first the object seems to go on over the next lines, until one of them cannot belong to it. Then
 //! the torn line is reported, and the lines after it are read again.
+//!
+//! Two console exporters need more: Node.js has other quotes, and Java prints OTLP at the end of a
+//! line of its log.
 
 use std::io::BufRead;
 
@@ -13,6 +16,9 @@ use super::part::{FilePart, Mistake, Position};
 const OBJECT_BYTES_MAX: usize = 2 << 30;
 /// The most bytes that an error message shows of text that is not JSON.
 const SHOWN_BYTES_MAX: usize = 60;
+
+/// The beginning of OTLP behind other text in a line of a log.
+pub(super) const LOGGED_OTLP: &str = " {\"resource";
 
 /// The objects of a text.
 pub(super) struct Objects<R> {
@@ -191,7 +197,10 @@ struct Scan {
     begun: Begun,
     /// Objects and lists that are open inside the object.
     depth: u32,
-    in_string: bool,
+    /// The quote with which the current string began.
+    quote: Option<u8>,
+    /// The number of bytes of [`LOGGED_OTLP`] with which the line ends so far.
+    matched: usize,
     is_escaped: bool,
     /// The last byte of the object that is no white space, and its place.
     last: (u8, usize),
@@ -210,7 +219,8 @@ impl Scan {
             text,
             begun,
             depth: 0,
-            in_string: false,
+            quote: None,
+            matched: 0,
             is_escaped: false,
             last,
         }
@@ -219,7 +229,7 @@ impl Scan {
     /// Takes the text of the current object or line, which ends here.
     fn take(&mut self) -> Vec<u8> {
         self.state = State::Between;
-        (self.in_string, self.is_escaped) = (false, false);
+        (self.quote, self.is_escaped, self.matched) = (None, false, 0);
         std::mem::take(&mut self.text)
     }
 
@@ -289,12 +299,12 @@ impl Scan {
         let mut at = 0;
         let mut event = Event::None;
         while at < bytes.len() && event == Event::None {
-            if self.in_string {
+            if let Some(quote) = self.quote {
                 // Jump to the next quote or backslash, unless the byte before has escaped this one.
                 if !self.is_escaped {
                     at += bytes[at..]
                         .iter()
-                        .position(|byte| matches!(byte, b'"' | b'\\' | b'\n'))
+                        .position(|byte| *byte == quote || matches!(byte, b'\\' | b'\n'))
                         .unwrap_or(bytes.len() - at);
                 }
                 match (self.is_escaped, bytes.get(at)) {
@@ -304,7 +314,7 @@ impl Scan {
                         event = Event::Torn;
                         break;
                     }
-                    (false, Some(b'"')) => self.in_string = false,
+                    (false, Some(byte)) if *byte == quote => self.quote = None,
                     (is_escaped, Some(byte)) => self.is_escaped = !is_escaped && *byte == b'\\',
                 }
                 at += 1;
@@ -322,7 +332,7 @@ impl Scan {
                 break;
             }
             match byte {
-                b'"' => self.in_string = true,
+                b'"' | b'\'' | b'`' => self.quote = Some(byte),
                 b'{' | b'[' => self.depth += 1,
                 b'}' | b']' => {
                     if self.last.0 == b',' {
@@ -348,12 +358,28 @@ impl Scan {
         (at, event)
     }
 
-    /// Scans to the end of the line.
+    /// Scans to the end of the line, or into an object of OTLP within it.
     fn no_json(&mut self, bytes: &[u8]) -> (usize, Event) {
-        let end = bytes.iter().position(|byte| *byte == b'\n');
-        let text = &bytes[..end.unwrap_or(bytes.len())];
-        self.text.extend(&text[..text.len().min(SHOWN_BYTES_MAX.saturating_sub(self.text.len()))]);
-        (text.len(), if end.is_some() { Event::NoJson } else { Event::None })
+        let wanted = LOGGED_OTLP.as_bytes();
+        for (at, byte) in bytes.iter().copied().enumerate() {
+            if byte == b'\n' {
+                return (at, Event::NoJson);
+            }
+            if self.text.len() < SHOWN_BYTES_MAX {
+                self.text.push(byte);
+            }
+            let goes_on = wanted.get(self.matched) == Some(&byte);
+            self.matched = if goes_on { self.matched + 1 } else { usize::from(byte == b' ') };
+            // If a key stands before the object, the line is the rest of a torn one.
+            if self.matched == wanted.len() && !self.text.windows(2).any(|pair| pair == b"\":") {
+                self.text = wanted[1..].to_vec();
+                (self.state, self.depth, self.quote) = (State::Object, 1, Some(b'"'));
+                // A bracket at the beginning of the line has not opened a list.
+                (self.last, self.indent, self.lists) = ((b'"', 1), None, 0);
+                return (at + 1, Event::None);
+            }
+        }
+        (bytes.len(), Event::None)
     }
 }
 

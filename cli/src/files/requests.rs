@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use prost::Message;
 use serde_json::Value;
 use skein_base::{
     clock::{Clock, SystemClock},
@@ -13,25 +14,29 @@ use skein_base::{
 };
 use skein_ingest::{
     foreign::{
-        jaeger, parse_json,
+        jaeger,
+        left_out::LeftOut,
+        parse_json,
         request::{MappedSpan, RequestBuilder},
         tempo_json, zipkin,
     },
-    receivers::json::to_protobuf,
+    receivers::json::{counting_unknown_fields, to_protobuf},
 };
+use skein_proto::otlp::trace::v1::TracesData;
 
 use super::{
-    likeness,
+    console, dotnet, likeness, literal,
     part::{FilePart, Mistake, Place, Position},
     protobuf,
 };
 use crate::otlp::Payload;
 
-/// Spans of Jaeger and Zipkin that go into one request.
+/// Spans of other formats than OTLP that go into one request.
 const SPANS_PER_REQUEST: usize = 1_000;
 
 /// The requests in the parts of a file. Errors: `Invalid` for each wrong part, and at the end for a
-/// file without spans; `NotFound` for parts without spans in a file that also has spans.
+/// file without spans; `NotFound` for parts without spans in a file that also has spans, and for
+/// the parts of spans that were left out.
 pub(super) struct Requests<P> {
     parts: P,
     file: Arc<str>,
@@ -41,6 +46,10 @@ pub(super) struct Requests<P> {
     /// one.
     foreign: RequestBuilder,
     foreign_position: Position,
+    /// The same for spans of console exporters.
+    printed: TracesData,
+    printed_position: Position,
+    left_out: LeftOut,
     /// Parts without spans, by what they look like.
     others: BTreeMap<String, u64>,
     span_count: u64,
@@ -57,6 +66,9 @@ impl<P: Iterator<Item = Result<FilePart, Mistake>>> Requests<P> {
             ready: VecDeque::new(),
             foreign: RequestBuilder::default(),
             foreign_position: Position::Start,
+            printed: TracesData::default(),
+            printed_position: Position::Start,
+            left_out: LeftOut::default(),
             others: BTreeMap::new(),
             span_count: 0,
             has_mistakes: false,
@@ -65,6 +77,12 @@ impl<P: Iterator<Item = Result<FilePart, Mistake>>> Requests<P> {
     }
 
     fn take(&mut self, FilePart { bytes, position }: FilePart) {
+        if bytes.starts_with(dotnet::FIRST_KEY.as_bytes()) {
+            return match dotnet::object(&String::from_utf8_lossy(&bytes)) {
+                Ok(span) => self.printed(span, position),
+                Err(what) => self.mistake(position, what),
+            };
+        }
         // JSON begins with a brace. A protobuf request begins with the key of its first field.
         if bytes.first() != Some(&b'{') {
             return match protobuf::request(bytes) {
@@ -72,36 +90,78 @@ impl<P: Iterator<Item = Result<FilePart, Mistake>>> Requests<P> {
                 Err(likeness) => self.other(likeness.to_owned()),
             };
         }
-        if let Ok(request) = to_protobuf(&bytes)
+        if let (Ok(request), unknown) = counting_unknown_fields(|| to_protobuf(&bytes))
             && protobuf::has_whole_spans(&request)
         {
+            self.left_out.append(unknown);
             return self.request(request, position);
         }
-        match parse_json(&bytes) {
+        let parsed = parse_json(&bytes);
+        if parsed.as_ref().ok().is_none_or(has_untyped_values)
+            && let Some((object, shortened)) = literal::parse(&bytes)
+            && (parsed.is_ok() || console::is_span(&object))
+        {
+            self.left_out.append(shortened);
+            return self.object(object, position);
+        }
+        match parsed {
             Ok(object) => self.object(object, position),
             Err(error) => self.mistake(position, json_mistake(&bytes, &error, position)),
         }
     }
 
-    fn object(&mut self, object: Value, position: Position) {
+    fn object(&mut self, mut object: Value, position: Position) {
+        // Elasticsearch wraps each document, and its answers have a list of them.
+        if let Some(document) = object.get_mut("_source") {
+            return self.object(document.take(), position);
+        }
+        if let Some(Value::Array(hits)) = object.pointer_mut("/hits/hits") {
+            return hits.drain(..).for_each(|hit| self.object(hit, position));
+        }
         if let Some(spans) = jaeger::json::spans(&object) {
             if spans.is_empty() {
                 self.other("an answer of Jaeger without traces".to_owned());
             }
-            spans.into_iter().for_each(|(span, process)| {
-                self.foreign(jaeger::json::map(span, process), position)
-            });
+            for (span, process) in spans {
+                jaeger::json::count_left_out(span, process, &mut self.left_out);
+                self.foreign(jaeger::json::map(span, process), position);
+            }
+        } else if console::is_span(&object) {
+            self.printed(object, position);
         } else if zipkin::json::is_span(&object) {
+            zipkin::json::count_left_out(&object, &mut self.left_out);
             self.foreign(zipkin::json::map(&object, SystemClock.now_unix_nano()), position);
         } else {
             let likeness = likeness::of_json(&object);
-            match tempo_json::request(object) {
+            let (request, unknown) = counting_unknown_fields(|| tempo_json::request(object));
+            match request {
                 Some(Ok(request)) if protobuf::span_count(&request) > 0 => {
+                    self.left_out.append(unknown);
                     self.request(request, position)
                 }
                 Some(Err(error)) => self.mistake(position, error.to_string()),
                 Some(Ok(_)) | None => self.other(likeness),
             }
+        }
+    }
+
+    fn printed(&mut self, span: Value, position: Position) {
+        if self.printed.resource_spans.is_empty() {
+            self.printed_position = position;
+        }
+        match console::map(span, &mut self.left_out) {
+            Ok(mapped) => self.printed.resource_spans.push(mapped),
+            Err(what) => self.mistake(position, format!("span of a console exporter: {what}")),
+        }
+        if self.printed.resource_spans.len() == SPANS_PER_REQUEST {
+            self.send_printed();
+        }
+    }
+
+    fn send_printed(&mut self) {
+        if !self.printed.resource_spans.is_empty() {
+            let request = std::mem::take(&mut self.printed).encode_to_vec();
+            self.request(request.into(), self.printed_position);
         }
     }
 
@@ -145,12 +205,19 @@ impl<P: Iterator<Item = Result<FilePart, Mistake>>> Requests<P> {
     /// Reports at the end of the file what it contains besides spans.
     fn finish(&mut self) {
         self.send_foreign();
+        self.send_printed();
         self.is_done = true;
         let others = std::mem::take(&mut self.others);
         if self.span_count == 0 && (!self.has_mistakes || !others.is_empty()) {
             let likeness = others.into_keys().next().unwrap_or_else(|| "an empty list".to_owned());
             self.ready.push_back(Err(no_spans(&self.file, &likeness)));
             return;
+        }
+        if !self.left_out.is_empty() {
+            self.ready.push_back(Err(Error::not_found(format!(
+                "{}: left out these parts of spans: {}",
+                self.file, self.left_out
+            ))));
         }
         for (likeness, count) in others {
             let parts =
@@ -161,6 +228,14 @@ impl<P: Iterator<Item = Result<FilePart, Mistake>>> Requests<P> {
             ))));
         }
     }
+}
+
+/// Returns true if only their notation tells the types of attributes in `object`.
+fn has_untyped_values(object: &Value) -> bool {
+    console::is_span(object)
+        || jaeger::json::has_untyped_tags(object)
+        || object.get("_source").is_some_and(has_untyped_values)
+        || object["hits"]["hits"].as_array().is_some_and(|hits| hits.iter().any(has_untyped_values))
 }
 
 /// Returns the error for a file that holds no span.

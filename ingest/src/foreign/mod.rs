@@ -12,6 +12,8 @@
 //! |---|---|
 //! | [`request`] | writes the OTLP request |
 //! | [`attributes`] | attributes while a span is mapped |
+//! | [`spelling`] | numbers, kinds and statuses in JSON |
+//! | [`left_out`] | counts the parts of spans that are not converted |
 //! | [`thrift`] | Thrift's two protocols |
 //!
 //! The mappings follow the OpenTelemetry collector's receivers, but also keep most values that the
@@ -21,8 +23,10 @@
 
 pub mod attributes;
 pub mod jaeger;
+pub mod left_out;
 pub mod opencensus;
 pub mod request;
+pub mod spelling;
 pub mod tempo_json;
 pub mod thrift;
 pub mod zipkin;
@@ -67,7 +71,7 @@ fn id<const N: usize>(text: &str) -> Option<[u8; N]> {
 
 /// Reads the id of a span or trace from `text`, the value of `key`. Errors: a text that says what
 /// is wrong.
-fn id_of<const N: usize>(key: &str, text: Option<&str>) -> Result<[u8; N], String> {
+pub fn id_of<const N: usize>(key: &str, text: Option<&str>) -> Result<[u8; N], String> {
     let text = text.ok_or_else(|| format!("{key} is missing"))?;
     match id::<N>(text) {
         Some(id) if id != [0; N] => Ok(id),
@@ -78,7 +82,7 @@ fn id_of<const N: usize>(key: &str, text: Option<&str>) -> Result<[u8; N], Strin
 
 /// Reads the id of a parent from `text`, the value of `key`. Returns 0 if there is no parent; some
 /// programs write zeros then. Errors: a text that says what is wrong.
-fn parent_id_of(key: &str, text: Option<&str>) -> Result<u64, String> {
+pub fn parent_id_of(key: &str, text: Option<&str>) -> Result<u64, String> {
     let is_none =
         |text: &str| text.bytes().all(|digit| digit == b'0') || id::<8>(text) == Some([0; 8]);
     if text.is_none_or(is_none) { Ok(0) } else { id_of(key, text).map(u64::from_be_bytes) }
@@ -87,19 +91,8 @@ fn parent_id_of(key: &str, text: Option<&str>) -> Result<u64, String> {
 /// Converts `text`, the value of `key` in microseconds, to nanoseconds. Programs in JavaScript
 /// write a fraction. Errors: a text that says what is wrong.
 fn nanos_of_micros(key: &str, text: &str) -> Result<u64, String> {
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let exact = || {
-        let below = format!("{:0<3}", fraction.get(..3).unwrap_or(fraction));
-        whole.parse::<u64>().ok()?.checked_mul(1000)?.checked_add(below.parse().ok()?)
-    };
-    // For numbers with an exponent.
-    let rounded = || {
-        text.parse::<f64>()
-            .ok()
-            .filter(|micros| (0.0..1e16).contains(micros))
-            .map(|micros| (micros * 1e3).round() as u64)
-    };
-    exact().or_else(rounded).ok_or_else(|| format!("{key} {text} is no number of microseconds"))
+    let nanos = spelling::scaled(text, 3).and_then(|(nanos, _)| u64::try_from(nanos).ok());
+    nanos.ok_or_else(|| format!("{key} {text} is no number of microseconds"))
 }
 
 /// Bytes as text. Bytes that are not UTF-8 become replacement characters.
@@ -173,6 +166,12 @@ mod tests {
         assert_eq!(nanos("1485467191639875.25"), Ok(1_485_467_191_639_875_250));
         assert_eq!(nanos("5.1"), Ok(5_100));
         assert_eq!(nanos("1.5e3"), Ok(1_500_000));
+        assert_eq!(nanos("1.79843653e+15"), Ok(1_798_436_530_000_000_000));
+        assert_eq!(nanos("1.798436530123457E15"), Ok(1_798_436_530_123_457_000));
+        assert_eq!(nanos("12345e-4"), Ok(1_234));
+        for wrong in ["", ".", "1e", "1e99", "1e2147483647", "1.234x"] {
+            assert!(nanos(wrong).is_err(), "{wrong}");
+        }
         assert!(nanos("-5").unwrap_err().contains("-5"));
         assert!(nanos("soon").is_err());
         assert!(nanos("1.é").is_err());

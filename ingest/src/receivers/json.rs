@@ -4,8 +4,8 @@
 //! - Field names are in lowerCamelCase or snake_case. Unknown fields are skipped, and `null` means
 //!   an absent field. If a field occurs twice, the last one counts.
 //! - Ids are in hex of either case, or in base64, as writers of plain proto-JSON have them.
-//! - Integers are numbers or decimal text. Enums are names or numbers, known or not. Bytes are in
-//!   base64.
+//! - Integers are numbers or decimal text. Enums are names or numbers, known or not. Names may
+//!   have any case and lack their prefix, as in `server`. Bytes are in base64.
 //! - Scopes may have their names from before OTLP 0.16: `instrumentationLibrarySpans` and
 //!   `instrumentationLibrary`.
 //!
@@ -17,7 +17,7 @@
 //! the recursion within a thread's stack. It is enough for 25 levels of attribute values. Unknown
 //! fields may be nested deeper.
 
-use std::{borrow::Cow, fmt, marker::PhantomData};
+use std::{borrow::Cow, cell::RefCell, fmt, marker::PhantomData};
 
 use base64::{
     Engine, alphabet,
@@ -43,6 +43,8 @@ use skein_proto::otlp::{
         status::StatusCode,
     },
 };
+
+use crate::foreign::{left_out::LeftOut, spelling};
 
 /// Standard alphabet, padded or not.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -70,6 +72,31 @@ pub fn to_protobuf(body: &[u8]) -> Result<Bytes> {
         request = trace;
     }
     Ok(request.encode_to_vec().into())
+}
+
+thread_local! {
+    /// The unknown fields so far, while [`counting_unknown_fields`] runs. `Deserialize` has no
+    /// argument that could carry them.
+    static UNKNOWN: RefCell<Option<LeftOut>> = const { RefCell::new(None) };
+}
+
+/// Runs `convert`, and also returns the fields that [`to_protobuf`] has skipped meanwhile.
+pub fn counting_unknown_fields<T>(convert: impl FnOnce() -> T) -> (T, LeftOut) {
+    UNKNOWN.set(Some(LeftOut::default()));
+    let converted = convert();
+    (converted, UNKNOWN.take().unwrap_or_default())
+}
+
+/// Skips the value of the unknown field `name` of `message`.
+fn skip<'de, A: MapAccess<'de>>(fields: &mut A, message: &str, name: &str) -> Result<(), A::Error> {
+    // The fields beside a trace, such as the `metrics` of an answer, are no parts of spans.
+    let is_outermost = matches!(message, "ExportTraceServiceRequest" | "SavedTrace");
+    UNKNOWN.with_borrow_mut(|unknown| match unknown {
+        Some(unknown) if !is_outermost => fields
+            .next_value::<serde_json::Value>()
+            .map(|value| unknown.field(message, name, &value)),
+        _ => fields.next_value::<IgnoredAny>().map(drop),
+    })
 }
 
 /// An answer of `/api/v2/traces/ID`.
@@ -152,7 +179,7 @@ macro_rules! message {
                         while let Some(name) = fields.next_key::<Cow<'de, str>>()? {
                             match &*name {
                                 $($name $(| $other_name)* => message.$field = fields.next_value::<$how>()?.0,)*
-                                _ => drop(fields.next_value::<IgnoredAny>()?),
+                                _ => skip(&mut fields, stringify!($message), &name)?,
                             }
                         }
                         Ok(Json(message))
@@ -273,7 +300,7 @@ impl<'de> Deserialize<'de> for Json<AnyValue> {
                             .next_value::<Option<Base64>>()?
                             .map(|bytes| Value::BytesValue(bytes.0)),
                         _ => {
-                            fields.next_value::<IgnoredAny>()?;
+                            skip(&mut fields, "AnyValue", &name)?;
                             None
                         }
                     };
@@ -408,13 +435,13 @@ trait Named {
 
 impl Named for SpanKind {
     fn number(name: &str) -> Option<i32> {
-        Self::from_str_name(name).map(|kind| kind as i32)
+        spelling::span_kind(name).map(|kind| kind as i32)
     }
 }
 
 impl Named for StatusCode {
     fn number(name: &str) -> Option<i32> {
-        Self::from_str_name(name).map(|code| code as i32)
+        spelling::status_code(name).map(|code| code as i32)
     }
 }
 
@@ -464,7 +491,7 @@ impl Visitor<'_> for NumberOrText {
         match (self.names)(text)
             .map(Wide::from)
             .or_else(|| text.parse().ok())
-            .or_else(|| whole_number(text))
+            .or_else(|| spelling::whole_number(text))
         {
             Some(number) => Ok(number),
             None => text
@@ -473,16 +500,6 @@ impl Visitor<'_> for NumberOrText {
                 .and_then(|number| self.visit_f64(number)),
         }
     }
-}
-
-/// Returns the exact whole number that a decimal with a fraction or an exponent stands for. Python
-/// writes times as `1.655312378954787e+18`.
-fn whole_number(text: &str) -> Option<Wide> {
-    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let fraction = fraction.trim_end_matches('0');
-    let zeros = exponent.parse::<u32>().ok()?.checked_sub(fraction.len() as u32)?;
-    format!("{whole}{fraction}").parse::<Wide>().ok()?.checked_mul(Wide::checked_pow(10, zeros)?)
 }
 
 /// A double: a number, its text, or `NaN`, `Infinity`, `-Infinity`.

@@ -29,6 +29,7 @@ use super::{
     NO_SERVICE_NAME,
     attributes::{Attributes, Value},
     request::MappedSpan,
+    spelling,
 };
 
 /// The attribute with a span's warnings.
@@ -159,15 +160,11 @@ fn log(time_unix_nano: u64, fields: &mut Attributes<'_>, mapped: &mut MappedSpan
 }
 
 fn kind(tags: &mut Attributes<'_>) -> SpanKind {
-    let kind = match tags.text("span.kind").as_deref() {
-        Some("client") => SpanKind::Client,
-        Some("server") => SpanKind::Server,
-        Some("producer") => SpanKind::Producer,
-        Some("consumer") => SpanKind::Consumer,
-        Some("internal") => SpanKind::Internal,
-        _ => return SpanKind::Unspecified,
-    };
-    tags.remove("span.kind");
+    let kind =
+        tags.text("span.kind").and_then(|text| spelling::span_kind(&text)).unwrap_or_default();
+    if kind != SpanKind::Unspecified {
+        tags.remove("span.kind");
+    }
     kind
 }
 
@@ -178,11 +175,7 @@ fn status(tags: &mut Attributes<'_>, kind: SpanKind, mapped: &mut MappedSpan) {
         let message = tags.take("otel.status_description");
         (StatusCode::Error, message.or_else(|| tags.text("http.status_message")))
     } else if let Some(code) = tags.take("otel.status_code") {
-        let code = match code.to_ascii_uppercase().as_str() {
-            "OK" => StatusCode::Ok,
-            "ERROR" => StatusCode::Error,
-            _ => StatusCode::Unset,
-        };
+        let code = spelling::status_code(&code).unwrap_or_default();
         (code, tags.take("otel.status_description"))
     } else {
         // The collector's Jaeger receiver counts 399 as an error, too.

@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 use skein_base::clock::parse_rfc3339;
 use skein_spans::otlp::wire::{write_bytes_field, write_varint};
 
-use crate::receivers::json::decode_base64;
+use crate::{foreign::spelling, receivers::json::decode_base64};
 
 /// The name, the number and the content of a field. A repeated field has the content of its items.
 type Field = (&'static str, u32, Kind);
@@ -235,7 +235,8 @@ fn write_field(out: &mut Vec<u8>, number: u32, kind: &Kind, value: &Json) -> Res
             return Ok(());
         }
         Enum(names) => {
-            let of_name = || names.iter().position(|name| value.as_str() == Some(name));
+            let text = value.as_str().unwrap_or_default();
+            let of_name = || names.iter().position(|name| name.eq_ignore_ascii_case(text));
             let found = int(value).or_else(|| of_name().map(|at| at as u64));
             let expected = || format!("expected one of {}", names.join(", "));
             write_number(out, number, found.ok_or_else(expected)?);
@@ -266,9 +267,12 @@ fn text(value: &Json) -> Result<&str, String> {
 /// large one. JSON writes large numbers as text.
 fn int(value: &Json) -> Option<u64> {
     let signed = |number: i64| number as u64;
+    let of_text = |text: &str| {
+        spelling::whole_number::<u64>(text).or_else(|| spelling::whole_number(text).map(signed))
+    };
     match value {
-        Json::String(text) => text.parse().ok().or_else(|| text.parse().ok().map(signed)),
-        value => value.as_u64().or_else(|| value.as_i64().map(signed)),
+        Json::String(text) => of_text(text),
+        value => value.as_u64().or_else(|| of_text(&value.to_string())),
     }
 }
 

@@ -13,14 +13,16 @@ use serde::{
 };
 use serde_json::Value as Json;
 use skein_base::error::{Error, Result};
-use skein_proto::otlp::trace::v1::span::SpanKind;
 
 use super::{Annotation, BinaryAnnotation, Endpoint, Options, Span, nanos};
 use crate::{
     foreign::{
         attributes::Value,
-        id_of, nanos_of_micros, parent_id_of,
+        id_of,
+        left_out::LeftOut,
+        nanos_of_micros, parent_id_of,
         request::{MappedSpan, RequestBuilder},
+        spelling,
     },
     receivers::json::fractions_as_text,
 };
@@ -42,6 +44,38 @@ pub fn map(span: &Json, received_unix_nano: u64) -> Result<MappedSpan> {
         }
         Ok(Err(what)) => Err(Error::invalid(what)),
         Err(error) => Err(Error::invalid("Zipkin span").with_source(error)),
+    }
+}
+
+/// Counts the parts of `span` that [`map`] does not keep.
+pub fn count_left_out(span: &Json, left_out: &mut LeftOut) {
+    // Zipkin derives the last two from the others when it writes to Elasticsearch.
+    let known = "traceId id parentId name kind timestamp duration localEndpoint remoteEndpoint \
+                 annotations binaryAnnotations tags shared debug timestamp_millis _q";
+    left_out.unknown_fields("span", span, known);
+    left_out.unknown_fields_of_items(
+        "annotations",
+        &span["annotations"],
+        "timestamp value endpoint",
+    );
+    let binary = &span["binaryAnnotations"];
+    left_out.unknown_fields_of_items("binaryAnnotations", binary, "key value type endpoint");
+    for key in ["localEndpoint", "remoteEndpoint"] {
+        let has_ipv6 = span[key]["ipv6"].as_str().is_some_and(|address| !address.is_empty());
+        let known = if has_ipv6 { "serviceName port ipv6" } else { "serviceName port ipv4" };
+        left_out.unknown_fields(key, &span[key], known);
+    }
+    let annotations = || span["annotations"].as_array().into_iter().flatten();
+    let is_v1 = span.get("binaryAnnotations").is_some()
+        || annotations().any(|annotation| annotation["endpoint"].is_object());
+    if is_v1 {
+        for key in ["kind", "localEndpoint", "remoteEndpoint"] {
+            left_out.field("span", key, &span[key]);
+        }
+        let has = |value: &str| annotations().any(|annotation| annotation["value"] == value);
+        if has("cs") && has("sr") {
+            left_out.add("the service and times of the second side of a span with both cs and sr");
+        }
     }
 }
 
@@ -168,7 +202,12 @@ impl<'de> Visitor<'de> for SpanSeed<'_, 'de> {
                 }
                 "kind" => {
                     span.is_v2 = true;
-                    span.kind = kind(&fields.next_value::<Scalar<'_>>()?.into_text());
+                    let text = fields.next_value::<Scalar<'_>>()?.into_text();
+                    match spelling::span_kind(&text) {
+                        Some(kind) => span.kind = kind,
+                        None if text.is_empty() => {}
+                        None => span.tags.push("zipkin.kind", Value::Text(text)),
+                    }
                 }
                 "localEndpoint" => {
                     span.is_v2 = true;
@@ -197,16 +236,6 @@ impl<'de> Visitor<'de> for SpanSeed<'_, 'de> {
         })();
         let read = mistake.map_or(ids, Err);
         Ok(read.map_err(|what| format!("Zipkin span \"{}\": {what}", id.into_text())))
-    }
-}
-
-fn kind(text: &str) -> SpanKind {
-    match text {
-        "CLIENT" => SpanKind::Client,
-        "SERVER" => SpanKind::Server,
-        "PRODUCER" => SpanKind::Producer,
-        "CONSUMER" => SpanKind::Consumer,
-        _ => SpanKind::Unspecified,
     }
 }
 
@@ -295,7 +324,9 @@ impl<'a> From<JsonEndpoint<'a>> for Endpoint<'a> {
     fn from(JsonEndpoint { service_name, ipv4, ipv6, port }: JsonEndpoint<'a>) -> Self {
         let port = match port {
             Scalar::Number(port) => u16::try_from(port).unwrap_or_default(),
-            other => other.text().and_then(|port| port.parse().ok()).unwrap_or_default(),
+            other => {
+                other.text().and_then(|port| spelling::whole_number(&port)).unwrap_or_default()
+            }
         };
         let (ipv4, ipv6) = (ipv4.into_text(), ipv6.into_text());
         Self { service: service_name.into_text(), ipv4, ipv6, port }

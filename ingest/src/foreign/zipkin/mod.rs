@@ -19,7 +19,7 @@
 //! | v1: annotations `cs`, `cr`, `sr`, `ss`, `ms`, `mr` | kind, times, and the endpoint that is the resource |
 //! | v1: `binaryAnnotations` | attributes; `sa` and `ca`, the other side's address, as v2's `remoteEndpoint` |
 //!
-//! A client and a server span may share one id. Both are kept.
+//! A client and a server span may share one id. Both are stored with it.
 
 pub mod json;
 pub mod protobuf;
@@ -36,6 +36,7 @@ use super::{
     attributes::{Attributes, Value},
     id,
     request::MappedSpan,
+    spelling,
 };
 
 /// Attributes that OpenTelemetry's conventions 1.6.1 give to resources: a prefix, and the names
@@ -344,10 +345,10 @@ fn describes_resource(key: &str) -> bool {
 }
 
 fn status_code(text: &str) -> StatusCode {
-    match text.to_ascii_uppercase().trim_start_matches("STATUS_CODE_") {
-        "OK" | "1" => StatusCode::Ok,
-        "ERROR" | "2" => StatusCode::Error,
-        _ => StatusCode::Unset,
+    match text {
+        "1" => StatusCode::Ok,
+        "2" => StatusCode::Error,
+        name => spelling::status_code(name).unwrap_or_default(),
     }
 }
 
