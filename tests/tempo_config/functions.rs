@@ -1,0 +1,86 @@
+//! Proves that a setting of Tempo either works or is named in a warning.
+
+use super::*;
+
+/// Verifies a configuration. Returns whether it passes, and its warnings and notes.
+fn verified(text: &str, flags: &[&str]) -> (bool, Vec<String>) {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("tempo.yaml");
+    std::fs::write(&file, text).unwrap();
+    let output = verify(&file, flags);
+    (output.status.success(), warnings(&output, text))
+}
+
+#[test]
+fn a_value_that_asks_for_a_missing_function_is_a_warning() {
+    for (key, asking, harmless) in [
+        ("ingester.lifecycler.ring.kvstore.store", "consul", "memberlist"),
+        ("compactor.ring.kvstore.store", "etcd", "inmemory"),
+        ("memberlist.tls_enabled", "true", "false"),
+        ("querier.trace_by_id.external.endpoint", "'http://other'", "''"),
+        ("query_frontend.trace_by_id.external_enabled", "yes", "no"),
+        ("backend_scheduler.provider.redaction", "{poll_interval: 2s}", "{}"),
+        ("querier.search.query_timeout", "5s", "0m30s"),
+        ("distributor.ring.instance_interface_names", "[eth0, ens5]", "[eth0, en0]"),
+        ("distributor.max_attribute_bytes", "100", "2048"),
+        ("overrides.defaults.ingestion.tenant_shard_size", "3", "0"),
+        ("storage.trace.s3.tls_min_version", "VersionTLS13", "VersionTLS12"),
+        ("server.register_instrumentation", "false", "true"),
+    ] {
+        let with = |value: &str| {
+            let nest = |inner: String, name: &str| format!("{{{name}: {inner}}}");
+            verified(&key.rsplit('.').fold(value.to_owned(), nest), &[])
+        };
+        let (passes, lines) = with(asking);
+        assert!(!passes && lines[0].starts_with(&format!("warning: {key}: ")), "{key}: {lines:?}");
+        let (passes, lines) = with(harmless);
+        assert!(passes, "{key}: {lines:?}");
+    }
+    let (passes, lines) = verified("", &["-memberlist.tls-enabled"]);
+    assert!(!passes && lines[0].contains("gossip is not encrypted"), "{lines:?}");
+    let (_, lines) = verified("querier: {max_concurrent_queries: 5}", &["-target=querier"]);
+    let note = lines.iter().find(|line| line.starts_with("note: querier: ")).unwrap();
+    assert!(!note.contains("one process"), "{note}");
+}
+
+#[test]
+fn flat_limits_and_long_unquoted_numbers_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let digits = "1234567890".repeat(3);
+    let text = "
+distributor: {receivers: {otlp: {protocols: {http: {endpoint: '127.0.0.1:0'}}}}}
+storage: {trace: {s3: {access_key: DIGITS}}}
+memberlist: {cluster_label: 2024}
+overrides: {left_pad_trace_ids: true, max_condition_groups_per_tag_query: 7, metrics_spanonly_fetch: true}";
+    let file = dir.path().join("tempo.yaml");
+    std::fs::write(&file, text.replace("DIGITS", &digits)).unwrap();
+    let mut arguments = in_folder(dir.path());
+    arguments.push(format!("-config.file={}", file.display()));
+    let server = Started::new(&arguments);
+    assert_eq!(server.setting("storage.trace.s3.access_key"), Value::from(digits));
+    let limits = server.setting("overrides.defaults.read");
+    assert_eq!(limits["left_pad_trace_ids"], Value::from(true));
+    assert_eq!(limits["max_condition_groups_per_tag_query"], Value::from(7));
+}
+
+#[test]
+fn each_line_of_the_log_is_json_if_log_format_says_so() {
+    assert_eq!(verified("server: {log_format: json}", &[]), (true, Vec::new()));
+    let name = "a \"quoted\"\nname";
+    let server = Server::start(json!({
+        "server": {"log_format": "json"},
+        "overrides": {"defaults": {"metrics_generator": {"processors": [name]}}},
+    }));
+    let log = server.log();
+    // The process may be writing the last line just now.
+    let (whole, _) = log.rsplit_once('\n').unwrap();
+    let mut levels_with_name = Vec::new();
+    for line in whole.lines() {
+        let line: serde_json::Value = serde_json::from_str(line).expect(line);
+        assert!(skein_base::clock::parse_rfc3339(line["ts"].as_str().unwrap()).is_some(), "{line}");
+        if line["msg"].as_str().unwrap().contains(name) {
+            levels_with_name.push(line["level"].clone());
+        }
+    }
+    assert_eq!(levels_with_name, ["warn"], "{log}");
+}
