@@ -168,8 +168,12 @@ fn ids_are_compared_as_ids() {
             asked.finds(&format!("{{ span:parentID = \"{id}\" }}"), &[2]);
             asked.finds(&format!("{{ span:id != \"{id}\" }}"), &[2]);
         }
+        // A sample by the first digit must not find ids that begin with zeros.
+        asked.finds("{ span:id =~ `b.*` }", &[]);
+        asked.finds("{ span:id !~ `b.*` }", &[2, ID]);
+        asked.finds("{ span:id =~ `(2|b20a5c4d1e77f1)` }", &[2, ID]);
         for q in [
-            "span:parentID =~ `B20A.*`",
+            "span:parentID =~ `00B20A.*`",
             "link:traceID = `00C0FFEE`",
             "link:traceID = `c0ffee`",
             "link:traceID =~ `0C0FFEE|1`",
@@ -401,4 +405,34 @@ fn text_is_found_as_it_was_pasted() {
             assert_eq!(answer["traces"].as_array().map(Vec::len), Some(1), "{tags}");
         }
     });
+}
+
+#[test]
+fn a_pattern_on_numbers_gets_a_warning() {
+    use skein_proto::otlp::common::v1::any_value::Value::IntValue;
+    let server = Server::start(json!({}));
+    let mut span = otlp::span([1; 16], 1, 0, "pay", 1_700_000_000_000_000_000, 1_000);
+    span.attributes = vec![attribute("customer", IntValue(4)), attribute("code", text("5"))];
+    let request = otlp::request("shop", vec![span]);
+    wait(server.client().send(Transport::HttpProtobuf, Compression::None, "shop", &request))
+        .unwrap();
+    let advice = "span.customer has numbers, and a pattern matches only text: write span.customer = 4 || span.customer = 100";
+    for (path, stage) in [
+        ("/api/search", ""),
+        ("/api/metrics/query_range", "| rate()"),
+        ("/api/metrics/query", "| rate()"),
+    ] {
+        for (filter, expected) in [
+            ("span.customer =~ `4|100`", advice),
+            ("name = `pay` && span.customer =~ `(4|100)`", advice),
+            ("span.code =~ `4|100`", ""),
+            ("span.code =~ `5`", ""),
+        ] {
+            let query = format!("{{ {filter} }} {stage}");
+            let parameters =
+                [("q", query.as_str()), ("start", "1699999900"), ("end", "1700000100")];
+            let reply = wait(server.client().get("shop", path, &parameters));
+            assert_eq!((reply.status, reply.header("x-skein-warning")), (200, expected), "{query}");
+        }
+    }
 }

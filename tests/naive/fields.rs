@@ -318,7 +318,8 @@ fn of_intrinsic(intrinsic: Intrinsic, place: &Place<'_>) -> Value {
     let text = |text: &str| Value::Text(text.to_owned());
     match intrinsic {
         Intrinsic::Name => text(&span.name),
-        Intrinsic::Duration if span.end < span.start => Value::Nil,
+        Intrinsic::Duration if span.duration().is_none() => Value::Nil,
+        Intrinsic::EventTimeSinceStart if span.start == 0 => Value::Nil,
         Intrinsic::Duration => Value::Duration((span.end - span.start) as i64),
         Intrinsic::Status => Value::Status(match span.status {
             Some((1, _)) => Status::Ok,
@@ -435,8 +436,8 @@ pub fn number(value: &Value) -> Option<f64> {
 }
 
 /// Returns true if the pattern matches the whole text, or if it does not match and the operator is
-/// `!~`. A value that is not a text satisfies neither operator. Ids match with any number of
-/// leading zeros.
+/// `!~`. A value that is not a text satisfies neither operator. Trace ids match with any number
+/// of leading zeros. Span ids do so only if the pattern is a list of words.
 pub fn matches_pattern(matched: &FieldExpr, negated: bool, value: &Value, pattern: &str) -> bool {
     let digits = id_digits(matched);
     let regex = compile_pattern(&if digits.is_some() {
@@ -447,6 +448,7 @@ pub fn matches_pattern(matched: &FieldExpr, negated: bool, value: &Value, patter
     .expect("generated patterns are valid");
     let is_match = |text: &str| match digits {
         None => regex.is_match(text),
+        Some(16) if pattern.contains(['.', '*', '+', '[', '{', '\\']) => regex.is_match(text),
         Some(digits) => {
             let short = text.trim_start_matches('0');
             (short.len()..=digits).any(|width| regex.is_match(&format!("{short:0>width$}")))

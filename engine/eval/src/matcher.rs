@@ -1,23 +1,36 @@
 //! [`Matcher`]: the compiled pattern of `=~` and `!~`.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use moka::{policy::EvictionPolicy, sync::Cache};
 use regex::Regex;
 use skein_base::error::Result;
 use skein_spans::value::Value;
-use skein_traceql::{compile_pattern, compiled_bytes_max};
+use skein_traceql::{SPAN_ID_DIGITS, alternatives, compile_and_measure};
 
-/// The memory for recent patterns. Each counts with the most that it may take when compiled, so
-/// about 60 fit.
-const RECENT_BYTES: u64 = 64 << 20;
+/// The memory for recent patterns.
+static RECENT_BYTES: OnceLock<u64> = OnceLock::new();
+/// The memory for recent patterns in a process without an engine.
+const RECENT_BYTES_DEFAULT: u64 = 16 << 20;
+
+/// Sets the memory for the recent patterns of this process. Only a call before the first pattern
+/// has an effect.
+pub fn keep_patterns_within(bytes: u64) {
+    RECENT_BYTES.get_or_init(|| bytes);
+}
+
+/// Returns the most memory that a compiled pattern may take.
+fn weight(pattern: &str, matcher: &Matcher) -> u32 {
+    const ENTRY_BYTES: usize = 1 << 10;
+    (ENTRY_BYTES + 2 * pattern.len() + matcher.bytes()).try_into().unwrap_or(u32::MAX)
+}
 
 /// The most recently used patterns. Each row group asks for the patterns of its query, and compiling
 /// one takes longer than searching a small block.
 static RECENT: LazyLock<Cache<String, Arc<Matcher>>> = LazyLock::new(|| {
     Cache::builder()
-        .weigher(|pattern: &String, _| compiled_bytes_max(pattern).try_into().unwrap_or(u32::MAX))
-        .max_capacity(RECENT_BYTES)
+        .weigher(|pattern: &String, matcher: &Arc<Matcher>| weight(pattern, matcher))
+        .max_capacity(*RECENT_BYTES.get_or_init(|| RECENT_BYTES_DEFAULT))
         .eviction_policy(EvictionPolicy::lru())
         .build()
 });
@@ -36,8 +49,8 @@ pub enum Matcher {
     Contains(Box<memchr::memmem::Finder<'static>>),
     /// `.*`
     Anything,
-    /// Any other pattern.
-    Regex(Regex),
+    /// Any other pattern, with its memory in bytes.
+    Regex(Regex, usize),
     /// A pattern for ids with up to this many digits. An id matches if the pattern matches it with
     /// any number of leading zeros.
     Id(Box<Self>, usize),
@@ -56,11 +69,11 @@ impl Matcher {
     }
 
     fn new(pattern: &str) -> Result<Self> {
-        let regex = compile_pattern(pattern)?;
+        let (regex, bytes) = compile_and_measure(pattern)?;
         let (head, core) = pattern.strip_prefix(".*").map_or((false, pattern), |core| (true, core));
         let (tail, core) = core.strip_suffix(".*").map_or((false, core), |core| (true, core));
         if regex::escape(core) != core {
-            return Ok(Self::Regex(regex));
+            return Ok(Self::Regex(regex, bytes));
         }
         let core = core.to_owned();
         Ok(match (head, tail) {
@@ -75,13 +88,26 @@ impl Matcher {
         })
     }
 
-    /// Compiles `pattern` for ids with up to `digits` digits. Capital letters match small ones, and
-    /// leading zeros are optional. Errors: `Invalid`.
+    /// Compiles `pattern` for ids with up to `digits` digits. Capital letters match small ones.
+    /// Leading zeros are optional for trace ids, which searches show without them, and in a list of
+    /// whole span ids. Other patterns see the 16 digits of a span id. Errors: `Invalid`.
     pub fn of_ids(pattern: &str, digits: usize) -> Result<Self> {
         let has_capitals = pattern.contains(|c: char| c.is_ascii_uppercase());
         let matcher =
             if has_capitals { Self::of(&format!("(?i:{pattern})")) } else { Self::of(pattern) };
-        matcher.map(|matcher| Self::Id(Box::new(Arc::unwrap_or_clone(matcher)), digits))
+        let matcher = Arc::unwrap_or_clone(matcher?);
+        let is_word = |part: &str| part.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        let is_lenient = digits != SPAN_ID_DIGITS || alternatives(pattern).all(is_word);
+        Ok(if is_lenient { Self::Id(Box::new(matcher), digits) } else { matcher })
+    }
+
+    /// Returns the memory of the regular expression, or 0 if the pattern needs none.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Regex(_, bytes) => *bytes,
+            Self::Id(pattern, _) => pattern.bytes(),
+            _ => 0,
+        }
     }
 
     /// Returns whether `text` matches.
@@ -93,7 +119,7 @@ impl Matcher {
             Self::Suffix(suffix) => text.ends_with(suffix.as_str()),
             Self::Contains(finder) => finder.find(text.as_bytes()).is_some(),
             Self::Anything => true,
-            Self::Regex(regex) => regex.is_match(text),
+            Self::Regex(regex, _) => regex.is_match(text),
             Self::Id(pattern, digits) => {
                 let padded = format!("{text:0>digits$}");
                 let leading_zeros = padded.len() - padded.trim_start_matches('0').len();
@@ -121,6 +147,8 @@ impl Matcher {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use skein_traceql::compile_pattern;
+
     use super::*;
 
     #[test]
@@ -141,7 +169,7 @@ mod tests {
             let matcher = Matcher::of_ids(pattern, if id.len() == 16 { 16 } else { 32 }).unwrap();
             assert_eq!(matcher.is_match(id), expected, "{pattern} {id}");
         };
-        for pattern in ["af7", "AF7", "0Af7", "0000000000000af7", "x|AF7", "a.*", "0+AF."] {
+        for pattern in ["af7", "AF7", "0Af7", "0000000000000af7", "x|AF7", "^(1|af7)$", "0+AF."] {
             check(pattern, "af7", true);
             check(pattern, "0000000000000af7", true);
         }
@@ -149,6 +177,8 @@ mod tests {
         for pattern in ["f7", "af", "b.*", "af70"] {
             check(pattern, "af7", false);
         }
+        check("a.*", "af7", true);
+        check("a.*", "0000000000000af7", false);
         check("0+", "0000000000000000", true);
     }
 

@@ -20,7 +20,7 @@
 //! | `span_filter` | a filter over the spans of one trace |
 //! | `diagnostic` | errors with their position |
 //! | `synonyms` | names that people try, for advice in errors |
-//! | `units` | durations without a unit, for advice |
+//! | `units`, `number_patterns` | durations without a unit and patterns that list numbers, for advice |
 //!
 //! Invariant TQ-1: the time for parsing grows linearly with the length of the query. Neither
 //! parsing nor recursion over the tree can overflow the stack ([`ast::DEPTH_MAX`]).
@@ -32,6 +32,7 @@ mod fold;
 mod ids;
 mod lenient;
 mod lexer;
+mod number_patterns;
 mod parser;
 mod pattern;
 mod print;
@@ -53,7 +54,8 @@ pub use caret::{Expected, ExpectedKind, Fault, expected_at, fault};
 pub use fold::{Computed, arith, compare, int_pow};
 pub use ids::{SPAN_ID_DIGITS, TRACE_ID_DIGITS, padded_id};
 pub use lenient::{condition_groups, tag_filter, values_filter};
-pub use pattern::{compile_pattern, compiled_bytes_max};
+pub use number_patterns::NumberPattern;
+pub use pattern::{alternatives, compile_and_measure, compile_pattern};
 pub use print::GoDuration;
 use skein_base::error::Result;
 pub use span_filter::parse_span_filter;

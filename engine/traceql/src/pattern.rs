@@ -14,27 +14,53 @@ const COMPILED_BYTES_MAX: usize = 1 << 20;
 /// Additional memory per byte of the pattern, so that a list of thousands of words fits.
 const COMPILED_BYTES_PER_BYTE: usize = 256;
 
-/// Returns the most memory that `pattern` may take when it is compiled.
-pub fn compiled_bytes_max(pattern: &str) -> usize {
-    COMPILED_BYTES_MAX + COMPILED_BYTES_PER_BYTE * pattern.len()
+/// The memory in which most patterns fit.
+const COMPILED_BYTES_MIN: usize = 16 << 10;
+
+/// The most memory for the states that a pattern remembers while it searches.
+const STATES_BYTES_MAX: usize = 2 << 20;
+
+/// Returns the parts of a pattern such as `a|b` or `^(a|b)$`, which dashboards make of variables.
+/// The parts of other patterns are no plain words.
+pub fn alternatives(pattern: &str) -> impl Iterator<Item = &str> {
+    pattern.split('|').map(|part| {
+        part.trim_start_matches(['^', '(']).trim_start_matches("?:").trim_end_matches([')', '$'])
+    })
 }
 
 /// Compiles `pattern` with the rules of TraceQL: it must match the whole text, and `.` also matches
 /// a newline. Errors: `Invalid` if the pattern is malformed, too large, or uses `\C`, which only
 /// RE2 has.
 pub fn compile_pattern(pattern: &str) -> Result<Regex> {
+    compile_and_measure(pattern).map(|(regex, _)| regex)
+}
+
+/// Works like [`compile_pattern`], and also returns about the most memory that one search with
+/// the pattern takes.
+pub fn compile_and_measure(pattern: &str) -> Result<(Regex, usize)> {
     let invalid = |reason: &str| Error::invalid(format!("invalid regex: `{pattern}`: {reason}"));
     let translated = translate(pattern).map_err(invalid)?;
-    let bytes_max = compiled_bytes_max(pattern);
-    RegexBuilder::new(&format!("^(?s:{translated})$")).size_limit(bytes_max).build().map_err(
-        |error| match error {
-            regex::Error::CompiledTooBig(_) => invalid("it is too large when compiled"),
-            regex::Error::Syntax(text) => {
-                invalid(text.lines().last().unwrap_or(&text).trim_start_matches("error: "))
+    let mut builder = RegexBuilder::new(&format!("^(?s:{translated})$"));
+    let for_length = COMPILED_BYTES_PER_BYTE * pattern.len();
+    // The library does not tell the size of a pattern, only whether it fits into a limit.
+    let (mut bytes, bytes_max) =
+        (COMPILED_BYTES_MIN + for_length / 4, COMPILED_BYTES_MAX + for_length);
+    loop {
+        let states_bytes = STATES_BYTES_MAX.min(8 * bytes);
+        let reason = match builder.size_limit(bytes).dfa_size_limit(states_bytes).build() {
+            // A pattern is compiled forwards and backwards.
+            Ok(regex) => return Ok((regex, 2 * bytes + states_bytes)),
+            Err(regex::Error::CompiledTooBig(_)) if bytes < bytes_max => {
+                bytes = bytes_max.min(4 * bytes);
+                continue;
             }
-            error => invalid(&error.to_string()),
-        },
-    )
+            Err(regex::Error::CompiledTooBig(_)) => "it is too large when compiled".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        return Err(invalid(
+            reason.lines().last().unwrap_or(&reason).trim_start_matches("error: "),
+        ));
+    }
 }
 
 /// Rewrites the parts of an RE2 pattern that the `regex` crate would read differently.
