@@ -11,7 +11,11 @@ use std::{
 };
 
 use clap::ValueEnum;
-use skein_base::error::{Error, Result};
+use skein_base::{
+    error::{Error, Result},
+    text::printable,
+};
+use skein_engine::sql::formulas::{FormulaFilter, Formulas};
 
 /// Returns `chosen`, or else the format that is named like the ending of `file`, or else the
 /// default.
@@ -55,6 +59,7 @@ pub fn warn_of_file_name<F: ValueEnum>(file: Option<&Path>) {
 /// fails leaves an older file of this name as it was.
 pub struct Output {
     target: Box<dyn Write>,
+    is_terminal: bool,
     name: String,
     /// The file until it is whole, and its name from then on.
     unfinished: Option<(PathBuf, PathBuf)>,
@@ -74,7 +79,12 @@ impl Output {
     pub fn open(path: Option<PathBuf>) -> Result<Self> {
         let Some(path) = path else {
             let name = "standard output".to_owned();
-            return Ok(Self { target: Box::new(io::stdout()), name, unfinished: None });
+            return Ok(Self {
+                is_terminal: io::stdout().is_terminal(),
+                target: Box::new(io::stdout()),
+                name,
+                unfinished: None,
+            });
         };
         let name = path.display().to_string();
         let failed =
@@ -96,7 +106,12 @@ impl Output {
                 if let Some(known) = known {
                     std::fs::set_permissions(&part, known.permissions()).map_err(failed)?;
                 }
-                return Ok(Self { target: Box::new(file), name, unfinished: Some((part, path)) });
+                return Ok(Self {
+                    is_terminal: false,
+                    target: Box::new(file),
+                    name,
+                    unfinished: Some((part, path)),
+                });
             }
             // Without room, writing the file itself would destroy the old one and then fail too.
             Some((Err(error), _)) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
@@ -106,7 +121,7 @@ impl Output {
             _ => {}
         }
         let file = File::create(path).map_err(failed)?;
-        Ok(Self { target: Box::new(file), name, unfinished: None })
+        Ok(Self { is_terminal: file.is_terminal(), target: Box::new(file), name, unfinished: None })
     }
 
     /// Gives the file its name, now that everything is written. Does nothing for standard output.
@@ -130,6 +145,42 @@ impl Output {
                 Err(Error::unavailable(format!("writing to {}", self.name)).with_source(error))
             }
         }
+    }
+}
+
+/// Writes CSV, JSON and other answers for programs, which have stored texts as they were sent.
+/// Files and pipes get all bytes. A terminal gets no control characters.
+pub struct DataWriter {
+    formulas: FormulaFilter,
+    /// The start of a character whose end is in the next piece.
+    unfinished: Vec<u8>,
+}
+
+impl DataWriter {
+    /// Starts an answer. `formulas` is None if it is no CSV.
+    pub fn new(formulas: Option<Formulas>) -> Self {
+        let formulas = FormulaFilter::new(formulas.unwrap_or(Formulas::Keep));
+        Self { formulas, unfinished: Vec::new() }
+    }
+
+    /// Writes the next piece, see [`Output::write`]. Warns of the first formula.
+    pub fn write(&mut self, piece: &[u8], out: &mut Output) -> Result<bool> {
+        let has_warned = self.formulas.must_warn();
+        let escaped = self.formulas.read(piece);
+        if self.formulas.must_warn() && !has_warned {
+            eprintln!(
+                "skein: some cells begin with =, +, - or @, and a spreadsheet would run them as formulas: \
+                 --formulas escape makes them text, --formulas keep ends this warning"
+            );
+        }
+        let piece = escaped.as_deref().unwrap_or(piece);
+        if !out.is_terminal {
+            return out.write(piece);
+        }
+        let mut bytes = [self.unfinished.as_slice(), piece].concat();
+        let unfinished = bytes.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
+        self.unfinished = bytes.split_off(bytes.len() - unfinished);
+        out.write(printable(&String::from_utf8_lossy(&bytes)).as_bytes())
     }
 }
 

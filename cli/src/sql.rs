@@ -20,11 +20,12 @@ use skein_base::{
     clock::{Clock, SystemClock, format_rfc3339},
     error::{Error, ErrorKind, Result},
 };
+use skein_engine::sql::formulas::Formulas;
 use unicode_width::UnicodeWidthStr;
 
 use super::{
     http::{Answer, Api},
-    output::{self, Output, format_for},
+    output::{self, DataWriter, Output, format_for},
     server::{ServerArguments, WindowArguments},
     table::{self, Align, Screen},
 };
@@ -49,6 +50,10 @@ pub struct Arguments {
     /// How to show the rows. Default: the ending of the file of --output, or else a table.
     #[arg(long, value_enum, ignore_case = true)]
     format: Option<Format>,
+    /// What happens to cells of CSV that a spreadsheet would run, such as =1+1: warn, keep (without
+    /// a warning), or escape (with a ' before them).
+    #[arg(long, default_value = "warn", value_name = "HOW")]
+    formulas: Formulas,
     /// Write to a file instead of the terminal.
     #[arg(short, long)]
     output: Option<PathBuf>,
@@ -126,7 +131,8 @@ async fn show(arguments: Arguments, statement: String) -> Result<ExitCode> {
     output::warn_of_file_name::<Format>(arguments.output.as_deref());
     let body = json!({ "query": statement, "parameters": parameters });
     let mut answer = api.post_json("/api/sql", &body, format.content_type()).await?;
-    if let Some(warning) = answer.warning() {
+    // Formulas get a warning of their own below, which knows all rows and names the flag.
+    if let Some(warning) = answer.warning().filter(|warning| !warning.contains("formulas=")) {
         eprintln!("skein: {warning}");
     }
     let mut out = Output::open(arguments.output)?;
@@ -145,7 +151,9 @@ async fn show(arguments: Arguments, statement: String) -> Result<ExitCode> {
             }
             shown => shown.map(drop),
         },
-        _ => copy(&mut answer, &mut out).await,
+        _ => {
+            copy(&mut answer, &mut out, (format == Format::Csv).then_some(arguments.formulas)).await
+        }
     };
     if let Err(error) = shown {
         return Err(match reason(&api, &statement).await {
@@ -162,9 +170,10 @@ async fn show(arguments: Arguments, statement: String) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn copy(answer: &mut Answer, out: &mut Output) -> Result<()> {
+async fn copy(answer: &mut Answer, out: &mut Output, formulas: Option<Formulas>) -> Result<()> {
+    let mut writer = DataWriter::new(formulas);
     while let Some(piece) = answer.next().await? {
-        if !out.write(&piece)? {
+        if !writer.write(&piece, out)? {
             break;
         }
     }

@@ -28,12 +28,14 @@ use serde_json::Value;
 use skein_base::{
     clock::{Clock, SystemClock, format_rfc3339, parse_duration},
     error::{Error, Result},
+    text::printable,
 };
+use skein_engine::sql::formulas::Formulas;
 use skein_traceql::{MetricsExpr, MetricsFunction, Query, QueryBody, TRACE_ID_DIGITS};
 
 use super::{
     http::Api,
-    output::{self, Output, format_for},
+    output::{self, DataWriter, Output, format_for},
     server::{ServerArguments, WindowArguments},
     table::Screen,
     trace,
@@ -72,6 +74,10 @@ pub struct Arguments {
     /// `--explain=analyze` runs it and shows what each node read.
     #[arg(long, value_enum, num_args = 0..=1, require_equals = true, default_missing_value = "plan")]
     explain: Option<Explain>,
+    /// What happens to cells of CSV that a spreadsheet would run, such as =1+1: warn, keep (without
+    /// a warning), or escape (with a ' before them).
+    #[arg(long, default_value = "warn", value_name = "HOW")]
+    formulas: Formulas,
     /// Write to a file instead of the terminal.
     #[arg(short, long)]
     output: Option<PathBuf>,
@@ -156,7 +162,7 @@ impl Question {
         let mut table = self.render(query, answer, screen);
         if screen.width.is_some() {
             table.extend(
-                self.notes(query, answer, Format::Table).iter().flat_map(|note| [note, "\n"]),
+                self.notes(query, answer, Format::Table).iter().map(|note| printable(note) + "\n"),
             );
         }
         table
@@ -279,7 +285,7 @@ impl Question {
             }
         };
         for remark in advice.into_iter().chain(cut).chain(notes) {
-            eprintln!("skein: {remark}");
+            eprintln!("skein: {}", printable(&remark));
         }
         let batch = || match kind_of(&query) {
             Kind::Search => search::batch(&answer),
@@ -418,7 +424,12 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     };
     output::warn_of_file_name::<Format>(arguments.output.as_deref());
     let mut out = Output::open(arguments.output)?;
-    out.write(&shown)?;
+    match (format, arguments.explain) {
+        // A table has clean cells, and colours of its own.
+        (Format::Table, None) => out.write(&shown)?,
+        (Format::Csv, None) => DataWriter::new(Some(arguments.formulas)).write(&shown, &mut out)?,
+        _ => DataWriter::new(None).write(&shown, &mut out)?,
+    };
     out.finish()?;
     Ok(ExitCode::SUCCESS)
 }

@@ -363,7 +363,7 @@ fn chart(
     let labels: Vec<String> =
         series.labels.iter().map(|(key, value)| format!("{key} = {}", shown(value))).collect();
     if !labels.is_empty() {
-        let _ = writeln!(out, "{}", labels.join(", "));
+        let _ = writeln!(out, "{}", table::clean(&labels.join(", ")));
     }
     for (at, line) in plot::chart(&stretched, highest, CHART_HEIGHT).iter().enumerate() {
         let label = match at {

@@ -92,7 +92,8 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     let api = arguments.server.api()?;
     if arguments.json || arguments.format.as_deref() == Some("json") {
         let body = fetch(&api, &arguments.id, window, "application/json").await?;
-        output::print(&format!("{}\n", String::from_utf8_lossy(&body)))?;
+        let mut out = output::Output::open(None)?;
+        output::DataWriter::new(None).write(&[&body[..], b"\n"].concat(), &mut out)?;
         return Ok(ExitCode::SUCCESS);
     }
     let detail = match (arguments.verbose, arguments.all) {

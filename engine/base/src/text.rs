@@ -1,5 +1,5 @@
 //! Text of files that people and programs write: UTF-8 with or without a byte-order mark, and
-//! UTF-16, which PowerShell writes.
+//! UTF-16, which PowerShell writes. Also text for terminals.
 
 use crate::error::{Error, Result};
 
@@ -15,6 +15,20 @@ pub fn decode(bytes: &[u8]) -> Result<String> {
         [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes),
         _ => utf8(bytes, 0),
     }
+}
+
+/// Returns `text` without the characters that a terminal takes for commands. They are written as
+/// in JSON, such as `\u001b`. Line feeds and tabs stay.
+pub fn printable(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() && !matches!(character, '\n' | '\t') {
+            shown.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
 }
 
 fn utf8(bytes: &[u8], skipped: usize) -> Result<String> {

@@ -17,7 +17,9 @@ use serde::Deserialize;
 use serde_json::Value;
 use skein_base::error::{Error, Result};
 use skein_engine::sql::{
-    SqlCost, SqlRows, WARNING_KEY, placeholders,
+    SqlCost, SqlRows, WARNING_KEY,
+    formulas::{FormulaFilter, Formulas},
+    placeholders,
     write::{RowFormat, RowWriter},
 };
 use skein_net::tenant::Tenants;
@@ -35,7 +37,10 @@ use crate::{
 };
 
 /// `q` is another name of `query`: the other paths of the API call it so.
-pub(super) const PARAMETERS: &[&str] = &["query", "parameters", "format", "name", "q"];
+pub(super) const PARAMETERS: &[&str] = &["query", "parameters", "format", "formulas", "name", "q"];
+
+const FORMULA_WARNING: &str = "some cells begin with =, +, - or @, and a spreadsheet would run them as formulas: \
+     formulas=escape in the URL makes them text, formulas=keep ends this warning";
 
 /// How often the connection gets the chance to send its buffered bytes before an error closes it.
 const FLUSH_TURNS: usize = 4;
@@ -81,8 +86,11 @@ pub(super) async fn sql(
         Some(name) => named_format(name)?,
         None => format_of(&headers)?,
     };
+    let formulas = params.get("formulas").map(str::parse).transpose()?.unwrap_or_default();
+    let formulas =
+        FormulaFilter::new(if format == RowFormat::Csv { formulas } else { Formulas::Keep });
     let name = name_in(&headers)?;
-    let (rows, turn, warning) = frontend.sql(&tenants, &input.query, &input.parameters).await?;
+    let (mut rows, turn, warning) = frontend.sql(&tenants, &input.query, &input.parameters).await?;
     let named = match (name, tenants.ids()) {
         (Some(name), [tenant]) => {
             Some(frontend.named_queries.begin(tenant, name, rows.cost.clone()))
@@ -90,13 +98,18 @@ pub(super) async fn sql(
         _ => None,
     };
     let writer = RowWriter::new(format, &rows.schema)?;
-    let writing = Writing { writer, rows, named, _turn: turn };
+    rows.batches = format.in_pieces(rows.batches);
+    let writing = Writing { writer, formulas, rows, named, _turn: turn };
     // Write the first piece before answering, so that errors up to here still get their own status
     // code.
     let (first, rest) = piece(writing).await?;
+    let of_formulas = match &rest {
+        Rest::More(writing) => writing.formulas.must_warn(),
+        Rest::End { has_formulas, .. } => *has_formulas,
+    };
     let mut answer = answer(content_type, format, first, rest);
-    if let Some(warning) = warning {
-        answer.headers_mut().insert(WARNING_KEY, HeaderValue::from_static(warning));
+    for warning in warning.into_iter().chain(of_formulas.then_some(FORMULA_WARNING)) {
+        answer.headers_mut().append(WARNING_KEY, HeaderValue::from_static(warning));
     }
     if let Some(file) = params.get("name") {
         answer
@@ -222,6 +235,7 @@ fn format_of(headers: &HeaderMap) -> Result<(&'static str, RowFormat), HttpError
 /// written.
 struct Writing {
     writer: RowWriter,
+    formulas: FormulaFilter,
     rows: SqlRows,
     /// The entry of a statement that the client has named.
     named: Option<RunningQuery>,
@@ -232,7 +246,11 @@ struct Writing {
 enum Rest {
     More(Box<Writing>),
     /// This was the last piece. The cost covers all of them.
-    End(SqlCost, Option<RunningQuery>),
+    End {
+        cost: SqlCost,
+        named: Option<RunningQuery>,
+        has_formulas: bool,
+    },
 }
 
 /// Returns the next piece of the answer. Errors: those of the rows.
@@ -240,12 +258,17 @@ async fn piece(mut writing: Writing) -> Result<(Bytes, Rest)> {
     loop {
         let Some(batch) = writing.rows.batches.next().await else {
             let last = on_blocking_thread(move || writing.writer.finish()).await?;
-            return Ok((last, Rest::End(writing.rows.cost, writing.named)));
+            let last = writing.formulas.read(&last).map_or(last, Bytes::from);
+            let (cost, has_formulas) = (writing.rows.cost, writing.formulas.must_warn());
+            return Ok((last, Rest::End { cost, named: writing.named, has_formulas }));
         };
         let batch = batch?;
-        let (bytes, writer) =
-            on_blocking_thread(move || Ok((writing.writer.write(&batch)?, writing.writer))).await?;
-        writing.writer = writer;
+        let write = move || {
+            let bytes = writing.writer.write(&batch)?;
+            Ok((writing.formulas.read(&bytes).map_or(bytes, Bytes::from), writing))
+        };
+        let bytes;
+        (bytes, writing) = on_blocking_thread(write).await?;
         if !bytes.is_empty() {
             return Ok((bytes, Rest::More(Box::new(writing))));
         }
@@ -266,6 +289,9 @@ fn answer(content_type: &'static str, format: RowFormat, first: Bytes, rest: Res
     let mut response = Response::new(Body::new(Frames(frames(format, first, rest).boxed())));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response.headers_mut().insert(header::TRAILER, HeaderValue::from(COST));
+    if format == RowFormat::Csv {
+        response.headers_mut().append(header::TRAILER, HeaderValue::from_static(WARNING_KEY));
+    }
     response
 }
 
@@ -279,7 +305,14 @@ fn frames(format: RowFormat, first: Bytes, rest: Rest) -> impl Stream<Item = Res
                 Ok((bytes, rest)) => (vec![Ok(Frame::data(bytes))], Some(rest)),
                 Err(error) => (failure_frames(format, error), None),
             },
-            Rest::End(cost, named) => (cost_frame(cost, named).await, None),
+            Rest::End { cost, named, has_formulas } => {
+                let mut trailers = cost_trailer(cost, named).await;
+                // The header knows only the first rows.
+                if has_formulas {
+                    trailers.insert(WARNING_KEY, HeaderValue::from_static(FORMULA_WARNING));
+                }
+                (vec![Ok(Frame::trailers(trailers))], None)
+            }
         })
     });
     stream::iter([Ok(Frame::data(first))]).chain(others.flat_map(stream::iter).then(flushed))
@@ -309,14 +342,12 @@ pub(super) fn failure_frames(format: RowFormat, error: Error) -> Vec<Result<Fram
 
 /// Returns the trailer with the cost. If the cost is not known, the trailer is left out, since the
 /// rows are complete anyway.
-async fn cost_frame(cost: SqlCost, named: Option<RunningQuery>) -> Vec<Result<Frame<Bytes>>> {
-    let Ok(stats) = cost.stats().await else { return Vec::new() };
+async fn cost_trailer(cost: SqlCost, named: Option<RunningQuery>) -> HeaderMap {
+    let Ok(stats) = cost.stats().await else { return HeaderMap::new() };
     if let Some(named) = named {
         named.end(stats).await;
     }
-    let trailers =
-        cost_value(&stats).map(|value| Ok(Frame::trailers(HeaderMap::from_iter([(COST, value)]))));
-    trailers.into_iter().collect()
+    cost_value(&stats).map(|value| (COST, value)).into_iter().collect()
 }
 
 #[cfg(test)]
