@@ -247,3 +247,29 @@ async fn blocks_beyond_cache_and_pool_are_an_error_that_names_the_fix() {
     assert!(engine.memory().peak() < LIMIT * 5 / 4, "{}", engine.memory().peak());
     check(&engine, "SELECT count(span.only200) FROM spans WHERE BOUNDS", "0", 1).await;
 }
+
+/// `spans.*` is planned with a projection, and without a limit the scan reads whole row groups.
+#[tokio::test]
+async fn a_star_and_a_limit_return_the_rows_of_the_long_way() {
+    let engine =
+        Bucket::of(2).await.engine(EngineSettings { partitions: 1, ..EngineSettings::default() });
+    let rows = async |statement: String| run(&engine, &statement).await.unwrap().0;
+    for rest in [
+        "spans s WHERE span.age > 0 ORDER BY span.age DESC, s.span_id LIMIT 3 OFFSET 1",
+        "spans s ORDER BY 2, 1",
+        "services s ORDER BY spans",
+        "traceql('{ }') s WHERE name IN (SELECT name FROM spans) ORDER BY trace_id, span_id",
+    ] {
+        assert_eq!(
+            rows(format!("SELECT * FROM {rest}")).await,
+            rows(format!("SELECT s.* FROM {rest}")).await
+        );
+    }
+    for table in ["spans", "traces", "traceql('{ }')", "span_tree()", "critical_path()"] {
+        let all = rows(format!("SELECT s.* FROM {table} s")).await;
+        for limit in [1, 3, 4] {
+            let first = rows(format!("SELECT * FROM {table} LIMIT {limit}")).await;
+            assert!(!first.is_empty() && all.starts_with(&first), "{table}: {first} of {all}");
+        }
+    }
+}
