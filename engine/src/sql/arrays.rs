@@ -179,7 +179,7 @@ fn by_value(vector: &Vector, kind: SqlType) -> ArrayRef {
             values.for_each(|value| texts.append_option(text_of(&value)));
             Arc::new(texts.finish())
         }
-        SqlType::TextList => new_null_array(&kind.data_type(), vector.len()),
+        SqlType::TextList | SqlType::Unknown => new_null_array(&kind.data_type(), vector.len()),
     }
 }
 

@@ -6,9 +6,10 @@ use datafusion::common::{Column, DataFusionError, SchemaError};
 use skein_base::{
     clock::{nanos, parse_duration},
     error::{Error, ErrorKind, failed_task},
+    text::printable,
 };
 
-use super::advice::advice;
+use super::{advice::advice, planning::RULE_NAME};
 
 /// Converts an error of planning or running a user's statement.
 pub fn sql_error(error: DataFusionError) -> Error {
@@ -21,6 +22,9 @@ pub fn sql_error(error: DataFusionError) -> Error {
         return Error::invalid(shortened(text));
     }
     match error {
+        DataFusionError::Context(context, inner) if context.contains(RULE_NAME) => {
+            sql_error(*inner)
+        }
         DataFusionError::Context(context, inner) => sql_error(*inner).context(context),
         DataFusionError::Collection(errors) => match errors.into_iter().next() {
             Some(first) => sql_error(first),
@@ -113,8 +117,11 @@ fn unknown_column(error: &DataFusionError) -> Option<String> {
         .collect();
     near.sort_by(|a, b| b.0.total_cmp(&a.0).then_with(|| a.1.len().cmp(&b.1.len())));
     near.dedup_by_key(|(_, name)| *name);
-    let near: Vec<String> =
-        near.iter().take(NEAR_NAMES_MAX).map(|(_, name)| format!("\"{name}\"")).collect();
+    let near: Vec<String> = near
+        .iter()
+        .take(NEAR_NAMES_MAX)
+        .map(|(_, name)| format!("\"{}\"", name.replace('\n', "\\n")))
+        .collect();
     let near = match near.as_slice() {
         [] => "SHOW COLUMNS FROM spans lists all".to_owned(),
         names => format!("near names are {}", names.join(", ")),
@@ -180,7 +187,9 @@ fn wrong_number(text: &str) -> Option<String> {
 /// lists all columns, and gRPC clients accept at most 8 KiB of trailers.
 const TEXT_BYTES_MAX: usize = 1_000;
 
+/// Returns the start of `text`, fit for a terminal: messages quote stored names and values.
 fn shortened(text: String) -> String {
+    let text = printable(&text);
     if text.len() <= TEXT_BYTES_MAX {
         return text;
     }

@@ -24,7 +24,7 @@ pub struct Traces<'a> {
 
 impl<'a> Traces<'a> {
     /// Finds the traces of row group `group` in the index, without reading a column. `frame` must
-    /// hold the whole row group, because positions in it are taken for positions in the row group.
+    /// begin with the row group, because positions in it are taken for positions in the row group.
     /// Errors: `Data` if the index has no trace for a row.
     pub fn of(frame: &'a Frame, group: usize) -> Result<Self> {
         let source = frame.source();

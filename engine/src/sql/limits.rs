@@ -23,10 +23,16 @@ use datafusion::{
         runtime_env::{RuntimeEnv, RuntimeEnvBuilder},
     },
 };
-use skein_base::error::{Error, Result};
+use skein_base::{
+    error::{Error, Result},
+    memory::Reservation,
+};
 use tokio::time::timeout;
 
-use super::error::sql_error;
+use super::{
+    error::sql_error,
+    widths::{Repeats, pieces},
+};
 
 /// The limits of one statement. 0 means no limit. Errors name the setting of the limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -110,6 +116,17 @@ impl SentTotals {
             () => Ok(()),
         }
     }
+}
+
+/// Reserves the memory for writing the largest row so far. Writers cut a batch into small pieces,
+/// but cannot cut a row. Errors: `Exhausted`.
+pub(super) fn reserve_large_rows(batch: &RecordBatch, memory: &Reservation) -> Result<()> {
+    const LARGE_BYTES: usize = 8 << 20;
+    /// The row, its text in a buffer that has doubled, and its compressed text.
+    const COPIES: usize = 4;
+    let pieces = pieces(batch.clone(), LARGE_BYTES, |rows| Repeats::All.batch_bytes(rows));
+    let largest = pieces.map(|(_, bytes)| bytes).filter(|bytes| *bytes > LARGE_BYTES).max();
+    memory.settle(memory.bytes().max(COPIES * largest.unwrap_or(0)))
 }
 
 /// Returns the size of an array's values. The array may be a slice of a larger one.

@@ -249,7 +249,7 @@ impl SqlMetrics {
         pool: &Pool,
     ) -> Result<RecordBatch> {
         let watch = Stopwatch::start();
-        let FoundSeries { mut series, stats, .. } =
+        let FoundSeries { mut series, stats, memory: _series_memory, .. } =
             metrics_over(self.sources.clone(), &self.request, None, self.partitions, &context)
                 .await?;
         metrics.add(&stats);

@@ -8,12 +8,13 @@
 //! rows are filtered, which is right because every trace is whole and in one source (invariant EX-1
 //! of [`source`](skein_source)). The rows of a trace lie together.
 //!
-//! DataFusion plans and runs the statement. It does not limit everything, so `limits` and
-//! `statements` add limits.
+//! DataFusion plans and runs the statement. It does not limit everything, so `limits`,
+//! `statements`, `planning`, `sizes` and `guards` add limits.
 //!
 //! | file | owns |
 //! |---|---|
 //! | `session` | a statement from its text to its rows |
+//! | `block_choice` | which blocks a statement needs, and the types of attributes that they lack |
 //! | `columns` | the columns of spans, events and links, and their values in a frame |
 //! | `arrays` | TraceQL values as Arrow arrays |
 //! | `tree`, `groups`, `calls` | columns about whole traces: self time, paths, services, calls |
@@ -35,6 +36,9 @@
 //! | `parameters`, `write` | parameters as JSON; rows as JSON, CSV, Arrow and Parquet |
 //! | `distinct` | dictionaries without repeated values, for rows that are sent as Arrow |
 //! | `limits`, `statements` | limits of a statement; functions and statements that are refused |
+//! | `planning`, `sizes` | statements that are too large to plan, or name too large a size |
+//! | `guards`, `widths` | memory that DataFusion does not count; the bytes of rows |
+//! | `formulas` | cells of CSV that a spreadsheet would run |
 //! | `worker_memory` | the memory limit of a statement on the workers of a cluster |
 //! | `error`, `advice` | errors of DataFusion in our own kinds, with advice for the user |
 //! | `warning` | valid statements that probably compute something else than was meant |
@@ -44,14 +48,17 @@
 
 mod advice;
 pub mod arrays;
+pub mod block_choice;
 pub mod calls;
 pub mod columns;
 pub mod distinct;
 mod distinct_counts;
 pub mod error;
+pub mod formulas;
 pub mod functions;
 pub mod grouping;
 pub mod groups;
+pub mod guards;
 mod limits;
 pub mod metrics_scan;
 mod names;
@@ -59,10 +66,12 @@ pub mod parameters;
 mod parts;
 mod percentiles;
 pub mod placeholders;
+mod planning;
 pub mod pushdown;
 mod running;
 pub mod scan;
 pub mod session;
+mod sizes;
 mod sketch;
 mod spelling;
 mod statements;
@@ -75,6 +84,7 @@ mod undivided;
 mod utc;
 mod walk;
 mod warning;
+pub mod widths;
 pub mod worker_memory;
 pub mod write;
 

@@ -124,7 +124,7 @@ fn can_be_a_name(expr: &ast::Expr) -> bool {
         match node {
             Node::Query(_) => return ControlFlow::Break(()),
             Node::Expr(_) => depth += 1,
-            Node::ExprEnd => depth -= 1,
+            Node::ExprEnd(_) => depth -= 1,
             _ => {}
         }
         if depth > DEPTH_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

@@ -1,8 +1,41 @@
-//! Reads the parameters of a statement from JSON.
+//! Reads the parameters of a statement from JSON, and puts them into its plan.
 
-use datafusion::common::{ParamValues, ScalarValue};
+use datafusion::{
+    common::{
+        ParamValues, ScalarValue,
+        tree_node::{TreeNode, TreeNodeRecursion},
+    },
+    logical_expr::{Expr, LogicalPlan},
+};
 use serde_json::Value;
 use skein_base::error::{Error, Result};
+
+use super::{error::sql_error, widths::constant_bytes};
+
+/// The most bytes of parameters in a plan. A value counts each time that it is used.
+const VALUES_BYTES_MAX: usize = 8 << 20;
+
+/// Replaces the parameters in `plan` by their values. Errors: `Invalid` for values that are
+/// missing or too long.
+pub(super) fn with_values(plan: LogicalPlan, values: ParamValues) -> Result<LogicalPlan> {
+    let mut bytes = 0;
+    let mut count = |expr: &Expr| {
+        if let Expr::Placeholder(parameter) = expr
+            && bytes <= VALUES_BYTES_MAX
+            && let Ok(given) = values.get_placeholders_with_values(&parameter.id)
+        {
+            bytes += constant_bytes(&given.value);
+        }
+        Ok(TreeNodeRecursion::Continue)
+    };
+    plan.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(&mut count)))?;
+    if bytes > VALUES_BYTES_MAX {
+        return Err(Error::invalid(format!(
+            "the parameters have more than {VALUES_BYTES_MAX} bytes, counting each as often as it is used: shorten them"
+        )));
+    }
+    plan.with_param_values(values).map_err(sql_error)
+}
 
 /// Reads parameters from a list for `$1`, `$2` …, or from an object for `$name` …. Null means no
 /// parameters. Errors: `Invalid` for anything else, and for values that are lists or objects.

@@ -1,6 +1,7 @@
 //! Parameters in the text of a statement. Those that are written as `?`, as in JDBC programs,
 //! become `$1`, `$2`, …. Those in the arguments of table functions become constants, because such a
 //! function is called when the statement is planned, before it has the values of parameters.
+//! So do texts that bound `start_time`, because the blocks are chosen at the same point.
 
 use std::borrow::Cow;
 
@@ -47,9 +48,10 @@ pub fn numbered(text: &str) -> Result<Cow<'_, str>> {
 /// Replaces the parameters in the arguments of table functions by their values. A parameter without
 /// a value stays in the text, and the planner then reports it.
 fn with_arguments<'a>(text: &Cow<'a, str>, values: &Value) -> Cow<'a, str> {
-    let mut edits = Vec::new();
+    let (mut edits, mut added_bytes) = (Vec::new(), 0);
     // The open parentheses, counted from that of the function.
     let (mut depth, mut is_function) = (0_usize, false);
+    let mut follows_time = false;
     for token in tokens(text) {
         match &token.token {
             Token::Whitespace(_) => continue,
@@ -59,11 +61,28 @@ fn with_arguments<'a>(text: &Cow<'a, str>, values: &Value) -> Cow<'a, str> {
         }
         is_function = matches!(&token.token, Token::Word(word)
             if TABLE_FUNCTIONS.iter().any(|name| word.value.eq_ignore_ascii_case(name)));
-        if depth > 0
-            && let Some((at, name)) = placeholder(token)
+        follows_time = match &token.token {
+            Token::Word(word) => match word.value.to_ascii_lowercase().as_str() {
+                "start_time" | "trace_start_time" => true,
+                "between" | "and" => follows_time,
+                _ => false,
+            },
+            Token::Gt | Token::GtEq | Token::Lt | Token::LtEq | Token::Placeholder(_) => {
+                follows_time
+            }
+            _ => false,
+        };
+        if let Some((at, name)) = placeholder(token)
             && let Some(value) = value_of(values, &name)
+            && (depth > 0 || follows_time && value.is_string())
         {
-            edits.push((at, name, literal(value)));
+            let value = literal(value);
+            added_bytes += value.len();
+            edits.push((at, name, value));
+            if added_bytes > TEXT_BYTES_MAX {
+                // The statement will be refused for its length. More copies would only take memory.
+                break;
+            }
         }
     }
     match replaced(text, edits) {
@@ -91,7 +110,7 @@ fn literal(value: &Value) -> String {
 
 /// Returns the tokens of `text`; none if it is too long or cannot be read. The planner will then
 /// report the fault.
-fn tokens(text: &str) -> Vec<TokenWithSpan> {
+pub(super) fn tokens(text: &str) -> Vec<TokenWithSpan> {
     if text.len() > TEXT_BYTES_MAX {
         return Vec::new();
     }

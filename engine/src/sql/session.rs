@@ -20,7 +20,7 @@ use datafusion::{
         information_schema::INFORMATION_SCHEMA, view::ViewTable,
     },
     common::{
-        DataFusionError, ParamValues, Result as DataFusionResult,
+        ParamValues, Result as DataFusionResult,
         tree_node::{TreeNode, TreeNodeRecursion},
     },
     datasource::provider_as_source,
@@ -38,7 +38,8 @@ use futures::{
 };
 use skein_base::{
     error::{Error, Result},
-    memory::Pool,
+    memory::{Pool, Reservation},
+    stop,
     tenant::TenantId,
 };
 use skein_eval::needs::FieldLevel;
@@ -58,10 +59,12 @@ use super::{
     error::{missing_field, sql_error},
     functions,
     grouping::GroupByCodes,
-    limits::{SentTotals, SqlLimits},
+    guards::{FewBestGroups, guarded},
+    limits::{SentTotals, SqlLimits, reserve_large_rows},
     names,
+    parameters::with_values,
     parts::parts_of,
-    percentiles, running,
+    percentiles, planning, running,
     scan::SpanRows,
     spelling::spell_constants,
     statements::{self, FunctionMemory},
@@ -92,6 +95,8 @@ pub fn schema_name(tenant: &TenantId) -> String {
 
 /// How DataFusion begins its refusal to sort groups by a computed column without a name.
 const UNNAMED_IN_ORDER_BY: &str = "Column in ORDER BY must be in GROUP BY";
+
+const READ_ONLY: &str = "only statements that read are allowed (SELECT, EXPLAIN, SHOW)";
 
 /// The longest text of a statement in bytes. It equals the default limit for TraceQL queries.
 pub const TEXT_BYTES_MAX: usize = 128 << 10;
@@ -249,12 +254,17 @@ impl SqlStatement {
         let context = empty_context(tenant, &parts, &memory);
         let state = context.state();
         let dialect = state.config_options().sql_parser.dialect;
+        let depth_max = state.config_options().sql_parser.recursion_limit.get();
+        planning::check_parsing(text, depth_max).map_err(sql_error)?;
         let mut statement = state.sql_to_statement(text, &dialect).map_err(sql_error)?;
         statements::check_statement(&statement)?;
+        if !statements::reads(&statement) {
+            return Err(Error::invalid(READ_ONLY));
+        }
+        planning::check_syntax(&statement).map_err(sql_error)?;
         let rare = name_rare_attributes(&mut statement);
         let columns = add_tables(&context, tenant, &parts, rare).await?;
         names::quote(&mut statement, &columns);
-        let reads = statements::reads(&statement);
         let plan = match context.state().statement_to_plan(statement).await {
             Err(error) if error.strip_backtrace().contains(UNNAMED_IN_ORDER_BY) => {
                 // `ORDER BY` refers to a computed column without a name. Give such columns names
@@ -279,15 +289,16 @@ impl SqlStatement {
                         field.name
                     ))
                 }
-                _ if reads => sql_error(error),
-                _ => read_only(&error),
+                _ => sql_error(error),
             }
         })?;
         let reading = SQLOptions::new()
             .with_allow_ddl(false)
             .with_allow_dml(false)
             .with_allow_statements(false);
-        reading.verify_plan(&plan).map_err(|error| read_only(&error))?;
+        reading
+            .verify_plan(&plan)
+            .map_err(|error| Error::invalid(format!("{READ_ONLY}: {}", error.strip_backtrace())))?;
         if parts.distribution.is_some() && needs_one_process(&plan).map_err(sql_error)? {
             let parts = SessionParts { distribution: None, ..parts };
             return Box::pin(Self::planned(tenant, parts, text)).await;
@@ -368,7 +379,13 @@ impl SqlStatement {
                 // over one stream.
                 return Ok(1);
             }
-            Ok(parts_of(&self.physical(parameters).await?, spans))
+            let statement = self.clone();
+            let counted =
+                async move { Ok(parts_of(&statement.physical(parameters).await?, spans)) };
+            match &self.threads {
+                Some(threads) => self.limits.within_time(running::plan_on(threads, counted)).await,
+                None => counted.await,
+            }
         })
     }
 
@@ -387,8 +404,7 @@ impl SqlStatement {
     /// has the type of its value. Errors: `Invalid` for missing parameters.
     pub fn schema_with(&self, parameters: Option<&ParamValues>) -> Result<SchemaRef> {
         let Some(values) = parameters else { return Ok(self.schema()) };
-        let plan =
-            self.planned.plan().clone().with_param_values(values.clone()).map_err(sql_error)?;
+        let plan = with_values(self.planned.plan().clone(), values.clone())?;
         Ok(Arc::new(Schema::clone(plan.schema().as_arrow())))
     }
 
@@ -437,10 +453,12 @@ impl SqlStatement {
         let Self { part, limits, parts: SessionParts { sources, .. }, memory, .. } = self.clone();
         let mut state = self.planned.session().state();
         state.config_mut().options_mut().extensions.insert(RunOptions::new(&limits));
-        let plan = self.physical(parameters).await?;
+        let plan = guarded(self.physical(parameters).await?).map_err(sql_error)?;
         let runtime = limits.runtime(state.runtime_env())?;
+        let pool = pool_over(runtime.memory_pool.clone());
+        let large_rows = Reservation::new("writing a large row", &pool);
         // If a clone of the statement runs already, its pool also counts the functions of this run.
-        let _ = memory.set(pool_over(runtime.memory_pool.clone()));
+        let _ = memory.set(pool);
         let task = Arc::new(TaskContext::from(&state).with_runtime(runtime));
         let stream = match part {
             Some(part) if part >= plan.output_partitioning().partition_count() => {
@@ -455,6 +473,7 @@ impl SqlStatement {
         let counted = move |batch: DataFusionResult<RecordBatch>| {
             let batch = batch.map_err(sql_error)?;
             given.count(&batch, &limits)?;
+            reserve_large_rows(&batch, &large_rows)?;
             Ok(batch)
         };
         let batches = stream.map(counted).boxed();
@@ -464,7 +483,7 @@ impl SqlStatement {
     async fn physical(&self, parameters: Option<ParamValues>) -> Result<Arc<dyn ExecutionPlan>> {
         let plan = self.planned.plan().clone();
         let plan = match parameters {
-            Some(values) => plan.with_param_values(values).map_err(sql_error)?,
+            Some(values) => with_values(plan, values)?,
             None => plan,
         };
         check_given(&plan)?;
@@ -472,6 +491,7 @@ impl SqlStatement {
         let plan =
             spell_constants(plan).and_then(|plan| state.optimize(&plan)).map_err(sql_error)?;
         statements::check_constants(&plan)?;
+        stop::check()?;
         state.query_planner().create_physical_plan(&plan, &state).await.map_err(sql_error)
     }
 }
@@ -519,13 +539,6 @@ fn noted(
     stream::unfold((batches, noted), next).boxed()
 }
 
-fn read_only(error: &DataFusionError) -> Error {
-    Error::invalid(format!(
-        "only statements that read are allowed (SELECT, EXPLAIN, SHOW): {}",
-        error.strip_backtrace()
-    ))
-}
-
 fn empty_context(
     tenant: &TenantId,
     parts: &SessionParts,
@@ -541,7 +554,9 @@ fn empty_context(
         .with_runtime_env(parts.runtime.clone())
         .with_default_features();
     let builder = builder
+        .with_optimizer_rules(planning::optimizer_rules())
         .with_optimizer_rule(Arc::new(DistinctCounts))
+        .with_physical_optimizer_rule(Arc::new(FewBestGroups))
         .with_physical_optimizer_rule(Arc::new(GroupByCodes));
     let builder = statements::make_harmless(with_own_functions(builder), memory);
     let builder = match &parts.distribution {

@@ -48,7 +48,9 @@ use skein_base::{
 
 use super::{
     error::sql_error,
+    sizes::check_type,
     walk::{self, Node},
+    widths::Repeats,
 };
 
 /// The longest value that a function may make, in bytes. A batch of 8192 such values has at most
@@ -111,9 +113,15 @@ enum Growth {
     /// A small result, but the number of steps is the product of the lengths of the first two
     /// arguments.
     Steps,
+    /// The format in the second argument, with the parts of a time in it.
+    Formatted,
+    /// The first argument, once for each group of the pattern in the second.
+    Captured,
+    /// The size of the type that the second argument names.
+    Typed,
 }
 
-const GROWING: [(&str, Growth); 24] = [
+const GROWING: [(&str, Growth); 28] = [
     ("concat", Growth::Sum),
     ("concat_ws", Growth::Joined),
     ("overlay", Growth::Sum),
@@ -138,6 +146,10 @@ const GROWING: [(&str, Growth); 24] = [
     ("regexp_replace", Growth::Replaced),
     ("translate", Growth::Double),
     ("levenshtein", Growth::Steps),
+    ("to_char", Growth::Formatted),
+    ("regexp_match", Growth::Captured),
+    ("arrow_cast", Growth::Typed),
+    ("arrow_try_cast", Growth::Typed),
 ];
 
 /// The memory pool for the functions of a statement. Empty until the statement runs.
@@ -246,6 +258,11 @@ impl Bounded {
             Growth::Repeated => longest(0)?.saturating_mul(number(1)?),
             Growth::Padded => number(1)?.saturating_mul(4),
             Growth::Replaced => (longest(0)? + 1).saturating_mul(longest(2)?.max(1)),
+            // `%+` becomes 35 bytes.
+            Growth::Formatted => longest(1)?.saturating_mul(18),
+            // Parts of a long stored text may be long too, so they only need their memory.
+            Growth::Captured => return captured_bytes(&args.args),
+            Growth::Typed => 0,
             Growth::Steps => {
                 let steps = longest(0)?.saturating_mul(longest(1)?);
                 return if steps > STEPS_MAX {
@@ -294,6 +311,9 @@ impl ScalarUDFImpl for Bounded {
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<arrow::datatypes::FieldRef> {
         let field = self.inner.return_field_from_args(args)?;
+        if self.growth == Growth::Typed {
+            check_type(field.data_type())?;
+        }
         if fields_of(field.data_type()) > FIELDS_MAX {
             plan_err!("{}() would make values of more than {FIELDS_MAX} fields", self.name())
         } else {
@@ -317,6 +337,13 @@ impl ScalarUDFImpl for Bounded {
     }
 
     fn simplify(&self, args: Vec<Expr>, context: &SimplifyContext) -> Result<ExprSimplifyResult> {
+        // The arguments of a table function are computed before their types are known.
+        if self.growth == Growth::Typed
+            && let Some(name) = args.get(1).and_then(|name| name.as_literal()?.try_as_str()?)
+            && let Ok(kind) = name.parse::<DataType>()
+        {
+            check_type(&kind)?;
+        }
         Ok(match self.inner.simplify(args, context)? {
             // Some functions simplify themselves to a call with fewer arguments. Keep the check
             // around the new call.
@@ -340,6 +367,16 @@ impl ScalarUDFImpl for Bounded {
     fn documentation(&self) -> Option<&Documentation> {
         self.inner.documentation()
     }
+}
+
+/// Returns the most bytes that `regexp_match()` makes of a text of average length.
+fn captured_bytes(arguments: &[ColumnarValue]) -> Result<usize> {
+    let [texts, patterns, ..] = arguments else { return Ok(0) };
+    let (texts, patterns) =
+        (texts.to_array(1)?, cast(&patterns.to_array(1)?, &DataType::Utf8View)?);
+    let patterns = patterns.as_string_view().iter().flatten();
+    let groups = patterns.map(|pattern| pattern.matches('(').count()).max().unwrap_or(0);
+    Ok(groups.max(1) * Repeats::All.column_bytes(&texts) / texts.len().max(1))
 }
 
 /// Counts the fields that have no fields of their own. Stops counting after the limit.
@@ -403,13 +440,14 @@ fn longest_in(array: &dyn Array) -> Result<usize> {
         DataType::FixedSizeList(_, length) => {
             (*length as usize).saturating_mul(longest_in(array.as_fixed_size_list().values())?)
         }
+        DataType::FixedSizeBinary(width) => *width as usize,
         other => other.primitive_width().unwrap_or(16),
     })
 }
 
 /// Returns the number of items in the longest list, or 0 for values that are not lists. Items of
 /// lists in lists count one by one.
-fn most_items(value: &ColumnarValue) -> Result<usize> {
+pub(super) fn most_items(value: &ColumnarValue) -> Result<usize> {
     fn of(array: &dyn Array) -> usize {
         let (longest, values) = match array.data_type() {
             DataType::List(_) => {
@@ -613,8 +651,8 @@ pub(super) fn check_statement(statement: &Statement) -> EngineResult<()> {
 }
 
 /// Returns false for statements that change rows, settings or transactions, and for kinds that only
-/// DataFusion has, such as `COPY`. If such a statement cannot be planned, the error must say that
-/// only reading is allowed. Other statements that write are refused after planning.
+/// DataFusion has, such as `COPY`. Such a statement is refused without a plan.
+/// Other statements that write are refused after planning.
 pub(super) fn reads(statement: &Statement) -> bool {
     match statement {
         Statement::Explain(explained) => reads(&explained.statement),

@@ -24,8 +24,8 @@ pub(super) enum Node<'a> {
     TableName(&'a ObjectName),
     /// An expression, before its parts.
     Expr(&'a Expr),
-    /// The end of an expression.
-    ExprEnd,
+    /// An expression, after its parts.
+    ExprEnd(&'a Expr),
 }
 
 /// Passes each node of `tree` to `look`, until `look` breaks. Returns the value of that break.
@@ -78,8 +78,8 @@ impl Visitor for Reader<'_> {
         self.0(Node::Expr(expr))
     }
 
-    fn post_visit_expr(&mut self, _: &Expr) -> ControlFlow<()> {
-        self.0(Node::ExprEnd)
+    fn post_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+        self.0(Node::ExprEnd(expr))
     }
 }
 

@@ -20,6 +20,7 @@ use arrow::{
     record_batch::RecordBatch,
 };
 use bytes::Bytes;
+use futures::{StreamExt, stream::BoxStream};
 use parking_lot::Mutex;
 use parquet::{
     arrow::ArrowWriter,
@@ -28,7 +29,13 @@ use parquet::{
 };
 use skein_base::error::{Error, Result};
 
-use super::distinct::DistinctDictionaries;
+use super::{
+    distinct::DistinctDictionaries,
+    widths::{Repeats, in_pieces},
+};
+
+/// The approximate size of the rows that are written at a time.
+const PIECE_BYTES: usize = 2 << 20;
 
 /// The most rows in a Parquet row group. A row group is held in memory until it is complete.
 const PARQUET_GROUP_ROWS: usize = 65_536;
@@ -49,6 +56,26 @@ pub enum RowFormat {
     Arrow,
     /// A Parquet file, compressed with zstd.
     Parquet,
+}
+
+impl RowFormat {
+    /// Cuts `batches` so that each is small when it is written in this format.
+    pub fn in_pieces(
+        self,
+        batches: BoxStream<'static, Result<RecordBatch>>,
+    ) -> BoxStream<'static, Result<RecordBatch>> {
+        let weigh = move |batch: &RecordBatch| match self {
+            // A batch is written as it lies in memory, and each piece would have all texts of views.
+            Self::Arrow => 0,
+            Self::Csv | Self::Parquet => Repeats::All.batch_bytes(batch),
+            Self::Json | Self::JsonLines => {
+                let fields = batch.schema_ref().fields().iter();
+                let names: usize = fields.map(|field| field.name().len()).sum();
+                Repeats::All.batch_bytes(batch) + names * batch.num_rows()
+            }
+        };
+        in_pieces(batches, PIECE_BYTES, weigh).boxed()
+    }
 }
 
 /// Writes rows piece by piece. The answer is only complete with the bytes of

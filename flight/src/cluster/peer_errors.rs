@@ -21,7 +21,10 @@ use datafusion::{
 use datafusion_distributed::{WorkerPlanRewriteEvent, WorkerPlanRewriteEventResponse};
 use futures::TryStreamExt;
 use skein_base::error::{Error, ErrorKind};
-use skein_engine::{plan::share::ShareExec, sql::error::sql_error};
+use skein_engine::{
+    plan::share::ShareExec,
+    sql::{error::sql_error, guards::guarded},
+};
 use skein_wire::status::{kind_of_name, name_of_kind};
 
 /// The text before the kind. Our messages never contain it otherwise.
@@ -83,17 +86,16 @@ fn marked(text: &str) -> Option<(ErrorKind, String)> {
     Some((kind_of_name(kind)?, message.to_owned()))
 }
 
-/// Wraps the plan that a worker is about to run, so that its errors keep their kind. This is a
-/// handler for datafusion-distributed.
+/// Wraps the plan that a worker is about to run, so that its errors keep their kind. A part of
+/// a SQL statement also gets its guards. This is a handler for datafusion-distributed.
 pub fn keep_kinds(event: WorkerPlanRewriteEvent) -> Result<WorkerPlanRewriteEventResponse> {
     // Only TraceQL has shares. In a part of a SQL statement, the user's text may cause an error of
     // DataFusion, such as a division by zero.
     let is_traceql = event.plan.exists(|node| Ok(node.is::<ShareExec>()))?;
     let convert = if is_traceql { Error::from } else { sql_error };
-    Ok(WorkerPlanRewriteEventResponse::new(Arc::new(MarkedErrorsExec {
-        node: event.plan,
-        convert,
-    })))
+    let node = if is_traceql { Ok(event.plan) } else { guarded(event.plan) };
+    let node = node.map_err(|error| to_coordinator(convert(error)))?;
+    Ok(WorkerPlanRewriteEventResponse::new(Arc::new(MarkedErrorsExec { node, convert })))
 }
 
 /// Marks the errors of a node with their kind. In printed plans it looks like the wrapped node.

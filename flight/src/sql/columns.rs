@@ -17,14 +17,14 @@
 //! The driver has no unsigned integers. Its versions 18.2 and 18.3 refuse timestamps with a time
 //! zone, and other versions shift them.
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
 use datafusion::arrow::{
     array::{Array, ArrayRef, AsArray, ListArray, StringArray, StringBuilder, timezone::Tz},
-    compute::{cast, kernels::length::length},
+    compute::cast,
     datatypes::{
-        ArrowTimestampType, DataType, Field, FieldRef, Fields, Int64Type, Schema, SchemaRef,
-        TimeUnit, TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType,
+        ArrowTimestampType, DataType, Field, FieldRef, Fields, Schema, SchemaRef, TimeUnit,
+        TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType,
         TimestampSecondType,
     },
     error::ArrowError,
@@ -32,16 +32,17 @@ use datafusion::arrow::{
     record_batch::{RecordBatch, RecordBatchOptions},
     temporal_conversions::as_datetime_with_timezone,
 };
-use futures::{StreamExt, stream, stream::BoxStream};
+use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use skein_base::error::{Error, Result};
+use skein_engine::sql::widths::{Repeats, in_pieces};
 use tonic::metadata::MetadataMap;
 
 /// The gRPC metadata key that selects the kind of columns.
 pub(crate) const COLUMNS_KEY: &str = "x-skein-columns";
 
-/// Batches are split so that the texts of their dictionaries take about this many bytes after they
-/// are written out row by row.
-const SPELLED_OUT_BYTES: usize = 8 << 20;
+/// Batches are split so that their texts take about this many bytes after they are written out
+/// row by row.
+pub(super) const SPELLED_OUT_BYTES: usize = 8 << 20;
 
 /// The types of the columns in an answer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -148,51 +149,10 @@ pub(crate) fn plain_batches(
     batches: BoxStream<'static, Result<RecordBatch>>,
     schema: SchemaRef,
 ) -> BoxStream<'static, Result<RecordBatch>> {
-    let plain = move |batch: Result<RecordBatch>| {
-        let pieces = match batch {
-            Ok(batch) => pieces(batch).into_iter().map(Ok).collect(),
-            Err(error) => vec![Err(error)],
-        };
-        let schema = schema.clone();
-        stream::iter(pieces)
-            .map(move |piece: Result<RecordBatch>| Ok(plain_batch(&piece?, &schema)?))
-    };
-    batches.flat_map(plain).boxed()
-}
-
-/// Splits `batch` so that each piece takes about [`SPELLED_OUT_BYTES`] after its dictionaries are
-/// written out, or has a single row. A dictionary has a long text once, but a plain column has it
-/// in every row.
-fn pieces(batch: RecordBatch) -> Vec<RecordBatch> {
-    let (mut left, mut pieces) = (vec![batch], Vec::new());
-    while let Some(batch) = left.pop() {
-        let rows = batch.num_rows();
-        if rows > 1
-            && batch.columns().iter().map(spelled_out_bytes).sum::<usize>() > SPELLED_OUT_BYTES
-        {
-            // The first half is added last, because `pop` takes it next. So the rows keep their
-            // order.
-            left.extend([batch.slice(rows / 2, rows - rows / 2), batch.slice(0, rows / 2)]);
-        } else if rows > 0 {
-            pieces.push(batch);
-        }
-    }
-    pieces
-}
-
-/// Returns the total length of the texts in `column`, row by row, if it is a dictionary. Otherwise
-/// 0.
-fn spelled_out_bytes(column: &ArrayRef) -> usize {
-    let Some(dictionary) =
-        column.as_any_dictionary_opt().filter(|dictionary| !dictionary.values().is_empty())
-    else {
-        return 0;
-    };
-    let lengths = length(dictionary.values()).and_then(|lengths| cast(&lengths, &DataType::Int64));
-    // Numbers have no length, and they are short.
-    let Ok(lengths) = lengths else { return 0 };
-    let lengths = lengths.as_primitive::<Int64Type>().values();
-    dictionary.normalized_keys().into_iter().map(|key| lengths[key] as usize).sum()
+    in_pieces(batches, SPELLED_OUT_BYTES, |batch| Repeats::All.batch_bytes(batch))
+        .try_filter(|piece| ready(piece.num_rows() > 0))
+        .map(move |piece| Ok(plain_batch(&piece?, &schema)?))
+        .boxed()
 }
 
 fn plain_batch(
@@ -291,7 +251,7 @@ pub(crate) fn plain_parameter(kind: Option<&DataType>) -> DataType {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use datafusion::arrow::{array::DictionaryArray, datatypes::Int32Type};
-    use futures::TryStreamExt;
+    use futures::stream;
 
     use super::*;
 

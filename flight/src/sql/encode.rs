@@ -23,13 +23,16 @@ use datafusion::arrow::{
 };
 use futures::{StreamExt, stream, stream::BoxStream};
 use skein_base::error::{Error, Result};
-use skein_engine::sql::distinct::DistinctDictionaries;
+use skein_engine::sql::{
+    distinct::DistinctDictionaries,
+    widths::{Repeats, in_pieces},
+};
 use skein_wire::status::client_status;
 use tonic::metadata::MetadataMap;
 
 use super::{
     Messages,
-    columns::{self, Columns},
+    columns::{self, Columns, SPELLED_OUT_BYTES},
 };
 
 /// The gRPC metadata key that requests compressed batches.
@@ -85,7 +88,9 @@ impl Encoding {
             Columns::Plain => columns::plain_batches(batches, sent),
             Columns::Arrow => {
                 let mut dictionaries = DistinctDictionaries::default();
-                batches.map(move |batch| Ok(dictionaries.of(as_sent(batch?, &sent)?)?)).boxed()
+                in_pieces(batches, SPELLED_OUT_BYTES, |batch| Repeats::Views.batch_bytes(batch))
+                    .map(move |batch| Ok(dictionaries.of(as_sent(batch?, &sent)?)?))
+                    .boxed()
             }
         };
         let encoder = FlightDataEncoderBuilder::new()

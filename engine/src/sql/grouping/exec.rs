@@ -102,9 +102,9 @@ impl ExecutionPlan for GroupByCodesExec {
         let metrics = BaselineMetrics::new(&self.metrics, partition);
         let batch_size = context.session_config().batch_size().max(1);
         let parts = stream::try_unfold(
-            (rows, Some(grouping), metrics),
-            |(mut rows, grouping, metrics)| async move {
-                let Some(mut grouping) = grouping else { return Ok(None) };
+            (Some(rows), grouping, metrics),
+            |(rows, mut grouping, metrics)| async move {
+                let Some(mut rows) = rows else { return Ok(None) };
                 let mut parts = Vec::new();
                 while let Some(batch) = rows.try_next().await? {
                     let _timer = metrics.elapsed_compute().timer();
@@ -118,10 +118,10 @@ impl ExecutionPlan for GroupByCodesExec {
                     parts.push(grouping.take()?);
                     None
                 } else {
-                    Some(grouping)
+                    Some(rows)
                 };
                 parts.iter().for_each(|part| metrics.record_output(part.num_rows()));
-                Ok::<_, DataFusionError>(Some((parts, (rows, left, metrics))))
+                Ok::<_, DataFusionError>(Some((parts, (left, grouping, metrics))))
             },
         );
         let batches = parts.map_ok(move |parts| {
@@ -325,11 +325,14 @@ impl Grouping {
             return Ok(RecordBatch::new_empty(self.schema.clone()));
         }
         let groups = std::mem::replace(&mut self.groups, Groups::new(&self.kinds));
-        let mut columns = groups.values()?;
+        let mut columns = groups.values(&self.memory)?;
         for function in &mut self.functions {
             columns.extend(function.take(self.mode.output_mode())?);
         }
-        self.memory.try_resize(self.size())?;
+        // The groups of the last step leave in slices, and stay in memory until the last has left.
+        if self.mode.output_mode() == AggregateOutputMode::Partial {
+            self.memory.try_resize(self.size())?;
+        }
         Ok(RecordBatch::try_new(self.schema.clone(), columns)?)
     }
 

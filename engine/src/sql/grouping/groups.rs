@@ -5,10 +5,11 @@ use arrow::{
     compute::take,
     datatypes::DataType,
 };
-use datafusion::common::Result;
+use datafusion::{common::Result, execution::memory_pool::MemoryReservation};
 use hashbrown::HashMap;
 
 use super::codes::Codes;
+use crate::sql::widths::Repeats;
 
 /// The most keys whose codes always fit into 64 bits together, since a code has at most 32 bits.
 pub(super) const KEYS_ALWAYS: usize = 2;
@@ -22,6 +23,9 @@ pub(super) const ROWS_MAX: usize = (1 << 16) - 1;
 /// The most bits of codes for which groups are found in an array. With more bits they are found by
 /// hash.
 const BITS_OF_ARRAY_MAX: u32 = 16;
+
+/// Texts of this length take about as much memory per group as finding the group has taken.
+const SHORT_TEXT_BYTES: usize = 64;
 
 /// Marks codes without a group.
 const NO_GROUP: u32 = u32::MAX;
@@ -145,8 +149,8 @@ impl Groups {
 
     /// Returns the values of each key, one row per group. Errors: `ResourcesExhausted` for more
     /// than 2 GiB of texts, unless they are views. With several keys texts are repeated per group,
-    /// so Arrow's error for too many bytes is possible too.
-    pub(super) fn values(self) -> Result<Vec<ArrayRef>> {
+    /// and `memory` must have room for them.
+    pub(super) fn values(self, memory: &MemoryReservation) -> Result<Vec<ArrayRef>> {
         if self.keys.len() == 1 {
             return self.keys.into_iter().map(Codes::all).collect();
         }
@@ -156,7 +160,13 @@ impl Groups {
                 self.groups.iter().map(|codes| (codes >> shift & ((1 << width) - 1)) as u32);
             let codes = UInt32Array::from_iter_values(codes);
             shift += width;
-            Ok(take(&key.all()?, &codes, None)?)
+            let values = key.all()?;
+            if Repeats::Plain.widest(&values) > SHORT_TEXT_BYTES {
+                let bytes =
+                    |&code: &u32| Repeats::Plain.bytes(&values, code as usize..code as usize + 1);
+                memory.try_grow(codes.values().iter().map(bytes).sum())?;
+            }
+            Ok(take(&values, &codes, None)?)
         });
         of_key.collect()
     }

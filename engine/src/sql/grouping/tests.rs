@@ -340,7 +340,7 @@ fn codes_that_do_not_fit_leave_the_groups_as_they_were() {
     assert_eq!(found, (0..ROWS_MAX).collect::<Vec<_>>());
     assert!(!groups.of_rows(&rows(1 << 20), &mut found));
     assert_eq!(groups.len(), ROWS_MAX);
-    let values = groups.values().unwrap();
+    let values = values_of(groups);
     assert_eq!(values, rows(0));
     let mut groups = Groups::new(&kinds);
     assert!(groups.of_rows(&rows(1 << 20), &mut found));
@@ -371,9 +371,16 @@ fn groups_are_found_again_when_codes_become_wider() {
         }
     }
     assert_eq!(groups.len(), known.len());
-    let values = groups.values().unwrap();
+    let values = values_of(groups);
     for ((number, text), group) in known {
         assert_eq!(values[0].as_primitive::<Int64Type>().value(group), number);
         assert_eq!(values[1].as_string_view().value(group), text);
     }
+}
+
+fn values_of(groups: Groups) -> Vec<ArrayRef> {
+    use datafusion::execution::{memory_pool::MemoryConsumer, runtime_env::RuntimeEnv};
+    groups
+        .values(&MemoryConsumer::new("groups").register(&RuntimeEnv::default().memory_pool))
+        .unwrap()
 }

@@ -1,0 +1,57 @@
+//! Keeps the nodes of DataFusion within the memory of their statement.
+//!
+//! DataFusion reserves memory for the rows that a node stores, but takes a batch of 8,192 rows for
+//! small. With long texts, one batch can have gigabytes. So guards stand around the nodes of a
+//! finished plan. They make batches smaller where that helps, and otherwise reserve the memory
+//! before the node gets its rows.
+//!
+//! A guard looks like the node that it wraps, and is never sent to another process. Each worker
+//! guards its own part of a plan.
+//!
+//! | file | owns |
+//! |---|---|
+//! | `node` | the wrapper, and tools for streams |
+//! | `expressions` | smaller batches for expressions that copy long values |
+//! | `aggregates` | groups while they leave an aggregation; the best groups of a `LIMIT` |
+//! | `joins` | values that joins and `unnest` repeat; the second copy of a join's smaller side |
+//! | `waiting_rows` | rows that wait in a filter, a window function or a repartition |
+//! | `windows` | the size of the results of window functions |
+
+mod aggregates;
+mod expressions;
+mod joins;
+mod node;
+mod waiting_rows;
+mod windows;
+
+use std::sync::Arc;
+
+pub(super) use aggregates::FewBestGroups;
+use datafusion::{common::Result, physical_plan::ExecutionPlan};
+use expressions::Copies;
+
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// Returns `plan` with guards around the nodes that run in this process. Errors: `Plan` for a size
+/// that is too large; those of DataFusion.
+pub fn guarded(plan: Plan) -> Result<Plan> {
+    // The nodes below a boundary of datafusion-distributed run on workers.
+    if plan.name().starts_with("Network") {
+        return Ok(plan);
+    }
+    let plan = node::map_inputs(plan, |_, input| guarded(input))?;
+    match plan.name() {
+        "ProjectionExec" => Copies::of_computed(&plan)?.guard(plan),
+        "SortExec" | "SortExec(TopK)" | "SortPreservingMergeExec" | "PartitionedTopKExec" => {
+            Copies::of_node(&plan)?.guard(plan)
+        }
+        "FilterExec" => waiting_rows::filter(Copies::of_computed(&plan)?.guard(plan)?),
+        "RepartitionExec" => waiting_rows::repartition(plan),
+        "WindowAggExec" | "BoundedWindowAggExec" => waiting_rows::window(plan),
+        "AggregateExec" => aggregates::aggregate(plan),
+        "GroupByCodesExec" => Ok(aggregates::by_codes(plan)),
+        "HashJoinExec" | "NestedLoopJoinExec" | "CrossJoinExec" => joins::join(plan),
+        "UnnestExec" => joins::unnest(plan),
+        _ => Ok(plan),
+    }
+}

@@ -1,0 +1,80 @@
+//! Estimates the work of planning an expression from that of its operands.
+
+use datafusion::common::{Result, plan_err};
+
+/// The most parts of a statement, with all copies that planning makes.
+const PARTS_MAX: f64 = 100_000.0;
+/// The most steps of planning. A step is about the work of printing one part.
+const STEPS_MAX: f64 = 1_000_000.0;
+/// The steps for the type of an operator's result, if the types of its operands are known.
+const OPERATOR_STEPS: f64 = 0.125;
+/// A text counts as one more part for each so many bytes.
+const BYTES_PER_PART: usize = 128;
+
+/// How DataFusion finds the type of an expression. It remembers nothing, so it repeats this work
+/// for each level above the expression.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Shape {
+    /// By the types of the operands.
+    Operator,
+    /// By the fields of the arguments. A field has a name, for which the whole argument is printed.
+    Call,
+    /// Like an operator, but its field needs two passes over the operands.
+    Case,
+}
+
+/// The work for an expression, or for several. The numbers are floats, which cannot overflow.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Effort {
+    /// The names, constants, operators and calls.
+    pub(super) parts: f64,
+    /// The steps to find the type once, and the field once.
+    type_steps: f64,
+    field_steps: f64,
+    /// The steps to find the types of all parts.
+    steps: f64,
+}
+
+impl Effort {
+    /// Returns the effort of a name or a constant of `bytes` bytes.
+    pub(super) fn of_text(bytes: usize) -> Self {
+        Self { parts: (1 + bytes / BYTES_PER_PART) as f64, ..Self::default() }
+    }
+
+    /// Returns the effort of an expression whose operands have this effort together.
+    pub(super) fn inside(self, shape: Shape) -> Self {
+        let parts = self.parts + 1.0;
+        let (type_steps, field_steps) = match shape {
+            Shape::Operator => (OPERATOR_STEPS + self.type_steps, parts + self.field_steps),
+            Shape::Call => (parts + self.field_steps, parts + self.field_steps),
+            Shape::Case => (OPERATOR_STEPS + self.type_steps, parts + 2.0 * self.type_steps),
+        };
+        Self { parts, type_steps, field_steps, steps: self.steps + type_steps }
+    }
+
+    /// Adds `other` so many `times`.
+    pub(super) fn add(&mut self, other: Self, times: usize) {
+        let times = times as f64;
+        self.parts += times * other.parts;
+        self.type_steps += times * other.type_steps;
+        self.field_steps += times * other.field_steps;
+        self.steps += times * other.steps;
+    }
+
+    /// Errors: `Plan` if this effort is beyond a limit.
+    pub(super) fn check(self) -> Result<()> {
+        if self.parts > PARTS_MAX {
+            return plan_err!(
+                "the statement is too large to plan: it would grow to more than {PARTS_MAX} parts, since coalesce(), BETWEEN and CASE copy \
+                 their operands, and each use of a name that WITH or AS gives copies what it stands for: nest them less, as in coalesce(a, b, c)"
+            );
+        }
+        if self.steps > STEPS_MAX {
+            return plan_err!(
+                "the statement is too large to plan: its nested expressions would take more than {STEPS_MAX} steps: write concat(a, b, c) \
+                 for a || b || c, coalesce(a, b, c) for nested calls, and IN for many OR"
+            );
+        }
+        Ok(())
+    }
+}
