@@ -201,7 +201,7 @@ fn ids_are_found_in_every_spelling() {
     for query in [
         "span:id != `000B`",
         "span:parentID = `0EF3`",
-        "span:parentID =~ `EF.`",
+        "span:parentID =~ `0+EF.`",
         "link:traceID = `0AB1`",
         "link:traceID =~ `0aB1`",
         "link:spanID = `CD2`",
