@@ -40,6 +40,42 @@ pub struct TenantOverrides {
     pub limits: TenantLimits,
     /// Warnings for the user.
     pub warnings: Vec<Warning>,
+    /// The entries with only the keys that the file has.
+    written: BTreeMap<TenantId, Value>,
+}
+
+impl TenantOverrides {
+    /// Returns the values of `defaults` that `tenant` loses because its entry leaves them out, each
+    /// as `key: value`. Secrets are shown as asterisks.
+    pub fn lost_defaults(&self, tenant: &TenantId, defaults: &LimitsSection) -> Vec<String> {
+        let mut lost = Vec::new();
+        if let (Some(written), Some(own)) = (self.written.get(tenant), self.limits.of(tenant)) {
+            let tree = |limits: &LimitsSection| serde_yaml_ng::to_value(limits).unwrap_or_default();
+            let mut own = own.clone();
+            // This key is always taken from the defaults.
+            own.ingestion.rate_strategy = defaults.ingestion.rate_strategy;
+            add_lost("", &tree(defaults), &tree(&own), written, &mut lost);
+        }
+        lost
+    }
+}
+
+/// Adds the keys at or below `path` that are not `written`, and whose `own` value is not the default.
+fn add_lost(path: &str, default: &Value, own: &Value, written: &Value, lost: &mut Vec<String>) {
+    match default {
+        Value::Mapping(section) => {
+            for (key, default) in section {
+                let path = format!("{path}.{}", key.as_str().unwrap_or_default());
+                add_lost(&path, default, &own[key], &written[key], lost);
+            }
+        }
+        _ if default == own || !written.is_null() => {}
+        _ => {
+            let value = serde_yaml_ng::to_string(default).unwrap_or_default();
+            let words: Vec<&str> = value.split_whitespace().filter(|word| *word != "-").collect();
+            lost.push(format!("{}: {}", path.trim_start_matches('.'), words.join(" ")));
+        }
+    }
 }
 
 /// The limits of the tenants that have an entry.
@@ -80,6 +116,15 @@ fn parse(text: &str) -> Result<TenantOverrides> {
     let mut findings = Findings::default();
     let mut tenants = BTreeMap::new();
     let document = yaml::read(text)?;
+    // A file is empty, or ends after its first line, while a script writes it. Without its entry,
+    // a tenant may get a shorter retention. Helm charts write `null` if there are no entries.
+    let is_unfinished = document.content.get("overrides").is_some_and(Value::is_null)
+        && text.split_whitespace().next_back() != Some("null");
+    if document.content.is_null() || is_unfinished {
+        return Err(Error::invalid(
+            "the file is empty or has no entries; write `overrides: {}` if no tenant has limits of its own",
+        ));
+    }
     findings.warnings.extend(
         document
             .next_at_line
@@ -112,6 +157,7 @@ fn parse(text: &str) -> Result<TenantOverrides> {
     if !findings.errors.is_empty() {
         return Err(Error::invalid(findings.errors.join("\n")));
     }
+    let written = tenants.clone();
     let limits = tenants.into_iter().map(|(tenant, entry)| {
         Ok((
             tenant,
@@ -137,7 +183,7 @@ fn parse(text: &str) -> Result<TenantOverrides> {
         .into_warnings()
         .into_iter()
         .map(|warning| Warning { text: format!("limits per tenant: {}", warning.text), ..warning });
-    Ok(TenantOverrides { limits, warnings: warnings.collect() })
+    Ok(TenantOverrides { limits, warnings: warnings.collect(), written })
 }
 
 /// Removes the tenant from the keys in warnings. So the same warning is shown once and not for each
@@ -158,7 +204,6 @@ fn without_tenant(findings: Findings, path: &str) -> Findings {
 /// Returns the entries of the tenants.
 fn entries(file: Value, findings: &mut Findings) -> Mapping {
     let mut sections = match file {
-        Value::Null => return Mapping::new(),
         Value::Mapping(sections) => sections,
         _ => {
             findings.errors.push("expected overrides: {<tenant>: {…}}".to_owned());
@@ -266,8 +311,11 @@ overrides:
     }
 
     #[test]
-    fn an_empty_file_has_no_entries() {
-        for text in ["", "overrides:", "overrides: {}", "{}"] {
+    fn only_a_file_that_says_so_has_no_entries() {
+        for text in ["", " \n", "# limits\n", "---\n", "overrides:\n"] {
+            assert!(parse(text).unwrap_err().message().contains("`overrides: {}`"), "{text}");
+        }
+        for text in ["overrides: {}", "overrides:\n  null\n", "{}"] {
             assert_eq!(parse(text).unwrap(), TenantOverrides::default(), "{text}");
         }
     }

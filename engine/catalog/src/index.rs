@@ -30,7 +30,7 @@ use super::{
 };
 
 /// The name of the index in a tenant's folder.
-const NAME: &str = "metas.jsonl.zst";
+pub(super) const NAME: &str = "metas.jsonl.zst";
 const LEVEL: i32 = 3;
 /// The index is written again if more metas than this are missing in it. By default, a process that
 /// starts reads this many metas at the same time, so the missing ones hardly delay it.

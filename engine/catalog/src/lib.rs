@@ -11,6 +11,7 @@
 //! | [`meta`] | `meta.json`, and the states of a block's folder |
 //! | [`blocklist`] | the blocks of one tenant |
 //! | [`poll`] | reads the store and updates the catalog |
+//! | `removal` | marks and deletes blocks |
 //! | `listing` | lists the folders of a tenant, several pages at the same time |
 //! | `index` | one object with all metas of a tenant, so that a process starts faster |
 //! | [`tempo`] | metas and indexes that Grafana Tempo wrote |
@@ -23,6 +24,7 @@ mod listing;
 pub mod meta;
 mod metrics;
 pub mod poll;
+mod removal;
 pub mod tempo;
 
 use std::{
@@ -72,6 +74,8 @@ pub struct Catalog {
     /// those of blocks that are damaged or have changed, so that they are read from the store
     /// again.
     disk_cache: Option<DiskCache>,
+    /// The one tenant that the process serves. None if it serves all.
+    only_tenant: Option<TenantId>,
 }
 
 /// The operation that found the damage in a block. Queries leave out only damaged blocks of Grafana
@@ -135,6 +139,7 @@ impl Catalog {
             metrics,
             unreadable: Mutex::default(),
             disk_cache: None,
+            only_tenant: None,
         }
     }
 
@@ -142,6 +147,21 @@ impl Catalog {
     /// it, so that the next attempt reads them from the store.
     pub fn with_disk_cache(self, disk_cache: Option<DiskCache>) -> Self {
         Self { disk_cache, ..self }
+    }
+
+    /// Sets the one tenant that the process serves, or None for all. The blocks of other tenants
+    /// are still listed, but nothing in their folders is written or deleted.
+    pub fn serving_only(self, only_tenant: Option<TenantId>) -> Self {
+        Self { only_tenant, ..self }
+    }
+
+    fn serves(&self, tenant: &TenantId) -> bool {
+        self.only_tenant.as_ref().is_none_or(|only| only == tenant)
+    }
+
+    /// Returns the tenants that have blocks and whose folders this process may change, sorted.
+    pub fn served_tenants(&self) -> Vec<TenantId> {
+        self.tenants().into_iter().filter(|tenant| self.serves(tenant)).collect()
     }
 
     /// Records that a block cannot be read, and logs this if the reason is new. Does nothing during

@@ -38,6 +38,8 @@ pub(super) struct Folder {
     pub(super) modified_unix_nano: u64,
     /// True if Tempo forbids to merge the block.
     pub(super) no_compaction: bool,
+    /// True if the folder has an object that no block has.
+    pub(super) has_foreign_objects: bool,
     /// A number that depends on the names, sizes, times and tags of the objects with the block's
     /// content. If it changes, the content may have changed.
     pub(super) content: u64,
@@ -160,12 +162,11 @@ impl<'a> Listing<'a> {
         Error::from(error).context(format!("listing blocks of tenant {}", self.tenant))
     }
 
-    /// Adds an object to its block's folder. Objects whose path is not `<blockID>/<name>` are
-    /// ignored.
+    /// Adds an object to its block's folder. Objects outside of such folders are ignored.
     fn add(&mut self, object: &ObjectMeta) {
         let prefix = tenant_path(self.tenant);
         let Some(mut parts) = object.location.prefix_match(&prefix) else { return };
-        let (Some(folder), Some(name), None) = (parts.next(), parts.next(), parts.next()) else {
+        let (Some(folder), Some(name), deeper) = (parts.next(), parts.next(), parts.next()) else {
             return;
         };
         let Some(id) =
@@ -181,6 +182,7 @@ impl<'a> Listing<'a> {
         let folder = self.folders.entry(id).or_default();
         folder.modified_unix_nano = folder.modified_unix_nano.max(written);
         match name.as_ref() {
+            _ if deeper.is_some() => folder.has_foreign_objects = true,
             META_NAME => folder.live_unix_nano = Some(written),
             COMPACTED_META_NAME => folder.compacted_unix_nano = Some(written),
             NO_COMPACTION_NAME => folder.no_compaction = true,
@@ -190,7 +192,7 @@ impl<'a> Listing<'a> {
                 // The sum does not depend on the order of the objects.
                 folder.content = folder.content.wrapping_add(hasher.finish());
             }
-            _ => {}
+            _ => folder.has_foreign_objects = true,
         }
     }
 }

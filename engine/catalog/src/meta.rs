@@ -10,16 +10,16 @@ use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
 use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 use serde::{Deserialize, Serialize};
 use skein_base::{
     clock::{format_rfc3339, parse_rfc3339},
-    error::{Error, ErrorKind, Result},
+    error::{Error, Result},
     tenant::TenantId,
 };
-use skein_spans::BlockId;
+use skein_spans::{BlockId, set::SpanSet};
 
+pub use super::removal::{delete_block, delete_unfinished, is_disk_full, mark_compacted};
 use super::tempo::{self, TempoFormat, TempoMetaJson, TempoVersion};
 
 /// The value of `format` for the blocks that this version writes and reads.
@@ -80,7 +80,30 @@ pub fn never_changes(path: &Path) -> bool {
 
 /// Returns true for the names of the objects that hold the content of a block.
 pub(super) fn is_content(name: &str) -> bool {
-    matches!(name, DATA_NAME | INDEX_NAME) || name.starts_with("bloom-")
+    let is_shard = |number: &str| number.parse().is_ok_and(|shard| bloom_name(shard) == name);
+    matches!(name, DATA_NAME | INDEX_NAME) || name.strip_prefix("bloom-").is_some_and(is_shard)
+}
+
+/// Returns true for the names of all objects that a block can have.
+pub(super) fn is_of_block(name: &str) -> bool {
+    is_content(name) || matches!(name, META_NAME | COMPACTED_META_NAME | NO_COMPACTION_NAME)
+}
+
+/// Returns true if Skein writes an object with this path within the folder of `tenant`.
+pub fn is_own_object(tenant: &TenantId, within: &str) -> bool {
+    match within.split_once('/') {
+        Some((block, name)) => BlockId::parse(block).is_ok() && is_of_block(name),
+        None => {
+            within == super::index::NAME || attribute_index_path(tenant).filename() == Some(within)
+        }
+    }
+}
+
+/// Returns [`BlockMeta::unpacked_bytes`] for a block of these spans.
+pub fn unpacked_bytes(set: &SpanSet) -> u64 {
+    let spans = set.chunks.iter().flat_map(|chunk| &chunk.wire_bytes);
+    let shared = set.resources.memory_bytes() + set.scopes.memory_bytes();
+    spans.map(|&bytes| u64::from(bytes)).sum::<u64>() + shared as u64
 }
 
 /// Consecutive generations of live spans in one log. A generation is a set of live spans that
@@ -154,6 +177,9 @@ pub struct BlockMeta {
     pub total_spans: u64,
     /// The size of the data file.
     pub data_bytes: u64,
+    /// The size of the spans as they were received, plus that of the distinct resources and scopes.
+    /// The memory for merging the block follows from it. None if the writer has not recorded it.
+    pub unpacked_bytes: Option<u64>,
     /// The size of the Parquet footer. With it, one request fetches the whole footer.
     pub footer_bytes: u32,
     /// None if the data file has no head. Only small blocks have one.
@@ -209,6 +235,7 @@ impl BlockMeta {
             total_traces: 0,
             total_spans: 0,
             data_bytes: 0,
+            unpacked_bytes: None,
             footer_bytes: 0,
             head: None,
             row_groups: 0,
@@ -269,6 +296,8 @@ struct MetaJson {
     max_end_unix_nano: u64,
     row_groups: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    unpacked_size: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     head: Option<HeadSizes>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     bloom_copy: Option<String>,
@@ -292,6 +321,7 @@ impl From<BlockMeta> for MetaJson {
             min_start_unix_nano: meta.min_start_unix_nano,
             max_end_unix_nano: meta.max_end_unix_nano,
             row_groups: meta.row_groups,
+            unpacked_size: meta.unpacked_bytes,
             head: meta.head,
             bloom_copy: meta.bloom_copy.map(|bytes| BASE64.encode(bytes)),
             replaces: meta.replaces.iter().map(BlockId::to_string).collect(),
@@ -317,6 +347,7 @@ impl TryFrom<MetaJson> for BlockMeta {
             })?,
             total_spans: json.total_spans,
             row_groups: json.row_groups,
+            unpacked_bytes: json.unpacked_size,
             head: json.head,
             // A damaged copy must not hide the block: the object `bloom-0` has the same bytes.
             bloom_copy: json.bloom_copy.and_then(|text| BASE64.decode(text).ok()).map(Bytes::from),
@@ -342,7 +373,7 @@ pub(super) struct FormatJson {
     pub(super) format: String,
 }
 
-fn to_json(meta: &BlockMeta) -> Result<Bytes> {
+pub(super) fn to_json(meta: &BlockMeta) -> Result<Bytes> {
     meta.validate()?;
     if meta.tempo.is_some() {
         return Ok(tempo::meta_json(meta)?.into());
@@ -421,71 +452,12 @@ async fn read_named(
     from_json(&bytes, tenant, block).map_err(|e| e.context(doing()))
 }
 
-/// Marks a block as compacted, which means that it is no longer live: writes `meta.compacted.json`
-/// and deletes `meta.json`. Can be repeated after a failure. Cost: two requests. Errors:
-/// `Unavailable`.
-pub async fn mark_compacted(store: &dyn ObjectStore, meta: &BlockMeta) -> Result<()> {
-    let doing = || format!("marking block {} of tenant {} compacted", meta.id, meta.tenant);
-    let compacted = meta.object_path(COMPACTED_META_NAME);
-    store
-        .put(&compacted, to_json(meta)?.into())
-        .await
-        .map_err(|e| Error::from(e).context(doing()))?;
-    delete_object(store, &meta.object_path(META_NAME)).await.map_err(|e| e.context(doing()))
-}
-
-/// Deletes all objects of a block, `meta.compacted.json` last. Can be repeated after a failure.
-/// Cost: one listing, and one request per object. Errors: `Unavailable`.
-pub async fn delete_block(
-    store: &dyn ObjectStore,
-    tenant: &TenantId,
-    block: BlockId,
-) -> Result<()> {
-    let folder = block_path(tenant, block);
-    let doing = || format!("deleting {folder}");
-    let (last, first): (Vec<Path>, Vec<Path>) = store
-        .list(Some(&folder))
-        .map_ok(|object| object.location)
-        .try_collect::<Vec<_>>()
-        .await
-        .map_err(|e| Error::from(e).context(doing()))?
-        .into_iter()
-        .partition(|path| path.filename() == Some(COMPACTED_META_NAME));
-    for path in first.into_iter().chain(last) {
-        delete_object(store, &path).await.map_err(|e| e.context(doing()))?;
-    }
-    Ok(())
-}
-
-/// Deletes the objects that a crashed writer left, unless the folder has a meta after all. Returns
-/// true if it deleted them. Errors: `Unavailable`.
-pub async fn delete_unfinished(
-    store: &dyn ObjectStore,
-    tenant: &TenantId,
-    block: BlockId,
-) -> Result<bool> {
-    let folder = block_path(tenant, block);
-    let mut objects = store.list(Some(&folder));
-    while let Some(object) = objects.next().await {
-        if matches!(object?.location.filename(), Some(META_NAME | COMPACTED_META_NAME)) {
-            return Ok(false);
-        }
-    }
-    delete_block(store, tenant, block).await.map(|()| true)
-}
-
-/// Deletes an object. Succeeds if the object is gone already.
-async fn delete_object(store: &dyn ObjectStore, path: &Path) -> Result<()> {
-    match store.delete(path).await.map_err(Error::from) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use futures::StreamExt;
     use object_store::memory::InMemory;
+    use skein_base::error::ErrorKind;
 
     use super::*;
     use crate::examples::{block, id, tenant};
@@ -506,6 +478,7 @@ mod tests {
         meta.min_start_unix_nano = 1_646_092_799_123_456_789;
         meta.max_end_unix_nano = u64::MAX;
         meta.created_unix_nano = 1_700_000_000_000_000_001;
+        meta.unpacked_bytes = Some(7);
         meta.replaces = vec![id(7), id(8)];
         meta.wal = vec![WalRange { log: "ingester-0".into(), first: 3, last: 9 }];
         write_meta(&store, &meta).await.unwrap();

@@ -35,6 +35,9 @@ use super::{
 /// metas.
 const LISTINGS_MAX: usize = 3;
 
+/// An urgent poll lists at least this many tenants at the same time.
+const URGENT_TENANTS_AT_ONCE: usize = 128;
+
 /// The metas that a poll has read, or the reason why one is damaged.
 type ReadMetas = HashMap<BlockId, Result<Arc<BlockMeta>>>;
 
@@ -74,14 +77,30 @@ pub struct Poller {
     /// The [`Folder::content`] of each live block at the last listing. If the next listing finds
     /// another number, the block was changed.
     contents: Mutex<HashMap<TenantId, HashMap<BlockId, u64>>>,
-    /// Measures the time since the beginning of the last poll that read all tenants. None before
-    /// the first such poll.
-    complete: Mutex<Option<Stopwatch>>,
+    ages: Mutex<Ages>,
     /// Lets one query poll, while others wait for the result.
     refreshing: tokio::sync::Mutex<()>,
+    /// The same for tenants that the last poll could not list. Other tenants never wait for it.
+    retrying: tokio::sync::Mutex<()>,
     /// The indexes in the store. None if the store is a local disk, where an index would save no
     /// time.
     indexes: Option<Mutex<HashMap<TenantId, Indexed>>>,
+}
+
+/// The ages of the lists in the catalog. Each counts from the beginning of the poll that read the
+/// list, and is None if there was no such poll.
+#[derive(Debug, Default)]
+struct Ages {
+    /// The age of the list of tenants, and of the blocks of all tenants but those in `failed`.
+    all: Option<Stopwatch>,
+    /// The tenants that the last poll could not list.
+    failed: HashMap<TenantId, Option<Stopwatch>>,
+}
+
+impl Ages {
+    fn of(&self, tenant: &TenantId) -> Option<Stopwatch> {
+        self.failed.get(tenant).copied().unwrap_or(self.all)
+    }
 }
 
 /// The state of a tenant's index.
@@ -107,7 +126,8 @@ impl Poller {
             tenants_at_once: settings.poll_tenant_concurrency(),
             unreadable: Mutex::default(),
             contents: Mutex::default(),
-            complete: Mutex::default(),
+            ages: Mutex::default(),
+            retrying: tokio::sync::Mutex::default(),
             refreshing: tokio::sync::Mutex::default(),
             indexes: (settings.backend != Backend::Local).then(Mutex::default),
         }
@@ -134,6 +154,15 @@ impl Poller {
     /// Updates the catalog with the blocks of all tenants. Errors: the list of tenants cannot be
     /// read; then the catalog stays unchanged.
     pub async fn poll_once(&self) -> Result<PollReport> {
+        self.poll(self.tenants_at_once).await
+    }
+
+    /// Does the same as [`Self::poll_once`] with many tenants at a time, because queries wait.
+    pub async fn poll_urgently(&self) -> Result<PollReport> {
+        self.poll(self.tenants_at_once.max(URGENT_TENANTS_AT_ONCE)).await
+    }
+
+    async fn poll(&self, tenants_at_once: usize) -> Result<PollReport> {
         let watch = Stopwatch::start();
         let session = self.catalog.begin_poll().await;
         let listed = self.store.list_with_delimiter(None).await.map_err(|e| {
@@ -153,7 +182,7 @@ impl Poller {
         let session = &session;
         let results: Vec<_> = futures::stream::iter(tenants)
             .map(|tenant| async move { (self.read_tenant(session, &tenant).await, tenant) }.boxed())
-            .buffer_unordered(self.tenants_at_once)
+            .buffer_unordered(tenants_at_once)
             .collect()
             .await;
         let mut report = PollReport::default();
@@ -171,40 +200,63 @@ impl Poller {
         }
         report.failed_tenants.sort();
         self.catalog.metrics.observe_poll(watch.seconds());
-        if report.failed_tenants.is_empty() {
-            *self.complete.lock() = Some(watch);
-        }
+        let mut ages = self.ages.lock();
+        let failed = report.failed_tenants.iter().map(|tenant| (tenant.clone(), ages.of(tenant)));
+        let failed = failed.collect();
+        *ages = Ages { all: Some(watch), failed };
         Ok(report)
     }
 
-    /// Polls if the catalog is older than two periods, because the store did not answer or this
-    /// process was stopped. Errors: `Unavailable` if the store still does not answer.
-    pub async fn refresh_if_old(&self) -> Result<()> {
-        let is_old = || {
-            let complete = self.complete.lock();
-            complete.as_ref().is_none_or(|since| since.elapsed() > self.interval * 2)
-        };
+    fn is_old(&self, age: Option<Stopwatch>) -> bool {
+        age.is_none_or(|since| since.elapsed() > self.interval * 2)
+    }
+
+    /// Polls if the last poll began more than two periods ago, because the store did not answer or
+    /// this process was stopped. Single tenants may keep their old lists. Errors: `Unavailable` if
+    /// the store still does not answer.
+    async fn refresh_all_if_old(&self) -> Result<()> {
+        let is_old = || self.is_old(self.ages.lock().all);
         if !is_old() {
             return Ok(());
         }
         let _turn = self.refreshing.lock().await;
+        if is_old() {
+            tracing::warn!("the list of blocks is too old for queries; reading it again");
+            self.poll_urgently().await?;
+        }
+        Ok(())
+    }
+
+    /// Polls if the list of this tenant's blocks is older than two periods. Errors: `Unavailable`
+    /// if it still cannot be read. The failures of other tenants do not matter.
+    pub async fn refresh_tenant_if_old(&self, tenant: &TenantId) -> Result<()> {
+        self.refresh_all_if_old().await?;
+        let is_old = || self.ages.lock().failed.get(tenant).is_some_and(|age| self.is_old(*age));
         if !is_old() {
             return Ok(());
         }
-        tracing::warn!("the list of blocks is too old for queries; reading it again");
-        match self.poll_once().await?.failed_tenants.first() {
-            None => Ok(()),
-            Some(tenant) => Err(Error::unavailable(format!(
-                "the blocks of tenant {tenant} cannot be listed, and the known list is too old"
-            ))),
+        let _turn = self.retrying.lock().await;
+        if !is_old() {
+            return Ok(());
         }
+        self.poll_tenant(tenant).await.map_err(|error| {
+            Error::unavailable(format!(
+                "the blocks of tenant {tenant} cannot be listed, and the known list is too old"
+            ))
+            .with_source(error)
+        })
     }
 
     /// Updates the catalog with the blocks of one tenant. Errors: its folder cannot be listed, or a
     /// meta cannot be fetched. Then the catalog stays unchanged.
     pub async fn poll_tenant(&self, tenant: &TenantId) -> Result<()> {
         let session = self.catalog.begin_poll().await;
-        self.read_tenant(&session, tenant).await.map(|_| ())
+        let watch = Stopwatch::start();
+        self.read_tenant(&session, tenant).await?;
+        if let Some(age) = self.ages.lock().failed.get_mut(tenant) {
+            *age = Some(watch);
+        }
+        Ok(())
     }
 
     /// Updates the catalog with the blocks of one tenant, and returns the number of its blocks
@@ -364,10 +416,11 @@ impl Poller {
         let mut listed = ListedBlocks::default();
         for (id, folder) in folders {
             if !folder.has_meta() {
-                listed.unfinished.push(UnfinishedBlock {
-                    id: *id,
-                    modified_unix_nano: folder.modified_unix_nano,
-                });
+                // A folder with other files is not a block that a writer has left.
+                if !folder.has_foreign_objects {
+                    let modified_unix_nano = folder.modified_unix_nano;
+                    listed.unfinished.push(UnfinishedBlock { id: *id, modified_unix_nano });
+                }
                 continue;
             }
             let meta = match (known.get(id), read.get(id)) {
@@ -443,6 +496,7 @@ impl Poller {
         let old: Vec<(TenantId, Vec<Entry>)> = indexes
             .lock()
             .iter_mut()
+            .filter(|(tenant, _)| self.catalog.serves(tenant))
             .filter_map(|(tenant, indexed)| Some((tenant.clone(), indexed.next.take()?)))
             .collect();
         for (tenant, entries) in old {

@@ -9,8 +9,10 @@
 //! |---|---|
 //! | [`select`](mod@select) | decides which blocks to merge; a pure function |
 //! | `merger` | merges the spans of blocks |
+//! | `memory` | estimates the memory of a merge |
 //! | `parts` | replaces one large block by several |
 //! | [`retention`] | marks and deletes old blocks |
+//! | `safeguards` | announces deletions, and holds back doubtful ones |
 //! | [`scheduler`] | the loop, and the order of steps that makes it safe |
 //! | [`cluster`] | the same work by several processes |
 //! | [`export`] | writes blocks for a Tempo |
@@ -26,10 +28,12 @@
 mod backoff;
 pub mod cluster;
 pub mod export;
+mod memory;
 mod merger;
 mod metrics;
 mod parts;
 pub mod retention;
+mod safeguards;
 pub mod scheduler;
 pub mod select;
 #[cfg(test)]
@@ -91,6 +95,10 @@ pub struct CompactionSettings {
     /// Rewrites the blocks of Grafana Tempo into our own format, and applies retention to them. As
     /// long as this is off, they are only read. Tempo does not have this key.
     pub rewrite_tempo_blocks: bool,
+    /// The memory for the merges of a process, which runs one at a time. This is not a key: it is a
+    /// share of the process's memory.
+    #[serde(skip)]
+    pub memory_bytes: u64,
 }
 
 impl Default for CompactionSettings {
@@ -109,6 +117,7 @@ impl Default for CompactionSettings {
             max_input_blocks: 4,
             max_compaction_level: 0,
             rewrite_tempo_blocks: false,
+            memory_bytes: u64::MAX,
         }
     }
 }

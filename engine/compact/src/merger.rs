@@ -16,11 +16,11 @@ use skein_blocks::{
 };
 use skein_catalog::{
     Attempt, Catalog,
-    meta::{BlockMeta, delete_unfinished},
+    meta::{BlockMeta, delete_unfinished, unpacked_bytes},
 };
 use skein_spans::{BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy};
 
-use super::{CompactionSettings, Merger, parts::write_list};
+use super::{CompactionSettings, Merger, memory, parts::write_list};
 
 /// Merges blocks in memory. Cost: all spans of the written block are in memory as columns, some 150
 /// to 400 bytes per span.
@@ -28,6 +28,7 @@ use super::{CompactionSettings, Merger, parts::write_list};
 pub struct BlockMerger {
     store: Arc<dyn ObjectStore>,
     spans_max: u64,
+    memory_bytes: u64,
     catalog: Option<Arc<Catalog>>,
 }
 
@@ -35,7 +36,7 @@ impl BlockMerger {
     /// Makes a merger for the blocks in `store`.
     pub fn new(store: Arc<dyn ObjectStore>) -> Self {
         let spans_max = CompactionSettings::default().max_compaction_spans;
-        Self { store, spans_max, catalog: None }
+        Self { store, spans_max, memory_bytes: u64::MAX, catalog: None }
     }
 
     /// Records damaged blocks in `catalog`.
@@ -58,36 +59,89 @@ impl BlockMerger {
         Self { spans_max, ..self }
     }
 
-    /// Encodes the spans of `builder` and writes them as a block, without its meta.
+    /// Refuses merges that need more memory, and divides blocks of Grafana Tempo so that they fit.
+    pub fn within(self, memory_bytes: u64) -> Self {
+        Self { memory_bytes, ..self }
+    }
+
+    /// Encodes the spans of `builder` and writes them as a block, without its meta. `span_bytes` is
+    /// their size as they were received, if it is known. The builder knows only their size as
+    /// columns, in which repeated texts count once.
     async fn write(
         &self,
         tenant: &TenantId,
         id: BlockId,
         mut builder: SpanBuilder,
+        span_bytes: Option<u64>,
     ) -> Result<BlockMeta> {
-        let objects = tokio::task::spawn_blocking(move || {
+        let (objects, unpacked) = tokio::task::spawn_blocking(move || {
             let set = builder.snapshot();
             drop(builder);
-            write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK))
+            let shared = (set.resources.memory_bytes() + set.scopes.memory_bytes()) as u64;
+            let unpacked = span_bytes.map_or_else(|| unpacked_bytes(&set), |it| it + shared);
+            (write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)), unpacked)
         })
         .await
-        .map_err(|e| Error::internal("merging blocks").with_source(e))??;
-        put_block(&*self.store, tenant, id, objects).await
+        .map_err(|e| Error::internal("merging blocks").with_source(e))?;
+        let written = put_block(&*self.store, tenant, id, objects?).await;
+        if written.is_err() {
+            discard(&*self.store, tenant, id).await;
+        }
+        Ok(BlockMeta { unpacked_bytes: Some(unpacked), ..written? })
+    }
+
+    /// Opens a block of Grafana Tempo. Returns its slices, and the most spans of a part.
+    async fn slices(&self, input: &Arc<BlockMeta>) -> Result<(TempoSlices, u64)> {
+        let open = |spans_max| TempoSlices::open(self.store.clone(), input.clone(), spans_max);
+        let slices = open(self.spans_max).await?;
+        let spans = slices.spans().sum();
+        let fitting = memory::spans_of_tempo(self.memory_bytes, spans, slices.unpacked_bytes());
+        if fitting >= self.spans_max.min(spans) {
+            return Ok((slices, self.spans_max));
+        }
+        Ok((open(fitting).await?, fitting))
+    }
+
+    /// Opens the inputs of a merge. Errors: those of opening; `Exhausted` if the merge needs too
+    /// much memory. That happens if metas lack the sizes, or if the process that selected the
+    /// inputs has more memory than this one.
+    async fn open(&self, inputs: &[Arc<BlockMeta>]) -> Result<Vec<OpenBlock>> {
+        let (mut blocks, mut needed) = (Vec::new(), 0u64);
+        for input in inputs {
+            let block = OpenBlock::open(self.store.clone(), input.clone()).await;
+            let block = block.inspect_err(|error| self.report(input, error))?;
+            if input.tempo.is_none() {
+                let unpacked = span_bytes(&block) + shared_bytes(&block);
+                needed = needed.saturating_add(memory::of_unpacked(input, unpacked));
+            }
+            if needed > self.memory_bytes {
+                return Err(Error::new(
+                    ErrorKind::Exhausted,
+                    format!(
+                        "the merge needs at least {needed} bytes of memory, and merges may take {}; give this process more memory",
+                        self.memory_bytes
+                    ),
+                ));
+            }
+            blocks.push(block);
+        }
+        Ok(blocks)
     }
 
     /// Writes the spans of a block of Grafana Tempo as several blocks without metas. `ids` gets the
-    /// id of each before it is written, so that the caller can delete them after a failure.
+    /// id of each that was written, so that the caller can delete them after a failure.
     async fn write_parts(
         &self,
         input: &BlockMeta,
         slices: &TempoSlices,
+        spans_max: u64,
         ids: &mut Vec<BlockId>,
     ) -> Result<Vec<BlockMeta>> {
         let (mut parts, mut builder) = (Vec::new(), SpanBuilder::default());
         let all: u64 = slices.spans().sum();
         let mut done = 0;
         for (number, spans) in slices.spans().enumerate() {
-            if !builder.is_empty() && builder.len() as u64 + spans > self.spans_max {
+            if !builder.is_empty() && builder.len() as u64 + spans > spans_max {
                 parts.push(self.write_part(input, &mut builder, ids).await?);
                 tracing::info!(tenant = %input.tenant, block = %input.id, parts = parts.len(), percent = 100 * done / all.max(1), "rewriting a large block of Tempo");
             }
@@ -108,8 +162,9 @@ impl BlockMerger {
         ids: &mut Vec<BlockId>,
     ) -> Result<BlockMeta> {
         let id = BlockId::random();
+        let part = self.write(&input.tenant, id, std::mem::take(builder), None).await?;
         ids.push(id);
-        self.write(&input.tenant, id, std::mem::take(builder)).await
+        Ok(part)
     }
 
     /// Rewrites a block of Grafana Tempo as several blocks, and returns the meta that lists them.
@@ -118,19 +173,15 @@ impl BlockMerger {
         output: BlockId,
         input: &Arc<BlockMeta>,
         slices: &TempoSlices,
+        spans_max: u64,
     ) -> Result<BlockMeta> {
         let mut ids = Vec::new();
-        let error = match self.write_parts(input, slices, &mut ids).await {
+        let error = match self.write_parts(input, slices, spans_max, &mut ids).await {
             Ok(parts) => return write_list(&*self.store, output, input, parts).await,
             Err(error) => error,
         };
-        // Delete the blocks that were written, since the next attempt writes new ones. Retention
-        // would delete them only after a day, and repeated attempts could fill the store until
-        // then.
         for id in ids {
-            if let Err(error) = delete_unfinished(&*self.store, &input.tenant, id).await {
-                tracing::warn!(tenant = %input.tenant, block = %id, %error, "a block that is of no use could not be deleted");
-            }
+            discard(&*self.store, &input.tenant, id).await;
         }
         Err(error)
     }
@@ -147,23 +198,44 @@ impl Merger for BlockMerger {
         if let [input] = inputs
             && input.tempo.is_some()
         {
-            let slices = TempoSlices::open(self.store.clone(), input.clone(), self.spans_max);
-            let slices = slices.await.inspect_err(|error| self.report(input, error))?;
-            if slices.spans().sum::<u64>() > self.spans_max {
-                let divided = self.divide(output, input, &slices).await;
+            let opened = self.slices(input).await;
+            let (slices, spans_max) = opened.inspect_err(|error| self.report(input, error))?;
+            if slices.spans().sum::<u64>() > spans_max {
+                let divided = self.divide(output, input, &slices, spans_max).await;
                 return divided.inspect_err(|error| self.report(input, error));
             }
         }
-        let mut builder = SpanBuilder::default();
-        for input in inputs {
-            let read = async {
-                let block = OpenBlock::open(self.store.clone(), input.clone()).await?;
-                append(&mut builder, &block).await
-            };
-            read.await.inspect_err(|error| self.report(input, error))?;
+        let (mut builder, mut bytes) = (SpanBuilder::default(), 0);
+        for block in self.open(inputs).await? {
+            bytes += span_bytes(&block);
+            let appended = append(&mut builder, &block).await;
+            appended.inspect_err(|error| self.report(block.meta(), error))?;
         }
-        self.write(tenant, output, builder).await
+        self.write(tenant, output, builder, Some(bytes)).await
     }
+}
+
+/// Deletes a block that will never get a meta, since the next attempt writes a new one. Retention
+/// would delete it only after a day, and repeated attempts could fill the store until then.
+pub(super) async fn discard(store: &dyn ObjectStore, tenant: &TenantId, block: BlockId) {
+    if let Err(error) = delete_unfinished(store, tenant, block).await {
+        tracing::warn!(%tenant, %block, %error, "a block that is of no use could not be deleted");
+    }
+}
+
+/// Returns the size of a block's resources and scopes.
+fn shared_bytes(block: &OpenBlock) -> u64 {
+    (block.index().resources.memory_bytes() + block.index().scopes.memory_bytes()) as u64
+}
+
+/// Returns the unpacked size of a block's spans, according to its meta or else to its footer.
+fn span_bytes(block: &OpenBlock) -> u64 {
+    if let Some(bytes) = block.meta().unpacked_bytes {
+        return bytes.saturating_sub(shared_bytes(block));
+    }
+    let (columns, events) = (block.schema().columns(), block.schema().event_columns());
+    let groups = 0..block.index().row_groups.len();
+    groups.map(|group| block.read_bytes(group, &columns, &events, None) as u64).sum()
 }
 
 /// Adds all spans of a block to `builder`.
@@ -261,5 +333,22 @@ mod tests {
         assert!(!catalog.is_left_out(&input), "queries may need only what is not damaged");
         let objects: Vec<_> = store.list(None).try_collect().await.unwrap();
         assert_eq!(objects.len(), 2, "{objects:?}");
+    }
+
+    #[tokio::test]
+    async fn little_memory_makes_small_parts_and_refuses_large_merges() {
+        let (store, input) = stored().await;
+        let merger = BlockMerger::new(store.clone()).within(4 << 20);
+        let divided = merger.merge(&input.tenant, std::slice::from_ref(&input)).await.unwrap();
+        assert!(divided.parts.len() > 2 && divided.total_spans == 26_751, "{divided:?}");
+        let mut parts = Vec::new();
+        for id in divided.parts {
+            let part = read_meta(&*store, &input.tenant, id).await.unwrap();
+            assert!(part.unpacked_bytes.is_some());
+            // Without the size in the meta, the merger reads it from the footer.
+            parts.push(Arc::new(BlockMeta { unpacked_bytes: None, ..part }));
+        }
+        let error = merger.merge(&input.tenant, &parts).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Exhausted, "{error}");
     }
 }

@@ -5,7 +5,7 @@
 //! time in the future does not keep its block for ever. Only for a block that Grafana Tempo wrote,
 //! the age counts from the end of its last span, since its meta does not tell when it was written.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt};
 use object_store::ObjectStore;
@@ -20,14 +20,14 @@ use skein_catalog::{
 };
 use skein_spans::BlockId;
 
-use super::{CompactionMetrics, CompactionSettings};
+use super::{CompactionMetrics, CompactionSettings, safeguards::Safeguards};
 
 /// A folder without a meta counts as abandoned if its newest object is older than this. Writing a
 /// block never takes as long.
 const UNFINISHED_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
-/// Returns the live blocks that are older than `block_retention`, except those that must not be
-/// changed: see [`CompactionSettings::may_change`].
+/// Returns the live blocks and stray parts that are older than `block_retention`, except those that
+/// must not be changed: see [`CompactionSettings::may_change`].
 pub fn expired(
     list: &Blocklist,
     now_unix_nano: u64,
@@ -36,7 +36,18 @@ pub fn expired(
     let is_due = |block: &&Arc<BlockMeta>| {
         settings.may_change(block) && is_expired(block, now_unix_nano, settings)
     };
-    list.live().iter().filter(is_due).cloned().collect()
+    let strays = list.superseded().iter().filter(|block| is_stray(list, block));
+    list.live().iter().chain(strays).filter(is_due).cloned().collect()
+}
+
+/// Returns true for a part whose list is not known, and whose spans no known block has. The meta
+/// of its list may be damaged, or a listing may have missed it. Then the part has the only copy of
+/// its spans, so it is kept until it expires.
+pub(super) fn is_stray(list: &Blocklist, block: &BlockMeta) -> bool {
+    let Some(own_list) = block.part_of else { return false };
+    let has_spans = |id: &BlockId| block.names().any(|it| it == *id) || block.replaces.contains(id);
+    let mut others = list.known().filter(|other| other.part_of.is_none());
+    !others.any(|other| other.id == own_list || other.replaces.iter().any(has_spans))
 }
 
 /// Returns true if a block is older than `block_retention`.
@@ -50,35 +61,37 @@ pub(super) fn is_expired(
 }
 
 /// Returns the compacted blocks whose objects can be deleted. They must have been marked for longer
-/// than `compacted_block_retention`, and all blocks that they replaced must be marked. Otherwise
-/// the replaced blocks would become live again. If a large block was rewritten as several parts,
-/// the block that lists the parts is deleted last: without this list, the parts would not be live.
+/// than `compacted_block_retention`, and all blocks that they replaced must be gone. Otherwise a
+/// replaced block would count again: if it is not marked yet, if a listing has it from before it
+/// was marked, or if somebody brings marked blocks back. If a large block was rewritten as several
+/// parts, the block that lists them is deleted last: without it, the parts would not be live.
 pub fn deletable(
     list: &Blocklist,
     now_unix_nano: u64,
     settings: &CompactionSettings,
 ) -> Vec<BlockId> {
-    let unmarked = list.superseded_names();
+    let known: HashSet<BlockId> = list.known().flat_map(|block| block.names()).collect();
     list.compacted()
         .iter()
         .filter(|block| settings.may_change(&block.meta))
         .filter(|block| {
             is_past(block.compacted_unix_nano, settings.compacted_block_retention, now_unix_nano)
         })
-        .filter(|block| !block.meta.replaces.iter().any(|replaced| unmarked.contains(replaced)))
+        .filter(|block| !block.meta.replaces.iter().any(|replaced| known.contains(replaced)))
         .filter(|block| block.meta.parts.is_empty() || !list.has_parts_of(block.meta.id))
         .map(|block| block.meta.id)
         .collect()
 }
 
 /// Returns the folders without a meta that no writer is working on. Returns none if the tenant has
-/// blocks of Grafana Tempo that must not be changed: the folders may belong to that Tempo.
+/// blocks of Grafana Tempo that must not be changed: the folders may belong to that Tempo. Also
+/// returns none if there is no block at all: then nothing shows that this is a tenant's folder.
 pub fn abandoned(
     list: &Blocklist,
     now_unix_nano: u64,
     settings: &CompactionSettings,
 ) -> Vec<BlockId> {
-    if !list.known().all(|block| settings.may_change(block)) {
+    if list.known().next().is_none() || !list.known().all(|block| settings.may_change(block)) {
         return Vec::new();
     }
     list.unfinished()
@@ -88,7 +101,7 @@ pub fn abandoned(
         .collect()
 }
 
-fn is_past(since_unix_nano: u64, age: Duration, now_unix_nano: u64) -> bool {
+pub(super) fn is_past(since_unix_nano: u64, age: Duration, now_unix_nano: u64) -> bool {
     since_unix_nano.saturating_add(nanos(age)) < now_unix_nano
 }
 
@@ -101,6 +114,14 @@ pub struct RetentionReport {
     pub deleted: usize,
     /// The number of blocks that could not be marked or deleted. The next pass tries again.
     pub failed: usize,
+}
+
+impl RetentionReport {
+    pub(super) fn add(&mut self, other: Self) {
+        self.marked += other.marked;
+        self.deleted += other.deleted;
+        self.failed += other.failed;
+    }
 }
 
 /// A change to one block.
@@ -134,6 +155,7 @@ async fn take_step(
         Step::Mark(block) => {
             mark_compacted(store, &block).await?;
             catalog.mark_compacted(tenant, block.id, now_unix_nano);
+            tracing::info!(%tenant, block = %block.id, "a block has expired");
             Ok(Done::Marked)
         }
         Step::MarkReplaced(block) => {
@@ -142,7 +164,9 @@ async fn take_step(
             Ok(Done::Nothing)
         }
         Step::Delete(block) => {
-            delete_block(store, tenant, block).await?;
+            if !delete_block(store, tenant, block).await? {
+                return Ok(Done::Nothing);
+            }
             catalog.remove(tenant, block);
             Ok(Done::Deleted)
         }
@@ -150,6 +174,7 @@ async fn take_step(
             if !delete_unfinished(store, tenant, block).await? {
                 return Ok(Done::Nothing);
             }
+            tracing::info!(%tenant, %block, "deleted an abandoned block");
             catalog.remove(tenant, block);
             Ok(Done::Deleted)
         }
@@ -158,7 +183,8 @@ async fn take_step(
 
 /// Marks and deletes the blocks of one tenant that are due. Cost: two requests per marked block;
 /// one listing and one request per object for each deleted block.
-pub async fn apply(
+pub(super) async fn apply(
+    safeguards: &mut Safeguards,
     store: &dyn ObjectStore,
     catalog: &Catalog,
     tenant: &TenantId,
@@ -168,13 +194,23 @@ pub async fn apply(
 ) -> RetentionReport {
     let snapshot = catalog.snapshot(tenant);
     let list = &snapshot.blocklist;
-    let steps: Vec<Step> = expired(list, now_unix_nano, settings)
-        .into_iter()
-        .map(Step::Mark)
-        .chain(deletable(list, now_unix_nano, settings).into_iter().map(Step::Delete))
-        .chain(abandoned(list, now_unix_nano, settings).into_iter().map(Step::DeleteUnfinished))
-        .collect();
-    take_steps(store, catalog, tenant, now_unix_nano, steps, settings, metrics).await
+    let expired = safeguards.expired(tenant, list, now_unix_nano, settings).into_iter();
+    let abandoned = safeguards.abandoned(tenant, list, now_unix_nano, settings).into_iter();
+    let mut steps: Vec<Step> =
+        expired.map(Step::Mark).chain(abandoned.map(Step::DeleteUnfinished)).collect();
+    let mut report = RetentionReport::default();
+    // Each round makes the blocks of the next level of merging deletable.
+    loop {
+        let due = deletable(&catalog.snapshot(tenant).blocklist, now_unix_nano, settings);
+        steps.extend(due.into_iter().map(Step::Delete));
+        let round = std::mem::take(&mut steps);
+        let done =
+            take_steps(store, catalog, tenant, now_unix_nano, round, settings, metrics).await;
+        report.add(done);
+        if done.deleted == 0 || done.failed > 0 {
+            return report;
+        }
+    }
 }
 
 /// Takes these steps, some of them at the same time.
@@ -293,9 +329,13 @@ mod tests {
             id: id(number),
             modified_unix_nano: (NOW - hours_ago * 3_600) * SECOND,
         };
-        let list =
-            Blocklist::new(vec![], vec![], vec![], vec![unfinished(1, 23), unfinished(2, 25)]);
-        assert_eq!(abandoned(&list, NOW * SECOND, &CompactionSettings::default()), [id(2)]);
+        let beside = |live| {
+            let folders = vec![unfinished(1, 23), unfinished(2, 25)];
+            let list = Blocklist::new(live, vec![], vec![], folders);
+            abandoned(&list, NOW * SECOND, &CompactionSettings::default())
+        };
+        assert_eq!(beside(vec![Arc::new(created(3, 1))]), [id(2)]);
+        assert!(beside(vec![]).is_empty(), "a folder without blocks may not be a tenant");
     }
 
     #[tokio::test]
@@ -326,8 +366,10 @@ mod tests {
             .last_modified
             .timestamp_nanos_opt()
             .unwrap() as u64;
-        let pass =
-            async |now: u64| apply(&*store, &catalog, &tenant(), now, &settings, &metrics).await;
+        let mut guards = Safeguards::default();
+        let mut pass = async |now: u64| {
+            apply(&mut guards, &*store, &catalog, &tenant(), now, &settings, &metrics).await
+        };
         assert_eq!(pass(NOW * SECOND).await, RetentionReport { marked: 1, deleted: 0, failed: 0 });
         assert_eq!(pass(NOW * SECOND).await, RetentionReport::default());
         assert_eq!(
@@ -335,8 +377,16 @@ mod tests {
             RetentionReport { marked: 0, deleted: 1, failed: 0 }
         );
         let keep = CompactionSettings { block_retention: Duration::ZERO, ..settings.clone() };
-        let late =
-            apply(&*store, &catalog, &tenant(), now + 25 * 3_600 * SECOND, &keep, &metrics).await;
+        let late = apply(
+            &mut guards,
+            &*store,
+            &catalog,
+            &tenant(),
+            now + 25 * 3_600 * SECOND,
+            &keep,
+            &metrics,
+        )
+        .await;
         assert_eq!(late, RetentionReport { marked: 0, deleted: 1, failed: 0 });
         let left: Vec<_> =
             store.list(None).map(|object| object.unwrap().location.to_string()).collect().await;

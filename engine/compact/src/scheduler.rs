@@ -25,7 +25,7 @@ use skein_base::{
 };
 use skein_catalog::{
     BlockMeta, Catalog, WalRange,
-    meta::{mark_compacted, write_meta},
+    meta::{is_disk_full, mark_compacted, write_meta},
     poll::Poller,
 };
 use skein_spans::BlockId;
@@ -33,7 +33,7 @@ use tokio::sync::watch;
 
 use super::{
     CompactionMetrics, CompactionSettings, Job, TenantCompaction, TenantCompactions,
-    backoff::Backoff, retention, select,
+    backoff::Backoff, merger::discard, retention, safeguards::Safeguards, select,
 };
 
 /// Merges the spans of blocks.
@@ -80,6 +80,7 @@ pub struct Scheduler {
     tenants: Arc<dyn TenantCompactions>,
     metrics: CompactionMetrics,
     backoff: Backoff,
+    safeguards: Safeguards,
     /// The tenants of which the catalog may lack a merged block, because writing its meta or
     /// reading its parts has failed. Their blocks must be listed before the next merge.
     unsettled: HashSet<TenantId>,
@@ -108,6 +109,7 @@ impl Scheduler {
             tenants,
             metrics,
             backoff,
+            safeguards: Safeguards::default(),
             unsettled,
         }
     }
@@ -136,11 +138,12 @@ impl Scheduler {
         }
     }
 
-    /// Runs one pass over all tenants: marks blocks whose marking was interrupted, merges blocks,
-    /// and applies retention.
+    /// Runs one pass over all tenants: marks blocks whose marking was interrupted, applies
+    /// retention, and merges blocks.
     pub async fn run_cycle(&mut self, stop: &watch::Receiver<bool>) -> CycleReport {
         let mut report = CycleReport::default();
-        let tenants = self.catalog.tenants();
+        let tenants = self.catalog.served_tenants();
+        self.safeguards.keep_tenants(&tenants);
         self.metrics.keep_tenants(&tenants);
         self.backoff.keep_tenants(&tenants);
         for tenant in tenants {
@@ -159,14 +162,10 @@ impl Scheduler {
             self.mark_superseded(&tenant).await;
             let own = self.tenants.compaction(&tenant);
             let settings = self.settings.of_tenant(&own);
-            if !own.compaction_disabled {
-                self.merge_tenant(&tenant, &settings, stop, &mut report).await;
-            }
-            if self.unsettled.contains(&tenant) {
-                continue;
-            }
+            // Retention comes first: on a full disk, merges fail until it has made room.
             let now = self.clock.now_unix_nano();
             let done = retention::apply(
+                &mut self.safeguards,
                 &*self.store,
                 &self.catalog,
                 &tenant,
@@ -175,9 +174,10 @@ impl Scheduler {
                 &self.metrics,
             )
             .await;
-            report.retention.marked += done.marked;
-            report.retention.deleted += done.deleted;
-            report.retention.failed += done.failed;
+            report.retention.add(done);
+            if !own.compaction_disabled {
+                self.merge_tenant(&tenant, &settings, stop, &mut report).await;
+            }
         }
         report
     }
@@ -254,6 +254,10 @@ impl Scheduler {
     /// Runs steps 2 to 4 of a merge.
     async fn commit(&mut self, tenant: &TenantId, output: BlockMeta, job: &Job) -> Result<()> {
         if let Err(error) = write_meta(&*self.store, &output).await {
+            // After other failures, the meta may still arrive.
+            if is_disk_full(&error) {
+                discard(&*self.store, tenant, output.id).await;
+            }
             self.unsettled.insert(tenant.clone());
             return Err(error);
         }
@@ -270,8 +274,11 @@ impl Scheduler {
     /// tries again.
     async fn mark_superseded(&self, tenant: &TenantId) {
         let snapshot = self.catalog.snapshot(tenant);
-        let superseded = snapshot.blocklist.superseded().iter();
-        for block in superseded.filter(|block| self.settings.may_change(block)) {
+        let list = &snapshot.blocklist;
+        for block in list.superseded() {
+            if !self.settings.may_change(block) || retention::is_stray(list, block) {
+                continue;
+            }
             match mark_compacted(&*self.store, block).await {
                 Ok(()) => self.catalog.mark_compacted(tenant, block.id, self.clock.now_unix_nano()),
                 Err(error) => {

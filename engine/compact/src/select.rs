@@ -17,7 +17,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use skein_base::clock::nanos;
 use skein_catalog::BlockMeta;
 
-use super::{CompactionSettings, retention::is_expired};
+use super::{CompactionSettings, memory, retention::is_expired};
 
 /// Windows that ended within this time are new: only blocks of the same level are merged in them.
 /// The value is that of Tempo.
@@ -64,7 +64,8 @@ pub fn select(
     for block in blocks.iter().filter(|block| block.tempo.is_none() && !block.no_compaction) {
         let (block_window, level) = (window(block.max_end_unix_nano), block.compaction_level);
         let finished = settings.max_compaction_level > 0 && level >= settings.max_compaction_level;
-        let is_large = block.total_spans.saturating_mul(2) > settings.max_compaction_spans;
+        let is_large = block.total_spans.saturating_mul(2) > settings.max_compaction_spans
+            || memory::of_block(block) > settings.memory_bytes / 2;
         if finished || is_large || block_window == border {
             continue;
         }
@@ -117,14 +118,16 @@ fn jobs_of_group(
 /// Returns how many of the first blocks go into one merge. `blocks` must be in ascending order of
 /// size.
 fn run_length(group: &Group, blocks: &[&Arc<BlockMeta>], settings: &CompactionSettings) -> usize {
-    let (mut traces, mut spans, mut bytes) = (0u64, 0u64, 0u64);
+    let (mut traces, mut spans, mut bytes, mut held) = (0u64, 0u64, 0u64, 0u64);
     for (count, block) in blocks.iter().enumerate() {
         let too_large =
             group.is_old && count > 0 && block.data_bytes > bytes.saturating_mul(SIZE_RATIO_MAX);
         traces = traces.saturating_add(block.total_traces);
         spans = spans.saturating_add(block.total_spans);
         bytes = bytes.saturating_add(block.data_bytes);
+        held = held.saturating_add(memory::of_block(block));
         let over = count == settings.max_input_blocks
+            || held > settings.memory_bytes
             || traces > settings.max_compaction_objects
             || spans > settings.max_compaction_spans
             || bytes > settings.max_block_bytes;
@@ -320,5 +323,17 @@ mod tests {
             select(&[Arc::new(end_of_time)], NOW * SECOND, &CompactionSettings::default())
                 .is_empty()
         );
+    }
+
+    #[test]
+    fn a_merge_fits_into_its_memory() {
+        let settings = CompactionSettings { memory_bytes: 64 << 20, ..Default::default() };
+        let inputs = |mebibytes: u64| -> Vec<usize> {
+            let unpacked_bytes = Some(mebibytes << 20);
+            let sized = |number| Arc::new(BlockMeta { unpacked_bytes, ..block(number, NOW, NOW) });
+            let jobs = select(&[1, 2, 3, 4].map(sized), NOW * SECOND, &settings);
+            jobs.iter().map(|job| job.inputs.len()).collect()
+        };
+        assert_eq!([1, 7, 10, 11].map(inputs), [vec![4], vec![3], vec![2, 2], vec![]]);
     }
 }

@@ -431,7 +431,8 @@ impl Files {
         let prefix = format!("{folder}.");
         self.known.lock().retain(|name, _| !name.starts_with(&prefix));
         for entry in fs::read_dir(&self.folder).into_iter().flatten().flatten() {
-            if entry.file_name().to_string_lossy().starts_with(&prefix) {
+            let is_meant = |name: &str| name.starts_with(&prefix) && is_cached_object(name);
+            if entry.file_name().to_str().is_some_and(is_meant) {
                 // Another process may have removed it already.
                 drop(fs::remove_file(entry.path()));
             }
@@ -505,7 +506,7 @@ impl Files {
             let (Ok(name), Ok(meta)) = (entry.file_name().into_string(), entry.metadata()) else {
                 continue;
             };
-            if !meta.is_file() {
+            if !meta.is_file() || !is_cached_object(&name) {
                 continue;
             }
             let used_unix_nano = meta.modified().map_or(0, unix_nano);
@@ -528,6 +529,15 @@ impl Files {
         self.metrics.bytes.set(bytes as i64);
         Ok(files)
     }
+}
+
+/// Returns true for the names that [`CachedStore::file_name`] makes. The folder may have files of
+/// other programs, which must not be evicted.
+fn is_cached_object(name: &str) -> bool {
+    let Some((block, rest)) = name.split_once('.') else { return false };
+    let is_hash = |hash: &str| hash.len() == 8 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+    uuid::Uuid::try_parse(block).is_ok()
+        && rest.rsplit_once('.').is_some_and(|(_, end)| is_hash(end))
 }
 
 struct CachedFile {
@@ -610,7 +620,9 @@ impl CachedStore {
         hasher.update(self.bucket.as_bytes());
         hasher.update(b"\0");
         hasher.update(location.as_ref().as_bytes());
-        Some(format!("{folder}.{name}.{:08x}", hasher.finalize()))
+        let file = format!("{folder}.{name}.{:08x}", hasher.finalize());
+        // A file with another name would never be evicted.
+        is_cached_object(&file).then_some(file)
     }
 }
 

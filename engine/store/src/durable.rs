@@ -8,7 +8,7 @@ use std::{
     io::{self, Write},
     ops::Range,
     path::{Path as FilePath, PathBuf},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use async_trait::async_trait;
@@ -19,10 +19,13 @@ use object_store::{
     ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult,
     RenameOptions, Result, UpdateVersion, UploadPart, local::LocalFileSystem, path::Path,
 };
-use skein_base::error;
+use skein_base::{
+    clock::{Clock, SystemClock},
+    error,
+};
 
-/// An unfinished file of this age is removed when the store is opened. No upload takes this long,
-/// so its process has died.
+/// An unfinished file of this age may be removed. No upload takes this long, so its process has
+/// died.
 const STALE_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 /// A folder of objects. A write goes to a file beside the target (`name#1`, which listings do not
@@ -34,8 +37,8 @@ pub struct DurableLocal {
 }
 
 impl DurableLocal {
-    /// Opens a folder, creates it if necessary, and removes unfinished files older than a day.
-    /// Errors: `Unavailable` if it cannot be created or opened.
+    /// Opens a folder, and creates it if necessary. Errors: `Unavailable` if it cannot be created
+    /// or opened.
     pub fn open(path: impl AsRef<FilePath>) -> error::Result<Self> {
         let path = path.as_ref();
         let failed = |e: io::Error| {
@@ -44,10 +47,16 @@ impl DurableLocal {
         };
         fs::create_dir_all(path).map_err(failed)?;
         let root = path.canonicalize().map_err(failed)?;
-        remove_stale(&root, STALE_AFTER);
         // A plain delete leaves empty folders, which would be listed as blocks for ever.
         let inner = LocalFileSystem::new_with_prefix(&root)?.with_automatic_cleanup(true);
         Ok(Self { inner, root })
+    }
+
+    /// Removes the files of writes below `folder` that were begun more than a day ago and never
+    /// finished. Other programs may use such names too. So `is_own` gets the path of the object
+    /// within `folder`, and says whether Skein writes it. This blocks.
+    pub fn remove_unfinished_files(folder: &FilePath, is_own: &dyn Fn(&str) -> bool) {
+        remove_stale(folder, "", STALE_AFTER, is_own);
     }
 
     /// Runs file operations on a thread that may block.
@@ -142,19 +151,24 @@ fn write_synced(path: &FilePath, root: &FilePath, payload: &PutPayload) -> io::R
     sync_folders(path, root)
 }
 
-/// Returns true if a file name is that of an unfinished write.
-fn is_unfinished(name: &str) -> bool {
-    name.rsplit_once('#').is_some_and(|(_, number)| {
-        !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit())
-    })
+/// Returns the path of the object if `path` is that of an unfinished write.
+fn object_of_unfinished(path: &str) -> Option<&str> {
+    let (object, number) = path.rsplit_once('#')?;
+    (!number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit())).then_some(object)
 }
 
-fn remove_stale(folder: &FilePath, stale_after: Duration) {
+fn remove_stale(
+    folder: &FilePath,
+    prefix: &str,
+    stale_after: Duration,
+    is_own: &dyn Fn(&str) -> bool,
+) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let Ok(meta) = entry.metadata() else { continue };
+        let path = format!("{prefix}{}", entry.file_name().to_string_lossy());
         if meta.is_dir() {
-            remove_stale(&entry.path(), stale_after);
-        } else if is_unfinished(&entry.file_name().to_string_lossy())
+            remove_stale(&entry.path(), &format!("{path}/"), stale_after, is_own);
+        } else if object_of_unfinished(&path).is_some_and(is_own)
             && meta.modified().is_ok_and(|time| time.elapsed().is_ok_and(|age| age >= stale_after))
             && let Err(error) = fs::remove_file(entry.path())
         {
@@ -241,6 +255,10 @@ impl ObjectStore for DurableLocal {
 
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> Result<()> {
         self.inner.rename_opts(from, to, options).await?;
+        // As in a bucket, the object gets a new time. A block is deleted by the time of its mark.
+        let path = self.inner.path_to_filesystem(to)?;
+        let now = UNIX_EPOCH + Duration::from_nanos(SystemClock.now_unix_nano());
+        Self::blocking(move || File::open(path)?.set_modified(now)).await?;
         self.sync(to).await
     }
 }
@@ -343,13 +361,14 @@ mod tests {
             listed.iter().all(|path| !path.ends_with("#1") && !path.ends_with("#2")),
             "{listed:?}"
         );
+        DurableLocal::remove_unfinished_files(folder.path(), &|_| true);
         assert_eq!(
             names(&folder.path().join("t")).len(),
             4,
             "they are young: another process may be writing them"
         );
-        remove_stale(folder.path(), Duration::ZERO);
-        assert_eq!(names(&folder.path().join("t")), ["x", "z#a"]);
+        remove_stale(folder.path(), "", Duration::ZERO, &|object| object != "t/y");
+        assert_eq!(names(&folder.path().join("t")), ["x", "y#2", "z#a"]);
     }
 
     #[tokio::test]

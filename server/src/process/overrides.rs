@@ -1,8 +1,8 @@
 //! The limits in force: those of the configuration, and those per tenant from a file that is read
 //! again regularly. Limits are looked up at the time of use.
 //!
-//! If the file cannot be read or has a wrong key, the earlier limits stay in force. The failure is
-//! counted, and the same failure is logged only once.
+//! If the file cannot be read, is empty or has a wrong key, the earlier limits stay in force. The
+//! failure is counted, and the same failure is logged only once.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -27,6 +27,9 @@ use skein_ingest::limits::{IngestionLimits, LimitsSource};
 use tokio::sync::watch;
 
 use super::{ProcessContext, Task, user_overrides::UserOverrides};
+
+/// New limits apply when the file has had them for this long, or for one period if that is shorter.
+const SETTLING: Duration = Duration::from_secs(1);
 
 /// Starts to read the file regularly.
 pub fn spawn(shared: &ProcessContext) -> Task {
@@ -112,12 +115,44 @@ impl Overrides {
     /// Reads the file every `period` until `stop` is true or its sender is dropped. Without a file
     /// it only waits.
     pub async fn run(self: Arc<Self>, period: Duration, mut stop: watch::Receiver<bool>) {
-        while tokio::time::timeout(period, stop.wait_for(|stop| *stop)).await.is_err() {
+        let (mut pause, mut last) = (period, None);
+        while tokio::time::timeout(pause, stop.wait_for(|stop| *stop)).await.is_err() {
             let Some(file) = self.file.clone() else { continue };
-            match tokio::task::spawn_blocking(move || file.read()).await {
-                Ok(read) => self.take(read),
-                Err(error) => self
-                    .take(Err(Error::internal("reading the limits per tenant").with_source(error))),
+            let read =
+                tokio::task::spawn_blocking(move || file.read()).await.unwrap_or_else(|error| {
+                    Err(Error::internal("reading the limits per tenant").with_source(error))
+                });
+            last = self.take_if_settled(read, last);
+            pause = if last.is_some() { period.min(SETTLING) } else { period };
+        }
+    }
+
+    /// Applies changed limits only if the `last` reading had them too, and returns them otherwise.
+    /// The first half of a file that is being written is often valid, and lacks tenants.
+    fn take_if_settled(
+        &self,
+        read: Result<TenantOverrides>,
+        last: Option<TenantLimits>,
+    ) -> Option<TenantLimits> {
+        match read {
+            Ok(new) if new.limits != *self.tenants() && last.as_ref() != Some(&new.limits) => {
+                Some(new.limits)
+            }
+            read => {
+                self.take(read);
+                None
+            }
+        }
+    }
+
+    /// Warns about the defaults that the new and the changed entries lose.
+    fn warn_of_lost_defaults(&self, overrides: &TenantOverrides) {
+        let before = self.tenants();
+        let entries = overrides.limits.iter();
+        for (tenant, _) in entries.filter(|(tenant, limits)| before.of(tenant) != Some(*limits)) {
+            let lost = overrides.lost_defaults(tenant, &self.defaults).join(", ");
+            if !lost.is_empty() {
+                tracing::warn!(%tenant, lost, "an entry of the limits per tenant replaces all of overrides.defaults; repeat these keys in the entry to keep them");
             }
         }
     }
@@ -146,6 +181,7 @@ impl Overrides {
             return;
         }
         overrides.warnings.iter().for_each(Warning::log);
+        self.warn_of_lost_defaults(&overrides);
         tracing::info!(tenants = overrides.limits.len(), "limits per tenant taken over");
         self.metrics.show_tenants(&overrides.limits);
         *self.tenants.write() = Arc::new(overrides.limits);
@@ -359,5 +395,19 @@ mod tests {
         tokio::time::timeout(Duration::from_secs(60), read).await.unwrap();
         stop.send_replace(true);
         running.await.unwrap();
+    }
+
+    #[test]
+    fn a_half_written_file_changes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("overrides.yaml");
+        write(&path, "100");
+        let (overrides, _) = opened(&path).unwrap();
+        let mut last = None;
+        for (written, in_force) in [("2", 100), ("200", 100), ("200", 200)] {
+            write(&path, written);
+            last = overrides.take_if_settled(overrides.file.as_ref().unwrap().read(), last);
+            assert_eq!(overrides.limits(&tenant("a")).global.max_bytes_per_trace, in_force);
+        }
     }
 }

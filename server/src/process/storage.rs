@@ -1,14 +1,17 @@
 //! The object store, the list of blocks, and the loop that keeps the list up to date.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use object_store::ObjectStore;
 use skein_base::{
     error::Result,
     tenant::{SINGLE_TENANT, TenantId},
 };
-use skein_catalog::{Catalog, CatalogMetrics, poll::Poller};
-use skein_store::{Access, Backend, CacheMetrics, CachedStore, DiskCache, StoreMetrics};
+use skein_catalog::{Catalog, CatalogMetrics, meta::is_own_object, poll::Poller};
+use skein_ingest::log::owner::CLUSTER_FOLDER;
+use skein_store::{
+    Access, Backend, CacheMetrics, CachedStore, DiskCache, DurableLocal, StoreMetrics,
+};
 
 use super::{ProcessContext, Task, misplaced::warn_of_misplaced_blocks};
 
@@ -40,7 +43,8 @@ pub async fn open(shared: &ProcessContext) -> Result<Storage> {
         None => store,
     };
     let catalog = Catalog::new(CatalogMetrics::new(&shared.registry)?).with_disk_cache(disk_cache);
-    let catalog = Arc::new(catalog);
+    let only_tenant = (!shared.settings.multitenancy_enabled).then(TenantId::single);
+    let catalog = Arc::new(catalog.serving_only(only_tenant));
     let poller = Arc::new(Poller::new(store.clone(), catalog.clone(), settings));
     let report = poller.poll_once().await?;
     // A relative path leads to another folder if the server is started elsewhere.
@@ -52,6 +56,9 @@ pub async fn open(shared: &ProcessContext) -> Result<Storage> {
         unreadable_blocks = report.unreadable_blocks,
         "storage opened"
     );
+    if let Some(folder) = &folder {
+        remove_unfinished_files(folder, &catalog);
+    }
     if catalog.tenants().is_empty() && report.unreadable_blocks == 0 {
         // Not awaited, since the folders of a large bucket take some seconds to list.
         let store = store.clone();
@@ -61,6 +68,15 @@ pub async fn open(shared: &ProcessContext) -> Result<Storage> {
         warn_of_other_tenants(&catalog);
     }
     Ok(Storage { store, catalog, poller })
+}
+
+/// Removes the files that crashed processes were writing into a local store.
+fn remove_unfinished_files(folder: &Path, catalog: &Catalog) {
+    for tenant in catalog.served_tenants() {
+        let is_own = |path: &str| is_own_object(&tenant, path);
+        DurableLocal::remove_unfinished_files(&folder.join(tenant.as_str()), &is_own);
+    }
+    DurableLocal::remove_unfinished_files(&folder.join(CLUSTER_FOLDER), &|_| true);
 }
 
 /// Warns about tenants whose blocks no query reaches. Without `multitenancy_enabled`, queries read
@@ -76,7 +92,7 @@ fn warn_of_other_tenants(catalog: &Catalog) {
     tracing::warn!(
         tenants = others.len(),
         first = others[0],
-        "the store has blocks of tenants that no query reaches, because multitenancy_enabled is false"
+        "the store has blocks of tenants that no query reaches, because multitenancy_enabled is false; they are neither merged nor deleted"
     );
 }
 

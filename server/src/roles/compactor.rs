@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skein_base::error::Result;
 use skein_compact::{
-    BlockMerger, CompactionMetrics, Scheduler,
+    BlockMerger, CompactionMetrics, CompactionSettings, Scheduler,
     cluster::{
         ClusterScheduler, MergeQueue, SchedulerMetrics, SchedulerParts, Worker, WorkerMetrics,
     },
@@ -17,6 +17,7 @@ use skein_wire::peers::Peers;
 use crate::process::{
     ProcessContext,
     members::{Joined, StoredLogs, addresses_of},
+    memory::MemoryShares,
     storage::Storage,
     tasks::Task,
 };
@@ -36,7 +37,7 @@ pub(crate) fn spawn(shared: &ProcessContext, storage: &Storage) -> Result<Task> 
         storage.poller.clone(),
         Arc::new(merger(shared, storage)),
         shared.clock.clone(),
-        shared.settings.compactor.compaction.clone(),
+        settings(shared),
         CompactionMetrics::new(&shared.registry)?,
     );
     let scheduler = scheduler.with_tenants(shared.overrides.clone());
@@ -46,10 +47,17 @@ pub(crate) fn spawn(shared: &ProcessContext, storage: &Storage) -> Result<Task> 
     }))
 }
 
+fn settings(shared: &ProcessContext) -> CompactionSettings {
+    let memory_bytes = MemoryShares::of(&shared.settings).compaction_bytes;
+    CompactionSettings { memory_bytes, ..shared.settings.compactor.compaction.clone() }
+}
+
 fn merger(shared: &ProcessContext, storage: &Storage) -> BlockMerger {
-    let spans_max = shared.settings.compactor.compaction.max_compaction_spans;
-    let merger = BlockMerger::new(storage.store.clone()).dividing_above(spans_max);
-    merger.reporting_to(storage.catalog.clone())
+    let settings = settings(shared);
+    BlockMerger::new(storage.store.clone())
+        .dividing_above(settings.max_compaction_spans)
+        .within(settings.memory_bytes)
+        .reporting_to(storage.catalog.clone())
 }
 
 /// Compaction in a cluster: one process schedules, any number of them merge.
@@ -82,7 +90,7 @@ pub(crate) fn spawn_in_cluster(
             blocklist_poll: shared.settings.storage.trace.store.poll_interval(),
             logs: Arc::new(StoredLogs::new(joined, storage.store.clone())),
             clock: shared.clock.clone(),
-            settings: shared.settings.compactor.compaction.clone(),
+            settings: settings(shared),
             tenants: shared.overrides.clone(),
             metrics: metrics.clone(),
         };

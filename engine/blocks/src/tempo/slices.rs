@@ -56,6 +56,13 @@ impl TempoSlices {
         self.slices.iter().map(|(_, spans)| *spans)
     }
 
+    /// Returns the size of all pages without compression, according to the footer.
+    pub fn unpacked_bytes(&self) -> u64 {
+        let groups = self.file.parquet.metadata().row_groups().iter();
+        let sizes = groups.flat_map(|group| group.columns()).map(|it| it.uncompressed_size());
+        sizes.map(|bytes| u64::try_from(bytes).unwrap_or(0)).fold(0, u64::saturating_add)
+    }
+
     /// Opens a slice as if it were the whole block. Errors: `Data` if it is damaged, otherwise
     /// those of the store.
     pub async fn read(&self, number: usize) -> Result<TempoBlock> {

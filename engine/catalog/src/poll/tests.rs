@@ -231,9 +231,9 @@ async fn an_old_catalog_is_refreshed_and_a_new_one_is_not() {
         write_meta(&*store, &block(1, 0, 10)).await.unwrap();
         let mut poller = self::poller(store.clone());
         poller.interval = poll;
-        poller.refresh_if_old().await.unwrap();
+        poller.refresh_tenant_if_old(&tenant()).await.unwrap();
         write_meta(&*store, &block(2, 0, 10)).await.unwrap();
-        poller.refresh_if_old().await.unwrap();
+        poller.refresh_tenant_if_old(&tenant()).await.unwrap();
         assert_eq!(live(&poller).len(), expected, "{poll:?}");
     }
 }
@@ -260,4 +260,29 @@ async fn changed_objects_and_marks_of_tempo_are_seen() {
     assert_eq!((polled().await, polled().await), ((1, true), (1, true)));
     store.delete(&object_path(&tenant(), id(1), NO_COMPACTION_NAME)).await.unwrap();
     assert_eq!(polled().await, (1, false));
+}
+
+#[tokio::test]
+async fn a_tenant_that_cannot_be_listed_fails_only_its_own_queries() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Arc::new(DurableLocal::open(folder.path()).unwrap());
+    let broken = TenantId::parse("broken").unwrap();
+    write_meta(&*store, &block(1, 0, 10)).await.unwrap();
+    write_meta(&*store, &BlockMeta { tenant: broken.clone(), ..block(2, 0, 10) }).await.unwrap();
+    // A name with a control character is no path of an object, and fails the listing.
+    let obstacle = folder.path().join("broken/a\u{1}b");
+    std::fs::write(&obstacle, "").unwrap();
+    let poller = poller(store);
+    poller.refresh_tenant_if_old(&tenant()).await.unwrap();
+    assert_eq!(live(&poller), [id(1)]);
+    let error = poller.refresh_tenant_if_old(&broken).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable);
+
+    std::fs::remove_file(&obstacle).unwrap();
+    poller.refresh_tenant_if_old(&broken).await.unwrap();
+    assert_eq!(poller.catalog.snapshot(&broken).blocklist.live().len(), 1);
+    // A single failed poll does not make a new list old.
+    std::fs::write(&obstacle, "").unwrap();
+    assert_eq!(poller.poll_once().await.unwrap().failed_tenants.len(), 1);
+    poller.refresh_tenant_if_old(&broken).await.unwrap();
 }

@@ -296,7 +296,7 @@ impl Handout {
     /// others have nothing to merge.
     fn plan(&mut self, now: u64) {
         self.planned_unix_nano = Some(now);
-        let tenants = self.parts.catalog.tenants();
+        let tenants = self.parts.catalog.served_tenants();
         self.backoff.keep_tenants(&tenants);
         self.parts.metrics.keep_tenants(&tenants);
         let busy: HashSet<BlockId> = self.open.iter().flat_map(ids_of).collect();

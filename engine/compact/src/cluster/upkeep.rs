@@ -12,7 +12,7 @@ use skein_spans::BlockId;
 use tokio::sync::watch;
 
 use super::{SchedulerParts, handout::Listed, scheduler::LOOK_EVERY};
-use crate::{CompactionSettings, retention, retention::Step};
+use crate::{CompactionSettings, retention, retention::Step, safeguards::Safeguards};
 
 /// Marks and deletes blocks during one term of a scheduler, the time for which this process is the
 /// scheduler.
@@ -22,11 +22,12 @@ pub(super) struct Upkeep {
     /// The time at which this process first knew each block that replaces unmarked blocks. These
     /// may be marked some time after that (rule C2).
     known: HashMap<TenantId, HashMap<BlockId, u64>>,
+    safeguards: Safeguards,
 }
 
 impl Upkeep {
     pub(super) fn new(parts: Arc<SchedulerParts>, listed: Arc<Listed>) -> Self {
-        Self { parts, listed, known: HashMap::new() }
+        Self { parts, listed, known: HashMap::new(), safeguards: Safeguards::default() }
     }
 
     /// Lists all blocks. Then marks and deletes blocks once per `blocklist_poll`, until `stop` is
@@ -75,7 +76,8 @@ impl Upkeep {
 
     /// Marks and deletes blocks of all tenants.
     pub(super) async fn pass(&mut self) {
-        let tenants = self.parts.catalog.tenants();
+        let tenants = self.parts.catalog.served_tenants();
+        self.safeguards.keep_tenants(&tenants);
         self.known.retain(|tenant, _| tenants.contains(tenant));
         let may_delete = match self.parts.logs.is_any_waiting().await {
             Ok(is_waiting) => !is_waiting,
@@ -99,7 +101,7 @@ impl Upkeep {
         let snapshot = self.parts.catalog.snapshot(tenant);
         let now = self.parts.clock.now_unix_nano();
         let replaced = self.replaced(tenant, &snapshot.blocklist, now);
-        let expired = retention::expired(&snapshot.blocklist, now, settings);
+        let expired = self.safeguards.expired(tenant, &snapshot.blocklist, now, settings);
         let steps = replaced.into_iter().map(Step::MarkReplaced);
         self.take(tenant, steps.chain(expired.into_iter().map(Step::Mark)).collect()).await;
     }
@@ -129,24 +131,23 @@ impl Upkeep {
         let may_mark = |block: &&Arc<BlockMeta>| {
             !block.names().any(|name| too_new.contains(&name))
                 && self.parts.settings.may_change(block)
+                && !retention::is_stray(list, block)
         };
         list.superseded().iter().filter(may_mark).cloned().collect()
     }
 
     /// Deletes blocks that were marked long ago and replace nothing that still exists (rules C3 and
     /// C4), and folders without a meta.
-    async fn delete(&self, tenant: &TenantId, settings: &CompactionSettings) {
+    async fn delete(&mut self, tenant: &TenantId, settings: &CompactionSettings) {
         let settings = CompactionSettings {
             compacted_block_retention: self.parts.deletion_wait(settings),
             ..settings.clone()
         };
         let now = self.parts.clock.now_unix_nano();
-        let due = || -> Vec<Step> {
+        let mut due = || -> Vec<Step> {
             let list = &self.parts.catalog.snapshot(tenant).blocklist;
-            let needed = needed(list);
-            let deletable = retention::deletable(list, now, &settings);
-            let deletable = deletable.into_iter().filter(|id| !needed.contains(id));
-            let abandoned = retention::abandoned(list, now, &settings).into_iter();
+            let deletable = retention::deletable(list, now, &settings).into_iter();
+            let abandoned = self.safeguards.abandoned(tenant, list, now, &settings).into_iter();
             deletable.map(Step::Delete).chain(abandoned.map(Step::DeleteUnfinished)).collect()
         };
         if due().is_empty() {
@@ -158,7 +159,8 @@ impl Upkeep {
             tracing::warn!(%tenant, %error, "no block is deleted, because the blocks cannot be listed");
             return;
         }
-        self.take(tenant, due()).await;
+        let steps = due();
+        self.take(tenant, steps).await;
     }
 
     async fn take(&self, tenant: &TenantId, steps: Vec<Step>) {
@@ -170,17 +172,6 @@ impl Upkeep {
             tracing::info!(%tenant, ?report, "retention");
         }
     }
-}
-
-/// Returns the marked blocks that replace blocks which still exist. They must not be deleted yet,
-/// since another process may be listing the blocks right now. Perhaps its listing has a replaced
-/// block from before that block was marked. If the listing then missed the marked block that
-/// replaces it, the replaced block would count again.
-fn needed(list: &Blocklist) -> HashSet<BlockId> {
-    let known: HashSet<BlockId> = list.known().flat_map(|block| block.names()).collect();
-    let compacted = list.compacted().iter().map(|block| &block.meta);
-    let needed = compacted.filter(|meta| meta.replaces.iter().any(|id| known.contains(id)));
-    needed.map(|meta| meta.id).collect()
 }
 
 /// Waits for `time`, or until the process is to stop. Returns true in the second case.

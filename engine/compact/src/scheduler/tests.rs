@@ -5,11 +5,12 @@ use std::{
 };
 
 use futures::TryStreamExt;
-use object_store::memory::InMemory;
+use object_store::{ObjectStoreExt, memory::InMemory};
 use skein_base::clock::{SystemClock, TestClock};
 use skein_catalog::{
     CatalogMetrics,
     examples::{SECOND, block, id, tenant},
+    meta::META_NAME,
 };
 use skein_store::StorageSettings;
 use skein_testkit::faults::{FailingStore, LastChange};
@@ -432,4 +433,21 @@ fn an_output_inherits_from_its_inputs() {
         (3, 1, 9)
     );
     assert_eq!((output.replaces, output.wal), (vec![id(1), id(2)], vec![range(1, 4)]));
+}
+
+#[tokio::test]
+async fn parts_outlive_a_damaged_list() {
+    let (store, clock) = (Arc::new(InMemory::new()), Arc::new(TestClock::new(now())));
+    let seconds = now() / SECOND;
+    let new = |number| BlockMeta { replaces: vec![id(1)], ..block(number, seconds, seconds) };
+    let list = BlockMeta { parts: vec![id(3)], ..new(2) };
+    write_block(&*store, BlockMeta { part_of: Some(id(2)), ..new(3) }, &[7]).await;
+    store.put(&list.object_path(META_NAME), "{".into()).await.unwrap();
+    let mut process = Process::start(store.clone(), clock.clone()).await;
+    for _ in 0..2 {
+        assert_eq!(process.cycle().await, CycleReport::default());
+        clock.advance(Duration::from_secs(2 * 3_600));
+    }
+    write_meta(&*store, &list).await.unwrap();
+    assert_eq!(Process::start(store.clone(), clock).await.visible(&*store).await, [7]);
 }

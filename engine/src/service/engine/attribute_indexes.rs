@@ -99,7 +99,7 @@ impl Engine {
     /// Updates the indexes that lack many blocks. A thorough pass updates all that differ from the
     /// blocks of their tenant. Failures are only logged, since queries then read the blocks.
     pub(super) async fn update_attribute_indexes(&self, is_thorough: bool) {
-        let (indexes, tenants) = (&self.core.attribute_indexes, self.core.catalog.tenants());
+        let (indexes, tenants) = (&self.core.attribute_indexes, self.core.catalog.served_tenants());
         indexes.indexed.lock().retain(|tenant, _| tenants.binary_search(tenant).is_ok());
         for tenant in tenants {
             if let Err(error) = self.core.update_attribute_index(&tenant, is_thorough).await {

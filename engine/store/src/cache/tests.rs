@@ -42,7 +42,7 @@ impl Bucket {
 }
 
 fn path(number: usize) -> Path {
-    Path::from(format!("tenant/block-{number}/data"))
+    Path::from(format!("tenant/{}/data", uuid::Uuid::from_u128(number as u128)))
 }
 
 fn content(number: usize, range: Range<usize>) -> Bytes {
@@ -104,7 +104,7 @@ async fn a_folder_that_has_changed_after_all_is_read_again() {
     };
     assert_eq!((read(0).await, read(1).await), (content(0, 0..1_000), content(1, 0..1_000)));
     bucket.store.put(&path(0), content(5, 0..2_000).into()).await.unwrap();
-    store.cache.remove_folder("block-0".into());
+    store.cache.remove_folder(uuid::Uuid::nil().to_string());
     store.cache.settle().await;
     assert_eq!((read(0).await, read(1).await), (content(5, 0..2_000), content(1, 0..1_000)));
     assert_eq!(bucket.reads(), 3, "the other folder stays in the cache");
@@ -114,7 +114,7 @@ async fn a_folder_that_has_changed_after_all_is_read_again() {
 async fn objects_that_change_are_never_cached() {
     let (bucket, folder) = (Bucket::new(), tempfile::tempdir().unwrap());
     let store = bucket.cached(folder.path(), 1 << 20);
-    let meta = Path::from("tenant/block/meta.json");
+    let meta = Path::from(format!("tenant/{}/meta.json", uuid::Uuid::nil()));
     for text in ["one", "two"] {
         store.put(&meta, text.into()).await.unwrap();
         store.cache.settle().await;
@@ -249,4 +249,19 @@ async fn a_disk_that_fails_fails_no_read() {
     let metrics = CacheMetrics::new(&Registry::new()).unwrap();
     assert!(DiskCache::open(&path_of_cache, None, metrics.clone()).is_none(), "no folder");
     assert!(DiskCache::open(folder.path(), Some(0), metrics).is_none(), "switched off");
+}
+
+#[tokio::test]
+async fn files_of_other_programs_are_not_evicted() {
+    let folder = tempfile::tempdir().unwrap();
+    let foreign = ["invoice.pdf", "dump.sql.20240101"].map(|name| folder.path().join(name));
+    foreign.iter().for_each(|path| fs::write(path, vec![0; 100_000]).unwrap());
+    let bucket = Bucket::with_objects(60, 2_000).await;
+    let store = bucket.cached(folder.path(), 100_000);
+    for number in 0..60 {
+        store.get_range(&path(number), 0..2_000).await.unwrap();
+        store.cache.settle().await;
+    }
+    assert!(store.cache.files.metrics.evictions.get() > 0);
+    assert!(foreign.iter().all(|path| path.exists()));
 }

@@ -1,0 +1,163 @@
+//! Announces what retention is going to delete, and holds back deletions that may rest on a mistake.
+//!
+//! | mistake | safeguard |
+//! |---|---|
+//! | a retention that is too short | a warning with the blocks that expire. They can be brought back until they are deleted |
+//! | a clock that jumps ahead | no block expires for a day |
+//! | a block is being copied into the store, with the old times of its files | a folder must lack its meta for `compacted_block_retention` while this process watches |
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use skein_base::{
+    clock::{Stopwatch, format_duration, format_rfc3339},
+    tenant::TenantId,
+};
+use skein_catalog::{BlockMeta, Blocklist};
+use skein_spans::BlockId;
+
+use super::{CompactionSettings, retention};
+
+/// If the clock gains more than this between two passes, no block expires for as long.
+const JUMP: Duration = Duration::from_secs(24 * 3_600);
+
+/// The memory of earlier passes of retention.
+#[derive(Debug, Default)]
+pub(super) struct Safeguards {
+    tenants: HashMap<TenantId, Watched>,
+    /// The clock's last reading, and the time that has really passed since.
+    reading: Option<(u64, Stopwatch)>,
+    since_jump: Option<Stopwatch>,
+}
+
+#[derive(Debug, Default)]
+struct Watched {
+    /// The `block_retention` of the last pass.
+    retention: Option<Duration>,
+    unfinished: HashMap<BlockId, Unfinished>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Unfinished {
+    first_seen_unix_nano: u64,
+    is_logged: bool,
+}
+
+impl Safeguards {
+    /// Forgets the tenants that are not in `tenants`, which must be sorted.
+    pub(super) fn keep_tenants(&mut self, tenants: &[TenantId]) {
+        self.tenants.retain(|tenant, _| tenants.binary_search(tenant).is_ok());
+    }
+
+    /// Returns the blocks to mark because of their age.
+    pub(super) fn expired(
+        &mut self,
+        tenant: &TenantId,
+        list: &Blocklist,
+        now_unix_nano: u64,
+        settings: &CompactionSettings,
+    ) -> Vec<Arc<BlockMeta>> {
+        if !self.trusts_clock(now_unix_nano) {
+            return Vec::new();
+        }
+        let blocks = retention::expired(list, now_unix_nano, settings);
+        let kept = settings.block_retention;
+        let before = self.tenants.entry(tenant.clone()).or_default().retention.replace(kept);
+        let news = match before {
+            Some(before) if !kept.is_zero() && (before.is_zero() || kept < before) => {
+                format!("retention has become shorter than {}", shown(before))
+            }
+            // The retention before the start is not known, and may have been longer.
+            None if !blocks.is_empty() => "blocks are past their retention at the start".to_owned(),
+            _ => return blocks,
+        };
+        let written = || blocks.iter().map(|block| block.created_unix_nano);
+        tracing::warn!(
+            %tenant,
+            block_retention = %shown(kept),
+            blocks = blocks.len(),
+            traces = blocks.iter().map(|block| block.total_traces).sum::<u64>(),
+            bytes = blocks.iter().map(|block| block.data_bytes).sum::<u64>(),
+            oldest = written().min().map(format_rfc3339),
+            newest = written().max().map(format_rfc3339),
+            deleted_in = %format_duration(settings.compacted_block_retention),
+            "{news}; until the blocks are deleted they can be brought back, see Retention in docs/operations.md"
+        );
+        blocks
+    }
+
+    fn trusts_clock(&mut self, now_unix_nano: u64) -> bool {
+        if let Some((before, since)) = self.reading.replace((now_unix_nano, Stopwatch::start()))
+            && Duration::from_nanos(now_unix_nano.saturating_sub(before)) > since.elapsed() + JUMP
+        {
+            let (from, to) = (format_rfc3339(before), format_rfc3339(now_unix_nano));
+            tracing::error!(%from, %to, "the clock has jumped ahead, so no block expires for a day; if it is wrong, set it before the process starts again");
+            self.since_jump = Some(Stopwatch::start());
+        }
+        self.since_jump.is_none_or(|since| since.elapsed() > JUMP)
+    }
+
+    /// Returns the folders without a meta that are to be deleted now.
+    pub(super) fn abandoned(
+        &mut self,
+        tenant: &TenantId,
+        list: &Blocklist,
+        now_unix_nano: u64,
+        settings: &CompactionSettings,
+    ) -> Vec<BlockId> {
+        let watched = &mut self.tenants.entry(tenant.clone()).or_default().unfinished;
+        let before = std::mem::take(watched);
+        let new = Unfinished { first_seen_unix_nano: now_unix_nano, is_logged: false };
+        let ids = list.unfinished().iter().map(|folder| folder.id);
+        watched.extend(ids.map(|id| (id, before.get(&id).copied().unwrap_or(new))));
+        let mut blocks = retention::abandoned(list, now_unix_nano, settings);
+        blocks.retain(|block| {
+            let Some(folder) = watched.get_mut(block) else { return false };
+            if !std::mem::replace(&mut folder.is_logged, true) {
+                tracing::warn!(%tenant, %block, "an abandoned block has no meta.json and will be deleted");
+            }
+            let wait = settings.compacted_block_retention;
+            retention::is_past(folder.first_seen_unix_nano, wait, now_unix_nano)
+        });
+        blocks
+    }
+}
+
+fn shown(retention: Duration) -> String {
+    if retention.is_zero() { "for ever".to_owned() } else { format_duration(retention) }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_catalog::{
+        UnfinishedBlock,
+        examples::{SECOND, block, id, tenant},
+    };
+
+    use super::*;
+
+    const HOUR: u64 = 3_600 * SECOND;
+
+    /// Returns a block and a folder without a meta, both of the time 0.
+    fn list() -> Blocklist {
+        let folder = UnfinishedBlock { id: id(2), modified_unix_nano: 0 };
+        Blocklist::new(vec![Arc::new(block(1, 0, 0))], vec![], vec![], vec![folder])
+    }
+
+    #[test]
+    fn a_clock_that_jumps_ahead_expires_nothing() {
+        let settings = CompactionSettings::default();
+        let expired = |hours: [u64; 3]| {
+            let mut guards = Safeguards::default();
+            hours.map(|hour| guards.expired(&tenant(), &list(), hour * HOUR, &settings).len())
+        };
+        assert_eq!(expired([335, 336, 337]), [0, 0, 1]);
+        assert_eq!(expired([1, 9_000, 9_001]), [0, 0, 0]);
+    }
+
+    #[test]
+    fn a_copy_with_old_times_has_an_hour_to_get_its_meta() {
+        let (mut guards, settings) = (Safeguards::default(), CompactionSettings::default());
+        let abandoned = |hour: u64| guards.abandoned(&tenant(), &list(), hour * HOUR, &settings);
+        assert_eq!([72, 73, 74].map(abandoned), [vec![], vec![], vec![id(2)]]);
+    }
+}
