@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use skein_base::{
     clock::{Clock, Stopwatch, SystemClock},
     error::{Error, ErrorKind, Result},
+    text::printable,
 };
 use tokio::sync::Semaphore;
 
@@ -126,7 +127,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
         .filter_map(move |payload| match payload {
             Ok(payload) => Some(Ok(payload)),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                mistaken.bar.suspend(|| eprintln!("skein: {}", error.message()));
+                mistaken.print(error.message());
                 None
             }
             Err(error) => {
@@ -290,19 +291,24 @@ struct Report {
 }
 
 impl Report {
+    /// Prints a line. It may quote a file, so its control characters are escaped.
+    fn print(&self, text: &str) {
+        self.bar.suspend(|| eprintln!("skein: {}", printable(text)));
+    }
+
     /// Prints a remark. Repeated remarks that differ only in their numbers are printed once.
     fn note(&self, text: &str) {
         let words: String = text.chars().filter(|c| !c.is_ascii_digit()).collect();
         let mut last = self.last.lock();
         if *last != words {
             *last = words;
-            self.bar.suspend(|| eprintln!("skein: {text}"));
+            self.print(text);
         }
     }
 
     fn mistake(&self, error: &Error) {
         if self.mistakes.fetch_add(1, Relaxed) < SHOWN_MISTAKES_MAX as u64 {
-            self.bar.suspend(|| eprintln!("skein: {error}"));
+            self.print(&error.to_string());
         }
     }
 }

@@ -1,9 +1,15 @@
 //! Writes the log of the process to stderr, as text or as JSON.
 
-use std::fmt;
+use std::{
+    fmt,
+    io::{self, Write},
+};
 
 use serde_json::{Map, Value};
-use skein_base::clock::{Clock, SystemClock, format_rfc3339};
+use skein_base::{
+    clock::{Clock, SystemClock, format_rfc3339},
+    text::printable,
+};
 use tracing::{
     Event, Subscriber,
     field::{Field, Visit},
@@ -22,13 +28,27 @@ pub(crate) fn start(level: &str, format: &str) {
     ));
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(|| PrintableStderr)
         .with_ansi(false)
         .with_target(false);
     if format == "json" {
         log.event_format(JsonLines).init();
     } else {
         log.init();
+    }
+}
+
+/// Standard error with control characters escaped, since the log quotes texts of senders.
+struct PrintableStderr;
+
+impl Write for PrintableStderr {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        io::stderr().write_all(printable(&String::from_utf8_lossy(line)).as_bytes())?;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
