@@ -409,10 +409,10 @@ fn text_is_found_as_it_was_pasted() {
 
 #[test]
 fn a_pattern_on_numbers_gets_a_warning() {
-    use skein_proto::otlp::common::v1::any_value::Value::IntValue;
     let server = Server::start(json!({}));
     let mut span = otlp::span([1; 16], 1, 0, "pay", 1_700_000_000_000_000_000, 1_000);
-    span.attributes = vec![attribute("customer", IntValue(4)), attribute("code", text("5"))];
+    span.attributes =
+        vec![attribute("customer", any_value::Value::IntValue(4)), attribute("code", text("5"))];
     let request = otlp::request("shop", vec![span]);
     wait(server.client().send(Transport::HttpProtobuf, Compression::None, "shop", &request))
         .unwrap();

@@ -9,7 +9,7 @@ mod wide_rows;
 use serde_json::{Value, json};
 
 use crate::{
-    harness::{Client, Compression, Server, Transport, merge, wait},
+    harness::{Client, Compression, Server, Transport, wait},
     otlp::{self, attribute, text},
 };
 
@@ -22,12 +22,10 @@ const LONG_BYTES: usize = 100_000;
 
 /// Starts a server with little memory and `spans` spans. `read` has the limits of statements.
 fn small_server(spans: u64, read: Value) -> Server {
-    let mut settings = json!({
+    let server = Server::start(json!({
         "memory": { "limit_bytes": LIMIT_BYTES },
-        "distributor": { "max_attribute_bytes": 0 },
-    });
-    merge(&mut settings, json!({ "overrides": { "defaults": { "read": read } } }));
-    let server = Server::start(settings);
+        "overrides": { "defaults": { "read": read } },
+    }));
     load(server.client(), spans);
     server
 }

@@ -42,9 +42,6 @@ pub(super) const PARAMETERS: &[&str] = &["query", "parameters", "format", "formu
 const FORMULA_WARNING: &str = "some cells begin with =, +, - or @, and a spreadsheet would run them as formulas: \
      formulas=escape in the URL makes them text, formulas=keep ends this warning";
 
-/// How often the connection gets the chance to send its buffered bytes before an error closes it.
-const FLUSH_TURNS: usize = 4;
-
 /// The content types of answers. The first one is the default for requests without `Accept`.
 const TYPES: [(&str, RowFormat); 6] = [
     ("application/json", RowFormat::Json),
@@ -315,17 +312,7 @@ fn frames(format: RowFormat, first: Bytes, rest: Rest) -> impl Stream<Item = Res
             }
         })
     });
-    stream::iter([Ok(Frame::data(first))]).chain(others.flat_map(stream::iter).then(flushed))
-}
-
-/// Lets the connection send its buffered bytes before it receives an error, which closes it.
-async fn flushed(frame: Result<Frame<Bytes>>) -> Result<Frame<Bytes>> {
-    if frame.is_err() {
-        for _ in 0..FLUSH_TURNS {
-            tokio::task::yield_now().await;
-        }
-    }
-    frame
+    stream::iter([Ok(Frame::data(first))]).chain(others.flat_map(stream::iter))
 }
 
 /// Returns the last frames of an answer that failed. Text formats get a line with the reason.

@@ -87,7 +87,7 @@ fn large_sizes_take_no_memory() {
 
 #[test]
 fn workers_take_no_memory_for_large_sizes_and_guard_their_plans() {
-    let cluster = Processes::start(&[]);
+    let cluster = Processes::start(&["--ingesters", "1", "--queriers", "2", "--distributors", "1"]);
     let client = cluster.client();
     load(&client, 1);
     check_sizes(&client);
