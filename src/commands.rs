@@ -55,7 +55,8 @@ pub(crate) fn run() -> ExitCode {
     match result {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("skein: {error}");
+            // Errors quote stored texts.
+            eprintln!("skein: {}", skein_base::text::printable(&error.to_string()));
             ExitCode::FAILURE
         }
     }

@@ -10,11 +10,11 @@ use skein_base::{
 };
 use skein_net::tenant::Tenants;
 
-use super::{HttpError, format::Format, params::Params};
+use super::{HttpError, format::Format, number_patterns::with_warning, params::Params};
 use crate::{
     Frontend,
     service::metrics_query::MetricsInput,
-    window::{metrics_window, read_time},
+    window::{Times, metrics_window, read_time},
 };
 
 /// `time` is another name for `end`, as in Prometheus. An instant query ignores `step` and
@@ -42,10 +42,15 @@ pub(super) async fn range(
     params: Params,
 ) -> Result<Response, HttpError> {
     let step = params.get("step").map(parse_step).transpose()?.map(nanos);
-    let asked = frontend.query_range(&tenants, input(&frontend, &params, step)?, None).await;
+    let input = input(&frontend, &params, step)?;
+    let times = Times::of_nanos(input.start, input.end);
+    let asked = frontend.query_range(&tenants, input, None).await;
     let (answer, cost) = asked.map_err(|error| params.with_curl_advice(error, &headers))?;
     let _memory = frontend.memory_to_write(&answer)?;
-    Ok(Format::Json.write(&answer, &cost))
+    let is_empty =
+        answer.series.iter().flat_map(|series| &series.samples).all(|sample| sample.value == 0.0);
+    let response = Format::Json.write(&answer, &cost);
+    Ok(with_warning(response, &frontend, &tenants, &params, is_empty.then_some(times)).await)
 }
 
 pub(super) async fn instant(
@@ -54,10 +59,14 @@ pub(super) async fn instant(
     headers: HeaderMap,
     params: Params,
 ) -> Result<Response, HttpError> {
-    let asked = frontend.query_instant(&tenants, input(&frontend, &params, None)?, None).await;
+    let input = input(&frontend, &params, None)?;
+    let times = Times::of_nanos(input.start, input.end);
+    let asked = frontend.query_instant(&tenants, input, None).await;
     let (answer, cost) = asked.map_err(|error| params.with_curl_advice(error, &headers))?;
     let _memory = frontend.memory_to_write(&answer)?;
-    Ok(Format::Json.write(&answer, &cost))
+    let is_empty = answer.series.iter().all(|series| series.value == 0.0);
+    let response = Format::Json.write(&answer, &cost);
+    Ok(with_warning(response, &frontend, &tenants, &params, is_empty.then_some(times)).await)
 }
 
 fn input(frontend: &Frontend, params: &Params, step: Option<u64>) -> Result<MetricsInput> {

@@ -11,6 +11,7 @@ mod layers;
 mod mcp;
 mod metrics;
 mod metrics_query;
+mod number_patterns;
 mod params;
 mod paths;
 mod process;

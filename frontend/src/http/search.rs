@@ -9,6 +9,7 @@ use skein_net::tenant::Tenants;
 use super::{
     HttpError,
     format::{Format, TEXT, body},
+    number_patterns::with_warning,
     params::{ATTRIBUTES, Params},
 };
 use crate::{Frontend, logfmt, service::SearchInput};
@@ -41,10 +42,14 @@ pub(super) async fn search(
             frontend.explain_search(&tenants, input(&frontend, &params)?, analyze).await?,
         ));
     }
-    let asked = frontend.search(&tenants, input(&frontend, &params)?, None).await;
+    let input = input(&frontend, &params)?;
+    let times = input.times;
+    let asked = frontend.search(&tenants, input, None).await;
     let (answer, cost) = asked.map_err(|error| params.with_curl_advice(error, &headers))?;
     let _memory = frontend.memory_to_write(&answer)?;
-    Ok(Format::of(&headers).write(&answer, &cost))
+    let (response, is_empty) =
+        (Format::of(&headers).write(&answer, &cost), answer.traces.is_empty());
+    Ok(with_warning(response, &frontend, &tenants, &params, is_empty.then_some(times)).await)
 }
 
 /// Reads the parameter `explain`. Returns false for `plan`, which only shows the plan, and true for

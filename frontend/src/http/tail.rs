@@ -46,6 +46,7 @@ pub(super) async fn tail(
     let query = params.query().unwrap_or("{ }").to_owned();
     let request = tail_request(query, columns, params.get("lookback"), backend.now_unix_nano())?;
     let (schema, batches) = frontend.flight.follow(backend, &tenant, request).await?;
+    let batches = RowFormat::JsonLines.in_pieces(batches);
     let writer = RowWriter::new(RowFormat::JsonLines, &schema)?;
     let lines = stream::unfold(Some((batches, writer)), |open| async move {
         let (mut batches, mut writer) = open?;
