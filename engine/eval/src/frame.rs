@@ -149,8 +149,8 @@ impl Frame {
         Ok(Self { taken_over: Some((field.clone(), vector)), columns, ..frame })
     }
 
-    /// Returns `pattern`, compiled for the values of `matched`. For ids, the pattern ignores case
-    /// and leading zeros. Errors: `Invalid`.
+    /// Returns `pattern`, compiled for the values of `matched`. For ids, see [`Matcher::of_ids`].
+    /// Errors: `Invalid`, `Exhausted`.
     pub fn matcher(&self, matched: &FieldExpr, pattern: &str) -> Result<Arc<Matcher>> {
         let digits = matched.id_field().and_then(Intrinsic::id_digits);
         if let Some(matcher) =
@@ -163,6 +163,7 @@ impl Frame {
             None if self.rows <= SHARED_MATCHER_ROWS_MAX => Matcher::of(pattern)?,
             None => Arc::new(Arc::unwrap_or_clone(Matcher::of(pattern)?)),
         };
+        self.hold(matcher.bytes())?;
         self.matchers
             .borrow_mut()
             .entry(digits)

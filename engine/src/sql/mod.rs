@@ -25,6 +25,7 @@
 //! | `functions` | table functions, `attr()`, and the functions of sketches |
 //! | `sketch` | summaries of numbers that can be merged, for percentiles |
 //! | `system` | the tables of the schema `system` |
+//! | `wildcard` | faster planning of `SELECT *` over many columns |
 //! | `grouping` | faster `GROUP BY` for texts |
 //! | `distinct_counts` | faster `count(DISTINCT …)` of texts with `GROUP BY` |
 //! | `percentiles` | faster `approx_percentile_cont()` with `GROUP BY` |
@@ -85,6 +86,7 @@ mod utc;
 mod walk;
 mod warning;
 pub mod widths;
+mod wildcard;
 pub mod worker_memory;
 pub mod write;
 

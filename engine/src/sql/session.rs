@@ -54,6 +54,7 @@ use skein_source::{
 use tokio::runtime::Handle;
 
 use super::{
+    block_choice::{self, BlockNeed, Premises},
     columns::{self, SqlColumn, rare_name},
     distinct_counts::DistinctCounts,
     error::{missing_field, sql_error},
@@ -73,6 +74,7 @@ use super::{
     undivided::needs_one_process,
     utc, walk,
     warning::warning_of,
+    wildcard,
     worker_memory::RunOptions,
 };
 use crate::{
@@ -213,6 +215,8 @@ impl fmt::Debug for Distribution {
 pub struct SessionParts {
     /// The sources of the spans.
     pub sources: Arc<SourceSet>,
+    /// The facts that the plan takes from elsewhere than its sources.
+    pub premises: Arc<Premises>,
     /// The runtime, with its memory pool.
     pub runtime: Arc<RuntimeEnv>,
     /// The number of partitions of each scan. They are read at the same time.
@@ -231,15 +235,7 @@ impl SqlStatement {
         parts: SessionParts,
         text: &'a str,
     ) -> BoxFuture<'a, Result<Self>> {
-        Box::pin(async move {
-            let running = parts.log.begin(tenant, Language::Sql, text);
-            let statement = Self::planned(tenant, parts, text).await;
-            match &statement {
-                Ok(_) => running.forget(),
-                Err(error) => running.end(Some(error)),
-            }
-            statement
-        })
+        Box::pin(Self::planned(tenant, parts, text))
     }
 
     async fn planned(tenant: &TenantId, parts: SessionParts, text: &str) -> Result<Self> {
@@ -265,7 +261,8 @@ impl SqlStatement {
         let rare = name_rare_attributes(&mut statement);
         let columns = add_tables(&context, tenant, &parts, rare).await?;
         names::quote(&mut statement, &columns);
-        let plan = match context.state().statement_to_plan(statement).await {
+        let hides_star = wildcard::hide(&mut statement);
+        let plan = match parts.premises.state_of(&context).statement_to_plan(statement).await {
             Err(error) if error.strip_backtrace().contains(UNNAMED_IN_ORDER_BY) => {
                 // `ORDER BY` refers to a computed column without a name. Give such columns names
                 // and plan again. For this, parse the text again: otherwise a copy of every
@@ -274,7 +271,7 @@ impl SqlStatement {
                 names::name_sorted_columns(&mut statement);
                 name_rare_attributes(&mut statement);
                 names::quote(&mut statement, &columns);
-                context.state().statement_to_plan(statement).await
+                parts.premises.state_of(&context).statement_to_plan(statement).await
             }
             plan => plan,
         };
@@ -292,6 +289,7 @@ impl SqlStatement {
                 _ => sql_error(error),
             }
         })?;
+        let plan = if hides_star { wildcard::restore(plan) } else { plan };
         let reading = SQLOptions::new()
             .with_allow_ddl(false)
             .with_allow_dml(false)
@@ -389,6 +387,21 @@ impl SqlStatement {
         })
     }
 
+    /// Returns the blocks that the scans of the statement need. Errors: `Invalid`.
+    pub(crate) fn block_needs(&self) -> Result<Vec<BlockNeed>> {
+        let (plan, state) =
+            (self.planned.plan(), self.parts.premises.state_of(self.planned.session()));
+        let optimized = spell_constants(plan.clone()).and_then(|plan| state.optimize(&plan));
+        block_choice::needs_of(plan, &optimized.map_err(sql_error)?)
+    }
+
+    /// Returns the attribute columns of all tables. Errors: those of the sources.
+    pub(crate) async fn attributes(&self) -> Result<Vec<SqlColumn>> {
+        let mut all = block_choice::attributes_of(self.parts.sources.sources().await?);
+        all.extend(block_choice::lacking(&self.parts.premises.attributes, &all));
+        Ok(all)
+    }
+
     /// Returns a warning for the user if the statement probably computes something else than was
     /// meant.
     pub fn warning(&self) -> Option<&'static str> {
@@ -451,7 +464,7 @@ impl SqlStatement {
 
     async fn started(self, parameters: Option<ParamValues>) -> Result<SqlRows> {
         let Self { part, limits, parts: SessionParts { sources, .. }, memory, .. } = self.clone();
-        let mut state = self.planned.session().state();
+        let mut state = self.parts.premises.state_of(self.planned.session());
         state.config_mut().options_mut().extensions.insert(RunOptions::new(&limits));
         let plan = guarded(self.physical(parameters).await?).map_err(sql_error)?;
         let runtime = limits.runtime(state.runtime_env())?;
@@ -487,7 +500,7 @@ impl SqlStatement {
             None => plan,
         };
         check_given(&plan)?;
-        let state = self.planned.session().state();
+        let state = self.parts.premises.state_of(self.planned.session());
         let plan =
             spell_constants(plan).and_then(|plan| state.optimize(&plan)).map_err(sql_error)?;
         statements::check_constants(&plan)?;
@@ -594,7 +607,7 @@ async fn add_tables(
     rare: Vec<String>,
 ) -> Result<HashSet<String>> {
     let sources = parts.sources.sources().await?;
-    let mut spans = columns::span_columns(sources);
+    let mut spans = parts.premises.completed(FieldLevel::Span, columns::span_columns(sources));
     spans.extend(rare.iter().map(|key| SqlColumn::rare(key, sources)));
     let table = |level, columns| Arc::new(SqlTable::new(parts.sources.clone(), level, columns));
     let schema = Arc::new(MemorySchemaProvider::new());
@@ -602,7 +615,10 @@ async fn add_tables(
         schema.register_table(name.to_owned(), table).map(drop).map_err(sql_error)
     };
     add("spans", table(FieldLevel::Span, spans.clone()))?;
-    let (events, links) = (columns::event_columns(sources), columns::link_columns(sources));
+    let (events, links) = (
+        parts.premises.completed(FieldLevel::Event, columns::event_columns(sources)),
+        parts.premises.completed(FieldLevel::Link, columns::link_columns(sources)),
+    );
     let names = [&spans, &events, &links].into_iter().flatten().map(|column| column.name.clone());
     let names = names.collect();
     add("events", table(FieldLevel::Event, events))?;

@@ -148,7 +148,7 @@ impl Planning<'_> {
         };
         let named = lacking(&attributes_named_in(self.text), &attributes_of(&[]));
         let needs = match self.needs_of_draft(named.clone()).await {
-            Err(error) if error.kind() == ErrorKind::Invalid => {
+            Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Internal) => {
                 // The statement is wrong, or a function refuses an attribute of unknown type. The
                 // real columns of the newest spans tell which, and give the better message.
                 let since = u32::try_from(newest / 1_000_000_000).unwrap_or(u32::MAX);
@@ -167,15 +167,14 @@ impl Planning<'_> {
         let statement = self.over(&chosen, &named).await?;
         // With the real types, the optimiser might keep a scan that it has removed from the draft.
         let is_covered = |real: Vec<BlockNeed>| real.iter().all(|need| needs.contains(need));
-        if chosen == all || named.is_empty() || statement.block_needs().await.is_ok_and(is_covered)
-        {
+        if chosen == all || named.is_empty() || statement.block_needs().is_ok_and(is_covered) {
             return Ok(statement);
         }
         self.over(&all, &[]).await
     }
 
     async fn needs_of_draft(&self, attributes: Vec<SqlColumn>) -> Result<Vec<BlockNeed>> {
-        self.plan(None, attributes).await?.block_needs().await
+        self.plan(None, attributes).await?.block_needs()
     }
 
     /// Plans over the blocks of `needs`. If they lack some of the `named` attributes, takes the types
