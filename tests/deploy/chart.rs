@@ -15,7 +15,7 @@ use crate::tools::{self, or_skip};
 const KUBERNETES: [&str; 2] = ["1.25", "1.37"];
 
 /// Kinds that operators add to Kubernetes. Their schemas come with the operators.
-const OF_OPERATORS: [&str; 2] = ["ServiceMonitor", "PrometheusRule"];
+pub const OF_OPERATORS: [&str; 2] = ["ServiceMonitor", "PrometheusRule"];
 
 /// Secrets and similar objects that users must create themselves, as the values files say.
 const OF_USERS: [&str; 6] =
@@ -42,8 +42,12 @@ pub fn render(helm: &Path, values: &Path) -> Vec<Value> {
     let output = command.arg(values).output().unwrap();
     let problem = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}: {problem}", values.display());
-    let text = String::from_utf8(output.stdout).unwrap();
-    let documents = serde_yaml_ng::Deserializer::from_str(&text);
+    objects(&String::from_utf8(output.stdout).unwrap())
+}
+
+/// Returns the objects of a manifest.
+pub fn objects(manifest: &str) -> Vec<Value> {
+    let documents = serde_yaml_ng::Deserializer::from_str(manifest);
     let read = |document| <Value as serde::Deserialize>::deserialize(document).unwrap();
     documents.map(read).filter(|object| !object.is_null()).collect()
 }
@@ -98,7 +102,7 @@ fn ports(workload: &Value) -> BTreeSet<&str> {
 }
 
 /// Checks that what the objects refer to exists.
-fn check_references(objects: &[Value], findings: &mut Findings) {
+pub fn check_references(objects: &[Value], findings: &mut Findings) {
     let workloads = workloads(objects);
     for service in of_kind(objects, "Service") {
         let found = selected(&workloads, &service["spec"]["selector"]);
@@ -128,6 +132,17 @@ fn check_references(objects: &[Value], findings: &mut Findings) {
         // it.
         let replicas = found.map_or(&Value::Null, |it| &it["spec"]["replicas"]);
         findings.equal(&format!("replicas of {}", name(scaler)), &Value::Null, replicas);
+        // Utilization is a share of the request. A limit alone serves as the request.
+        let resources =
+            found.map_or(
+                &Value::Null,
+                |it| &it["spec"]["template"]["spec"]["containers"][0]["resources"],
+            );
+        let metrics = list(&scaler["spec"]["metrics"]);
+        for resource in metrics.filter_map(|metric| metric["resource"]["name"].as_str()) {
+            let is_set = ["requests", "limits"].iter().any(|it| !resources[it][resource].is_null());
+            findings.holds(&format!("request of {}", name(scaler)), is_set, || resource.into());
+        }
     }
     for policy in of_kind(objects, "NetworkPolicy") {
         let found = selected(&workloads, &policy["spec"]["podSelector"]["matchLabels"]);
@@ -164,7 +179,7 @@ fn check_references(objects: &[Value], findings: &mut Findings) {
         for volume in list(&spec["volumes"]) {
             let (config, secret) = (&volume["configMap"]["name"], &volume["secret"]["secretName"]);
             let exists = (config.is_null() || have("ConfigMap", config))
-                && (secret.is_null() || have("Secret", secret));
+                && (volume["secret"].is_null() || have("Secret", secret));
             findings.holds(&format!("volume of {}", name(workload)), exists, || volume.to_string());
         }
         for container in list(&spec["containers"]) {
@@ -205,7 +220,7 @@ fn check_references(objects: &[Value], findings: &mut Findings) {
 }
 
 /// Checks that Skein accepts the configuration, without a warning of something that it does not do.
-fn check_configuration(objects: &[Value], findings: &mut Findings) {
+pub fn check_configuration(objects: &[Value], findings: &mut Findings) {
     let folder = tempfile::tempdir().unwrap();
     let file = |object: &str, key: &str| {
         let found =

@@ -94,7 +94,8 @@ impl Pods {
             let container = &pod["containers"][0];
             for mount in list(&container["volumeMounts"]) {
                 let volume = list(&pod["volumes"]).find(|it| it["name"] == mount["name"]);
-                let volume = volume.unwrap();
+                // The volume of a claim starts empty.
+                let Some(volume) = volume else { continue };
                 let folder = root.join(&mount["mountPath"].as_str().unwrap()[1..]);
                 for (file, text) in files(objects, secrets, volume, adapted) {
                     std::fs::create_dir_all(&folder).unwrap();

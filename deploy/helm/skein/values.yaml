@@ -1,5 +1,9 @@
-# Values of Tempo's chart tempo-distributed have the same names here where they mean the same, so its values files can be
-# used. Give fullnameOverride the name that all services began with, and senders and Grafana need no change.
+# This chart also takes the values of Tempo's charts tempo-distributed and tempo: see docs/migrate.md. The notes of a release name
+# each value that has no effect. If such a value concerns storage, retention, tenants or security, rendering fails.
+
+# The chart for which the values were written: skein, tempo-distributed or tempo. It decides the names of objects and the default
+# retention. Empty means tempo if the values have keys of that chart, such as tempo.storage, and otherwise skein.
+valuesOf: ""
 
 # SingleBinary:   one pod that does everything
 # SimpleScalable: pods that write, read, and merge blocks
@@ -30,6 +34,8 @@ global:
   clusterDomain: cluster.local
   dnsService: kube-dns
   dnsNamespace: kube-system
+  commonLabels: {}
+  extraArgs: []
   extraEnv: []
   extraEnvFrom: []
 
@@ -37,6 +43,8 @@ global:
 tempo:
   # Keys of the configuration file (docs/configuration.md). They go before everything that this chart writes.
   structuredConfig: {}
+  # For all services. With IPv6 among the families, the gateway listens on IPv6 too.
+  service: { ipFamilies: [], ipFamilyPolicy: null }
   podLabels: {}
   podAnnotations: {}
   podSecurityContext:
@@ -97,6 +105,9 @@ global_overrides:
   per_tenant_override_config: /runtime-config/overrides.yaml
 
 # Limits of single tenants. A change needs no restart.
+per_tenant_overrides: {}
+
+# Takes the keys of both: `defaults` and the other keys of global_overrides, and names of tenants.
 overrides: {}
 
 # The whole configuration file as a template, instead of the one that this chart writes.
@@ -127,80 +138,48 @@ networkPolicy:
   gatewayFrom: []
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Components. Each takes the keys that distributor has, and these besides: annotations, podLabels, podAnnotations, extraArgs,
-# extraEnv, extraEnvFrom, extraVolumes, extraVolumeMounts, initContainers, hostAliases, priorityClassName, nodeSelector,
-# tolerations, affinity, topologySpreadConstraints, lifecycle, terminationGracePeriodSeconds.
+# Components. files/values/components.yaml has the default number of pods of each. All take these keys:
+#
+#   replicas: 2
+#   # The sizes of caches, queries and live spans follow from limits.memory. The disk cache takes half of ephemeral-storage.
+#   resources: { requests: { cpu: "1" }, limits: { memory: 4Gi, ephemeral-storage: 10Gi } }
+#   # Pods that may be away at the same time while nodes are drained.
+#   maxUnavailable: 1
+#   autoscaling:
+#     enabled: false
+#     minReplicas: 2
+#     maxReplicas: 10
+#     targetCPUUtilizationPercentage: 60
+#     targetMemoryUtilizationPercentage: null
+#     behavior: {}
+#     # Metrics of the pods with the average that is wanted. examples/prometheus-adapter.yaml brings them to Kubernetes.
+#     targetMetrics: {}
+#   service: { type: ClusterIP, annotations: {}, labels: {} }
+#
+# They also take annotations, labels, strategy, and the keys of a pod: podLabels, podAnnotations, extraArgs, extraEnv, extraEnvFrom,
+# extraVolumes, extraVolumeMounts, initContainers, extraContainers, hostAliases, dnsConfig, priorityClassName, nodeSelector,
+# tolerations, affinity, topologySpreadConstraints, lifecycle, terminationGracePeriodSeconds, podSecurityContext,
+# containerSecurityContext.
 
-distributor:
-  replicas: 2
-  resources: {}
-  # Pods that may be away at the same time while nodes are drained.
-  maxUnavailable: 1
-  autoscaling:
-    enabled: false
-    minReplicas: 2
-    maxReplicas: 10
-    targetCPUUtilizationPercentage: 60
-    targetMemoryUtilizationPercentage: null
-    behavior: {}
-    # Metrics of the pods with the average that is wanted. examples/prometheus-adapter.yaml brings them to Kubernetes.
-    targetMetrics: {}
-  service: { type: ClusterIP, annotations: {}, labels: {} }
-  # The section of this component in the configuration file.
-  config: {}
+# Resources and keys of a pod, for all components.
+defaults: {}
 
-ingester:
-  replicas: 3
-  resources: {}
-  maxUnavailable: 1
-  autoscaling: { enabled: false, minReplicas: 2, maxReplicas: 10 }
-  config: {}
-
-querier:
-  replicas: 2
-  resources: {}
-  maxUnavailable: 1
-  autoscaling: { enabled: false, minReplicas: 2, maxReplicas: 10 }
-  config: {}
-
-queryFrontend:
-  replicas: 2
-  resources: {}
-  maxUnavailable: 1
-  autoscaling: { enabled: false, minReplicas: 2, maxReplicas: 4 }
-  service: { type: ClusterIP, annotations: {}, labels: {} }
-  config: {}
-
+# Components of Distributed. `config` is their section in the configuration file, and counts in every mode.
+distributor: { config: {} }
+ingester: { config: {} }
+querier: { config: {} }
+queryFrontend: { config: {} }
 # Merges blocks and deletes old ones.
-compactor:
-  replicas: 1
-  resources: {}
-  maxUnavailable: 1
-  autoscaling: { enabled: false, minReplicas: 1, maxReplicas: 5, targetCPUUtilizationPercentage: 80 }
-  config: {}
+compactor: { config: {} }
 
 # Components of SimpleScalable.
-write:
-  replicas: 3
-  resources: {}
-  autoscaling: { enabled: false, minReplicas: 2, maxReplicas: 10 }
-read:
-  replicas: 2
-  resources: {}
-  autoscaling: { enabled: false, minReplicas: 2, maxReplicas: 10 }
-backend:
-  replicas: 1
-  resources: {}
-  autoscaling: { enabled: false, minReplicas: 1, maxReplicas: 5 }
+write: {}
+read: {}
+backend: {}
 
-# The component of SingleBinary.
-singleBinary:
-  resources: {}
-  persistence:
-    enabled: true
-    size: 50Gi
-    storageClass: null
-    annotations: {}
+# The component of SingleBinary. It has one pod, and by default:
+#   persistence: { enabled: true, size: 50Gi, storageClass: null, annotations: {} }
+singleBinary: {}
 
 # Metrics from spans. Ingesters make them, so they have no pods of their own.
 metricsGenerator:
@@ -234,6 +213,7 @@ gateway:
     logFormat: |-
       main '$remote_addr - $remote_user [$time_local] $status "$request" $body_bytes_sent "$http_user_agent"';
     resolver: ""
+    enableIPv6: false
     httpSnippet: ""
     serverSnippet: ""
     # The whole nginx.conf, instead of the one that this chart writes.
@@ -252,3 +232,6 @@ prometheusRule:
   labels: {}
   annotations: {}
   groups: []
+
+# Further objects of the release, as maps or as text. Both may contain templates.
+extraObjects: []

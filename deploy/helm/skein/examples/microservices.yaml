@@ -14,10 +14,10 @@ ingester:
   resources: { requests: { cpu: "2", memory: 4Gi }, limits: { memory: 6Gi } }
   autoscaling: { enabled: true, minReplicas: 3, maxReplicas: 20, targetMetrics: { tempo_ingester_bytes_received_per_second: 10M } }
 querier:
-  resources: { requests: { cpu: "2", memory: 4Gi }, limits: { memory: 4Gi } }
+  resources: { requests: { cpu: "2", memory: 4Gi }, limits: { memory: 4Gi, ephemeral-storage: 10Gi } }
   autoscaling: { enabled: true, minReplicas: 2, maxReplicas: 20, targetMetrics: { skein_store_read_bytes_per_second: 50M } }
 queryFrontend:
-  resources: { requests: { cpu: "1", memory: 2Gi }, limits: { memory: 2Gi } }
+  resources: { requests: { cpu: "1", memory: 2Gi }, limits: { memory: 2Gi, ephemeral-storage: 10Gi } }
   autoscaling: { enabled: true, minReplicas: 2, maxReplicas: 6, targetMetrics: { tempo_query_frontend_queue_length: "10" } }
 compactor:
   resources: { requests: { cpu: "1", memory: 2Gi }, limits: { memory: 4Gi } }
@@ -25,6 +25,7 @@ compactor:
 
 gateway:
   enabled: true
+  resources: { requests: { cpu: 500m, memory: 128Mi } }
   autoscaling: { enabled: true }
 metaMonitoring:
   serviceMonitor: { enabled: true }

@@ -6,6 +6,8 @@ storage:
   trace:
     backend: s3
     s3: { bucket: traces, endpoint: s3.eu-central-1.amazonaws.com }
+defaults:
+  resources: { requests: { cpu: "1" }, limits: { memory: 4Gi, ephemeral-storage: 10Gi } }
 configStorageType: Secret
 tls: { existingSecret: skein-tls }
 # skein key new grafana --tenant shop --right read --file keys.yaml; kubectl create secret generic skein-keys --from-file=keys.yaml

@@ -1,88 +1,134 @@
 {{/*
-The configuration file: the template in .Values.config if there is one, otherwise the sections below; tempo.structuredConfig
-has the last word.
+Makes the configuration file: from the template in .Values.config if there is one, otherwise from the sections below.
+tempo.structuredConfig overrides both.
 */}}
-
-{{- define "skein.config" -}}
-{{- $config := dict -}}
-{{- if .Values.config -}}
-{{- $config = tpl .Values.config . | fromYaml -}}
-{{- with $config.Error }}{{ fail (printf "config: %s" .) }}{{ end -}}
+{{- define "skein.readConfig" -}}
+{{- $text := "" -}}
+{{- if and .Values.config (not .Values.useExternalConfig) -}}
+  {{- if not (kindIs "string" .Values.config) }}{{ fail "config: must be text. Put single keys into tempo.structuredConfig" }}{{ end -}}
+  {{- range regexFindAll `[^(]\.Values\.\w+\.` .Values.config -1 | uniq -}}
+    {{- $key := splitList "." . | initial | last -}}
+    {{- $isTested := regexMatch (printf `\.Values\.%s[^.\w]` $key) $.Values.config -}}
+    {{- if not (or $isTested (hasKey $.Values $key)) -}}
+      {{- fail (printf "config: reads the value %s, which is not set. Pass the defaults of Tempo's chart too, as `helm get values --all` prints them" $key) -}}
+    {{- end -}}
+  {{- end -}}
+  {{- $text = tpl .Values.config . -}}
 {{- else -}}
-{{- $config = include "skein.sections" . | fromYaml -}}
+  {{- $text = include "skein.sections" . -}}
 {{- end -}}
-{{- mustMergeOverwrite $config (deepCopy .Values.tempo.structuredConfig) | toYaml -}}
+{{- $config := fromYaml $text -}}
+{{- with $config.Error }}{{ fail (printf "config: %s" .) }}{{ end -}}
+{{- $_ := set .Skein "config" $config -}}
+{{- include "skein.readLimits" . -}}
+{{- include "skein.readRetention" . -}}
+{{- $structured := deepCopy (.Values.tempo.structuredConfig | default dict) -}}
+{{- include "skein.gatherCompaction" $structured -}}
+{{- $config = include "skein.expand" (list . (mustMergeOverwrite $config $structured | toYaml)) | fromYaml -}}
+{{- with $config.Error }}{{ fail (printf "a template in the configuration gives no YAML: %s" .) }}{{ end -}}
+{{- $storage := fromYaml "trace: {backend: local, wal: {path: /var/tempo/wal}, local: {path: /var/tempo/traces}}" -}}
+{{- include "skein.layer" (list $storage $config.storage) -}}
+{{- $_ = set .Skein "config" (set $config "storage" $storage) -}}
 {{- end }}
 
 {{- define "skein.sections" -}}
-{{- $receivers := dict -}}
-{{- range $receiver := include "skein.receivers" . | fromYamlArray -}}
-{{- $section := $receiver.config -}}
-{{- range $name := reverse $receiver.path }}{{ $section = dict $name $section }}{{ end -}}
-{{- $receivers = mustMerge $receivers $section -}}
+{{- $tempo := .Values.tempo -}}
+
+{{- $server := dict "http_listen_port" (int .Values.server.httpListenPort) "grpc_listen_port" 9095 "log_level" .Values.server.logLevel -}}
+{{- range $key, $value := .Values.server -}}
+  {{- if regexMatch "^(grpc|http)_server_" $key }}{{ $_ := set $server $key $value }}{{ end -}}
 {{- end -}}
-{{- $server := dict
-  "http_listen_port" (.Values.server.httpListenPort | int)
-  "grpc_listen_port" 9095
-  "log_level" .Values.server.logLevel
--}}
-{{- if .Values.tls.existingSecret -}}
-{{- $tls := dict "cert_file" "/tls/tls.crt" "key_file" "/tls/tls.key" -}}
-{{- $server = merge $server (dict "http_tls_config" $tls "grpc_tls_config" $tls) -}}
+{{- $renamed := dict "log_format" .Values.server.logFormat "http_listen_port" ($tempo.server).httpListenPort -}}
+{{- include "skein.layer" (list $server $renamed (omit ($tempo.server | default dict) "httpListenPort")) -}}
+
+{{- $given := .Values.distributor.config | default dict -}}
+{{- $distributor := deepCopy (omit $given "log_received_traces" "cost_attribution") -}}
+{{- include "skein.layer" (list $distributor (dict "receivers" (include "skein.receiverSection" . | fromYaml))) -}}
+{{- if $given.log_received_traces }}{{ include "skein.layer" (list $distributor (fromYaml "log_received_spans: {enabled: true}")) }}{{ end -}}
+{{- with $given.cost_attribution }}{{ $_ := set $distributor "usage" (dict "cost_attribution" .) }}{{ end -}}
+
+{{- $trace := dict -}}
+{{- include "skein.layer" (list $trace .Values.storage.trace ($tempo.storage).trace) -}}
+{{- if not (has .Values.storage.trace.backend (list "local" $trace.backend)) -}}
+  {{- fail "storage.trace.backend and tempo.storage.trace.backend differ. Keep one of them" -}}
 {{- end -}}
-{{- /* These keys of Tempo's chart are no keys of the configuration. */ -}}
-{{- $ingester := omit .Values.ingester.config "replication_factor" -}}
-{{- $distributor := omit .Values.distributor.config "log_received_traces" -}}
-{{- $trace := omit .Values.storage.trace "s3" "gcs" "azure" "block" -}}
-{{- with get .Values.storage.trace .Values.storage.trace.backend }}{{ $trace = set $trace $.Values.storage.trace.backend . }}{{ end -}}
-{{- $trace = mustMerge $trace (dict "wal" (dict "path" "/var/tempo/wal") "local" (dict "path" "/var/tempo/traces")) -}}
-{{- $config := dict
-  "multitenancy_enabled" .Values.multitenancyEnabled
-  "shutdown_delay" "5s"
+{{- range without (list "s3" "gcs" "azure") ((($tempo.structuredConfig).storage).trace).backend $trace.backend -}}
+  {{- if and (get $trace .) (ne $trace.backend "local") -}}
+    {{- include "skein.note" (list $ (printf "storage.trace.%s has no effect, because the backend is %s." . $trace.backend)) -}}
+  {{- end -}}
+  {{- $_ := unset $trace . -}}
+{{- end -}}
+
+{{- $generator := dict -}}
+{{- $folder := dict "storage" (dict "path" "/var/tempo/generator") -}}
+{{- if .Values.metricsGenerator.enabled }}{{ include "skein.layer" (list $generator $folder .Values.metricsGenerator.config) }}{{ end -}}
+{{- if ($tempo.metricsGenerator).enabled -}}
+  {{- $url := $tempo.metricsGenerator.remoteWriteUrl | default "http://prometheus.monitoring:9090/api/v1/write" -}}
+  {{- $receiver := dict "storage" (dict "remote_write" (list (dict "url" $url))) -}}
+  {{- include "skein.layer" (list $generator $folder $receiver (pick $tempo.metricsGenerator "processor" "registry" "storage")) -}}
+{{- end -}}
+
+{{- $config := dict -}}
+{{- include "skein.layer" (list $config (dict
+  "multitenancy_enabled" (or .Values.multitenancyEnabled $tempo.multitenancyEnabled $tempo.authEnabled "")
   "server" $server
-  "distributor" (mustMerge (dict "receivers" $receivers) $distributor)
-  "ingester" $ingester
+  "distributor" $distributor
+  "ingester" (omit (.Values.ingester.config | default dict) "replication_factor")
   "querier" .Values.querier.config
   "query_frontend" .Values.queryFrontend.config
   "compactor" .Values.compactor.config
-  "overrides" .Values.global_overrides
-  "storage" (dict "trace" $trace)
--}}
-{{- $access := dict -}}
-{{- if .Values.access.existingSecret }}{{ $access = set $access "key_file" "/access/keys.yaml" }}{{ end -}}
-{{- with .Values.access.tokens }}{{ $access = set $access "tokens" . }}{{ end -}}
-{{- if $access -}}
-{{- with .Values.access.trustedGateways }}{{ $access = set $access "trusted_gateways" . }}{{ end -}}
-{{- /* Without a key, the hook before the end of a pod cannot ask for this. */ -}}
-{{- $config = set $config "access" $access -}}
-{{- $config = set $config "ingester" (merge $ingester (dict "flush_all_on_shutdown" true)) -}}
+  "backend_scheduler" (pick ((.Values.backendScheduler).config | default dict) "provider")
+  "backend_worker" (pick ((.Values.backendWorker).config | default dict) "compaction")
+  "memberlist" (pick (.Values.memberlist | default dict) "cluster_label" "bind_addr" "bind_port")
+  "metrics_generator" $generator
+  "storage" (dict "trace" (omit $trace "block"))
+) (dict
+  "query_frontend" (pick .Values.queryFrontend "mcp_server")
+) (dict
+  "ingester" $tempo.ingester
+  "querier" $tempo.querier
+  "query_frontend" $tempo.queryFrontend
+  "backend_scheduler" $tempo.backendScheduler
+  "backend_worker" $tempo.backendWorker
+)) -}}
+{{- if hasKey $tempo "retention" -}}
+  {{- include "skein.layer" (list $config (dict "compactor" (dict "compaction" (dict "block_retention" $tempo.retention)))) -}}
 {{- end -}}
-{{- if .Values.metricsGenerator.enabled -}}
-{{- $generator := mustMergeOverwrite (dict "storage" (dict "path" "/var/tempo/generator")) (deepCopy .Values.metricsGenerator.config) -}}
-{{- $config = set $config "metrics_generator" $generator -}}
-{{- end -}}
-{{- if ne (include "skein.mode" .) "SingleBinary" -}}
-{{- $memberlist := dict
-  "cluster_label" (printf "%s.%s" .Release.Name .Release.Namespace)
-  "join_members" (list (printf "%s:7946" (include "tempo.resourceName" (dict "ctx" . "component" "gossip-ring"))))
--}}
-{{- $config = set $config "memberlist" $memberlist -}}
+{{- toYaml $config -}}
+{{- end }}
+
+{{/* Adds the settings for TLS, access and the cluster, unless the configuration has its own. */}}
+{{- define "skein.completeConfig" -}}
+{{- $config := .Skein.config -}}
+{{- $added := dict "shutdown_delay" "5s" -}}
 {{- if .Values.tls.existingSecret -}}
-{{- $client := dict
-  "tls_enabled" true
-  "tls_ca_path" "/tls/ca.crt"
-  "tls_cert_path" "/tls/tls.crt"
-  "tls_key_path" "/tls/tls.key"
-  "tls_server_name" .Values.tls.serverName
--}}
-{{- $config = set $config "cluster" (dict "client_tls" $client) -}}
+  {{- $tls := dict "cert_file" "/tls/tls.crt" "key_file" "/tls/tls.key" -}}
+  {{- $_ := set $added "server" (dict "http_tls_config" $tls "grpc_tls_config" (deepCopy $tls)) -}}
 {{- end -}}
+{{- if or .Values.access.existingSecret .Values.access.tokens -}}
+  {{- $access := dict "key_file" (and .Values.access.existingSecret "/access/keys.yaml") "tokens" .Values.access.tokens "trusted_gateways" .Values.access.trustedGateways -}}
+  {{- $_ := set $added "access" (include "skein.fields" $access | fromYaml) -}}
+  {{- /* Without a key, the hook before the end of a pod cannot ask for this. */ -}}
+  {{- $_ = set $added "ingester" (dict "flush_all_on_shutdown" true) -}}
 {{- end -}}
-{{- range $section, $content := $config }}
-{{- if not (empty $content) }}
-{{ dict $section $content | toYaml }}
-{{- end }}
-{{- end }}
+{{- if .Skein.isCluster -}}
+  {{- $_ := set $added "memberlist" (dict
+    "cluster_label" (printf "%s.%s" .Release.Name .Release.Namespace)
+    "join_members" (list (printf "%s:%d" (include "tempo.resourceName" (dict "ctx" . "component" "gossip-ring")) .Skein.ports.gossip))
+  ) -}}
+  {{- if .Values.tls.existingSecret -}}
+    {{- $_ := set $added "cluster" (dict "client_tls" (dict
+      "tls_enabled" true
+      "tls_ca_path" "/tls/ca.crt"
+      "tls_cert_path" "/tls/tls.crt"
+      "tls_key_path" "/tls/tls.key"
+      "tls_server_name" .Values.tls.serverName
+    )) -}}
+  {{- end -}}
+{{- end -}}
+{{- include "skein.layer" (list $added $config) -}}
+{{- $_ := set .Skein "config" $added -}}
+{{- if not .Values.useExternalConfig }}{{ include "skein.checkStorage" . }}{{ end -}}
 {{- end }}
 
 {{/* The names of the ConfigMaps with the configuration and with the limits per tenant. */}}

@@ -5,6 +5,31 @@ and config of a values file may call them.
 
 {{/* The start of all names. */}}
 {{- define "tempo.fullname" -}}
+{{- include (ternary "skein.ownName" "skein.nameOfTempo" (eq .Skein.valuesOf "skein")) . -}}
+{{- end }}
+
+{{- define "tempo.name" -}}
+{{- .Values.nameOverride | default "tempo" -}}
+{{- end }}
+
+{{/* The start of all names in a release of Tempo's charts. */}}
+{{- define "skein.nameOfTempo" -}}
+{{- $name := include "tempo.name" . -}}
+{{- .Values.fullnameOverride | default (ternary .Release.Name (print .Release.Name "-" $name) (contains $name .Release.Name)) -}}
+{{- end }}
+
+{{/*
+The start of further names for the services of senders and Grafana, or nothing. Values of tempo-distributed look like those of this
+chart. So a release that is named after Tempo has the services of both.
+*/}}
+{{- define "skein.alias" -}}
+{{- $name := include "skein.nameOfTempo" . | trunc 40 | trimSuffix "-" -}}
+{{- if and (eq .Skein.valuesOf "skein") (or .Values.nameOverride (contains "tempo" .Release.Name)) (ne $name (include "skein.ownName" .)) -}}
+{{- $name -}}
+{{- end -}}
+{{- end }}
+
+{{- define "skein.ownName" -}}
 {{- if .Values.fullnameOverride -}}
 {{- .Values.fullnameOverride | trunc 40 | trimSuffix "-" -}}
 {{- else if contains .Chart.Name .Release.Name -}}
@@ -35,17 +60,32 @@ app.kubernetes.io/part-of: memberlist
 {{- end }}
 {{- end }}
 
-{{/* The labels of a resource. Takes ctx and component. */}}
+{{/* The labels of a resource. Takes ctx, component, and isPod. */}}
 {{- define "tempo.labels" -}}
-{{ include "tempo.selectorLabels" . }}
-app.kubernetes.io/version: {{ .ctx.Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .ctx.Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .ctx.Chart.Name .ctx.Chart.Version }}
+{{- $global := .ctx.Values.global -}}
+{{- $release := dict
+  "app.kubernetes.io/version" .ctx.Chart.AppVersion
+  "app.kubernetes.io/managed-by" .ctx.Release.Service
+  "helm.sh/chart" (printf "%s-%s" .ctx.Chart.Name .ctx.Chart.Version)
+-}}
+{{- $labels := merge (include "tempo.selectorLabels" . | fromYaml) $release ($global.commonLabels | default dict) -}}
+{{- merge $labels (and (not .isPod) $global.labels | default dict) | toYaml -}}
 {{- end }}
 
-{{/* The HTTP port of every process. */}}
+{{/* The ports of every process. While config is evaluated, only the values can tell them. */}}
 {{- define "tempo.serverHttpListenPort" -}}
-{{ .Values.server.httpListenPort | int }}
+{{ (.Skein.ports).http | default .Values.server.httpListenPort | int }}
+{{- end }}
+{{- define "tempo.serverGrpcListenPort" -}}
+{{ (.Skein.ports).grpc | default 9095 }}
+{{- end }}
+{{- define "tempo.memberlistBindPort" -}}
+{{ (.Skein.ports).gossip | default 7946 }}
+{{- end }}
+
+{{/* Skein uses no memcached. */}}
+{{- define "tempo.cacheConfig" -}}
+caches: []
 {{- end }}
 
 {{- define "tempo.serviceAccountName" -}}
@@ -54,9 +94,4 @@ helm.sh/chart: {{ printf "%s-%s" .ctx.Chart.Name .ctx.Chart.Version }}
 {{- else -}}
 {{ .Values.serviceAccount.name | default "default" }}
 {{- end -}}
-{{- end }}
-
-{{/* A value that is text with templates in it, or structured. Takes ctx and value. */}}
-{{- define "skein.structured" -}}
-{{- if kindIs "string" .value }}{{ tpl .value .ctx }}{{ else }}{{ toYaml .value }}{{ end -}}
 {{- end }}

@@ -5,16 +5,51 @@
 
 {{/* The Secret with the authority of all processes. A single process needs none. */}}
 {{- define "skein.authority" -}}
-{{- if ne (include "skein.mode" .) "SingleBinary" }}{{ .Values.tls.existingSecret }}{{ end -}}
+{{- if .Skein.isCluster }}{{ .Values.tls.existingSecret | default "" }}{{ end -}}
+{{- end }}
+
+{{/* The Secret with the certificate of the gateway. */}}
+{{- define "skein.gatewayCertificate" -}}
+{{- with .Values.gateway -}}
+{{- if .tls.existingSecret }}{{ .tls.existingSecret }}
+{{- else if .nginxConfig.ssl }}{{ required "gateway.nginxConfig.ssl needs a certificate. Set gateway.tls.existingSecret" .nginxConfig.tlsSecretName }}
+{{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/* The file nginx.conf. A file in the values must not drop a protection that other values ask for. */}}
+{{- define "skein.nginxFile" -}}
+{{- $gateway := .Values.gateway -}}
+{{- if $gateway.nginxConfig.file -}}
+  {{- $text := tpl $gateway.nginxConfig.file . -}}
+  {{- range $value, $isLost := dict
+    "gateway.basicAuth" (and $gateway.basicAuth.enabled (not (contains "auth_basic_user_file" $text)))
+    "the certificate of the gateway" (and (include "skein.gatewayCertificate" .) (not (contains "ssl_certificate" $text)))
+    "tls.existingSecret" (and .Values.tls.existingSecret (not (contains "https" $text)))
+    "gateway.operations" (and (not $gateway.operations) (regexMatch `/shutdown\s*\{[^}]*proxy_pass` $text))
+  -}}
+    {{- if $isLost }}{{ fail (printf "gateway.nginxConfig.file ignores %s. Change the file, or pass --set gateway.nginxConfig.file=" $value) }}{{ end -}}
+  {{- end -}}
+  {{- $text -}}
+{{- else -}}
+  {{- include "skein.nginx" . -}}
+{{- end -}}
 {{- end }}
 
 {{- define "skein.nginx" -}}
 {{- $http := include "tempo.serverHttpListenPort" . -}}
-{{- $tls := .Values.gateway.tls.existingSecret -}}
+{{- $tls := include "skein.gatewayCertificate" . -}}
+{{- /* nginx does not start if it is to listen on IPv6 and the node has none. */ -}}
+{{- $hasIPv6 := or .Values.gateway.nginxConfig.enableIPv6 (regexMatch "IPv6|DualStack" (include "skein.ipFamilies" .)) -}}
+{{- $ports := dict -}}
+{{- range concat (include "skein.knownReceivers" . | fromYamlArray) .Skein.receivers }}{{ $_ := set $ports .name .port }}{{ end -}}
 worker_processes auto;
 worker_rlimit_nofile 16384;
 error_log /dev/stderr;
 pid /tmp/nginx.pid;
+{{- with .Values.gateway.nginxConfig.mainSnippet }}
+{{ tpl . $ }}
+{{- end }}
 
 events { worker_connections 8192; }
 
@@ -33,14 +68,14 @@ http {
     map "" $skein_http        { default {{ include "skein.scheme" . | lower }}; }
     map "" $skein_grpc        { default {{ ternary "grpcs" "grpc" (not (empty .Values.tls.existingSecret)) }}; }
     map "" $skein_queries     { default {{ include "skein.address" (dict "ctx" . "component" "query-frontend" "port" $http) }}; }
-    map "" $skein_flight      { default {{ include "skein.address" (dict "ctx" . "component" "flight" "port" 9095) }}; }
+    map "" $skein_flight      { default {{ include "skein.address" (dict "ctx" . "component" "flight" "port" .Skein.ports.grpc) }}; }
     map "" $skein_distributor { default {{ include "skein.address" (dict "ctx" . "component" "distributor" "port" $http) }}; }
     map "" $skein_ingester    { default {{ include "skein.address" (dict "ctx" . "component" "ingester" "port" $http) }}; }
     map "" $skein_compactor   { default {{ include "skein.address" (dict "ctx" . "component" "compactor" "port" $http) }}; }
-    map "" $skein_otlp_grpc   { default {{ include "skein.address" (dict "ctx" . "component" "distributor" "port" 4317) }}; }
-    map "" $skein_otlp_http   { default {{ include "skein.address" (dict "ctx" . "component" "distributor" "port" 4318) }}; }
-    map "" $skein_jaeger      { default {{ include "skein.address" (dict "ctx" . "component" "distributor" "port" 14268) }}; }
-    map "" $skein_zipkin      { default {{ include "skein.address" (dict "ctx" . "component" "distributor" "port" 9411) }}; }
+    map "" $skein_otlp_grpc   { default {{ include "skein.address" (dict "ctx" . "component" "distributor" "port" (get $ports "otlp-grpc")) }}; }
+    map "" $skein_otlp_http   { default {{ include "skein.address" (dict "ctx" . "component" "distributor" "port" (get $ports "otlp-http")) }}; }
+    map "" $skein_jaeger      { default {{ include "skein.address" (dict "ctx" . "component" "distributor" "port" (get $ports "jaeger-http")) }}; }
+    map "" $skein_zipkin      { default {{ include "skein.address" (dict "ctx" . "component" "distributor" "port" (get $ports "zipkin")) }}; }
 
     include /etc/nginx/skein/http.conf;
     {{- if include "skein.authority" . }}
@@ -69,6 +104,9 @@ http {
 
     server {
         listen 8080{{ if $tls }} ssl{{ end }};
+        {{- if $hasIPv6 }}
+        listen [::]:8080{{ if $tls }} ssl{{ end }};
+        {{- end }}
         http2 on;
         location = /healthz { auth_basic off; access_log off; return 200 "OK\n"; }
         include /etc/nginx/skein/spans.conf;
@@ -85,6 +123,9 @@ http {
     # This port is only for senders of spans.
     server {
         listen 4317{{ if $tls }} ssl{{ end }};
+        {{- if $hasIPv6 }}
+        listen [::]:4317{{ if $tls }} ssl{{ end }};
+        {{- end }}
         http2 on;
         include /etc/nginx/skein/spans.conf;
         location / { return 404; }

@@ -1,10 +1,10 @@
 {{/*
-The pod of a component. Takes ctx, component and values.
+The pod of a component. Takes ctx and component.
 */}}
 
 {{- define "skein.image" -}}
 {{- $image := .Values.image -}}
-{{- $registry := $image.registry | default .Values.global.image.registry -}}
+{{- $registry := coalesce $image.registry .Values.global.image.registry .Values.global.imageRegistry -}}
 {{- if $registry }}{{ $registry }}/{{ end }}{{ $image.repository }}:{{ $image.tag | default .Chart.AppVersion }}
 {{- end }}
 
@@ -21,45 +21,14 @@ httpGet: { path: {{ .path }}, port: http-metrics, scheme: {{ include "skein.sche
 {{- define "skein.pod" -}}
 {{- $ctx := .ctx -}}
 {{- $component := .component -}}
-{{- $values := .values -}}
-{{- $common := $ctx.Values.tempo -}}
-{{- $isCluster := ne $component.target "all" -}}
-metadata:
-  labels:
-    {{- include "tempo.labels" (dict "ctx" $ctx "component" $component.name "memberlist" $isCluster) | nindent 4 }}
-    {{- with merge (dict) ($values.podLabels | default dict) $common.podLabels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
-  annotations:
-    # A changed configuration restarts the pods. A changed file of limits does not: processes read it again.
-    checksum/config: {{ ternary $ctx.Values.externalConfigVersion (include "skein.config" $ctx) $ctx.Values.useExternalConfig | sha256sum }}
-    {{- with merge (dict) ($values.podAnnotations | default dict) $common.podAnnotations }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
-spec:
-  serviceAccountName: {{ include "tempo.serviceAccountName" $ctx }}
+{{- $values := $component.values -}}
+{{- $isCluster := $ctx.Skein.isCluster -}}
+{{- /* A changed configuration restarts the pods. A changed file of limits does not: processes read it again. */ -}}
+{{- $checksum := ternary (toString $ctx.Values.externalConfigVersion) (toYaml $ctx.Skein.config) $ctx.Values.useExternalConfig -}}
+{{- $pullSecrets := coalesce $ctx.Values.image.pullSecrets $ctx.Values.global.image.pullSecrets $ctx.Values.tempo.pullSecrets -}}
+{{- if kindIs "map" $ctx.Values.tempo.image }}{{ $pullSecrets = $pullSecrets | default $ctx.Values.tempo.image.pullSecrets }}{{ end -}}
+{{ include "skein.podBasics" (dict "ctx" $ctx "component" $component "checksum" $checksum "pullSecrets" $pullSecrets "memberlist" $isCluster) }}
   automountServiceAccountToken: {{ $ctx.Values.serviceAccount.automountServiceAccountToken }}
-  enableServiceLinks: false
-  {{- with $ctx.Values.image.pullSecrets | default $ctx.Values.global.image.pullSecrets }}
-  imagePullSecrets:
-    {{- range . }}
-    - name: {{ . }}
-    {{- end }}
-  {{- end }}
-  {{- with $values.priorityClassName | default $ctx.Values.global.priorityClassName }}
-  priorityClassName: {{ . }}
-  {{- end }}
-  securityContext:
-    {{- toYaml $common.podSecurityContext | nindent 4 }}
-  terminationGracePeriodSeconds: {{ $values.terminationGracePeriodSeconds | default (ternary 300 60 (has "ingester" $component.roles)) }}
-  {{- with $values.hostAliases }}
-  hostAliases:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with $values.initContainers }}
-  initContainers:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
   containers:
     - name: {{ $component.name }}
       image: {{ include "skein.image" $ctx }}
@@ -70,56 +39,46 @@ spec:
         {{- if $isCluster }}
         - -memberlist.advertise-addr=$(POD_IP)
         {{- end }}
+        {{- if and $ctx.Skein.expandsVariables (not (contains "config.expand-env" (toJson $values.extraArgs))) }}
+        - -config.expand-env=true
+        {{- end }}
+        {{- include "skein.diskFlags" . | indent 8 }}
         {{- with $values.extraArgs }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
       ports:
         - { name: http-metrics, containerPort: {{ include "tempo.serverHttpListenPort" $ctx }} }
-        - { name: grpc, containerPort: 9095 }
+        - { name: grpc, containerPort: {{ $ctx.Skein.ports.grpc }} }
         {{- if $isCluster }}
-        - { name: gossip, containerPort: 7946, protocol: UDP }
+        - { name: gossip, containerPort: {{ $ctx.Skein.ports.gossip }}, protocol: UDP }
         - { name: cluster, containerPort: 7947 }
         {{- end }}
         {{- if has "distributor" $component.roles }}
-        {{- range include "skein.receivers" $ctx | fromYamlArray }}
+        {{- range $ctx.Skein.receivers }}
         - { name: {{ .name }}, containerPort: {{ .port }}, protocol: {{ .protocol }} }
         {{- end }}
         {{- end }}
-      {{- if or $isCluster $ctx.Values.global.extraEnv $values.extraEnv }}
-      env:
-        {{- if $isCluster }}
-        - name: POD_IP
-          valueFrom: { fieldRef: { fieldPath: status.podIP } }
-        {{- end }}
-        {{- range list $ctx.Values.global.extraEnv $values.extraEnv }}
-        {{- with . }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-        {{- end }}
+      {{- $env := $values.extraEnv }}
+      {{- if and $isCluster (not (contains `"name":"POD_IP"` (toJson $env))) }}
+      {{- $env = prepend $env (fromYaml "{name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}") }}
       {{- end }}
-      {{- if or $ctx.Values.existingSecret $ctx.Values.global.extraEnvFrom $values.extraEnvFrom }}
-      envFrom:
-        {{- with $ctx.Values.existingSecret }}
-        - secretRef: { name: {{ . }} }
-        {{- end }}
-        {{- range list $ctx.Values.global.extraEnvFrom $values.extraEnvFrom }}
-        {{- with . }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-        {{- end }}
-      {{- end }}
+      {{- $envFrom := $values.extraEnvFrom }}
+      {{- with $ctx.Values.existingSecret }}{{ $envFrom = prepend $envFrom (dict "secretRef" (dict "name" .)) }}{{ end }}
+      {{- include "skein.fields" (dict "env" $env "envFrom" $envFrom) | nindent 6 }}
       # The process answers only after it has read its log. This takes long if it was killed before its spans were in blocks.
       startupProbe:
         {{- include "skein.httpGet" (dict "ctx" $ctx "path" "/") | nindent 8 }}
         periodSeconds: 5
         failureThreshold: 120
-      readinessProbe:
-        {{- include "skein.httpGet" (dict "ctx" $ctx "path" "/ready") | nindent 8 }}
-        {{- toYaml (omit $common.readinessProbe "httpGet" "initialDelaySeconds") | nindent 8 }}
       # A process is not ready while others that it needs are away. Starting it again would not help.
-      livenessProbe:
-        {{- include "skein.httpGet" (dict "ctx" $ctx "path" "/") | nindent 8 }}
-        {{- toYaml (omit $common.livenessProbe "httpGet" "initialDelaySeconds") | nindent 8 }}
+      {{- range $probe, $path := dict "readinessProbe" "/ready" "livenessProbe" "/" }}
+      {{- $given := get $values $probe | default dict }}
+      {{- if dig "enabled" true $given }}
+      {{ $probe }}:
+        {{- include "skein.httpGet" (dict "ctx" $ctx "path" $path) | nindent 8 }}
+        {{- include "skein.fields" (omit $given "enabled" "httpGet" "tcpSocket" "exec" "grpc" "initialDelaySeconds") | nindent 8 }}
+      {{- end }}
+      {{- end }}
       {{- if $values.lifecycle }}
       lifecycle:
         {{- toYaml $values.lifecycle | nindent 8 }}
@@ -130,13 +89,15 @@ spec:
           {{- include "skein.httpGet" (dict "ctx" $ctx "path" "/ingester/shutdown") | nindent 10 }}
       {{- end }}
       securityContext:
-        {{- toYaml $common.securityContext | nindent 8 }}
+        {{- toYaml $values.containerSecurityContext | nindent 8 }}
       resources:
-        {{- toYaml ($values.resources | default dict) | nindent 8 }}
+        {{- toYaml $values.resources | nindent 8 }}
       volumeMounts:
         - { name: config, mountPath: /conf, readOnly: true }
         - { name: runtime-config, mountPath: /runtime-config, readOnly: true }
-        - { name: data, mountPath: /var/tempo }
+        {{- if not $component.hasOwnMount }}
+        - { name: {{ $component.volume }}, mountPath: /var/tempo }
+        {{- end }}
         {{- if $ctx.Values.tls.existingSecret }}
         - { name: tls, mountPath: /tls, readOnly: true }
         {{- end }}
@@ -146,10 +107,11 @@ spec:
         {{- with $values.extraVolumeMounts }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+    {{- with $values.extraContainers }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+  {{- if not $values.affinity }}
   affinity:
-    {{- if $values.affinity }}
-    {{- include "skein.structured" (dict "ctx" $ctx "value" $values.affinity) | nindent 4 }}
-    {{- else }}
     podAntiAffinity:
       preferredDuringSchedulingIgnoredDuringExecution:
         - weight: 100
@@ -158,25 +120,15 @@ spec:
             labelSelector:
               matchLabels:
                 {{- include "tempo.selectorLabels" (dict "ctx" $ctx "component" $component.name) | nindent 16 }}
-    {{- end }}
+  {{- end }}
+  {{- if not $values.topologySpreadConstraints }}
   topologySpreadConstraints:
-    {{- if $values.topologySpreadConstraints }}
-    {{- include "skein.structured" (dict "ctx" $ctx "value" $values.topologySpreadConstraints) | nindent 4 }}
-    {{- else }}
     - maxSkew: 1
       topologyKey: topology.kubernetes.io/zone
       whenUnsatisfiable: ScheduleAnyway
       labelSelector:
         matchLabels:
           {{- include "tempo.selectorLabels" (dict "ctx" $ctx "component" $component.name) | nindent 10 }}
-    {{- end }}
-  {{- with $values.nodeSelector }}
-  nodeSelector:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with $values.tolerations }}
-  tolerations:
-    {{- toYaml . | nindent 4 }}
   {{- end }}
   volumes:
     - name: config
@@ -187,9 +139,9 @@ spec:
       {{- end }}
     - name: runtime-config
       configMap: { name: {{ include "skein.runtimeName" $ctx }} }
-    {{- if not (and (not $isCluster) $values.persistence.enabled) }}
-    # The volume has only caches, and metrics that are not sent yet. Spans are in the bucket.
-    - name: data
+    {{- if not $component.hasVolume }}
+    # In a cluster, this folder has only caches, and metrics that are not sent yet. Spans are in the bucket.
+    - name: {{ $component.volume }}
       emptyDir: {}
     {{- end }}
     {{- with $ctx.Values.tls.existingSecret }}

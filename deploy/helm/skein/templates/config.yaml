@@ -1,3 +1,4 @@
+{{- include "skein.read" . }}
 {{- if not .Values.useExternalConfig }}
 apiVersion: v1
 kind: {{ .Values.configStorageType }}
@@ -7,7 +8,7 @@ metadata:
     {{- include "tempo.labels" (dict "ctx" .) | nindent 4 }}
 {{ ternary "stringData" "data" (eq .Values.configStorageType "Secret") }}:
   tempo.yaml: |
-    {{- include "skein.config" . | nindent 4 }}
+    {{- toYaml .Skein.config | nindent 4 }}
 ---
 # The limits per tenant.
 apiVersion: v1
@@ -19,5 +20,5 @@ metadata:
 data:
   overrides.yaml: |
     overrides:
-      {{- toYaml .Values.overrides | nindent 6 }}
+      {{- toYaml .Skein.tenants | nindent 6 }}
 {{- end }}

@@ -1,8 +1,10 @@
+{{- include "skein.read" . }}
 {{- if .Values.gateway.enabled }}
-{{- $values := .Values.gateway }}
+{{- $values := .Skein.gateway.values }}
 {{- $name := include "tempo.resourceName" (dict "ctx" . "component" "gateway") }}
 {{- $labels := include "tempo.labels" (dict "ctx" . "component" "gateway") }}
-{{- $selector := include "tempo.selectorLabels" (dict "ctx" . "component" "gateway") }}
+{{- $certificate := include "skein.gatewayCertificate" . }}
+{{- $file := include "skein.nginxFile" . }}
 {{- $password := $values.basicAuth.existingSecret | default $name }}
 apiVersion: v1
 kind: ConfigMap
@@ -12,7 +14,7 @@ metadata:
     {{- $labels | nindent 4 }}
 data:
   nginx.conf: |
-    {{- $values.nginxConfig.file | default (include "skein.nginx" .) | nindent 4 }}
+    {{- $file | nindent 4 }}
   {{- range $path, $content := .Files.Glob "files/gateway/*.conf" }}
   {{ base $path }}: |
     {{- toString $content | nindent 4 }}
@@ -26,52 +28,18 @@ metadata:
   labels:
     {{- $labels | nindent 4 }}
 stringData:
+  {{- if $values.basicAuth.htpasswd }}
+  .htpasswd: {{ tpl $values.basicAuth.htpasswd . | quote }}
+  {{- else }}
   .htpasswd: {{ htpasswd (required "gateway.basicAuth.username is missing" $values.basicAuth.username) (required "gateway.basicAuth.password is missing" $values.basicAuth.password) | quote }}
+  {{- end }}
 ---
 {{- end }}
-apiVersion: apps/v1
-kind: Deployment
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- $labels | nindent 4 }}
-spec:
-  {{- if not $values.autoscaling.enabled }}
-  replicas: {{ $values.replicas }}
-  {{- end }}
-  strategy:
-    rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
-  selector:
-    matchLabels:
-      {{- $selector | nindent 6 }}
+{{ include "skein.workload" (dict "ctx" . "component" .Skein.gateway) }}
   template:
-    metadata:
-      labels:
-        {{- $labels | nindent 8 }}
-        {{- with $values.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-      annotations:
-        checksum/config: {{ printf "%s%s" (include "skein.nginx" .) ((.Files.Glob "files/gateway/*").AsConfig) | sha256sum }}
-        {{- with $values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-    spec:
-      serviceAccountName: {{ include "tempo.serviceAccountName" . }}
+    {{- $checksum := print $file (.Files.Glob "files/gateway/*").AsConfig }}
+    {{- include "skein.podBasics" (dict "ctx" . "component" .Skein.gateway "checksum" $checksum "pullSecrets" $values.image.pullSecrets) | nindent 4 }}
       automountServiceAccountToken: false
-      enableServiceLinks: false
-      {{- with .Values.global.image.pullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        - name: {{ . }}
-        {{- end }}
-      {{- end }}
-      {{- with $values.priorityClassName | default .Values.global.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
-      securityContext:
-        {{- toYaml .Values.tempo.podSecurityContext | nindent 8 }}
-      terminationGracePeriodSeconds: {{ $values.terminationGracePeriodSeconds }}
       containers:
         - name: nginx
           image: {{ with $values.image.registry | default .Values.global.image.registry }}{{ . }}/{{ end }}{{ $values.image.repository }}:{{ $values.image.tag }}
@@ -80,17 +48,22 @@ spec:
           ports:
             - { name: gateway, containerPort: 8080 }
             - { name: gateway-otlp, containerPort: 4317 }
-          {{- with $values.extraEnv }}
-          env:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
+          {{- include "skein.fields" (dict "env" $values.extraEnv "envFrom" $values.extraEnvFrom) | nindent 10 }}
           readinessProbe:
-            httpGet: { path: /healthz, port: gateway, scheme: {{ ternary "HTTPS" "HTTP" (not (empty $values.tls.existingSecret)) }} }
+            {{- if contains "/healthz" $file }}
+            httpGet: { path: /healthz, port: gateway, scheme: {{ ternary "HTTP" "HTTPS" (empty $certificate) }} }
+            {{- else }}
+            tcpSocket: { port: gateway }
+            {{- end }}
           lifecycle:
+            {{- with $values.lifecycle }}
+            {{- toYaml . | nindent 12 }}
+            {{- else }}
             # Running requests end before the process does.
             preStop: { exec: { command: [nginx, -c, /etc/nginx/skein/nginx.conf, -s, quit] } }
+            {{- end }}
           securityContext:
-            {{- toYaml .Values.tempo.securityContext | nindent 12 }}
+            {{- toYaml $values.containerSecurityContext | nindent 12 }}
           resources:
             {{- toYaml $values.resources | nindent 12 }}
           volumeMounts:
@@ -99,8 +72,12 @@ spec:
             {{- if $values.basicAuth.enabled }}
             - { name: password, mountPath: /etc/nginx/secrets, readOnly: true }
             {{- end }}
-            {{- if $values.tls.existingSecret }}
+            {{- if $certificate }}
             - { name: tls, mountPath: /etc/nginx/tls, readOnly: true }
+            {{- if $values.nginxConfig.ssl }}
+            # The nginx.conf of Tempo's chart looks here.
+            - { name: tls, mountPath: /etc/nginx/ssl, readOnly: true }
+            {{- end }}
             {{- end }}
             {{- if include "skein.authority" . }}
             - { name: authority, mountPath: /etc/nginx/authority, readOnly: true }
@@ -108,22 +85,9 @@ spec:
             {{- with $values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-      {{- with $values.affinity }}
-      affinity:
-        {{- include "skein.structured" (dict "ctx" $ "value" .) | nindent 8 }}
-      {{- end }}
-      {{- with $values.topologySpreadConstraints }}
-      topologySpreadConstraints:
-        {{- include "skein.structured" (dict "ctx" $ "value" .) | nindent 8 }}
-      {{- end }}
-      {{- with $values.nodeSelector }}
-      nodeSelector:
+        {{- with $values.extraContainers }}
         {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with $values.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+        {{- end }}
       volumes:
         - name: config
           configMap: { name: {{ $name }} }
@@ -133,7 +97,7 @@ spec:
         - name: password
           secret: { secretName: {{ $password }} }
         {{- end }}
-        {{- with $values.tls.existingSecret }}
+        {{- with $certificate }}
         - name: tls
           secret: { secretName: {{ . }} }
         {{- end }}
@@ -144,41 +108,14 @@ spec:
         {{- with $values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
----
-apiVersion: v1
-kind: Service
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- $labels | nindent 4 }}
-    {{- with $values.service.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
-  {{- with $values.service.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-spec:
-  type: {{ $values.service.type }}
-  {{- with $values.service.clusterIP }}
-  clusterIP: {{ . }}
-  {{- end }}
-  {{- with $values.service.loadBalancerIP }}
-  loadBalancerIP: {{ . }}
-  {{- end }}
-  selector:
-    {{- $selector | nindent 4 }}
-  ports:
-    - name: gateway
-      port: {{ $values.service.port }}
-      targetPort: gateway
-      {{- with $values.service.nodePort }}
-      nodePort: {{ . }}
-      {{- end }}
-    - { name: gateway-otlp, port: 4317, targetPort: gateway-otlp }
-    {{- with $values.service.additionalPorts }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+{{- $http := dict "name" "gateway" "port" $values.service.port }}
+{{- $otlp := dict "name" "gateway-otlp" "port" 4317 }}
+{{- with include "skein.alias" . }}
+{{- include "skein.service" (dict "ctx" $ "name" (print . "-gateway") "component" "gateway" "ports" (list $http $otlp)) }}
+{{- end }}
+{{- $ports := list (set $http "nodePort" $values.service.nodePort) (set $otlp "nodePort" $values.service.grpcNodePort) }}
+{{- range $values.service.additionalPorts }}{{ $ports = append $ports (merge dict . (dict "targetPort" .port)) }}{{ end }}
+{{- include "skein.service" (dict "ctx" . "name" $name "component" "gateway" "values" $values.service "ports" $ports "spec" (pick $values.service "clusterIP")) }}
 {{- if $values.ingress.enabled }}
 ---
 apiVersion: networking.k8s.io/v1
@@ -200,7 +137,7 @@ spec:
   {{- end }}
   rules:
     {{- range $values.ingress.hosts }}
-    - host: {{ tpl .host $ }}
+    - host: {{ tpl .host $ | quote }}
       http:
         paths:
           {{- range .paths }}

@@ -1,3 +1,4 @@
+{{- include "skein.read" . }}
 {{- $labels := include "tempo.labels" (dict "ctx" . "component" "metrics") }}
 {{- $name := include "tempo.resourceName" (dict "ctx" . "component" "metrics") }}
 # Lets Prometheus find every pod exactly once.
@@ -9,12 +10,13 @@ metadata:
     {{- $labels | nindent 4 }}
 spec:
   clusterIP: None
+  {{- include "skein.ipFamilies" . | nindent 2 }}
   publishNotReadyAddresses: true
   selector:
     {{- include "tempo.selectorLabels" (dict "ctx" .) | nindent 4 }}
   ports:
     - { name: http-metrics, port: {{ include "tempo.serverHttpListenPort" . }}, targetPort: http-metrics }
-{{- with .Values.metaMonitoring.serviceMonitor }}
+{{- with ternary .Values.metaMonitoring.serviceMonitor .Values.serviceMonitor (not (.Values.serviceMonitor).enabled) }}
 {{- if .enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
@@ -26,7 +28,7 @@ metadata:
   {{- end }}
   labels:
     {{- $labels | nindent 4 }}
-    {{- with .labels }}
+    {{- with merge dict (.labels | default dict) (.additionalLabels | default dict) }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
   {{- with .annotations }}

@@ -1,12 +1,12 @@
-{{- $components := include "skein.components" . | fromYamlArray }}
-{{- if .Values.gateway.enabled }}
-{{- $components = append $components (dict "name" "gateway" "key" "gateway" "target" "") }}
-{{- end }}
+{{- include "skein.read" . }}
+{{- $components := .Skein.components }}
+{{- if .Values.gateway.enabled }}{{ $components = append $components .Skein.gateway }}{{ end }}
 {{- range $component := $components }}
-{{- $values := get $.Values $component.key }}
-{{- $name := include "tempo.resourceName" (dict "ctx" $ "component" $component.name) }}
+{{- $values := $component.values }}
+{{- $name := $component.objectName }}
 {{- $labels := include "tempo.labels" (dict "ctx" $ "component" $component.name) }}
-{{- if ne $component.target "all" }}
+{{- if ne $component.key "singleBinary" }}
+{{- if dig "podDisruptionBudget" "enabled" true $values }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -19,9 +19,8 @@ spec:
   selector:
     matchLabels:
       {{- include "tempo.selectorLabels" (dict "ctx" $ "component" $component.name) | nindent 6 }}
-{{- $scaling := $values.autoscaling | default dict }}
-{{- /* Tempo's chart has these keys of the compactor one level deeper. */}}
-{{- $scaling = merge (dict) (omit ($scaling.hpa | default dict) "enabled") $scaling }}
+{{- end }}
+{{- $scaling := $values.autoscaling }}
 {{- if $scaling.enabled }}
 ---
 {{- if ($scaling.keda | default dict).enabled }}

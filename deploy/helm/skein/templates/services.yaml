@@ -2,72 +2,67 @@
 The services have the same names in all modes, so that senders and Grafana need no change when the mode changes. Each leads to
 the component that has its role.
 */}}
-{{- define "skein.service" }}
----
-apiVersion: v1
-kind: Service
-metadata:
-  name: {{ include "tempo.resourceName" (dict "ctx" .ctx "component" .name) }}
-  labels:
-    {{- include "tempo.labels" (dict "ctx" .ctx "component" .component.name) | nindent 4 }}
-    {{- with .service.labels }}
-    {{- toYaml . | nindent 4 }}
+{{- include "skein.read" . }}
+{{- $fullname := include "tempo.fullname" . }}
+{{- $alias := include "skein.alias" . }}
+{{- $grpc := dict "name" "grpc" "port" .Skein.ports.grpc }}
+{{- $http := dict "name" "http-metrics" "port" .Skein.ports.http }}
+{{- $headless := dict "clusterIP" "None" }}
+
+{{- /* Older versions of Tempo's charts have these ports by default, so a values file does not show whether clients use them. */}}
+{{- $olderHttp := list }}
+{{- $olderOtlp := list }}
+{{- if or (ne .Skein.valuesOf "skein") $alias (contains "tempo" $fullname) }}
+  {{- range list 3100 3200 }}
+    {{- $olderHttp = append $olderHttp (dict "name" (printf "http-%d" .) "port" . "targetPort" "http-metrics") }}
+  {{- end }}
+  {{- range $receiver := .Skein.receivers }}
+    {{- with get (dict "otlp-grpc" 55680 "otlp-http" 55681) .name }}
+      {{- $olderOtlp = append $olderOtlp (dict "name" (printf "%s-%d" $receiver.name .) "port" . "targetPort" $receiver.name) }}
     {{- end }}
-  {{- with .service.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
   {{- end }}
-spec:
-  type: {{ .service.type | default "ClusterIP" }}
-  {{- if .headless }}
-  clusterIP: None
-  {{- end }}
-  {{- with .service.loadBalancerIP }}
-  loadBalancerIP: {{ . }}
-  {{- end }}
-  {{- with .service.loadBalancerSourceRanges }}
-  loadBalancerSourceRanges:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with .service.externalTrafficPolicy }}
-  externalTrafficPolicy: {{ . }}
-  {{- end }}
-  {{- with .affinity }}
-  sessionAffinity: {{ . }}
-  {{- end }}
-  selector:
-    {{- include "tempo.selectorLabels" (dict "ctx" .ctx "component" .component.name) | nindent 4 }}
-  ports:
-    {{- range .ports }}
-    - { name: {{ .name }}, port: {{ .port }}, targetPort: {{ .name }}, protocol: {{ .protocol | default "TCP" }} }
-    {{- end }}
 {{- end }}
 
-{{- $http := dict "name" "http-metrics" "port" (include "tempo.serverHttpListenPort" . | int) }}
-{{- $grpc := dict "name" "grpc" "port" 9095 }}
-{{- $receivers := include "skein.receivers" . | fromYamlArray }}
-{{- range $component := include "skein.components" . | fromYamlArray }}
-{{- $service := (get $.Values $component.key).service | default dict }}
-{{- range $role := $component.roles }}
-{{- $ports := list $http $grpc }}
-{{- if eq $role "distributor" }}{{ $ports = concat $ports $receivers }}{{ end }}
-{{- /* Only the services that people and senders use may be open to the outside. */}}
-{{- $settings := ternary $service (omit $service "type") (has $role (list "distributor" "query-frontend")) }}
-{{- include "skein.service" (dict "ctx" $ "component" $component "name" $role "service" $settings "ports" $ports) }}
+{{- range $component := .Skein.components }}
+  {{- $services := list }}
+  {{- range $role := .roles }}
+    {{- /* Only the services that people and senders use may be open to the outside. */}}
+    {{- $isPublic := has $role (list "distributor" "query-frontend") }}
+    {{- $values := ternary $component.values.service (omit $component.values.service "type") $isPublic }}
+    {{- $ports := concat (list $http $grpc) (ternary $.Skein.receivers list (eq $role "distributor")) }}
+    {{- $all := concat $ports $olderHttp (ternary $olderOtlp list (eq $role "distributor")) }}
+    {{- $isInside := eq ($values.type | default "ClusterIP") "ClusterIP" }}
+    {{- $services = append $services (dict "name" (print $fullname "-" $role) "values" $values "ports" (ternary $all $ports $isInside)) }}
+    {{- if $isPublic }}
+      {{- if $alias }}{{ $services = append $services (dict "name" (print $alias "-" $role) "ports" $all) }}{{ end }}
+      {{- /* All addresses, for gRPC clients that divide their requests themselves. */}}
+      {{- range list $fullname $alias | compact }}
+        {{- $services = append $services (dict "name" (printf "%s-%s-discovery" . $role | trunc 63) "ports" $ports "spec" $headless) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+  {{- if has "query-frontend" .roles }}
+    {{- /* Tickets and prepared statements of Arrow Flight are good only for the process that gave them. */}}
+    {{- $services = append $services (dict "name" (print $fullname "-flight") "ports" (list $grpc) "spec" (dict "sessionAffinity" "ClientIP")) }}
+  {{- end }}
+  {{- if eq .key "singleBinary" }}
+    {{- $services = append $services (dict "name" (print $fullname "-" .name) "ports" (list $http) "spec" $headless) }}
+    {{- /* The chart tempo has one service for everything. */}}
+    {{- $values := ternary $.Values.service dict (eq $.Skein.valuesOf "tempo") | default dict }}
+    {{- $ports := list }}
+    {{- range concat (list $http $grpc) $.Skein.receivers $olderHttp $olderOtlp }}
+      {{- /* Many load balancers cannot mix TCP and UDP. */}}
+      {{- if or (ne (toString $values.type) "LoadBalancer") (contains (.protocol | default "TCP") ($values.protocol | default "TCP")) }}
+        {{- $ports = append $ports . }}
+      {{- end }}
+    {{- end }}
+    {{- $services = append $services (dict "name" ($alias | default $fullname) "values" $values "ports" $ports "spec" (pick $values "clusterIP")) }}
+  {{- end }}
+  {{- range $services }}
+    {{- include "skein.service" (dict "ctx" $ "component" $component.name "grpcProtocol" ($component.values.appProtocol).grpc "name" .name "values" .values "ports" .ports "spec" .spec) }}
+  {{- end }}
 {{- end }}
-{{- if has "distributor" $component.roles }}
-{{- /* All addresses, for gRPC clients that divide their requests themselves. */}}
-{{- include "skein.service" (dict "ctx" $ "component" $component "name" "distributor-discovery" "service" dict "ports" $receivers "headless" true) }}
-{{- end }}
-{{- if has "query-frontend" $component.roles }}
-{{- /* Tickets and prepared statements of Arrow Flight are good only for the process that gave them. */}}
-{{- include "skein.service" (dict "ctx" $ "component" $component "name" "flight" "service" dict "ports" (list $grpc) "affinity" "ClientIP") }}
-{{- end }}
-{{- end }}
-{{- if eq (include "skein.mode" .) "SingleBinary" }}
-{{- $single := include "skein.components" . | fromYamlArray | first }}
-{{- include "skein.service" (dict "ctx" . "component" $single "name" $single.name "service" dict "ports" (list $http) "headless" true) }}
-{{- else }}
+{{- if .Skein.isCluster }}
 ---
 # The processes find each other by the name of this service.
 apiVersion: v1
@@ -78,10 +73,11 @@ metadata:
     {{- include "tempo.labels" (dict "ctx" . "component" "gossip-ring") | nindent 4 }}
 spec:
   clusterIP: None
+  {{- include "skein.ipFamilies" . | nindent 2 }}
   # Processes must find each other before they are ready.
   publishNotReadyAddresses: true
   selector:
     {{- include "tempo.selectorLabels" (dict "ctx" . "memberlist" true) | nindent 4 }}
   ports:
-    - { name: gossip, port: 7946, targetPort: gossip, protocol: UDP }
+    - { name: gossip, port: {{ .Skein.ports.gossip }}, targetPort: gossip, protocol: UDP }
 {{- end }}

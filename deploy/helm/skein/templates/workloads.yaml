@@ -1,48 +1,23 @@
-{{- range $component := include "skein.components" . | fromYamlArray }}
-{{- $values := get $.Values $component.key }}
-{{- $isSingle := eq $component.target "all" }}
-{{- $name := include "tempo.resourceName" (dict "ctx" $ "component" $component.name) }}
+{{- include "skein.read" . }}
+{{- range $component := .Skein.components }}
 ---
-apiVersion: apps/v1
-kind: {{ ternary "StatefulSet" "Deployment" $isSingle }}
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "tempo.labels" (dict "ctx" $ "component" $component.name) | nindent 4 }}
-  {{- with $values.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-spec:
-  {{- if $isSingle }}
-  replicas: 1
-  serviceName: {{ $name }}
-  {{- else }}
-  {{- if not ($values.autoscaling | default dict).enabled }}
-  replicas: {{ $values.replicas }}
-  {{- end }}
-  # New pods start before old ones stop.
-  strategy:
-    rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
-  {{- end }}
-  selector:
-    matchLabels:
-      {{- include "tempo.selectorLabels" (dict "ctx" $ "component" $component.name) | nindent 6 }}
+{{ include "skein.workload" (dict "ctx" $ "component" .) }}
   template:
-    {{- include "skein.pod" (dict "ctx" $ "component" $component "values" $values) | nindent 4 }}
-  {{- if and $isSingle $values.persistence.enabled }}
+    {{- include "skein.pod" (dict "ctx" $ "component" .) | nindent 4 }}
+  {{- if .hasClaim }}
+  {{- with .values.persistence }}
+  {{- if .enableStatefulSetAutoDeletePVC }}
+  persistentVolumeClaimRetentionPolicy: { whenDeleted: Delete, whenScaled: Delete }
+  {{- end }}
   volumeClaimTemplates:
     - metadata:
-        name: data
-        {{- with $values.persistence.annotations }}
-        annotations:
-          {{- toYaml . | nindent 10 }}
-        {{- end }}
+        {{- include "skein.fields" (dict "name" $component.volume "annotations" .annotations) | nindent 8 }}
       spec:
-        accessModes: [ReadWriteOnce]
-        {{- with $values.persistence.storageClass }}
+        {{- include "skein.fields" (dict "accessModes" (.accessModes | default (list "ReadWriteOnce")) "selector" .selector) | nindent 8 }}
+        {{- with coalesce .storageClassName .storageClass $.Values.global.storageClass }}
         storageClassName: {{ if eq . "-" }}""{{ else }}{{ . }}{{ end }}
         {{- end }}
-        resources: { requests: { storage: {{ $values.persistence.size }} } }
+        resources: { requests: { storage: {{ .size }} } }
+  {{- end }}
   {{- end }}
 {{- end }}

@@ -1,0 +1,5 @@
+{{- include "skein.read" . }}
+{{- range .Values.extraObjects }}
+---
+{{ tpl (ternary . (toYaml .) (kindIs "string" .)) $ }}
+{{- end }}

@@ -1,0 +1,230 @@
+# The cases of values.rs. The release is named tempo.
+
+limits in the newer form:
+  values:
+    storage: &bucket { trace: { backend: s3, s3: { bucket: traces, endpoint: "127.0.0.1:9000" } } }
+    overrides: { defaults: { compaction: { block_retention: 2160h } } }
+    per_tenant_overrides: { bank: { compaction: { block_retention: 8760h } } }
+    global: { extraArgs: [-config.expand-env=true] }
+  equal:
+    config/overrides/defaults/compaction/block_retention: 2160h
+    runtime/overrides: { bank: { compaction: { block_retention: 8760h } } }
+    # Both the names of this chart and those of Tempo's.
+    ports/tempo-skein-query-frontend: [3200, 9095, 3100]
+    ports/tempo-query-frontend: [3200, 9095, 3100]
+    ports/tempo-distributor: [3200, 9095, 4317, 4318, 3100, 55680, 55681]
+  contains:
+    container/querier/args: [-config.expand-env=true]
+
+limits in the older form:
+  values:
+    global_overrides: { block_retention: 2160h }
+    overrides: { bank: { block_retention: 8760h } }
+  equal:
+    config/overrides/block_retention: 2160h
+    config/compactor: null
+    runtime/overrides: { bank: { block_retention: 8760h } }
+    StatefulSet/tempo-skein-single-binary/spec/volumeClaimTemplates:
+      - { metadata: { name: data }, spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 50Gi } } } }
+
+retention of the worker:
+  values:
+    backendWorker: { config: { compaction: { block_retention: 2160h } } }
+  equal: &ninety_days { config/compactor/compaction/block_retention: 2160h }
+
+retention of the scheduler beside a default:
+  values:
+    compactor: { config: { compaction: { block_retention: 48h } } }
+    backendScheduler: { config: { provider: { compaction: { compaction: { block_retention: 2160h } } } } }
+  equal: *ninety_days
+
+retention in structuredConfig:
+  values:
+    backendWorker: { config: { compaction: { block_retention: 48h } } }
+    tempo: { structuredConfig: { compactor: { compaction: { block_retention: 2160h } } } }
+  equal: { config/compactor/compaction/block_retention: 2160h, config/backend_worker/compaction: null }
+
+components of Tempo 3:
+  values:
+    valuesOf: tempo-distributed
+    storage: { trace: { backend: s3, s3: { bucket: traces, endpoint: "127.0.0.1:9000", secret_key: "${S3_SECRET_KEY}" } } }
+    defaults: { nodeSelector: { infra: "" }, extraEnv: [{ name: A, value: all }] }
+    ingest: { kafka: { address: "kafka:9092" } }
+    liveStore: { replicas: 5, terminationGracePeriodSeconds: 60, persistence: { enabled: true } }
+    blockBuilder: { replicas: 5, extraArgs: [-config.expand-env=true], extraEnvFrom: [{ secretRef: { name: tempo-s3 } }] }
+    metricsGenerator: { enabled: true, extraEnv: [{ name: A, value: generator }] }
+    backendWorker: { replicas: 4, podDisruptionBudget: { enabled: false } }
+    querier: { replicaz: 3 }
+    extraObjects: [{ apiVersion: v1, kind: ConfigMap, metadata: { name: "{{ .Release.Name }}-more" } }]
+  equal:
+    config/compactor/compaction/block_retention: 48h
+    Deployment/tempo-ingester/spec/replicas: 5
+    Deployment/tempo-compactor/spec/replicas: 4
+    PodDisruptionBudget/tempo-compactor: null
+    ConfigMap/tempo-more/kind: ConfigMap
+    pod/ingester/terminationGracePeriodSeconds: 300
+    pod/querier/nodeSelector: { infra: "" }
+    container/ingester/env/1: { name: A, value: generator }
+    container/ingester/env/2: null
+    container/distributor/envFrom: [{ secretRef: { name: tempo-s3 } }]
+  contains:
+    notes: [querier.replicaz, blockBuilder.replicas, liveStore.persistence, without Kafka]
+
+templates as in a default file:
+  values:
+    valuesOf: tempo-distributed
+    storage: *bucket
+    access: { existingSecret: skein-keys }
+    overrides: { defaults: {}, per_tenant_override_config: /runtime-config/overrides.yaml }
+    per_tenant_overrides: null
+    minio: { enabled: false, rootPassword: unused }
+    memberlist: { cluster_label: "{{ .Release.Name }}", bind_port: 7000 }
+    ownRetention: 100h
+    config: |
+      cache: {{ include "tempo.cacheConfig" . | nindent 2 }}
+      storage: {{ toJson .Values.storage }}
+      overrides: {{ toJson .Values.overrides }}
+      memberlist: {{ toJson .Values.memberlist }}
+      backend_worker: { compaction: { block_retention: {{ .Values.ownRetention }} } }
+      distributor: { receivers: { zipkin: { endpoint: "0.0.0.0:9000" } } }
+    querier:
+      affinity: |
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution: [{ topologyKey: {{ .Release.Name }} }]
+    gateway:
+      enabled: true
+      basicAuth: { enabled: true, htpasswd: "{{ .Release.Name }}:hash" }
+      nginxConfig: { file: "auth_basic_user_file {{ .Release.Name }};" }
+  equal:
+    config/compactor/compaction/block_retention: 100h
+    config/memberlist: { cluster_label: tempo, bind_port: 7000, join_members: ["tempo-gossip-ring:7000"] }
+    config/access/key_file: /access/keys.yaml
+    runtime/overrides: {}
+    ports/tempo-distributor: [3200, 9095, 9000, 3100]
+    Deployment/tempo-querier/spec/strategy/rollingUpdate/maxUnavailable: 1
+    Secret/tempo-gateway/stringData/.htpasswd: "tempo:hash"
+    ConfigMap/tempo-gateway/data/nginx.conf: "auth_basic_user_file tempo;\n"
+    container/nginx/readinessProbe: { tcpSocket: { port: gateway } }
+
+the chart tempo:
+  values:
+    tempo:
+      storage: *bucket
+      retention: 2160h
+      multitenancyEnabled: true
+      server: { http_listen_port: 3100 }
+      receivers: { jaeger: null, zipkin: { endpoint: "0.0.0.0:9411" } }
+      metricsGenerator: { enabled: true, remoteWriteUrl: "http://127.0.0.1:9090/write", storage: { path: /tmp/tempo } }
+      overrides: { per_tenant_override_config: /conf/overrides.yaml }
+      extraArgs: { config.expand-env: true }
+    persistence: { enabled: true, storageClassName: fast }
+    securityContext: { runAsUser: 65532 }
+    serviceMonitor: { enabled: true, additionalLabels: { release: prometheus } }
+    networkPolicy: { allowExternal: false, egress: { enabled: true, ports: [{ port: 443 }] } }
+  equal:
+    config/storage/trace/s3/bucket: traces
+    config/compactor/compaction/block_retention: 2160h
+    config/multitenancy_enabled: true
+    config/metrics_generator/storage: { path: /var/tempo/generator, remote_write: [{ url: "http://127.0.0.1:9090/write" }] }
+    config/overrides/defaults/metrics_generator/processors: [service-graphs, span-metrics]
+    ports/tempo: [3100, 9095, 4317, 4318, 9411, 3200, 55680, 55681]
+    container/single-binary/args: [-target=all, -config.file=/conf/tempo.yaml, -config.expand-env=true]
+    container/single-binary/securityContext/runAsUser: 65532
+    StatefulSet/tempo/spec/volumeClaimTemplates:
+      - metadata: { name: storage }
+        spec: { accessModes: [ReadWriteOnce], storageClassName: fast, resources: { requests: { storage: 10Gi } } }
+    ServiceMonitor/tempo-metrics/metadata/labels/release: prometheus
+    NetworkPolicy/tempo/spec/ingress/1/from: [{ podSelector: { matchLabels: { tempo-client: "true" } } }]
+    NetworkPolicy/tempo/spec/egress/2: { ports: [{ port: 443 }] }
+
+defaults of the chart tempo:
+  values:
+    tempo: { overrides: { bank: { block_retention: 8760h } } }
+    service: { type: LoadBalancer }
+  equal:
+    config/compactor/compaction/block_retention: 24h
+    runtime/overrides/bank/block_retention: 8760h
+    ports/tempo: [3200, 9095, 4317, 4318, 14250, 14268, 3100, 55680, 55681]
+    Service/tempo-distributor/spec/type: ClusterIP
+  contains:
+    notes: [kept for 24h, The pod has no volume, resources.limits.memory]
+
+replicas of the chart tempo form a cluster:
+  values: { replicas: 2, tempo: { storage: *bucket } }
+  equal:
+    StatefulSet/tempo/spec/replicas: 2
+    container/single-binary/args/0: -target=scalable-single-binary
+    ports/tempo-gossip-ring: [7946]
+
+requests, disks and IPv6:
+  values:
+    fullnameOverride: skein
+    storage: *bucket
+    tempo: { service: { ipFamilies: [IPv6] } }
+    gateway: { enabled: true, autoscaling: { enabled: true } }
+    querier: { autoscaling: { enabled: true, targetMemoryUtilizationPercentage: 70 }, resources: { limits: { ephemeral-storage: 1.5G } } }
+    compactor: { autoscaling: { enabled: true }, resources: { limits: { cpu: 100m } } }
+    ingester: { terminationGracePeriodSeconds: 30 }
+    metricsGenerator: { enabled: true, config: { storage: { remote_write: [{ url: "http://127.0.0.1:9090/write" }] } } }
+  equal:
+    container/querier/resources/requests: { cpu: 500m, memory: 1Gi }
+    container/compactor/resources/requests: null
+    Service/skein-gossip-ring/spec/ipFamilies: [IPv6]
+  contains:
+    container/querier/args: ['disk_cache.max_bytes=750000000"']
+    container/ingester/args: ['disk_cache.max_bytes=536870912"', 'remote_write_queue_bytes=268435456"']
+    ConfigMap/skein-gateway/data/nginx.conf: ["listen [::]:8080;", "listen [::]:4317;"]
+    notes: [ingester.terminationGracePeriodSeconds is below 120]
+
+serious values without effect:
+  values:
+    retention: 2160h
+    multitenancy_enabled: true
+    minio: { enabled: true }
+    enterprise: { enabled: true }
+    memberlist: { tls_enabled: true }
+    storage: { traces: { backend: s3 } }
+    tempo: { persistence: { enabled: true } }
+    gateway: { enabled: true, basicauth: { enabled: true } }
+  fails: ["retention: has no effect", multitenancy_enabled, minio.enabled, enterprise.enabled, memberlist.tls_enabled,
+    storage.traces.backend, tempo.persistence, gateway.basicauth.enabled]
+
+two retentions:
+  values: { tempo: { retention: 1h }, compactor: { config: { compaction: { block_retention: 2160h } } } }
+  fails: ["tempo.retention: 1h", "block_retention: 2160h"]
+
+a template that ignores tenants:
+  values: { config: "server: {}", multitenancyEnabled: true }
+  fails: ["multitenancyEnabled: has no effect"]
+
+a template without its defaults:
+  values: { config: "{{ .Values.enterprise.enabled }}" }
+  fails: [helm get values --all]
+
+limits beside an external configuration:
+  values: { useExternalConfig: true, per_tenant_overrides: { bank: { block_retention: 8760h } } }
+  fails: [per_tenant_overrides.bank.block_retention, useExternalConfig]
+
+limits in a file that is not read:
+  values: { overrides: { per_tenant_override_config: /etc/limits.yaml, bank: { block_retention: 8760h } } }
+  fails: [the limits of bank have no effect]
+
+a bucket without its backend:
+  values: { storage: { trace: { s3: { bucket: traces } } } }
+  fails: [Set storage.trace.backend to s3]
+
+a secret that is not replaced:
+  values: { storage: { trace: { backend: s3, s3: { secret_key: "${KEY}" } } } }
+  fails: [-config.expand-env=true]
+
+blocks outside of the volume:
+  values: { tempo: { storage: { trace: { local: { path: /tmp/traces } } } } }
+  fails: [/tmp/traces is on no volume]
+
+replicas without a bucket:
+  values: { valuesOf: tempo, replicas: 2 }
+  fails: ["replicas: 2 needs a bucket"]
+
+a gateway that ignores its password:
+  values: { gateway: { enabled: true, basicAuth: { enabled: true, existingSecret: users }, nginxConfig: { file: "events {}" } } }
+  fails: [ignores gateway.basicAuth]
