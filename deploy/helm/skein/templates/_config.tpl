@@ -41,7 +41,7 @@ tempo.structuredConfig overrides both.
 {{- $renamed := dict "log_format" .Values.server.logFormat "http_listen_port" ($tempo.server).httpListenPort -}}
 {{- include "skein.layer" (list $server $renamed (omit ($tempo.server | default dict) "httpListenPort")) -}}
 
-{{- $given := .Values.distributor.config | default dict -}}
+{{- $given := (.Values.distributor).config | default dict -}}
 {{- $distributor := deepCopy (omit $given "log_received_traces" "cost_attribution") -}}
 {{- include "skein.layer" (list $distributor (dict "receivers" (include "skein.receiverSection" . | fromYaml))) -}}
 {{- if $given.log_received_traces }}{{ include "skein.layer" (list $distributor (fromYaml "log_received_spans: {enabled: true}")) }}{{ end -}}
@@ -61,7 +61,7 @@ tempo.structuredConfig overrides both.
 
 {{- $generator := dict -}}
 {{- $folder := dict "storage" (dict "path" "/var/tempo/generator") -}}
-{{- if .Values.metricsGenerator.enabled }}{{ include "skein.layer" (list $generator $folder .Values.metricsGenerator.config) }}{{ end -}}
+{{- if (.Values.metricsGenerator).enabled }}{{ include "skein.layer" (list $generator $folder .Values.metricsGenerator.config) }}{{ end -}}
 {{- if ($tempo.metricsGenerator).enabled -}}
   {{- $url := $tempo.metricsGenerator.remoteWriteUrl | default "http://prometheus.monitoring:9090/api/v1/write" -}}
   {{- $receiver := dict "storage" (dict "remote_write" (list (dict "url" $url))) -}}
@@ -73,17 +73,17 @@ tempo.structuredConfig overrides both.
   "multitenancy_enabled" (or .Values.multitenancyEnabled $tempo.multitenancyEnabled $tempo.authEnabled "")
   "server" $server
   "distributor" $distributor
-  "ingester" (omit (.Values.ingester.config | default dict) "replication_factor")
-  "querier" .Values.querier.config
-  "query_frontend" .Values.queryFrontend.config
-  "compactor" .Values.compactor.config
+  "ingester" (omit ((.Values.ingester).config | default dict) "replication_factor")
+  "querier" (.Values.querier).config
+  "query_frontend" (.Values.queryFrontend).config
+  "compactor" (.Values.compactor).config
   "backend_scheduler" (pick ((.Values.backendScheduler).config | default dict) "provider")
   "backend_worker" (pick ((.Values.backendWorker).config | default dict) "compaction")
   "memberlist" (pick (.Values.memberlist | default dict) "cluster_label" "bind_addr" "bind_port")
   "metrics_generator" $generator
   "storage" (dict "trace" (omit $trace "block"))
 ) (dict
-  "query_frontend" (pick .Values.queryFrontend "mcp_server")
+  "query_frontend" (pick (.Values.queryFrontend | default dict) "mcp_server")
 ) (dict
   "ingester" $tempo.ingester
   "querier" $tempo.querier

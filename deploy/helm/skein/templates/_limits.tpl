@@ -7,7 +7,10 @@ ones, overrides is the section, and per_tenant_overrides has the tenants. So eac
 {{- define "skein.readLimits" -}}
 {{- $section := dict -}}
 {{- $tenants := dict -}}
-{{- range list .Values .Values.tempo -}}
+{{- range $place := list .Values .Values.tempo -}}
+  {{- range $key := list "global_overrides" "overrides" "per_tenant_overrides" -}}
+    {{- if not (kindIs "map" (index $place $key | default dict)) }}{{ fail (printf "%s: must be a map, not text or a list" $key) }}{{ end -}}
+  {{- end -}}
   {{- include "skein.layer" (list $section .global_overrides) -}}
   {{- range $key, $value := .overrides | default dict -}}
     {{- $isSetting := regexMatch "^(defaults|user_configurable_overrides|cost_attribution|metrics_generator_.+)$" $key -}}
