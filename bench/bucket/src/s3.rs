@@ -31,6 +31,8 @@ use super::wait;
 
 /// The name of the bucket.
 pub const NAME: &str = "traces";
+/// A process opens hundreds of connections at once. One that does not fit in waits for a second.
+const WAITING_CONNECTIONS_MAX: u32 = 4096;
 
 /// How a bucket behaves.
 #[derive(Clone, Copy, Default)]
@@ -130,7 +132,9 @@ impl Bucket {
             signers: Mutex::default(),
         });
         let doing = |e| Error::unavailable("serving a bucket").with_source(e);
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.map_err(doing)?;
+        let socket = tokio::net::TcpSocket::new_v4().map_err(doing)?;
+        socket.bind(([127, 0, 0, 1], 0).into()).map_err(doing)?;
+        let listener = socket.listen(WAITING_CONNECTIONS_MAX).map_err(doing)?;
         let address = listener.local_addr().map_err(doing)?;
         // Without this, the system delays the end of an answer by up to 40 ms.
         let listener = listener.tap_io(|connection| drop(connection.set_nodelay(true)));

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use object_store::{BackoffConfig, RetryConfig};
 
-/// The defaults. Their pauses add up to some seven seconds.
+/// The defaults. Their pauses add up to some eight seconds.
 const ATTEMPTS_MAX: u32 = 10;
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The library draws each pause at random, below the last one times this factor. With the usual
 /// factor of 2, pauses would hardly grow.
-const GROWTH_MAX: f64 = 8.0;
+const GROWTH_MAX: f64 = 16.0;
 /// No attempt begins later than this after the first one. All have the signature of the first,
 /// which is valid for 15 minutes.
 const TIME_MAX: Duration = Duration::from_secs(240);
