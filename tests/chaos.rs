@@ -2,18 +2,25 @@
 //! and the object store is slow or fails. No acknowledged span may be lost or count twice, and no
 //! answer may leave out spans in silence.
 //!
+//! All the while, the bucket takes 50 ms per request, dead ingesters leave logs of half an hour,
+//! clients do not read their answers, and each process must stay within 512 MiB.
+//!
 //! Time is divided into windows of a minute. Each window belongs to one client, which fills it with
 //! spans and closes it when all of them are acknowledged. From then on, every answer must have
-//! exactly these spans in the window.
+//! exactly these spans in the window. The tenants take turns in owning windows.
 //!
 //! `SKEIN_CHAOS_SECONDS` says how long the faults go on at least, 30 s if not set.
 //! `SKEIN_TEST_SEED` repeats their order. `SKEIN_OTHER_BINARY` names a binary of another version,
-//! which every second process runs.
+//! which every second process runs. Then old logs are short and all clients read, because released
+//! versions do not stand more.
 
 pub mod fleet;
+pub mod old_log;
 
 use std::{
     collections::BTreeMap,
+    io::Write,
+    net::TcpStream,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
@@ -25,9 +32,13 @@ use std::{
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::{Value, json};
 use skein_bucket::s3::{Bucket, Faults, Rules};
+use skein_proto::otlp::trace::v1::Span;
 use tempfile::TempDir;
 
-use self::fleet::{Fleet, Link, can_relay};
+use self::{
+    fleet::{Fleet, Link, can_relay, other_binary},
+    old_log::{RECORDS, SEGMENTS, SEGMENTS_OF_HALF_AN_HOUR, leave_log},
+};
 use crate::{
     harness::{
         self, Client, Compression, Findings, PATIENCE, Server, Transport, merge, until, wait,
@@ -48,10 +59,14 @@ const FAULTS_AT_ONCE: usize = 3;
 const SENDING_MAX: Duration = Duration::from_secs(5);
 /// A query that takes longer counts as not answered.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
-/// The folder of the segments of all logs. Each log has a folder in it.
-const SEGMENTS: &str = "@cluster/log/";
-/// The folder of the owner records of all logs.
-const RECORDS: &str = "@cluster/logs/";
+/// A prime number, so that each writer comes to each tenant.
+const TENANTS: u64 = 23;
+/// The connections to each query-frontend that read nothing.
+const PAUSED_READERS: usize = 20;
+const MEMORY_BYTES: u64 = 512 << 20;
+const BUCKET_LATENCY: Duration = Duration::from_millis(50);
+/// After this time, all queries know a new log (rule W2 of `docs/scale.md`).
+const LOG_IS_KNOWN: Duration = Duration::from_secs(11);
 
 /// The record that the clients keep of acknowledged spans.
 struct Ledger {
@@ -88,6 +103,31 @@ impl Ledger {
         self.closed.lock().unwrap().clone()
     }
 
+    /// Lets time pass between two actions of a client. Returns false as soon as the trial is over.
+    fn goes_on_after(&self, pause: Duration) -> bool {
+        let since = Instant::now();
+        until("time to pass", pause + PATIENCE, || {
+            self.is_over.load(SeqCst) || since.elapsed() >= pause
+        });
+        !self.is_over.load(SeqCst)
+    }
+
+    /// Returns the spans of one of the requests of a window.
+    fn spans(&self, window: u64, part: u64) -> Vec<Span> {
+        let middle = (self.start + window * WINDOW_SECONDS + WINDOW_SECONDS / 2) * 1_000_000_000;
+        let span = |trace: TraceId, number: u64| {
+            let id = part * SPANS_PER_REQUEST + number + 1;
+            otlp::span(trace, id, id.min(2) - 1, "work", middle + id * 1000, 500)
+        };
+        let of_trace = |trace| (0..SPANS_PER_REQUEST).map(move |number| span(trace, number));
+        traces(window).into_iter().flat_map(of_trace).collect()
+    }
+
+    fn close(&self, window: u64) {
+        let spans = traces(window).len() as u64 * REQUESTS_PER_WINDOW * SPANS_PER_REQUEST;
+        self.closed.lock().unwrap().insert(window, spans);
+    }
+
     /// Returns true if the clients have written and asked enough to show a mistake.
     fn has_enough(&self) -> bool {
         self.closed.lock().unwrap().len() > 20 && self.answered.load(SeqCst) > 20
@@ -99,8 +139,8 @@ impl Ledger {
         self.wrong.lock().unwrap().push(format!("after {at:.1} s: {what}"));
     }
 
-    /// Asks for the number of spans in each window. Returns None if the cluster does not answer.
-    async fn count(&self, client: &Client) -> Option<BTreeMap<u64, u64>> {
+    /// Counts a tenant's spans in each window. Returns None if the cluster does not answer.
+    async fn count(&self, client: &Client, tenant: &str) -> Option<BTreeMap<u64, u64>> {
         let last = self.closed().keys().next_back().copied().unwrap_or_default();
         let end = (self.start + (last + 1) * WINDOW_SECONDS).to_string();
         let (start, step) = (self.start.to_string(), format!("{WINDOW_SECONDS}s"));
@@ -111,7 +151,7 @@ impl Ledger {
             ("step", &*step),
             ("exemplars", "0"),
         ];
-        let answer = self.ask(client, "/api/metrics/query_range", &params).await?;
+        let answer = self.ask(client, tenant, "/api/metrics/query_range", &params).await?;
         let mut counts = BTreeMap::new();
         for sample in answer["series"][0]["samples"].as_array().into_iter().flatten() {
             let millis = &sample["timestampMs"];
@@ -127,10 +167,17 @@ impl Ledger {
     }
 
     /// Sends a query. Returns None if the cluster answers that it is unavailable.
-    async fn ask(&self, client: &Client, path: &str, params: &[(&str, &str)]) -> Option<Value> {
+    async fn ask(
+        &self,
+        client: &Client,
+        tenant: &str,
+        path: &str,
+        params: &[(&str, &str)],
+    ) -> Option<Value> {
         let since = Instant::now();
+        let headers = [("X-Scope-OrgID", tenant)];
         let asking =
-            client.try_request(client.addresses.http, "GET", path, params, &[], Vec::new());
+            client.try_request(client.addresses.http, "GET", path, params, &headers, Vec::new());
         let reply = tokio::time::timeout(ANSWER_MAX, asking).await;
         self.slowest_millis.fetch_max(since.elapsed().as_millis() as u64, SeqCst);
         match reply {
@@ -169,28 +216,70 @@ fn traces(window: u64) -> Vec<TraceId> {
     (0..5 + window * 7 % 10).map(id).collect()
 }
 
+fn tenant_of(window: u64) -> String {
+    format!("tenant-{}", window % TENANTS)
+}
+
+/// Returns the windows of a writer. The one after the last has the windows of old logs.
+fn windows_of(writer: u64) -> impl Iterator<Item = u64> {
+    (0..).map(move |round| round * (WRITERS + 1) + writer)
+}
+
+/// Leaves the log of a dead ingester every minute, with a window of each tenant.
+fn leave_old_logs(ledger: &Ledger, bucket: &Bucket) {
+    let mut windows = windows_of(WRITERS);
+    loop {
+        let windows: Vec<u64> = windows.by_ref().take(TENANTS as usize).collect();
+        let mut requests = Vec::new();
+        for &window in &windows {
+            let parts = (0..REQUESTS_PER_WINDOW).map(|part| ledger.spans(window, part));
+            requests.extend(parts.map(|spans| (tenant_of(window), spans)));
+        }
+        // All further segments have a span that was sent again.
+        let again = requests.iter().map(|(tenant, spans)| (tenant.clone(), spans[..1].to_vec()));
+        let length = other_binary().map_or(SEGMENTS_OF_HALF_AN_HOUR, |_| requests.len());
+        let requests = requests.iter().cloned().chain(again.cycle()).take(length);
+        leave_log(bucket, &format!("old-{:08}", windows[0]), requests);
+        let left = Instant::now();
+        until("queries to know the log", PATIENCE, || left.elapsed() >= LOG_IS_KNOWN);
+        windows.into_iter().for_each(|window| ledger.close(window));
+        if !ledger.goes_on_after(Duration::from_secs(60) - LOG_IS_KNOWN) {
+            return;
+        }
+    }
+}
+
+/// Asks for huge answers and reads none of them. Connects anew from time to time, because processes
+/// are killed.
+fn pause_reading(ledger: &Ledger, clients: &[Client]) {
+    let request = "GET /api/sql?query=SELECT+value+FROM+range(50000000) HTTP/1.1\r\nHost: localhost\r\nX-Scope-OrgID: pausing\r\n\r\n";
+    let ask = |client: &Client| {
+        let mut connection =
+            TcpStream::connect_timeout(&client.addresses.http, SENDING_MAX).ok()?;
+        connection.write_all(request.as_bytes()).ok().map(|()| connection)
+    };
+    loop {
+        let all = clients.iter().cycle().take(PAUSED_READERS * clients.len());
+        let _connections: Vec<TcpStream> = all.filter_map(ask).collect();
+        if !ledger.goes_on_after(Duration::from_secs(20)) {
+            return;
+        }
+    }
+}
+
 /// Fills windows with spans until the end. Each request is sent until it is acknowledged.
 async fn write(ledger: &Ledger, clients: &[Client], mut random: StdRng, writer: u64) {
-    for window in (0..).map(|round| round * WRITERS + writer) {
+    for window in windows_of(writer) {
         if ledger.is_over.load(SeqCst) {
             return;
         }
-        let middle = (ledger.start + window * WINDOW_SECONDS + WINDOW_SECONDS / 2) * 1_000_000_000;
-        let mut sent = 0;
+        let tenant = tenant_of(window);
         for part in 0..REQUESTS_PER_WINDOW {
-            let span = |trace: &TraceId, number: u64| {
-                let id = part * SPANS_PER_REQUEST + number + 1;
-                otlp::span(*trace, id, id.min(2) - 1, "work", middle + id * 1000, 500)
-            };
-            let spans: Vec<_> = traces(window)
-                .iter()
-                .flat_map(|trace| (0..SPANS_PER_REQUEST).map(move |number| span(trace, number)))
-                .collect();
-            sent += spans.len() as u64;
-            let request = otlp::request("chaos", spans);
+            let request = otlp::request("chaos", ledger.spans(window, part));
             loop {
                 let client = clients.choose(&mut random).unwrap();
-                let sending = client.send(Transport::HttpProtobuf, Compression::None, "", &request);
+                let sending =
+                    client.send(Transport::HttpProtobuf, Compression::None, &tenant, &request);
                 match tokio::time::timeout(SENDING_MAX, sending).await {
                     Ok(Ok(())) => break,
                     Ok(Err(refused)) if !refused.retryable => {
@@ -202,7 +291,7 @@ async fn write(ledger: &Ledger, clients: &[Client], mut random: StdRng, writer: 
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         }
-        ledger.closed.lock().unwrap().insert(window, sent);
+        ledger.close(window);
     }
 }
 
@@ -210,13 +299,15 @@ async fn write(ledger: &Ledger, clients: &[Client], mut random: StdRng, writer: 
 async fn read(ledger: &Ledger, clients: &[Client], mut random: StdRng) {
     while !ledger.is_over.load(SeqCst) {
         let client = clients.choose(&mut random).unwrap();
-        let closed = ledger.closed();
+        let mut closed = ledger.closed();
         match closed.keys().copied().collect::<Vec<_>>().choose(&mut random) {
             Some(window) if random.random_bool(0.3) => {
-                check_trace(ledger, client, traces(*window)[0]).await;
+                check_trace(ledger, client, *window).await;
             }
-            Some(_) => {
-                if let Some(found) = ledger.count(client).await {
+            Some(window) => {
+                let tenant = tenant_of(*window);
+                closed.retain(|other, _| tenant_of(*other) == tenant);
+                if let Some(found) = ledger.count(client, &tenant).await {
                     ledger.compare(&closed, &found);
                 }
             }
@@ -227,9 +318,9 @@ async fn read(ledger: &Ledger, clients: &[Client], mut random: StdRng) {
 }
 
 /// Checks that a trace of a closed window is whole.
-async fn check_trace(ledger: &Ledger, client: &Client, trace: TraceId) {
-    let path = format!("/api/v2/traces/{}", otlp::hex(&trace));
-    let Some(answer) = ledger.ask(client, &path, &[]).await else { return };
+async fn check_trace(ledger: &Ledger, client: &Client, window: u64) {
+    let path = format!("/api/v2/traces/{}", otlp::hex(&traces(window)[0]));
+    let Some(answer) = ledger.ask(client, &tenant_of(window), &path, &[]).await else { return };
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let resources = list(&answer["trace"]["resourceSpans"]);
     let scopes = resources.iter().flat_map(|resource| list(&resource["scopeSpans"]));
@@ -361,7 +452,9 @@ impl Chaos<'_> {
 /// A cluster with clients that write and read all the time.
 struct Trial {
     fleet: Fleet,
-    bucket: Bucket,
+    bucket: Arc<Bucket>,
+    /// The most memory that a process has taken, and its name.
+    peak: Option<(u64, String)>,
     ledger: Arc<Ledger>,
     clients: Vec<JoinHandle<()>>,
     settings: Value,
@@ -380,7 +473,11 @@ impl Trial {
             .tempdir()
             .unwrap();
         println!("everything is in {}", dir.path().display());
-        let bucket = start_bucket(Rules::default());
+        let bucket = Arc::new(start_bucket(Rules::default()));
+        bucket.intercept(|_| async {
+            tokio::time::sleep(BUCKET_LATENCY).await;
+            None
+        });
         let mut s3 = bucket.s3();
         let access = json!({
             "access_key": "test", "secret_key": "test", "forcepathstyle": true, "region": "us-east-1",
@@ -388,7 +485,8 @@ impl Trial {
         merge(&mut s3, access);
         // Blocks are written, merged and listed all the time.
         let settings = json!({
-            "multitenancy_enabled": false,
+            "multitenancy_enabled": true,
+            "memory": { "limit_bytes": MEMORY_BYTES },
             "storage": { "trace": { "backend": "s3", "s3": s3, "blocklist_poll": "5s" } },
             "ingester": { "max_block_duration": "5s", "flush_check_period": "1s" },
             "compactor": { "compaction": { "compaction_cycle": "2s" } },
@@ -425,7 +523,17 @@ impl Trial {
             let (ledger, clients) = (ledger.clone(), frontends.clone());
             std::thread::spawn(move || wait(read(&ledger, &clients, random(WRITERS + reader))))
         }));
-        Some(Self { fleet, bucket, ledger, clients, settings, _dir: dir })
+        Some(Self { fleet, bucket, peak: None, ledger, clients, settings, _dir: dir })
+    }
+
+    /// Adds dead ingesters with old logs, and clients that do not read.
+    fn add_troubles(&mut self) {
+        let (ledger, bucket) = (self.ledger.clone(), self.bucket.clone());
+        self.clients.push(std::thread::spawn(move || leave_old_logs(&ledger, &bucket)));
+        if other_binary().is_none() {
+            let (ledger, frontends) = (self.ledger.clone(), self.fleet.clients("query-frontend"));
+            self.clients.push(std::thread::spawn(move || pause_reading(&ledger, &frontends)));
+        }
     }
 
     /// Ends the clients, and checks that the cluster counts every span once. Then ends all
@@ -454,12 +562,16 @@ impl Trial {
         let mut findings = Findings::new();
         let closed = ledger.closed();
         let mut check = |what: &str, client: &Client| {
-            let mut found = None;
-            until("an answer", PATIENCE, || {
-                found = wait(ledger.count(client));
-                found.is_some()
-            });
-            findings.equal(what, &closed, &found.unwrap());
+            let mut found = BTreeMap::new();
+            for tenant in (0..TENANTS).map(tenant_of) {
+                until("an answer", PATIENCE, || {
+                    let Some(counts) = wait(ledger.count(client, &tenant)) else { return false };
+                    assert!(counts.keys().all(|window| tenant_of(*window) == tenant), "{counts:?}");
+                    found.extend(counts);
+                    true
+                });
+            }
+            findings.equal(what, &closed, &found);
         };
         for client in self.fleet.clients("query-frontend") {
             check("spans at the end", &client);
@@ -470,6 +582,7 @@ impl Trial {
             open_logs(&self.bucket).values().all(|record| record["epoch"] == 0)
         });
         assert!(!open_logs(&self.bucket).is_empty(), "the running ingesters have no logs");
+        let peak = self.peak.max(self.fleet.peak_bytes());
         for target in ["distributor", "query-frontend", "querier", "backend", "ingester"] {
             let running = self.fleet.running(target);
             running.iter().for_each(|at| self.fleet.members[*at].signal("-TERM"));
@@ -499,6 +612,10 @@ impl Trial {
         findings.equal("logs with segments that have not ended", BTreeMap::new(), logs_left);
         findings.equal("wrong answers", &Vec::new(), &*ledger.wrong.lock().unwrap());
         findings.holds("load", ledger.has_enough(), || "too little to show anything".to_owned());
+        if let Some((bytes, name)) = peak {
+            println!("{name} took the most memory: {} MiB", bytes >> 20);
+            findings.holds("memory", bytes < MEMORY_BYTES, || format!("{name} took {bytes} bytes"));
+        }
         findings.finish();
         segments_left
     }
@@ -520,6 +637,7 @@ fn faults_lose_and_double_nothing() {
     let seed = harness::seed(test);
     let seconds = std::env::var("SKEIN_CHAOS_SECONDS").map_or(30, |text| text.parse().unwrap());
     let Some(mut trial) = Trial::start(test, seed, 3) else { return };
+    trial.add_troubles();
     let mut chaos = Chaos {
         fleet: &mut trial.fleet,
         bucket: &trial.bucket,
@@ -541,6 +659,7 @@ fn faults_lose_and_double_nothing() {
         chaos.recover(|at| at <= Instant::now());
         chaos.fleet.end_those_that_left();
         chaos.fleet.restart_refused();
+        trial.peak = trial.peak.take().max(chaos.fleet.peak_bytes());
         chaos.fault();
     }
     chaos.recover(|_| true);
@@ -563,10 +682,7 @@ fn ingesters_come_and_go_under_load() {
     let before = windows();
     until("spans at five ingesters", PATIENCE, || windows() > before + 20);
     for at in trial.fleet.running("ingester").into_iter().skip(1) {
-        let member = &mut trial.fleet.members[at];
-        member.signal("-TERM");
-        let ended = member.wait_for_end(PATIENCE);
-        assert!(ended.is_some_and(|status| status.success()), "{}: {ended:?}", member.name);
+        trial.fleet.members[at].stop();
     }
     let before = trial.ledger.closed().len();
     until("spans at the last ingester", PATIENCE, || trial.ledger.closed().len() > before + 5);

@@ -92,8 +92,13 @@ use skein_source::{
     set::SourceName,
 };
 use skein_spans::{
-    BlockId, TraceId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy,
+    BlockId, TraceId,
+    builder::SpanBuilder,
+    gather::OrderedSpans,
+    payload::Payload,
+    schema::ColumnPolicy,
     set::SpanSet,
+    sink::{PushSummary, SpanMetrics, TraceSink},
 };
 use skein_store::{MeteredStore, StoreMetrics};
 use skein_testkit::{
@@ -143,6 +148,22 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.die();
+    }
+}
+
+/// Gives the live spans of a worker the name of a log.
+struct NamedLog(String);
+
+#[async_trait]
+impl TraceSink for NamedLog {
+    async fn push(&self, _: &TenantId, _: Payload, _: SpanMetrics) -> Result<PushSummary> {
+        panic!("these workers get no pushes")
+    }
+}
+
+impl skein_wire::push::LogHolder for NamedLog {
+    fn logs(&self, _: Option<&TenantId>) -> Vec<String> {
+        vec![self.0.clone()]
     }
 }
 
@@ -276,7 +297,8 @@ impl TestCluster {
                     Peers::default(),
                     WorkerMetrics::new(&registry).unwrap(),
                 )
-                .unwrap();
+                .unwrap()
+                .with_holder(Arc::new(NamedLog(url.to_string())));
                 listener.set_nonblocking(true).unwrap();
                 runtime.spawn(async move {
                     node.serve(TcpListener::from_std(listener).unwrap(), std::future::pending())

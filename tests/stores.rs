@@ -3,6 +3,8 @@
 //! belongs to a server of the test.
 
 mod answers;
+mod quirks;
+pub mod spans;
 
 use std::{sync::Arc, time::Duration};
 
@@ -156,6 +158,7 @@ fn only_a_bucket_that_honours_conditions_serves_a_cluster() {
     for (conditions, reason) in [
         (Conditions::Honoured, None),
         (Conditions::AnswersLost, None),
+        (Conditions::WithoutQuotes, None),
         (Conditions::Ignored, Some("it accepts If-None-Match but ignores it")),
         (Conditions::Refused, Some("it refuses a write with If-None-Match")),
     ] {
@@ -269,9 +272,15 @@ fn a_google_account_of_another_provider_is_exchanged() {
         });
         merge(&mut account, changes);
         std::fs::write(&path, account.to_string()).unwrap();
-        let store =
-            open("gcs", &settings, &[("GOOGLE_APPLICATION_CREDENTIALS", path.to_str().unwrap())])
-                .unwrap();
+        let store = open(
+            "gcs",
+            &settings,
+            &[
+                ("GOOGLE_APPLICATION_CREDENTIALS", path.to_str().unwrap()),
+                ("SERVICE_ACCOUNT", "name-in-kubernetes"),
+            ],
+        )
+        .unwrap();
         write_and_read(&*store).unwrap();
         (bucket.signers(), services.asked())
     };

@@ -31,6 +31,11 @@ pub fn can_relay(test: &str) -> bool {
     or_skip_on_this_machine(test, bound).is_some()
 }
 
+/// Returns the binary of another version, if the environment names one.
+pub fn other_binary() -> Option<PathBuf> {
+    std::env::var_os("SKEIN_OTHER_BINARY").map(PathBuf::from)
+}
+
 /// The behaviour of a relay between two processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Link {
@@ -57,8 +62,12 @@ pub struct Member {
     pub name: String,
     pub target: &'static str,
     ports: Ports,
-    client: Client,
+    pub client: Client,
     child: Option<Child>,
+    /// The settings that only this process has.
+    settings: Value,
+    /// The binary of its next start, if that is not the one under test.
+    pub other_binary: Option<PathBuf>,
     /// Whether it was asked to leave for good.
     pub leaves: bool,
     pub link: watch::Sender<Link>,
@@ -102,8 +111,20 @@ impl Fleet {
         Self { dir: dir.to_owned(), settings, seeds: Vec::new(), members: Vec::new() }
     }
 
-    /// Starts a new process and returns its place.
+    /// Starts a new process and returns its place. Every second one runs the [`other_binary`].
     pub fn add(&mut self, target: &'static str, name: String) -> usize {
+        let other = other_binary().filter(|_| self.members.len() % 2 == 1);
+        self.add_with(target, name, json!({}), other)
+    }
+
+    /// Starts a new process with settings of its own, and returns its place.
+    pub fn add_with(
+        &mut self,
+        target: &'static str,
+        name: String,
+        settings: Value,
+        other_binary: Option<PathBuf>,
+    ) -> usize {
         let ports = Ports {
             http: free_port(),
             grpc: free_port(),
@@ -125,14 +146,24 @@ impl Fleet {
             otlp_http: at(ports.otlp_http),
         });
         let (child, leaves) = (None, false);
-        self.members.push(Member { name, target, ports, client, child, leaves, link });
+        self.members.push(Member {
+            name,
+            target,
+            ports,
+            client,
+            child,
+            settings,
+            other_binary,
+            leaves,
+            link,
+        });
         self.start(self.members.len() - 1);
         self.members.len() - 1
     }
 
     /// Starts a process that does not run.
     pub fn start(&mut self, at: usize) {
-        let Member { name, target, ports, .. } = &self.members[at];
+        let Member { name, target, ports, other_binary, .. } = &self.members[at];
         let folder = self.dir.join(name);
         std::fs::create_dir_all(&folder).unwrap();
         let mut settings = json!({
@@ -150,18 +181,22 @@ impl Fleet {
             },
             "storage": { "trace": { "wal": { "path": folder.join("wal") } } },
         });
-        if *target == "distributor" {
+        if matches!(*target, "distributor" | "write") {
             let http = json!({ "endpoint": format!("127.0.0.1:{}", ports.otlp_http) });
             let receivers = json!({ "otlp": { "protocols": { "http": http } } });
             merge(&mut settings, json!({ "distributor": { "receivers": receivers } }));
         }
         merge(&mut settings, self.settings.clone());
+        merge(&mut settings, self.members[at].settings.clone());
+        if other_binary.is_some() {
+            // Released versions do not know the limit.
+            merge(&mut settings, json!({ "memory": null }));
+        }
         let file = folder.join("skein.yaml");
         std::fs::write(&file, serde_yaml_ng::to_string(&settings).unwrap()).unwrap();
         let log =
             File::options().create(true).append(true).open(self.dir.join(format!("{name}.log")));
-        let other = std::env::var_os("SKEIN_OTHER_BINARY").filter(|_| at % 2 == 1);
-        let child = Command::new(other.as_deref().unwrap_or(harness::binary().as_os_str()))
+        let child = Command::new(other_binary.as_deref().unwrap_or(harness::binary()))
             .arg(format!("-config.file={}", file.display()))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -183,11 +218,28 @@ impl Fleet {
         unready.map(|member| member.name.clone()).collect()
     }
 
+    /// Returns the lines that a process has logged in all its runs.
+    pub fn log(&self, name: &str) -> String {
+        let log = std::fs::read(self.dir.join(format!("{name}.log"))).unwrap_or_default();
+        String::from_utf8_lossy(&log).into_owned()
+    }
+
+    /// Returns the highest peak of memory among the running processes of the binary under test, and
+    /// the name of that process. Returns None if the system does not report it.
+    pub fn peak_bytes(&self) -> Option<(u64, String)> {
+        let peak = |member: &Member| {
+            let pid = member.child.as_ref()?.id();
+            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+            let kibibytes = status.split_once("VmHWM:")?.1.split_whitespace().next()?;
+            Some((kibibytes.parse::<u64>().ok()? << 10, member.name.clone()))
+        };
+        self.members.iter().filter(|member| member.other_binary.is_none()).filter_map(peak).max()
+    }
+
     /// Returns the errors that the processes have logged, each with the name of its process.
     fn errors(&self) -> Vec<String> {
         let of_member = |Member { name, .. }: &Member| {
-            let log = std::fs::read(self.dir.join(format!("{name}.log"))).unwrap_or_default();
-            let log = String::from_utf8_lossy(&log);
+            let log = self.log(name);
             let is_error = |line: &&str| {
                 line.contains(" ERROR ") || line.contains("panicked") || line.starts_with("skein: ")
             };
@@ -257,7 +309,7 @@ impl Member {
     }
 
     /// Returns true if the process says that it is ready.
-    fn is_ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         let client = &self.client;
         let asked =
             client.try_request(client.addresses.http, "GET", "/ready", &[], &[], Vec::new());
@@ -269,6 +321,13 @@ impl Member {
             let sent = Command::new("kill").args([signal, &child.id().to_string()]).status();
             assert!(sent.unwrap().success(), "kill {signal} {}", self.name);
         }
+    }
+
+    /// Ends the process with SIGTERM. Fails unless it reports success.
+    pub fn stop(&mut self) {
+        self.signal("-TERM");
+        let ended = self.wait_for_end(harness::PATIENCE);
+        assert!(ended.is_some_and(|status| status.success()), "{}: {ended:?}", self.name);
     }
 
     /// Ends the process at once.

@@ -280,6 +280,49 @@ async fn another_process_at_the_address_of_an_ingester_cannot_answer_for_it() {
     assert!(error.to_string().contains("log lost of"), "{error}");
 }
 
+/// Workers with live spans, of which only the first runs this version.
+#[derive(Debug)]
+struct Upgrading(Vec<Arc<str>>);
+
+#[async_trait]
+impl Workers for Upgrading {
+    fn urls(&self) -> Vec<Arc<str>> {
+        self.0[..1].to_vec()
+    }
+
+    fn understands_plans(&self, worker: &str) -> bool {
+        *self.0[0] == *worker
+    }
+
+    async fn logs(&self, _: bool) -> Result<Option<Logs>> {
+        let log = |worker: &Arc<str>| HeldLog { log: worker.clone(), worker: worker.clone() };
+        Ok(Some(Logs { held: self.0.iter().map(log).collect(), ..Logs::default() }))
+    }
+}
+
+#[tokio::test]
+async fn workers_of_another_version_get_no_plans_and_their_live_spans_count() {
+    let cluster = TestCluster::start(live(), blocks()).await;
+    let one = one_process(live(), blocks()).await;
+    let workers = Upgrading(cluster.nodes.iter().map(|node| node.url.clone()).collect());
+    let no_live = Arc::new(skein_source::live::NoLiveSpans);
+    let engine = Engine::new(cluster.store.clone(), cluster.catalog.clone(), no_live, settings());
+    let counters = CoordinatorMetrics::new(&Registry::new()).unwrap();
+    let mixed = Coordinator::new(Arc::new(engine), Arc::new(workers), Peers::default(), counters);
+    let (_, shares) = mixed.survey(&TenantId::single(), None).await.unwrap();
+    assert!(shares.iter().all(|share| share.worker == cluster.nodes[0].url), "{shares:?}");
+    for query in QUERIES {
+        assert_eq!(
+            search(&mixed, query, 1000, None).await,
+            search(&one, query, 1000, None).await,
+            "{query}"
+        );
+    }
+    assert_eq!(metrics::total(&mixed, "{ } | count_over_time()").await, TRACES * SPANS);
+    let statement = "SELECT name, count(*) FROM spans GROUP BY 1";
+    assert_eq!(sql::rows(&mixed, statement).await, sql::rows(&one, statement).await);
+}
+
 #[tokio::test]
 async fn a_worker_that_hangs_is_named() {
     let deaf = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -42,7 +42,7 @@ const STATEMENTS: [&str; 25] = [
 ];
 
 /// Returns the rows of a statement, as text, sorted; a header first.
-async fn rows(sql: &dyn SqlService, statement: &str) -> Vec<String> {
+pub(super) async fn rows(sql: &dyn SqlService, statement: &str) -> Vec<String> {
     let run = async {
         sql.prepare(&TenantId::single(), statement)
             .await?
