@@ -2,7 +2,8 @@
 //! sees them on the way.
 
 mod prometheus;
-mod receiver;
+pub mod receiver;
+mod remote_write;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -648,4 +649,50 @@ fn tenants_set_their_own_limits() {
     assert_eq!(ask(&server, "DELETE", Some(&first), "", Value::Null).status, 412);
     assert_eq!(ask(&server, "DELETE", Some(read.header("etag")), "", Value::Null).status, 200);
     assert_eq!(ask(&server, "GET", None, "", Value::Null).status, 404);
+}
+
+#[test]
+fn an_unknown_key_in_stored_limits_leaves_the_others_in_force() {
+    let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());
+    let folder = dir.path().join("skein-data/overrides/overrides/a");
+    let limits = json!({ "metrics_generator": {
+        "processors": ["span-metrics"],
+        "processor": { "span_metrics": { "target_info_excluded_dimensions": ["x"] } },
+    } });
+    let mut stored = limits.clone();
+    stored["metrics_generator"]["processor"]["span_metrics"]["later"] = json!({ "a": 1 });
+    std::fs::create_dir_all(&folder).unwrap();
+    std::fs::write(folder.join("overrides.json"), stored.to_string()).unwrap();
+    let own = json!({ "overrides": { "user_configurable_overrides": { "enabled": true } } });
+    let server = Server::start_in(dir, own);
+    assert_eq!(wait(server.client().get("a", "/api/overrides", &[])).json(), limits);
+    assert!(server.log().contains("metrics_generator.processor.span_metrics.later"));
+    send(&server, 1..2);
+    assert!(
+        wait(server.client().get("a", "/metrics-generator/metrics", &[])).text().contains(CALLS)
+    );
+}
+
+#[test]
+fn the_log_names_the_key_once_if_spans_are_missing() {
+    // With 100 buckets, 10,000 names make a million series.
+    let buckets: Vec<u32> = (1..=100).collect();
+    let mut settings = settings(json!([]), json!({ "collection_interval": "1h" }));
+    let own = json!({ "metrics_generator": {
+        "metrics_ingestion_time_range_slack": "1h",
+        "processor": { "service_graphs": { "max_items": 10 }, "span_metrics": { "histogram_buckets": buckets } },
+    } });
+    merge(&mut settings, own);
+    let server = Server::start(settings);
+    let start = now().as_nanos() as u64;
+    for (start, spans) in [(1, 1), (2, 1), (start, 10_000)] {
+        let span =
+            |id: u64| Span { kind: 3, ..otlp::span([1; 16], id, 0, &id.to_string(), start, 1) };
+        let request = otlp::request("shop", (1..=spans).map(span).collect());
+        wait(server.client().send(Transport::Grpc, Compression::None, "a", &request)).unwrap();
+    }
+    for key in ["service_graphs.max_items", "max_active_series", "ingestion_time_range_slack"] {
+        until(key, PATIENCE, || server.log().contains(key));
+        assert_eq!(server.log().matches(key).count(), 1, "{key}");
+    }
 }

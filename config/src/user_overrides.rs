@@ -6,7 +6,8 @@ use std::{collections::BTreeMap, time::Duration};
 use serde::{Deserialize, Serialize};
 use skein_base::{clock::go_duration, error::Result};
 use skein_generator::settings::{
-    FilterPolicy, GeneratorOverrides, HistogramForm, ProcessorOverrides,
+    DimensionMapping, FilterPolicy, GeneratorOverrides, HistogramForm, IntrinsicDimensions,
+    ProcessorOverrides,
 };
 use skein_store::{
     AzureSettings, Backend, GcsSettings, LocalSettings, S3Settings, StorageSettings,
@@ -134,6 +135,10 @@ section! {
         enable_client_server_prefix: bool,
         enable_messaging_system_latency_histogram: bool,
         enable_virtual_node_label: bool,
+        database_name_attributes: Vec<String>,
+        filter_policies: Vec<FilterPolicy>,
+        span_multiplier_key: String,
+        enable_tracestate_span_multiplier: bool,
     }
 }
 
@@ -143,6 +148,12 @@ section! {
         histogram_buckets: Vec<f64>,
         dimensions: Vec<String>,
         enable_target_info: bool,
+        intrinsic_dimensions: IntrinsicDimensions,
+        dimension_mappings: Vec<DimensionMapping>,
+        target_info_excluded_dimensions: Vec<String>,
+        enable_instance_label: bool,
+        span_multiplier_key: String,
+        enable_tracestate_span_multiplier: bool,
         filter_policies: Vec<FilterPolicy>,
     }
 }
@@ -204,11 +215,21 @@ impl UserLimits {
                 enable_messaging_system_latency_histogram: graphs
                     .enable_messaging_system_latency_histogram,
                 enable_virtual_node_label: graphs.enable_virtual_node_label,
+                database_name_attributes: graphs.database_name_attributes,
+                filter_policies: graphs.filter_policies,
+                span_multiplier_key: graphs.span_multiplier_key,
+                enable_tracestate_span_multiplier: graphs.enable_tracestate_span_multiplier,
             }),
             span_metrics: Some(UserSpanMetrics {
                 histogram_buckets: spans.histogram_buckets,
                 dimensions: spans.dimensions,
                 enable_target_info: spans.enable_target_info,
+                intrinsic_dimensions: spans.intrinsic_dimensions,
+                dimension_mappings: spans.dimension_mappings,
+                target_info_excluded_dimensions: spans.target_info_excluded_dimensions,
+                enable_instance_label: spans.enable_instance_label,
+                span_multiplier_key: spans.span_multiplier_key,
+                enable_tracestate_span_multiplier: spans.enable_tracestate_span_multiplier,
                 filter_policies: spans.filter_policies,
             }),
             host_info: Some(UserHostInfo {
@@ -255,9 +276,13 @@ impl UserProcessors {
         }
         take!(self.service_graphs, limits.service_graphs,
             histogram_buckets dimensions peer_attributes enable_client_server_prefix
-            enable_messaging_system_latency_histogram enable_virtual_node_label);
+            enable_messaging_system_latency_histogram enable_virtual_node_label
+            database_name_attributes filter_policies span_multiplier_key
+            enable_tracestate_span_multiplier);
         take!(self.span_metrics, limits.span_metrics,
-            histogram_buckets dimensions enable_target_info filter_policies);
+            histogram_buckets dimensions enable_target_info filter_policies intrinsic_dimensions
+            dimension_mappings target_info_excluded_dimensions enable_instance_label
+            span_multiplier_key enable_tracestate_span_multiplier);
         take!(self.host_info, limits.host_info, host_identifiers metric_name);
     }
 }
@@ -299,5 +324,20 @@ mod tests {
             r#"{"metrics_generator": {"processor": {"span_metrics": {"histogram_buckets": [2, 1]}}}}"#,
             "histogram_buckets",
         );
+    }
+
+    #[test]
+    fn a_tenant_may_set_every_key_of_the_processors() {
+        use serde_json::{from_value, json, to_value};
+        let values = to_value(skein_generator::settings::ProcessorSettings::default()).unwrap();
+        let mut all = to_value(ProcessorOverrides::default()).unwrap();
+        for (processor, keys) in all.as_object_mut().unwrap() {
+            for (key, value) in keys.as_object_mut().unwrap() {
+                *value = values[processor][key].clone();
+            }
+        }
+        let own: UserLimits =
+            from_value(json!({ "metrics_generator": { "processor": all } })).unwrap();
+        assert_eq!(to_value(own.over(&GeneratorOverrides::default()).processor).unwrap(), all);
     }
 }

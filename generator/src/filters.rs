@@ -39,15 +39,15 @@ struct Condition {
     known: Vec<Option<bool>>,
 }
 
-/// Compiled policies.
-#[derive(Debug, Default)]
-pub struct Filters(Vec<Policy>);
+/// A rule holds for a span if all its conditions do.
+type Rule = Vec<Condition>;
 
+/// The compiled rules of all policies.
 #[derive(Debug, Default)]
-struct Policy {
-    include: Vec<Condition>,
-    include_any: Vec<Condition>,
-    exclude: Vec<Condition>,
+pub struct Filters {
+    include: Vec<Rule>,
+    include_any: Vec<Rule>,
+    exclude: Vec<Rule>,
 }
 
 impl Filters {
@@ -59,25 +59,27 @@ impl Filters {
     /// Compiles policies, and adds the attributes that they compare to `wanted`. Errors: `Invalid`
     /// for an unknown key or a wrong regular expression.
     pub fn new(policies: &[FilterPolicy], wanted: &mut Wanted) -> Result<Self> {
-        let mut conditions = |of: &Option<PolicyMatch>| -> Result<Vec<Condition>> {
-            of.iter().flat_map(|of| conditions(of, wanted)).collect()
-        };
-        let policy = |policy: &FilterPolicy| -> Result<Policy> {
-            Ok(Policy {
-                include: conditions(&policy.include)?,
-                include_any: conditions(&policy.include_any)?,
-                exclude: conditions(&policy.exclude)?,
-            })
-        };
-        policies.iter().map(policy).collect::<Result<_>>().map(Self)
+        let mut filters = Self::default();
+        for policy in policies {
+            for (rules, rule) in [
+                (&mut filters.include, &policy.include),
+                (&mut filters.include_any, &policy.include_any),
+                (&mut filters.exclude, &policy.exclude),
+            ] {
+                if let Some(rule) = rule.as_ref().filter(|rule| !rule.attributes.is_empty()) {
+                    rules.push(conditions(rule, wanted)?);
+                }
+            }
+        }
+        Ok(filters)
     }
 
     /// Returns true if there are no policies.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.include.is_empty() && self.include_any.is_empty() && self.exclude.is_empty()
     }
 
-    /// Returns true if the span in `row` passes every policy.
+    /// Returns true if the span in `row` counts, see [`FilterPolicy`].
     pub fn pass(
         &mut self,
         spans: &SpanColumns,
@@ -85,27 +87,32 @@ impl Filters {
         resource: &Resource,
         texts: &Dictionary,
     ) -> bool {
-        let mut holds = |condition: &mut Condition| condition.holds(spans, row, resource, texts);
-        self.0.iter_mut().all(|policy| {
-            !policy.exclude.iter_mut().any(&mut holds)
-                && policy.include.iter_mut().all(&mut holds)
-                && (policy.include_any.is_empty() || policy.include_any.iter_mut().any(&mut holds))
-        })
+        let holds =
+            |rule: &mut Rule| rule.iter_mut().all(|it| it.holds(spans, row, resource, texts));
+        if self.exclude.iter_mut().any(holds) {
+            return false;
+        }
+        if self.include_any.iter_mut().any(holds) {
+            return true;
+        }
+        if self.include.is_empty() {
+            self.include_any.is_empty()
+        } else {
+            self.include.iter_mut().all(holds)
+        }
     }
 
     /// Forgets which texts match, because all texts are about to get new numbers.
     pub fn forget_numbers(&mut self) {
-        let all = self.0.iter_mut().flat_map(|policy| {
-            policy.include.iter_mut().chain(&mut policy.include_any).chain(&mut policy.exclude)
-        });
-        all.for_each(|condition| condition.known.clear());
+        let rules = self.include.iter_mut().chain(&mut self.include_any).chain(&mut self.exclude);
+        rules.flatten().for_each(|condition| condition.known.clear());
     }
 }
 
-fn conditions(of: &PolicyMatch, wanted: &mut Wanted) -> Vec<Result<Condition>> {
+fn conditions(of: &PolicyMatch, wanted: &mut Wanted) -> Result<Rule> {
     let condition = |key: &str, value: &str, wanted: &mut Wanted| {
         let subject = match key.split_once('.') {
-            None => match key {
+            None => match key.strip_prefix("span:").unwrap_or(key) {
                 "name" => Subject::Name,
                 "kind" => Subject::Kind,
                 "status" => Subject::Status,

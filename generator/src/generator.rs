@@ -38,13 +38,16 @@ use crate::{
     metrics::Metrics,
     remote_write::{
         batch::BatchWriter,
+        messages::compressed,
         queue::Queue,
-        sender::{Target, TargetQueue, compressed, header_map},
+        sender::TargetQueue,
+        target::{Target, header_map},
     },
     series::table::Series,
     settings::{GeneratorOverrides, GeneratorSettings, StorageSettings, TenantSettings},
     spans::recent::RecentSpans,
     tenant::{Tenant, common_labels},
+    warnings::Hourly,
 };
 
 /// The most requests that may wait for the thread, and the most bytes of them.
@@ -79,11 +82,14 @@ enum Command {
 pub struct Generator {
     commands: SyncSender<Command>,
     queued_bytes: Arc<AtomicUsize>,
+    queued_bytes_max: usize,
     overrides: Arc<dyn OverridesSource>,
     metrics: Metrics,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
     senders: Arc<Senders>,
     flush_deadline: Duration,
+    /// Spaces out the warnings about dropped requests.
+    dropping: Mutex<Hourly>,
 }
 
 impl Generator {
@@ -91,8 +97,12 @@ impl Generator {
     /// process left in its queues are sent first. The caller waits while certificates and queues
     /// are read from the disk. Errors: `Invalid` for a target that cannot be used; `Internal` if
     /// the thread cannot start, or if `registry` has the metrics already.
+    ///
+    /// Three quarters of `memory_bytes` are for waiting requests, and the rest is for recognising
+    /// spans that are sent again.
     pub fn start(
         settings: GeneratorSettings,
+        memory_bytes: usize,
         overrides: Arc<dyn OverridesSource>,
         clock: Arc<dyn Clock>,
         registry: &Registry,
@@ -114,7 +124,7 @@ impl Generator {
             senders: senders.clone(),
             queued_bytes: queued_bytes.clone(),
             tenants: HashMap::new(),
-            recent: RecentSpans::default(),
+            recent: RecentSpans::within(memory_bytes / 4),
         };
         let thread = std::thread::Builder::new()
             .name("metrics-generator".into())
@@ -123,11 +133,13 @@ impl Generator {
         Ok(Self {
             commands,
             queued_bytes,
+            queued_bytes_max: QUEUE_BYTES_MAX.min(memory_bytes / 4 * 3),
             overrides,
             metrics,
             thread: Mutex::new(Some(thread)),
             senders,
             flush_deadline,
+            dropping: Mutex::default(),
         })
     }
 
@@ -144,10 +156,13 @@ impl Generator {
         let queued = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         let command = Command::Count { tenant: tenant.clone(), payload };
         // A request that is larger than the whole queue is accepted if no other one waits.
-        let has_room = queued == 0 || queued + bytes <= QUEUE_BYTES_MAX;
+        let has_room = queued == 0 || queued + bytes <= self.queued_bytes_max;
         if !has_room || self.commands.try_send(command).is_err() {
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.metrics.queue_full(tenant).inc_by(spans);
+            if self.dropping.lock().is_due() {
+                tracing::warn!(%tenant, "spans are stored but missing in metrics, because the metrics generator cannot keep up; give the process more CPU or memory");
+            }
         }
     }
 

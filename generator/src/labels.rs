@@ -4,6 +4,11 @@ use std::{io::Write, sync::Arc};
 
 use skein_spans::otlp::wire::{AnyValue, Fields, KeyValue};
 
+use crate::{
+    dictionary::{Dictionary, EMPTY},
+    series::table::OVERFLOW,
+};
+
 /// A label: its name and its value.
 pub type Label = (Arc<str>, Arc<str>);
 
@@ -18,6 +23,51 @@ pub fn label_name(attribute: &str) -> String {
         label.insert(0, '_');
     }
     label
+}
+
+/// Returns true for a label that the series get when they are sent, and for the empty name.
+pub fn is_added_later(name: &str) -> bool {
+    matches!(name, "" | "__name__" | "le" | OVERFLOW)
+}
+
+/// The names of the labels of a table, by their places in its keys.
+#[derive(Debug)]
+pub struct LabelNames {
+    names: Vec<Arc<str>>,
+    /// Each place whose name comes again, with the next place of that name.
+    repeated: Vec<(usize, usize)>,
+}
+
+impl LabelNames {
+    /// Takes the name of each place. Several dimensions may have the same one.
+    pub fn new(names: Vec<Arc<str>>) -> Self {
+        let next = |at: usize| (at + 1..names.len()).find(|&later| names[later] == names[at]);
+        let repeated = (0..names.len()).filter_map(|at| Some((at, next(at)?))).collect();
+        Self { names, repeated }
+    }
+
+    /// Returns the number of places.
+    pub fn width(&self) -> usize {
+        self.names.len()
+    }
+
+    /// Leaves one value per name in `key`: the last one that is not empty. Otherwise two keys could
+    /// have equal labels, and the receiver would keep the samples of only one.
+    #[inline]
+    pub fn unify(&self, key: &mut [u32]) {
+        for &(earlier, later) in &self.repeated {
+            let value = std::mem::replace(&mut key[earlier], EMPTY);
+            if key[later] == EMPTY {
+                key[later] = value;
+            }
+        }
+    }
+
+    /// Returns the labels of `key`.
+    pub fn labels(&self, key: &[u32], texts: &Dictionary) -> Vec<Label> {
+        let values = key.iter().map(|number| Arc::from(texts.text(*number)));
+        self.names.iter().cloned().zip(values).collect()
+    }
 }
 
 /// Appends the value of an attribute as text. `message` is an `AnyValue`. Lists are written without

@@ -17,7 +17,7 @@
 //! | [`tenant`] | the processors of one tenant with their texts and limits |
 //! | [`filters`], [`labels`] | which spans are counted; attributes as labels |
 //! | [`exposition`], [`http`] | the page `/metrics-generator/metrics` |
-//! | [`metrics`] | metrics of the generator about itself |
+//! | [`metrics`], `warnings` | metrics and log lines of the generator about itself |
 //!
 //! This crate knows nothing about blocks, the query API, and how spans are received.
 
@@ -36,3 +36,4 @@ pub mod settings;
 pub mod sink;
 pub mod spans;
 pub mod tenant;
+mod warnings;

@@ -230,15 +230,16 @@ pub struct DimensionMapping {
     pub join: String,
 }
 
-/// A rule that says which spans are counted.
+/// Rules that say which spans are counted. A rule holds if all its attributes match. The rules of
+/// all policies apply together.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FilterPolicy {
-    /// A span has to match all of these attributes.
+    /// A span counts if every such rule holds.
     pub include: Option<PolicyMatch>,
-    /// A span has to match one of these attributes.
+    /// A span counts if one such rule holds, whatever `include` says.
     pub include_any: Option<PolicyMatch>,
-    /// A span must not match any of these attributes.
+    /// A span is left out if one such rule holds, whatever the others say.
     pub exclude: Option<PolicyMatch>,
 }
 
@@ -298,7 +299,7 @@ pub struct SpanMetricsSettings {
     pub span_multiplier_key: String,
     /// Take the sampling ratio from the threshold in the span's `tracestate`.
     pub enable_tracestate_span_multiplier: bool,
-    /// Which spans are counted; a span has to pass each policy.
+    /// Which spans are counted.
     pub filter_policies: Vec<FilterPolicy>,
 }
 
@@ -355,7 +356,7 @@ pub struct ServiceGraphsSettings {
     pub span_multiplier_key: String,
     /// See [`SpanMetricsSettings::enable_tracestate_span_multiplier`].
     pub enable_tracestate_span_multiplier: bool,
-    /// Which spans are looked at; a span has to pass each policy.
+    /// Which spans are looked at.
     pub filter_policies: Vec<FilterPolicy>,
 }
 

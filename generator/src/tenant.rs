@@ -1,13 +1,13 @@
 //! The processors of one tenant, from spans to the values of series.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_base::error::{Error, Result};
 use skein_spans::payload::Payload;
 
 use crate::{
     dictionary::Dictionary,
-    labels::{Label, label_name},
+    labels::{Label, is_added_later, label_name},
     metrics::TenantMetrics,
     processors::{
         Batch, Common, Processor, host_info::HostInfo, service_graphs::ServiceGraphs,
@@ -24,6 +24,7 @@ use crate::{
         recent::RecentSpans,
         resources::Resources,
     },
+    warnings::{MANY_SERIES, Trouble, Warnings},
 };
 
 /// The label that tells apart the series of several processes.
@@ -32,13 +33,21 @@ const INSTANCE_LABEL: &str = "__metrics_gen_instance";
 /// Returns the labels that every series of a tenant gets.
 pub fn common_labels(settings: &RegistrySettings, tenant: &str, instance: &str) -> Arc<[Label]> {
     let external = settings.external_labels.iter().flatten();
-    let mut labels: Vec<Label> =
-        external.map(|(name, value)| (label_name(name).into(), value.as_str().into())).collect();
-    labels.push((INSTANCE_LABEL.into(), instance.into()));
-    if !settings.inject_tenant_id_as.is_empty() {
-        labels.push((label_name(&settings.inject_tenant_id_as).into(), tenant.into()));
-    }
-    labels.into()
+    let injected = Some(settings.inject_tenant_id_as.as_str()).filter(|name| !name.is_empty());
+    let label = |(name, value): (&str, &str)| -> Label {
+        let name = label_name(name);
+        let prefix = if is_added_later(&name) { "__" } else { "" };
+        (format!("{prefix}{name}").into(), value.into())
+    };
+    // If two labels have the same name, the last one counts.
+    let distinct: BTreeMap<_, _> = external
+        .map(|(name, value)| (name.as_str(), value.as_str()))
+        .filter(|(_, value)| !value.is_empty())
+        .chain([(INSTANCE_LABEL, instance)])
+        .chain(injected.map(|name| (name, tenant)))
+        .map(label)
+        .collect();
+    distinct.into_iter().collect()
 }
 
 /// The processors of a tenant with their series.
@@ -53,6 +62,7 @@ pub struct Tenant {
     service_graphs: Option<ServiceGraphs>,
     host_info: Option<HostInfo>,
     budget: Budget,
+    warnings: Warnings,
     /// The time of the last sample, or of the start if there was none yet. New series begin after
     /// it.
     written_unix_milli: i64,
@@ -96,6 +106,7 @@ impl Tenant {
             span_metrics,
             service_graphs,
             host_info,
+            warnings: Warnings::default(),
             written_unix_milli,
         })
     }
@@ -169,6 +180,9 @@ impl Tenant {
         self.metrics.spans_received.inc_by(columns.len() as u64 + outside);
         self.metrics.bytes_received.inc_by(payload.bytes() as u64);
         self.metrics.outside_slack.inc_by(outside);
+        if outside > 0 {
+            self.warnings.log(&self.metrics.tenant, Trouble::LateSpans);
+        }
         let known = recent.known_rows(columns, now_unix_nano);
         columns.remove(&known);
         self.metrics.sent_again.inc_by(known.len() as u64);
@@ -256,6 +270,12 @@ impl Tenant {
 
     fn show_counts(&mut self) {
         let (metrics, budget) = (&self.metrics, &mut self.budget);
+        if budget.limited > 0 {
+            self.warnings.log(&metrics.tenant, Trouble::SeriesLimited);
+        }
+        if budget.max == 0 && budget.active >= MANY_SERIES {
+            self.warnings.log(&metrics.tenant, Trouble::ManySeries);
+        }
         metrics.active_series.set(budget.active as i64);
         metrics.max_active_series.set(budget.max as i64);
         metrics.series_demand.set(budget.demand() as i64);
@@ -270,6 +290,9 @@ impl Tenant {
             metrics.edges.inc_by(counts.began);
             metrics.expired_edges.inc_by(counts.expired);
             metrics.dropped_spans.inc_by(counts.dropped);
+            if counts.dropped > 0 {
+                self.warnings.log(&metrics.tenant, Trouble::FullTable);
+            }
             metrics.graphs_filtered.inc_by(counts.filtered);
         }
     }

@@ -105,6 +105,11 @@ impl Received {
         Request::decode(&*bytes).unwrap()
     }
 
+    /// Returns true if a name or value of a label is `text`.
+    pub fn has_text(&self, text: &str) -> bool {
+        self.request().symbols.iter().any(|symbol| symbol == text)
+    }
+
     /// Checks every MUST for senders.
     pub fn check(&self) {
         let request = self.request();
@@ -171,6 +176,7 @@ struct ReceiverState {
     received: Mutex<Vec<Received>>,
     refusal: Mutex<Option<(u16, Option<String>)>>,
     speaks_only_v1: Mutex<bool>,
+    fatal_text: Mutex<Option<&'static str>>,
 }
 
 pub struct Receiver {
@@ -195,6 +201,11 @@ impl Receiver {
     /// Refuses the next request.
     pub fn refuse_next(&self, status: u16, retry_after: Option<&str>) {
         *self.shared.refusal.lock().unwrap() = Some((status, retry_after.map(str::to_owned)));
+    }
+
+    /// Answers 500 to all requests with this name or value of a label.
+    pub fn fail_at(&self, text: Option<&'static str>) {
+        *self.shared.fatal_text.lock().unwrap() = text;
     }
 
     /// Accepts everything without saying how much it has written, as receivers of 1.0 do.
@@ -233,9 +244,10 @@ async fn write(
     headers: HeaderMap,
     body: Bytes,
 ) -> (StatusCode, HeaderMap) {
-    let refusal = shared.refusal.lock().unwrap().take();
-    let was_accepted = refusal.is_none();
-    let received = Received { at: Instant::now(), headers, body, was_accepted };
+    let mut received = Received { at: Instant::now(), headers, body, was_accepted: false };
+    let is_fatal = shared.fatal_text.lock().unwrap().is_some_and(|text| received.has_text(text));
+    let refusal = shared.refusal.lock().unwrap().take().or(is_fatal.then_some((500, None)));
+    received.was_accepted = refusal.is_none();
     shared.received.lock().unwrap().push(received);
     let mut answer = HeaderMap::new();
     if let Some((status, retry_after)) = refusal {

@@ -93,7 +93,7 @@ pub struct Edge {
     pub connection_type: ConnectionType,
     /// The name that one of the two spans gives to the other side, by `peer_attributes`.
     pub peer: u32,
-    /// The server span has no parent.
+    /// The server span has no parent, so its caller is a user if no other is found.
     pub is_root: bool,
     /// The number of calls that this one stands for, if spans are sampled.
     pub weight: f64,
@@ -153,7 +153,7 @@ impl Edges {
         now_unix_milli: i64,
         update: impl FnOnce(&mut Edge),
     ) -> Result<Added, NoRoom> {
-        let Self { calls, index, free, hasher, waiting_max } = self;
+        let Self { calls, index, free, hasher, .. } = self;
         let hash = hasher.hash_one(key);
         if let Ok(entry) = index.find_entry(hash, |&at| calls[at as usize].key == key) {
             let edge = &mut calls[*entry.get() as usize].edge;
@@ -170,6 +170,31 @@ impl Edges {
         if edge.is_complete() {
             return Ok(Added::Complete(edge));
         }
+        self.insert(key, now_unix_milli, edge)
+    }
+
+    /// Removes and returns a half of this side that waits under `key`.
+    pub fn take(&mut self, key: EdgeKey, side: Side) -> Option<Edge> {
+        let Self { calls, index, free, hasher, .. } = self;
+        let is_meant = |&at: &u32| {
+            let call = &calls[at as usize];
+            call.key == key && (call.edge.client != 0) == (side == Side::Client)
+        };
+        let (at, _) = index.find_entry(hasher.hash_one(key), is_meant).ok()?.remove();
+        free.push(at);
+        Some(std::mem::take(&mut calls[at as usize].edge))
+    }
+
+    /// Lets a half wait, even if others wait under the same key. Errors: there is no room for it.
+    #[inline]
+    pub fn insert(
+        &mut self,
+        key: EdgeKey,
+        now_unix_milli: i64,
+        edge: Edge,
+    ) -> Result<Added, NoRoom> {
+        let Self { calls, index, free, hasher, waiting_max } = self;
+        let hash = hasher.hash_one(key);
         if index.len() >= *waiting_max {
             return Err(NoRoom);
         }

@@ -1,11 +1,9 @@
 //! Host info: one gauge per host that spans come from.
 
-use std::sync::Arc;
-
 use super::{Batch, Common, Processor};
 use crate::{
     dictionary::{Dictionary, EMPTY},
-    labels::Label,
+    labels::LabelNames,
     series::table::{Counter, Kind, Metrics, Table},
     settings::HostInfoSettings,
     spans::columns::Wanted,
@@ -17,7 +15,7 @@ pub struct HostInfo {
     /// The attributes that can name a host, most trusted first: the place in [`Wanted`], and the
     /// name.
     identifiers: Vec<(usize, String)>,
-    labels: [Arc<str>; 2],
+    names: LabelNames,
     table: Table,
 }
 
@@ -36,7 +34,9 @@ impl HostInfo {
         };
         Self {
             identifiers: settings.host_identifiers.iter().map(identifier).collect(),
-            labels: ["grafana_host_id".into(), "host_source".into()],
+            names: LabelNames::new(
+                ["grafana_host_id", "host_source"].map(|name| common.name(name, &[])).to_vec(),
+            ),
             table: Table::new(metrics, 2),
         }
     }
@@ -55,12 +55,9 @@ impl Processor for HostInfo {
                 .iter()
                 .find(|(attribute, _)| resource.attributes[*attribute] != EMPTY);
             let Some((attribute, source)) = host else { continue };
-            let key = [resource.attributes[*attribute], batch.texts.number(source.as_bytes())];
-            let (texts, labels) = (&*batch.texts, &self.labels);
-            let labels = || -> Vec<Label> {
-                let values = key.map(|number| Arc::from(texts.text(number)));
-                labels.iter().cloned().zip(values).collect()
-            };
+            let mut key = [resource.attributes[*attribute], batch.texts.number(source.as_bytes())];
+            self.names.unify(&mut key);
+            let labels = || self.names.labels(&key, batch.texts);
             self.table.touch(&key, batch.now_unix_milli, batch.budget, labels).set(0, 1.0);
         }
     }

@@ -5,10 +5,12 @@
 //! | [`span_metrics`] | calls, latency and size by the labels of spans; `traces_target_info` |
 //! | [`service_graphs`] | calls between services, paired from the two spans that a call leaves |
 //! | [`edges`] | halves of calls that wait for the other half |
+//! | `messages` | sent messages, for further consumers |
 //! | [`host_info`] | one gauge per host |
 
 pub mod edges;
 pub mod host_info;
+mod messages;
 pub mod service_graphs;
 pub mod span_metrics;
 
@@ -16,7 +18,7 @@ use std::sync::Arc;
 
 use crate::{
     dictionary::Dictionary,
-    labels::Label,
+    labels::{Label, is_added_later},
     series::{
         budget::Budget,
         native::schema_of_factor,
@@ -68,9 +70,23 @@ impl Common {
         }
     }
 
-    /// Returns a label's name, cut if it is too long. Names have only one-byte characters.
-    fn name(&self, name: &str) -> Arc<str> {
-        name[..name.len().min(self.name_bytes_max)].into()
+    /// Returns the name of a label whose values come from spans, cut if it is too long. It gets
+    /// `__` in front if it is among `taken`, if every series has it, or if it has the form `__x__`,
+    /// which receivers interpret. Names have only one-byte characters.
+    fn name(&self, name: &str, taken: &[&str]) -> Arc<str> {
+        let is_taken = |name: &str| {
+            is_added_later(name)
+                || taken.contains(&name)
+                || self.labels.iter().any(|(common, _)| **common == *name)
+        };
+        let mut name = name[..name.len().min(self.name_bytes_max)].to_owned();
+        if name.starts_with("__") && name.ends_with("__") {
+            name.insert_str(0, "__");
+        }
+        while is_taken(&name) {
+            name.insert_str(0, "__");
+        }
+        name.into()
     }
 }
 

@@ -7,13 +7,14 @@ use skein_spans::{SpanId, TraceId};
 
 use super::{
     Batch, Common, Processor,
-    edges::{Added, ConnectionType, Edge, Edges, Side, half_of_span},
+    edges::{Added, ConnectionType, Edge, EdgeKey, Edges, NoRoom, Side, half_of_span},
+    messages::Messages,
     span_metrics::attribute,
 };
 use crate::{
     dictionary::{Dictionary, EMPTY},
     filters::Filters,
-    labels::{Label, label_name},
+    labels::{LabelNames, label_name},
     series::{
         budget::Budget,
         histogram::Observation,
@@ -60,7 +61,7 @@ const SHARED: &str = "zipkin.shared";
 pub struct ServiceGraphs {
     settings: ServiceGraphsSettings,
     parts: ServiceGraphsParts,
-    names: Vec<Arc<str>>,
+    names: LabelNames,
     dimensions: Vec<usize>,
     peers: Vec<usize>,
     databases: Vec<usize>,
@@ -69,6 +70,7 @@ pub struct ServiceGraphs {
     filters: Filters,
     weights: Weights,
     edges: Edges,
+    messages: Messages,
     table: Table,
     /// [`CONNECTION_INFO`], if it is wanted.
     connections: Option<Table>,
@@ -94,8 +96,8 @@ const SERVER_SECONDS: usize = 0;
 const CLIENT_SECONDS: usize = 1;
 const MESSAGING_SECONDS: usize = 2;
 
-/// Labels before those of dimensions: client, server, connection type, virtual node.
-const FIXED_LABELS: usize = 4;
+/// The labels before those of dimensions.
+const FIXED_LABELS: [&str; 4] = ["client", "server", "connection_type", "virtual_node"];
 
 impl ServiceGraphs {
     /// Makes a processor without series. Errors: `Invalid` for a wrong policy.
@@ -105,14 +107,13 @@ impl ServiceGraphs {
         common: &Common,
         wanted: &mut Wanted,
     ) -> Result<Self> {
-        let mut names: Vec<Arc<str>> =
-            ["client", "server", "connection_type", "virtual_node"].map(Arc::from).to_vec();
+        let mut names: Vec<Arc<str>> = FIXED_LABELS.map(|name| common.name(name, &[])).to_vec();
         let prefixes: &[&str] =
             if settings.enable_client_server_prefix { &["client_", "server_"] } else { &[""] };
         for prefix in prefixes {
             let labels =
                 settings.dimensions.iter().map(|name| label_name(&format!("{prefix}{name}")));
-            names.extend(labels.map(|label| common.name(&label)));
+            names.extend(labels.map(|label| common.name(&label, &FIXED_LABELS)));
         }
         let counter = |name: &str| Counter { name: name.into(), kind: Kind::Counter };
         let histogram = |name| HistogramMetric::new(name, &settings.histogram_buckets);
@@ -156,32 +157,109 @@ impl ServiceGraphs {
             edges: Edges::new(settings.max_items),
             table: Table::new(metrics(counters, histograms), names.len()),
             connections,
-            names,
+            names: LabelNames::new(names),
+            messages: Messages::default(),
             counts: EdgeCounts::default(),
             settings: settings.clone(),
         })
     }
 
-    /// Removes the halves that have waited long enough. A client span still counts as a call if an
-    /// attribute names the server. A server span still counts as a call if it has no parent: its
-    /// caller is the peer that an attribute names, or a user. All other halves are counted as
-    /// expired.
+    /// Removes the halves that have waited long enough, and counts each alone.
     pub fn expire(&mut self, texts: &mut Dictionary, budget: &mut Budget, now_unix_milli: i64) {
         let wait = (self.settings.wait + GRACE).as_millis() as i64;
-        for (key, mut edge) in self.edges.expire(now_unix_milli - wait) {
-            let virtual_node = if edge.client == EMPTY && edge.is_root {
-                edge.client =
-                    if edge.peer == EMPTY { texts.number(USER.as_bytes()) } else { edge.peer };
-                Side::Client
-            } else if edge.server == EMPTY && edge.peer != EMPTY {
-                edge.server = edge.peer;
-                Side::Server
-            } else {
-                self.counts.expired += 1;
-                continue;
-            };
-            edge.connection_type = ConnectionType::VirtualNode;
-            self.count(&edge, key.trace_id, Some(virtual_node), texts, budget, now_unix_milli);
+        self.messages.expire(now_unix_milli, wait);
+        for (key, edge) in self.edges.expire(now_unix_milli - wait) {
+            self.count_alone(edge, key.trace_id, texts, budget, now_unix_milli);
+        }
+    }
+
+    /// Counts a half without the other one. A client span is still a call if an attribute names the
+    /// server. A server span is still a call if it has no parent: its caller is the peer that an
+    /// attribute names, or a user. All other halves are counted as expired.
+    fn count_alone(
+        &mut self,
+        mut edge: Edge,
+        trace_id: TraceId,
+        texts: &mut Dictionary,
+        budget: &mut Budget,
+        now_unix_milli: i64,
+    ) {
+        let virtual_node = if edge.client == EMPTY && edge.is_root {
+            edge.client =
+                if edge.peer == EMPTY { texts.number(USER.as_bytes()) } else { edge.peer };
+            Side::Client
+        } else if edge.server == EMPTY && edge.peer != EMPTY {
+            edge.server = edge.peer;
+            Side::Server
+        } else {
+            self.counts.expired += 1;
+            return;
+        };
+        edge.connection_type = ConnectionType::VirtualNode;
+        self.count(&edge, trace_id, Some(virtual_node), texts, budget, now_unix_milli);
+    }
+
+    /// Joins the span in `row` with the other halves of its calls, or lets it wait for them.
+    /// `update` adds the span to a call.
+    #[inline]
+    fn pair(
+        &mut self,
+        batch: &mut Batch<'_>,
+        row: usize,
+        key: EdgeKey,
+        update: impl Fn(&mut Edge),
+    ) {
+        let (spans, now) = (batch.spans, batch.now_unix_milli);
+        let (kind, trace_id) = (spans.kind[row], spans.trace_id[row]);
+        let with_span = |mut edge: Edge| {
+            update(&mut edge);
+            edge
+        };
+        let is_root = key.caller == SpanId([0; 8]);
+        let links = if is_root && kind == kinds::CONSUMER { spans.links(row) } else { &[] };
+        if is_root && links.is_empty() {
+            // No client can come. If such spans waited, they would leave no room for other calls.
+            self.counts.began += 1;
+            self.count_alone(with_span(Edge::default()), trace_id, batch.texts, batch.budget, now);
+        } else if kind == kinds::CONSUMER {
+            let linked = links.iter().map(|&(trace_id, caller)| EdgeKey { trace_id, caller });
+            for (number, key) in linked.chain((!is_root).then_some(key)).enumerate() {
+                let added = match self
+                    .edges
+                    .take(key, Side::Client)
+                    .or_else(|| self.messages.get(key))
+                {
+                    Some(producer) => Ok(Added::Complete(with_span(producer))),
+                    None => {
+                        // If no producer comes, the span is one call from a user, not one per link.
+                        let is_root = is_root && number == 0;
+                        self.edges.insert(key, now, Edge { is_root, ..with_span(Edge::default()) })
+                    }
+                };
+                self.note(added, trace_id, batch);
+            }
+        } else {
+            let added = self.edges.add(key, now, &update);
+            self.note(added, trace_id, batch);
+            if kind == kinds::PRODUCER {
+                while let Some(consumer) = self.edges.take(key, Side::Server) {
+                    self.note(Ok(Added::Complete(with_span(consumer))), trace_id, batch);
+                }
+                self.messages.add(key, with_span(Edge::default()), self.settings.max_items, now);
+            }
+        }
+    }
+
+    /// Counts the result of adding a half.
+    #[inline]
+    fn note(&mut self, added: Result<Added, NoRoom>, trace_id: TraceId, batch: &mut Batch<'_>) {
+        match added {
+            Ok(Added::Complete(edge)) => {
+                self.count(&edge, trace_id, None, batch.texts, batch.budget, batch.now_unix_milli);
+            }
+            Ok(Added::Began) => self.counts.began += 1,
+            Ok(Added::Waits) => {}
+            Err(NoRoom) => self.counts.dropped += 1,
         }
     }
 
@@ -208,11 +286,9 @@ impl ServiceGraphs {
             texts.number(virtual_node.as_bytes()),
         ]);
         key.extend_from_slice(&edge.dimensions);
-        key.resize(self.names.len(), EMPTY);
-        let labels = || -> Vec<Label> {
-            let values = key.iter().map(|number| Arc::from(texts.text(*number)));
-            self.names.iter().cloned().zip(values).collect()
-        };
+        key.resize(self.names.width(), EMPTY);
+        self.names.unify(&mut key);
+        let labels = || self.names.labels(&key, texts);
         if let Some(connections) = &mut self.connections {
             connections.touch(&key, now_unix_milli, budget, labels).set(0, 1.0);
         }
@@ -281,6 +357,8 @@ impl ServiceGraphs {
 
 impl Processor for ServiceGraphs {
     fn process(&mut self, batch: &mut Batch<'_>) {
+        let (resources, dimensions) = (batch.resources, self.dimensions.clone());
+        let values = self.names.width() - FIXED_LABELS.len();
         for row in 0..batch.spans.len() {
             let spans = batch.spans;
             let kind = spans.kind[row];
@@ -291,7 +369,7 @@ impl Processor for ServiceGraphs {
             if is_shared {
                 key.caller = spans.span_id[row];
             }
-            let resource = batch.resources.get(spans.resource[row]);
+            let resource = resources.get(spans.resource[row]);
             if resource.service == EMPTY {
                 continue;
             }
@@ -330,34 +408,19 @@ impl Processor for ServiceGraphs {
                     edge.server = database;
                     edge.server_seconds = spans.seconds(row);
                 }
-                if self.dimensions.is_empty() {
+                if dimensions.is_empty() {
                     return;
                 }
-                let first =
-                    if has_prefix && side == Side::Server { self.dimensions.len() } else { 0 };
-                edge.dimensions.resize(self.names.len() - FIXED_LABELS, EMPTY);
-                for (to, at) in edge.dimensions[first..].iter_mut().zip(&self.dimensions) {
-                    let value = attribute(spans, row, batch.resources, *at);
+                let first = if has_prefix && side == Side::Server { dimensions.len() } else { 0 };
+                edge.dimensions.resize(values, EMPTY);
+                for (to, at) in edge.dimensions[first..].iter_mut().zip(&dimensions) {
+                    let value = attribute(spans, row, resources, *at);
                     if value != EMPTY {
                         *to = value;
                     }
                 }
             };
-            match self.edges.add(key, batch.now_unix_milli, update) {
-                Ok(Added::Complete(edge)) => {
-                    self.count(
-                        &edge,
-                        trace_id,
-                        None,
-                        batch.texts,
-                        batch.budget,
-                        batch.now_unix_milli,
-                    );
-                }
-                Ok(Added::Began) => self.counts.began += 1,
-                Ok(Added::Waits) => {}
-                Err(_) => self.counts.dropped += 1,
-            }
+            self.pair(batch, row, key, update);
         }
     }
 
@@ -368,7 +431,7 @@ impl Processor for ServiceGraphs {
     fn renumber(&mut self, old: &Dictionary, new: &mut Dictionary) {
         self.filters.forget_numbers();
         let mut translate = |number| new.whole(old.text(number));
-        for edge in self.edges.iter_mut() {
+        for edge in self.edges.iter_mut().chain(self.messages.iter_mut()) {
             let Edge { client, server, peer, dimensions, .. } = edge;
             for number in [client, server, peer].into_iter().chain(dimensions.iter_mut()) {
                 *number = translate(*number);

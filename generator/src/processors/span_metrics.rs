@@ -1,6 +1,6 @@
 //! Span metrics: calls, latency and size by the labels of spans.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use skein_base::error::Result;
 
@@ -8,7 +8,7 @@ use super::{Batch, Common, Processor};
 use crate::{
     dictionary::{Dictionary, EMPTY},
     filters::Filters,
-    labels::{Label, label_name},
+    labels::{Label, LabelNames, label_name},
     series::{
         histogram::Observation,
         table::{Counter, HistogramMetric, Kind, Metrics, Place, Table},
@@ -73,13 +73,13 @@ struct Target {
 pub struct SpanMetrics {
     settings: SpanMetricsSettings,
     parts: SpanMetricsParts,
-    names: Vec<Arc<str>>,
+    names: LabelNames,
     sources: Vec<Source>,
     filters: Filters,
     weights: Weights,
     table: Table,
     target_info: Table,
-    name_bytes_max: usize,
+    common: Common,
     /// The shared labels of each resource, by its place in [`Resources`].
     targets: Vec<Target>,
     /// The rows of a batch that passed the filters, with the places of their series. This is a
@@ -128,14 +128,8 @@ impl SpanMetrics {
             (label_of_dimension(&mapping.name), source)
         });
         labels.extend(mappings.collect::<Vec<_>>());
-        // If two dimensions have the same label, the last one counts.
-        let mut distinct: Vec<(String, Source)> = Vec::new();
-        for (name, source) in labels {
-            distinct.retain(|(other, _)| *other != name);
-            distinct.push((name, source));
-        }
         let (names, sources): (Vec<_>, Vec<_>) =
-            distinct.into_iter().map(|(name, source)| (common.name(&name), source)).unzip();
+            labels.into_iter().map(|(name, source)| (common.name(&name, &[]), source)).unzip();
 
         let counter = |name: &str, kind| Counter { name: name.into(), kind };
         let metrics = |counters, histograms| Metrics {
@@ -162,8 +156,8 @@ impl SpanMetrics {
             ),
             table: Table::new(spans, names.len()),
             target_info: Table::new(target_info, 1),
-            name_bytes_max: common.name_bytes_max,
-            names,
+            common: common.clone(),
+            names: LabelNames::new(names),
             sources,
             targets: Vec::new(),
             counted: Vec::new(),
@@ -198,9 +192,7 @@ impl SpanMetrics {
                             .iter()
                             .any(|it| it == key);
                     if is_label {
-                        let mut label = label_name(key);
-                        label.truncate(self.name_bytes_max);
-                        labels.push((label, texts.cut(value).to_owned()));
+                        labels.push((label_name(key), texts.cut(value).to_owned()));
                     }
                     return;
                 }
@@ -223,12 +215,18 @@ impl SpanMetrics {
         };
         if has_info {
             let own = [("job", job), ("instance", instance)];
-            labels.extend(own.map(|(name, value)| (name.to_owned(), texts.cut(&value).to_owned())));
-            labels.sort();
-            let all: Vec<String> = labels
+            let own = own.iter().filter(|(_, value)| !value.is_empty());
+            let taken: Vec<&str> = own.clone().map(|(name, _)| *name).collect();
+            // If two attributes have the same label, the last one counts.
+            let distinct: BTreeMap<Arc<str>, &str> = labels
+                .iter()
+                .map(|(name, value)| (self.common.name(name, &taken), value.as_str()))
+                .chain(own.map(|(name, value)| (self.common.name(name, &[]), texts.cut(value))))
+                .collect();
+            let all: Vec<String> = distinct
                 .into_iter()
                 .filter(|(_, value)| !value.is_empty())
-                .flat_map(|(name, value)| [name, value.replace(BETWEEN, " ")])
+                .flat_map(|(name, value)| [name.to_string(), value.replace(BETWEEN, " ")])
                 .collect();
             target.info = texts.whole(&all.join(BETWEEN));
         }
@@ -272,7 +270,7 @@ impl Processor for SpanMetrics {
         let Batch { spans, resources, texts, budget, now_unix_milli } = batch;
         let kinds = KIND_LABELS.map(|label| texts.number(label.as_bytes()));
         let statuses = STATUS_LABELS.map(|label| texts.number(label.as_bytes()));
-        let mut key = vec![EMPTY; self.names.len()];
+        let mut key = vec![EMPTY; self.names.width()];
         let mut joined = String::new();
         self.counted.clear();
         for row in 0..spans.len() {
@@ -304,10 +302,8 @@ impl Processor for SpanMetrics {
                     }
                 };
             }
-            let labels = || -> Vec<Label> {
-                let values = key.iter().map(|number| Arc::from(texts.text(*number)));
-                self.names.iter().cloned().zip(values).collect()
-            };
+            self.names.unify(&mut key);
+            let labels = || self.names.labels(&key, texts);
             self.counted.push((row, self.table.place(&key, budget, labels)));
         }
         // Many series are not in the CPU's caches. A loop that does nothing but count waits for

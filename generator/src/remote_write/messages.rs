@@ -4,6 +4,8 @@
 //! Samples wait on the disk in the form of 2.0, which has everything that 1.0 has and stores each
 //! text once. If a target wants 1.0, [`to_v1`] converts each request when it is sent.
 
+use prost::Message;
+use skein_base::error::{Error, Result};
 use skein_proto::{remote_write_v1 as v1, remote_write_v2 as v2};
 
 /// The value of a sample that says that its series has ended.
@@ -41,4 +43,38 @@ pub fn to_v1(request: v2::Request) -> v1::WriteRequest {
             .collect(),
     };
     v1::WriteRequest { timeseries: request.timeseries.into_iter().map(series).collect() }
+}
+
+/// Decodes a request from the queue. Errors: `Data`.
+pub fn decoded(body: &[u8]) -> Result<v2::Request> {
+    let wrong = || Error::data("a request in the queue");
+    let bytes =
+        snap::raw::Decoder::new().decompress_vec(body).map_err(|e| wrong().with_source(e))?;
+    v2::Request::decode(&*bytes).map_err(|e| wrong().with_source(e))
+}
+
+/// Encodes and compresses a message for the body of a request. Errors: `Internal` when it is too
+/// long.
+pub fn compressed(message: &impl Message) -> Result<Vec<u8>> {
+    snap::raw::Encoder::new()
+        .compress_vec(&message.encode_to_vec())
+        .map_err(|error| Error::internal("compressing samples").with_source(error))
+}
+
+/// Returns a request with one sample that every working target can store. It has the time of the
+/// samples in `like`, since a newer sample could make a target refuse the waiting ones as too old.
+pub fn probe(like: &v2::Request) -> v2::Request {
+    let times = like.timeseries.iter().flat_map(|series| {
+        let histograms = series.histograms.iter().map(|histogram| histogram.timestamp);
+        series.samples.iter().map(|sample| sample.timestamp).chain(histograms)
+    });
+    let timestamp = times.max().unwrap_or_default();
+    let series = v2::TimeSeries {
+        labels_refs: vec![1, 2],
+        samples: vec![v2::Sample { value: 1.0, timestamp, start_timestamp: 0 }],
+        metadata: Some(v2::Metadata { r#type: v2::MetricType::Gauge.into(), ..Default::default() }),
+        ..Default::default()
+    };
+    let symbols = ["", "__name__", "traces_remote_write_probe"].map(str::to_owned).to_vec();
+    v2::Request { symbols, timeseries: vec![series] }
 }

@@ -3,16 +3,24 @@
 //! | module | owns |
 //! |---|---|
 //! | [`settings`] | a target, by the keys of Prometheus's `remote_write` |
-//! | [`messages`] | converts messages of 2.0 to 1.0 |
+//! | [`messages`] | encodes messages, and converts those of 2.0 to 1.0 |
 //! | [`batch`] | series as requests |
 //! | [`queue`] | requests on the disk until they are accepted |
 //! | [`sender`] | sending, waiting, giving up |
+//! | [`target`] | one request, and the meaning of its answer |
+//! | [`relabel`], `md5` | `write_relabel_configs` |
+//! | `client`, `credentials` | certificates and proxies; passwords, tokens and signatures |
 //!
 //! Each tenant has a queue per target, and each queue sends one request at a time: the samples of
 //! a series must arrive in order, and a target that refuses one tenant must not hold up others.
 
 pub mod batch;
+mod client;
+mod credentials;
+mod md5;
 pub mod messages;
 pub mod queue;
+pub mod relabel;
 pub mod sender;
 pub mod settings;
+pub mod target;

@@ -35,13 +35,15 @@ impl Waiting {
     }
 
     fn of_file(entry: &fs::DirEntry) -> Option<Self> {
-        let name = entry.file_name();
-        let (number, samples) = name.to_str()?.split_once('-')?;
-        Some(Self {
-            number: number.parse().ok()?,
-            samples: samples.parse().ok()?,
-            bytes: entry.metadata().ok()?.len(),
-        })
+        let named = Self::of_name(entry.file_name().to_str()?)?;
+        Some(Self { bytes: entry.metadata().ok()?.len(), ..named })
+    }
+
+    /// Returns None for any name that a queue does not write.
+    fn of_name(name: &str) -> Option<Self> {
+        let (number, samples) = name.split_once('-')?;
+        let named = Self { number: number.parse().ok()?, samples: samples.parse().ok()?, bytes: 0 };
+        (named.file_name() == name).then_some(named)
     }
 }
 
@@ -74,7 +76,8 @@ impl Queue {
         let mut waiting = Vec::new();
         for entry in fs::read_dir(&dir).map_err(failed("listing", &dir))? {
             let entry = entry.map_err(failed("listing", &dir))?;
-            if entry.file_name().to_string_lossy().ends_with(PARTIAL) {
+            let name = entry.file_name();
+            if name.to_string_lossy().strip_suffix(PARTIAL).and_then(Waiting::of_name).is_some() {
                 // The process ended while it wrote this file.
                 fs::remove_file(entry.path()).map_err(failed("removing", &entry.path()))?;
             } else {
@@ -201,11 +204,14 @@ mod tests {
         let first = queue.front().unwrap();
         queue.remove(&first).await.unwrap();
         fs::write(dir.path().join("queue/00000000000000000009-1.part"), "x").unwrap();
+        let foreign = ["film.part", "2024-01"].map(|name| dir.path().join("queue").join(name));
+        foreign.iter().for_each(|path| fs::write(path, "x").unwrap());
         let queue = open();
         queue.push(b"d", 5).unwrap();
         assert_eq!(queue.samples(), 7);
         assert_eq!(drained(&queue).await, [b"b", b"c", b"d"]);
-        assert_eq!(fs::read_dir(dir.path().join("queue")).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(dir.path().join("queue")).unwrap().count(), 2);
+        assert!(foreign.iter().all(|path| path.exists()));
     }
 
     #[tokio::test]

@@ -2,15 +2,17 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use serde::{
-    Deserialize, Deserializer, Serialize,
-    de::{Error as _, IgnoredAny},
-};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 use skein_base::{
     clock::go_duration,
     error::{Error, Result},
 };
+use skein_store::sigv4::Sigv4Settings;
 
+use super::{
+    client::Connection,
+    relabel::{RelabelSettings, Relabelling},
+};
 use crate::{scalars, settings::Credential};
 
 /// The version of remote write. Prometheus names it by the type of its messages.
@@ -58,6 +60,10 @@ pub struct RemoteWriteSettings {
     pub follow_redirects: bool,
     /// The proxy through which requests are sent; empty is none.
     pub proxy_url: String,
+    /// Hosts, domains and networks that are reached without `proxy_url`, separated by commas.
+    pub no_proxy: String,
+    /// Whether `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` name the proxy.
+    pub proxy_from_environment: bool,
     /// Has no effect: exemplars are always sent.
     #[serde(skip_serializing)]
     pub send_exemplars: IgnoredAny,
@@ -70,36 +76,27 @@ pub struct RemoteWriteSettings {
     /// Has no effect: 2.0 sends the type of each metric with its samples, and 1.0 sends no types.
     #[serde(skip_serializing)]
     pub metadata_config: IgnoredAny,
-    /// See [`Unsupported`].
+    /// Rules that change or drop series before they are sent.
+    pub write_relabel_configs: Option<Vec<RelabelSettings>>,
+    /// Signatures for Amazon's services.
+    pub sigv4: Option<Sigv4Settings>,
+    /// The issuer of tokens.
+    pub oauth2: Option<OAuth2>,
+    /// Has no effect but a warning.
     #[serde(skip_serializing)]
-    pub write_relabel_configs: Unsupported,
-    /// See [`Unsupported`].
+    pub azuread: Option<IgnoredAny>,
+    /// Has no effect but a warning.
     #[serde(skip_serializing)]
-    pub sigv4: Unsupported,
-    /// See [`Unsupported`].
+    pub google_iam: Option<IgnoredAny>,
+    /// Has no effect but a warning.
     #[serde(skip_serializing)]
-    pub oauth2: Unsupported,
-    /// See [`Unsupported`].
+    pub http_headers: Option<IgnoredAny>,
+    /// Has no effect but a warning.
     #[serde(skip_serializing)]
-    pub azuread: Unsupported,
-    /// See [`Unsupported`].
+    pub proxy_connect_header: Option<IgnoredAny>,
+    /// Has no effect but a warning.
     #[serde(skip_serializing)]
-    pub google_iam: Unsupported,
-}
-
-/// A key of Prometheus that is always refused. Without it, other samples would be sent than the
-/// user wants, or the target would refuse them.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Unsupported;
-
-impl<'de> Deserialize<'de> for Unsupported {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        IgnoredAny::deserialize(deserializer)?;
-        Err(D::Error::custom(
-            "metrics_generator.storage.remote_write: write_relabel_configs, sigv4, oauth2, azuread and google_iam are not supported. \
-             Choose series with processors, dimensions and filter_policies, or send to an agent that relabels and signs",
-        ))
-    }
+    pub round_robin_dns: Option<IgnoredAny>,
 }
 
 impl Default for RemoteWriteSettings {
@@ -122,11 +119,16 @@ impl Default for RemoteWriteSettings {
             send_native_histograms: IgnoredAny,
             enable_http2: IgnoredAny,
             metadata_config: IgnoredAny,
-            write_relabel_configs: Unsupported,
-            sigv4: Unsupported,
-            oauth2: Unsupported,
-            azuread: Unsupported,
-            google_iam: Unsupported,
+            no_proxy: String::new(),
+            proxy_from_environment: false,
+            write_relabel_configs: None,
+            sigv4: None,
+            oauth2: None,
+            azuread: None,
+            google_iam: None,
+            http_headers: None,
+            proxy_connect_header: None,
+            round_robin_dns: None,
         }
     }
 }
@@ -170,6 +172,49 @@ impl Default for Authorization {
     }
 }
 
+/// `oauth2`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct OAuth2 {
+    /// The name of this client at the issuer.
+    #[serde(deserialize_with = "scalars::text")]
+    pub client_id: String,
+    /// Its secret.
+    #[serde(deserialize_with = "scalars::secret")]
+    pub client_secret: Credential,
+    /// A file with the secret, read for each token.
+    pub client_secret_file: String,
+    /// The scopes of the token.
+    pub scopes: Vec<String>,
+    /// Where tokens are fetched.
+    pub token_url: String,
+    /// Further fields of the request for a token.
+    #[serde(deserialize_with = "scalars::texts_by_name")]
+    pub endpoint_params: Option<BTreeMap<String, String>>,
+    /// Certificates for the issuer.
+    pub tls_config: TlsSettings,
+    /// The proxy for the issuer; empty is none.
+    pub proxy_url: String,
+    /// Hosts, domains and networks that are reached without `proxy_url`, separated by commas.
+    pub no_proxy: String,
+    /// Whether `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` name the proxy.
+    pub proxy_from_environment: bool,
+}
+
+impl OAuth2 {
+    pub(super) fn connection(&self, timeout: Duration) -> Connection {
+        Connection {
+            url: self.token_url.clone(),
+            tls: self.tls_config.clone(),
+            proxy_url: self.proxy_url.clone(),
+            no_proxy: self.no_proxy.clone(),
+            proxy_from_environment: self.proxy_from_environment,
+            follow_redirects: true,
+            timeout,
+        }
+    }
+}
+
 /// `tls_config`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -187,11 +232,16 @@ pub struct TlsSettings {
     pub key: Credential,
     /// A file with the key.
     pub key_file: String,
+    /// The name in the certificate of the target. Empty means the host of its address.
+    pub server_name: String,
     /// Accept any certificate.
     pub insecure_skip_verify: bool,
     /// Has no effect: TLS 1.2 is the oldest version that is used.
     #[serde(skip_serializing)]
     pub min_version: IgnoredAny,
+    /// Has no effect but a warning.
+    #[serde(skip_serializing)]
+    pub max_version: Option<IgnoredAny>,
 }
 
 /// `queue_config`, as far as it means something here.
@@ -254,17 +304,55 @@ impl RemoteWriteSettings {
         let kinds = [
             self.basic_auth.is_some(),
             self.authorization.is_some(),
+            self.oauth2.is_some(),
+            self.sigv4.is_some(),
             !self.bearer_token.is_empty() || !self.bearer_token_file.is_empty(),
         ];
         if kinds.iter().filter(|is_set| **is_set).count() > 1 {
             return Err(Error::invalid(
-                "basic_auth, authorization and bearer_token exclude each other",
+                "basic_auth, authorization, bearer_token, oauth2 and sigv4 exclude each other",
             ));
         }
         if self.queue_config.max_samples_per_send == 0 {
             return Err(Error::invalid("queue_config.max_samples_per_send: cannot be zero"));
         }
-        Ok(())
+        if let Some(oauth2) = &self.oauth2
+            && (oauth2.client_id.is_empty() || reqwest::Url::parse(&oauth2.token_url).is_err())
+        {
+            return Err(Error::invalid(
+                "oauth2: expected a client_id, and an address as token_url",
+            ));
+        }
+        self.relabelling().map(drop)
+    }
+
+    pub(super) fn relabelling(&self) -> Result<Relabelling> {
+        Relabelling::new(self.write_relabel_configs.as_deref().unwrap_or_default())
+    }
+
+    pub(super) fn connection(&self) -> Connection {
+        Connection {
+            url: self.url.clone(),
+            tls: self.tls_config.clone(),
+            proxy_url: self.proxy_url.clone(),
+            no_proxy: self.no_proxy.clone(),
+            proxy_from_environment: self.proxy_from_environment,
+            follow_redirects: self.follow_redirects,
+            timeout: self.remote_timeout,
+        }
+    }
+
+    /// Returns the keys of Prometheus that are set, and that Skein leaves out.
+    pub(super) fn keys_without_effect(&self) -> Vec<&'static str> {
+        let keys = [
+            ("azuread", self.azuread),
+            ("google_iam", self.google_iam),
+            ("http_headers", self.http_headers),
+            ("proxy_connect_header", self.proxy_connect_header),
+            ("round_robin_dns", self.round_robin_dns),
+            ("tls_config.max_version", self.tls_config.max_version),
+        ];
+        keys.into_iter().filter_map(|(key, value)| value.map(|_| key)).collect()
     }
 
     /// Returns the target's name in metrics and logs, without credentials.
@@ -311,7 +399,8 @@ mod tests {
         for (text, part) in [
             (r#"{"url": ""}"#, "url"),
             (r#"{"url": "ftp://a"}"#, "http or https"),
-            (r#"{"url": "http://a", "sigv4": {}}"#, "an agent that relabels and signs"),
+            (r#"{"url": "http://a", "oauth2": {}}"#, "client_id"),
+            (r#"{"url": "http://a", "write_relabel_configs": [{}]}"#, "needs a target_label"),
             (r#"{"url": "http://a", "bearer_token": "x", "basic_auth": {}}"#, "exclude"),
         ] {
             let message = read(text).unwrap_err();

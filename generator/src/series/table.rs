@@ -19,7 +19,7 @@ use crate::labels::Label;
 
 /// The label of the overflow series, which count everything beyond the limit of series. Besides it,
 /// they have only the labels that every series gets.
-const OVERFLOW: &str = "metric_overflow";
+pub const OVERFLOW: &str = "metric_overflow";
 
 /// The most counters and gauges that a table can have. Each entry keeps their values in an array
 /// of this size.
@@ -86,7 +86,7 @@ pub struct Metrics {
     pub histograms: Vec<HistogramMetric>,
     /// The form of the histograms.
     pub shape: HistogramShape,
-    /// Labels that every entry gets besides its own.
+    /// Labels that every entry gets besides its own, which must have other names.
     pub common: Arc<[Label]>,
 }
 
@@ -379,14 +379,9 @@ fn key_of(keys: &[u32], width: usize, at: u32) -> &[u32] {
 
 impl Entry {
     fn new(metrics: &Metrics, mut labels: Vec<Label>) -> Self {
-        // If a common label has the same name as a label of the entry, the label of the entry
-        // counts.
-        let missing = |common: &&Label| !labels.iter().any(|(name, _)| *name == common.0);
-        let missing: Vec<Label> = metrics.common.iter().filter(missing).cloned().collect();
-        labels.extend(missing);
+        labels.extend(metrics.common.iter().cloned());
         labels.retain(|(_, value)| !value.is_empty());
         labels.sort_unstable();
-        labels.dedup_by(|later, earlier| later.0 == earlier.0);
         let histogram = |metric: &HistogramMetric| {
             let native = metrics.shape.native;
             Histogram::new(
@@ -526,8 +521,7 @@ mod tests {
 
     #[test]
     fn series_begin_when_something_was_counted_and_end_when_nothing_is() {
-        let (mut table, mut budget) =
-            (table(&[("cluster", "a"), ("service", "x")]), Budget::default());
+        let (mut table, mut budget) = (table(&[("cluster", "a")]), Budget::default());
         call(&mut table, &mut budget, 7, 1000);
         let first = collected(&mut table, &mut budget, 900, 0);
         assert_eq!(

@@ -1,5 +1,7 @@
 //! The columns that processors work on, and which attributes are among them.
 
+use std::ops::Range;
+
 use skein_spans::{
     SpanId, TraceId,
     builder::SpanFields,
@@ -168,6 +170,12 @@ pub struct SpanColumns {
     /// The size of each span in protobuf. As in Tempo, a span without a status counts as if it had
     /// an empty one.
     pub wire_bytes: Vec<u32>,
+    /// The targets of all links.
+    links: Vec<(TraceId, SpanId)>,
+    /// The places of each span's links in `links`.
+    link_places: Vec<Range<u32>>,
+    /// The place of the first link of the span that was begun.
+    first_link: u32,
     /// The texts of all wanted attributes, span by span, [`EMPTY`] where one is missing.
     attributes: Vec<u32>,
     /// The number of wanted attributes.
@@ -195,6 +203,7 @@ impl SpanColumns {
     /// Empties the columns, which then take spans with the `wanted` attributes.
     pub fn clear(&mut self, wanted: &Wanted) {
         self.truncate(0);
+        self.links.clear();
         self.attributes_per_span = wanted.len();
         self.ratios_per_span = wanted.ratios_len();
         self.outside_window = 0;
@@ -230,10 +239,24 @@ impl SpanColumns {
         self.ratios[row * self.ratios_per_span + at]
     }
 
+    /// Returns the spans to which the span in `row` has links.
+    pub fn links(&self, row: usize) -> &[(TraceId, SpanId)] {
+        let places = &self.link_places[row];
+        &self.links[places.start as usize..places.end as usize]
+    }
+
+    /// Adds a link to the span that was begun, unless its span id is zero.
+    pub fn link(&mut self, trace_id: TraceId, span_id: SpanId) {
+        if span_id != SpanId([0; 8]) {
+            self.links.push((trace_id, span_id));
+        }
+    }
+
     /// Begins a span, so that its attributes can be set.
     #[inline]
     pub fn begin(&mut self) {
         let row = self.span_id.len();
+        self.first_link = self.links.len() as u32;
         // If the last span was begun but not added, for example because its id is zero, its
         // attributes are still here. Remove them.
         self.attributes.truncate(row * self.attributes_per_span);
@@ -281,6 +304,7 @@ impl SpanColumns {
         self.status_message.push(texts.number(span.status_message));
         self.name.push(texts.number(span.name));
         self.resource.push(resource);
+        self.link_places.push(self.first_link..self.links.len() as u32);
         let wire_bytes = span.wire_bytes + missing_status_bytes(span);
         self.wire_bytes.push(u32::try_from(wire_bytes).unwrap_or(u32::MAX));
         if wanted.tracestate {
@@ -315,6 +339,7 @@ impl SpanColumns {
         remove(&mut self.kind, 1, rows);
         remove(&mut self.status, 1, rows);
         remove(&mut self.status_message, 1, rows);
+        remove(&mut self.link_places, 1, rows);
         remove(&mut self.name, 1, rows);
         remove(&mut self.resource, 1, rows);
         remove(&mut self.wire_bytes, 1, rows);
@@ -332,6 +357,7 @@ impl SpanColumns {
         self.kind.truncate(rows);
         self.status.truncate(rows);
         self.status_message.truncate(rows);
+        self.link_places.truncate(rows);
         self.name.truncate(rows);
         self.resource.truncate(rows);
         self.wire_bytes.truncate(rows);

@@ -1,10 +1,11 @@
 //! An OTLP request to columns, in one pass over its bytes.
 
 use skein_spans::{
+    SpanId, TraceId,
     builder::SpanFields,
     otlp::{
         decode::{DecodeError, Visitor, walk_request},
-        wire::WireError,
+        wire::{Fields, WireError},
     },
 };
 
@@ -84,7 +85,17 @@ impl Visitor for Walk<'_, '_> {
     }
 
     #[inline]
-    fn link(&mut self, _: &[u8]) -> Result<(), WireError> {
+    fn link(&mut self, message: &[u8]) -> Result<(), WireError> {
+        let (mut trace_id, mut span_id) = ([0; 16], [0; 8]);
+        let mut fields = Fields::new(message);
+        while let Ok(Some((number, field))) = fields.next_field() {
+            match (number, field.bytes()) {
+                (1, Ok(id)) => trace_id = id.try_into().unwrap_or_default(),
+                (2, Ok(id)) => span_id = id.try_into().unwrap_or_default(),
+                _ => {}
+            }
+        }
+        self.reader.columns.link(TraceId(trace_id), SpanId(span_id));
         Ok(())
     }
 

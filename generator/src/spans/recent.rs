@@ -45,9 +45,16 @@ pub struct RecentSpans {
     /// The start of the current period, and its spans so far.
     period_unix_nano: u64,
     period_spans: usize,
+    /// The memory beyond which no lines are added. None leaves only [`LINES_MAX`].
+    bytes_max: Option<usize>,
 }
 
 impl RecentSpans {
+    /// Makes an empty memory of spans that does not grow beyond `bytes_max`.
+    pub fn within(bytes_max: usize) -> Self {
+        Self { bytes_max: Some(bytes_max), ..Self::default() }
+    }
+
     /// Selects the tenant to which the next spans belong.
     pub fn of(&mut self, tenant: &TenantId) -> &mut Self {
         self.hasher = FixedState::with_seed(FixedState::default().hash_one(tenant));
@@ -79,7 +86,10 @@ impl RecentSpans {
         if self.lines.is_empty() {
             self.lines.resize(LINES_MIN, Line([0; MARKS]));
         }
-        while self.period_spans > self.lines.len() * SPANS_PER_LINE && self.lines.len() < LINES_MAX
+        let lines_max =
+            self.bytes_max.map_or(LINES_MAX, |bytes| LINES_MAX.min(bytes / size_of::<Line>()));
+        while self.period_spans > self.lines.len() * SPANS_PER_LINE
+            && self.lines.len() * 2 <= lines_max
         {
             // With twice as many lines, one more bit of a span's hash chooses its line. Known spans
             // may now belong to either half, so both halves begin with the same marks.

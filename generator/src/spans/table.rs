@@ -36,6 +36,7 @@ impl Reader<'_> {
         let attributes = self.attributes(set, chunk);
         let (mut messages, mut states) =
             (Texts::new(&chunk.status_message), Texts::new(&chunk.trace_state));
+        let (links, mut link) = (&chunk.links, 0);
         for row in 0..chunk.len() {
             let start_unix_nano = chunk.start_unix_nano[row] as u64;
             let span = SpanFields {
@@ -53,6 +54,12 @@ impl Reader<'_> {
                 ..SpanFields::default()
             };
             self.columns.begin();
+            while links.spans.get(link) == Some(&(row as u32)) {
+                let trace_id =
+                    TraceId::from_halves(links.trace_id_high[link], links.trace_id_low[link]);
+                self.columns.link(trace_id, SpanId::from_i64(links.span_id[link]));
+                link += 1;
+            }
             for (at, column) in attributes.iter().enumerate() {
                 let (text, ratio) = column.get(row).copied().unwrap_or((EMPTY, None));
                 self.columns.set(self.wanted, at, text, ratio);

@@ -3,12 +3,13 @@
 
 use prometheus::Registry;
 use prost::Message;
+use serde_json::json;
 use skein_base::tenant::TenantId;
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
     common::v1::{AnyValue, KeyValue, any_value::Value},
     resource::v1::Resource,
-    trace::v1::{ResourceSpans, ScopeSpans, Span, Status},
+    trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span::Link},
 };
 
 use super::*;
@@ -240,8 +241,37 @@ fn policies_decide_which_spans_count() {
         own(4, CLIENT, "kind", 200),
     ];
     tenant.take(&[service("shop", spans.clone()), service("test-shop", spans)]);
-    assert_eq!(tenant.lines().len(), 1, "{:?}", tenant.lines());
-    assert!(tenant.lines()[0].contains(r#"service="shop""#) && tenant.lines()[0].contains("good"));
+    assert_eq!(services_and_names(&mut tenant), ["shop good", "shop /health", "test-shop good"]);
+}
+
+fn services_and_names(tenant: &mut Tenant) -> Vec<String> {
+    let both =
+        |line: &String| line.split('"').skip(1).step_by(4).take(2).collect::<Vec<_>>().join(" ");
+    tenant.values(CALLS).iter().map(both).collect()
+}
+
+#[test]
+fn the_rules_of_all_policies_apply_together() {
+    let counted = |rules: &[(&str, &str, &str)]| {
+        let policy = |&(kind, service, name): &(&str, &str, &str)| {
+            let attributes = [("resource.service.name", service), ("span:name", name)]
+                .map(|(key, value)| json!({ "key": key, "value": value }));
+            json!({ kind: { "match_type": "regex", "attributes": attributes } })
+        };
+        let own = json!({ "filter_policies": rules.iter().map(policy).collect::<Vec<_>>() });
+        let settings = json!({ "span_metrics": own, "service_graphs": own }).to_string();
+        let mut tenant = tenant(r#""span-metrics-count", "service-graphs""#, &settings);
+        let spans = || vec![span("x", SERVER, 1, 0, 0.0), span("y", SERVER, 2, 0, 0.0)];
+        tenant.take(&[service("a", spans()), service("b", spans())]);
+        let counted = services_and_names(&mut tenant);
+        assert_eq!(tenant.service_graphs.unwrap().counts.began, counted.len() as u64);
+        counted
+    };
+    assert_eq!(counted(&[("exclude", "a", "x")]), ["a y", "b x", "b y"]);
+    assert_eq!(counted(&[("include", "a", "."), ("include", ".", "y")]), ["a y"]);
+    assert_eq!(counted(&[("include_any", "a", "x"), ("include_any", "b", "y")]), ["a x", "b y"]);
+    let all = [("include", "a", "x"), ("include_any", "b", "."), ("exclude", ".", "y")];
+    assert_eq!(counted(&all), ["a x", "b x"]);
 }
 
 #[test]
@@ -334,7 +364,7 @@ fn one_side_without_a_trace_is_a_virtual_node() {
             span("to nobody", CLIENT, 4, 0, 0.5),
         ],
     )]);
-    assert_eq!(tenant.values(REQUESTS), [""; 0]);
+    assert_eq!(tenant.values(REQUESTS).len(), 1, "only the span without a parent counts at once");
     tenant.expire((NOW / 1_000_000) as i64 + 13_000);
     let mut edges = tenant.values(REQUESTS);
     edges.sort();
@@ -462,4 +492,53 @@ fn series_begin_after_the_last_sample() {
     tenant.take(&[service("b", vec![span("x", 1, 1, 0, 0.0)])]);
     assert_eq!(since(&mut tenant, now + 30_000), [(1, false), (15_001, true)]);
     assert_eq!(since(&mut tenant, now + 16 * 60_000), [], "stale after 15 minutes");
+}
+
+#[test]
+fn root_spans_leave_room_for_calls() {
+    let mut tenant = tenant(r#""service-graphs-request""#, "{}");
+    let spans = |count: u128, kind, id, parent| {
+        let of_trace = |trace: u128| Span {
+            trace_id: trace.to_be_bytes().to_vec(),
+            ..span("x", kind, id, parent, 0.0)
+        };
+        (1..=count).map(of_trace).collect()
+    };
+    tenant.take(&[
+        service("shop", spans(11_000, SERVER, 1, 0)),
+        service("shop", spans(100, CLIENT, 2, 1)),
+        service("bank", spans(100, SERVER, 3, 2)),
+    ]);
+    let roots = r#"client="user",connection_type="virtual_node",server="shop" 11000"#;
+    assert_eq!(tenant.values(REQUESTS), [roots, r#"client="shop",server="bank" 100"#]);
+}
+
+#[test]
+fn each_consumer_of_a_message_has_an_edge_in_any_order() {
+    let linked = |producer: u64| {
+        let (trace_id, span_id) = (1_u128.to_be_bytes().to_vec(), producer.to_be_bytes().to_vec());
+        let links = vec![Link { trace_id, span_id, ..Link::default() }];
+        Span { trace_id: vec![7; 16], links, ..span("receive", CONSUMER, 4, 0, 0.0) }
+    };
+    let mut payloads = [
+        service("shop", vec![span("send", PRODUCER, 1, 0, 0.0)]),
+        service("a", vec![span("receive", CONSUMER, 2, 1, 0.0)]),
+        service("b", vec![span("receive", CONSUMER, 3, 1, 0.0)]),
+        service("c", vec![linked(1)]),
+        service("d", vec![linked(99)]),
+    ];
+    let edge = |to| format!(r#"client="shop",connection_type="messaging_system",server="{to}" 1"#);
+    let unknown = r#"client="user",connection_type="virtual_node",server="d" 1"#;
+    for _ in 0..payloads.len() {
+        payloads.rotate_left(1);
+        let mut tenant = tenant(r#""service-graphs-request""#, "{}");
+        tenant.take(&payloads[..3]);
+        tenant.renew_dictionary();
+        tenant.take(&payloads[3..]);
+        tenant.expire((NOW / 1_000_000) as i64 + 13_000);
+        let mut edges = tenant.values(REQUESTS);
+        edges.sort();
+        assert_eq!(edges, [edge("a"), edge("b"), edge("c"), unknown.to_owned()]);
+        assert_eq!(tenant.metrics.expired_edges.get(), 0);
+    }
 }

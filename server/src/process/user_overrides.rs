@@ -136,6 +136,37 @@ fn parse(bytes: &[u8]) -> Result<UserLimits> {
     serde_json::from_slice(bytes).map_err(|error| Error::invalid(error.to_string()))
 }
 
+/// Reads stored limits. Tempo or a later version may have written keys that this version cannot
+/// use. These are left out and returned, so that the tenant keeps its other limits.
+fn parse_stored(bytes: &[u8]) -> Result<(UserLimits, Vec<String>)> {
+    let wrong = |error: serde_json::Error| Error::invalid(error.to_string());
+    let mut limits: Value = serde_json::from_slice(bytes).map_err(wrong)?;
+    let mut left_out = Vec::new();
+    remove_unusable(&mut limits, &[], &mut left_out);
+    Ok((serde_json::from_value(limits).map_err(wrong)?, left_out))
+}
+
+/// Removes the keys that [`UserLimits`] refuses from the section at `path`.
+fn remove_unusable(section: &mut Value, path: &[&str], left_out: &mut Vec<String>) {
+    let Value::Object(section) = section else { return };
+    section.retain(|key, value| {
+        let path = [path, &[key.as_str()]].concat();
+        let is_usable = |value: &Value| {
+            let wrap = |inner: Value, key: &&str| Value::from_iter([(*key, inner)]);
+            serde_json::from_value::<UserLimits>(path.iter().rfold(value.clone(), wrap)).is_ok()
+        };
+        if is_usable(value) {
+            return true;
+        }
+        remove_unusable(value, &path, left_out);
+        let is_kept = is_usable(value);
+        if !is_kept {
+            left_out.push(path.join("."));
+        }
+        is_kept
+    });
+}
+
 /// The reason why limits were not changed.
 enum Refused {
     /// The store has another version.
@@ -159,8 +190,8 @@ impl From<object_store::Error> for Refused {
 type Refusal = (StatusCode, String);
 
 impl UserOverridesStore {
-    /// Reads the limits of all tenants. Limits that cannot be read are logged and left out. Errors:
-    /// `Unavailable`.
+    /// Reads the limits of all tenants. If those of a tenant are damaged, it keeps the ones that
+    /// were read before. Errors: `Unavailable`.
     pub async fn poll(&self) -> Result<()> {
         let objects: Vec<_> = self.store.list(Some(&Path::from(FOLDER))).try_collect().await?;
         let mut all = BTreeMap::new();
@@ -172,9 +203,18 @@ impl UserOverridesStore {
                 continue;
             }
             let Some(bytes) = self.read(&tenant).await? else { continue };
-            match parse(&bytes.0) {
-                Ok(limits) => drop(all.insert(tenant, limits)),
-                Err(error) => tracing::error!(%tenant, %error, "stored limits cannot be read"),
+            let before = self.overrides.of_users().tenants.read().get(&tenant).cloned();
+            match parse_stored(&bytes.0) {
+                Ok((limits, keys)) => {
+                    if !keys.is_empty() && before.as_ref() != Some(&limits) {
+                        tracing::warn!(%tenant, ?keys, "stored limits have unknown keys or wrong values, which are left out");
+                    }
+                    all.insert(tenant, limits);
+                }
+                Err(error) => {
+                    tracing::error!(%tenant, %error, "stored limits cannot be read");
+                    all.extend(before.map(|limits| (tenant, limits)));
+                }
             }
         }
         self.overrides.of_users().replace(all);
@@ -203,7 +243,7 @@ impl UserOverridesStore {
 
     async fn stored(&self, tenant: &TenantId) -> Result<Option<Stored>> {
         let Some((bytes, version)) = self.read(tenant).await? else { return Ok(None) };
-        Ok(Some(Stored { limits: parse(&bytes)?, version: shown(Some(&version)) }))
+        Ok(Some(Stored { limits: parse_stored(&bytes)?.0, version: shown(Some(&version)) }))
     }
 
     /// Replaces limits that have `version`. Returns the new version.

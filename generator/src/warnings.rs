@@ -1,0 +1,60 @@
+//! Lines in the log about spans that are missing in the series. Each names the key that helps.
+
+use std::time::Duration;
+
+use skein_base::clock::Stopwatch;
+
+/// Without a limit, this many series of a tenant are worth a warning.
+pub(crate) const MANY_SERIES: usize = 1_000_000;
+
+/// Allows something once per hour.
+#[derive(Debug, Default)]
+pub(crate) struct Hourly(Option<Stopwatch>);
+
+impl Hourly {
+    /// Returns true at the first call, and then again after an hour.
+    pub(crate) fn is_due(&mut self) -> bool {
+        let is_due = self.0.is_none_or(|since| since.elapsed() >= Duration::from_secs(3_600));
+        if is_due {
+            self.0 = Some(Stopwatch::start());
+        }
+        is_due
+    }
+}
+
+/// A reason for a warning.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Trouble {
+    LateSpans,
+    FullTable,
+    SeriesLimited,
+    ManySeries,
+}
+
+/// The warnings about one tenant.
+#[derive(Debug, Default)]
+pub(crate) struct Warnings([Hourly; 4]);
+
+impl Warnings {
+    /// Logs `trouble`, unless it was logged within the last hour.
+    pub(crate) fn log(&mut self, tenant: &str, trouble: Trouble) {
+        if !self.0[trouble as usize].is_due() {
+            return;
+        }
+        let text = match trouble {
+            Trouble::LateSpans => {
+                "spans are missing in metrics, because they ended too long before or after now; raise metrics_generator.metrics_ingestion_time_range_slack, or check the clocks"
+            }
+            Trouble::FullTable => {
+                "calls are missing in the service graph, because too many spans wait for their other side; raise metrics_generator.processor.service_graphs.max_items"
+            }
+            Trouble::SeriesLimited => {
+                "further series are counted as one, with the label metric_overflow; raise metrics_generator.max_active_series in the overrides, or use fewer dimensions"
+            }
+            Trouble::ManySeries => {
+                "a tenant has a million series and no limit; set metrics_generator.max_active_series in the overrides, or use fewer dimensions"
+            }
+        };
+        tracing::warn!(%tenant, "{text}");
+    }
+}
