@@ -511,6 +511,37 @@ fn a_full_disk_refuses_and_recovers() {
     drop(disk);
 }
 
+#[test]
+fn retention_frees_a_full_disk() {
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let disk = SmallDisk::mount(dir.path().join("small"), 2 << 20);
+    let Some(disk) = or_skip_on_this_machine("retention_frees_a_full_disk", disk) else { return };
+    let (blocks, wal) = (disk.0.join("blocks"), disk.0.join("wal"));
+    let mut settings = nothing_is_cut();
+    let own = json!({
+        "storage": { "trace": { "wal": { "path": wal }, "local": { "path": blocks } } },
+        "compactor": { "compaction": { "compaction_cycle": "100ms", "min_input_blocks": 4 } },
+    });
+    harness::merge(&mut settings, own);
+    let mut server = Server::start_in(dir, settings);
+    for block in 0..2 {
+        (1..=10).for_each(|n| send_bulk(server.client(), [block * 10 + n; 16]).unwrap());
+        server.client().flush();
+    }
+    send_bulk(server.client(), [0xDD; 16]).unwrap();
+    let mut filler = std::fs::File::create(disk.0.join("filler")).unwrap();
+    filler.write_all(&vec![1; 2 << 20]).unwrap_err();
+    assert!(send_bulk(server.client(), [0xEE; 16]).is_err_and(|problem| problem.retryable));
+
+    server.kill();
+    filler.write_all(&vec![1; 2 << 20]).unwrap_err();
+    let shorter = json!({ "block_retention": "1ms", "compacted_block_retention": "1ms" });
+    server.configure(json!({ "compactor": { "compaction": shorter } }));
+    server.restart();
+    until("a sender to be served", PATIENCE, || send_bulk(server.client(), [0xEE; 16]).is_ok());
+    all_served(server.client(), &[[0xDD; 16], [0xEE; 16]], "after retention made room");
+}
+
 /// 16 KB that do not compress.
 fn send_bulk(client: &Client, id: TraceId) -> Result<(), harness::Refused> {
     let mut random = StdRng::seed_from_u64(u64::from_be_bytes(id[..8].try_into().unwrap()) ^ 1);

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::{
     cli, formats,
-    harness::{Server, Transport, binary, merge, nothing_is_cut, tests_dir, wait},
+    harness::{PATIENCE, Server, Transport, binary, merge, nothing_is_cut, tests_dir, until, wait},
     tls::Authority,
     tools::{self, or_skip},
 };
@@ -103,6 +103,43 @@ fn a_backup_brings_back_the_spans_of_a_lost_disk() {
     assert_eq!(["genai", "nodedb"].map(|dataset| count(&server, dataset)), before);
 }
 
+/// Runs a stopped server with a retention that is too short, until it has no spans of `genai`.
+fn expire_by_mistake(server: &mut Server) {
+    let kept = |time: &str| json!({ "compactor": { "compaction": { "block_retention": time } } });
+    server.configure(kept("1ms"));
+    server.restart();
+    until("the blocks to expire", PATIENCE, || count(server, "genai") == 0);
+    assert!(server.log().contains("can be brought back"));
+    server.stop();
+    server.configure(kept("336h"));
+}
+
+#[test]
+fn expired_blocks_are_brought_back() {
+    let mut settings = nothing_is_cut();
+    merge(&mut settings, json!({ "compactor": { "compaction": { "compaction_cycle": "50ms" } } }));
+    let mut server = Server::start(settings);
+    // The inputs of a merge are marked too. They must not count again.
+    for _ in 0..2 {
+        server.client().load(Transport::HttpProtobuf, "genai");
+        server.client().flush();
+    }
+    let blocks = server.blocks();
+    let metas = || {
+        ["meta.json", "meta.compacted.json"].map(|name| formats::block_files(&blocks, name).len())
+    };
+    until("a merge", PATIENCE, || metas() == [1, 2]);
+    let before = count(&server, "genai");
+    server.stop();
+    expire_by_mistake(&mut server);
+
+    let [in_folder, _] = commands("Retention");
+    type_in(&blocks, &in_folder, &[("/var/lib/skein/blocks/TENANT", "genai")]);
+    server.restart();
+    assert!(before > 0 && count(&server, "genai") == before);
+    until("the inputs to be marked again", PATIENCE, || metas() == [1, 2]);
+}
+
 #[test]
 fn a_backup_brings_back_a_bucket() {
     let name = "a_backup_brings_back_a_bucket";
@@ -170,6 +207,14 @@ fn a_backup_brings_back_a_bucket() {
     run(&restore, &[]);
     server.restart();
     assert_eq!((count(&server, "genai"), count(&server, "nodedb")), (before, 0));
+
+    // Blocks that have just expired come back without the backup.
+    server.stop();
+    expire_by_mistake(&mut server);
+    let [_, in_bucket] = commands("Retention");
+    run(&in_bucket, &[("TENANT", "genai")]);
+    server.restart();
+    assert_eq!(count(&server, "genai"), before);
 }
 
 #[test]
