@@ -85,6 +85,27 @@ pub(super) async fn find(
     }
 }
 
+/// Returns the source of credentials for a service that takes no unsigned requests. Sends nothing
+/// yet. Errors: `Invalid` if there is none.
+pub(super) fn provider(
+    settings: &S3Settings,
+    environment: &Environment,
+) -> Result<AwsCredentialProvider> {
+    let options = ClientOptions::new();
+    let disabled = environment.get("AWS_EC2_METADATA_DISABLED");
+    match look_up(settings, environment) {
+        Some((_, Found::Keys(keys))) => Ok(Arc::new(StaticCredentialProvider::new(keys))),
+        Some((_, Found::Issuer(source))) => {
+            let issuer = AwsIssuer { source, http: Http::new(&options)? };
+            Ok(Arc::new(Renewed::new(issuer, Arc::new(SystemClock))))
+        }
+        None if disabled.is_some_and(|value| value.eq_ignore_ascii_case("true")) => {
+            Err(Error::invalid("found no credentials of AWS; set access_key and secret_key"))
+        }
+        None => instance_role(environment, &options),
+    }
+}
+
 /// The credentials found in one place.
 #[derive(Debug, PartialEq, Eq)]
 enum Found {
@@ -293,7 +314,7 @@ struct AwsIssuer {
 /// Keys in the form in which container services and programs write them.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Issue {
+pub(super) struct Issue {
     access_key_id: String,
     secret_access_key: String,
     #[serde(alias = "SessionToken")]
@@ -348,16 +369,16 @@ impl Issuer for AwsIssuer {
                 )?
             }
         };
+        Ok(issue.into())
+    }
+}
+
+impl From<Issue> for Issued<AwsCredential> {
+    fn from(issue: Issue) -> Self {
         let expires = issue.expiration.as_deref().and_then(parse_rfc3339);
         let token = issue.token.filter(|token| !token.is_empty());
-        Ok(Issued {
-            credential: AwsCredential {
-                key_id: issue.access_key_id,
-                secret_key: issue.secret_access_key,
-                token,
-            },
-            expires,
-        })
+        let (key_id, secret_key) = (issue.access_key_id, issue.secret_access_key);
+        Self { credential: AwsCredential { key_id, secret_key, token }, expires }
     }
 }
 
@@ -374,8 +395,8 @@ fn of_json(text: &str) -> Result<Issue> {
         .map_err(|e| Error::unavailable("reading temporary credentials").with_source(e))
 }
 
-/// Reads the answer to `AssumeRoleWithWebIdentity`.
-fn of_sts(xml: &str) -> Result<Issue> {
+/// Reads the answer to `AssumeRole` or `AssumeRoleWithWebIdentity`.
+pub(super) fn of_sts(xml: &str) -> Result<Issue> {
     let text = |name: &str| xml_text(xml, name).map(str::to_owned);
     let needed = |name: &str| {
         text(name)

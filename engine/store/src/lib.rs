@@ -14,6 +14,7 @@
 //! | `retries` | how often a failed request is repeated |
 //! | `s3_deletes` | deleting in stores that lack `DeleteObjects` |
 //! | `upload`, `metered`, `durable`, `cache` | the stores that wrap others |
+//! | [`sigv4`] | signs requests to Amazon's other services |
 //! | [`swap`] | small objects that several processes change |
 
 mod aws_credentials;
@@ -31,6 +32,7 @@ mod retries;
 mod s3;
 mod s3_deletes;
 mod settings;
+pub mod sigv4;
 pub mod swap;
 mod upload;
 
