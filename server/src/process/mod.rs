@@ -25,9 +25,10 @@
 //! ready.
 //!
 //! **Stop.** `/ready` fails for `shutdown_delay`. Then receivers end, then background work, and
-//! live spans are flushed or stay in the log. The API ends last, so that all acknowledged spans can
+//! live spans are flushed or stay in the log. Then the API ends, so that all acknowledged spans can
 //! be queried for as long as it answers. In a cluster, the ingester flushes and leaves right after
-//! the receivers, and the process leaves the cluster after the API has ended.
+//! the receivers, and the process leaves the cluster after the API has ended. The metrics generator
+//! sends its samples last.
 
 pub mod access;
 mod admission;
@@ -236,7 +237,6 @@ async fn serve(
     if let Some(member) = &mut member {
         result = result.and(member.stop_ingester().await);
     }
-    result = result.and(generator.stop().await);
     result = result.and(stop_all(compaction).await);
     result = result.and(stop_all(tasks.refreshers).await);
     if let Some(ingester) = ingester {
@@ -247,6 +247,9 @@ async fn serve(
     if let Some(member) = member {
         result = result.and(member.leave().await);
     }
+    // The generator may wait a minute for a Prometheus. If the process is killed meanwhile, only
+    // samples are lost.
+    result = result.and(generator.stop().await);
     tracing::info!("stopped");
     result
 }
