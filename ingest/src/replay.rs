@@ -128,8 +128,9 @@ impl Ingester {
                 let restored = self.tenant(&tenant).restore(&payload, generation, position, now)?;
                 self.segments.note(&tenant, restored.number, segment, bytes);
                 summary.requests += 1;
-                // A closing generation passes the size at which it was cut, so allow for more.
-                if restored.memory_bytes > self.settings.memory.generation_bytes_max() * 3 / 2 {
+                // Pushes cut a generation of this size at the latest. Encoding a larger one would
+                // take too much memory.
+                if restored.memory_bytes > self.settings.memory.growing.limit() {
                     self.write_early_blocks(vec![restored]).await;
                 }
             }
@@ -139,7 +140,7 @@ impl Ingester {
         if let Some(cause @ (Damage::Unreadable(_) | Damage::UnknownVersion(_))) = &report.damage {
             // The file may be sound. If the replay went on, it would remove the file.
             return Err(Error::unavailable(format!(
-                "the file {segment:020}.wal in storage.trace.wal.path cannot be replayed ({cause}): let this user read it, or start the version that wrote it. To give up its spans, empty the file"
+                "the file {segment:020}.wal in storage.trace.wal.path cannot be replayed ({cause}): let this user read it, or start the version that wrote it. To give up its spans, remove the file"
             )));
         }
         summary.damaged_segments += u64::from(report.damage.is_some());
