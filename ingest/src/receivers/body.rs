@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use axum::{
-    body::Body,
+    body::{Body, HttpBody},
     http::{HeaderMap, header},
 };
 use bytes::Bytes;
@@ -19,6 +19,9 @@ use crate::{budget::Claim, distributor::no_memory};
 /// afterwards, so more turns would take memory and gain no time.
 static DECODING: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)));
+
+/// The most bytes that are reserved because a sender has announced them.
+const RESERVED_BYTES_MAX: u64 = 4 << 20;
 
 /// The smallest body that is handled on another thread.
 const BLOCKING_BYTES_MIN: usize = 64 << 10;
@@ -44,7 +47,9 @@ impl Compressed {
         // Count the bytes that have arrived, not those that were announced. Otherwise a few senders
         // that stall would take all memory from the others.
         let mut claim = receiver.distributor.arriving().claim(0);
-        let mut pieces: Vec<Bytes> = Vec::new();
+        // Pages that are reserved but not written take no memory.
+        let mut bytes =
+            Vec::with_capacity(body.size_hint().lower().min(RESERVED_BYTES_MAX) as usize);
         while let Some(frame) = body.frame().await {
             let frame = frame
                 .map_err(|error| Error::invalid("reading the request body").with_source(error))?;
@@ -53,20 +58,16 @@ impl Compressed {
                 return Err(Error::invalid(encoding::TOO_LARGE));
             }
             if !claim.try_grow(piece.len() as u64) {
-                drop((claim, pieces, piece));
+                drop((claim, bytes, piece));
                 drain(body, bytes_max).await;
                 return Err(no_memory());
             }
-            pieces.push(piece);
+            bytes.extend_from_slice(&piece);
         }
-        let bytes = match &pieces[..] {
-            [whole] => whole.clone(),
-            pieces => pieces.concat().into(),
-        };
         let encoding = headers
             .get(header::CONTENT_ENCODING)
             .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
-        Ok(Self { bytes, encoding: encoding.unwrap_or_default(), _claim: claim })
+        Ok(Self { bytes: bytes.into(), encoding: encoding.unwrap_or_default(), _claim: claim })
     }
 
     /// Returns true if the body is not compressed.
