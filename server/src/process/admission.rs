@@ -12,6 +12,7 @@
 use std::{
     collections::HashSet,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -25,7 +26,10 @@ use skein_ingest::log::owner::{self, CLUSTER_FOLDER, Holder};
 use skein_ring::{Member, Membership, Role};
 use skein_spans::BlockId;
 use skein_store::swap;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
+
+/// The longest time that a question to the store may hold up all new processes.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// Admits the processes that share a store.
 pub(super) struct Admission {
@@ -49,6 +53,10 @@ pub(super) fn is_proven(member: &Member) -> bool {
 /// Returns the facts on which the verdict about a process depends.
 fn evidence(process: &Member) -> (String, String, Option<String>) {
     (process.run_id(), process.proof.clone(), process.log.clone())
+}
+
+async fn in_time<T>(question: impl Future<Output = Result<T>>) -> Result<T> {
+    timeout(ANSWER_MAX, question).await.map_err(|_| Error::unavailable("the store is too slow"))?
 }
 
 impl Admission {
@@ -98,16 +106,16 @@ impl Admission {
         members: Weak<Membership>,
         mut applicants: watch::Receiver<Vec<Member>>,
     ) {
-        let mut judged = HashSet::new();
+        let mut refused = HashSet::new();
         while applicants.changed().await.is_ok() {
             let Some(members) = members.upgrade() else { return };
             let mut new = applicants.borrow_and_update().clone();
-            judged =
-                new.iter().map(evidence).filter(|it| judged.contains(it)).collect::<HashSet<_>>();
-            new.retain(|process| !judged.contains(&evidence(process)));
+            refused =
+                new.iter().map(evidence).filter(|it| refused.contains(it)).collect::<HashSet<_>>();
+            new.retain(|process| !refused.contains(&evidence(process)));
             // If the secret was deleted, the next process that started has made a new one.
             if new.iter().any(|process| !process.proof.is_empty() && !self.has_proof(process)) {
-                if let Err(error) = self.read_secret().await {
+                if let Err(error) = in_time(self.read_secret()).await {
                     tracing::warn!(%error, "new processes wait until the store answers");
                     continue;
                 }
@@ -118,8 +126,9 @@ impl Admission {
             let outcomes = join_all(judging).await;
             for (process, outcome) in new.iter().zip(outcomes) {
                 match outcome {
-                    Ok(()) => {
-                        judged.insert(evidence(process));
+                    Ok(Verdict::Member) => {}
+                    Ok(_) => {
+                        refused.insert(evidence(process));
                     }
                     Err(error) => {
                         tracing::warn!(name = process.id, %error, "a new ingester waits until the store answers");
@@ -130,9 +139,10 @@ impl Admission {
     }
 
     /// Admits a process, or logs that it is a stranger. Errors: those of the store.
-    async fn decide(&self, members: &Membership, process: &Member) -> Result<()> {
+    async fn decide(&self, members: &Membership, process: &Member) -> Result<Verdict> {
         let Member { id: name, address, protocol, .. } = process;
-        match self.verdict(process).await? {
+        let verdict = in_time(self.verdict(process)).await?;
+        match verdict {
             Verdict::Member => {
                 members.admit(process);
                 if *protocol != PROTOCOL {
@@ -152,7 +162,7 @@ impl Admission {
             ),
             Verdict::Undecided => {}
         }
-        Ok(())
+        Ok(verdict)
     }
 
     async fn verdict(&self, process: &Member) -> Result<Verdict> {
