@@ -55,7 +55,8 @@ const HEDGES_SAVED_MAX: u64 = 10;
 const RETRIES_PERCENT: u64 = 20;
 const RETRIES_SAVED_MAX: u64 = 100;
 /// Failures need no budget for this long after the first of them, so that a query with hundreds of
-/// requests outlasts a short outage. This time begins anew after as long a time without failures.
+/// requests outlasts a short outage. This time begins anew after as long a time without failures,
+/// and whenever the budget is full.
 const OUTAGE_MAX: Duration = Duration::from_secs(10);
 
 /// A budget that grows with each request and is spent on extra ones.
@@ -133,10 +134,11 @@ impl State {
     /// Records a failure. Returns true if the request may be repeated.
     fn allows_retry(&self) -> bool {
         let (mut outage, now) = (self.outage.lock(), Stopwatch::start());
-        let current = outage.filter(|(_, last)| last.elapsed() < self.outage_max);
+        let is_well = self.retries.saved.load(Ordering::Relaxed) == self.retries.saved_max;
+        let current = outage.filter(|(_, last)| !is_well && last.elapsed() < self.outage_max);
         let first = current.map_or(now, |(first, _)| first);
         *outage = Some((first, now));
-        first.elapsed() < self.outage_max || self.retries.spend()
+        self.retries.spend() || first.elapsed() < self.outage_max
     }
 }
 
@@ -430,7 +432,9 @@ mod tests {
         for _ in 0..300 {
             get(&client).await.expect("a short outage needs no budget");
         }
-        Arc::get_mut(&mut client.state).unwrap().outage_max = Duration::ZERO;
+        let state = Arc::get_mut(&mut client.state).unwrap();
+        state.outage_max = Duration::ZERO;
+        state.retries = Budget::new(RETRIES_PERCENT, RETRIES_SAVED_MAX);
         for _ in 0..100 {
             let answer = client.call(HttpRequest::new(String::new().into())).await.unwrap();
             assert_eq!(answer.status().as_u16(), 503, "the library will repeat it");
