@@ -66,13 +66,7 @@ impl SpanOrder {
                 left_out.push(u128::from_be_bytes(trace.id().0));
                 continue;
             }
-            let rows = trace.first as usize..(trace.first + trace.rows) as usize;
-            let first = self.rows.len() as u32;
-            self.rows.extend_from_slice(&all.rows[rows.clone()]);
-            self.parent_distance.extend_from_slice(&all.parent_distance[rows.clone()]);
-            self.descendants.extend_from_slice(&all.descendants[rows]);
-            let root = trace.root.map(|root| root - trace.first + first);
-            self.traces.push(TraceRows { first, root, ..*trace });
+            self.copy_trace(&all, number as usize);
         }
         left_out
     }

@@ -248,7 +248,7 @@ impl Engine {
             (rest, together) = (later, (together * 2).min(sources::REQUESTS_AT_ONCE / 2));
             // Leave blocks as they are if a query has opened them. Fetching their other columns
             // would take the processors from this query.
-            let opening = some.iter().map(|meta| self.core.open_once(meta, ColumnSet::All));
+            let opening = some.iter().map(|meta| self.core.open_once(meta, ColumnSet::All, false));
             for (meta, block) in some.iter().zip(futures::future::join_all(opening).await) {
                 match block {
                     Ok(block) => {

@@ -273,3 +273,12 @@ async fn a_star_and_a_limit_return_the_rows_of_the_long_way() {
         }
     }
 }
+
+#[tokio::test]
+async fn statements_share_the_blocks_that_the_cache_has_no_room_for() {
+    let (engine, tenant) = (Bucket::of(100).await.engine(small_cache()), TenantId::single());
+    let _first = engine.prepare(&tenant, "SELECT count(*) FROM spans").await.unwrap();
+    let reserved = engine.memory().reserved();
+    let _second = engine.prepare(&tenant, "SELECT max(name) FROM spans").await.unwrap();
+    assert!(reserved > 0 && engine.memory().reserved() == reserved);
+}

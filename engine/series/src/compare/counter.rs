@@ -267,7 +267,7 @@ impl<'a> Counter<'a> {
         let schema = self.frame.source().schema();
         let mut numbers: HashMap<&[u8], Option<usize>> = HashMap::new();
         // The last row in which each attribute was counted.
-        let mut counted: HashMap<usize, usize> = HashMap::new();
+        let mut counted: Vec<usize> = Vec::new();
         for row in self.valid(messages).set_indices() {
             let mut fields = Fields::new(messages.value(row));
             while let Ok(Some((1, field))) = fields.next_field() {
@@ -282,10 +282,11 @@ impl<'a> Counter<'a> {
                     }
                 };
                 if let (Some(attribute), Some(value)) = (attribute, pair.value)
-                    && counted.get(&attribute) != Some(&row)
+                    && counted.get(attribute) != Some(&row)
                     && write_encoded(&mut self.value, value)
                 {
-                    counted.insert(attribute, row);
+                    counted.resize(counted.len().max(attribute + 1), usize::MAX);
+                    counted[attribute] = row;
                     self.add_row(attribute, row)?;
                 }
             }

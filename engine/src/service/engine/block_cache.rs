@@ -3,9 +3,9 @@
 //! An open block counts exactly once, however many queries read it: in this cache, or in the memory
 //! of queries from the moment at which the cache drops it until its last query ends.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
+use std::{
+    collections::HashMap,
+    sync::{Arc, Weak},
 };
 
 use moka::sync::Cache;
@@ -19,6 +19,7 @@ use skein_blocks::open_block::OpenBlock;
 use skein_spans::BlockId;
 
 use super::{EngineSettings, sources::block_bytes};
+use crate::memory::Pools;
 
 const HOLDER: &str = "an open block";
 
@@ -36,27 +37,37 @@ impl Entry {
     }
 }
 
+/// The blocks that were in use when the cache dropped them.
+#[derive(Debug, Default)]
+struct MovedBlocks {
+    by_id: HashMap<BlockId, Weak<OpenBlock>>,
+    total: u64,
+}
+
 #[derive(Debug)]
 pub(super) struct BlockCache {
     entries: CountedCache<BlockId, Entry>,
-    /// How many blocks have moved to `pool` so far.
-    moved: Arc<AtomicU64>,
+    moved: Arc<Mutex<MovedBlocks>>,
+    /// The pool of all moved blocks. Together they count as one query.
     pool: Pool,
+    pools: Pools,
     bytes_per_wait: usize,
 }
 
 impl BlockCache {
-    /// Creates an empty cache. Blocks that are in use when it drops them count in `pool`.
-    pub(super) fn new(settings: &EngineSettings, pool: Pool) -> Self {
-        let moved = Arc::new(AtomicU64::new(0));
-        let (counter, outside) = (moved.clone(), Reservation::new(HOLDER, &pool));
+    /// Creates an empty cache. Blocks that are in use when it drops them count in `pools`.
+    pub(super) fn new(settings: &EngineSettings, pools: Pools) -> Self {
+        let (moved, pool) = (Arc::new(Mutex::new(MovedBlocks::default())), pools.new_pool());
+        let (list, outside) = (moved.clone(), Reservation::new(HOLDER, &pool));
         let removed = move |entry: Entry| {
             let block = entry.block.lock().take();
             if let Some(block) = block.filter(|block| Arc::strong_count(block) > 1) {
                 let memory = outside.another();
                 memory.grow_beyond_limit(entry.bytes);
                 block.hold(memory);
-                counter.fetch_add(1, Relaxed);
+                let mut list = list.lock();
+                list.by_id.insert(block.meta().id, Arc::downgrade(&block));
+                list.total += 1;
             }
         };
         let builder = Cache::builder()
@@ -64,25 +75,28 @@ impl BlockCache {
             // A cache of size 0 would drop blocks without calling the listener.
             .max_capacity(settings.block_cache_bytes.max(1));
         let entries = CountedCache::with_listener(builder, removed);
-        Self { entries, moved, pool, bytes_per_wait: settings.bytes_per_wait }
+        Self { entries, moved, pool, pools, bytes_per_wait: settings.bytes_per_wait }
     }
 
     pub(super) fn get(&self, id: &BlockId) -> Option<Arc<OpenBlock>> {
-        self.entries.get(id)?.block()
+        let cached = self.entries.get(id).and_then(|entry| entry.block());
+        cached.or_else(|| self.moved.lock().by_id.get(id)?.upgrade())
     }
 
-    /// Adds a block that a query has opened. Errors: `Exhausted` if the blocks in use have filled
-    /// both the cache and the memory of queries.
-    pub(super) fn insert(&self, block: &Arc<OpenBlock>) -> Result<()> {
-        let (bytes, moved) = (block_bytes(block, self.bytes_per_wait), self.moved.load(Relaxed));
+    /// Adds a block that a query has opened. If it is `one_of_few`, it may take the memory that is
+    /// kept for small queries. Errors: `Exhausted` if the blocks in use have filled both
+    /// the cache and the memory of queries.
+    pub(super) fn insert(&self, block: &Arc<OpenBlock>, one_of_few: bool) -> Result<()> {
+        let (bytes, moved) = (block_bytes(block, self.bytes_per_wait), self.moved.lock().total);
         let entry = Entry { block: Arc::new(Mutex::new(Some(block.clone()))), bytes };
         self.entries.insert(block.meta().id, entry);
         self.entries.run_pending_tasks();
-        if self.moved.load(Relaxed) == moved {
+        if self.moved.lock().total == moved {
             return Ok(());
         }
         // Moving a block cannot be refused. So stop while there is still room for the next one.
-        Reservation::new(HOLDER, &self.pool).grow(bytes).map_err(|error| {
+        let pool = if one_of_few { self.pools.new_pool() } else { self.pool.clone() };
+        Reservation::new(HOLDER, &pool).grow(bytes).map_err(|error| {
             error.context(
                 "the blocks of this time range do not fit into memory (in SQL, set a range with \
                  WHERE start_time > now() - INTERVAL '1 hour')",
@@ -90,8 +104,10 @@ impl BlockCache {
         })
     }
 
-    /// Weighs the blocks again whose resources queries have parsed since.
+    /// Weighs the blocks again whose resources queries have parsed since, and forgets moved blocks
+    /// that are gone.
     pub(super) fn weigh_again(&self) {
+        self.moved.lock().by_id.retain(|_, block| block.strong_count() > 0);
         for (id, entry) in self.entries.iter() {
             let bytes = entry.block().map_or(0, |block| block_bytes(&block, self.bytes_per_wait));
             if bytes != entry.bytes {
@@ -103,6 +119,7 @@ impl BlockCache {
 
     pub(super) fn invalidate(&self, id: &BlockId) {
         self.entries.invalidate(id);
+        self.moved.lock().by_id.remove(id);
     }
 
     /// Counts a request.

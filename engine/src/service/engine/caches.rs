@@ -19,7 +19,6 @@ use prometheus::Registry;
 use skein_base::{
     cache::{CacheUsage, CountedCache},
     error::Result,
-    memory::Pool,
     metrics::Register,
     tenant::TenantId,
 };
@@ -34,7 +33,7 @@ use super::{
     live_cache::LiveCache,
     merged_traces::{KeptTraces, MergedEntry, MergedKey, Scattered},
 };
-use crate::service::attribute_index::AttributeIndex;
+use crate::{memory::Pools, service::attribute_index::AttributeIndex};
 
 /// Merged traces are kept even if they are larger than their cache, because every query would have to
 /// merge them again. They may then take the memory of queries divided by this number.
@@ -64,13 +63,13 @@ pub(super) struct Caches {
 }
 
 impl Caches {
-    /// Creates empty caches. Open blocks for which there is no room count in `pool`.
-    pub(super) fn new(settings: &EngineSettings, pool: Pool) -> Self {
+    /// Creates empty caches. Open blocks for which there is no room count in `pools`.
+    pub(super) fn new(settings: &EngineSettings, pools: Pools) -> Self {
         let third = settings.memory_source_bytes / 3;
         let oversize_max = settings.query_memory_bytes / OVERSIZE_DIVISOR;
         let blooms = Cache::builder().weigher(|_, (_, bytes): &(Arc<Bloom>, u32)| *bytes);
         Self {
-            blocks: BlockCache::new(settings, pool),
+            blocks: BlockCache::new(settings, pools),
             blooms: CountedCache::new(blooms.max_capacity(settings.bloom_cache_bytes)),
             live_spans: LiveCache::new(settings.memory_source_bytes),
             block_parts: keeping_the_newest(third, |_, spans: &Arc<MemorySource>| {

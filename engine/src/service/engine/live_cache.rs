@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use skein_base::{cache::CacheUsage, tenant::TenantId};
 use skein_source::{
     MemorySource,
@@ -78,24 +78,18 @@ impl State {
         self.entries.iter().map(|entry| entry.bytes).sum()
     }
 
-    fn trim(&mut self, bytes_max: u64) {
-        self.entries.retain(|entry| entry.is_wanted(LISTED_TIME));
-        self.evict(bytes_max, |entry, _| !entry.is_wanted(PLANNING_TIME));
-        self.evict(bytes_max, |_, newer| newer >= ENTRIES_MIN || bytes_max == 0);
-    }
-
-    /// Drops entries that `may_go` until the others fit. It gets the number of newer entries too.
-    fn evict(&mut self, bytes_max: u64, may_go: impl Fn(&Entry, usize) -> bool) {
+    /// Takes out entries that `may_go` until the others fit. It gets the number of newer entries too.
+    fn evict(&mut self, bytes_max: u64, may_go: impl Fn(&Entry, usize) -> bool) -> Vec<Entry> {
         let (mut bytes, mut newer) = (self.bytes(), self.entries.len());
-        self.entries.retain(|entry| {
+        let goes = |entry: &mut Entry| {
             newer -= 1;
-            let stays = bytes <= bytes_max || !may_go(entry, newer);
-            if !stays {
-                bytes -= entry.bytes;
-                self.evictions += 1;
-            }
-            stays
-        });
+            let goes = bytes > bytes_max && may_go(entry, newer);
+            bytes -= if goes { entry.bytes } else { 0 };
+            goes
+        };
+        let gone: Vec<Entry> = self.entries.extract_if(.., goes).collect();
+        self.evictions += gone.len() as u64;
+        gone
     }
 }
 
@@ -156,7 +150,7 @@ impl LiveCache {
         for entry in state.entries.iter_mut().filter(|it| it.is_of(tenant, block)) {
             entry.has_successor |= entry.version < set.version;
         }
-        state.trim(self.bytes_max);
+        self.trim(state);
         source.clone()
     }
 
@@ -193,7 +187,19 @@ impl LiveCache {
                     (true, (ENTRY_BYTES + source.memory_bytes()) as u64);
             }
         }
-        state.trim(self.bytes_max);
+        self.trim(state);
+    }
+
+    fn trim(&self, mut state: MutexGuard<'_, State>) {
+        let bytes_max = self.bytes_max;
+        let gone = [
+            state.entries.extract_if(.., |entry| !entry.is_wanted(LISTED_TIME)).collect(),
+            state.evict(bytes_max, |entry, _| !entry.is_wanted(PLANNING_TIME)),
+            state.evict(bytes_max, |_, newer| newer >= ENTRIES_MIN || bytes_max == 0),
+        ];
+        // Freeing a generation takes milliseconds, so do not let other queries wait for it.
+        drop(state);
+        drop(gone);
     }
 
     pub(super) fn usage(&self) -> CacheUsage {

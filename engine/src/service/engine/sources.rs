@@ -54,6 +54,9 @@ const CONNECTIONS_MAX: usize = 2 * REQUESTS_AT_ONCE;
 const SLACK_SECONDS: u32 = 3600;
 pub(super) const SLACK_NANOS: u64 = SLACK_SECONDS as u64 * 1_000_000_000;
 
+/// A query with at most this many blocks can open them even while others fill the memory.
+const FEW_BLOCKS: usize = 8;
+
 /// With more trace ids than this, a bloom filter rules out too few blocks to be worth its request.
 const LOOKED_UP_TRACES_MAX: usize = 32;
 
@@ -105,7 +108,7 @@ impl Core {
             store,
             catalog,
             live,
-            caches: Arc::new(Caches::new(settings, pools.new_pool())),
+            caches: Arc::new(Caches::new(settings, pools.clone())),
             opening: Mutex::default(),
             opening_room: Arc::new(Semaphore::new(opening_kib_max as usize)),
             opening_kib_max,
@@ -139,14 +142,19 @@ impl Core {
     /// Opens a block for a query that may read any column. Errors: those of
     /// [`open_for`](Self::open_for).
     pub(super) async fn open(&self, meta: &Arc<BlockMeta>) -> Result<Arc<OpenBlock>> {
-        self.open_for(meta, ColumnSet::All).await
+        self.open_for(meta, ColumnSet::All, true).await
     }
 
     /// Opens a block for a query that reads `columns`. Afterwards, a small block of a slow store has
     /// these columns in memory, also if it was open before. Errors: those of
     /// [`open_once`](Self::open_once).
-    async fn open_for(&self, meta: &Arc<BlockMeta>, columns: ColumnSet) -> Result<Arc<OpenBlock>> {
-        let block = self.open_once(meta, columns).await?;
+    async fn open_for(
+        &self,
+        meta: &Arc<BlockMeta>,
+        columns: ColumnSet,
+        one_of_few: bool,
+    ) -> Result<Arc<OpenBlock>> {
+        let block = self.open_once(meta, columns, one_of_few).await?;
         if !block.lacks(columns) {
             return Ok(block);
         }
@@ -162,11 +170,12 @@ impl Core {
     /// another query is opening the block already, waits for that. If the block cannot be read and
     /// queries may go on without it, returns a block without spans. Cost: one request, or two at
     /// the same time. None if the block is in the cache or left out. Errors: those of
-    /// [`OpenBlock::open`], `Exhausted`.
+    /// [`OpenBlock::open`] and [`BlockCache::insert`](super::block_cache::BlockCache::insert).
     pub(super) async fn open_once(
         &self,
         meta: &Arc<BlockMeta>,
         columns: ColumnSet,
+        one_of_few: bool,
     ) -> Result<Arc<OpenBlock>> {
         let nothing = || Arc::new(OpenBlock::Tempo(TempoBlock::unreadable(meta)));
         if self.catalog.is_left_out(meta) {
@@ -202,7 +211,7 @@ impl Core {
                     };
                     let block = block.with_bytes_per_wait(bytes_per_wait);
                     let block = Arc::new(block.keeping_columns(&caches.columns));
-                    caches.blocks.insert(&block).map(|()| block)
+                    caches.blocks.insert(&block, one_of_few).map(|()| block)
                 })
                 .await
             };
@@ -252,7 +261,7 @@ impl Core {
                 self.opened(meta).filter(|block| meta.tempo.is_none() && !block.lacks(columns));
             block.inspect(|_| self.caches.blocks.count(true))
         };
-        let open = |meta| self.open_for(meta, columns);
+        let open = |meta| self.open_for(meta, columns, metas.len() <= FEW_BLOCKS);
         known_or_else(metas, ready, open, at_once).await
     }
 

@@ -113,7 +113,7 @@ impl Engine {
     }
 
     async fn attributes_in(&self, meta: &Arc<BlockMeta>) -> Result<Vec<SqlColumn>> {
-        let block: SourceRef = self.core.open_once(meta, ColumnSet::Fixed).await?;
+        let block: SourceRef = self.core.open_once(meta, ColumnSet::Fixed, false).await?;
         Ok(attributes_of(&[block]))
     }
 }
