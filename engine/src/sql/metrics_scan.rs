@@ -117,8 +117,8 @@ impl MetricsColumn {
         }
     }
 
-    fn values(&self, samples: &[Sample<'_>], intervals: &Intervals) -> ArrayRef {
-        match self {
+    fn values(&self, samples: &[Sample<'_>], intervals: &Intervals) -> Result<ArrayRef> {
+        Ok(match self {
             Self::Time => {
                 let time = |sample: &Sample<'_>| {
                     (intervals.start() + intervals.step() * (sample.interval as u64 + 1)) as i64
@@ -141,10 +141,16 @@ impl MetricsColumn {
             }
             text => {
                 let mut texts = StringViewBuilder::with_capacity(samples.len());
-                samples.iter().for_each(|sample| texts.append_option(text.text(sample.series)));
+                // The samples of a series share one copy of its text.
+                for samples in samples.chunk_by(|one, next| std::ptr::eq(one.series, next.series)) {
+                    match text.text(samples[0].series) {
+                        Some(text) => texts.try_append_value_n(text, samples.len())?,
+                        None => samples.iter().for_each(|_| texts.append_null()),
+                    }
+                }
                 Arc::new(texts.finish())
             }
-        }
+        })
     }
 
     fn text(&self, series: &Series) -> Option<String> {
@@ -265,18 +271,23 @@ impl SqlMetrics {
                 value,
             })
         });
-        let samples: Vec<Sample<'_>> = points.filter(|sample| !sample.value.is_nan()).collect();
+        let points = points.filter(|sample| !sample.value.is_nan());
+        let memory = Reservation::new("samples of a metrics query", pool);
+        // The widest value of a column is a view.
+        let row_bytes = size_of::<Sample<'_>>() + self.columns.len() * size_of::<u128>();
+        memory.grow(points.clone().count() * row_bytes)?;
+        let samples: Vec<Sample<'_>> = points.collect();
         let arrays = self
             .columns
             .iter()
             .map(|column| column.values(&samples, &self.request.intervals))
-            .collect();
+            .collect::<Result<_>>()?;
         // `count(*)` asks for no column, and only for the number of rows.
         let options = RecordBatchOptions::new().with_row_count(Some(samples.len()));
         let batch = RecordBatch::try_new_with_options(schema, arrays, &options)?;
         metrics.output(batch.num_rows());
         metrics.busy(watch.elapsed());
-        Reservation::new("samples of a metrics query", pool).attach(batch)
+        memory.attach(batch)
     }
 }
 

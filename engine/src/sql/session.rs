@@ -257,9 +257,10 @@ impl SqlStatement {
         if !statements::reads(&statement) {
             return Err(Error::invalid(READ_ONLY));
         }
-        planning::check_syntax(&statement).map_err(sql_error)?;
+        let stars = planning::check_syntax(&statement).map_err(sql_error)?;
         let rare = name_rare_attributes(&mut statement);
         let columns = add_tables(&context, tenant, &parts, rare).await?;
+        planning::check_stars(stars, columns.len()).map_err(sql_error)?;
         names::quote(&mut statement, &columns);
         let hides_star = wildcard::hide(&mut statement);
         let plan = match parts.premises.state_of(&context).statement_to_plan(statement).await {

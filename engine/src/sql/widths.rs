@@ -56,11 +56,17 @@ impl Repeats {
         self.bytes(column.as_ref(), 0..column.len())
     }
 
-    /// Returns the bytes of the widest row of `column`.
+    /// Returns the bytes of the widest row of `column`, or of the widest value of its dictionary.
     pub(super) fn widest(self, column: &ArrayRef) -> usize {
         let of_row = |row| self.bytes(column.as_ref(), row..row + 1);
         match column.data_type() {
             DataType::Utf8 => column.as_string::<i32>().offsets().lengths().max().unwrap_or(0),
+            DataType::Dictionary(..)
+                if self == Self::All
+                    && column.as_any_dictionary().values().len() <= column.len() =>
+            {
+                self.widest(column.as_any_dictionary().values())
+            }
             kind if self.can_be_wide(kind) => (0..column.len()).map(of_row).max().unwrap_or(0),
             kind => least_width(kind),
         }

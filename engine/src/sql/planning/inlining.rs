@@ -10,7 +10,7 @@ use datafusion::{
         Result,
         tree_node::{Transformed, TreeNode, TreeNodeRecursion},
     },
-    logical_expr::{Expr, LogicalPlan},
+    logical_expr::{Expr, LogicalPlan, Operator},
     optimizer::{Optimizer, OptimizerConfig, OptimizerRule},
 };
 use skein_base::stop;
@@ -75,14 +75,28 @@ impl Rows {
             Expr::Alias(alias) => return self.effort_of(&alias.expr),
             Expr::ScalarFunction(_) => Shape::Call,
             Expr::Case(_) => Shape::Case,
+            Expr::BinaryExpr(binary) if binary.op.is_numerical_operators() => Shape::Arithmetic,
             _ => Shape::Operator,
         };
-        let mut operands = Effort::default();
+        let mut operands = Vec::new();
         expr.apply_children(|operand| {
-            operands.add(self.effort_of(operand)?, 1);
+            operands.push(self.effort_of(operand)?);
             Ok(TreeNodeRecursion::Continue)
         })?;
-        Ok(operands.inside(shape))
+        let mut all = Effort::default();
+        operands.iter().for_each(|operand| all.add(*operand, 1));
+        Ok(match expr {
+            Expr::Case(case)
+                if case.expr.is_none()
+                    && case.when_then_expr.iter().all(|(_, then)| then.as_literal().is_some()) =>
+            {
+                all.inside(shape).choosing_constants(&operands)
+            }
+            Expr::BinaryExpr(binary) if matches!(binary.op, Operator::Eq | Operator::NotEq) => {
+                all.compared().inside(shape)
+            }
+            _ => all.inside(shape),
+        })
     }
 }
 

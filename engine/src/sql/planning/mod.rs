@@ -17,4 +17,4 @@ mod syntax;
 
 pub(super) use inlining::{RULE_NAME, optimizer_rules};
 pub(super) use parsing::check_parsing;
-pub(super) use syntax::check_syntax;
+pub(super) use syntax::{check_stars, check_syntax};

@@ -7,7 +7,7 @@ use datafusion::{
     sql::{
         parser::Statement,
         sqlparser::ast::{
-            BinaryOperator, Expr, GroupByExpr, OrderByKind, Query, Select, SelectItem,
+            BinaryOperator, Expr, GroupByExpr, OrderByKind, Query, Select, SelectItem, Value,
         },
     },
 };
@@ -22,28 +22,36 @@ use crate::sql::{
 const GROUPING_SETS_MAX: usize = 4_096;
 /// The most calls of window functions. Each can be a plan node with a sort.
 const WINDOWS_MAX: usize = 128;
-/// The most joins.
-const JOINS_MAX: usize = 128;
+/// The most tables and subqueries in all `FROM` clauses, and steps after `|>`.
+const TABLES_MAX: usize = 256;
+/// The most columns that all `*` after the first can stand for.
+const STAR_COLUMNS_MAX: usize = 50_000;
 /// The most columns that one `SELECT` lists, and the most keys of one `GROUP BY` or `ORDER BY`.
 const COLUMNS_MAX: usize = 4_096;
 const KEYS_MAX: usize = 512;
 /// A call of `repeat()` and the like counts as a text of this length, since planning may compute it.
 const COMPUTED_TEXT_BYTES: usize = 16 << 10;
 
-/// Refuses a statement that is too large to plan. Errors: `Plan`.
-pub(in crate::sql) fn check_syntax(statement: &Statement) -> Result<()> {
+/// Refuses a statement that is too large to plan. Returns the number of its `*`, for
+/// [`check_stars`]. Errors: `Plan`.
+pub(in crate::sql) fn check_syntax(statement: &Statement) -> Result<usize> {
     let statement = match statement {
         Statement::Explain(explained) => return check_syntax(&explained.statement),
         Statement::Statement(statement) => statement,
         // The other kinds do not read, and are refused without a plan.
-        _ => return Ok(()),
+        _ => return Ok(0),
     };
     let mut estimate = Estimate::default();
     let refusal = walk::read(&**statement, |node| match estimate.visit(node) {
         Ok(()) => ControlFlow::Continue(()),
         Err(error) => ControlFlow::Break(error),
     });
-    refusal.map_or(Ok(()), Err)
+    refusal.map_or(Ok(estimate.stars), Err)
+}
+
+/// Refuses a statement with too many `*` for a tenant with so many `columns`. Errors: `Plan`.
+pub(in crate::sql) fn check_stars(stars: usize, columns: usize) -> Result<()> {
+    at_most(STAR_COLUMNS_MAX, stars.saturating_sub(1) * columns, "columns in place of *")
 }
 
 #[derive(Default)]
@@ -57,7 +65,8 @@ struct Estimate {
     /// The effort of all expressions, each once. Unused tables of `WITH` are planned too.
     written: Effort,
     windows: usize,
-    joins: usize,
+    tables_read: usize,
+    stars: usize,
 }
 
 #[derive(Default)]
@@ -87,10 +96,11 @@ impl Estimate {
                 let table = name.and_then(|name| self.tables.get(&name.value.to_lowercase()));
                 self.query.total.add(table.copied().unwrap_or_default(), 1);
             }
-            Node::Table(_) => {}
+            Node::Table(_) => self.tables_read += 1,
             Node::Expr(_) => self.query.operands.push(Vec::new()),
             Node::ExprEnd(expr) => self.end_expression(expr)?,
         }
+        at_most(TABLES_MAX, self.tables_read, "tables and subqueries after FROM and JOIN")?;
         self.written.check()?;
         self.query.total.check()
     }
@@ -100,6 +110,8 @@ impl Estimate {
             self.table_names
                 .insert(ptr::from_ref(&*table.query), table.alias.name.value.to_lowercase());
         }
+        self.tables_read += query.pipe_operators.len();
+        self.stars += query.pipe_operators.len();
         self.outer.push(std::mem::take(&mut self.query));
         match query.order_by.as_ref().map(|order| &order.kind) {
             Some(OrderByKind::Expressions(keys)) => {
@@ -114,7 +126,7 @@ impl Estimate {
         match (self.table_names.remove(&ptr::from_ref(query)), self.query.operands.last_mut()) {
             // Tables with the same name add up, so that none can hide another.
             (Some(name), _) => self.tables.entry(name).or_default().add(total, 1),
-            (None, Some(operands)) => operands.push(total),
+            (None, Some(operands)) => operands.push(total.in_expression()),
             (None, None) => self.query.total.add(total, 1),
         }
     }
@@ -133,8 +145,7 @@ impl Estimate {
             let names = name.into_iter().chain([number.to_string()]);
             query.coming.insert(ptr::from_ref(expr), names.collect());
         }
-        let stars = select.projection.len().saturating_sub(query.coming.len());
-        at_most(JOINS_MAX, stars, "times * in one SELECT")?;
+        self.stars += select.projection.len().saturating_sub(query.coming.len());
         query.window_bytes =
             select.named_window.iter().map(|window| window.to_string().len()).sum();
         if let GroupByExpr::Expressions(keys, _) = &select.group_by {
@@ -142,9 +153,6 @@ impl Estimate {
             query.grouping_sets = keys.iter().map(grouping_sets).fold(1, usize::saturating_mul);
             query.keys = keys.iter().map(ptr::from_ref).collect();
         }
-        let tables: usize = select.from.iter().map(|table| 1 + table.joins.len()).sum();
-        self.joins += tables.saturating_sub(1);
-        at_most(JOINS_MAX, self.joins, "joins")?;
         at_most(COLUMNS_MAX, select.projection.len(), "columns in one SELECT")
     }
 
@@ -234,6 +242,12 @@ fn effort_of(expr: &Expr, operands: &[Effort]) -> Effort {
         Expr::BinaryOp { op, .. } => match op {
             // Each operand is inside a call that checks its length.
             BinaryOperator::StringConcat => all.inside(Shape::Call).inside(Shape::Operator),
+            BinaryOperator::Eq | BinaryOperator::NotEq => all.compared().inside(Shape::Operator),
+            BinaryOperator::Plus
+            | BinaryOperator::Minus
+            | BinaryOperator::Multiply
+            | BinaryOperator::Divide
+            | BinaryOperator::Modulo => all.inside(Shape::Arithmetic),
             // A pattern with up to four alternatives becomes as many comparisons.
             BinaryOperator::PGRegexMatch
             | BinaryOperator::PGRegexIMatch
@@ -245,7 +259,13 @@ fn effort_of(expr: &Expr, operands: &[Effort]) -> Effort {
         Expr::Case { operand: None, conditions, .. } => {
             let is_condition = |at: usize| at.is_multiple_of(2) && at < 2 * conditions.len();
             let copies = (conditions.len() + 1).min(3);
-            sum(&|at| if is_condition(at) { copies } else { 1 }).inside(Shape::Case)
+            let effort = sum(&|at| if is_condition(at) { copies } else { 1 }).inside(Shape::Case);
+            match conditions.first().map(|branch| &branch.result) {
+                Some(Expr::Value(result)) if matches!(result.value, Value::Boolean(_)) => {
+                    effort.choosing_constants(operands).compared()
+                }
+                _ => effort.choosing_constants(operands),
+            }
         }
         Expr::Case { .. } => all.inside(Shape::Case),
         // A comparison with such a value becomes two, with the ends of a range.
