@@ -23,6 +23,7 @@ use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
+use skein_flight::sql::LaterPart;
 use skein_net::{LongerPause, tenant::Tenants};
 use skein_wire::status::client_status;
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
@@ -32,6 +33,9 @@ use crate::{Frontend, answer_memory::counted_frame, grpc::Backend, http::Frames}
 
 /// The longest pause of a reader while other queries wait for its turn.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// The longest pause of a reader whose statement has no time limit.
+const UNLIMITED_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// How often the limits are checked during a pause.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -46,6 +50,7 @@ pub(crate) struct Reader {
     frontend: Arc<Frontend>,
     tenant: TenantId,
     is_flight: bool,
+    is_later_part: bool,
     /// The tenant's `max_sql_duration`. Zero means no limit.
     duration_max: Duration,
     asked: Stopwatch,
@@ -59,6 +64,7 @@ impl Reader {
             tenant,
             is_flight,
             duration_max,
+            is_later_part: false,
             asked: Stopwatch::start(),
         }
     }
@@ -93,9 +99,8 @@ impl Reader {
 
     fn keeps_queries_waiting(&self) -> bool {
         let (queue, tenant) = (&self.frontend.queue, self.tenant.as_str());
-        // Drivers of Flight open all streams of an answer, and read one after the other. The
-        // streams that wait must not end those that have begun.
-        queue.keeps_others_waiting(tenant) || (!self.is_flight && queue.has_waiting(tenant))
+        // The parts of an answer that wait for a turn must not end those that have begun.
+        queue.keeps_others_waiting(tenant) || (!self.is_later_part && queue.has_waiting(tenant))
     }
 }
 
@@ -121,14 +126,16 @@ pub(crate) async fn of_http(
 impl Frontend {
     /// Returns `answer` with a body that a task writes on the threads of the API. Without a
     /// `reader`, only the port limits the pauses of the client.
-    pub(crate) fn written_ahead(&self, answer: Response, reader: Option<Reader>) -> Response {
+    pub(crate) fn written_ahead(&self, answer: Response, mut reader: Option<Reader>) -> Response {
         if answer.body().is_end_stream() || answer.body().size_hint().exact().is_some() {
             return answer;
         }
         let (mut parts, body) = answer.into_parts();
-        if let Some(reader) = &reader {
+        if let Some(reader) = &mut reader {
+            reader.is_later_part = parts.extensions.get::<LaterPart>().is_some();
             // A program may work on some rows for long before it reads the next ones.
-            parts.extensions.insert(LongerPause(reader.duration_max));
+            let limit = Some(reader.duration_max).filter(|limit| !limit.is_zero());
+            parts.extensions.insert(LongerPause(limit.unwrap_or(UNLIMITED_PAUSE_MAX)));
         }
         let content_type = parts.headers.get(header::CONTENT_TYPE);
         let content_type = content_type.and_then(|value| value.to_str().ok());

@@ -32,8 +32,8 @@ pub(crate) async fn grpc(
     next: Next,
 ) -> Response {
     let method = request.uri().path().rsplit('/').next().unwrap_or_default();
-    // These store and flush spans, which must not wait for queries.
-    if matches!(method, "DoPut" | "DoAction") {
+    // This method stores spans, which must not wait for queries.
+    if method == "DoPut" {
         return next.run(request).await;
     }
     let reader =

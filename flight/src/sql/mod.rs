@@ -56,7 +56,7 @@ use skein_query::writer::SpanWriter;
 use skein_wire::incoming::MESSAGE_BYTES_MAX;
 use tonic::Status;
 
-pub use self::{auth::tenant_of, service::FlightSql, tail::tail_request};
+pub use self::{auth::tenant_of, service::FlightSql, statements::LaterPart, tail::tail_request};
 use self::{
     handles::HandleStore, prepared::PreparedStatement, statements::WaitingStatement, tail::Tails,
 };

@@ -23,6 +23,7 @@ use super::{
     encode::{Encoding, schema_bytes},
     questions,
     questions::Question,
+    statements::{LaterPart, is_later_part},
 };
 
 type Answer<T> = std::result::Result<Response<T>, Status>;
@@ -269,7 +270,11 @@ impl FlightService for FlightSql {
         let (metadata, _, ticket) = request.into_parts();
         let rows =
             async { self.rows(&self.caller(&metadata)?, &ticket, Encoding::of(&metadata)?).await };
-        self.counted_stream("DoGet", rows).await
+        let mut answer = self.counted_stream("DoGet", rows).await?;
+        if is_later_part(&ticket) {
+            answer.extensions_mut().insert(LaterPart);
+        }
+        Ok(answer)
     }
 
     async fn do_put(&self, request: Request<Streaming<FlightData>>) -> Answer<Self::DoPutStream> {

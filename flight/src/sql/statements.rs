@@ -186,6 +186,17 @@ fn ticket(handle: &[u8], part: usize) -> Ticket {
     Ticket::new(TicketStatementQuery { statement_handle }.as_any().encode_to_vec())
 }
 
+/// An extension of the answer to `DoGet`: the rows are a part of an answer, but not the first one.
+/// Drivers open all parts at once, and leave each unread until they have read those before it.
+#[derive(Debug, Clone, Copy)]
+pub struct LaterPart;
+
+/// Returns true if the ticket is for a [`LaterPart`].
+pub(crate) fn is_later_part(ticket: &Ticket) -> bool {
+    let unpacked = |any: Any| any.unpack::<TicketStatementQuery>().ok()?;
+    Any::decode(&*ticket.ticket).ok().and_then(unpacked).is_some_and(|it| handle_of(&it).1 > 0)
+}
+
 /// Returns the handle and the number of the part in a ticket. For other tickets, the result is an
 /// unknown handle.
 fn handle_of(ticket: &TicketStatementQuery) -> (&[u8], usize) {
