@@ -80,6 +80,16 @@ fn paused_readers_leave_turns_for_others_and_lose_theirs_to_waiting_queries() {
     assert!(server.client().metric(RUNNING) < Some(18.0));
 }
 
+#[test]
+fn a_single_tenant_has_all_turns_and_gets_them_back_from_paused_readers() {
+    let server = Server::start(
+        json!({ "multitenancy_enabled": false, "query_frontend": { "max_concurrent_queries": 2 } }),
+    );
+    let _paused = [paused_flight(&server), paused_flight(&server)];
+    assert_eq!(server.client().metric(RUNNING), Some(2.0));
+    select_one(&server, "");
+}
+
 const LARGE_SEARCH: &str = "{ } | select(span.text)";
 const LARGE_SPANS: u64 = 100;
 const TEXT_BYTES: usize = 120_000;
