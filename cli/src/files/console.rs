@@ -88,14 +88,15 @@ fn span(fields: &mut Fields<'_>, is_of_javascript: bool) -> Result<Span, String>
     let kind = fields.choice("kind SpanKind", kind_offset, spelling::span_kind);
     let mut status = fields.object("status Status");
     let code = status.choice("code status_code Code", 0, spelling::status_code);
-    // The children tell their number themselves.
+    // The number of children follows from the trace.
     fields.take("ChildSpanCount");
+    let (parent_span_id, parent_flags) = parent(fields)?;
     Ok(Span {
         trace_id: own.trace_id,
         span_id: own.span_id,
         trace_state: own.trace_state,
-        flags: own.flags,
-        parent_span_id: parent_id(fields)?,
+        flags: own.flags | parent_flags,
+        parent_span_id,
         name: fields.text("name Name"),
         kind,
         start_time_unix_nano: start,
@@ -110,14 +111,21 @@ fn span(fields: &mut Fields<'_>, is_of_javascript: bool) -> Result<Span, String>
     })
 }
 
-fn parent_id(fields: &mut Fields<'_>) -> Result<Vec<u8>, String> {
+/// Returns the id of the parent, and the flags that say whether it is remote.
+fn parent(fields: &mut Fields<'_>) -> Result<(Vec<u8>, u32), String> {
     let mut parent = fields.object("Parent parentSpanContext");
     let text =
         parent.text(SPAN_ID).max(fields.text("parent_id parent_span_id parentId ParentSpanID"));
+    let flags = remote_flags(&mut parent);
     // The other fields describe the parent, not this span.
     parent.rest.clear();
     let id = parent_id_of("the parent id", Some(text.trim_start_matches("0x")))?;
-    Ok(if id == 0 { Vec::new() } else { id.to_be_bytes().to_vec() })
+    Ok((if id == 0 { Vec::new() } else { id.to_be_bytes().to_vec() }, flags))
+}
+
+/// Returns OTLP's two bits for a remote context: one says so, and one says that this is known.
+fn remote_flags(context: &mut Fields<'_>) -> u32 {
+    if context.take("Remote isRemote") == Json::Bool(true) { 0x300 } else { 0 }
 }
 
 /// Returns the ids, the trace state and the flags of a span or a link.
@@ -127,13 +135,11 @@ fn context(fields: &mut Fields<'_>) -> Result<Link, String> {
         Json::String(hex) => u32::from_str_radix(&hex, 16).unwrap_or(0),
         number => number.as_u64().unwrap_or(0) as u32,
     };
-    // OTLP has one bit for "is remote", and one that says that this is known.
-    let remote = if fields.take("Remote isRemote") == Json::Bool(true) { 0x300 } else { 0 };
     Ok(Link {
         trace_id: id_of::<16>("the trace id", Some(trace.trim_start_matches("0x")))?.to_vec(),
         span_id: id_of::<8>("the span id", Some(span.trim_start_matches("0x")))?.to_vec(),
         trace_state: trace_state(fields.text("trace_state traceState TraceState")),
-        flags: flags | remote,
+        flags: flags | remote_flags(fields),
         ..Link::default()
     })
 }

@@ -97,8 +97,11 @@ fn entries(text: &str) -> Vec<Entry<'_>> {
     let mut section = "";
     for line in text.trim_end_matches('\n').lines() {
         let content = line.trim_start_matches(' ');
+        // Some versions indent the status like a tag.
         let is_of_span =
-            ["Activity.", "StatusCode", RESOURCE, SCOPE].iter().any(|key| content.starts_with(key));
+            ["Activity.", "StatusCode", RESOURCE, SCOPE].iter().any(|key| line.starts_with(key))
+                || content.starts_with("Activity.StatusDescription")
+                || matches!(content, "StatusCode: OK" | "StatusCode: ERROR" | "StatusCode: UNSET");
         let indent = if is_of_span { 0 } else { line.len() - content.len() };
         let pair = match (indent, section) {
             (0, _) if is_of_span => {
