@@ -47,7 +47,7 @@ retention in structuredConfig:
 components of Tempo 3:
   values:
     valuesOf: tempo-distributed
-    storage: { trace: { backend: s3, s3: { bucket: traces, endpoint: "127.0.0.1:9000", secret_key: "${S3_SECRET_KEY}" } } }
+    storage: { trace: { backend: s3, s3: { bucket: traces, endpoint: "127.0.0.1:9000", access_key: key, secret_key: "${S3_SECRET_KEY}" } } }
     defaults: { nodeSelector: { infra: "" }, extraEnv: [{ name: A, value: all }] }
     ingest: { kafka: { address: "kafka:9092" } }
     liveStore: { replicas: 5, terminationGracePeriodSeconds: 60, persistence: { enabled: true } }
@@ -192,6 +192,10 @@ serious values without effect:
 two retentions:
   values: { tempo: { retention: 1h }, compactor: { config: { compaction: { block_retention: 2160h } } } }
   fails: ["tempo.retention: 1h", "block_retention: 2160h"]
+
+another retention in a template:
+  values: { config: "compactor: {compaction: {block_retention: 2160h}}", tempo: { retention: 1h } }
+  fails: ["config: 2160h", "tempo.retention: 1h"]
 
 a template that ignores tenants:
   values: { config: "server: {}", multitenancyEnabled: true }

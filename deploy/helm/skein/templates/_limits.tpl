@@ -67,11 +67,13 @@ such values must agree.
     {{- $_ := set $chosen $path $value -}}
   {{- end -}}
 {{- end -}}
+{{- $config := .Skein.config -}}
+{{- include "skein.gatherCompaction" $config -}}
+{{- $written := (($config.compactor).compaction).block_retention -}}
+{{- if and .Values.config $written (not (has $written (list "24h" "48h"))) }}{{ $_ := set $chosen "config" $written }}{{ end -}}
 {{- if gt (values $chosen | uniq | len) 1 -}}
   {{- fail (printf "there is only one retention for all tenants, but these values differ. Keep one of them:\n%s" (toYaml $chosen)) -}}
 {{- end -}}
-{{- $config := .Skein.config -}}
-{{- include "skein.gatherCompaction" $config -}}
 {{- $retention := dict -}}
 {{- if not .Values.config -}}
   {{- $retention = dict "block_retention" (get (dict "tempo" "24h" "tempo-distributed" "48h") .Skein.valuesOf) -}}

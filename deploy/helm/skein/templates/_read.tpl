@@ -28,7 +28,7 @@ then finds the result in .Skein:
 {{/* Values are those of the chart tempo if they have one of its own keys, and do not choose the mode or the store otherwise. */}}
 {{- define "skein.valuesOf" -}}
 {{- $values := .Values -}}
-{{- $ofTempo := pick $values.tempo "storage" "retention" "receivers" "metricsGenerator" "multitenancyEnabled" "overrides" "global_overrides" "per_tenant_overrides" "server" "repository" "tag" "reportingEnabled" "resources" -}}
+{{- $ofTempo := pick $values.tempo "storage" "retention" "receivers" "metricsGenerator" "multitenancyEnabled" "overrides" "global_overrides" "per_tenant_overrides" "server" "repository" "reportingEnabled" -}}
 {{- $chooses := or $values.deploymentMode $values.singleBinary (ne $values.storage.trace.backend "local") ($values.tempo.structuredConfig).storage -}}
 {{- if $values.valuesOf -}}
   {{- if not (has $values.valuesOf (list "skein" "tempo" "tempo-distributed")) -}}
