@@ -40,6 +40,8 @@ pub struct TenantOverrides {
     pub limits: TenantLimits,
     /// Warnings for the user.
     pub warnings: Vec<Warning>,
+    /// True if the file neither has entries nor says that there are none. It may be half written.
+    pub is_blank: bool,
     /// The entries with only the keys that the file has.
     written: BTreeMap<TenantId, Value>,
 }
@@ -121,9 +123,7 @@ fn parse(text: &str) -> Result<TenantOverrides> {
     let is_unfinished = document.content.get("overrides").is_some_and(Value::is_null)
         && text.split_whitespace().next_back() != Some("null");
     if document.content.is_null() || is_unfinished {
-        return Err(Error::invalid(
-            "the file is empty or has no entries; write `overrides: {}` if no tenant has limits of its own",
-        ));
+        return Ok(TenantOverrides { is_blank: true, ..TenantOverrides::default() });
     }
     findings.warnings.extend(
         document
@@ -183,7 +183,7 @@ fn parse(text: &str) -> Result<TenantOverrides> {
         .into_warnings()
         .into_iter()
         .map(|warning| Warning { text: format!("limits per tenant: {}", warning.text), ..warning });
-    Ok(TenantOverrides { limits, warnings: warnings.collect(), written })
+    Ok(TenantOverrides { limits, warnings: warnings.collect(), written, is_blank: false })
 }
 
 /// Removes the tenant from the keys in warnings. So the same warning is shown once and not for each
@@ -313,7 +313,7 @@ overrides:
     #[test]
     fn only_a_file_that_says_so_has_no_entries() {
         for text in ["", " \n", "# limits\n", "---\n", "overrides:\n"] {
-            assert!(parse(text).unwrap_err().message().contains("`overrides: {}`"), "{text}");
+            assert!(parse(text).unwrap().is_blank, "{text}");
         }
         for text in ["overrides: {}", "overrides:\n  null\n", "{}"] {
             assert_eq!(parse(text).unwrap(), TenantOverrides::default(), "{text}");

@@ -85,9 +85,10 @@ fn an_empty_file_of_limits_deletes_nothing() {
     fs::write(&file, "overrides: {a: {block_retention: 8760h}}").unwrap();
     let overrides =
         json!({ "per_tenant_override_config": file, "per_tenant_override_period": "20ms" });
-    let server =
+    let mut server =
         Server::start_in(dir, json!({ "compactor": hasty("1ms"), "overrides": overrides }));
-    let has_block = |tenant: &str| server.blocks().join(tenant).exists();
+    let blocks = server.blocks();
+    let has_block = |tenant: &str| blocks.join(tenant).exists();
     write_block(&server, "a", 1, 1);
     fs::write(&file, "").unwrap();
     until("a complaint", PATIENCE, || server.log().contains("`overrides: {}`"));
@@ -95,11 +96,19 @@ fn an_empty_file_of_limits_deletes_nothing() {
     until("retention to run", PATIENCE, || !has_block("b"));
     assert!(wait(server.client().trace("a", [1; 16])).is_some());
 
+    // A process that starts on the empty file knows no retention. Merges come after retention.
+    server.stop();
+    server.restart();
+    assert!(server.log().contains("so no block expires"));
+    write_block(&server, "a", 2, 1);
+    until("a merge", PATIENCE, || server.log().contains("merged: 1"));
+    assert!(wait(server.client().trace("a", [1; 16])).is_some());
+
     fs::write(&file, "overrides: {}").unwrap();
     until("the block to go", PATIENCE, || !has_block("a"));
     let log = server.log();
-    let line = log.lines().find(|line| line.contains("shorter than 8760h")).unwrap();
-    assert!(line.contains("tenant=a") && line.contains("blocks=1 traces=1"), "{line}");
+    let line = log.lines().find(|line| line.contains("has become shorter")).unwrap();
+    assert!(line.contains("tenant=a") && line.contains("blocks=1 traces=2"), "{line}");
 }
 
 #[test]
@@ -139,4 +148,20 @@ fn merges_of_large_attributes_keep_to_their_memory() {
     assert_eq!(block_files(&server.blocks(), "meta.json").len(), 8);
     // The allocator keeps some freed memory, and more of the program is loaded.
     assert!(taken < 128 << 20, "{taken}");
+}
+
+#[test]
+fn a_tenant_that_was_never_listed_gets_no_empty_answer() {
+    let mut server = Server::start(json!({}));
+    ["a", "b"].into_iter().for_each(|tenant| write_block(&server, tenant, 1, 1));
+    server.stop();
+    // A name with a control character is no path of an object, and fails the listing.
+    let obstacle = server.blocks().join("a/x\u{1}");
+    fs::write(&obstacle, "").unwrap();
+    server.restart();
+    let status = |tenant| wait(server.client().search(tenant, "{ }", (1, 2_000_000_000), 1)).status;
+    assert_eq!(["a", "b"].map(status), [503, 200]);
+    fs::remove_file(obstacle).unwrap();
+    until("an answer", PATIENCE, || status("a") == 200);
+    assert!(wait(server.client().trace("a", [1; 16])).is_some());
 }

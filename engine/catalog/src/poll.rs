@@ -35,6 +35,10 @@ use super::{
 /// metas.
 const LISTINGS_MAX: usize = 3;
 
+/// After a query could not list its tenant, further ones fail for this long without trying. Only
+/// one poll runs at a time, so their attempts would delay all other polls.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
 /// An urgent poll lists at least this many tenants at the same time.
 const URGENT_TENANTS_AT_ONCE: usize = 128;
 
@@ -81,7 +85,8 @@ pub struct Poller {
     /// Lets one query poll, while others wait for the result.
     refreshing: tokio::sync::Mutex<()>,
     /// The same for tenants that the last poll could not list. Other tenants never wait for it.
-    retrying: tokio::sync::Mutex<()>,
+    /// It has the time since the last failure of each.
+    retrying: tokio::sync::Mutex<HashMap<TenantId, Stopwatch>>,
     /// The indexes in the store. None if the store is a local disk, where an index would save no
     /// time.
     indexes: Option<Mutex<HashMap<TenantId, Indexed>>>,
@@ -231,19 +236,39 @@ impl Poller {
     /// if it still cannot be read. The failures of other tenants do not matter.
     pub async fn refresh_tenant_if_old(&self, tenant: &TenantId) -> Result<()> {
         self.refresh_all_if_old().await?;
-        let is_old = || self.ages.lock().failed.get(tenant).is_some_and(|age| self.is_old(*age));
-        if !is_old() {
+        self.retry_if(tenant, |age| self.is_old(age)).await
+    }
+
+    /// Lists a tenant at which all polls since the start have failed. This is enough for a process
+    /// that writes all blocks itself. Errors: `Unavailable` if the listing fails again.
+    pub async fn list_if_unknown(&self, tenant: &TenantId) -> Result<()> {
+        self.retry_if(tenant, |age| age.is_none()).await
+    }
+
+    /// Lists a tenant that the last poll could not list, if the age of its list `is_too_old`.
+    async fn retry_if(
+        &self,
+        tenant: &TenantId,
+        is_too_old: impl Fn(Option<Stopwatch>) -> bool,
+    ) -> Result<()> {
+        let is_due = || self.ages.lock().failed.get(tenant).is_some_and(|age| is_too_old(*age));
+        if !is_due() {
             return Ok(());
         }
-        let _turn = self.retrying.lock().await;
-        if !is_old() {
+        let mut failures = self.retrying.lock().await;
+        if !is_due() {
             return Ok(());
+        }
+        let unknown = Error::unavailable(format!(
+            "the blocks of tenant {tenant} cannot be listed, and no recent list is known"
+        ));
+        failures.retain(|_, since| since.elapsed() < RETRY_PAUSE);
+        if failures.contains_key(tenant) {
+            return Err(unknown);
         }
         self.poll_tenant(tenant).await.map_err(|error| {
-            Error::unavailable(format!(
-                "the blocks of tenant {tenant} cannot be listed, and the known list is too old"
-            ))
-            .with_source(error)
+            failures.insert(tenant.clone(), Stopwatch::start());
+            unknown.with_source(error)
         })
     }
 

@@ -5,7 +5,10 @@
 //! failure is counted, and the same failure is logged only once.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -31,6 +34,9 @@ use super::{ProcessContext, Task, user_overrides::UserOverrides};
 /// New limits apply when the file has had them for this long, or for one period if that is shorter.
 const SETTLING: Duration = Duration::from_secs(1);
 
+/// The retention of all tenants while their own is not known: a hundred years.
+const UNKNOWN_RETENTION: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
+
 /// Starts to read the file regularly.
 pub fn spawn(shared: &ProcessContext) -> Task {
     let (overrides, period) =
@@ -46,6 +52,8 @@ pub struct Overrides {
     defaults: LimitsSection,
     file: Option<TenantFile>,
     tenants: RwLock<Arc<TenantLimits>>,
+    /// False while the file has been empty since the start.
+    knows_tenants: AtomicBool,
     /// The last error of reading the file, so that it is logged only once.
     complaint: Mutex<Option<String>>,
     metrics: Metrics,
@@ -68,6 +76,7 @@ impl Overrides {
         metrics.show_defaults(&defaults);
         let overrides = Self {
             defaults,
+            knows_tenants: AtomicBool::new(file.is_none()),
             file,
             tenants: RwLock::default(),
             complaint: Mutex::default(),
@@ -76,7 +85,7 @@ impl Overrides {
             distributors: OnceLock::new(),
         };
         if let Some(file) = &overrides.file {
-            overrides.adopt(file.read()?);
+            overrides.take(Ok(file.read()?));
         }
         Ok(overrides)
     }
@@ -135,7 +144,11 @@ impl Overrides {
         last: Option<TenantLimits>,
     ) -> Option<TenantLimits> {
         match read {
-            Ok(new) if new.limits != *self.tenants() && last.as_ref() != Some(&new.limits) => {
+            Ok(new)
+                if !new.is_blank
+                    && new.limits != *self.tenants()
+                    && last.as_ref() != Some(&new.limits) =>
+            {
                 Some(new.limits)
             }
             read => {
@@ -160,7 +173,17 @@ impl Overrides {
     /// Applies new limits. If reading failed, keeps the old ones.
     fn take(&self, read: Result<TenantOverrides>) {
         match read {
-            Ok(overrides) => self.adopt(overrides),
+            Ok(overrides) if overrides.is_blank => {
+                let knows_tenants = self.knows_tenants.load(Ordering::Acquire);
+                let effect = if knows_tenants { "" } else { ", so no block expires" };
+                self.take(Err(Error::invalid(format!(
+                    "the file of per_tenant_override_config is empty{effect}; write `overrides: {{}}` if no tenant has limits of its own"
+                ))));
+            }
+            Ok(overrides) => {
+                self.adopt(overrides);
+                self.knows_tenants.store(true, Ordering::Release);
+            }
             Err(error) => {
                 self.metrics.last_successful.set(0);
                 self.metrics.failures.inc();
@@ -208,6 +231,12 @@ impl OverridesSource for Overrides {
 
 impl TenantCompactions for Overrides {
     fn compaction(&self, tenant: &TenantId) -> TenantCompaction {
+        if !self.knows_tenants.load(Ordering::Acquire) {
+            return TenantCompaction {
+                block_retention: UNKNOWN_RETENTION,
+                ..self.defaults.compaction()
+            };
+        }
         self.limits(tenant).compaction()
     }
 }

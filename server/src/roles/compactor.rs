@@ -83,6 +83,12 @@ pub(crate) fn spawn_in_cluster(
     }
     let metrics = Arc::new(CompactionMetrics::new(&shared.registry)?);
     if roles.scheduler {
+        if !roles.worker {
+            tracing::info!(
+                bytes = settings(shared).memory_bytes,
+                "merges are sized by the memory of this process; give it as much as the workers"
+            );
+        }
         let parts = SchedulerParts {
             store: storage.store.clone(),
             catalog: storage.catalog.clone(),

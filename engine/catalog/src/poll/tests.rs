@@ -279,6 +279,7 @@ async fn a_tenant_that_cannot_be_listed_fails_only_its_own_queries() {
     assert_eq!(error.kind(), ErrorKind::Unavailable);
 
     std::fs::remove_file(&obstacle).unwrap();
+    poller.retrying.lock().await.clear();
     poller.refresh_tenant_if_old(&broken).await.unwrap();
     assert_eq!(poller.catalog.snapshot(&broken).blocklist.live().len(), 1);
     // A single failed poll does not make a new list old.
