@@ -3,7 +3,10 @@
 use super::*;
 
 fn with_mcp(settings: FrontendSettings) -> FrontendSettings {
-    FrontendSettings { mcp_server: McpSettings { enabled: true }, ..settings }
+    FrontendSettings {
+        mcp_server: McpSettings { enabled: true, ..McpSettings::default() },
+        ..settings
+    }
 }
 
 /// Returns a request that calls a tool as this tenant.
