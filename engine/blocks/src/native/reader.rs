@@ -64,6 +64,8 @@ pub struct BlockReader {
     /// The reservation of a block that no cache counts. In a cluster, live spans come from ingesters
     /// as such a block.
     pub(crate) memory: OnceLock<Reservation>,
+    /// The result of [`Self::may_lack_starts`], which queries ask for once per row group.
+    may_lack_starts: OnceLock<bool>,
     /// The number of bytes that the store sends in the time that a request waits for its answer. 0
     /// for a store that answers at once, and for a block that was opened in memory.
     bytes_per_wait: usize,
@@ -118,7 +120,15 @@ impl BlockReader {
             return Err(Error::data("footer and index name different row groups"));
         }
         let memory = OnceLock::new();
-        Ok(Self { meta: meta.clone(), file, footer, index, memory, bytes_per_wait: 0 })
+        Ok(Self {
+            meta: meta.clone(),
+            file,
+            footer,
+            index,
+            memory,
+            may_lack_starts: OnceLock::new(),
+            bytes_per_wait: 0,
+        })
     }
 
     /// Returns true if the block has its fixed columns in memory, but not yet the others.
@@ -356,9 +366,11 @@ impl BlockReader {
     /// Returns false if every span certainly has a start. A span without one lies before its trace.
     /// In blocks of earlier versions, its trace starts at 0 instead.
     pub fn may_lack_starts(&self) -> bool {
-        self.index.row_groups.iter().enumerate().any(|(group, rows)| {
-            let offsets = self.int_range(group, Column::StartOffset);
-            rows.trace_start_min == 0 || offsets.is_none_or(|offsets| *offsets.start() < 0)
+        *self.may_lack_starts.get_or_init(|| {
+            self.index.row_groups.iter().enumerate().any(|(group, rows)| {
+                let offsets = self.int_range(group, Column::StartOffset);
+                rows.trace_start_min == 0 || offsets.is_none_or(|offsets| *offsets.start() < 0)
+            })
         })
     }
 

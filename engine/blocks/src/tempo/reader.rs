@@ -65,6 +65,8 @@ pub struct TempoBlock {
     damage: Box<OnceLock<String>>,
     /// The reservation of a block that no cache counts.
     pub(crate) memory: OnceLock<Reservation>,
+    /// The result of [`Self::may_lack_starts`], which queries ask for once per row group.
+    may_lack_starts: OnceLock<bool>,
 }
 
 /// The distinct service names, and the service name of each resource.
@@ -169,6 +171,7 @@ impl TempoBlock {
             kept: None,
             damage: Box::default(),
             memory: OnceLock::new(),
+            may_lack_starts: OnceLock::new(),
         }
     }
 
@@ -225,7 +228,8 @@ impl TempoBlock {
 
     /// Returns false if every span certainly has a start.
     pub fn may_lack_starts(&self) -> bool {
-        self.file.as_ref().is_some_and(|file| file.may_have_zero("rs.ss.Spans.StartTimeUnixNano"))
+        let has_zero = |file: &TempoFile| file.may_have_zero("rs.ss.Spans.StartTimeUnixNano");
+        *self.may_lack_starts.get_or_init(|| self.file.as_ref().is_some_and(has_zero))
     }
 
     pub(super) fn services(&self) -> &Services {
