@@ -101,7 +101,10 @@ mod tests {
             let message: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
             let packets = sender.divide(PEER, &message);
             let passed = packets.iter().rev().filter(|packet| packet.len() <= 1232);
-            let joined: Vec<_> = passed.filter_map(|packet| receiver.join(PEER, packet)).collect();
+            let mut joined: Vec<_> =
+                passed.filter_map(|packet| receiver.join(PEER, packet)).collect();
+            // If a message is only a little larger than a piece, both forms pass.
+            joined.dedup();
             assert_eq!(joined, [message]);
         }
     }
