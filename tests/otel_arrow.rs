@@ -22,8 +22,8 @@ use crate::harness::{
 };
 use crate::otlp::{self, TraceId};
 use crate::processes::Processes;
+use crate::tools;
 use crate::truth::{self, Depth};
-use crate::{receive::round_trips, tools};
 
 /// The exporters that the sender can imitate: the keys of `EXPORTERS` in its source.
 const EXPORTERS: [&str; 6] =
@@ -117,9 +117,8 @@ fn odd_requests(seed: u64) -> Vec<ExportTraceServiceRequest> {
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes);
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
     let random = (0..60).map(|_| {
-        let mut request = round_trips::made_unique(
-            round_trips::any_request().new_tree(&mut runner).unwrap().current(),
-        );
+        let mut request =
+            Samples::made_unique(Samples::any_request().new_tree(&mut runner).unwrap().current());
         let scopes = request.resource_spans.iter_mut().flat_map(|found| &mut found.scope_spans);
         for span in scopes.flat_map(|scope| &mut scope.spans) {
             // Arrow's times are signed, so times with the highest bit set cannot be sent.
@@ -130,7 +129,7 @@ fn odd_requests(seed: u64) -> Vec<ExportTraceServiceRequest> {
         }
         request
     });
-    let mut everything = round_trips::everything([0xA0; 16]);
+    let mut everything = Samples::everything([0xA0; 16]);
     let scopes = everything.resource_spans.iter_mut().flat_map(|found| &mut found.scope_spans);
     // A parent id of zeros means the same as no parent id. The receiver returns such spans without
     // one.
@@ -434,3 +433,6 @@ fn a_cluster_takes_otel_arrow() {
     truth::check_traces(&mut findings, &client, "", &sent);
     findings.finish();
 }
+
+/// The requests of the round trips over OTLP.
+pub struct Samples;

@@ -548,3 +548,15 @@ fn arbitrary_otlp_comes_back() {
     check_traces(server.client(), "restarted", &sent).unwrap();
     println!("{} traces of {CASES} requests", sent.len());
 }
+
+impl crate::otel_arrow::Samples {
+    pub fn everything(id: TraceId) -> ExportTraceServiceRequest {
+        everything(id)
+    }
+    pub fn any_request() -> impl Strategy<Value = ExportTraceServiceRequest> {
+        any_request()
+    }
+    pub fn made_unique(request: ExportTraceServiceRequest) -> ExportTraceServiceRequest {
+        made_unique(request)
+    }
+}
