@@ -93,10 +93,11 @@ impl WideResults {
             keys.iter().map(|key| ScalarValue::try_from_array(key, row)).collect()
         };
         let goes_on = std::mem::replace(&mut self.keys, keys_of(last)?) == keys_of(0)?;
-        let mut groups = partition(&keys)?.ranges();
-        if keys.is_empty() {
-            groups.push(0..batch.num_rows());
-        }
+        let groups = if keys.is_empty() {
+            std::iter::once(0..batch.num_rows()).collect()
+        } else {
+            partition(&keys)?.ranges()
+        };
         let mut bytes = 0;
         for rows in groups {
             if rows.start > 0 || !goes_on {
