@@ -28,12 +28,18 @@ pub(super) fn end() {
 pub(super) fn limited(
     mut work: Pin<Box<dyn Future<Output = ()> + Send>>,
 ) -> impl Future<Output = ()> + Send {
-    let mut timer = None;
+    let (mut timer, mut known) = (None, None);
     let watched = poll_fn(move |context| {
         if work.as_mut().poll(context).is_ready() {
             return Poll::Ready(());
         }
         let Some(deadline) = DEADLINE.with(Cell::get) else { return Poll::Pending };
+        // After a partial write, hyper may have room for another frame and not take it before its
+        // next poll. If that were the poll at the deadline, the pause would begin anew.
+        if known.replace(deadline) != Some(deadline) {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         timer.insert(Box::pin(sleep_until(deadline))).as_mut().poll(context).map(|()| {
             tracing::info!(
                 "broke off an answer that its client did not read; server.http_server_write_timeout, or write_timeout of a receiver, allows longer pauses"
