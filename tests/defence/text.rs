@@ -1,5 +1,9 @@
 //! The text of users stays text, and a client keeps no right that it has lost.
 
+use arrow::{
+    datatypes::{DataType, Field, Schema},
+    ipc::writer::StreamWriter,
+};
 use serde_json::json;
 use tonic::Code;
 
@@ -55,7 +59,11 @@ fn a_removed_key_loses_its_streams() {
     let answers = ["/api/tail", "/api/sql?query=SELECT value FROM range(5000000000)"]
         .map(|path| get(path, removed));
     let arrow = "/opentelemetry.proto.experimental.arrow.v1.ArrowTracesService/ArrowTraces";
-    let table = framed(&field(1, &[vec![8, 1], field(3, b"spans")].concat()));
+    let schema = Schema::new(vec![Field::new("name", DataType::Utf8, true)]);
+    let stream = StreamWriter::try_new(Vec::new(), &schema).unwrap();
+    let descriptor = field(1, &[vec![8, 1], field(3, b"spans")].concat());
+    // In a stream of Arrow, eight bytes stand before the message with the schema.
+    let table = framed(&[descriptor, field(2, &stream.get_ref()[8..])].concat());
     let calls = [
         flight_tail(removed),
         open(to.otlp_grpc, arrow, framed(&arrow_batch(OWN)), removed),
