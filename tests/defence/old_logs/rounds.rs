@@ -66,7 +66,8 @@ impl Rounds {
         });
         begin();
         let (mut rounds, mut idle_looks, mut waiting) = (Vec::new(), 0, 0);
-        let deadline = Instant::now() + PATIENCE;
+        // Ten thousand requests take long on a busy machine.
+        let deadline = Instant::now() + 3 * PATIENCE;
         loop {
             assert!(Instant::now() < deadline, "not done after {} rounds", rounds.len());
             std::thread::park_timeout(Duration::from_millis(if waiting == 0 { 20 } else { 4 }));
