@@ -56,7 +56,7 @@ pub enum SqlType {
     Time,
     /// `List(Utf8)`. No field of TraceQL has this type.
     TextList,
-    /// `Null`, which every operator accepts. Only drafts of plans have it, and they never run.
+    /// `Null`, which most operators accept. Only drafts of plans have it, and they never run.
     Unknown,
 }
 

@@ -103,7 +103,7 @@ const STATEMENTS: [(&str, &str, u64); 17] = [
     ),
     ("SELECT count(*) FROM events WHERE BOUNDS", "0", 1),
     (
-        "SELECT count(*), (SELECT count(*) FROM spans WHERE start_time > '2023-11-14T21:30:00Z') FROM spans WHERE BOUNDS",
+        "SELECT count(1), (SELECT count(*) FROM spans WHERE start_time > '2023-11-14T21:30:00Z') FROM spans WHERE BOUNDS",
         "3 7",
         2,
     ),

@@ -24,7 +24,7 @@ use super::{
 use crate::sql::{
     SqlStatement,
     block_choice::{BlockNeed, Premises, attributes_named_in, attributes_of, lacking},
-    columns::{SqlColumn, add_columns},
+    columns::{SqlColumn, SqlType, add_columns},
     session::{Distribution, SessionParts},
 };
 
@@ -147,9 +147,16 @@ impl Planning<'_> {
             if needs.iter().any(needs_all) { all.to_vec() } else { needs }
         };
         let named = lacking(&attributes_named_in(self.text), &attributes_of(&[]));
-        let needs = match self.needs_of_draft(named.clone()).await {
+        let mut drafted = self.needs_of_draft(named.clone()).await;
+        if drafted.is_err() && !named.is_empty() {
+            // Some functions of numbers refuse an argument of unknown type.
+            let numbers = named.iter().map(|it| SqlColumn { kind: SqlType::Float, ..it.clone() });
+            let numbers: Vec<SqlColumn> = numbers.collect();
+            drafted = self.needs_of_draft(numbers).await;
+        }
+        let needs = match drafted {
             Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Internal) => {
-                // The statement is wrong, or a function refuses an attribute of unknown type. The
+                // The statement is wrong, or its attributes must be of several types. The
                 // real columns of the newest spans tell which, and give the better message.
                 let since = u32::try_from(newest / 1_000_000_000).unwrap_or(u32::MAX);
                 let recent = settled(vec![BlockNeed::around(Some(Window::since(since)))]);
