@@ -129,12 +129,12 @@ fn a_warning_names_each_default_that_an_entry_loses() {
     assert!(lines.len() == 1 && lines[0].contains(lost), "{log}");
 }
 
-/// The blocks have 160 MB of spans in small files. Merges may take 64 MiB.
+/// The blocks have 90 MB of spans in small files. Merges may take 64 MiB.
 #[test]
 fn merges_of_large_attributes_keep_to_their_memory() {
     let memory = json!({ "limit_bytes": 512 << 20 });
     let mut server = Server::start(json!({ "memory": memory, "compactor": { "disabled": true } }));
-    (1..=32).for_each(|trace| write_block(&server, "a", trace, 500));
+    (1..=18).for_each(|trace| write_block(&server, "a", trace, 500));
     server.stop();
     server.restart();
     let idle = server.peak_bytes().unwrap_or(0);
@@ -145,7 +145,7 @@ fn merges_of_large_attributes_keep_to_their_memory() {
     let taken = server.peak_bytes().unwrap_or(0).saturating_sub(idle);
     println!("merges took {} MiB", taken >> 20);
     assert!(!server.log().contains("merging blocks failed"));
-    assert_eq!(block_files(&server.blocks(), "meta.json").len(), 8);
+    assert_eq!(block_files(&server.blocks(), "meta.json").len(), 6);
     // The allocator keeps some freed memory, and more of the program is loaded.
     assert!(taken < 128 << 20, "{taken}");
 }

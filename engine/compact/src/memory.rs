@@ -16,12 +16,12 @@ pub(super) fn of_block(block: &BlockMeta) -> u64 {
 }
 
 /// Returns the memory that a block of `unpacked_bytes` adds to a merge. All its spans are held as
-/// columns. One row group has two more copies while it is decoded or encoded. The new file is held
-/// as pages, and in a buffer that grows.
+/// columns. One row group has three more copies while it is decoded and encoded. The new file is
+/// held as pages, and in a buffer that grows.
 pub(super) fn of_unpacked(block: &BlockMeta, unpacked_bytes: u64) -> u64 {
     let row_group_bytes = unpacked_bytes / u64::from(block.row_groups.max(1));
     unpacked_bytes
-        .saturating_add(row_group_bytes.saturating_mul(2))
+        .saturating_add(row_group_bytes.saturating_mul(3))
         .saturating_add(block.data_bytes.saturating_mul(3))
         .saturating_add(block.total_spans.saturating_mul(SPAN_BYTES))
 }
@@ -30,6 +30,6 @@ pub(super) fn of_unpacked(block: &BlockMeta, unpacked_bytes: u64) -> u64 {
 /// The block has `spans` spans, and its pages have `unpacked_bytes` without compression.
 pub(super) fn spans_of_tempo(memory_bytes: u64, spans: u64, unpacked_bytes: u64) -> u64 {
     // The values have one copy more than in a merge: in the columns of Tempo.
-    let values = (unpacked_bytes / spans.max(1)).saturating_mul(4);
+    let values = (unpacked_bytes / spans.max(1)).saturating_mul(5);
     (memory_bytes / values.saturating_add(USUAL_SPAN_BYTES + SPAN_BYTES)).max(1)
 }

@@ -334,6 +334,6 @@ mod tests {
             let jobs = select(&[1, 2, 3, 4].map(sized), NOW * SECOND, &settings);
             jobs.iter().map(|job| job.inputs.len()).collect()
         };
-        assert_eq!([1, 7, 10, 11].map(inputs), [vec![4], vec![3], vec![2, 2], vec![]]);
+        assert_eq!([1, 5, 7, 9].map(inputs), [vec![4], vec![3], vec![2, 2], vec![]]);
     }
 }
