@@ -63,6 +63,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(60);
 const TENANTS: u64 = 23;
 /// The connections to each query-frontend that read nothing.
 const PAUSED_READERS: usize = 20;
+/// If no query is answered for this long, the faults pause until the cluster answers again.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
 const MEMORY_BYTES: u64 = 512 << 20;
 const BUCKET_LATENCY: Duration = Duration::from_millis(50);
 /// After this time, all queries know a new log (rule W2 of `docs/scale.md`).
@@ -225,10 +227,11 @@ fn windows_of(writer: u64) -> impl Iterator<Item = u64> {
     (0..).map(move |round| round * (WRITERS + 1) + writer)
 }
 
-/// Leaves the log of a dead ingester every minute, with a window of each tenant.
+/// Leaves the log of a dead ingester about once per minute, with a window of each tenant.
 fn leave_old_logs(ledger: &Ledger, bucket: &Bucket) {
     let mut windows = windows_of(WRITERS);
-    loop {
+    let mut pause = Duration::from_secs(15);
+    while ledger.goes_on_after(pause) {
         let windows: Vec<u64> = windows.by_ref().take(TENANTS as usize).collect();
         let mut requests = Vec::new();
         for &window in &windows {
@@ -243,9 +246,7 @@ fn leave_old_logs(ledger: &Ledger, bucket: &Bucket) {
         let left = Instant::now();
         until("queries to know the log", PATIENCE, || left.elapsed() >= LOG_IS_KNOWN);
         windows.into_iter().for_each(|window| ledger.close(window));
-        if !ledger.goes_on_after(Duration::from_secs(60) - LOG_IS_KNOWN) {
-            return;
-        }
+        pause = Duration::from_secs(60);
     }
 }
 
@@ -541,6 +542,8 @@ impl Trial {
     /// are left of ended logs.
     fn finish(mut self) -> Vec<String> {
         let ledger = &*self.ledger;
+        // The answers of the last check must not count.
+        let had_enough = ledger.has_enough();
         ledger.is_over.store(true, SeqCst);
         // A writer ends only when its last request is acknowledged, so it needs running processes.
         until("the end of the clients", PATIENCE, || {
@@ -611,7 +614,7 @@ impl Trial {
         );
         findings.equal("logs with segments that have not ended", BTreeMap::new(), logs_left);
         findings.equal("wrong answers", &Vec::new(), &*ledger.wrong.lock().unwrap());
-        findings.holds("load", ledger.has_enough(), || "too little to show anything".to_owned());
+        findings.holds("load", had_enough, || "too little to show anything".to_owned());
         if let Some((bytes, name)) = peak {
             println!("{name} took the most memory: {} MiB", bytes >> 20);
             findings.holds("memory", bytes < MEMORY_BYTES, || format!("{name} took {bytes} bytes"));
@@ -653,12 +656,26 @@ fn faults_lose_and_double_nothing() {
         let after = elapsed.checked_sub(Duration::from_secs(seconds));
         after.is_some_and(|after| trial.ledger.has_enough() || after > PATIENCE)
     };
+    let answers = || trial.ledger.answered.load(SeqCst);
+    let (mut answered, mut silent_since) = (0, Instant::now());
     while !is_over(chaos.began.elapsed()) {
         let pause = Duration::from_millis(chaos.random.random_range(200..2500));
         std::thread::park_timeout(pause);
         chaos.recover(|at| at <= Instant::now());
         chaos.fleet.end_those_that_left();
         chaos.fleet.restart_refused();
+        if answers() > answered {
+            (answered, silent_since) = (answers(), Instant::now());
+        } else if silent_since.elapsed() > SILENCE_MAX {
+            // Faults can break off the takeover of an old log again and again. Then no answer would
+            // be checked.
+            chaos.tell("calm", "");
+            chaos.recover(|_| true);
+            until("answers without faults", PATIENCE, || {
+                chaos.fleet.restart_refused();
+                answers() > answered + 20
+            });
+        }
         trial.peak = trial.peak.take().max(chaos.fleet.peak_bytes());
         chaos.fault();
     }
