@@ -23,7 +23,7 @@ use futures::TryStreamExt;
 use skein_base::error::{Error, ErrorKind};
 use skein_engine::{
     plan::share::ShareExec,
-    sql::{error::sql_error, guards::guarded},
+    sql::{error::sql_error, guards::guarded_task},
 };
 use skein_wire::status::{kind_of_name, name_of_kind};
 
@@ -93,7 +93,7 @@ pub fn keep_kinds(event: WorkerPlanRewriteEvent) -> Result<WorkerPlanRewriteEven
     // DataFusion, such as a division by zero.
     let is_traceql = event.plan.exists(|node| Ok(node.is::<ShareExec>()))?;
     let convert = if is_traceql { Error::from } else { sql_error };
-    let node = if is_traceql { Ok(event.plan) } else { guarded(event.plan) };
+    let node = if is_traceql { Ok(event.plan) } else { guarded_task(event.plan) };
     let node = node.map_err(|error| to_coordinator(convert(error)))?;
     Ok(WorkerPlanRewriteEventResponse::new(Arc::new(MarkedErrorsExec { node, convert })))
 }

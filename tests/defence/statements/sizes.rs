@@ -95,4 +95,6 @@ fn workers_take_no_memory_for_large_sizes_and_guard_their_plans() {
     let square = "SELECT max(cardinality(ids)) FROM (SELECT array_agg(span_id) OVER (PARTITION BY kind) AS ids FROM spans)";
     refuses(&client, square, 429, "window function");
     answers(&client, &square.replace("BY kind", "BY trace_id"), "10");
+    let shuffled = "SELECT attr('long'), count(*) OVER (PARTITION BY kind) FROM spans";
+    refuses(&client, shuffled, 429, "the rows that a worker sends");
 }

@@ -13,6 +13,7 @@ use datafusion::{
         memory_pool::{MemoryLimit, MemoryPool, MemoryReservation},
         runtime_env::RuntimeEnv,
     },
+    physical_expr::expressions::Literal,
     physical_optimizer::PhysicalOptimizerRule,
     physical_plan::aggregates::{AggregateExec, AggregateInputMode},
 };
@@ -76,7 +77,12 @@ pub(super) fn aggregate(node: Plan) -> Result<Plan> {
     let copies = || match aggregate.mode().input_mode() {
         AggregateInputMode::Raw => Copies::of_node(&node),
         AggregateInputMode::Partial => {
-            Ok(Copies::of(&keys.input_exprs(), &aggregate.input().schema()))
+            // `string_agg()` also puts its separator between the states that it merges.
+            let arguments =
+                aggregate.aggr_expr().iter().flat_map(|function| function.expressions());
+            let mut copied = keys.input_exprs();
+            copied.extend(arguments.filter(|argument| argument.is::<Literal>()));
+            Ok(Copies::of(&copied, &aggregate.input().schema()))
         }
     };
     let mut guarded = copies()?.times(keys.groups().len().max(1)).guard_always(node.clone())?;

@@ -14,7 +14,7 @@
 //! | `expressions` | smaller batches for expressions that copy long values |
 //! | `aggregates` | groups while they leave an aggregation; the best groups of a `LIMIT` |
 //! | `joins` | values that joins and `unnest` repeat; the second copy of a join's smaller side |
-//! | `waiting_rows` | rows that wait in a filter, a window function or a repartition |
+//! | `waiting_rows` | rows that wait in a filter, a sort, a window function or a repartition |
 //! | `windows` | the size of the results of window functions |
 
 mod aggregates;
@@ -32,9 +32,14 @@ use expressions::Copies;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
+/// Works like `guarded` for the plan of a worker, and also guards the rows that it sends.
+pub fn guarded_task(plan: Plan) -> Result<Plan> {
+    guarded(plan).map(waiting_rows::sent)
+}
+
 /// Returns `plan` with guards around the nodes that run in this process. Errors: `Plan` for a size
 /// that is too large; those of DataFusion.
-pub fn guarded(plan: Plan) -> Result<Plan> {
+pub(super) fn guarded(plan: Plan) -> Result<Plan> {
     // The nodes below a boundary of datafusion-distributed run on workers.
     if plan.name().starts_with("Network") {
         return Ok(plan);
@@ -42,7 +47,8 @@ pub fn guarded(plan: Plan) -> Result<Plan> {
     let plan = node::map_inputs(plan, |_, input| guarded(input))?;
     match plan.name() {
         "ProjectionExec" => Copies::of_computed(&plan)?.guard(plan),
-        "SortExec" | "SortExec(TopK)" | "SortPreservingMergeExec" | "PartitionedTopKExec" => {
+        "SortExec" => waiting_rows::sort(plan),
+        "SortExec(TopK)" | "SortPreservingMergeExec" | "PartitionedTopKExec" => {
             Copies::of_node(&plan)?.guard(plan)
         }
         "FilterExec" => waiting_rows::filter(Copies::of_computed(&plan)?.guard(plan)?),

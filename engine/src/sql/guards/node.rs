@@ -71,7 +71,7 @@ pub(super) fn own_context(context: &Arc<TaskContext>, rows: usize) -> TaskContex
 }
 
 /// Returns the bytes that a node may make of one batch without reserving them.
-fn batch_bytes_max(context: &TaskContext) -> usize {
+pub(super) fn batch_bytes_max(context: &TaskContext) -> usize {
     let partitions = context.session_config().target_partitions().max(1);
     let limit = pool_of(context).limit().unwrap_or(usize::MAX);
     (limit / 16 / partitions).clamp(1 << 20, 8 << 20)

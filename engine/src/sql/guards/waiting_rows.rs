@@ -3,16 +3,25 @@
 use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
-use datafusion::{common::Result, execution::TaskContext, physical_plan::filter::FilterExec};
+use datafusion::{
+    common::Result,
+    execution::TaskContext,
+    physical_plan::{filter::FilterExec, sorts::sort::SortExec, stream::RecordBatchStreamAdapter},
+};
 use skein_base::memory::Reservation;
 
 use super::{
     Plan,
     expressions::{Copies, NARROW_ROW_BYTES},
-    node::{SharedState, around, copy_bytes, gathered, has_wide, inspected, map_inputs},
+    node::{
+        SharedState, around, batch_bytes_max, copy_bytes, gathered, has_wide, inspected, map_inputs,
+    },
     windows::WindowResults,
 };
-use crate::{memory::pool_of, sql::widths::Repeats};
+use crate::{
+    memory::pool_of,
+    sql::widths::{Repeats, in_pieces},
+};
 
 /// Guards a filter. By itself it would collect 8,192 rows, however wide they are.
 pub(super) fn filter(node: Plan) -> Result<Plan> {
@@ -24,6 +33,20 @@ pub(super) fn filter(node: Plan) -> Result<Plan> {
     Ok(around(Arc::new(filter.with_batch_size(1)?), |filter, partition, context| {
         Ok(gathered(filter.execute(partition, context.clone())?, &context))
     }))
+}
+
+/// Guards a sort of all rows. If it has one key, it joins small batches again, and copies the key
+/// of each row without counting it.
+pub(super) fn sort(node: Plan) -> Result<Plan> {
+    let keys = Copies::of_node(&node)?;
+    let has_one_key = node.downcast_ref::<SortExec>().is_some_and(|sort| sort.expr().len() == 1);
+    if !has_one_key || keys.are_small() {
+        return keys.guard(node);
+    }
+    let keys = Arc::new(keys);
+    reserve_waiting(node, move |batch, _| {
+        Ok(keys.bytes(batch).saturating_sub(NARROW_ROW_BYTES * batch.num_rows()))
+    })
 }
 
 /// Guards a repartition, which collects a batch for each of its outputs.
@@ -46,6 +69,28 @@ pub(super) fn window(node: Plan) -> Result<Plan> {
     })
 }
 
+/// Guards the rows that a worker sends. datafusion-distributed writes out the texts of their views.
+/// Above a repartition it also joins small batches again, so there a whole batch is reserved.
+pub(super) fn sent(node: Plan) -> Plan {
+    if !has_wide(node.schema().fields(), Repeats::Views) {
+        return node;
+    }
+    around(node, |node, partition, context| {
+        let batches = node.execute(partition, context.clone())?;
+        let weigh = |batch: &RecordBatch| Repeats::Views.batch_bytes(batch);
+        if node.name() != "RepartitionExec" {
+            let pieces = in_pieces(batches, batch_bytes_max(&context), weigh);
+            return Ok(Box::pin(RecordBatchStreamAdapter::new(node.schema(), pieces)));
+        }
+        let memory = Reservation::new("the rows that a worker sends", &pool_of(&context));
+        Ok(inspected(batches, move |batch| {
+            let bytes = weigh(batch).saturating_sub(NARROW_ROW_BYTES * batch.num_rows());
+            // The texts are copied once more into a message.
+            Ok(memory.settle(2 * bytes)?)
+        }))
+    })
+}
+
 /// The rows that have entered a node and have not left it.
 struct WaitingRows {
     rows: usize,
@@ -54,7 +99,7 @@ struct WaitingRows {
 
 impl WaitingRows {
     fn new(context: &TaskContext) -> Self {
-        let holder = "the rows that wait for a window function or a repartition";
+        let holder = "the rows that wait for a sort, a window function or a repartition";
         Self { rows: 0, memory: Reservation::new(holder, &pool_of(context)) }
     }
 
