@@ -561,6 +561,7 @@ fn check_attributes(findings: &mut Findings, client: &Client, truth: &Truth) {
     findings.equal("service_names by v1", services.clone(), found);
 
     let tags = wait(client.get(&truth.dataset, "/api/v2/search/tags", &window)).json();
+    let empty = attributes_with_empty_text(&truth.dataset);
     for scope in ["span", "resource"] {
         let found: BTreeSet<&str> = tags["scopes"]
             .as_array()
@@ -594,18 +595,46 @@ fn check_attributes(findings: &mut Findings, client: &Client, truth: &Truth) {
                 findings.holds(&what, false, || format!("{} {}", reply.status, reply.text()));
                 continue;
             }
-            check_values(findings, &what, figures, &reply.json());
+            let has_empty = empty.contains(&reference(scope, key));
+            check_values(findings, &what, figures, has_empty, &reply.json());
         }
     }
 }
 
-fn check_values(findings: &mut Findings, what: &str, figures: &Value, answer: &Value) {
-    let found: BTreeSet<(&str, &str)> = answer["tagValues"]
+/// Returns the attributes that are the empty text somewhere in the requests of a data set.
+fn attributes_with_empty_text(dataset: &str) -> BTreeSet<String> {
+    let (empty, mut found) = (Some(otlp::of_value(otlp::text(""))), BTreeSet::new());
+    for spans in otlp::requests(dataset).flat_map(|request| request.resource_spans) {
+        let of_resource = spans.resource.iter().map(|resource| ("resource", &resource.attributes));
+        let of_spans = spans.scope_spans.iter().flat_map(|scope| &scope.spans);
+        for (scope, attributes) in
+            of_resource.chain(of_spans.map(|span| ("span", &span.attributes)))
+        {
+            let own = attributes.iter().filter(|attribute| attribute.value == empty);
+            found.extend(own.map(|attribute| reference(scope, &attribute.key)));
+        }
+    }
+    found
+}
+
+/// Compares a list of values with `figures`. If `has_empty` is true, the figures count the empty
+/// text, which lists leave out.
+fn check_values(
+    findings: &mut Findings,
+    what: &str,
+    figures: &Value,
+    has_empty: bool,
+    answer: &Value,
+) {
+    let mut found: BTreeSet<(&str, &str)> = answer["tagValues"]
         .as_array()
         .into_iter()
         .flatten()
         .map(|value| (value["type"].as_str().unwrap_or(""), value["value"].as_str().unwrap_or("")))
         .collect();
+    if has_empty {
+        findings.holds(what, found.insert(("string", "")), || "has the empty text".to_owned());
+    }
     let types: BTreeSet<&str> = figures["types"]
         .as_object()
         .unwrap()
