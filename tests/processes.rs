@@ -308,7 +308,7 @@ fn a_cluster_asks_clients_for_keys_and_divides_their_rates() {
     // Two distributors accept half of the rate each.
     until("both distributors to know each other", PATIENCE, || {
         let refused = send(&authorization, &"v".repeat(10_000_001));
-        assert_eq!(refused.status, 429, "{}", refused.text());
+        assert_eq!(refused.status, 400, "{}", refused.text());
         refused.text().contains("local: 5000000 bytes/s, global: 10000000 bytes/s")
     });
     // The limit of an API key is divided between the distributors, too.
