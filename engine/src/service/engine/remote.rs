@@ -150,6 +150,9 @@ impl Engine {
                 .iter()
                 .filter_map(|generation| live_traces(&generation.set, &wanted, pool).transpose())
                 .collect::<Result<Vec<SourceRef>>>()?;
+            if parts.is_empty() {
+                return Ok((None, self.recent_blocks(tenant)));
+            }
             let whole = merge_traces(ids, &parts, &ScanMetrics::default(), pool).await?;
             Ok((self.block_of(whole.spans().set.clone())?, self.recent_blocks(tenant)))
         })
