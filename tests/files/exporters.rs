@@ -81,6 +81,7 @@ fn each_console_exporter_gives_the_span_that_it_printed() {
     }
     let german =
         printed("dotnet").replace("11/14/2023 10:13:21 PM +00:00", "15.11.2023 00:13:21 +02:00");
+    let german = german.replace('\n', "  \n");
     otlp::assert_same("German", &expected("dotnet", true), &load_whole(&loader, "german", &german));
 }
 

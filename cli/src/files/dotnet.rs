@@ -69,7 +69,8 @@ impl<R: BufRead> Iterator for Activities<R> {
                 }
             };
             let line = String::from_utf8_lossy(&line);
-            let line = line.trim_start_matches('\u{FEFF}').trim_end_matches('\r');
+            // Lines that were copied from a terminal are often filled up with spaces.
+            let line = line.trim_start_matches('\u{FEFF}').trim_end();
             if line.starts_with(FIRST_KEY) {
                 if let Some(before) = self.open.replace((self.line_number, line.to_owned())) {
                     return Some(part(before));

@@ -266,6 +266,10 @@ impl<P: Iterator<Item = Result<FilePart, Mistake>>> Iterator for Requests<P> {
 /// Returns the error for a mistake in JSON. It names the line in the file, while `error` names the
 /// line in the object.
 fn json_mistake(object: &[u8], error: &serde_json::Error, position: Position) -> String {
+    // In the notation of Node.js, `error` would always name the first key.
+    if String::from_utf8_lossy(object).contains(" traceId: '") {
+        return "this object of Node.js is no span, is damaged, or has colours".to_owned();
+    }
     let (mut line, mut column, text) = (error.line(), error.column(), error.to_string());
     let mut what = text.split(" at line ").next().unwrap_or(&text);
     if let Err(error) = std::str::from_utf8(object) {
