@@ -95,6 +95,7 @@ fn long_values_are_computed_in_small_batches_or_refused() {
         "SELECT string_agg(resource.long, ',' ORDER BY span_id) FROM spans GROUP BY name",
         "SELECT string_agg(a.name, repeat('-', 60000)) FROM spans a, range(10)",
         "SELECT array_agg(attr('long')) FROM spans",
+        "SELECT count(*) OVER (PARTITION BY lower(attr('long'))) FROM spans",
         "SELECT span_id FROM spans ORDER BY attr('long')",
         "SELECT array_agg(span_id) OVER (ORDER BY span_id) FROM spans",
         "SELECT max(resource.long) OVER () FROM spans",

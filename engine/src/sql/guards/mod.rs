@@ -52,7 +52,7 @@ pub(super) fn guarded(plan: Plan) -> Result<Plan> {
             Copies::of_node(&plan)?.guard(plan)
         }
         "FilterExec" => waiting_rows::filter(Copies::of_computed(&plan)?.guard(plan)?),
-        "RepartitionExec" => waiting_rows::repartition(plan),
+        "RepartitionExec" => waiting_rows::repartition(Copies::of_computed(&plan)?.guard(plan)?),
         "WindowAggExec" | "BoundedWindowAggExec" => waiting_rows::window(plan),
         "AggregateExec" => aggregates::aggregate(plan),
         "GroupByCodesExec" => Ok(aggregates::by_codes(plan)),
