@@ -33,6 +33,10 @@ use crate::{
 /// some hundred bytes per row of the limit before it has seen a row.
 const BEST_GROUPS_MAX: usize = 10_000;
 
+/// The assumed size of a function's state, if each group has an object for it. A row can begin a
+/// group in each grouping set, and DataFusion counts the groups only after the whole batch.
+const STATE_BYTES: usize = 2 << 10;
+
 /// Lets an aggregation below a large `LIMIT` keep all its groups, whose memory follows the rows.
 /// This rule runs before a plan is divided, so it also protects workers of older versions.
 #[derive(Debug)]
@@ -85,7 +89,13 @@ pub(super) fn aggregate(node: Plan) -> Result<Plan> {
             Ok(Copies::of(&copied, &aggregate.input().schema()))
         }
     };
-    let mut guarded = copies()?.times(keys.groups().len().max(1)).guard_always(node.clone())?;
+    let mut per_set = copies()?;
+    if !keys.is_single() {
+        let functions = aggregate.aggr_expr().iter();
+        let objects = functions.filter(|function| !function.groups_accumulator_supported()).count();
+        per_set.fixed_bytes += objects * STATE_BYTES;
+    }
+    let mut guarded = per_set.times(keys.groups().len().max(1)).guard_always(node.clone())?;
     if let Some(groups) = best_groups(aggregate) {
         guarded = map_inputs(guarded, |_, input| Ok(reserve_best(input, groups, copies()?)))?;
     }
