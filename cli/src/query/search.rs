@@ -194,7 +194,10 @@ pub(super) fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: 
                 // by one. People need to see it only once per trace.
                 let is_shown = number == 0 || screen.width.is_none();
                 row.push(if is_shown { span.trace_id.clone() } else { String::new() });
-                row.push(table::seconds(span.start_unix_nano.max(span.trace_start_unix_nano)));
+                row.push(table::seconds(match span.start_unix_nano {
+                    0 => span.trace_start_unix_nano,
+                    start => start,
+                }));
             }
             row.extend([
                 span.service.clone().unwrap_or_default(),
