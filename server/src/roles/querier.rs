@@ -8,6 +8,7 @@ use skein_base::{
     stop::Stop,
     tenant::TenantId,
 };
+use skein_catalog::poll::Poller;
 use skein_engine::{
     service::{
         SqlService,
@@ -50,7 +51,7 @@ pub(crate) fn open(
 ) -> Result<Querier> {
     let engine = engine(shared, storage, live)?;
     keep_attribute_indexes(shared, &engine);
-    Ok(on_query_threads(shared, engine))
+    Ok(services(shared, engine, Some(storage.poller.clone())))
 }
 
 /// Starts to update the attribute indexes in the store. Only the processes that answer queries for
@@ -60,15 +61,24 @@ pub(crate) fn keep_attribute_indexes(shared: &ProcessContext, engine: &Arc<Engin
     shared.query.spawn(async move { engine.keep_attribute_indexes().await });
 }
 
-/// Returns the services of the API, which run `service` on the query threads.
+/// Returns the services of the API in a cluster, which run `service` on the query threads.
 pub(crate) fn on_query_threads(
     shared: &ProcessContext,
     service: Arc<impl QueryService + SqlService>,
+) -> Querier {
+    services(shared, service, None)
+}
+
+fn services(
+    shared: &ProcessContext,
+    service: Arc<impl QueryService + SqlService>,
+    poller: Option<Arc<Poller>>,
 ) -> Querier {
     let queries = Arc::new(OnQueryThreads {
         engine: service,
         threads: shared.query.clone(),
         overrides: shared.overrides.clone(),
+        poller,
     });
     Querier { sql: queries.clone(), queries }
 }
@@ -120,9 +130,20 @@ struct OnQueryThreads<S> {
     engine: Arc<S>,
     threads: Handle,
     overrides: Arc<Overrides>,
+    /// None in a cluster, whose coordinator checks the list of blocks itself.
+    poller: Option<Arc<Poller>>,
 }
 
 impl<S> OnQueryThreads<S> {
+    /// Errors: `Unavailable` if the tenant's blocks could not be listed since the start. An answer
+    /// would lack them.
+    async fn require_blocks(&self, tenant: &TenantId) -> Result<()> {
+        match &self.poller {
+            Some(poller) => poller.list_if_unknown(tenant).await,
+            None => Ok(()),
+        }
+    }
+
     async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
@@ -142,6 +163,7 @@ impl<S> OnQueryThreads<S> {
 #[async_trait]
 impl<S: QueryService> QueryService for OnQueryThreads<S> {
     async fn trace_by_id(&self, tenant: &TenantId, request: TraceRequest) -> Result<TraceResult> {
+        self.require_blocks(tenant).await?;
         let (engine, tenant) = (self.engine.clone(), tenant.clone());
         self.run(async move { engine.trace_by_id(&tenant, request).await }).await
     }
@@ -152,6 +174,7 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
         request: SearchRequest,
         progress: Option<&Progress<SearchResult>>,
     ) -> Result<SearchResult> {
+        self.require_blocks(tenant).await?;
         let (engine, tenant, progress) = (self.engine.clone(), tenant.clone(), progress.cloned());
         self.run(async move { engine.search(&tenant, request, progress.as_ref()).await }).await
     }
@@ -162,6 +185,7 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
         request: SearchRequest,
         analyze: bool,
     ) -> Result<String> {
+        self.require_blocks(tenant).await?;
         let (engine, tenant) = (self.engine.clone(), tenant.clone());
         self.run(async move { engine.explain_search(&tenant, request, analyze).await }).await
     }
@@ -172,6 +196,9 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
         request: MetricsRequest,
         progress: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult> {
+        for tenant in tenants {
+            self.require_blocks(tenant).await?;
+        }
         let (engine, tenants, progress) =
             (self.engine.clone(), tenants.to_vec(), progress.cloned());
         self.run(
@@ -186,6 +213,7 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
         request: TagNamesRequest,
         progress: Option<&Progress<TagNames>>,
     ) -> Result<TagNames> {
+        self.require_blocks(tenant).await?;
         let (engine, tenant, progress) = (self.engine.clone(), tenant.clone(), progress.cloned());
         self.run(async move { engine.tag_names(&tenant, request, progress.as_ref()).await }).await
     }
@@ -196,6 +224,7 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
         request: TagValuesRequest,
         progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
+        self.require_blocks(tenant).await?;
         let (engine, tenant, progress) = (self.engine.clone(), tenant.clone(), progress.cloned());
         self.run(async move { engine.tag_values(&tenant, request, progress.as_ref()).await }).await
     }
@@ -204,6 +233,7 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
 #[async_trait]
 impl<S: SqlService> SqlService for OnQueryThreads<S> {
     async fn prepare(&self, tenant: &TenantId, text: &str) -> Result<SqlStatement> {
+        self.require_blocks(tenant).await?;
         let limits = self.overrides.limits(tenant).sql_limits();
         let (engine, tenant, text) = (self.engine.clone(), tenant.clone(), text.to_owned());
         let statement = limits
@@ -213,6 +243,7 @@ impl<S: SqlService> SqlService for OnQueryThreads<S> {
     }
 
     async fn tail(&self, tenant: &TenantId, request: TailRequest) -> Result<Tail> {
+        self.require_blocks(tenant).await?;
         let limits = self.overrides.limits(tenant).sql_limits();
         let (engine, tenant) = (self.engine.clone(), tenant.clone());
         limits.within_time(self.run(async move { engine.tail(&tenant, request).await })).await
