@@ -84,8 +84,8 @@ pub struct Poller {
     ages: Mutex<Ages>,
     /// Lets one query poll, while others wait for the result.
     refreshing: tokio::sync::Mutex<()>,
-    /// The same for tenants that the last poll could not list. Other tenants never wait for it.
-    /// It has the time since the last failure of each.
+    /// Lets one query list a tenant that is behind. Queries of other tenants never take this lock.
+    /// The map has the time since the last failure of each tenant.
     retrying: tokio::sync::Mutex<HashMap<TenantId, Stopwatch>>,
     /// The indexes in the store. None if the store is a local disk, where an index would save no
     /// time.
@@ -96,15 +96,21 @@ pub struct Poller {
 /// list, and is None if there was no such poll.
 #[derive(Debug, Default)]
 struct Ages {
-    /// The age of the list of tenants, and of the blocks of all tenants but those in `failed`.
+    /// The age of the list of tenants, and of the blocks of all tenants but those in `behind`.
     all: Option<Stopwatch>,
-    /// The tenants that the last poll could not list.
-    failed: HashMap<TenantId, Option<Stopwatch>>,
+    /// The tenants that the newest poll could not list, or has not listed yet.
+    behind: HashMap<TenantId, Option<Stopwatch>>,
 }
 
 impl Ages {
     fn of(&self, tenant: &TenantId) -> Option<Stopwatch> {
-        self.failed.get(tenant).copied().unwrap_or(self.all)
+        self.behind.get(tenant).copied().unwrap_or(self.all)
+    }
+
+    /// Records that the poll that `began` has found `tenants`, and is going to list each.
+    fn note_tenants(&mut self, began: Stopwatch, tenants: &[TenantId]) {
+        let behind = tenants.iter().map(|tenant| (tenant.clone(), self.of(tenant))).collect();
+        *self = Self { all: Some(began), behind };
     }
 }
 
@@ -183,10 +189,22 @@ impl Poller {
         tenants.extend(self.catalog.tenants());
         tenants.sort();
         tenants.dedup();
+        self.ages.lock().note_tenants(watch, &tenants);
 
         let session = &session;
         let results: Vec<_> = futures::stream::iter(tenants)
-            .map(|tenant| async move { (self.read_tenant(session, &tenant).await, tenant) }.boxed())
+            .map(|tenant| {
+                async move {
+                    let result = self.read_tenant(session, &tenant).await;
+                    // Record this now. If another tenant's listing hangs, the poll ends minutes
+                    // later, and all lists would look old until then.
+                    if result.is_ok() {
+                        self.ages.lock().behind.remove(&tenant);
+                    }
+                    (result, tenant)
+                }
+                .boxed()
+            })
             .buffer_unordered(tenants_at_once)
             .collect()
             .await;
@@ -205,10 +223,6 @@ impl Poller {
         }
         report.failed_tenants.sort();
         self.catalog.metrics.observe_poll(watch.seconds());
-        let mut ages = self.ages.lock();
-        let failed = report.failed_tenants.iter().map(|tenant| (tenant.clone(), ages.of(tenant)));
-        let failed = failed.collect();
-        *ages = Ages { all: Some(watch), failed };
         Ok(report)
     }
 
@@ -245,13 +259,13 @@ impl Poller {
         self.retry_if(tenant, |age| age.is_none()).await
     }
 
-    /// Lists a tenant that the last poll could not list, if the age of its list `is_too_old`.
+    /// Lists a tenant that the newest poll has not listed, if the age of its list `is_too_old`.
     async fn retry_if(
         &self,
         tenant: &TenantId,
         is_too_old: impl Fn(Option<Stopwatch>) -> bool,
     ) -> Result<()> {
-        let is_due = || self.ages.lock().failed.get(tenant).is_some_and(|age| is_too_old(*age));
+        let is_due = || self.ages.lock().behind.get(tenant).is_some_and(|age| is_too_old(*age));
         if !is_due() {
             return Ok(());
         }
@@ -278,7 +292,7 @@ impl Poller {
         let session = self.catalog.begin_poll().await;
         let watch = Stopwatch::start();
         self.read_tenant(&session, tenant).await?;
-        if let Some(age) = self.ages.lock().failed.get_mut(tenant) {
+        if let Some(age) = self.ages.lock().behind.get_mut(tenant) {
             *age = Some(watch);
         }
         Ok(())
@@ -439,6 +453,8 @@ impl Poller {
         before: &Blocklist,
     ) -> ListedBlocks {
         let mut listed = ListedBlocks::default();
+        let marked: HashMap<BlockId, u64> =
+            before.compacted().iter().map(|it| (it.meta.id, it.compacted_unix_nano)).collect();
         for (id, folder) in folders {
             if !folder.has_meta() {
                 // A folder with other files is not a block that a writer has left.
@@ -464,9 +480,8 @@ impl Poller {
                 (_, None) => listed.live.push(meta),
                 (Some(_), Some(_)) => listed.superseded.push(meta),
                 (None, Some(listed_unix_nano)) => {
-                    let known = before.compacted().iter().find(|block| block.meta.id == *id);
-                    let compacted_unix_nano =
-                        known.map_or(listed_unix_nano, |block| block.compacted_unix_nano);
+                    let known = marked.get(id).copied();
+                    let compacted_unix_nano = known.unwrap_or(listed_unix_nano);
                     listed.compacted.push(CompactedBlock { meta, compacted_unix_nano });
                 }
             }

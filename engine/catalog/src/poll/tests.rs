@@ -5,7 +5,10 @@
 use object_store::{ObjectStoreExt, memory::InMemory, path::Path};
 use skein_bucket::slow::{Delay, SlowStore};
 use skein_store::{DurableLocal, MeteredStore, StoreMetrics};
-use skein_testkit::faults::{FailingStore, LastChange};
+use skein_testkit::{
+    faults::{FailingStore, LastChange},
+    held::HeldStore,
+};
 
 use super::*;
 use crate::{
@@ -286,4 +289,25 @@ async fn a_tenant_that_cannot_be_listed_fails_only_its_own_queries() {
     std::fs::write(&obstacle, "").unwrap();
     assert_eq!(poller.poll_once().await.unwrap().failed_tenants.len(), 1);
     poller.refresh_tenant_if_old(&broken).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_tenant_whose_listing_hangs_delays_only_its_own_queries() {
+    let store = Arc::new(HeldStore::new(Arc::new(InMemory::new())));
+    let slow = TenantId::parse("slow").unwrap();
+    write_meta(&*store, &block(1, 0, 10)).await.unwrap();
+    write_meta(&*store, &BlockMeta { tenant: slow.clone(), ..block(2, 0, 10) }).await.unwrap();
+    store.hold(|_, path| path.starts_with("slow/"));
+    let poller = poller(store.clone());
+    let queries = async {
+        while live(&poller).is_empty() {
+            tokio::task::yield_now().await;
+        }
+        assert!(matches!(poller.refresh_tenant_if_old(&tenant()).now_or_never(), Some(Ok(()))));
+        assert!(poller.refresh_tenant_if_old(&slow).now_or_never().is_none());
+        store.release();
+    };
+    let (report, ()) = tokio::join!(poller.poll_once(), queries);
+    assert_eq!(report.unwrap().tenants, 2);
+    assert!(matches!(poller.refresh_tenant_if_old(&slow).now_or_never(), Some(Ok(()))));
 }
