@@ -377,17 +377,13 @@ mod tests {
             RetentionReport { marked: 0, deleted: 1, failed: 0 }
         );
         let keep = CompactionSettings { block_retention: Duration::ZERO, ..settings.clone() };
-        let late = apply(
-            &mut guards,
-            &*store,
-            &catalog,
-            &tenant(),
-            now + 25 * 3_600 * SECOND,
-            &keep,
-            &metrics,
-        )
-        .await;
-        assert_eq!(late, RetentionReport { marked: 0, deleted: 1, failed: 0 });
+        // After this jump of the clock, the folders are watched for another hour.
+        for (hours, deleted) in [(25, 0), (27, 1)] {
+            let late = now + hours * 3_600 * SECOND;
+            let report =
+                apply(&mut guards, &*store, &catalog, &tenant(), late, &keep, &metrics).await;
+            assert_eq!(report, RetentionReport { marked: 0, deleted, failed: 0 });
+        }
         let left: Vec<_> =
             store.list(None).map(|object| object.unwrap().location.to_string()).collect().await;
         assert_eq!(left.len(), 4, "data and meta of blocks 1 and 4: {left:?}");

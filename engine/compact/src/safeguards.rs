@@ -3,7 +3,7 @@
 //! | mistake | safeguard |
 //! |---|---|
 //! | a retention that is too short | a warning with the blocks that expire. They can be brought back until they are deleted |
-//! | a clock that jumps ahead | no block expires for a day |
+//! | a clock that jumps ahead | no block expires for a day, and folders without a meta are watched anew |
 //! | a block is being copied into the store, with the old times of its files | a folder must lack its meta for `compacted_block_retention` while this process watches |
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
@@ -56,7 +56,8 @@ impl Safeguards {
         now_unix_nano: u64,
         settings: &CompactionSettings,
     ) -> Vec<Arc<BlockMeta>> {
-        if !self.trusts_clock(now_unix_nano) {
+        self.note_clock(now_unix_nano);
+        if self.since_jump.is_some_and(|since| since.elapsed() <= JUMP) {
             return Vec::new();
         }
         let blocks = retention::expired(list, now_unix_nano, settings);
@@ -85,15 +86,16 @@ impl Safeguards {
         blocks
     }
 
-    fn trusts_clock(&mut self, now_unix_nano: u64) -> bool {
+    fn note_clock(&mut self, now_unix_nano: u64) {
         if let Some((before, since)) = self.reading.replace((now_unix_nano, Stopwatch::start()))
             && Duration::from_nanos(now_unix_nano.saturating_sub(before)) > since.elapsed() + JUMP
         {
             let (from, to) = (format_rfc3339(before), format_rfc3339(now_unix_nano));
             tracing::error!(%from, %to, "the clock has jumped ahead, so no block expires for a day; if it is wrong, set it before the process starts again");
             self.since_jump = Some(Stopwatch::start());
+            // By the new time, a block that is still being written would look abandoned.
+            self.tenants.values_mut().for_each(|watched| watched.unfinished.clear());
         }
-        self.since_jump.is_none_or(|since| since.elapsed() > JUMP)
     }
 
     /// Returns the folders without a meta that are to be deleted now.
@@ -104,6 +106,7 @@ impl Safeguards {
         now_unix_nano: u64,
         settings: &CompactionSettings,
     ) -> Vec<BlockId> {
+        self.note_clock(now_unix_nano);
         let watched = &mut self.tenants.entry(tenant.clone()).or_default().unfinished;
         let before = std::mem::take(watched);
         let new = Unfinished { first_seen_unix_nano: now_unix_nano, is_logged: false };
@@ -159,5 +162,12 @@ mod tests {
         let (mut guards, settings) = (Safeguards::default(), CompactionSettings::default());
         let abandoned = |hour: u64| guards.abandoned(&tenant(), &list(), hour * HOUR, &settings);
         assert_eq!([72, 73, 74].map(abandoned), [vec![], vec![], vec![id(2)]]);
+    }
+
+    #[test]
+    fn a_clock_that_jumps_ahead_abandons_no_block_that_is_being_written() {
+        let (mut guards, settings) = (Safeguards::default(), CompactionSettings::default());
+        let abandoned = |hour: u64| guards.abandoned(&tenant(), &list(), hour * HOUR, &settings);
+        assert_eq!([0, 72, 74].map(abandoned), [vec![], vec![], vec![id(2)]]);
     }
 }

@@ -191,10 +191,13 @@ async fn check_crashes(last: LastChange) {
         assert_eq!(next.live().len(), 2, "the merge was finished or done again");
         assert!(next.catalog.snapshot(&tenant()).blocklist.superseded().is_empty());
 
-        // In the end, only the two live blocks are left.
-        clock.advance(Duration::from_secs(25 * 3_600 + 1));
-        next.cycle().await;
-        next.poller.poll_once().await.unwrap();
+        // In the end, only the two live blocks are left. A step of a whole day would count as a
+        // jump of the clock.
+        for _ in 0..2 {
+            clock.advance(Duration::from_secs(13 * 3_600));
+            next.cycle().await;
+            next.poller.poll_once().await.unwrap();
+        }
         let objects: Vec<_> = store.list(None).try_collect().await.unwrap();
         let of_live: usize = objects
             .iter()
@@ -260,8 +263,8 @@ async fn check_crashes_of_a_rewrite(last: LastChange) {
 
         // In the end, only the parts and their list are left. First the old block is deleted, then
         // parts without a list are marked, then these are deleted.
-        for _ in 0..3 {
-            clock.advance(Duration::from_secs(25 * 3_600 + 1));
+        for _ in 0..6 {
+            clock.advance(Duration::from_secs(13 * 3_600));
             next.cycle().await;
             next.poller.poll_once().await.unwrap();
         }
