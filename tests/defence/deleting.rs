@@ -118,6 +118,7 @@ fn a_warning_names_each_default_that_an_entry_loses() {
     let entries = json!({ "overrides": {
         "a": { "ingestion": { "rate_limit_bytes": 5 } },
         "b": { "block_retention": "0s", "global": { "max_bytes_per_trace": 9 } },
+        "*": { "block_retention": "8760h", "global": { "max_bytes_per_trace": 0 } },
     } });
     fs::write(&file, entries.to_string()).unwrap();
     let defaults = json!({ "compaction": { "block_retention": "2160h" }, "global": { "max_bytes_per_trace": 7 } });
@@ -126,6 +127,9 @@ fn a_warning_names_each_default_that_an_entry_loses() {
     let lines: Vec<_> = log.lines().filter(|line| line.contains("replaces all of")).collect();
     let lost =
         r#"tenant=a lost="global.max_bytes_per_trace: 7, compaction.block_retention: 2160h0m0s""#;
+    assert!(lines.len() == 1 && lines[0].contains(lost), "{log}");
+    let lines: Vec<_> = log.lines().filter(|line| line.contains("the entry `*`")).collect();
+    let lost = r#"tenant=a lost="compaction.block_retention: 8760h0m0s""#;
     assert!(lines.len() == 1 && lines[0].contains(lost), "{log}");
 }
 

@@ -158,14 +158,21 @@ impl Overrides {
         }
     }
 
-    /// Warns about the defaults that the new and the changed entries lose.
+    /// Warns about the limits that the new and the changed entries lose: the defaults, and those of
+    /// the entry for all other tenants.
     fn warn_of_lost_defaults(&self, overrides: &TenantOverrides) {
         let before = self.tenants();
+        let of_others = overrides.limits.iter().find(|(tenant, _)| tenant.as_str() == "*");
         let entries = overrides.limits.iter();
         for (tenant, _) in entries.filter(|(tenant, limits)| before.of(tenant) != Some(*limits)) {
             let lost = overrides.lost_defaults(tenant, &self.defaults).join(", ");
             if !lost.is_empty() {
                 tracing::warn!(%tenant, lost, "an entry of the limits per tenant replaces all of overrides.defaults; repeat these keys in the entry to keep them");
+            }
+            let Some((_, of_others)) = of_others else { continue };
+            let lost = overrides.lost_defaults(tenant, of_others).join(", ");
+            if !lost.is_empty() {
+                tracing::warn!(%tenant, lost, "an entry of the limits per tenant takes nothing from the entry `*`; repeat these keys in the entry to keep them");
             }
         }
     }
