@@ -47,6 +47,9 @@ const LOOK_PERIOD: Duration = Duration::from_secs(10);
 /// more failed takeovers than this, it accepts spans even if such logs are left, because one of
 /// them may be unreadable.
 const FAILURES_BEFORE_START: usize = 16;
+/// The longest time that the blocks of a taken log hold up the next takeover, for which all queries
+/// wait, or the start of this process. The store may refuse the folder of one tenant for days.
+const ENDING_WAIT: Duration = Duration::from_secs(5);
 /// How often segments without an owner record are looked for.
 const SWEEP_PERIOD: Duration = Duration::from_secs(3600);
 /// How often this process checks whether another one has died.
@@ -263,7 +266,7 @@ impl ClusterIngester {
                     Ok(Some(record)) => {
                         is_settled = false;
                         let this = self.clone();
-                        taking = Some(tokio::spawn(async move { this.take_over(record).await }));
+                        taking = Some(tokio::spawn(this.take_over(record)));
                         // Check again at the next tick, because other logs may need a new holder,
                         // too.
                         looked = None;
@@ -359,14 +362,19 @@ impl ClusterIngester {
     }
 
     /// Takes over a log and logs the outcome. Returns false if the takeover must be repeated.
-    async fn take_over(&self, record: Record) -> bool {
+    async fn take_over(self: Arc<Self>, record: Record) -> bool {
         let (log, since) = (record.log.clone(), Stopwatch::start());
         let from = record.owner.holder.instance.clone();
-        match self.take_log(&record).await {
-            Ok(true) => {
-                tracing::info!(log, from, took = ?since.elapsed(), "took over a log; its spans are in blocks");
+        let taken = self.take_log(&record).await;
+        match taken {
+            Ok(Some(held)) => {
+                let ending = tokio::spawn(async move {
+                    self.write_and_end(&held).await;
+                    tracing::info!(log, from, took = ?since.elapsed(), "took over a log; its spans are in blocks");
+                });
+                drop(tokio::time::timeout(ENDING_WAIT, ending).await);
             }
-            Ok(false) => tracing::info!(log, from, "somebody else has taken over the log"),
+            Ok(None) => tracing::info!(log, from, "somebody else has taken over the log"),
             Err(error) => {
                 tracing::warn!(log, from, %error, "a log could not be taken over; retrying");
                 pause().await;
@@ -376,13 +384,12 @@ impl ClusterIngester {
         true
     }
 
-    /// Takes over a log. Returns after all its spans are in blocks, or false if another process was
-    /// faster.
-    async fn take_log(&self, record: &Record) -> Result<bool> {
+    /// Takes over a log, and makes its spans live. Returns None if another process was faster.
+    async fn take_log(&self, record: &Record) -> Result<Option<Held>> {
         let (store, clock, own) =
             (self.store.clone(), self.clock.clone(), self.settings.own.clone());
         let Some(log) = ObjectLog::take(store, clock, record, own).await? else {
-            return Ok(false);
+            return Ok(None);
         };
         let held = self.held(Arc::new(log));
         // This first poll only saves memory: spans whose block is known are not loaded.
@@ -397,17 +404,25 @@ impl ClusterIngester {
         held.ingester.forget_covered();
         tracing::info!(log = record.log, ?summary, "the spans of a taken log can be queried");
         self.taken.write().push(held.clone());
-        self.list_remaining_tenants(&held).await;
-        held.ingester.write_restored().await;
-        while let Err(error) = self.end(&held).await {
-            tracing::warn!(log = record.log, %error, "a taken log could not be ended; retrying");
-            pause().await;
-        }
-        Ok(true)
+        Ok(Some(held))
     }
 
-    /// Returns when the blocks of all tenants have been listed. Before, no block of a taken log may
-    /// be written: the rest of a generation could replace the block that has all its spans (T2).
+    /// Writes the spans of a taken log as blocks and ends it. Tries until it succeeds.
+    async fn write_and_end(&self, held: &Held) {
+        let unlisted = held.unlisted.read().clone();
+        if !unlisted.is_empty() {
+            held.ingester.write_restored(&unlisted).await;
+            self.list_remaining_tenants(held).await;
+        }
+        held.ingester.write_restored(&[]).await;
+        while let Err(error) = self.end(held).await {
+            tracing::warn!(log = held.log.id(), %error, "a taken log could not be ended; retrying");
+            pause().await;
+        }
+    }
+
+    /// Returns when the blocks of all tenants have been listed. A taken log must write no block of
+    /// an unlisted tenant: the rest of a generation could replace the block with all its spans (T2).
     async fn list_remaining_tenants(&self, held: &Held) {
         loop {
             let unlisted = held.unlisted.read().clone();

@@ -394,7 +394,10 @@ impl Ingester {
         if !unneeded.is_empty()
             && let Err(error) = self.log.remove(&unneeded).await
         {
-            unneeded.iter().for_each(|segment| self.segments.note_segment(*segment, 0));
+            // If the store never deletes, the list must not grow for as long as the log lives. Older
+            // segments are removed at the end of the log, or after its next replay.
+            let repeated = unneeded.iter().rev().take(self.settings.log_max.segments);
+            repeated.for_each(|segment| self.segments.note_segment(*segment, 0));
             tracing::warn!(segments = unneeded.len(), %error, "log segments could not be removed");
         }
     }

@@ -11,7 +11,10 @@ mod reader;
 
 use std::{cmp::Reverse, sync::Arc};
 
-use skein_base::error::{Error, Result};
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
 use skein_spans::payload::Payload;
 
 use self::{
@@ -48,7 +51,7 @@ impl Ingester {
         let segments = segments.into_iter().map(|number| Segment { number, bytes: 0 }).collect();
         let summary = self.read_log(segments).await?;
         self.tenants().iter().for_each(|(_, live)| live.reopen_newest());
-        self.write_restored().await;
+        self.write_restored(&[]).await;
         Ok(summary)
     }
 
@@ -94,9 +97,13 @@ impl Ingester {
         }
     }
 
-    /// Writes the restored generations as blocks, in the background.
-    pub async fn write_restored(self: &Arc<Self>) {
+    /// Writes the restored generations as blocks, in the background. Those of the tenants in
+    /// `except` stay live.
+    pub async fn write_restored(self: &Arc<Self>, except: &[TenantId]) {
         for (tenant, live) in self.tenants() {
+            if except.contains(&tenant) {
+                continue;
+            }
             for closed in live.restored() {
                 self.seal_and_flush(&tenant, &live, closed).await;
             }

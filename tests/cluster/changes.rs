@@ -250,9 +250,9 @@ async fn a_worker_that_dies_is_named() {
     );
 }
 
-/// A list of members that expects one log at this address.
+/// A list of members that expects one log at this address. Counts how often it is read again.
 #[derive(Debug)]
-struct LogAt(Arc<str>);
+struct LogAt(Arc<str>, AtomicU64);
 
 #[async_trait]
 impl Workers for LogAt {
@@ -260,7 +260,12 @@ impl Workers for LogAt {
         vec![self.0.clone()]
     }
 
-    async fn logs(&self, _: bool) -> Result<Option<Logs>> {
+    fn live_wait(&self) -> Duration {
+        Duration::from_secs(1)
+    }
+
+    async fn logs(&self, fresh: bool) -> Result<Option<Logs>> {
+        self.1.fetch_add(fresh.into(), SeqCst);
         let held = vec![HeldLog { log: "lost".into(), worker: self.0.clone() }];
         Ok(Some(Logs { held, ..Logs::default() }))
     }
@@ -270,14 +275,16 @@ impl Workers for LogAt {
 #[tokio::test]
 async fn another_process_at_the_address_of_an_ingester_cannot_answer_for_it() {
     let others = TestCluster::start(live(), blocks()).await;
-    let workers = Arc::new(LogAt(others.nodes[0].url.clone()));
+    let workers = Arc::new(LogAt(others.nodes[0].url.clone(), AtomicU64::new(0)));
     let engine = Arc::new(one_process(Vec::new(), Vec::new()).await);
     let metrics = CoordinatorMetrics::new(&Registry::new()).unwrap();
-    let coordinator = Coordinator::new(engine, workers, Peers::default(), metrics);
+    let coordinator = Coordinator::new(engine, workers.clone(), Peers::default(), metrics);
     let answer = coordinator.search(&TenantId::single(), request("{ }", 1000, None), None).await;
     let error = answer.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     assert!(error.to_string().contains("log lost of"), "{error}");
+    // One wait reads the list at most four times. The query has three plans, but waits only once.
+    assert!(workers.1.load(SeqCst) <= 8, "{workers:?}");
 }
 
 /// Workers with live spans, of which only the first runs this version.

@@ -147,7 +147,11 @@ fn a_taken_log_writes_no_block_while_its_tenant_cannot_be_listed() {
             .iter()
             .any(|it| taker.log().contains(it))
     });
+    // The waiting log must not hold up the next one, or the blocks of other tenants.
+    leave_log(&second, "later", std::iter::once(("cart".to_owned(), spans([0]))));
+    let is_meta = |key: &String| key.starts_with("cart/") && key.ends_with("/meta.json");
+    until("a block of another tenant", PATIENCE, || second.objects().iter().any(is_meta));
     second.intercept(|_| async { None });
-    until("the end of the log", PATIENCE, || taker.log().contains(TAKEN_OVER));
-    assert_eq!(count(taker.client(), "shop"), 2);
+    until("the end of both logs", PATIENCE, || taker.log().matches(TAKEN_OVER).count() == 2);
+    assert_eq!(["shop", "cart"].map(|tenant| count(taker.client(), tenant)), [2, 1]);
 }

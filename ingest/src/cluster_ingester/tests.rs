@@ -499,6 +499,22 @@ async fn an_ended_log_names_all_its_recent_blocks_whoever_wrote_them() {
         write_meta(&*store, &meta).await.unwrap();
     }
     let _taker = Node::start("a", &store).await;
-    let record = owner::read(&*store, "dead").await.unwrap().unwrap();
-    assert_eq!(record.owner.ended.unwrap().len(), 1100);
+    let ended = || async { owner::read(&*store, "dead").await.unwrap().unwrap().owner.ended };
+    until("the end of the log", || async { ended().await.is_some() }).await;
+    assert_eq!(ended().await.unwrap().len(), 1100);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blocks_that_cannot_be_written_hold_up_no_start_and_no_takeover() {
+    let (store, [view, _]) = shared_store();
+    for (number, name) in (0..).zip(["a", "b"]) {
+        let dying = Node::start(name, &store).await;
+        dying.push(number).await.unwrap();
+        dying.kill();
+    }
+    view.hold(|request, path| request == Request::Put && path.starts_with("t/"));
+    let taker = Node::start("a", &(view.clone() as Arc<dyn ObjectStore>)).await;
+    assert_eq!(taker.spans_without_poll(&[]), 1);
+    taker.suspicion.0.lock().insert("b".into());
+    until("the spans of both logs", || async { taker.spans_without_poll(&[]) == 2 }).await;
 }
