@@ -173,6 +173,11 @@ impl Edges {
         self.insert(key, now_unix_milli, edge)
     }
 
+    /// Returns true if at least half of the room is taken.
+    pub fn is_half_full(&self) -> bool {
+        self.index.len() >= self.waiting_max.div_ceil(2)
+    }
+
     /// Removes and returns a half of this side that waits under `key`.
     pub fn take(&mut self, key: EdgeKey, side: Side) -> Option<Edge> {
         let Self { calls, index, free, hasher, .. } = self;

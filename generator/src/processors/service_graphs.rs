@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use skein_base::error::Result;
 use skein_spans::{SpanId, TraceId};
+use smallvec::SmallVec;
 
 use super::{
     Batch, Common, Processor,
@@ -223,20 +224,31 @@ impl ServiceGraphs {
             self.count_alone(with_span(Edge::default()), trace_id, batch.texts, batch.budget, now);
         } else if kind == kinds::CONSUMER {
             let linked = links.iter().map(|&(trace_id, caller)| EdgeKey { trace_id, caller });
-            for (number, key) in linked.chain((!is_root).then_some(key)).enumerate() {
-                let added = match self
-                    .edges
-                    .take(key, Side::Client)
-                    .or_else(|| self.messages.get(key))
-                {
-                    Some(producer) => Ok(Added::Complete(with_span(producer))),
-                    None => {
-                        // If no producer comes, the span is one call from a user, not one per link.
-                        let is_root = is_root && number == 0;
-                        self.edges.insert(key, now, Edge { is_root, ..with_span(Edge::default()) })
+            let (mut missing, mut has_producer) = (SmallVec::<[EdgeKey; 4]>::new(), false);
+            for key in linked.chain((!is_root).then_some(key)) {
+                match self.edges.take(key, Side::Client).or_else(|| self.messages.get(key)) {
+                    Some(producer) => {
+                        has_producer = true;
+                        self.note(Ok(Added::Complete(with_span(producer))), trace_id, batch);
                     }
-                };
-                self.note(added, trace_id, batch);
+                    None => missing.push(key),
+                }
+            }
+            for (number, key) in missing.into_iter().enumerate() {
+                // If no producer comes, the span is one call from a user, not one per link.
+                let is_of_user = is_root && !has_producer && number == 0;
+                let half = Edge { is_root: is_of_user, ..with_span(Edge::default()) };
+                // Many linked producers never come, because they were not sampled or belong to
+                // another ingester. So links must leave room for other calls.
+                if is_root && self.edges.is_half_full() {
+                    self.counts.dropped += 1;
+                    if is_of_user {
+                        self.count_alone(half, trace_id, batch.texts, batch.budget, now);
+                    }
+                } else {
+                    let added = self.edges.insert(key, now, half);
+                    self.note(added, trace_id, batch);
+                }
             }
         } else {
             let added = self.edges.add(key, now, &update);

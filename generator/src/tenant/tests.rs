@@ -515,17 +515,12 @@ fn root_spans_leave_room_for_calls() {
 
 #[test]
 fn each_consumer_of_a_message_has_an_edge_in_any_order() {
-    let linked = |producer: u64| {
-        let (trace_id, span_id) = (1_u128.to_be_bytes().to_vec(), producer.to_be_bytes().to_vec());
-        let links = vec![Link { trace_id, span_id, ..Link::default() }];
-        Span { trace_id: vec![7; 16], links, ..span("receive", CONSUMER, 4, 0, 0.0) }
-    };
     let mut payloads = [
         service("shop", vec![span("send", PRODUCER, 1, 0, 0.0)]),
         service("a", vec![span("receive", CONSUMER, 2, 1, 0.0)]),
         service("b", vec![span("receive", CONSUMER, 3, 1, 0.0)]),
-        service("c", vec![linked(1)]),
-        service("d", vec![linked(99)]),
+        service("c", vec![consumer_of(1..2)]),
+        service("d", vec![consumer_of(99..100)]),
     ];
     let edge = |to| format!(r#"client="shop",connection_type="messaging_system",server="{to}" 1"#);
     let unknown = r#"client="user",connection_type="virtual_node",server="d" 1"#;
@@ -541,4 +536,44 @@ fn each_consumer_of_a_message_has_an_edge_in_any_order() {
         assert_eq!(edges, [edge("a"), edge("b"), edge("c"), unknown.to_owned()]);
         assert_eq!(tenant.metrics.expired_edges.get(), 0);
     }
+}
+
+/// Returns a consumer without a parent that has links to these spans of trace 1.
+fn consumer_of(producers: std::ops::Range<u64>) -> Span {
+    let link = |producer: u64| Link {
+        trace_id: 1_u128.to_be_bytes().to_vec(),
+        span_id: producer.to_be_bytes().to_vec(),
+        ..Link::default()
+    };
+    let links = producers.map(link).collect();
+    Span { trace_id: vec![7; 16], links, ..span("receive", CONSUMER, 4, 0, 0.0) }
+}
+
+#[test]
+fn a_consumer_with_one_known_producer_is_no_call_from_a_user() {
+    let mut tenant = tenant(r#""service-graphs-request""#, "{}");
+    tenant.take(&[
+        service("shop", vec![span("send", PRODUCER, 2, 0, 0.0)]),
+        service("bank", vec![consumer_of(1..4)]),
+    ]);
+    tenant.expire((NOW / 1_000_000) as i64 + 13_000);
+    let edge = r#"client="shop",connection_type="messaging_system",server="bank" 1"#;
+    assert_eq!(tenant.values(REQUESTS), [edge]);
+}
+
+#[test]
+fn links_to_missing_producers_leave_room_for_calls() {
+    let mut tenant =
+        tenant(r#""service-graphs-request""#, r#"{"service_graphs": {"max_items": 10}}"#);
+    tenant.take(&[
+        service("worker", vec![consumer_of(100..200)]),
+        service("worker", vec![consumer_of(200..300)]),
+        service("shop", vec![span("pay", CLIENT, 2, 1, 0.0)]),
+        service("bank", vec![span("pay", SERVER, 3, 2, 0.0)]),
+    ]);
+    tenant.expire((NOW / 1_000_000) as i64 + 13_000);
+    let mut edges = tenant.values(REQUESTS);
+    edges.sort();
+    let batches = r#"client="user",connection_type="virtual_node",server="worker" 2"#;
+    assert_eq!(edges, [r#"client="shop",server="bank" 1"#, batches]);
 }
