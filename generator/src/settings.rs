@@ -72,6 +72,19 @@ impl GeneratorSettings {
         }
         Ok(())
     }
+
+    /// Returns a warning for each key of a target of remote write that has no effect.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (at, target) in self.storage.remote_write.iter().enumerate() {
+            warnings.extend(target.keys_without_effect().into_iter().map(|key| {
+                format!(
+                    "metrics_generator.storage.remote_write[{at}]: {key} is not supported and has no effect; send through an agent that has it"
+                )
+            }));
+        }
+        warnings
+    }
 }
 
 /// `metrics_generator.processor`.

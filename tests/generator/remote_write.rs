@@ -33,15 +33,12 @@ fn until_calls_arrive(receiver: &Receiver) {
 }
 
 #[test]
-fn an_outage_loses_nothing_and_a_fatal_request_is_dropped() {
+fn an_outage_loses_nothing_even_if_it_hits_only_some_series() {
     let receiver = Receiver::start();
-    receiver.fail_at(Some("__name__"));
+    receiver.fail_at(Some(CALLS));
     let server = sending(&receiver.url(), json!({}), "1s");
     until("many attempts", PATIENCE, || receiver.requests().len() > 30);
     assert_eq!(server.client().metric(FAILED), Some(0.0));
-
-    receiver.fail_at(Some(CALLS));
-    until("a dropped request", PATIENCE, || server.client().metric(FAILED) > Some(0.0));
     receiver.fail_at(None);
     until_calls_arrive(&receiver);
     receiver.requests().iter().for_each(|request| request.check());

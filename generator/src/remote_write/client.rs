@@ -11,7 +11,7 @@ use reqwest::{
 };
 use skein_base::error::{Error, Result};
 
-use super::settings::TlsSettings;
+use super::settings::{TlsSettings, set_keys};
 
 const USER_AGENT: &str = concat!("skein/", env!("CARGO_PKG_VERSION"));
 
@@ -84,23 +84,42 @@ impl Shared {
 }
 
 impl Connection {
-    fn renamed(&self, url: &Url) -> Result<Option<Url>> {
+    /// Returns the keys of `tls_config` that are set and have no effect.
+    pub(super) fn keys_without_effect(&self) -> Vec<&'static str> {
+        let tls = &self.tls;
+        let has_other_name = Url::parse(&self.url).is_ok_and(|url| self.has_other_name(&url));
+        set_keys([
+            ("tls_config.min_version", tls.min_version.as_ref().is_some_and(|it| *it == "TLS13")),
+            ("tls_config.max_version", tls.max_version.is_some()),
+            (
+                "tls_config.server_name with a proxy or as an IP address",
+                has_other_name && !self.can_rename(),
+            ),
+        ])
+        .collect()
+    }
+
+    /// Returns true if the certificate is to have another name than the host of `url`.
+    fn has_other_name(&self, url: &Url) -> bool {
         let name = self.tls.server_name.as_str();
-        if name.is_empty() || url.scheme() != "https" || url.host_str() == Some(name) {
-            return Ok(None);
-        }
-        if self.proxy_from_environment
-            || !self.proxy_url.is_empty()
-            || name.parse::<IpAddr>().is_ok()
-        {
-            tracing::warn!(
-                "metrics_generator.storage.remote_write: tls_config.server_name has no effect with a proxy, or if it is an IP address; the certificate must name the host of the url"
-            );
+        !name.is_empty() && url.scheme() == "https" && url.host_str() != Some(name)
+    }
+
+    /// Returns false if [`Alias`] would not be asked: a proxy resolves names itself, and an IP
+    /// address is not resolved.
+    fn can_rename(&self) -> bool {
+        !self.proxy_from_environment
+            && self.proxy_url.is_empty()
+            && self.tls.server_name.parse::<IpAddr>().is_err()
+    }
+
+    fn renamed(&self, url: &Url) -> Result<Option<Url>> {
+        if !self.has_other_name(url) || !self.can_rename() {
             return Ok(None);
         }
         let mut renamed = url.clone();
         let wrong = |error| Error::invalid("tls_config.server_name").with_source(error);
-        renamed.set_host(Some(name)).map_err(wrong)?;
+        renamed.set_host(Some(self.tls.server_name.as_str())).map_err(wrong)?;
         Ok(Some(renamed))
     }
 

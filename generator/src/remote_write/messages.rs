@@ -61,14 +61,18 @@ pub fn compressed(message: &impl Message) -> Result<Vec<u8>> {
         .map_err(|error| Error::internal("compressing samples").with_source(error))
 }
 
-/// Returns a request with one sample that every working target can store. It has the time of the
-/// samples in `like`, since a newer sample could make a target refuse the waiting ones as too old.
-pub fn probe(like: &v2::Request) -> v2::Request {
-    let times = like.timeseries.iter().flat_map(|series| {
+/// Returns the time of the newest sample in `request`.
+pub fn newest_unix_milli(request: &v2::Request) -> i64 {
+    let times = request.timeseries.iter().flat_map(|series| {
         let histograms = series.histograms.iter().map(|histogram| histogram.timestamp);
         series.samples.iter().map(|sample| sample.timestamp).chain(histograms)
     });
-    let timestamp = times.max().unwrap_or_default();
+    times.max().unwrap_or_default()
+}
+
+/// Returns a request with one sample that every working target can store. Give it the time of the
+/// waiting samples, since a newer sample could make a target refuse them as too old.
+pub fn probe(timestamp: i64) -> v2::Request {
     let series = v2::TimeSeries {
         labels_refs: vec![1, 2],
         samples: vec![v2::Sample { value: 1.0, timestamp, start_timestamp: 0 }],

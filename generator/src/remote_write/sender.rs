@@ -6,10 +6,10 @@
 //! | 2xx | the request is removed from the queue |
 //! | 429, 5xx, none | it is sent again, after `Retry-After` or a growing pause |
 //! | 415 to 2.0, or 2xx without the headers of 2.0 | it is sent again as 1.0, as are all after it |
-//! | 500 again and again, while the target takes a probe each time | it is dropped, counted and logged |
+//! | 500 to samples that are ten minutes old, while the target takes probes | it is dropped, counted and logged |
 //! | any other | it is dropped, counted and logged |
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::RwLock;
 use reqwest::header::HeaderMap;
@@ -17,7 +17,7 @@ use skein_base::error::{Error, Result};
 use tokio::sync::watch;
 
 use super::{
-    messages::{decoded, probe},
+    messages::{decoded, newest_unix_milli, probe},
     queue::{Queue, Waiting},
     target::{Outcome, Target},
 };
@@ -28,6 +28,9 @@ use crate::metrics::SenderMetrics;
 const FAILURES_BEFORE_PROBES: u32 = 5;
 /// A request is dropped if it still fails after this many answered probes in a row.
 const PROBES: u32 = 3;
+/// Younger samples are never dropped. If only some servers behind a target are down, as in a
+/// restart of Mimir, it may also take probes and fail at each large request.
+const AGE_BEFORE_PROBES: Duration = Duration::from_secs(600);
 
 /// The samples of one tenant on their way to one target.
 pub struct TargetQueue {
@@ -82,6 +85,7 @@ impl TargetQueue {
                 break;
             }
             let headers = self.headers.read().clone();
+            let unix_milli = newest_unix_milli(&request);
             let (reason, after) = match self.target.send(request, headers.clone()).await {
                 Outcome::Accepted => {
                     self.metrics.sent.inc_by(samples);
@@ -94,9 +98,10 @@ impl TargetQueue {
                 }
                 Outcome::Failed { reason, after } => {
                     failures = failures.saturating_add(1);
-                    if failures >= FAILURES_BEFORE_PROBES {
-                        let probe = probe(&decoded(&body)?);
-                        probes = match self.target.send(probe, headers).await {
+                    if failures >= FAILURES_BEFORE_PROBES
+                        && self.target.age_of(unix_milli) >= AGE_BEFORE_PROBES
+                    {
+                        probes = match self.target.send(probe(unix_milli), headers).await {
                             // A working target refuses a probe if it has a newer one.
                             Outcome::Accepted | Outcome::Refused(_) => probes + 1,
                             _ => 0,
@@ -114,8 +119,10 @@ impl TargetQueue {
                 let receiver = settings.shown_name();
                 tracing::warn!(receiver, reason, "samples wait, as the receiver did not take them");
             }
+            // `Retry-After` may be zero, or a time in the past.
+            let pause = after.unwrap_or(backoff).max(settings.queue_config.min_backoff);
             #[allow(clippy::disallowed_methods, reason = "a stopping process goes on trying")]
-            tokio::time::sleep(after.unwrap_or(backoff)).await;
+            tokio::time::sleep(pause).await;
             backoff = (backoff * 2).min(settings.queue_config.max_backoff);
         }
         Ok(())
@@ -126,5 +133,69 @@ impl TargetQueue {
             tracing::error!(%error, "samples that were sent may be sent again");
         }
         self.metrics.pending.set(self.queue.samples() as i64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+
+    use axum::{Router, http::StatusCode, routing::post};
+    use bytes::Bytes;
+    use prometheus::Registry;
+    use serde_json::json;
+    use skein_base::{clock::TestClock, tenant::TenantId};
+
+    use super::*;
+    use crate::{metrics::Metrics, remote_write::messages::compressed};
+
+    /// Delivers a sample of this age to a target that answers it 20 times with 500, and then takes
+    /// it. Returns true if the sample has arrived.
+    async fn arrives(age: Duration, takes_probes: bool) -> bool {
+        let (attempts, has_arrived) =
+            (Arc::new(AtomicU32::new(0)), Arc::new(AtomicBool::new(false)));
+        let arrival = has_arrived.clone();
+        let write = move |body: Bytes| {
+            let body = snap::raw::Decoder::new().decompress_vec(&body).unwrap();
+            let is_taken = if String::from_utf8_lossy(&body).contains("probe") {
+                takes_probes
+            } else {
+                arrival.store(attempts.fetch_add(1, SeqCst) == 20, SeqCst);
+                arrival.load(SeqCst)
+            };
+            let status = if is_taken { StatusCode::OK } else { StatusCode::INTERNAL_SERVER_ERROR };
+            std::future::ready(status)
+        };
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/write", listener.local_addr().unwrap());
+        let router = Router::new().route("/write", post(write));
+        tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
+
+        let pauses = json!({ "min_backoff": "1ms", "max_backoff": "1ms" });
+        let settings = serde_json::from_value(json!({ "url": url, "queue_config": pauses }));
+        let clock = Arc::new(TestClock::new(1_700_000_000_000_000_000));
+        clock.advance(age);
+        let folder = tempfile::tempdir().unwrap();
+        let sender = TargetQueue {
+            target: Arc::new(Target::new(settings.unwrap(), clock).unwrap()),
+            queue: Queue::open(folder.path().join("queue"), 1 << 20).unwrap(),
+            headers: RwLock::default(),
+            metrics: Metrics::new(&Registry::new()).unwrap().of_target(&TenantId::single(), "one"),
+        };
+        let mut request = probe(1_700_000_000_000);
+        request.symbols[2] = "calls".to_owned();
+        sender.queue.push(&compressed(&request).unwrap(), 1).unwrap();
+        let delivered = sender.deliver(&sender.queue.front().unwrap()).await;
+        assert_eq!(delivered.is_ok(), has_arrived.load(SeqCst));
+        delivered.is_ok()
+    }
+
+    #[tokio::test]
+    async fn a_failing_request_is_dropped_only_if_it_is_old_and_the_target_works() {
+        let (young, old) = (Duration::from_secs(599), Duration::from_secs(600));
+        assert!(arrives(young, true).await, "a partial outage");
+        assert!(arrives(old, false).await, "a long outage");
+        assert!(!arrives(old, true).await, "a wrong request");
     }
 }

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde_json::Value;
 use skein_base::{
     clock::go_duration,
     error::{Error, Result},
@@ -96,7 +97,7 @@ pub struct RemoteWriteSettings {
     pub proxy_connect_header: Option<IgnoredAny>,
     /// Has no effect but a warning.
     #[serde(skip_serializing)]
-    pub round_robin_dns: Option<IgnoredAny>,
+    pub round_robin_dns: Option<Value>,
 }
 
 impl Default for RemoteWriteSettings {
@@ -174,7 +175,7 @@ impl Default for Authorization {
 
 /// `oauth2`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 pub struct OAuth2 {
     /// The name of this client at the issuer.
     #[serde(deserialize_with = "scalars::text")]
@@ -199,6 +200,9 @@ pub struct OAuth2 {
     pub no_proxy: String,
     /// Whether `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` name the proxy.
     pub proxy_from_environment: bool,
+    /// All other keys, such as those of the grant `jwt-bearer`. They have no effect but a warning.
+    #[serde(flatten, skip_serializing)]
+    pub others: BTreeMap<String, IgnoredAny>,
 }
 
 impl OAuth2 {
@@ -236,9 +240,9 @@ pub struct TlsSettings {
     pub server_name: String,
     /// Accept any certificate.
     pub insecure_skip_verify: bool,
-    /// Has no effect: TLS 1.2 is the oldest version that is used.
+    /// Has no effect: TLS 1.2 is the oldest version that is used. `TLS13` gets a warning.
     #[serde(skip_serializing)]
-    pub min_version: IgnoredAny,
+    pub min_version: Option<Value>,
     /// Has no effect but a warning.
     #[serde(skip_serializing)]
     pub max_version: Option<IgnoredAny>,
@@ -272,9 +276,9 @@ pub struct QueueSettings {
     /// stay in the queue until then.
     #[serde(skip_serializing)]
     pub retry_on_http_429: IgnoredAny,
-    /// Has no effect: samples wait until the queue is full.
+    /// Has no effect but a warning: samples wait until the queue is full.
     #[serde(skip_serializing)]
-    pub sample_age_limit: IgnoredAny,
+    pub sample_age_limit: Option<Value>,
 }
 
 impl Default for QueueSettings {
@@ -288,7 +292,7 @@ impl Default for QueueSettings {
             min_shards: IgnoredAny,
             batch_send_deadline: IgnoredAny,
             retry_on_http_429: IgnoredAny,
-            sample_age_limit: IgnoredAny,
+            sample_age_limit: None,
         }
     }
 }
@@ -342,17 +346,26 @@ impl RemoteWriteSettings {
         }
     }
 
-    /// Returns the keys of Prometheus that are set, and that Skein leaves out.
-    pub(super) fn keys_without_effect(&self) -> Vec<&'static str> {
+    /// Returns the keys of Prometheus that ask for something that Skein does not do.
+    pub(crate) fn keys_without_effect(&self) -> Vec<String> {
+        let age_limit = self.queue_config.sample_age_limit.as_ref();
         let keys = [
-            ("azuread", self.azuread),
-            ("google_iam", self.google_iam),
-            ("http_headers", self.http_headers),
-            ("proxy_connect_header", self.proxy_connect_header),
-            ("round_robin_dns", self.round_robin_dns),
-            ("tls_config.max_version", self.tls_config.max_version),
+            ("azuread", self.azuread.is_some()),
+            ("google_iam", self.google_iam.is_some()),
+            ("http_headers", self.http_headers.is_some()),
+            ("proxy_connect_header", self.proxy_connect_header.is_some()),
+            ("round_robin_dns", self.round_robin_dns.as_ref().is_some_and(|on| *on != false)),
+            ("queue_config.sample_age_limit", age_limit.is_some_and(|it| *it != "0s" && *it != 0)),
         ];
-        keys.into_iter().filter_map(|(key, value)| value.map(|_| key)).collect()
+        let own = set_keys(keys).chain(self.connection().keys_without_effect());
+        let mut keys: Vec<String> = own.map(str::to_owned).collect();
+        if let Some(oauth2) = &self.oauth2 {
+            let of_oauth2 = |key: &str| format!("oauth2.{key}");
+            let of_issuer = oauth2.connection(self.remote_timeout).keys_without_effect();
+            keys.extend(of_issuer.into_iter().map(of_oauth2));
+            keys.extend(oauth2.others.keys().map(|key| of_oauth2(key)));
+        }
+        keys
     }
 
     /// Returns the target's name in metrics and logs, without credentials.
@@ -369,10 +382,37 @@ impl RemoteWriteSettings {
     }
 }
 
+/// Returns the keys whose flag is true.
+pub(super) fn set_keys<const N: usize>(
+    keys: [(&'static str, bool); N],
+) -> impl Iterator<Item = &'static str> {
+    keys.into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn keys_without_effect_are_named_unless_they_ask_for_nothing() {
+        let named = |keys: &str| {
+            read(&format!(r#"{{"url": "https://a", {keys}}}"#)).unwrap().keys_without_effect()
+        };
+        let harmless = r#""round_robin_dns": false, "queue_config": {"sample_age_limit": "0s"},
+            "tls_config": {"min_version": "TLS12", "server_name": "b"}"#;
+        assert_eq!(named(harmless), [""; 0]);
+        let keys = r#""queue_config": {"sample_age_limit": "5m"},
+            "tls_config": {"min_version": "TLS13", "server_name": "10.0.0.1"},
+            "oauth2": {"client_id": 1, "token_url": "http://a", "audience": "b"}"#;
+        let expected = [
+            "queue_config.sample_age_limit",
+            "tls_config.min_version",
+            "tls_config.server_name with a proxy or as an IP address",
+            "oauth2.audience",
+        ];
+        assert_eq!(named(keys), expected);
+    }
 
     fn read(text: &str) -> Result<RemoteWriteSettings, String> {
         let settings: RemoteWriteSettings =

@@ -85,12 +85,6 @@ impl Target {
     pub fn new(settings: RemoteWriteSettings, clock: Arc<dyn Clock>) -> Result<Self> {
         let name = settings.shown_name();
         let within = |error: Error| error.context(format!("remote write to {name}"));
-        for key in settings.keys_without_effect() {
-            tracing::warn!(
-                receiver = name,
-                "metrics_generator.storage.remote_write: {key} is not supported and has no effect; send through an agent that has it"
-            );
-        }
         Ok(Self {
             client: HttpClient::new(settings.connection()).map_err(within)?,
             credentials: Credentials::new(&settings).map_err(within)?,
@@ -105,6 +99,12 @@ impl Target {
     /// Returns the settings of the target.
     pub fn settings(&self) -> &RemoteWriteSettings {
         &self.settings
+    }
+
+    /// Returns the age of a sample with this time.
+    pub(super) fn age_of(&self, unix_milli: i64) -> Duration {
+        let sampled = Duration::from_millis(u64::try_from(unix_milli).unwrap_or(0));
+        Duration::from_nanos(self.clock.now_unix_nano()).saturating_sub(sampled)
     }
 
     fn protocol(&self) -> Protocol {
