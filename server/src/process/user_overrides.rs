@@ -21,7 +21,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{
     ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, UpdateVersion, path::Path,
 };
@@ -54,6 +54,9 @@ const NO_VERSION: &str = "0";
 
 /// The largest limits that are accepted, in bytes.
 const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// The most tenants whose limits are fetched at the same time.
+const READS_AT_ONCE: usize = 32;
 
 /// The limits of a tenant with their version.
 #[derive(Debug, Clone, PartialEq)]
@@ -117,7 +120,8 @@ pub struct UserOverridesStore {
     settings: UserOverridesSection,
     overrides: Arc<Overrides>,
     multitenancy_enabled: bool,
-    /// Held while limits are changed, because a local folder cannot compare versions itself.
+    /// Held while limits are changed, because a local folder cannot compare versions itself. A poll
+    /// holds it too. Otherwise it could put limits back in force that were replaced meanwhile.
     changing: tokio::sync::Mutex<()>,
 }
 
@@ -193,18 +197,28 @@ impl UserOverridesStore {
     /// Reads the limits of all tenants. If those of a tenant are damaged, it keeps the ones that
     /// were read before. Errors: `Unavailable`.
     pub async fn poll(&self) -> Result<()> {
+        let _changing = self.changing.lock().await;
         let objects: Vec<_> = self.store.list(Some(&Path::from(FOLDER))).try_collect().await?;
-        let mut all = BTreeMap::new();
+        let mut tenants = Vec::new();
         for object in objects {
             let parts: Vec<_> = object.location.parts().collect();
-            let [_, id, file] = &parts[..] else { continue };
-            let Ok(tenant) = TenantId::parse(id.as_ref()) else { continue };
-            if file.as_ref() != FILE {
-                continue;
+            if let [_, id, file] = &parts[..]
+                && file.as_ref() == FILE
+            {
+                tenants.extend(TenantId::parse(id.as_ref()).ok());
             }
-            let Some(bytes) = self.read(&tenant).await? else { continue };
+        }
+        let read = |tenant: TenantId| async move {
+            let stored = self.read(&tenant).await?;
+            Ok::<_, Error>((tenant, stored))
+        };
+        let stored: Vec<_> =
+            stream::iter(tenants).map(read).buffer_unordered(READS_AT_ONCE).try_collect().await?;
+        let mut all = BTreeMap::new();
+        for (tenant, stored) in stored {
+            let Some((bytes, _)) = stored else { continue };
             let before = self.overrides.of_users().tenants.read().get(&tenant).cloned();
-            match parse_stored(&bytes.0) {
+            match parse_stored(&bytes) {
                 Ok((limits, keys)) => {
                     if !keys.is_empty() && before.as_ref() != Some(&limits) {
                         tracing::warn!(%tenant, ?keys, "stored limits have unknown keys or wrong values, which are left out");
