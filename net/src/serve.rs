@@ -291,7 +291,7 @@ pub async fn serve(
     let port = Arc::new(Port::new(http, grpc, options));
     let options = &port.options;
     let keep_alive = TcpKeepalive::new().with_time(TCP_KEEP_ALIVE).with_interval(TCP_KEEP_ALIVE);
-    let port_room = Room::new(options.connections_max);
+    let port_room = Room::new(options.connections_max, "spread the clients over more processes");
     let (stopping, stopped) = watch::channel(());
     let places = Arc::new(Semaphore::new(options.connections_max));
     let mut connections = JoinSet::new();
@@ -299,6 +299,7 @@ pub async fn serve(
     loop {
         let accepted = async {
             let place = places.clone().acquire_owned().await.map_err(io::Error::other)?;
+            room::until_files_are_free().await;
             listener.accept().await.map(|(stream, client)| (stream, client, place))
         };
         let (stream, client, place) = tokio::select! {

@@ -3,15 +3,25 @@
 
 use std::sync::{
     Arc, LazyLock,
-    atomic::{AtomicUsize, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
 };
 
 use tokio::sync::Notify;
 
-/// The connections of all ports. A quarter of the open files is left for the log, the blocks and
-/// the connections to the store.
-pub(super) static PROCESS: LazyLock<Arc<Room>> =
-    LazyLock::new(|| Room::new(raise_open_files_limit() / 4 * 3));
+use super::{ACCEPT_PAUSE, timeouts::after};
+
+/// The connections of all ports. From three quarters of the open files on, idle ones are closed.
+pub(super) static PROCESS: LazyLock<Arc<Room>> = LazyLock::new(|| {
+    Room::new(raise_open_files_limit() / 4 * 3, "raise the hard limit of open files (ulimit -Hn)")
+});
+
+/// Waits while connections take seven eighths of the open files. Closing idle ones takes seconds,
+/// in which new ones would leave no files for the write-ahead log, the blocks and the store.
+pub(super) async fn until_files_are_free() {
+    while PROCESS.open.load(Relaxed) >= (PROCESS.full_at / 6).saturating_add(PROCESS.full_at) {
+        after(ACCEPT_PAUSE).await;
+    }
+}
 
 /// Raises the soft limit of open files to the hard limit, as Go programs do. Containers and shells
 /// often start a process with 1,024. Returns the limit that holds afterwards.
@@ -34,17 +44,32 @@ pub(super) struct Room {
     open: AtomicUsize,
     full_at: usize,
     filled: Notify,
+    /// The advice in the warning that the room is full.
+    remedy: &'static str,
+    /// True from this warning until the room is half empty.
+    has_warned: AtomicBool,
 }
 
 impl Room {
-    pub(super) fn new(full_at: usize) -> Arc<Self> {
-        Arc::new(Self { open: AtomicUsize::new(0), full_at, filled: Notify::new() })
+    pub(super) fn new(full_at: usize, remedy: &'static str) -> Arc<Self> {
+        let (open, has_warned) = (AtomicUsize::new(0), AtomicBool::new(false));
+        Arc::new(Self { open, full_at, filled: Notify::new(), remedy, has_warned })
     }
 
     /// Counts a connection until the result is dropped.
     pub(super) fn enter(self: &Arc<Self>) -> Seat {
-        if self.open.fetch_add(1, Relaxed) + 1 >= self.full_at {
+        let open = self.open.fetch_add(1, Relaxed) + 1;
+        if open >= self.full_at {
             self.filled.notify_one();
+            if !self.has_warned.swap(true, Relaxed) {
+                tracing::warn!(
+                    open,
+                    "too many connections, so idle ones are closed: {}",
+                    self.remedy
+                );
+            }
+        } else if open <= self.full_at / 2 {
+            self.has_warned.store(false, Relaxed);
         }
         Seat(self.clone())
     }

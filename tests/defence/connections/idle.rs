@@ -182,7 +182,9 @@ fn idle_senders_do_not_use_up_the_open_files() {
     let script = "ulimit -Sn 64 && ulimit -Hn 256 && exec \"$0\" -config.file=skein.yaml";
     let mut command = Command::new("sh");
     command.args(["-c", script]).arg(binary()).current_dir(folder.path());
-    let mut server = Killed(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let log = folder.path().join("log");
+    command.stdout(Stdio::piped()).stderr(std::fs::File::create(&log).unwrap());
+    let mut server = Killed(command.spawn().unwrap());
     let lines = BufReader::new(server.0.stdout.as_mut().unwrap()).lines().map_while(Result::ok);
     let lines: Vec<String> = lines.take_while(|line| line != "skein: ready").collect();
     let [http, grpc, otlp_grpc, otlp_http] =
@@ -194,6 +196,8 @@ fn idle_senders_do_not_use_up_the_open_files() {
     let request = otlp::request("shop", vec![otlp::span([1; 16], 1, 0, "a", 1 << 60, 1)]);
     wait(client.send(Transport::HttpProtobuf, Compression::None, "a", &request)).unwrap();
     client.flush();
+    let log = std::fs::read_to_string(log).unwrap();
+    assert!(log.contains("ulimit -Hn") && !log.contains("Too many open files"), "{log}");
 
     let sockets = std::fs::read_to_string("/proc/net/tcp").map_err(|error| error.to_string());
     let Some(sockets) = or_skip_on_this_machine("open files and TCP keep-alive", sockets) else {
