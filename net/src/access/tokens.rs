@@ -174,10 +174,11 @@ impl Tokens {
         if keys.iter().any(|key| is_named(key) && has_signed(key)) {
             return self.settings.check(&claims).and_then(|()| self.settings.grant(&claims));
         }
+        // Read the keys again even if the id is known: some providers give a new key the id of the old one.
+        self.unknown.notify_one();
         if header.kid.is_some() && keys.iter().any(is_named) {
             return Err(denied("is not valid"));
         }
-        self.unknown.notify_one();
         if self.settings.check(&claims).is_ok()
             && self.may_come(header.kid.as_deref().unwrap_or(text))
         {
@@ -484,6 +485,14 @@ pub(super) mod tests {
         assert_eq!(after_reading(&new), [never, None, never]);
         assert!((10..3 * MISSING_MAX).all(|id| tokens.may_come(&id.to_string())));
         assert!(tokens.missing.lock().len() <= MISSING_MAX + 1);
+    }
+
+    #[tokio::test]
+    async fn a_new_key_with_the_id_of_the_old_one_has_the_keys_read_again() {
+        let tokens = Tokens::new(settings());
+        tokens.set_keys(&Provider::new("1").jwks()).unwrap();
+        assert!(tokens.grant(&Provider::new("1").sign(&claims(60))).is_err());
+        assert!(timeout(Duration::ZERO, tokens.unknown.notified()).await.is_ok());
     }
 
     #[test]
