@@ -38,18 +38,24 @@ pub(crate) fn start(level: &str, format: &str) {
     }
 }
 
-/// Standard error with control characters escaped, since the log quotes texts of senders.
+/// Standard error for the log, which writes each event with one call.
 struct PrintableStderr;
 
 impl Write for PrintableStderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        io::stderr().write_all(printable(&String::from_utf8_lossy(line)).as_bytes())?;
+        io::stderr().write_all(one_line(&String::from_utf8_lossy(line)).as_bytes())?;
         Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Escapes the control characters and line breaks within an event. The log quotes texts of senders,
+/// which must neither control a terminal nor look like another event.
+fn one_line(event: &str) -> String {
+    printable(event.trim_end_matches('\n')).replace('\n', "\\n") + "\n"
 }
 
 /// Writes one flat object per line. The keys `ts`, `level` and `msg` are those of Tempo, so that
@@ -111,5 +117,18 @@ impl Visit for Line {
 
     fn record_f64(&mut self, field: &Field, value: f64) {
         self.add(field.name(), value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_event_is_one_line_without_control_characters() {
+        assert_eq!(
+            one_line("WARN key=a\r\nINFO \x1b[2J\n"),
+            "WARN key=a\\u000d\\nINFO \\u001b[2J\n"
+        );
     }
 }
