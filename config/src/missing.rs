@@ -61,6 +61,7 @@ const FUNCTIONS: &[(&str, &str, &str)] = &[
         "",
         "traces are not fetched from another system; add it to Grafana as a second data source",
     ),
+    ("trace_by_id.span_pruning_enabled", "", "traces are always returned with all their spans"),
     (
         "search.external_endpoints search.external_backend",
         "",

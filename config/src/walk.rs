@@ -96,23 +96,10 @@ impl fmt::Display for Warning {
 pub fn check(config: &mut Value, text: &str) -> Findings {
     let mut findings = Findings::default();
     move_legacy_overrides(config, &mut findings);
-    check_memberlist(config, &mut findings);
+    // The schema does not list the keys of this section.
+    missing::warn("memberlist", &config["memberlist"], &mut findings);
     check_below(&ROOT, config, &mut Vec::new(), text, &mut findings);
     findings
-}
-
-/// Checks `memberlist`, whose keys the schema does not list.
-fn check_memberlist(config: &mut Value, findings: &mut Findings) {
-    let Some(memberlist) = config.get_mut("memberlist") else { return };
-    missing::warn("memberlist", memberlist, findings);
-    // These are texts even if they look like numbers.
-    for key in ["node_name", "cluster_label"] {
-        if let Some(value) = memberlist.get_mut(key)
-            && let Ok(text) = typed(Kind::Text, value)
-        {
-            *value = text;
-        }
-    }
 }
 
 /// Checks the part of a configuration at `path` against `node`.
@@ -143,6 +130,9 @@ impl Walk<'_> {
         }
         match node {
             Node::Key(Kind::OneOf(_)) if is_blank(value) => return false,
+            Node::Key(Kind::Free) => {
+                *value = yaml::plain_below(path.last().map_or("", String::as_str), value.clone());
+            }
             Node::Key(kind) => match typed(*kind, value) {
                 Ok(typed) => {
                     if let (Kind::Duration, Some(nanos @ 1..UNITLESS_NANOS_MAX)) =

@@ -258,11 +258,37 @@ pub fn text(value: &Value) -> Option<Cow<'_, str>> {
     }
 }
 
-/// Returns values as YAML alone reads them. This is for parts without known keys.
+/// The keys whose values are texts, or maps of texts, in parts that the schema does not describe.
+/// As a number, the label `1.10` or the password `12e34` would change.
+const TEXT_KEYS: &str = "name node_name cluster_label external_labels headers remote_write_headers \
+    username password bearer_token credentials client_id client_secret endpoint_params \
+    access_key secret_key regex replacement";
+
+/// Like [`plain`], for the value of `key`.
+pub(super) fn plain_below(key: &str, value: Value) -> Value {
+    if TEXT_KEYS.split(' ').any(|known| known == key) { as_written(value) } else { plain(value) }
+}
+
+fn as_written(value: Value) -> Value {
+    match value {
+        Value::Mapping(map) => {
+            Value::Mapping(map.into_iter().map(|(key, value)| (key, as_written(value))).collect())
+        }
+        Value::Tagged(tagged) if tagged.tag == UNQUOTED => tagged.value,
+        other => plain(other),
+    }
+}
+
+/// Returns values as YAML alone reads them, except below keys that always have texts. This is for
+/// parts that the schema does not describe.
 pub fn plain(value: Value) -> Value {
     match value {
         Value::Mapping(map) => {
-            Value::Mapping(map.into_iter().map(|(key, value)| (key, plain(value))).collect())
+            let entry = |(key, value): (Value, Value)| {
+                let value = plain_below(key.as_str().unwrap_or_default(), value);
+                (key, value)
+            };
+            Value::Mapping(map.into_iter().map(entry).collect())
         }
         Value::Sequence(list) => Value::Sequence(list.into_iter().map(plain).collect()),
         Value::Tagged(tagged) if tagged.tag == UNQUOTED => {
@@ -366,6 +392,15 @@ mod tests {
         )
         .unwrap();
         assert_eq!(plain(content), expected);
+    }
+
+    #[test]
+    fn labels_and_secrets_that_look_like_numbers_stay_as_written() {
+        let read =
+            plain(content("[{password: 12e34, headers: {a: 0x1F}, histogram_buckets: [0.10]}]"));
+        assert_eq!(read[0]["password"].as_str(), Some("12e34"));
+        assert_eq!(read[0]["headers"]["a"].as_str(), Some("0x1F"));
+        assert_eq!(read[0]["histogram_buckets"][0].as_f64(), Some(0.1));
     }
 
     #[test]

@@ -19,6 +19,7 @@ fn a_value_that_asks_for_a_missing_function_is_a_warning() {
         ("memberlist.tls_enabled", "true", "false"),
         ("querier.trace_by_id.external.endpoint", "'http://other'", "''"),
         ("query_frontend.trace_by_id.external_enabled", "yes", "no"),
+        ("query_frontend.trace_by_id.span_pruning_enabled", "true", "false"),
         ("backend_scheduler.provider.redaction", "{poll_interval: 2s}", "{}"),
         ("querier.search.query_timeout", "5s", "0m30s"),
         ("distributor.ring.instance_interface_names", "[eth0, ens5]", "[eth0, en0]"),
@@ -51,6 +52,7 @@ fn flat_limits_and_long_unquoted_numbers_start() {
 distributor: {receivers: {otlp: {protocols: {http: {endpoint: '127.0.0.1:0'}}}}}
 storage: {trace: {s3: {access_key: DIGITS}}}
 memberlist: {cluster_label: 2024}
+metrics_generator: {registry: {external_labels: {version: 1.10}}}
 overrides: {left_pad_trace_ids: true, max_condition_groups_per_tag_query: 7, metrics_spanonly_fetch: true}";
     let file = dir.path().join("tempo.yaml");
     std::fs::write(&file, text.replace("DIGITS", &digits)).unwrap();
@@ -58,6 +60,8 @@ overrides: {left_pad_trace_ids: true, max_condition_groups_per_tag_query: 7, met
     arguments.push(format!("-config.file={}", file.display()));
     let server = Started::new(&arguments);
     assert_eq!(server.setting("storage.trace.s3.access_key"), Value::from(digits));
+    let labels = server.setting("metrics_generator.registry.external_labels");
+    assert_eq!(labels["version"], Value::from("1.10"));
     let limits = server.setting("overrides.defaults.read");
     assert_eq!(limits["left_pad_trace_ids"], Value::from(true));
     assert_eq!(limits["max_condition_groups_per_tag_query"], Value::from(7));
