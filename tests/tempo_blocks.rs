@@ -116,6 +116,31 @@ fn traces_in_both_kinds_of_blocks_are_one() {
     findings.finish();
 }
 
+/// For spans that arrive late, Tempo writes the time of their arrival into the meta.
+#[test]
+fn sql_finds_the_spans_of_a_small_tenant_outside_the_times_of_a_meta() {
+    let folder = Arc::new(tempfile::tempdir().unwrap());
+    let blocks = folder.path().join("blocks");
+    copy(&tests_dir().join("data/tempo-blocks/vParquet4"), &blocks);
+    let path = blocks.join("shellci/9f68515c-280f-48cb-b24f-431b115b7bc0/meta.json");
+    let mut meta: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    meta["startTime"] = json!("2026-02-01T00:00:00Z");
+    meta["endTime"] = json!("2026-02-01T00:05:00Z");
+    fs::write(path, meta.to_string()).unwrap();
+    let server = Server::start_in(folder, nothing_is_cut());
+    // If all blocks ended within an hour, a statement would open them without looking at its bounds.
+    let span = otlp::span([7; 16], 1, 0, "earlier", 1_700_000_000_000_000_000, 1);
+    let request = otlp::request("shop", vec![span]);
+    wait(server.client().send(Transport::HttpProtobuf, Compression::None, "shellci", &request))
+        .unwrap();
+    server.client().flush();
+    let truth = fs::read(tests_dir().join("data/shellci.truth.json")).unwrap();
+    let truth: Value = serde_json::from_slice(&truth).unwrap();
+    let statement = "SELECT count(*) AS spans FROM spans WHERE start_time BETWEEN '2024-01-01T00:00:00Z' AND '2026-01-01T00:00:00Z'";
+    let reply = wait(server.client().get("shellci", "/api/sql", &[("query", statement)]));
+    assert_eq!(reply.json(), json!([{ "spans": truth["spans"] }]));
+}
+
 #[test]
 fn rewritten_blocks_give_the_same_answers() {
     let rewriting = json!({ "compactor": { "compaction": {

@@ -1,7 +1,7 @@
 //! Parameters in the text of a statement. Those that are written as `?`, as in JDBC programs,
 //! become `$1`, `$2`, …. Those in the arguments of table functions become constants, because such a
 //! function is called when the statement is planned, before it has the values of parameters.
-//! So do texts that bound `start_time`, because the blocks are chosen at the same point.
+//! So do bounds on `start_time` and `trace_id`, because the blocks are chosen at the same point.
 
 use std::borrow::Cow;
 
@@ -16,6 +16,11 @@ use serde_json::Value;
 use skein_base::error::{Error, Result};
 
 use super::{functions::TABLE_FUNCTIONS, parameters, session::TEXT_BYTES_MAX};
+
+/// The most bounds that become constants, and the longest text among them. Thousands of trace ids
+/// choose no blocks, and would make the statement too long.
+const BOUNDS_MAX: usize = 64;
+const BOUND_BYTES_MAX: usize = 64;
 
 /// Returns a statement that can be planned, and the values for its run. `values` is JSON, as
 /// [`parameters::from_json`] reads it. Errors: those of [`numbered`] and [`parameters::from_json`].
@@ -45,13 +50,56 @@ pub fn numbered(text: &str) -> Result<Cow<'_, str>> {
     }
 }
 
-/// Replaces the parameters in the arguments of table functions by their values. A parameter without
-/// a value stays in the text, and the planner then reports it.
+/// The place of a token in a condition that chooses blocks.
+#[derive(Clone, Copy, PartialEq)]
+enum Place {
+    Outside,
+    /// The token is `start_time`, `trace_start_time` or `trace_id`.
+    Column,
+    /// In the value with which this column is compared, such as `now() - CAST($1 AS INTERVAL)`.
+    Value,
+    /// In the list after its `IN`.
+    List,
+}
+
+impl Place {
+    /// Returns the place of `token`, which follows a token in this place.
+    fn next(self, token: &Token) -> Self {
+        use Token::{Comma, Eq, Gt, GtEq, LParen, Lt, LtEq, Placeholder, SingleQuotedString};
+        const VALUE_WORDS: [&str; 7] =
+            ["and", "as", "cast", "interval", "now", "timestamp", "timestamptz"];
+        if let Token::Word(word) = token {
+            return match (self, word.value.to_ascii_lowercase().as_str()) {
+                (_, "start_time" | "trace_start_time" | "trace_id") => Self::Column,
+                (Self::Column, "between") => Self::Value,
+                (Self::Column, "in") => Self::List,
+                (Self::Value, name)
+                    if VALUE_WORDS.contains(&name) || name.starts_with("to_timestamp") =>
+                {
+                    self
+                }
+                _ => Self::Outside,
+            };
+        }
+        match (self, token) {
+            (Self::Column, Eq | Gt | GtEq | Lt | LtEq) => Self::Value,
+            (Self::Value | Self::List, LParen | Placeholder(_) | SingleQuotedString(_))
+            | (Self::Value, Token::RParen | Token::DoubleColon | Token::Plus | Token::Minus)
+            | (Self::List, Comma) => self,
+            _ => Self::Outside,
+        }
+    }
+}
+
+/// Replaces the parameters in the arguments of table functions, and in conditions that choose
+/// blocks, by their values. A parameter without a value stays in the text, and the planner then
+/// reports it.
 fn with_arguments<'a>(text: &Cow<'a, str>, values: &Value) -> Cow<'a, str> {
     let (mut edits, mut added_bytes) = (Vec::new(), 0);
     // The open parentheses, counted from that of the function.
     let (mut depth, mut is_function) = (0_usize, false);
-    let mut follows_time = false;
+    let (mut place, mut bounds) = (Place::Outside, 0);
+    let mut follows_parenthesis = false;
     for token in tokens(text) {
         match &token.token {
             Token::Whitespace(_) => continue,
@@ -61,21 +109,20 @@ fn with_arguments<'a>(text: &Cow<'a, str>, values: &Value) -> Cow<'a, str> {
         }
         is_function = matches!(&token.token, Token::Word(word)
             if TABLE_FUNCTIONS.iter().any(|name| word.value.eq_ignore_ascii_case(name)));
-        follows_time = match &token.token {
-            Token::Word(word) => match word.value.to_ascii_lowercase().as_str() {
-                "start_time" | "trace_start_time" => true,
-                "between" | "and" => follows_time,
-                _ => false,
-            },
-            Token::Gt | Token::GtEq | Token::Lt | Token::LtEq | Token::Placeholder(_) => {
-                follows_time
-            }
-            _ => false,
+        place = place.next(&token.token);
+        // Elsewhere, the sign of a number could form `--` with the token before it.
+        let takes_number =
+            std::mem::replace(&mut follows_parenthesis, token.token == Token::LParen);
+        let is_bound = |value: &Value| match value {
+            _ if place == Place::Outside || bounds >= BOUNDS_MAX => false,
+            Value::String(text) => text.len() <= BOUND_BYTES_MAX,
+            other => other.is_number() && takes_number,
         };
         if let Some((at, name)) = placeholder(token)
             && let Some(value) = value_of(values, &name)
-            && (depth > 0 || follows_time && value.is_string())
+            && (depth > 0 || is_bound(value))
         {
+            bounds += usize::from(depth == 0);
             let value = literal(value);
             added_bytes += value.len();
             edits.push((at, name, value));
@@ -199,5 +246,23 @@ mod tests {
         // A value that is missing is reported when the statement is planned.
         check("SELECT * FROM trace($2)", json!(["x"]), "SELECT * FROM trace($2)");
         check("SELECT trace, ($1) FROM spans", json!(["x"]), "SELECT trace, ($1) FROM spans");
+    }
+
+    #[test]
+    fn bounds_on_times_and_trace_ids_become_constants() {
+        let check = |text: &str, expected: &str| {
+            assert_eq!(bound(text, &json!(["a", "b", -5])).unwrap().0, expected);
+        };
+        check("trace_id = $1 AND name = $2", "trace_id = 'a' AND name = $2");
+        check("trace_id IN ($1, 'c', $2), $1", "trace_id IN ('a', 'c', 'b'), $1");
+        check(
+            "start_time BETWEEN $1::timestamp AND CAST($2 AS TIMESTAMP) LIMIT $3",
+            "start_time BETWEEN 'a'::timestamp AND CAST('b' AS TIMESTAMP) LIMIT $3",
+        );
+        check("start_time > now() - $1::interval, $2", "start_time > now() - 'a'::interval, $2");
+        check("start_time < to_timestamp($3)-$3", "start_time < to_timestamp(-5)-$3");
+        check("SELECT start_time, $1", "SELECT start_time, $1");
+        let many = format!("trace_id IN ({})", vec!["$1"; 10_000].join(","));
+        assert_eq!(bound(&many, &json!(["a"])).unwrap().0.matches("'a'").count(), BOUNDS_MAX);
     }
 }

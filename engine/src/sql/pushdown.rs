@@ -111,19 +111,7 @@ impl ScanBounds {
     }
 
     fn add_traces(&mut self, filter: &Expr, columns: &[SqlColumn]) {
-        let ids = match filter {
-            Expr::InList(InList { expr, list, negated: false }) if is_trace_id(expr, columns) => {
-                list.iter().map(trace_id_of).collect()
-            }
-            _ => match comparison(filter, columns) {
-                Some((SqlColumn { content: Content::TraceId, .. }, CompareOp::Eq, literal)) => {
-                    Some(vec![literal_trace_id(literal)])
-                }
-                _ => None,
-            },
-        };
-        if let Some(ids) = ids {
-            let ids: Vec<TraceId> = ids.into_iter().flatten().collect();
+        if let Some(ids) = traces_of(filter, columns) {
             self.traces = Some(match self.traces.take() {
                 Some(known) => known.into_iter().filter(|id| ids.contains(id)).collect(),
                 None => ids,
@@ -132,22 +120,44 @@ impl ScanBounds {
     }
 }
 
+/// Returns the only traces for which `filter` can hold. Returns None if it names none.
+fn traces_of(filter: &Expr, columns: &[SqlColumn]) -> Option<Vec<TraceId>> {
+    // DataFusion turns an `IN` with two or three values into `OR`.
+    let mut ids = Vec::new();
+    for part in split_binary(filter, Operator::Or) {
+        match (part, comparison(part, columns)) {
+            (Expr::InList(InList { expr, list, negated: false }), _)
+                if is_trace_id(expr, columns) =>
+            {
+                for value in list {
+                    ids.extend(trace_id_of(value)?);
+                }
+            }
+            (_, Some((SqlColumn { content: Content::TraceId, .. }, CompareOp::Eq, literal))) => {
+                ids.extend(literal_trace_id(literal)?);
+            }
+            _ => return None,
+        }
+    }
+    Some(ids)
+}
+
 fn is_trace_id(expr: &Expr, columns: &[SqlColumn]) -> bool {
     column_of(expr, columns).is_some_and(|column| column.content == Content::TraceId)
 }
 
 /// Returns the trace id of a literal, `Some(None)` if no trace can have it, and None if `expr` is
-/// not a literal.
+/// not a literal text.
 fn trace_id_of(expr: &Expr) -> Option<Option<TraceId>> {
     match without_casts(expr) {
-        Expr::Literal(literal, _) => Some(literal_trace_id(literal)),
+        Expr::Literal(literal, _) => literal_trace_id(literal),
         _ => None,
     }
 }
 
-fn literal_trace_id(literal: &ScalarValue) -> Option<TraceId> {
+fn literal_trace_id(literal: &ScalarValue) -> Option<Option<TraceId>> {
     let text = text_of(literal)?;
-    (text.len() == 32).then(|| TraceId::parse_hex(&text).ok()).flatten()
+    Some((text.len() == 32).then(|| TraceId::parse_hex(&text).ok()).flatten())
 }
 
 /// Returns true if `term` can be read back from its text, the form in which workers get it. SQL has

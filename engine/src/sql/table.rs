@@ -85,8 +85,10 @@ impl SqlTable {
             && self.window.is_none()
             && projection
                 .is_some_and(|all| all.iter().all(|&at| self.columns[at].is_of_one_span()));
+        // A function that names a trace sees all its spans, whichever of them the filters keep.
+        let of_filters = bounds.window().filter(|_| of_single_spans || self.traces.is_none());
         BlockNeed {
-            window: self.window.or(bounds.window()),
+            window: self.window.or(of_filters),
             traces: self.traces.clone().or(bounds.traces),
             whole_traces: !of_single_spans,
         }

@@ -72,7 +72,7 @@ const TIMES: &str = "'2023-11-14T20:10:00Z', '2023-11-14T20:20:00Z'";
 const BOUNDS: &str = "start_time BETWEEN '2023-11-14T20:10:00Z' AND '2023-11-14T20:20:00Z'";
 
 /// Statements with their rows, and the number of blocks that they read.
-const STATEMENTS: [(&str, &str, u64); 17] = [
+const STATEMENTS: [(&str, &str, u64); 21] = [
     ("SELECT count(*) FROM spans WHERE BOUNDS", "3", 1),
     ("SELECT count(*) FROM spans WHERE start_time >= $1 AND start_time < $2", "3", 1),
     ("SELECT count(*) FROM spans WHERE start_time > now() - INTERVAL '5 minutes'", "0", 0),
@@ -113,15 +113,24 @@ const STATEMENTS: [(&str, &str, u64); 17] = [
     ("SELECT value FROM traceql_metrics('{ } | count_over_time()', TIMES)", "3.0", 3),
     ("SELECT count(*) FROM service_graph(NULL, TIMES)", "0", 3),
     ("SELECT count(*), max(child_count) FROM trace('9')", "4 3", 2),
+    ("SELECT count(root_name) FROM trace('9') WHERE start_time > '2023-11-14T22:00:00Z'", "1", 2),
+    ("SELECT count(*), max(child_count) FROM spans WHERE trace_id = $3", "4 3", 2),
+    ("SELECT count(*) FROM spans WHERE trace_id IN ($3, '4')", "7", 4),
+    (
+        "SELECT count(*) FROM spans WHERE start_time BETWEEN to_timestamp($1) AND to_timestamp($2)",
+        "3",
+        1,
+    ),
     ("SELECT count(*) FROM range(5)", "5", 0),
 ];
 
 /// Statements that need all of nine blocks and the live spans.
-const UNBOUNDED: [(&str, &str); 7] = [
+const UNBOUNDED: [(&str, &str); 8] = [
     ("SELECT count(*) FROM spans WHERE BOUNDS OR span.age = 9", "6"),
     ("SELECT count(*) FROM spans WHERE span_id IN (SELECT span_id FROM spans WHERE BOUNDS)", "30"),
     ("SELECT count(*) FROM (SELECT start_time FROM spans ORDER BY 1 LIMIT 3) WHERE BOUNDS", "0"),
     ("SELECT value FROM traceql_metrics('{ } | count_over_time()')", "31.0"),
+    ("SELECT count(*) FROM spans WHERE trace_id = $3 OR span.age = 3", "7"),
     ("SELECT spans FROM services", "31"),
     ("SELECT count(*) FROM system.blocks", "9"),
     ("SELECT count(*) FROM information_schema.columns WHERE column_name LIKE 'span.only%'", "10"),
@@ -130,8 +139,8 @@ const UNBOUNDED: [(&str, &str); 7] = [
 /// Returns the values of all rows, and the number of blocks that the statement has read.
 async fn run(sql: &dyn SqlService, statement: &str) -> Result<(String, u64)> {
     let text = statement.replace("BOUNDS", BOUNDS).replace("TIMES", TIMES);
-    let times = text.contains('$').then_some(["2023-11-14T20:10:00Z", "2023-11-14T20:20:00Z"]);
-    let (text, values) = placeholders::bound(&text, &serde_json::json!(times))?;
+    let given = text.contains('$').then_some(["2023-11-14T20:10:00Z", "2023-11-14T20:20:00Z", "9"]);
+    let (text, values) = placeholders::bound(&text, &serde_json::json!(given))?;
     let rows = sql.prepare(&TenantId::single(), &text).await?.run(values).await?;
     let mut shown = Vec::new();
     for batch in rows.batches.try_collect::<Vec<_>>().await? {

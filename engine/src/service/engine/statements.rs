@@ -136,8 +136,10 @@ impl Planning<'_> {
         let ends = blocks.first().zip(blocks.last());
         let (newest, oldest) =
             ends.map_or((0, 0), |(a, b)| (a.max_end_unix_nano, b.max_end_unix_nano));
-        if is_small && newest - oldest <= SLACK_NANOS {
-            // A search reads all these blocks too, so a draft would cost more than it saves.
+        // A search reads all blocks of one hour too, so a draft would cost more than it saves.
+        let is_short = newest - oldest <= SLACK_NANOS;
+        // A block of Tempo can have spans far outside the times in its meta.
+        if is_small && (is_short || blocks.iter().any(|meta| meta.tempo.is_some())) {
             return self.over(&all, &[]).await;
         }
         let settled = |needs: Vec<BlockNeed>| {
