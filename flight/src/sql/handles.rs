@@ -3,7 +3,7 @@
 //!
 //! Invariant KE-1: at most `bounds.all` values are stored, at most `bounds.of_tenant` of them for
 //! one tenant, and none can be used later than `bounds.seconds` after its last use. Values that are
-//! too old stay in memory until the next call that stores or reads a value. If a tenant reaches its
+//! too old are freed by the next call, or by [`HandleStore::sweep`]. If a tenant reaches its
 //! own limit, the value of this tenant that was not used for the longest time is removed. If the
 //! limit for all tenants is reached, this can be a value of any tenant.
 
@@ -13,6 +13,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use futures::{Stream, StreamExt};
 use skein_base::{
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
@@ -44,6 +45,8 @@ struct State<T> {
     /// Distinguishes the handles of this process from those of other processes or earlier runs.
     process: u64,
     given: u64,
+    /// True while [`HandleStore::sweep`] runs.
+    is_swept: bool,
 }
 
 struct Entry<T> {
@@ -54,7 +57,8 @@ struct Entry<T> {
 
 impl<T> HandleStore<T> {
     pub(crate) fn new(bounds: Bounds) -> Self {
-        Self { bounds, state: Mutex::new(State { values: HashMap::new(), process: 0, given: 0 }) }
+        let state = State { values: HashMap::new(), process: 0, given: 0, is_swept: false };
+        Self { bounds, state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, State<T>> {
@@ -111,6 +115,23 @@ impl<T> HandleStore<T> {
     /// nanoseconds.
     pub(crate) fn until(&self, now: u64) -> u64 {
         now.saturating_add(self.bounds.seconds * NANOS_PER_SECOND)
+    }
+
+    /// Frees the values that are too old at each of `times`, which must not end. Returns when no
+    /// value is left, or at once if another call does this already.
+    pub(crate) async fn sweep(&self, mut times: impl Stream<Item = u64> + Unpin) {
+        let is_swept = std::mem::replace(&mut self.state().is_swept, true);
+        if is_swept {
+            return;
+        }
+        while let Some(now) = times.next().await {
+            let mut state = self.state();
+            self.forget_old(&mut state, now);
+            if state.values.is_empty() {
+                state.is_swept = false;
+                return;
+            }
+        }
     }
 
     fn forget_old(&self, state: &mut State<T>, now: u64) {
@@ -181,6 +202,19 @@ mod tests {
         let handle = kept.keep(&a, 8, 30 * SECOND);
         assert_eq!(*kept.take(&a, &handle, 30 * SECOND).unwrap(), 8);
         assert_eq!(kept.take(&a, &handle, 30 * SECOND).unwrap_err().kind(), ErrorKind::NotFound);
+    }
+
+    #[tokio::test]
+    async fn an_old_value_is_freed_without_a_further_call() {
+        let (kept, a) = (kept(), tenant("a"));
+        for stored in [SECOND, 100 * SECOND] {
+            let handle = kept.keep(&a, 7, stored);
+            let value = Arc::downgrade(&kept.get(&a, &handle, stored).unwrap());
+            let mut times = futures::stream::iter((1..20).map(|age| stored + age * SECOND));
+            kept.sweep(&mut times).await;
+            assert!(value.upgrade().is_none());
+            assert_eq!(times.next().await, Some(stored + 11 * SECOND), "freed after 10 s");
+        }
     }
 
     #[test]

@@ -4,7 +4,10 @@
 //! and returns tickets for it. All tickets of an answer read the same snapshot, however late the
 //! client uses them. A ticket can be used several times.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use arrow_flight::{
     FlightData, FlightDescriptor, FlightEndpoint, FlightInfo, Ticket,
@@ -31,8 +34,11 @@ use super::{
 };
 
 /// The limits for statements that are stored until clients send their tickets. Each keeps the live
-/// spans of its snapshot in memory.
+/// spans and the open blocks of its snapshot in memory.
 pub(crate) const WAITING: Bounds = Bounds { what: "ticket", all: 256, of_tenant: 64, seconds: 300 };
+
+/// How often expired statements are freed.
+const SWEEP_PERIOD: Duration = Duration::from_secs(10);
 
 /// The most streams per statement that can be cancelled. Streams that have ended count too. If
 /// there are more, the oldest ones cannot be cancelled any more. They only end by themselves or if
@@ -101,6 +107,7 @@ impl FlightSql {
             WaitingStatement { statement, parameters, columns, parts, streams: Mutex::default() };
         let now = self.backend.now_unix_nano();
         let handle = self.state.waiting.keep(&caller.tenant, waiting, now);
+        self.free_expired();
         let until = self.state.waiting.until(now);
         let endpoints = (0..parts).map(|part| {
             FlightEndpoint::new()
@@ -113,6 +120,17 @@ impl FlightSql {
         // A single stream has the order that the statement requests. Several streams are only used
         // if the statement requests none.
         Ok(info.with_ordered(parts == 1).with_total_records(-1).with_total_bytes(-1))
+    }
+
+    /// Starts to free statements when they expire. Otherwise the last ones would keep their part of
+    /// the memory of queries until the next call of a Flight client, which may never come.
+    fn free_expired(&self) {
+        let (state, backend) = (self.state.clone(), self.backend.clone());
+        let mut ticks = tokio::time::interval(SWEEP_PERIOD);
+        let times = stream::poll_fn(move |context| {
+            ticks.poll_tick(context).map(|_| Some(backend.now_unix_nano()))
+        });
+        tokio::spawn(async move { state.waiting.sweep(times).await });
     }
 
     /// Returns the rows for `ticket`. Errors: `NotFound` if the ticket has expired or belongs to
