@@ -226,3 +226,20 @@ fn patterns_are_not_compiled_on_the_threads_that_acknowledge_spans() {
     println!("{spent} ticks of the network for 100 of the API");
     assert!(spent <= 15, "{spent}");
 }
+
+#[test]
+fn statements_are_not_planned_on_the_threads_that_acknowledge_spans() {
+    let server = Server::start(json!({}));
+    let Some(before) = or_skip_on_this_machine("CPU time of threads", ticks(&server, "skein-io"))
+    else {
+        return;
+    };
+    let statement = format!("SELECT {} FROM spans", ["name"; 50].join(" || "));
+    until("a second of planning", PATIENCE, || {
+        let reply = wait(server.client().get("a", "/api/sql", &[("query", &statement)]));
+        assert_eq!(reply.status, 200, "{}", reply.text());
+        ticks(&server, "skein-query").unwrap() >= 100
+    });
+    let spent = ticks(&server, "skein-io").unwrap().saturating_sub(before);
+    assert!(spent <= 15, "{spent} ticks of the network for 100 of planning");
+}
