@@ -409,7 +409,7 @@ fn text_is_found_as_it_was_pasted() {
 
 #[test]
 fn a_pattern_on_numbers_gets_a_warning() {
-    let server = Server::start(json!({}));
+    let server = Server::start(json!({ "query_frontend": { "mcp_server": { "enabled": true } } }));
     let mut span = otlp::span([1; 16], 1, 0, "pay", 1_700_000_000_000_000_000, 1_000);
     span.attributes =
         vec![attribute("customer", any_value::Value::IntValue(4)), attribute("code", text("5"))];
@@ -435,4 +435,12 @@ fn a_pattern_on_numbers_gets_a_warning() {
             assert_eq!((reply.status, reply.header("x-skein-warning")), (200, expected), "{query}");
         }
     }
+    let arguments = json!({ "query": "{ span.customer =~ `4|100` }",
+        "start": "2023-11-14T22:00:00Z", "end": "2023-11-14T23:00:00Z" });
+    let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call",
+        "params": { "name": "traceql-search", "arguments": arguments } });
+    let headers = [("X-Scope-OrgID", "shop"), ("Content-Type", "application/json")];
+    let body = call.to_string().into_bytes();
+    let answer = wait(server.client().request("POST", "/api/mcp", &[], &headers, body)).json();
+    assert_eq!(answer["result"]["content"][1]["text"], advice, "{answer}");
 }

@@ -122,15 +122,17 @@ impl ServerHandler for McpServer {
             tool.call(&request.arguments.unwrap_or_default(), self.frontend.clock.now_unix_nano());
         let answered = match asked {
             Err(problem) => Err(problem),
-            Ok(Call::Document(text)) => Ok(text.to_owned()),
+            Ok(Call::Document(text)) => Ok(vec![text.to_owned()]),
             Ok(Call::Request(request)) => tokio::select! {
                 answered = self.ask(*request, context.extensions.get::<Parts>()) => answered,
                 () = context.ct.cancelled() => Err("the client has left".to_owned()),
             },
         };
         Ok(match answered {
-            Ok(text) => CallToolResult::success(vec![ContentBlock::text(text)])
-                .with_meta(Some(MetaObject(tool.meta()))),
+            Ok(texts) => {
+                CallToolResult::success(texts.into_iter().map(ContentBlock::text).collect())
+                    .with_meta(Some(MetaObject(tool.meta())))
+            }
             Err(problem) => CallToolResult::error(vec![ContentBlock::text(problem)]),
         }
         .into())
@@ -177,12 +179,13 @@ impl ServerHandler for McpServer {
 }
 
 impl McpServer {
-    /// Sends a request to the query API on behalf of the caller. Errors: the text for the model.
+    /// Sends a request to the query API on behalf of the caller. Returns the answer, and then its
+    /// warnings. Errors: the text for the model.
     async fn ask(
         &self,
         mut request: Request<Body>,
         caller: Option<&Parts>,
-    ) -> Result<String, String> {
+    ) -> Result<Vec<String>, String> {
         let prefix = self.frontend.http_api_prefix.as_str();
         if !prefix.is_empty() {
             *request.uri_mut() = format!("{prefix}{}", request.uri())
@@ -200,6 +203,9 @@ impl McpServer {
             Err(never) => match never {},
         };
         let status = response.status();
+        let warnings = response.headers().get_all(skein_engine::sql::WARNING_KEY);
+        let warnings: Vec<String> =
+            warnings.iter().map(|it| String::from_utf8_lossy(it.as_bytes()).into_owned()).collect();
         // The whole answer is in memory already, so a limit would not save any.
         let body = to_bytes(response.into_body(), usize::MAX)
             .await
@@ -214,6 +220,6 @@ impl McpServer {
         if is_trace && text == "{}" {
             return Err("no such trace: check the trace_id, which a search shows as traceID, and the tenant".to_owned());
         }
-        Ok(text)
+        Ok([text].into_iter().chain(warnings).collect())
     }
 }
