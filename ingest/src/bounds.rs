@@ -1,14 +1,18 @@
 //! Keeps the live spans within their [memory](crate::live_memory), and the log within its length.
 //! The ingester first cuts generations before their time. If this is not enough, pushes wait.
 
-use std::{cmp::Reverse, sync::Arc};
+use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
+use tokio::time::timeout;
 
 use crate::{budget::Claim, ingester::Ingester, live::TenantLive, live_memory::memory_bytes};
+
+/// If a push has waited this long for memory, the blocks that hold it may be stuck.
+const STUCK_AFTER: Duration = Duration::from_secs(1);
 
 impl Ingester {
     /// Waits until there is room for a request, and claims its memory. Errors: `Unavailable` after
@@ -34,16 +38,27 @@ impl Ingester {
         let _delayed = memory.delayed.try_claim(request_bytes as u64).ok_or_else(no_room)?;
         let room = async {
             self.wait_until(|| self.has_room(&live.size())).await;
-            memory.all.wait_for(bytes).await
+            loop {
+                if let Ok(claim) = timeout(STUCK_AFTER, memory.all.wait_for(bytes)).await {
+                    return claim;
+                }
+                // If the store refuses the blocks of one tenant, the generations of the others never
+                // reach their limit. So make room in the part that this tenant cannot take.
+                let spare = memory.all.limit() - memory.tenant_bytes_max();
+                self.cut_down_to(spare.saturating_sub(bytes).min(spare / 2));
+            }
         };
-        tokio::time::timeout(self.settings.room_wait, room).await.map_err(|_| no_room())
+        timeout(self.settings.room_wait, room).await.map_err(|_| no_room())
     }
 
     /// Cuts the largest generations until those that receive spans are within their limit. Cost:
     /// nothing if they are, otherwise one look at each tenant.
     pub(crate) fn cut_largest(self: &Arc<Self>) {
-        let growing = &self.settings.memory.growing;
-        let is_full = || growing.used() > growing.limit();
+        self.cut_down_to(self.settings.memory.growing.limit());
+    }
+
+    fn cut_down_to(self: &Arc<Self>, growing_bytes: u64) {
+        let is_full = || self.settings.memory.growing.used() > growing_bytes;
         if !is_full() {
             return;
         }

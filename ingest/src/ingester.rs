@@ -230,6 +230,7 @@ impl Ingester {
     /// Returns true if a tenant is within its own limits.
     pub(crate) fn has_room(&self, size: &LiveSize) -> bool {
         size.waiting_memory_bytes < self.settings.memory.tenant_waiting_bytes_max()
+            && size.memory_bytes < self.settings.memory.tenant_bytes_max()
             && (!self.is_at_limit(size) || self.may_cut(size))
     }
 

@@ -233,6 +233,8 @@ pub struct LiveSize {
     pub waiting_bytes: u64,
     /// The memory of the closed and sealed generations.
     pub waiting_memory_bytes: u64,
+    /// The memory of all generations.
+    pub memory_bytes: u64,
 }
 
 /// The part of a push that belongs to one generation. The generation is not sealed while the entry
@@ -572,13 +574,16 @@ impl State {
         let sealed = self.sealed.iter().map(|generation| generation.wire_bytes);
         let claims = self.closed.iter().map(|generation| &generation.memory);
         let claims = claims.chain(self.sealed.iter().map(|generation| &generation.memory));
+        let waiting_memory_bytes: u64 = claims.map(Claim::bytes).sum();
+        let closing_bytes = self.closing.as_ref().map_or(0, |closing| closing.memory.bytes());
         LiveSize {
             traces: open.traces + traces.sum::<usize>(),
             open,
             is_closing: self.closing.is_some(),
             waiting: self.closed.len() + self.sealed.len(),
             waiting_bytes: closed.chain(sealed).sum(),
-            waiting_memory_bytes: claims.map(Claim::bytes).sum(),
+            waiting_memory_bytes,
+            memory_bytes: waiting_memory_bytes + closing_bytes + open.memory_bytes,
         }
     }
 }

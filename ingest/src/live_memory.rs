@@ -5,7 +5,8 @@
 //! | a quarter in one generation | this generation is cut |
 //! | half in all generations that receive spans | the largest of them is cut |
 //! | half in generations of one tenant that wait for their blocks | pushes of this tenant wait |
-//! | all | all pushes wait; a replay writes early blocks |
+//! | three quarters in all generations of one tenant | pushes of this tenant wait |
+//! | all | all pushes wait, and after a second the largest generations are cut; a replay writes early blocks |
 //!
 //! [`bounds`](crate::bounds) and [`replay`](crate::replay) apply these rules.
 
@@ -56,6 +57,11 @@ impl LiveMemory {
     /// Returns the most memory of one tenant's generations that may wait for their blocks.
     pub(crate) fn tenant_waiting_bytes_max(&self) -> u64 {
         self.all.limit() / 2
+    }
+
+    /// Returns the most memory of all generations of one tenant.
+    pub(crate) fn tenant_bytes_max(&self) -> u64 {
+        self.all.limit() - self.all.limit() / 4
     }
 
     /// Registers the metrics. Errors: `Internal` if they are registered already.

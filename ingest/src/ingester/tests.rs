@@ -280,6 +280,27 @@ async fn all_tenants_together_keep_to_the_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stuck_blocks_of_one_tenant_leave_memory_for_the_others() {
+    let (folder, store) = (tempfile::tempdir().unwrap(), stuck_store(InMemory::new(), "slow/"));
+    let process = Process::start(folder.path(), store, with_memory(40_000)).await;
+    let slow = TenantId::parse("slow").unwrap();
+    let filling = async {
+        for number in 0..1000 {
+            process.push(&slow, number).await.unwrap();
+        }
+    };
+    let is_full = || !process.ingester.has_room(&process.ingester.tenant(&slow).size());
+    tokio::select! {
+        () = filling => panic!("the tenant has no limit"),
+        () = process.until("the tenant to be full", is_full) => {}
+    }
+    // Together, these requests are larger than the memory.
+    for (number, tenant) in (0..130).zip(tenants(10).iter().cycle()) {
+        process.push(tenant, number).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replays_with_too_little_memory_store_each_span_once() {
     let (folder, tenants) = (tempfile::tempdir().unwrap(), tenants(6));
     let store = Arc::new(InMemory::new());
