@@ -165,6 +165,16 @@ fn a_tenant_that_was_never_listed_gets_no_empty_answer() {
     server.restart();
     let status = |tenant| wait(server.client().search(tenant, "{ }", (1, 2_000_000_000), 1)).status;
     assert_eq!(["a", "b"].map(status), [503, 200]);
+    let trace = format!("/api/traces/{}", "01".repeat(16));
+    for (path, params) in [
+        (trace.as_str(), &[][..]),
+        ("/api/v2/search/tags", &[][..]),
+        ("/api/v2/search/tag/span.text/values", &[][..]),
+        ("/api/metrics/query_range", &[("q", "{ } | rate()"), ("since", "1h")][..]),
+        ("/api/sql", &[("query", "SELECT count(*) FROM spans")][..]),
+    ] {
+        assert_eq!(wait(server.client().get("a", path, params)).status, 503, "{path}");
+    }
     fs::remove_file(obstacle).unwrap();
     until("an answer", PATIENCE, || status("a") == 200);
     assert!(wait(server.client().trace("a", [1; 16])).is_some());
