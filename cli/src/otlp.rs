@@ -152,7 +152,7 @@ pub struct SpanTimes {
 }
 
 impl SpanTimes {
-    /// Returns the times of the spans in `requests`. None if no span has a time.
+    /// Returns the times of the spans in `requests`. None if no span has a start.
     pub fn of(requests: &[ResourceSpans]) -> Option<Self> {
         let spans = requests
             .iter()
@@ -161,10 +161,11 @@ impl SpanTimes {
         spans.filter_map(Self::of_span).reduce(Self::and)
     }
 
+    /// Returns None for a span without a start. If it is from Zipkin, its end is its duration.
     fn of_span(span: &Span) -> Option<Self> {
-        let end = span.end_time_unix_nano.max(span.start_time_unix_nano);
-        let start = if span.start_time_unix_nano == 0 { end } else { span.start_time_unix_nano };
-        (end > 0).then_some(Self { first_start: start, first_end: end, last_end: end })
+        let start = span.start_time_unix_nano;
+        let end = span.end_time_unix_nano.max(start);
+        (start > 0).then_some(Self { first_start: start, first_end: end, last_end: end })
     }
 
     /// Returns the times of both sets of spans together.
@@ -177,7 +178,7 @@ impl SpanTimes {
     }
 }
 
-/// Returns the latest end of the spans in `requests`, Unix nanoseconds. 0 if no span has a time.
+/// Returns the latest end of the spans in `requests`, Unix nanoseconds. 0 if no span has a start.
 pub fn last_end(requests: &[ResourceSpans]) -> u64 {
     SpanTimes::of(requests).map_or(0, |times| times.last_end)
 }
@@ -705,7 +706,7 @@ mod tests {
     fn a_shift_moves_every_known_time() {
         let mut request = request(&[(100, 200), (0, 0), (0, 30)]);
         assert_eq!(last_end(&request.resource_spans), 200);
-        let times = SpanTimes { first_start: 30, first_end: 30, last_end: 200 };
+        let times = SpanTimes { first_start: 100, first_end: 200, last_end: 200 };
         assert_eq!(SpanTimes::of(&request.resource_spans), Some(times));
         shift(&mut request.resource_spans, 50);
         let spans = &request.resource_spans[0].scope_spans[0].spans;

@@ -73,7 +73,7 @@ impl SpanLog {
                     tracing::info!(%spanid, %traceid, %tenant, reason, "{event}");
                     continue;
                 }
-                let nanos = span.end_time_unix_nano.saturating_sub(span.start_time_unix_nano);
+                let nanos = skein_spans::times::duration_of(span).unwrap_or(0);
                 tracing::info!(
                     %spanid,
                     %traceid,
