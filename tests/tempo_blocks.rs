@@ -127,6 +127,9 @@ fn sql_finds_the_spans_of_a_small_tenant_outside_the_times_of_a_meta() {
     meta["startTime"] = json!("2026-02-01T00:00:00Z");
     meta["endTime"] = json!("2026-02-01T00:05:00Z");
     fs::write(path, meta.to_string()).unwrap();
+    for index in ["index.json.gz", "index.pb.zst"] {
+        fs::remove_file(blocks.join("shellci").join(index)).unwrap();
+    }
     let server = Server::start_in(folder, nothing_is_cut());
     // If all blocks ended within an hour, a statement would open them without looking at its bounds.
     let span = otlp::span([7; 16], 1, 0, "earlier", 1_700_000_000_000_000_000, 1);
