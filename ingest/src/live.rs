@@ -85,7 +85,9 @@ struct Generation {
     builder: SpanBuilder,
     /// The memory of the spans, as a part of all live spans.
     memory: Claim,
-    /// The same bytes as a part of the open and closing generations. None in a closed generation.
+    /// The part of `memory` that is the [overhead](SpanBuilder::overhead_bytes) of `builder`.
+    overhead_bytes: usize,
+    /// The bytes of `memory` as a part of the open and closing generations. None in a closed generation.
     growing: Option<Claim>,
     /// The log segments of Skein's first release that have spans of this generation. Their records
     /// name no generation, so the meta of the block names the segments.
@@ -110,6 +112,7 @@ impl Generation {
             block,
             builder: SpanBuilder::default(),
             memory: memory.all.claim(0),
+            overhead_bytes: 0,
             growing: Some(memory.growing.claim(0)),
             old_segments: None,
             restored: None,
@@ -137,7 +140,11 @@ impl Generation {
             self.since_unix_nano = now_unix_nano;
         }
         payload.append_to(&mut self.builder)?;
-        let bytes = memory_bytes(payload.bytes(), (self.builder.len() - spans) as u64);
+        // With few spans per tenant, or with a query after each push, the overhead is most of the
+        // memory.
+        let counted = std::mem::replace(&mut self.overhead_bytes, self.builder.overhead_bytes());
+        let bytes = memory_bytes(payload.bytes(), (self.builder.len() - spans) as u64)
+            + self.overhead_bytes.saturating_sub(counted) as u64;
         self.memory.grow(bytes);
         if let Some(growing) = &mut self.growing {
             growing.grow(bytes);
@@ -148,6 +155,7 @@ impl Generation {
     /// Moves all spans out of the generation, to be written as `block`.
     fn take_spans(&mut self, block: FutureBlock, wal: Vec<WalRange>) -> Arc<SealedGeneration> {
         let mut builder = std::mem::take(&mut self.builder);
+        self.overhead_bytes = 0;
         drop(self.growing.as_mut().map(Claim::take));
         Arc::new(SealedGeneration {
             number: self.number,

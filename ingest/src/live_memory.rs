@@ -19,8 +19,8 @@ use crate::budget::Budget;
 const SPAN_BYTES: u64 = 128;
 
 /// Returns the memory that a request counts for. This is too much if texts repeat, since
-/// dictionaries keep them once. But it is known before the request is logged, and a replay comes to
-/// the same figure.
+/// dictionaries keep them once. But it is known before the request is logged. A generation also
+/// counts the overhead of its columns.
 pub fn memory_bytes(request_bytes: usize, spans: u64) -> u64 {
     request_bytes as u64 + spans * SPAN_BYTES
 }

@@ -142,6 +142,11 @@ impl AttributeTable {
         Ok(())
     }
 
+    /// Returns the number of columns.
+    pub fn columns_len(&self) -> usize {
+        self.columns.len()
+    }
+
     /// Appends `KeyValue` fields that already have the form of the rest.
     pub fn push_rest_fields(&mut self, row: u32, fields: &[u8]) {
         self.rest.append(row, |out| out.extend_from_slice(fields));

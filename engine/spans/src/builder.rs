@@ -103,6 +103,8 @@ pub struct SpanBuilder {
     scopes: SharedTable,
     pub(super) traces: Traces,
     frozen: Vec<Arc<SpanChunk>>,
+    /// The number of attribute columns in all frozen chunks.
+    frozen_columns: usize,
     /// How many spans the caller has announced.
     announced: usize,
     pub(super) spans: usize,
@@ -123,6 +125,7 @@ impl Default for SpanBuilder {
             scopes: SharedTable::new(SharedKind::Scope),
             traces: Traces::default(),
             frozen: Vec::new(),
+            frozen_columns: 0,
             announced: 0,
             spans: 0,
             wire_bytes: 0,
@@ -157,6 +160,16 @@ impl SpanBuilder {
     /// Returns the total size of the spans in their requests.
     pub fn wire_bytes(&self) -> u64 {
         self.wire_bytes
+    }
+
+    /// Estimates the memory that columns and frozen chunks take however few spans they have.
+    pub fn overhead_bytes(&self) -> usize {
+        const COLUMN_BYTES: usize = 768;
+        const CHUNK_BYTES: usize = 2048;
+        const FROZEN_COLUMN_BYTES: usize = 192;
+        (self.attributes.columns_len() + self.event_attributes.columns_len()) * COLUMN_BYTES
+            + self.frozen.len() * CHUNK_BYTES
+            + self.frozen_columns * FROZEN_COLUMN_BYTES
     }
 
     /// Returns true if the builder has a span of trace `id`.
@@ -277,6 +290,8 @@ impl SpanBuilder {
         chunk.attributes = self.attributes.freeze();
         chunk.events.attributes = self.event_attributes.freeze();
         self.head_bytes = 0;
+        self.frozen_columns +=
+            chunk.attributes.columns.len() + chunk.events.attributes.columns.len();
         self.frozen.push(Arc::new(chunk));
     }
 

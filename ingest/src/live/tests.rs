@@ -2,6 +2,7 @@
 use prost::Message;
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
+    common::v1::{AnyValue, KeyValue, any_value::Value},
     trace::v1::{ResourceSpans, ScopeSpans, Span},
 };
 
@@ -97,4 +98,33 @@ fn a_generation_that_was_full_in_a_moment_closes_soon() {
     assert_eq!(closing_time(Duration::from_millis(20), longest), Duration::from_millis(200));
     assert_eq!(closing_time(Duration::from_secs(5), longest), longest);
     assert_eq!(closing_time(Duration::from_secs(5), Duration::ZERO), Duration::ZERO);
+}
+
+#[test]
+fn columns_and_the_chunks_of_queries_count_as_memory() {
+    let attribute = |key: usize| KeyValue {
+        key: key.to_string(),
+        value: Some(AnyValue { value: Some(Value::IntValue(1)) }),
+        ..Default::default()
+    };
+    let span = Span {
+        trace_id: vec![1; 16],
+        span_id: vec![1; 8],
+        attributes: (0..100).map(attribute).collect(),
+        ..Default::default()
+    };
+    let scope_spans = vec![ScopeSpans { spans: vec![span], ..Default::default() }];
+    let resource_spans = vec![ResourceSpans { scope_spans, ..Default::default() }];
+    let request = ExportTraceServiceRequest { resource_spans }.encode_to_vec();
+    let dir = tempfile::tempdir().unwrap();
+    let live = open(dir.path());
+    let push = || {
+        let entries = live.enter(Payload::Otlp(request.clone().into())).unwrap();
+        live.add(&entries[0], 1).unwrap().0.memory_bytes
+    };
+    assert!(push() > 100 * 200, "an empty column takes 200 bytes");
+    for _ in 0..50 {
+        let taken = live.snapshot()[0].set.memory_bytes() as u64;
+        assert!(push() >= taken, "{:?} < {taken}", live.size());
+    }
 }
