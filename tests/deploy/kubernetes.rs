@@ -211,12 +211,24 @@ fn kubernetes_installs_every_example() {
         }
     }
 
-    // An installed Skein keeps its pod and its volume if it gets a value of the chart `tempo`.
-    let values = kubernetes.dir.path().join("values.yaml");
-    std::fs::write(&values, "persistence: {size: 20Gi}").unwrap();
-    kubernetes.install("single", &chart::folder(), &values).unwrap();
+    // An installed Skein keeps its pod and its volume if it gets values of the other chart.
+    let upgrade = |release: &str, text: &str| {
+        let values = kubernetes.dir.path().join("values.yaml");
+        std::fs::write(&values, text).unwrap();
+        kubernetes.install(release, &chart::folder(), &values)
+    };
+    upgrade("single", "{persistence: {size: 20Gi}, global: {storageClass: fast}}").unwrap();
     let workload = "/apis/apps/v1/namespaces/single/statefulsets/single-skein-single-binary";
     kubernetes.get(workload).unwrap();
+    upgrade("tempo", "singleBinary: {persistence: {enabled: true, size: 30Gi}}").unwrap();
+    kubernetes.get("/apis/apps/v1/namespaces/tempo/statefulsets/tempo").unwrap();
+
+    // An upgrade that Kubernetes would refuse changes nothing.
+    let config = || kubernetes.object("/api/v1/namespaces/single/configmaps/single-skein-config");
+    let before = config();
+    let refusal = upgrade("single", "{persistence: {size: 1Gi}, multitenancyEnabled: true}");
+    assert!(refusal.unwrap_err().contains(r#"Set persistence to {"enabled":true,"size":"20Gi"}"#));
+    assert_eq!(config(), before);
 }
 
 #[test]

@@ -96,8 +96,11 @@ fn values_work_or_are_named() {
             }
         };
         findings.equal("error", case.fails, Vec::new());
-        chart::check_references(&objects, &mut findings);
-        chart::check_configuration(&objects, &mut findings);
+        // With an external configuration, the pods refer to files that the chart does not have.
+        if case.values["useExternalConfig"] != true {
+            chart::check_references(&objects, &mut findings);
+            chart::check_configuration(&objects, &mut findings);
+        }
         let summary = summary(&objects, &notes);
         let at = |path: &str| summary.pointer(&format!("/{path}")).unwrap_or(&Value::Null);
         for (path, expected) in &case.equal {

@@ -170,11 +170,65 @@ requests, disks and IPv6:
     container/querier/resources/requests: { cpu: 500m, memory: 1Gi }
     container/compactor/resources/requests: null
     Service/skein-gossip-ring/spec/ipFamilies: [IPv6]
+    Service/skein-gossip-ring/spec/ipFamilyPolicy: PreferDualStack
   contains:
     container/querier/args: ['disk_cache.max_bytes=750000000"']
     container/ingester/args: ['disk_cache.max_bytes=536870912"', 'remote_write_queue_bytes=268435456"']
     ConfigMap/skein-gateway/data/nginx.conf: ["listen [::]:8080;", "listen [::]:4317;"]
     notes: [ingester.terminationGracePeriodSeconds is below 120]
+
+blocks in /tmp without a volume:
+  values: { tempo: { storage: { trace: { local: { path: /tmp/traces } } } } }
+  equal: { config/storage/trace/local/path: /var/tempo/traces }
+  contains: { notes: [/tmp/traces is read-only, "Set valuesOf: tempo"] }
+
+a template without the defaults of the chart tempo:
+  values:
+    valuesOf: tempo
+    config: |
+      compactor: { compaction: { block_retention: {{ .Values.tempo.retention }} } }
+      distributor: { receivers: {{ toJson .Values.tempo.receivers }} }
+      {{- if .Values.tempo.metricsGenerator.enabled }}
+      metrics_generator: { storage: { path: /tmp/tempo } }
+      {{- end }}
+  equal:
+    config/compactor/compaction/block_retention: 24h
+    config/distributor/receivers/otlp/protocols/grpc/endpoint: "0.0.0.0:4317"
+    config/metrics_generator: null
+
+keys that tempo-distributed leaves out:
+  values:
+    valuesOf: tempo-distributed
+    storage: *bucket
+    querier: { config: { query_timeout: 30s, max_concurrent_queries: 7 } }
+    backendScheduler: { config: { maintenance_interval: 1m } }
+    compactor: { enabled: false }
+  equal:
+    config/querier: { max_concurrent_queries: 7 }
+  contains:
+    notes: [querier.config.query_timeout, backendScheduler.config.maintenance_interval, compactor.enabled is false, disk cache of querier]
+
+ports that clients of tempo-distributed use:
+  values:
+    valuesOf: tempo-distributed
+    storage: *bucket
+    queryFrontend: { service: { type: NodePort, httpMetricsPort: 80, grpcPort: 9095 } }
+    traces: { otlp: { grpc: { port: 5317 } } }
+    gateway: { enabled: true }
+  equal:
+    ports/tempo-query-frontend: [3200, 9095, 80, 3100]
+    Service/tempo-query-frontend/spec/ports/2/targetPort: http-metrics
+    ports/tempo-gateway: [80, 5317]
+
+an external configuration of tempo-distributed:
+  values: { valuesOf: tempo-distributed, useExternalConfig: true }
+  equal: { Deployment/tempo-ingester/spec/replicas: 3 }
+
+keys and a default that forbids the last flush:
+  values:
+    access: { existingSecret: skein-keys }
+    ingester: { config: { flush_all_on_shutdown: false } }
+  equal: { config/ingester/flush_all_on_shutdown: true }
 
 serious values without effect:
   values:
@@ -222,8 +276,22 @@ a secret that is not replaced:
   fails: [-config.expand-env=true]
 
 blocks outside of the volume:
-  values: { tempo: { storage: { trace: { local: { path: /tmp/traces } } } } }
+  values: { tempo: { storage: { trace: { local: { path: /tmp/traces } } } }, persistence: { enabled: true } }
   fails: [/tmp/traces is on no volume]
+
+a retention of components that are off:
+  values:
+    backendScheduler: { enabled: false }
+    backendWorker: { config: { compaction: { block_retention: 1h } } }
+  fails: ["backendWorker.config.compaction.block_retention: has no effect"]
+
+limits without defaults above them:
+  values: { overrides: { ingestion: { rate_limit_bytes: 1 }, metrics_generator: { processors: [span-metrics] } } }
+  fails: [overrides.ingestion.rate_limit_bytes, overrides.metrics_generator, below overrides.defaults]
+
+values of a chart that includes another:
+  values: { tempo-distributed: { querier: { replicas: 3 } } }
+  fails: [Pass only the part below this key]
 
 replicas without a bucket:
   values: { valuesOf: tempo, replicas: 2 }

@@ -43,6 +43,9 @@
       {{- $layers = append $layers $values -}}
     {{- end -}}
   {{- end -}}
+  {{- if eq (toJson $own.enabled) "false" -}}
+    {{- include "skein.note" (list $ (printf "%s.enabled is false, but these pods run anyway. To stop them, set replicas to 0." .key)) -}}
+  {{- end -}}
   {{- if eq .key "singleBinary" -}}
     {{- if eq $.Skein.valuesOf "tempo" -}}
       {{- /* With these two names, the pod gets the volume that Tempo had. */ -}}

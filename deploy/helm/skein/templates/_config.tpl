@@ -13,7 +13,15 @@ tempo.structuredConfig overrides both.
       {{- fail (printf "config: reads the value %s, which is not set. Pass the defaults of Tempo's chart too, as `helm get values --all` prints them" $key) -}}
     {{- end -}}
   {{- end -}}
-  {{- $text = tpl .Values.config . -}}
+  {{- $context := . -}}
+  {{- if eq .Skein.valuesOf "tempo" -}}
+    {{- /* A changed template usually comes without the defaults that it reads. */ -}}
+    {{- $tempo := .Files.Get "files/values/tempo.yaml" | fromYaml -}}
+    {{- include "skein.layer" (list $tempo .Values.tempo) -}}
+    {{- $_ := set $tempo "receivers" (include "skein.receiverSection" . | fromYaml) -}}
+    {{- $context = set (omit . "Values") "Values" (set (omit .Values "tempo") "tempo" $tempo) -}}
+  {{- end -}}
+  {{- $text = tpl .Values.config $context -}}
 {{- else -}}
   {{- $text = include "skein.sections" . -}}
 {{- end -}}
@@ -33,6 +41,14 @@ tempo.structuredConfig overrides both.
 
 {{- define "skein.sections" -}}
 {{- $tempo := .Values.tempo -}}
+{{- $configs := dict -}}
+{{- range $component, $keys := (.Files.Get "files/values/effects.yaml" | fromYaml).configKeys -}}
+  {{- $config := dict -}}
+  {{- range $key, $value := (get $.Values $component | default dict).config -}}
+    {{- if or (ne $.Skein.valuesOf "tempo-distributed") (has $key $keys) }}{{ $_ := set $config $key $value }}{{ end -}}
+  {{- end -}}
+  {{- $_ := set $configs $component $config -}}
+{{- end -}}
 
 {{- $server := dict "http_listen_port" (int .Values.server.httpListenPort) "grpc_listen_port" 9095 "log_level" .Values.server.logLevel -}}
 {{- range $key, $value := .Values.server -}}
@@ -41,7 +57,7 @@ tempo.structuredConfig overrides both.
 {{- $renamed := dict "log_format" .Values.server.logFormat "http_listen_port" ($tempo.server).httpListenPort -}}
 {{- include "skein.layer" (list $server $renamed (omit ($tempo.server | default dict) "httpListenPort")) -}}
 
-{{- $given := (.Values.distributor).config | default dict -}}
+{{- $given := $configs.distributor -}}
 {{- $distributor := deepCopy (omit $given "log_received_traces" "cost_attribution") -}}
 {{- include "skein.layer" (list $distributor (dict "receivers" (include "skein.receiverSection" . | fromYaml))) -}}
 {{- if $given.log_received_traces }}{{ include "skein.layer" (list $distributor (fromYaml "log_received_spans: {enabled: true}")) }}{{ end -}}
@@ -61,7 +77,7 @@ tempo.structuredConfig overrides both.
 
 {{- $generator := dict -}}
 {{- $folder := dict "storage" (dict "path" "/var/tempo/generator") -}}
-{{- if (.Values.metricsGenerator).enabled }}{{ include "skein.layer" (list $generator $folder .Values.metricsGenerator.config) }}{{ end -}}
+{{- if (.Values.metricsGenerator).enabled }}{{ include "skein.layer" (list $generator $folder $configs.metricsGenerator) }}{{ end -}}
 {{- if ($tempo.metricsGenerator).enabled -}}
   {{- $url := $tempo.metricsGenerator.remoteWriteUrl | default "http://prometheus.monitoring:9090/api/v1/write" -}}
   {{- $receiver := dict "storage" (dict "remote_write" (list (dict "url" $url))) -}}
@@ -73,10 +89,10 @@ tempo.structuredConfig overrides both.
   "multitenancy_enabled" (or .Values.multitenancyEnabled $tempo.multitenancyEnabled $tempo.authEnabled "")
   "server" $server
   "distributor" $distributor
-  "ingester" (omit ((.Values.ingester).config | default dict) "replication_factor")
-  "querier" (.Values.querier).config
-  "query_frontend" (.Values.queryFrontend).config
-  "compactor" (.Values.compactor).config
+  "ingester" (omit $configs.ingester "replication_factor")
+  "querier" $configs.querier
+  "query_frontend" $configs.queryFrontend
+  "compactor" $configs.compactor
   "backend_scheduler" (pick ((.Values.backendScheduler).config | default dict) "provider")
   "backend_worker" (pick ((.Values.backendWorker).config | default dict) "compaction")
   "memberlist" (pick (.Values.memberlist | default dict) "cluster_label" "bind_addr" "bind_port")
@@ -109,7 +125,9 @@ tempo.structuredConfig overrides both.
   {{- $access := dict "key_file" (and .Values.access.existingSecret "/access/keys.yaml") "tokens" .Values.access.tokens "trusted_gateways" .Values.access.trustedGateways -}}
   {{- $_ := set $added "access" (include "skein.fields" $access | fromYaml) -}}
   {{- /* Without a key, the hook before the end of a pod cannot ask for this. */ -}}
-  {{- $_ = set $added "ingester" (dict "flush_all_on_shutdown" true) -}}
+  {{- if not (hasKey ((.Values.tempo.structuredConfig).ingester | default dict) "flush_all_on_shutdown") -}}
+    {{- include "skein.layer" (list $config (fromYaml "ingester: {flush_all_on_shutdown: true}")) -}}
+  {{- end -}}
 {{- end -}}
 {{- if .Skein.isCluster -}}
   {{- $_ := set $added "memberlist" (dict

@@ -26,6 +26,9 @@ concern storage, retention, tenants or security. The others go to .Skein.ignored
   {{- $read = concat $read $table.configMap -}}
 {{- else -}}
   {{- $read = concat $read $table.configMap $table.sections -}}
+  {{- range $key, $keys := $table.configKeys -}}
+    {{- $read = append $read (printf `%s\.config\.(%s)` $key (ternary (join "|" $keys) ".*" (eq $.Skein.valuesOf "tempo-distributed"))) -}}
+  {{- end -}}
 {{- end -}}
 {{- /* Templates in the values, such as config, can read any other value. */ -}}
 {{- $templates := omit .Values (ternary "config" "" (not (empty .Values.useExternalConfig))) | toJson -}}
@@ -58,6 +61,9 @@ concern storage, retention, tenants or security. The others go to .Skein.ignored
   {{- if get $found . -}}
   {{- else if and (regexMatch $table.serious .) (not (regexMatch (printf $below (join "|" $table.harmless)) .)) -}}
     {{- $errors = append $errors (printf "%s: has no effect. %s." . $advice) -}}
+  {{- else if regexMatch `^\w+\.config\.` . -}}
+    {{- $reason := "not read. Put keys of the configuration file into tempo.structuredConfig" -}}
+    {{- $_ := set $ignored $reason (append (get $ignored $reason | default list) .) -}}
   {{- else -}}
     {{- $others = append $others . -}}
   {{- end -}}

@@ -26,6 +26,7 @@ ones, overrides is the section, and per_tenant_overrides has the tenants. So eac
 {{- $hasProcessors := contains `processors"` (toJson (list $section .Values.tempo.per_tenant_overrides)) -}}
 {{- if and (.Values.tempo.metricsGenerator).enabled (not $hasProcessors) (not .Values.config) -}}
   {{- include "skein.layer" (list $section (fromYaml "defaults: {metrics_generator: {processors: [service-graphs, span-metrics]}}")) -}}
+  {{- include "skein.note" (list . "The metrics generator runs service-graphs and span-metrics, because the overrides name no processors.") -}}
 {{- end -}}
 {{- /* A newer template in config copies all of overrides, even tenants in the older form. */ -}}
 {{- $written := .Skein.config.overrides | default dict -}}
@@ -64,6 +65,9 @@ such values must agree.
   {{- $value := $.Values -}}
   {{- range splitList "." $path }}{{ $value = get ($value | default dict) . }}{{ end -}}
   {{- if and $value (ne (toString $value) (ternary "24h" "48h" (eq $path "tempo.retention"))) -}}
+    {{- if and (hasPrefix "backend" $path) (eq (toJson ($.Values.backendScheduler).enabled) "false") -}}
+      {{- fail (printf "%s: has no effect, because backendScheduler.enabled is false. Set compactor.config.compaction.block_retention instead" $path) -}}
+    {{- end -}}
     {{- $_ := set $chosen $path $value -}}
   {{- end -}}
 {{- end -}}

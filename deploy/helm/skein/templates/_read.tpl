@@ -25,7 +25,17 @@ then finds the result in .Skein:
 {{- end -}}
 {{- end }}
 
-{{/* Values are those of the chart tempo if they have one of its own keys, and do not choose the mode or the store otherwise. */}}
+{{/* Returns a text if this release of Skein has a StatefulSet of this name. Takes a list of the context and the name. */}}
+{{- define "skein.runsAs" -}}
+{{- $ctx := first . -}}
+{{- $labels := lookup "apps/v1" "StatefulSet" $ctx.Release.Namespace (last .) | dig "spec" "selector" "matchLabels" dict -}}
+{{- if deepEqual $labels (include "tempo.selectorLabels" (dict "ctx" $ctx "component" "single-binary") | fromYaml) }}true{{ end -}}
+{{- end }}
+
+{{/*
+Values are those of the chart tempo if they have one of its own keys, and do not choose the mode or the store otherwise. An installed
+Skein keeps its names whatever keys are added, because a renamed pod would get an empty volume.
+*/}}
 {{- define "skein.valuesOf" -}}
 {{- $values := .Values -}}
 {{- $ofTempo := pick $values.tempo "storage" "retention" "receivers" "metricsGenerator" "multitenancyEnabled" "overrides" "global_overrides" "per_tenant_overrides" "server" "repository" "reportingEnabled" -}}
@@ -35,10 +45,12 @@ then finds the result in .Skein:
     {{- fail (printf "valuesOf: %s is none of skein, tempo, tempo-distributed" $values.valuesOf) -}}
   {{- end -}}
   {{- $values.valuesOf -}}
+{{- else if include "skein.runsAs" (list . (include "skein.nameOfTempo" .)) -}}
+  tempo
 {{- else if and (or $ofTempo $values.persistence $values.tempoQuery) (not $chooses) -}}
-  {{- /* An installed Skein keeps its names, because a renamed pod would get an empty volume. */ -}}
   {{- $name := printf "%s-single-binary" (include "skein.ownName" .) -}}
-  {{- ternary "tempo" "skein" (empty (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) -}}
+  {{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name) -}}
+  {{- if or $claim (include "skein.runsAs" (list . $name)) }}skein{{ else }}tempo{{ end -}}
 {{- else -}}
   skein
 {{- end -}}
@@ -46,8 +58,8 @@ then finds the result in .Skein:
 
 {{- define "skein.readMode" -}}
 {{- $hasBucket := ne .Values.storage.trace.backend "local" -}}
-{{- $reachesBucket := or $hasBucket (ne .Skein.config.storage.trace.backend "local") -}}
-{{- $isDistributed := get (dict "skein" $hasBucket "tempo" false "tempo-distributed" (or $reachesBucket .Values.useExternalConfig)) .Skein.valuesOf -}}
+{{- $reachesBucket := or $hasBucket (ne .Skein.config.storage.trace.backend "local") (not (empty .Values.useExternalConfig)) -}}
+{{- $isDistributed := get (dict "skein" $hasBucket "tempo" false "tempo-distributed" $reachesBucket) .Skein.valuesOf -}}
 {{- $mode := .Values.deploymentMode | default (ternary "Distributed" "SingleBinary" $isDistributed) -}}
 {{- if not (has $mode (list "SingleBinary" "SimpleScalable" "Distributed")) -}}
   {{- fail (printf "deploymentMode: %s is none of SingleBinary, SimpleScalable, Distributed" $mode) -}}

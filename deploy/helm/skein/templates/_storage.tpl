@@ -16,8 +16,13 @@
       {{- end -}}
     {{- end -}}
   {{- end -}}
-  {{- if not (regexMatch $inVolume $trace.local.path) -}}
+  {{- if regexMatch $inVolume $trace.local.path -}}
+  {{- else if (first .Skein.components).hasVolume -}}
     {{- fail (printf "storage.trace.local.path: %s is on no volume. Use /var/tempo/traces, or add extraVolumeMounts" $trace.local.path) -}}
+  {{- else -}}
+    {{- /* Without a volume, blocks end with the pod in either folder. */ -}}
+    {{- include "skein.note" (list . (printf "storage.trace.local.path: %s is read-only, so /var/tempo/traces is used." $trace.local.path)) -}}
+    {{- $_ := set $trace.local "path" "/var/tempo/traces" -}}
   {{- end -}}
 {{- end -}}
 
@@ -79,4 +84,31 @@ chart assumes 1Gi, since a cluster may set such a limit by itself.
 - -metrics_generator.storage.remote_write_queue_bytes={{ div $bytes (mul 4 (len $generator.remote_write)) }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{/*
+Returns the storage class of the single pod's volume, "-" for none, or nothing for the default. Takes ctx and component.
+
+Kubernetes refuses a change of the volume, but only after Helm has replaced the configuration. So such a change fails here.
+*/}}
+{{- define "skein.claimClass" -}}
+{{- $wanted := .component.values.persistence -}}
+{{- $class := coalesce $wanted.storageClassName $wanted.storageClass | default "" -}}
+{{- $name := .component.objectName -}}
+{{- if include "skein.runsAs" (list .ctx $name) -}}
+  {{- $claim := (lookup "apps/v1" "StatefulSet" .ctx.Release.Namespace $name).spec.volumeClaimTemplates | default list | first | default dict -}}
+  {{- $size := dig "spec" "resources" "requests" "storage" "" $claim -}}
+  {{- $installed := dig "spec" "storageClassName" "*" $claim | default "-" | trimPrefix "*" -}}
+  {{- $isSame := empty $claim -}}
+  {{- if .component.hasClaim -}}
+    {{- $isSame = and $claim (eq (include "skein.bytes" $size) (include "skein.bytes" $wanted.size)) (has $class (list "" $installed)) -}}
+  {{- end -}}
+  {{- if not $isSame -}}
+    {{- $values := dict "enabled" (not (empty $claim)) "size" $size "storageClass" $installed | include "skein.fields" | fromYaml | toJson -}}
+    {{- fail (printf "persistence: Kubernetes cannot change the volume of StatefulSet %s. Set persistence to %s, or first run: kubectl delete statefulset %s --cascade=orphan" $name $values $name) -}}
+  {{- end -}}
+  {{- $installed -}}
+{{- else -}}
+  {{- $class | default .ctx.Values.global.storageClass | default "" -}}
+{{- end -}}
 {{- end }}

@@ -109,7 +109,7 @@ stringData:
         {{- toYaml . | nindent 8 }}
         {{- end }}
 {{- $http := dict "name" "gateway" "port" $values.service.port }}
-{{- $otlp := dict "name" "gateway-otlp" "port" 4317 }}
+{{- $otlp := dict "name" "gateway-otlp" "port" (.Values.traces.otlp.grpc.port | default 4317 | int) }}
 {{- with include "skein.alias" . }}
 {{- include "skein.service" (dict "ctx" $ "name" (print . "-gateway") "component" "gateway" "ports" (list $http $otlp)) }}
 {{- end }}

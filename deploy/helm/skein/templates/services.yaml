@@ -30,9 +30,17 @@ the component that has its role.
     {{- $isPublic := has $role (list "distributor" "query-frontend") }}
     {{- $values := ternary $component.values.service (omit $component.values.service "type") $isPublic }}
     {{- $ports := concat (list $http $grpc) (ternary $.Skein.receivers list (eq $role "distributor")) }}
+    {{- if eq $role "query-frontend" }}
+      {{- range $key, $target := dict "httpMetricsPort" "http-metrics" "grpcPort" "grpc" }}
+        {{- with get (($.Values.queryFrontend).service | default dict) $key }}
+          {{- $ports = append $ports (dict "name" (printf "%s-%d" $target (int .)) "port" (int .) "targetPort" $target) }}
+        {{- end }}
+      {{- end }}
+    {{- end }}
     {{- $all := concat $ports $olderHttp (ternary $olderOtlp list (eq $role "distributor")) }}
-    {{- $isInside := eq ($values.type | default "ClusterIP") "ClusterIP" }}
-    {{- $services = append $services (dict "name" (print $fullname "-" $role) "values" $values "ports" (ternary $all $ports $isInside)) }}
+    {{- /* The older ports are open to the outside only for values that are known to be Tempo's. */}}
+    {{- $hasAll := or (eq ($values.type | default "ClusterIP") "ClusterIP") (ne $.Skein.valuesOf "skein") }}
+    {{- $services = append $services (dict "name" (print $fullname "-" $role) "values" $values "ports" (ternary $all $ports $hasAll)) }}
     {{- if $isPublic }}
       {{- if $alias }}{{ $services = append $services (dict "name" (print $alias "-" $role) "ports" $all) }}{{ end }}
       {{- /* All addresses, for gRPC clients that divide their requests themselves. */}}
@@ -73,7 +81,11 @@ metadata:
     {{- include "tempo.labels" (dict "ctx" . "component" "gossip-ring") | nindent 4 }}
 spec:
   clusterIP: None
-  {{- include "skein.ipFamilies" . | nindent 2 }}
+  {{- with (.Values.tempo.service).ipFamilies }}
+  # A process looks for the others in the family of its own first address, which the node chooses.
+  ipFamilies: {{ toJson . }}
+  ipFamilyPolicy: PreferDualStack
+  {{- end }}
   # Processes must find each other before they are ready.
   publishNotReadyAddresses: true
   selector:

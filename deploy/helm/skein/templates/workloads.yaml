@@ -1,5 +1,7 @@
 {{- include "skein.read" . }}
 {{- range $component := .Skein.components }}
+{{- $class := "" }}
+{{- if eq .key "singleBinary" }}{{ $class = include "skein.claimClass" (dict "ctx" $ "component" .) }}{{ end }}
 ---
 {{ include "skein.workload" (dict "ctx" $ "component" .) }}
   template:
@@ -14,7 +16,7 @@
         {{- include "skein.fields" (dict "name" $component.volume "annotations" .annotations) | nindent 8 }}
       spec:
         {{- include "skein.fields" (dict "accessModes" (.accessModes | default (list "ReadWriteOnce")) "selector" .selector) | nindent 8 }}
-        {{- with coalesce .storageClassName .storageClass $.Values.global.storageClass }}
+        {{- with $class }}
         storageClassName: {{ if eq . "-" }}""{{ else }}{{ . }}{{ end }}
         {{- end }}
         resources: { requests: { storage: {{ .size }} } }

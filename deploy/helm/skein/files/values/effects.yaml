@@ -25,6 +25,7 @@ always:
   - tempo\.(securityContext|(image\.)?pullSecrets|service\.(ipFamilies|ipFamilyPolicy))
   - server\.(httpListenPort|logLevel)|storage\.trace\.backend|(global_)?overrides\.per_tenant_override_config
   - traces\.(otlp\.(grpc|http)|jaeger\.(grpc|thrift(Binary|Compact|Http))|zipkin|opencensus)\.(enabled|receiverConfig\.endpoint)
+  - traces\.otlp\.grpc\.port|queryFrontend\.service\.(httpMetrics|grpc)Port
   - tls\.(existingSecret|serverName)|access\.existingSecret|metricsGenerator\.enabled
   - serviceAccount\.(create|name|annotations|labels|imagePullSecrets|automountServiceAccountToken)
   - networkPolicy\.(enabled|from|gatewayFrom|ingress|allowExternal|explicitNamespacesSelector|egress\.(enabled|blockDNSResolution|ports|to))
@@ -45,12 +46,22 @@ configMap:
 # Unless useExternalConfig or config is set.
 sections:
   - multitenancyEnabled|streamOverHTTPEnabled|(tempo\.)?storage\.trace|server\.(logFormat|(grpc|http)_server_\w+)
-  - (distributor|ingester|querier|queryFrontend|compactor|metricsGenerator)\.config|queryFrontend\.mcp_server
+  - queryFrontend\.mcp_server
   - backendWorker\.config\.compaction|backendScheduler\.config\.provider\.compaction
   - traces\.(otlp\.(grpc|http)|jaeger\.(grpc|thrift(Binary|Compact|Http))|zipkin|opencensus)\.receiverConfig
   - memberlist\.(cluster_label|bind_addr|bind_port)
   - tempo\.(multitenancyEnabled|authEnabled|streamOverHttpEnabled|retention|receivers|server|ingester|querier|queryFrontend)
   - tempo\.(backendScheduler|backendWorker|metricsGenerator\.(enabled|remoteWriteUrl|processor|registry|storage))
+
+# The keys of each `config` that the chart tempo-distributed reads. Its values may have others, with which no process would start.
+# So with valuesOf: tempo-distributed only these count, and otherwise all.
+configKeys:
+  distributor: [log_received_traces, log_received_spans, log_discarded_spans, extend_writes, max_attribute_bytes, cost_attribution]
+  ingester: [trace_idle_period, flush_check_period, max_block_bytes, max_block_duration, complete_block_timeout, flush_all_on_shutdown]
+  querier: [frontend_worker, trace_by_id, search, max_concurrent_queries]
+  queryFrontend: [max_outstanding_per_tenant, max_retries, search, trace_by_id, metrics]
+  compactor: [compaction]
+  metricsGenerator: [processor, registry, storage, metrics_ingestion_time_range_slack]
 
 # In the mode SingleBinary.
 single:
@@ -68,7 +79,9 @@ refused:
     helm.sh/resource-policy=keep, name it in storage.trace.s3, and set minio.enabled=false
   enterprise\.enabled: the tokens and access policies of Grafana Enterprise Traces would not be checked. Use access instead
   traces\.kafka|tempo\.receivers\.kafka: Skein reads no spans from Kafka. Let a collector read the topic and send OTLP
-  (tempo\.)?overrides\.compaction: this would be a tenant named "compaction". Move it below overrides.defaults
+  (tempo\.)?overrides\.(compaction|metrics_generator|ingestion\.(rate_limit|burst_size)_bytes): >-
+    a section of limits would count as the name of a tenant here. Move it below overrides.defaults
+  tempo-distributed|tempo\.tempo: these are the values of a chart that includes Tempo's. Pass only the part below this key
   tempo\.persistence: the chart tempo does not read this either. Move it to the top, as persistence
   tempo\.compactor\.compaction\.block_retention: the chart tempo does not read this either. Set tempo.retention
   memberlist\.tls_enabled: gossip is not encrypted. It carries no spans; tls.existingSecret protects those
@@ -91,7 +104,7 @@ unneeded:
   gateway\.(extraArgs|livenessProbe|readinessProbe)|querier\.(service|appProtocol)|liveStore\.terminationGracePeriodSeconds: the chart decides this by itself
 
 # Any other value without effect stops the rendering if its path contains one of these words, unless it is `harmless`.
-serious: (?i)storage|persist|bucket|\b(s3|gcs|azure)\b|retention|tenan|override|tls|ssl|auth|secur|secret|password|access|networkPolicy|sourceRanges|serviceAccount
+serious: (?i)storage|persist|bucket|\b(s3|gcs|azure)\b|retention|tenant|tenancy|override|tls|ssl|auth|secur|secret|password|access|networkPolicy|sourceRanges|serviceAccount
 harmless:
   # All charts of an umbrella chart share these values.
   - global
