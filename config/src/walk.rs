@@ -133,6 +133,7 @@ impl Walk<'_> {
             Node::Key(Kind::Free) => {
                 *value = yaml::plain_below(path.last().map_or("", String::as_str), value.clone());
             }
+            Node::Key(Kind::Duration) if is_endless_timeout(path, value) => *value = "0s".into(),
             Node::Key(kind) => match typed(*kind, value) {
                 Ok(typed) => {
                     if let (Kind::Duration, Some(nanos @ 1..UNITLESS_NANOS_MAX)) =
@@ -207,6 +208,13 @@ impl Walk<'_> {
         let name = if path.is_empty() { "the file".to_owned() } else { path.join(".") };
         self.findings.errors.push(format!("{line}{name}: {problem}"));
     }
+}
+
+/// Returns true for a negative timeout of the HTTP server, which in Go means no limit.
+fn is_endless_timeout(path: &[String], value: &Value) -> bool {
+    path.last().is_some_and(|key| key.starts_with("http_server_"))
+        && yaml::text(value)
+            .is_some_and(|text| text.strip_prefix('-').and_then(parse_duration).is_some())
 }
 
 /// Reports a key or flag that has no effect, unless `value` is empty. If the key must not be
@@ -624,6 +632,14 @@ mod tests {
             warnings[2].text,
             "ingester_client, querier: not needed, as all parts run in one process"
         );
+    }
+
+    #[test]
+    fn a_negative_timeout_of_the_http_server_is_no_limit() {
+        let (config, findings) = checked("server: {http_server_idle_timeout: -1s}");
+        assert_eq!(findings, Findings::default());
+        assert_eq!(config["server"]["http_server_idle_timeout"].as_str(), Some("0s"));
+        assert_eq!(errors("shutdown_delay: -1s").len(), 1);
     }
 
     #[test]
