@@ -133,6 +133,11 @@ pub struct TenantCompaction {
     pub compaction_disabled: bool,
 }
 
+impl TenantCompaction {
+    /// A `block_retention` with which no block expires: a hundred years. 0 would mean the common one.
+    pub const ENDLESS_RETENTION: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
+}
+
 /// Returns the settings of single tenants. The scheduler asks again in every pass, so an
 /// implementation may reload them.
 pub trait TenantCompactions: Send + Sync + 'static {

@@ -15,7 +15,7 @@ use skein_base::{
 use skein_catalog::{BlockMeta, Blocklist};
 use skein_spans::BlockId;
 
-use super::{CompactionSettings, retention};
+use super::{CompactionSettings, TenantCompaction, retention};
 
 /// If the clock gains more than this between two passes, no block expires for as long.
 const JUMP: Duration = Duration::from_secs(24 * 3_600);
@@ -126,7 +126,8 @@ impl Safeguards {
 }
 
 fn shown(retention: Duration) -> String {
-    if retention.is_zero() { "for ever".to_owned() } else { format_duration(retention) }
+    let is_endless = retention.is_zero() || retention >= TenantCompaction::ENDLESS_RETENTION;
+    if is_endless { "for ever".to_owned() } else { format_duration(retention) }
 }
 
 #[cfg(test)]

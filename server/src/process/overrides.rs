@@ -34,9 +34,6 @@ use super::{ProcessContext, Task, user_overrides::UserOverrides};
 /// New limits apply when the file has had them for this long, or for one period if that is shorter.
 const SETTLING: Duration = Duration::from_secs(1);
 
-/// The retention of all tenants while their own is not known: a hundred years.
-const UNKNOWN_RETENTION: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
-
 /// Starts to read the file regularly.
 pub fn spawn(shared: &ProcessContext) -> Task {
     let (overrides, period) =
@@ -240,7 +237,7 @@ impl TenantCompactions for Overrides {
     fn compaction(&self, tenant: &TenantId) -> TenantCompaction {
         if !self.knows_tenants.load(Ordering::Acquire) {
             return TenantCompaction {
-                block_retention: UNKNOWN_RETENTION,
+                block_retention: TenantCompaction::ENDLESS_RETENTION,
                 ..self.defaults.compaction()
             };
         }
