@@ -309,6 +309,15 @@ test("the table of traces follows the selection", async () => {
   assert.ok(Number(await errors.innerText()) > 0);
 });
 
+test("an empty search says that a pattern cannot match numbers", async () => {
+  const span = { parent: -1, service: "crm", name: "call", kind: 1, start: 0, end: 1, attributes: { seats: 4 } };
+  const start = now - 6 * 3_600_000;
+  await send(receiver, [otlp(roll, [{ start, traceId: roll.hex(32), spans: [span] }])]);
+  const search = new URLSearchParams({ q: '{ span.seats =~ "4|100" }', from: start - 60_000, to: start + 60_000 });
+  await open(`/ui/search?${search}`);
+  await page.getByRole("status").filter({ hasText: "span.seats has numbers" }).waitFor();
+});
+
 test("a drag zooms a plot, and a series leads to its spans", async () => {
   await open("/ui/search?as=series");
   const series = page.getByRole("region", { name: "Series" });

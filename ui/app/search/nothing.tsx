@@ -1,7 +1,7 @@
 // Instead of an empty result: what would find something.
 
 import { useEffect, useState } from "preact/hooks";
-import { sql } from "../ask/api.ts";
+import { searchWarning, sql } from "../ask/api.ts";
 import { text, within } from "../ask/sql.ts";
 import { usePlace } from "../place.ts";
 import { clock, count, type Range } from "../time.ts";
@@ -43,6 +43,23 @@ function Without({ query, range }: { query: string; range: Range }) {
   );
 }
 
+/** Says that a pattern cannot match, because its attribute has numbers. */
+function PatternWarning({ query, range }: { query: string; range: Range }) {
+  const [warning, setWarning] = useState<string | null>(null);
+  useEffect(() => {
+    setWarning(null);
+    if (!/[=!]~/.test(query)) return;
+    const stop = new AbortController();
+    searchWarning(query, range, stop.signal).then(setWarning, () => {});
+    return () => stop.abort();
+  }, [query, range]);
+  return warning === null ? null : (
+    <p class="notice" role="status">
+      {warning}
+    </p>
+  );
+}
+
 /** Says where the latest match is, since most empty results have the wrong time. */
 export function Nothing({ query, range, utc }: { query: string; range: Range; utc: boolean }) {
   const { from, to } = range;
@@ -63,6 +80,7 @@ export function Nothing({ query, range, utc }: { query: string; range: Range; ut
         Nothing in {clock(from, utc)} – {clock(to, utc)}.
       </h2>
       {latest === null && <p>No span at any time matches this query.</p>}
+      <PatternWarning query={query} range={range} />
       <Without query={query} range={range} />
       {typeof latest === "number" && (
         <>
