@@ -7,13 +7,15 @@
 //! Keys are 256 random bits, so nobody can find them by trying, and a fast hash is enough.
 //!
 //! The file is read again when it has changed, which is checked for every request. If the new file
-//! cannot be used, the keys that were read before stay valid.
+//! cannot be used, the keys that were read before stay valid. They also stay valid while the file
+//! has been empty for less than [`EMPTY_FILE_GRACE`].
 
 use std::{
     collections::HashMap,
     fmt,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
@@ -35,6 +37,9 @@ const PREFIX: &str = "skein_";
 
 /// The random bytes in a key.
 const KEY_BYTES: usize = 32;
+
+/// The time that a script has to write the file after it has emptied it.
+const EMPTY_FILE_GRACE: Duration = Duration::from_secs(10);
 
 /// A line of the file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -120,7 +125,8 @@ impl KeyFile {
         let now = stamp(&self.path);
         {
             let (then, keys) = &*self.loaded.read();
-            if *then == now {
+            // During `script > keys.yaml` senders would get 401, after which they drop their spans.
+            if *then == now || now.is_some_and(was_just_emptied) {
                 return keys.clone();
             }
         }
@@ -145,6 +151,10 @@ impl fmt::Debug for KeyFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.path.display())
     }
+}
+
+fn was_just_emptied((modified, bytes): Stamp) -> bool {
+    bytes == 0 && modified.elapsed().is_ok_and(|age| age < EMPTY_FILE_GRACE)
 }
 
 fn read(path: &Path, admitted: &IntCounterVec) -> Result<Keys> {
@@ -240,6 +250,18 @@ mod tests {
         assert_eq!(names(), [Some("old".into()), Some("new".into())]);
         std::fs::write(&path, "# no key any more\n").unwrap();
         assert_eq!(names(), [None, None]);
+    }
+
+    #[test]
+    fn an_empty_file_removes_the_keys_only_if_it_stays_empty() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("keys.yaml");
+        std::fs::write(&path, line("old", "1").to_string()).unwrap();
+        let keys = KeyFile::open(&path, counters()).unwrap();
+        let emptied = std::fs::File::create(&path).unwrap();
+        assert!(keys.find("1").is_some());
+        emptied.set_modified(std::time::SystemTime::now() - EMPTY_FILE_GRACE).unwrap();
+        assert!(keys.find("1").is_none());
     }
 
     #[test]
