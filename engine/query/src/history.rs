@@ -114,7 +114,7 @@ impl QueryLog {
             text: cut(text),
             duration_nanos: 0,
             rows: 0,
-            error: Some("the client left before the end".to_owned()),
+            error: Some("the client left before the end, or read nothing for too long".to_owned()),
             stats: ScanStats::default(),
         };
         RunningQuery {
