@@ -8,7 +8,7 @@
 //! | [`queue`] | requests on the disk until they are accepted |
 //! | [`sender`] | sending, waiting, giving up |
 //! | [`target`] | one request, and the meaning of its answer |
-//! | [`relabel`], `md5` | `write_relabel_configs` |
+//! | [`relabel`] | `write_relabel_configs` |
 //! | `client`, `credentials` | certificates and proxies; passwords, tokens and signatures |
 //!
 //! Each tenant has a queue per target, and each queue sends one request at a time: the samples of
@@ -17,7 +17,6 @@
 pub mod batch;
 mod client;
 mod credentials;
-mod md5;
 pub mod messages;
 pub mod queue;
 pub mod relabel;

@@ -5,12 +5,12 @@ use std::{
     collections::{BTreeMap, HashMap},
 };
 
+use md5::{Digest, Md5};
 use regex::{Captures, Regex};
 use serde::{Deserialize, Serialize};
 use skein_base::error::{Error, Result};
 use skein_proto::remote_write_v2::Request;
 
-use super::md5::md5;
 use crate::scalars;
 
 /// An entry of `write_relabel_configs`, with the keys and defaults of Prometheus.
@@ -164,7 +164,9 @@ impl Rule {
             Action::Lowercase => set(labels, target_label, source.to_lowercase()),
             Action::Uppercase => set(labels, target_label, source.to_uppercase()),
             Action::HashMod => {
-                set(labels, target_label, (md5(source.as_bytes()) as u64 % modulus).to_string());
+                // Prometheus takes the last eight bytes of the digest.
+                let hash = u128::from_be_bytes(Md5::digest(source.as_bytes()).into()) as u64;
+                set(labels, target_label, (hash % modulus).to_string());
             }
             Action::Replace => {
                 if let Some(groups) = self.regex.captures(&source) {
