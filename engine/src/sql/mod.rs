@@ -9,7 +9,7 @@
 //! of [`source`](skein_source)). The rows of a trace lie together.
 //!
 //! DataFusion plans and runs the statement. It does not limit everything, so `limits`,
-//! `statements`, `planning`, `sizes` and `guards` add limits.
+//! `statements`, `harmless`, `planning`, `sizes` and `guards` add limits.
 //!
 //! | file | owns |
 //! |---|---|
@@ -36,7 +36,8 @@
 //! | `placeholders`, `names` | parameters and names of columns in the text of a statement |
 //! | `parameters`, `write` | parameters as JSON; rows as JSON, CSV, Arrow and Parquet |
 //! | `distinct` | dictionaries without repeated values, for rows that are sent as Arrow |
-//! | `limits`, `statements` | limits of a statement; functions and statements that are refused |
+//! | `limits`, `statements` | limits of a statement; statements that are refused |
+//! | `harmless` | functions that are removed, or checked before each call |
 //! | `planning`, `sizes` | statements that are too large to plan, or name too large a size |
 //! | `guards`, `widths` | memory that DataFusion does not count; the bytes of rows |
 //! | `formulas` | cells of CSV that a spreadsheet would run |
@@ -60,6 +61,7 @@ pub mod functions;
 pub mod grouping;
 pub mod groups;
 pub mod guards;
+mod harmless;
 mod limits;
 pub mod metrics_scan;
 mod names;

@@ -61,6 +61,7 @@ use super::{
     functions,
     grouping::GroupByCodes,
     guards::{FewBestGroups, guarded},
+    harmless::{FunctionMemory, make_harmless, short_operand},
     limits::{SentTotals, SqlLimits, reserve_large_rows},
     names,
     parameters::with_values,
@@ -68,8 +69,7 @@ use super::{
     percentiles, planning, running,
     scan::SpanRows,
     spelling::spell_constants,
-    statements::{self, FunctionMemory},
-    system,
+    statements, system,
     table::SqlTable,
     undivided::needs_one_process,
     utc, walk,
@@ -572,7 +572,7 @@ fn empty_context(
         .with_optimizer_rule(Arc::new(DistinctCounts))
         .with_physical_optimizer_rule(Arc::new(FewBestGroups))
         .with_physical_optimizer_rule(Arc::new(GroupByCodes));
-    let builder = statements::make_harmless(with_own_functions(builder), memory);
+    let builder = make_harmless(with_own_functions(builder), memory);
     let builder = match &parts.distribution {
         Some(Distribution(distributed)) => distributed(builder),
         None => builder,
@@ -591,11 +591,11 @@ fn with_own_functions(builder: SessionStateBuilder) -> SessionStateBuilder {
 /// their results.
 pub fn with_statement_functions(builder: SessionStateBuilder, pool: Pool) -> SessionStateBuilder {
     let memory = Arc::new(OnceLock::from(pool));
-    let mut builder = statements::make_harmless(with_own_functions(builder), &memory);
+    let mut builder = make_harmless(with_own_functions(builder), &memory);
     builder
         .scalar_functions()
         .get_or_insert_default()
-        .extend([statements::short_operand(), functions::attr()].map(Arc::new));
+        .extend([short_operand(), functions::attr()].map(Arc::new));
     builder
 }
 

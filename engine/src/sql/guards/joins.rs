@@ -27,7 +27,7 @@ use super::{
 use crate::{
     memory::pool_of,
     sql::{
-        statements::most_items,
+        harmless::most_items,
         widths::{Repeats, in_pieces},
     },
 };
