@@ -50,7 +50,7 @@ pub struct Arguments {
     /// How to show the rows. Default: the ending of the file of --output, or else a table.
     #[arg(long, value_enum, ignore_case = true)]
     format: Option<Format>,
-    /// What happens to cells of CSV that a spreadsheet would run, such as =1+1: warn, keep (without
+    /// How to treat cells of CSV that a spreadsheet would run, such as =1+1: warn, keep (without
     /// a warning), or escape (with a ' before them).
     #[arg(long, default_value = "warn", value_name = "HOW")]
     formulas: Formulas,

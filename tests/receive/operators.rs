@@ -1,4 +1,4 @@
-//! What senders and operators learn about spans that are received, refused or cannot be replayed.
+//! Statuses and log lines about spans that are received, refused or cannot be replayed.
 
 use serde_json::json;
 use skein_proto::otlp::trace::v1::Status;

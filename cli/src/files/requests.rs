@@ -46,7 +46,7 @@ pub(super) struct Requests<P> {
     /// one.
     foreign: RequestBuilder,
     foreign_position: Position,
-    /// The same for spans of console exporters.
+    /// Spans of console exporters that wait to be sent, and the position of the first one.
     printed: TracesData,
     printed_position: Position,
     left_out: LeftOut,

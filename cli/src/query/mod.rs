@@ -74,7 +74,7 @@ pub struct Arguments {
     /// `--explain=analyze` runs it and shows what each node read.
     #[arg(long, value_enum, num_args = 0..=1, require_equals = true, default_missing_value = "plan")]
     explain: Option<Explain>,
-    /// What happens to cells of CSV that a spreadsheet would run, such as =1+1: warn, keep (without
+    /// How to treat cells of CSV that a spreadsheet would run, such as =1+1: warn, keep (without
     /// a warning), or escape (with a ' before them).
     #[arg(long, default_value = "warn", value_name = "HOW")]
     formulas: Formulas,

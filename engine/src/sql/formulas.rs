@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use skein_base::error::Error;
 
-/// What happens to a cell that a spreadsheet would run.
+/// The treatment of a cell that a spreadsheet would run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Formulas {
     /// It stays as it is, and the user gets a warning.

@@ -9,7 +9,7 @@ const PARTS_MAX: f64 = 100_000.0;
 const STEPS_MAX: f64 = 2_000_000.0;
 /// The steps for the type of an operator's result, if the types of its operands are known.
 const OPERATOR_STEPS: f64 = 0.25;
-/// The same for arithmetic, which DataFusion tries out on empty arrays.
+/// The steps for the type of an arithmetic result. DataFusion tries the operator on empty arrays.
 const ARITHMETIC_STEPS: f64 = 4.0;
 /// A text counts as one more part for each so many bytes.
 const BYTES_PER_PART: usize = 128;
