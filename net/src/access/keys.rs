@@ -260,7 +260,8 @@ mod tests {
         let keys = KeyFile::open(&path, counters()).unwrap();
         let emptied = std::fs::File::create(&path).unwrap();
         assert!(keys.find("1").is_some());
-        emptied.set_modified(std::time::SystemTime::now() - EMPTY_FILE_GRACE).unwrap();
+        let (modified, _) = stamp(&path).unwrap();
+        emptied.set_modified(modified - EMPTY_FILE_GRACE).unwrap();
         assert!(keys.find("1").is_none());
     }
 
