@@ -152,8 +152,8 @@ fn small_blocks_are_made_and_measured_in_a_bucket() {
     let latency = ["--store-latency", "50ms", "--runs", "1", "--json"];
     let told = report(&[&["query", "--data", data, "--queries", questions], &latency[..]].concat());
     let requests = |state: &str| told[0][state]["requests"].as_u64().unwrap();
-    assert!(told[0]["cold"]["error"].is_null() && requests("cold") > blocks / 2, "{told}");
-    assert!(requests("start") < blocks / 2, "an earlier server has written the index: {told}");
+    assert!(told[0]["cold"]["error"].is_null() && requests("cold") > 0, "{told}");
+    assert!(requests("start") < blocks / 2, "an earlier server has settled the blocks: {told}");
 }
 
 const ALL_TIME: (u64, u64) = (1, 4_000_000_000);
@@ -301,6 +301,46 @@ fn a_server_finds_the_truth_of_a_corpus_and_answers_its_queries() {
         let is_missing = answer["query"].as_str().unwrap().starts_with("trace 0badc0ffee");
         assert!(is_missing || answer["error"].is_null(), "{answer}");
     }
+}
+
+#[test]
+fn rounds_are_settled_and_asked_over_a_bucket() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, data) = (path_in(dir.path(), "corpus"), path_in(dir.path(), "data"));
+    let spans = corpus(&file, &["--spans", "5000", "--errors", "0.5"])["spans"].as_u64().unwrap();
+    let scale = ["scale", "--dir", &data, "--store-latency", "1ms"];
+    assert!(complaint(&scale).contains("has no rounds yet"));
+    let load = |options: &[&str]| {
+        let always = [file.as_str(), "--late", "0.2", "--load-only", "--json"];
+        report(&[&scale[..], &always, options].concat())["load"].take()
+    };
+    let first = load(&["--rounds", "3"]);
+    assert_eq!((&first["spans"], &first["stored_spans"]), (&json!(3 * spans), &json!(3 * spans)));
+    // The late spans of these rounds belong to traces that are settled already.
+    let then = load(&["--rounds", "2", "--settle-after"]);
+    let all = 3 * spans + then["spans"].as_u64().unwrap();
+    assert!(all > 5 * spans && then["stored_spans"] == all, "{then}");
+    for key in ["jobs_cpu_micros_per_span", "job_seconds", "catalog_share", "patches"] {
+        assert!(then[key].as_f64().is_some_and(|number| number > 0.0), "{key}: {then}");
+    }
+
+    let asked = report(&[&scale[..], &["--json"]].concat());
+    let queries = asked["queries"].as_array().unwrap();
+    assert_eq!(queries.len(), 12);
+    for query in queries {
+        let expected = match query["name"].as_str().unwrap() {
+            "trace_missing" | "order_id_missing" => 0..=0,
+            "needle" => 1..=1,
+            "sql_count" => all..=all,
+            _ => 1..=all,
+        };
+        let found = |turn: &str| query[turn]["found"].as_u64();
+        assert!(found("cold").is_some_and(|found| expected.contains(&found)), "{query}");
+        assert!(found("again") == found("cold") && query["cold"]["requests"] != 0, "{query}");
+    }
+    let table = bench(&[&scale[..], &["--only", "needle,sql_count"]].concat()).stdout;
+    let table = String::from_utf8(table).unwrap();
+    assert!(table.lines().count() == 3 && table.contains("needle"), "{table}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! answer may leave out spans in silence.
 //!
 //! All the while, the bucket takes 50 ms per request, dead ingesters leave logs of half an hour,
-//! clients do not read their answers, and each process must stay within 512 MiB.
+//! clients do not read their answers, blocks are settled, and each process must stay within 512 MiB.
 //!
 //! Time is divided into windows of a minute. Each window belongs to one client, which fills it with
 //! spans and closes it when all of them are acknowledged. From then on, every answer must have
@@ -14,6 +14,7 @@
 //! which every second process runs. Then old logs are short and all clients read, because released
 //! versions do not stand more.
 
+mod catalog;
 pub mod fleet;
 pub mod old_log;
 
@@ -36,6 +37,7 @@ use skein_proto::otlp::trace::v1::Span;
 use tempfile::TempDir;
 
 use self::{
+    catalog::{CatalogFault, CatalogFaults, ROOTS, urge},
     fleet::{Fleet, Link, can_relay, other_binary},
     old_log::{RECORDS, SEGMENTS, SEGMENTS_OF_HALF_AN_HOUR, leave_log},
 };
@@ -250,6 +252,17 @@ fn leave_old_logs(ledger: &Ledger, bucket: &Bucket) {
     }
 }
 
+/// Asks for the blocks of one tenant after the other to be settled. By itself, the scheduler would
+/// wait for minutes.
+fn urge_settling(ledger: &Ledger, bucket: &Bucket) {
+    for tenant in (0..).map(tenant_of) {
+        if !ledger.goes_on_after(Duration::from_millis(500)) {
+            return;
+        }
+        urge(bucket, &tenant);
+    }
+}
+
 /// Asks for huge answers and reads none of them. Connects anew from time to time, because processes
 /// are killed.
 fn pause_reading(ledger: &Ledger, clients: &[Client]) {
@@ -338,12 +351,14 @@ enum Recovery {
     Continue(usize),
     Connect(usize),
     Store,
+    Catalog,
 }
 
 /// Causes faults in a cluster, and ends each of them after some time.
 struct Chaos<'a> {
     fleet: &'a mut Fleet,
     bucket: &'a Bucket,
+    catalog: &'a CatalogFaults,
     random: StdRng,
     recoveries: Vec<(Instant, Recovery)>,
     counts: BTreeMap<&'static str, u32>,
@@ -372,6 +387,7 @@ impl Chaos<'_> {
                     self.fleet.members[at].link.send_replace(Link::Whole);
                 }
                 Recovery::Store => self.bucket.fail(Faults::default()),
+                Recovery::Catalog => self.catalog.set(None),
             }
         }
     }
@@ -381,7 +397,7 @@ impl Chaos<'_> {
         let has_fault = |at: usize| {
             self.recoveries.iter().any(|(_, recovery)| match recovery {
                 Recovery::Start(of) | Recovery::Continue(of) | Recovery::Connect(of) => *of == at,
-                Recovery::Store => false,
+                Recovery::Store | Recovery::Catalog => false,
             })
         };
         let all: Vec<usize> = (0..self.fleet.members.len())
@@ -399,7 +415,7 @@ impl Chaos<'_> {
         }
         let Some(at) = self.victim() else { return };
         let name = self.fleet.members[at].name.clone();
-        match self.random.random_range(0..100) {
+        match self.random.random_range(0..115) {
             0..35 => {
                 self.tell("killed", &name);
                 self.fleet.members[at].kill();
@@ -425,6 +441,12 @@ impl Chaos<'_> {
                 self.tell("store", &format!("{faults:?}"));
                 self.bucket.fail(faults);
                 self.later(1.0..8.0, Recovery::Store);
+            }
+            85..100 => {
+                let fault = CatalogFault::random(&mut self.random);
+                self.tell("catalog", &format!("{fault:?}"));
+                self.catalog.set(Some(fault));
+                self.later(1.0..8.0, Recovery::Catalog);
             }
             _ => self.scale(),
         }
@@ -454,6 +476,7 @@ impl Chaos<'_> {
 struct Trial {
     fleet: Fleet,
     bucket: Arc<Bucket>,
+    catalog: CatalogFaults,
     /// The most memory that a process has taken, and its name.
     peak: Option<(u64, String)>,
     ledger: Arc<Ledger>,
@@ -475,16 +498,23 @@ impl Trial {
             .unwrap();
         println!("everything is in {}", dir.path().display());
         let bucket = Arc::new(start_bucket(Rules::default()));
-        bucket.intercept(|_| async {
-            tokio::time::sleep(BUCKET_LATENCY).await;
-            None
+        let catalog = CatalogFaults::default();
+        bucket.intercept({
+            let catalog = catalog.clone();
+            move |request| {
+                let (delay, status) = catalog.fate(&request);
+                async move {
+                    tokio::time::sleep(BUCKET_LATENCY + delay).await;
+                    status
+                }
+            }
         });
         let mut s3 = bucket.s3();
         let access = json!({
             "access_key": "test", "secret_key": "test", "forcepathstyle": true, "region": "us-east-1",
         });
         merge(&mut s3, access);
-        // Blocks are written, merged and listed all the time.
+        // Blocks are written, settled and listed all the time.
         let settings = json!({
             "multitenancy_enabled": true,
             "memory": { "limit_bytes": MEMORY_BYTES },
@@ -524,7 +554,9 @@ impl Trial {
             let (ledger, clients) = (ledger.clone(), frontends.clone());
             std::thread::spawn(move || wait(read(&ledger, &clients, random(WRITERS + reader))))
         }));
-        Some(Self { fleet, bucket, peak: None, ledger, clients, settings, _dir: dir })
+        let (urging, urged) = (ledger.clone(), bucket.clone());
+        clients.push(std::thread::spawn(move || urge_settling(&urging, &urged)));
+        Some(Self { fleet, bucket, catalog, peak: None, ledger, clients, settings, _dir: dir })
     }
 
     /// Adds dead ingesters with old logs, and clients that do not read.
@@ -561,6 +593,13 @@ impl Trial {
                 last.clone_from(&unready);
             }
             unready.is_empty()
+        });
+        // No root is made while a process of a released version runs.
+        until("a root for each tenant", PATIENCE, || {
+            let mut tenants: Vec<String> = ledger.closed().into_keys().map(tenant_of).collect();
+            tenants.retain(|tenant| self.bucket.object(&format!("{ROOTS}{tenant}")).is_none());
+            tenants.iter().for_each(|tenant| urge(&self.bucket, tenant));
+            tenants.is_empty() || other_binary().is_some()
         });
         let mut findings = Findings::new();
         let closed = ledger.closed();
@@ -644,6 +683,7 @@ fn faults_lose_and_double_nothing() {
     let mut chaos = Chaos {
         fleet: &mut trial.fleet,
         bucket: &trial.bucket,
+        catalog: &trial.catalog,
         random: StdRng::seed_from_u64(seed.wrapping_sub(1)),
         recoveries: Vec::new(),
         counts: BTreeMap::new(),

@@ -109,7 +109,7 @@ use skein_traceql::QueryBody;
 use skein_wire::peers::Peers;
 use tokio::{net::TcpListener, runtime::Runtime};
 
-use crate::ports::locked_listener;
+use crate::{ports::locked_listener, settling::settler::poller};
 
 /// A deadline for what must happen soon.
 const SOON: Duration = Duration::from_secs(30);
@@ -230,6 +230,24 @@ impl TestCluster {
     /// Returns the service that runs SQL on this cluster.
     pub fn sql(&self) -> &dyn SqlService {
         &*self.coordinator
+    }
+
+    /// Lets all processes read the markers and the root in the store.
+    pub async fn refresh(&self) {
+        for catalog in self.nodes.iter().map(|node| &node.catalog).chain([&self.catalog]) {
+            poller(&self.store, catalog).refresh(&TenantId::single()).await.unwrap();
+        }
+    }
+
+    /// Returns the live spans of a worker.
+    pub fn live(&self, worker: usize) -> &TestLive {
+        &self.nodes[worker].live
+    }
+
+    /// Returns the bytes that each process has read from the store, the coordinator first.
+    pub fn bytes_read(&self) -> Vec<u64> {
+        let workers = self.nodes.iter().map(|node| &node.reads);
+        [&self.reads].into_iter().chain(workers).map(StoreMetrics::read_bytes).collect()
     }
 
     async fn start_with(
@@ -688,7 +706,12 @@ async fn traces_names_and_values_equal_those_of_one_process() {
         for tag in
             ["name", "span.region", "resource.service.name", "span.http.status_code", "status"]
         {
-            let values = TagValuesRequest { tag: tag.into(), filter: filter.clone(), window: None };
+            let values = TagValuesRequest {
+                tag: tag.into(),
+                filter: filter.clone(),
+                window: None,
+                ..Default::default()
+            };
             let ours = cluster.tag_values(&tenant, values.clone(), None).await.unwrap().values;
             assert_eq!(ours, one.tag_values(&tenant, values, None).await.unwrap().values, "{tag}");
             assert!(!ours.is_empty(), "{tag}");
@@ -739,7 +762,8 @@ async fn a_wrong_query_is_the_users_mistake() {
         .await
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
-    let values = TagValuesRequest { tag: "{".into(), filter: None, window: None };
+    let values =
+        TagValuesRequest { tag: "{".into(), filter: None, window: None, ..Default::default() };
     assert_eq!(
         cluster.tag_values(&TenantId::single(), values, None).await.unwrap_err().kind(),
         ErrorKind::Invalid

@@ -88,8 +88,8 @@ impl Source {
 fn fifty_kills_lose_and_double_nothing() {
     let seed = harness::seed("fifty_kills_lose_and_double_nothing");
     let mut random = StdRng::seed_from_u64(seed);
-    // With these settings, spans are cut, written to blocks and merged all the time. So a kill can
-    // hit each of these steps.
+    // With these settings, spans are cut and written to blocks all the time, and most rounds ask for a
+    // settle. So a kill can hit each of these steps.
     let mut server = Server::start(json!({
         "ingester": { "trace_idle_period": "100ms", "flush_check_period": "50ms", "max_block_duration": "300ms", "max_block_bytes": 65_536 },
         "compactor": { "compaction": { "compaction_cycle": "100ms" } },
@@ -98,11 +98,11 @@ fn fifty_kills_lose_and_double_nothing() {
     let mut all = Sent::default();
     let mut findings = Findings::new();
     for round in 1..=KILLS as u64 {
-        let flush_after = random.random_bool(0.6).then(|| random.random_range(1..=40));
+        let settle_after = random.random_bool(0.6).then(|| random.random_range(1..=40));
         let plan = KillPlan {
             after_acknowledged: random.random_range(0..=60),
             then: Duration::from_micros(random.random_range(0..30_000)),
-            flush_after,
+            settle_after,
         };
         let sent = load_until_killed(&mut server, round, random.random(), &plan);
         server.restart();
@@ -114,6 +114,9 @@ fn fifty_kills_lose_and_double_nothing() {
     check(&mut findings, server.client(), &all);
     server.client().flush();
     findings.within("at the end, flushed");
+    check(&mut findings, server.client(), &all);
+    server.client().settle();
+    findings.within("at the end, settled");
     check(&mut findings, server.client(), &all);
     let acknowledged: usize = all.acknowledged.values().map(BTreeSet::len).sum();
     let unknown: usize = all.unknown.values().map(BTreeSet::len).sum();
@@ -129,7 +132,7 @@ fn fifty_kills_lose_and_double_nothing() {
 struct KillPlan {
     after_acknowledged: u64,
     then: Duration,
-    flush_after: Option<u64>,
+    settle_after: Option<u64>,
 }
 
 fn load_until_killed(server: &mut Server, round: u64, seed: u64, plan: &KillPlan) -> Sent {
@@ -154,7 +157,7 @@ fn load_until_killed(server: &mut Server, round: u64, seed: u64, plan: &KillPlan
                 })
             })
             .collect();
-        if let Some(after) = plan.flush_after {
+        if let Some(after) = plan.settle_after {
             let client = client.clone();
             scope.spawn(move || {
                 while acknowledged.load(Ordering::Relaxed) < after
@@ -163,14 +166,7 @@ fn load_until_killed(server: &mut Server, round: u64, seed: u64, plan: &KillPlan
                     std::thread::park_timeout(Duration::from_micros(200));
                 }
                 // The kill may well come before the answer.
-                let _ = wait(client.try_request(
-                    client.addresses.http,
-                    "POST",
-                    "/flush",
-                    &[],
-                    &[],
-                    Vec::new(),
-                ));
+                let _ = wait(client.try_settle());
             });
         }
         let deadline = Instant::now() + PATIENCE;

@@ -53,7 +53,8 @@ fn pyarrow_and_duckdb_count_by_service() {
 }
 
 /// `tests/formats` holds the log and the blocks of each released version, as its process left them
-/// when it was killed. If it ran with other settings than the defaults, they lie beside them.
+/// when it was killed. If it ran with other settings than the defaults, they lie beside them. The
+/// answers are right at once, and after the blocks are settled.
 #[test]
 fn data_of_released_versions_opens_whole() {
     let mut findings = Findings::new();
@@ -73,7 +74,14 @@ fn data_of_released_versions_opens_whole() {
         let answers: Vec<(String, String, usize, u64)> =
             serde_json::from_slice(&std::fs::read(release.join("answers.json")).unwrap()).unwrap();
         // The second start reads the log that this version has written itself.
-        for start in ["first start", "second start"] {
+        for start in ["first start", "second start", "settled", "settled and restarted"] {
+            if start == "settled" {
+                server.client().settle();
+                for (tenant, ..) in &answers {
+                    let root = server.blocks().join("@catalog/roots").join(tenant);
+                    findings.holds(tenant, root.is_file(), || "has no root".to_owned());
+                }
+            }
             for (tenant, query, traces, matched) in &answers {
                 let reply =
                     wait(server.client().search(tenant, query, (1_600_000_000, 1_800_000_000), 1))

@@ -321,6 +321,18 @@ impl Client {
         assert_eq!(reply.status, 204, "/flush: {}", reply.text());
     }
 
+    /// Flushes everything, and returns when all blocks are settled.
+    pub fn settle(&self) {
+        let reply = wait(self.try_settle()).unwrap();
+        assert_eq!(reply.status, 204, "/flush?settle=true: {}", reply.text());
+    }
+
+    /// Works like [`settle`](Self::settle), for a process that may fail or die.
+    pub async fn try_settle(&self) -> Result<Reply, reqwest::Error> {
+        let settle = [("settle", "true")];
+        self.try_request(self.addresses.http, "POST", "/flush", &settle, &[], Vec::new()).await
+    }
+
     /// Posts a body to the OTLP HTTP receiver.
     pub async fn post(
         &self,
@@ -499,12 +511,17 @@ impl Server {
 
     /// Starts the process on the same folder; returns when it is ready.
     pub fn restart(&mut self) {
+        self.restart_with(binary());
+    }
+
+    /// Works like [`restart`](Self::restart), with the binary of any version.
+    pub fn restart_with(&mut self, binary: &Path) {
         assert!(self.process.is_none(), "the process still runs");
         self.starts += 1;
         let config = self.dir.path().join("skein.yaml");
         std::fs::write(&config, serde_yaml_ng::to_string(&self.settings).unwrap()).unwrap();
         let stderr = self.dir.path().join(format!("stderr-{}.log", self.starts));
-        let mut child = Command::new(binary())
+        let mut child = Command::new(binary)
             .arg(format!("-config.file={}", config.display()))
             .current_dir(self.dir.path())
             .stdin(Stdio::null())

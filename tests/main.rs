@@ -10,6 +10,7 @@
 //! | `sql_truth` | figures of the truth files in SQL; `traceql()` finds what the search API finds |
 //! | `stores` | the same over S3 and Azure servers that the tests start |
 //! | `durability` | no acknowledged span is lost or doubled by SIGKILL, a torn log or a full disk |
+//! | `settling` | settling changes no answer, whatever fails; the cost of a query follows its answer and not the store |
 //! | `defence` | mistakes of operators, old logs, little memory and awkward clients delete nothing and stop nobody |
 //! | `receive` | good and bad OTLP input; accepted spans come back as they were sent |
 //! | `api` | wrong parameters and special cases of the HTTP API |
@@ -24,6 +25,7 @@
 //! | `bench` | a server and DuckDB answer the same over the same blocks |
 //! | `cluster` | a coordinator and three workers answer as one process does |
 //! | `processes` | a cluster of real processes answers like one, and goes on when an ingester is killed |
+//! | `shards` | a quiet tenant has one ingester, and a busy one gets more |
 //! | `chaos` | a cluster loses and doubles nothing while processes, connections and the store fail |
 //! | `flight` | pyarrow, ADBC, DuckDB and Polars read spans over Arrow Flight; hostile messages are refused |
 //! | `tail` | matches as they arrive over Arrow Flight, across flushes, until either side leaves; slow clients |
@@ -89,7 +91,9 @@ mod receive;
 mod receivers_protocols;
 mod receivers_senders;
 mod senders;
+mod settling;
 mod sha256;
+mod shards;
 mod sql;
 mod sql_truth;
 mod stalling_store;

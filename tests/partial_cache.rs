@@ -1,17 +1,14 @@
 //! Metrics queries with and without the cache of partial series. The answers must be the same,
-//! whatever the window and the step, while spans are written, flushed and merged. A row group whose
+//! whatever the window and the step, while spans are written, flushed and settled. A row group whose
 //! partial series are in the cache must not be read again.
 
 use std::sync::Arc;
 
-use object_store::{ObjectStore, memory::InMemory};
+use object_store::memory::InMemory;
 use prometheus::Registry;
 use prost::Message;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use skein_base::{tenant::TenantId, time::intervals::Intervals};
-use skein_blocks::native::{put::put_block, writer::write_block};
-use skein_catalog::{BlockMeta, Catalog, CatalogMetrics};
-use skein_compact::{BlockMerger, Merger};
 use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_proto::otlp::{
     common::v1::{AnyValue, KeyValue, any_value::Value},
@@ -19,10 +16,13 @@ use skein_proto::otlp::{
     trace::v1::{ResourceSpans, ScopeSpans, Span, Status, TracesData, span::Event},
 };
 use skein_query::{MetricsRequest, MetricsResult, QueryService};
-use skein_spans::{BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy};
+use skein_spans::{BlockId, builder::SpanBuilder, schema::ColumnPolicy};
 use skein_testkit::sources::{TestLive, generation};
 
-use crate::harness::{self, wait};
+use crate::{
+    harness::{self, wait},
+    settling::settler::{Habits, Settler},
+};
 
 const SECOND: u64 = 1_000_000_000;
 /// Spans begin from this second on, and within this many seconds.
@@ -52,8 +52,7 @@ const QUERIES: [&str; 14] = [
 /// Two engines over the same spans, and the spans' way from memory into blocks.
 struct World {
     random: StdRng,
-    store: Arc<dyn ObjectStore>,
-    catalog: Arc<Catalog>,
+    settler: Settler,
     live: Arc<TestLive>,
     /// Spans that are not in a block yet.
     head: (BlockId, Vec<ResourceSpans>),
@@ -68,21 +67,21 @@ struct World {
 
 impl World {
     fn new(seed: u64, split_in: u64) -> Self {
-        let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+        // Half of the worlds keep their blocks apart, so that patches hide rows of cached row groups.
+        let habits = Habits { merges: seed.is_multiple_of(2), ..Habits::PLAIN };
+        let settler = Settler::new(Arc::new(InMemory::new()), habits);
         let live = Arc::new(TestLive::default());
         let engine = |partial_cache_bytes| {
             let settings =
                 EngineSettings { partitions: 2, partial_cache_bytes, ..EngineSettings::default() };
-            Engine::new(store.clone(), catalog.clone(), live.clone(), settings)
+            Engine::new(settler.store.clone(), settler.catalog.clone(), live.clone(), settings)
         };
         let (cached, plain, registry) = (engine(64 << 20), engine(0), Registry::new());
         cached.register(&registry).unwrap();
         let head = (BlockId::random(), Vec::new());
         Self {
             random: StdRng::seed_from_u64(seed),
-            store,
-            catalog,
+            settler,
             live,
             head,
             flushes: 0,
@@ -114,24 +113,9 @@ impl World {
         if spans.is_empty() {
             return;
         }
-        let set = set_of(&spans);
-        let objects = write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)).unwrap();
-        self.catalog
-            .add_block(put_block(&*self.store, &TenantId::single(), id, objects).await.unwrap());
+        self.settler.write(&TenantId::single(), id, set_of(&spans), ColumnPolicy::BLOCK).await;
         self.live.replace(Vec::new());
         self.flushes += 1;
-    }
-
-    /// Merges two blocks, if there are at least two.
-    async fn merge(&mut self) {
-        let tenant = TenantId::single();
-        let blocks: Vec<Arc<BlockMeta>> =
-            self.catalog.snapshot(&tenant).blocklist.overlapping(None).take(2).cloned().collect();
-        if blocks.len() == 2 {
-            let merged =
-                BlockMerger::new(self.store.clone()).merge(&tenant, &blocks).await.unwrap();
-            self.catalog.add_block(merged);
-        }
     }
 
     /// Asks both engines, the one with the cache twice.
@@ -299,7 +283,7 @@ fn answers_with_and_without_the_cache_are_equal_while_spans_move() {
                 world.flush().await;
                 world.check().await;
                 if step % 2 == 1 {
-                    world.merge().await;
+                    world.settler.settle(&TenantId::single()).await;
                     world.check().await;
                 }
             }

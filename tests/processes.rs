@@ -43,7 +43,11 @@ impl Processes {
     /// Starts a cluster that asks for keys. The command itself asks it for its members.
     fn start_with_key(arguments: &[&str], key: &str) -> Self {
         let dir = TempDir::new().unwrap();
-        let mut settings = json!({ "cluster": { "join_wait": harness::JOIN_WAIT } });
+        // Tests send so little that each tenant would have only one ingester.
+        let mut settings = json!({
+            "cluster": { "join_wait": harness::JOIN_WAIT },
+            "overrides": { "defaults": { "ingestion": { "tenant_shard_size": 100 } } },
+        });
         // The command takes only one `--config`.
         let mut arguments = arguments.to_vec();
         if let Some(at) = arguments.iter().position(|argument| *argument == "--config") {
@@ -231,11 +235,10 @@ fn workers_merge_blocks_for_a_scheduler_in_another_process() {
     load(client.addresses.otlp_http);
     let all = spans(&client);
     assert!(all > 10_000.0, "{all}");
-    for name in ["ingester-0", "ingester-1"] {
-        let to = cluster.at(name, "http");
-        let flushed = wait(client.try_request(to, "POST", "/flush", &[], &[], Vec::new()));
-        assert_eq!(flushed.unwrap().status, 204, "{name}");
-    }
+    let ingesters = ["ingester-0", "ingester-1"]
+        .map(|name| Client::new(Addresses { http: cluster.at(name, "http"), ..client.addresses }));
+    ingesters.iter().for_each(Client::flush);
+    ingesters[0].settle();
     let merged_by = |name: &str| {
         let worker = Client::new(Addresses { http: cluster.at(name, "http"), ..client.addresses });
         worker.metric("tempodb_compaction_blocks_total").unwrap_or(0.0)

@@ -93,8 +93,8 @@ impl StallingStore {
         Self { address, shared }
     }
 
-    /// Waits until nobody has read anything for a second. After its start, a process reads traces
-    /// that lie in several blocks ahead of queries.
+    /// Waits until nobody has read anything for a second. After its start, a process tries to
+    /// settle its blocks.
     pub fn until_quiet(&self) {
         let (mut reads, mut since) = (self.reads(), Instant::now());
         until("the store to be left alone", PATIENCE, || {

@@ -6,7 +6,13 @@ mod answers;
 mod quirks;
 pub mod spans;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
 use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 use serde_json::{Value, json};
@@ -82,9 +88,10 @@ fn check(store: &str, storage: Value) {
     check_all(&server, "live", Depth::Figures);
     server.client().flush();
     check_all(&server, "flushed", Depth::Everything);
+    server.client().settle();
     server.stop();
     server.restart();
-    check_all(&server, "restarted", Depth::Figures);
+    check_all(&server, "settled and restarted", Depth::Figures);
     server.stop();
     // A new server only needs the store to find all spans.
     let elsewhere = Server::start(settings);
@@ -472,13 +479,14 @@ fn small_blocks_on_a_slow_store_do_not_hold_up_senders() {
 }
 
 #[test]
-fn a_new_process_finds_the_values_of_small_blocks_in_their_index() {
+fn a_new_process_finds_the_values_of_small_blocks_in_their_period() {
     const BLOCKS: u64 = 60;
     let bucket = start_bucket(Rules::default());
     let mut s3 = bucket.s3();
     merge(&mut s3, json!({ "access_key": "a", "secret_key": "b" }));
     let mut server = Server::start(json!({
-        "compactor": { "disabled": true },
+        "overrides": { "defaults": { "compaction": { "compaction_disabled": true } } },
+        "compactor": { "compaction": { "compaction_cycle": "24h" } },
         "storage": { "trace": { "backend": "s3", "s3": s3, "local": null } },
     }));
     let send = |server: &Server, n: u64| {
@@ -492,14 +500,10 @@ fn a_new_process_finds_the_values_of_small_blocks_in_their_index() {
         send(&server, n);
         server.client().flush();
     }
+    server.client().settle();
     server.stop();
     server.restart();
-    until("the attribute index to be written", PATIENCE, || {
-        bucket.objects().iter().any(|key| key.ends_with("t/attributes.pb.zst"))
-    });
-    server.stop();
-    server.restart();
-    // The index lacks the next block and the live span after it.
+    // The period lacks the next block and the live span after it.
     send(&server, BLOCKS + 1);
     server.client().flush();
     send(&server, BLOCKS + 2);
@@ -509,9 +513,25 @@ fn a_new_process_finds_the_values_of_small_blocks_in_their_index() {
     let expected =
         (4..=BLOCKS + 2).map(|n| json!({ "type": "string", "value": format!("work {n:02}") }));
     assert_eq!(answer["tagValues"], Value::Array(expected.collect()));
-    let hits = server.client().metric("skein_attribute_index_hits_total").unwrap();
-    assert!(hits > 45.0, "{hits} blocks");
-    assert_eq!(server.client().metric("skein_attribute_index_failures_total"), Some(0.0));
+
+    // The names of a period answer for whole hours, so no settled block is opened.
+    server.stop();
+    server.restart();
+    let reads = Arc::new(AtomicU64::new(0));
+    bucket.intercept({
+        let reads = reads.clone();
+        move |request| {
+            reads.fetch_add(
+                (request.contains(" t/") && request.ends_with(".parquet")).into(),
+                SeqCst,
+            );
+            async { None }
+        }
+    });
+    let hours = [("start", "1699990000"), ("end", "1700010000")];
+    let answer = wait(server.client().get("t", "/api/v2/search/tag/name/values", &hours)).json();
+    assert_eq!(answer["tagValues"].as_array().unwrap().len() as u64, BLOCKS + 2);
+    assert!(reads.load(SeqCst) < BLOCKS / 4, "{reads:?} reads of blocks");
 
     // The details of traces from this many blocks are read on several CPUs.
     let search = [window[0], window[1], ("q", "{ }"), ("limit", "100")];

@@ -23,11 +23,11 @@ use crate::{
 };
 
 const FORMATS: [&str; 2] = ["vParquet4", "vParquet5"];
-const DATASETS: [&str; 3] = ["genai", "nodedb", "shellci"];
+pub const DATASETS: [&str; 3] = ["genai", "nodedb", "shellci"];
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Copies a folder with everything in it.
-fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
         let to = to.join(entry.file_name());
@@ -40,7 +40,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Returns a server on a copy of the bucket of `format`.
-fn server_on(format: &str, overlay: Value) -> Server {
+pub fn server_on(format: &str, overlay: Value) -> Server {
     let folder = Arc::new(tempfile::tempdir().unwrap());
     copy(&tests_dir().join("data/tempo-blocks").join(format), &folder.path().join("blocks"));
     let mut settings = nothing_is_cut();
@@ -50,7 +50,7 @@ fn server_on(format: &str, overlay: Value) -> Server {
 
 /// Returns all files below a folder with their contents. Files that vanish in the meantime are left
 /// out.
-fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+pub fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
     for path in fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()) {
         if path.is_dir() {
@@ -64,7 +64,7 @@ fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 /// Asks everything that is recorded about the datasets.
-fn check(findings: &mut Findings, server: &Server, phase: &str, depth: Depth) {
+pub fn check(findings: &mut Findings, server: &Server, phase: &str, depth: Depth) {
     for dataset in DATASETS {
         truth::check(findings, server.client(), dataset, phase, depth);
     }
@@ -175,7 +175,7 @@ fn a_large_block_becomes_several_and_every_span_counts_once_all_the_time() {
     const SPANS_MAX: u64 = 2_000;
     let dividing = json!({ "compactor": { "compaction": {
         "compaction_cycle": "100ms", "block_retention": "0s", "rewrite_tempo_blocks": true,
-        "max_compaction_spans": SPANS_MAX, "max_compaction_level": 1,
+        "max_compaction_spans": SPANS_MAX,
     } } });
     let mut server = server_on("vParquet4", dividing);
     let truth = fs::read(tests_dir().join("data/shellci.truth.json")).unwrap();
@@ -202,14 +202,17 @@ fn a_large_block_becomes_several_and_every_span_counts_once_all_the_time() {
     }
     let mut findings = Findings::new();
     check(&mut findings, &server, "divided", Depth::Figures);
+    // After this, nothing changes any more. Small parts may have been merged.
+    server.client().settle();
+    check(&mut findings, &server, "divided and settled", Depth::Figures);
     let old = metas(&server, "meta.compacted.json");
     let marked = old.iter().filter(|meta| format(meta) == "vParquet4").count();
     findings.equal("marked blocks of Tempo", DATASETS.len(), marked);
-    let live = metas(&server, "meta.json");
-    let lists: Vec<&Value> = live.iter().filter(|meta| format(meta) == "skein1-parts").collect();
+    let all = [old, metas(&server, "meta.json")].concat();
+    let lists: Vec<&Value> = all.iter().filter(|meta| format(meta) == "skein1-parts").collect();
     findings.equal("lists of parts", 1, lists.len());
-    let parts: Vec<&Value> =
-        live.iter().filter(|meta| meta["partOf"] == lists[0]["blockID"]).collect();
+    let is_part = |meta: &&Value| lists[0]["parts"].as_array().unwrap().contains(&meta["blockID"]);
+    let parts: Vec<&Value> = all.iter().filter(is_part).collect();
     findings.equal("parts", lists[0]["parts"].as_array().unwrap().len(), parts.len());
     let total = parts.iter().map(|part| part["totalSpans"].as_u64().unwrap()).sum::<u64>();
     findings.equal("spans of all parts", spans, total);
@@ -259,7 +262,7 @@ fn blocks_that_cannot_be_read_are_named_and_stop_no_query() {
 }
 
 /// Returns the value of a metric of a tenant.
-fn metric(server: &Server, name: &str, tenant: &str) -> Option<String> {
+pub fn metric(server: &Server, name: &str, tenant: &str) -> Option<String> {
     let text = wait(server.client().get("", "/metrics", &[])).text();
     let series = format!("{name}{{tenant=\"{tenant}\"}} ");
     text.lines().find_map(|line| line.strip_prefix(&series)).map(str::to_owned)
@@ -402,7 +405,7 @@ fn exported_blocks_are_blocks_of_tempo() {
 }
 
 /// Runs `skein export` with the settings of `server`.
-fn export(server: &Server, to: &Path) -> Output {
+pub fn export(server: &Server, to: &Path) -> Output {
     let settings = server.blocks().with_file_name("skein.yaml");
     Command::new(binary())
         .args(["export", "--to"])

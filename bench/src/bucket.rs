@@ -1,7 +1,6 @@
-//! A bucket of the S3 protocol that is as slow as one on the network. It holds a copy of a folder
-//! of blocks in memory, so a server can write to it without changing the folder.
+//! A bucket of the S3 protocol that is as slow as one on the network, over a folder of blocks.
 
-use std::{path::Path as FilePath, sync::Arc};
+use std::{path::Path as FilePath, sync::Arc, time::Duration};
 
 use futures::TryStreamExt;
 use object_store::{ObjectStore, ObjectStoreExt, local::LocalFileSystem, memory::InMemory};
@@ -12,6 +11,15 @@ use skein_bucket::{
     slow::{Delay, Faults, SlowStore},
 };
 
+/// The speed at which the bucket sends an answer.
+const BYTES_PER_SECOND: u64 = 80_000_000;
+
+/// Returns the delay of a bucket whose answers begin after 0.8 to 1.2 times `latency`.
+pub(super) fn delay_around(latency: Duration) -> Delay {
+    let (latency, jitter) = (latency.mul_f64(0.8), latency.mul_f64(0.4));
+    Delay::Time { latency, jitter, bytes_per_second: BYTES_PER_SECOND }
+}
+
 /// A running server.
 pub(super) struct Bucket {
     server: s3::Bucket,
@@ -19,14 +27,23 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    /// Copies `folder` and serves it on a free port of localhost, until the runtime ends.
+    /// Serves a copy of `folder` in memory, so a server can write to it without changing the folder.
+    /// Listens on a free port of localhost, until the runtime ends.
     pub(super) async fn serve(folder: &FilePath, delay: Delay, faults: Faults) -> Result<Self> {
         let store = SlowStore::new(copy(folder).await?, delay);
         store.set_faults(faults);
+        Self::over(store, Rules::default()).await
+    }
+
+    /// Serves `folder` from the disk, so it may be larger than the memory. Writes change the folder.
+    pub(super) async fn serve_in_place(folder: &FilePath, delay: Delay) -> Result<Self> {
+        // The store of a folder cannot check the conditions of a write.
+        let rules = Rules { conditions: Conditions::Ignored, ..Rules::default() };
+        Self::over(SlowStore::new(Arc::new(files_in(folder)?), delay), rules).await
+    }
+
+    async fn over(store: SlowStore, rules: Rules) -> Result<Self> {
         let store = Arc::new(store);
-        // Each write is one request that succeeds, so the figures count no retries and no parts.
-        let rules =
-            Rules { conditions: Conditions::Ignored, refuses_parts: true, ..Rules::default() };
         Ok(Self { server: s3::Bucket::serve(store.clone(), rules).await?, store })
     }
 
@@ -45,10 +62,13 @@ impl Bucket {
     }
 }
 
+fn files_in(folder: &FilePath) -> Result<LocalFileSystem> {
+    LocalFileSystem::new_with_prefix(folder)
+        .map_err(|e| Error::invalid(format!("reading {}", folder.display())).with_source(e))
+}
+
 async fn copy(folder: &FilePath) -> Result<Arc<InMemory>> {
-    let doing = || format!("reading {}", folder.display());
-    let files = LocalFileSystem::new_with_prefix(folder)
-        .map_err(|e| Error::invalid(doing()).with_source(e))?;
+    let files = files_in(folder)?;
     let copy = Arc::new(InMemory::new());
     let copied = files.list(None).try_for_each_concurrent(8, |file| {
         let (files, copy) = (&files, &copy);
@@ -57,30 +77,37 @@ async fn copy(folder: &FilePath) -> Result<Arc<InMemory>> {
             copy.put(&file.location, bytes.into()).await.map(drop)
         }
     });
-    copied.await.map_err(|e| Error::from(e).context(doing()))?;
+    copied.await.map_err(|e| Error::from(e).context(format!("reading {}", folder.display())))?;
     Ok(copy)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::time::Duration;
-
     use futures::future::join_all;
     use object_store::{Error as StoreError, ObjectMeta, path::Path};
     use skein_store::{Access, StorageSettings, StoreMetrics};
 
     use super::*;
 
-    /// Returns a bucket with objects, and a client of this program.
-    async fn open(objects: usize, delay: Delay) -> (Bucket, Arc<dyn ObjectStore>, StoreMetrics) {
+    fn folder_with(objects: usize) -> tempfile::TempDir {
         let folder = tempfile::tempdir().unwrap();
         for number in 0..objects {
             let block = folder.path().join("tenant").join(format!("block-{number:05}"));
             std::fs::create_dir_all(&block).unwrap();
             std::fs::write(block.join("data"), format!("the data of {number:05}")).unwrap();
         }
+        folder
+    }
+
+    /// Returns a bucket with objects, and a client of this program.
+    async fn open(objects: usize, delay: Delay) -> (Bucket, Arc<dyn ObjectStore>, StoreMetrics) {
+        let folder = folder_with(objects);
         let bucket = Bucket::serve(folder.path(), delay, Faults::default()).await.unwrap();
+        with_client(bucket).await
+    }
+
+    async fn with_client(bucket: Bucket) -> (Bucket, Arc<dyn ObjectStore>, StoreMetrics) {
         let mut settings =
             StorageSettings { backend: skein_store::Backend::S3, ..Default::default() };
         settings.s3.bucket = NAME.into();
@@ -120,6 +147,19 @@ mod tests {
         assert_eq!(client.get(&large).await.unwrap().bytes().await.unwrap().len(), 20 << 20);
         client.delete(&large).await.unwrap();
         assert!(matches!(client.get(&large).await, Err(StoreError::NotFound { .. })));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_folder_on_the_disk_is_listed_in_order_and_read_in_ranges() {
+        let folder = folder_with(1500);
+        let bucket = Bucket::serve_in_place(folder.path(), at_once()).await.unwrap();
+        let (bucket, client, _) = with_client(bucket).await;
+        let listed: Vec<Path> =
+            client.list(None).map_ok(|object| object.location).try_collect().await.unwrap();
+        assert_eq!(listed, (0..1500).map(path).collect::<Vec<_>>());
+        assert_eq!(client.get_range(&path(7), 4..8).await.unwrap(), "data");
+        assert_eq!(client.head(&path(7)).await.unwrap().size, 17);
+        assert_eq!(bucket.log().take().bytes, 4);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

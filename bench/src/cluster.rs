@@ -147,6 +147,11 @@ impl Cluster {
             Error::unavailable("starting the cluster to measure").with_source(error)
         };
         let count = |name: &str, count: usize| [format!("--{name}"), count.to_string()];
+        // A short run would otherwise measure a cluster whose ingesters join in one after another.
+        let all_ingesters = format!(
+            "overrides: {{defaults: {{ingestion: {{tenant_shard_size: {}}}}}}}\n",
+            arguments.ingesters
+        );
         let mut command = Command::new(std::env::current_exe().map_err(failed)?)
             .arg("cluster")
             .arg("--dir")
@@ -155,7 +160,7 @@ impl Cluster {
             .args(count("ingesters", arguments.ingesters))
             .args(count("queriers", arguments.queriers))
             .arg("--config")
-            .arg(extra())
+            .arg(extra() + &all_ingesters)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()

@@ -3,7 +3,7 @@
 //! The command starts a server of its own. [`running`] measures a server that runs already, and
 //! [`rounds`] makes any number of spans from the files.
 
-mod rounds;
+pub(super) mod rounds;
 mod running;
 
 use std::{
@@ -268,10 +268,10 @@ async fn measure_in(dir: &Path, arguments: &Arguments, input: &Input) -> Result<
 
 /// The sums of all requests that were sent.
 #[derive(Default)]
-struct Sent {
-    spans: u64,
+pub(super) struct Sent {
+    pub(super) spans: u64,
     bytes: u64,
-    retries: u64,
+    pub(super) retries: u64,
 }
 
 impl Sent {
@@ -299,7 +299,7 @@ fn senders(arguments: &Arguments, endpoint: &str) -> Result<Vec<Sender>> {
 
 /// Sends `payloads`, `connections` at a time, with each of `senders` in turn. `turn` counts the
 /// requests. Errors: that of the first request that is refused for good, even in part.
-async fn send(
+pub(super) async fn send(
     senders: &[Sender],
     payloads: impl Iterator<Item = Result<Payload>>,
     connections: usize,

@@ -3,10 +3,10 @@
 //!
 //! Each question gets a server of its own with an empty disk cache, and is asked **cold** (first
 //! thing after the start), **warm** (again and again) and **busy** (again, each time after a new
-//! span has arrived). Before that, one server runs until it is idle. So the bucket has the indexes
+//! span has arrived). Before that, one server settles all blocks. So the bucket has the catalog
 //! that a bucket in use would have.
 
-use std::{fs, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use prost::Message;
 use serde_json::{Value, json};
@@ -14,15 +14,11 @@ use skein_base::{
     clock::{Clock, Stopwatch, SystemClock},
     error::{Error, ErrorKind, Result},
 };
-use skein_bucket::{
-    chain::Traffic,
-    slow::{Delay, Faults},
-};
+use skein_bucket::{chain::Traffic, slow::Faults};
 use skein_cli::{
     child,
     child::Server,
     http::Api,
-    otlp,
     otlp::{Compression, Payload, Protocol, Sender},
     table,
     table::Align,
@@ -33,12 +29,12 @@ use skein_proto::otlp::{
 };
 
 use super::{
-    IDLE_CPU_MICROS, IDLE_PERIOD, NO_COMPACTION, SETTLE_MAX, bucket::Bucket, make_folder,
-    query::Question, temporary_folder,
+    KEEP_BLOCKS, NO_COMPACTION, SETTLE_PATH,
+    bucket::{Bucket, delay_around},
+    in_new_folder,
+    query::Question,
 };
 
-/// The speed at which the bucket sends an answer.
-const BYTES_PER_SECOND: u64 = 80_000_000;
 /// The faults that `--store-faults` adds.
 const FAULTS: Faults = Faults { refused: 0.05, hanging: 0.01, hang: Duration::from_secs(5) };
 
@@ -56,14 +52,10 @@ pub(super) async fn measure(
     questions: &[Question],
     runs: usize,
 ) -> Result<Vec<Value>> {
-    let delay = Delay::Time {
-        latency: conditions.latency.mul_f64(0.8),
-        jitter: conditions.latency.mul_f64(0.4),
-        bytes_per_second: BYTES_PER_SECOND,
-    };
+    let delay = delay_around(conditions.latency);
     let faults = if conditions.faults { FAULTS } else { Faults::default() };
     let bucket = Bucket::serve(&data.join("blocks"), delay, faults).await?;
-    in_new_folder(async |folder| run_until_idle(&bucket, folder).await).await?;
+    in_new_folder(async |folder| settle(&bucket, folder).await).await?;
     let mut answers = Vec::new();
     for question in questions {
         answers
@@ -72,32 +64,19 @@ pub(super) async fn measure(
     Ok(answers)
 }
 
-/// Runs `work` in a temporary folder, and removes the folder afterwards.
-async fn in_new_folder<T>(work: impl AsyncFnOnce(&Path) -> Result<T>) -> Result<T> {
-    let folder = temporary_folder();
-    make_folder(&folder)?;
-    let result = work(&folder).await;
-    // An error does no harm: the files are in the system's folder for temporary files.
-    drop(fs::remove_dir_all(&folder));
-    result
-}
-
 fn start_server(bucket: &Bucket, folder: &Path) -> Result<Server> {
     let settings = format!("query_frontend: {{metrics: {{max_duration: 0s}}}}\n{NO_COMPACTION}");
     Server::start_on(folder, &bucket.settings(), &settings)
 }
 
-/// Runs a server until it neither computes nor sends requests.
-async fn run_until_idle(bucket: &Bucket, folder: &Path) -> Result<()> {
-    let (server, watch) = (start_server(bucket, folder)?, Stopwatch::start());
-    while watch.elapsed() < SETTLE_MAX {
-        let before = child::cpu_micros(server.pid())?;
-        let ((), traffic) = bucket.log().during(otlp::pause(IDLE_PERIOD)).await;
-        if traffic.requests == 0 && child::cpu_micros(server.pid())? - before < IDLE_CPU_MICROS {
-            return Ok(());
-        }
-    }
-    Err(Error::unavailable(format!("the server still reads the bucket after {SETTLE_MAX:?}")))
+/// Has a server settle all blocks. It merges none, because many small blocks may be the subject.
+async fn settle(bucket: &Bucket, folder: &Path) -> Result<()> {
+    let unmerged = "overrides: {defaults: {compaction: {compaction_disabled: true}}}\n";
+    let server = Server::start_on(folder, &bucket.settings(), &format!("{KEEP_BLOCKS}{unmerged}"))?;
+    let api = Api::new(&server.http, None)?;
+    api.post(SETTLE_PATH).await?;
+    api.get("/shutdown", &[], "*/*").await?;
+    server.wait()
 }
 
 async fn ask(bucket: &Bucket, folder: &Path, question: &Question, runs: usize) -> Result<Value> {

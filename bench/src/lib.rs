@@ -6,6 +6,7 @@
 //! | `corpus` | makes the spans that the other commands measure with |
 //! | `ingest`, `query` | the cost of a span and of a query, also beside another server |
 //! | `latency`, `bucket` | `query --store-latency`, over the slow bucket of `skein-bucket` |
+//! | `scale` | how the cost of queries grows with the stored volume |
 //! | `sql`, `flight`, `put` | SQL beside DuckDB; Arrow out of the server and into it |
 //! | `cluster`, `spread` | the cost of a cluster; traces that lie in two blocks |
 //!
@@ -20,6 +21,7 @@ mod ingest;
 mod latency;
 mod put;
 mod query;
+mod scale;
 mod spread;
 mod sql;
 
@@ -42,6 +44,10 @@ const SECOND: u64 = 1_000_000_000;
 const START_SECONDS_MAX: u64 = 4_000_000_000;
 /// The setting that keeps a server from merging and deleting blocks.
 const NO_COMPACTION: &str = "compactor: {disabled: true}\n";
+/// The setting with which a server settles blocks, but deletes none for their age.
+const KEEP_BLOCKS: &str = "compactor: {compaction: {block_retention: 876000h}}\n";
+/// A POST to this path is answered when all spans are in settled blocks.
+const SETTLE_PATH: &str = "/flush?settle=true";
 /// The time between two passes of compaction. It is short, so that the end of merging is noticed
 /// soon.
 const CYCLE: Duration = Duration::from_secs(1);
@@ -66,6 +72,8 @@ enum What {
     Ingest(Box<ingest::Arguments>),
     /// Ask a list of queries again and again.
     Query(query::Arguments),
+    /// Store a corpus many times, and ask twelve queries of fresh servers over a slow bucket.
+    Scale(scale::Arguments),
     /// Receive all spans over Arrow Flight, or write spans and compare that with OTLP.
     Flight(flight::Arguments),
     /// Ask SQL over all spans; and DuckDB, over the same blocks.
@@ -107,6 +115,7 @@ pub fn run(arguments: Arguments) -> Result<ExitCode> {
         What::Corpus(corpus) => corpus::run(&corpus),
         What::Ingest(ingest) => skein_cli::block_on(ingest::run(&ingest)),
         What::Query(query) => skein_cli::block_on(query::run(query)),
+        What::Scale(scale) => skein_cli::block_on(scale::run(&scale)),
         What::Flight(flight) => skein_cli::block_on(flight::run(flight)),
         What::Sql(sql) => skein_cli::block_on(sql::run(sql)),
         What::Cluster(cluster) => skein_cli::block_on(cluster::run(cluster)),
@@ -121,6 +130,16 @@ fn temporary_folder() -> PathBuf {
         std::process::id(),
         SystemClock.now_unix_nano()
     ))
+}
+
+/// Runs `work` in a temporary folder, and removes the folder afterwards.
+async fn in_new_folder<T>(work: impl AsyncFnOnce(&Path) -> Result<T>) -> Result<T> {
+    let folder = temporary_folder();
+    make_folder(&folder)?;
+    let result = work(&folder).await;
+    // An error does no harm: the files are in the system's folder for temporary files.
+    drop(fs::remove_dir_all(&folder));
+    result
 }
 
 fn make_folder(dir: &Path) -> Result<()> {

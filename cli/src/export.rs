@@ -15,15 +15,15 @@ use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
-use skein_catalog::{Catalog, CatalogMetrics, poll::Poller};
-use skein_compact::export::{export_block, export_spans};
+use skein_catalog::{Catalog, CatalogMetrics, period::VisibleBlock, poll::Poller};
+use skein_compact::export::{export_block, export_spans, export_visible};
 use skein_config::{
     LogBackend, Settings,
     cluster::Mode,
     flags,
     settings::{TraceStorageSection, WalSection},
 };
-use skein_ingest::log::snapshot::LogSnapshot;
+use skein_ingest::log::snapshot::{KnownBlocks, LogSnapshot};
 use skein_store::{Access, Backend, DurableLocal, StoreMetrics};
 
 use super::{output, table};
@@ -81,9 +81,14 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     let log_folder = log_folder(&loaded.settings)?;
     let own_log = log_folder.map(LogSnapshot::of_folder).transpose()?.flatten();
     let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&registry)?));
-    let polled = Poller::new(store.clone(), catalog.clone(), &trace.store).poll_once().await?;
+    let poller = Poller::new(store.clone(), catalog.clone(), &trace.store);
+    let polled = poller.poll_once().await?;
     if let Some(tenant) = polled.failed_tenants.first() {
         return Err(Error::unavailable(format!("the blocks of tenant {tenant} cannot be listed")));
+    }
+    let (stored, mut known) = (catalog.tenants(), KnownBlocks::new());
+    for (tenant, blocks) in stored.iter().zip(poller.known_blocks_of(&stored).await) {
+        known.insert(tenant.clone(), blocks?);
     }
     let folder = trace.wal.path.display();
     // If the flags name only the blocks, the log in the working folder may be that of another
@@ -91,7 +96,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     let is_log_named =
         trace.wal != WalSection::default() || *trace == TraceStorageSection::default();
     match own_log {
-        Some(log) if is_log_named || log.has_blocks_in(&catalog) => logs.push(log),
+        Some(log) if is_log_named || log.has_blocks_in(&known) => logs.push(log),
         Some(_) => eprintln!(
             "skein: no block here came from the log in {folder}, so the spans in that log are left out. If it is the right log, name it by its whole path: -storage.trace.wal.path=/…"
         ),
@@ -102,7 +107,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     }
     let mut unwritten = Vec::new();
     for log in logs {
-        unwritten.extend(log.unwritten(&catalog)?);
+        unwritten.extend(log.unwritten(&known)?);
     }
     let tenants: BTreeSet<TenantId> = match arguments.tenant.as_slice() {
         [] => {
@@ -112,7 +117,9 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
         named => named.iter().map(|name| TenantId::parse(name)).collect::<Result<_>>()?,
     };
     let has_spans = |tenant: &TenantId| {
-        !catalog.snapshot(tenant).blocklist.live().is_empty()
+        let view = catalog.snapshot(tenant);
+        !view.blocklist.live().is_empty()
+            || view.root.as_ref().is_some_and(|root| root.totals().blocks > 0)
             || unwritten.iter().any(|generation| generation.tenant == *tenant)
     };
     if !tenants.iter().any(has_spans) {
@@ -128,6 +135,10 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
         let mut written = Vec::new();
         for block in catalog.snapshot(tenant).blocklist.live() {
             written.push(export_block(&store, block, &*target, replication_factor).await?);
+        }
+        for VisibleBlock { block, hidden, .. } in settled_blocks(&store, &catalog, tenant).await? {
+            let export = export_visible(&store, &block.meta, hidden, &*target, replication_factor);
+            written.push(export.await?);
         }
         for generation in unwritten.iter().filter(|generation| generation.tenant == *tenant) {
             let (set, id) = (generation.set.clone(), generation.block);
@@ -148,6 +159,22 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
         return Ok(ExitCode::FAILURE);
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the settled blocks of a tenant that have visible rows.
+async fn settled_blocks(
+    store: &Arc<dyn ObjectStore>,
+    catalog: &Catalog,
+    tenant: &TenantId,
+) -> Result<Vec<VisibleBlock>> {
+    let Some(root) = catalog.snapshot(tenant).root.clone() else { return Ok(Vec::new()) };
+    let periods = catalog.periods(store);
+    let mut blocks = periods.visible(tenant, &root.periods, &root.periods, &|_| true).await?;
+    blocks.retain(|visible| {
+        let hidden: u64 = visible.hidden.ranges().iter().map(|rows| rows.end - rows.start).sum();
+        hidden < visible.block.meta.total_spans
+    });
+    Ok(blocks)
 }
 
 /// Returns the folder in which the server has its log, or None if it keeps the log in the store.

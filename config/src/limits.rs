@@ -85,6 +85,7 @@ impl LimitsSection {
             },
             shared_rate_bytes: 0,
             retry_info_enabled: self.ingestion.retry_info_enabled,
+            shard_size: u32::try_from(self.ingestion.tenant_shard_size).unwrap_or(u32::MAX),
         }
     }
 
@@ -145,6 +146,9 @@ pub struct IngestionSection {
     pub rate_strategy: RateStrategy,
     /// Whether a refusal says when the client should return.
     pub retry_info_enabled: bool,
+    /// The number of ingesters that get the spans of the tenant. 0 means one per 5,000 spans a
+    /// second. In Tempo, 0 means all.
+    pub tenant_shard_size: u64,
 }
 
 impl Default for IngestionSection {
@@ -154,6 +158,7 @@ impl Default for IngestionSection {
             burst_size_bytes: 0,
             rate_strategy: RateStrategy::Local,
             retry_info_enabled: true,
+            tenant_shard_size: 0,
         }
     }
 }

@@ -405,6 +405,14 @@ overrides:
     }
 
     #[test]
+    fn max_input_blocks_has_no_effect() {
+        let text = "compactor: {compaction: {min_input_blocks: 8, max_input_blocks: 3}}";
+        let warnings = loaded(text, "").unwrap().warnings;
+        assert_eq!((warnings.len(), warnings[0].is_harmless), (1, true), "{warnings:?}");
+        assert!(warnings[0].text.contains("max_input_blocks: has no effect"), "{warnings:?}");
+    }
+
+    #[test]
     fn a_duration_without_a_unit_is_named() {
         let of_retention = |text: &str| {
             let file = format!("compactor: {{compaction: {{block_retention: {text}}}}}");

@@ -51,10 +51,11 @@ const FUNCTIONS: &[(&str, &str, &str)] = &[
         "zones are not considered; spans survive the loss of a zone if the bucket does",
     ),
     (
-        "tenant_shard_size metrics_generator.ring_size shuffle_sharding_ingesters_enabled",
+        "metrics_generator.ring_size",
         "",
-        "every tenant uses all ingesters; bound a tenant with ingestion.rate_limit_bytes",
+        "the ingesters of a tenant make its metrics; set their number with ingestion.tenant_shard_size",
     ),
+    ("shuffle_sharding_ingesters_enabled", "", "queries always ask all ingesters"),
     ("secondary_ingester_ring", "", "only the ingesters of this cluster are asked"),
     (
         "trace_by_id.external.endpoint trace_by_id.external_enabled",

@@ -220,10 +220,9 @@ pub const LIMITS: Node = Section(&[
     (
         "ingestion",
         Section(&[
-            ("rate_limit_bytes burst_size_bytes", Key(Integer)),
+            ("rate_limit_bytes burst_size_bytes tenant_shard_size", Key(Integer)),
             ("retry_info_enabled", Key(Bool)),
             ("rate_strategy", Key(OneOf(&["local", "global"]))),
-            ("tenant_shard_size", Unneeded(ONE_PROCESS)),
             (
                 "max_traces_per_user max_global_traces_per_user",
                 Unneeded("not needed, as live traces are bounded by their bytes"),

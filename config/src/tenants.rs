@@ -288,6 +288,14 @@ overrides:
     }
 
     #[test]
+    fn the_size_of_a_shard_is_read_in_both_forms() {
+        let text = "overrides: {a: {ingestion: {tenant_shard_size: 3}}, b: {ingestion_tenant_shard_size: 4}, c: {}}";
+        let file = parse(text).unwrap();
+        let size = |tenant| of(&file, tenant).unwrap().ingestion_limits().shard_size;
+        assert_eq!(["a", "b", "c"].map(size), [3, 4, 0]);
+    }
+
+    #[test]
     fn a_tenant_is_called_as_the_file_writes_it() {
         let file = parse("overrides: {007: {max_bytes_per_trace: 1}, 1e3: {max_bytes_per_trace: 2}, on: {max_bytes_per_trace: 3}}").unwrap();
         assert_eq!(

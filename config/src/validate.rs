@@ -145,6 +145,13 @@ fn check_sections(settings: &Settings, findings: &mut Findings) {
 
 /// Warns about values that contradict each other or promise too much.
 fn check_combinations(settings: &Settings, findings: &mut Findings) {
+    let usual = Settings::default().compactor.compaction.max_input_blocks;
+    if settings.compactor.compaction.max_input_blocks != usual {
+        findings.harmless(
+            "compactor.compaction.max_input_blocks".to_owned(),
+            "has no effect, as a merge takes as many small blocks as fit",
+        );
+    }
     let poll = settings.storage.trace.store.poll_interval();
     let retention = settings.compactor.compaction.block_retention;
     if !retention.is_zero() && retention < poll {

@@ -134,6 +134,15 @@ tests:
             exp_annotations: { summary: '600 blocks of tenant shop wait to be merged.', runbook_url: 'docs/operations.md#skeinmergingbehind' }
   - interval: 1m
     input_series:
+      - { series: 'skein_catalog_unsettled_age_seconds{tenant="shop"}', values: 0+60x200 }
+    alert_rule_test:
+      - eval_time: 3h
+        alertname: SkeinBlocksUnsettled
+        exp_alerts:
+          - exp_labels: { tenant: shop, severity: warning }
+            exp_annotations: { summary: 'Blocks of tenant shop have waited for over two hours to be settled. Its queries get slower and need more memory.', runbook_url: 'docs/operations.md#skeinblocksunsettled' }
+  - interval: 1m
+    input_series:
       - { series: 'tempo_runtime_config_last_reload_successful{config="overrides",instance="i"}', values: 0x60 }
     alert_rule_test:
       - eval_time: 30m
@@ -167,6 +176,7 @@ tests:
       - { series: 'skein_store_refused_retries_total{instance="i"}', values: 7x500 }
       - { series: 'tempodb_compaction_errors_total{instance="i"}', values: 7x500 }
       - { series: 'tempodb_compaction_outstanding_blocks{tenant="shop"}', values: 7x500 }
+      - { series: 'skein_catalog_unsettled_age_seconds{tenant="shop"}', values: 3600x500 }
       - { series: 'tempo_runtime_config_last_reload_successful{config="overrides",instance="i"}', values: 1x500 }
       - { series: 'prometheus_remote_storage_samples_failed_total{instance="i"}', values: 7x500 }
       - { series: 'skein_process_target{target="ingester"}', values: 1x500 }
@@ -185,5 +195,6 @@ tests:
       - { eval_time: 8h, alertname: SkeinStoreOverloaded, exp_alerts: [] }
       - { eval_time: 8h, alertname: SkeinMergingFails, exp_alerts: [] }
       - { eval_time: 8h, alertname: SkeinMergingBehind, exp_alerts: [] }
+      - { eval_time: 8h, alertname: SkeinBlocksUnsettled, exp_alerts: [] }
       - { eval_time: 8h, alertname: SkeinLimitsNotRead, exp_alerts: [] }
       - { eval_time: 8h, alertname: SkeinMetricsNotSent, exp_alerts: [] }

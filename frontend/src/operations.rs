@@ -26,6 +26,10 @@ pub trait Operations: Send + Sync + 'static {
     /// tenant.
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()>;
 
+    /// Returns when the blocks that one tenant or all tenants have now are settled. Errors: the
+    /// reason why a block stays unsettled.
+    async fn settle(&self, tenant: Option<TenantId>) -> Result<()>;
+
     /// Starts to flush and stop the process. Returns at once.
     fn shutdown(&self);
 

@@ -74,7 +74,12 @@ impl TempoParity {
         kind: &str,
         window: Option<Window>,
     ) -> Result<bool> {
-        let request = TagValuesRequest { tag: format!("span.{key}"), filter: None, window };
+        let request = TagValuesRequest {
+            tag: format!("span.{key}"),
+            filter: None,
+            window,
+            ..Default::default()
+        };
         Ok(self
             .0
             .tag_values(tenant, request, None)

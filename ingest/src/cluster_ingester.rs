@@ -14,7 +14,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use futures::future::{join_all, try_join};
+use futures::future::{join, join_all};
 use object_store::ObjectStore;
 use parking_lot::RwLock;
 use skein_base::{
@@ -22,7 +22,7 @@ use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
-use skein_catalog::poll::Poller;
+use skein_catalog::{BlockMeta, poll::Poller};
 use skein_source::live::{GenerationSize, LiveGeneration, LiveSpans};
 use skein_spans::{
     payload::Payload,
@@ -39,6 +39,7 @@ use crate::{
         objects::{ObjectLog, ObjectLogSettings},
         owner::{self, EndedBlock, Holder, Record},
     },
+    replay::covered::has_spans_of,
 };
 
 /// How often this process reads which process holds each log, as long as nothing seems wrong (W5).
@@ -392,19 +393,48 @@ impl ClusterIngester {
             return Ok(None);
         };
         let held = self.held(Arc::new(log));
-        // This first poll only saves memory: spans whose block is known are not loaded.
-        let (listed, _) =
-            try_join(segments(&*self.store, &record.log), self.poller.poll_urgently()).await?;
-        let summary = held.ingester.read_log(listed).await?;
+        let listed = segments(&*self.store, &record.log).await?;
+        let summary = held.ingester.read_log(listed, &self.poller).await?;
         // T1: list the blocks after the segments were read. In the other order, the old writer
         // could finish a block after the listing and remove its segments before they are read. Then
         // this process would find the spans in neither place.
-        let report = self.poller.poll_urgently().await?;
-        *held.unlisted.write() = report.failed_tenants;
-        held.ingester.forget_covered();
+        let tenants: Vec<TenantId> =
+            held.ingester.tenants().into_iter().map(|(tenant, _)| tenant).collect();
+        let (known, newest) =
+            join(self.poller.known_blocks_of(&tenants), self.poller.newest_blocks()).await;
+        // The log may have no record left of a tenant whose last block queries do not know yet.
+        let (newest, mut unlisted) = newest?;
+        self.note_recent(&held, &newest);
+        for (tenant, blocks) in tenants.into_iter().zip(known) {
+            match blocks {
+                Ok(blocks) => self.learn_blocks(&held, &tenant, &blocks),
+                Err(_) if unlisted.contains(&tenant) => {}
+                Err(_) => unlisted.push(tenant),
+            }
+        }
+        *held.unlisted.write() = unlisted;
         tracing::info!(log = record.log, ?summary, "the spans of a taken log can be queried");
         self.taken.write().push(held.clone());
         Ok(Some(held))
+    }
+
+    /// Takes note of all `blocks` of a tenant, which were read after the taken log.
+    fn learn_blocks(&self, held: &Held, tenant: &TenantId, blocks: &[Arc<BlockMeta>]) {
+        self.note_recent(held, blocks);
+        held.ingester.forget_covered(tenant, blocks);
+    }
+
+    /// Names the recent blocks of a taken log to queries from now on, as its writer did.
+    fn note_recent(&self, held: &Held, blocks: &[Arc<BlockMeta>]) {
+        for meta in blocks.iter().filter(|meta| self.is_recent(held, meta)) {
+            held.ingester.catalog.note_recent(meta.clone());
+        }
+    }
+
+    /// Returns true if a block has spans of the log, and other catalogs may lack it.
+    fn is_recent(&self, held: &Held, meta: &BlockMeta) -> bool {
+        let age = self.clock.now_unix_nano().saturating_sub(meta.created_unix_nano);
+        age <= nanos(self.settings.recent_block_age) && has_spans_of(meta, held.log.id())
     }
 
     /// Writes the spans of a taken log as blocks and ends it. Tries until it succeeds.
@@ -427,9 +457,9 @@ impl ClusterIngester {
         loop {
             let unlisted = held.unlisted.read().clone();
             for tenant in unlisted {
-                match self.poller.poll_tenant(&tenant).await {
-                    Ok(()) => {
-                        held.ingester.forget_covered();
+                match self.poller.known_blocks(&tenant).await {
+                    Ok(blocks) => {
+                        self.learn_blocks(held, &tenant, &blocks);
                         held.unlisted.write().retain(|other| *other != tenant);
                     }
                     Err(error) => tracing::warn!(
@@ -447,22 +477,11 @@ impl ClusterIngester {
 
     /// Returns the blocks with spans of a log that other catalogs may lack, whoever wrote them.
     fn recent_blocks(&self, held: &Held) -> Vec<EndedBlock> {
-        let since =
-            self.clock.now_unix_nano().saturating_sub(nanos(self.settings.recent_block_age));
-        let (catalog, mut blocks) = (&held.ingester.catalog, Vec::new());
-        for tenant in catalog.tenants() {
-            for meta in catalog.snapshot(&tenant).blocklist.known() {
-                if meta.created_unix_nano >= since
-                    && meta.wal.iter().any(|range| range.log.starts_with(held.log.id()))
-                {
-                    blocks.push(EndedBlock {
-                        tenant: tenant.to_string(),
-                        block: meta.id.to_string(),
-                    });
-                }
-            }
-        }
-        blocks
+        let noted = held.ingester.catalog.noted_blocks();
+        let recent = noted.iter().filter(|meta| self.is_recent(held, meta));
+        recent
+            .map(|meta| EndedBlock { tenant: meta.tenant.to_string(), block: meta.id.to_string() })
+            .collect()
     }
 
     /// Writes all live spans of a log as blocks and ends it.

@@ -5,10 +5,11 @@
 //!                       └─▶ part for ingester B ──▶ queue of B ──▶ …
 //! ```
 //!
-//! The ring says which ingester owns a trace. A part is the spans of a push whose traces have the
-//! same owner. If the owner does not answer, the ingester after it, in the order of their ids,
-//! takes the part. Then the trace lies in two ingesters, and queries merge it. While calls to an
-//! ingester are under way, further parts for it gather in its queue and leave together.
+//! The spans of a tenant go to its [`Shard`], whose size comes from
+//! [`shard_sizes`](crate::shard_sizes). The ring says which of these ingesters owns a trace. A part
+//! is the spans of a push whose traces have the same owner. If the owner does not answer, its
+//! stand-in takes the part. Then the trace lies in two ingesters, and queries merge it. While calls
+//! to an ingester are under way, further parts for it gather in its queue and leave together.
 //!
 //! A push returns after all its parts are stored. If one of them is not, the client gets an error
 //! that tells it to send the request again. Spans that are stored twice count once.
@@ -26,7 +27,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_proto::push::PushPart;
-use skein_ring::{membership::RoleRing, token::trace_token};
+use skein_ring::{instance::Role, membership::RoleRing, shard::Shard, token::trace_token};
 use skein_spans::{
     payload::Payload,
     sink::{PushSummary, SpanMetrics, TraceSink},
@@ -34,13 +35,17 @@ use skein_spans::{
 use skein_wire::{
     peers::Peers,
     push::{part_of, send_parts},
+    shard_sizes::LargestShards,
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     time::timeout,
 };
 
-use crate::{ingester::valid_spans, log::objects::ObjectLogSettings, metrics::Metrics};
+use crate::{
+    ingester::valid_spans, limits::LimitsSource, log::objects::ObjectLogSettings, metrics::Metrics,
+    shard_sizes::ShardSizes,
+};
 
 /// An ingester may take this much longer than an append to its log. Then another one gets the part.
 const NETWORK_MAX: Duration = Duration::from_millis(200);
@@ -61,12 +66,18 @@ const WAITING_BYTES_MAX: usize = 16 << 20;
 /// The most parts that wait for one ingester.
 const WAITING_PARTS_MAX: usize = 4096;
 
-/// Returns the ring of the ingesters as it is now.
-pub type IngesterRing = Box<dyn Fn() -> Arc<RoleRing> + Send + Sync>;
+/// Returns the ring of a role as it is now.
+pub type Rings = Box<dyn Fn(Role) -> Arc<RoleRing> + Send + Sync>;
 
 /// Sends spans to the ingesters that own their traces.
 pub struct Forward {
-    ring: IngesterRing,
+    rings: Rings,
+    limits: Arc<dyn LimitsSource>,
+    /// The sizes of shards that this distributor wants.
+    sizes: ShardSizes,
+    /// The sizes that the other distributors want.
+    largest: LargestShards,
+    age: Stopwatch,
     peers: Peers,
     /// How long one ingester may take.
     try_max: Duration,
@@ -92,15 +103,16 @@ struct Queue {
 
 struct Waiting {
     part: PushPart,
-    done: oneshot::Sender<Result<()>>,
+    done: oneshot::Sender<Result<u32>>,
     _bytes: OwnedSemaphorePermit,
 }
 
 impl Forward {
-    /// Sends to the ingesters of `ring`, whose logs have the settings `log`. Errors: `Internal` if
+    /// Sends to the ingesters of `rings`, whose logs have the settings `log`. Errors: `Internal` if
     /// the registry has the metrics already.
     pub fn new(
-        ring: IngesterRing,
+        rings: Rings,
+        limits: Arc<dyn LimitsSource>,
         peers: Peers,
         log: ObjectLogSettings,
         ingest_metrics: Arc<Metrics>,
@@ -108,7 +120,11 @@ impl Forward {
     ) -> Result<Self> {
         let counter = |name, help| registry.counters(name, help, &["ingester"]);
         Ok(Self {
-            ring,
+            rings,
+            limits,
+            sizes: ShardSizes::default(),
+            largest: LargestShards::default(),
+            age: Stopwatch::start(),
             peers,
             try_max: log.append_max().saturating_add(NETWORK_MAX),
             queues: Mutex::default(),
@@ -125,46 +141,74 @@ impl Forward {
         })
     }
 
-    /// Divides a payload between the ingesters and waits until each has stored its part.
+    /// Divides a payload of `spans` spans between the ingesters of the tenant, and waits until each
+    /// has stored its part.
     async fn deliver(
         &self,
         tenant: &TenantId,
         payload: Payload,
+        spans: u64,
         without_metrics: bool,
     ) -> Result<()> {
-        let ring = (self.ring)();
-        let stand_ins = self.stand_ins(&ring);
-        if stand_ins.is_empty() {
+        let ring = (self.rings)(Role::Ingester);
+        if ring.members.is_empty() {
             return Err(Error::unavailable("no ingester is ready; retry in some seconds"));
         }
-        let parts = payload.divide(stand_ins.len(), &mut |trace| {
-            ring.ring.owner(trace_token(tenant.as_str(), &trace.0)).map_or(0, |at| stand_ins[at])
+        let (size, wanted) = self.shard_size(tenant, spans);
+        let shard = Shard::new(&ring.ring, tenant.as_str(), size as usize);
+        let stand_ins = self.stand_ins(&ring, &shard);
+        let parts = payload.divide(ring.members.len(), &mut |trace| {
+            shard.owner(trace_token(tenant.as_str(), &trace.0)).map_or(0, |at| stand_ins[at])
         })?;
         let delivering = parts.into_iter().enumerate().filter_map(|(owner, part)| {
             let part = part_of(tenant, &part?.payload, without_metrics);
-            Some(self.deliver_part(&ring, owner, part))
+            Some(self.deliver_part(&ring, &shard, owner, PushPart { shard_size: wanted, ..part }))
         });
-        try_join_all(delivering).await.map(drop)
+        let largest = try_join_all(delivering).await?.into_iter().max();
+        self.largest.add(tenant, largest.unwrap_or(0));
+        Ok(())
+    }
+
+    /// Counts `spans` for the tenant. Returns the size of its shard, and the size that this
+    /// distributor wants. Only the latter is sent on: if distributors repeated each other's sizes,
+    /// no shard would ever shrink.
+    fn shard_size(&self, tenant: &TenantId, spans: u64) -> (u32, u32) {
+        let configured = self.limits.ingestion(tenant).shard_size;
+        if configured > 0 {
+            return (configured, 0);
+        }
+        let distributors = (self.rings)(Role::Distributor).members.len().max(1) as u64;
+        let of_cluster = spans.saturating_mul(distributors);
+        let wanted = self.sizes.count(tenant, of_cluster, self.age.elapsed());
+        (wanted.max(self.largest.get(tenant)), wanted)
     }
 
     /// For each ingester of the ring, returns the one that gets its traces. This is the ingester
-    /// itself. If it failed a moment ago, it is the next one that did not. If all have failed, it
-    /// is the ingester itself again.
-    fn stand_ins(&self, ring: &RoleRing) -> Vec<usize> {
+    /// itself. If it failed a moment ago, it is its first stand-in that did not. If all have
+    /// failed, it is the ingester itself again.
+    fn stand_ins(&self, ring: &RoleRing, shard: &Shard<'_>) -> Vec<usize> {
         let mut avoided = self.avoided.lock();
         avoided.retain(|_, since| since.elapsed() < AVOIDED_FOR);
-        let count = ring.members.len();
         let is_usable = |at: &usize| !avoided.contains_key(&ring.members[*at].address);
-        (0..count)
-            .map(|owner| {
-                (owner..owner + count).map(|at| at % count).find(is_usable).unwrap_or(owner)
-            })
-            .collect()
+        let of_owner = |owner: usize| {
+            if is_usable(&owner) {
+                owner
+            } else {
+                shard.stand_ins(owner).find(is_usable).unwrap_or(owner)
+            }
+        };
+        (0..ring.members.len()).map(of_owner).collect()
     }
 
     /// Sends a part to `owner`. If this fails for a reason that another ingester may not have,
-    /// sends the part to the next one.
-    async fn deliver_part(&self, ring: &RoleRing, owner: usize, part: PushPart) -> Result<()> {
+    /// sends the part to its stand-in. Returns the largest shard that the ingester knows of.
+    async fn deliver_part(
+        &self,
+        ring: &RoleRing,
+        shard: &Shard<'_>,
+        owner: usize,
+        part: PushPart,
+    ) -> Result<u32> {
         match self.try_at(&ring.members[owner].address, part.clone()).await {
             Err(error) if is_of_ingester(&error) => {}
             outcome => return outcome,
@@ -172,8 +216,8 @@ impl Forward {
         // The owner is avoided now, so it has a stand-in. If all others are avoided too, one of
         // them may still have recovered. A single ingester is asked again: perhaps only the
         // connection broke.
-        let next = match self.stand_ins(ring)[owner] {
-            stand_in if stand_in == owner => (owner + 1) % ring.members.len(),
+        let next = match self.stand_ins(ring, shard)[owner] {
+            stand_in if stand_in == owner => shard.stand_ins(owner).next().unwrap_or(owner),
             stand_in => stand_in,
         };
         self.try_at(&ring.members[next].address, part).await
@@ -181,7 +225,7 @@ impl Forward {
 
     /// Sends a part to the ingester at `address`. If this fails for a reason that another ingester
     /// may not have, the ingester is avoided for a while.
-    async fn try_at(&self, address: &str, part: PushPart) -> Result<()> {
+    async fn try_at(&self, address: &str, part: PushPart) -> Result<u32> {
         let outcome = self.send(address, part).await;
         if outcome.as_ref().is_err_and(is_of_ingester) {
             self.avoided.lock().insert(address.to_owned(), Stopwatch::start());
@@ -190,7 +234,7 @@ impl Forward {
     }
 
     /// Puts a part into the queue of an ingester and waits for its answer.
-    async fn send(&self, address: &str, part: PushPart) -> Result<()> {
+    async fn send(&self, address: &str, part: PushPart) -> Result<u32> {
         let gone = || Error::unavailable(format!("ingester {address} is not reached"));
         let queue = self.queue(address);
         let sending = async {
@@ -222,7 +266,7 @@ impl Forward {
         tokio::spawn(Arc::new(caller).run(waiting));
         // Drop the queues of ingesters that have left the ring. This also ends the tasks that read
         // these queues.
-        let ring = (self.ring)();
+        let ring = (self.rings)(Role::Ingester);
         queues.retain(|known, _| ring.members.iter().any(|member| member.address == *known));
         queues.insert(address.to_owned(), queue.clone());
         queue
@@ -293,7 +337,7 @@ impl Forward {
         let (payload, summary) = valid_spans(&self.ingest_metrics, tenant, payload)?;
         if let Some(payload) = payload {
             let late = |_| Error::unavailable("ingesters are too slow; retry");
-            let delivering = self.deliver(tenant, payload, without_metrics);
+            let delivering = self.deliver(tenant, payload, summary.spans, without_metrics);
             timeout(PUSH_MAX.max(self.try_max), delivering).await.map_err(late)??;
         }
         Ok(summary)

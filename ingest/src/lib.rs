@@ -15,6 +15,7 @@
 //! | 4 | [`flush`] | writes live spans as blocks |
 //! | at start | [`replay`] | reads the log back into live spans |
 //! | in a cluster | [`forward`] | between steps 2 and 3: sends spans to the ingesters that own their traces |
+//! | | [`shard_sizes`] | decides how many ingesters a tenant gets |
 //! | | [`cluster_ingester`] | an ingester that also takes over the logs of dead ones |
 //!
 //! [`segments`] tracks which log segments are still needed, and [`identity`] has the id of the log.
@@ -43,5 +44,6 @@ pub mod otel_arrow;
 pub mod receivers;
 pub mod replay;
 pub mod segments;
+pub mod shard_sizes;
 pub mod span_log;
 pub mod wal;

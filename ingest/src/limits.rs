@@ -27,6 +27,8 @@ pub struct IngestionLimits {
     /// Whether refusals may have a `RetryInfo`, which says when the client should send again. This
     /// must also be enabled for the process.
     pub retry_info_enabled: bool,
+    /// The number of ingesters that get the spans of the tenant. 0 means that its rate decides.
+    pub shard_size: u32,
 }
 
 impl Default for IngestionLimits {
@@ -36,6 +38,7 @@ impl Default for IngestionLimits {
             burst_size_bytes: RATE_LIMIT_BYTES_DEFAULT,
             shared_rate_bytes: 0,
             retry_info_enabled: true,
+            shard_size: 0,
         }
     }
 }
@@ -132,6 +135,7 @@ mod tests {
         burst_size_bytes: 200,
         shared_rate_bytes: 0,
         retry_info_enabled: true,
+        shard_size: 0,
     };
 
     /// Sends requests of one tenant, each given as milliseconds and bytes. Returns which of them

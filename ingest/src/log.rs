@@ -151,13 +151,6 @@ pub fn covered(log: &str, generation: u64, old_segments: Option<SegmentRange>) -
     old.into_iter().chain([own]).collect()
 }
 
-/// Returns the log and the generations whose spans an entry of a block's meta covers. None for
-/// entries of the first release, which name segments.
-pub fn covered_generations(range: &WalRange) -> Option<(&str, std::ops::RangeInclusive<u64>)> {
-    let log = range.log.strip_suffix(GENERATIONS)?;
-    Some((log, range.first..=range.last))
-}
-
 /// Returns true if a record of this generation and segment is in one of the `blocks`.
 pub fn is_covered<'a>(
     blocks: impl IntoIterator<Item = &'a Arc<BlockMeta>>,

@@ -15,18 +15,31 @@ use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
+use skein_catalog::{BlockMeta, poll::Poller};
 use skein_spans::payload::Payload;
 
 use self::{
     covered::{Covered, Position},
-    reader::{LogReader, SegmentReader},
+    reader::{Batch, LogReader, Piece},
 };
 use crate::{
     ingester::Ingester,
     live::GenerationMemory,
     log::{self, Segment},
-    wal::Damage,
+    wal::{Damage, ReplayReport},
 };
+
+/// The replay reads records of this size ahead, so that it can look up the blocks of all their
+/// tenants at the same time.
+const LOOK_AHEAD_BYTES: u64 = 16 << 20;
+
+/// The counts of the segment that is being replayed.
+#[derive(Default)]
+struct SegmentCounts {
+    records: u64,
+    unneeded_bytes: u64,
+    is_of_first_release: bool,
+}
 
 /// The result of a replay.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -44,30 +57,54 @@ pub struct ReplaySummary {
 impl Ingester {
     /// Replays the `segments` of this process's own log, oldest first, and writes the generations
     /// that are complete. The newest generation of each tenant goes on receiving spans, so that a
-    /// restart leaves no small blocks behind. The catalog must have been polled before. Errors: see
-    /// [`read_log`](Self::read_log).
-    pub async fn replay(self: &Arc<Self>, segments: Vec<u64>) -> Result<ReplaySummary> {
+    /// restart leaves no small blocks behind. Errors: see [`read_log`](Self::read_log).
+    pub async fn replay(
+        self: &Arc<Self>,
+        segments: Vec<u64>,
+        poller: &Poller,
+    ) -> Result<ReplaySummary> {
         // Opening a file reads nothing into memory.
         let segments = segments.into_iter().map(|number| Segment { number, bytes: 0 }).collect();
-        let summary = self.read_log(segments).await?;
+        let summary = self.read_log(segments, poller).await?;
         self.tenants().iter().for_each(|(_, live)| live.reopen_newest());
         self.write_restored(&[]).await;
         Ok(summary)
     }
 
     /// Makes the spans of `segments` live again, oldest first. Skips records whose spans are in a
-    /// block that the catalog knows: the process ended after it had written the block and before it
+    /// block that `poller` finds: the process ended after it had written the block and before it
     /// removed the segment. Damaged segments are reported in the result and are no error. Errors:
     /// `Unavailable` if a segment cannot be fetched or read; `Data` if a table cannot be read although
     /// its checksum is right.
-    pub async fn read_log(self: &Arc<Self>, segments: Vec<Segment>) -> Result<ReplaySummary> {
+    pub async fn read_log(
+        self: &Arc<Self>,
+        segments: Vec<Segment>,
+        poller: &Poller,
+    ) -> Result<ReplaySummary> {
         let mut summary = ReplaySummary::default();
         let mut covered = Covered::new(self.log.id());
         let ahead_bytes = self.settings.memory.generation_bytes_max();
         let mut reader = LogReader::new(self.log.clone(), segments, ahead_bytes);
         self.segments.set_replaying(true);
-        while let Some(segment) = reader.next_segment().await? {
-            self.replay_segment(segment, &mut covered, &mut summary).await?;
+        let mut counts = SegmentCounts::default();
+        loop {
+            let pieces = reader.next_pieces(LOOK_AHEAD_BYTES.min(ahead_bytes / 4)).await?;
+            if pieces.is_empty() {
+                break;
+            }
+            find_blocks(&pieces, poller, &mut covered).await;
+            for piece in pieces {
+                match piece {
+                    Piece::Records(segment, batch) => {
+                        self.replay_batch(segment, batch, &mut covered, &mut counts, &mut summary)
+                            .await?;
+                    }
+                    Piece::End(segment, report) => {
+                        let counts = std::mem::take(&mut counts);
+                        self.end_segment(segment, report, counts, &mut summary).await?;
+                    }
+                }
+            }
         }
         self.segments.set_replaying(false);
         if summary.lost_bytes > 0 {
@@ -81,18 +118,19 @@ impl Ingester {
         Ok(summary)
     }
 
-    /// Drops the restored generations whose spans are in a block that the catalog knows. Another
-    /// process may have written these blocks while this one read the log, so the catalog must have
-    /// been polled since.
-    pub fn forget_covered(&self) {
-        for (tenant, live) in self.tenants() {
-            let blocks = self.catalog.snapshot(&tenant);
-            for closed in live.restored() {
-                let number = closed.number();
-                if log::is_covered(blocks.blocklist.known(), self.log.id(), Some(number), 0) {
-                    live.drop_closed(number);
-                    self.segments.note_flushed(&tenant, number);
-                }
+    /// Drops the restored generations of a tenant whose spans are in one of its `blocks`. Another
+    /// process may have written these while this one read the log, so they must have been read
+    /// since.
+    pub fn forget_covered(&self, tenant: &TenantId, blocks: &[Arc<BlockMeta>]) {
+        if !self.knows(tenant) {
+            return;
+        }
+        let live = self.tenant(tenant);
+        for closed in live.restored() {
+            let number = closed.number();
+            if log::is_covered(blocks, self.log.id(), Some(number), 0) {
+                live.drop_closed(number);
+                self.segments.note_flushed(tenant, number);
             }
         }
     }
@@ -111,39 +149,47 @@ impl Ingester {
         self.remove_segments().await;
     }
 
-    async fn replay_segment(
+    async fn replay_batch(
         self: &Arc<Self>,
-        mut reader: SegmentReader,
+        segment: u64,
+        batch: Batch,
         covered: &mut Covered,
+        counts: &mut SegmentCounts,
         summary: &mut ReplaySummary,
     ) -> Result<()> {
-        let (segment, now) = (reader.number, self.clock.now_unix_nano());
-        let (mut records, mut unneeded_bytes, mut is_of_first_release) = (0, 0, false);
-        while let Some(batch) = reader.next_batch().await {
-            for (tenant, record) in batch {
-                let (position, bytes) =
-                    (Position { segment, record: records }, record.len() as u64);
-                records += 1;
-                let (generation, payload) = log::read_record(record);
-                if covered.has(&self.catalog, &tenant, generation, position) {
-                    summary.in_blocks += 1;
-                    unneeded_bytes += bytes;
-                    continue;
-                }
-                is_of_first_release |= generation.is_none();
-                let payload = Payload::of_record(payload)?;
-                let restored = self.tenant(&tenant).restore(&payload, generation, position, now)?;
-                self.segments.note(&tenant, restored.number, segment, bytes);
-                summary.requests += 1;
-                // Pushes cut a generation of this size at the latest. Encoding a larger one would
-                // take too much memory.
-                if restored.memory_bytes > self.settings.memory.growing.limit() {
-                    self.write_early_blocks(vec![restored]).await;
-                }
+        let now = self.clock.now_unix_nano();
+        for (tenant, record) in batch {
+            let position = Position { segment, record: counts.records };
+            let bytes = record.len() as u64;
+            counts.records += 1;
+            let (generation, payload) = log::read_record(record);
+            if covered.has(&tenant, generation, position) {
+                summary.in_blocks += 1;
+                counts.unneeded_bytes += bytes;
+                continue;
             }
-            self.write_early_blocks(self.generations_without_room()).await;
+            counts.is_of_first_release |= generation.is_none();
+            let payload = Payload::of_record(payload)?;
+            let restored = self.tenant(&tenant).restore(&payload, generation, position, now)?;
+            self.segments.note(&tenant, restored.number, segment, bytes);
+            summary.requests += 1;
+            // Pushes cut a generation of this size at the latest. Encoding a larger one would take
+            // too much memory.
+            if restored.memory_bytes > self.settings.memory.growing.limit() {
+                self.write_early_blocks(vec![restored]).await;
+            }
         }
-        let report = reader.finish().await?;
+        self.write_early_blocks(self.generations_without_room()).await;
+        Ok(())
+    }
+
+    async fn end_segment(
+        self: &Arc<Self>,
+        segment: u64,
+        report: ReplayReport,
+        counts: SegmentCounts,
+        summary: &mut ReplaySummary,
+    ) -> Result<()> {
         if let Some(cause @ (Damage::Unreadable(_) | Damage::UnknownVersion(_))) = &report.damage {
             // The file may be sound. If the replay went on, it would remove the file.
             return Err(Error::unavailable(format!(
@@ -152,9 +198,9 @@ impl Ingester {
         }
         summary.damaged_segments += u64::from(report.damage.is_some());
         summary.lost_bytes += report.lost_bytes;
-        self.segments.note_segment(segment, unneeded_bytes);
+        self.segments.note_segment(segment, counts.unneeded_bytes);
         self.segments.note_closed(segment);
-        if is_of_first_release {
+        if counts.is_of_first_release {
             self.cut_full_generations().await;
         }
         Ok(())
@@ -208,5 +254,26 @@ impl Ingester {
                 self.seal_and_flush(&tenant, &live, closed).await;
             }
         }
+    }
+}
+
+/// Reads the blocks of the tenants whose first records are in `pieces`. If a tenant cannot be read,
+/// all its records are replayed: copies do less harm than a process that does not start.
+async fn find_blocks(pieces: &[Piece], poller: &Poller, covered: &mut Covered) {
+    let mut tenants: Vec<TenantId> = Vec::new();
+    for piece in pieces {
+        if let Piece::Records(_, batch) = piece {
+            let all = batch.iter().map(|(tenant, _)| tenant);
+            tenants.extend(all.filter(|tenant| !covered.knows(tenant)).cloned());
+        }
+    }
+    tenants.sort();
+    tenants.dedup();
+    let found = poller.known_blocks_of(&tenants).await;
+    for (tenant, blocks) in tenants.into_iter().zip(found) {
+        if let Err(error) = &blocks {
+            tracing::warn!(%tenant, %error, "cannot poll the tenant's blocks");
+        }
+        covered.set_blocks(tenant, &blocks.unwrap_or_default());
     }
 }

@@ -10,6 +10,7 @@
 //! |---|---|
 //! | [`token`] | computes the token of a trace and the tokens of an instance |
 //! | [`ring`] | finds the owner of a token, and those that would own it next |
+//! | [`shard`] | chooses the ingesters of a tenant; only their tokens count for its traces |
 //! | [`instance`] | states and roles of instances |
 //! | [`member`] | a process of the cluster, as gossip describes it |
 //! | [`membership`] | joins the cluster, lists its members, leaves it |
@@ -26,6 +27,7 @@ mod packets;
 pub mod page;
 pub mod ring;
 mod seeds;
+pub mod shard;
 mod socket;
 pub mod token;
 mod transport;

@@ -76,6 +76,15 @@ impl Ring {
         self.tokens.get(self.position(token)).map(|(_, owner)| *owner as usize)
     }
 
+    /// Returns the instance that would own `token` if the ring had only the instances that pass
+    /// `is_chosen`. Returns None if none of these has a token. Cost: on average one step for each
+    /// instance per chosen one.
+    #[inline]
+    pub fn owner_among(&self, token: Token, is_chosen: impl Fn(usize) -> bool) -> Option<usize> {
+        let (before, after) = self.tokens.split_at(self.position(token));
+        after.iter().chain(before).map(|(_, owner)| *owner as usize).find(|owner| is_chosen(*owner))
+    }
+
     /// Returns each instance once, in the order in which they would own `token`: first its owner,
     /// then the instance that owns it after the owner has left the ring, and so on.
     pub fn order(&self, token: Token) -> impl Iterator<Item = usize> + '_ {

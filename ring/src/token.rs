@@ -16,14 +16,25 @@ pub fn trace_token(tenant: &str, trace_id: &[u8; 16]) -> Token {
 /// Returns `count` tokens for the instance `id`, sorted and unique. The same id always gives the
 /// same tokens. So an instance that has lost its disk returns to its old positions.
 pub fn instance_tokens(id: &str, count: usize) -> Vec<Token> {
-    let mut state = id.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
-    });
+    let mut state = seed_of(id);
     let mut tokens = std::collections::BTreeSet::new();
     while tokens.len() < count {
         tokens.insert((split_mix(&mut state) >> 32) as Token);
     }
     tokens.into_iter().collect()
+}
+
+/// Returns how much a tenant prefers an instance, see [`shard`](crate::shard). All versions must
+/// compute the same weights, or their distributors would choose different ingesters.
+pub(crate) fn weight(tenant: &str, instance: &str) -> u64 {
+    split_mix(&mut (split_mix(&mut seed_of(tenant)) ^ seed_of(instance)))
+}
+
+/// Returns FNV-1a with 64 bits.
+fn seed_of(id: &str) -> u64 {
+    id.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
+    })
 }
 
 fn fnv1(hash: u32, bytes: &[u8]) -> u32 {

@@ -180,6 +180,8 @@ impl Fleet {
                 "cluster_label": self.dir,
             },
             "storage": { "trace": { "wal": { "path": folder.join("wal") } } },
+            // Tests send so little that each tenant would have only one ingester.
+            "overrides": { "defaults": { "ingestion": { "tenant_shard_size": 100 } } },
         });
         if matches!(*target, "distributor" | "write") {
             let http = json!({ "endpoint": format!("127.0.0.1:{}", ports.otlp_http) });

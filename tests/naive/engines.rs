@@ -8,11 +8,9 @@ use object_store::{
     memory::InMemory,
     throttle::{ThrottleConfig, ThrottledStore},
 };
-use prometheus::Registry;
 use skein_base::tenant::TenantId;
 use skein_blocks::native::{put::put_block, writer::write_block};
-use skein_catalog::{BlockMeta, Catalog, CatalogMetrics};
-use skein_compact::{BlockMerger, Merger};
+use skein_catalog::Catalog;
 use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_query::QueryService;
 use skein_spans::{
@@ -24,7 +22,10 @@ use super::{
     model::{Span, request},
     traces::{PLACES, World},
 };
-use crate::cluster::TestCluster;
+use crate::{
+    cluster::TestCluster,
+    settling::settler::{HOUR, Habits, Settler, new_catalog},
+};
 
 /// Engines that must answer the same, by name.
 pub type Engines = Vec<(&'static str, Arc<dyn QueryService>)>;
@@ -35,8 +36,8 @@ const FEW_COLUMNS: ColumnPolicy = ColumnPolicy { rows_per_mille_min: 150, column
 
 /// Returns engines over the spans of `world`. In the first ones, all spans are live, in one or
 /// several generations. In others all are in one block, or some are live and the rest is in two
-/// blocks, with some traces scattered over these places. In another one the two blocks are merged.
-/// The last one is a cluster of three workers with live spans.
+/// blocks, with some traces scattered over these places. In further ones the blocks are
+/// settled. The last ones are clusters.
 pub async fn engines(world: &World) -> Engines {
     let local = local_engines(world).await;
     let mut engines: Engines =
@@ -45,6 +46,7 @@ pub async fn engines(world: &World) -> Engines {
     engines.push(("three workers", TestCluster::start(live.clone(), Vec::new()).await));
     let block = live.pop().into_iter().filter(|set| !set.is_empty()).collect();
     engines.push(("three workers and a block", TestCluster::start(live, block).await));
+    engines.push(("two workers and settled blocks", settled_cluster(world).await));
     engines
 }
 
@@ -60,14 +62,66 @@ pub async fn local_engines(world: &World) -> Vec<(&'static str, Arc<Engine>)> {
     let divided = [(spans(world.at(1)), FEW_COLUMNS), (spans(world.at(2)), ColumnPolicy::BLOCK)];
     let (all, live) = (spans(world.all()), spans(world.at(0)));
     let generations: Vec<SpanSet> = (0..PLACES).map(|place| spans(world.at(place))).collect();
+    let plain = vec![
+        ("all live", engine_of(std::slice::from_ref(&all), &[]).await),
+        ("three live generations", engine_of(&generations, &[]).await),
+        ("one block", engine_of(&[], &[(all.clone(), ColumnPolicy::BLOCK)]).await),
+        ("one block with few columns", engine_of(&[], &[(all, FEW_COLUMNS)]).await),
+        ("two blocks and live", engine_of(std::slice::from_ref(&live), &divided).await),
+    ];
+    [plain, settled_engines(world).await].concat()
+}
+
+/// Writes the spans of each of `places` to a block, and settles it. `pause` lies between two blocks.
+/// Periods are joined only if they share an hour.
+async fn settled(world: &World, places: &[usize], pause: Duration, habits: Habits) -> Settler {
+    let (settler, tenant) = (Settler::new(Arc::new(InMemory::new()), habits), TenantId::single());
+    for &place in places {
+        let (set, policy) = (spans(world.at(place)), policy_of(place));
+        if !set.is_empty() {
+            settler.write(&tenant, BlockId::random(), set, policy).await;
+            settler.settle(&tenant).await;
+        }
+        settler.clock.advance(pause);
+    }
+    settler
+}
+
+/// Returns the columns of the block of a place. They differ between places.
+pub fn policy_of(place: usize) -> ColumnPolicy {
+    if place == 1 { FEW_COLUMNS } else { ColumnPolicy::BLOCK }
+}
+
+/// Returns engines over settled blocks. The first one has no other spans.
+pub async fn settled_engines(world: &World) -> Vec<(&'static str, Arc<Engine>)> {
+    let merging = Habits { merges: true, ..Habits::TINY };
+    let few_patches = Habits {
+        limits: |limits| (limits.rollup_share, limits.scattered_spans) = (1e9, 4),
+        ..Habits::PLAIN
+    };
+    let over = |settler: Settler, live: &[SpanSet]| engine(settler.store, settler.catalog, live);
+    let live = [spans(world.at(0))];
+    let apart = settled(world, &[2, 1, 0], HOUR, Habits::TINY).await;
+    let merged = settled(world, &[2, 1], Duration::ZERO, merging).await;
+    let joined = settled(world, &[2, 1], Duration::ZERO, few_patches).await;
+    let partly = settled(world, &[2], HOUR, Habits::TINY).await;
+    partly.write(&TenantId::single(), BlockId::random(), spans(world.at(1)), FEW_COLUMNS).await;
     vec![
-        ("all live", engine_of(std::slice::from_ref(&all), &[], false).await),
-        ("three live generations", engine_of(&generations, &[], false).await),
-        ("one block", engine_of(&[], &[(all.clone(), ColumnPolicy::BLOCK)], false).await),
-        ("one block with few columns", engine_of(&[], &[(all, FEW_COLUMNS)], false).await),
-        ("two blocks and live", engine_of(std::slice::from_ref(&live), &divided, false).await),
-        ("two merged blocks and live", engine_of(&[live], &divided, true).await),
+        ("three periods with patches", over(apart, &[])),
+        ("two merged blocks and live", over(merged, &live)),
+        ("a joined period with scattered traces, and live", over(joined, &live)),
+        ("settled, unsettled and live", over(partly, &live)),
     ]
+}
+
+/// Returns a cluster of two workers over two periods with patches. One of the workers has live
+/// spans.
+pub async fn settled_cluster(world: &World) -> Arc<TestCluster> {
+    let Settler { store, .. } = settled(world, &[2, 1], HOUR, Habits::TINY).await;
+    let live = vec![vec![spans(world.at(0))], Vec::new()];
+    let cluster = TestCluster::over(store.clone(), store, settings(), live, Vec::new()).await;
+    cluster.refresh().await;
+    Arc::new(cluster)
 }
 
 /// Returns an engine with some live spans and two blocks in a slow store. It has read the live
@@ -80,56 +134,35 @@ pub async fn slow_engine(world: &World) -> Arc<Engine> {
         Arc::new(ThrottledStore::new(InMemory::new(), slowly)),
         &[spans(world.at(0))],
         &blocks,
-        false,
     )
     .await
 }
 
-/// Returns an engine with `live` generations and `blocks`. The blocks may be merged into one.
-pub async fn engine_of(
-    live: &[SpanSet],
-    blocks: &[(SpanSet, ColumnPolicy)],
-    merged: bool,
-) -> Arc<Engine> {
-    engine_over(Arc::new(InMemory::new()), live, blocks, merged).await
+/// Returns an engine with `live` generations and unsettled `blocks`.
+pub async fn engine_of(live: &[SpanSet], blocks: &[(SpanSet, ColumnPolicy)]) -> Arc<Engine> {
+    engine_over(Arc::new(InMemory::new()), live, blocks).await
 }
 
 async fn engine_over(
     store: Arc<dyn ObjectStore>,
     live: &[SpanSet],
     blocks: &[(SpanSet, ColumnPolicy)],
-    merged: bool,
 ) -> Arc<Engine> {
-    let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
-    let mut metas = Vec::new();
+    let (catalog, tenant) = (new_catalog(), TenantId::single());
     for (set, policy) in blocks.iter().filter(|(set, _)| !set.is_empty()) {
-        metas.push(Arc::new(put(&*store, BlockId::random(), set.clone(), *policy).await));
+        let objects = write_block(&OrderedSpans::of(set.clone(), *policy)).unwrap();
+        catalog.add_block(put_block(&*store, &tenant, BlockId::random(), objects).await.unwrap());
     }
-    if merged && !metas.is_empty() {
-        metas = vec![Arc::new(
-            BlockMerger::new(store.clone()).merge(&TenantId::single(), &metas).await.unwrap(),
-        )];
-    }
-    for meta in metas {
-        catalog.add_block(BlockMeta::clone(&meta));
-    }
-    Arc::new(Engine::new(
-        store,
-        catalog,
-        TestLive::of(live.iter().filter(|set| !set.is_empty()).cloned()),
-        EngineSettings { partitions: 2, ..EngineSettings::default() },
-    ))
+    engine(store, catalog, live)
 }
 
-/// Writes a block.
-pub async fn put(
-    store: &dyn ObjectStore,
-    id: BlockId,
-    set: SpanSet,
-    policy: ColumnPolicy,
-) -> BlockMeta {
-    let objects = write_block(&OrderedSpans::of(set, policy)).unwrap();
-    put_block(store, &TenantId::single(), id, objects).await.unwrap()
+fn engine(store: Arc<dyn ObjectStore>, catalog: Arc<Catalog>, live: &[SpanSet]) -> Arc<Engine> {
+    let live = TestLive::of(live.iter().filter(|set| !set.is_empty()).cloned());
+    Arc::new(Engine::new(store, catalog, live, settings()))
+}
+
+pub fn settings() -> EngineSettings {
+    EngineSettings { partitions: 2, ..EngineSettings::default() }
 }
 
 /// The number of spans in a chunk of live spans. A snapshot ends the chunk, so one is taken after

@@ -13,7 +13,8 @@
 //! | `found` | cases that were answered wrong once |
 //! | `processes` | the same questions to a cluster of processes |
 //! | `parts` | answers in parts against whole ones |
-//! | `moving` | queries while spans arrive, become blocks and are merged |
+//! | `moving` | queries while spans arrive, and blocks are written, settled, patched, joined and expired |
+//! | `listings` | names, values and traces by id are the same after settling |
 //!
 //! The evaluator follows the rules of TraceQL and `docs/differences.md`. It evaluates the tree that
 //! was generated, not the one that was parsed, so that parsing and folding are tested too.
@@ -22,6 +23,7 @@ mod answer;
 mod engines;
 mod fields;
 mod found;
+mod listings;
 mod metrics;
 mod model;
 mod moving;
@@ -42,7 +44,7 @@ use answer::{Expected, Outcome};
 use async_trait::async_trait;
 use engines::{Engines, engines};
 use futures::FutureExt;
-use metrics::MetricsCase;
+use metrics::{MetricsCase, RollupCase};
 use queries::Queries;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use skein_base::{error::Result, tenant::TenantId, time::Window};
@@ -390,11 +392,8 @@ impl QueryService for Forgetful {
 /// small.
 fn check_forgetful<Q: Question>(count: usize, text_max: usize) {
     let forgetful = |world: &World| -> Engines {
-        wait(engines(world))
-            .into_iter()
-            .take(1)
-            .map(|(name, engine)| (name, Arc::new(Forgetful(engine)) as Arc<dyn QueryService>))
-            .collect()
+        let engine = wait(engines::engine_of(&[engines::spans(world.all())], &[]));
+        vec![("forgetful", Arc::new(Forgetful(engine)) as Arc<dyn QueryService>)]
     };
     let report =
         run::<Q>(1, count, 1, identity, forgetful).expect_err("an engine that forgets is found");

@@ -1,137 +1,197 @@
-//! Random queries while spans arrive, live spans become blocks, and blocks are merged. The answer
-//! must always be that of all spans that have arrived so far.
+//! Random queries while spans arrive late and twice, and while blocks are written, settled, patched,
+//! joined and expired. One process and a cluster must always answer with all spans that have arrived
+//! and have not expired.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use futures::TryStreamExt;
 use object_store::{
-    ObjectStore,
     memory::InMemory,
     throttle::{ThrottleConfig, ThrottledStore},
 };
-use prometheus::Registry;
 use rand::{SeedableRng, rngs::StdRng};
 use skein_base::tenant::TenantId;
-use skein_catalog::{BlockMeta, Catalog, CatalogMetrics};
-use skein_compact::{BlockMerger, Merger};
 use skein_engine::service::engine::{Engine, EngineSettings};
-use skein_query::QueryService;
-use skein_source::live::LiveSpans;
-use skein_spans::{BlockId, schema::ColumnPolicy, set::SpanSet};
+use skein_spans::{BlockId, set::SpanSet};
 use skein_testkit::sources::{TestLive, generation};
 
 use super::{
-    Case, Question, ask,
-    engines::{put, spans},
+    Case, MetricsCase, Question, RollupCase,
+    engines::{Engines, policy_of, settings, spans},
+    structure, tables,
     traces::{PLACES, World},
 };
-use crate::harness::{self, wait};
+use crate::{
+    cluster::TestCluster,
+    harness::{self, wait},
+    settling::settler::{DAY, HOUR, Habits, Settler},
+};
 
-const WORLDS: u64 = 30;
-/// Queries after each arrival.
-const QUERIES_PER_ARRIVAL: usize = 5;
+const WORLDS: u64 = 16;
+const RETENTION: Duration = Duration::from_secs(10 * 24 * 3600);
 
+/// A tenant that one process and a cluster serve. Both keep their caches all the time.
 struct Tenant {
-    store: Arc<dyn ObjectStore>,
-    catalog: Arc<Catalog>,
-    /// One generation per place of a world.
+    settler: Settler,
     live: Arc<TestLive>,
+    engine: Arc<Engine>,
+    cluster: Arc<TestCluster>,
 }
 
 impl Tenant {
-    /// Use a slow store, so that queries run while blocks are written.
-    fn new() -> Self {
-        let wait = Duration::from_millis(1);
-        let slowly = ThrottleConfig {
-            wait_get_per_call: wait,
-            wait_put_per_call: wait,
-            ..ThrottleConfig::default()
-        };
-        Self {
-            store: Arc::new(ThrottledStore::new(InMemory::new(), slowly)),
-            catalog: Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap())),
-            live: Arc::default(),
-        }
+    /// Writes are slow, so that queries run between them.
+    async fn new(merges: bool) -> Self {
+        let slowly =
+            ThrottleConfig { wait_put_per_call: Duration::from_millis(2), ..Default::default() };
+        let store = Arc::new(ThrottledStore::new(InMemory::new(), slowly));
+        let habits = Habits { merges, retention: RETENTION, ..Habits::TINY };
+        let (settler, live) = (Settler::new(store.clone(), habits), Arc::new(TestLive::default()));
+        let own = EngineSettings { bytes_per_wait: 4 << 20, ..settings() };
+        let engine = Engine::new(store.clone(), settler.catalog.clone(), live.clone(), own);
+        let workers = vec![Vec::new(); 2];
+        let cluster =
+            TestCluster::over(store.clone(), store, settings(), workers, Vec::new()).await;
+        Self { settler, live, engine: Arc::new(engine), cluster: Arc::new(cluster) }
     }
 
-    fn engine(&self) -> Arc<dyn QueryService> {
-        let settings =
-            EngineSettings { partitions: 2, bytes_per_wait: 4 << 20, ..EngineSettings::default() };
-        let (store, catalog) = (self.store.clone(), self.catalog.clone());
-        Arc::new(Engine::new(store, catalog, self.live.clone(), settings))
+    /// Returns the live spans of the process, and those of the worker that gets the spans of `place`.
+    fn holders(&self, place: usize) -> [&TestLive; 2] {
+        [&self.live, self.cluster.live(place % 2)]
     }
 
-    /// Writes each generation to a block, and then merges these blocks one after the other.
-    async fn become_blocks(&self) {
+    /// Writes live spans to their block, and settles it.
+    async fn store(&self, place: usize, id: BlockId, set: SpanSet) {
         let tenant = TenantId::single();
-        let mut metas: Vec<Arc<BlockMeta>> = Vec::new();
-        for generation in self.live.live(&tenant) {
-            let (set, id) = (generation.set.clone(), generation.block);
-            let meta = put(&*self.store, id, set, ColumnPolicy::BLOCK).await;
-            self.catalog.add_block(meta.clone());
-            self.live.remove(id);
-            metas.push(Arc::new(meta));
-        }
-        while let [first, second, ..] = &*metas {
-            let two = [first.clone(), second.clone()];
-            let merged = BlockMerger::new(self.store.clone()).merge(&tenant, &two).await.unwrap();
-            self.catalog.add_block(merged.clone());
-            metas.drain(..2);
-            metas.push(Arc::new(merged));
-        }
+        self.settler.write(&tenant, id, set, policy_of(place)).await;
+        self.cluster.refresh().await;
+        self.holders(place).iter().for_each(|live| live.remove(id));
+        self.settler.settle(&tenant).await;
+    }
+
+    async fn pass(&self, time: Duration) {
+        self.settler.pass(time).await;
+        self.cluster.refresh().await;
     }
 }
 
-/// Asks a random query and compares the answer.
-fn check(context: &str, engine: &Arc<dyn QueryService>, random: &mut StdRng, world: &World) {
-    let case = Case::random(random, world);
-    if case.misread().is_some() {
-        return;
+/// Asks the questions about one world.
+struct Examiner {
+    seed: u64,
+    random: StdRng,
+    tenant: Arc<Tenant>,
+}
+
+impl Examiner {
+    fn ask<Q: Question>(&mut self, when: &str, world: &World) {
+        let Tenant { engine, cluster, .. } = &*self.tenant;
+        let engines: Engines = vec![("one process", engine.clone()), ("cluster", cluster.clone())];
+        let question = Q::random(&mut self.random, world);
+        let is_wrong = question.misread().is_none() && question.disagrees(&engines);
+        assert!(!is_wrong, "SKEIN_TEST_SEED={}, {when}\n{}", self.seed, question.report(&engines));
     }
-    let (expected, found) = (case.expected(), ask(engine, case.request()));
-    assert!(
-        expected.allows(&found),
-        "{context}: {}\n{world}expected:\n{expected}found:\n{found}",
-        case.text()
-    );
+
+    /// Asks one question of each kind. Questions are made from the spans that are there.
+    fn ask_each(&mut self, when: &str, world: &World) {
+        if !world.spans.is_empty() {
+            self.ask::<Case>(when, world);
+            self.ask::<MetricsCase>(when, world);
+            self.ask::<RollupCase>(when, world);
+        }
+    }
+
+    /// Asks several questions of each kind, and compares the tables of SQL.
+    fn examine(&mut self, when: &str, world: &World) {
+        (0..3).for_each(|_| self.ask_each(when, world));
+        let what = format!("SKEIN_TEST_SEED={}, {when}\n{world}", self.seed);
+        let traces = structure::traces(world.all());
+        wait(tables::check(&what, &*self.tenant.engine, &traces));
+        wait(tables::check(&format!("cluster, {what}"), self.tenant.cluster.sql(), &traces));
+    }
+}
+
+/// Returns the spans that have arrived when it was the turn of `place`.
+fn arrived(world: &World, place: usize) -> World {
+    let spans = world.spans.iter().filter(|(_, places)| places.trailing_zeros() as usize <= place);
+    World { spans: spans.cloned().collect() }
+}
+
+/// Returns the spans that are left when the places before `first` have expired. A patch is as young
+/// as its youngest span, so each trace with a span at a later place is still whole.
+fn left(world: &World, first: usize) -> World {
+    let traces: BTreeSet<u128> =
+        (first..PLACES).flat_map(|place| world.at(place)).map(|span| span.trace).collect();
+    let spans = world.spans.iter().filter(|(span, _)| traces.contains(&span.trace));
+    World { spans: spans.cloned().collect() }
+}
+
+/// The places of a world arrive `pause` after each other. Returns the number of questions that were
+/// asked while a block was written or settled.
+fn arrive(examiner: &mut Examiner, world: &World, pause: Duration) -> u64 {
+    let (tenant, mut meanwhile) = (examiner.tenant.clone(), 0);
+    for place in 0..PLACES {
+        let (id, set, arrived) = (BlockId::random(), spans(world.at(place)), arrived(world, place));
+        if !set.is_empty() {
+            tenant.holders(place).iter().for_each(|live| live.push(generation(id, set.clone())));
+            examiner.examine(&format!("{place} is live"), &arrived);
+            let storing = harness::spawn({
+                let tenant = tenant.clone();
+                async move { tenant.store(place, id, set).await }
+            });
+            while !storing.is_finished() {
+                examiner.ask_each(&format!("{place} is being stored"), &arrived);
+                meanwhile += 1;
+            }
+            wait(storing).unwrap();
+            examiner
+                .ask_each(&format!("{place} is settled, the cluster has an old root"), &arrived);
+        }
+        wait(tenant.pass(pause));
+        examiner.examine(&format!("{place} is settled"), &arrived);
+    }
+    meanwhile
+}
+
+/// Runs `history` with random worlds. Half of them merge small blocks.
+fn in_random_worlds(test: &str, mut history: impl FnMut(&mut Examiner, &World)) {
+    let first_seed = harness::seed(test);
+    for seed in (0..WORLDS).map(|number| first_seed.wrapping_add(number)) {
+        let mut random = StdRng::seed_from_u64(seed);
+        let world = World::random(&mut random).over_minutes();
+        let tenant = Arc::new(wait(Tenant::new(seed.is_multiple_of(2))));
+        history(&mut Examiner { seed, random, tenant }, &world);
+    }
 }
 
 #[test]
-fn queries_agree_while_spans_arrive_and_become_blocks_that_are_merged() {
-    let seed = harness::seed("moving");
+fn queries_agree_while_blocks_are_written_settled_patched_and_joined() {
     let mut meanwhile = 0;
-    for number in 0..WORLDS {
-        let own_seed = seed.wrapping_add(number);
-        let mut random = StdRng::seed_from_u64(own_seed);
-        let (world, tenant) = (World::random(&mut random), Arc::new(Tenant::new()));
-        let engine = tenant.engine();
-        for place in 0..PLACES {
-            let set: SpanSet = spans(world.at(place));
-            if !set.is_empty() {
-                tenant.live.push(generation(BlockId::random(), set));
-            }
-            let has_arrived = |places: u8| places & ((1 << (place + 1)) - 1) != 0;
-            let arrived = world.spans.iter().filter(|(_, places)| has_arrived(*places));
-            let arrived = World { spans: arrived.cloned().collect() };
-            // Questions are made from the spans that are there.
-            if arrived.spans.is_empty() {
-                continue;
-            }
-            for _ in 0..QUERIES_PER_ARRIVAL {
-                let context = format!("SKEIN_TEST_SEED={own_seed}, {place} has arrived");
-                check(&context, &engine, &mut random, &arrived);
-            }
+    in_random_worlds("moving", |examiner, world| {
+        meanwhile += arrive(examiner, world, 2 * HOUR);
+        let tenant = examiner.tenant.clone();
+        wait(tenant.pass(2 * DAY));
+        let root = wait(tenant.settler.root(&TenantId::single()));
+        let [day] = &root.periods[..] else { panic!("{root:?}") };
+        assert!(day.rollup.is_some() || world.all().all(|span| span.start == 0), "{day:?}");
+        examiner.examine("one day is joined", world);
+    });
+    assert!(meanwhile > WORLDS, "only {meanwhile} queries ran while blocks were written");
+}
+
+#[test]
+fn queries_agree_while_periods_expire() {
+    in_random_worlds("expiring", |examiner, world| {
+        // The places arrive on the days 0, 3 and 6. Retention may be late by a tenth of itself.
+        arrive(examiner, world, 3 * DAY);
+        let tenant = examiner.tenant.clone();
+        wait(tenant.pass(DAY / 2));
+        examiner.examine("nothing has expired", world);
+        wait(tenant.pass(2 * DAY));
+        for first in 1..=PLACES {
+            examiner
+                .examine(&format!("the places before {first} have expired"), &left(world, first));
+            wait(tenant.pass(3 * DAY));
         }
-        let moving = harness::spawn({
-            let tenant = tenant.clone();
-            async move { tenant.become_blocks().await }
-        });
-        while !moving.is_finished() {
-            let context = format!("SKEIN_TEST_SEED={own_seed}, on the way to a block");
-            check(&context, &engine, &mut random, &world);
-            meanwhile += 1;
-        }
-        wait(moving).unwrap();
-        check(&format!("SKEIN_TEST_SEED={own_seed}, one block"), &engine, &mut random, &world);
-    }
-    assert!(meanwhile as u64 > WORLDS, "only {meanwhile} queries ran while blocks were written");
+        let objects: Vec<_> = wait(tenant.settler.store.list(None).try_collect()).unwrap();
+        assert!(objects.is_empty(), "SKEIN_TEST_SEED={}: {objects:?}", examiner.seed);
+    });
 }

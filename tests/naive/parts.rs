@@ -206,7 +206,8 @@ fn names(context: &str, engine: &dyn QueryService) -> usize {
 }
 
 fn values(context: &str, engine: &dyn QueryService) -> usize {
-    let request = TagValuesRequest { tag: "name".into(), filter: None, window: None };
+    let request =
+        TagValuesRequest { tag: "name".into(), filter: None, window: None, ..Default::default() };
     let (parts, heard) = listener::<TagValues>();
     let whole =
         wait(engine.tag_values(&TenantId::single(), request.clone(), Some(&parts))).unwrap();

@@ -58,6 +58,7 @@ struct Processes {
 struct Records {
     store: Arc<dyn ObjectStore>,
     querier: Arc<str>,
+    poller: Poller,
 }
 
 impl fmt::Debug for Records {
@@ -91,6 +92,11 @@ impl Workers for Records {
         Ok(Some(logs))
     }
 
+    async fn refresh_blocks(&self, tenant: &TenantId, named: &[BlockId]) -> Result<()> {
+        self.poller.refresh(tenant).await?;
+        self.poller.learn(tenant, named).await
+    }
+
     fn live_wait(&self) -> Duration {
         PATIENCE
     }
@@ -107,6 +113,7 @@ impl Processes {
             "ingester": {
                 "max_block_duration": "24h", "flush_check_period": "1h", "log": { "linger": "1ms" },
             },
+            "compactor": { "compaction": { "compaction_cycle": "100ms" } },
             "cluster": { "join_wait": harness::JOIN_WAIT },
             "overrides": { "defaults": { "ingestion": { "rate_limit_bytes": 0, "burst_size_bytes": 0 } } },
         });
@@ -114,6 +121,7 @@ impl Processes {
         for (target, number) in [("ingester", 0), ("ingester", 1), ("distributor", 0)] {
             fleet.add(target, format!("{target}-{number}"));
         }
+        fleet.add("backend", "backend-0".to_owned());
         let querier = fleet.add("querier", "querier-0".to_owned());
         until("the processes", PATIENCE, || fleet.is_ready());
         let storage: StorageSettings = serde_json::from_value(local).unwrap();
@@ -121,10 +129,10 @@ impl Processes {
         let metrics = StoreMetrics::new(&registry).unwrap();
         let store = wait(skein_store::open(&storage, &Access::default(), metrics)).unwrap();
         let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&registry).unwrap()));
-        wait(Poller::new(store.clone(), catalog.clone(), &storage).poll_once()).unwrap();
+        let poller = Poller::new(store.clone(), catalog.clone(), &storage).in_cluster(true);
         let settings = EngineSettings { partitions: 2, ..EngineSettings::default() };
         let engine = Engine::new(store.clone(), catalog, Arc::new(NoLiveSpans), settings);
-        let workers = Records { store, querier: fleet.members[querier].address().into() };
+        let workers = Records { store, querier: fleet.members[querier].address().into(), poller };
         let metrics = CoordinatorMetrics::new(&registry).unwrap();
         let coordinator =
             Coordinator::new(Arc::new(engine), Arc::new(workers), Peers::default(), metrics);
@@ -132,7 +140,7 @@ impl Processes {
     }
 
     /// Divides the traces of a world among `tenants` tenants of its own. The spans of the last place
-    /// stay live, and those of each other place are in blocks.
+    /// stay live, and those of each other place are in blocks. The first ones are settled.
     fn engines(&self, world: &World, tenants: u128) -> Engines {
         let number = self.worlds.fetch_add(1, SeqCst);
         let name = |part: u128| format!("world-{number}-{part}");
@@ -155,6 +163,9 @@ impl Processes {
             });
             if place + 1 < PLACES {
                 self.fleet.clients("ingester").iter().for_each(harness::Client::flush);
+            }
+            if place == 0 {
+                self.fleet.clients("ingester")[0].settle();
             }
         }
         let tenants = (0..tenants).map(|part| TenantId::parse(&name(part)).unwrap()).collect();

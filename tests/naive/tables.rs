@@ -317,7 +317,7 @@ fn check_graph(what: &str, found: &Rows, traces: &[Trace<'_>]) {
     }
 }
 
-async fn check(what: &str, engine: &dyn SqlService, traces: &[Trace<'_>]) {
+pub async fn check(what: &str, engine: &dyn SqlService, traces: &[Trace<'_>]) {
     let expected = [
         (TREE, tree(traces)),
         (PATHS, paths_of_failures(traces)),
@@ -394,7 +394,7 @@ async fn recorded_engine(dataset: &str) -> Arc<Engine> {
         builder.snapshot()
     };
     let (stored, live) = requests.split_at(requests.len().div_ceil(2));
-    engine_of(&[set(live)], &[(set(stored), skein_spans::schema::ColumnPolicy::BLOCK)], false).await
+    engine_of(&[set(live)], &[(set(stored), skein_spans::schema::ColumnPolicy::BLOCK)]).await
 }
 
 /// Returns the recorded spans as plain structs. All fields that the tables do not use are joined

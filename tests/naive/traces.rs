@@ -100,6 +100,19 @@ impl World {
         Self { spans: self.spans.iter().map(turn).collect() }
     }
 
+    /// Returns the same spans, spread over some minutes. Many begin at the edge of a minute, or
+    /// within milliseconds of it.
+    pub fn over_minutes(mut self) -> Self {
+        for (span, _) in &mut self.spans {
+            let later = (span.trace as u64 ^ span.id) % 8 * 20_000 * MILLI;
+            let of_events = span.events.iter_mut().map(|event| &mut event.time);
+            for time in of_events.chain([&mut span.start, &mut span.end]).filter(|it| **it != 0) {
+                *time += later;
+            }
+        }
+        self
+    }
+
     pub fn all(&self) -> impl Iterator<Item = &Span> {
         self.spans.iter().map(|(span, _)| span)
     }

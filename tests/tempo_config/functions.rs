@@ -24,7 +24,7 @@ fn a_value_that_asks_for_a_missing_function_is_a_warning() {
         ("querier.search.query_timeout", "5s", "0m30s"),
         ("distributor.ring.instance_interface_names", "[eth0, ens5]", "[eth0, en0]"),
         ("distributor.max_attribute_bytes", "100", "2048"),
-        ("overrides.defaults.ingestion.tenant_shard_size", "3", "0"),
+        ("overrides.defaults.metrics_generator.ring_size", "3", "0"),
         ("storage.trace.s3.tls_min_version", "VersionTLS13", "VersionTLS12"),
         ("server.register_instrumentation", "false", "true"),
     ] {

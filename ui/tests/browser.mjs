@@ -418,6 +418,11 @@ test("spans are shown as they arrive, and stay where they are once one reads the
   await page.waitForURL(/\/ui\/trace\//);
 });
 
+test("the engine says whether its blocks are settled", async () => {
+  await open("/ui/engine?tab=blocks");
+  await page.getByText(/All blocks are settled|not settled yet|no block is written/).waitFor();
+});
+
 test("a query of the engine's list runs again", async () => {
   await open(`/ui/search?q=${encodeURIComponent('{ name = "Stock/Reserve" }')}`);
   await page.locator("tbody .cover").first().waitFor();

@@ -268,8 +268,12 @@ impl ObjectStore for SlowStore {
         };
         let (meta, range, attributes) =
             (result.meta.clone(), result.range.clone(), std::mem::take(&mut result.attributes));
+        let body = match result.payload {
+            // A file would come in pieces of some kilobytes, and each would wait for a timer tick.
+            GetResultPayload::File(..) => futures::stream::once(result.bytes()).boxed(),
+            GetResultPayload::Stream(body) => body,
+        };
         // Keep the request open until its answer has been read.
-        let body = result.into_stream();
         let body = futures::stream::try_unfold(
             (body, request),
             move |(mut body, mut request)| async move {

@@ -41,32 +41,32 @@ const LATE_SPANS_PER_REQUEST: usize = 1000;
 /// The options of `skein bench ingest` that repeat the files.
 #[derive(Args)]
 #[group(id = "repetition")]
-pub(super) struct Arguments {
+pub(crate) struct Arguments {
     /// Send the files this many times, as new traces of one stretch of time after the other.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..))]
-    rounds: u32,
+    pub(crate) rounds: u32,
     /// The number of the first round, to go on after an earlier run.
     #[arg(long, value_name = "ROUND", default_value_t = 0)]
-    first_round: u32,
+    pub(crate) first_round: u32,
     /// When round 0 begins: Unix seconds, or a time such as now-1h. Default: as in the files.
     #[arg(long, value_name = "TIME", value_parser = parse_start)]
-    start: Option<u64>,
+    pub(crate) start: Option<u64>,
     /// The traces of a round begin within this time, and keep their durations. Default: as in the
     /// files.
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
-    round_seconds: Option<f64>,
+    pub(crate) round_seconds: Option<f64>,
     /// The share of traces that get one more span, of the service late-worker, three rounds later.
     #[arg(long, value_name = "SHARE", default_value_t = 0.0, value_parser = parse_share)]
-    late: f64,
+    pub(crate) late: f64,
 }
 
-fn parse_seconds(text: &str) -> std::result::Result<f64, String> {
+pub(crate) fn parse_seconds(text: &str) -> std::result::Result<f64, String> {
     let seconds = text.parse().ok().filter(|seconds: &f64| seconds.is_finite() && *seconds > 0.0);
     seconds.ok_or_else(|| format!("'{text}' is no number of seconds above 0"))
 }
 
 /// The requests to send.
-pub(super) enum Input {
+pub(crate) enum Input {
     /// The files once, unchanged. They may be pipes.
     Files(Vec<PathBuf>),
     Rounds(Arc<Rounds>),
@@ -76,7 +76,7 @@ impl Input {
     /// If the options change or repeat the files, reads them once to find their traces. Errors:
     /// `Invalid` for files without spans and for times out of range, `Exhausted` for too many
     /// traces.
-    pub(super) fn new(files: &[PathBuf], arguments: &Arguments) -> Result<Self> {
+    pub(crate) fn new(files: &[PathBuf], arguments: &Arguments) -> Result<Self> {
         let Arguments { rounds, first_round, start, round_seconds, late } = *arguments;
         if late > 0.0 && u64::from(first_round) + u64::from(rounds) <= LATE_ROUNDS {
             // This is no error, because a later run with --first-round sends these spans.
@@ -92,7 +92,7 @@ impl Input {
     }
 
     /// Returns the requests, which are read as they are needed.
-    pub(super) fn payloads(&self) -> Result<Payloads> {
+    pub(crate) fn payloads(&self) -> Result<Payloads> {
         match self {
             Self::Files(files) => {
                 let files = files.iter().map(|path| otlp::read_file(path, Arc::default()));
@@ -129,7 +129,7 @@ fn read(path: &Path) -> Payloads {
         .unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))
 }
 
-pub(super) struct Rounds {
+pub(crate) struct Rounds {
     files: Vec<PathBuf>,
     numbers: std::ops::Range<u64>,
     /// The start and the id of the first span of each trace.
@@ -194,7 +194,7 @@ impl Rounds {
 
     fn renewed(&self, payload: &Payload, round: u64) -> Payload {
         let mut request = payload.bytes().to_vec();
-        let ending = format!("{:04x}", round & 0xffff);
+        let ending = ending_of(round);
         let scopes = children(&mut request, 1).flat_map(|resource| children(resource, 2));
         for span in scopes.flat_map(|scope| children(scope, 2)) {
             let recorded = children(span, 1).next().and_then(|id| self.traces.get(&trace_id(id)?));
@@ -277,7 +277,7 @@ fn trace_id(bytes: &[u8]) -> Option<u128> {
 }
 
 /// Returns the bits in which the trace ids of a round differ from those of the files.
-fn mask(round: u64) -> u128 {
+pub(crate) fn mask(round: u64) -> u128 {
     u128::from(round).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835)
 }
 
@@ -292,6 +292,18 @@ fn rename(id: &mut [u8], round: u64) {
 fn shift(time: &mut [u8], nanos: u64) {
     if let Ok(old @ 1..) = <[u8; 8]>::try_from(&*time).map(u64::from_le_bytes) {
         time.copy_from_slice(&old.wrapping_add(nanos).to_le_bytes());
+    }
+}
+
+fn ending_of(round: u64) -> String {
+    format!("{:04x}", round & 0xffff)
+}
+
+/// Returns the value that an attribute of [`UNIQUE_KEYS`] has in `round`, if it is `text` in the files.
+pub(crate) fn unique_text_in(round: u64, text: &str) -> String {
+    match text.len().checked_sub(4).and_then(|kept| text.split_at_checked(kept)) {
+        Some((kept, last)) if round > 0 && last.is_ascii() => kept.to_owned() + &ending_of(round),
+        _ => text.to_owned(),
     }
 }
 

@@ -182,6 +182,7 @@ impl Question {
                 self.is_instant
             }
         };
+        notes.extend(notes::of_sample(answer));
         if has_no_times && self.window.0.is_none() && !self.is_empty(query, answer) {
             let hour = if self.window.1.is_some() { "hour before --end" } else { "last hour" };
             notes

@@ -55,6 +55,12 @@ pub(super) fn of_values(answer: &Value, query: &Query) -> Option<String> {
     (has_rough_quantiles(query) && filled_ends(answer).is_some()).then(|| text.to_owned())
 }
 
+/// Returns the server's message that the values come from a sample.
+pub(super) fn of_sample(answer: &Value) -> Option<String> {
+    let (_, text) = answer["message"].as_str()?.split_once("Sampled: ")?;
+    Some(text.to_owned())
+}
+
 /// Returns the end of the last step whose spans have arrived at the time `now`, if later steps of a
 /// count or rate are still growing. Their values would look like a drop of the traffic.
 pub(super) fn settled_end(answer: &Value, query: &Query, now_unix_nano: u64) -> Option<u64> {

@@ -1,7 +1,7 @@
-//! The blocklist: the blocks of one tenant, and the state of each.
+//! The blocklist: the unsettled blocks of one tenant, and the state of each.
 //!
-//! Polls of the store fill it, and writers of blocks update it. Queries and compaction read it. It
-//! knows only block metas, no span data and no retention rules.
+//! A refresh of the view fills it from markers or from a listing. Writers of blocks and the
+//! scheduler update it. It knows only block metas, no span data and no retention rules.
 //!
 //! | state | in the block's folder |
 //! |---|---|
@@ -15,13 +15,18 @@
 //! written, then one more meta that lists them ([`BlockMeta::parts`]). The list is complete when
 //! the metas of all its parts are known. Only a complete list replaces the old block, and only then
 //! its parts are live. So a listing that was read while they were written shows either the old
-//! block or all parts. The list stays as long as one of its parts does.
+//! block or all parts. The list stays as long as one of its parts does. Settled parts are not
+//! in the blocklist, so it could not tell when that is. Therefore a list that has done its work is
+//! left out of the blocklist, and its parts count as ordinary blocks.
 //!
 //! Invariant BL-1: `live` is sorted by end time, newest first, then by block id. Invariant BL-2: no
 //! live block is listed in the `replaces` of another block. Incomplete lists and their parts do not
-//! count here. So every span is in exactly one live block.
+//! count here. A live block may still have copies of other blocks' spans.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+};
 
 use skein_base::time::Window;
 use skein_spans::BlockId;
@@ -59,6 +64,17 @@ pub enum Change {
     Compacted(BlockId, u64),
     /// The objects of a block were deleted.
     Removed(BlockId),
+    /// Like `Compacted`, for many blocks.
+    AllCompacted(Vec<BlockId>, u64),
+    /// Like `Removed`, for many blocks.
+    AllRemoved(Vec<BlockId>),
+    /// A root has taken blocks.
+    Settled {
+        /// The blocks that leave the list, unless they are compacted.
+        settled: Vec<BlockId>,
+        /// The blocks that become superseded, also if the list did not have them.
+        retired: Vec<Arc<BlockMeta>>,
+    },
 }
 
 /// The blocks of one tenant.
@@ -69,10 +85,12 @@ pub struct Blocklist {
     compacted: Vec<CompactedBlock>,
     unfinished: Vec<UnfinishedBlock>,
     apart: Vec<Arc<BlockMeta>>,
+    /// The blocks that are replaced by lists that were left out.
+    rewritten: BTreeSet<BlockId>,
 }
 
 impl Blocklist {
-    /// Makes a list from the folders that a poll found. `live` are blocks with only `meta.json`,
+    /// Makes a list from the folders that a listing found. `live` are blocks with only `meta.json`,
     /// `superseded` blocks also have `meta.compacted.json`, and `compacted` blocks have only the
     /// latter. Live blocks that another block replaces are moved to the superseded ones.
     pub fn new(
@@ -81,7 +99,7 @@ impl Blocklist {
         compacted: Vec<CompactedBlock>,
         unfinished: Vec<UnfinishedBlock>,
     ) -> Self {
-        let mut list = Self { live, superseded, compacted, unfinished, apart: Vec::new() };
+        let mut list = Self { live, superseded, compacted, unfinished, ..Self::default() };
         list.restore_invariants();
         list
     }
@@ -145,6 +163,11 @@ impl Blocklist {
         block.is_some_and(|block| has_effect(block, &self.complete_lists()))
     }
 
+    /// Returns true if block `id` is replaced by a list that has done its work and was left out.
+    pub fn was_rewritten(&self, id: BlockId) -> bool {
+        self.rewritten.contains(&id)
+    }
+
     /// Returns true if a part of the list `id` is known.
     pub fn has_parts_of(&self, id: BlockId) -> bool {
         self.known().any(|block| block.part_of == Some(id))
@@ -163,43 +186,78 @@ impl Blocklist {
     pub fn with(&self, change: &Change) -> Self {
         let mut list = self.clone();
         match change {
-            Change::Added(meta) => {
-                list.take(meta.id);
-                list.live.push(meta.clone());
-            }
-            Change::AddedTogether(metas) => {
-                for meta in metas {
-                    list.take(meta.id);
-                    list.live.push(meta.clone());
-                }
-            }
-            Change::Compacted(id, compacted_unix_nano) => {
-                if let Some(meta) = list.take(*id) {
-                    list.compacted
-                        .push(CompactedBlock { meta, compacted_unix_nano: *compacted_unix_nano });
-                }
-            }
-            Change::Removed(id) => {
-                list.take(*id);
-            }
+            Change::Added(meta) => list.add(std::slice::from_ref(meta)),
+            Change::AddedTogether(metas) => list.add(metas),
+            Change::Compacted(id, unix_nano) => list.mark(&[*id], *unix_nano),
+            Change::AllCompacted(ids, unix_nano) => list.mark(ids, *unix_nano),
+            Change::Removed(id) => drop(list.take(&[*id])),
+            Change::AllRemoved(ids) => drop(list.take(ids)),
+            Change::Settled { settled, retired } => list.settle(settled, retired),
         }
         list.restore_invariants();
         list
     }
 
-    /// Removes a block from the list, whatever its state, and returns its meta.
-    fn take(&mut self, id: BlockId) -> Option<Arc<BlockMeta>> {
-        let found = self.known().find(|block| block.id == id).cloned();
-        self.live.retain(|block| block.id != id);
-        self.apart.retain(|block| block.id != id);
-        self.superseded.retain(|block| block.id != id);
-        self.compacted.retain(|block| block.meta.id != id);
-        self.unfinished.retain(|block| block.id != id);
+    fn add(&mut self, metas: &[Arc<BlockMeta>]) {
+        self.take(&metas.iter().map(|meta| meta.id).collect::<Vec<_>>());
+        self.live.extend_from_slice(metas);
+    }
+
+    fn mark(&mut self, ids: &[BlockId], compacted_unix_nano: u64) {
+        let marked = self.take(ids).into_iter();
+        self.compacted.extend(marked.map(|meta| CompactedBlock { meta, compacted_unix_nano }));
+    }
+
+    fn settle(&mut self, settled: &[BlockId], retired: &[Arc<BlockMeta>]) {
+        let mut leaving: HashSet<BlockId> =
+            settled.iter().copied().chain(retired.iter().map(|meta| meta.id)).collect();
+        self.dissolve_lists(&leaving);
+        for block in &self.compacted {
+            leaving.remove(&block.meta.id);
+        }
+        self.take(&leaving.iter().copied().collect::<Vec<_>>());
+        self.superseded.extend(retired.iter().filter(|meta| leaving.remove(&meta.id)).cloned());
+    }
+
+    /// Leaves out the complete lists that still have parts, if the block that they replace is
+    /// marked or if one of the parts is `leaving`. Their parts no longer depend on them.
+    fn dissolve_lists(&mut self, leaving: &HashSet<BlockId>) {
+        let complete = self.complete_lists();
+        if complete.is_empty() {
+            return;
+        }
+        let known: HashSet<BlockId> = self.known().map(|block| block.id).collect();
+        let unmarked = self.unmarked();
+        let is_done = |list: &Arc<BlockMeta>| {
+            let has_part_in = |ids: &HashSet<BlockId>| list.parts.iter().any(|id| ids.contains(id));
+            complete.contains(&list.id)
+                && (has_part_in(leaving) || has_part_in(&known) && !replaces_any(list, &unmarked))
+        };
+        let lists: Vec<_> = self.apart.extract_if(.., |list| is_done(list)).collect();
+        self.rewritten.extend(lists.iter().flat_map(|list| &list.replaces));
+        let done: HashSet<BlockId> = lists.iter().map(|list| list.id).collect();
+        let compacted = self.compacted.iter_mut().map(|block| &mut block.meta);
+        for meta in self.live.iter_mut().chain(&mut self.superseded).chain(compacted) {
+            if meta.part_of.is_some_and(|list| done.contains(&list)) {
+                *meta = Arc::new(BlockMeta { part_of: None, ..(**meta).clone() });
+            }
+        }
+    }
+
+    /// Removes blocks from the list, whatever their state, and returns their metas.
+    fn take(&mut self, ids: &[BlockId]) -> Vec<Arc<BlockMeta>> {
+        let ids: HashSet<&BlockId> = ids.iter().collect();
+        let found = self.known().filter(|block| ids.contains(&block.id)).cloned().collect();
+        for blocks in [&mut self.live, &mut self.apart, &mut self.superseded] {
+            blocks.retain(|block| !ids.contains(&block.id));
+        }
+        self.compacted.retain(|block| !ids.contains(&block.meta.id));
+        self.unfinished.retain(|block| !ids.contains(&block.id));
         found
     }
 
     /// Returns the complete lists: all their parts were written. As long as the block that a list
-    /// replaces has `meta.json`, no part is deleted. So if a part is unknown then, the poll has
+    /// replaces has `meta.json`, no part is deleted. So if a part is unknown then, the listing has
     /// missed it, and the list does not count yet. Later, an unknown part is one that was merged or
     /// has expired, and was deleted.
     fn complete_lists(&self) -> HashSet<BlockId> {
@@ -246,7 +304,10 @@ impl Blocklist {
             // from a rewrite that failed, so they are not needed. But as long as the block that
             // they replace exists, their list may still arrive. So they stay in `apart` for this
             // time.
-            let is_needed = if is_list { lists_in_use.contains(&block.id) } else { counts };
+            // The parts of a list that was left out have lost `part_of`, so look for their ids too.
+            let has_parts = || block.parts.iter().any(|part| known.contains(part));
+            let is_needed =
+                if is_list { lists_in_use.contains(&block.id) || has_parts() } else { counts };
             if block.names().any(|name| replaced.contains(&name))
                 || !is_needed && !replaces_any(&block, &known)
             {
@@ -412,6 +473,24 @@ mod tests {
     }
 
     #[test]
+    fn a_list_is_neither_needed_nor_deleted_once_a_part_is_settled() {
+        let settling = |ids: &[u128]| Change::Settled {
+            settled: ids.iter().map(|&number| id(number)).collect(),
+            retired: Vec::new(),
+        };
+        let all = list(parts().into_iter().chain([block(1, 0, 10)]).collect());
+        assert_eq!(all.with(&settling(&[])), all);
+        let now = all.with(&settling(&[3]));
+        assert_eq!((ids(now.live()), ids(now.superseded())), (vec![id(4)], vec![id(1)]));
+        assert_eq!((now.known().count(), now.live()[0].part_of), (2, None));
+
+        // The next listing meets the list again, and takes the meta of the part from the view.
+        let [_, _, of_parts] = parts();
+        let again = list(vec![(*now.live()[0]).clone(), of_parts]).with(&settling(&[]));
+        assert_eq!(ids(again.known()), [id(4)]);
+    }
+
+    #[test]
     fn parts_without_a_list_are_cleared_away_after_the_old_block() {
         let [first, second, _] = parts();
         let now = list(vec![block(1, 0, 10), first, second]).with(&Change::Compacted(id(1), 5));
@@ -448,6 +527,8 @@ mod tests {
             Change::Added(Arc::new(replacing(block(9, 0, 20), &[1]))),
             Change::Compacted(id(1), 5),
             Change::Removed(id(2)),
+            Change::AllCompacted(vec![id(1), id(2)], 5),
+            Change::Settled { settled: vec![id(1)], retired: vec![Arc::new(block(7, 0, 1))] },
             Change::Compacted(id(77), 5),
         ] {
             let once = start.with(&change);

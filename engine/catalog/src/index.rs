@@ -1,9 +1,9 @@
-//! The index of a tenant: one object with the metas of all blocks. A process that starts reads it
-//! instead of one object per block.
+//! The index of a tenant: one object with the metas of all blocks. Only versions without markers
+//! write it. So it is a sign that the folder must be listed, and it saves one request per block
+//! until these are settled.
 //!
 //! The index never decides which blocks exist. Only the listing of the tenant's folder does. So an
-//! old, damaged or missing index costs requests but does not change any answer, and versions
-//! without indexes can write to the same store.
+//! old, damaged or missing index costs requests but does not change any answer.
 //!
 //! `<tenant>/metas.jsonl.zst` has one line per block:
 //! `{"writtenUnixNano": 1700000000000000000, "meta": {…}}`. `meta` is the content of `meta.json`,
@@ -12,7 +12,7 @@
 
 use std::{
     collections::HashMap,
-    io::{BufRead, BufReader, Write},
+    io::{BufRead, BufReader},
     sync::Arc,
 };
 
@@ -27,14 +27,11 @@ use skein_spans::BlockId;
 use super::{
     BlockMeta,
     meta::{FormatJson, attribute_index_path, is_own, tenant_path},
+    removal::or_gone,
 };
 
 /// The name of the index in a tenant's folder.
 pub(super) const NAME: &str = "metas.jsonl.zst";
-const LEVEL: i32 = 3;
-/// The index is written again if more metas than this are missing in it. By default, a process that
-/// starts reads this many metas at the same time, so the missing ones hardly delay it.
-const MISSING_MAX: usize = 50;
 
 fn path(tenant: &TenantId) -> Path {
     tenant_path(tenant).join(NAME)
@@ -95,59 +92,30 @@ fn parse(bytes: &[u8], tenant: &TenantId) -> Result<HashMap<BlockId, Entry>> {
     Ok(entries)
 }
 
-/// Writes the index of a tenant, or deletes it if the tenant has no blocks. Then it also deletes the
-/// attribute index, which nobody updates for a tenant without blocks. Cost: one request per object.
-/// Errors: `Unavailable`.
-pub(super) async fn write(
-    store: &dyn ObjectStore,
-    tenant: &TenantId,
-    entries: &[Entry],
-) -> Result<()> {
-    let doing = || format!("writing the index of tenant {tenant}");
-    if entries.is_empty() {
-        for path in [attribute_index_path(tenant), path(tenant)] {
-            match store.delete(&path).await.map_err(Error::from) {
-                Err(error) if error.kind() != ErrorKind::NotFound => {
-                    return Err(error.context(doing()));
-                }
-                _ => {}
-            }
-        }
-        return Ok(());
+/// Returns true if a tenant has an index. Cost: one request. Errors: `Unavailable`.
+pub(super) async fn exists(store: &dyn ObjectStore, tenant: &TenantId) -> Result<bool> {
+    match store.head(&path(tenant)).await.map_err(Error::from) {
+        Ok(_) => Ok(true),
+        // Some policies deny the question for a missing object.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => Ok(false),
+        Err(error) => Err(error.context(format!("looking for {}", path(tenant)))),
     }
-    let encode = || -> std::io::Result<Vec<u8>> {
-        let mut encoder = zstd::Encoder::new(Vec::new(), LEVEL)?;
-        encoder.include_checksum(true)?;
-        for entry in entries {
-            let Entry { written_unix_nano, meta } = entry;
-            let line = Line { written_unix_nano: *written_unix_nano, meta: &**meta };
-            serde_json::to_writer(&mut encoder, &line)?;
-            encoder.write_all(b"\n")?;
-        }
-        encoder.finish()
-    };
-    let bytes = encode().map_err(|e| Error::internal(doing()).with_source(e))?;
-    store.put(&path(tenant), bytes.into()).await.map_err(|e| Error::from(e).context(doing()))?;
+}
+
+/// Deletes the index of metas and the attribute index, which earlier versions wrote. They need not
+/// exist. Cost: two requests. Errors: those of the store.
+pub async fn delete_old_indexes(store: &dyn ObjectStore, tenant: &TenantId) -> Result<()> {
+    for path in [attribute_index_path(tenant), path(tenant)] {
+        or_gone(store.delete(&path).await).map_err(|e| e.context(format!("deleting {path}")))?;
+    }
     Ok(())
 }
 
-/// The blocks of the index in the store, each with the time at which its meta was written.
-pub(super) type Stored = HashMap<BlockId, u64>;
-
-/// Returns true if the index in the store differs too much from the current blocks and should be
-/// written again.
-pub(super) fn is_old(stored: &Stored, now: &[Entry]) -> bool {
-    let present = now
-        .iter()
-        .filter(|entry| stored.get(&entry.meta.id) == Some(&entry.written_unix_nano))
-        .count();
-    let (missing, gone) = (now.len() - present, stored.len().saturating_sub(present));
-    missing > MISSING_MAX || gone > MISSING_MAX.max(now.len()) || (now.is_empty() && gone > 0)
-}
-
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     #![allow(clippy::unwrap_used)]
+    use std::io::Write;
+
     use object_store::memory::InMemory;
 
     use super::*;
@@ -155,6 +123,20 @@ mod tests {
         examples::{block, id, tenant},
         meta::FORMAT,
     };
+
+    const LEVEL: i32 = 3;
+
+    /// Writes an index as earlier versions did.
+    pub(crate) async fn write(store: &dyn ObjectStore, entries: &[Entry]) {
+        let mut encoder = zstd::Encoder::new(Vec::new(), LEVEL).unwrap();
+        encoder.include_checksum(true).unwrap();
+        for Entry { written_unix_nano, meta } in entries {
+            let line = Line { written_unix_nano: *written_unix_nano, meta: &**meta };
+            serde_json::to_writer(&mut encoder, &line).unwrap();
+            encoder.write_all(b"\n").unwrap();
+        }
+        store.put(&path(&tenant()), encoder.finish().unwrap().into()).await.unwrap();
+    }
 
     fn entries(count: u128) -> Vec<Entry> {
         (0..count)
@@ -169,18 +151,19 @@ mod tests {
     async fn an_index_is_read_as_it_was_written() {
         let store = InMemory::new();
         assert!(read(&store, &tenant()).await.is_empty());
-        write(&store, &tenant(), &entries(100)).await.unwrap();
+        write(&store, &entries(100)).await;
         let index = read(&store, &tenant()).await;
         assert_eq!((index.len(), &index[&id(7)]), (100, &entries(100)[7]));
-        write(&store, &tenant(), &[]).await.unwrap();
-        assert!(store.get(&path(&tenant())).await.is_err());
-        write(&store, &tenant(), &[]).await.unwrap();
+        assert!(exists(&store, &tenant()).await.unwrap());
+        delete_old_indexes(&store, &tenant()).await.unwrap();
+        assert!(!exists(&store, &tenant()).await.unwrap());
+        delete_old_indexes(&store, &tenant()).await.unwrap();
     }
 
     #[tokio::test]
     async fn a_damaged_index_is_as_good_as_none() {
         let store = InMemory::new();
-        write(&store, &tenant(), &entries(100)).await.unwrap();
+        write(&store, &entries(100)).await;
         let whole = store.get(&path(&tenant())).await.unwrap().bytes().await.unwrap();
         for at in (0..whole.len()).step_by(97) {
             let mut bytes = whole.to_vec();
@@ -206,22 +189,5 @@ mod tests {
         ];
         let bytes = zstd::encode_all(text.join("\n").as_bytes(), LEVEL).unwrap();
         assert_eq!(parse(&bytes, &tenant()).unwrap().len(), 1);
-    }
-
-    #[test]
-    fn an_index_is_old_when_many_blocks_came_or_went() {
-        let stored = |count| -> Stored {
-            entries(count)
-                .into_iter()
-                .map(|entry| (entry.meta.id, entry.written_unix_nano))
-                .collect()
-        };
-        assert!(!is_old(&stored(0), &entries(50)));
-        assert!(is_old(&stored(0), &entries(51)));
-        assert!(!is_old(&stored(1000), &entries(1050)));
-        assert!(!is_old(&stored(1000), &entries(500)));
-        assert!(is_old(&stored(1000), &entries(499)));
-        assert!(is_old(&stored(1), &[]));
-        assert!(!is_old(&stored(0), &[]));
     }
 }

@@ -1,38 +1,45 @@
 //! The catalog: which blocks each tenant has. Begin with [`Catalog`], then read [`poll`].
 //!
-//! Polls read the state of the object store into the catalog. Queries and compaction take an
-//! immutable snapshot, [`TenantBlocks`], and can use it as long as they like: the objects of a
-//! removed block stay in the store for `compacted_block_retention`. Writers change the store first
-//! and then the catalog. Writers do not wait until a poll has ended. So changes that happen during
-//! a poll are recorded and applied again to the lists that the poll has found.
+//! The poller reads the view of a tenant, [`TenantBlocks`], from the object store into the catalog:
+//! a [`root`] with the settled blocks, and a list of the others. Queries and compaction take an
+//! immutable snapshot, and can use it as long as they like: the objects of a removed block stay in
+//! the store for `compacted_block_retention`. Writers change the store first and then the catalog.
 //!
 //! | module | job |
 //! |---|---|
 //! | [`meta`] | `meta.json`, and the states of a block's folder |
-//! | [`blocklist`] | the blocks of one tenant |
+//! | [`blocklist`] | the unsettled blocks of one tenant |
+//! | [`markers`] | the objects that name unsettled blocks |
+//! | `view`, `edits` | the view of a tenant, and changes to it |
+//! | `recent` | the blocks that an ingester names to queries |
 //! | [`poll`] | reads the store and updates the catalog |
 //! | `removal` | marks and deletes blocks |
 //! | `listing` | lists the folders of a tenant, several pages at the same time |
-//! | `index` | one object with all metas of a tenant, so that a process starts faster |
+//! | [`index`] | the object with all metas of a tenant that earlier versions wrote |
 //! | [`tempo`] | metas and indexes that Grafana Tempo wrote |
 //! | `metrics` | counters and gauges |
 
 pub mod blocklist;
+mod edits;
 pub mod examples;
-mod index;
+pub mod index;
 mod listing;
+pub mod markers;
 pub mod meta;
 mod metrics;
+pub mod period;
 pub mod poll;
+pub mod ranges;
+pub mod reach;
+mod recent;
 mod removal;
+pub mod root;
 pub mod tempo;
+mod view;
 
 use std::{
-    collections::{BTreeMap, HashMap},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    collections::BTreeMap,
+    sync::{Arc, OnceLock, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -46,27 +53,22 @@ use parking_lot::{Mutex, RwLock};
 use skein_base::{clock::Stopwatch, error::Result, tenant::TenantId};
 use skein_spans::BlockId;
 use skein_store::DiskCache;
+pub use view::TenantBlocks;
+
+use self::{edits::State, period::Periods, recent::Recent};
 
 /// The most metas that are read at the same time when a block with several parts is added.
 const METAS_AT_ONCE: usize = 16;
-
-/// The blocks of one tenant at one moment.
-#[derive(Debug, Default)]
-pub struct TenantBlocks {
-    /// All tenants share one counter, from which each changed list gets the next number. So equal
-    /// versions mean equal lists. Version 0 is the empty list of a tenant without blocks.
-    pub version: u64,
-    /// The blocks.
-    pub blocklist: Blocklist,
-}
+/// The default size of the cache for sections of periods.
+const PERIOD_CACHE_BYTES: u64 = 128 << 20;
 
 /// The blocks of all tenants.
 #[derive(Debug)]
 pub struct Catalog {
     state: RwLock<State>,
     versions: AtomicU64,
-    /// Allows one poll at a time. Lock order: this lock before `state`.
-    polling: tokio::sync::Mutex<()>,
+    /// Lock order: `state` before this lock.
+    recent: Mutex<Recent>,
     metrics: CatalogMetrics,
     /// The blocks that cannot be read, by tenant. Tenants without such blocks are missing.
     unreadable: Mutex<BTreeMap<TenantId, BTreeMap<BlockId, Unreadable>>>,
@@ -76,6 +78,8 @@ pub struct Catalog {
     disk_cache: Option<DiskCache>,
     /// The one tenant that the process serves. None if it serves all.
     only_tenant: Option<TenantId>,
+    periods: OnceLock<Arc<Periods>>,
+    period_cache_bytes: u64,
 }
 
 /// The operation that found the damage in a block. Queries leave out only damaged blocks of Grafana
@@ -122,24 +126,19 @@ impl Unreadable {
     }
 }
 
-#[derive(Debug, Default)]
-struct State {
-    tenants: HashMap<TenantId, Arc<TenantBlocks>>,
-    /// The changes since the current poll began. None if no poll is running.
-    log: Option<Vec<(TenantId, Change)>>,
-}
-
 impl Catalog {
     /// Returns an empty catalog.
     pub fn new(metrics: CatalogMetrics) -> Self {
         Self {
             state: RwLock::default(),
             versions: AtomicU64::new(0),
-            polling: tokio::sync::Mutex::default(),
+            recent: Mutex::default(),
             metrics,
             unreadable: Mutex::default(),
             disk_cache: None,
             only_tenant: None,
+            periods: OnceLock::new(),
+            period_cache_bytes: PERIOD_CACHE_BYTES,
         }
     }
 
@@ -155,7 +154,20 @@ impl Catalog {
         Self { only_tenant, ..self }
     }
 
-    fn serves(&self, tenant: &TenantId) -> bool {
+    /// Sets the size of the cache for sections of periods.
+    pub fn with_period_cache_bytes(self, period_cache_bytes: u64) -> Self {
+        Self { period_cache_bytes, ..self }
+    }
+
+    /// Returns the reader of periods. It is made at the first call, and keeps the `store` of that
+    /// call.
+    pub fn periods(&self, store: &Arc<dyn ObjectStore>) -> Arc<Periods> {
+        let made = || Arc::new(Periods::new(store.clone(), self.period_cache_bytes));
+        self.periods.get_or_init(made).clone()
+    }
+
+    /// Returns true if this process may change the folders of a tenant.
+    pub fn serves(&self, tenant: &TenantId) -> bool {
         self.only_tenant.as_ref().is_none_or(|only| only == tenant)
     }
 
@@ -263,9 +275,12 @@ impl Catalog {
         self.state.read().tenants.get(tenant).cloned().unwrap_or_default()
     }
 
-    /// Returns the tenants that have blocks, sorted.
+    /// Returns the tenants whose views have blocks or a root, sorted. A tenant that was not read
+    /// yet is missing, see [`Poller::list_tenants`](poll::Poller::list_tenants).
     pub fn tenants(&self) -> Vec<TenantId> {
-        let mut tenants: Vec<_> = self.state.read().tenants.keys().cloned().collect();
+        let state = self.state.read();
+        let viewed = state.tenants.iter().filter(|(_, view)| !view.is_empty());
+        let mut tenants: Vec<_> = viewed.map(|(tenant, _)| tenant.clone()).collect();
         tenants.sort();
         tenants
     }
@@ -273,8 +288,9 @@ impl Catalog {
     /// Adds a block whose `meta.json` has been written. At the same moment, the blocks that it
     /// replaces stop being live.
     pub fn add_block(&self, meta: BlockMeta) {
-        let tenant = meta.tenant.clone();
-        self.change(&tenant, Change::Added(Arc::new(meta)));
+        let meta = Arc::new(meta);
+        self.note_recent(meta.clone());
+        self.change(&meta.tenant, Change::Added(meta.clone()));
     }
 
     /// Works like [`add_block`](Self::add_block), for a block that may only list other blocks, its
@@ -291,79 +307,6 @@ impl Catalog {
         self.change(&tenant, Change::AddedTogether(metas));
         Ok(())
     }
-
-    /// Records that a block was marked as compacted in the store.
-    pub fn mark_compacted(&self, tenant: &TenantId, block: BlockId, compacted_unix_nano: u64) {
-        self.change(tenant, Change::Compacted(block, compacted_unix_nano));
-    }
-
-    /// Removes a block whose objects have been deleted.
-    pub fn remove(&self, tenant: &TenantId, block: BlockId) {
-        self.change(tenant, Change::Removed(block));
-    }
-
-    fn change(&self, tenant: &TenantId, change: Change) {
-        let mut state = self.state.write();
-        let before = state.tenants.get(tenant).cloned().unwrap_or_default();
-        self.replace(&mut state, tenant, &before, before.blocklist.with(&change));
-        if let Some(log) = &mut state.log {
-            log.push((tenant.clone(), change));
-        }
-    }
-
-    /// Stores a new list for a tenant, unless it equals the old one.
-    fn replace(
-        &self,
-        state: &mut State,
-        tenant: &TenantId,
-        before: &TenantBlocks,
-        blocklist: Blocklist,
-    ) {
-        if blocklist == before.blocklist {
-            return;
-        }
-        self.metrics.set_blocks(tenant, &blocklist);
-        if blocklist.is_empty() {
-            state.tenants.remove(tenant);
-        } else {
-            let version = self.versions.fetch_add(1, Ordering::Relaxed) + 1;
-            state.tenants.insert(tenant.clone(), Arc::new(TenantBlocks { version, blocklist }));
-        }
-    }
-
-    /// Begins a poll. Waits until the previous poll has ended, then records all changes until this
-    /// one ends.
-    async fn begin_poll(&self) -> PollSession<'_> {
-        let turn = self.polling.lock().await;
-        self.state.write().log = Some(Vec::new());
-        PollSession { catalog: self, _turn: turn }
-    }
-}
-
-/// A running poll. Only a poll may replace the lists of the catalog by those that it finds in the
-/// store. Read the store only after the session has begun. Otherwise a change between reading and
-/// beginning would be lost.
-struct PollSession<'a> {
-    catalog: &'a Catalog,
-    _turn: tokio::sync::MutexGuard<'a, ()>,
-}
-
-impl PollSession<'_> {
-    /// Stores the list that was found in the store, after applying the changes since the session
-    /// began.
-    fn apply(&self, tenant: &TenantId, found: Blocklist) {
-        let mut state = self.catalog.state.write();
-        let changes = state.log.iter().flatten().filter(|(changed, _)| changed == tenant);
-        let list = changes.fold(found, |list, (_, change)| list.with(change));
-        let before = state.tenants.get(tenant).cloned().unwrap_or_default();
-        self.catalog.replace(&mut state, tenant, &before, list);
-    }
-}
-
-impl Drop for PollSession<'_> {
-    fn drop(&mut self) {
-        self.catalog.state.write().log = None;
-    }
 }
 
 #[cfg(test)]
@@ -376,7 +319,7 @@ mod tests {
         Catalog::new(CatalogMetrics::new(&prometheus::Registry::new()).unwrap())
     }
 
-    fn live(catalog: &Catalog) -> Vec<BlockId> {
+    pub(crate) fn live(catalog: &Catalog) -> Vec<BlockId> {
         catalog.snapshot(&tenant()).blocklist.live().iter().map(|block| block.id).collect()
     }
 
@@ -403,24 +346,5 @@ mod tests {
         assert_eq!(catalog.tenants(), [tenant()]);
         catalog.remove(&tenant(), id(1));
         assert!(catalog.tenants().is_empty());
-    }
-
-    #[tokio::test]
-    async fn changes_during_a_poll_survive_it() {
-        let catalog = catalog();
-        catalog.add_block(block(1, 0, 10));
-        catalog.add_block(block(2, 0, 10));
-        let session = catalog.begin_poll().await;
-        let found = catalog.snapshot(&tenant()).blocklist.clone();
-        catalog.add_block(block(3, 0, 30));
-        catalog.mark_compacted(&tenant(), id(1), 5);
-        session.apply(&tenant(), found);
-        drop(session);
-        assert_eq!(live(&catalog), [id(3), id(2)]);
-
-        let session = catalog.begin_poll().await;
-        session.apply(&tenant(), Blocklist::default());
-        drop(session);
-        assert!(live(&catalog).is_empty(), "changes before a poll are not put on top of it");
     }
 }

@@ -1,8 +1,8 @@
 //! Lists a tenant's folder: which blocks exist, and the state of each.
 //!
 //! Object stores return a page of a thousand objects per request, and each request continues after
-//! the last object of the page before. If most block ids are known, this module computes where
-//! later pages can begin, and reads them at the same time.
+//! the last object of the page before. Block ids are random, so the first page shows how large the
+//! folder is. This module cuts the rest at fixed ids, and reads these pages at the same time.
 
 use std::{
     collections::BTreeMap,
@@ -17,14 +17,14 @@ use skein_base::{
 };
 use skein_spans::BlockId;
 
-use super::meta::{
-    COMPACTED_META_NAME, META_NAME, NO_COMPACTION_NAME, block_path, is_content, tenant_path,
-};
+use super::meta::{COMPACTED_META_NAME, META_NAME, NO_COMPACTION_NAME, is_content, tenant_path};
 
 /// The number of objects that most stores return per request.
 const PAGE_OBJECTS: usize = 1000;
-/// The planned number of objects per request. It leaves room for some new blocks.
-const PLANNED_OBJECTS: usize = 900;
+/// The planned number of objects per request. It leaves room for the error of the estimate.
+const PLANNED_OBJECTS: u64 = 750;
+/// A first page that suggests more pages than these shows that the ids are not random.
+const PAGES_MAX: u64 = 4096;
 const PAGES_AT_ONCE: usize = 32;
 
 /// The facts about a block's folder that a listing shows.
@@ -57,6 +57,12 @@ impl Folder {
     }
 }
 
+/// Returns the time at which an object was written.
+pub(super) fn written_unix_nano(object: &ObjectMeta) -> u64 {
+    let nanos = object.last_modified.timestamp_nanos_opt();
+    nanos.and_then(|nanos| u64::try_from(nanos).ok()).unwrap_or_default()
+}
+
 type Objects = BoxStream<'static, object_store::Result<ObjectMeta>>;
 
 /// A listing whose first page has been read.
@@ -67,6 +73,8 @@ pub(super) struct Listing<'a> {
     /// The last object of the first page. The second page begins after it.
     last: Path,
     is_sorted: bool,
+    /// True if an object lies directly in the folder of the tenant.
+    has_loose_objects: bool,
     /// The pages after the first one. None if there are none.
     rest: Option<Objects>,
 }
@@ -81,6 +89,7 @@ impl<'a> Listing<'a> {
             folders: BTreeMap::new(),
             last: Path::default(),
             is_sorted: true,
+            has_loose_objects: false,
             rest: None,
         };
         for _ in 0..PAGE_OBJECTS {
@@ -97,15 +106,20 @@ impl<'a> Listing<'a> {
         Ok(listing)
     }
 
-    /// Reads the other pages and returns the folders of all blocks. If `known` has the ids of most
-    /// blocks, the pages are read at the same time, otherwise one after another. Errors:
-    /// `Unavailable`.
-    pub(super) async fn complete(
-        mut self,
-        known: impl IntoIterator<Item = BlockId>,
-    ) -> Result<BTreeMap<BlockId, Folder>> {
+    /// Returns true if the first page is the whole folder.
+    pub(super) fn is_whole(&self) -> bool {
+        self.rest.is_none()
+    }
+
+    /// Returns false if the first page shows that the tenant has no index of metas.
+    pub(super) fn may_have_indexes(&self) -> bool {
+        !self.is_whole() || self.has_loose_objects
+    }
+
+    /// Reads the other pages and returns the folders of all blocks. Errors: `Unavailable`.
+    pub(super) async fn complete(mut self) -> Result<BTreeMap<BlockId, Folder>> {
         let Some(mut rest) = self.rest.take() else { return Ok(self.folders) };
-        let cuts = self.cuts(known);
+        let cuts = self.page_ends();
         if cuts.is_empty() {
             while let Some(object) = rest.try_next().await.map_err(|e| self.failed(e))? {
                 self.add(&object);
@@ -129,33 +143,26 @@ impl<'a> Listing<'a> {
                 objects.try_take_while(is_before).try_collect::<Vec<ObjectMeta>>().boxed()
             })
             .collect();
-        let objects: Vec<Vec<ObjectMeta>> = futures::stream::iter(pages)
-            .buffer_unordered(PAGES_AT_ONCE)
-            .try_collect()
-            .await
-            .map_err(|e| self.failed(e))?;
-        for object in objects.iter().flatten() {
-            self.add(object);
+        let mut pages = futures::stream::iter(pages).buffer_unordered(PAGES_AT_ONCE);
+        while let Some(page) = pages.try_next().await.map_err(|e| self.failed(e))? {
+            page.iter().for_each(|object| self.add(object));
         }
         Ok(self.folders)
     }
 
-    /// Returns the paths at which the rest of the listing is cut into pages. Returns none if too
-    /// few ids are known, or if the store does not list in order; S3 Express is an example.
-    fn cuts(&self, known: impl IntoIterator<Item = BlockId>) -> Vec<Path> {
-        if !self.is_sorted {
+    /// Returns the paths at which the rest of the listing is cut into pages. Returns none if the
+    /// ids are not random, or if the store does not list in order; S3 Express is an example.
+    fn page_ends(&self) -> Vec<Path> {
+        const PREFIXES: u64 = 1 << 32;
+        let Some((last, _)) = self.folders.last_key_value() else { return Vec::new() };
+        let listed = (last.0.as_u128() >> 96) as u64 + 1;
+        let step = listed * PLANNED_OBJECTS / PAGE_OBJECTS as u64;
+        if !self.is_sorted || step < PREFIXES / PAGES_MAX {
             return Vec::new();
         }
-        let mut following: Vec<Path> = known
-            .into_iter()
-            .map(|id| block_path(self.tenant, id))
-            .filter(|path| path.as_ref() > self.last.as_ref())
-            .collect();
-        following.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
-        following.dedup();
-        let objects_per_block = PAGE_OBJECTS.div_ceil(self.folders.len().max(1));
-        let blocks_per_page = (PLANNED_OBJECTS / objects_per_block).max(1);
-        following.into_iter().skip(blocks_per_page).step_by(blocks_per_page).collect()
+        let prefixes = (listed + step..PREFIXES).step_by(step as usize);
+        let ends = prefixes.map(|prefix| tenant_path(self.tenant).join(format!("{prefix:08x}")));
+        ends.filter(|end| end.as_ref() > self.last.as_ref()).collect()
     }
 
     fn failed(&self, error: object_store::Error) -> Error {
@@ -167,6 +174,7 @@ impl<'a> Listing<'a> {
         let prefix = tenant_path(self.tenant);
         let Some(mut parts) = object.location.prefix_match(&prefix) else { return };
         let (Some(folder), Some(name), deeper) = (parts.next(), parts.next(), parts.next()) else {
+            self.has_loose_objects = true;
             return;
         };
         let Some(id) =
@@ -174,11 +182,7 @@ impl<'a> Listing<'a> {
         else {
             return;
         };
-        let written = object
-            .last_modified
-            .timestamp_nanos_opt()
-            .and_then(|nanos| u64::try_from(nanos).ok())
-            .unwrap_or_default();
+        let written = written_unix_nano(object);
         let folder = self.folders.entry(id).or_default();
         folder.modified_unix_nano = folder.modified_unix_nano.max(written);
         match name.as_ref() {
@@ -227,25 +231,12 @@ mod tests {
             }
         }
         let store = SlowStore::new(store, Delay::Rounds);
-        let list = async |known: Vec<BlockId>| {
-            let tenant = tenant();
-            let listing = Listing::begin(&store, &tenant).await.unwrap();
-            listing.complete(known).await.unwrap()
-        };
-        let all = list(Vec::new()).await;
-        assert_eq!(
-            (all.len(), all.values().filter(|folder| folder.has_meta()).count()),
-            (1200, 1200)
-        );
-        for known in [id_range(0..1200), id_range(0..1000), id_range(100..2000), id_range(7..8)] {
-            let (found, traffic) = store.during(list(known.clone())).await;
-            assert_eq!(found, all);
-            assert!(traffic.chain.len() <= 2, "{traffic:?}");
-            assert!(traffic.requests <= 2 + known.len() * 3 / 800, "{traffic:?}");
-        }
-    }
-
-    fn id_range(numbers: std::ops::Range<u128>) -> Vec<BlockId> {
-        numbers.map(id).collect()
+        let tenant = tenant();
+        let list = async { Listing::begin(&store, &tenant).await.unwrap().complete().await };
+        let (found, traffic) = store.during(list).await;
+        let found = found.unwrap();
+        let whole = found.values().filter(|folder| folder.has_meta() && folder.content != 0);
+        assert_eq!((found.len(), whole.count()), (1200, 1200));
+        assert!(traffic.chain.len() <= 2 && traffic.requests <= 6, "{traffic:?}");
     }
 }

@@ -14,13 +14,16 @@ use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 use serde::{Deserialize, Serialize};
 use skein_base::{
     clock::{format_rfc3339, parse_rfc3339},
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };
 use skein_spans::{BlockId, set::SpanSet};
 
 pub use super::removal::{delete_block, delete_unfinished, is_disk_full, mark_compacted};
-use super::tempo::{self, TempoFormat, TempoMetaJson, TempoVersion};
+use super::{
+    root::CATALOG_FOLDER,
+    tempo::{self, TempoFormat, TempoMetaJson, TempoVersion},
+};
 
 /// The value of `format` for the blocks that this version writes and reads.
 pub const FORMAT: &str = "skein1";
@@ -51,7 +54,7 @@ pub fn tenant_path(tenant: &TenantId) -> Path {
         .expect("a tenant id has neither slashes nor control characters and is no relative path")
 }
 
-/// Returns the path of the object with the attribute names and values of a tenant's small blocks.
+/// Returns the path of the object in which earlier versions kept attribute names and values.
 pub fn attribute_index_path(tenant: &TenantId) -> Path {
     tenant_path(tenant).join("attributes.pb.zst")
 }
@@ -66,16 +69,15 @@ pub fn object_path(tenant: &TenantId, block: BlockId, name: &str) -> Path {
     block_path(tenant, block).join(name)
 }
 
-/// Returns true if an object has a part of a block's content, which no program changes after
-/// writing it. Only such objects may be cached. Metas are not among them.
+/// Returns true if an object is a period or has a part of a block's content. No program changes
+/// these after writing them. Only such objects may be cached. Metas are not among them.
 pub fn never_changes(path: &Path) -> bool {
-    let mut parts = path.parts();
-    let (Some(_tenant), Some(block), Some(name), None) =
-        (parts.next(), parts.next(), parts.next(), parts.next())
-    else {
-        return false;
-    };
-    BlockId::parse(block.as_ref()).is_ok() && is_content(name.as_ref())
+    let parts: Vec<&str> = path.as_ref().split('/').collect();
+    match parts[..] {
+        [CATALOG_FOLDER, "periods", _tenant, period] => BlockId::parse(period).is_ok(),
+        [_tenant, block, name] => BlockId::parse(block).is_ok() && is_content(name),
+        _ => false,
+    }
 }
 
 /// Returns true for the names of the objects that hold the content of a block.
@@ -438,6 +440,40 @@ pub async fn read_compacted_meta(
     read_named(store, tenant, block, COMPACTED_META_NAME).await
 }
 
+/// Reads the meta of a block that may have been marked as compacted. Returns None if it has no meta.
+/// Cost: one or two requests. Errors: `Data`, `Unavailable`.
+pub(super) async fn read_any_meta(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+    block: BlockId,
+) -> Result<Option<BlockMeta>> {
+    for name in [META_NAME, COMPACTED_META_NAME] {
+        match read_named(store, tenant, block, name).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            meta => return meta.map(Some),
+        }
+    }
+    Ok(None)
+}
+
+/// Returns true if a block has `meta.json`. Cost: one request. Errors: those of the store.
+pub(super) async fn has_meta(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+    block: BlockId,
+) -> Result<bool> {
+    exists(store, &object_path(tenant, block, META_NAME)).await
+}
+
+/// Returns true if an object exists. Cost: one request. Errors: those of the store.
+pub(super) async fn exists(store: &dyn ObjectStore, path: &Path) -> Result<bool> {
+    match store.head(path).await {
+        Ok(_) => Ok(true),
+        Err(object_store::Error::NotFound { .. }) => Ok(false),
+        Err(error) => Err(Error::from(error).context(format!("looking for {path}"))),
+    }
+}
+
 async fn read_named(
     store: &dyn ObjectStore,
     tenant: &TenantId,
@@ -457,7 +493,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use futures::StreamExt;
     use object_store::memory::InMemory;
-    use skein_base::error::ErrorKind;
 
     use super::*;
     use crate::examples::{block, id, tenant};
@@ -467,6 +502,8 @@ mod tests {
         let block = |name: &str| object_path(&tenant(), id(1), name);
         assert!([DATA_NAME, INDEX_NAME, "bloom-7"].iter().all(|name| never_changes(&block(name))));
         assert!(![META_NAME, COMPACTED_META_NAME].iter().any(|name| never_changes(&block(name))));
+        assert!(never_changes(&crate::period::period_path(&tenant(), id(1))));
+        assert!(!never_changes(&crate::markers::marker_path(&tenant(), id(1))));
         let others = ["acme/index", "acme/overrides/index", "acme/metas.jsonl.zst", "index"];
         assert!(!others.iter().any(|path| never_changes(&Path::from(*path))));
     }

@@ -7,7 +7,7 @@ use skein_base::{
     tenant::TenantId,
 };
 
-use super::{BlockMeta, Blocklist};
+use super::{BlockMeta, TenantBlocks, root::Totals};
 
 /// The label in the counters of tenants beyond the limit. These tenants have no gauges.
 const OTHER_TENANTS: &str = "other-tenants";
@@ -51,19 +51,19 @@ impl CatalogMetrics {
             )?,
             poll_seconds: registry.histogram(
                 "tempodb_blocklist_poll_duration_seconds",
-                "Time of a poll of all tenants, in seconds",
+                "Time to read the blocks of one tenant, in seconds",
                 &[0.1, 0.5, 1., 5., 15., 30., 60., 120., 300.],
             )?,
             tenants: TenantLabels::new(OTHER_TENANTS),
         })
     }
 
-    pub(super) fn set_blocks(&self, tenant: &TenantId, list: &Blocklist) {
+    pub(super) fn set_blocks(&self, tenant: &TenantId, view: &TenantBlocks) {
         let label = tenant.as_str();
         if !self.tenants.admit(label) {
             return;
         }
-        if list.is_empty() {
+        if view.is_empty() {
             // Ignore the error: it only means that the series does not exist.
             let _ = self.length.remove_label_values(&[label]);
             // The list is also empty if the tenant has blocks but none of them can be read. Then
@@ -78,13 +78,17 @@ impl CatalogMetrics {
             }
             return;
         }
-        self.length.with_label_values(&[label]).set(list.live().len() as i64);
+        let (list, settled) = (&view.blocklist, view.root.as_ref().map(|root| root.totals()));
+        let settled = settled.unwrap_or_default();
+        let length = list.live().len() as u64 + settled.blocks;
+        self.length.with_label_values(&[label]).set(length as i64);
         // This creates the gauge, with the value 0, if the tenant is new.
         self.unreadable.with_label_values(&[label]);
-        self.set_sizes(label, "live", list.live().iter().map(AsRef::as_ref));
+        self.set_sizes(label, "live", settled, list.live().iter().map(AsRef::as_ref));
         self.set_sizes(
             label,
             "compacted",
+            Totals::default(),
             list.superseded()
                 .iter()
                 .chain(list.compacted().iter().map(|block| &block.meta))
@@ -99,11 +103,13 @@ impl CatalogMetrics {
         &self,
         tenant: &str,
         status: &str,
+        settled: Totals,
         blocks: impl Iterator<Item = &'a BlockMeta>,
     ) {
-        let (traces, bytes) = blocks.fold((0, 0), |(traces, bytes), block| {
-            (traces + block.total_traces, bytes + block.data_bytes)
-        });
+        let (traces, bytes) = blocks
+            .fold((settled.traces, settled.bytes), |(traces, bytes), block| {
+                (traces + block.total_traces, bytes + block.data_bytes)
+            });
         self.traces.with_label_values(&[tenant, status]).set(traces as i64);
         self.bytes.with_label_values(&[tenant, status]).set(bytes as i64);
     }

@@ -99,7 +99,7 @@ async fn delete_unless(
 }
 
 /// Counts it as a success if the object is gone already.
-fn or_gone(result: object_store::Result<()>) -> Result<()> {
+pub(super) fn or_gone(result: object_store::Result<()>) -> Result<()> {
     match result {
         Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
         Err(error) => Err(error.into()),

@@ -1,70 +1,59 @@
-//! Keeps blocks out of merges for some time after a merge of them has failed. Otherwise, a damaged
-//! block would be tried again and again, and the other blocks would have to wait.
+//! Waiting times after failures. Without them, a damaged block or a store that refuses writes would
+//! be tried again and again, and all other work would have to wait.
 
-use std::{
-    borrow::Cow,
-    collections::{HashMap, HashSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
-use skein_base::{clock::nanos, tenant::TenantId};
-use skein_catalog::BlockMeta;
+use skein_base::clock::nanos;
 use skein_spans::BlockId;
 
-/// How long a block waits after its first failed merge. The time doubles with each further failure,
-/// up to [`WAIT_MAX`].
+/// How long a block or a period waits after its first failed job.
 const WAIT_FIRST: Duration = Duration::from_secs(60);
-const WAIT_MAX: Duration = Duration::from_secs(3_600);
+/// The longest wait after a failure.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(3_600);
 
-/// The blocks whose merge has failed, by tenant. Blocks that are not live any more are removed.
-#[derive(Debug, Default)]
-pub(super) struct Backoff {
-    tenants: HashMap<TenantId, HashMap<BlockId, Waiting>>,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Waiting {
+/// The failures in a row of one piece of work.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Retry {
     failures: u32,
     until_unix_nano: u64,
 }
 
+impl Retry {
+    /// Records a failure, and returns the number of failures in a row. The wait is `first` at first,
+    /// and doubles up to `most`.
+    pub(super) fn fail(&mut self, now_unix_nano: u64, first: Duration, most: Duration) -> u32 {
+        let wait = first.saturating_mul(1 << self.failures.min(20)).min(most);
+        self.until_unix_nano = now_unix_nano.saturating_add(nanos(wait));
+        self.failures = self.failures.saturating_add(1);
+        self.failures
+    }
+
+    /// Returns true if the work must not be tried yet.
+    pub(super) fn waits(&self, now_unix_nano: u64) -> bool {
+        // If the clock was set back, the wait must not grow by as much.
+        (1..=nanos(WAIT_MAX)).contains(&self.until_unix_nano.saturating_sub(now_unix_nano))
+    }
+}
+
+/// The blocks and periods of a tenant whose job has failed.
+#[derive(Debug, Default)]
+pub(super) struct Backoff(HashMap<BlockId, Retry>);
+
 impl Backoff {
-    /// Forgets the blocks of tenants that are not in `tenants`.
-    pub(super) fn keep_tenants(&mut self, tenants: &[TenantId]) {
-        self.tenants.retain(|tenant, _| tenants.contains(tenant));
+    /// Records that a job has failed at `id`.
+    pub(super) fn add(&mut self, id: BlockId, now_unix_nano: u64) {
+        self.0.entry(id).or_default().fail(now_unix_nano, WAIT_FIRST, WAIT_MAX);
     }
 
-    /// Records that the merge of `inputs` has failed, so that they wait before they are merged
-    /// again.
-    pub(super) fn add(&mut self, tenant: &TenantId, inputs: &[BlockId], now_unix_nano: u64) {
-        let waiting = self.tenants.entry(tenant.clone()).or_default();
-        for block in inputs {
-            let failures = waiting.get(block).map_or(0, |waiting| waiting.failures);
-            let wait = WAIT_FIRST.saturating_mul(1 << failures.min(16)).min(WAIT_MAX);
-            waiting.insert(
-                *block,
-                Waiting {
-                    failures: failures + 1,
-                    until_unix_nano: now_unix_nano.saturating_add(nanos(wait)),
-                },
-            );
+    /// Returns true if `id` must stay out of jobs now.
+    pub(super) fn waits(&self, id: BlockId, now_unix_nano: u64) -> bool {
+        self.0.get(&id).is_some_and(|retry| retry.waits(now_unix_nano))
+    }
+
+    /// Forgets all blocks and periods but those that still exist.
+    pub(super) fn keep(&mut self, existing: impl Iterator<Item = BlockId>) {
+        if !self.0.is_empty() {
+            self.0 = existing.filter_map(|id| Some((id, *self.0.get(&id)?))).collect();
         }
-    }
-
-    /// Returns the blocks that may be merged now. `live` must be all live blocks of the tenant,
-    /// because blocks that are not in it are forgotten.
-    pub(super) fn ready<'a>(
-        &mut self,
-        tenant: &TenantId,
-        live: &'a [Arc<BlockMeta>],
-        now_unix_nano: u64,
-    ) -> Cow<'a, [Arc<BlockMeta>]> {
-        let Some(waiting) = self.tenants.get_mut(tenant) else { return Cow::Borrowed(live) };
-        let ids: HashSet<BlockId> = live.iter().map(|block| block.id).collect();
-        waiting.retain(|id, _| ids.contains(id));
-        let waits =
-            |id: &BlockId| waiting.get(id).is_some_and(|it| it.until_unix_nano > now_unix_nano);
-        Cow::Owned(live.iter().filter(|block| !waits(&block.id)).cloned().collect())
     }
 }

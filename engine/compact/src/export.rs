@@ -22,6 +22,7 @@ use skein_catalog::{
     meta::{
         COMPACTED_META_NAME, DATA_NAME, INDEX_NAME, META_NAME, block_path, bloom_name, write_meta,
     },
+    ranges::Ranges,
 };
 use skein_spans::{
     BlockId, TraceId, gather::OrderedSpans, otlp::assemble::TraceAssembler, schema::ColumnPolicy,
@@ -38,6 +39,18 @@ pub async fn export_block(
     target: &dyn ObjectStore,
     replication_factor: u32,
 ) -> Result<BlockMeta> {
+    export_visible(store, block, Ranges::default(), target, replication_factor).await
+}
+
+/// Works like [`export_block`] for a settled block, and leaves out the traces in its `hidden` rows,
+/// which patches have. At least one row must be visible.
+pub async fn export_visible(
+    store: &Arc<dyn ObjectStore>,
+    block: &Arc<BlockMeta>,
+    hidden: Ranges,
+    target: &dyn ObjectStore,
+    replication_factor: u32,
+) -> Result<BlockMeta> {
     if block.tempo.is_some() {
         copy_objects(&**store, block, target).await?;
         write_meta(target, block).await?;
@@ -49,10 +62,17 @@ pub async fn export_block(
     for group in 0..reader.index().row_groups.len() {
         groups.push(reader.read(group, &columns, &events, None).await?.0);
     }
-    let objects = tokio::task::spawn_blocking(move || rewrite(&reader, &groups))
+    let (traces, mut visible) = (&reader.index().traces, (**block).clone());
+    for rows in traces.ids().iter().filter_map(|&id| traces.rows_of(id)) {
+        if hidden.contains(rows.start as u64) {
+            visible.total_traces = visible.total_traces.saturating_sub(1);
+            visible.total_spans = visible.total_spans.saturating_sub(rows.len() as u64);
+        }
+    }
+    let objects = tokio::task::spawn_blocking(move || rewrite(&reader, &groups, &hidden))
         .await
         .map_err(|e| Error::internal("exporting a block").with_source(e))??;
-    let meta = objects.meta(block, replication_factor);
+    let meta = objects.meta(&visible, replication_factor);
     let blooms = objects.blooms.into_iter().enumerate();
     let blooms = blooms.map(|(shard, bytes)| (bloom_name(shard as u32), bytes));
     let all = [(DATA_NAME.to_owned(), objects.data), (INDEX_NAME.to_owned(), objects.index)];
@@ -86,12 +106,15 @@ pub async fn export_spans(
     export_block(&store, &Arc::new(block), target, replication_factor).await
 }
 
-/// Encodes the spans of `block` in the format vParquet4. `groups` has all its row groups.
-fn rewrite(block: &BlockReader, groups: &[RecordBatch]) -> Result<TempoObjects> {
+/// Encodes the visible spans of `block` in the format vParquet4. `groups` has all its row groups.
+fn rewrite(block: &BlockReader, groups: &[RecordBatch], hidden: &Ranges) -> Result<TempoObjects> {
     let index = block.index();
     let mut writer = TempoWriter::new()?;
     for &id in index.traces.ids() {
         let rows = index.traces.rows_of(id).unwrap_or_default();
+        if hidden.contains(rows.start as u64) {
+            continue;
+        }
         let group = index.row_groups.partition_point(|group| rows_of(group).end <= rows.start);
         let first = rows_of(&index.row_groups[group]).start;
         let mut trace = TraceAssembler::default();

@@ -1,50 +1,51 @@
-//! Compaction merges many small blocks into few large ones. Retention deletes old blocks.
+//! Settles new blocks, joins periods, rewrites blocks of Grafana Tempo, and deletes old blocks.
 //!
-//! In a single process, both run in the [`scheduler`], which works tenant by tenant: it selects
-//! blocks, merges them, writes the merged block, and marks the inputs as compacted, so that
-//! retention deletes them later. In a [`cluster`], one process decides and others merge. Begin
-//! with [`scheduler`].
+//! The [`scheduler`] decides and changes the roots, and [`Worker`]s run its [`jobs`]. A single
+//! process has one of each. Begin with [`scheduler`].
 //!
 //! | module | job |
 //! |---|---|
-//! | [`select`](mod@select) | decides which blocks to merge; a pure function |
+//! | [`scheduler`] | plans jobs, applies their outcomes, and the order of steps that makes this safe |
+//! | `queue` | the questions of a worker to the scheduler |
+//! | `worker` | asks for jobs and runs them |
+//! | [`jobs`] | settle, join and rewrite |
+//! | [`cluster`] | elects the scheduler among several processes |
+//! | `urge` | has blocks settled at once |
 //! | `merger` | merges the spans of blocks |
 //! | `memory` | estimates the memory of a merge |
 //! | `parts` | replaces one large block by several |
-//! | [`retention`] | marks and deletes old blocks |
+//! | [`retention`] | marks and deletes blocks |
 //! | `safeguards` | announces deletions, and holds back doubtful ones |
-//! | [`scheduler`] | the loop, and the order of steps that makes it safe |
-//! | [`cluster`] | the same work by several processes |
 //! | [`export`] | writes blocks for a Tempo |
-//! | `backoff` | blocks that wait after a failed merge |
+//! | `backoff` | waiting times after failures |
 //! | `metrics` | counters and gauges |
 //!
-//! Invariant CO-1: at any moment, also after a crash, each span of the inputs is in exactly one
-//! live block. This holds because `meta.json` of the merged block lists the blocks that it
-//! replaces, and [`Blocklist`](skein_catalog::Blocklist) ignores them whether or not they are
-//! marked yet. Invariant CO-2: a block is deleted only after all blocks that it replaced are
-//! marked. Otherwise, the replaced blocks would become live again.
+//! Invariant CO-1: at any moment, also after a crash, each span is in a block with `meta.json`. A
+//! block is marked only after the blocks with copies of its spans have their metas, or because of
+//! its age. Copies do no harm, since a span in two blocks counts once. Invariant CO-2: a block is
+//! deleted only after all blocks that it replaced. Otherwise, these could become live again.
 
 mod backoff;
 pub mod cluster;
 pub mod export;
+pub mod jobs;
 mod memory;
 mod merger;
 mod metrics;
 mod parts;
+mod queue;
 pub mod retention;
 mod safeguards;
 pub mod scheduler;
-pub mod select;
-#[cfg(test)]
-mod span_lists;
+mod urge;
+mod worker;
 
 use std::time::Duration;
 
 pub use merger::BlockMerger;
 pub use metrics::CompactionMetrics;
-pub use scheduler::{Merger, Scheduler};
-pub use select::{Job, select};
+pub use queue::{JobQueue, Progress};
+pub use scheduler::{CycleReport, Scheduler, SchedulerParts};
 use serde::{Deserialize, Serialize};
 use skein_base::{
     clock::go_duration,
@@ -52,22 +53,24 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_catalog::BlockMeta;
+pub use urge::Urger;
+pub use worker::Worker;
 
 /// The settings `compactor.compaction`. The keys are those of Tempo, including those of its
 /// scheduler for the number of inputs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CompactionSettings {
-    /// Only blocks that end in the same window of this length are merged.
+    /// The longest time that a block waits before it is settled.
     #[serde(with = "go_duration")]
     pub compaction_window: Duration,
-    /// The most traces in a merged block.
+    /// The most traces of the small blocks that are merged at once.
     pub max_compaction_objects: u64,
     /// The most spans in a merged block. A merge holds all of them in memory, some 150 to 400 bytes
     /// per span. A block with more than half as many is never merged again. A block of Grafana
     /// Tempo with more spans is rewritten as several blocks. Tempo does not have this key.
     pub max_compaction_spans: u64,
-    /// The largest merged block in bytes.
+    /// The most bytes of the small blocks that are merged at once.
     pub max_block_bytes: u64,
     /// The age at which a block is marked for deletion, counted from
     /// [`BlockMeta::created_unix_nano`]. 0 keeps blocks for ever.
@@ -78,19 +81,19 @@ pub struct CompactionSettings {
     pub compacted_block_retention: Duration,
     /// The number of blocks that are marked or deleted at the same time.
     pub retention_concurrency: usize,
-    /// The longest time spent on one tenant before the next has its turn. Not used in a cluster,
-    /// where the tenants take turns after each merge.
+    /// The longest time for marking or deleting a tenant's blocks in one go. Meanwhile the tenant
+    /// gets no new job.
     #[serde(with = "go_duration")]
     pub max_time_per_tenant: Duration,
-    /// The time between two passes over the tenants.
+    /// The time between two looks for new blocks.
     #[serde(with = "go_duration")]
     pub compaction_cycle: Duration,
-    /// The fewest inputs of a merge.
+    /// This many small blocks are settled, and so merged, without waiting.
     pub min_input_blocks: usize,
-    /// The most inputs of a merge.
+    /// Not used: a settle takes up to 64 blocks.
     pub max_input_blocks: usize,
-    /// Blocks of this level, which tells how often their spans were merged, are not merged any
-    /// more. 0 means no limit.
+    /// Blocks of this level, which tells how often their spans were copied, are not merged any
+    /// more. 0 means no limit. Scattered traces are patched in any case.
     pub max_compaction_level: u32,
     /// Rewrites the blocks of Grafana Tempo into our own format, and applies retention to them. As
     /// long as this is off, they are only read. Tempo does not have this key.
@@ -129,7 +132,7 @@ pub struct TenantCompaction {
     pub block_retention: Duration,
     /// Replaces [`CompactionSettings::compaction_window`] if it is not 0.
     pub compaction_window: Duration,
-    /// Turns off merging for the tenant. Retention still runs.
+    /// Turns off merging and rewriting for the tenant. Its blocks are still settled, and expire.
     pub compaction_disabled: bool,
 }
 
@@ -179,8 +182,6 @@ impl CompactionSettings {
             "retention_concurrency must be at least 1"
         } else if self.min_input_blocks < 2 {
             "min_input_blocks must be at least 2"
-        } else if self.max_input_blocks < self.min_input_blocks {
-            "max_input_blocks must not be less than min_input_blocks"
         } else {
             return Ok(());
         };
@@ -212,5 +213,14 @@ mod tests {
             serde_json::to_value(CompactionSettings::default()).unwrap()["block_retention"],
             "336h0m0s"
         );
+    }
+
+    #[test]
+    fn a_tenant_without_own_settings_has_the_common_ones() {
+        let settings = CompactionSettings::default();
+        assert_eq!(settings.of_tenant(&TenantCompaction::default()), settings);
+        let compaction_window = Duration::from_secs(60);
+        let own = settings.of_tenant(&TenantCompaction { compaction_window, ..Default::default() });
+        assert_eq!(own, CompactionSettings { compaction_window, ..settings });
     }
 }

@@ -1,9 +1,9 @@
-//! Merges blocks: reads all their spans into one builder, drops repeated spans, and writes one
-//! block. A block of Grafana Tempo that is too large for this becomes several blocks.
+//! Writes new blocks from the spans of others, and drops repeated spans. A settle writes its patches
+//! with [`write_spans`]. [`BlockMerger`] rewrites whole blocks; a large block of Grafana Tempo
+//! becomes several.
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use object_store::ObjectStore;
 use skein_base::{
     error::{Error, ErrorKind, Result},
@@ -15,12 +15,12 @@ use skein_blocks::{
     tempo::slices::TempoSlices,
 };
 use skein_catalog::{
-    Attempt, Catalog,
+    Attempt, Catalog, WalRange,
     meta::{BlockMeta, delete_unfinished, unpacked_bytes},
 };
 use skein_spans::{BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy};
 
-use super::{CompactionSettings, Merger, memory, parts::write_list};
+use super::{CompactionSettings, memory, parts::write_list};
 
 /// Merges blocks in memory. Cost: all spans of the written block are in memory as columns, some 150
 /// to 400 bytes per span.
@@ -64,32 +64,6 @@ impl BlockMerger {
         Self { memory_bytes, ..self }
     }
 
-    /// Encodes the spans of `builder` and writes them as a block, without its meta. `span_bytes` is
-    /// their size as they were received, if it is known. The builder knows only their size as
-    /// columns, in which repeated texts count once.
-    async fn write(
-        &self,
-        tenant: &TenantId,
-        id: BlockId,
-        mut builder: SpanBuilder,
-        span_bytes: Option<u64>,
-    ) -> Result<BlockMeta> {
-        let (objects, unpacked) = tokio::task::spawn_blocking(move || {
-            let set = builder.snapshot();
-            drop(builder);
-            let shared = (set.resources.memory_bytes() + set.scopes.memory_bytes()) as u64;
-            let unpacked = span_bytes.map_or_else(|| unpacked_bytes(&set), |it| it + shared);
-            (write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)), unpacked)
-        })
-        .await
-        .map_err(|e| Error::internal("merging blocks").with_source(e))?;
-        let written = put_block(&*self.store, tenant, id, objects?).await;
-        if written.is_err() {
-            discard(&*self.store, tenant, id).await;
-        }
-        Ok(BlockMeta { unpacked_bytes: Some(unpacked), ..written? })
-    }
-
     /// Opens a block of Grafana Tempo. Returns its slices, and the most spans of a part.
     async fn slices(&self, input: &Arc<BlockMeta>) -> Result<(TempoSlices, u64)> {
         let open = |spans_max| TempoSlices::open(self.store.clone(), input.clone(), spans_max);
@@ -103,8 +77,7 @@ impl BlockMerger {
     }
 
     /// Opens the inputs of a merge. Errors: those of opening; `Exhausted` if the merge needs too
-    /// much memory. That happens if metas lack the sizes, or if the process that selected the
-    /// inputs has more memory than this one.
+    /// much memory. That happens only with blocks of our own format.
     async fn open(&self, inputs: &[Arc<BlockMeta>]) -> Result<Vec<OpenBlock>> {
         let (mut blocks, mut needed) = (Vec::new(), 0u64);
         for input in inputs {
@@ -162,7 +135,8 @@ impl BlockMerger {
         ids: &mut Vec<BlockId>,
     ) -> Result<BlockMeta> {
         let id = BlockId::random();
-        let part = self.write(&input.tenant, id, std::mem::take(builder), None).await?;
+        let part =
+            write_spans(&*self.store, &input.tenant, id, std::mem::take(builder), None).await?;
         ids.push(id);
         Ok(part)
     }
@@ -185,11 +159,17 @@ impl BlockMerger {
         }
         Err(error)
     }
-}
 
-#[async_trait]
-impl Merger for BlockMerger {
-    async fn merge_into(
+    /// Does the same as [`Self::merge_into`] with a random id.
+    pub async fn merge(&self, tenant: &TenantId, inputs: &[Arc<BlockMeta>]) -> Result<BlockMeta> {
+        self.merge_into(tenant, BlockId::random(), inputs).await
+    }
+
+    /// Writes a block with the id `output` and the spans of all `inputs`, each once, but not its
+    /// `meta.json`. Returns the meta without the fields that follow from the inputs. If a block of
+    /// Tempo is divided, its parts have their metas, and `output` only lists them. Dropping the
+    /// future stops the work. Errors: those of the store, `Data`, `Exhausted`.
+    pub async fn merge_into(
         &self,
         tenant: &TenantId,
         output: BlockId,
@@ -211,8 +191,71 @@ impl Merger for BlockMerger {
             let appended = append(&mut builder, &block).await;
             appended.inspect_err(|error| self.report(block.meta(), error))?;
         }
-        self.write(tenant, output, builder, Some(bytes)).await
+        write_spans(&*self.store, tenant, output, builder, Some(bytes)).await
     }
+}
+
+/// Encodes the spans of `builder` and writes them as a block, without its meta. `span_bytes` is
+/// their size as they were received, if it is known. The builder knows only their size as
+/// columns, in which repeated texts count once.
+pub(super) async fn write_spans(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+    id: BlockId,
+    mut builder: SpanBuilder,
+    span_bytes: Option<u64>,
+) -> Result<BlockMeta> {
+    let (objects, unpacked) = tokio::task::spawn_blocking(move || {
+        let set = builder.snapshot();
+        drop(builder);
+        let shared = (set.resources.memory_bytes() + set.scopes.memory_bytes()) as u64;
+        let unpacked = span_bytes.map_or_else(|| unpacked_bytes(&set), |it| it + shared);
+        (write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)), unpacked)
+    })
+    .await
+    .map_err(|e| Error::internal("merging blocks").with_source(e))?;
+    let written = put_block(store, tenant, id, objects?).await;
+    if written.is_err() {
+        discard(store, tenant, id).await;
+    }
+    Ok(BlockMeta { unpacked_bytes: Some(unpacked), ..written? })
+}
+
+/// Fills in the fields that follow from the inputs. Errors: `Internal` if the merged block cannot
+/// be right.
+pub(super) fn complete_meta(
+    tenant: &TenantId,
+    mut output: BlockMeta,
+    inputs: &[Arc<BlockMeta>],
+) -> Result<BlockMeta> {
+    let max = |value: fn(&BlockMeta) -> u64| {
+        inputs.iter().map(|input| value(input)).max().unwrap_or_default()
+    };
+    output.compaction_level = max(|input| u64::from(input.compaction_level)) as u32 + 1;
+    output.created_unix_nano = max(|input| input.created_unix_nano);
+    output.replication_factor = max(|input| u64::from(input.replication_factor)) as u32;
+    output.replaces = inputs.iter().map(|input| input.id).collect();
+    output.wal =
+        WalRange::merge(inputs.iter().flat_map(|input| input.wal.iter().cloned()).collect());
+    let input_spans: u64 = inputs.iter().map(|input| input.total_spans).sum();
+    if output.tenant != *tenant {
+        return Err(Error::internal(format!(
+            "a merge for tenant {tenant} made a block of tenant {}",
+            output.tenant
+        )));
+    }
+    // The metas of Tempo's blocks lack the number of spans. If such a block is among the inputs,
+    // the number of spans in the output may be higher than the sum.
+    let is_known = inputs.iter().all(|input| input.tempo.is_none());
+    if (is_known && output.total_spans > input_spans)
+        || (output.total_spans == 0 && input_spans > 0)
+    {
+        return Err(Error::internal(format!(
+            "a merge of {input_spans} spans made a block of {}",
+            output.total_spans
+        )));
+    }
+    Ok(output)
 }
 
 /// Deletes a block that will never get a meta, since the next attempt writes a new one. Retention
@@ -229,7 +272,7 @@ fn shared_bytes(block: &OpenBlock) -> u64 {
 }
 
 /// Returns the unpacked size of a block's spans, according to its meta or else to its footer.
-fn span_bytes(block: &OpenBlock) -> u64 {
+pub(super) fn span_bytes(block: &OpenBlock) -> u64 {
     if let Some(bytes) = block.meta().unpacked_bytes {
         return bytes.saturating_sub(shared_bytes(block));
     }

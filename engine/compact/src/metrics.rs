@@ -1,16 +1,28 @@
 //! The metrics of compaction and retention.
 
-use std::sync::Arc;
+use std::time::Duration;
 
-use prometheus::{Histogram, IntCounter, IntCounterVec, IntGaugeVec, Registry};
+use prometheus::{CounterVec, Histogram, IntCounter, IntCounterVec, IntGaugeVec, Opts, Registry};
 use skein_base::{
-    error::Result,
+    error::{Error, Result},
     metrics::{Register, TenantLabels},
     tenant::TenantId,
 };
 use skein_catalog::BlockMeta;
 
-use super::Job;
+/// The work that is left for a tenant.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Backlog {
+    /// The live blocks of our own format that are not settled.
+    pub(super) unsettled_blocks: usize,
+    /// The age of the oldest of them.
+    pub(super) unsettled_age: Duration,
+    /// The blocks whose settle or rewrite is due.
+    pub(super) due_blocks: usize,
+    /// The size of the blocks of Grafana Tempo that can still be rewritten.
+    pub(super) tempo_bytes: u64,
+    pub(super) periods: usize,
+}
 
 /// Counters and gauges of compaction and retention. The label `level` is the highest level among
 /// the inputs of a merge.
@@ -23,7 +35,12 @@ pub struct CompactionMetrics {
     errors: IntCounter,
     outstanding: IntGaugeVec,
     tempo_bytes: IntGaugeVec,
-    outstanding_tenants: TenantLabels,
+    unsettled_blocks: IntGaugeVec,
+    unsettled_age: IntGaugeVec,
+    periods: IntGaugeVec,
+    shown_tenants: TenantLabels,
+    jobs: IntCounterVec,
+    job_seconds: CounterVec,
     pub(super) retention_seconds: Histogram,
     pub(super) retention_errors: IntCounter,
     pub(super) marked: IntCounter,
@@ -35,6 +52,12 @@ impl CompactionMetrics {
     pub fn new(registry: &Registry) -> Result<Self> {
         let by_level = |name, help| registry.counters(name, help, &["level"]);
         let by_tenant = |name, help| registry.gauges(name, help, &["tenant"]);
+        let job_seconds = Opts::new(
+            "skein_catalog_job_seconds_total",
+            "Time that workers spent on jobs, in seconds",
+        );
+        let job_seconds = CounterVec::new(job_seconds, &["kind"])
+            .map_err(|e| Error::internal("making the metric of job times").with_source(e))?;
         Ok(Self {
             blocks: by_level("tempodb_compaction_blocks_total", "Blocks merged into others")?,
             traces_written: by_level(
@@ -49,16 +72,31 @@ impl CompactionMetrics {
                 "tempodb_compaction_objects_combined_total",
                 "Traces that were in several inputs and are now in one block",
             )?,
-            errors: registry.counter("tempodb_compaction_errors_total", "Merges that failed")?,
+            errors: registry.counter("tempodb_compaction_errors_total", "Jobs that failed")?,
             outstanding: by_tenant(
                 "tempodb_compaction_outstanding_blocks",
-                "Blocks that wait to be merged or rewritten",
+                "Blocks that are due to be settled or rewritten",
             )?,
             tempo_bytes: by_tenant(
                 "skein_compaction_tempo_bytes",
                 "Bytes of blocks of Grafana Tempo that are not rewritten",
             )?,
-            outstanding_tenants: TenantLabels::default(),
+            unsettled_blocks: by_tenant(
+                "skein_catalog_unsettled_blocks",
+                "Blocks that are in no period yet, without those of Grafana Tempo",
+            )?,
+            unsettled_age: by_tenant(
+                "skein_catalog_unsettled_age_seconds",
+                "Age of the oldest unsettled block, in seconds; 0 if there is none",
+            )?,
+            periods: by_tenant("skein_catalog_periods", "Periods in the root")?,
+            shown_tenants: TenantLabels::default(),
+            jobs: registry.counters(
+                "skein_catalog_jobs_total",
+                "Jobs that have ended",
+                &["kind", "result"],
+            )?,
+            job_seconds: registry.add(job_seconds)?,
             retention_seconds: registry.histogram(
                 "tempodb_retention_duration_seconds",
                 "Time of a retention pass that had something to do, in seconds",
@@ -97,36 +135,53 @@ impl CompactionMetrics {
         self.errors.inc();
     }
 
-    /// Returns the number of failed merges.
+    /// Returns the number of failed jobs.
     pub fn errors(&self) -> u64 {
         self.errors.get()
     }
 
-    /// Sets the gauges of a tenant: the blocks in its planned merges, and the bytes of its blocks
-    /// of Grafana Tempo that can still be rewritten.
-    pub(super) fn set_outstanding(&self, tenant: &TenantId, jobs: &[Job], live: &[Arc<BlockMeta>]) {
-        if self.outstanding_tenants.admit(tenant.as_str()) {
-            let blocks: usize = jobs.iter().map(|job| job.inputs.len()).sum();
-            let is_rewritten =
-                |block: &&Arc<BlockMeta>| block.tempo.is_some() && !block.no_compaction;
-            let of_tempo = live.iter().filter(is_rewritten);
-            let bytes: u64 = of_tempo.map(|block| block.data_bytes).sum();
-            self.outstanding.with_label_values(&[tenant.as_str()]).set(blocks as i64);
-            self.tempo_bytes.with_label_values(&[tenant.as_str()]).set(bytes as i64);
+    pub(super) fn add_job(&self, kind: &str, result: &str, seconds: f64) {
+        self.jobs.with_label_values(&[kind, result]).inc();
+        self.job_seconds.with_label_values(&[kind]).inc_by(seconds);
+    }
+
+    /// Sets the gauges of a tenant. None removes them.
+    pub(super) fn set_backlog(&self, tenant: &TenantId, backlog: Option<Backlog>) {
+        let tenant = tenant.as_str();
+        let Some(backlog) = backlog else {
+            self.shown_tenants.remove(tenant);
+            return self.remove_gauges(tenant);
+        };
+        if !self.shown_tenants.admit(tenant) {
+            return;
+        }
+        for (gauge, value) in [
+            (&self.outstanding, backlog.due_blocks as u64),
+            (&self.tempo_bytes, backlog.tempo_bytes),
+            (&self.unsettled_blocks, backlog.unsettled_blocks as u64),
+            (&self.unsettled_age, backlog.unsettled_age.as_secs()),
+            (&self.periods, backlog.periods as u64),
+        ] {
+            gauge.with_label_values(&[tenant]).set(value as i64);
         }
     }
 
-    /// Removes the gauges of tenants that have no blocks any more.
+    /// Removes the gauges of all tenants but `tenants`, which must be sorted.
     pub(super) fn keep_tenants(&self, tenants: &[TenantId]) {
-        self.outstanding_tenants.retain(|tenant| {
-            let keep = tenants.iter().any(|kept| kept.as_str() == tenant);
+        self.shown_tenants.retain(|tenant| {
+            let keep = tenants.binary_search_by(|kept| kept.as_str().cmp(tenant)).is_ok();
             if !keep {
-                for gauge in [&self.outstanding, &self.tempo_bytes] {
-                    // Ignore the error: it only means that the series does not exist.
-                    let _ = gauge.remove_label_values(&[tenant]);
-                }
+                self.remove_gauges(tenant);
             }
             keep
         });
+    }
+
+    fn remove_gauges(&self, tenant: &str) {
+        let Self { outstanding, tempo_bytes, unsettled_blocks, unsettled_age, periods, .. } = self;
+        for gauge in [outstanding, tempo_bytes, unsettled_blocks, unsettled_age, periods] {
+            // Ignore the error: it only means that the series does not exist.
+            let _ = gauge.remove_label_values(&[tenant]);
+        }
     }
 }

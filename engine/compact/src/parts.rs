@@ -19,7 +19,7 @@ use skein_base::error::{Error, Result};
 use skein_catalog::{BlockMeta, meta::write_meta};
 use skein_spans::BlockId;
 
-use super::scheduler::complete_meta;
+use super::merger::complete_meta;
 
 /// The number of metas that are written at the same time.
 const WRITES_AT_ONCE: usize = 8;

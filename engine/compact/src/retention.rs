@@ -7,20 +7,20 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use object_store::ObjectStore;
 use skein_base::{
-    clock::{Stopwatch, nanos},
+    clock::{Clock, Stopwatch, nanos},
     error::Result,
     tenant::TenantId,
 };
 use skein_catalog::{
-    BlockMeta, Blocklist, Catalog,
+    BlockMeta, Blocklist, Catalog, TenantBlocks,
     meta::{delete_block, delete_unfinished, mark_compacted},
 };
 use skein_spans::BlockId;
 
-use super::{CompactionMetrics, CompactionSettings, safeguards::Safeguards};
+use super::{CompactionMetrics, CompactionSettings};
 
 /// A folder without a meta counts as abandoned if its newest object is older than this. Writing a
 /// block never takes as long.
@@ -45,6 +45,9 @@ pub fn expired(
 /// its spans, so it is kept until it expires.
 pub(super) fn is_stray(list: &Blocklist, block: &BlockMeta) -> bool {
     let Some(own_list) = block.part_of else { return false };
+    if block.replaces.iter().any(|&id| list.was_rewritten(id)) {
+        return false;
+    }
     let has_spans = |id: &BlockId| block.names().any(|it| it == *id) || block.replaces.contains(id);
     let mut others = list.known().filter(|other| other.part_of.is_none());
     !others.any(|other| other.id == own_list || other.replaces.iter().any(has_spans))
@@ -87,11 +90,13 @@ pub fn deletable(
 /// blocks of Grafana Tempo that must not be changed: the folders may belong to that Tempo. Also
 /// returns none if there is no block at all: then nothing shows that this is a tenant's folder.
 pub fn abandoned(
-    list: &Blocklist,
+    view: &TenantBlocks,
     now_unix_nano: u64,
     settings: &CompactionSettings,
 ) -> Vec<BlockId> {
-    if list.known().next().is_none() || !list.known().all(|block| settings.may_change(block)) {
+    let list = &view.blocklist;
+    let has_blocks = view.root.is_some() || list.known().next().is_some();
+    if !has_blocks || !list.known().all(|block| settings.may_change(block)) {
         return Vec::new();
     }
     list.unfinished()
@@ -137,108 +142,72 @@ pub(super) enum Step {
 }
 
 enum Done {
-    Marked,
-    Deleted,
+    Expired(BlockId),
+    Marked(BlockId),
+    Deleted(BlockId),
     Nothing,
 }
 
-/// Changes the store first and then the catalog. If the process stops in between, the next poll
-/// corrects the catalog.
-async fn take_step(
-    store: &dyn ObjectStore,
-    catalog: &Catalog,
-    tenant: &TenantId,
-    now_unix_nano: u64,
-    step: Step,
-) -> Result<Done> {
+async fn take_step(store: &dyn ObjectStore, tenant: &TenantId, step: Step) -> Result<Done> {
     match step {
         Step::Mark(block) => {
             mark_compacted(store, &block).await?;
-            catalog.mark_compacted(tenant, block.id, now_unix_nano);
             tracing::info!(%tenant, block = %block.id, "a block has expired");
-            Ok(Done::Marked)
+            Ok(Done::Expired(block.id))
         }
         Step::MarkReplaced(block) => {
             mark_compacted(store, &block).await?;
-            catalog.mark_compacted(tenant, block.id, now_unix_nano);
-            Ok(Done::Nothing)
+            Ok(Done::Marked(block.id))
         }
         Step::Delete(block) => {
-            if !delete_block(store, tenant, block).await? {
-                return Ok(Done::Nothing);
-            }
-            catalog.remove(tenant, block);
-            Ok(Done::Deleted)
+            let is_deleted = delete_block(store, tenant, block).await?;
+            Ok(if is_deleted { Done::Deleted(block) } else { Done::Nothing })
         }
         Step::DeleteUnfinished(block) => {
             if !delete_unfinished(store, tenant, block).await? {
                 return Ok(Done::Nothing);
             }
             tracing::info!(%tenant, %block, "deleted an abandoned block");
-            catalog.remove(tenant, block);
-            Ok(Done::Deleted)
+            Ok(Done::Deleted(block))
         }
     }
 }
 
-/// Marks and deletes the blocks of one tenant that are due. Cost: two requests per marked block;
-/// one listing and one request per object for each deleted block.
-pub(super) async fn apply(
-    safeguards: &mut Safeguards,
-    store: &dyn ObjectStore,
-    catalog: &Catalog,
-    tenant: &TenantId,
-    now_unix_nano: u64,
-    settings: &CompactionSettings,
-    metrics: &CompactionMetrics,
-) -> RetentionReport {
-    let snapshot = catalog.snapshot(tenant);
-    let list = &snapshot.blocklist;
-    let expired = safeguards.expired(tenant, list, now_unix_nano, settings).into_iter();
-    let abandoned = safeguards.abandoned(tenant, list, now_unix_nano, settings).into_iter();
-    let mut steps: Vec<Step> =
-        expired.map(Step::Mark).chain(abandoned.map(Step::DeleteUnfinished)).collect();
-    let mut report = RetentionReport::default();
-    // Each round makes the blocks of the next level of merging deletable.
-    loop {
-        let due = deletable(&catalog.snapshot(tenant).blocklist, now_unix_nano, settings);
-        steps.extend(due.into_iter().map(Step::Delete));
-        let round = std::mem::take(&mut steps);
-        let done =
-            take_steps(store, catalog, tenant, now_unix_nano, round, settings, metrics).await;
-        report.add(done);
-        if done.deleted == 0 || done.failed > 0 {
-            return report;
-        }
-    }
-}
-
-/// Takes these steps, some of them at the same time.
+/// Takes these steps, some of them at the same time, for at most `max_time_per_tenant`. Gives up if
+/// the first `retention_concurrency` steps all fail. Returns the first error beside the report.
+/// Cost: two requests per marked block; one listing and one request per object for each deleted
+/// block.
 pub(super) async fn take_steps(
     store: &dyn ObjectStore,
     catalog: &Catalog,
     tenant: &TenantId,
-    now_unix_nano: u64,
+    clock: &dyn Clock,
     steps: Vec<Step>,
     settings: &CompactionSettings,
     metrics: &CompactionMetrics,
-) -> RetentionReport {
-    let mut report = RetentionReport::default();
+) -> (RetentionReport, Result<()>) {
+    let (mut report, mut first_error) = (RetentionReport::default(), Ok(()));
     if steps.is_empty() {
-        return report;
+        return (report, first_error);
     }
 
     let watch = Stopwatch::start();
-    let mut results = futures::stream::iter(steps)
-        .map(|step| take_step(store, catalog, tenant, now_unix_nano, step).boxed())
-        .buffer_unordered(settings.retention_concurrency.max(1));
-    while let Some(result) = results.next().await {
+    let at_once = settings.retention_concurrency.max(1);
+    let (mut steps, mut running) = (steps.into_iter(), FuturesUnordered::new());
+    let start = |step| take_step(store, tenant, step).boxed();
+    running.extend(steps.by_ref().take(at_once).map(start));
+    let (mut ended, mut marked, mut deleted) = (0, Vec::new(), Vec::new());
+    while let Some(result) = running.next().await {
+        ended += 1;
         match result {
-            Ok(Done::Marked) => {
+            Ok(Done::Expired(block)) => {
+                marked.push(block);
                 metrics.marked.inc();
                 report.marked += 1;
             }
-            Ok(Done::Deleted) => {
+            Ok(Done::Marked(block)) => marked.push(block),
+            Ok(Done::Deleted(block)) => {
+                deleted.push(block);
                 metrics.deleted.inc();
                 report.deleted += 1;
             }
@@ -246,25 +215,27 @@ pub(super) async fn take_steps(
             Err(error) => {
                 metrics.retention_errors.inc();
                 report.failed += 1;
-                tracing::warn!(%tenant, %error, "retention could not mark or delete a block");
+                first_error = first_error.and(Err(error));
             }
         }
+        let is_hopeless = report.failed == ended && ended >= at_once;
+        if !is_hopeless && watch.elapsed() < settings.max_time_per_tenant {
+            running.extend(steps.next().map(start));
+        }
     }
+    // Each change copies the view, so change it once for all blocks.
+    catalog.mark_all_compacted(tenant, &marked, clock.now_unix_nano());
+    catalog.remove_all(tenant, &deleted);
     metrics.retention_seconds.observe(watch.seconds());
-    report
+    (report, first_error)
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-    use object_store::{ObjectStoreExt, memory::InMemory};
     use skein_catalog::{
-        CatalogMetrics, CompactedBlock, UnfinishedBlock,
-        examples::{SECOND, block, id, tenant},
-        meta::{DATA_NAME, META_NAME, object_path, write_meta},
-        poll::Poller,
+        CompactedBlock, UnfinishedBlock,
+        examples::{SECOND, block, id},
     };
-    use skein_store::StorageSettings;
 
     use super::*;
 
@@ -331,62 +302,11 @@ mod tests {
         };
         let beside = |live| {
             let folders = vec![unfinished(1, 23), unfinished(2, 25)];
-            let list = Blocklist::new(live, vec![], vec![], folders);
-            abandoned(&list, NOW * SECOND, &CompactionSettings::default())
+            let blocklist = Blocklist::new(live, vec![], vec![], folders);
+            let view = TenantBlocks { blocklist, ..TenantBlocks::default() };
+            abandoned(&view, NOW * SECOND, &CompactionSettings::default())
         };
         assert_eq!(beside(vec![Arc::new(created(3, 1))]), [id(2)]);
         assert!(beside(vec![]).is_empty(), "a folder without blocks may not be a tenant");
-    }
-
-    #[tokio::test]
-    async fn blocks_are_marked_then_deleted_and_leavings_removed() {
-        let store = Arc::new(InMemory::new());
-        let registry = prometheus::Registry::new();
-        let (metrics, settings) =
-            (CompactionMetrics::new(&registry).unwrap(), CompactionSettings::default());
-        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&registry).unwrap()));
-        for (number, days_ago) in [(1, 1), (2, 15)] {
-            store.put(&object_path(&tenant(), id(number), DATA_NAME), "x".into()).await.unwrap();
-            write_meta(&*store, &created(number, days_ago)).await.unwrap();
-        }
-        for number in [3, 4] {
-            store.put(&object_path(&tenant(), id(number), DATA_NAME), "x".into()).await.unwrap();
-        }
-        let poller = Poller::new(store.clone(), catalog.clone(), &StorageSettings::default());
-        poller.poll_once().await.unwrap();
-        // Block 4 gets its meta between the poll and the pass.
-        store.put(&object_path(&tenant(), id(4), META_NAME), "{}".into()).await.unwrap();
-
-        // The store sets the time of objects itself. So the unfinished blocks are 25 hours old only
-        // if the clock is moved.
-        let now = store
-            .head(&object_path(&tenant(), id(3), DATA_NAME))
-            .await
-            .unwrap()
-            .last_modified
-            .timestamp_nanos_opt()
-            .unwrap() as u64;
-        let mut guards = Safeguards::default();
-        let mut pass = async |now: u64| {
-            apply(&mut guards, &*store, &catalog, &tenant(), now, &settings, &metrics).await
-        };
-        assert_eq!(pass(NOW * SECOND).await, RetentionReport { marked: 1, deleted: 0, failed: 0 });
-        assert_eq!(pass(NOW * SECOND).await, RetentionReport::default());
-        assert_eq!(
-            pass((NOW + 3_601) * SECOND).await,
-            RetentionReport { marked: 0, deleted: 1, failed: 0 }
-        );
-        let keep = CompactionSettings { block_retention: Duration::ZERO, ..settings.clone() };
-        // After this jump of the clock, the folders are watched for another hour.
-        for (hours, deleted) in [(25, 0), (27, 1)] {
-            let late = now + hours * 3_600 * SECOND;
-            let report =
-                apply(&mut guards, &*store, &catalog, &tenant(), late, &keep, &metrics).await;
-            assert_eq!(report, RetentionReport { marked: 0, deleted, failed: 0 });
-        }
-        let left: Vec<_> =
-            store.list(None).map(|object| object.unwrap().location.to_string()).collect().await;
-        assert_eq!(left.len(), 4, "data and meta of blocks 1 and 4: {left:?}");
-        assert_eq!((metrics.marked.get(), metrics.deleted.get()), (1, 2));
     }
 }

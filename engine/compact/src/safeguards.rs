@@ -12,7 +12,7 @@ use skein_base::{
     clock::{Stopwatch, format_duration, format_rfc3339},
     tenant::TenantId,
 };
-use skein_catalog::{BlockMeta, Blocklist};
+use skein_catalog::{BlockMeta, TenantBlocks};
 use skein_spans::BlockId;
 
 use super::{CompactionSettings, TenantCompaction, retention};
@@ -48,19 +48,19 @@ impl Safeguards {
         self.tenants.retain(|tenant, _| tenants.binary_search(tenant).is_ok());
     }
 
-    /// Returns the blocks to mark because of their age.
-    pub(super) fn expired(
+    /// Returns false for a day after the clock has jumped ahead.
+    pub(super) fn may_expire(&mut self, now_unix_nano: u64) -> bool {
+        self.note_clock(now_unix_nano);
+        self.since_jump.is_none_or(|since| since.elapsed() > JUMP)
+    }
+
+    /// Warns of the `blocks` that expire now, if the retention is shorter than before or may be so.
+    pub(super) fn announce(
         &mut self,
         tenant: &TenantId,
-        list: &Blocklist,
-        now_unix_nano: u64,
+        blocks: &[Arc<BlockMeta>],
         settings: &CompactionSettings,
-    ) -> Vec<Arc<BlockMeta>> {
-        self.note_clock(now_unix_nano);
-        if self.since_jump.is_some_and(|since| since.elapsed() <= JUMP) {
-            return Vec::new();
-        }
-        let blocks = retention::expired(list, now_unix_nano, settings);
+    ) {
         let kept = settings.block_retention;
         let before = self.tenants.entry(tenant.clone()).or_default().retention.replace(kept);
         let news = match before {
@@ -69,7 +69,7 @@ impl Safeguards {
             }
             // The retention before the start is not known, and may have been longer.
             None if !blocks.is_empty() => "blocks are past their retention at the start".to_owned(),
-            _ => return blocks,
+            _ => return,
         };
         let written = || blocks.iter().map(|block| block.created_unix_nano);
         tracing::warn!(
@@ -83,7 +83,6 @@ impl Safeguards {
             deleted_in = %format_duration(settings.compacted_block_retention),
             "{news}; until the blocks are deleted they can be brought back, see Retention in docs/operations.md"
         );
-        blocks
     }
 
     fn note_clock(&mut self, now_unix_nano: u64) {
@@ -102,7 +101,7 @@ impl Safeguards {
     pub(super) fn abandoned(
         &mut self,
         tenant: &TenantId,
-        list: &Blocklist,
+        view: &TenantBlocks,
         now_unix_nano: u64,
         settings: &CompactionSettings,
     ) -> Vec<BlockId> {
@@ -110,9 +109,9 @@ impl Safeguards {
         let watched = &mut self.tenants.entry(tenant.clone()).or_default().unfinished;
         let before = std::mem::take(watched);
         let new = Unfinished { first_seen_unix_nano: now_unix_nano, is_logged: false };
-        let ids = list.unfinished().iter().map(|folder| folder.id);
+        let ids = view.blocklist.unfinished().iter().map(|folder| folder.id);
         watched.extend(ids.map(|id| (id, before.get(&id).copied().unwrap_or(new))));
-        let mut blocks = retention::abandoned(list, now_unix_nano, settings);
+        let mut blocks = retention::abandoned(view, now_unix_nano, settings);
         blocks.retain(|block| {
             let Some(folder) = watched.get_mut(block) else { return false };
             if !std::mem::replace(&mut folder.is_logged, true) {
@@ -133,7 +132,7 @@ fn shown(retention: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use skein_catalog::{
-        UnfinishedBlock,
+        Blocklist, UnfinishedBlock,
         examples::{SECOND, block, id, tenant},
     };
 
@@ -142,20 +141,21 @@ mod tests {
     const HOUR: u64 = 3_600 * SECOND;
 
     /// Returns a block and a folder without a meta, both of the time 0.
-    fn list() -> Blocklist {
+    fn list() -> TenantBlocks {
         let folder = UnfinishedBlock { id: id(2), modified_unix_nano: 0 };
-        Blocklist::new(vec![Arc::new(block(1, 0, 0))], vec![], vec![], vec![folder])
+        let blocklist =
+            Blocklist::new(vec![Arc::new(block(1, 0, 0))], vec![], vec![], vec![folder]);
+        TenantBlocks { blocklist, ..TenantBlocks::default() }
     }
 
     #[test]
     fn a_clock_that_jumps_ahead_expires_nothing() {
-        let settings = CompactionSettings::default();
-        let expired = |hours: [u64; 3]| {
+        let may_expire = |hours: [u64; 3]| {
             let mut guards = Safeguards::default();
-            hours.map(|hour| guards.expired(&tenant(), &list(), hour * HOUR, &settings).len())
+            hours.map(|hour| guards.may_expire(hour * HOUR))
         };
-        assert_eq!(expired([335, 336, 337]), [0, 0, 1]);
-        assert_eq!(expired([1, 9_000, 9_001]), [0, 0, 0]);
+        assert_eq!(may_expire([335, 336, 337]), [true; 3]);
+        assert_eq!(may_expire([1, 9_000, 9_001]), [true, false, false]);
     }
 
     #[test]

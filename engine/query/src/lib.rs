@@ -56,6 +56,12 @@ pub struct ScanStats {
     /// Row groups that were skipped, for example because of the time window, statistics, bloom
     /// filters or the limit.
     pub row_groups_skipped: u64,
+    /// Row groups that a sample chose to stand for others.
+    #[serde(default)]
+    pub row_groups_in_sample: u64,
+    /// Row groups that a sample left out. If there are any, the answer is an estimate.
+    #[serde(default)]
+    pub row_groups_out_of_sample: u64,
 }
 
 impl ScanStats {
@@ -71,6 +77,9 @@ impl ScanStats {
             row_groups: self.row_groups + other.row_groups,
             row_groups_cached: self.row_groups_cached + other.row_groups_cached,
             row_groups_skipped: self.row_groups_skipped + other.row_groups_skipped,
+            row_groups_in_sample: self.row_groups_in_sample + other.row_groups_in_sample,
+            row_groups_out_of_sample: self.row_groups_out_of_sample
+                + other.row_groups_out_of_sample,
         }
     }
 
@@ -229,7 +238,7 @@ pub struct TagNames {
 }
 
 /// A request for the values of one attribute or intrinsic.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct TagValuesRequest {
     /// A TraceQL identifier such as `resource.service.name`, `.foo` or `name`.
     pub tag: String,
@@ -237,6 +246,18 @@ pub struct TagValuesRequest {
     pub filter: Option<String>,
     /// The time window. None reads everything.
     pub window: Option<Window>,
+    /// The size to which the caller cuts the answer.
+    pub limits: ValueLimits,
+}
+
+/// The size to which a caller cuts a list of values. If an attribute has thousands of values, the
+/// query may stop as soon as it has found more than this.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ValueLimits {
+    /// The most values. None means no limit.
+    pub count_max: Option<usize>,
+    /// The most bytes of their texts. None means no limit.
+    pub bytes_max: Option<usize>,
 }
 
 /// The distinct values of one attribute, sorted by type and value.

@@ -123,6 +123,33 @@ impl Cells {
         }
     }
 
+    /// Multiplies counts and sums by `factor`. Minima, maxima and variances stay as they are.
+    pub fn scale(&mut self, factor: u64) {
+        let count = |count: &mut u64| *count = count.saturating_mul(factor);
+        let weight = |estimate: &mut Estimate| estimate.weight = estimate.weight.times(factor);
+        match self {
+            Self::Counts(cells) => cells.iter_mut().for_each(count),
+            Self::Values(counts) => counts.scale(factor),
+            Self::Numbers(cells) => cells.iter_mut().for_each(|cell| {
+                count(&mut cell.count);
+                cell.sum.scale(factor);
+            }),
+            Self::Buckets(cells) => {
+                cells.iter_mut().flatten().flat_map(|cell| cell.iter_mut()).for_each(count)
+            }
+            Self::Sketches(cells) => cells.iter_mut().flat_map(Sparse::values_mut).for_each(count),
+            Self::WeightedCounts(cells) => cells.iter_mut().for_each(weight),
+            Self::WeightedNumbers(cells) => cells.iter_mut().for_each(|cell| {
+                weight(&mut cell.spans);
+                cell.sum.scale(factor);
+                cell.negative.scale(factor);
+            }),
+            Self::WeightedBuckets(cells) => {
+                cells.iter_mut().flat_map(Sparse::values_mut).for_each(weight)
+            }
+        }
+    }
+
     /// Counts the rows that the cells of `intervals` take in a batch: the counts or numbers that
     /// are not empty. All counts of an attribute share one row.
     pub fn filled(&self, intervals: &Range<usize>) -> usize {

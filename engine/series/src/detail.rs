@@ -9,7 +9,7 @@ use skein_traceql::{
     AttributeScope, FieldRef, Hint, MetricsExpr, MetricsFunction, OverTime, Static,
 };
 
-use super::cells::CellKind;
+use super::{cells::CellKind, sample::Sample};
 
 /// The options of a metrics query that decide which numbers its series keep.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -20,6 +20,9 @@ pub struct Detail {
     pub exact: bool,
     /// How sampled spans are weighted: `with(extrapolate=true)`. None counts each span once.
     pub extrapolation: Option<Extrapolation>,
+    /// How few row groups may be read: `with(sample=true)`. None reads all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sample: Option<Sample>,
 }
 
 /// How sampled spans are weighted.
@@ -87,11 +90,13 @@ impl Detail {
             attribute: sampling_attribute.map(str::to_owned),
             confidence,
         });
-        Ok(Self { exemplars, exact: flag(hints, "exact"), extrapolation })
+        // The 95 % intervals know nothing of the error that a sample of row groups adds.
+        let sample = Sample::of(hints).filter(|_| !confidence);
+        Ok(Self { exemplars, exact: flag(hints, "exact"), extrapolation, sample })
     }
 
     /// Returns the details that matter to `function`. Only quantiles can be more exact, and a
-    /// minimum or maximum has no weights.
+    /// minimum or maximum has neither weights nor a sample.
     pub fn for_function(&self, function: &MetricsFunction) -> Self {
         let weighted = !matches!(
             function,
@@ -101,6 +106,7 @@ impl Detail {
             exemplars: self.exemplars,
             exact: self.exact && matches!(function, MetricsFunction::QuantileOverTime { .. }),
             extrapolation: self.extrapolation.clone().filter(|_| weighted),
+            sample: self.sample.filter(|_| weighted),
         }
     }
 
@@ -177,6 +183,7 @@ impl Display for Detail {
             attribute.iter().try_for_each(|attribute| write!(f, " or {attribute}"))?;
             write!(f, "{}", if *confidence { " with confidence intervals" } else { "" })?;
         }
+        self.sample.iter().try_for_each(|sample| write!(f, ", {sample}"))?;
         if self.exemplars > 0 {
             write!(f, ", exemplars={}", self.exemplars)?;
         }
@@ -205,7 +212,7 @@ mod tests {
             "",
             " with (exact=1, extrapolate=`true`, exemplars=`x`, confidence=2)",
             " with (exact=false, other=true)",
-            " with (sample=0.1)",
+            " with (sample=2.5)",
         ] {
             assert_eq!(detail(&format!("{{ }} | rate(){hints}")).unwrap(), plain, "{hints}");
         }
@@ -215,7 +222,7 @@ mod tests {
             "{ } | rate() with (extrapolate=true, confidence=true, exact=true, exemplars=3)",
         )
         .unwrap();
-        assert_eq!(all, Detail { exemplars: 3, exact: true, extrapolation });
+        assert_eq!(all, Detail { exemplars: 3, exact: true, extrapolation, sample: None });
     }
 
     #[test]

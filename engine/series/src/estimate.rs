@@ -52,7 +52,7 @@ impl Weight {
 
     /// Returns the weight of `count` such spans.
     pub fn times(self, count: u64) -> Self {
-        Self(self.0 * u128::from(count))
+        Self(self.0.saturating_mul(count.into()))
     }
 }
 
@@ -92,6 +92,12 @@ impl Sum {
     pub fn merge(&mut self, other: &Self) {
         self.add(other.sum);
         self.lost += other.lost;
+    }
+
+    /// Multiplies the sum by `factor`.
+    pub fn scale(&mut self, factor: u64) {
+        self.sum *= factor as f64;
+        self.lost *= factor as f64;
     }
 
     /// Returns the sum of all values.

@@ -118,7 +118,7 @@ fn grouping_vector(frame: &Frame, field: &FieldRef) -> Result<Vector> {
 
 /// Returns the labels of a group without missing values. If all are missing, the first label stays,
 /// without a value. Without `by`, the only label is the name of the function.
-fn labels_of(function: &MetricsFunction, values: &[Value]) -> Labels {
+pub(super) fn labels_of(function: &MetricsFunction, values: &[Value]) -> Labels {
     let by = function.by();
     let present = by.iter().zip(values).filter(|(_, value)| **value != Value::Nil);
     let present: Labels =

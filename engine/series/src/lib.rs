@@ -30,6 +30,7 @@
 //! | [`sketch`] | quantiles with a limited relative error |
 //! | [`exemplars`], [`slots`], [`pick`] | example spans of a series: choosing and merging |
 //! | [`detail`] | options of a query: exemplars, exact quantiles, extrapolation |
+//! | [`sample`] | reading only some row groups |
 //! | [`partial`] | partial series: adding and merging |
 //! | [`batch`] | partial series as record batches |
 //! | [`cache`], [`packed`] | keeping the partial series of row groups for later queries |
@@ -57,6 +58,7 @@ pub mod partial;
 pub mod pick;
 pub mod progress;
 pub mod result;
+pub mod sample;
 pub mod sketch;
 pub mod slots;
 pub mod stages;

@@ -3,6 +3,8 @@
 //! Nothing is allocated per span. The fields of `by` become small numbers first
 //! ([`codes`](super::codes)), so that spans are grouped by numbers instead of values.
 
+mod counted;
+
 use std::sync::Arc;
 
 use arrow::{array::Array, buffer::BooleanBuffer, record_batch::RecordBatch};
@@ -12,6 +14,7 @@ use skein_source::SourceRef;
 use skein_spans::schema::Column;
 use skein_traceql::{MetricsFunction, Pipeline};
 
+pub use self::counted::{CountedSpans, ExampleSpan};
 use super::{
     batch::Columns,
     cells::{BUCKETS, BUCKETS_BYTES, Cells, bucket_of, sparse_bytes},
@@ -78,7 +81,8 @@ impl Observer {
         memory: Reservation,
     ) -> Self {
         let partial = Partial::new(detail.cell_kind(&function), intervals.count(), memory);
-        let detail = detail.for_function(&function);
+        // The series of a row group are the same with and without a sample, also in the cache.
+        let detail = Detail { sample: None, ..detail.for_function(&function) };
         let picker =
             (detail.exemplars > 0).then(|| Picker::new(pipeline, &function, &intervals, &detail));
         Self { function, intervals, detail, picker, partial, known: KnownSeries::default() }
@@ -145,9 +149,9 @@ impl Observer {
         Ok(is_small)
     }
 
-    /// Adds partial series of the same `compare()` in the same intervals. Errors: `Exhausted` for
+    /// Adds partial series of the same function in the same intervals. Errors: `Exhausted` for
     /// too many series, `Internal` for series of another function.
-    pub fn merge_compared(&mut self, series: &RecordBatch) -> Result<()> {
+    pub fn merge(&mut self, series: &RecordBatch) -> Result<()> {
         self.partial.merge_batch(series)
     }
 

@@ -186,6 +186,14 @@ impl Partial {
         self
     }
 
+    /// Lets each span stand for `factor` spans, see [`sample`](super::sample).
+    pub fn scaled(mut self, factor: u64) -> Self {
+        if factor != 1 {
+            self.series.iter_mut().for_each(|(_, cells)| cells.scale(factor));
+        }
+        self
+    }
+
     /// Takes the series that were added since the last call.
     pub fn take(&mut self) -> Self {
         let empty = Self::new(self.kind, self.intervals, self.memory.another());

@@ -72,6 +72,11 @@ impl Picker {
         &self.stretches
     }
 
+    /// Returns the fields that become labels of exemplars, besides the labels of their series.
+    pub fn fields(&self) -> &[FieldRef] {
+        &self.fields
+    }
+
     /// Adds the columns that [`Picker::pick`] reads besides those of the function.
     pub fn add_needs(&self, needs: &mut ColumnNeeds, source: &SourceRef) {
         self.fields.iter().for_each(|field| needs.add_field(field, source));

@@ -88,7 +88,7 @@ struct Slots {
 
 /// The number of classes if the function takes no values from spans, as `rate()` does. The lowest
 /// bit of the trace's hash is then the class. Two classes give a stretch two exemplars.
-const PARITIES: usize = 2;
+pub(super) const PARITIES: usize = 2;
 
 impl Slots {
     fn of(stretches: &Stretches, chosen: &Chosen, classes: Option<&Classes>) -> Self {

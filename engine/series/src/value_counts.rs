@@ -182,6 +182,11 @@ impl ValueCounts {
             .map(move |((value, _), position)| (value, ValueSeries::new(position, selected)))
     }
 
+    /// Multiplies all counts by `factor`.
+    pub fn scale(&mut self, factor: u64) {
+        self.counts.iter_mut().for_each(|count| count.spans = count.spans.times(factor));
+    }
+
     /// Returns the counts in any order. Several of them may have the same series and interval.
     pub fn counts(&self) -> &[Count] {
         &self.counts

@@ -19,7 +19,7 @@ use skein_base::{
     time::Window,
 };
 use skein_blocks::native::index::TraceIndex;
-use skein_catalog::{BlockMeta, TenantBlocks};
+use skein_catalog::{BlockMeta, TenantBlocks, root::Root};
 use skein_spans::BlockId;
 
 use super::live::{Arrivals, GenerationSize, LiveGeneration};
@@ -57,6 +57,8 @@ struct Mark {
 pub struct Marks {
     generations: HashMap<BlockId, Mark>,
     blocks: Arc<TenantBlocks>,
+    /// The root that was last seen. It stays while views have none.
+    root: Option<Arc<Root>>,
     backlog: Vec<Backlog>,
     round_spans: usize,
 }
@@ -64,7 +66,7 @@ pub struct Marks {
 /// A block with spans that were not looked at while they were live.
 #[derive(Debug)]
 pub struct Unread {
-    /// The block, or only its id if the catalog does not know it any more.
+    /// The block, or only its id if it is no longer among the unsettled ones.
     pub meta: Result<Arc<BlockMeta>, BlockId>,
     /// The traces that the live spans had when the reader began. A trace of the block must be
     /// looked at only if it has more spans there than in this index. None if there were no such
@@ -179,7 +181,19 @@ impl Marks {
     }
 
     fn new(generations: HashMap<BlockId, Mark>, blocks: Arc<TenantBlocks>) -> Self {
-        Self { generations, blocks, backlog: Vec::new(), round_spans: ROUND_SPANS }
+        let root = blocks.root.clone();
+        Self { generations, blocks, root, backlog: Vec::new(), round_spans: ROUND_SPANS }
+    }
+
+    /// Returns the root that was last seen.
+    pub fn root(&self) -> Option<&Root> {
+        self.root.as_deref()
+    }
+
+    /// Returns `live`, and the generations and blocks that the reader knows by id.
+    pub fn known(&self, live: &[BlockId]) -> HashSet<BlockId> {
+        let others = self.generations.keys().chain(live).chain(&self.blocks.named);
+        named_in(&self.blocks).chain(others.copied()).collect()
     }
 
     /// Returns the blocks as they were last seen.
@@ -258,7 +272,7 @@ impl Marks {
         let mut unread: Vec<Unread> = self
             .new_blocks(live, blocks)
             .into_iter()
-            .map(|meta| Unread { meta: Ok(meta), before: None })
+            .map(|meta| Unread { meta, before: None })
             .collect();
         // These generations became blocks before all their spans were looked at.
         for (block, mark) in self
@@ -278,24 +292,36 @@ impl Marks {
             self.generations.entry(*block).or_default();
         }
         self.blocks = blocks.clone();
+        self.root = blocks.root.clone().or(self.root.take());
         unread
     }
 
     /// Returns the new blocks whose spans were never seen live. Blocks that compaction made of
     /// others are left out, because they have no new spans.
-    fn new_blocks(&self, live: &[BlockId], blocks: &TenantBlocks) -> Vec<Arc<BlockMeta>> {
+    fn new_blocks(
+        &self,
+        live: &[BlockId],
+        blocks: &TenantBlocks,
+    ) -> Vec<Result<Arc<BlockMeta>, BlockId>> {
         if blocks.version == self.blocks.version {
             return Vec::new();
         }
-        let old: HashSet<BlockId> = self.blocks.blocklist.known().map(|meta| meta.id).collect();
+        let old = self.known(live);
+        // Blocks that were settled come back to the list when they are retired, or when the root is
+        // built anew. Their spans are old.
+        let settled_until = settled_until(self.root());
         let is_live = |id: &BlockId| self.generations.contains_key(id) || live.contains(id);
         let is_new = |meta: &&Arc<BlockMeta>| {
             !old.contains(&meta.id)
+                && Some(meta.created_unix_nano) > settled_until
                 && !is_merged(meta)
-                && !is_live(&meta.id)
                 && !meta.replaces.iter().any(is_live)
         };
-        blocks.blocklist.known().filter(is_new).cloned().collect()
+        let mut new: Vec<_> = blocks.blocklist.known().filter(is_new).cloned().map(Ok).collect();
+        let listed: HashSet<BlockId> = blocks.blocklist.known().map(|meta| meta.id).collect();
+        let is_unseen = |id: &BlockId| !old.contains(id) && !listed.contains(id);
+        new.extend(named_in(blocks).filter(is_unseen).map(Err));
+        new
     }
 
     /// Returns the next traces of the backlog, or None if it is empty.
@@ -324,7 +350,18 @@ impl Marks {
     }
 }
 
+/// Returns the blocks that a view names without a period: the listed and the recently settled ones.
+pub fn named_in(view: &TenantBlocks) -> impl Iterator<Item = BlockId> {
+    let recent = view.root.iter().flat_map(|root| &root.recent).map(|block| block.id);
+    view.blocklist.known().map(|meta| meta.id).chain(recent)
+}
+
+/// Returns the time at which the newest settled block was written. None if there is none.
+pub fn settled_until(root: Option<&Root>) -> Option<u64> {
+    root?.periods.iter().map(|period| period.last_arrival_unix_nano).max()
+}
+
 /// Returns true if a block was made of others, so that it has no new spans.
-fn is_merged(meta: &BlockMeta) -> bool {
+pub fn is_merged(meta: &BlockMeta) -> bool {
     meta.compaction_level > 0
 }

@@ -14,6 +14,7 @@
 //! | `block`, `memory` | blocks and spans in memory as sources |
 //! | [`live`] | live spans of this and of other processes, as traits |
 //! | [`set`] | the sources of one query and their names in a plan |
+//! | [`settled`] | the settled blocks of a query, which are opened when their turn comes |
 //! | [`packed_ids`] | long lists of trace ids in a plan |
 //! | [`scattered`] | finding and merging traces that lie in several sources |
 //! | [`merged`] | merged traces whose attributes are read when a query needs them |
@@ -35,6 +36,7 @@ pub mod read;
 pub mod runs;
 pub mod scattered;
 pub mod set;
+pub mod settled;
 pub mod shares;
 pub mod stats;
 #[cfg(test)]

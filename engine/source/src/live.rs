@@ -8,7 +8,7 @@ use std::{collections::HashSet, sync::Arc};
 
 use async_trait::async_trait;
 use skein_base::{error::Result, tenant::TenantId};
-use skein_catalog::Blocklist;
+use skein_catalog::TenantBlocks;
 use skein_query::{TagNames, TagNamesRequest, TagValues, TagValuesRequest};
 use skein_spans::{BlockId, TraceId, set::SpanSet};
 
@@ -38,11 +38,11 @@ pub struct LiveGeneration {
 /// of the form before, so only the latest one counts.
 pub fn outdated<'a>(
     live: impl Iterator<Item = (BlockId, &'a [BlockId])> + Clone,
-    blocks: &Blocklist,
+    blocks: &TenantBlocks,
 ) -> HashSet<BlockId> {
     let replaced: HashSet<BlockId> =
         live.clone().flat_map(|(_, replaces)| replaces.iter().copied()).collect();
-    let is_outdated = |id: &BlockId| replaced.contains(id) || blocks.stands_in_for(*id);
+    let is_outdated = |id: &BlockId| replaced.contains(id) || blocks.knows(*id);
     live.map(|(block, _)| block).filter(is_outdated).collect()
 }
 
@@ -196,7 +196,10 @@ pub trait RemoteLive: std::fmt::Debug + Send + Sync + 'static {
 
 #[cfg(test)]
 mod tests {
-    use skein_catalog::examples::{block, id};
+    use skein_catalog::{
+        Blocklist,
+        examples::{block, id},
+    };
 
     use super::*;
 
@@ -213,7 +216,8 @@ mod tests {
                 meta.replaces = replaces;
                 Arc::new(meta)
             });
-            let list = Blocklist::new(metas.collect(), Vec::new(), Vec::new(), Vec::new());
+            let blocklist = Blocklist::new(metas.collect(), Vec::new(), Vec::new(), Vec::new());
+            let list = TenantBlocks { blocklist, ..TenantBlocks::default() };
             let expected: HashSet<BlockId> = expected.iter().copied().collect();
             assert_eq!(outdated(live.into_iter(), &list), expected);
         };

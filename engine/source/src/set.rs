@@ -10,14 +10,29 @@ use std::{
 };
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use skein_base::{error::Result, tenant::TenantId, time::Window};
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+    time::Window,
+};
 use skein_blocks::native::index::RowGroup;
+use skein_catalog::{
+    BlockMeta,
+    period::{Periods, SettledColumn},
+    root::Period,
+};
 use skein_query::ScanStats;
 use skein_spans::{BlockId, TraceId};
 use tokio::sync::OnceCell;
 
-use super::{SourceRef, packed_ids, scattered::WantedTraces, stats::ScanMetrics};
+use super::{
+    SourceRef, packed_ids,
+    scattered::WantedTraces,
+    settled::{ALL_SECONDS, ChosenBlock, Required, SettledPart},
+    stats::ScanMetrics,
+};
 
 /// The name of a source in a plan.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -88,9 +103,31 @@ pub trait SourceResolver: std::fmt::Debug + Send + Sync {
     fn result_cache(&self) -> Option<&(dyn Any + Send + Sync)> {
         None
     }
+
+    /// Returns the reader of periods. None if this resolver opens no settled blocks.
+    fn periods(&self) -> Option<&Arc<Periods>> {
+        None
+    }
+
+    /// Opens settled blocks. Unless `keep` is true, they do not enter the cache, and count in the
+    /// memory of queries instead. Errors: `NotFound`, `Data`, `Exhausted`, `Unavailable`.
+    async fn open_settled(&self, _metas: &[Arc<BlockMeta>], _keep: bool) -> Result<Vec<SourceRef>> {
+        Err(no_settled())
+    }
+
+    /// A scan keeps its blocks in the cache until they have this many traces. A longer scan would
+    /// only push out the newest blocks, which most queries need.
+    fn kept_traces_max(&self) -> u64 {
+        0
+    }
 }
 
-/// The sources of one query. They are opened before planning, or when the plan runs.
+fn no_settled() -> Error {
+    Error::internal("this process opens no settled blocks")
+}
+
+/// The sources of one query. Live spans, unsettled blocks and merged traces are opened before
+/// planning, or when the plan runs. Settled blocks are opened in [waves](Self::wave).
 #[derive(Debug)]
 pub struct SourceSet {
     tenant: TenantId,
@@ -111,6 +148,11 @@ pub struct SourceSet {
     later_traces: OnceLock<WantedTraces>,
     /// The rows that each source skips. Computed when first needed.
     skipped_rows: Vec<OnceLock<Vec<Range<usize>>>>,
+    settled: Option<Arc<SettledPart>>,
+    /// The settled blocks that waves have opened. Their numbers follow those of `names`.
+    numbered: Mutex<Vec<Arc<BlockMeta>>>,
+    /// If this set is a wave: the number of its first block in the whole set, and its blocks.
+    wave: (usize, Vec<ChosenBlock>),
     /// The counters of opening the sources.
     pub metrics: Arc<ScanMetrics>,
 }
@@ -134,6 +176,9 @@ impl SourceSet {
             skipped_traces: OnceLock::new(),
             later_traces: OnceLock::new(),
             skipped_rows,
+            settled: None,
+            numbered: Mutex::default(),
+            wave: Default::default(),
             metrics: Arc::default(),
         }
     }
@@ -156,6 +201,96 @@ impl SourceSet {
     /// Makes the merged sources of `names` instead of the set's own blocks and live spans.
     pub fn merging_from(self, names: Vec<SourceName>) -> Self {
         Self { merged_from: names, ..self }
+    }
+
+    /// Also reads the settled blocks of `part`.
+    pub fn with_settled(self, part: Option<SettledPart>) -> Self {
+        Self { settled: part.map(Arc::new), ..self }
+    }
+
+    /// Returns the settled blocks that are read after the named sources. None in a wave.
+    pub fn settled(&self) -> Option<&Arc<SettledPart>> {
+        self.settled.as_ref()
+    }
+
+    /// Returns the reader of periods. Errors: `Internal` if the resolver has none.
+    pub fn periods(&self) -> Result<&Arc<Periods>> {
+        self.resolver.periods().ok_or_else(no_settled)
+    }
+
+    /// Returns settled blocks of some periods. Arguments, cost and errors: see [`SettledPart::blocks`].
+    pub async fn blocks_of(
+        &self,
+        periods: &[Arc<Period>],
+        seconds: Range<u64>,
+        required: &Required,
+    ) -> Result<Vec<ChosenBlock>> {
+        let Some(part) = &self.settled else { return Ok(Vec::new()) };
+        part.blocks(self.periods()?, &self.tenant, periods, seconds, required).await
+    }
+
+    /// Returns all settled blocks of this set. Errors: those of [`SettledPart::blocks`].
+    pub async fn settled_blocks(&self) -> Result<Vec<ChosenBlock>> {
+        let periods = self.settled.as_ref().map_or(&[][..], |part| &part.periods);
+        self.blocks_of(periods, ALL_SECONDS, &Required::default()).await
+    }
+
+    /// Returns the attributes of the settled blocks. Errors: those of [`SettledPart::columns`].
+    pub async fn settled_columns(&self) -> Result<Vec<SettledColumn>> {
+        let Some(part) = &self.settled else { return Ok(Vec::new()) };
+        part.columns(self.periods()?, &self.tenant).await
+    }
+
+    /// Returns the time from the first start to the last end of all traces, or None if there are no
+    /// traces. Errors: those of opening the sources and of reading periods.
+    pub async fn times(&self) -> Result<Option<(u64, u64)>> {
+        let groups = self.sources().await?.iter().flat_map(|source| source.row_groups());
+        let mut times: Vec<_> = groups.map(|it| (it.trace_start_min, it.trace_end_max)).collect();
+        if let Some(part) = &self.settled {
+            let metas = part.metas(self.periods()?, &self.tenant).await?;
+            times.extend(metas.iter().map(|it| (it.min_start_unix_nano, it.max_end_unix_nano)));
+        }
+        Ok(times.into_iter().reduce(|one, other| (one.0.min(other.0), one.1.max(other.1))))
+    }
+
+    /// Opens settled blocks as a set of their own. `traces_before` is the number of traces in the
+    /// blocks that the scan has opened before. Errors: those of [`SourceResolver::open_settled`].
+    pub async fn wave(&self, blocks: Vec<ChosenBlock>, traces_before: u64) -> Result<Arc<Self>> {
+        let metas: Vec<Arc<BlockMeta>> = blocks.iter().map(|block| block.meta().clone()).collect();
+        let keep = traces_before < self.resolver.kept_traces_max();
+        let sources = self.resolver.open_settled(&metas, keep).await?;
+        let skipped = |(block, source): (&ChosenBlock, &SourceRef)| {
+            OnceLock::from(block.skipped_rows(source.row_groups()))
+        };
+        let skipped_rows = blocks.iter().zip(&sources).map(skipped).collect();
+        let names = metas.iter().map(|meta| SourceName::Block { id: meta.id });
+        let set =
+            Self::opened(self.tenant.clone(), names.zip(sources).collect(), self.resolver.clone());
+        let mut numbered = self.numbered.lock();
+        let first = self.names.len() + numbered.len();
+        numbered.extend(metas);
+        Ok(Arc::new(Self { skipped_rows, wave: (first, blocks), ..set }))
+    }
+
+    /// If this set is a wave, returns the block of source `at`.
+    pub fn chosen(&self, at: usize) -> Option<&ChosenBlock> {
+        self.wave.1.get(at)
+    }
+
+    /// Returns the number of source `at` in the whole set, of which this one may be a wave.
+    pub fn number_of(&self, at: usize) -> usize {
+        self.wave.0 + at
+    }
+
+    /// Returns the source with a number of [`number_of`](Self::number_of). A settled block may have to
+    /// be opened again. Errors: those of opening it.
+    pub async fn source(&self, number: usize) -> Result<SourceRef> {
+        let unknown = || Error::internal(format!("there is no source {number}"));
+        let Some(at) = number.checked_sub(self.names.len()) else {
+            return Ok(self.sources().await?[number].clone());
+        };
+        let meta = self.numbered.lock().get(at).cloned().ok_or_else(unknown)?;
+        self.resolver.open_settled(&[meta], true).await?.pop().ok_or_else(unknown)
     }
 
     /// Returns a set that reads only the blocks and live spans `names`, without the merged traces.
@@ -298,7 +433,8 @@ impl std::fmt::Display for SourceSet {
             count(|name| matches!(name, SourceName::Block { .. })),
             count(|name| matches!(name, SourceName::Live { .. })),
         );
-        write!(f, "blocks={blocks}, live={live}, traces in several={scattered}")
+        write!(f, "blocks={blocks}, live={live}, traces in several={scattered}")?;
+        self.settled.iter().try_for_each(|part| write!(f, ", periods={}", part.periods.len()))
     }
 }
 
@@ -339,9 +475,10 @@ pub fn of_row_group<'a>(ranges: &'a [Range<usize>], rows: &RowGroup) -> &'a [Ran
         ..ranges.partition_point(|range| range.start < end)]
 }
 
-/// Sets the number and the size of the blocks among `sources` in `stats`.
+/// Adds the number and the size of the blocks among `sources` to `stats`. Scans count their settled
+/// blocks themselves.
 pub fn set_block_totals(stats: &mut ScanStats, sources: &[SourceRef]) {
     let blocks = sources.iter().map(|source| source.data_bytes()).filter(|&bytes| bytes > 0);
-    (stats.blocks, stats.block_bytes) =
-        blocks.fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes));
+    (stats.blocks, stats.block_bytes) = blocks
+        .fold((stats.blocks, stats.block_bytes), |(count, sum), bytes| (count + 1, sum + bytes));
 }

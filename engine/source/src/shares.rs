@@ -5,10 +5,13 @@ use std::{
     sync::Arc,
 };
 
-use skein_base::error::{Error, Result};
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
 use skein_spans::BlockId;
 
-use super::{live::ListedGeneration, set::SourceName};
+use super::{live::ListedGeneration, set::SourceName, settled::SettledPart};
 
 /// The bytes that a live span counts for when shares are balanced: about the size of a span in a
 /// block.
@@ -21,6 +24,50 @@ pub struct Share {
     pub worker: Arc<str>,
     /// The names of its sources.
     pub names: Vec<SourceName>,
+    /// Its settled blocks.
+    pub settled: Option<SettledPart>,
+}
+
+impl Share {
+    fn of(worker: &Arc<str>, names: Vec<SourceName>) -> Self {
+        Self { worker: worker.clone(), names, settled: None }
+    }
+}
+
+/// Returns `workers`, sorted, beginning with one that depends on the tenant. So small tenants, which
+/// need only the first workers, do not all load the same ones.
+pub fn in_order_of(tenant: &TenantId, mut workers: Vec<Arc<str>>) -> Vec<Arc<str>> {
+    workers.sort();
+    workers.dedup();
+    let mut hasher = DefaultHasher::new();
+    tenant.hash(&mut hasher);
+    let first = (hasher.finish() as usize).checked_rem(workers.len());
+    workers.rotate_left(first.unwrap_or(0));
+    workers
+}
+
+/// Adds the settled blocks to the shares of `workers`. If `workers` is empty, they go to the workers
+/// that have shares. Errors: `Unavailable` if there is no worker at all.
+pub fn deal_settled(
+    tenant: &TenantId,
+    workers: &[Arc<str>],
+    settled: &SettledPart,
+    shares: &mut Vec<Share>,
+) -> Result<()> {
+    let with_shares = || shares.iter().map(|share| share.worker.clone()).collect();
+    let readers =
+        in_order_of(tenant, if workers.is_empty() { with_shares() } else { workers.to_vec() });
+    if readers.is_empty() {
+        return Err(Error::unavailable("there are no workers"));
+    }
+    for (number, reader) in readers.iter().enumerate() {
+        let Some(own) = settled.share_of(number, readers.len()) else { break };
+        match shares.iter_mut().find(|share| share.worker == *reader) {
+            Some(share) => share.settled = Some(own),
+            None => shares.push(Share { settled: Some(own), ..Share::of(reader, Vec::new()) }),
+        }
+    }
+    Ok(())
 }
 
 /// Deals sources out so that all workers read about the same number of bytes. Live spans go to the
@@ -37,10 +84,7 @@ pub fn deal(
     let mut loads: Vec<Load> = Vec::with_capacity(workers.len());
     for worker in workers {
         if loads.iter().all(|load| load.share.worker != *worker) {
-            loads.push(Load {
-                share: Share { worker: worker.clone(), names: Vec::new() },
-                bytes: 0,
-            });
+            loads.push(Load { share: Share::of(worker, Vec::new()), bytes: 0 });
         }
     }
     let readers = loads.len();
@@ -52,10 +96,7 @@ pub fn deal(
             // The process that has these live spans is not in `workers`. It is an ingester that
             // reads no blocks, or a worker that has just left the list. It gets its share all the
             // same: if it does not answer any more, the query fails instead of missing its spans.
-            None => loads.push(Load {
-                share: Share { worker: generation.at.worker.clone(), names: vec![name] },
-                bytes,
-            }),
+            None => loads.push(Load { share: Share::of(&generation.at.worker, vec![name]), bytes }),
         }
     }
     if loads.is_empty() && !blocks.is_empty() {

@@ -43,12 +43,16 @@ const PRUNED: [&str; 6] = [
 #[derive(Debug, Default)]
 pub struct ScanMetrics {
     rows: AtomicU64,
+    blocks: AtomicU64,
+    block_bytes: AtomicU64,
     traces: AtomicU64,
     spans: AtomicU64,
     bytes: AtomicU64,
     reads: AtomicU64,
     row_groups: AtomicU64,
     row_groups_cached: AtomicU64,
+    in_sample: AtomicU64,
+    out_of_sample: AtomicU64,
     pruned: [AtomicU64; PRUNED.len()],
     busy_nanos: AtomicU64,
 }
@@ -58,6 +62,12 @@ impl ScanMetrics {
     pub fn read(&self, bytes: u64) {
         self.reads.fetch_add(1, Relaxed);
         self.bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// Counts a settled block of `bytes` among those of the query, whether or not it is read.
+    pub fn block(&self, bytes: u64) {
+        self.blocks.fetch_add(1, Relaxed);
+        self.block_bytes.fetch_add(bytes, Relaxed);
     }
 
     /// Counts a row group that was read.
@@ -74,6 +84,12 @@ impl ScanMetrics {
     /// Counts row groups that were skipped.
     pub fn pruned(&self, why: Pruned, row_groups: u64) {
         self.pruned[why as usize].fetch_add(row_groups, Relaxed);
+    }
+
+    /// Counts the row groups that a sample chose, and those that it left out.
+    pub fn sampled(&self, chosen: u64, left_out: u64) {
+        self.in_sample.fetch_add(chosen, Relaxed);
+        self.out_of_sample.fetch_add(left_out, Relaxed);
     }
 
     /// Counts traces with a match.
@@ -102,6 +118,8 @@ impl ScanMetrics {
             (&self.reads, stats.reads),
             (&self.row_groups, stats.row_groups),
             (&self.row_groups_cached, stats.row_groups_cached),
+            (&self.in_sample, stats.row_groups_in_sample),
+            (&self.out_of_sample, stats.row_groups_out_of_sample),
             (&self.pruned[Pruned::Window as usize], stats.row_groups_skipped),
         ];
         for (counter, count) in counters {
@@ -122,8 +140,12 @@ impl ScanMetrics {
     /// Returns all other counters, with the names that `explain` shows.
     pub fn counters(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let counters = [
+            ("settled_blocks", &self.blocks),
+            ("settled_bytes", &self.block_bytes),
             ("row_groups_read", &self.row_groups),
             ("row_groups_cached", &self.row_groups_cached),
+            ("row_groups_in_sample", &self.in_sample),
+            ("row_groups_out_of_sample", &self.out_of_sample),
             ("spans_scanned", &self.spans),
             ("traces_matched", &self.traces),
             ("bytes_read", &self.bytes),
@@ -145,12 +167,16 @@ impl ScanMetrics {
 /// [`counters`](ScanMetrics::counters) by its name.
 pub fn stats_of_counters(count: impl Fn(&str) -> u64) -> ScanStats {
     ScanStats {
+        blocks: count("settled_blocks"),
+        block_bytes: count("settled_bytes"),
         traces: count("traces_matched"),
         spans: count("spans_scanned"),
         bytes: count("bytes_read"),
         reads: count("requests"),
         row_groups: count("row_groups_read"),
         row_groups_cached: count("row_groups_cached"),
+        row_groups_in_sample: count("row_groups_in_sample"),
+        row_groups_out_of_sample: count("row_groups_out_of_sample"),
         row_groups_skipped: PRUNED.into_iter().map(count).sum(),
         ..ScanStats::default()
     }

@@ -94,7 +94,7 @@ impl fmt::Debug for SpanId {
 }
 
 /// The id of a block, which is also the name of its folder below the tenant's folder.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlockId(pub Uuid);
 
 impl BlockId {

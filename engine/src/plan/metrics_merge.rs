@@ -16,6 +16,7 @@ use skein_base::{memory::Reservation, time::intervals::Intervals};
 use skein_query::progress::{ProgressTimer, reached, with_reached};
 use skein_series::{batch, cells::CellKind, partial::Partial};
 use skein_source::{set::ScanUnit, stats::ScanMetrics};
+use skein_traceql::MetricsFunction;
 
 use super::{
     bundles::{Bundle, bundles_of},
@@ -75,6 +76,8 @@ enum InputRead {
         latest_ends: Vec<u64>,
         /// The number of bundles that each partition has covered.
         bundles: Vec<usize>,
+        /// The latest start in the settled blocks that each partition has not finished.
+        settled: Vec<u64>,
         intervals: Intervals,
     },
     /// The input is the results of workers. Each worker runs a `MetricsMergeExec` over its share of
@@ -85,19 +88,22 @@ enum InputRead {
 
 impl InputRead {
     /// Returns the state before anything of a scan was read. `ends` has the latest end of a trace
-    /// for each bundle.
-    fn scan(mut ends: Vec<u64>, partitions: usize, intervals: Intervals) -> Self {
+    /// for each bundle, and `settled` is the latest start in the settled blocks.
+    fn scan(mut ends: Vec<u64>, settled: u64, partitions: usize, intervals: Intervals) -> Self {
         for at in (0..ends.len().saturating_sub(partitions)).rev() {
             ends[at] = ends[at].max(ends[at + partitions]);
         }
-        Self::Scan { latest_ends: ends, bundles: vec![0; partitions], intervals }
+        let settled = vec![settled; partitions];
+        Self::Scan { latest_ends: ends, bundles: vec![0; partitions], settled, intervals }
     }
 
     /// Records a batch of a partition. None is the end of the partition.
     fn note(&mut self, partition: usize, batch: Option<&RecordBatch>) {
         match self {
-            Self::Scan { bundles, .. } => {
-                if let Some(covered) = batch.and_then(metrics_scan::bundles_in) {
+            Self::Scan { latest_ends, bundles, settled, .. } => {
+                if let Some(unread) = batch.map_or(Some(0), super::waves::unread_in) {
+                    (bundles[partition], settled[partition]) = (latest_ends.len(), unread);
+                } else if let Some(covered) = batch.and_then(metrics_scan::bundles_in) {
                     bundles[partition] = covered;
                 }
             }
@@ -117,12 +123,19 @@ impl InputRead {
     /// intervals become complete first.
     fn complete_from(&self) -> usize {
         match self {
-            Self::Scan { latest_ends, bundles, intervals } => {
+            Self::Scan { latest_ends, bundles, settled, intervals } => {
                 let next = |(partition, covered): (usize, &usize)| {
                     latest_ends.get(partition + covered * bundles.len())
                 };
                 intervals.first_after(
-                    bundles.iter().enumerate().filter_map(next).copied().max().unwrap_or(0),
+                    bundles
+                        .iter()
+                        .enumerate()
+                        .filter_map(next)
+                        .chain(settled)
+                        .copied()
+                        .max()
+                        .unwrap_or(0),
                 )
             }
             Self::Shares(complete_from) => complete_from.iter().copied().max().unwrap_or(0),
@@ -139,11 +152,20 @@ async fn start_of_input(
     if let Some(scan) = SourceScanExec::leaf(input)
         && let Some(work) = scan.work::<MetricsWork>()
     {
+        // `compare()` has no partial answers. So ignore the marks of waves, and wait for all ends.
+        if matches!(work.function(), MetricsFunction::Compare { .. }) {
+            return Ok(Some(InputRead::Shares(vec![intervals; scan.partitions()])));
+        }
         let (row_groups, sources) = scan.row_groups().await?;
         let end = |unit: &ScanUnit| sources[unit.source].row_groups()[unit.group].trace_end_max;
         let latest_end = |bundle: &Bundle| bundle.iter().map(end).max().unwrap_or(0);
         let ends = bundles_of(sources, &row_groups).iter().map(latest_end).collect();
-        return Ok(Some(InputRead::scan(ends, scan.partitions(), *work.intervals())));
+        return Ok(Some(InputRead::scan(
+            ends,
+            scan.latest_settled(),
+            scan.partitions(),
+            *work.intervals(),
+        )));
     }
     let partitions = input.output_partitioning().partition_count();
     Ok(input.is::<ShareResultsExec>().then(|| InputRead::Shares(vec![intervals; partitions])))
@@ -269,7 +291,7 @@ mod tests {
         // read, only interval 12 is complete.
         let intervals = Intervals::of_range(10, 130, 10).unwrap();
         let check = |covered: [usize; 2], expected: usize| {
-            let mut scan = InputRead::scan(vec![100, 95, 80, 120, 60], 2, intervals);
+            let mut scan = InputRead::scan(vec![100, 95, 80, 120, 60], 0, 2, intervals);
             if let InputRead::Scan { bundles, .. } = &mut scan {
                 *bundles = covered.to_vec();
             }
@@ -279,7 +301,7 @@ mod tests {
         check([1, 2], 8);
         check([2, 1], 12);
         check([3, 2], 0);
-        assert_eq!(InputRead::scan(Vec::new(), 2, intervals).complete_from(), 0);
+        assert_eq!(InputRead::scan(Vec::new(), 0, 2, intervals).complete_from(), 0);
     }
 
     #[test]

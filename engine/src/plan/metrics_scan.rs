@@ -10,13 +10,18 @@
 //! are not cached, so that they can also be read at the same time.
 //!
 //! In all of this, a [bundle](super::bundles) of small row groups counts as one row group.
+//!
+//! Two things spare settled blocks. If [rollups](super::rollup_scan) can answer the query, their
+//! blocks are read only for the minutes that a step cuts. Otherwise the query may ask for a
+//! [sample](super::sampled_blocks) of the row groups.
 
 use std::{fmt, sync::Arc};
 
 use arrow::{datatypes::SchemaRef, record_batch::RecordBatch};
 use datafusion::physical_plan::{DisplayFormatType, execution_plan::EmissionType};
 use futures::{
-    FutureExt, StreamExt,
+    FutureExt, StreamExt, TryStreamExt,
+    future::BoxFuture,
     stream::{self, BoxStream},
 };
 use skein_base::{
@@ -26,6 +31,7 @@ use skein_base::{
     stop,
     time::{Window, intervals::Intervals},
 };
+use skein_catalog::ranges::Ranges;
 use skein_eval::{Frame, active_rows, spansets::SpansetPipeline};
 use skein_query::progress::{ProgressTimer, mark, with_mark};
 use skein_series::{
@@ -37,13 +43,19 @@ use skein_series::{
 use skein_source::{
     SourceRef,
     set::{ScanUnit, SourceName, SourceSet, of_row_group},
+    settled::{ChosenBlock, Required},
     stats::{Pruned, ScanMetrics},
 };
+use skein_summary::rollup::{QueriedMinutes, RollupQuery};
 use skein_traceql::MetricsFunction;
+use tokio::sync::OnceCell;
 
 use super::{
     bundles::Bundle,
     read_ahead::ReadAhead,
+    required::required_by,
+    rollup_scan::RollupScan,
+    sampled_blocks::{keep_sample, stride_of},
     scan::{Partition, ScanWork},
 };
 use crate::plan::pace::timer_of;
@@ -67,6 +79,19 @@ pub struct MetricsWork {
     function: MetricsFunction,
     intervals: Intervals,
     detail: Detail,
+    /// None if rollups cannot answer the query.
+    rollup: Option<Arc<RollupQuery>>,
+    settled: Arc<SettledPlan>,
+    /// The number of row groups that each one of `sources` stands for. Above 1 only in a wave.
+    factor: u64,
+}
+
+/// The facts about settled blocks that one partition finds out for all.
+#[derive(Debug, Default)]
+struct SettledPlan {
+    rollups: OnceCell<RollupScan>,
+    /// The stride of the sample. Stays empty without one.
+    stride: OnceCell<u64>,
 }
 
 impl MetricsWork {
@@ -80,7 +105,10 @@ impl MetricsWork {
         intervals: Intervals,
         detail: Detail,
     ) -> Self {
-        Self { sources, pipeline: pipeline.into(), function, intervals, detail }
+        let pipeline: SpansetPipeline = pipeline.into();
+        let rollup = RollupQuery::of(pipeline.pipeline(), &function, intervals, &detail);
+        let (rollup, settled) = (rollup.map(Arc::new), Arc::default());
+        Self { sources, pipeline, function, intervals, detail, rollup, settled, factor: 1 }
     }
 
     /// Returns the pipeline, with the order and method of its filters.
@@ -107,6 +135,31 @@ impl MetricsWork {
         let (pipeline, function) = (self.pipeline.pipeline(), self.function.clone());
         Observer::new(pipeline, function, self.intervals, &self.detail, memory)
     }
+
+    fn stride(&self) -> u64 {
+        self.settled.stride.get().copied().unwrap_or(1)
+    }
+
+    /// If the whole minutes of `block` come from a rollup, returns the minutes of the query.
+    fn rolled_up(&self, block: &ChosenBlock) -> Option<&QueriedMinutes> {
+        self.rollup.as_ref().filter(|_| block.visible.in_rollup).map(|query| query.minutes())
+    }
+
+    /// Returns the series of a partition's hours in the rollups. None if there are none.
+    async fn rollup_series(self: Arc<Self>, partition: Partition) -> Result<Option<RecordBatch>> {
+        let (Some(query), Some(part)) = (&self.rollup, self.sources.settled()) else {
+            return Ok(None);
+        };
+        let (watch, window) = (Stopwatch::start(), self.intervals.window());
+        let plan = || RollupScan::plan(&self.sources, part, query, window, &partition);
+        let rollups = self.settled.rollups.get_or_try_init(plan).await?;
+        let mut observer = self.observer(Reservation::new(HELD, partition.pool()));
+        rollups.read(&self.sources, query, &partition, &mut observer).await?;
+        let batch = observer.take_partial().to_batch()?;
+        partition.metrics.busy(watch.elapsed());
+        partition.metrics.output(batch.num_rows());
+        Ok((batch.num_rows() > 0).then_some(batch))
+    }
 }
 
 impl ScanWork for MetricsWork {
@@ -127,7 +180,38 @@ impl ScanWork for MetricsWork {
     }
 
     fn over(&self, sources: Arc<SourceSet>) -> Arc<dyn ScanWork> {
-        Arc::new(Self { sources, ..self.clone() })
+        Arc::new(Self { sources, settled: Arc::default(), ..self.clone() })
+    }
+
+    fn in_wave(&self, wave: Arc<SourceSet>) -> Arc<dyn ScanWork> {
+        Arc::new(Self { sources: wave, factor: self.stride(), ..self.clone() })
+    }
+
+    fn required(&self) -> Required {
+        required_by(Some(self.pipeline.pipeline()), None)
+    }
+
+    fn before_blocks<'a>(&'a self, metrics: &'a ScanMetrics) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let sample = self.detail.for_function(&self.function).sample;
+            if let (Some(sample), Some(part), None) = (sample, self.sources.settled(), &self.rollup)
+            {
+                let (window, required) = (self.intervals.window(), self.required());
+                let stride = || stride_of(sample, &self.sources, part, window, &required, metrics);
+                self.settled.stride.get_or_try_init(stride).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn needs_block(&self, block: &mut ChosenBlock) -> bool {
+        if let Some(minutes) = self.rolled_up(block) {
+            return block.visible.block.times.meets(minutes.cut_seconds());
+        }
+        match (self.stride(), self.sources.settled()) {
+            (stride @ 2.., Some(part)) => keep_sample(block, part, stride),
+            _ => true,
+        }
     }
 
     fn window(&self) -> Option<Window> {
@@ -147,6 +231,9 @@ impl ScanWork for MetricsWork {
         let (count, step) = (self.intervals.count(), self.intervals.step());
         write!(f, "query=[{} | {}], intervals={count} of {step} ns", self.pipeline, self.function)?;
         write!(f, "{}, sources=[{}], partitions={partitions}", self.detail, self.sources)?;
+        if self.rollup.is_some() && self.sources.settled().is_some() {
+            write!(f, ", whole minutes from rollups")?;
+        }
         match form {
             DisplayFormatType::Verbose => {
                 let traces = if self.pipeline.by_rows() { ", without traces" } else { "" };
@@ -166,13 +253,15 @@ impl ScanWork for MetricsWork {
         // up side by side and send them once.
         let whole_only = matches!(self.function, MetricsFunction::Compare { .. });
         let timer = timer_of(&partition.context);
+        let of_rollups = stream::once(self.clone().rollup_series(partition.clone()).boxed());
+        let of_rollups = of_rollups.try_filter_map(|batch| async { Ok(batch) });
         let scan = Arc::new(Scan { work: self, reuse, partition });
         let running =
             Running { scan, units: None, observer, timer, whole_only, observed: 0, ended: false };
-        stream::try_unfold(running, |mut running| async move {
+        let scanned = stream::try_unfold(running, |mut running| async move {
             Ok(running.next().await?.map(|batch| (batch, running)))
-        })
-        .boxed()
+        });
+        of_rollups.chain(scanned).boxed()
     }
 }
 
@@ -231,8 +320,9 @@ impl Running {
         while let Some(observed) = self.next_bundle().await? {
             self.observed += 1;
             match observed {
-                Observed::Series(series) if self.whole_only => {
-                    self.observer.merge_compared(&series)?
+                // The series of a sample are scaled when they leave the observer.
+                Observed::Series(series) if self.whole_only || self.scan.work.factor > 1 => {
+                    self.observer.merge(&series)?
                 }
                 Observed::Series(series) => {
                     if !self.observer.merge_if_small(&series)? {
@@ -267,7 +357,7 @@ impl Running {
     }
 
     fn output(&mut self, watch: Stopwatch) -> Result<RecordBatch> {
-        let batch = self.observer.take_partial().to_batch()?;
+        let batch = self.observer.take_partial().scaled(self.scan.work.factor).to_batch()?;
         self.emit(batch, watch)
     }
 
@@ -299,6 +389,11 @@ struct Scan {
 impl Scan {
     fn metrics(&self) -> &ScanMetrics {
         &self.partition.metrics
+    }
+
+    /// Returns the minutes of the query if only the cut ones count in a row group.
+    fn rolled_up(&self, unit: ScanUnit) -> Option<&QueriedMinutes> {
+        self.work.rolled_up(self.work.sources.chosen(unit.source)?)
     }
 
     /// Takes the series of a bundle from the cache, or computes them and puts them there. This runs
@@ -410,8 +505,12 @@ impl Scan {
         Some((cache, cache.slot(parts, shape, &self.work.intervals, *by_window)?))
     }
 
-    /// Describes a row group for the cache. Returns None if its spans may still change.
+    /// Describes a row group for the cache. Returns None if its spans may still change, or if only
+    /// some of its minutes count.
     fn cached_part<'a>(&self, unit: ScanUnit, source: &'a SourceRef) -> Option<QueriedGroup<'a>> {
+        if self.rolled_up(unit).is_some() {
+            return None;
+        }
         let origin = match self.work.sources.names()[unit.source] {
             SourceName::Block { id } => Origin::Block(id),
             SourceName::Merged { .. } => Origin::Merged(source.cached_number()?),
@@ -434,6 +533,11 @@ impl Scan {
         source: &SourceRef,
         observer: &mut Observer,
     ) -> Result<Option<Pruned>> {
+        let (minutes, group) = (self.rolled_up(unit), &source.row_groups()[unit.group]);
+        let seconds = Ranges::seconds(group.trace_start_min, group.trace_end_max);
+        if minutes.is_some_and(|minutes| !minutes.cut_seconds().overlaps(&seconds)) {
+            return Ok(Some(Pruned::Window));
+        }
         let excluded = self.work.sources.excluded_rows(unit.source, source);
         let (metrics, pipeline) = (self.metrics(), &self.work.pipeline);
         let mut expected = pipeline.needs(source);
@@ -445,9 +549,12 @@ impl Scan {
             // All rows belong to scattered traces, which are read from the merged source instead.
             frame.rule_out(Pruned::Scattered);
         }
-        let rows = pipeline.rows(&mut frame, unit.group, &active, metrics).await?;
+        let mut rows = pipeline.rows(&mut frame, unit.group, &active, metrics).await?;
         if rows.count_set_bits() > 0 {
             frame.load(&observer.needs(frame.source()), metrics).await?;
+            if let Some(minutes) = minutes {
+                rows = &rows & &minutes.cut_rows(&frame)?;
+            }
             match observer.compared(&frame, &rows)? {
                 Some(mut compared) => {
                     compared.load(&mut frame, metrics).await?;

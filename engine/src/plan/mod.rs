@@ -62,8 +62,11 @@ pub mod optimize;
 pub(crate) mod pace;
 pub mod planner;
 pub(crate) mod read_ahead;
+pub(crate) mod required;
+mod rollup_scan;
 pub mod run_metrics;
 pub mod run_search;
+mod sampled_blocks;
 pub mod scan;
 pub mod share;
 pub mod share_results;
@@ -71,6 +74,7 @@ pub mod spanset_scan;
 pub mod stats;
 pub mod tenant_series;
 pub mod trace_details;
+mod waves;
 
 /// Returns the properties of a node with `partitions` partitions and no declared order.
 pub(crate) fn properties(

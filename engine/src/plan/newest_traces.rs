@@ -26,6 +26,7 @@ use super::{
     properties,
     scan::SourceScanExec,
     spanset_scan::{NewestBound, SpansetWork, row_groups_in},
+    waves::unread_in,
 };
 use crate::{memory::pool_of, plan::pace::timer_of};
 
@@ -140,6 +141,8 @@ struct RowGroupsRead {
     starts: Vec<u64>,
     /// The number of row groups that each partition has covered.
     covered: Vec<usize>,
+    /// The latest start in the settled blocks that each partition has not finished.
+    settled: Vec<u64>,
 }
 
 impl RowGroupsRead {
@@ -147,7 +150,15 @@ impl RowGroupsRead {
     fn latest_unread(&self) -> u64 {
         let next = |(partition, covered): (usize, &usize)| partition + covered * self.covered.len();
         let first = self.covered.iter().enumerate().map(next).min().unwrap_or(0);
-        self.starts.get(first).copied().unwrap_or(0)
+        self.settled.iter().chain(self.starts.get(first)).copied().max().unwrap_or(0)
+    }
+
+    fn note(&mut self, partition: usize, batch: &RecordBatch) {
+        if let Some(unread) = unread_in(batch) {
+            (self.covered[partition], self.settled[partition]) = (self.starts.len(), unread);
+        } else if let Some(covered) = row_groups_in(batch) {
+            self.covered[partition] = covered;
+        }
     }
 }
 
@@ -186,9 +197,11 @@ impl Merging {
         while let Some((partition, batch)) =
             self.inputs.as_mut().expect("they were begun").next().await
         {
-            if let Some(batch) = batch
-                && let Some(part) = self.add(partition, &batch?)?
-            {
+            let Some(batch) = batch else {
+                self.progress.iter_mut().for_each(|progress| progress.read.settled[partition] = 0);
+                continue;
+            };
+            if let Some(part) = self.add(partition, &batch?)? {
                 return Ok(Some(part));
             }
         }
@@ -207,7 +220,8 @@ impl Merging {
         {
             let (row_groups, _) = scan.row_groups().await?;
             let starts = row_groups.into_iter().map(|unit| unit.newest).collect();
-            let read = RowGroupsRead { starts, covered: vec![0; scan.partitions()] };
+            let settled = vec![scan.latest_settled(); scan.partitions()];
+            let read = RowGroupsRead { starts, covered: vec![0; scan.partitions()], settled };
             self.progress = Some(ProgressState { timer, read, order: order_of(&self.input) });
         }
         let mut first = self.input.execute(0, self.context.clone())?;
@@ -231,9 +245,7 @@ impl Merging {
     fn add(&mut self, partition: usize, batch: &RecordBatch) -> Result<Option<RecordBatch>> {
         self.newest.add_all(batch)?;
         let Some(progress) = &mut self.progress else { return Ok(None) };
-        if let Some(covered) = row_groups_in(batch) {
-            progress.read.covered[partition] = covered;
-        }
+        progress.read.note(partition, batch);
         let unread = match progress.order {
             TraceOrder::Newest => progress.read.latest_unread(),
             TraceOrder::Longest => u64::MAX,
@@ -310,7 +322,11 @@ mod tests {
 
     #[test]
     fn the_newest_unread_row_group_bounds_certain_traces() {
-        let mut read = RowGroupsRead { starts: vec![90, 80, 70, 60, 50], covered: vec![0, 0] };
+        let mut read = RowGroupsRead {
+            starts: vec![90, 80, 70, 60, 50],
+            covered: vec![0, 0],
+            settled: vec![0, 0],
+        };
         assert_eq!(read.latest_unread(), 90);
         read.covered = vec![1, 0];
         assert_eq!(read.latest_unread(), 80);

@@ -6,6 +6,7 @@
 //! Only the use of a row group differs, and a [`ScanWork`] defines it:
 //! [`SpansetWork`](super::spanset_scan::SpansetWork) for searches,
 //! [`MetricsWork`](super::metrics_scan::MetricsWork) for metrics queries, and `SqlScan` for SQL.
+//! Settled blocks follow the other sources, in [waves](super::waves).
 
 use std::{any::Any, fmt, sync::Arc};
 
@@ -18,11 +19,13 @@ use datafusion::{
         coop::CooperativeExec, execution_plan::EmissionType, stream::RecordBatchStreamAdapter,
     },
 };
-use futures::{TryStreamExt, future::BoxFuture, stream::BoxStream};
+use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream::BoxStream};
 use skein_base::{error::Result, memory::Pool, time::Window};
+use skein_catalog::ranges::Ranges;
 use skein_source::{
     SourceRef,
     set::{ScanUnit, SourceSet, scan_units},
+    settled::{ChosenBlock, Required, seconds_of},
     stats::{Pruned, ScanMetrics},
 };
 
@@ -31,6 +34,7 @@ use super::{
     node::counted_node,
     properties,
     read_ahead::{Depth, ReadAhead},
+    waves::{Waves, latest_settled, latest_start},
 };
 use crate::memory::pool_of;
 
@@ -54,6 +58,44 @@ pub trait ScanWork: Any + fmt::Debug + Send + Sync {
 
     /// Returns the same work over other sources.
     fn over(&self, sources: Arc<SourceSet>) -> Arc<dyn ScanWork>;
+
+    /// Returns the work over one [wave](super::waves) of its settled blocks.
+    fn in_wave(&self, wave: Arc<SourceSet>) -> Arc<dyn ScanWork> {
+        self.over(wave)
+    }
+
+    /// Returns the conditions by which the periods choose row groups.
+    fn required(&self) -> Required {
+        Required::default()
+    }
+
+    /// Reads the facts that [`needs_block`](Self::needs_block) depends on. Called before it, and
+    /// perhaps several times.
+    fn before_blocks<'a>(&'a self, _metrics: &'a ScanMetrics) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Returns false if a settled block in the window need not be opened. May take row groups out of
+    /// those to read. Called once per block, for all partitions, and perhaps before [`run`](Self::run).
+    fn needs_block(&self, _block: &mut ChosenBlock) -> bool {
+        true
+    }
+
+    /// Returns true if the first row groups may be enough for the answer.
+    fn ends_early(&self) -> bool {
+        false
+    }
+
+    /// Returns a number that no sort key of a settled block or period exceeds. Its spans touch the
+    /// seconds `times`, and no trace is longer than `longest_nanos`. The largest key is read first.
+    fn sort_key_max(&self, times: &Ranges, _longest_nanos: u64) -> u64 {
+        latest_start(times, &seconds_of(self.window()))
+    }
+
+    /// Returns the smallest sort key that can still be in the answer.
+    fn sort_key_min(&self) -> u64 {
+        0
+    }
 
     /// Returns the time window to read. Row groups outside of it are skipped. None reads all.
     fn window(&self) -> Option<Window>;
@@ -126,17 +168,22 @@ impl Partition {
     /// Returns the row groups that all partitions read, in the order of `work`.
     fn units(&self, work: &dyn ScanWork, sources: &[SourceRef]) -> Vec<ScanUnit> {
         let (mut units, outside) = scan_units(sources, work.window());
+        let within = units.len();
+        units.retain(|unit| {
+            work.sources().chosen(unit.source).is_none_or(|it| it.has_group(unit.group))
+        });
         work.sort(sources, &mut units);
         // Every partition sees the same list. Only the first one counts the skipped row groups, so
         // that they are counted once.
         if self.number == 0 {
             self.metrics.pruned(Pruned::Window, outside);
+            self.metrics.pruned(Pruned::Columns, (within - units.len()) as u64);
         }
         units
     }
 
     /// Returns this partition's share of `all`. The partitions take turns.
-    fn own<U>(&self, all: Vec<U>) -> Vec<U> {
+    pub(super) fn own<U>(&self, all: Vec<U>) -> Vec<U> {
         all.into_iter().skip(self.number).step_by(self.count).collect()
     }
 }
@@ -182,6 +229,7 @@ pub(crate) fn depth_for(
 pub struct SourceScanExec {
     work: Arc<dyn ScanWork>,
     partitions: usize,
+    waves: Arc<Waves>,
     metrics: Arc<ScanMetrics>,
     properties: Arc<PlanProperties>,
 }
@@ -194,7 +242,7 @@ impl SourceScanExec {
 
     fn of(work: Arc<dyn ScanWork>, partitions: usize) -> Self {
         let properties = properties(work.schema(), partitions, work.emission());
-        Self { work, partitions, metrics: Arc::default(), properties }
+        Self { work, partitions, waves: Arc::default(), metrics: Arc::default(), properties }
     }
 
     /// Returns the same scan over other sources.
@@ -227,8 +275,13 @@ impl SourceScanExec {
         self.partitions
     }
 
-    /// Returns the row groups in the window, newest first, with the sources they belong to. Errors:
-    /// those of opening the sources.
+    /// Returns a time that no start in the settled blocks exceeds, or 0 if there are none.
+    pub(super) fn latest_settled(&self) -> u64 {
+        latest_settled(&*self.work)
+    }
+
+    /// Returns the unsettled row groups in the window, newest first, with the sources they belong to.
+    /// Errors: those of opening the sources.
     pub async fn row_groups(&self) -> Result<(Vec<ScanUnit>, &[SourceRef])> {
         let sources = self.sources().sources().await?;
         Ok((scan_units(sources, self.work.window()).0, sources))
@@ -258,7 +311,12 @@ impl ExecutionPlan for SourceScanExec {
             context,
             metrics: self.metrics.clone(),
         };
-        let batches = self.work.clone().run(partition).map_err(Into::into);
+        let mut batches = self.work.clone().run(partition.clone());
+        if self.sources().settled().is_some() {
+            batches =
+                batches.chain(self.waves.clone().batches(self.work.clone(), partition)).boxed();
+        }
+        let batches = batches.map_err(Into::into);
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.work.schema(), batches)))
     }
 }

@@ -24,6 +24,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use skein_base::{clock::Stopwatch, error::Result, memory::Reservation, stop, time::Window};
+use skein_catalog::ranges::Ranges;
 use skein_eval::{
     ColumnNeeds, Frame, active_rows,
     spansets::{Spanset, SpansetPipeline, TraceMatch},
@@ -35,6 +36,7 @@ use skein_query::{
 use skein_source::{
     SourceRef,
     set::{ScanUnit, SourceSet},
+    settled::{Required, seconds_of},
     stats::{Pruned, ScanMetrics},
 };
 use skein_spans::{TraceId, schema::Column, value::key_value};
@@ -42,7 +44,9 @@ use skein_spans::{TraceId, schema::Column, value::key_value};
 use super::{
     matches::{self, MatchedSpanset, MatchedTrace},
     read_ahead::ReadAhead,
+    required::required_by,
     scan::{Partition, ScanWork},
+    waves::latest_start,
 };
 use crate::plan::pace::timer_of;
 
@@ -169,11 +173,11 @@ pub(super) fn row_groups_in(batch: &RecordBatch) -> Option<usize> {
 impl SpansetWork {
     /// Returns true if no trace of a row group can be in the answer any more.
     fn is_below_bound(&self, sources: &[SourceRef], unit: &ScanUnit) -> bool {
-        self.sort_key_max(&sources[unit.source], unit) < self.bound.get()
+        self.group_key_max(&sources[unit.source], unit) < self.bound.get()
     }
 
     /// Returns a number that no sort key in a row group of `source` exceeds.
-    fn sort_key_max(&self, source: &SourceRef, unit: &ScanUnit) -> u64 {
+    fn group_key_max(&self, source: &SourceRef, unit: &ScanUnit) -> u64 {
         if self.limits.order.is_newest() {
             return unit.newest;
         }
@@ -356,7 +360,7 @@ impl SpansetWork {
             start_unix_nano,
             sort_key,
             id: TraceId(found.id.to_be_bytes()),
-            source: unit.source as u32,
+            source: self.sources.number_of(unit.source) as u32,
             group: unit.group as u32,
             first_row: found.rows.start,
             rows: found.rows.len() as u32,
@@ -386,20 +390,43 @@ impl ScanWork for SpansetWork {
         Arc::new(Self { sources, bound: Arc::default(), ..self.clone() })
     }
 
+    fn in_wave(&self, sources: Arc<SourceSet>) -> Arc<dyn ScanWork> {
+        Arc::new(Self { sources, ..self.clone() })
+    }
+
+    fn required(&self) -> Required {
+        required_by(Some(self.pipeline.pipeline()), None)
+    }
+
+    fn ends_early(&self) -> bool {
+        self.limits.traces < usize::MAX
+    }
+
+    fn sort_key_max(&self, times: &Ranges, longest_nanos: u64) -> u64 {
+        match self.limits.order {
+            TraceOrder::Newest => latest_start(times, &seconds_of(self.limits.window)),
+            TraceOrder::Longest => longest_nanos,
+        }
+    }
+
+    fn sort_key_min(&self) -> u64 {
+        self.bound.get()
+    }
+
     fn window(&self) -> Option<Window> {
         self.limits.window
     }
 
     fn wasted_bytes(&self, source: &SourceRef, group: usize) -> Option<usize> {
         let needs = self.pipeline.needs(source);
-        let ends_early = self.limits.traces < usize::MAX;
-        ends_early.then(|| source.read_bytes(group, &needs.columns, &needs.events, None))
+        self.ends_early().then(|| source.read_bytes(group, &needs.columns, &needs.events, None))
     }
 
     fn sort(&self, sources: &[SourceRef], units: &mut [ScanUnit]) {
         if !self.limits.order.is_newest() {
-            units
-                .sort_by_cached_key(|unit| Reverse(self.sort_key_max(&sources[unit.source], unit)));
+            units.sort_by_cached_key(|unit| {
+                Reverse(self.group_key_max(&sources[unit.source], unit))
+            });
         }
     }
 

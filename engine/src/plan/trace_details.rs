@@ -173,13 +173,19 @@ async fn details(
         by_group.entry((trace.source, trace.group)).or_default().push(at);
     }
     let matches = Arc::new(Matches { traces, shown: shown_fields(pipeline), metrics, held });
-    let opened = sources.sources().await?;
+    let mut numbers: Vec<u32> = by_group.keys().map(|(source, _)| *source).collect();
+    numbers.dedup();
+    let opening: Vec<_> = numbers.iter().map(|&at| sources.source(at as usize).boxed()).collect();
+    let opened: Vec<_> = stream::iter(opening).buffered(GROUPS_AT_ONCE).try_collect().await?;
     let has_tasks = by_group.len() >= GROUPS_FOR_TASKS;
     let mut at_once = if has_tasks { context.session_config().target_partitions() } else { 1 };
     let mut reading: Vec<BoxFuture<'static, Result<Described>>> = Vec::new();
     for ((source, group), members) in by_group {
-        let (source, matches, pool) =
-            (opened[source as usize].clone(), matches.clone(), pool.clone());
+        let (source, matches, pool) = (
+            opened[numbers.partition_point(|&at| at < source)].clone(),
+            matches.clone(),
+            pool.clone(),
+        );
         if source.bytes_per_wait() > 0 {
             at_once = at_once.max(GROUPS_AT_ONCE);
         }

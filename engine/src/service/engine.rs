@@ -14,10 +14,11 @@
 //! | [`caches`] | all caches in memory, with their sizes and metrics |
 //! | [`block_cache`], [`live_cache`] | the caches of open blocks and of ordered live spans |
 //! | [`columns`] | tells whether a query needs only the fixed columns of small blocks |
+//! | [`copies`] | finds the settled spans of traces that also have unsettled ones |
 //! | [`merged_traces`] | merges traces that are scattered over several sources |
 //! | [`merged_portions`] | merges the traces that are scattered over blocks, in portions |
 //! | [`names`] | attribute names and values over some sources |
-//! | [`attribute_indexes`] | reads and updates the objects that have the names and values of small blocks |
+//! | [`settled_names`] | chooses the settled blocks that a request for names or values must read |
 //! | [`turns`] | keeps two queries from fetching the same thing at the same time |
 //! | [`remote`] | live spans of other processes, and those that this process lists for others |
 //! | [`resolver`] | opens the sources that the plan of another process names |
@@ -25,10 +26,10 @@
 //! | [`arrivals`] | the same if other processes have the live spans |
 
 mod arrivals;
-mod attribute_indexes;
 mod block_cache;
 mod caches;
 mod columns;
+mod copies;
 mod live_cache;
 mod merged_portions;
 mod merged_traces;
@@ -36,12 +37,14 @@ mod names;
 mod remote;
 mod resolver;
 mod settings;
+mod settled_names;
 mod sources;
 mod statements;
 mod turns;
+mod unseen_blocks;
 mod watch;
 
-use std::{cmp::Reverse, collections::HashSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use datafusion::{
@@ -52,7 +55,7 @@ use futures::{TryStreamExt, future::BoxFuture};
 use object_store::ObjectStore;
 use prometheus::Registry;
 use skein_base::{error::Result, memory::Reservation, tenant::TenantId, time::Window};
-use skein_catalog::{Catalog, meta::BlockMeta};
+use skein_catalog::Catalog;
 use skein_query::{
     MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
     TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult,
@@ -64,7 +67,7 @@ use skein_source::{
     set::{SourceResolver, SourceSet, set_block_totals},
     stats::ScanMetrics,
 };
-use skein_spans::{BlockId, schema::ColumnSet};
+use skein_spans::schema::ColumnSet;
 
 pub use self::{
     remote::{LocalListing, Survey},
@@ -91,12 +94,8 @@ use crate::{
     sql::{SqlLimits, SqlStatement, block_choice::BlockNeed},
 };
 
-/// After the start, scattered traces are merged before a query asks for them. This is the pause
-/// between opening the newest blocks and merging.
-const PAUSE_BEFORE_MERGING: Duration = Duration::from_millis(500);
-
-/// The memory limit for the blocks that are opened before the first query.
-const WARM_BYTES_MAX: u64 = 128 << 20;
+/// Blocks that take at most this much memory when they are open are few.
+const FEW_BYTES_MAX: u64 = 128 << 20;
 
 /// How often flushed live spans are dropped from their cache.
 const TIDY_PERIOD: Duration = Duration::from_millis(250);
@@ -143,7 +142,7 @@ impl Engine {
     /// Registers the engine's counters in `registry`. Errors: `Internal` if they are registered
     /// already.
     pub fn register(&self, registry: &Registry) -> Result<()> {
-        self.core.attribute_indexes.register(registry)?;
+        self.core.names_metrics.register(registry)?;
         self.core.caches.register(registry)
     }
 
@@ -192,28 +191,6 @@ impl Engine {
         self.settings.partitions
     }
 
-    /// Opens the newest blocks of all tenants before the first query, until they fill half of the
-    /// cache for opened blocks, or 128 MiB. If all blocks of a tenant are open then, its scattered
-    /// traces are merged too. Failures are only logged: the query that needs the block will try
-    /// again.
-    pub fn warm(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let opened = self.open_newest().await;
-            // Queries that arrive right after the start merge the traces that they need themselves, and
-            // many need none. So leave the processors to these queries first.
-            pause(PAUSE_BEFORE_MERGING).await;
-            for tenant in self.core.catalog.tenants() {
-                let blocks = self.core.catalog.snapshot(&tenant);
-                if !blocks.blocklist.live().iter().all(|meta| opened.contains(&meta.id)) {
-                    continue;
-                }
-                if let Err(error) = self.sources(&tenant, None, ColumnSet::Fixed).await {
-                    tracing::warn!(%tenant, %error, "traces in several blocks could not be brought together ahead of queries");
-                }
-            }
-        })
-    }
-
     /// Frees flushed live spans and keeps the caches within their limits, until the future is dropped.
     pub fn keep_caches_tidy(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
@@ -227,42 +204,8 @@ impl Engine {
         })
     }
 
-    fn warm_bytes_max(&self) -> u64 {
-        WARM_BYTES_MAX.min(self.settings.block_cache_bytes / 2)
-    }
-
-    async fn open_newest(&self) -> HashSet<BlockId> {
-        let catalog = &self.core.catalog;
-        let of_tenant = |tenant: TenantId| catalog.snapshot(&tenant).blocklist.live().to_vec();
-        let mut metas: Vec<Arc<BlockMeta>> =
-            catalog.tenants().into_iter().flat_map(of_tenant).collect();
-        metas.sort_by_key(|meta| Reverse(meta.max_end_unix_nano));
-        let (mut bytes, mut opened) = (0, HashSet::new());
-        // Opening blocks one by one would wait for the store each time. Opening all at once could
-        // read far more than the cache holds. So start with one and double the number.
-        let mut rest = metas.as_slice();
-        let mut together = 1;
-        let bytes_max = self.warm_bytes_max();
-        while !rest.is_empty() && bytes < bytes_max {
-            let (some, later) = rest.split_at(together.min(rest.len()));
-            (rest, together) = (later, (together * 2).min(sources::REQUESTS_AT_ONCE / 2));
-            // Leave blocks as they are if a query has opened them. Fetching their other columns
-            // would take the processors from this query.
-            let opening = some.iter().map(|meta| self.core.open_once(meta, ColumnSet::All, false));
-            for (meta, block) in some.iter().zip(futures::future::join_all(opening).await) {
-                match block {
-                    Ok(block) => {
-                        bytes += sources::block_bytes(&block, self.core.bytes_per_wait) as u64;
-                        opened.insert(meta.id);
-                    }
-                    Err(error) => {
-                        tracing::warn!(block = %meta.id, tenant = %meta.tenant, %error, "a block could not be opened ahead of queries")
-                    }
-                }
-            }
-        }
-        tracing::debug!(opened = opened.len(), bytes, "blocks opened ahead of queries");
-        opened
+    fn few_bytes_max(&self) -> u64 {
+        FEW_BYTES_MAX.min(self.settings.block_cache_bytes / 2)
     }
 
     /// Returns the sources of a query that needs `columns` of whole traces. Errors: those of the
@@ -282,13 +225,7 @@ impl Engine {
         needs: Vec<BlockNeed>,
         columns: ColumnSet,
     ) -> BoxFuture<'a, Result<Arc<SourceSet>>> {
-        Box::pin(async move {
-            let opening = ScanMetrics::default();
-            let sources = self.core.sources(tenant, &needs, columns, &opening).await?;
-            let set = SourceSet::opened(tenant.clone(), sources, self.resolver());
-            set.metrics.add(&opening.snapshot());
-            Ok(Arc::new(set))
-        })
+        Box::pin(async move { self.core.sources(tenant, &needs, columns).await.map(Arc::new) })
     }
 
     /// Returns the plan of a search, with its sources. Errors: `Invalid` for a query that does not
@@ -362,7 +299,15 @@ impl Engine {
             let memory = Reservation::new("results of a search", &pool_of(&context));
             let batches = plan.plan.execute(0, context)?;
             let progress = progress.map(SearchProgress::new);
-            collect_results(batches, progress.as_ref(), row_groups_of(sources), cost, memory).await
+            let settled = plan.sources.settled().map_or(0, |part| part.row_groups());
+            collect_results(
+                batches,
+                progress.as_ref(),
+                row_groups_of(sources) + settled,
+                cost,
+                memory,
+            )
+            .await
         })
     }
 

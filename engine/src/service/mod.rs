@@ -9,11 +9,9 @@
 //! |---|---|
 //! | [`engine`] | blocks, live spans and caches of one process, and queries over them |
 //! | [`tags`] | names and values of attributes |
-//! | `attribute_index` | the names and values of a tenant's small blocks, in one object |
 //! | [`trace`] | one trace, whole or filtered |
 //! | [`tail`] | the matches of a search while spans arrive |
 
-mod attribute_index;
 pub mod engine;
 pub mod tags;
 pub mod tail;

@@ -18,12 +18,13 @@ use datafusion::{
     sql::sqlparser::tokenizer::Token,
 };
 use skein_base::{error::Result, time::Window};
+use skein_catalog::period::SettledColumn;
 use skein_eval::needs::FieldLevel;
 use skein_source::SourceRef;
 use skein_spans::TraceId;
 
 use super::{
-    columns::{SqlColumn, SqlType, attribute_columns, event_columns, link_columns},
+    columns::{SqlColumn, SqlType, event_columns, link_columns, span_columns_with},
     metrics_scan::SqlMetrics,
     placeholders::tokens,
     system::SystemTable,
@@ -93,11 +94,17 @@ pub(crate) fn lacking<'a>(
 
 /// Returns the attribute columns of all tables over `sources`.
 pub(crate) fn attributes_of(sources: &[SourceRef]) -> Vec<SqlColumn> {
-    let nested = event_columns(sources).into_iter().chain(link_columns(sources));
+    attributes_with(sources, &[])
+}
+
+/// Returns the attribute columns of all tables over `sources` and over settled blocks.
+pub(crate) fn attributes_with(sources: &[SourceRef], settled: &[SettledColumn]) -> Vec<SqlColumn> {
+    let nested = event_columns(sources, settled).into_iter().chain(link_columns(sources, settled));
     let is_own = |column: &SqlColumn| {
         column.attribute_level().is_some_and(|level| level != FieldLevel::Span)
     };
-    attribute_columns(sources).into_iter().chain(nested.filter(is_own)).collect()
+    let own = span_columns_with(sources, settled).into_iter();
+    own.filter(|column| column.attribute_level().is_some()).chain(nested.filter(is_own)).collect()
 }
 
 /// Returns a column of unknown type for each name in `text` that may be an attribute.

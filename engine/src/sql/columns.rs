@@ -15,6 +15,7 @@ use arrow::{
 };
 use serde::{Deserialize, Serialize};
 use skein_base::error::{Error, Result};
+use skein_catalog::period::{ColumnKind, ColumnScope, SettledColumn};
 use skein_eval::{
     ColumnNeeds, Frame,
     needs::FieldLevel,
@@ -247,7 +248,7 @@ impl SqlColumn {
     /// Returns the column of an attribute of the span or, if it has none, of its resource. Values
     /// of any type are text. In SQL this is `attr('key')`. The key may begin with its scope, as the
     /// name of a column does, unless `sources` have an attribute of this very name (`span.kind`).
-    pub fn rare(key: &str, sources: &[SourceRef]) -> Self {
+    pub fn rare(key: &str, sources: &[SourceRef], settled: &[SettledColumn]) -> Self {
         let has_key = |source: &SourceRef| {
             source.schema().attribute_columns(key).next().is_some()
                 || source.rest_may_have(RestScope::Span, key)
@@ -259,7 +260,8 @@ impl SqlColumn {
             Some(("resource", name)) => Some((AttributeScope::Resource, name)),
             _ => None,
         };
-        let scoped = scoped.filter(|_| !sources.iter().any(has_key));
+        let scoped = scoped
+            .filter(|_| !sources.iter().any(has_key) && settled.iter().all(|it| it.key != key));
         let (scope, name) = scoped.unwrap_or((AttributeScope::Any, key));
         let field = FieldRef::Attribute { scope, name: name.to_owned() };
         Self::new(rare_name(key), SqlType::Text, Content::Field(field), true)
@@ -740,6 +742,22 @@ fn type_of_field(field: &AttributeField) -> SqlType {
     }
 }
 
+/// Returns the types of the attributes that settled blocks have in `scope`.
+fn settled_types(settled: &[SettledColumn], scope: ColumnScope) -> Types {
+    let mut types = Types::new();
+    for column in settled.iter().filter(|column| column.scope == scope) {
+        let kind = match column.kind {
+            ColumnKind::Dictionary => SqlType::Dictionary,
+            ColumnKind::Text => SqlType::Text,
+            ColumnKind::Int => SqlType::Int,
+            ColumnKind::Float => SqlType::Float,
+            ColumnKind::Bool => SqlType::Bool,
+        };
+        note(&mut types, &column.key, kind);
+    }
+    types
+}
+
 fn note_table(types: &mut Types, table: &SharedSnapshot) {
     table.examples().iter().for_each(|(key, value)| note(types, key, SqlType::of(value.single())));
 }
@@ -748,8 +766,14 @@ fn note_table(types: &mut Types, table: &SharedSnapshot) {
 /// resources and scopes, then span attributes that have a column in some source, each sorted by
 /// key. Cost: one step per attribute and source. Nothing is read.
 pub fn span_columns(sources: &[SourceRef]) -> Vec<SqlColumn> {
-    let (mut span, mut resource, mut scope) = (Types::new(), Types::new(), Types::new());
-    resource.insert(SERVICE_NAME.to_owned(), SqlType::Dictionary);
+    span_columns_with(sources, &[])
+}
+
+/// Returns the [`span_columns`] of `sources` and of settled blocks.
+pub fn span_columns_with(sources: &[SourceRef], settled: &[SettledColumn]) -> Vec<SqlColumn> {
+    let scopes = [ColumnScope::Span, ColumnScope::Resource, ColumnScope::Instrumentation];
+    let [mut span, mut resource, mut scope] = scopes.map(|scope| settled_types(settled, scope));
+    note(&mut resource, SERVICE_NAME, SqlType::Dictionary);
     for source in sources {
         source
             .schema()
@@ -792,8 +816,8 @@ pub fn add_columns(columns: &mut Vec<SqlColumn>, more: Vec<SqlColumn>) {
 
 /// Returns the columns of `events`: those of the span, then those of the event, then its attributes
 /// by key.
-pub fn event_columns(sources: &[SourceRef]) -> Vec<SqlColumn> {
-    let mut types = Types::new();
+pub fn event_columns(sources: &[SourceRef], settled: &[SettledColumn]) -> Vec<SqlColumn> {
+    let mut types = settled_types(settled, ColumnScope::Event);
     for source in sources {
         source
             .schema()
@@ -825,13 +849,14 @@ pub fn event_columns(sources: &[SourceRef]) -> Vec<SqlColumn> {
 
 /// Returns the columns of `links`: those of the span, then the linked span, then the link's
 /// attributes by key, as text.
-pub fn link_columns(sources: &[SourceRef]) -> Vec<SqlColumn> {
+pub fn link_columns(sources: &[SourceRef], settled: &[SettledColumn]) -> Vec<SqlColumn> {
     let mut columns = owner_columns();
     columns.push(SqlColumn::new("linked_trace_id", SqlType::Text, Content::LinkTraceId, false));
     columns.push(SqlColumn::new("linked_span_id", SqlType::Text, Content::LinkSpanId, false));
     let keys: std::collections::BTreeSet<Box<str>> = sources
         .iter()
         .flat_map(|source| source.rest_keys(skein_spans::schema::RestScope::Link))
+        .chain(settled_types(settled, ColumnScope::Link).into_keys().map(Box::from))
         .collect();
     columns.extend(
         keys.iter().map(|key| SqlColumn::attribute(AttributeScope::Link, key, SqlType::Text)),

@@ -29,6 +29,7 @@ use skein_eval::{
 use skein_source::{
     SourceRef,
     set::{ScanUnit, SourceSet},
+    settled::Required,
     stats::{Pruned, ScanMetrics},
 };
 use skein_spans::schema::Column;
@@ -43,6 +44,7 @@ use super::{
 use crate::plan::{
     optimize::filter_terms,
     read_ahead::ReadAhead,
+    required::required_by,
     scan::{Partition, ScanWork},
 };
 
@@ -367,6 +369,18 @@ impl ScanWork for SqlScan {
 
     fn over(&self, sources: Arc<SourceSet>) -> Arc<dyn ScanWork> {
         Arc::new(Self { sources, ..self.clone() })
+    }
+
+    fn required(&self) -> Required {
+        let ids = self.bounds.traces.as_ref();
+        Required {
+            traces: ids.map(|ids| ids.iter().map(|id| u128::from_be_bytes(id.0)).collect()),
+            ..required_by(self.pipeline.as_ref(), self.bounds.filter.as_ref())
+        }
+    }
+
+    fn ends_early(&self) -> bool {
+        self.limit.is_some()
     }
 
     fn window(&self) -> Option<Window> {

@@ -47,10 +47,7 @@ use skein_query::{
     ScanStats,
     history::{Language, QueryLog, RunningQuery},
 };
-use skein_source::{
-    SourceRef,
-    set::{SourceSet, set_block_totals},
-};
+use skein_source::set::{SourceSet, set_block_totals};
 use tokio::runtime::Handle;
 
 use super::{
@@ -189,7 +186,8 @@ impl SqlCost {
     /// once for each scan.
     pub fn row_groups(&self) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
-            let row_groups = row_groups_of(self.sources.sources().await?);
+            let settled = self.sources.settled().map_or(0, |part| part.row_groups());
+            let row_groups = row_groups_of(self.sources.sources().await?) + settled;
             Ok(row_groups * scans_of(&self.plan))
         })
     }
@@ -398,7 +396,8 @@ impl SqlStatement {
 
     /// Returns the attribute columns of all tables. Errors: those of the sources.
     pub(crate) async fn attributes(&self) -> Result<Vec<SqlColumn>> {
-        let mut all = block_choice::attributes_of(self.parts.sources.sources().await?);
+        let (sources, settled) = (&self.parts.sources, self.parts.sources.settled_columns().await?);
+        let mut all = block_choice::attributes_with(sources.sources().await?, &settled);
         all.extend(block_choice::lacking(&self.parts.premises.attributes, &all));
         Ok(all)
     }
@@ -608,8 +607,10 @@ async fn add_tables(
     rare: Vec<String>,
 ) -> Result<HashSet<String>> {
     let sources = parts.sources.sources().await?;
-    let mut spans = parts.premises.completed(FieldLevel::Span, columns::span_columns(sources));
-    spans.extend(rare.iter().map(|key| SqlColumn::rare(key, sources)));
+    let settled = &parts.sources.settled_columns().await?;
+    let spans = columns::span_columns_with(sources, settled);
+    let mut spans = parts.premises.completed(FieldLevel::Span, spans);
+    spans.extend(rare.iter().map(|key| SqlColumn::rare(key, sources, settled)));
     let table = |level, columns| Arc::new(SqlTable::new(parts.sources.clone(), level, columns));
     let schema = Arc::new(MemorySchemaProvider::new());
     let add = |name: &str, table| {
@@ -617,8 +618,8 @@ async fn add_tables(
     };
     add("spans", table(FieldLevel::Span, spans.clone()))?;
     let (events, links) = (
-        parts.premises.completed(FieldLevel::Event, columns::event_columns(sources)),
-        parts.premises.completed(FieldLevel::Link, columns::link_columns(sources)),
+        parts.premises.completed(FieldLevel::Event, columns::event_columns(sources, settled)),
+        parts.premises.completed(FieldLevel::Link, columns::link_columns(sources, settled)),
     );
     let names = [&spans, &events, &links].into_iter().flatten().map(|column| column.name.clone());
     let names = names.collect();
@@ -639,18 +640,8 @@ async fn add_tables(
     catalog.register_schema(system::SCHEMA, own).map_err(sql_error)?;
     catalog.register_schema(&schema_name(tenant), schema).map_err(sql_error)?;
     context.register_catalog(CATALOG, catalog);
-    functions::register(context, parts, times_of(sources), &spans);
+    functions::register(context, parts, parts.sources.times().await?, &spans);
     Ok(names)
-}
-
-/// Returns the time from the first start to the last end of all traces, or None if there are no
-/// traces.
-fn times_of(sources: &[SourceRef]) -> Option<(u64, u64)> {
-    let groups = || sources.iter().flat_map(|source| source.row_groups());
-    Some((
-        groups().map(|group| group.trace_start_min).min()?,
-        groups().map(|group| group.trace_end_max).max()?,
-    ))
 }
 
 /// Returns the view `services`, which adds up the services of all traces. A service has one row per

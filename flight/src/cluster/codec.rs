@@ -46,6 +46,7 @@ use skein_series::{cells::CellKind, detail::Detail};
 use skein_source::{
     packed_ids,
     set::{SourceName, SourceResolver, SourceSet},
+    settled::SettledPart,
 };
 use skein_spans::TraceId;
 use skein_traceql::{
@@ -168,6 +169,8 @@ struct Sources {
     left_out: Vec<TraceId>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     merged_from: Vec<SourceName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    settled: Option<Arc<SettledPart>>,
 }
 
 impl From<&SourceSet> for Sources {
@@ -181,6 +184,7 @@ impl From<&SourceSet> for Sources {
             } else {
                 set.merged_from().to_vec()
             },
+            settled: set.settled().cloned(),
         }
     }
 }
@@ -203,6 +207,7 @@ impl PlanCodec {
     fn sources(&self, sources: Sources) -> Result<Arc<SourceSet>> {
         let set =
             SourceSet::new(TenantId::parse(&sources.tenant)?, sources.names, self.resolver.clone());
+        let set = set.with_settled(sources.settled.map(Arc::unwrap_or_clone));
         Ok(Arc::new(set.leaving_out(sources.left_out.into()).merging_from(sources.merged_from)))
     }
 }

@@ -1,21 +1,18 @@
-//! Hands out merges over gRPC. A merge makes one block of several. The messages are those of
-//! Tempo's backend scheduler and its workers.
+//! Hands out jobs over gRPC. The messages are those of Tempo's backend scheduler and its workers,
+//! with a field for the job itself.
 //!
-//! [`server`] hands out merges to workers in other processes. These workers use [`SchedulerClient`]
+//! [`server`] hands out jobs to workers in other processes. These workers use [`SchedulerClient`]
 //! as their queue. Any number of processes may run a scheduler. All but one stand by and refuse
 //! requests, so the client asks one after another.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use skein_base::{
-    error::{Error, ErrorKind, Result},
-    tenant::TenantId,
-};
-use skein_compact::cluster::{Merge, MergeQueue, Progress};
+use skein_base::error::{Error, ErrorKind, Result};
+use skein_compact::{JobQueue, Progress, jobs::Job};
 use skein_proto::tempo::{
-    CompactionDetail, JobDetail, JobStatus, JobType, NextJobRequest, NextJobResponse,
-    UpdateJobStatusRequest, UpdateJobStatusResponse,
+    JobDetail, JobStatus, JobType, NextJobRequest, NextJobResponse, UpdateJobStatusRequest,
+    UpdateJobStatusResponse,
     backend_scheduler_client::BackendSchedulerClient,
     backend_scheduler_server::{BackendScheduler, BackendSchedulerServer},
 };
@@ -27,19 +24,19 @@ use skein_wire::{
 use tokio::sync::Mutex;
 use tonic::{Code, Request, Response, Status, transport::Channel};
 
-/// The longest time that a worker waits for one scheduler. A scheduler answers after two requests
-/// to the store.
+/// The longest time that a worker waits for one scheduler. A scheduler without a job waits 20
+/// seconds for one.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns the service that hands out the merges of `queue`, see
-/// [`ClusterScheduler::queue`](skein_compact::cluster::ClusterScheduler::queue).
-pub fn server(queue: Arc<dyn MergeQueue>) -> BackendSchedulerServer<SchedulerService> {
+/// Returns the service that hands out the jobs of `queue`, see
+/// [`Scheduler::queue`](skein_compact::Scheduler::queue).
+pub fn server(queue: Arc<dyn JobQueue>) -> BackendSchedulerServer<SchedulerService> {
     BackendSchedulerServer::new(SchedulerService { queue })
 }
 
-/// Answers workers that ask for a merge or report the state of one.
+/// Answers workers that ask for a job or report the state of one.
 pub struct SchedulerService {
-    queue: Arc<dyn MergeQueue>,
+    queue: Arc<dyn JobQueue>,
 }
 
 #[async_trait]
@@ -48,10 +45,10 @@ impl BackendScheduler for SchedulerService {
         &self,
         request: Request<NextJobRequest>,
     ) -> Result<Response<NextJobResponse>, Status> {
-        let merge = self.queue.next(&request.into_inner().worker_id).await;
-        match merge.map_err(|error| to_status(&error))? {
-            Some(merge) => Ok(Response::new(to_response(merge))),
-            None => Err(to_status(&Error::not_found("there is nothing to merge"))),
+        let job = self.queue.next(&request.into_inner().worker_id).await;
+        match job.map_err(|error| to_status(&error))? {
+            Some(job) => to_response(&job).map(Response::new).map_err(|error| to_status(&error)),
+            None => Err(to_status(&Error::not_found("there is no job"))),
         }
     }
 
@@ -60,76 +57,54 @@ impl BackendScheduler for SchedulerService {
         request: Request<UpdateJobStatusRequest>,
     ) -> Result<Response<UpdateJobStatusResponse>, Status> {
         let update = async {
-            let (output, progress) = from_update(request.into_inner())?;
-            self.queue.update(output, progress).await
+            let (job, progress) = from_update(request.into_inner())?;
+            self.queue.update(job, progress).await
         };
         let success = update.await.map_err(|error| to_status(&error))?;
         Ok(Response::new(UpdateJobStatusResponse { success }))
     }
 }
 
-fn to_response(merge: Merge) -> NextJobResponse {
-    let texts = |ids: &[BlockId]| ids.iter().map(BlockId::to_string).collect();
-    let compaction = CompactionDetail {
-        input: texts(&merge.inputs),
-        output: texts(&[merge.output]),
-        replaces: texts(&merge.replaces),
-    };
-    NextJobResponse {
-        job_id: merge.output.to_string(),
+fn to_response(job: &Job) -> Result<NextJobResponse> {
+    let text = serde_json::to_string(job);
+    let text = text.map_err(|e| Error::internal("writing a job").with_source(e))?;
+    let tenant = job.tenant.to_string();
+    Ok(NextJobResponse {
+        job_id: job.id.to_string(),
         r#type: JobType::Compaction.into(),
-        detail: Some(JobDetail {
-            tenant: merge.tenant.to_string(),
-            compaction: Some(compaction),
-            retention: None,
-        }),
-    }
-}
-
-/// Reads an answer. Errors: `Data` if it is no merge.
-fn from_response(response: NextJobResponse) -> Result<Merge> {
-    let read = || {
-        let detail = response.detail.unwrap_or_default();
-        let compaction = detail.compaction.unwrap_or_default();
-        let ids = |texts: &[String]| -> Result<Vec<BlockId>> {
-            texts.iter().map(|id| BlockId::parse(id)).collect()
-        };
-        let merge = Merge {
-            tenant: TenantId::parse(&detail.tenant)?,
-            output: BlockId::parse(&response.job_id)?,
-            inputs: ids(&compaction.input)?,
-            replaces: ids(&compaction.replaces)?,
-        };
-        // A scheduler that does not know `replaces` leaves it empty. Then the merged block would
-        // not replace its inputs, and their spans would count twice.
-        let replaces_all = merge.inputs.iter().all(|input| merge.replaces.contains(input));
-        if replaces_all && !merge.inputs.is_empty() {
-            Ok(merge)
-        } else {
-            Err(Error::data("blocks are missing"))
-        }
-    };
-    read().map_err(|error: Error| {
-        Error::data("the answer of the scheduler is no merge").with_source(error)
+        detail: Some(JobDetail { tenant, job: text, ..JobDetail::default() }),
     })
 }
 
-fn to_update(output: BlockId, progress: Progress) -> UpdateJobStatusRequest {
-    let (status, error) = match progress {
-        Progress::Running => (JobStatus::Running, String::new()),
-        Progress::Succeeded => (JobStatus::Succeeded, String::new()),
-        Progress::Failed(error) => (JobStatus::Failed, error),
-    };
-    let job_id = output.to_string();
-    UpdateJobStatusRequest { job_id, status: status.into(), error, compaction: None }
+/// Reads an answer. Errors: `Data` if it is no job, such as the merge of an earlier version.
+fn from_response(response: NextJobResponse) -> Result<Job> {
+    serde_json::from_str(&response.detail.unwrap_or_default().job)
+        .map_err(|e| Error::data("the answer of the scheduler is no job").with_source(e))
 }
 
-/// Reads the state of a merge that a worker reports. Errors: `Invalid`.
+fn to_update(job: BlockId, progress: Progress) -> UpdateJobStatusRequest {
+    let mut request = UpdateJobStatusRequest { job_id: job.to_string(), ..Default::default() };
+    let status = match progress {
+        Progress::Running => JobStatus::Running,
+        Progress::Succeeded => JobStatus::Succeeded,
+        Progress::Failed { reason, damaged_periods } => {
+            request.error = reason;
+            request.damaged_periods = damaged_periods.iter().map(BlockId::to_string).collect();
+            JobStatus::Failed
+        }
+    };
+    UpdateJobStatusRequest { status: status.into(), ..request }
+}
+
+/// Reads the state of a job that a worker reports. Errors: `Invalid`.
 fn from_update(request: UpdateJobStatusRequest) -> Result<(BlockId, Progress)> {
     let progress = match JobStatus::try_from(request.status) {
         Ok(JobStatus::Running) => Progress::Running,
         Ok(JobStatus::Succeeded) => Progress::Succeeded,
-        Ok(JobStatus::Failed) => Progress::Failed(request.error),
+        Ok(JobStatus::Failed) => {
+            let ids = request.damaged_periods.iter().map(|id| BlockId::parse(id));
+            Progress::Failed { reason: request.error, damaged_periods: ids.collect::<Result<_>>()? }
+        }
         Ok(JobStatus::Unspecified) | Err(_) => {
             return Err(Error::invalid(format!("job status {} is unknown", request.status)));
         }
@@ -137,7 +112,7 @@ fn from_update(request: UpdateJobStatusRequest) -> Result<(BlockId, Progress)> {
     Ok((BlockId::parse(&request.job_id)?, progress))
 }
 
-/// The queue of merges for a worker. It asks the schedulers of the cluster.
+/// The queue of jobs for a worker. It asks the schedulers of the cluster.
 pub struct SchedulerClient {
     urls: Box<dyn Fn() -> Vec<Arc<str>> + Send + Sync>,
     peers: Peers,
@@ -188,8 +163,8 @@ fn scheduler_error(status: &Status) -> Error {
 }
 
 #[async_trait]
-impl MergeQueue for SchedulerClient {
-    async fn next(&self, worker: &str) -> Result<Option<Merge>> {
+impl JobQueue for SchedulerClient {
+    async fn next(&self, worker: &str) -> Result<Option<Job>> {
         let request = NextJobRequest { worker_id: worker.to_owned() };
         let ask = |mut client: BackendSchedulerClient<_>| {
             let request = request.clone();
@@ -202,8 +177,8 @@ impl MergeQueue for SchedulerClient {
         }
     }
 
-    async fn update(&self, output: BlockId, progress: Progress) -> Result<bool> {
-        let request = to_update(output, progress);
+    async fn update(&self, job: BlockId, progress: Progress) -> Result<bool> {
+        let request = to_update(job, progress);
         let ask = |mut client: BackendSchedulerClient<_>| {
             let request = request.clone();
             async move { client.update_job(request).await }

@@ -6,7 +6,8 @@
 //! 2. Find the traces that are scattered over several sources, fetch only these, and merge them
 //!    here.
 //! 3. Divide the sources into one share per worker: its own live spans, and some of the blocks. The
-//!    shares leave out the scattered traces.
+//!    shares leave out the scattered traces. Settled blocks are not opened here: a share names their
+//!    periods, and its number.
 //! 4. Merge the results of all shares.
 //!
 //! So invariant EX-1 also holds across processes: each trace is read whole, and from one source.
@@ -79,7 +80,7 @@ use skein_source::{
     SourceRef,
     live::RemoteLive,
     set::{SourceName, SourceResolver, SourceSet},
-    shares::{Share, deal},
+    shares::{Share, deal, deal_settled},
 };
 use skein_wire::peers::{Peers, Workers, worker_names, worker_url};
 use url::Url;
@@ -163,6 +164,9 @@ impl Coordinator {
             survey.blocks.iter().map(|block| (block.meta().id, block.meta().data_bytes)).collect();
         let workers = self.peers.reachable(worker_names(&*self.workers)?);
         let mut shares = deal(&workers, &survey.live, &blocks)?;
+        if let Some(settled) = &survey.settled {
+            deal_settled(tenant, &workers, settled, &mut shares)?;
+        }
         // An ingester of another version gets no plan. Another worker fetches its live spans.
         let others = shares.iter_mut().filter(|own| !self.workers.understands_plans(&own.worker));
         for (share, worker) in others.zip(workers.iter().cycle()) {
@@ -276,7 +280,9 @@ impl Coordinator {
             let of_worker = |own: &Share| {
                 share(
                     &own.worker,
-                    self.sources(tenant, own.names.clone()).leaving_out(survey.scattered.clone()),
+                    self.sources(tenant, own.names.clone())
+                        .leaving_out(survey.scattered.clone())
+                        .with_settled(own.settled.clone()),
                 )
             };
             let missing =
@@ -332,7 +338,7 @@ impl Coordinator {
     /// [`survey`](Self::survey), and fetching all live spans, whose columns a statement must know.
     /// Errors: those of `survey`.
     pub async fn scan_sources(&self, tenant: &TenantId, needs: &[BlockNeed]) -> Result<SourceSet> {
-        let Survey { live, blocks, merged, .. } =
+        let Survey { live, blocks, merged, settled, .. } =
             self.engine.survey(tenant, needs, &*self.remote).await?;
         let names =
             live.into_iter().map(|own| SourceName::Live { id: own.block, at: Some(own.at) });
@@ -343,7 +349,7 @@ impl Coordinator {
             .into_iter()
             .map(|block| (SourceName::Block { id: block.meta().id }, block as SourceRef));
         let all = live.chain(blocks).chain(merged).collect();
-        Ok(SourceSet::opened(tenant.clone(), all, self.resolver.clone()))
+        Ok(SourceSet::opened(tenant.clone(), all, self.resolver.clone()).with_settled(settled))
     }
 
     /// Runs a plan to its end. Dropping the future stops the work of all workers. Errors: those of

@@ -123,7 +123,6 @@ impl LiveClient {
             let logs = pieces.logs.clone();
             Ok((read(pieces).await?, logs))
         };
-        self.workers.refresh_blocks(tenant).await?;
         let Some(mut logs) = self.workers.logs(false).await? else {
             let workers = worker_names(&*self.workers)?;
             let answers = try_join_all(workers.into_iter().map(ask)).await?;
@@ -138,7 +137,6 @@ impl LiveClient {
             let answers = tokio::select! {
                 answers = answers => answers,
                 moved = self.moved(&logs), if waited.elapsed() < self.workers.live_wait() => {
-                    self.workers.refresh_blocks(tenant).await?;
                     logs = moved;
                     continue;
                 }
@@ -176,7 +174,6 @@ impl LiveClient {
                 has_warned = true;
             }
             pause(ASK_AGAIN_AFTER).await;
-            self.workers.refresh_blocks(tenant).await?;
             logs = self.workers.logs(true).await?.unwrap_or_default();
         }
     }
@@ -217,7 +214,8 @@ impl LiveClient {
             }
             Ok(columns)
         };
-        let (answers, _) = self.all(tenant, COLUMNS, request, read).await?;
+        let (answers, ended) = self.all(tenant, COLUMNS, request, read).await?;
+        self.workers.refresh_blocks(tenant, &ended).await?;
         let mut all = Vec::new();
         answers.into_iter().for_each(|columns| add_columns(&mut all, columns));
         Ok(all)
@@ -419,6 +417,7 @@ impl RemoteLive for LiveClient {
             all.generations.extend(listing.generations);
             all.recent_blocks.extend(listing.recent_blocks);
         }
+        self.workers.refresh_blocks(tenant, &all.recent_blocks).await?;
         Ok(all)
     }
 
@@ -461,6 +460,7 @@ impl RemoteLive for LiveClient {
             traces.sources.extend(source);
             traces.recent_blocks.extend(recent_blocks);
         }
+        self.workers.refresh_blocks(tenant, &traces.recent_blocks).await?;
         Ok(traces)
     }
 
@@ -481,6 +481,7 @@ impl RemoteLive for LiveClient {
             all.generations.extend(listing.generations);
             all.recent_blocks.extend(listing.recent_blocks);
         }
+        self.workers.refresh_blocks(tenant, &all.recent_blocks).await?;
         Ok(all)
     }
 
@@ -498,7 +499,9 @@ impl RemoteLive for LiveClient {
             }
             Ok((names, recent_blocks))
         };
-        Ok(split_answers(self.all(tenant, TAG_NAMES, request, read).await?))
+        let (answers, named) = split_answers(self.all(tenant, TAG_NAMES, request, read).await?);
+        self.workers.refresh_blocks(tenant, &named).await?;
+        Ok((answers, named))
     }
 
     async fn tag_values(
@@ -516,7 +519,9 @@ impl RemoteLive for LiveClient {
             }
             Ok((values, recent_blocks))
         };
-        Ok(split_answers(self.all(tenant, TAG_VALUES, request, read).await?))
+        let (answers, named) = split_answers(self.all(tenant, TAG_VALUES, request, read).await?);
+        self.workers.refresh_blocks(tenant, &named).await?;
+        Ok((answers, named))
     }
 }
 

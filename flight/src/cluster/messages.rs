@@ -134,6 +134,7 @@ pub fn values_request(message: &ValuesRequest) -> TagValuesRequest {
         tag: message.tag.clone(),
         filter: message.filter.clone(),
         window: message.window.map(window_of),
+        ..TagValuesRequest::default()
     }
 }
 
@@ -241,7 +242,12 @@ mod tests {
         assert!(
             names_request(&NamesRequest { scope: Some(5), ..NamesRequest::default() }).is_err()
         );
-        let request = TagValuesRequest { tag: "name".into(), filter: None, window: None };
+        let request = TagValuesRequest {
+            tag: "name".into(),
+            filter: None,
+            window: None,
+            ..Default::default()
+        };
         let sent = values_message("t", &request).encode_to_vec();
         let back = values_request(&decode(sent.into()).unwrap());
         assert_eq!((back.tag, back.filter, back.window), (request.tag, None, None));

@@ -3,10 +3,7 @@
 //! The choice is the same from one statement to the next, so that workers find blocks and merged
 //! traces in their caches. Ingesters read only their own live spans, unless no querier answers.
 
-use std::{
-    hash::{DefaultHasher, Hash, Hasher},
-    sync::Arc,
-};
+use std::sync::Arc;
 
 use skein_base::{
     error::{Error, Result},
@@ -14,7 +11,7 @@ use skein_base::{
 };
 use skein_source::{
     set::{SourceName, SourceSet},
-    shares::{Share, deal},
+    shares::{Share, deal, in_order_of},
 };
 
 /// The workers for the scans of one tenant.
@@ -40,10 +37,10 @@ impl Placement {
             readers = std::mem::take(&mut others);
         }
         // Each tenant has its own first reader, so that no worker merges the traces of all tenants.
-        let mut hasher = DefaultHasher::new();
-        tenant.hash(&mut hasher);
-        let first = (hasher.finish() as usize).checked_rem(readers.len());
-        readers.rotate_left(first.ok_or_else(|| Error::unavailable("there are no workers"))?);
+        let readers = in_order_of(tenant, readers);
+        if readers.is_empty() {
+            return Err(Error::unavailable("there are no workers"));
+        }
         Ok(Self { readers, others })
     }
 
@@ -73,12 +70,13 @@ impl Placement {
             }
         }
         let readers = &self.readers[..tasks.min(self.readers.len())];
-        for Share { worker, names } in deal(readers, &[], &sources.block_sizes())? {
+        for Share { worker, names, .. } in deal(readers, &[], &sources.block_sizes())? {
             parts[task_of(&worker).unwrap_or(0)].extend(names);
         }
-        let part = |(task, names)| match task {
-            0 => sources.part_with_merged(names),
-            _ => sources.part(names),
+        let part = |(task, names): (usize, Vec<SourceName>)| {
+            let part =
+                if task == 0 { sources.part_with_merged(names) } else { sources.part(names) };
+            part.with_settled(sources.settled().and_then(|all| all.share_of(task, readers.len())))
         };
         Ok(parts.into_iter().enumerate().map(part).collect())
     }

@@ -8,17 +8,21 @@ use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
-use skein_wire::push::{LogHolder, store_parts};
+use skein_wire::{
+    push::{LogHolder, store_parts},
+    shard_sizes::LargestShards,
+};
 
 /// Answers the action `skein.push`.
 pub(super) struct PushService {
     /// The ingester of this process, if it has one.
     holder: Option<Arc<dyn LogHolder>>,
+    shards: LargestShards,
 }
 
 impl PushService {
     pub(super) fn new(holder: Option<Arc<dyn LogHolder>>) -> Self {
-        Self { holder }
+        Self { holder, shards: LargestShards::default() }
     }
 
     /// Stores the spans of a message, and returns the encoded answer. Errors: `Invalid` if this
@@ -27,7 +31,7 @@ impl PushService {
         let Some(holder) = &self.holder else {
             return Err(Error::invalid("this process is no ingester, so it stores no spans"));
         };
-        store_parts(holder, body).await
+        store_parts(holder, &self.shards, body).await
     }
 
     /// Returns the logs whose live spans this process serves, see [`LogHolder::logs`].

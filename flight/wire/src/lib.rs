@@ -4,6 +4,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`push`] | sends spans to the ingesters that own their traces, and stores them there |
+//! | [`shard_sizes`] | lets distributors agree on the number of ingesters of a tenant |
 //! | [`peers`] | connections to the other processes of a cluster |
 //! | [`incoming`] | decodes the Arrow messages of a client without trusting them |
 //! | [`status`] | converts errors to gRPC status codes and back |
@@ -11,4 +12,5 @@
 pub mod incoming;
 pub mod peers;
 pub mod push;
+pub mod shard_sizes;
 pub mod status;

@@ -77,10 +77,10 @@ pub trait Workers: fmt::Debug + Send + Sync + 'static {
         true
     }
 
-    /// Lists the blocks of a tenant again if workers may no longer name all those that the catalog
-    /// lacks. Errors: `Unavailable`.
-    async fn refresh_blocks(&self, tenant: &TenantId) -> Result<()> {
-        let _ = tenant;
+    /// Brings the catalog's view of a tenant up to date after the workers have answered. `named`
+    /// are the recent blocks in their answers. Errors: those of the store.
+    async fn refresh_blocks(&self, tenant: &TenantId, named: &[BlockId]) -> Result<()> {
+        let _ = (tenant, named);
         Ok(())
     }
 

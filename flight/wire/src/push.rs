@@ -18,12 +18,13 @@ use skein_base::{
 use skein_proto::push::{Check, PartAnswer, PushAnswer, PushPart, PushRequest};
 use skein_spans::{
     payload::{Payload, RequestFacts},
-    sink::{PushSummary, SpanMetrics, TraceSink},
+    sink::{SpanMetrics, TraceSink},
 };
 use tokio::time::timeout;
 
 use crate::{
     peers::{Peers, decode, peer_error, worker_url},
+    shard_sizes::LargestShards,
     status::{kind_of_name, name_of_kind},
 };
 
@@ -56,7 +57,7 @@ pub fn part_of(tenant: &TenantId, payload: &Payload, without_metrics: bool) -> P
         }),
         _ => None,
     };
-    PushPart { tenant: tenant.to_string(), record, without_metrics, check }
+    PushPart { tenant: tenant.to_string(), record, without_metrics, check, shard_size: 0 }
 }
 
 /// Returns the spans of a part. Errors: `Data` if a table cannot be read.
@@ -72,14 +73,20 @@ fn payload_of(part: PushPart) -> Result<Payload> {
     }
 }
 
-fn answer_of(stored: Result<PushSummary>) -> PartAnswer {
-    let Err(error) = stored else { return PartAnswer::default() };
-    PartAnswer { error: name_of_kind(error.kind()).to_owned(), message: error.to_string() }
+fn answer_of(stored: Result<u32>) -> PartAnswer {
+    match stored {
+        Ok(shard_size) => PartAnswer { shard_size, ..PartAnswer::default() },
+        Err(error) => PartAnswer {
+            error: name_of_kind(error.kind()).to_owned(),
+            message: error.to_string(),
+            shard_size: 0,
+        },
+    }
 }
 
-fn result_of(answer: PartAnswer) -> Result<()> {
+fn result_of(answer: PartAnswer) -> Result<u32> {
     if answer.error.is_empty() {
-        return Ok(());
+        return Ok(answer.shard_size);
     }
     let kind = kind_of_name(&answer.error).unwrap_or(ErrorKind::Unavailable);
     Err(Error::new(kind, answer.message))
@@ -87,27 +94,32 @@ fn result_of(answer: PartAnswer) -> Result<()> {
 
 /// Stores the parts of a message, all at the same time, and returns the encoded answer. Errors:
 /// `Invalid` if the message cannot be read. The errors of parts are in the answer.
-pub async fn store_parts(holder: &Arc<dyn LogHolder>, body: Bytes) -> Result<Bytes> {
+pub async fn store_parts(
+    holder: &Arc<dyn LogHolder>,
+    shards: &LargestShards,
+    body: Bytes,
+) -> Result<Bytes> {
     let request: PushRequest = decode(body)?;
     let store = |part: PushPart| async move {
         let tenant = TenantId::parse(&part.tenant)?;
         let metrics = if part.without_metrics { SpanMetrics::Skip } else { SpanMetrics::Generate };
-        holder.push(&tenant, payload_of(part)?, metrics).await
+        let shard_size = shards.add(&tenant, part.shard_size);
+        holder.push(&tenant, payload_of(part)?, metrics).await.map(|_| shard_size)
     };
     let stored = join_all(request.parts.into_iter().map(store)).await;
     let answer = PushAnswer { parts: stored.into_iter().map(answer_of).collect() };
     Ok(answer.encode_to_vec().into())
 }
 
-/// Sends parts to the ingester at `worker`. Returns one result per part, in their order. Errors:
-/// `Unavailable` if the ingester does not answer within `time_max`. Then nobody knows whether it
-/// has the spans.
+/// Sends parts to the ingester at `worker`. Returns one result per part, in their order. A stored
+/// part has the [largest shard](LargestShards) of its tenant. Errors: `Unavailable` if the ingester
+/// does not answer within `time_max`. Then nobody knows whether it has the spans.
 pub async fn send_parts(
     peers: &Peers,
     worker: &str,
     parts: Vec<PushPart>,
     time_max: Duration,
-) -> Result<Vec<Result<()>>> {
+) -> Result<Vec<Result<u32>>> {
     let count = parts.len();
     let mut client = FlightServiceClient::new(peers.channel(&worker_url(worker)?)?)
         .max_decoding_message_size(PUSH_BYTES_MAX)

@@ -8,7 +8,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use skein_base::tenant::TenantId;
+use skein_base::{error::Error, tenant::TenantId};
 
 use super::{HttpError, params::Params};
 use crate::Frontend;
@@ -25,7 +25,19 @@ pub(super) async fn flush(
     params: Params,
 ) -> Result<StatusCode, HttpError> {
     let tenant = params.get("tenant").map(TenantId::parse).transpose()?;
-    frontend.operations.flush(tenant).await?;
+    let settles = match params.get("settle") {
+        None | Some("false" | "0") => false,
+        Some("true" | "1") => true,
+        Some(other) => {
+            return Err(
+                Error::invalid(format!("settle must be true or false, not {other:?}")).into()
+            );
+        }
+    };
+    frontend.operations.flush(tenant.clone()).await?;
+    if settles {
+        frontend.operations.settle(tenant).await?;
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -72,7 +72,7 @@ impl Frontend {
             QueryRangeResponse {
                 series: with_plain_labels(result.series),
                 metrics,
-                status: partial_status(&message),
+                status: partial_status(result.truncated),
                 message,
             },
             result.stats,
@@ -105,7 +105,7 @@ impl Frontend {
         let (result, message) =
             self.ask_engine(tenants, MetricsInput { end, ..input }, intervals, 0, client).await?;
         let metrics = Some(merge::stats::search_metrics(&result.stats));
-        let status = partial_status(&message);
+        let status = partial_status(result.truncated);
         Ok((
             QueryInstantResponse {
                 series: instant_series(with_plain_labels(result.series)),
@@ -167,8 +167,8 @@ impl Frontend {
         }
     }
 
-    /// Runs the query. Returns the series, and a message if a limit has removed some of them.
-    /// Otherwise the message is empty.
+    /// Runs the query. Returns the series, and a message if a limit has removed some of them or if
+    /// they come from a sample. Otherwise the message is empty.
     async fn ask_engine(
         &self,
         tenants: &Tenants,
@@ -196,15 +196,14 @@ impl Frontend {
         let _turn = self.queue.admit(&tenants.name()).await?;
         let result =
             self.queries.metrics_of_tenants(tenants.ids(), request, progress.as_ref()).await?;
-        let message = if result.truncated {
+        let of_limit = result.truncated.then(|| {
             format!(
                 "Response exceeds maximum series limit of {max_series}, a partial response is returned. Warning: the accuracy of each individual \
                  value is not guaranteed."
             )
-        } else {
-            String::new()
-        };
-        Ok((result, message))
+        });
+        let messages: Vec<String> = of_limit.into_iter().chain(of_sample(&result.stats)).collect();
+        Ok((result, messages.join(" ")))
     }
 }
 
@@ -243,8 +242,22 @@ fn list_text(value: &any_value::Value) -> String {
     }
 }
 
-fn partial_status(message: &str) -> i32 {
-    if message.is_empty() { PartialStatus::Complete as i32 } else { PartialStatus::Partial as i32 }
+/// Returns the message for an answer that comes from a sample.
+fn of_sample(stats: &ScanStats) -> Option<String> {
+    let (chosen, left_out) = (stats.row_groups_in_sample, stats.row_groups_out_of_sample);
+    (left_out > 0).then(|| {
+        let all = chosen + left_out;
+        format!(
+            "Sampled: the values are estimates from {chosen} of {all} row groups ({:.1} %). The \
+             same query without its sampling hint counts all spans.",
+            100.0 * chosen as f64 / all as f64
+        )
+    })
+}
+
+/// A sample does not make an answer partial: it has all series, and the client has asked for it.
+fn partial_status(is_truncated: bool) -> i32 {
+    if is_truncated { PartialStatus::Partial as i32 } else { PartialStatus::Complete as i32 }
 }
 
 /// Returns the step for a request without one: a round number that gives 240 samples or more.

@@ -9,7 +9,9 @@ use skein_base::{
 };
 use skein_net::tenant::Tenants;
 use skein_proto::tempo;
-use skein_query::{ScanStats, TagNames, TagNamesRequest, TagScope, TagValues, TagValuesRequest};
+use skein_query::{
+    ScanStats, TagNames, TagNamesRequest, TagScope, TagValues, TagValuesRequest, ValueLimits,
+};
 use tokio::sync::mpsc;
 
 use crate::{
@@ -208,11 +210,19 @@ impl Frontend {
     ) -> Result<TagValues> {
         self.check_filter(tenants, input.filter.as_deref())?;
         let windows = self.tag_windows(tenants, input.times)?;
+        let limits = ValueLimits {
+            count_max: Some(input.limit as usize).filter(|&limit| limit > 0),
+            bytes_max: Some(self.tag_bytes_max(tenants)),
+        };
         let mut cost = ScanStats::default();
         for tag in readings {
             for &window in &windows {
-                let request =
-                    TagValuesRequest { tag: tag.clone(), filter: input.filter.clone(), window };
+                let request = TagValuesRequest {
+                    tag: tag.clone(),
+                    filter: input.filter.clone(),
+                    window,
+                    limits,
+                };
                 let results = self
                     .for_each_tenant(tenants, |tenant| {
                         let (request, progress) = (request.clone(), progress_of(&client, &tenant));

@@ -139,7 +139,7 @@ impl Node {
             .collect();
         let blocks = self.catalog.snapshot(&tenant());
         let forms = live.iter().map(|own| (own.block, &*own.replaces));
-        let outdated = skein_source::live::outdated(forms, &blocks.blocklist);
+        let outdated = skein_source::live::outdated(forms, &blocks);
         let of_live = live.iter().filter(|own| !outdated.contains(&own.block));
         let in_blocks = blocks.blocklist.live().iter().map(|block| block.total_spans);
         of_live.map(|own| own.set.len() as u64).chain(in_blocks).sum()

@@ -44,10 +44,8 @@ impl Process {
         let metrics = Arc::new(Metrics::new(&registry).unwrap());
         let (wal, segments) = Wal::open(WalSettings::new(log), metrics.wal.clone()).unwrap();
         let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&registry).unwrap()));
-        Poller::new(store.clone(), catalog.clone(), &StorageSettings::default())
-            .poll_once()
-            .await
-            .unwrap();
+        let poller = Poller::new(store.clone(), catalog.clone(), &StorageSettings::default());
+        poller.poll_once().await.unwrap();
         let of_ingester = IngesterMetrics::new(&registry).unwrap();
         let ingester = Arc::new(Ingester::new(
             Arc::new(DiskLog::new(wal, "log".to_owned())),
@@ -59,7 +57,7 @@ impl Process {
             metrics,
         ));
         let segments = segments.into_iter().map(|segment| segment.get()).collect();
-        ingester.replay(segments).await.unwrap();
+        ingester.replay(segments, &poller).await.unwrap();
         Self { ingester, registry }
     }
 

@@ -5,23 +5,26 @@
 //! two. In the other order, spans that become a block in between would be in neither, because their
 //! log segments are removed.
 
-use std::{collections::BTreeMap, io::BufReader, path::Path};
+use std::{collections::BTreeMap, io::BufReader, path::Path, sync::Arc};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectStore;
 use skein_base::{error::Result, tenant::TenantId};
-use skein_catalog::Catalog;
+use skein_catalog::BlockMeta;
 use skein_spans::{BlockId, builder::SpanBuilder, payload::Payload, set::SpanSet};
 
-use super::{Scan, Visit, covered_generations, folder, objects, owner, read_record};
+use super::{Scan, Visit, folder, objects, owner, read_record};
 use crate::{
     identity::find_log_id,
-    replay::covered::{Covered, Position},
+    replay::covered::{Covered, Position, has_spans_of},
     wal,
 };
 
 /// How many segments are fetched at the same time.
 const READS_AT_ONCE: usize = 128;
+
+/// The metas of all blocks by tenant, those of settled blocks too.
+pub type KnownBlocks = BTreeMap<TenantId, Vec<Arc<BlockMeta>>>;
 
 /// A log as it was when it was opened.
 pub struct LogSnapshot {
@@ -76,29 +79,23 @@ impl LogSnapshot {
         Ok(logs)
     }
 
-    /// Returns true if a block in `catalog` has spans of this log. Otherwise, the log may belong to
+    /// Returns true if one of `blocks` has spans of this log. Otherwise, the log may belong to
     /// a server with another storage.
-    pub fn has_blocks_in(&self, catalog: &Catalog) -> bool {
-        catalog.tenants().iter().any(|tenant| {
-            let blocks = catalog.snapshot(tenant);
-            let mut ranges = blocks.blocklist.known().flat_map(|block| &block.wal);
-            // Metas of the first release have the plain id of the log.
-            ranges.any(|range| {
-                covered_generations(range).map_or(&*range.log, |(log, _)| log) == self.id
-            })
-        })
+    pub fn has_blocks_in(&self, blocks: &KnownBlocks) -> bool {
+        blocks.values().flatten().any(|block| has_spans_of(block, &self.id))
     }
 
-    /// Returns the spans that are in none of the blocks in `catalog`, which must have been polled
+    /// Returns the spans that are in none of the `blocks`, which must have been read
     /// after the snapshot was opened. Blocks the thread. Cost: all these spans are in memory.
     /// Errors: `Data` if a record cannot be read.
-    pub fn unwritten(self, catalog: &Catalog) -> Result<Vec<UnwrittenGeneration>> {
+    pub fn unwritten(self, blocks: &KnownBlocks) -> Result<Vec<UnwrittenGeneration>> {
         let Self { id, epoch, segments } = self;
         // The key is the tenant, the generation and the segment. Only records of the first release
         // have a segment there: they name no generation, and blocks list them by segment. All
         // others have 0.
         let mut generations: BTreeMap<(TenantId, Option<u64>, u64), SpanBuilder> = BTreeMap::new();
         let mut covered = Covered::new(&id);
+        blocks.iter().for_each(|(tenant, own)| covered.set_blocks(tenant.clone(), own));
         for (segment, scan) in segments {
             let mut records = 0;
             // Ignore the report about damage: a file may end within a record that is being written,
@@ -107,7 +104,7 @@ impl LogSnapshot {
                 let (generation, payload) = read_record(record);
                 let position = Position { segment, record: records };
                 records += 1;
-                if covered.has(catalog, tenant, generation, position) {
+                if covered.has(tenant, generation, position) {
                     return Ok(());
                 }
                 let old_segment = if generation.is_none() { segment } else { 0 };

@@ -1,9 +1,9 @@
 //! Tells which records of a log are in blocks already.
 
-use std::{collections::HashMap, ops::RangeInclusive};
+use std::{collections::HashMap, ops::RangeInclusive, sync::Arc};
 
 use skein_base::tenant::TenantId;
-use skein_catalog::{Catalog, WalRange};
+use skein_catalog::{BlockMeta, WalRange};
 
 use crate::log::is_covered;
 
@@ -39,6 +39,12 @@ fn records_name(log: &str, generation: Option<u64>) -> String {
     format!("{log}/records/{}", generation.unwrap_or(0))
 }
 
+/// Returns true if a block has spans of the log with this id.
+pub fn has_spans_of(block: &BlockMeta, log: &str) -> bool {
+    let is_own = |rest: &str| rest.is_empty() || rest.starts_with('/');
+    block.wal.iter().any(|range| range.log.strip_prefix(log).is_some_and(is_own))
+}
+
 /// A tenant, a generation, and a segment if the record names no generation.
 type Key = (TenantId, Option<u64>, u64);
 
@@ -46,32 +52,39 @@ type Key = (TenantId, Option<u64>, u64);
 #[derive(Debug)]
 pub struct Covered {
     log: String,
+    /// The blocks with spans of the log.
+    blocks: HashMap<TenantId, Vec<Arc<BlockMeta>>>,
     positions: HashMap<Key, Vec<RangeInclusive<u64>>>,
 }
 
 impl Covered {
     /// Starts with the log of this id.
     pub fn new(log: &str) -> Self {
-        Self { log: log.to_owned(), positions: HashMap::new() }
+        Self { log: log.to_owned(), blocks: HashMap::new(), positions: HashMap::new() }
     }
 
-    /// Returns true if a block in `catalog` has the spans of a record.
-    pub fn has(
-        &mut self,
-        catalog: &Catalog,
-        tenant: &TenantId,
-        generation: Option<u64>,
-        position: Position,
-    ) -> bool {
+    /// Sets the blocks of a tenant, settled ones too. Call it before the tenant's first record.
+    pub fn set_blocks(&mut self, tenant: TenantId, blocks: &[Arc<BlockMeta>]) {
+        let own = blocks.iter().filter(|block| has_spans_of(block, &self.log));
+        self.blocks.insert(tenant, own.cloned().collect());
+    }
+
+    /// Returns true if the blocks of a tenant were set.
+    pub fn knows(&self, tenant: &TenantId) -> bool {
+        self.blocks.contains_key(tenant)
+    }
+
+    /// Returns true if a block has the spans of a record.
+    pub fn has(&mut self, tenant: &TenantId, generation: Option<u64>, position: Position) -> bool {
         // Blocks list records of the first release by segment, and all others by generation.
         let old_segment = if generation.is_none() { position.segment } else { 0 };
         let search = || {
-            let blocks = catalog.snapshot(tenant);
-            if is_covered(blocks.blocklist.known(), &self.log, generation, position.segment) {
+            let blocks = self.blocks.get(tenant).map_or(&[][..], Vec::as_slice);
+            if is_covered(blocks, &self.log, generation, position.segment) {
                 return vec![0..=u64::MAX];
             }
             let name = records_name(&self.log, generation);
-            let ranges = blocks.blocklist.known().flat_map(|block| &block.wal);
+            let ranges = blocks.iter().flat_map(|block| &block.wal);
             ranges.filter(|range| range.log == name).map(|range| range.first..=range.last).collect()
         };
         let key = (tenant.clone(), generation, old_segment);

@@ -23,24 +23,57 @@ const FETCHES_MAX: usize = 256;
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Records that follow each other in a segment.
-type Batch = Vec<(TenantId, Bytes)>;
+pub(super) type Batch = Vec<(TenantId, Bytes)>;
+
+/// A piece of a log.
+pub(super) enum Piece {
+    /// The next records of the segment with this number.
+    Records(u64, Batch),
+    /// The end of the segment with this number.
+    End(u64, ReplayReport),
+}
 
 /// Fetches segments ahead of the one that is being read.
 pub(super) struct LogReader {
     log: Arc<dyn Log>,
     waiting: VecDeque<Segment>,
     fetching: VecDeque<(Segment, JoinHandle<Result<Scan>>)>,
+    current: Option<SegmentReader>,
     bytes_max: u64,
 }
 
 impl LogReader {
     /// Reads `segments` in their order. Fetches at most `bytes_max` ahead, or a single segment.
     pub(super) fn new(log: Arc<dyn Log>, segments: Vec<Segment>, bytes_max: u64) -> Self {
-        Self { log, waiting: segments.into(), fetching: VecDeque::new(), bytes_max }
+        Self { log, waiting: segments.into(), fetching: VecDeque::new(), current: None, bytes_max }
+    }
+
+    /// Returns the next pieces, until their records have `bytes`. Returns none at the end of the
+    /// log. Errors: those of [`Log::open`] and of a [`Scan`].
+    pub(super) async fn next_pieces(&mut self, bytes: u64) -> Result<Vec<Piece>> {
+        let (mut pieces, mut read) = (Vec::new(), 0);
+        while pieces.is_empty() || read < bytes {
+            let mut segment = match self.current.take() {
+                Some(segment) => segment,
+                None => match self.next_segment().await? {
+                    Some(segment) => segment,
+                    None => break,
+                },
+            };
+            match segment.next_batch().await {
+                Some(batch) => {
+                    read += batch.iter().map(|(_, record)| record.len() as u64).sum::<u64>();
+                    pieces.push(Piece::Records(segment.number, batch));
+                    self.current = Some(segment);
+                }
+                None => pieces.push(Piece::End(segment.number, segment.finish().await?)),
+            }
+        }
+        Ok(pieces)
     }
 
     /// Returns the next segment, or None after the last. Errors: those of [`Log::open`].
-    pub(super) async fn next_segment(&mut self) -> Result<Option<SegmentReader>> {
+    async fn next_segment(&mut self) -> Result<Option<SegmentReader>> {
         let mut bytes: u64 = self.fetching.iter().map(|(segment, _)| segment.bytes).sum();
         while let Some(&segment) = self.waiting.front()
             && self.fetching.len() < FETCHES_MAX
@@ -65,8 +98,8 @@ impl Drop for LogReader {
 
 /// Reads one segment on a thread that may block. A segment on disk may be larger than the memory
 /// for live spans, so the thread waits while the replay writes blocks.
-pub(super) struct SegmentReader {
-    pub(super) number: u64,
+struct SegmentReader {
+    number: u64,
     batches: mpsc::Receiver<Batch>,
     scanning: JoinHandle<Result<ReplayReport>>,
 }
@@ -94,12 +127,12 @@ impl SegmentReader {
     }
 
     /// Returns the next records, or None after the last. Then call [`finish`](Self::finish).
-    pub(super) async fn next_batch(&mut self) -> Option<Batch> {
+    async fn next_batch(&mut self) -> Option<Batch> {
         self.batches.recv().await
     }
 
     /// Returns how the segment has ended. Errors: those of its [`Scan`].
-    pub(super) async fn finish(self) -> Result<ReplayReport> {
+    async fn finish(self) -> Result<ReplayReport> {
         self.scanning.await.map_err(failed)?
     }
 }

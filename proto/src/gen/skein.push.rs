@@ -22,6 +22,9 @@ pub struct PushPart {
     /// it.
     #[prost(message, optional, tag = "4")]
     pub check: ::core::option::Option<Check>,
+    /// The number of ingesters that the distributor wants for the tenant. 0 if it needs no agreement.
+    #[prost(uint32, tag = "5")]
+    pub shard_size: u32,
 }
 /// The result of checking an OTLP request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -56,4 +59,7 @@ pub struct PartAnswer {
     /// The text of the error.
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
+    /// The largest `shard_size` that any distributor has lately sent for the tenant. 0 if none.
+    #[prost(uint32, tag = "3")]
+    pub shard_size: u32,
 }

@@ -1364,6 +1364,9 @@ pub struct JobDetail {
     pub compaction: ::core::option::Option<CompactionDetail>,
     #[prost(message, optional, tag = "3")]
     pub retention: ::core::option::Option<RetentionDetail>,
+    /// A job of Skein, as JSON. With it, the two fields above are not set.
+    #[prost(string, tag = "100")]
+    pub job: ::prost::alloc::string::String,
 }
 /// A merge. All values are block ids.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1390,6 +1393,9 @@ pub struct UpdateJobStatusRequest {
     pub error: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4")]
     pub compaction: ::core::option::Option<CompactionDetail>,
+    /// The ids of the periods that the worker has found missing or damaged.
+    #[prost(string, repeated, tag = "100")]
+    pub damaged_periods: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateJobStatusResponse {

@@ -20,7 +20,7 @@ use futures::future::join_all;
 use object_store::{ObjectStore, path::Path};
 use ring::hmac;
 use skein_base::error::{Error, Result};
-use skein_compact::cluster::{Merge, MergeQueue, Progress};
+use skein_compact::{JobQueue, Progress, jobs::Job};
 use skein_flight::cluster::PROTOCOL;
 use skein_ingest::log::owner::{self, CLUSTER_FOLDER, Holder};
 use skein_ring::{Member, Membership, Role};
@@ -181,17 +181,17 @@ impl Admission {
     }
 }
 
-/// Hands out the merges of `queue` only to workers that share the store.
-pub(super) struct MergesForMembers {
-    pub(super) queue: Arc<dyn MergeQueue>,
+/// Hands out the jobs of `queue` only to workers that share the store and the protocol.
+pub(super) struct JobsForMembers {
+    pub(super) queue: Arc<dyn JobQueue>,
     pub(super) members: Arc<Membership>,
 }
 
 #[async_trait]
-impl MergeQueue for MergesForMembers {
-    async fn next(&self, worker: &str) -> Result<Option<Merge>> {
+impl JobQueue for JobsForMembers {
+    async fn next(&self, worker: &str) -> Result<Option<Job>> {
         let members = self.members.members();
-        if members.iter().any(|member| member.id == worker && is_proven(member)) {
+        if members.iter().any(|member| member.id == worker && member.protocol == PROTOCOL) {
             return self.queue.next(worker).await;
         }
         // With this kind of error, a worker goes on to the other schedulers that it knows.
@@ -200,7 +200,7 @@ impl MergeQueue for MergesForMembers {
         )))
     }
 
-    async fn update(&self, output: BlockId, progress: Progress) -> Result<bool> {
-        self.queue.update(output, progress).await
+    async fn update(&self, job: BlockId, progress: Progress) -> Result<bool> {
+        self.queue.update(job, progress).await
     }
 }

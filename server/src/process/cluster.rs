@@ -57,7 +57,7 @@ use tokio::net::TcpListener;
 
 use super::{
     OpenRoles, ProcessContext,
-    admission::MergesForMembers,
+    admission::JobsForMembers,
     members::{Joined, QueryWorkers, is_here, join},
     neighbours::Ingesters,
     not_here::NotHere,
@@ -138,10 +138,10 @@ pub(super) async fn open(
         worker =
             worker.with_holder(Arc::new(CountedIngester { sink, ingester: own.ingester.clone() }));
     }
-    let compaction = compactor::spawn_in_cluster(shared, &storage, &joined, roles, peers.clone())?;
+    let compactor = compactor::spawn_in_cluster(shared, &storage, &joined, roles, peers.clone())?;
     let mut routes = worker.routes();
-    if let Some(queue) = compaction.queue {
-        let queue = MergesForMembers { queue, members: joined.members.clone() };
+    if let Some(scheduler) = &compactor.scheduler {
+        let queue = JobsForMembers { queue: scheduler.queue(), members: joined.members.clone() };
         routes = routes.add_service(server(Arc::new(queue)));
     }
     let cluster_port = Task::spawn("cluster port", |stopped| {
@@ -150,19 +150,20 @@ pub(super) async fn open(
     });
 
     let querier = if roles.query_frontend {
-        querier::keep_attribute_indexes(shared, &engine);
         let metrics = CoordinatorMetrics::new(&shared.registry)?;
         let coordinator = Coordinator::new(engine, workers, peers.clone(), metrics);
         querier::on_query_threads(shared, Arc::new(coordinator))
     } else {
         querier::on_query_threads(shared, Arc::new(NotHere))
     };
-    let ring = {
+    let rings = {
         let members = joined.members.clone();
-        Box::new(move || members.ring_of(Role::Ingester))
+        Box::new(move |role| members.ring_of(role))
     };
     let log = ObjectLogSettings { linger: settings.ingester.log.linger };
-    let sink = Arc::new(Forward::new(ring, peers, log, metrics.clone(), &shared.registry)?);
+    let limits = shared.overrides.clone();
+    let sink =
+        Arc::new(Forward::new(rings, limits, peers, log, metrics.clone(), &shared.registry)?);
     // Every process can store tables that clients send to its API, but only distributors listen for
     // senders.
     let receivers = if roles.distributor { receivers } else { no_receivers() };
@@ -171,15 +172,9 @@ pub(super) async fn open(
         Some(own) => Arc::new(ClusterLifecycle(own.ingester.clone())),
         None => Arc::new(NothingLive),
     };
-    let catalog = storage.catalog.clone();
-    let process = Arc::new(Process::new(shared.clone(), catalog, lifecycle, stop.clone()));
-    let member = Member {
-        members: joined.members,
-        compaction: compaction.tasks,
-        roles,
-        ingester,
-        cluster_port,
-    };
+    let (catalog, urger) = (storage.catalog.clone(), Some(compactor.urger(&storage)));
+    let process = Arc::new(Process::new(shared.clone(), catalog, lifecycle, urger, stop.clone()));
+    let member = Member { members: joined.members, roles, ingester, cluster_port };
     Ok(OpenRoles {
         storage,
         generator,
@@ -188,6 +183,7 @@ pub(super) async fn open(
         process,
         receivers,
         tables,
+        compaction: compactor.tasks,
         ingester: None,
         member: Some(member),
     })
@@ -196,8 +192,6 @@ pub(super) async fn open(
 /// The parts of a process that exist only in a cluster.
 pub(super) struct Member {
     pub(super) members: Arc<Membership>,
-    /// The running tasks of compaction.
-    pub(super) compaction: Vec<Task>,
     roles: Roles,
     ingester: Option<OwnIngester>,
     cluster_port: Task,

@@ -19,6 +19,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_catalog::Catalog;
+use skein_compact::Urger;
 use skein_config::{LimitsSection, Settings};
 use skein_frontend::{
     operations::{ConfigMode, Operations},
@@ -150,6 +151,8 @@ pub struct Process {
     shared: Arc<ProcessContext>,
     catalog: Arc<Catalog>,
     ingester: Arc<dyn Lifecycle>,
+    /// None in a single process with `compactor.disabled`.
+    urger: Option<Urger>,
     stop: StopHandle,
     state: AtomicU8,
 }
@@ -160,6 +163,7 @@ impl Process {
         shared: Arc<ProcessContext>,
         catalog: Arc<Catalog>,
         ingester: Arc<dyn Lifecycle>,
+        urger: Option<Urger>,
         stop: StopHandle,
     ) -> Self {
         tracing::info!(
@@ -167,7 +171,7 @@ impl Process {
             now_unix_nano = shared.clock.now_unix_nano(),
             "starting"
         );
-        Self { shared, catalog, ingester, stop, state: AtomicU8::new(STARTING) }
+        Self { shared, catalog, ingester, urger, stop, state: AtomicU8::new(STARTING) }
     }
 
     /// Makes `/ready` succeed from now on.
@@ -189,6 +193,19 @@ impl Process {
 impl Operations for Process {
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()> {
         self.ingester.flush(tenant).await
+    }
+
+    async fn settle(&self, tenant: Option<TenantId>) -> Result<()> {
+        let urger = self.urger.as_ref().ok_or_else(|| {
+            Error::invalid(
+                "the spans are in blocks, but none is settled while compactor.disabled is true",
+            )
+        })?;
+        let stop = StopAsked(self.stop.0.subscribe());
+        tokio::select! {
+            result = urger.settle(tenant) => result,
+            () = stop.asked() => Err(Error::unavailable("the process stops before all blocks are settled")),
+        }
     }
 
     fn shutdown(&self) {

@@ -16,15 +16,11 @@ use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
-use skein_catalog::{meta::BlockMeta, poll::Poller};
+use skein_catalog::poll::Poller;
 use skein_compact::cluster::IngesterLogs;
 use skein_config::cluster::{LOGS_AGE_MAX, Memberlist, Roles};
 use skein_flight::cluster::PROTOCOL;
-use skein_ingest::log::{
-    covered_generations,
-    objects::block_id,
-    owner::{self, FORMAT, Holder},
-};
+use skein_ingest::log::owner::{self, FORMAT, Holder};
 use skein_ring::{
     instance::{InstanceState, Role},
     member::{Member, Own},
@@ -150,22 +146,26 @@ pub(crate) fn is_here(member: &Member) -> bool {
 }
 
 /// Returns the addresses of the living members with a role that are known to share the store.
+/// Schedulers of another protocol are left out, since their jobs mean something else.
 pub fn addresses_of(members: &Membership, role: Role) -> Vec<Arc<str>> {
+    let is_usable = |member: &&Member| {
+        is_here(member)
+            && member.has_role(role)
+            && is_proven(member)
+            && (role != Role::BackendScheduler || member.protocol == PROTOCOL)
+    };
     let members = members.members();
-    let found = members
-        .iter()
-        .filter(|member| is_here(member) && member.has_role(role) && is_proven(member));
-    found.map(|member| member.address.as_str().into()).collect()
+    members.iter().filter(is_usable).map(|member| member.address.as_str().into()).collect()
 }
 
-/// The most holders of a log, one after another, that merges take into account. The holder is the
-/// ingester that writes the log, or that has taken it over after a crash. Each holder writes the
-/// same spans under another block id, see `other_ids`. A log changes hands only when its holder
-/// dies, so more holders are unlikely.
-const HOLDERS_MAX: u64 = 8;
+/// Returns true if a living member speaks another protocol. It may write blocks without markers, or
+/// merge blocks without regard to roots.
+pub fn has_old_members(members: &Membership) -> bool {
+    members.members().iter().any(|member| is_here(member) && member.protocol != PROTOCOL)
+}
 
-/// Tells the scheduler of merges whether a log waits for a new holder, and under which other ids
-/// its spans may be in blocks.
+/// Tells the scheduler whether a log waits for a new holder. The holder is the ingester that writes
+/// the log, or that has taken it over after a crash.
 pub struct StoredLogs {
     members: Arc<Membership>,
     store: Arc<dyn ObjectStore>,
@@ -191,17 +191,6 @@ impl IngesterLogs for StoredLogs {
             .iter()
             .map(|record| &record.owner)
             .any(|owner| owner.ended.is_none() && (owner.epoch > 0 || !is_alive(&owner.holder))))
-    }
-
-    fn other_ids(&self, block: &BlockMeta) -> Vec<BlockId> {
-        let mut ids = Vec::new();
-        for (log, generations) in block.wal.iter().filter_map(covered_generations) {
-            for generation in generations {
-                let of_epoch = |epoch| block_id(log, &block.tenant, generation, epoch);
-                ids.extend((0..HOLDERS_MAX).map(of_epoch).filter(|id| *id != block.id));
-            }
-        }
-        ids
     }
 }
 
@@ -319,12 +308,11 @@ impl Workers for QueryWorkers {
         members.iter().any(|it| is_here(it) && it.address == worker && it.protocol == PROTOCOL)
     }
 
-    async fn refresh_blocks(&self, tenant: &TenantId) -> Result<()> {
-        // A log has ended when all its spans are in blocks. Its owner record then stays for three
-        // polls of the list of blocks, so that every catalog has these blocks before the record is
-        // removed (rule Q4 of `docs/scale.md`). But if the polls of this process have failed, or if
-        // it was suspended for a while, its catalog may be too old. So poll again.
-        self.poller.refresh_tenant_if_old(tenant).await
+    async fn refresh_blocks(&self, tenant: &TenantId, named: &[BlockId]) -> Result<()> {
+        // Ingesters and ended logs name their blocks for three polls. So together with them, a view
+        // that is at most two polls old has all blocks (rule Q4 of `docs/scale.md`).
+        self.poller.refresh_if_old(tenant).await?;
+        self.poller.learn(tenant, named).await
     }
 
     async fn logs(&self, fresh: bool) -> Result<Option<Logs>> {

@@ -2,13 +2,17 @@
 //! `TENANT/BLOCK/`. If the settings name the folder above or below the right one, a server finds no
 //! blocks and reports no error.
 
+use futures::{StreamExt, TryStreamExt};
 use object_store::{ObjectStore, path::Path};
 use skein_base::error::Result;
+use skein_catalog::root::CATALOG_FOLDER;
 use skein_ingest::log::owner::CLUSTER_FOLDER;
 use skein_spans::BlockId;
 
 /// The most folders that are looked at in each folder.
 const FOLDERS_MAX: usize = 8;
+/// The most objects that are looked at in each folder.
+const OBJECTS_MAX: usize = 100;
 
 /// Where the blocks are, seen from the folder in the settings.
 #[derive(Debug, PartialEq, Eq)]
@@ -19,8 +23,8 @@ pub(super) enum Place {
     InsideTenant,
 }
 
-/// Warns if the storage, which seems to have no blocks, has some in another place. Cost: some
-/// listings of folders.
+/// Warns if the first folders of the storage have no blocks, but blocks lie in another place. Cost:
+/// some listings of folders.
 pub(super) async fn warn_of_misplaced_blocks(store: &dyn ObjectStore) {
     match find(store).await {
         Ok(Some(Place::BlocksBelow(folder))) => tracing::warn!(
@@ -41,7 +45,15 @@ async fn find(store: &dyn ObjectStore) -> Result<Option<Place>> {
         return Ok(Some(Place::InsideTenant));
     }
     // The logs in the folder of the cluster are named like blocks.
-    for outer in tenants.into_iter().filter(|folder| folder.as_ref() != CLUSTER_FOLDER) {
+    let is_own = |folder: &Path| [CLUSTER_FOLDER, CATALOG_FOLDER].contains(&folder.as_ref());
+    let mut inner = Vec::new();
+    for outer in tenants.into_iter().filter(|folder| !is_own(folder)) {
+        if has_blocks(store, &outer).await? {
+            return Ok(None);
+        }
+        inner.push(outer);
+    }
+    for outer in inner {
         for tenant in folders(store, Some(&outer)).await? {
             if !is_block(&tenant) && folders(store, Some(&tenant)).await?.iter().any(is_block) {
                 return Ok(Some(Place::BlocksBelow(outer)));
@@ -49,6 +61,18 @@ async fn find(store: &dyn ObjectStore) -> Result<Option<Place>> {
         }
     }
     Ok(None)
+}
+
+/// Returns true if one of the first objects in a folder belongs to a block. Cost: one request,
+/// however large the folder is.
+pub(super) async fn has_blocks(store: &dyn ObjectStore, folder: &Path) -> Result<bool> {
+    let mut objects = store.list(Some(folder)).take(OBJECTS_MAX);
+    while let Some(object) = objects.try_next().await? {
+        if object.location.parts().nth(1).is_some_and(|it| BlockId::parse(it.as_ref()).is_ok()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 async fn folders(store: &dyn ObjectStore, folder: Option<&Path>) -> Result<Vec<Path>> {

@@ -3,7 +3,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`storage`] | the object store, the list of blocks and its polling |
+//! | [`storage`] | the object store and the catalog of its blocks |
 //! | [`access`] | what each path needs, and the keys of the identity provider |
 //! | `single` | builds all roles for one process |
 //! | [`cluster`] | builds a part of the roles, which work together with other processes |
@@ -21,7 +21,7 @@
 //! | [`user_overrides`] | limits that tenants set themselves, and `/api/overrides` |
 //!
 //! **Start.** First the ports of the API are bound, so that a port in use fails at once. Then the
-//! store is listed, the log is replayed, and receivers and API are served. Only then is the process
+//! store is opened, the log is replayed, and receivers and API are served. Only then is the process
 //! ready.
 //!
 //! **Stop.** `/ready` fails for `shutdown_delay`. Then receivers end, then background work, and
@@ -48,7 +48,6 @@ pub mod tempo_log;
 pub mod user_overrides;
 
 use std::{
-    mem,
     net::SocketAddr,
     sync::{Arc, OnceLock},
 };
@@ -74,7 +73,7 @@ use user_overrides::UserOverridesStore;
 
 use crate::{
     allocator,
-    roles::{compactor, generator, ingester::Ingester, querier::Querier, query_frontend},
+    roles::{generator, ingester::Ingester, querier::Querier, query_frontend},
     runtime,
 };
 
@@ -108,6 +107,8 @@ struct OpenRoles {
     receivers: ReceiverServer,
     /// Stores the tables of spans that clients send to the API.
     tables: Arc<dyn SpanWriter>,
+    /// The running scheduler and worker.
+    compaction: Vec<Task>,
     /// The ingester of a single process. In a cluster, `member` has the ingester.
     ingester: Option<Ingester>,
     /// None in a single process.
@@ -205,15 +206,11 @@ async fn serve(
         process,
         receivers,
         tables,
+        compaction,
         ingester,
         mut member,
     } = roles;
     let api = query_frontend::open(&shared, querier, tables, process.clone())?;
-    let compaction = match &mut member {
-        // A member has started these tasks already, because its cluster port serves their queue.
-        Some(member) => mem::take(&mut member.compaction),
-        None => vec![compactor::spawn(&shared, &storage)?],
-    };
     let mut pages = generator::pages(&generator, &shared.settings);
     if let Some(member) = &member {
         pages = pages.merge(ring_pages::pages(&member.members, &shared.registry)?);

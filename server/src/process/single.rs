@@ -10,9 +10,9 @@ use super::{
     control::{Process, StopHandle},
     storage, user_overrides,
 };
-use crate::roles::{distributor, generator, ingester, querier};
+use crate::roles::{compactor, distributor, generator, ingester, querier};
 
-/// Lists the store, replays the log and builds the roles.
+/// Opens the store, replays the log and builds the roles.
 pub(super) async fn open(
     shared: &Arc<ProcessContext>,
     receivers: ReceiverSettings,
@@ -26,8 +26,10 @@ pub(super) async fn open(
     let sink = generator::with_generator(&generator, ingester.sink.clone());
     let querier = querier::open(shared, &storage, ingester.live.clone())?;
     let (catalog, lifecycle) = (storage.catalog.clone(), ingester.lifecycle.clone());
-    let process = Arc::new(Process::new(shared.clone(), catalog, lifecycle, stop.clone()));
     let (receivers, tables) = distributor::open(shared, receivers, sink, metrics).await?;
+    let compactor = compactor::spawn(shared, &storage)?;
+    let urger = compactor.scheduler.is_some().then(|| compactor.urger(&storage));
+    let process = Arc::new(Process::new(shared.clone(), catalog, lifecycle, urger, stop.clone()));
     Ok(OpenRoles {
         storage,
         generator,
@@ -36,6 +38,7 @@ pub(super) async fn open(
         process,
         receivers,
         tables,
+        compaction: compactor.tasks,
         ingester: Some(ingester),
         member: None,
     })

@@ -1,4 +1,4 @@
-//! The object store, the list of blocks, and the loop that keeps the list up to date.
+//! The object store, the catalog of its blocks, and the loop that keeps the catalog small.
 
 use std::{path::Path, sync::Arc};
 
@@ -7,13 +7,26 @@ use skein_base::{
     error::Result,
     tenant::{SINGLE_TENANT, TenantId},
 };
-use skein_catalog::{Catalog, CatalogMetrics, meta::is_own_object, poll::Poller};
+use skein_catalog::{
+    Catalog, CatalogMetrics,
+    meta::{is_own_object, tenant_path},
+    poll::Poller,
+    root::CATALOG_FOLDER,
+};
+use skein_config::cluster::Mode;
 use skein_ingest::log::owner::CLUSTER_FOLDER;
 use skein_store::{
     Access, Backend, CacheMetrics, CachedStore, DiskCache, DurableLocal, StoreMetrics,
 };
 
-use super::{ProcessContext, Task, misplaced::warn_of_misplaced_blocks};
+use super::{
+    ProcessContext, Task,
+    memory::MemoryShares,
+    misplaced::{has_blocks, warn_of_misplaced_blocks},
+};
+
+/// The most folders that are searched for the blocks of other tenants.
+const OTHER_FOLDERS_MAX: usize = 8;
 
 /// The parts of the storage that the roles share.
 pub struct Storage {
@@ -21,12 +34,14 @@ pub struct Storage {
     pub store: Arc<dyn ObjectStore>,
     /// The list of blocks.
     pub catalog: Arc<Catalog>,
-    /// Finds blocks that other processes wrote.
+    /// Reads the blocks of a tenant into the catalog.
     pub poller: Arc<Poller>,
+    /// True if the process has a scheduler, which needs the views of all tenants.
+    keeps_views: bool,
 }
 
-/// Opens the store and lists its blocks once. Errors: `Unavailable` if the store does not answer.
-/// Without the list of blocks the process would give wrong answers.
+/// Opens the store and lists its tenants. Their blocks are read when they are needed. Errors:
+/// `Unavailable` if the store does not answer.
 pub async fn open(shared: &ProcessContext) -> Result<Storage> {
     let settings = &shared.settings.storage.trace.store;
     let store =
@@ -44,54 +59,70 @@ pub async fn open(shared: &ProcessContext) -> Result<Storage> {
     };
     let catalog = Catalog::new(CatalogMetrics::new(&shared.registry)?).with_disk_cache(disk_cache);
     let only_tenant = (!shared.settings.multitenancy_enabled).then(TenantId::single);
-    let catalog = Arc::new(catalog.serving_only(only_tenant));
-    let poller = Arc::new(Poller::new(store.clone(), catalog.clone(), settings));
-    let report = poller.poll_once().await?;
+    let period_cache_bytes = MemoryShares::of(&shared.settings).caches_bytes / 32 * 4;
+    let catalog =
+        Arc::new(catalog.serving_only(only_tenant).with_period_cache_bytes(period_cache_bytes));
+    let (is_in_cluster, keeps_views) = match shared.settings.mode()? {
+        Mode::Single => (false, true),
+        Mode::Cluster(roles) => (true, roles.scheduler),
+    };
+    let poller = Poller::new(store.clone(), catalog.clone(), settings).in_cluster(is_in_cluster);
+    let tenants = poller.list_tenants().await?;
     // A relative path leads to another folder if the server is started elsewhere.
     let folder = std::path::absolute(&settings.local.path).ok();
     let folder = folder.filter(|_| settings.backend == Backend::Local);
     tracing::info!(
         folder = folder.as_ref().map(|folder| tracing::field::display(folder.display())),
-        tenants = report.tenants,
-        unreadable_blocks = report.unreadable_blocks,
+        tenants = tenants.len(),
         "storage opened"
     );
     if let Some(folder) = &folder {
-        remove_unfinished_files(folder, &catalog);
+        remove_unfinished_files(folder, tenants.iter().filter(|tenant| catalog.serves(tenant)));
     }
-    if catalog.tenants().is_empty() && report.unreadable_blocks == 0 {
-        // Not awaited, since the folders of a large bucket take some seconds to list.
+    let is_multitenant = shared.settings.multitenancy_enabled;
+    // Not awaited, since the folders of a large bucket take some seconds to list.
+    tokio::spawn({
         let store = store.clone();
-        tokio::spawn(async move { warn_of_misplaced_blocks(&*store).await });
-    }
-    if !shared.settings.multitenancy_enabled {
-        warn_of_other_tenants(&catalog);
-    }
-    Ok(Storage { store, catalog, poller })
+        async move {
+            if !is_multitenant {
+                warn_of_other_tenants(&*store, &tenants).await;
+            }
+            warn_of_misplaced_blocks(&*store).await;
+        }
+    });
+    Ok(Storage { store, catalog, poller: Arc::new(poller), keeps_views })
 }
 
 /// Removes the files that crashed processes were writing into a local store.
-fn remove_unfinished_files(folder: &Path, catalog: &Catalog) {
-    for tenant in catalog.served_tenants() {
-        let is_own = |path: &str| is_own_object(&tenant, path);
+fn remove_unfinished_files<'a>(folder: &Path, tenants: impl Iterator<Item = &'a TenantId>) {
+    for tenant in tenants {
+        let is_own = |path: &str| is_own_object(tenant, path);
         DurableLocal::remove_unfinished_files(&folder.join(tenant.as_str()), &is_own);
     }
-    DurableLocal::remove_unfinished_files(&folder.join(CLUSTER_FOLDER), &|_| true);
+    for own in [CLUSTER_FOLDER, CATALOG_FOLDER] {
+        DurableLocal::remove_unfinished_files(&folder.join(own), &|_| true);
+    }
 }
 
 /// Warns about tenants whose blocks no query reaches. Without `multitenancy_enabled`, queries read
 /// only the blocks of [`SINGLE_TENANT`]. Other tenants may come from a Tempo that had this setting,
 /// if only its blocks were taken over.
-fn warn_of_other_tenants(catalog: &Catalog) {
-    let tenants = catalog.tenants();
-    let others: Vec<&str> =
-        tenants.iter().map(TenantId::as_str).filter(|name| *name != SINGLE_TENANT).collect();
-    if others.is_empty() {
-        return;
+async fn warn_of_other_tenants(store: &dyn ObjectStore, tenants: &[TenantId]) {
+    let mut others: Vec<&TenantId> =
+        tenants.iter().filter(|tenant| tenant.as_str() != SINGLE_TENANT).collect();
+    // A folder such as `overrides/` is no tenant. The folders after the first few count unseen.
+    let unseen = others.len().saturating_sub(OTHER_FOLDERS_MAX);
+    others.truncate(OTHER_FOLDERS_MAX);
+    let mut with_blocks = Vec::new();
+    for tenant in others {
+        if has_blocks(store, &tenant_path(tenant)).await.unwrap_or(false) {
+            with_blocks.push(tenant);
+        }
     }
+    let Some(first) = with_blocks.first() else { return };
     tracing::warn!(
-        tenants = others.len(),
-        first = others[0],
+        tenants = with_blocks.len() + unseen,
+        first = first.as_str(),
         "the store has blocks of tenants that no query reaches, because multitenancy_enabled is false; they are neither merged nor deleted"
     );
 }
@@ -113,11 +144,11 @@ fn disk_cache(shared: &ProcessContext) -> Result<Option<DiskCache>> {
 }
 
 impl Storage {
-    /// Starts to poll for new blocks.
+    /// Starts to forget the blocks that this process no longer needs to know.
     pub fn spawn_polling(&self) -> Task {
-        let poller = self.poller.clone();
+        let (poller, keeps_views) = (self.poller.clone(), self.keeps_views);
         Task::spawn_watching("polling", &tokio::runtime::Handle::current(), |stop| async move {
-            poller.run(stop).await;
+            poller.keep_tidy(keeps_views, stop).await;
             Ok(())
         })
     }

@@ -1,13 +1,12 @@
-//! The compactor: merges blocks and deletes old ones.
+//! The compactor: settles blocks and deletes old ones.
 
 use std::sync::Arc;
 
+use prometheus::Registry;
 use skein_base::error::Result;
 use skein_compact::{
-    BlockMerger, CompactionMetrics, CompactionSettings, Scheduler,
-    cluster::{
-        ClusterScheduler, MergeQueue, SchedulerMetrics, SchedulerParts, Worker, WorkerMetrics,
-    },
+    CompactionMetrics, CompactionSettings, JobQueue, Scheduler, SchedulerParts, Urger, Worker,
+    cluster::{ClusterParts, SchedulerMetrics, WorkerMetrics},
 };
 use skein_config::cluster::Roles;
 use skein_flight::cluster::compaction::SchedulerClient;
@@ -16,56 +15,68 @@ use skein_wire::peers::Peers;
 
 use crate::process::{
     ProcessContext,
-    members::{Joined, StoredLogs, addresses_of},
+    members::{Joined, StoredLogs, addresses_of, has_old_members},
     memory::MemoryShares,
     storage::Storage,
     tasks::Task,
 };
 
-/// Starts the compactor on the query threads. With `compactor.disabled` it neither merges nor
-/// deletes.
-pub(crate) fn spawn(shared: &ProcessContext, storage: &Storage) -> Result<Task> {
-    if shared.settings.compactor.disabled {
-        return Ok(Task::spawn("compaction", |stop| async move {
-            stop.await;
+/// The scheduler and the worker of a process, as far as it has them.
+#[derive(Default)]
+pub(crate) struct Compactor {
+    pub scheduler: Option<Scheduler>,
+    pub tasks: Vec<Task>,
+}
+
+impl Compactor {
+    /// Returns the means to have blocks settled at once.
+    pub(crate) fn urger(&self, storage: &Storage) -> Urger {
+        Urger {
+            store: storage.store.clone(),
+            catalog: storage.catalog.clone(),
+            poller: storage.poller.clone(),
+            scheduler: self.scheduler.clone(),
+        }
+    }
+
+    fn spawn_scheduler(&mut self, shared: &ProcessContext, parts: SchedulerParts) -> Scheduler {
+        let scheduler = Scheduler::new(parts);
+        let running = scheduler.clone();
+        self.tasks.push(Task::spawn_watching("scheduling", &shared.query, |stop| async {
+            running.run(stop).await;
+            Ok(())
+        }));
+        self.scheduler.insert(scheduler).clone()
+    }
+
+    fn spawn_worker(
+        &mut self,
+        shared: &ProcessContext,
+        parts: &SchedulerParts,
+        name: &str,
+        queue: Arc<dyn JobQueue>,
+        metrics: WorkerMetrics,
+    ) {
+        let periods = parts.catalog.periods(&parts.store);
+        let worker = Worker::new(name, queue, parts.runner(), periods, metrics);
+        self.tasks.push(Task::spawn_watching("merging", &shared.query, |stop| async {
+            worker.run(stop).await;
             Ok(())
         }));
     }
-    let scheduler = Scheduler::new(
-        storage.store.clone(),
-        storage.catalog.clone(),
-        storage.poller.clone(),
-        Arc::new(merger(shared, storage)),
-        shared.clock.clone(),
-        settings(shared),
-        CompactionMetrics::new(&shared.registry)?,
-    );
-    let scheduler = scheduler.with_tenants(shared.overrides.clone());
-    Ok(Task::spawn_watching("compaction", &shared.query, |stop| async move {
-        scheduler.run(stop).await;
-        Ok(())
-    }))
 }
 
-fn settings(shared: &ProcessContext) -> CompactionSettings {
-    let memory_bytes = MemoryShares::of(&shared.settings).compaction_bytes;
-    CompactionSettings { memory_bytes, ..shared.settings.compactor.compaction.clone() }
-}
-
-fn merger(shared: &ProcessContext, storage: &Storage) -> BlockMerger {
-    let settings = settings(shared);
-    BlockMerger::new(storage.store.clone())
-        .dividing_above(settings.max_compaction_spans)
-        .within(settings.memory_bytes)
-        .reporting_to(storage.catalog.clone())
-}
-
-/// Compaction in a cluster: one process schedules, any number of them merge.
-pub(crate) struct ClusterCompaction {
-    /// Hands out merges to the workers of the cluster. None if this process does not schedule.
-    pub queue: Option<Arc<dyn MergeQueue>>,
-    /// The tasks of this process.
-    pub tasks: Vec<Task>,
+/// Starts the scheduler and the worker of a single process on the query threads. With
+/// `compactor.disabled` it starts neither.
+pub(crate) fn spawn(shared: &ProcessContext, storage: &Storage) -> Result<Compactor> {
+    let mut compactor = Compactor::default();
+    if shared.settings.compactor.disabled {
+        return Ok(compactor);
+    }
+    let parts = parts(shared, storage)?;
+    let queue = compactor.spawn_scheduler(shared, parts.clone()).queue();
+    compactor.spawn_worker(shared, &parts, "own", queue, WorkerMetrics::new(&Registry::new())?);
+    Ok(compactor)
 }
 
 /// Starts the scheduler and the worker on the query threads, as far as `roles` has them. With
@@ -76,52 +87,47 @@ pub(crate) fn spawn_in_cluster(
     joined: &Joined,
     roles: Roles,
     peers: Peers,
-) -> Result<ClusterCompaction> {
-    let mut compaction = ClusterCompaction { queue: None, tasks: Vec::new() };
+) -> Result<Compactor> {
+    let mut compactor = Compactor::default();
     if shared.settings.compactor.disabled || !(roles.scheduler || roles.worker) {
-        return Ok(compaction);
+        return Ok(compactor);
     }
-    let metrics = Arc::new(CompactionMetrics::new(&shared.registry)?);
+    let parts = parts(shared, storage)?;
     if roles.scheduler {
-        if !roles.worker {
-            tracing::info!(
-                bytes = settings(shared).memory_bytes,
-                "merges are sized by the memory of this process; give it as much as the workers"
-            );
-        }
-        let parts = SchedulerParts {
-            store: storage.store.clone(),
-            catalog: storage.catalog.clone(),
-            poller: storage.poller.clone(),
-            blocklist_poll: shared.settings.storage.trace.store.poll_interval(),
+        let members = joined.members.clone();
+        let cluster = Some(ClusterParts {
             logs: Arc::new(StoredLogs::new(joined, storage.store.clone())),
-            clock: shared.clock.clone(),
-            settings: settings(shared),
-            tenants: shared.overrides.clone(),
-            metrics: metrics.clone(),
-        };
-        let scheduler = ClusterScheduler::new(parts, SchedulerMetrics::new(&shared.registry)?);
-        compaction.queue = Some(scheduler.queue());
-        compaction.tasks.push(Task::spawn_watching("scheduling", &shared.query, |stop| async {
-            scheduler.run(stop).await;
-            Ok(())
-        }));
+            has_old_members: Arc::new(move || has_old_members(&members)),
+        });
+        let job_metrics = SchedulerMetrics::new(&shared.registry)?;
+        compactor.spawn_scheduler(shared, SchedulerParts { cluster, job_metrics, ..parts.clone() });
     }
     if roles.worker {
         let members = joined.members.clone();
         let schedulers = move || addresses_of(&members, Role::BackendScheduler);
-        let worker = Worker::new(
-            joined.own.instance.clone(),
-            Arc::new(SchedulerClient::new(peers, schedulers)),
-            storage.store.clone(),
-            Arc::new(merger(shared, storage)),
-            metrics,
-            WorkerMetrics::new(&shared.registry)?,
-        );
-        compaction.tasks.push(Task::spawn_watching("merging", &shared.query, |stop| async {
-            worker.run(stop).await;
-            Ok(())
-        }));
+        let queue = Arc::new(SchedulerClient::new(peers, schedulers));
+        let metrics = WorkerMetrics::new(&shared.registry)?;
+        compactor.spawn_worker(shared, &parts, &joined.own.instance, queue, metrics);
     }
-    Ok(compaction)
+    Ok(compactor)
+}
+
+/// Returns the parts of a single process. It does not show the metrics of a cluster's scheduler.
+fn parts(shared: &ProcessContext, storage: &Storage) -> Result<SchedulerParts> {
+    let memory_bytes = MemoryShares::of(&shared.settings).compaction_bytes;
+    Ok(SchedulerParts {
+        store: storage.store.clone(),
+        catalog: storage.catalog.clone(),
+        poller: storage.poller.clone(),
+        blocklist_poll: shared.settings.storage.trace.store.poll_interval(),
+        clock: shared.clock.clone(),
+        settings: CompactionSettings {
+            memory_bytes,
+            ..shared.settings.compactor.compaction.clone()
+        },
+        tenants: shared.overrides.clone(),
+        metrics: Arc::new(CompactionMetrics::new(&shared.registry)?),
+        job_metrics: SchedulerMetrics::new(&Registry::new())?,
+        cluster: None,
+    })
 }

@@ -11,6 +11,7 @@ use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
+use skein_catalog::{Catalog, poll::Poller};
 use skein_config::LogBackend;
 use skein_ingest::{
     cluster_ingester::{Alone, ClusterIngester, HolderSettings, Neighbours},
@@ -91,7 +92,7 @@ pub(crate) async fn open(
         IngesterMetrics::new(&shared.registry)?,
         metrics,
     ));
-    let replayed = ingester.replay(segments).await?;
+    let replayed = ingester.replay(segments, &storage.poller).await?;
     tracing::info!(
         requests = replayed.requests,
         in_blocks = replayed.in_blocks,
@@ -112,7 +113,8 @@ pub(crate) async fn open(
         live: Arc::new(handle),
         lifecycle: Arc::new(IngesterLifecycle {
             ingester,
-            storage_tenants: storage.catalog.clone(),
+            catalog: storage.catalog.clone(),
+            poller: storage.poller.clone(),
         }),
         cutting,
     })
@@ -249,22 +251,21 @@ impl Lifecycle for ClusterLifecycle {
 
 struct IngesterLifecycle {
     ingester: Arc<SpanIngester>,
-    storage_tenants: Arc<skein_catalog::Catalog>,
+    catalog: Arc<Catalog>,
+    poller: Arc<Poller>,
 }
 
 #[async_trait]
 impl Lifecycle for IngesterLifecycle {
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()> {
-        match &tenant {
+        if let Some(tenant) = tenant.as_ref().filter(|tenant| !self.ingester.knows(tenant)) {
+            self.poller.refresh_if_old(tenant).await?;
             // The tenant has no live spans but does have blocks, so there is nothing to flush.
-            Some(tenant)
-                if !self.ingester.knows(tenant)
-                    && self.storage_tenants.tenants().contains(tenant) =>
-            {
-                Ok(())
+            if !self.catalog.snapshot(tenant).is_empty() {
+                return Ok(());
             }
-            tenant => self.ingester.flush(tenant.as_ref()).await,
         }
+        self.ingester.flush(tenant.as_ref()).await
     }
 
     async fn stop(&self, flush_all: bool) -> Result<()> {

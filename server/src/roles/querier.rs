@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::future::try_join_all;
 use skein_base::{
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     stop::Stop,
     tenant::TenantId,
 };
@@ -42,23 +43,15 @@ pub(crate) struct Querier {
     pub sql: Arc<dyn SqlService>,
 }
 
-/// Creates an engine over the blocks of `storage` and the `live` spans of this process. It starts
-/// to open blocks before the first query. Errors: `Internal`.
+/// Creates an engine over the blocks of `storage` and the `live` spans of this process. Errors:
+/// `Internal`.
 pub(crate) fn open(
     shared: &ProcessContext,
     storage: &Storage,
     live: Arc<dyn LiveSpans>,
 ) -> Result<Querier> {
     let engine = engine(shared, storage, live)?;
-    keep_attribute_indexes(shared, &engine);
     Ok(services(shared, engine, Some(storage.poller.clone())))
-}
-
-/// Starts to update the attribute indexes in the store. Only the processes that answer queries for
-/// names and values do this, since only they read the indexes.
-pub(crate) fn keep_attribute_indexes(shared: &ProcessContext, engine: &Arc<Engine>) {
-    let engine = engine.clone();
-    shared.query.spawn(async move { engine.keep_attribute_indexes().await });
 }
 
 /// Returns the services of the API in a cluster, which run `service` on the query threads.
@@ -97,7 +90,7 @@ pub(crate) fn engine(
     let engine = Arc::new(engine);
     shared.query.spawn({
         let engine = engine.clone();
-        async move { tokio::join!(engine.warm(), engine.keep_caches_tidy()) }
+        async move { engine.keep_caches_tidy().await }
     });
     Ok(engine)
 }
@@ -135,13 +128,24 @@ struct OnQueryThreads<S> {
 }
 
 impl<S> OnQueryThreads<S> {
-    /// Errors: `Unavailable` if the tenant's blocks could not be listed since the start. An answer
-    /// would lack them.
-    async fn require_blocks(&self, tenant: &TenantId) -> Result<()> {
-        match &self.poller {
-            Some(poller) => poller.list_if_unknown(tenant).await,
-            None => Ok(()),
+    /// Runs `work`, a query of the blocks of `tenants`, after refreshing their views if they are old.
+    /// Errors: `Unavailable` if a tenant's blocks could not be read since the start, as an answer
+    /// would lack them; and those of `work`.
+    async fn query<T: Send + 'static>(
+        &self,
+        tenants: Vec<TenantId>,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let Some(poller) = &self.poller else { return self.run(work).await };
+        let refreshes: Vec<_> = tenants.iter().map(|it| poller.refresh_if_old(it)).collect();
+        try_join_all(refreshes).await?;
+        let result = self.run(work).await;
+        let kind = result.as_ref().err().map(Error::kind);
+        if matches!(kind, Some(ErrorKind::NotFound | ErrorKind::Data)) {
+            // Somebody may have removed or restored a block since the view was read.
+            tenants.iter().for_each(|tenant| poller.mark_old(tenant));
         }
+        result
     }
 
     async fn run<T: Send + 'static>(
@@ -163,9 +167,9 @@ impl<S> OnQueryThreads<S> {
 #[async_trait]
 impl<S: QueryService> QueryService for OnQueryThreads<S> {
     async fn trace_by_id(&self, tenant: &TenantId, request: TraceRequest) -> Result<TraceResult> {
-        self.require_blocks(tenant).await?;
         let (engine, tenant) = (self.engine.clone(), tenant.clone());
-        self.run(async move { engine.trace_by_id(&tenant, request).await }).await
+        self.query(vec![tenant.clone()], async move { engine.trace_by_id(&tenant, request).await })
+            .await
     }
 
     async fn search(
@@ -174,9 +178,11 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
         request: SearchRequest,
         progress: Option<&Progress<SearchResult>>,
     ) -> Result<SearchResult> {
-        self.require_blocks(tenant).await?;
         let (engine, tenant, progress) = (self.engine.clone(), tenant.clone(), progress.cloned());
-        self.run(async move { engine.search(&tenant, request, progress.as_ref()).await }).await
+        self.query(vec![tenant.clone()], async move {
+            engine.search(&tenant, request, progress.as_ref()).await
+        })
+        .await
     }
 
     async fn explain_search(
@@ -185,9 +191,11 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
         request: SearchRequest,
         analyze: bool,
     ) -> Result<String> {
-        self.require_blocks(tenant).await?;
         let (engine, tenant) = (self.engine.clone(), tenant.clone());
-        self.run(async move { engine.explain_search(&tenant, request, analyze).await }).await
+        self.query(vec![tenant.clone()], async move {
+            engine.explain_search(&tenant, request, analyze).await
+        })
+        .await
     }
 
     async fn metrics_of_tenants(
@@ -196,14 +204,11 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
         request: MetricsRequest,
         progress: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult> {
-        for tenant in tenants {
-            self.require_blocks(tenant).await?;
-        }
         let (engine, tenants, progress) =
             (self.engine.clone(), tenants.to_vec(), progress.cloned());
-        self.run(
-            async move { engine.metrics_of_tenants(&tenants, request, progress.as_ref()).await },
-        )
+        self.query(tenants.clone(), async move {
+            engine.metrics_of_tenants(&tenants, request, progress.as_ref()).await
+        })
         .await
     }
 
@@ -213,9 +218,11 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
         request: TagNamesRequest,
         progress: Option<&Progress<TagNames>>,
     ) -> Result<TagNames> {
-        self.require_blocks(tenant).await?;
         let (engine, tenant, progress) = (self.engine.clone(), tenant.clone(), progress.cloned());
-        self.run(async move { engine.tag_names(&tenant, request, progress.as_ref()).await }).await
+        self.query(vec![tenant.clone()], async move {
+            engine.tag_names(&tenant, request, progress.as_ref()).await
+        })
+        .await
     }
 
     async fn tag_values(
@@ -224,33 +231,47 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
         request: TagValuesRequest,
         progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
-        self.require_blocks(tenant).await?;
         let (engine, tenant, progress) = (self.engine.clone(), tenant.clone(), progress.cloned());
-        self.run(async move { engine.tag_values(&tenant, request, progress.as_ref()).await }).await
+        self.query(vec![tenant.clone()], async move {
+            engine.tag_values(&tenant, request, progress.as_ref()).await
+        })
+        .await
     }
 }
 
 #[async_trait]
 impl<S: SqlService> SqlService for OnQueryThreads<S> {
     async fn prepare(&self, tenant: &TenantId, text: &str) -> Result<SqlStatement> {
-        self.require_blocks(tenant).await?;
         let limits = self.overrides.limits(tenant).sql_limits();
         let (engine, tenant, text) = (self.engine.clone(), tenant.clone(), text.to_owned());
-        let statement = limits
-            .within_time(self.run(async move { engine.prepare(&tenant, &text).await }))
-            .await?;
+        let statement =
+            limits
+                .within_time(self.query(vec![tenant.clone()], async move {
+                    engine.prepare(&tenant, &text).await
+                }))
+                .await?;
         Ok(statement.on(self.threads.clone()).within(limits))
     }
 
     async fn tail(&self, tenant: &TenantId, request: TailRequest) -> Result<Tail> {
-        self.require_blocks(tenant).await?;
         let limits = self.overrides.limits(tenant).sql_limits();
         let (engine, tenant) = (self.engine.clone(), tenant.clone());
-        limits.within_time(self.run(async move { engine.tail(&tenant, request).await })).await
+        limits
+            .within_time(
+                self.query(
+                    vec![tenant.clone()],
+                    async move { engine.tail(&tenant, request).await },
+                ),
+            )
+            .await
     }
 
     async fn tail_pass(&self, tail: Tail) -> Result<(Tail, TailPass)> {
         let limits = self.overrides.limits(tail.tenant()).sql_limits();
-        limits.within_time(self.run(async move { tail.pass(limits).await })).await
+        limits
+            .within_time(
+                self.query(vec![tail.tenant().clone()], async move { tail.pass(limits).await }),
+            )
+            .await
     }
 }

@@ -8,6 +8,7 @@
 //! | `answer` | what is right, and what an engine said |
 //! | `shrink` | making a disagreement smaller |
 //! | `invariants` | windows and their parts, spans that move while they are counted |
+//! | `rollups` | queries that the counts per minute of settled blocks can answer |
 //! | `found` | cases that were answered wrong once |
 
 mod answer;
@@ -16,6 +17,7 @@ mod found;
 mod functions;
 mod invariants;
 mod queries;
+mod rollups;
 mod series;
 mod shrink;
 mod stages;
@@ -28,6 +30,7 @@ use answer::{Expected, Outcome};
 use futures::FutureExt;
 use queries::MetricsQueries;
 use rand::{Rng, SeedableRng, rngs::StdRng};
+pub use rollups::RollupCase;
 use skein_base::tenant::TenantId;
 use skein_query::{MetricsRequest, QueryService};
 use skein_traceql::{MetricsExpr, parse};

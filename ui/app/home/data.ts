@@ -384,8 +384,18 @@ export async function firstTrace(signal: AbortSignal): Promise<string | undefine
   return row && String(row.trace_id);
 }
 
+/** The latest span is first looked for this long before the end of the blocks. */
+const LATEST_MS = 600_000;
+
 /** The end of the latest span in Unix milliseconds; null if there is none at all. */
 async function latest(signal: AbortSignal): Promise<number | null> {
-  const [row] = await sql("SELECT max(last_seen) AS latest FROM services", signal);
-  return row?.latest === null || row === undefined ? null : Number(row.latest);
+  // The times of blocks cost little, and say where to look. Without a bound, all stored spans would be read.
+  const [block] = await sql("SELECT max(end_time) AS latest FROM system.blocks", signal);
+  const bounds =
+    typeof block?.latest === "number" ? [`WHERE start_time >= ${time(block.latest - LATEST_MS)}`, ""] : [""];
+  for (const bound of bounds) {
+    const [row] = await sql(`SELECT max(coalesce(end_time, start_time)) AS latest FROM spans ${bound}`, signal);
+    if (typeof row?.latest === "number") return row.latest;
+  }
+  return null;
 }

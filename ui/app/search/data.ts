@@ -176,10 +176,20 @@ export async function rowsStatement(
 ORDER BY ${name(order.column)} ${direction} NULLS LAST, span_id LIMIT ${limit}`;
 }
 
-export function tracesStatement(query: string, range: Range, box: Box | null, order: Order, limit: number): string {
+export async function tracesStatement(
+  query: string,
+  range: Range,
+  box: Box | null,
+  order: Order,
+  limit: number,
+): Promise<string> {
+  // Without bounds of its own, `traces` would read all stored spans. A long trace may begin well before the range.
+  const [row] = await sql(`SELECT min(trace_start_time) AS earliest FROM ${selected(query, range, box)}`);
+  const from = typeof row?.earliest === "number" ? row.earliest - 1 : range.from;
   const columns = "trace_id, root_service_name, root_name, start_time, duration_nanos, span_count, error_count";
   const direction = order.isDescending ? "DESC" : "ASC";
-  return `SELECT ${columns} FROM traces WHERE trace_id IN (SELECT trace_id FROM ${selected(query, range, box)})
+  return `SELECT ${columns} FROM traces WHERE start_time >= ${time(from)} AND start_time < ${time(range.to)}
+  AND trace_id IN (SELECT trace_id FROM ${selected(query, range, box)})
 ORDER BY ${name(order.column)} ${direction} NULLS LAST, trace_id LIMIT ${limit}`;
 }
 

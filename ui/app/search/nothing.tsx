@@ -2,7 +2,7 @@
 
 import { useEffect, useState } from "preact/hooks";
 import { searchWarning, sql } from "../ask/api.ts";
-import { text, within } from "../ask/sql.ts";
+import { text, time, within } from "../ask/sql.ts";
 import { usePlace } from "../place.ts";
 import { clock, count, type Range } from "../time.ts";
 import { change, print } from "../url.ts";
@@ -60,6 +60,19 @@ function PatternWarning({ query, range }: { query: string; range: Range }) {
   );
 }
 
+/** The latest match is looked for within these many hours, one after the other, and only then at all times. */
+const HOURS = [2, 24];
+
+/** The start of the latest match in Unix milliseconds; null if there is none at all. */
+async function latestMatch(query: string, signal: AbortSignal): Promise<number | null> {
+  const bounds = HOURS.map((hours) => `WHERE start_time >= ${time(Date.now() - hours * 3_600_000)}`);
+  for (const bound of [...bounds, ""]) {
+    const [row] = await sql(`SELECT max(start_time) AS latest FROM traceql(${text(query)}) ${bound}`, signal);
+    if (typeof row?.latest === "number") return row.latest;
+  }
+  return null;
+}
+
 /** Says where the latest match is, since most empty results have the wrong time. */
 export function Nothing({ query, range, utc }: { query: string; range: Range; utc: boolean }) {
   const { from, to } = range;
@@ -67,10 +80,7 @@ export function Nothing({ query, range, utc }: { query: string; range: Range; ut
   const [latest, setLatest] = useState<number | null | undefined>(undefined);
   useEffect(() => {
     const stop = new AbortController();
-    sql(`SELECT max(start_time) AS latest FROM traceql(${text(query)})`, stop.signal).then(
-      ([row]) => setLatest(row?.latest === null ? null : Number(row?.latest)),
-      () => setLatest(undefined),
-    );
+    latestMatch(query, stop.signal).then(setLatest, () => setLatest(undefined));
     return () => stop.abort();
   }, [query]);
   const end = Math.ceil((latest ?? 0) / 60_000) * 60_000 + 60_000;

@@ -26,8 +26,13 @@ const STATEMENTS: Record<string, string> = {
   // Leave out the questions of this page. They would fill the list.
   queries: "SELECT * FROM system.queries WHERE text NOT LIKE '%system.%' ORDER BY time DESC",
 };
-/** Blocks in the picture; the table has all. */
-const DRAWN = 200;
+/** The newest blocks in the picture, and in the table. */
+const [DRAWN, LISTED] = [200, 5000];
+/** Finding the live spans means counting all. This is done only up to this many stored spans. */
+const COUNTED_MAX = 20_000_000;
+const TOTALS = `SELECT count(*) AS blocks, sum(spans - hidden_spans) AS spans, sum(bytes) AS bytes,
+  count(*) FILTER (WHERE NOT settled) AS unsettled, min(created_time) FILTER (WHERE NOT settled) AS oldest, now() AS asked
+FROM system.blocks`;
 
 export function Engine() {
   const place = usePlace();
@@ -51,11 +56,13 @@ export function Engine() {
   );
 }
 
-/** Returns the rows of a statement. Asks again when the tenant changes. */
+/** Returns the rows of a statement, or none for an empty one. Asks again when the tenant changes. */
 function useRows(statement: string): { rows: Row[] | null; problem: string } {
   const { tenant } = usePlace().params;
   const [state, setState] = useState<{ rows: Row[] | null; problem: string }>({ rows: null, problem: "" });
   useEffect(() => {
+    setState({ rows: null, problem: "" });
+    if (!statement) return;
     const stop = new AbortController();
     sql(statement, stop.signal).then(
       (rows) => setState({ rows, problem: "" }),
@@ -95,11 +102,28 @@ function Missing({ rows, problem }: { rows: Row[] | null; problem: string }) {
 const numberOf = (row: Row, column: string) => Number(row[column] ?? 0);
 const sumOf = (rows: Row[], column: string) => rows.reduce((sum, row) => sum + numberOf(row, column), 0);
 
+/** Says how many blocks are in no period yet, and for how long the oldest has waited. */
+function Unsettled({ totals }: { totals: Row }) {
+  const blocks = numberOf(totals, "unsettled");
+  if (blocks === 0) return <p class="quiet">All blocks are settled.</p>;
+  const seconds = Math.max(1, Math.round((numberOf(totals, "asked") - numberOf(totals, "oldest")) / 1000));
+  return (
+    <p class="quiet">
+      {blocks === 1 ? "1 block is not settled yet. It" : `${count(blocks)} blocks are not settled yet. The oldest`} was
+      written <b>{duration(seconds * 1e9)}</b> ago.
+    </p>
+  );
+}
+
 function Blocks() {
   const place = usePlace();
-  const { rows, problem } = useRows(STATEMENTS.blocks);
-  const live = useRows("SELECT count(*) AS spans, min(start_time) AS first FROM spans").rows?.[0];
-  if (!rows || rows.length === 0) {
+  const { rows, problem } = useRows(`${STATEMENTS.blocks} DESC LIMIT ${LISTED}`);
+  const sums = useRows(TOTALS);
+  const totals = sums.rows?.[0];
+  const isSmall = totals && numberOf(totals, "spans") <= COUNTED_MAX;
+  const live = useRows(isSmall ? "SELECT count(*) AS spans FROM spans" : "").rows?.[0];
+  if (!rows || !totals) return <Missing rows={null} problem={problem || sums.problem} />;
+  if (rows.length === 0) {
     return (
       <>
         {live && (
@@ -118,16 +142,19 @@ function Blocks() {
   ];
   const largest = Math.max(...rows.map((row) => numberOf(row, "bytes")));
   const at = (ms: number) => (100 * (ms - from)) / Math.max(1, to - from);
-  const unwritten = live ? numberOf(live, "spans") - sumOf(rows, "spans") : 0;
+  const unwritten = live ? numberOf(live, "spans") - numberOf(totals, "spans") : 0;
+  const blocks = numberOf(totals, "blocks");
   return (
     <>
       <h2 class="say-large">
-        {count(rows.length)} {rows.length === 1 ? "block has" : "blocks have"} {count(sumOf(rows, "spans"))} spans in{" "}
-        {bytes(sumOf(rows, "bytes"))}
+        {count(blocks)} {blocks === 1 ? "block has" : "blocks have"} {count(numberOf(totals, "spans"))} spans in{" "}
+        {bytes(numberOf(totals, "bytes"))}
         {unwritten > 0 && <>, {count(unwritten)} more are live</>}
       </h2>
+      <Unsettled totals={totals} />
+      {blocks > rows.length && <p class="quiet">The table has the newest {count(rows.length)}.</p>}
       <section class="card blocks" aria-hidden="true">
-        {rows.slice(-DRAWN).map((row) => {
+        {rows.slice(0, DRAWN).map((row) => {
           const left = at(numberOf(row, "start_time"));
           return (
             <i
@@ -156,7 +183,13 @@ function Blocks() {
             figure("spans", "Spans"),
             figure("traces", "Traces"),
             figure("row_groups", "Row groups"),
-            figure("compaction_level", "Level"),
+            figure("hidden_spans", "Hidden spans"),
+            {
+              key: "settled",
+              name: "Settled",
+              value: (row) => row.settled,
+              cell: (row) => (row.settled === "true" ? "yes" : "no"),
+            },
             { key: "block_id", name: "Block", tone: () => "mono quiet", cell: (row) => row.block_id },
           ]}
           rows={rows}

@@ -114,7 +114,7 @@ export function Search() {
   const order = parseOrder(place.params.sort ?? SLOWEST_FIRST);
   const statement = (limit: number) =>
     as === "traces"
-      ? Promise.resolve(tracesStatement(query, within, box, order, limit))
+      ? tracesStatement(query, within, box, order, limit)
       : rowsStatement(query, within, box, attributesAmong(columnsOf(chosen, named)), order, limit);
   return (
     <div class={`search${isBusy ? " waiting" : ""}`}>

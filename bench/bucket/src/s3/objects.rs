@@ -5,7 +5,7 @@ use axum::{
     http::{HeaderMap, Response, StatusCode, header},
 };
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::TryStreamExt;
 use object_store::{
     Error as StoreError, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
     UpdateVersion, path::Path,
@@ -37,7 +37,10 @@ pub(super) async fn list(store: &dyn ObjectStore, query: &Parameters) -> Answer 
             Some(start) => store.list_with_offset(prefix.as_ref(), start),
             None => store.list(prefix.as_ref()),
         };
-        (objects.take(PAGE_OBJECTS + 1).try_collect::<Vec<ObjectMeta>>().await?, Vec::new())
+        let mut objects: Vec<ObjectMeta> = objects.try_collect().await?;
+        // A folder is listed in any order, but a page begins after the last key of the one before.
+        objects.sort_unstable_by(|a, b| a.location.cmp(&b.location));
+        (objects, Vec::new())
     };
     let mut xml = String::from("<ListBucketResult>");
     for object in objects.iter().take(page) {

@@ -2,8 +2,12 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod roots;
+
+use futures::TryStreamExt;
 use object_store::{ObjectStoreExt, memory::InMemory, path::Path};
 use skein_bucket::slow::{Delay, SlowStore};
+use skein_spans::BlockId;
 use skein_store::{DurableLocal, MeteredStore, StoreMetrics};
 use skein_testkit::{
     faults::{FailingStore, LastChange},
@@ -14,10 +18,11 @@ use super::*;
 use crate::{
     CatalogMetrics,
     examples::{block, id, tenant},
+    index::{self, Entry},
     meta::{DATA_NAME, META_NAME, NO_COMPACTION_NAME, mark_compacted, object_path, write_meta},
 };
 
-fn poller(store: Arc<dyn ObjectStore>) -> Poller {
+pub(super) fn poller(store: Arc<dyn ObjectStore>) -> Poller {
     poller_with(store, &StorageSettings::default())
 }
 
@@ -91,10 +96,11 @@ async fn a_second_poll_reads_only_new_metas() {
     let poller = poller(store.clone());
     poller.poll_once().await.unwrap();
     let version = poller.catalog.snapshot(&tenant()).version;
-    assert_eq!((metrics.requests("GET"), metrics.requests("LIST")), (4, 2));
+    // Each poll asks for the root, and lists tenants, markers and the folder.
+    assert_eq!((metrics.requests("GET"), metrics.requests("LIST")), (5, 3));
 
     poller.poll_once().await.unwrap();
-    assert_eq!((metrics.requests("GET"), metrics.requests("LIST")), (4, 4));
+    assert_eq!((metrics.requests("GET"), metrics.requests("LIST")), (6, 6));
     assert_eq!(
         poller.catalog.snapshot(&tenant()).version,
         version,
@@ -106,7 +112,7 @@ async fn a_second_poll_reads_only_new_metas() {
     mark_compacted(&*store, &block(1, 0, 10)).await.unwrap();
     store.delete(&object_path(&tenant(), id(2), META_NAME)).await.unwrap();
     poller.poll_once().await.unwrap();
-    assert_eq!((metrics.requests("GET"), live(&poller)), (5, vec![id(3), id(4)]));
+    assert_eq!((metrics.requests("GET"), live(&poller)), (8, vec![id(3), id(4)]));
 }
 
 /// Returns the poller of a process that starts on `store`.
@@ -116,7 +122,7 @@ fn starting(store: Arc<dyn ObjectStore>) -> Poller {
 }
 
 #[tokio::test]
-async fn a_thousand_blocks_are_known_after_four_requests_in_a_row() {
+async fn a_thousand_blocks_are_known_from_an_old_index_after_a_few_requests() {
     let inner = Arc::new(InMemory::new());
     let add = async |number: u128| {
         for name in [DATA_NAME, "index", "bloom-0"] {
@@ -127,9 +133,13 @@ async fn a_thousand_blocks_are_known_after_four_requests_in_a_row() {
     for number in 0..1000 {
         add(number).await;
     }
-    let first = starting(inner.clone());
-    first.poll_once().await.unwrap();
-    first.write_indexes().await;
+    let objects: Vec<_> = inner.list(None).try_collect().await.unwrap();
+    let metas = objects.iter().filter(|object| object.location.filename() == Some(META_NAME));
+    let entry = |(number, object)| Entry {
+        written_unix_nano: crate::listing::written_unix_nano(object),
+        meta: Arc::new(block(number, 0, 10)),
+    };
+    index::tests::write(&*inner, &(0..).zip(metas).map(entry).collect::<Vec<_>>()).await;
     // Now blocks are added, removed and replaced, and one meta is written again.
     for number in 1000..1020 {
         add(number).await;
@@ -145,8 +155,7 @@ async fn a_thousand_blocks_are_known_after_four_requests_in_a_row() {
     let second = starting(store.clone());
     let (report, traffic) = store.during(second.poll_once()).await;
     assert_eq!(report.unwrap().unreadable_blocks, 0);
-    assert!(traffic.chain.len() <= 4, "{traffic:?}");
-    assert!(traffic.requests < 40, "{traffic:?}");
+    assert!(traffic.requests < 45, "{traffic:?}");
 
     // A process without an index must find the same blocks. Of the first 1000, four are not live
     // any more: block 1 was marked as compacted, block 2 has lost its meta, and blocks 3 and 4 were
@@ -158,25 +167,6 @@ async fn a_thousand_blocks_are_known_after_four_requests_in_a_row() {
     assert_eq!(list(&second), list(&third));
     assert_eq!(list(&second).live().len(), 1000 - 4 + 20 + 1);
     assert_eq!(list(&second).live()[0].max_end_unix_nano, 77_000_000_000);
-}
-
-#[tokio::test]
-async fn the_index_follows_and_goes_with_the_last_block() {
-    let store = Arc::new(InMemory::new());
-    let has_index = async || store.head(&Path::from("acme/metas.jsonl.zst")).await.is_ok();
-    for number in 0..100 {
-        write_meta(&*store, &block(number, 0, 10)).await.unwrap();
-    }
-    let poller = starting(store.clone());
-    poller.poll_once().await.unwrap();
-    poller.write_indexes().await;
-    assert!(has_index().await);
-    for number in 0..100 {
-        store.delete(&object_path(&tenant(), id(number), META_NAME)).await.unwrap();
-    }
-    poller.poll_once().await.unwrap();
-    poller.write_indexes().await;
-    assert!(!has_index().await);
 }
 
 #[tokio::test]
@@ -204,25 +194,29 @@ async fn a_tenant_whose_blocks_are_gone_is_forgotten() {
 }
 
 #[tokio::test]
-async fn the_loop_polls_in_each_period_and_stops() {
+async fn a_process_that_keeps_no_views_forgets_them() {
     let store = Arc::new(InMemory::new());
-    let mut poller = poller(store.clone());
-    poller.interval = Duration::from_millis(1);
-    let poller = Arc::new(poller);
-    let (stop, stopped) = watch::channel(false);
-    let task = tokio::spawn({
-        let poller = poller.clone();
-        async move { poller.run(stopped).await }
-    });
     write_meta(&*store, &block(1, 0, 10)).await.unwrap();
-    let seen = async {
-        while live(&poller).is_empty() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), seen).await.expect("the block is seen");
-    stop.send(true).unwrap();
-    tokio::time::timeout(Duration::from_secs(10), task).await.expect("it stops").unwrap();
+    let poller = Poller { recent_block_age: Duration::ZERO, ..poller(store) };
+    poller.refresh_if_old(&tenant()).await.unwrap();
+    poller.tidy(true);
+    assert_eq!(live(&poller), [id(1)]);
+    poller.tidy(false);
+    assert!(poller.catalog.tenants().is_empty());
+    poller.refresh_if_old(&tenant()).await.unwrap();
+    assert_eq!(live(&poller), [id(1)]);
+}
+
+#[tokio::test]
+async fn only_a_single_process_keeps_an_old_view_when_the_store_fails() {
+    for is_in_cluster in [false, true] {
+        let inner = Arc::new(InMemory::new());
+        let store = Arc::new(FailingStore::new(inner, i64::MAX, LastChange::Lost));
+        let poller = Poller { interval: Duration::ZERO, is_in_cluster, ..poller(store.clone()) };
+        poller.refresh_if_old(&tenant()).await.unwrap();
+        store.repair(-1);
+        assert_eq!(poller.refresh_if_old(&tenant()).await.is_err(), is_in_cluster);
+    }
 }
 
 /// After a long pause, blocks that were written meanwhile must be found before a query is
@@ -234,9 +228,9 @@ async fn an_old_catalog_is_refreshed_and_a_new_one_is_not() {
         write_meta(&*store, &block(1, 0, 10)).await.unwrap();
         let mut poller = self::poller(store.clone());
         poller.interval = poll;
-        poller.refresh_tenant_if_old(&tenant()).await.unwrap();
+        poller.refresh_if_old(&tenant()).await.unwrap();
         write_meta(&*store, &block(2, 0, 10)).await.unwrap();
-        poller.refresh_tenant_if_old(&tenant()).await.unwrap();
+        poller.refresh_if_old(&tenant()).await.unwrap();
         assert_eq!(live(&poller).len(), expected, "{poll:?}");
     }
 }
@@ -276,19 +270,19 @@ async fn a_tenant_that_cannot_be_listed_fails_only_its_own_queries() {
     let obstacle = folder.path().join("broken/a\u{1}b");
     std::fs::write(&obstacle, "").unwrap();
     let poller = poller(store);
-    poller.refresh_tenant_if_old(&tenant()).await.unwrap();
+    poller.refresh_if_old(&tenant()).await.unwrap();
     assert_eq!(live(&poller), [id(1)]);
-    let error = poller.refresh_tenant_if_old(&broken).await.unwrap_err();
+    let error = poller.refresh_if_old(&broken).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
 
     std::fs::remove_file(&obstacle).unwrap();
-    poller.retrying.lock().await.clear();
-    poller.refresh_tenant_if_old(&broken).await.unwrap();
+    poller.tenant(&broken).facts.lock().failed = None;
+    poller.refresh_if_old(&broken).await.unwrap();
     assert_eq!(poller.catalog.snapshot(&broken).blocklist.live().len(), 1);
     // A single failed poll does not make a new list old.
     std::fs::write(&obstacle, "").unwrap();
     assert_eq!(poller.poll_once().await.unwrap().failed_tenants.len(), 1);
-    poller.refresh_tenant_if_old(&broken).await.unwrap();
+    poller.refresh_if_old(&broken).await.unwrap();
 }
 
 #[tokio::test]
@@ -303,11 +297,11 @@ async fn a_tenant_whose_listing_hangs_delays_only_its_own_queries() {
         while live(&poller).is_empty() {
             tokio::task::yield_now().await;
         }
-        assert!(matches!(poller.refresh_tenant_if_old(&tenant()).now_or_never(), Some(Ok(()))));
-        assert!(poller.refresh_tenant_if_old(&slow).now_or_never().is_none());
+        assert!(matches!(poller.refresh_if_old(&tenant()).now_or_never(), Some(Ok(()))));
+        assert!(poller.refresh_if_old(&slow).now_or_never().is_none());
         store.release();
     };
     let (report, ()) = tokio::join!(poller.poll_once(), queries);
     assert_eq!(report.unwrap().tenants, 2);
-    assert!(matches!(poller.refresh_tenant_if_old(&slow).now_or_never(), Some(Ok(()))));
+    assert!(matches!(poller.refresh_if_old(&slow).now_or_never(), Some(Ok(()))));
 }

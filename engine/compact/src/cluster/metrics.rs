@@ -1,7 +1,7 @@
 //! The metrics that Tempo's backend scheduler and backend worker have, with the same names.
 
 use std::{
-    collections::{HashMap, HashSet, VecDeque},
+    collections::{HashMap, HashSet},
     sync::Arc,
 };
 
@@ -15,16 +15,12 @@ use skein_base::{
     tenant::TenantId,
 };
 
-use super::state::OpenMerge;
-use crate::Job;
-
-/// The only kind of job that the scheduler hands out. The text is that of Tempo.
+/// The type of all jobs that the scheduler hands out. The text is that of Tempo.
 const JOB_TYPE: &str = "JOB_TYPE_COMPACTION";
 /// The label of the tenants, and of the workers, beyond the limit.
 const OTHERS: &str = "others";
-const NANOS_PER_SECOND: f64 = 1e9;
 
-/// The metrics of a [`ClusterScheduler`](super::ClusterScheduler).
+/// The metrics of a [`Scheduler`](crate::Scheduler) in a cluster.
 #[derive(Debug, Clone)]
 pub struct SchedulerMetrics {
     created: IntCounterVec,
@@ -57,42 +53,34 @@ impl SchedulerMetrics {
             Ok(TenantGauges { gauges, shown: Arc::default() })
         };
         Ok(Self {
-            created: counters("jobs_created_total", "Merges begun", &of_jobs)?,
-            created_merges: counters("compaction_jobs_created_total", "Merges begun", &["tenant"])?,
-            completed: counters(
-                "jobs_completed_total",
-                "Merges whose output is in the store",
-                &of_jobs,
-            )?,
-            failed: counters(
-                "jobs_failed_total",
-                "Merges that a worker reported as failed",
-                &of_jobs,
-            )?,
+            created: counters("jobs_created_total", "Jobs begun", &of_jobs)?,
+            created_merges: counters("compaction_jobs_created_total", "Jobs begun", &["tenant"])?,
+            completed: counters("jobs_completed_total", "Jobs that have taken effect", &of_jobs)?,
+            failed: counters("jobs_failed_total", "Jobs that failed or were given up", &of_jobs)?,
             dropped: counters(
                 "jobs_dropped_total",
-                "Planned merges whose blocks had changed before a worker asked",
+                "Jobs that were refused, because the root had changed",
                 &of_jobs,
             )?,
             retried: counters(
                 "jobs_retry_total",
-                "Merges given to another worker, or again to the same",
+                "Jobs that were given up, because their worker fell silent or started again",
                 &["tenant", "job_type", "worker_id"],
             )?,
             not_found: counters(
                 "jobs_not_found_total",
-                "Requests of workers when there was nothing to merge",
+                "Requests of workers when there was no job",
                 &["worker_id"],
             )?,
-            active: gauges("jobs_active", "Merges handed out")?,
-            pending: gauges("jobs_pending", "Merges that wait for a worker")?,
+            active: gauges("jobs_active", "Jobs handed out")?,
+            pending: gauges("jobs_pending", "Jobs that wait for a worker")?,
             outstanding_blocks: registry.gauge(
                 "tempo_compactor_outstanding_blocks",
                 "Blocks of all tenants that wait for a worker",
             )?,
             seconds: registry.histograms(
                 &named("job_duration_seconds"),
-                "Time from handing out a merge to its end, in seconds",
+                "Time from handing out a job to its end, in seconds",
                 &exponential_buckets(0.25, 2., 14),
                 &["job_type"],
             )?,
@@ -114,39 +102,37 @@ impl SchedulerMetrics {
         })
     }
 
-    /// Counts a merge that was given to a worker.
-    pub(super) fn handed_out(&self, open: &OpenMerge, is_repeated: bool) {
-        let tenant = self.tenants.label(open.merge.tenant.as_str());
-        if is_repeated {
-            let worker = self.workers.label(open.worker.as_deref().unwrap_or_default());
-            self.retried.with_label_values(&[tenant, JOB_TYPE, worker]).inc();
-        } else {
-            self.created.with_label_values(&[tenant, JOB_TYPE]).inc();
-            self.created_merges.with_label_values(&[tenant]).inc();
-        }
+    /// Counts a job that was given to a worker.
+    pub(crate) fn handed_out(&self, tenant: &TenantId) {
+        self.count(&self.created, tenant);
+        self.created_merges.with_label_values(&[self.tenants.label(tenant.as_str())]).inc();
     }
 
-    pub(super) fn completed(&self, open: &OpenMerge, now_unix_nano: u64) {
-        self.count(&self.completed, &open.merge.tenant);
-        let nanos = now_unix_nano.saturating_sub(open.since_unix_nano);
-        self.seconds.with_label_values(&[JOB_TYPE]).observe(nanos as f64 / NANOS_PER_SECOND);
+    pub(crate) fn given_up(&self, tenant: &TenantId, worker: &str) {
+        let (tenant, worker) = (self.tenants.label(tenant.as_str()), self.workers.label(worker));
+        self.retried.with_label_values(&[tenant, JOB_TYPE, worker]).inc();
     }
 
-    pub(super) fn failed(&self, tenant: &TenantId) {
+    pub(crate) fn completed(&self, tenant: &TenantId, seconds: f64) {
+        self.count(&self.completed, tenant);
+        self.seconds.with_label_values(&[JOB_TYPE]).observe(seconds);
+    }
+
+    pub(crate) fn failed(&self, tenant: &TenantId) {
         self.count(&self.failed, tenant);
     }
 
-    pub(super) fn dropped(&self, tenant: &TenantId) {
+    pub(crate) fn dropped(&self, tenant: &TenantId) {
         self.count(&self.dropped, tenant);
     }
 
-    pub(super) fn not_found(&self, worker: &str) {
+    pub(crate) fn not_found(&self, worker: &str) {
         self.not_found.with_label_values(&[self.workers.label(worker)]).inc();
     }
 
     /// Counts a write of the state object. `written` is the size of the object, or None if another
     /// process has become the scheduler.
-    pub(super) fn add_write(&self, written: &Result<Option<usize>>) {
+    pub(crate) fn add_write(&self, written: &Result<Option<usize>>) {
         self.writes.inc();
         match written {
             Ok(Some(bytes)) => self.state_bytes.observe(*bytes as f64),
@@ -154,14 +140,18 @@ impl SchedulerMetrics {
         }
     }
 
-    /// Shows how many merges are handed out, and how many wait.
-    pub(super) fn set_merges(&self, open: &[OpenMerge], planned: &VecDeque<(TenantId, Job)>) {
+    /// Shows the jobs that are handed out and those that wait, each by its tenant, and the number of
+    /// blocks in the latter.
+    pub(crate) fn set_jobs<'a>(
+        &self,
+        open: impl Iterator<Item = &'a TenantId>,
+        planned: impl Iterator<Item = &'a TenantId>,
+        planned_blocks: usize,
+    ) {
         let label = |tenant: &TenantId| self.tenants.label(tenant.as_str()).to_owned();
-        let handed_out = open.iter().filter(|open| open.worker.is_some());
-        self.active.set(handed_out.map(|open| label(&open.merge.tenant)));
-        self.pending.set(planned.iter().map(|(tenant, _)| label(tenant)));
-        let blocks: usize = planned.iter().map(|(_, job)| job.inputs.len()).sum();
-        self.outstanding_blocks.set(blocks as i64);
+        self.active.set(open.map(label));
+        self.pending.set(planned.map(label));
+        self.outstanding_blocks.set(planned_blocks as i64);
     }
 
     fn count(&self, counters: &IntCounterVec, tenant: &TenantId) {
@@ -169,7 +159,7 @@ impl SchedulerMetrics {
     }
 }
 
-/// A gauge that counts merges per tenant.
+/// A gauge that counts jobs per tenant.
 #[derive(Debug, Clone)]
 struct TenantGauges {
     gauges: IntGaugeVec,
@@ -177,11 +167,11 @@ struct TenantGauges {
 }
 
 impl TenantGauges {
-    /// Shows the number of merges per tenant. `merges` yields the tenant of each merge. The series
-    /// of tenants without merges are removed last, so that no reader sees a sum that is too low.
-    fn set(&self, merges: impl Iterator<Item = String>) {
+    /// Shows the number of jobs per tenant. `jobs` yields the tenant of each job. The series
+    /// of tenants without jobs are removed last, so that no reader sees a sum that is too low.
+    fn set(&self, jobs: impl Iterator<Item = String>) {
         let mut counts = HashMap::<String, i64>::new();
-        merges.for_each(|tenant| *counts.entry(tenant).or_default() += 1);
+        jobs.for_each(|tenant| *counts.entry(tenant).or_default() += 1);
         for (tenant, count) in &counts {
             self.gauges.with_label_values(&[tenant, JOB_TYPE]).set(*count);
         }
@@ -194,7 +184,7 @@ impl TenantGauges {
     }
 }
 
-/// The metrics of [`Worker`](super::Worker)s. All workers of a process share them.
+/// The metrics of [`Worker`](crate::Worker)s. All workers of a process share them.
 #[derive(Debug, Clone)]
 pub struct WorkerMetrics {
     jobs: IntCounter,
@@ -207,23 +197,23 @@ impl WorkerMetrics {
     pub fn new(registry: &Registry) -> Result<Self> {
         let named = |name: &str| format!("tempo_backend_worker_{name}");
         Ok(Self {
-            jobs: registry.counter(&named("jobs_total"), "Merges received")?,
+            jobs: registry.counter(&named("jobs_total"), "Jobs received")?,
             bad_jobs: registry.counters(
                 &named("bad_jobs_received_total"),
-                "Answers of the scheduler that are no merge",
+                "Answers of the scheduler that are no job",
                 &["status"],
             )?,
             retries: registry
-                .counter(&named("call_retries_total"), "Requests for a merge that failed")?,
+                .counter(&named("call_retries_total"), "Requests for a job that failed")?,
         })
     }
 
-    pub(super) fn add_job(&self) {
+    pub(crate) fn add_job(&self) {
         self.jobs.inc();
     }
 
-    /// Counts a request for a merge that failed.
-    pub(super) fn add_failed_request(&self, error: &Error) {
+    /// Counts a request for a job that failed.
+    pub(crate) fn add_failed_request(&self, error: &Error) {
         if error.kind() == ErrorKind::Data {
             self.bad_jobs.with_label_values(&["invalid"]).inc();
         }

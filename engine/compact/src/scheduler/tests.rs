@@ -1,220 +1,276 @@
+//! Drives schedulers over real small blocks, and reads the result as a new process would.
+
 #![allow(clippy::unwrap_used)]
+
 use std::{
-    sync::atomic::{AtomicU32, Ordering},
-    time::Duration,
+    ops::Range,
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use futures::TryStreamExt;
 use object_store::{ObjectStoreExt, memory::InMemory};
-use skein_base::clock::{SystemClock, TestClock};
-use skein_catalog::{
-    CatalogMetrics,
-    examples::{SECOND, block, id, tenant},
-    meta::META_NAME,
+use skein_base::{
+    clock::{SystemClock, TestClock},
+    error::ErrorKind,
 };
-use skein_store::StorageSettings;
+use skein_blocks::native::{put::put_block, writer::write_block};
+use skein_catalog::{
+    BlockMeta, CatalogMetrics,
+    examples::{SECOND, block, id, tenant},
+    markers::write_marker,
+    meta::{
+        COMPACTED_META_NAME, DATA_NAME, META_NAME, delete_block, mark_compacted, object_path,
+        write_meta,
+    },
+    period::period_path,
+    root::{Root, root_path},
+    tempo::{TempoFormat, TempoVersion},
+};
+use skein_spans::{
+    builder::{SpanBuilder, SpanFields},
+    gather::OrderedSpans,
+    schema::ColumnPolicy,
+};
+use skein_store::{MeteredStore, StorageSettings, StoreMetrics};
 use skein_testkit::faults::{FailingStore, LastChange};
 
 use super::*;
-use crate::span_lists::{ListMerger, PART_SPANS, of_tempo, visible_spans, write_block};
+use crate::{
+    Urger, Worker,
+    cluster::{IngesterLogs, WorkerMetrics},
+    jobs::Work,
+};
 
-/// A process: the state that a crash destroys.
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// A store and the time, which all processes share.
+struct World {
+    store: Arc<dyn ObjectStore>,
+    clock: Arc<TestClock>,
+    settings: CompactionSettings,
+}
+
+/// The state that a crash destroys.
 struct Process {
+    parts: SchedulerParts,
     scheduler: Scheduler,
-    catalog: Arc<Catalog>,
-    poller: Arc<Poller>,
-    merger: Arc<ListMerger>,
-    stop: watch::Sender<bool>,
+    runner: JobRunner,
 }
 
 impl Process {
-    fn new(
-        store: Arc<dyn ObjectStore>,
-        clock: Arc<dyn Clock>,
-        hangs: bool,
-        settings: CompactionSettings,
-    ) -> Self {
-        let registry = prometheus::Registry::new();
-        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&registry).unwrap()));
-        let poller =
-            Arc::new(Poller::new(store.clone(), catalog.clone(), &StorageSettings::default()));
-        let merger = Arc::new(ListMerger::new(store.clone(), hangs));
-        let metrics = CompactionMetrics::new(&registry).unwrap();
-        let scheduler = Scheduler::new(
-            store,
-            catalog.clone(),
-            poller.clone(),
-            merger.clone(),
-            clock,
-            settings,
-            metrics,
-        );
-        Self { scheduler, catalog, poller, merger, stop: watch::channel(false).0 }
+    fn new(parts: SchedulerParts) -> Self {
+        Self { scheduler: Scheduler::new(parts.clone()), runner: parts.runner(), parts }
     }
 
-    async fn start(store: Arc<dyn ObjectStore>, clock: Arc<dyn Clock>) -> Self {
-        Self::start_with(store, clock, CompactionSettings::default()).await
+    async fn cycle(&self) -> CycleReport {
+        self.scheduler.run_cycle_with(&self.runner).await
     }
 
-    async fn start_with(
-        store: Arc<dyn ObjectStore>,
-        clock: Arc<dyn Clock>,
-        settings: CompactionSettings,
-    ) -> Self {
-        let process = Self::new(store, clock, false, settings);
-        process.poller.poll_once().await.unwrap();
-        process
+    async fn settle(&self) -> Result<()> {
+        self.scheduler.settle_now(&tenant(), &self.runner).await
     }
 
-    async fn cycle(&mut self) -> CycleReport {
-        let stop = self.stop.subscribe();
-        self.scheduler.run_cycle(&stop).await
+    /// Begins a cycle, and takes its turns without running a job.
+    async fn plan(&self) {
+        let shared = &self.scheduler.0;
+        shared.survey().await.unwrap();
+        loop {
+            let Some(turn) = shared.tenants.lock().next_turn() else { return };
+            shared.take_turn(turn).await.unwrap();
+        }
     }
 
-    async fn visible(&self, store: &dyn ObjectStore) -> Vec<u32> {
-        visible_spans(store, &self.catalog).await
-    }
-
-    fn live(&self) -> Vec<BlockId> {
-        self.catalog.snapshot(&tenant()).blocklist.live().iter().map(|block| block.id).collect()
+    fn next(&self, worker: &str) -> Option<Job> {
+        let shared = &self.scheduler.0;
+        shared.board.lock().hand_out(worker, None, shared.now())
     }
 }
 
-/// Writes five blocks of ten spans in one recent window. Four of them are merged. After this no
-/// merge is possible, at first because the levels differ, and later because the sizes do.
-async fn five_blocks(store: &dyn ObjectStore, now: u64) {
-    let now_seconds = now / SECOND;
-    for number in 0..5 {
-        let spans: Vec<u32> = (number * 10..number * 10 + 10).collect();
-        let mut meta = block(u128::from(number) + 1, now_seconds - 60, now_seconds);
-        meta.data_bytes = if number == 4 { 10_000 } else { 100 };
-        write_block(store, meta, &spans).await;
+impl World {
+    /// Begins at the next midnight: the store dates its objects by the real time.
+    fn new() -> Self {
+        let day = nanos(24 * HOUR);
+        let clock = Arc::new(TestClock::new((SystemClock.now_unix_nano() / day + 1) * day));
+        Self { store: Arc::new(InMemory::new()), clock, settings: CompactionSettings::default() }
+    }
+
+    fn parts_on(&self, store: Arc<dyn ObjectStore>) -> SchedulerParts {
+        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+        let poller = Poller::new(store.clone(), catalog.clone(), &StorageSettings::default());
+        let (clock, settings) = (self.clock.clone(), self.settings.clone());
+        SchedulerParts::single(store, catalog, Arc::new(poller), clock, settings).unwrap()
+    }
+
+    fn parts(&self) -> SchedulerParts {
+        self.parts_on(self.store.clone())
+    }
+
+    fn start(&self) -> Process {
+        Process::new(self.parts())
+    }
+
+    /// Starts a process that keeps small blocks apart.
+    fn start_without_merging(&self) -> Process {
+        let own = TenantCompaction { compaction_disabled: true, ..Default::default() };
+        Process::new(SchedulerParts { tenants: Arc::new(own), ..self.parts() })
+    }
+
+    fn start_in_cluster(&self, has_old: &Arc<AtomicBool>, logs: &Arc<Logs>) -> Process {
+        let has_old = has_old.clone();
+        let has_old_members = Arc::new(move || has_old.load(Ordering::SeqCst));
+        let cluster = Some(ClusterParts { logs: logs.clone(), has_old_members });
+        Process::new(SchedulerParts { cluster, ..self.parts() })
+    }
+
+    /// Writes a block without a marker. It has the span `span` of each of `traces`.
+    async fn restore(&self, traces: Range<u128>, span: u8) -> BlockMeta {
+        let (mut builder, now) = (SpanBuilder::default(), self.clock.now_unix_nano());
+        let (resource, scope) = (builder.resource(None, b""), builder.scope(None, b""));
+        for trace in traces {
+            builder.begin_span();
+            let fields = SpanFields {
+                trace_id: (trace + 1).to_be_bytes(),
+                span_id: [span; 8],
+                start_unix_nano: now - SECOND,
+                end_unix_nano: now,
+                ..SpanFields::default()
+            };
+            builder.finish_span(resource, scope, &fields);
+        }
+        let objects = write_block(&OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK));
+        let meta = put_block(&*self.store, &tenant(), BlockId::random(), objects.unwrap()).await;
+        let meta = BlockMeta { created_unix_nano: now, ..meta.unwrap() };
+        write_meta(&*self.store, &meta).await.unwrap();
+        meta
+    }
+
+    async fn ingest(&self, traces: Range<u128>, span: u8) -> BlockMeta {
+        let meta = self.restore(traces, span).await;
+        write_marker(&*self.store, &tenant(), meta.id).await.unwrap();
+        meta
+    }
+
+    async fn root(&self) -> Option<Root> {
+        Root::read(&*self.store, &tenant()).await.unwrap().map(|(root, _)| root)
+    }
+
+    /// Returns the number of objects whose path has `part`.
+    async fn count(&self, part: &str) -> usize {
+        let objects: Vec<_> = self.store.list(None).try_collect().await.unwrap();
+        objects.iter().filter(|object| object.location.as_ref().contains(part)).count()
+    }
+
+    /// Returns the visible rows of the settled blocks, and the rows of the unsettled ones.
+    async fn rows(&self) -> (u64, u64) {
+        let SchedulerParts { catalog, poller, .. } = self.parts();
+        poller.refresh(&tenant()).await.unwrap();
+        let (view, mut settled) = (catalog.snapshot(&tenant()), 0);
+        let all = view.root.as_ref().map(|root| root.periods.clone()).unwrap_or_default();
+        let periods = catalog.periods(&self.store);
+        for visible in periods.visible(&tenant(), &all, &all, &|_| true).await.unwrap() {
+            self.store.head(&visible.block.meta.object_path(DATA_NAME)).await.unwrap();
+            let hidden: u64 = visible.hidden.ranges().iter().map(|it| it.end - it.start).sum();
+            settled += visible.block.meta.total_spans - hidden;
+        }
+        (settled, view.blocklist.live().iter().map(|block| block.total_spans).sum())
+    }
+
+    /// Returns the sum of the traces of all settled and live blocks.
+    async fn traces(&self) -> u64 {
+        let SchedulerParts { catalog, poller, .. } = self.parts();
+        poller.refresh(&tenant()).await.unwrap();
+        let view = catalog.snapshot(&tenant());
+        let unsettled: u64 = view.blocklist.live().iter().map(|block| block.total_traces).sum();
+        unsettled + view.root.as_ref().map_or(0, |root| root.totals().traces)
+    }
+
+    /// Runs a cycle after each of `cycles` steps of the clock.
+    async fn pass(&self, process: &Process, cycles: u32, step: Duration) {
+        for _ in 0..cycles {
+            self.clock.advance(step);
+            process.cycle().await;
+        }
     }
 }
 
-fn now() -> u64 {
-    SystemClock.now_unix_nano()
+/// Says whether a log waits.
+#[derive(Default)]
+struct Logs(AtomicBool);
+
+#[async_trait]
+impl IngesterLogs for Logs {
+    async fn is_any_waiting(&self) -> Result<bool> {
+        Ok(self.0.load(Ordering::SeqCst))
+    }
 }
 
 #[tokio::test]
-async fn a_tenant_may_have_no_merges_and_another_retention() {
-    let store = Arc::new(InMemory::new());
-    let clock = Arc::new(TestClock::new(now()));
-    five_blocks(&*store, now()).await;
-    let mut process = Process::start(store.clone(), clock.clone()).await;
-    let own = TenantCompaction {
-        compaction_disabled: true,
-        block_retention: Duration::from_secs(3_600),
-        ..Default::default()
-    };
-    process.scheduler = process.scheduler.with_tenants(Arc::new(own));
-    assert_eq!(process.cycle().await, CycleReport::default());
-    clock.advance(Duration::from_secs(7_200));
-    let report = process.cycle().await;
-    assert_eq!((report.merged, report.retention.marked), (0, 5));
-}
+async fn small_blocks_are_merged_and_all_leftovers_are_deleted() {
+    let world = World::new();
+    let process = world.start();
+    world.ingest(0..10, 1).await;
+    assert_eq!(process.cycle().await, CycleReport::default(), "one small block waits");
+    world.ingest(10..20, 1).await;
+    assert_eq!(process.cycle().await, CycleReport { settled: 1, ..Default::default() });
+    assert_eq!(world.rows().await, (20, 0));
+    assert_eq!((world.count(META_NAME).await, world.count(COMPACTED_META_NAME).await), (1, 2));
 
-#[test]
-fn a_tenant_without_own_settings_has_the_common_ones() {
-    let settings = CompactionSettings::default();
-    assert_eq!(settings.of_tenant(&TenantCompaction::default()), settings);
-    let window = Duration::from_secs(60);
-    let own =
-        settings.of_tenant(&TenantCompaction { compaction_window: window, ..Default::default() });
-    assert_eq!((own.compaction_window, own.block_retention), (window, settings.block_retention));
+    world.pass(&process, 1, MINUTE - Duration::from_secs(1)).await;
+    assert_eq!(world.count("@catalog/new").await, 2);
+    world.pass(&process, 1, Duration::from_secs(1)).await;
+    let root = world.root().await.unwrap();
+    assert_eq!(world.count("@catalog/new").await, 0);
+    assert!(root.recent.is_empty() && root.unpublished.is_empty() && !root.needs_listing);
+    world.pass(&process, 1, HOUR).await;
+    assert_eq!((world.count(DATA_NAME).await, world.rows().await), (1, (20, 0)));
 }
 
 #[tokio::test]
-async fn blocks_are_merged_and_inputs_marked() {
-    let store = Arc::new(InMemory::new());
-    let clock = Arc::new(TestClock::new(now()));
-    five_blocks(&*store, now()).await;
-    let mut process = Process::start(store.clone(), clock).await;
-    assert_eq!(process.cycle().await, CycleReport { merged: 1, ..Default::default() });
-    let snapshot = process.catalog.snapshot(&tenant());
-    let output =
-        snapshot.blocklist.live().iter().find(|block| block.compaction_level == 1).unwrap();
-    assert_eq!(output.replaces, [id(1), id(2), id(3), id(4)]);
-    assert_eq!(
-        (
-            snapshot.blocklist.live().len(),
-            snapshot.blocklist.superseded().len(),
-            snapshot.blocklist.compacted().len()
-        ),
-        (2, 0, 4)
-    );
-    assert_eq!(process.visible(&*store).await, (0..50).collect::<Vec<_>>());
-    assert_eq!(process.cycle().await, CycleReport::default());
+async fn an_idle_cycle_costs_one_request() {
+    let world = World::new();
+    let metrics = StoreMetrics::new(&Registry::new()).unwrap();
+    let store = Arc::new(MeteredStore::remote(world.store.clone(), metrics.clone()));
+    let process = Process::new(world.parts_on(store));
+    world.ingest(0..10, 1).await;
+    process.settle().await.unwrap();
+    world.pass(&process, 2, MINUTE).await;
+    let requests = || ["GET", "PUT", "LIST"].map(|kind| metrics.requests(kind));
+    let before = requests();
+    world.pass(&process, 1, MINUTE).await;
+    assert_eq!(requests(), [before[0], before[1], before[2] + 1]);
 }
 
-/// Lets a process crash after every possible number of changes to the store, until it finishes
-/// without a crash. After each crash, another process must see every span once and must reach the
-/// same final state.
+/// Lets a process crash after every possible number of changes to the store. After each crash,
+/// another process must see every span once and must reach the same final state.
 async fn check_crashes(last: LastChange) {
-    let expected: Vec<u32> = (0..50).collect();
-    let mut crashes = 0;
     for changes in 0.. {
-        let store: Arc<InMemory> = Arc::new(InMemory::new());
-        let clock = Arc::new(TestClock::new(now()));
-        five_blocks(&*store, now()).await;
-        let failing = Arc::new(FailingStore::new(store.clone(), changes, last));
-        let mut dying = Process::start(failing.clone(), clock.clone()).await;
-        for _ in 0..2 {
-            dying.cycle().await;
-            assert_eq!(
-                dying.visible(&*store).await,
-                expected,
-                "in the process itself, after {changes} changes"
-            );
+        let world = World::new();
+        for first in [0, 10, 20] {
+            world.ingest(first..first + 10, 1).await;
         }
-        // Two hours later, retention deletes the inputs.
-        clock.advance(Duration::from_secs(2 * 3_600));
-        dying.cycle().await;
-        assert_eq!(
-            dying.visible(&*store).await,
-            expected,
-            "with retention, after {changes} changes"
-        );
-
-        let clock = Arc::new(TestClock::new(now()));
-        let mut next = Process::start(store.clone(), clock.clone()).await;
-        assert_eq!(next.visible(&*store).await, expected, "after {changes} changes and a restart");
-        for _ in 0..3 {
-            next.cycle().await;
-            next.poller.poll_once().await.unwrap();
-            assert_eq!(
-                next.visible(&*store).await,
-                expected,
-                "after {changes} changes, a restart and a pass"
-            );
+        let failing = Arc::new(FailingStore::new(world.store.clone(), changes, last));
+        let dying = Process::new(world.parts_on(failing.clone()));
+        for step in [Duration::ZERO, MINUTE, 2 * HOUR] {
+            world.pass(&dying, 1, step).await;
+            let (settled, unsettled) = world.rows().await;
+            assert_eq!(settled + unsettled, 30, "after {changes} changes");
         }
-        assert_eq!(next.live().len(), 2, "the merge was finished or done again");
-        assert!(next.catalog.snapshot(&tenant()).blocklist.superseded().is_empty());
-
-        // In the end, only the two live blocks are left. A step of a whole day would count as a
-        // jump of the clock.
-        for _ in 0..2 {
-            clock.advance(Duration::from_secs(13 * 3_600));
-            next.cycle().await;
-            next.poller.poll_once().await.unwrap();
+        let next = world.start();
+        for step in [Duration::ZERO, MINUTE, 2 * HOUR, 13 * HOUR, 13 * HOUR, 13 * HOUR] {
+            world.pass(&next, 1, step).await;
+            assert_eq!(world.rows().await, (30, 0), "after {changes} changes and a restart");
         }
-        let objects: Vec<_> = store.list(None).try_collect().await.unwrap();
-        let of_live: usize = objects
-            .iter()
-            .filter(|object| {
-                next.live().iter().any(|id| object.location.as_ref().contains(&id.to_string()))
-            })
-            .count();
-        assert_eq!((objects.len(), of_live), (4, 4), "after {changes} changes: {objects:?}");
-        assert_eq!(next.visible(&*store).await, expected);
+        for (part, left) in [(DATA_NAME, 1), ("meta.", 1), ("/periods/", 1), ("/new/", 0)] {
+            assert_eq!(world.count(part).await, left, "{part} after {changes} changes");
+        }
+        world.store.delete(&root_path(&tenant())).await.unwrap();
+        assert_eq!(world.rows().await, (0, 30), "without the root, after {changes} changes");
         if !failing.has_failed() {
-            break;
+            assert!(changes > 20, "{changes}");
+            return;
         }
-        crashes += 1;
     }
-    // The merged block needs two changes: data and meta. Each of the four inputs needs two changes
-    // to mark and two to delete.
-    assert_eq!(crashes, 2 + 4 * 2 + 4 * 2);
 }
 
 #[tokio::test]
@@ -227,230 +283,335 @@ async fn a_crash_after_any_change_keeps_every_span_once() {
     check_crashes(LastChange::Unanswered).await;
 }
 
-/// Works like [`check_crashes`], while a large block of Grafana Tempo is rewritten as three parts.
+/// Works like [`check_crashes`], while a block of Grafana Tempo is rewritten as several parts.
 async fn check_crashes_of_a_rewrite(last: LastChange) {
-    let expected: Vec<u32> = (0..3 * PART_SPANS as u32).collect();
-    let settings = CompactionSettings {
-        rewrite_tempo_blocks: true,
-        // The parts are not merged again.
-        max_compaction_spans: PART_SPANS as u64,
-        ..CompactionSettings::default()
-    };
-    let mut crashes = 0;
+    const ID: &str = "0f6e6582-ef4c-49eb-be05-2d0cefb272b9";
+    const TRACES: u64 = 221;
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/tempo-blocks/vParquet4");
+    let read = |name| std::fs::read(format!("{folder}/nodedb/{ID}/{name}")).unwrap();
+    let meta = String::from_utf8(read(META_NAME)).unwrap().replace("nodedb", tenant().as_str());
+    let objects = [(DATA_NAME, read(DATA_NAME)), (META_NAME, meta.into_bytes())];
     for changes in 0.. {
-        let store: Arc<InMemory> = Arc::new(InMemory::new());
-        let (start, clock) = (now(), Arc::new(TestClock::new(now())));
-        let old = block(1, start / SECOND - 60, start / SECOND);
-        write_block(&*store, of_tempo(old), &expected).await;
-        let failing = Arc::new(FailingStore::new(store.clone(), changes, last));
-        let mut dying = Process::start_with(failing.clone(), clock.clone(), settings.clone()).await;
-        for hours in [0, 0, 2] {
-            clock.advance(Duration::from_secs(hours * 3_600));
-            dying.cycle().await;
-            assert_eq!(dying.visible(&*store).await, expected, "itself, after {changes} changes");
+        let mut world = World::new();
+        world.settings = CompactionSettings {
+            rewrite_tempo_blocks: true,
+            block_retention: Duration::ZERO,
+            max_compaction_spans: 116,
+            // The parts are not merged again.
+            max_compaction_level: 1,
+            ..world.settings
+        };
+        for (name, bytes) in &objects {
+            let path = object_path(&tenant(), BlockId::parse(ID).unwrap(), name);
+            world.store.put(&path, bytes.clone().into()).await.unwrap();
         }
-
-        let clock = Arc::new(TestClock::new(now()));
-        let mut next = Process::start_with(store.clone(), clock.clone(), settings.clone()).await;
-        assert_eq!(next.visible(&*store).await, expected, "restarted after {changes} changes");
-        for _ in 0..3 {
-            next.cycle().await;
-            next.poller.poll_once().await.unwrap();
-            assert_eq!(next.visible(&*store).await, expected, "a pass after {changes} changes");
+        let failing = Arc::new(FailingStore::new(world.store.clone(), changes, last));
+        let dying = Process::new(world.parts_on(failing.clone()));
+        for step in [Duration::ZERO, MINUTE, 2 * HOUR] {
+            world.pass(&dying, 1, step).await;
+            assert_eq!(world.traces().await, TRACES, "after {changes} changes");
         }
-        assert_eq!(next.live().len(), 3, "it was finished or done again");
-        assert!(next.catalog.snapshot(&tenant()).blocklist.superseded().is_empty());
-
-        // In the end, only the parts and their list are left. First the old block is deleted, then
-        // parts without a list are marked, then these are deleted.
-        for _ in 0..6 {
-            clock.advance(Duration::from_secs(13 * 3_600));
-            next.cycle().await;
-            next.poller.poll_once().await.unwrap();
+        // First the old block is deleted, then parts without a list are marked, then these go.
+        let next = world.start();
+        for step in [Duration::ZERO, MINUTE, 2 * HOUR].into_iter().chain([13 * HOUR; 5]) {
+            world.pass(&next, 1, step).await;
+            assert_eq!(world.traces().await, TRACES, "after {changes} changes and a restart");
         }
-        let objects: Vec<_> = store.list(None).try_collect().await.unwrap();
-        assert_eq!(objects.len(), 3 * 2 + 1, "after {changes} changes: {objects:?}");
-        assert_eq!(next.visible(&*store).await, expected);
+        let settled = world.root().await.unwrap().totals();
+        assert!(settled.blocks > 1 && settled.traces == TRACES, "{settled:?} after {changes}");
+        let (parts, left) = (settled.blocks as usize, world.count(DATA_NAME).await);
+        assert_eq!((left, world.count("meta.").await), (parts, parts + 1), "after {changes}");
+        world.store.delete(&root_path(&tenant())).await.unwrap();
+        assert_eq!(world.traces().await, TRACES, "without the root, after {changes} changes");
         if !failing.has_failed() {
-            break;
+            assert!(changes > 10, "{changes}");
+            return;
         }
-        crashes += 1;
     }
-    // Three parts with data and meta, the list, and two changes each to mark and delete the old
-    // block.
-    assert_eq!(crashes, 3 * 2 + 1 + 2 + 2);
 }
 
 #[tokio::test]
-async fn a_crash_before_any_change_of_a_rewrite_keeps_every_span_once() {
+async fn a_crash_before_any_change_of_a_rewrite_keeps_every_trace_once() {
     check_crashes_of_a_rewrite(LastChange::Lost).await;
 }
 
 #[tokio::test]
-async fn a_crash_after_any_change_of_a_rewrite_keeps_every_span_once() {
+async fn a_crash_after_any_change_of_a_rewrite_keeps_every_trace_once() {
     check_crashes_of_a_rewrite(LastChange::Unanswered).await;
 }
 
-/// The store fails when the process writes the meta of a merged block, and works again later.
-/// Before the process merges again, it must find out whether this meta was written.
 #[tokio::test]
-async fn an_unanswered_meta_is_looked_for_before_the_next_merge() {
-    for (last, merges) in [(LastChange::Unanswered, 1), (LastChange::Lost, 2)] {
-        let store: Arc<InMemory> = Arc::new(InMemory::new());
-        let clock = Arc::new(TestClock::new(now()));
-        five_blocks(&*store, now()).await;
-        let failing = Arc::new(FailingStore::new(store.clone(), 1, last));
-        let mut process = Process::start(failing.clone(), clock.clone()).await;
-        assert_eq!(process.cycle().await, CycleReport { failed: 1, ..Default::default() });
-        clock.advance(Duration::from_secs(600));
-        process.cycle().await;
-        assert_eq!(
-            process.merger.calls.load(Ordering::SeqCst),
-            1,
-            "the store is away, so no merge"
-        );
-        failing.repair(i64::MAX);
-        process.cycle().await;
-        assert_eq!(process.merger.calls.load(Ordering::SeqCst), merges);
-        assert_eq!((process.live().len(), process.visible(&*store).await), (2, (0..50).collect()));
-        assert_eq!(process.scheduler.metrics().errors(), 1);
+async fn the_settings_limit_a_merge_by_traces_bytes_and_level() {
+    let usual = CompactionSettings::default;
+    for (settings, blocks) in [
+        (usual(), [1, 1]),
+        (CompactionSettings { max_compaction_objects: 25, ..usual() }, [2, 2]),
+        (CompactionSettings { max_block_bytes: 1, ..usual() }, [3, 4]),
+        (CompactionSettings { max_compaction_level: 1, ..usual() }, [1, 2]),
+    ] {
+        let world = World { settings, ..World::new() };
+        let process = world.start();
+        for (firsts, blocks) in [&[0, 10, 20][..], &[30]].into_iter().zip(blocks) {
+            for &first in firsts {
+                world.ingest(first..first + 10, 1).await;
+            }
+            process.settle().await.unwrap();
+            assert_eq!(world.root().await.unwrap().totals().blocks, blocks, "{:?}", world.settings);
+        }
     }
 }
 
-/// Blocks 1 and 2 were merged into 3, and 3 into 4. Only block 3 was marked. Blocks 1 and 2 must
-/// not become live again.
+/// The root names a patch as unpublished for up to a minute after its meta was written.
 #[tokio::test]
-async fn a_chain_of_merges_cut_short_shows_only_its_end() {
-    let store = Arc::new(InMemory::new());
-    let start = now();
-    let seconds = start / SECOND;
-    let replacing = |number: u128, level: u32, replaced: &[u128]| {
-        let mut meta = block(number, seconds - 60, seconds);
-        (meta.compaction_level, meta.replaces) =
-            (level, replaced.iter().map(|&number| id(number)).collect());
-        meta
-    };
-    write_block(&*store, replacing(1, 0, &[]), &[1]).await;
-    write_block(&*store, replacing(2, 0, &[]), &[2]).await;
-    let middle = write_block(&*store, replacing(3, 1, &[1, 2]), &[1, 2]).await;
-    write_block(&*store, replacing(4, 2, &[3]), &[1, 2]).await;
-    mark_compacted(&*store, &middle).await.unwrap();
+async fn a_patch_that_an_earlier_version_has_merged_is_not_published_again() {
+    for is_deleted in [false, true] {
+        let world = World::new();
+        world.ingest(0..10, 1).await;
+        world.ingest(10..20, 1).await;
+        let stopped = world.start();
+        stopped.cycle().await;
+        let (root, periods) =
+            (world.root().await.unwrap(), stopped.parts.catalog.periods(&world.store));
+        assert!(!root.unpublished.is_empty());
+        let patch =
+            periods.blocks(&tenant(), &root.periods[0]).await.unwrap().blocks[0].meta.clone();
 
-    // Blocks 1 and 2 cannot be marked. So the block in the middle must not be deleted, however old
-    // it is.
-    let clock = Arc::new(TestClock::new(start + 2 * 3_600 * SECOND));
-    let failing = Arc::new(FailingStore::new(store.clone(), 0, LastChange::Lost));
-    let mut process = Process::start(failing.clone(), clock.clone()).await;
-    process.cycle().await;
-    let mut process = Process::start(store.clone(), clock.clone()).await;
-    assert_eq!((process.live(), process.visible(&*store).await), (vec![id(4)], vec![1, 2]));
-    assert_eq!(process.catalog.snapshot(&tenant()).blocklist.superseded().len(), 2);
+        let merged = BlockMeta { replaces: vec![patch.id], ..world.restore(0..20, 1).await };
+        write_meta(&*world.store, &merged).await.unwrap();
+        mark_compacted(&*world.store, &patch).await.unwrap();
+        if is_deleted {
+            delete_block(&*world.store, &tenant(), patch.id).await.unwrap();
+        }
+        world.pass(&world.start(), 1, MINUTE).await;
+        assert!(world.store.head(&patch.object_path(META_NAME)).await.is_err());
+        assert_eq!(world.rows().await, (20, 0));
+    }
+}
 
-    process.cycle().await;
-    clock.advance(Duration::from_secs(3_601));
-    process.cycle().await;
-    process.poller.poll_once().await.unwrap();
-    assert_eq!((process.live(), process.visible(&*store).await), (vec![id(4)], vec![1, 2]));
-    assert_eq!(store.list(None).try_collect::<Vec<_>>().await.unwrap().len(), 2);
+#[tokio::test]
+async fn a_marker_counts_until_readers_know_of_the_block_that_replaces_its_own() {
+    let world = World::new();
+    world.ingest(0..10, 1).await;
+    world.start().settle().await.unwrap();
+    let (epoch, replaced) = (world.root().await.unwrap().epoch, world.ingest(10..20, 1).await.id);
+    let merged = BlockMeta { replaces: vec![replaced], ..world.restore(10..20, 1).await };
+    write_meta(&*world.store, &merged).await.unwrap();
+    let process = world.start();
+    process.plan().await;
+    let root = world.root().await.unwrap();
+    assert!(root.epoch != epoch && !root.is_recent(replaced));
+    process.plan().await;
+    assert!(world.root().await.unwrap().is_recent(replaced));
+}
+
+#[tokio::test]
+async fn of_two_schedulers_with_the_same_settle_one_discards_its_objects() {
+    let world = World::new();
+    let processes = [world.start(), world.start()];
+    world.ingest(0..10, 1).await;
+    world.ingest(5..15, 2).await;
+    for process in &processes {
+        process.plan().await;
+        let job = process.next("w").unwrap();
+        process.runner.run(&job).await.unwrap();
+        assert!(process.scheduler.0.receive(job.id, Progress::Succeeded));
+    }
+    assert_eq!((world.count(DATA_NAME).await, world.count("/periods/").await), (4, 2));
+    assert_eq!([processes[0].cycle().await.settled, processes[1].cycle().await.settled], [1, 0]);
+    assert_eq!((world.count(DATA_NAME).await, world.count("/periods/").await), (3, 1));
+
+    // From now on they take turns, each with a view that lacks the other's last settle.
+    for (round, process) in (0..6).zip(processes.iter().cycle()) {
+        world.ingest(100 + round * 10..110 + round * 10, 1).await;
+        world.pass(process, 1, HOUR).await;
+        assert_eq!(world.rows().await, (30 + 10 * round as u64, 0));
+    }
+}
+
+#[tokio::test]
+async fn settled_blocks_expire_and_can_be_brought_back() {
+    let mut world = World::new();
+    world.settings.block_retention = 10 * HOUR;
+    let process = world.start_without_merging();
+    let old = world.ingest(0..10, 1).await;
+    process.settle().await.unwrap();
+    world.clock.advance(5 * HOUR);
+    world.ingest(10..15, 1).await;
+    process.settle().await.unwrap();
+    world.pass(&process, 1, 5 * HOUR).await;
+    assert_eq!(world.rows().await, (15, 0));
+    world.clock.advance(Duration::from_secs(1));
+    assert_eq!(process.cycle().await.retention.marked, 1);
+    assert_eq!(world.rows().await, (5, 0));
+
+    world.settings.block_retention = 20 * HOUR;
+    let (mark, meta) = (old.object_path(COMPACTED_META_NAME), old.object_path(META_NAME));
+    world.store.rename(&mark, &meta).await.unwrap();
+    let process = world.start_without_merging();
+    assert_eq!(process.cycle().await.settled, 1);
+    assert_eq!(world.rows().await, (15, 0));
+
+    world.pass(&process, 8, 3 * HOUR).await;
+    assert_eq!(world.count("").await, 0, "also the root and the periods are deleted");
+}
+
+#[tokio::test]
+async fn a_clock_that_jumps_ahead_expires_nothing() {
+    let world = World::new();
+    let process = world.start_without_merging();
+    world.ingest(0..10, 1).await;
+    process.settle().await.unwrap();
+    world.ingest(10..15, 1).await;
+    world.pass(&process, 2, 9_000 * HOUR).await;
+    assert_eq!(world.rows().await, (10, 5));
+}
+
+#[tokio::test]
+async fn only_markers_of_blocks_that_will_never_be_settled_are_deleted() {
+    let world = World::new();
+    let process = world.start();
+    world.ingest(0..10, 1).await;
+    process.settle().await.unwrap();
+    // An earlier version has merged this block away, and a crashed ingester has left only a marker.
+    mark_compacted(&*world.store, &world.ingest(10..20, 1).await).await.unwrap();
+    write_marker(&*world.store, &tenant(), id(7)).await.unwrap();
+    world.pass(&process, 6, 13 * HOUR).await;
+    assert_eq!((world.count("/new/").await, world.rows().await), (0, (10, 0)));
+}
+
+#[tokio::test]
+async fn a_damaged_root_or_period_is_built_again() {
+    for damages_root in [true, false] {
+        let world = World::new();
+        world.ingest(0..10, 1).await;
+        world.start().settle().await.unwrap();
+        let period = period_path(&tenant(), world.root().await.unwrap().periods[0].id);
+        let path = if damages_root { root_path(&tenant()) } else { period };
+        world.store.put(&path, "{".into()).await.unwrap();
+        // The new block makes the scheduler read the period.
+        world.restore(5..15, 2).await;
+        let process = world.start();
+        world.pass(&process, 4, HOUR).await;
+        assert_eq!(world.rows().await, (20, 0));
+        assert_eq!(world.count("/periods/").await, world.root().await.unwrap().periods.len());
+    }
+}
+
+#[tokio::test]
+async fn if_a_patch_is_gone_the_rows_that_it_hid_count_again() {
+    let world = World::new();
+    let process = world.start_without_merging();
+    let own = [world.ingest(0..100, 1).await.id, world.ingest(99..200, 2).await.id];
+    process.settle().await.unwrap();
+    let root = world.root().await.unwrap();
+    let periods = process.parts.catalog.periods(&world.store);
+    let blocks = periods.blocks(&tenant(), &root.periods[0]).await.unwrap();
+    let patch = blocks.blocks.iter().find(|block| !own.contains(&block.meta.id)).unwrap();
+    for name in [META_NAME, DATA_NAME] {
+        world.store.delete(&patch.meta.object_path(name)).await.unwrap();
+    }
+    world.pass(&process, 1, MINUTE).await;
+    process.settle().await.unwrap();
+    assert_eq!(world.rows().await, (201, 0));
+    let after = world.root().await.unwrap();
+    assert!(after.epoch != root.epoch && !after.needs_listing);
 }
 
 #[tokio::test]
 async fn a_damaged_block_does_not_stop_the_others() {
-    let store = Arc::new(InMemory::new());
-    let clock = Arc::new(TestClock::new(now()));
-    five_blocks(&*store, now()).await;
-    for number in 6..=8 {
-        let seconds = now() / SECOND;
-        write_block(&*store, block(number, seconds - 60, seconds), &[100 + number as u32]).await;
-    }
-    let mut process = Process::start(store.clone(), clock.clone()).await;
-    process.merger.damaged.lock().insert(id(1));
-    let report = process.cycle().await;
-    assert_eq!(
-        (report.merged, report.failed),
-        (1, 1),
-        "the four with the damaged one fail, the other four are merged"
-    );
-    assert_eq!(process.cycle().await, CycleReport::default(), "they wait");
-    clock.advance(Duration::from_secs(61));
-    process.cycle().await;
-    process.cycle().await;
-    assert_eq!(process.merger.calls.load(Ordering::SeqCst), 3, "once more after the waiting time");
-    clock.advance(Duration::from_secs(61));
-    process.cycle().await;
-    assert_eq!(process.merger.calls.load(Ordering::SeqCst), 3, "the waiting time doubles");
-
-    process.merger.damaged.lock().clear();
-    clock.advance(Duration::from_secs(61));
-    process.cycle().await;
-    assert_eq!(process.visible(&*store).await, (0..50).chain(106..109).collect::<Vec<_>>());
+    let world = World::new();
+    let process = world.start();
+    let damaged = world.ingest(0..10, 1).await;
+    world.store.put(&damaged.object_path(DATA_NAME), "x".into()).await.unwrap();
+    world.ingest(10..30, 1).await;
+    let error = process.settle().await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Data);
+    assert!(error.message().contains(&damaged.id.to_string()), "{error}");
+    assert_eq!(world.rows().await, (20, 10));
 }
 
 #[tokio::test]
-async fn a_stop_drops_the_merge_under_way() {
-    let store = Arc::new(InMemory::new());
-    five_blocks(&*store, now()).await;
-    let process = Process::new(store.clone(), Arc::new(SystemClock), true, Default::default());
-    process.poller.poll_once().await.unwrap();
-    let Process { scheduler, merger, stop, .. } = process;
-    let task = tokio::spawn(scheduler.run(stop.subscribe()));
-    while merger.calls.load(Ordering::SeqCst) == 0 {
-        tokio::task::yield_now().await;
+async fn blocks_of_tempo_get_no_root_but_keep_one_listing() {
+    let world = World::new();
+    let process = world.start();
+    let seconds = world.clock.now_unix_nano() / SECOND;
+    let format = TempoFormat { version: TempoVersion::V4, dedicated_columns: Vec::new() };
+    let meta = BlockMeta { tempo: Some(Arc::new(format)), ..block(1, seconds, seconds) };
+    write_meta(&*world.store, &meta).await.unwrap();
+    world.store.put(&object_path(&tenant(), id(1), DATA_NAME), "x".into()).await.unwrap();
+    world.pass(&process, 2, HOUR).await;
+    assert_eq!(world.count("@catalog").await, 0);
+    world.ingest(0..10, 1).await;
+    process.settle().await.unwrap();
+    assert!(world.root().await.unwrap().needs_listing);
+}
+
+#[tokio::test]
+async fn a_cluster_waits_for_old_members_and_for_logs() {
+    let world = World::new();
+    let (has_old, logs) = (Arc::new(AtomicBool::new(true)), Arc::new(Logs(AtomicBool::new(true))));
+    let process = world.start_in_cluster(&has_old, &logs);
+    world.ingest(0..10, 1).await;
+    world.ingest(10..20, 1).await;
+    assert_eq!((process.cycle().await, world.root().await), (CycleReport::default(), None));
+    has_old.store(false, Ordering::SeqCst);
+    assert_eq!(process.cycle().await.settled, 1);
+    world.pass(&process, 2, 2 * HOUR).await;
+    assert_eq!(world.count(DATA_NAME).await, 3);
+    logs.0.store(false, Ordering::SeqCst);
+    assert_eq!(process.cycle().await.retention.deleted, 2);
+}
+
+#[tokio::test]
+async fn the_job_of_a_silent_worker_is_repeated_with_fewer_blocks() {
+    let world = World::new();
+    let process = world.start_in_cluster(&Arc::default(), &Arc::default());
+    for first in 0..8 {
+        world.ingest(first..first + 1, 1).await;
+    }
+    let blocks = |job: &Job| match &job.work {
+        Work::Settle { blocks, .. } => blocks.len(),
+        other => panic!("{other:?}"),
+    };
+    process.plan().await;
+    let first = process.next("a").unwrap();
+    world.clock.advance(2 * MINUTE);
+    assert!(process.scheduler.0.receive(first.id, Progress::Running));
+    world.clock.advance(2 * MINUTE);
+    process.plan().await;
+    assert_eq!(process.next("b"), None, "a tenant has one settle at a time");
+
+    for _ in 0..2 {
+        world.clock.advance(MINUTE);
+        process.plan().await;
+    }
+    assert!(!process.scheduler.0.receive(first.id, Progress::Succeeded));
+    assert_eq!((blocks(&first), blocks(&process.next("b").unwrap())), (8, 2));
+    assert_eq!(process.parts.metrics.errors(), 1);
+}
+
+/// Runs everything as a single process does.
+#[tokio::test]
+async fn an_urge_is_answered_at_once_and_the_loops_stop() {
+    let mut world = World::new();
+    world.settings.compaction_cycle = 24 * HOUR;
+    let Process { parts, scheduler, runner } = world.start();
+    let SchedulerParts { store, catalog, poller, .. } = parts;
+    let metrics = WorkerMetrics::new(&Registry::new()).unwrap();
+    let worker = Worker::new("w", scheduler.queue(), runner, catalog.periods(&store), metrics);
+    let (stop, stopped) = watch::channel(false);
+    let running = scheduler.clone().run(stopped.clone());
+    let tasks = [tokio::spawn(running), tokio::spawn(worker.run(stopped))];
+    let urger = Urger { store, catalog, poller, scheduler: Some(scheduler) };
+    for round in 1..=3 {
+        world.ingest(round * 10..round * 10 + 10, 1).await;
+        timeout(MINUTE, urger.settle(None)).await.unwrap().unwrap();
+        assert_eq!(world.rows().await, (10 * round as u64, 0));
+        assert_eq!(world.root().await.unwrap().periods.len(), 1);
+        assert_eq!(world.count("/now").await, 0);
     }
     stop.send(true).unwrap();
-    tokio::time::timeout(Duration::from_secs(10), task).await.expect("it stops").unwrap();
-    assert_eq!(Arc::strong_count(&merger), 1, "nothing runs on");
-}
-
-#[test]
-fn impossible_outputs_are_refused() {
-    let inputs = [Arc::new(block(1, 0, 10)), Arc::new(block(2, 0, 10))];
-    static NEXT: AtomicU32 = AtomicU32::new(10);
-    let check = |change: fn(&mut BlockMeta), good: bool| {
-        let mut output = block(u128::from(NEXT.fetch_add(1, Ordering::SeqCst)), 0, 10);
-        change(&mut output);
-        let result = complete_meta(&tenant(), output, &inputs);
-        assert_eq!(
-            result.as_ref().err().map(Error::kind),
-            (!good).then_some(ErrorKind::Internal),
-            "{result:?}"
-        );
-    };
-    check(|output| output.total_spans = 6, true);
-    check(|output| output.total_spans = 7, false);
-    check(|output| output.total_spans = 0, false);
-    check(|output| output.tenant = TenantId::single(), false);
-}
-
-#[test]
-fn an_output_inherits_from_its_inputs() {
-    let (mut first, mut second) = (block(1, 0, 10), block(2, 0, 20));
-    (first.compaction_level, first.replication_factor, first.created_unix_nano) = (2, 1, 7);
-    let range = |first, last| WalRange { log: "a".into(), first, last };
-    (first.wal, second.wal) = (vec![range(1, 2)], vec![range(3, 4)]);
-    second.created_unix_nano = 9;
-    let output =
-        complete_meta(&tenant(), block(3, 0, 20), &[Arc::new(first), Arc::new(second)]).unwrap();
-    assert_eq!(
-        (output.compaction_level, output.replication_factor, output.created_unix_nano),
-        (3, 1, 9)
-    );
-    assert_eq!((output.replaces, output.wal), (vec![id(1), id(2)], vec![range(1, 4)]));
-}
-
-#[tokio::test]
-async fn parts_outlive_a_damaged_list() {
-    let (store, clock) = (Arc::new(InMemory::new()), Arc::new(TestClock::new(now())));
-    let seconds = now() / SECOND;
-    let new = |number| BlockMeta { replaces: vec![id(1)], ..block(number, seconds, seconds) };
-    let list = BlockMeta { parts: vec![id(3)], ..new(2) };
-    write_block(&*store, BlockMeta { part_of: Some(id(2)), ..new(3) }, &[7]).await;
-    store.put(&list.object_path(META_NAME), "{".into()).await.unwrap();
-    let mut process = Process::start(store.clone(), clock.clone()).await;
-    for _ in 0..2 {
-        assert_eq!(process.cycle().await, CycleReport::default());
-        clock.advance(Duration::from_secs(2 * 3_600));
+    for task in tasks {
+        timeout(MINUTE, task).await.expect("it stops").unwrap();
     }
-    write_meta(&*store, &list).await.unwrap();
-    assert_eq!(Process::start(store.clone(), clock).await.visible(&*store).await, [7]);
 }

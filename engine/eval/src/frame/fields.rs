@@ -239,7 +239,8 @@ impl Frame {
         Ok(with_rest(columns, self.events.get(&EventColumn::Rest), key, self.event_count()))
     }
 
-    pub(super) fn event_part(&self, part: EventColumn) -> Result<&ArrayRef> {
+    /// Returns a loaded part of all events. Errors: `Internal` if it is not loaded.
+    pub fn event_part(&self, part: EventColumn) -> Result<&ArrayRef> {
         self.events
             .get(&part)
             .ok_or_else(|| Error::internal(format!("event part {part:?} is not loaded")))

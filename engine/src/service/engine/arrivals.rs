@@ -26,7 +26,7 @@ use skein_spans::{BlockId, TraceId};
 
 use super::{
     Engine,
-    watch::{ChangedTraces, Watch, blocks_beside},
+    watch::{ChangedTraces, Watch},
 };
 use crate::sql::columns::{SqlColumn, attribute_columns};
 
@@ -95,8 +95,8 @@ impl Engine {
         let (core, tenant) = (self.core.clone(), tenant.clone());
         let ArrivalListing { generations, recent_blocks } = live.arrivals(&tenant, &[]).await?;
         let version = core.catalog.snapshot(&tenant).version;
-        let blocklist = core.blocklist_with(&tenant, &recent_blocks).await?;
-        let blocks = Arc::new(TenantBlocks { version: 0, blocklist });
+        let view = core.view_with(&tenant, &recent_blocks).await?;
+        let blocks = Arc::new(TenantBlocks { version: 0, ..(*view).clone() });
         let mut marks = Marks::after(&generations, blocks.clone());
         if let Some(window) = window {
             let seen = Seen { sealed: Default::default(), live: Vec::new(), blocks };
@@ -123,7 +123,7 @@ impl Watch {
         let Some(mut round) = self.marks.next_of_backlog() else { return Ok(None) };
         let ids: Vec<TraceId> = round.ids.iter().map(|id| TraceId(id.to_be_bytes())).collect();
         let LiveTraces { sources, recent_blocks } = live.whole_traces(&self.tenant, &ids).await?;
-        let blocklist = self.core.blocklist_with(&self.tenant, &recent_blocks).await?;
+        let view = self.core.view_with(&self.tenant, &recent_blocks).await?;
         let sources: Vec<_> = sources
             .into_iter()
             .map(|source| (SourceName::Live { id: BlockId::random(), at: None }, source))
@@ -132,14 +132,14 @@ impl Watch {
         // also search the times of all blocks that are new since then.
         let known: HashSet<BlockId> =
             self.marks.blocks().blocklist.known().map(|meta| meta.id).collect();
-        let new = blocklist.live().iter().filter(|meta| !known.contains(&meta.id));
+        let new = view.blocklist.live().iter().filter(|meta| !known.contains(&meta.id));
         round.times = new
             .map(|meta| (meta.min_start_unix_nano, meta.max_end_unix_nano))
             .chain(round.times)
             .reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)));
         // Spans that became a block a moment ago may also be in the list of live spans. Merging the
         // traces removes the copies.
-        let blocks = blocks_beside(&round, &blocklist, &[], &sources);
+        let blocks = self.core.blocks_beside(&self.tenant, &round, &view, &[], &sources).await?;
         let sources = self.core.with_scattered(&self.tenant, &round, sources, &blocks).await?;
         let Round { ids, window, .. } = round;
         // If this pass took its traces from an old backlog, it has not asked for new spans. So
@@ -171,9 +171,9 @@ impl Watch {
         let Some(elsewhere) = self.elsewhere.as_mut().filter(|own| own.made_of != made_of) else {
             return Ok(blocks);
         };
-        let blocklist = self.core.blocklist_with(&self.tenant, &made_of.1).await?;
+        let view = self.core.view_with(&self.tenant, &made_of.1).await?;
         elsewhere.made_of = made_of;
-        Ok(Arc::new(TenantBlocks { version: blocks.version + 1, blocklist }))
+        Ok(Arc::new(TenantBlocks { version: blocks.version + 1, ..(*view).clone() }))
     }
 }
 

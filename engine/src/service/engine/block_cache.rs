@@ -104,6 +104,16 @@ impl BlockCache {
         })
     }
 
+    /// Lets queries share a block without keeping it. It counts in the memory of queries until the
+    /// last one drops it. Errors: `Exhausted`.
+    pub(super) fn pass(&self, block: &Arc<OpenBlock>) -> Result<()> {
+        let memory = Reservation::new(HOLDER, &self.pool);
+        memory.grow(block_bytes(block, self.bytes_per_wait))?;
+        block.hold(memory);
+        self.moved.lock().by_id.insert(block.meta().id, Arc::downgrade(block));
+        Ok(())
+    }
+
     /// Weighs the blocks again whose resources queries have parsed since, and forgets moved blocks
     /// that are gone.
     pub(super) fn weigh_again(&self) {

@@ -9,8 +9,9 @@
 //! | `merged_traces` | merged traces | another third |
 //! | `columns` | decoded columns of merged traces and of Tempo's blocks | another third |
 //! | `scattered_traces` | which traces lie in several blocks | `scattered_cache_bytes` |
+//! | `settled_copies` | which unsettled traces have spans in settled blocks | `scattered_cache_bytes` |
+//! | `periods` | sections of periods | that of the catalog |
 //! | `partial_series` | partial series of metrics queries | `partial_cache_bytes` |
-//! | `attribute_indexes` | the attribute indexes of tenants | `attribute_index_bytes` |
 
 use std::{hash::Hash, sync::Arc};
 
@@ -23,6 +24,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_blocks::{column_cache::ColumnCache, open_block::Bloom};
+use skein_catalog::period::Periods;
 use skein_series::cache::PartialCache;
 use skein_source::MemorySource;
 use skein_spans::BlockId;
@@ -30,10 +32,11 @@ use skein_spans::BlockId;
 use super::{
     EngineSettings,
     block_cache::BlockCache,
+    copies::LookedUp,
     live_cache::LiveCache,
     merged_traces::{KeptTraces, MergedEntry, MergedKey, Scattered},
 };
-use crate::{memory::Pools, service::attribute_index::AttributeIndex};
+use crate::memory::Pools;
 
 /// Merged traces are kept even if they are larger than their cache, because every query would have to
 /// merge them again. They may then take the memory of queries divided by this number.
@@ -58,13 +61,15 @@ pub(super) struct Caches {
     /// over an hour and over a day alternate. So each can start from the last result for about as
     /// many blocks, and compare only the new ones.
     pub(super) scattered_traces: CountedCache<(TenantId, u32), Arc<Scattered>>,
+    /// By block or live generation. The flag is true for a block.
+    pub(super) settled_copies: CountedCache<(BlockId, bool), Arc<LookedUp>>,
+    periods: Arc<Periods>,
     pub(super) partial_series: PartialCache,
-    pub(super) attribute_indexes: CountedCache<TenantId, Arc<AttributeIndex>>,
 }
 
 impl Caches {
     /// Creates empty caches. Open blocks for which there is no room count in `pools`.
-    pub(super) fn new(settings: &EngineSettings, pools: Pools) -> Self {
+    pub(super) fn new(settings: &EngineSettings, pools: Pools, periods: Arc<Periods>) -> Self {
         let third = settings.memory_source_bytes / 3;
         let oversize_max = settings.query_memory_bytes / OVERSIZE_DIVISOR;
         let blooms = Cache::builder().weigher(|_, (_, bytes): &(Arc<Bloom>, u32)| *bytes);
@@ -88,11 +93,12 @@ impl Caches {
                 settings.scattered_cache_bytes,
                 |_, traces: &Arc<Scattered>| traces.bytes(),
             ),
-            partial_series: PartialCache::new(settings.partial_cache_bytes),
-            attribute_indexes: keeping_the_newest(
-                settings.attribute_index_bytes,
-                |_, index: &Arc<AttributeIndex>| index.memory_bytes(),
+            settled_copies: keeping_the_newest(
+                settings.scattered_cache_bytes,
+                |_, found: &Arc<LookedUp>| found.bytes(),
             ),
+            periods,
+            partial_series: PartialCache::new(settings.partial_cache_bytes),
         }
     }
 
@@ -103,7 +109,7 @@ impl Caches {
     }
 
     /// Returns the label and the usage of each cache, after its pending evictions.
-    fn usage(&self) -> [(&'static str, CacheUsage); 9] {
+    fn usage(&self) -> [(&'static str, CacheUsage); 10] {
         [
             ("blocks", self.blocks.usage()),
             ("blooms", self.blooms.usage()),
@@ -112,8 +118,9 @@ impl Caches {
             ("merged_traces", self.merged_traces.usage()),
             ("columns", self.columns.usage()),
             ("scattered_traces", self.scattered_traces.usage()),
+            ("settled_copies", self.settled_copies.usage()),
+            ("periods", self.periods.usage()),
             ("partial_series", self.partial_series.usage()),
-            ("attribute_indexes", self.attribute_indexes.usage()),
         ]
     }
 

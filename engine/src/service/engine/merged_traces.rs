@@ -1,13 +1,15 @@
 //! Merges traces that are scattered over several blocks or live generations, for queries that need
 //! whole traces.
 //!
-//! The indexes of the sources are in memory and show which traces are scattered. There are two
-//! kinds of merged sources:
+//! Only unsettled spans cause this. The indexes of their sources are in memory and show which traces
+//! are scattered, and [`copies`](super::copies) finds their settled spans. There are three kinds of
+//! merged sources:
 //!
 //! - The first kind has a portion of the traces that are scattered over blocks. A portion is rebuilt
 //!   only when its own blocks or traces change, and reads attributes only when a query needs them
 //!   ([`merged_portions`](super::merged_portions)).
-//! - The second has the traces that are partly live. It is small and is rebuilt for each version of
+//! - The second has the traces that lie in an unsettled and in a settled block.
+//! - The third has the traces that are partly live. It is small and is rebuilt for each version of
 //!   the live spans. The spans that a block has of these traces are cached, because blocks never
 //!   change. So a new live span causes a request to the store only if its trace also has spans in a
 //!   block, and these are not cached yet.
@@ -27,7 +29,7 @@ use skein_base::{
 };
 use skein_blocks::open_block::OpenBlock;
 use skein_source::{
-    MemorySource, SourceRef, SpanSource,
+    MemorySource, SourceRef,
     portions::ScatteredTrace,
     scattered::{add_common, append_traces, ids_in_several, merge_traces},
     set::SourceName,
@@ -36,6 +38,7 @@ use skein_source::{
 use skein_spans::{BlockId, TraceId, builder::SpanBuilder};
 
 use super::{
+    copies::Copies,
     merged_portions::{MergedPortion, PlacedPortion},
     sources::{Core, REQUESTS_AT_ONCE},
     turns::Turns,
@@ -47,6 +50,8 @@ pub(super) struct MergedKey {
     tenant: TenantId,
     blocks: Arc<[BlockId]>,
     live: Vec<BlockId>,
+    /// The digest of the traces that have settled spans.
+    copies: u64,
 }
 
 impl MergedKey {
@@ -193,43 +198,25 @@ fn to_trace_ids(ids: &BTreeSet<u128>) -> Arc<[TraceId]> {
 }
 
 impl Core {
-    /// Returns the merged sources of a query over `live` (id of the future block, version, spans)
-    /// and `blocks`. In the source set, the merged sources must stand after all others. Errors:
-    /// those of the store, `Exhausted`.
-    pub(super) async fn merged_sources(
-        self: &Arc<Self>,
-        tenant: &TenantId,
-        live: &[(BlockId, u64, Arc<MemorySource>)],
-        blocks: &[Arc<OpenBlock>],
-        metrics: &ScanMetrics,
-    ) -> Result<Vec<(SourceName, SourceRef)>> {
-        let versions = live.iter().map(|(block, version, _)| (*block, *version)).collect();
-        let lists: Vec<&[u128]> = live.iter().map(|(.., source)| source.traces().ids()).collect();
-        let parts = |_: BTreeSet<u128>| {
-            let sources = live.iter().map(|(.., source)| source.clone() as SourceRef).collect();
-            std::future::ready(Ok(sources))
-        };
-        self.merged_sources_with_remote_live(tenant, (versions, &lists), parts, blocks, metrics)
-            .await
-    }
-
-    /// Returns the merged sources of a query whose live spans may be in other processes. `live` has
-    /// the versions of the generations and their trace ids. `live_parts` fetches the live spans of
-    /// some traces.
-    pub(super) async fn merged_sources_with_remote_live<
-        F: Future<Output = Result<Vec<SourceRef>>>,
-    >(
+    /// Returns the merged sources of a query over live spans and the unsettled `blocks`. They must
+    /// stand after all other sources. `live` has the versions of the generations and their trace
+    /// ids. `live_parts` fetches the live spans of some traces. Errors: those of the store,
+    /// `Exhausted`.
+    pub(super) async fn merged_sources<F: Future<Output = Result<Vec<SourceRef>>>>(
         self: &Arc<Self>,
         tenant: &TenantId,
         live: (Vec<(BlockId, u64)>, &[&[u128]]),
         live_parts: impl FnOnce(BTreeSet<u128>) -> F,
         blocks: &[Arc<OpenBlock>],
+        copies: &Copies,
         metrics: &ScanMetrics,
     ) -> Result<Vec<(SourceName, SourceRef)>> {
         let (versions, lists) = live;
         let (generations, versions): (Vec<BlockId>, Vec<u64>) = versions.into_iter().unzip();
         let ids: Arc<[BlockId]> = blocks.iter().map(|block| block.meta().id).collect();
-        let mut key = MergedKey { tenant: tenant.clone(), blocks: ids, live: Vec::new() };
+        let digest = copies.stored.digest();
+        let mut key =
+            MergedKey { tenant: tenant.clone(), blocks: ids, live: Vec::new(), copies: digest };
         let sources: Vec<SourceRef> =
             blocks.iter().map(|block| block.clone() as SourceRef).collect();
         let cached = |key: &MergedKey, versions: &[u64]| -> Option<Vec<(SourceName, SourceRef)>> {
@@ -250,22 +237,24 @@ impl Core {
                 let _turn = self.merged_traces.merging.take(tenant.clone()).await;
                 match cached(&key, &[]) {
                     Some(merged) => merged,
-                    None => self.merge_blocks(&key, blocks, &sources, metrics).await?,
+                    None => self.merge_blocks(&key, blocks, &sources, copies, metrics).await?,
                 }
             }
         };
         if !versions.is_empty() {
-            key.live = generations;
+            (key.live, key.copies) = (generations, copies.live.digest());
             merged.extend(match counted(&key, &versions) {
                 Some(merged) => merged,
                 None => {
-                    let scattered = partly_live(lists, blocks);
+                    let mut scattered = partly_live(lists, blocks);
+                    scattered.extend(copies.live.ids());
                     let parts = if scattered.is_empty() {
                         Vec::new()
                     } else {
                         live_parts(scattered.clone()).await?
                     };
-                    let merged = self.merge(&scattered, parts, blocks, metrics).await?;
+                    let all = [blocks, &copies.holders].concat();
+                    let merged = self.merge(&scattered, parts, &all, metrics).await?;
                     let (kept, source) = merged.into_iter().unzip::<_, _, Vec<_>, Vec<_>>();
                     self.caches.merged_traces.insert(key, (versions.into(), kept.into()));
                     source
@@ -303,6 +292,7 @@ impl Core {
         key: &MergedKey,
         blocks: &[Arc<OpenBlock>],
         sources: &[SourceRef],
+        copies: &Copies,
         metrics: &ScanMetrics,
     ) -> Result<Vec<(SourceName, SourceRef)>> {
         let scattered = self.scattered_over(&key.tenant, blocks);
@@ -318,6 +308,8 @@ impl Core {
             }
         }
         merged.extend(self.merge(&left_out, Vec::new(), blocks, metrics).await?);
+        let all = [blocks, &copies.holders].concat();
+        merged.extend(self.merge(&copies.stored.ids(), Vec::new(), &all, metrics).await?);
         let (kept, sources): (Vec<MergedEntry>, Vec<_>) = merged.into_iter().unzip();
         self.caches.merged_traces.insert(key.clone(), (Arc::default(), kept.into()));
         Ok(sources)

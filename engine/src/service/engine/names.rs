@@ -1,82 +1,80 @@
-//! Looks up attribute names and values in a list of sources, and reports progress while it reads.
+//! Answers requests for attribute names and values, and reports progress while it reads.
 //!
-//! The look-up itself is in [`tags`]. This module adds filters, scopes and counters as the API
-//! needs them. It asks the [attribute index](crate::service::attribute_index) first, and opens only
-//! the blocks for which the index has no answer.
+//! [`tags`] reads the sources. This module adds filters, scopes and counters as the API needs them.
+//! Live spans and unsettled blocks are read together. Then
+//! [`settled_names`](super::settled_names) says which settled blocks must still be read.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use futures::future::BoxFuture;
-use skein_base::{error::Result, tenant::TenantId};
+use skein_base::{error::Result, memory::Pool, tenant::TenantId, time::Window};
 use skein_catalog::meta::BlockMeta;
+use skein_proto::tempo::TagValue;
 use skein_query::{
-    ScanStats, TagNames, TagNamesRequest, TagScope, TagValues, TagValuesRequest,
+    ScanStats, TagNames, TagNamesRequest, TagScope, TagValues, TagValuesRequest, ValueLimits,
     progress::{PartialAnswer, Progress, ProgressTimer},
 };
 use skein_source::{SourceRef, set::set_block_totals, stats::ScanMetrics};
+use skein_summary::names::{EVENT, Entry, INSTRUMENTATION, LINK, Question, RESOURCE, SPAN};
 use skein_traceql::{FieldExpr, FieldRef};
 
-use super::{Engine, sources::PlainSources};
+use super::{Engine, settled_names::SettledNames, sources::PlainSources};
 use crate::{
     plan::run_metrics::row_groups_of,
-    service::{
-        tags,
-        tags::{FoundValues, NamesByScope},
-    },
+    service::tags::{self, Found, Lookup},
 };
 
+/// The scopes of the API, each with its name in an [`Entry`].
+const SCOPES: [(TagScope, &str); 5] = [
+    (TagScope::Resource, RESOURCE),
+    (TagScope::Span, SPAN),
+    (TagScope::Event, EVENT),
+    (TagScope::Link, LINK),
+    (TagScope::Instrumentation, INSTRUMENTATION),
+];
+
 impl Engine {
-    /// Returns the attribute names in `sources` of a tenant. Errors: those of the sources,
-    /// `Exhausted`.
+    /// Returns the attribute names in `sources` of a tenant. Errors: those of the sources and of the
+    /// periods, `Exhausted`.
     pub(super) async fn names_over(
         &self,
         tenant: &TenantId,
-        mut sources: PlainSources,
+        sources: PlainSources,
         request: &TagNamesRequest,
         progress: Option<&Progress<TagNames>>,
     ) -> Result<TagNames> {
-        let mut indexed = TagNames::default();
-        if names_filter(request).is_none() {
-            let index = self.core.attribute_index(tenant, &sources.blocks).await;
-            let answer = index.names(sources.blocks);
-            self.core.attribute_indexes.hits.inc_by(answer.answered.len() as u64);
-            let has_spans = !answer.answered.is_empty();
-            indexed = listed_names(answer.found, has_spans, request, totals(&answer.answered));
-            sources.blocks = answer.others;
-        }
-        let sources = self.core.open_plain(sources).await?;
-        let read = self.names_in(&sources, request, &ScanMetrics::default(), progress).await?;
-        Ok(united_names(read, indexed))
+        let asked = Asked::names(request);
+        let mut reading = Reading::new(&asked, self.core.pools.new_pool());
+        reading.reporter = progress.map(|progress| {
+            let scope = request.scope;
+            Reporter::new(progress, move |new, stats| listed_names(new, scope, stats))
+        });
+        self.read_all(tenant, sources, &mut reading).await?;
+        Ok(reading.into_names(request.scope))
     }
 
-    /// Returns the values of an attribute in `sources` of a tenant. Errors: those of
-    /// [`values_in`](Self::values_in).
+    /// Returns the values of an attribute in `sources` of a tenant. Errors: those of the sources and
+    /// of the periods, `Exhausted`, and `Invalid` if the tag is not an identifier.
     pub(super) async fn values_over(
         &self,
         tenant: &TenantId,
-        mut sources: PlainSources,
+        sources: PlainSources,
         request: &TagValuesRequest,
         progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
-        let field = skein_traceql::parse_identifier(&request.tag)?;
-        let mut indexed = TagValues::default();
-        if tags::has_fixed_values(&field) {
-            indexed.stats = totals(&std::mem::take(&mut sources.blocks));
-        } else if values_filter(request, &field).is_none() {
-            // The index does not know the times of values. So a block that reaches beyond the
-            // window must be read.
-            let (within, cut): (Vec<_>, Vec<_>) = sources
-                .blocks
-                .into_iter()
-                .partition(|block| tags::is_within(block, request.window));
-            let answer = self.core.attribute_index(tenant, &within).await.values(&field, within);
-            self.core.attribute_indexes.hits.inc_by(answer.answered.len() as u64);
-            indexed = TagValues { values: answer.found, stats: totals(&answer.answered) };
-            sources.blocks = [cut, answer.others].concat();
+        let asked = Asked::values(request)?;
+        if let Some(values) = asked.fixed_values() {
+            let settled = SettledNames::new(&self.core, tenant, sources.root.as_deref(), &asked);
+            let stats = totals(&sources.blocks).plus(&settled.totals().await?);
+            return Ok(TagValues { values, stats });
         }
-        let sources = self.core.open_plain(sources).await?;
-        let read = self.values_in(&sources, request, &ScanMetrics::default(), progress).await?;
-        Ok(united_values(read, indexed))
+        let mut reading = Reading::new(&asked, self.core.pools.new_pool());
+        reading.reporter = progress.map(|progress| Reporter::new(progress, listed_values));
+        self.read_all(tenant, sources, &mut reading).await?;
+        Ok(reading.into_values())
     }
 
     /// Returns the attribute names in `sources`. Errors: those of the sources, `Exhausted`.
@@ -84,20 +82,12 @@ impl Engine {
         &self,
         sources: &[SourceRef],
         request: &TagNamesRequest,
-        metrics: &ScanMetrics,
-        progress: Option<&Progress<TagNames>>,
     ) -> Result<TagNames> {
-        let names = match names_filter(request) {
-            Some(filter) => {
-                let mut reporter = progress
-                    .map(|progress| NamesProgress::new(progress, request.scope, sources, metrics));
-                let mut report = |found: &NamesByScope| reporter.as_mut()?.report(found);
-                let (window, pool) = (request.window, self.core.pools.new_pool());
-                tags::names_where(sources, &filter, window, metrics, &pool, &mut report).await?
-            }
-            None => tags::all_names(sources),
-        };
-        Ok(listed_names(names, !sources.is_empty(), request, cost(sources, metrics)))
+        let asked = Asked::names(request);
+        let mut reading = Reading::new(&asked, self.core.pools.new_pool());
+        reading.count(sources);
+        reading.read(sources).await?;
+        Ok(reading.into_names(request.scope))
     }
 
     /// Returns the values of an attribute in `sources`. Errors: those of the sources, `Exhausted`,
@@ -106,58 +96,183 @@ impl Engine {
         &self,
         sources: &[SourceRef],
         request: &TagValuesRequest,
-        metrics: &ScanMetrics,
-        progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
+        let asked = Asked::values(request)?;
+        let mut reading = Reading::new(&asked, self.core.pools.new_pool());
+        reading.count(sources);
+        if let Some(values) = asked.fixed_values() {
+            return Ok(TagValues { values, stats: reading.blocks });
+        }
+        reading.read(sources).await?;
+        Ok(reading.into_values())
+    }
+
+    /// Reads the live spans, the unsettled blocks, and the settled blocks that may add to the answer.
+    async fn read_all(
+        &self,
+        tenant: &TenantId,
+        sources: PlainSources,
+        reading: &mut Reading<'_>,
+    ) -> Result<()> {
+        let root = sources.root.clone();
+        let mut settled = SettledNames::new(&self.core, tenant, root.as_deref(), reading.asked);
+        let (opened, totals) =
+            futures::try_join!(self.core.open_plain(sources), settled.start(&mut reading.found))?;
+        reading.count(&opened);
+        reading.blocks = reading.blocks.plus(&totals);
+        reading.has_spans |= totals.blocks > 0;
+        reading.read(&opened).await?;
+        drop(opened);
+        let mut unopened = totals.blocks;
+        while let Some(metas) = settled.next_wave(&reading.found).await? {
+            let blocks = self.core.open_settled(&metas, false).await?;
+            let wave: Vec<SourceRef> = blocks.into_iter().map(|block| block as SourceRef).collect();
+            unopened = unopened.saturating_sub(metas.len() as u64);
+            reading.row_groups += row_groups_of(&wave);
+            reading.read(&wave).await?;
+        }
+        self.core.names_metrics.hits.inc_by(unopened);
+        Ok(())
+    }
+}
+
+/// A parsed request for names or values.
+pub(super) struct Asked {
+    /// None asks for names.
+    field: Option<FieldRef>,
+    scope: Option<TagScope>,
+    /// None if all spans count.
+    pub(super) filter: Option<FieldExpr>,
+    window: Option<Window>,
+    limits: ValueLimits,
+}
+
+impl Asked {
+    fn names(request: &TagNamesRequest) -> Self {
+        let filter = request.filter.as_deref().and_then(skein_traceql::tag_filter);
+        Self {
+            field: None,
+            scope: request.scope,
+            filter: filter.filter(|filter| !tags::is_trivial(filter)),
+            window: request.window,
+            limits: ValueLimits::default(),
+        }
+    }
+
+    /// Errors: `Invalid` if the tag is not an identifier.
+    fn values(request: &TagValuesRequest) -> Result<Self> {
         let field = skein_traceql::parse_identifier(&request.tag)?;
-        let filter = values_filter(request, &field);
-        let mut reporter = progress.map(|progress| ValuesProgress::new(progress, sources, metrics));
-        let mut report = |found: &FoundValues| reporter.as_mut()?.report(found);
-        let (window, pool) = (request.window, self.core.pools.new_pool());
-        let values =
-            tags::values_of(sources, &field, filter.as_ref(), window, metrics, &pool, &mut report)
-                .await?;
-        Ok(TagValues { values, stats: cost(sources, metrics) })
+        let filter = request.filter.as_deref();
+        let filter = filter.and_then(|filter| skein_traceql::values_filter(filter, &field));
+        Ok(Self {
+            field: Some(field),
+            scope: None,
+            filter: filter.filter(|filter| !tags::is_trivial(filter)),
+            window: request.window,
+            limits: request.limits,
+        })
+    }
+
+    /// Returns the answer if it depends on no span.
+    fn fixed_values(&self) -> Option<Vec<TagValue>> {
+        match self.field {
+            Some(FieldRef::Intrinsic(intrinsic)) => tags::fixed_values(intrinsic),
+            _ => None,
+        }
+    }
+
+    /// Returns the question for the sections of periods.
+    pub(super) fn question(&self) -> Question<'_> {
+        Question {
+            field: self.field.as_ref(),
+            scope: SCOPES.iter().find(|(own, _)| Some(*own) == self.scope).map(|(_, name)| *name),
+            window: self.window,
+            is_filtered: self.filter.is_some(),
+        }
     }
 }
 
-/// Returns the filter of a request, or None if all spans count.
-fn names_filter(request: &TagNamesRequest) -> Option<FieldExpr> {
-    skein_traceql::tag_filter(request.filter.as_deref()?).filter(|filter| !tags::is_trivial(filter))
-}
-
-/// Returns the filter of a request for the values of `field`, or None if all spans count.
-fn values_filter(request: &TagValuesRequest, field: &FieldRef) -> Option<FieldExpr> {
-    let filter = skein_traceql::values_filter(request.filter.as_deref()?, field);
-    filter.filter(|filter| !tags::is_trivial(filter))
-}
-
-/// Returns the names in the scope of `request`. If there are any spans, `service.name` is always
-/// among the names of resources.
-fn listed_names(
-    mut names: NamesByScope,
+/// The state of one request over all its waves of sources.
+struct Reading<'a> {
+    asked: &'a Asked,
+    pool: Pool,
+    found: Found,
+    metrics: ScanMetrics,
+    /// The number and the size of the blocks in the window, whether they are opened or not.
+    blocks: ScanStats,
+    /// The row groups of all sources that were opened so far.
+    row_groups: u64,
     has_spans: bool,
-    request: &TagNamesRequest,
-    stats: ScanStats,
-) -> TagNames {
-    if has_spans {
-        names.entry(TagScope::Resource).or_default().insert("service.name".to_owned());
-    }
-    names.retain(|&scope, _| request.scope.is_none_or(|only| only == scope));
-    TagNames { scopes: as_lists(names), stats }
+    reporter: Option<Reporter>,
 }
 
-fn as_lists(names: NamesByScope) -> Vec<(TagScope, Vec<String>)> {
-    names.into_iter().map(|(scope, names)| (scope, names.into_iter().collect())).collect()
+impl<'a> Reading<'a> {
+    fn new(asked: &'a Asked, pool: Pool) -> Self {
+        Self {
+            asked,
+            found: Found::new(asked.limits, &pool),
+            pool,
+            metrics: ScanMetrics::default(),
+            blocks: ScanStats::default(),
+            row_groups: 0,
+            has_spans: false,
+            reporter: None,
+        }
+    }
+
+    /// Starts the counters with the sources that are read in any case.
+    fn count(&mut self, sources: &[SourceRef]) {
+        set_block_totals(&mut self.blocks, sources);
+        self.row_groups = row_groups_of(sources);
+        self.has_spans = !sources.is_empty();
+    }
+
+    async fn read(&mut self, sources: &[SourceRef]) -> Result<()> {
+        let Self { asked, pool, found, metrics, blocks, row_groups, reporter, .. } = self;
+        let (field, filter, metrics) = (asked.field.as_ref(), asked.filter.as_ref(), &*metrics);
+        let mut report = |found: &Found| {
+            reporter.as_mut()?.report(found, metrics.snapshot().plus(blocks), *row_groups)
+        };
+        let lookup = Lookup { field, filter, window: asked.window, metrics, pool };
+        lookup.read(sources, found, &mut report).await
+    }
+
+    /// If there are any spans, `service.name` is always among the names of resources.
+    fn into_names(mut self, scope: Option<TagScope>) -> TagNames {
+        if self.has_spans {
+            self.found.add((RESOURCE, "service.name".to_owned()));
+        }
+        listed_names(self.found.into_entries(), scope, self.metrics.snapshot().plus(&self.blocks))
+    }
+
+    fn into_values(self) -> TagValues {
+        listed_values(self.found.into_entries(), self.metrics.snapshot().plus(&self.blocks))
+    }
+}
+
+/// Returns the names in the scope `only`, or in all scopes.
+fn listed_names(entries: BTreeSet<Entry>, only: Option<TagScope>, stats: ScanStats) -> TagNames {
+    let wanted = SCOPES.into_iter().filter(|(scope, _)| only.is_none_or(|only| only == *scope));
+    let scopes = wanted.map(|(scope, kind)| {
+        let own = entries.iter().filter(|entry| entry.0 == kind);
+        (scope, own.map(|(_, name)| name.clone()).collect::<Vec<_>>())
+    });
+    TagNames { scopes: scopes.filter(|(_, names)| !names.is_empty()).collect(), stats }
+}
+
+fn listed_values(entries: BTreeSet<Entry>, stats: ScanStats) -> TagValues {
+    let value = |(kind, value): Entry| TagValue { r#type: kind.to_owned(), value };
+    TagValues { values: entries.into_iter().map(value).collect(), stats }
 }
 
 /// Returns the names of two answers about different sources.
 pub(super) fn united_names(one: TagNames, other: TagNames) -> TagNames {
-    let mut all = NamesByScope::new();
+    let mut all: BTreeMap<TagScope, BTreeSet<String>> = BTreeMap::new();
     for (scope, names) in one.scopes.into_iter().chain(other.scopes) {
         all.entry(scope).or_default().extend(names);
     }
-    TagNames { scopes: as_lists(all), stats: one.stats.plus(&other.stats) }
+    let scopes = all.into_iter().map(|(scope, names)| (scope, names.into_iter().collect()));
+    TagNames { scopes: scopes.collect(), stats: one.stats.plus(&other.stats) }
 }
 
 /// Returns the values of two answers about different sources.
@@ -170,85 +285,51 @@ pub(super) fn united_values(one: TagValues, other: TagValues) -> TagValues {
 }
 
 /// Returns the figures of blocks that are part of an answer although they were not opened.
-fn totals(blocks: &[Arc<BlockMeta>]) -> ScanStats {
-    let block_bytes = blocks.iter().map(|block| block.data_bytes).sum();
-    ScanStats { blocks: blocks.len() as u64, block_bytes, ..ScanStats::default() }
-}
-
-fn cost(sources: &[SourceRef], metrics: &ScanMetrics) -> ScanStats {
-    let mut stats = metrics.snapshot();
-    set_block_totals(&mut stats, sources);
+pub(super) fn totals<'a>(blocks: impl IntoIterator<Item = &'a Arc<BlockMeta>>) -> ScanStats {
+    let mut stats = ScanStats::default();
+    for block in blocks {
+        stats.blocks += 1;
+        stats.block_bytes += block.data_bytes;
+    }
     stats
 }
 
-/// Reports the names that are new since the last report, whenever a report is due.
-struct NamesProgress<'a> {
-    progress: &'a Progress<TagNames>,
+/// Sends new entries with the counters and the number of row groups.
+type SendEntries = dyn Fn(BTreeSet<Entry>, ScanStats, u64) -> BoxFuture<'static, ()> + Send;
+
+/// Reports the entries that are new since the last report, whenever a report is due.
+struct Reporter {
     timer: ProgressTimer,
-    scope: Option<TagScope>,
-    sources: &'a [SourceRef],
-    metrics: &'a ScanMetrics,
-    reported: NamesByScope,
+    reported: BTreeSet<Entry>,
+    send: Box<SendEntries>,
 }
 
-impl<'a> NamesProgress<'a> {
-    fn new(
-        progress: &'a Progress<TagNames>,
-        scope: Option<TagScope>,
-        sources: &'a [SourceRef],
-        metrics: &'a ScanMetrics,
+impl Reporter {
+    /// `listed` makes a partial answer of entries.
+    fn new<T: 'static>(
+        progress: &Progress<T>,
+        listed: impl Fn(BTreeSet<Entry>, ScanStats) -> T + Send + 'static,
     ) -> Self {
-        let timer = progress.pace().timer();
-        Self { progress, timer, scope, sources, metrics, reported: NamesByScope::new() }
+        let (timer, progress) = (progress.pace().timer(), progress.clone());
+        let send = move |new, stats, row_groups| {
+            progress.report(PartialAnswer { found: listed(new, stats), row_groups })
+        };
+        Self { timer, reported: BTreeSet::new(), send: Box::new(send) }
     }
 
-    fn report(&mut self, found: &NamesByScope) -> Option<BoxFuture<'static, ()>> {
+    fn report(
+        &mut self,
+        found: &Found,
+        stats: ScanStats,
+        row_groups: u64,
+    ) -> Option<BoxFuture<'static, ()>> {
         if !self.timer.is_due() {
             return None;
         }
-        let mut scopes = Vec::new();
-        for (&scope, names) in
-            found.iter().filter(|(scope, _)| self.scope.is_none_or(|only| only == **scope))
-        {
-            let reported = self.reported.entry(scope).or_default();
-            let new: Vec<String> = names.difference(reported).cloned().collect();
-            reported.extend(new.iter().cloned());
-            if !new.is_empty() {
-                scopes.push((scope, new));
-            }
-        }
-        let found = TagNames { scopes, stats: cost(self.sources, self.metrics) };
-        let row_groups = row_groups_of(self.sources);
-        Some(self.progress.report(PartialAnswer { found, row_groups }))
-    }
-}
-
-/// Reports the values that are new since the last report, whenever a report is due.
-struct ValuesProgress<'a> {
-    progress: &'a Progress<TagValues>,
-    timer: ProgressTimer,
-    sources: &'a [SourceRef],
-    metrics: &'a ScanMetrics,
-    reported: BTreeSet<(&'static str, String)>,
-}
-
-impl<'a> ValuesProgress<'a> {
-    fn new(
-        progress: &'a Progress<TagValues>,
-        sources: &'a [SourceRef],
-        metrics: &'a ScanMetrics,
-    ) -> Self {
-        let timer = progress.pace().timer();
-        Self { progress, timer, sources, metrics, reported: BTreeSet::new() }
-    }
-
-    fn report(&mut self, found: &FoundValues) -> Option<BoxFuture<'static, ()>> {
-        if !self.timer.is_due() {
-            return None;
-        }
-        let values = found.take_new(&mut self.reported);
-        let found = TagValues { values, stats: cost(self.sources, self.metrics) };
-        let row_groups = row_groups_of(self.sources);
-        Some(self.progress.report(PartialAnswer { found, row_groups }))
+        // The frontend removes the empty text from the whole answer.
+        let new = found.entries().difference(&self.reported).filter(|(_, text)| !text.is_empty());
+        let new: BTreeSet<Entry> = new.cloned().collect();
+        self.reported.extend(new.iter().cloned());
+        Some((self.send)(new, stats, row_groups))
     }
 }

@@ -12,7 +12,6 @@ use std::{
 
 use futures::future::{BoxFuture, join_all, try_join_all};
 use skein_base::{
-    clock::{Clock, SystemClock, nanos},
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
     time::Window,
@@ -22,7 +21,7 @@ use skein_blocks::{
     open_block::OpenBlock,
 };
 use skein_catalog::{
-    Blocklist, Change,
+    Change, TenantBlocks,
     meta::{BlockMeta, read_compacted_meta, read_meta},
 };
 use skein_query::{
@@ -34,6 +33,7 @@ use skein_source::{
     live::{ListedGeneration, LiveGeneration, LiveListing, LiveTraces, RemoteLive, outdated},
     scattered::{append_traces, merge_traces},
     set::SourceName,
+    settled::SettledPart,
     stats::ScanMetrics,
 };
 use skein_spans::{
@@ -67,24 +67,28 @@ pub struct LocalListing {
 pub struct Survey {
     /// The live spans of other processes.
     pub live: Vec<ListedGeneration>,
-    /// The opened blocks.
+    /// The unsettled blocks, opened.
     pub blocks: Vec<Arc<OpenBlock>>,
     /// The traces that are scattered over several of these sources, ascending.
     pub scattered: Arc<[TraceId]>,
     /// The sources that have the scattered traces whole.
     pub merged: Vec<(SourceName, SourceRef)>,
+    /// The settled blocks.
+    pub settled: Option<SettledPart>,
     /// The counters of merging the scattered traces in this process.
     pub read: ScanStats,
 }
 
 impl Survey {
-    /// Counts the row groups of all sources. For live spans the number is an estimate.
+    /// Counts the row groups of all sources. For live spans and settled blocks the number is an
+    /// estimate.
     pub fn row_groups(&self) -> u64 {
         let blocks = self.blocks.iter().map(|block| block.index().row_groups.len() as u64);
         let live =
             self.live.iter().map(|generation| generation.spans.div_ceil(ROW_GROUP_ROWS as u64));
         let merged = self.merged.iter().map(|(_, source)| source.row_groups().len() as u64);
-        blocks.chain(live).chain(merged).sum()
+        let settled = self.settled.iter().map(SettledPart::row_groups);
+        blocks.chain(live).chain(merged).chain(settled).sum()
     }
 }
 
@@ -104,14 +108,7 @@ impl Engine {
 
     /// Returns the ids of all blocks that are so new that other catalogs may lack them.
     pub(super) fn recent_blocks(&self, tenant: &TenantId) -> Vec<BlockId> {
-        let blocks = self.core.catalog.snapshot(tenant);
-        let blocks = blocks.blocklist.live();
-        // Count back from the earlier of two times. Then neither a clock that has jumped ahead nor
-        // a block from the future hides any block.
-        let newest = blocks.iter().map(|meta| meta.created_unix_nano).max().unwrap_or_default();
-        let age = nanos(self.settings.recent_block_age);
-        let since = newest.min(SystemClock.now_unix_nano()).saturating_sub(age);
-        blocks.iter().filter(|meta| meta.created_unix_nano >= since).map(|meta| meta.id).collect()
+        self.core.catalog.recent_blocks(tenant, self.settings.recent_block_age)
     }
 
     /// Returns live spans as a block, for another process: those of the traces `ids`, or all.
@@ -180,9 +177,7 @@ impl Engine {
         request: &'a TagNamesRequest,
     ) -> BoxFuture<'a, Result<(TagNames, Vec<BlockId>)>> {
         Box::pin(async move {
-            let names = self
-                .names_in(&self.live_sources(tenant), request, &ScanMetrics::default(), None)
-                .await?;
+            let names = self.names_in(&self.live_sources(tenant), request).await?;
             Ok((names, self.recent_blocks(tenant)))
         })
     }
@@ -195,9 +190,7 @@ impl Engine {
         request: &'a TagValuesRequest,
     ) -> BoxFuture<'a, Result<(TagValues, Vec<BlockId>)>> {
         Box::pin(async move {
-            let values = self
-                .values_in(&self.live_sources(tenant), request, &ScanMetrics::default(), None)
-                .await?;
+            let values = self.values_in(&self.live_sources(tenant), request).await?;
             Ok((values, self.recent_blocks(tenant)))
         })
     }
@@ -251,9 +244,9 @@ impl Engine {
         window: Option<Window>,
         recent: &[BlockId],
     ) -> Result<PlainSources> {
-        let blocklist = self.core.blocklist_with(tenant, recent).await?;
-        let blocks = blocklist.overlapping(window).cloned().collect();
-        Ok(PlainSources { live: Vec::new(), blocks })
+        let view = self.core.view_with(tenant, recent).await?;
+        let blocks = view.blocklist.overlapping(window).cloned().collect();
+        Ok(PlainSources { live: Vec::new(), blocks, root: view.root.clone() })
     }
 
     /// Collects the sources of a query over the blocks of this engine and the live spans of other
@@ -268,25 +261,23 @@ impl Engine {
     ) -> BoxFuture<'a, Result<Survey>> {
         Box::pin(async move {
             let LiveListing { generations: mut live, recent_blocks } = remote.list(tenant).await?;
-            let blocklist = self.core.blocklist_with(tenant, &recent_blocks).await?;
+            let view = self.core.view_with(tenant, &recent_blocks).await?;
             let forms = live.iter().map(|generation| (generation.block, &*generation.replaces));
-            let outdated = outdated(forms, &blocklist);
+            let outdated = outdated(forms, &view);
             live.retain(|generation| !outdated.contains(&generation.block));
             let metrics = ScanMetrics::default();
-            let metas = self.core.needed_blocks(&blocklist, needs, &metrics).await?;
+            let metas = self.core.needed_blocks(&view.blocklist, needs, &metrics).await?;
             let blocks = self.core.open_all(&metas, ColumnSet::All).await?;
             let versions = live.iter().map(|own| (own.block, own.at.version)).collect();
             let lists: Vec<&[u128]> = live.iter().map(|own| own.trace_ids.as_slice()).collect();
             let parts = |ids| live_parts(tenant, &live, ids, remote);
+            let ids: Vec<_> =
+                live.iter().map(|own| (own.block, own.trace_ids.as_slice())).collect();
+            let copies =
+                self.core.copies(tenant, view.root.as_deref(), needs, &ids, &blocks).await?;
             let merged = self
                 .core
-                .merged_sources_with_remote_live(
-                    tenant,
-                    (versions, &lists),
-                    parts,
-                    &blocks,
-                    &metrics,
-                )
+                .merged_sources(tenant, (versions, &lists), parts, &blocks, &copies, &metrics)
                 .await?;
             let scattered: BTreeSet<TraceId> = merged
                 .iter()
@@ -295,7 +286,7 @@ impl Engine {
                 .copied()
                 .collect();
             let (scattered, read) = (scattered.into_iter().collect(), metrics.snapshot());
-            Ok(Survey { live, blocks, scattered, merged, read })
+            Ok(Survey { live, blocks, scattered, merged, settled: copies.settled, read })
         })
     }
 
@@ -311,9 +302,9 @@ impl Engine {
             let metrics = ScanMetrics::default();
             let LiveTraces { mut sources, recent_blocks } =
                 remote.whole_traces(tenant, &[request.id]).await?;
-            let blocklist = self.core.blocklist_with(tenant, &recent_blocks).await?;
-            let metas: Vec<_> = blocklist.overlapping(request.window).cloned().collect();
-            sources.extend(self.core.blocks_with(&metas, request.id, &metrics).await?);
+            let view = self.core.view_with(tenant, &recent_blocks).await?;
+            let TraceRequest { id, window, .. } = *request;
+            sources.extend(self.core.blocks_with(tenant, &view, id, window, &metrics).await?);
             trace_in(&sources, request, &metrics, &self.core.pools.new_pool()).await
         })
     }
@@ -344,18 +335,20 @@ impl Core {
             .ok_or_else(gone)
     }
 
-    /// Returns the blocklist of the catalog, with the blocks of `recent` that the catalog does not
+    /// Returns the blocks of the catalog, with the blocks of `recent` that the catalog does not
     /// know yet. Cost: one request for each of these. Errors: those of the store.
-    pub(super) async fn blocklist_with(
+    pub(super) async fn view_with(
         &self,
         tenant: &TenantId,
         recent: &[BlockId],
-    ) -> Result<Blocklist> {
+    ) -> Result<Arc<TenantBlocks>> {
         let blocks = self.catalog.snapshot(tenant);
         let blocklist = &blocks.blocklist;
         let known: HashSet<BlockId> = blocklist
             .known()
             .flat_map(|meta| meta.replaces.iter().copied().chain([meta.id]))
+            .chain(blocks.root.iter().flat_map(|root| &root.recent).map(|block| block.id))
+            .chain(blocks.named.iter().copied())
             .collect();
         let mut missing: Vec<BlockId> =
             recent.iter().copied().filter(|id| !known.contains(id)).collect();
@@ -374,11 +367,11 @@ impl Core {
                 }
             }
         }
-        Ok(if added.is_empty() {
-            blocklist.clone()
-        } else {
-            blocklist.with(&Change::AddedTogether(added))
-        })
+        if added.is_empty() {
+            return Ok(blocks);
+        }
+        let blocklist = blocklist.with(&Change::AddedTogether(added));
+        Ok(Arc::new(TenantBlocks { blocklist, ..(*blocks).clone() }))
     }
 
     /// Reads the meta of a block that the catalog does not know yet. The block may have been

@@ -13,6 +13,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_blocks::open_block::OpenBlock;
+use skein_catalog::{BlockMeta, period::Periods};
 use skein_source::{
     SourceRef,
     live::RemoteLive,
@@ -20,7 +21,10 @@ use skein_source::{
 };
 use skein_spans::{BlockId, TraceId, schema::ColumnSet};
 
-use super::sources::{Core, REQUESTS_AT_ONCE, known_or_else};
+use super::{
+    copies::Copies,
+    sources::{Core, REQUESTS_AT_ONCE, known_or_else},
+};
 
 /// Opens sources with the caches of an engine.
 #[derive(Debug)]
@@ -50,6 +54,19 @@ impl SourceResolver for Resolver {
     fn result_cache(&self) -> Option<&(dyn Any + Send + Sync)> {
         Some(&self.core.caches.partial_series)
     }
+
+    fn periods(&self) -> Option<&Arc<Periods>> {
+        Some(&self.core.periods)
+    }
+
+    async fn open_settled(&self, metas: &[Arc<BlockMeta>], keep: bool) -> Result<Vec<SourceRef>> {
+        let blocks = self.core.open_settled(metas, keep).await?;
+        Ok(blocks.into_iter().map(|block| block as SourceRef).collect())
+    }
+
+    fn kept_traces_max(&self) -> u64 {
+        self.core.kept_traces_max
+    }
 }
 
 impl Resolver {
@@ -70,8 +87,8 @@ impl Resolver {
     /// Opens the merged sources of `set`.
     ///
     /// The first ones have the traces that are scattered over blocks. The same blocks give the same
-    /// portions in every process, so these sources come from the cache after the first query. If
-    /// some traces are partly live, the last source has all of them and is merged anew.
+    /// portions in every process, so these sources come from the cache after the first query.
+    /// The others have traces with settled or live spans, and are merged anew.
     async fn merged(&self, set: &SourceSet) -> Result<Vec<SourceRef>> {
         let (tenant, names, metrics) = (set.tenant(), set.merged_names(), &*set.metrics);
         let Some(last) = names.last().and_then(SourceName::merged_traces) else {
@@ -84,7 +101,16 @@ impl Resolver {
             try_join(self.blocks(tenant, from), self.live(tenant, from, Some(&last))).await?;
         // The caches must not remember that a block has no spans, since it may be restored.
         blocks.retain(|block| block.is_readable());
-        let of_blocks = self.core.merged_sources(tenant, &[], &blocks, metrics).await?;
+        let (none, no_parts) = (Copies::default(), |_| std::future::ready(Ok(Vec::new())));
+        let of_blocks = self
+            .core
+            .merged_sources(tenant, (Vec::new(), &[]), no_parts, &blocks, &none, metrics)
+            .await?;
+        if let Some(part) = set.settled() {
+            let holders = part.holders(&self.core.periods, tenant).await?;
+            let metas: Vec<_> = holders.iter().map(|block| block.meta.clone()).collect();
+            blocks.extend(self.core.open_settled(&metas, true).await?);
+        }
         let mut sources: Vec<SourceRef> = std::iter::zip(of_blocks, names)
             .map_while(|((name, source), wanted)| (name == *wanted).then_some(source))
             .collect();

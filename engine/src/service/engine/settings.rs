@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use skein_blocks::native::put::SMALL_BLOCK_BYTES;
+use skein_catalog::reach::REACH_BYTES;
 
 /// Limits of the engine's caches, memory and parallelism.
 #[derive(Debug, Clone, Copy)]
@@ -16,9 +17,8 @@ pub struct EngineSettings {
     pub memory_source_bytes: u64,
     /// Memory for partial series of metrics queries. 0 turns this cache off.
     pub partial_cache_bytes: u64,
-    /// Memory for the attribute indexes of all tenants.
-    pub attribute_index_bytes: u64,
-    /// Memory for the lists of traces that lie in several blocks.
+    /// Memory for the lists of traces that lie in several blocks, and as much again for the traces
+    /// that have both settled and unsettled spans.
     pub scattered_cache_bytes: u64,
     /// Memory for compiled patterns. All engines of a process share that of the first.
     pub pattern_cache_bytes: u64,
@@ -36,6 +36,9 @@ pub struct EngineSettings {
     /// memory. One request fetches all its columns, or only the fixed ones if a query needs no
     /// more. This matters if there are a thousand such blocks.
     pub small_block_bytes: u64,
+    /// Unsettled traces are looked up in the newest periods up to this size, see
+    /// [`reach`](skein_catalog::reach).
+    pub reach_bytes: u64,
     /// A process names its blocks up to this age to others, whose catalogs may not have them yet.
     pub recent_block_age: Duration,
 }
@@ -52,19 +55,19 @@ impl EngineSettings {
         let part = bytes / 32;
         let partitions = std::thread::available_parallelism().map_or(2, usize::from);
         Self {
-            block_cache_bytes: 12 * part,
+            block_cache_bytes: 10 * part,
             bloom_cache_bytes: part,
             // Twice this amount is taken.
             memory_source_bytes: 4 * part,
-            partial_cache_bytes: 6 * part,
-            attribute_index_bytes: part,
-            scattered_cache_bytes: part,
+            partial_cache_bytes: 5 * part,
+            scattered_cache_bytes: part / 2,
             pattern_cache_bytes: 2 * part,
             query_log_bytes: part,
             partitions,
             query_memory_bytes: 2 << 30,
             bytes_per_wait: 0,
             small_block_bytes: SMALL_BLOCK_BYTES,
+            reach_bytes: REACH_BYTES,
             recent_block_age: Duration::from_secs(25 * 60),
         }
     }

@@ -27,19 +27,20 @@ use skein_blocks::{
 use skein_catalog::{
     Attempt, Blocklist, Catalog, TenantBlocks,
     meta::{BlockMeta, bloom_name},
+    period::Periods,
+    root::Root,
 };
 use skein_source::{
     MemorySource, SourceRef,
     live::{LiveGeneration, LiveSpans, outdated},
-    set::SourceName,
+    set::{SourceName, SourceSet},
     stats::ScanMetrics,
 };
 use skein_spans::{BlockId, TraceId, schema::ColumnSet, set::SpanSet};
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::{
-    EngineSettings, attribute_indexes::AttributeIndexes, caches::Caches,
-    merged_traces::MergedTraces,
+    EngineSettings, caches::Caches, merged_traces::MergedTraces, settled_names::NamesMetrics,
 };
 use crate::{memory::Pools, sql::block_choice::BlockNeed};
 
@@ -57,6 +58,9 @@ pub(super) const SLACK_NANOS: u64 = SLACK_SECONDS as u64 * 1_000_000_000;
 /// A query with at most this many blocks can open them even while others fill the memory.
 const FEW_BLOCKS: usize = 8;
 
+/// The memory of a full open block per trace, with its footer and resources.
+const OPEN_BYTES_PER_TRACE: u64 = 64;
+
 /// With more trace ids than this, a bloom filter rules out too few blocks to be worth its request.
 const LOOKED_UP_TRACES_MAX: usize = 32;
 
@@ -65,6 +69,7 @@ const LOOKED_UP_TRACES_MAX: usize = 32;
 pub(super) struct Core {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) catalog: Arc<Catalog>,
+    pub(super) periods: Arc<Periods>,
     pub(super) live: Arc<dyn LiveSpans>,
     pub(super) caches: Arc<Caches>,
     /// Blocks that are being opened. A second query that needs such a block waits for the same
@@ -74,16 +79,33 @@ pub(super) struct Core {
     opening_room: Arc<Semaphore>,
     opening_kib_max: u32,
     pub(super) merged_traces: MergedTraces,
-    pub(super) attribute_indexes: AttributeIndexes,
+    pub(super) names_metrics: NamesMetrics,
     pub(super) pools: Pools,
     pub(super) bytes_per_wait: usize,
     small_block_bytes: u64,
+    pub(super) reach_bytes: u64,
+    /// See [`SourceResolver::kept_traces_max`](skein_source::set::SourceResolver::kept_traces_max).
+    pub(super) kept_traces_max: u64,
+}
+
+/// Says where an open block counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Keeping {
+    /// In the cache. If that is full, the block may take the memory that is kept for small queries.
+    OneOfFew,
+    /// In the cache.
+    OneOfMany,
+    /// In the memory of queries, until the last one drops it.
+    Passing,
 }
 
 /// Sources whose scattered traces are not merged, and whose blocks are not opened yet.
 pub(super) struct PlainSources {
     pub(super) live: Vec<SourceRef>,
+    /// The unsettled blocks.
     pub(super) blocks: Vec<Arc<BlockMeta>>,
+    /// The periods with the settled blocks, of all times.
+    pub(super) root: Option<Arc<Root>>,
 }
 
 /// Returns the estimated memory of a block in the cache. `bytes_per_wait` is that of the store.
@@ -104,19 +126,23 @@ impl Core {
     ) -> Self {
         let opening_bytes = settings.block_cache_bytes.max(settings.query_memory_bytes as u64 / 4);
         let opening_kib_max = u32::try_from(opening_bytes >> 10).unwrap_or(u32::MAX).max(1);
+        let periods = catalog.periods(&store);
         Self {
             store,
             catalog,
             live,
-            caches: Arc::new(Caches::new(settings, pools.clone())),
+            caches: Arc::new(Caches::new(settings, pools.clone(), periods.clone())),
+            periods,
             opening: Mutex::default(),
             opening_room: Arc::new(Semaphore::new(opening_kib_max as usize)),
             opening_kib_max,
             merged_traces: MergedTraces::default(),
-            attribute_indexes: AttributeIndexes::new(),
+            names_metrics: NamesMetrics::new(),
             pools,
             bytes_per_wait: settings.bytes_per_wait,
             small_block_bytes: settings.small_block_bytes,
+            reach_bytes: settings.reach_bytes,
+            kept_traces_max: settings.block_cache_bytes / 4 / OPEN_BYTES_PER_TRACE,
         }
     }
 
@@ -142,7 +168,7 @@ impl Core {
     /// Opens a block for a query that may read any column. Errors: those of
     /// [`open_for`](Self::open_for).
     pub(super) async fn open(&self, meta: &Arc<BlockMeta>) -> Result<Arc<OpenBlock>> {
-        self.open_for(meta, ColumnSet::All, true).await
+        self.open_for(meta, ColumnSet::All, Keeping::OneOfFew).await
     }
 
     /// Opens a block for a query that reads `columns`. Afterwards, a small block of a slow store has
@@ -152,9 +178,9 @@ impl Core {
         &self,
         meta: &Arc<BlockMeta>,
         columns: ColumnSet,
-        one_of_few: bool,
+        keeping: Keeping,
     ) -> Result<Arc<OpenBlock>> {
-        let block = self.open_once(meta, columns, one_of_few).await?;
+        let block = self.open_once(meta, columns, keeping).await?;
         if !block.lacks(columns) {
             return Ok(block);
         }
@@ -175,7 +201,7 @@ impl Core {
         &self,
         meta: &Arc<BlockMeta>,
         columns: ColumnSet,
-        one_of_few: bool,
+        keeping: Keeping,
     ) -> Result<Arc<OpenBlock>> {
         let nothing = || Arc::new(OpenBlock::Tempo(TempoBlock::unreadable(meta)));
         if self.catalog.is_left_out(meta) {
@@ -211,7 +237,11 @@ impl Core {
                     };
                     let block = block.with_bytes_per_wait(bytes_per_wait);
                     let block = Arc::new(block.keeping_columns(&caches.columns));
-                    caches.blocks.insert(&block, one_of_few).map(|()| block)
+                    match keeping {
+                        Keeping::Passing => caches.blocks.pass(&block)?,
+                        _ => caches.blocks.insert(&block, keeping == Keeping::OneOfFew)?,
+                    }
+                    Ok(block)
                 })
                 .await
             };
@@ -252,6 +282,33 @@ impl Core {
         metas: &[Arc<BlockMeta>],
         columns: ColumnSet,
     ) -> Result<Vec<Arc<OpenBlock>>> {
+        let keeping =
+            if metas.len() <= FEW_BLOCKS { Keeping::OneOfFew } else { Keeping::OneOfMany };
+        self.open_keeping(metas, columns, keeping).await
+    }
+
+    /// Opens settled blocks. Unless `keep` is true, they do not enter the cache. Errors: those of
+    /// [`open_for`](Self::open_for).
+    pub(super) async fn open_settled(
+        &self,
+        metas: &[Arc<BlockMeta>],
+        keep: bool,
+    ) -> Result<Vec<Arc<OpenBlock>>> {
+        let Some(first) = metas.first() else { return Ok(Vec::new()) };
+        let view = self.catalog.snapshot(&first.tenant);
+        let metas: Vec<_> = metas.iter().map(|meta| view.revised(meta)).collect();
+        if keep {
+            return self.open_each(&metas, ColumnSet::All).await;
+        }
+        self.open_keeping(&metas, ColumnSet::All, Keeping::Passing).await
+    }
+
+    async fn open_keeping(
+        &self,
+        metas: &[Arc<BlockMeta>],
+        columns: ColumnSet,
+        keeping: Keeping,
+    ) -> Result<Vec<Arc<OpenBlock>>> {
         // A block without a head takes two connections.
         let double = metas.iter().filter(|meta| meta.head.is_none()).count();
         let at_once = CONNECTIONS_MAX - double.min(CONNECTIONS_MAX / 2);
@@ -261,7 +318,7 @@ impl Core {
                 self.opened(meta).filter(|block| meta.tempo.is_none() && !block.lacks(columns));
             block.inspect(|_| self.caches.blocks.count(true))
         };
-        let open = |meta| self.open_for(meta, columns, metas.len() <= FEW_BLOCKS);
+        let open = |meta| self.open_for(meta, columns, keeping);
         known_or_else(metas, ready, open, at_once).await
     }
 
@@ -340,27 +397,18 @@ impl Core {
     /// Returns the live generations and the blocks that a query reads. Live spans are read first:
     /// if a generation becomes a block in between, the query sees both instead of none. Then only
     /// the block counts, so no span is seen twice.
-    pub(super) fn snapshot(
-        &self,
-        tenant: &TenantId,
-        window: Option<Window>,
-    ) -> (Vec<LiveGeneration>, Vec<Arc<BlockMeta>>) {
-        let (live, blocks) = self.whole_snapshot(tenant);
-        (live, blocks.blocklist.overlapping(window).cloned().collect())
-    }
-
-    fn whole_snapshot(&self, tenant: &TenantId) -> (Vec<LiveGeneration>, Arc<TenantBlocks>) {
+    fn snapshot(&self, tenant: &TenantId) -> (Vec<LiveGeneration>, Arc<TenantBlocks>) {
         let mut live = self.live.live(tenant);
         let blocks = self.catalog.snapshot(tenant);
         let forms = live.iter().map(|generation| (generation.block, &*generation.replaces));
-        let outdated = outdated(forms, &blocks.blocklist);
+        let outdated = outdated(forms, &blocks);
         live.retain(|generation| {
             !generation.set.is_empty() && !outdated.contains(&generation.block)
         });
         (live, blocks)
     }
 
-    /// Returns the blocks that any of `needs` asks for, newest first. Cost: for a need that names
+    /// Returns the unsettled blocks that any of `needs` asks for, newest first. Cost: for a need that names
     /// traces, that of [`candidates`](Self::candidates). Errors: those of the store.
     pub(super) async fn needed_blocks(
         &self,
@@ -393,41 +441,50 @@ impl Core {
         Ok(blocklist.live().iter().filter(|meta| ids.contains(&meta.id)).cloned().collect())
     }
 
-    /// Opens the sources of a query that needs `columns` of whole traces. Merged sources come last.
+    /// Opens the sources of a query that needs `columns` of whole traces, except its settled blocks.
     /// Errors: those of the store, `Exhausted`.
     pub(super) async fn sources(
         self: &Arc<Self>,
         tenant: &TenantId,
         needs: &[BlockNeed],
         columns: ColumnSet,
-        metrics: &ScanMetrics,
-    ) -> Result<Vec<(SourceName, SourceRef)>> {
-        let (live, listed) = self.whole_snapshot(tenant);
-        let metas = self.needed_blocks(&listed.blocklist, needs, metrics).await?;
+    ) -> Result<SourceSet> {
+        let ((live, view), metrics) = (self.snapshot(tenant), &ScanMetrics::default());
+        let metas = self.needed_blocks(&view.blocklist, needs, metrics).await?;
         let blocks = self.open_all(&metas, columns).await?;
-        let live: Vec<(BlockId, u64, Arc<MemorySource>)> =
-            live.iter().map(|own| (own.block, own.set.version, self.order(tenant, own))).collect();
-        let merged = self.merged_sources(tenant, &live, &blocks, metrics).await?;
-        let of_live = live
-            .into_iter()
-            .map(|(id, _, source)| (SourceName::Live { id, at: None }, source as SourceRef));
+        let versions = live.iter().map(|own| (own.block, own.set.version)).collect();
+        let live: Vec<(BlockId, SourceRef)> =
+            live.iter().map(|own| (own.block, self.order(tenant, own) as SourceRef)).collect();
+        let ids: Vec<_> = live.iter().map(|(id, source)| (*id, source.traces().ids())).collect();
+        let copies = self.copies(tenant, view.root.as_deref(), needs, &ids, &blocks).await?;
+        let lists: Vec<&[u128]> = ids.iter().map(|(_, ids)| *ids).collect();
+        let parts = |_| std::future::ready(Ok(live.iter().map(|(_, it)| it.clone()).collect()));
+        let merged = self
+            .merged_sources(tenant, (versions, &lists), parts, &blocks, &copies, metrics)
+            .await?;
+        let of_live =
+            live.into_iter().map(|(id, source)| (SourceName::Live { id, at: None }, source));
         let of_blocks = blocks
             .into_iter()
             .map(|block| (SourceName::Block { id: block.meta().id }, block as SourceRef));
-        Ok(of_live.chain(of_blocks).chain(merged).collect())
+        let sources = of_live.chain(of_blocks).chain(merged).collect();
+        let set = SourceSet::opened(tenant.clone(), sources, self.resolver());
+        set.metrics.add(&metrics.snapshot());
+        Ok(set.with_settled(copies.settled))
     }
 
     /// Returns the sources for a question about single spans, such as attribute names.
     pub(super) fn plain_sources(&self, tenant: &TenantId, window: Option<Window>) -> PlainSources {
-        let (live, blocks) = self.snapshot(tenant, window);
+        let (live, view) = self.snapshot(tenant);
+        let blocks = view.blocklist.overlapping(window).cloned().collect();
         let live = live.iter().map(|generation| self.order(tenant, generation) as SourceRef);
-        PlainSources { live: live.collect(), blocks }
+        PlainSources { live: live.collect(), blocks, root: view.root.clone() }
     }
 
-    /// Opens the blocks of `sources`, and returns them after the live spans. Errors: those of
+    /// Opens the unsettled blocks of `sources`, and returns them after the live spans. Errors: those of
     /// [`open`](Self::open).
     pub(super) async fn open_plain(&self, sources: PlainSources) -> Result<Vec<SourceRef>> {
-        let PlainSources { mut live, blocks } = sources;
+        let PlainSources { mut live, blocks, .. } = sources;
         let blocks = self.open_all(&blocks, ColumnSet::All).await?;
         live.extend(blocks.into_iter().map(|block| block as SourceRef));
         Ok(live)
@@ -441,18 +498,39 @@ impl Core {
         window: Option<Window>,
         metrics: &ScanMetrics,
     ) -> Result<Vec<SourceRef>> {
-        let (live, metas) = self.snapshot(tenant, window);
+        let (live, view) = self.snapshot(tenant);
         let mut sources: Vec<SourceRef> = Vec::new();
         let (ids, pool) = ([u128::from_be_bytes(id.0)].into(), self.pools.new_pool());
         for generation in &live {
             sources.extend(live_traces(&generation.set, &ids, &pool)?);
         }
-        sources.extend(self.blocks_with(&metas, id, metrics).await?);
+        sources.extend(self.blocks_with(tenant, &view, id, window, metrics).await?);
         Ok(sources)
     }
 
-    /// Opens the blocks of `metas` that contain spans of a trace. Errors: those of the store.
+    /// Opens the blocks in `window` that contain spans of a trace. Hidden rows count too, since copies
+    /// of a span are dropped when the trace is merged. Errors: those of the store.
     pub(super) async fn blocks_with(
+        &self,
+        tenant: &TenantId,
+        view: &TenantBlocks,
+        id: TraceId,
+        window: Option<Window>,
+        metrics: &ScanMetrics,
+    ) -> Result<Vec<SourceRef>> {
+        let settled = async {
+            let metas = self.settled_with(tenant, view.root.as_deref(), id, window).await?;
+            self.open_settled(&metas, true).await
+        };
+        let metas: Vec<_> = view.blocklist.overlapping(window).cloned().collect();
+        let (mut sources, mut settled) =
+            futures::try_join!(self.unsettled_with(&metas, id, metrics), settled)?;
+        settled.retain(|block| block.index().traces.rows_of(u128::from_be_bytes(id.0)).is_some());
+        sources.extend(settled.into_iter().map(|block| block as SourceRef));
+        Ok(sources)
+    }
+
+    async fn unsettled_with(
         &self,
         metas: &[Arc<BlockMeta>],
         id: TraceId,

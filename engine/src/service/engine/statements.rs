@@ -2,6 +2,7 @@
 //!
 //! If a value depends on the whole trace, blocks up to an hour from the bounds are read too, as in a
 //! search. If a tenant is so small that its blocks are open anyway, all are read for such a value.
+//! Both rules are for unsettled blocks: a settled trace is whole however far it reaches.
 
 use std::sync::Arc;
 
@@ -12,18 +13,20 @@ use skein_base::{
     tenant::TenantId,
     time::Window,
 };
-use skein_catalog::meta::BlockMeta;
+use skein_catalog::{meta::BlockMeta, root::Root};
 use skein_query::history::Language;
 use skein_source::{SourceRef, live::RemoteLive, set::SourceSet};
 use skein_spans::schema::ColumnSet;
 
 use super::{
     Engine,
-    sources::{REQUESTS_AT_ONCE, SLACK_NANOS},
+    sources::{Keeping, REQUESTS_AT_ONCE, SLACK_NANOS},
 };
 use crate::sql::{
     SqlStatement,
-    block_choice::{BlockNeed, Premises, attributes_named_in, attributes_of, lacking},
+    block_choice::{
+        BlockNeed, Premises, attributes_named_in, attributes_of, attributes_with, lacking,
+    },
     columns::{SqlColumn, SqlType, add_columns},
     session::{Distribution, SessionParts},
 };
@@ -87,7 +90,33 @@ impl Engine {
         wanted: &[SqlColumn],
     ) -> Result<Vec<SqlColumn>> {
         let sources = self.core.plain_sources(tenant, None);
-        self.find_attributes(wanted, attributes_of(&sources.live), &sources.blocks).await
+        let found = attributes_of(&sources.live);
+        let found = self.find_attributes(wanted, found, &sources.blocks).await?;
+        self.find_settled_attributes(tenant, wanted, found, sources.root.as_deref()).await
+    }
+
+    /// Adds the attribute columns of the newest periods to `found`, until all of `wanted` are there.
+    async fn find_settled_attributes(
+        &self,
+        tenant: &TenantId,
+        wanted: &[SqlColumn],
+        mut found: Vec<SqlColumn>,
+        root: Option<&Root>,
+    ) -> Result<Vec<SqlColumn>> {
+        let (mut periods, mut together) = (root.map_or(&[][..], |root| &root.periods), 1);
+        while !periods.is_empty() {
+            let (older, some) = periods.split_at(periods.len().saturating_sub(together));
+            (periods, together) = (older, 4 * together);
+            let reading: Vec<_> =
+                some.iter().map(|it| self.core.periods.blocks(tenant, it)).collect();
+            for blocks in try_join_all(reading).await? {
+                add_columns(&mut found, attributes_with(&[], &blocks.columns));
+            }
+            if lacking(wanted, &found).is_empty() {
+                break;
+            }
+        }
+        Ok(found)
     }
 
     /// Adds the attribute columns of the first `blocks` to `found`, until all of `wanted` are there.
@@ -101,7 +130,7 @@ impl Engine {
         let mut together = FIRST_BLOCKS;
         loop {
             let bytes = blocks.first().map_or(1, |meta| self.core.expected_bytes(meta));
-            let fitting = (self.warm_bytes_max() as usize / bytes).max(FIRST_BLOCKS);
+            let fitting = (self.few_bytes_max() as usize / bytes).max(FIRST_BLOCKS);
             let (some, later) = blocks.split_at(together.min(fitting).min(blocks.len()));
             (blocks, together) = (later, REQUESTS_AT_ONCE.min(2 * together));
             let reading: Vec<_> = some.iter().map(|meta| self.attributes_in(meta)).collect();
@@ -113,7 +142,8 @@ impl Engine {
     }
 
     async fn attributes_in(&self, meta: &Arc<BlockMeta>) -> Result<Vec<SqlColumn>> {
-        let block: SourceRef = self.core.open_once(meta, ColumnSet::Fixed, false).await?;
+        let block: SourceRef =
+            self.core.open_once(meta, ColumnSet::Fixed, Keeping::OneOfMany).await?;
         Ok(attributes_of(&[block]))
     }
 }
@@ -132,7 +162,8 @@ impl Planning<'_> {
         let listed = self.engine.core.catalog.snapshot(self.tenant);
         let (blocks, all) = (listed.blocklist.live(), [BlockNeed::around(None)]);
         let bytes: usize = blocks.iter().map(|meta| self.engine.core.expected_bytes(meta)).sum();
-        let is_small = bytes as u64 <= self.engine.warm_bytes_max();
+        let periods = listed.root.as_ref().map_or(&[][..], |root| &root.periods);
+        let is_small = periods.is_empty() && bytes as u64 <= self.engine.few_bytes_max();
         let ends = blocks.first().zip(blocks.last());
         let (newest, oldest) =
             ends.map_or((0, 0), |(a, b)| (a.max_end_unix_nano, b.max_end_unix_nano));
@@ -142,7 +173,7 @@ impl Planning<'_> {
         if is_small && (is_short || blocks.iter().any(|meta| meta.tempo.is_some())) {
             return self.over(&all, &[]).await;
         }
-        let settled = |needs: Vec<BlockNeed>| {
+        let widened = |needs: Vec<BlockNeed>| {
             let needs_all = |need: &BlockNeed| {
                 is_small && need.whole_traces || need.window.is_none() && need.traces.is_none()
             };
@@ -160,8 +191,10 @@ impl Planning<'_> {
             Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Internal) => {
                 // The statement is wrong, or its attributes must be of several types. The
                 // real columns of the newest spans tell which, and give the better message.
-                let since = u32::try_from(newest / 1_000_000_000).unwrap_or(u32::MAX);
-                let recent = settled(vec![BlockNeed::around(Some(Window::since(since)))]);
+                let settled_end = periods.last().and_then(|period| period.times.hull());
+                let newest = settled_end.map_or(0, |it| it.end - 1).max(newest / 1_000_000_000);
+                let since = u32::try_from(newest).unwrap_or(u32::MAX);
+                let recent = widened(vec![BlockNeed::around(Some(Window::since(since)))]);
                 let statement = self.over(&recent, &named).await?;
                 if recent == all {
                     return Ok(statement);
@@ -172,7 +205,7 @@ impl Planning<'_> {
             }
             needs => needs?,
         };
-        let chosen = settled(needs.clone());
+        let chosen = widened(needs.clone());
         let statement = self.over(&chosen, &named).await?;
         // With the real types, the optimiser might keep a scan that it has removed from the draft.
         let is_covered = |real: Vec<BlockNeed>| real.iter().all(|need| needs.contains(need));
@@ -197,7 +230,8 @@ impl Planning<'_> {
             Err(error) if error.kind() == ErrorKind::Invalid => error,
             planned => return planned,
         };
-        let missing = lacking(named, &attributes_of(sources.sources().await?));
+        let known = attributes_with(sources.sources().await?, &sources.settled_columns().await?);
+        let missing = lacking(named, &known);
         if missing.is_empty() || needs == [BlockNeed::around(None)] {
             return Err(error);
         }
@@ -205,8 +239,11 @@ impl Planning<'_> {
             Some((_, remote)) => remote.list(self.tenant).await?.recent_blocks,
             None => Vec::new(),
         };
-        let blocks = self.engine.core.blocklist_with(self.tenant, &recent).await?;
-        let found = self.engine.find_attributes(&missing, Vec::new(), blocks.live()).await?;
+        let Self { engine, tenant, .. } = *self;
+        let view = engine.core.view_with(tenant, &recent).await?;
+        let found = engine.find_attributes(&missing, Vec::new(), view.blocklist.live()).await?;
+        let found =
+            engine.find_settled_attributes(tenant, &missing, found, view.root.as_deref()).await?;
         self.plan(Some(sources), found).await
     }
 

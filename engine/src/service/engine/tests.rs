@@ -36,12 +36,14 @@ use skein_blocks::{
     open_block::OpenBlock,
 };
 use skein_bucket::slow::{Delay, SlowStore};
+use skein_catalog::BlockMeta;
 use skein_catalog::{
     CatalogMetrics,
     meta::{DATA_NAME, INDEX_NAME, META_NAME},
     poll::Poller,
 };
 use skein_proto::otlp::common::v1::{AnyValue, KeyValue, any_value};
+use skein_spans::BlockId;
 use skein_spans::{
     TraceId,
     builder::{SpanBuilder, SpanFields},
@@ -295,6 +297,7 @@ impl Ask {
                                     tag: tag.into(),
                                     filter: filter.map(str::to_owned),
                                     window: None,
+                                    ..Default::default()
                                 },
                                 None,
                             )
@@ -559,41 +562,6 @@ fn merged_count(engine: &Engine) -> u64 {
     engine.core.caches.merged_traces.entry_count()
 }
 
-#[tokio::test]
-async fn blocks_are_opened_ahead_of_queries_the_newest_first() {
-    let world = World::new().await;
-    let opened = |engine: &Engine| {
-        let all = world.catalog.snapshot(&TenantId::single());
-        let mut ids: Vec<BlockId> = all.blocklist.live().iter().map(|meta| meta.id).collect();
-        ids.retain(|id| engine.core.caches.blocks.get(id).is_some());
-        ids.sort();
-        ids
-    };
-    let mut metas = world.catalog.snapshot(&TenantId::single()).blocklist.live().to_vec();
-    let engine = world.limited(1 << 30);
-    engine.warm().await;
-    let mut all: Vec<BlockId> = metas.iter().map(|meta| meta.id).collect();
-    all.sort();
-    assert_eq!(opened(&engine), all);
-    assert_eq!(merged_count(&engine), 2, "of blocks, and with live spans");
-
-    metas.sort_by_key(|meta| meta.max_end_unix_nano);
-    let newest = metas.pop().unwrap();
-    let one =
-        OpenBlock::open(world.store.clone(), newest.clone()).await.unwrap().memory_bytes() as u64;
-    let settings = EngineSettings { block_cache_bytes: 2 * one, ..EngineSettings::default() };
-    let small =
-        Engine::new(world.store.clone(), world.catalog.clone(), world.live.clone(), settings);
-    small.warm().await;
-    assert_eq!(opened(&small), [newest.id], "half the cache is for queries");
-    assert_eq!(merged_count(&small), 0, "traces may lie in blocks that are not open");
-
-    world.store.delete(&newest.object_path(DATA_NAME)).await.unwrap();
-    let damaged = world.limited(1 << 30);
-    damaged.warm().await;
-    assert_eq!(opened(&damaged), [metas[0].id], "the others are opened all the same");
-}
-
 /// If the cache refused merged traces that are larger than the cache itself, every query would have
 /// to merge them again.
 #[tokio::test]
@@ -602,7 +570,7 @@ async fn merged_traces_that_are_larger_than_their_cache_are_kept() {
     let settings = EngineSettings { memory_source_bytes: 30, ..EngineSettings::default() };
     let engine =
         Engine::new(world.store.clone(), world.catalog.clone(), world.live.clone(), settings);
-    engine.warm().await;
+    engine.sources(&TenantId::single(), None, ColumnSet::Fixed).await.unwrap();
     assert_eq!(merged_count(&engine), 2, "of blocks, and with live spans");
 }
 

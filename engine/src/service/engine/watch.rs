@@ -10,17 +10,18 @@
 use std::{collections::HashSet, sync::Arc};
 
 use skein_base::{
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     tenant::TenantId,
     time::Window,
 };
 use skein_blocks::{native::index::TraceIndex, open_block::OpenBlock};
-use skein_catalog::{BlockMeta, Blocklist, TenantBlocks};
+use skein_catalog::{BlockMeta, TenantBlocks};
 use skein_source::{
     SourceRef,
     changes::{Backlog, Marks, Round, Seen, Unread},
     scattered::{ids_in_several, merge_traces},
     set::{SourceName, SourceSet, scan_units},
+    settled::{SettledPart, seconds_of},
     stats::ScanMetrics,
 };
 use skein_spans::{BlockId, TraceId, schema::ColumnSet};
@@ -126,12 +127,23 @@ impl Watch {
         live: &[BlockId],
         blocks: &Arc<TenantBlocks>,
     ) -> Result<()> {
-        for Unread { meta, before } in self.marks.take_up(live, blocks) {
-            let block = self.core.open(&meta.map_err(fell_behind)?).await?;
+        let unseen = self.core.unseen_blocks(&self.tenant, &self.marks, live, blocks).await?;
+        let unseen = unseen.into_iter().map(|meta| Unread { meta: Ok(meta), before: None });
+        for Unread { meta, before } in unseen.chain(self.marks.take_up(live, blocks)) {
+            let meta = match meta {
+                Ok(meta) => meta,
+                Err(id) => or_fell_behind(self.core.meta_in_store(&self.tenant, id).await, id)?,
+            };
+            let block = or_fell_behind(self.core.open(&meta).await, meta.id)?;
             self.marks.add(self.core.traces_of_block(&block, before.as_deref())?);
         }
         Ok(())
     }
+}
+
+/// If `result` says that `block` is missing, returns the error that ends a tail.
+pub(super) fn or_fell_behind<T>(result: Result<T>, block: BlockId) -> Result<T> {
+    result.map_err(|e| if e.kind() == ErrorKind::NotFound { fell_behind(block) } else { e })
 }
 
 fn fell_behind(block: BlockId) -> Error {
@@ -166,13 +178,19 @@ impl Core {
         let mut sources: Vec<SourceRef> =
             seen.live.iter().map(|live| self.order(tenant, live) as SourceRef).collect();
         let is_live = |meta: &Arc<BlockMeta>| seen.live.iter().any(|live| live.block == meta.id);
-        let metas: Vec<_> = seen
+        let mut metas: Vec<_> = seen
             .blocks
             .blocklist
             .overlapping(Some(window))
             .filter(|meta| !is_live(meta))
             .cloned()
             .collect();
+        let times = || [seconds_of(Some(window))].into_iter().collect();
+        let root = seen.blocks.root.as_ref();
+        if let Some(part) = root.and_then(|root| SettledPart::of(root, times(), Default::default()))
+        {
+            metas.extend(part.metas(&self.periods, tenant).await?);
+        }
         let blocks = self.open_all(&metas, ColumnSet::All).await?;
         sources.extend(blocks.into_iter().map(|block| block as SourceRef));
         let mut traces = Vec::new();
@@ -226,7 +244,7 @@ impl Core {
             }
         }
         let live: Vec<BlockId> = seen.live.iter().map(|live| live.block).collect();
-        let blocks = blocks_beside(round, &seen.blocks.blocklist, &live, &sources);
+        let blocks = self.blocks_beside(tenant, round, &seen.blocks, &live, &sources).await?;
         self.with_scattered(tenant, round, sources, &blocks).await
     }
 
@@ -269,29 +287,34 @@ impl Core {
         let traces = ids.iter().map(|id| TraceId(id.to_be_bytes())).collect();
         Ok(Some((SourceName::Merged { traces }, merged as SourceRef)))
     }
-}
 
-/// Returns the blocks that may contain spans of the traces of `round`: those within an hour of
-/// the spans in `sources` or of the times that `round` has. Blocks whose spans are `live` as well
-/// are left out.
-pub(super) fn blocks_beside(
-    round: &Round,
-    blocklist: &Blocklist,
-    live: &[BlockId],
-    sources: &[(SourceName, SourceRef)],
-) -> Vec<Arc<BlockMeta>> {
-    let groups = sources.iter().flat_map(|(_, source)| source.row_groups());
-    let times: Vec<(u64, u64)> = groups
-        .map(|group| (group.trace_start_min, group.trace_end_max))
-        .chain(round.times)
-        .collect();
-    let is_near = |meta: &Arc<BlockMeta>| {
-        let (from, until) = (
-            meta.min_start_unix_nano.saturating_sub(SLACK_NANOS),
-            meta.max_end_unix_nano.saturating_add(SLACK_NANOS),
-        );
-        times.iter().any(|&(start, end)| start <= until && end >= from)
-    };
-    let is_beside = |meta: &&Arc<BlockMeta>| !live.contains(&meta.id) && is_near(meta);
-    blocklist.live().iter().filter(is_beside).cloned().collect()
+    /// Returns the blocks that may contain spans of the traces of `round`: settled ones in reach, and
+    /// unsettled ones within an hour of the spans in `sources` or of the times that `round` has.
+    /// Blocks whose spans are `live` as well are left out. Errors: those of the store.
+    pub(super) async fn blocks_beside(
+        &self,
+        tenant: &TenantId,
+        round: &Round,
+        view: &TenantBlocks,
+        live: &[BlockId],
+        sources: &[(SourceName, SourceRef)],
+    ) -> Result<Vec<Arc<BlockMeta>>> {
+        let groups = sources.iter().flat_map(|(_, source)| source.row_groups());
+        let times: Vec<(u64, u64)> = groups
+            .map(|group| (group.trace_start_min, group.trace_end_max))
+            .chain(round.times)
+            .collect();
+        let is_near = |meta: &Arc<BlockMeta>| {
+            let (from, until) = (
+                meta.min_start_unix_nano.saturating_sub(SLACK_NANOS),
+                meta.max_end_unix_nano.saturating_add(SLACK_NANOS),
+            );
+            times.iter().any(|&(start, end)| start <= until && end >= from)
+        };
+        let is_beside = |meta: &&Arc<BlockMeta>| !live.contains(&meta.id) && is_near(meta);
+        let (root, ids) = (view.root.as_deref(), round.ids.iter().copied());
+        let mut blocks = self.settled_near(tenant, root, ids, round.times).await?;
+        blocks.extend(view.blocklist.live().iter().filter(is_beside).cloned());
+        Ok(blocks)
+    }
 }

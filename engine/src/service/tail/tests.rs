@@ -11,16 +11,22 @@ use std::{
 
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use async_trait::async_trait;
-use object_store::{ObjectStore, memory::InMemory};
+use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory};
 use prometheus::Registry;
 use prost::Message;
-use skein_base::error::ErrorKind;
+use skein_base::{clock::SystemClock, error::ErrorKind};
 use skein_blocks::{
     native::{put::put_block, reader::BlockReader, writer::write_block},
     open_block::OpenBlock,
 };
-use skein_catalog::{Catalog, CatalogMetrics};
-use skein_compact::{BlockMerger, Merger};
+use skein_catalog::{
+    Catalog, CatalogMetrics,
+    root::{Root, root_path},
+};
+use skein_compact::{
+    BlockMerger, CompactionMetrics, CompactionSettings,
+    jobs::{Job, JobLimits, JobRunner, Outcome, Work},
+};
 use skein_proto::otlp::common::v1::{AnyValue, KeyValue, any_value::Value as Otlp};
 use skein_query::{TagNames, TagNamesRequest, TagValues, TagValuesRequest};
 use skein_source::{
@@ -286,6 +292,27 @@ impl World {
         }
     }
 
+    /// Settles all blocks, and leaves the view as it is when the root no longer names them as recent.
+    async fn settle(&self, merges_small: bool) {
+        let (tenant, view) = (TenantId::single(), self.catalog.snapshot(&TenantId::single()));
+        let root = view.root.as_deref().cloned().unwrap_or_else(Root::empty);
+        self.store.put(&root_path(&tenant), root.to_bytes().unwrap().into()).await.unwrap();
+        let runner = JobRunner::new(
+            self.store.clone(),
+            self.catalog.clone(),
+            Arc::new(SystemClock),
+            JobLimits::of(&CompactionSettings::default()),
+            Arc::new(CompactionMetrics::new(&Registry::new()).unwrap()),
+        );
+        let blocks = view.blocklist.live().iter().map(|meta| meta.id).collect();
+        let work = Work::Settle { blocks, window_nanos: u64::MAX, merges_small };
+        let job = Job { tenant: tenant.clone(), id: BlockId::random(), work };
+        runner.run(&job).await.unwrap();
+        let applied = Outcome::read(&*self.store, &job).await.unwrap().apply(&root, 0).unwrap();
+        let root = Arc::new(Root { recent: Vec::new(), ..applied.root });
+        self.catalog.set_root(&tenant, Some(root), &applied.settled, Vec::new());
+    }
+
     async fn tail(&self, query: &str, columns: &[&str], window: Option<Window>) -> Result<Tail> {
         let columns = Some(columns.iter().map(|name| (*name).to_owned()).collect());
         let (tenant, request) =
@@ -544,6 +571,26 @@ async fn spans_of_generations_between_two_passes_are_sent() {
     // Merged blocks contain no new spans.
     world.merge().await;
     assert_eq!(told(&world, &mut tail).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn blocks_that_were_written_and_settled_between_two_passes_are_sent() {
+    for merges_small in [false, true] {
+        let world = World::new();
+        let store = async |trace, name| {
+            world.push(&[span(trace, trace, 0, name)]);
+            world.seal();
+            world.flush().await;
+            world.settle(merges_small).await;
+        };
+        store(1, "before").await;
+        let mut tail = Some(world.tail("{ }", &["name"], None).await.unwrap());
+        store(2, "second").await;
+        store(3, "third").await;
+        assert_eq!(told(&world, &mut tail).await, ["second", "third"]);
+        store(4, "fourth").await;
+        assert_eq!(told(&world, &mut tail).await, ["fourth"]);
+    }
 }
 
 #[tokio::test]

@@ -1,11 +1,15 @@
 //! `system.blocks`: the blocks that a statement reads, newest first. Live spans are not in a block
 //! yet.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, sync::Arc};
 
-use arrow::{array::ArrayRef, datatypes::Field};
-use skein_catalog::meta::BlockMeta;
-use skein_source::SourceRef;
+use arrow::{
+    array::{ArrayRef, BooleanArray},
+    datatypes::{DataType, Field},
+};
+use skein_base::error::Result;
+use skein_catalog::{meta::BlockMeta, ranges::Ranges};
+use skein_source::set::SourceSet;
 
 use super::{count_field, counts, text_field, texts, time_field, times};
 
@@ -20,16 +24,29 @@ pub(super) fn fields() -> Vec<Field> {
     ]
     .into_iter()
     .chain(counts)
+    .chain([Field::new("settled", DataType::Boolean, false), count_field("hidden_spans", false)])
     .collect()
 }
 
-pub(super) fn arrays(sources: &[SourceRef]) -> Vec<ArrayRef> {
-    let mut blocks: Vec<&BlockMeta> =
-        sources.iter().filter_map(|source| source.block()).map(|block| &**block.meta()).collect();
-    blocks.sort_by_key(|meta| (Reverse(meta.max_end_unix_nano), meta.id));
+/// Returns the rows. Settled blocks are not opened for this. Errors: those of the sources.
+pub(super) async fn arrays(sources: &SourceSet) -> Result<Vec<ArrayRef>> {
+    let (unsettled, _) = sources.stored_and_others().await?;
+    let settled = sources.settled_blocks().await?;
+    let size = |rows: &Ranges| rows.ranges().iter().map(|rows| rows.end - rows.start).sum::<u64>();
+    let taken = |serial| sources.settled().and_then(|part| part.taken.get(&serial)).map_or(0, size);
+    let unsettled = unsettled.iter().filter_map(|source| source.block());
+    // Each block with the number of its hidden spans, or None if it is not settled.
+    let mut rows: Vec<(&BlockMeta, Option<u64>)> =
+        unsettled.map(|it| (&**it.meta(), None)).collect();
+    for block in &settled {
+        let hidden = size(&block.visible.hidden) - taken(block.visible.block.serial);
+        rows.push((block.meta(), Some(hidden)));
+    }
+    rows.sort_by_key(|(meta, _)| (Reverse(meta.max_end_unix_nano), meta.id));
+    let (blocks, hidden): (Vec<&BlockMeta>, Vec<Option<u64>>) = rows.into_iter().unzip();
     let count = |of: fn(&BlockMeta) -> u64| counts(blocks.iter().map(|meta| of(meta)));
     let time = |of: fn(&BlockMeta) -> u64| times(blocks.iter().map(|meta| of(meta)));
-    vec![
+    Ok(vec![
         texts(blocks.iter().map(|meta| meta.id.to_string())),
         time(|meta| meta.min_start_unix_nano),
         time(|meta| meta.max_end_unix_nano),
@@ -39,5 +56,7 @@ pub(super) fn arrays(sources: &[SourceRef]) -> Vec<ArrayRef> {
         count(|meta| meta.data_bytes),
         count(|meta| u64::from(meta.row_groups)),
         count(|meta| u64::from(meta.compaction_level)),
-    ]
+        Arc::new(BooleanArray::from_iter(hidden.iter().map(|spans| Some(spans.is_some())))),
+        counts(hidden.iter().map(|spans| spans.unwrap_or(0))),
+    ])
 }

@@ -7,8 +7,9 @@ use std::{
 };
 
 use arrow::{array::ArrayRef, datatypes::Field};
+use skein_base::{error::Result, stop};
 use skein_blocks::{native::reader::ColumnSize, open_block::OpenBlock};
-use skein_source::SourceRef;
+use skein_source::{SourceRef, set::SourceSet};
 use skein_spans::{
     columns::AttributeType,
     schema::{Column, EventColumn, RestScope},
@@ -32,6 +33,9 @@ struct Attribute {
 /// The type that is shown for attributes without a column.
 const NO_COLUMN: &str = "any";
 
+/// The most settled blocks that are open at the same time.
+const BLOCKS_AT_ONCE: usize = 32;
+
 type Attributes = BTreeMap<(&'static str, String, &'static str), Attribute>;
 
 pub(super) fn fields() -> Vec<Field> {
@@ -40,18 +44,27 @@ pub(super) fn fields() -> Vec<Field> {
     named.into_iter().chain([count_field("blocks", false)]).chain(known).collect()
 }
 
-/// Returns a row for each attribute of any source. Only `stored` counts for blocks and sizes.
-pub(super) fn arrays(stored: &[SourceRef], others: &[SourceRef]) -> Vec<ArrayRef> {
+/// Returns a row for each attribute of any source. Only stored blocks count for blocks and sizes.
+/// Errors: those of the sources.
+pub(super) async fn arrays(sources: &SourceSet) -> Result<Vec<ArrayRef>> {
     let mut attributes = Attributes::new();
-    let stored = stored.iter().map(|source| (source, source.block()));
-    for (source, block) in stored.chain(others.iter().map(|source| (source, None))) {
+    let mut add = |source: &SourceRef, block: Option<&OpenBlock>| {
         add_columns(&mut attributes, source, block);
         add_shared(&mut attributes, "resource", source.resources(), block.is_some());
         add_shared(&mut attributes, "instrumentation", source.scopes(), block.is_some());
+    };
+    let (stored, others) = sources.stored_and_others().await?;
+    stored.iter().for_each(|source| add(source, source.block()));
+    others.iter().for_each(|source| add(source, None));
+    for blocks in sources.settled_blocks().await?.chunks(BLOCKS_AT_ONCE) {
+        stop::check()?;
+        let metas: Vec<_> = blocks.iter().map(|block| block.meta().clone()).collect();
+        let opened = sources.resolver().open_settled(&metas, false).await?;
+        opened.iter().for_each(|source| add(source, source.block()));
     }
     let keys = || attributes.keys();
     let known = |of: fn(&Attribute) -> Option<u64>| optional_counts(attributes.values().map(of));
-    vec![
+    Ok(vec![
         texts(keys().map(|(scope, ..)| (*scope).to_owned())),
         texts(keys().map(|(_, key, _)| key.clone())),
         texts(keys().map(|(.., kind)| (*kind).to_owned())),
@@ -59,7 +72,7 @@ pub(super) fn arrays(stored: &[SourceRef], others: &[SourceRef]) -> Vec<ArrayRef
         known(|attribute| attribute.size.map(|size| size.bytes)),
         known(|attribute| attribute.size.map(|size| size.rows)),
         known(|attribute| attribute.distinct.as_ref().map(|values| values.len() as u64)),
-    ]
+    ])
 }
 
 /// Adds the attributes of spans and events that have a column, and those of spans, events and links

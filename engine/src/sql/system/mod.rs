@@ -52,11 +52,8 @@ impl Content {
 
     async fn arrays(&self) -> Result<Vec<ArrayRef>> {
         Ok(match self {
-            Self::Blocks(sources) => blocks::arrays(&sources.stored_and_others().await?.0),
-            Self::Columns(sources) => {
-                let (stored, others) = sources.stored_and_others().await?;
-                columns::arrays(&stored, &others)
-            }
+            Self::Blocks(sources) => blocks::arrays(sources).await?,
+            Self::Columns(sources) => columns::arrays(sources).await?,
             Self::Queries(log, tenant) => queries::arrays(&log.latest(tenant)),
             Self::Functions => functions::arrays(),
         })

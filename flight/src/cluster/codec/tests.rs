@@ -171,6 +171,7 @@ fn sampled() -> Detail {
         exemplars: 7,
         exact: true,
         extrapolation: Some(Extrapolation { attribute: Some("rate".into()), confidence: true }),
+        sample: None,
     }
 }
 

@@ -1,17 +1,19 @@
-//! Tests merges by workers of other processes.
+//! Tests jobs for workers of other processes.
 
 #![allow(clippy::unwrap_used)]
 
 use object_store::{ObjectStore, memory::InMemory};
 use prometheus::Registry;
-use skein_base::clock::{Clock, SystemClock};
+use skein_base::{
+    clock::{Clock, SystemClock},
+    tenant::TenantId,
+};
 use skein_blocks::native::{put::put_block, writer::write_block};
 use skein_catalog::{Catalog, CatalogMetrics, meta::write_meta, poll::Poller};
 use skein_compact::{
-    BlockMerger, CompactionMetrics, CompactionSettings, TenantCompaction,
-    cluster::{
-        ClusterScheduler, LogsOnDisk, SchedulerMetrics, SchedulerParts, Worker, WorkerMetrics,
-    },
+    CompactionSettings, Scheduler, SchedulerParts, Worker,
+    cluster::{ClusterParts, LogsOnDisk, WorkerMetrics},
+    jobs::Work,
 };
 use skein_spans::{
     builder::{SpanBuilder, SpanFields},
@@ -26,13 +28,13 @@ use super::*;
 
 /// A fake queue. It answers every request with `next`, and records the reports of workers.
 struct Queue {
-    next: Box<dyn Fn() -> Result<Option<Merge>> + Send + Sync>,
+    next: Box<dyn Fn() -> Result<Option<Job>> + Send + Sync>,
     news: std::sync::Mutex<Vec<(BlockId, Progress)>>,
 }
 
 #[async_trait]
-impl MergeQueue for Queue {
-    async fn next(&self, worker: &str) -> Result<Option<Merge>> {
+impl JobQueue for Queue {
+    async fn next(&self, worker: &str) -> Result<Option<Job>> {
         assert_eq!(worker, "worker-0");
         (self.next)()
     }
@@ -45,13 +47,13 @@ impl MergeQueue for Queue {
 }
 
 async fn serve(
-    next: impl Fn() -> Result<Option<Merge>> + Send + Sync + 'static,
+    next: impl Fn() -> Result<Option<Job>> + Send + Sync + 'static,
 ) -> (Arc<Queue>, Arc<str>) {
     let queue = Arc::new(Queue { next: Box::new(next), news: Default::default() });
     (queue.clone(), serve_queue(queue).await)
 }
 
-async fn serve_queue(queue: Arc<dyn MergeQueue>) -> Arc<str> {
+async fn serve_queue(queue: Arc<dyn JobQueue>) -> Arc<str> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let served = Server::builder().add_service(server(queue));
@@ -64,30 +66,27 @@ fn client_of(urls: &[&Arc<str>]) -> SchedulerClient {
     SchedulerClient::new(Peers::default(), move || urls.clone())
 }
 
-fn merge() -> Merge {
-    let ids = |numbers: &[u128]| numbers.iter().copied().map(BlockId::from_u128).collect();
-    Merge {
-        tenant: TenantId::parse("acme").unwrap(),
-        output: BlockId::from_u128(3),
-        inputs: ids(&[1, 2]),
-        replaces: ids(&[1, 2, 7]),
-    }
+fn job() -> Job {
+    let blocks = [1, 2].map(BlockId::from_u128).to_vec();
+    let work = Work::Settle { blocks, window_nanos: 7, merges_small: true };
+    Job { tenant: TenantId::parse("acme").unwrap(), id: BlockId::from_u128(3), work }
 }
 
 #[tokio::test]
 async fn the_process_that_schedules_is_found() {
     let standing_by = || Err(Error::unavailable("another process schedules merges"));
     let (_, first) = serve(standing_by).await;
-    let (queue, second) = serve(|| Ok(Some(merge()))).await;
+    let (queue, second) = serve(|| Ok(Some(job()))).await;
     // This socket refuses connections, and keeps other tests from getting its port.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let gone: Arc<str> = format!("http://{}", closed.local_addr().unwrap()).into();
     let client = client_of(&[&gone, &first, &second]);
-    assert_eq!(client.next("worker-0").await.unwrap(), Some(merge()));
+    assert_eq!(client.next("worker-0").await.unwrap(), Some(job()));
     assert_eq!(client.last.lock().await.as_ref(), Some(&second));
 
-    let news = [Progress::Running, Progress::Succeeded, Progress::Failed("no room".into())];
+    let failed = Progress::Failed { reason: "no room".into(), damaged_periods: vec![job().id] };
+    let news = [Progress::Running, Progress::Succeeded, failed];
     for (at, progress) in news.iter().enumerate() {
         let output = BlockId::from_u128(at as u128);
         assert_eq!(client.update(output, progress.clone()).await.unwrap(), at == 0);
@@ -99,7 +98,7 @@ async fn the_process_that_schedules_is_found() {
 }
 
 #[tokio::test]
-async fn no_merge_is_no_error_and_an_error_keeps_its_kind() {
+async fn no_job_is_no_error_and_an_error_keeps_its_kind() {
     let (_, idle) = serve(|| Ok(None)).await;
     assert_eq!(client_of(&[&idle]).next("worker-0").await.unwrap(), None);
     let (_, full) = serve(|| Err(Error::exhausted("too many workers"))).await;
@@ -108,23 +107,15 @@ async fn no_merge_is_no_error_and_an_error_keeps_its_kind() {
 }
 
 #[test]
-fn messages_that_are_no_merge_are_refused() {
-    assert_eq!(from_response(to_response(merge())).unwrap(), merge());
-    let rewrite = Merge { inputs: merge().inputs[..1].to_vec(), ..merge() };
-    assert_eq!(from_response(to_response(rewrite.clone())).unwrap(), rewrite);
-    let check = |change: fn(&mut NextJobResponse)| {
-        let mut response = to_response(merge());
-        change(&mut response);
-        assert_eq!(from_response(response).unwrap_err().kind(), ErrorKind::Data);
-    };
-    check(|response| response.detail = None);
-    check(|response| response.job_id = "1".into());
-    check(|response| response.detail.as_mut().unwrap().tenant = "a/b".into());
-    check(|response| {
-        response.detail.as_mut().unwrap().compaction.as_mut().unwrap().replaces.clear();
-    });
-    let update =
-        UpdateJobStatusRequest { job_id: merge().output.to_string(), ..Default::default() };
+fn messages_that_are_no_job_are_refused() {
+    let response = to_response(&job()).unwrap();
+    assert_eq!(from_response(response.clone()).unwrap(), job());
+    // An earlier version sends a merge in another field.
+    for detail in [None, Some(JobDetail { tenant: "acme".into(), ..JobDetail::default() })] {
+        let error = from_response(NextJobResponse { detail, ..response.clone() }).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Data);
+    }
+    let update = UpdateJobStatusRequest { job_id: job().id.to_string(), ..Default::default() };
     assert_eq!(from_update(update).unwrap_err().kind(), ErrorKind::Invalid);
 }
 
@@ -152,54 +143,34 @@ async fn write_traces(store: &dyn ObjectStore, traces: std::ops::Range<u64>) {
 }
 
 #[tokio::test]
-async fn a_worker_of_another_process_merges_blocks() {
+async fn a_worker_of_another_process_settles_blocks() {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
     write_traces(&*store, 0..10).await;
     write_traces(&*store, 10..30).await;
     let registry = Registry::new();
     let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&registry).unwrap()));
-    let settings = StorageSettings::default();
-    let metrics = Arc::new(CompactionMetrics::new(&registry).unwrap());
-    let scheduler = ClusterScheduler::new(
-        SchedulerParts {
-            store: store.clone(),
-            catalog: catalog.clone(),
-            poller: Arc::new(Poller::new(store.clone(), catalog.clone(), &settings)),
-            blocklist_poll: Duration::from_secs(300),
-            logs: Arc::new(LogsOnDisk),
-            clock: Arc::new(SystemClock),
-            settings: CompactionSettings {
-                compaction_cycle: Duration::from_millis(1),
-                ..CompactionSettings::default()
-            },
-            tenants: Arc::new(TenantCompaction::default()),
-            metrics: metrics.clone(),
-        },
-        SchedulerMetrics::new(&registry).unwrap(),
-    );
-    let url = serve_queue(scheduler.queue()).await;
-    let worker = Worker::new(
-        "worker-0",
-        Arc::new(client_of(&[&url])),
-        store.clone(),
-        Arc::new(BlockMerger::new(store)),
-        metrics,
-        WorkerMetrics::new(&registry).unwrap(),
-    );
+    let poller = Arc::new(Poller::new(store.clone(), catalog.clone(), &StorageSettings::default()));
+    let (clock, settings) = (Arc::new(SystemClock), CompactionSettings::default());
+    let parts = SchedulerParts::single(store.clone(), catalog.clone(), poller, clock, settings);
+    let cluster = ClusterParts { logs: Arc::new(LogsOnDisk), has_old_members: Arc::new(|| false) };
+    let parts = SchedulerParts { cluster: Some(cluster), ..parts.unwrap() };
+    let (runner, scheduler) = (parts.runner(), Scheduler::new(parts));
+    let client = Arc::new(client_of(&[&serve_queue(scheduler.queue()).await]));
+    let metrics = WorkerMetrics::new(&registry).unwrap();
+    let worker = Worker::new("worker-0", client, runner, catalog.periods(&store), metrics);
     let (stop, stopped) = watch::channel(false);
     let tasks = [tokio::spawn(scheduler.run(stopped.clone())), tokio::spawn(worker.run(stopped))];
 
-    let merged = async {
+    let settled = async {
         loop {
-            let blocks = catalog.snapshot(&TenantId::single());
-            match blocks.blocklist.live() {
-                [merged] if merged.compaction_level == 1 => return merged.clone(),
-                _ => tokio::task::yield_now().await,
+            let view = catalog.snapshot(&TenantId::single());
+            if view.root.as_ref().is_some_and(|root| root.totals().traces == 30) {
+                return;
             }
+            tokio::task::yield_now().await;
         }
     };
-    let merged = tokio::time::timeout(Duration::from_secs(60), merged).await.unwrap();
-    assert_eq!((merged.total_traces, merged.replaces.len()), (30, 2));
+    tokio::time::timeout(Duration::from_secs(60), settled).await.unwrap();
     stop.send(true).unwrap();
     for task in tasks {
         tokio::time::timeout(Duration::from_secs(60), task).await.unwrap().unwrap();

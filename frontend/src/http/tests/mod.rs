@@ -320,7 +320,7 @@ impl QueryService for FakeQueries {
         request: TagValuesRequest,
         _: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
-        let TagValuesRequest { tag, filter, window } = request;
+        let TagValuesRequest { tag, filter, window, .. } = request;
         let known =
             self.note(tenant, format!("values {tag} {filter:?} in {}", shown(window))).await?;
         let value =
@@ -340,6 +340,7 @@ struct FakeOperations {
     own_limits: BTreeMap<&'static str, QueryLimits>,
     stopping: Mutex<bool>,
     flushed: Mutex<Vec<Option<TenantId>>>,
+    settled: Mutex<Vec<Option<TenantId>>>,
 }
 
 #[async_trait]
@@ -349,6 +350,11 @@ impl Operations for FakeOperations {
             return Err(Error::not_found("tenant unknown"));
         }
         self.flushed.lock().push(tenant);
+        Ok(())
+    }
+
+    async fn settle(&self, tenant: Option<TenantId>) -> Result<()> {
+        self.settled.lock().push(tenant);
         Ok(())
     }
 

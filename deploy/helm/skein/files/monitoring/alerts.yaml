@@ -100,6 +100,13 @@ groups:
         annotations:
           summary: '{{ $value }} blocks of tenant {{ $labels.tenant }} wait to be merged.'
           runbook_url: docs/operations.md#skeinmergingbehind
+      - alert: SkeinBlocksUnsettled
+        expr: max by (namespace, tenant) (skein_catalog_unsettled_age_seconds) > 7200
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Blocks of tenant {{ $labels.tenant }} have waited for over two hours to be settled. Its queries get slower and need more memory.'
+          runbook_url: docs/operations.md#skeinblocksunsettled
       - alert: SkeinLimitsNotRead
         expr: max by (namespace, instance) (tempo_runtime_config_last_reload_successful) == 0
         for: 15m

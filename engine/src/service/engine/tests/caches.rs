@@ -52,7 +52,6 @@ async fn every_cache_begins_empty_and_shows_its_limit() {
         memory_source_bytes: 9 * MIB,
         partial_cache_bytes: 4 * MIB,
         scattered_cache_bytes: 5 * MIB,
-        attribute_index_bytes: 6 * MIB,
         ..EngineSettings::default()
     };
     let observed = Observed::new(&World::new().await, settings);
@@ -65,7 +64,6 @@ async fn every_cache_begins_empty_and_shows_its_limit() {
         ("columns", Some(3 * MIB)),
         ("scattered_traces", Some(5 * MIB)),
         ("partial_series", Some(4 * MIB)),
-        ("attribute_indexes", Some(6 * MIB)),
     ] {
         let shown = ["bytes", "evictions_total", "limit_bytes"]
             .map(|ending| observed.of_cache(ending, cache));
@@ -99,11 +97,17 @@ async fn every_cache_of_queries_counts_hits_misses_and_bytes() {
     }
     assert_eq!(observed.requests("block_parts"), [2, 2]);
 
-    core.merged_sources(&tenant, &[], &blocks, &scan).await.unwrap();
+    let merge = async |blocks: &[Arc<OpenBlock>]| {
+        let (none, no_parts) = (Default::default(), |_| std::future::ready(Ok(Vec::new())));
+        core.merged_sources(&tenant, (Vec::new(), &[]), no_parts, blocks, &none, &scan)
+            .await
+            .unwrap();
+    };
+    merge(&blocks).await;
     // Another order of the blocks is another key of merged traces, but the same traces are scattered.
     blocks.reverse();
     for _ in 0..2 {
-        core.merged_sources(&tenant, &[], &blocks, &scan).await.unwrap();
+        merge(&blocks).await;
     }
     assert_eq!(observed.requests("merged_traces"), [1, 2]);
     assert_eq!(observed.requests("scattered_traces"), [1, 1]);
@@ -134,18 +138,6 @@ async fn every_cache_of_queries_counts_hits_misses_and_bytes() {
         observed.value("skein_engine_partial_cache_bytes"),
         observed.of_cache("bytes", "partial_series")
     );
-}
-
-#[tokio::test]
-async fn an_attribute_index_is_a_miss_only_if_a_query_needs_one() {
-    let (world, tenant) = (World::new().await, TenantId::single());
-    let settings = EngineSettings { bytes_per_wait: 4 << 20, ..EngineSettings::default() };
-    let observed = Observed::new(&world, settings);
-    let many = vec![metas(&world)[0].clone(); 100];
-    for (blocks, requests) in [(&many[..1], [0, 0]), (&many[..], [0, 1]), (&many[..], [1, 1])] {
-        observed.engine.core.attribute_index(&tenant, blocks).await;
-        assert_eq!(observed.requests("attribute_indexes"), requests);
-    }
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! A block without spans has no row group. It changes no answer, and can be merged like any other.
 
-use skein_compact::{BlockMerger, Merger};
+use skein_compact::BlockMerger;
 
 use super::*;
 

@@ -92,13 +92,8 @@ async fn series(engine: &Engine, query: &str, intervals: Intervals) -> MetricsRe
 
 /// Returns the numbers of the merged portions.
 async fn portions(engine: &Engine) -> BTreeSet<u64> {
-    let (tenant, metrics) = (TenantId::single(), ScanMetrics::default());
-    let sources = engine
-        .core
-        .sources(&tenant, &[BlockNeed::around(None)], ColumnSet::All, &metrics)
-        .await
-        .unwrap();
-    sources.iter().filter_map(|(_, source)| source.cached_number()).collect()
+    let set = engine.sources(&TenantId::single(), None, ColumnSet::All).await.unwrap();
+    set.sources().await.unwrap().iter().filter_map(|source| source.cached_number()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,0 +1,77 @@
+//! Adds up the settled blocks of the single tenant in a local folder, without a server.
+
+use std::{fs, path::Path, sync::Arc};
+
+use object_store::local::LocalFileSystem;
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
+use skein_catalog::{
+    meta::{COMPACTED_META_NAME, META_NAME},
+    period::{Periods, period_path},
+    root::{Root, root_path},
+};
+
+use crate::blocks::entries;
+
+/// The memory for the sections of periods.
+const CACHE_BYTES: u64 = 64 << 20;
+
+/// The content of a folder.
+#[derive(Debug, Default)]
+pub(super) struct Stored {
+    /// The spans that queries see.
+    pub(super) spans: u64,
+    /// The blocks that are no patches.
+    pub(super) blocks: u64,
+    pub(super) block_bytes: u64,
+    pub(super) patches: u64,
+    pub(super) patch_bytes: u64,
+    pub(super) periods: usize,
+    /// The root and its periods. Periods that were joined do not count: a server deletes them soon.
+    pub(super) catalog_bytes: u64,
+}
+
+/// Reads the catalog in `folder`. Errors: `Data` if it is missing or damaged.
+pub(super) async fn measure(folder: &Path) -> Result<Stored> {
+    let (store, tenant) = (Arc::new(LocalFileSystem::new_with_prefix(folder)?), TenantId::single());
+    let Some((root, _)) = Root::read(&*store, &tenant).await? else {
+        return Err(Error::data(format!("no block in {} was settled", folder.display())));
+    };
+    let size = |file: &Path| fs::metadata(file).map_or(0, |meta| meta.len());
+    let objects = root.periods.iter().map(|period| period_path(&tenant, period.id));
+    let objects = objects.chain([root_path(&tenant)]);
+    let mut stored = Stored {
+        periods: root.periods.len(),
+        catalog_bytes: objects.map(|path| size(&folder.join(path.as_ref()))).sum(),
+        ..Stored::default()
+    };
+    let periods = Periods::new(store, CACHE_BYTES);
+    for visible in periods.visible(&tenant, &root.periods, &root.periods, &|_| true).await? {
+        let meta = &visible.block.meta;
+        let files = entries(&folder.join(tenant.as_str()).join(meta.id.to_string()));
+        let (count, bytes) = if visible.block.is_patch {
+            (&mut stored.patches, &mut stored.patch_bytes)
+        } else {
+            (&mut stored.blocks, &mut stored.block_bytes)
+        };
+        *count += 1;
+        *bytes += files.iter().map(|file| size(file)).sum::<u64>();
+        let hidden: u64 = visible.hidden.ranges().iter().map(|rows| rows.end - rows.start).sum();
+        stored.spans += meta.total_spans.saturating_sub(hidden);
+    }
+    Ok(stored)
+}
+
+/// Removes the blocks that others have replaced, as a server does after an hour.
+pub(super) fn remove_replaced(folder: &Path) -> Result<()> {
+    for block in entries(&folder.join(TenantId::single().as_str())) {
+        if block.join(COMPACTED_META_NAME).exists() && !block.join(META_NAME).exists() {
+            fs::remove_dir_all(&block).map_err(|error| {
+                Error::unavailable(format!("removing {}", block.display())).with_source(error)
+            })?;
+        }
+    }
+    Ok(())
+}

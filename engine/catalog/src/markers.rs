@@ -1,0 +1,152 @@
+//! Markers, `@catalog/new/<tenant>/<block>`: empty objects that name the blocks that are not settled.
+//!
+//! A writer puts the marker before `meta.json`. The scheduler deletes it a minute after the root has
+//! taken the block. So markers and root together name all blocks, and nobody has to list the
+//! tenant's folder.
+//!
+//! The **urge**, `@catalog/new/<tenant>/now`, asks the scheduler to settle the tenant's blocks at
+//! once.
+
+use std::collections::BTreeMap;
+
+use futures::TryStreamExt;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload, path::Path};
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
+use skein_spans::BlockId;
+
+use super::{
+    listing::written_unix_nano,
+    removal::or_gone,
+    root::{CATALOG_FOLDER, catalog_path},
+};
+
+const FOLDER: &str = "new";
+const URGE_NAME: &str = "now";
+
+/// The markers of one tenant.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Markers {
+    /// The blocks, each with the time at which its marker was written, in Unix nanoseconds.
+    pub blocks: BTreeMap<BlockId, u64>,
+    /// True if the urge exists.
+    pub is_urgent: bool,
+}
+
+/// Returns the path of a block's marker.
+pub fn marker_path(tenant: &TenantId, block: BlockId) -> Path {
+    catalog_path(FOLDER, tenant).join(block.to_string())
+}
+
+fn urge_path(tenant: &TenantId) -> Path {
+    catalog_path(FOLDER, tenant).join(URGE_NAME)
+}
+
+/// Writes the marker of a block. Cost: one request. Errors: those of the store.
+pub async fn write_marker(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+    block: BlockId,
+) -> Result<()> {
+    write(store, &marker_path(tenant, block)).await
+}
+
+/// Deletes the marker of a block, if it exists. Cost: one request. Errors: those of the store.
+pub async fn delete_marker(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+    block: BlockId,
+) -> Result<()> {
+    delete(store, &marker_path(tenant, block)).await
+}
+
+/// Writes the urge. Cost: one request. Errors: those of the store.
+pub async fn write_urge(store: &dyn ObjectStore, tenant: &TenantId) -> Result<()> {
+    write(store, &urge_path(tenant)).await
+}
+
+/// Deletes the urge, if it exists. Cost: one request. Errors: those of the store.
+pub async fn delete_urge(store: &dyn ObjectStore, tenant: &TenantId) -> Result<()> {
+    delete(store, &urge_path(tenant)).await
+}
+
+/// Lists the markers of a tenant. Cost: one request per thousand. Errors: those of the store.
+pub async fn list_markers(store: &dyn ObjectStore, tenant: &TenantId) -> Result<Markers> {
+    let mut all = list(store, &catalog_path(FOLDER, tenant)).await?;
+    Ok(all.remove(tenant).unwrap_or_default())
+}
+
+/// Lists the markers of all tenants that have some. Cost: one request per thousand. Errors: those
+/// of the store.
+pub async fn list_all_markers(store: &dyn ObjectStore) -> Result<BTreeMap<TenantId, Markers>> {
+    let folder = Path::parse(format!("{CATALOG_FOLDER}/{FOLDER}"));
+    list(store, &folder.expect("the text is a valid path")).await
+}
+
+async fn write(store: &dyn ObjectStore, path: &Path) -> Result<()> {
+    let written = store.put(path, PutPayload::new()).await;
+    written.map(drop).map_err(|e| Error::from(e).context(format!("writing {path}")))
+}
+
+async fn delete(store: &dyn ObjectStore, path: &Path) -> Result<()> {
+    or_gone(store.delete(path).await).map_err(|e| e.context(format!("deleting {path}")))
+}
+
+async fn list(store: &dyn ObjectStore, folder: &Path) -> Result<BTreeMap<TenantId, Markers>> {
+    let failed = |e| Error::from(e).context(format!("listing {folder}"));
+    let mut all: BTreeMap<TenantId, Markers> = BTreeMap::new();
+    let mut objects = store.list(Some(folder));
+    while let Some(object) = objects.try_next().await.map_err(failed)? {
+        match parse(&object) {
+            Some((tenant, Some(block))) => {
+                all.entry(tenant).or_default().blocks.insert(block, written_unix_nano(&object));
+            }
+            Some((tenant, None)) => all.entry(tenant).or_default().is_urgent = true,
+            None => {}
+        }
+    }
+    Ok(all)
+}
+
+/// Returns the tenant and the block of a marker, or only the tenant of an urge. Returns None for
+/// other objects.
+fn parse(object: &ObjectMeta) -> Option<(TenantId, Option<BlockId>)> {
+    let mut parts = object.location.parts().skip(2);
+    let (Some(tenant), Some(name), None) = (parts.next(), parts.next(), parts.next()) else {
+        return None;
+    };
+    let tenant = TenantId::parse(tenant.as_ref()).ok()?;
+    if name.as_ref() == URGE_NAME {
+        return Some((tenant, None));
+    }
+    let block = BlockId::parse(name.as_ref()).ok().filter(|id| id.to_string() == name.as_ref())?;
+    Some((tenant, Some(block)))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use object_store::memory::InMemory;
+
+    use super::*;
+    use crate::examples::{id, tenant};
+
+    #[tokio::test]
+    async fn markers_are_listed_by_tenant() {
+        let (store, other) = (InMemory::new(), TenantId::parse("acme2").unwrap());
+        write_marker(&store, &tenant(), id(1)).await.unwrap();
+        write_urge(&store, &other).await.unwrap();
+        write(&store, &catalog_path(FOLDER, &tenant()).join("notes.txt")).await.unwrap();
+        let own = list_markers(&store, &tenant()).await.unwrap();
+        assert_eq!((own.blocks.keys().collect(), own.is_urgent), (vec![&id(1)], false));
+        let all = list_all_markers(&store).await.unwrap();
+        assert_eq!((all.len(), &all[&tenant()], all[&other].is_urgent), (2, &own, true));
+        for _ in 0..2 {
+            delete_marker(&store, &tenant(), id(1)).await.unwrap();
+            delete_urge(&store, &other).await.unwrap();
+        }
+        assert!(list_all_markers(&store).await.unwrap().is_empty());
+    }
+}

@@ -1,0 +1,155 @@
+//! The sections `blocks` and `hidden` of a period. Both are JSON, packed with zstd.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use skein_base::error::{Error, Result};
+
+use super::SectionContent;
+use crate::{BlockMeta, ranges::Ranges};
+
+/// The section `blocks`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Blocks {
+    /// The blocks, by ascending serial. Those that the root names as dropped are among them.
+    pub blocks: Vec<Arc<SettledBlock>>,
+    /// The attributes that SQL shows as columns.
+    pub columns: Vec<SettledColumn>,
+}
+
+/// A block of a period.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SettledBlock {
+    /// See [`root`](crate::root).
+    pub serial: u64,
+    /// Its meta.
+    pub meta: Arc<BlockMeta>,
+    /// The number by which postings name its first row group. The row groups of a period are
+    /// numbered in the order of their blocks.
+    pub first_group: u32,
+    /// A superset of the Unix seconds that its traces and spans touch.
+    pub times: Ranges,
+    /// No trace of the block is longer.
+    pub longest_trace_nanos: u64,
+    /// True if a settle has written it, as copies of rows that its period hides.
+    pub is_patch: bool,
+    /// True if the rollup of its period counts all its rows that the period does not hide.
+    pub in_rollup: bool,
+}
+
+/// An attribute of some blocks of a period.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettledColumn {
+    /// The owner of the attribute.
+    pub scope: ColumnScope,
+    /// Its key.
+    pub key: String,
+    /// Its type. An attribute with several types has several entries.
+    pub kind: ColumnKind,
+    /// A superset of the serials of the blocks that have it.
+    pub serials: Ranges,
+}
+
+/// The owner of an attribute.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs)]
+pub enum ColumnScope {
+    Resource,
+    Instrumentation,
+    Span,
+    Event,
+    Link,
+}
+
+/// The type of an attribute.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs)]
+pub enum ColumnKind {
+    /// Texts with few distinct values.
+    Dictionary,
+    /// Other texts, and values of any type.
+    Text,
+    Int,
+    Float,
+    Bool,
+}
+
+impl Blocks {
+    /// Returns the block with this serial.
+    pub fn by_serial(&self, serial: u64) -> Option<&Arc<SettledBlock>> {
+        self.blocks.get(self.blocks.binary_search_by_key(&serial, |block| block.serial).ok()?)
+    }
+
+    /// Returns the block of a posting's row group, and the number of the row group in that block.
+    pub fn by_group(&self, group: u32) -> Option<(&Arc<SettledBlock>, u32)> {
+        let block =
+            self.blocks[..self.blocks.partition_point(|it| it.first_group <= group)].last()?;
+        let own = group - block.first_group;
+        (own < block.meta.row_groups).then_some((block, own))
+    }
+
+    /// Returns the bytes of the section. Errors: `Internal`.
+    pub fn encode(&self) -> Result<Vec<u8>> {
+        packed(self)
+    }
+}
+
+impl SectionContent for Blocks {
+    fn decode(bytes: &[u8]) -> Result<Self> {
+        unpacked(bytes)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        const BLOCK_BYTES: usize = 600;
+        const COLUMN_BYTES: usize = 150;
+        self.blocks.len() * BLOCK_BYTES + self.columns.len() * COLUMN_BYTES
+    }
+}
+
+/// The section `hidden`: the rows that patches of the period have copied, by the serial of their
+/// block. The rows are whole traces.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HiddenRows(pub BTreeMap<u64, Ranges>);
+
+impl HiddenRows {
+    /// Returns the bytes of the section. Errors: `Internal`.
+    pub fn encode(&self) -> Result<Vec<u8>> {
+        packed(self)
+    }
+}
+
+impl SectionContent for HiddenRows {
+    fn decode(bytes: &[u8]) -> Result<Self> {
+        unpacked(bytes)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.0.values().map(|rows| 64 + size_of_val(rows.ranges())).sum()
+    }
+}
+
+/// A settled block that still exists, as all periods of a root describe it.
+#[derive(Debug, Clone)]
+pub struct VisibleBlock {
+    /// The entry of its period.
+    pub block: Arc<SettledBlock>,
+    /// The rows that any period hides.
+    pub hidden: Ranges,
+    /// True if the block is in the rollup of its period, and that period is not cut.
+    pub in_rollup: bool,
+}
+
+fn packed(content: &impl Serialize) -> Result<Vec<u8>> {
+    let failed = || Error::internal("writing a section of a period");
+    let json = serde_json::to_vec(content).map_err(|e| failed().with_source(e))?;
+    zstd::bulk::compress(&json, 3).map_err(|e| failed().with_source(e))
+}
+
+fn unpacked<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+    let damaged = || Error::data("a section cannot be read");
+    let json = zstd::decode_all(bytes).map_err(|e| damaged().with_source(e))?;
+    serde_json::from_slice(&json).map_err(|e| damaged().with_source(e))
+}

@@ -1,0 +1,307 @@
+//! Reads the sections of periods. They never change, so the cache needs no invalidation.
+
+use std::{
+    any::{Any, TypeId},
+    collections::HashMap,
+    ops::Range,
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt, TryStreamExt, future::try_join, future::try_join_all, stream};
+use moka::{policy::EvictionPolicy, sync::Cache};
+use object_store::{ObjectStore, ObjectStoreExt};
+use parking_lot::Mutex;
+use skein_base::{
+    cache::{CacheUsage, CountedCache},
+    error::{Error, ErrorKind, Result},
+    tenant::TenantId,
+};
+use skein_spans::BlockId;
+use tokio::sync::OnceCell;
+
+use super::{
+    Blocks, HiddenRows, LoadedPostings, Posting, PostingCursor, Postings, Section, SettledBlock,
+    VisibleBlock, period_path,
+};
+use crate::{ranges::Ranges, root::Period};
+
+/// Postings up to this size are fetched whole, which takes one request instead of two.
+const SMALL_POSTINGS_BYTES: u64 = 128 << 10;
+/// The most buckets of one section that are fetched one by one.
+const SINGLE_BUCKETS_MAX: usize = 64;
+/// The most damaged periods that are remembered.
+const DAMAGED_MAX: usize = 1_000;
+
+/// The decoded content of a section.
+pub trait SectionContent: Sized + Send + Sync + 'static {
+    /// Decodes a section whose checksum is right. Errors: `Data`.
+    fn decode(bytes: &[u8]) -> Result<Self>;
+    /// Estimates the memory.
+    fn memory_bytes(&self) -> usize;
+}
+
+/// The period, the offset of the section, and the type of its content.
+type Key = (BlockId, u64, TypeId);
+/// Content and its size.
+type Entry = (Arc<dyn Any + Send + Sync>, usize);
+type Damaged = Arc<Mutex<Vec<(TenantId, BlockId)>>>;
+
+/// Reads the periods of all tenants.
+#[derive(Debug)]
+pub struct Periods {
+    store: Arc<dyn ObjectStore>,
+    cache: CountedCache<Key, Entry>,
+    cache_bytes: u64,
+    /// The sections that are being fetched. A second query waits for the same request.
+    fetching: Mutex<HashMap<Key, Arc<OnceCell<Entry>>>>,
+    damaged: Damaged,
+}
+
+/// The object of one period.
+#[derive(Debug)]
+pub(super) struct PeriodObject {
+    store: Arc<dyn ObjectStore>,
+    tenant: TenantId,
+    id: BlockId,
+    damaged: Damaged,
+}
+
+impl PeriodObject {
+    /// Fetches a range. Errors: `Data` if the object is missing or too short, and those of the store.
+    pub(super) async fn range(&self, range: Range<u64>) -> Result<Bytes> {
+        if range.is_empty() {
+            return Ok(Bytes::new());
+        }
+        let path = period_path(&self.tenant, self.id);
+        let error = match self.store.get_range(&path, range.clone()).await.map_err(Error::from) {
+            Ok(bytes) if bytes.len() as u64 == range.end - range.start => return Ok(bytes),
+            Ok(_) => Error::data("the object ends early"),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                Error::data("the object is missing")
+            }
+            // Stores refuse a range beyond the end with errors that look like an outage.
+            Err(error) => match self.store.head(&path).await {
+                Ok(found) if found.size < range.end => Error::data("the object ends early"),
+                _ => return Err(error.context(format!("reading {path}"))),
+            },
+        };
+        self.checked(Err(error))
+    }
+
+    /// If `result` is an error, records the period as damaged and names it in the error.
+    pub(super) fn checked<T>(&self, result: Result<T>) -> Result<T> {
+        result.map_err(|error| {
+            let (mut damaged, own) = (self.damaged.lock(), (self.tenant.clone(), self.id));
+            if !damaged.contains(&own) {
+                if damaged.len() == DAMAGED_MAX {
+                    damaged.remove(0);
+                }
+                damaged.push(own);
+            }
+            error.context(format!(
+                "reading {} (ask again: queries read all blocks until the catalog is built anew)",
+                period_path(&self.tenant, self.id)
+            ))
+        })
+    }
+
+    async fn section(&self, section: Section) -> Result<Bytes> {
+        let bytes =
+            self.range(section.offset..section.offset.saturating_add(section.bytes)).await?;
+        let is_right = crc32fast::hash(&bytes) == section.crc;
+        let damaged = || Error::data("a section has a wrong checksum");
+        self.checked(is_right.then_some(bytes).ok_or_else(damaged))
+    }
+}
+
+impl Periods {
+    /// Reads from `store`, and keeps `cache_bytes` of decoded sections.
+    pub fn new(store: Arc<dyn ObjectStore>, cache_bytes: u64) -> Self {
+        let weight = |_: &Key, (_, bytes): &Entry| u32::try_from(*bytes).unwrap_or(u32::MAX);
+        let builder = Cache::builder().weigher(weight).max_capacity(cache_bytes);
+        let cache = CountedCache::new(builder.eviction_policy(EvictionPolicy::lru()));
+        Self { store, cache, cache_bytes, fetching: Mutex::default(), damaged: Arc::default() }
+    }
+
+    /// Returns the counters and the size of the cache.
+    pub fn usage(&self) -> CacheUsage {
+        self.cache.usage()
+    }
+
+    /// Returns the periods of a tenant that were found missing or damaged.
+    pub fn damaged(&self, tenant: &TenantId) -> Vec<BlockId> {
+        self.damaged.lock().iter().filter(|(own, _)| own == tenant).map(|(_, id)| *id).collect()
+    }
+
+    fn object(&self, tenant: &TenantId, period: &Period) -> PeriodObject {
+        let (store, damaged) = (self.store.clone(), self.damaged.clone());
+        PeriodObject { store, tenant: tenant.clone(), id: period.id, damaged }
+    }
+
+    async fn cached<T: Send + Sync + 'static>(
+        &self,
+        period: &Period,
+        offset: u64,
+        fetch: impl Future<Output = Result<(T, usize)>>,
+    ) -> Result<Arc<T>> {
+        let key = (period.id, offset, TypeId::of::<T>());
+        let (content, _) = match self.cache.look_up(&key) {
+            Some(entry) => entry,
+            None => {
+                let cell = {
+                    let mut fetching = self.fetching.lock();
+                    // A query that was cancelled leaves its cell behind.
+                    fetching.retain(|_, cell| Arc::strong_count(cell) > 1);
+                    fetching.entry(key).or_default().clone()
+                };
+                let fetch = || async {
+                    let (content, bytes) = fetch.await?;
+                    let entry: Entry = (Arc::new(content), bytes);
+                    self.cache.insert(key, entry.clone());
+                    Ok::<_, Error>(entry)
+                };
+                let entry = cell.get_or_try_init(fetch).await.cloned();
+                self.fetching.lock().remove(&key);
+                entry?
+            }
+        };
+        content.downcast().map_err(|_| Error::internal("a cached section has another type"))
+    }
+
+    /// Returns the content of a section. Cost: one request, unless it is cached. Errors: `Data` if the
+    /// period is missing or damaged, and those of the store.
+    pub async fn section<T: SectionContent>(
+        &self,
+        tenant: &TenantId,
+        period: &Period,
+        section: Section,
+    ) -> Result<Arc<T>> {
+        let fetch = async {
+            let object = self.object(tenant, period);
+            let content = object.checked(T::decode(&object.section(section).await?))?;
+            let bytes = content.memory_bytes();
+            Ok((content, bytes))
+        };
+        self.cached(period, section.offset, fetch).await
+    }
+
+    /// Returns the bytes of a section. Cost: one request. Errors: those of [`section`](Self::section).
+    pub async fn bytes(
+        &self,
+        tenant: &TenantId,
+        period: &Period,
+        section: Section,
+    ) -> Result<Bytes> {
+        self.object(tenant, period).section(section).await
+    }
+
+    /// Returns the section `blocks`. Cost and errors: see [`section`](Self::section).
+    pub async fn blocks(&self, tenant: &TenantId, period: &Period) -> Result<Arc<Blocks>> {
+        self.section(tenant, period, period.blocks).await
+    }
+
+    /// Returns the section `hidden`. Cost and errors: see [`section`](Self::section).
+    pub async fn hidden(&self, tenant: &TenantId, period: &Period) -> Result<Arc<HiddenRows>> {
+        match period.hidden {
+            Some(section) => self.section(tenant, period, section).await,
+            None => Ok(Arc::default()),
+        }
+    }
+
+    /// Returns the blocks of `chosen` that are not dropped and pass `keep`, with the rows that any of
+    /// `all` hides. Cost: one round of requests. Errors: those of [`section`](Self::section).
+    pub async fn visible(
+        &self,
+        tenant: &TenantId,
+        all: &[Arc<Period>],
+        chosen: &[Arc<Period>],
+        keep: &(dyn Fn(&SettledBlock) -> bool + Sync),
+    ) -> Result<Vec<VisibleBlock>> {
+        let hiding = all.iter().filter(|it| chosen.iter().any(|own| it.hides.meets(&own.serials)));
+        let lists: Vec<_> = chosen.iter().map(|it| self.blocks(tenant, it).boxed()).collect();
+        let hidden: Vec<_> = hiding.map(|it| self.hidden(tenant, it).boxed()).collect();
+        let (lists, hidden) = try_join(try_join_all(lists), try_join_all(hidden)).await?;
+        let mut visible = Vec::new();
+        for (period, list) in chosen.iter().zip(lists) {
+            for block in &list.blocks {
+                if period.dropped.contains(block.serial) || !keep(block) {
+                    continue;
+                }
+                let rows = hidden.iter().filter_map(|rows| rows.0.get(&block.serial));
+                visible.push(VisibleBlock {
+                    block: block.clone(),
+                    hidden: rows.flat_map(Ranges::ranges).cloned().collect(),
+                    in_rollup: block.in_rollup && !period.is_cut,
+                });
+            }
+        }
+        Ok(visible)
+    }
+
+    /// Returns the postings that have one of `hashes`, which must ascend. Cost: for few hashes two
+    /// requests each, side by side. For many, the whole section is read, and cached if there is room.
+    /// Errors: those of [`section`](Self::section).
+    pub async fn find(
+        &self,
+        tenant: &TenantId,
+        period: &Period,
+        postings: &Postings,
+        hashes: &[u64],
+    ) -> Result<Vec<Posting>> {
+        if hashes.is_empty() || postings.entries == 0 {
+            return Ok(Vec::new());
+        }
+        let same_bucket = |a: &u64, b: &u64| postings.bucket_of(*a) == postings.bucket_of(*b);
+        let buckets = hashes.chunk_by(same_bucket).count();
+        // Two requests take as long as reading hundreds of buckets in one piece.
+        let are_few = buckets <= SINGLE_BUCKETS_MAX.min(postings.buckets() as usize / 4)
+            || buckets as u64 <= postings.buckets() / 64;
+        let key = (period.id, postings.offset, TypeId::of::<LoadedPostings>());
+        let is_loaded = postings.bytes <= SMALL_POSTINGS_BYTES
+            || self.cache.contains_key(&key)
+            || !are_few && postings.bytes <= self.cache_bytes / 2;
+        let mut found = Vec::new();
+        if is_loaded {
+            let loaded = self.loaded(tenant, period, postings).await?;
+            hashes.iter().for_each(|&hash| loaded.find(hash, &mut found));
+        } else if are_few {
+            let object = self.object(tenant, period);
+            let reading = hashes.chunk_by(same_bucket);
+            let reading: Vec<_> =
+                reading.map(|own| postings.find_in_bucket(&object, own).boxed()).collect();
+            found = stream::iter(reading).buffered(SINGLE_BUCKETS_MAX).try_concat().await?;
+        } else {
+            let (mut cursor, mut left) = (self.cursor(tenant, period, postings), hashes);
+            while let Some(bucket) = cursor.next_bucket().await? {
+                for posting in bucket {
+                    left = &left[left.iter().take_while(|&&hash| hash < posting.hash).count()..];
+                    found.extend(Some(posting).filter(|it| left.first() == Some(&it.hash)));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns all postings of a section. Cost and errors: see [`section`](Self::section).
+    pub async fn loaded(
+        &self,
+        tenant: &TenantId,
+        period: &Period,
+        postings: &Postings,
+    ) -> Result<Arc<LoadedPostings>> {
+        let fetch = async {
+            let object = self.object(tenant, period);
+            let bytes = object.range(postings.offset..postings.offset + postings.bytes).await?;
+            let loaded = object.checked(LoadedPostings::new(postings, bytes))?;
+            let bytes = loaded.memory_bytes();
+            Ok((loaded, bytes))
+        };
+        self.cached(period, postings.offset, fetch).await
+    }
+
+    /// Returns a cursor before the first of `postings`.
+    pub fn cursor(&self, tenant: &TenantId, period: &Period, postings: &Postings) -> PostingCursor {
+        PostingCursor::new(self.object(tenant, period), *postings)
+    }
+}

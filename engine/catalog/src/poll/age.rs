@@ -1,0 +1,236 @@
+//! Keeps the age of each view, decides whether a query waits for a refresh, and forgets the views
+//! that nobody uses.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use skein_base::{
+    clock::Stopwatch,
+    error::{Error, Result},
+    tenant::TenantId,
+};
+use skein_spans::BlockId;
+use tokio::{sync::watch, time::timeout};
+
+use super::{Poller, folders::Remembered};
+
+/// In a cluster, a view with a root is refreshed at this age.
+const CLUSTER_AGE: Duration = Duration::from_secs(10);
+/// After a refresh has failed, queries do not try again for this long.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// Queries that may use the old view wait for a refresh until it has run for this long. Otherwise
+/// a store that hangs would also hold up the queries that need only live spans.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Failed queries cause an audit only after this many times the duration of the last one. Otherwise
+/// one damaged block would have a large folder listed without a break.
+const AUDIT_PAUSE_FACTOR: u32 = 10;
+/// The number of tenants from which those without blocks are forgotten. Anybody can query any name.
+const TENANTS_KEPT: usize = 4096;
+
+/// The tenants that this process has been asked for.
+#[derive(Debug, Default)]
+pub(super) struct Tenants {
+    states: HashMap<TenantId, (Arc<TenantState>, Stopwatch)>,
+    /// The number of tenants that were left when those without blocks were last forgotten.
+    with_blocks: usize,
+}
+
+/// The state of a tenant beside its view.
+#[derive(Debug, Default)]
+pub(super) struct TenantState {
+    /// Held during a refresh.
+    pub(super) turn: tokio::sync::Mutex<Remembered>,
+    /// Held while named blocks are looked up.
+    pub(super) learning: tokio::sync::Mutex<()>,
+    pub(super) facts: Mutex<Facts>,
+}
+
+/// The facts about a view that are read without waiting for a refresh.
+#[derive(Debug, Default)]
+pub(super) struct Facts {
+    /// The time since the last successful refresh began.
+    pub(super) refreshed: Option<Stopwatch>,
+    /// The time since the last successful check or audit began.
+    pub(super) checked: Option<Stopwatch>,
+    /// The time since the last audit ended, and its duration.
+    pub(super) audited: Option<(Stopwatch, Duration)>,
+    /// The epoch of the root that the last refresh has put into the view.
+    pub(super) epoch: Option<BlockId>,
+    /// How often queries have asked for an audit, and how many of these wishes were fulfilled.
+    pub(super) doubts: u64,
+    pub(super) doubts_cleared: u64,
+    /// The time since the last refresh failed, and the reason. None if it succeeded.
+    pub(super) failed: Option<(Stopwatch, String)>,
+    /// The live blocks that an audit has found without a marker that counts.
+    pub(super) unmarked: HashSet<BlockId>,
+    /// Blocks with a damaged meta, each with the time at which the meta was written. An audit reads
+    /// them again only if this time changes.
+    pub(super) unreadable: HashMap<BlockId, u64>,
+    /// The last refresh that queries have started. Its sender is dropped when it ends.
+    running: Option<(Stopwatch, watch::Receiver<()>)>,
+}
+
+impl Poller {
+    /// Returns the state of a tenant, and notes that it is in use.
+    pub(super) fn tenant(&self, tenant: &TenantId) -> Arc<TenantState> {
+        let mut tenants = self.tenants.lock();
+        if let Some((state, used)) = tenants.states.get_mut(tenant) {
+            *used = Stopwatch::start();
+            return state.clone();
+        }
+        if tenants.states.len() >= TENANTS_KEPT + tenants.with_blocks {
+            tenants.states.retain(|tenant, (state, _)| {
+                Arc::strong_count(state) > 1 || !self.catalog.snapshot(tenant).is_empty()
+            });
+            tenants.with_blocks = tenants.states.len();
+        }
+        let state = Arc::<TenantState>::default();
+        tenants.states.insert(tenant.clone(), (state.clone(), Stopwatch::start()));
+        state
+    }
+
+    /// Makes sure that a query may use the view of a tenant. A view is due after `blocklist_poll`,
+    /// and in a cluster after 10 s if it has a root. Until it is twice as old, it is refreshed in
+    /// the background. Queries of a tenant share one refresh.
+    ///
+    /// Errors: `Unavailable` if the refresh fails and the tenant was never read. In a cluster also
+    /// if its view is older than two `blocklist_poll`, since ingesters may no longer name all blocks
+    /// that it lacks.
+    pub async fn refresh_if_old(&self, tenant: &TenantId) -> Result<()> {
+        let (state, asked) = (self.tenant(tenant), Stopwatch::start());
+        let age = || state.facts.lock().refreshed.map(|since| since.elapsed());
+        let may_keep = || {
+            // A view whose root this process has removed lacks the settled blocks.
+            let is_whole =
+                self.catalog.snapshot(tenant).root.is_some() || state.facts.lock().epoch.is_none();
+            is_whole && age().is_some_and(|age| !self.is_in_cluster || age < self.interval * 2)
+        };
+        // The first refresh that is awaited may have begun too long before this query.
+        for _ in 0..2 {
+            let is_quick = self.is_in_cluster && state.facts.lock().epoch.is_some();
+            let due = if is_quick { self.interval.min(CLUSTER_AGE) } else { self.interval };
+            let is_doubted = self.is_doubted(tenant, &state);
+            let is_younger = |limit| !is_doubted && age().is_some_and(|age| age < limit);
+            if is_younger(due) {
+                return Ok(());
+            }
+            let Some((began, mut ended)) = self.start_refresh(tenant, &state) else { break };
+            if is_younger(due * 2) {
+                return Ok(());
+            }
+            if is_doubted || !may_keep() {
+                drop(ended.changed().await);
+            } else if timeout(PATIENCE.saturating_sub(began.elapsed()), ended.changed())
+                .await
+                .is_err()
+            {
+                break;
+            }
+            if age().is_some_and(|age| age <= asked.elapsed()) {
+                return Ok(());
+            }
+        }
+        if may_keep() {
+            return Ok(());
+        }
+        let error = Error::unavailable(format!(
+            "the blocks of tenant {tenant} cannot be listed, and no recent list is known"
+        ));
+        let failed = state.facts.lock().failed.clone();
+        Err(failed.into_iter().fold(error, |error, (_, reason)| error.with_source(reason)))
+    }
+
+    /// Tells that a query has not found an object of the view, or found it damaged. The next query
+    /// waits for an audit.
+    pub fn mark_old(&self, tenant: &TenantId) {
+        let state = self.tenant(tenant);
+        let mut facts = state.facts.lock();
+        if facts.audited.is_none_or(|(since, took)| since.elapsed() >= took * AUDIT_PAUSE_FACTOR) {
+            facts.doubts += 1;
+        }
+    }
+
+    /// Returns true if the view may be wrong, however young it is.
+    pub(super) fn is_doubted(&self, tenant: &TenantId, state: &TenantState) -> bool {
+        let view = self.catalog.snapshot(tenant);
+        let is_damaged = view.root.as_ref().is_some_and(|it| self.damaged(tenant, it).is_some());
+        let facts = state.facts.lock();
+        is_damaged
+            || facts.doubts > facts.doubts_cleared
+            || facts.refreshed.is_some() && facts.epoch != view.epoch()
+    }
+
+    /// Returns the running refresh, and starts one if there is none. Returns None during the pause
+    /// after a failure. The refresh is a task of its own, so it ends although all queries give up.
+    fn start_refresh(
+        &self,
+        tenant: &TenantId,
+        state: &TenantState,
+    ) -> Option<(Stopwatch, watch::Receiver<()>)> {
+        let mut facts = state.facts.lock();
+        if let Some(running) = facts.running.clone().filter(|(_, it)| it.has_changed().is_ok()) {
+            return Some(running);
+        }
+        if facts.failed.as_ref().is_some_and(|(since, _)| since.elapsed() < RETRY_PAUSE) {
+            return None;
+        }
+        let (sender, ended) = watch::channel(());
+        facts.running = Some((Stopwatch::start(), ended));
+        let (this, tenant) = (self.clone(), tenant.clone());
+        tokio::spawn(async move {
+            if let Err(error) = this.refresh(&tenant).await {
+                tracing::warn!(%tenant, %error, "cannot poll the tenant's blocks");
+            }
+            drop(sender);
+        });
+        facts.running.clone()
+    }
+
+    /// Frees memory once per `blocklist_poll`, without requests, until `stop` is true or its sender
+    /// is gone. Forgets the blocks that ingesters need not name any more. Unless the process
+    /// `keeps_views`, as a scheduler must, it also forgets the views that were not used for as long.
+    pub async fn keep_tidy(&self, keeps_views: bool, mut stop: watch::Receiver<bool>) {
+        while timeout(self.interval, stop.wait_for(|stop| *stop)).await.is_err() {
+            self.tidy(keeps_views);
+        }
+    }
+
+    pub(super) fn tidy(&self, keeps_views: bool) {
+        self.catalog.forget_noted(self.recent_block_age);
+        if keeps_views {
+            return;
+        }
+        // Hold the lock, so that no refresh begins with a view that is about to be forgotten.
+        let mut tenants = self.tenants.lock();
+        tenants.states.retain(|_, (state, used)| {
+            Arc::strong_count(state) > 1 || used.elapsed() < self.recent_block_age
+        });
+        let viewed: Vec<TenantId> = self.catalog.state.read().tenants.keys().cloned().collect();
+        for tenant in viewed.iter().filter(|tenant| !tenants.states.contains_key(tenant)) {
+            self.catalog.forget_view(tenant);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use object_store::memory::InMemory;
+
+    use super::*;
+    use crate::poll::tests::poller;
+
+    #[tokio::test]
+    async fn unknown_tenants_are_forgotten() {
+        let poller = poller(Arc::new(InMemory::new()));
+        for number in 0..TENANTS_KEPT + 10 {
+            poller.refresh_if_old(&TenantId::parse(&format!("t{number}")).unwrap()).await.unwrap();
+        }
+        assert!(poller.tenants.lock().states.len() <= 11);
+        assert!(poller.catalog.state.read().tenants.is_empty());
+    }
+}

@@ -1,0 +1,218 @@
+//! One refresh of a tenant: reads markers and root, chooses the way, and stores the view.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::future::{OptionFuture, try_join};
+use object_store::UpdateVersion;
+use skein_base::{
+    clock::Stopwatch,
+    error::{Error, ErrorKind, Result},
+    tenant::TenantId,
+};
+use skein_spans::BlockId;
+
+use super::{Audit, Poller, age::TenantState, folders::Remembered};
+use crate::{
+    TenantBlocks, index,
+    listing::Listing,
+    markers::{Markers, list_markers},
+    root::Root,
+};
+
+/// How often a refresh begins if blocks disappear, or the root changes, while it runs.
+const ATTEMPTS_MAX: usize = 3;
+/// Markers and root count as read at the same moment if both answers come within this time. That is
+/// safe because a marker stays for a minute after the root has taken its block.
+pub(super) const TOGETHER: Duration = Duration::from_secs(20);
+
+/// The least that a refresh has to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Depth {
+    Quick,
+    Check,
+    /// An audit for queries. It may skip the metas of compacted blocks.
+    Audit,
+    /// An audit for the scheduler, which deletes compacted blocks.
+    Everything,
+}
+
+/// The root in the store.
+pub(super) enum StoredRoot {
+    /// There is none, or this process may not read it.
+    Missing,
+    Damaged(Error),
+    Found(Arc<Root>, UpdateVersion),
+}
+
+impl StoredRoot {
+    pub(super) fn root(&self) -> Option<&Arc<Root>> {
+        match self {
+            Self::Found(root, _) => Some(root),
+            Self::Missing | Self::Damaged(_) => None,
+        }
+    }
+}
+
+/// A refresh in progress.
+pub(super) struct Refresh<'a> {
+    pub(super) poller: &'a Poller,
+    pub(super) tenant: &'a TenantId,
+    /// The view when the refresh began.
+    pub(super) before: &'a TenantBlocks,
+    pub(super) remembered: &'a mut Remembered,
+    /// The next values of the [`Facts`](super::age::Facts) with these names.
+    pub(super) unmarked: HashSet<BlockId>,
+    pub(super) unreadable: HashMap<BlockId, u64>,
+}
+
+impl Poller {
+    /// Refreshes the view of a tenant. The result is empty if there was no audit.
+    pub(super) async fn read_tenant(&self, tenant: &TenantId, depth: Depth) -> Result<Audit> {
+        let state = self.tenant(tenant);
+        let mut remembered = state.turn.lock().await;
+        let (watch, mut attempts) = (Stopwatch::start(), 0);
+        let result = loop {
+            attempts += 1;
+            match self.attempt(tenant, &state, &mut remembered, depth).await {
+                Ok(Some(audit)) => break Ok(audit),
+                Err(error) if error.kind() != ErrorKind::NotFound => break Err(error),
+                _ if attempts < ATTEMPTS_MAX => {}
+                Err(error) => break Err(error),
+                Ok(None) => {
+                    let message = format!("the root of tenant {tenant} changes while it is read");
+                    break Err(Error::unavailable(message));
+                }
+            }
+        };
+        match &result {
+            Ok(_) => self.catalog.metrics.observe_poll(watch.seconds()),
+            Err(_) => self.catalog.metrics.add_poll_error(Some(tenant)),
+        }
+        let failed = result.as_ref().err().map(|error| (Stopwatch::start(), error.to_string()));
+        state.facts.lock().failed = failed;
+        result
+    }
+
+    /// Returns None if the view could not be stored. Errors: those of the store, and `NotFound` if
+    /// a block disappeared after the listing.
+    async fn attempt(
+        &self,
+        tenant: &TenantId,
+        state: &TenantState,
+        remembered: &mut Remembered,
+        depth: Depth,
+    ) -> Result<Option<Audit>> {
+        let (began, doubts) = (Stopwatch::start(), state.facts.lock().doubts);
+        let session = self.catalog.begin_refresh(tenant);
+        let before = session.before.clone();
+        let mut depth = depth.max(self.depth_due(tenant, state));
+        let (age, unmarked, unreadable) = {
+            let facts = state.facts.lock();
+            (facts.refreshed, facts.unmarked.clone(), facts.unreadable.clone())
+        };
+        let mut refresh =
+            Refresh { poller: self, tenant, before: &before, remembered, unmarked, unreadable };
+        let check = OptionFuture::from((depth >= Depth::Check).then(|| self.check(tenant)));
+        let check = async { check.await.transpose() };
+        let ((markers, stored), checked) = try_join(self.markers_and_root(tenant), check).await?;
+
+        let is_new_epoch = age.is_some() && before.epoch() != stored.root().map(|root| root.epoch);
+        let is_suspicious = |root: &Root, (listing, has_old_index): &(Listing<'_>, bool)| {
+            listing.is_whole() || *has_old_index || root.needs_listing || self.is_local
+        };
+        let quick_root = stored.root().filter(|root| {
+            depth < Depth::Audit
+                && !is_new_epoch
+                && self.damaged(tenant, root).is_none()
+                && !checked.as_ref().is_some_and(|checked| is_suspicious(root, checked))
+        });
+        let quick = match quick_root {
+            Some(root) => refresh.quick(&markers, root).await?,
+            None => None,
+        };
+        let (view, audit) = if let Some(view) = quick {
+            (view, Audit::default())
+        } else {
+            depth = depth.max(Depth::Audit);
+            let (listing, has_old_index) = match checked {
+                Some(checked) => checked,
+                None => self.check(tenant).await?,
+            };
+            let (view, audit) = refresh.audit(markers, stored, listing, depth).await?;
+            (view, Audit { has_old_index, ..audit })
+        };
+
+        let epoch = view.epoch();
+        if !session.apply(view) {
+            return Ok(None);
+        }
+        let mut facts = state.facts.lock();
+        (facts.unmarked, facts.unreadable) = (refresh.unmarked, refresh.unreadable);
+        (facts.refreshed, facts.epoch) = (Some(began), epoch);
+        if depth >= Depth::Check {
+            facts.checked = Some(began);
+        }
+        if depth >= Depth::Audit {
+            facts.audited = Some((Stopwatch::start(), began.elapsed()));
+            facts.doubts_cleared = doubts;
+            refresh.remembered.accept_listing();
+        }
+        Ok(Some(audit))
+    }
+
+    /// Returns the depth that the state of the view asks for, whatever the store shows.
+    fn depth_due(&self, tenant: &TenantId, state: &TenantState) -> Depth {
+        if self.is_doubted(tenant, state) {
+            return Depth::Audit;
+        }
+        let facts = state.facts.lock();
+        match facts.checked {
+            None => Depth::Check,
+            Some(_) if facts.epoch.is_none() => Depth::Audit,
+            Some(since) if since.elapsed() < self.interval => Depth::Quick,
+            Some(_) if facts.unmarked.is_empty() => Depth::Check,
+            // Only a listing shows what has become of blocks without markers.
+            Some(_) => Depth::Audit,
+        }
+    }
+
+    /// Returns the first page of the folder, and true if the index of old versions exists.
+    async fn check<'a>(&'a self, tenant: &'a TenantId) -> Result<(Listing<'a>, bool)> {
+        try_join(Listing::begin(&*self.store, tenant), index::exists(&*self.store, tenant)).await
+    }
+
+    /// Reads both. Each block that existed before has a marker in the result or is in its root,
+    /// unless it never had a marker.
+    pub(super) async fn markers_and_root(
+        &self,
+        tenant: &TenantId,
+    ) -> Result<(Markers, StoredRoot)> {
+        let watch = Stopwatch::start();
+        let (markers, root) =
+            futures::join!(list_markers(&*self.store, tenant), self.read_root(tenant));
+        let markers = match markers {
+            // A root is of no use without the markers.
+            Err(error) if error.kind() == ErrorKind::Denied => {
+                return Ok((Markers::default(), StoredRoot::Missing));
+            }
+            markers => markers?,
+        };
+        let root =
+            if watch.elapsed() > self.together { self.read_root(tenant).await } else { root };
+        Ok((markers, root?))
+    }
+
+    pub(super) async fn read_root(&self, tenant: &TenantId) -> Result<StoredRoot> {
+        match Root::read(&*self.store, tenant).await {
+            Ok(Some((root, version))) => Ok(StoredRoot::Found(Arc::new(root), version)),
+            Ok(None) => Ok(StoredRoot::Missing),
+            Err(error) if error.kind() == ErrorKind::Denied => Ok(StoredRoot::Missing),
+            Err(error) if error.kind() == ErrorKind::Data => Ok(StoredRoot::Damaged(error)),
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! The root of a tenant, `@catalog/roots/<tenant>`: the list of its periods.
+//!
+//! A **period** describes blocks that arrived at about the same time. Its blocks are **settled**.
+//! Each settled block has a **serial**, a number that no other block of this root ever had.
+//!
+//! Invariant SE-1: without their hidden rows, settled blocks share no trace. The exceptions are the
+//! traces in [`Root::scattered`], and parts that lie beyond reach of each other.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use object_store::{ObjectStore, UpdateVersion, path::Path};
+use serde::{Deserialize, Serialize};
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
+use skein_spans::BlockId;
+use skein_store::swap;
+
+use super::{
+    BlockMeta,
+    period::{Postings, Section},
+    ranges::Ranges,
+};
+
+/// The folder of all roots, periods and markers. It cannot be the name of a tenant.
+pub const CATALOG_FOLDER: &str = "@catalog";
+/// The version of roots and periods that this program reads and writes.
+pub const VERSION: u32 = 1;
+
+/// Returns `@catalog/<kind>/<tenant>`. Neither name is escaped.
+pub fn catalog_path(kind: &str, tenant: &TenantId) -> Path {
+    Path::parse(format!("{CATALOG_FOLDER}/{kind}/{tenant}"))
+        .expect("a tenant id has neither slashes nor control characters and is no relative path")
+}
+
+/// Returns the path of a tenant's root.
+pub fn root_path(tenant: &TenantId) -> Path {
+    catalog_path("roots", tenant)
+}
+
+/// The periods of a tenant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Root {
+    /// See [`VERSION`].
+    pub version: u32,
+    /// A random id for each write, since a conditional write needs a unique text.
+    pub write: BlockId,
+    /// A random id that changes when the folder has unsettled blocks that readers cannot know from
+    /// markers. Readers then list the folder again, and a job that began before is refused.
+    pub epoch: BlockId,
+    /// The serial of the next block that is settled.
+    pub next_serial: u64,
+    /// The periods, by ascending serials.
+    pub periods: Vec<Arc<Period>>,
+    /// True if the folder has unsettled blocks without markers: those of earlier versions, of Tempo,
+    /// or of a backup.
+    pub needs_listing: bool,
+    /// The blocks whose markers may still exist although they need no settling any more.
+    pub recent: Vec<RecentBlock>,
+    /// The serials of patches whose `meta.json` may not be written yet.
+    pub unpublished: Ranges,
+    /// The traces that are too large to be patched now. Queries merge them themselves.
+    pub scattered: Vec<ScatteredTrace>,
+}
+
+/// A block whose marker readers ignore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RecentBlock {
+    /// The id of the block.
+    pub id: BlockId,
+    /// The time at which it was settled, replaced or found expired.
+    pub since_unix_nano: u64,
+}
+
+/// A trace that lies in several settled blocks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ScatteredTrace {
+    /// The id of the trace.
+    #[serde(with = "hex_number")]
+    pub id: u128,
+    /// The Unix seconds that its spans touch.
+    pub times: Ranges,
+    /// The time at which its newest block was written, or at which a settle last failed to patch it.
+    pub arrived_unix_nano: u64,
+}
+
+/// The description of a period in the root. Only `dropped`, `is_cut` and `totals` ever change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Period {
+    /// The name of its object, see [`period_path`](crate::period::period_path).
+    pub id: BlockId,
+    /// The earliest `created_unix_nano` of the blocks that it has, or had when they were settled.
+    pub first_arrival_unix_nano: u64,
+    /// The latest such time.
+    pub last_arrival_unix_nano: u64,
+    /// How often its entries were joined. 0 for the result of a settle.
+    pub joins: u32,
+    /// The serials of its blocks. No other period has any of them. A join leaves gaps unmarked.
+    pub serials: Ranges,
+    /// A superset of the Unix seconds that its spans touch.
+    pub times: Ranges,
+    /// A superset of the serials of all blocks, also its own, in which it hides rows.
+    pub hides: Ranges,
+    /// The serials of its blocks that no longer exist. Queries skip them.
+    pub dropped: Ranges,
+    /// True if it has dropped a block whose spans are not in patches. Then its `names` and its
+    /// `rollup` say too much, and queries read its blocks instead.
+    pub is_cut: bool,
+    /// The sums over its blocks without the dropped ones.
+    pub totals: Totals,
+    /// Its traces were compared with all blocks from this serial on. 0 means with all.
+    pub compared_from: u64,
+    /// Its [`Blocks`](crate::period::Blocks).
+    pub blocks: Section,
+    /// Its [`HiddenRows`](crate::period::HiddenRows). None if it hides nothing.
+    pub hidden: Option<Section>,
+    /// The row groups by [`trace_hash`](crate::period::trace_hash). Each trace is in one part. Traces
+    /// that are dated in the future have a part of their own, or one wrong clock would bring all
+    /// traces of the period into reach for days.
+    pub traces: Vec<TracePart>,
+    /// The row groups by attribute key and value. None if the values of some block are not known.
+    pub values: Option<Postings>,
+    /// The attribute names and their values.
+    pub names: Option<Section>,
+    /// The counts per minute of its blocks that are [in the rollup](crate::period::SettledBlock).
+    pub rollup: Option<Section>,
+    /// The counts of the rows that it hides in blocks of other periods, if these are in a rollup.
+    pub corrections: Option<Section>,
+    /// Hashes of traces that it may share with periods beyond reach, for the next settle.
+    pub suspects: Option<Section>,
+}
+
+/// Some of the traces of a period.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TracePart {
+    /// True for the traces that end more than an hour after their block was written.
+    pub is_future: bool,
+    /// A superset of the Unix seconds that these traces touch.
+    pub times: Ranges,
+    /// Their row groups.
+    pub postings: Postings,
+}
+
+/// Sums over blocks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[allow(missing_docs)]
+pub struct Totals {
+    pub blocks: u64,
+    pub traces: u64,
+    pub spans: u64,
+    pub bytes: u64,
+    pub row_groups: u64,
+    /// The wrapping sum of the ids. It shows whether a listing has the same blocks.
+    #[serde(with = "hex_number")]
+    pub id_sum: u128,
+}
+
+impl Totals {
+    /// Returns the totals of one block.
+    pub fn of(block: &BlockMeta) -> Self {
+        Self {
+            blocks: 1,
+            traces: block.total_traces,
+            spans: block.total_spans,
+            bytes: block.data_bytes,
+            row_groups: block.row_groups.into(),
+            id_sum: block.id.0.as_u128(),
+        }
+    }
+
+    /// Adds other blocks.
+    pub fn plus(self, other: Self) -> Self {
+        self.combined(other, u64::saturating_add, self.id_sum.wrapping_add(other.id_sum))
+    }
+
+    /// Takes some of the blocks away.
+    pub fn minus(self, other: Self) -> Self {
+        self.combined(other, u64::saturating_sub, self.id_sum.wrapping_sub(other.id_sum))
+    }
+
+    fn combined(self, other: Self, combine: fn(u64, u64) -> u64, id_sum: u128) -> Self {
+        Self {
+            blocks: combine(self.blocks, other.blocks),
+            traces: combine(self.traces, other.traces),
+            spans: combine(self.spans, other.spans),
+            bytes: combine(self.bytes, other.bytes),
+            row_groups: combine(self.row_groups, other.row_groups),
+            id_sum,
+        }
+    }
+}
+
+impl Root {
+    /// Returns a root without periods.
+    pub fn empty() -> Self {
+        Self {
+            version: VERSION,
+            write: BlockId::random(),
+            epoch: BlockId::random(),
+            next_serial: 1,
+            periods: Vec::new(),
+            needs_listing: false,
+            recent: Vec::new(),
+            unpublished: Ranges::default(),
+            scattered: Vec::new(),
+        }
+    }
+
+    /// Returns the sums over all settled blocks.
+    pub fn totals(&self) -> Totals {
+        self.periods.iter().map(|period| period.totals).fold(Totals::default(), Totals::plus)
+    }
+
+    /// Returns the period that has the block with this serial.
+    pub fn period_of(&self, serial: u64) -> Option<&Arc<Period>> {
+        self.periods.iter().find(|period| period.serials.contains(serial))
+    }
+
+    /// Returns true if readers ignore the marker of this block.
+    pub fn is_recent(&self, block: BlockId) -> bool {
+        self.recent.iter().any(|recent| recent.id == block)
+    }
+
+    /// Returns the text of the object. Errors: `Internal`.
+    pub fn to_bytes(&self) -> Result<Bytes> {
+        let json = serde_json::to_vec(self);
+        Ok(json.map_err(|e| Error::internal("writing a root").with_source(e))?.into())
+    }
+
+    /// Reads a tenant's root and the version that a conditional write expects. Returns None if there
+    /// is none. Cost: one request. Errors: `Data` for damage and for another version, and those of
+    /// the store.
+    pub async fn read(
+        store: &dyn ObjectStore,
+        tenant: &TenantId,
+    ) -> Result<Option<(Self, UpdateVersion)>> {
+        let path = root_path(tenant);
+        let Some(found) = swap::read(store, &path).await? else { return Ok(None) };
+        let root: Self = serde_json::from_slice(&found.bytes)
+            .map_err(|e| Error::data(format!("{path} is damaged")).with_source(e))?;
+        if root.version != VERSION {
+            let version = root.version;
+            return Err(Error::data(format!(
+                "{path} has version {version}, and this program reads version {VERSION}"
+            )));
+        }
+        Ok(Some((root, found.version)))
+    }
+}
+
+/// Writes 128 bits as hex digits, since many readers of JSON round large numbers.
+mod hex_number {
+    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+
+    pub(super) fn serialize<S: Serializer>(number: &u128, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&format!("{number:032x}"))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u128, D::Error> {
+        u128::from_str_radix(&String::deserialize(from)?, 16).map_err(D::Error::custom)
+    }
+}

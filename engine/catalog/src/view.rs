@@ -1,0 +1,69 @@
+//! The view of a tenant: its root and its unsettled blocks at one moment.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+use skein_spans::BlockId;
+
+use super::{BlockMeta, Blocklist, root::Root};
+
+/// The blocks of one tenant at one moment.
+#[derive(Debug, Default, Clone)]
+pub struct TenantBlocks {
+    /// All tenants share one counter, from which each changed view gets the next number. So equal
+    /// versions mean equal blocks. Version 0 is the view of a tenant without blocks.
+    pub version: u64,
+    /// The blocks that are not settled. Without a root, these are all blocks.
+    pub blocklist: Blocklist,
+    /// The periods with the settled blocks.
+    pub root: Option<Arc<Root>>,
+    /// Blocks that ingesters have named and that need no reading, since they are settled or gone.
+    pub named: HashSet<BlockId>,
+    /// The [`BlockMeta::revision`] of the blocks whose objects have changed.
+    pub revisions: HashMap<BlockId, u32>,
+}
+
+impl TenantBlocks {
+    /// Returns true if a query of this view sees the spans of block `id`, as far as that is known
+    /// without reading a period.
+    pub fn knows(&self, id: BlockId) -> bool {
+        self.blocklist.stands_in_for(id) || self.is_recent(id)
+    }
+
+    /// Returns the meta of a settled block with its [`BlockMeta::revision`].
+    pub fn revised(&self, meta: &Arc<BlockMeta>) -> Arc<BlockMeta> {
+        match self.revisions.get(&meta.id) {
+            Some(&revision) => Arc::new(BlockMeta { revision, ..(**meta).clone() }),
+            None => meta.clone(),
+        }
+    }
+
+    /// Returns true if the tenant has neither a root nor blocks in any state.
+    pub fn is_empty(&self) -> bool {
+        self.root.is_none() && self.blocklist.is_empty()
+    }
+
+    pub(super) fn is_recent(&self, id: BlockId) -> bool {
+        self.root.as_ref().is_some_and(|root| root.is_recent(id))
+    }
+
+    /// Returns the ids for which [`knows`](Self::knows) is true. Each call of that reads the whole
+    /// list, so use this for many ids.
+    pub fn known_ids(&self) -> HashSet<BlockId> {
+        let names = self.blocklist.known().flat_map(|it| it.replaces.iter().chain([&it.id]));
+        let recent = self.root.iter().flat_map(|root| &root.recent).map(|recent| &recent.id);
+        names.chain(recent).copied().collect()
+    }
+
+    pub(super) fn epoch(&self) -> Option<BlockId> {
+        self.root.as_ref().map(|root| root.epoch)
+    }
+
+    pub(super) fn has_same_blocks(&self, other: &Self) -> bool {
+        self.blocklist == other.blocklist
+            && self.root == other.root
+            && self.revisions == other.revisions
+    }
+}

@@ -1,0 +1,99 @@
+//! Compares the traces of a join's inputs with the periods that were beyond reach when they were
+//! settled. It compares only hashes. The next settle looks at the indexes of the blocks.
+
+use std::collections::BTreeSet;
+
+use skein_base::error::Result;
+use skein_catalog::root::Period;
+
+use super::{Join, postings::MergedPostings, renumbered};
+use crate::jobs::{
+    needs_comparing,
+    suspects::{self, SUSPECTS_MAX},
+    was_beyond_reach,
+};
+
+/// For each this many bytes of its memory, a join compares one hash at a time. The other periods are
+/// read once for each such portion of hashes.
+const MEMORY_PER_HASH: u64 = 32;
+
+/// Returns the suspects of the joined period, ascending: those of its inputs, and the new ones.
+/// Errors: those of the store, `Data`.
+pub(super) async fn suspects(join: &Join<'_>, memory_bytes: u64) -> Result<Vec<u64>> {
+    let mut found = Found::default();
+    for (period, _) in &join.inputs {
+        found.add(suspects::read(&join.periods, join.tenant, period).await?);
+    }
+    let is_input = |period: &Period| join.inputs.iter().any(|(input, _)| input.id == period.id);
+    let is_far = |it: &Period| join.inputs.iter().any(|(input, _)| was_beyond_reach(it, input));
+    let mut others: Vec<&Period> = join.root.periods.iter().map(|period| &**period).collect();
+    others.retain(|period| is_far(period) && !is_input(period) && period.totals.blocks > 0);
+    let has_far_input = join.inputs.iter().any(|(input, _)| is_far(input));
+
+    // Here the postings name their input in place of their row group.
+    let mut merged = MergedPostings::default();
+    for (at, (period, blocks)) in join.inputs.iter().enumerate() {
+        if needs_comparing(join.root, period) || is_far(period) {
+            for part in &period.traces {
+                let numbers = renumbered(period, blocks, |_, _| Some(at as u32));
+                merged.add(&join.periods, join.tenant, period, &part.postings, numbers);
+            }
+        }
+    }
+    let hashes_max = (memory_bytes / MEMORY_PER_HASH) as usize;
+    let mut hashes = Vec::new();
+    while let Some(batch) = merged.next_batch().await? {
+        for same in batch.chunk_by(|a, b| a.hash == b.hash) {
+            hashes.push(same[0].hash);
+            if has_far_input && same[0].group != same[same.len() - 1].group {
+                found.add([same[0].hash]);
+            }
+        }
+        if hashes.len() >= hashes_max {
+            add_common(join, &others, &hashes, &mut found).await?;
+            hashes.clear();
+        }
+    }
+    if !hashes.is_empty() {
+        add_common(join, &others, &hashes, &mut found).await?;
+    }
+    if found.is_incomplete {
+        tracing::warn!(tenant = %join.tenant, traces_max = SUSPECTS_MAX, "too many traces have parts that arrived far apart; searches see the parts of further ones as separate traces");
+    }
+    Ok(found.hashes.into_iter().collect())
+}
+
+/// Adds those of `hashes` that one of `others` has too.
+async fn add_common(
+    join: &Join<'_>,
+    others: &[&Period],
+    hashes: &[u64],
+    found: &mut Found,
+) -> Result<()> {
+    for other in others {
+        for part in &other.traces {
+            let common = join.periods.find(join.tenant, other, &part.postings, hashes).await?;
+            found.add(common.into_iter().map(|posting| posting.hash));
+        }
+    }
+    Ok(())
+}
+
+/// At most [`SUSPECTS_MAX`] hashes.
+#[derive(Default)]
+struct Found {
+    hashes: BTreeSet<u64>,
+    is_incomplete: bool,
+}
+
+impl Found {
+    fn add(&mut self, hashes: impl IntoIterator<Item = u64>) {
+        for hash in hashes {
+            if self.hashes.len() < SUSPECTS_MAX {
+                self.hashes.insert(hash);
+            } else {
+                self.is_incomplete |= !self.hashes.contains(&hash);
+            }
+        }
+    }
+}

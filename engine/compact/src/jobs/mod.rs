@@ -1,0 +1,250 @@
+//! The jobs of a worker: settle new blocks, join periods, and rewrite blocks of Grafana Tempo.
+//!
+//! A settle or a join changes nothing that a query sees. It writes new objects, and ends its period
+//! with a report, the [`Outcome`]. The scheduler applies the report to the root. So a job may fail,
+//! come late or be given up at any moment.
+//!
+//! | module | job |
+//! |---|---|
+//! | `settle` | makes a period of new blocks, and patches scattered traces |
+//! | `join` | makes one period of several |
+//! | `outcome` | the report of a job, and its effect on the root |
+//! | `suspects` | the section with traces that may have parts beyond reach |
+
+mod join;
+mod outcome;
+mod settle;
+mod suspects;
+#[cfg(test)]
+mod tests;
+
+use std::{fmt, sync::Arc};
+
+use object_store::ObjectStore;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+use skein_base::{
+    clock::Clock,
+    error::{Error, Result},
+    tenant::TenantId,
+};
+use skein_catalog::{
+    Catalog,
+    meta::{is_disk_full, read_meta, write_meta},
+    period::Periods,
+    reach::REACH_BYTES,
+    root::{Period, Root, ScatteredTrace},
+};
+use skein_spans::BlockId;
+
+pub use self::outcome::{Applied, Outcome};
+use crate::{
+    BlockMerger, CompactionMetrics, CompactionSettings,
+    merger::{complete_meta, discard},
+};
+
+const HOUR_NANOS: u64 = 3_600 * 1_000_000_000;
+
+/// The most memory that a settle or a join plans with, however much the process has.
+const JOB_BYTES_MAX: u64 = 1_000_000_000;
+
+/// The most ranges in the `times` of a period. Every query reads them with the root.
+const PERIOD_TIMES_MAX: usize = 16;
+/// The most ranges in the `hides` of a period.
+const HIDES_MAX: usize = 8;
+
+/// A piece of work for a worker.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Job {
+    /// The tenant that owns the blocks.
+    #[serde(serialize_with = "write_tenant", deserialize_with = "read_tenant")]
+    pub tenant: TenantId,
+    /// The id of the new period, or of the rewritten block. Each attempt needs an id of its own.
+    pub id: BlockId,
+    /// The kind of the job, and its inputs.
+    pub work: Work,
+}
+
+/// The kind of a job, and its inputs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Work {
+    /// Makes a period of new blocks.
+    Settle {
+        /// The new blocks, the most urgent first. The job takes as many as fit its memory. The list
+        /// may be empty, see [`has_work_without_blocks`].
+        blocks: Vec<BlockId>,
+        /// Only blocks that arrived in the same window of this length are merged.
+        window_nanos: u64,
+        /// If false, only scattered traces are copied to patches.
+        merges_small: bool,
+    },
+    /// Makes one period of several, and compares it with the periods that were beyond reach.
+    Join {
+        /// One or more periods.
+        periods: Vec<BlockId>,
+    },
+    /// Rewrites a block of Grafana Tempo in our own format. This job writes its metas itself, and
+    /// has no [`Outcome`].
+    Rewrite {
+        /// The block of Tempo.
+        block: BlockId,
+    },
+}
+
+fn write_tenant<S: Serializer>(tenant: &TenantId, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(tenant.as_str())
+}
+
+fn read_tenant<'de, D: Deserializer<'de>>(deserializer: D) -> Result<TenantId, D::Error> {
+    TenantId::parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
+}
+
+/// The bounds of jobs.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct JobLimits {
+    /// A settle reads this many bytes of `traces` besides the periods near the times of its traces.
+    pub reach_bytes: u64,
+    /// The most spans in a patch, and in a part of a rewritten block.
+    pub patch_spans: u64,
+    /// The most traces of the small blocks that one settle merges.
+    pub merged_traces: u64,
+    /// The most bytes of these blocks.
+    pub merged_bytes: u64,
+    /// Blocks of this level or a higher one are not merged. 0 means no limit.
+    pub merged_level: u32,
+    /// A scattered trace with more spans is patched only after a quiet hour.
+    pub scattered_spans: u64,
+    /// A period has no rollup if this would have more rows than this share of its spans.
+    pub rollup_share: f64,
+    /// The memory for the jobs of a process, which runs one at a time.
+    pub memory_bytes: u64,
+}
+
+impl JobLimits {
+    /// Returns the limits that follow from `settings`.
+    pub fn of(settings: &CompactionSettings) -> Self {
+        Self {
+            reach_bytes: REACH_BYTES,
+            patch_spans: settings.max_compaction_spans,
+            merged_traces: settings.max_compaction_objects,
+            merged_bytes: settings.max_block_bytes,
+            merged_level: settings.max_compaction_level,
+            scattered_spans: 100_000,
+            rollup_share: 0.05,
+            memory_bytes: settings.memory_bytes,
+        }
+    }
+
+    /// Returns the memory of a settle or a join.
+    fn job_bytes(&self) -> u64 {
+        self.memory_bytes.min(JOB_BYTES_MAX)
+    }
+
+    /// Returns the memory for writing one patch. The rest is for the indexes of the blocks.
+    fn patch_bytes(&self) -> u64 {
+        self.job_bytes() / 3 * 2
+    }
+}
+
+/// Returns true if a settle has work even without new blocks: a join has found suspects, or a trace
+/// of [`Root::scattered`] has been quiet for an hour.
+pub fn has_work_without_blocks(root: &Root, now_unix_nano: u64) -> bool {
+    root.periods.iter().any(|period| period.suspects.is_some())
+        || root.scattered.iter().any(|trace| is_quiet(trace, now_unix_nano))
+}
+
+/// Returns true if `root` has periods with which the traces of `period` were not compared. Then the
+/// period needs a join, if need be alone.
+pub fn needs_comparing(root: &Root, period: &Period) -> bool {
+    root.periods.iter().any(|other| was_beyond_reach(other, period))
+}
+
+/// Returns true if the traces of `period` may not have been compared with those of `other`.
+fn was_beyond_reach(other: &Period, period: &Period) -> bool {
+    other.id != period.id && other.serials.overlaps(&(0..period.compared_from))
+}
+
+fn is_quiet(trace: &ScatteredTrace, now_unix_nano: u64) -> bool {
+    now_unix_nano.saturating_sub(trace.arrived_unix_nano) >= HOUR_NANOS
+}
+
+/// Runs jobs.
+pub struct JobRunner {
+    store: Arc<dyn ObjectStore>,
+    catalog: Arc<Catalog>,
+    clock: Arc<dyn Clock>,
+    limits: JobLimits,
+    metrics: Arc<CompactionMetrics>,
+}
+
+impl fmt::Debug for JobRunner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JobRunner").field("limits", &self.limits).finish_non_exhaustive()
+    }
+}
+
+impl JobRunner {
+    /// Makes a runner for the blocks in `store`. It records damaged blocks in `catalog`, and reads
+    /// periods through its cache.
+    pub fn new(
+        store: Arc<dyn ObjectStore>,
+        catalog: Arc<Catalog>,
+        clock: Arc<dyn Clock>,
+        limits: JobLimits,
+        metrics: Arc<CompactionMetrics>,
+    ) -> Self {
+        Self { store, catalog, clock, limits, metrics }
+    }
+
+    /// Runs a job with the root that the store has now. After a settle or a join,
+    /// [`Outcome::read`] returns its report. Dropping the future stops the job. Errors: those of the
+    /// store; `NotFound` if the root or an input of a join or a rewrite is missing; `Data` for a
+    /// damaged root or period, and for a damaged block of Tempo.
+    pub async fn run(&self, job: &Job) -> Result<()> {
+        match &job.work {
+            Work::Settle { blocks, window_nanos, merges_small } => {
+                let merged_window_nanos = merges_small.then_some((*window_nanos).max(1));
+                settle::run(self, job, &self.root(job).await?, blocks, merged_window_nanos).await
+            }
+            Work::Join { periods } => join::run(self, job, &self.root(job).await?, periods).await,
+            Work::Rewrite { block } => self.rewrite(job, *block).await,
+        }
+    }
+
+    async fn root(&self, job: &Job) -> Result<Root> {
+        let found = Root::read(&*self.store, &job.tenant).await?;
+        let missing = || Error::not_found(format!("tenant {} has no root", job.tenant));
+        found.map(|(root, _)| root).ok_or_else(missing)
+    }
+
+    fn periods(&self) -> Arc<Periods> {
+        self.catalog.periods(&self.store)
+    }
+
+    async fn rewrite(&self, job: &Job, block: BlockId) -> Result<()> {
+        let inputs = [Arc::new(read_meta(&*self.store, &job.tenant, block).await?)];
+        let merger = BlockMerger::new(self.store.clone())
+            .reporting_to(self.catalog.clone())
+            .dividing_above(self.limits.patch_spans)
+            .within(self.limits.memory_bytes);
+        let output = merger.merge_into(&job.tenant, job.id, &inputs).await?;
+        let output = complete_meta(&job.tenant, output, &inputs)?;
+        if let Err(error) = write_meta(&*self.store, &output).await {
+            // After other failures, the meta may still arrive.
+            if is_disk_full(&error) {
+                discard(&*self.store, &job.tenant, output.id).await;
+            }
+            return Err(error);
+        }
+        self.metrics.add_merge(&inputs, &output);
+        Ok(())
+    }
+}
+
+/// Runs a long computation on a thread of its own, so that requests go on meanwhile.
+async fn computed<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let ended = tokio::task::spawn_blocking(work).await;
+    ended.map_err(|e| Error::internal("a computation of a job").with_source(e))?
+}

@@ -1,0 +1,267 @@
+//! Chooses the blocks whose visible traces all go to patches: small blocks, and blocks that are a
+//! quarter hidden. Only blocks that arrived in the same window as the newest new block are chosen.
+//! So merging prolongs the life of a span by at most one window.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use object_store::ObjectStoreExt;
+use skein_base::{error::Result, stop::spawned};
+use skein_catalog::{meta::NO_COMPACTION_NAME, period::SettledBlock, ranges::Ranges};
+
+use super::{
+    Settle,
+    holders::{Holders, Piece},
+    reading::OPENS_AT_ONCE,
+};
+use crate::jobs::JobLimits;
+
+/// A block with this many spans is not small. Writing a span again costs as much as ingesting it,
+/// and larger blocks would save queries few requests.
+const SMALL_SPANS_BELOW: u64 = 250_000;
+
+/// One settle merges at most this many blocks, and the spans of this many full patches.
+const BLOCKS_MAX: usize = 256;
+const PATCHES_MAX: u64 = 4;
+
+/// The largest block of a merge has at most this many times the bytes of all others together. So
+/// each merge multiplies the size of a span's block, and a span is rewritten only a logarithmic
+/// number of times.
+const SIZE_RATIO_MAX: u64 = 8;
+
+/// The same for a settled block above [`CHEAP_BYTES_MAX`]. Otherwise each new block would have it
+/// rewritten to gain an eighth.
+const COSTLY_SIZE_RATIO_MAX: u64 = 2;
+const CHEAP_BYTES_MAX: u64 = 1 << 20;
+
+/// The blocks that are merged.
+#[derive(Default)]
+pub(super) struct Merged {
+    /// The positions of the blocks.
+    pub(super) holders: BTreeSet<usize>,
+    /// Their traces that are still visible.
+    pub(super) pieces: Vec<Piece>,
+}
+
+/// The visible part of a block.
+#[derive(Debug, Clone, Copy)]
+struct Candidate {
+    holder: usize,
+    spans: u64,
+    traces: u64,
+    bytes: u64,
+    is_settled: bool,
+    is_small: bool,
+    is_quarter_hidden: bool,
+}
+
+/// The amounts that a settle may still merge.
+#[derive(Debug, Clone, Copy)]
+struct Room {
+    blocks: usize,
+    spans: u64,
+    traces: u64,
+    bytes: u64,
+}
+
+impl Room {
+    fn of(limits: &JobLimits) -> Self {
+        Self {
+            blocks: BLOCKS_MAX,
+            spans: limits.patch_spans.saturating_mul(PATCHES_MAX),
+            traces: limits.merged_traces,
+            bytes: limits.merged_bytes,
+        }
+    }
+
+    /// Returns the room that is left beside `candidate`, or None if it does not fit.
+    fn beside(self, candidate: &Candidate) -> Option<Self> {
+        Some(Self {
+            blocks: self.blocks.checked_sub(1)?,
+            spans: self.spans.checked_sub(candidate.spans)?,
+            traces: self.traces.checked_sub(candidate.traces)?,
+            bytes: self.bytes.checked_sub(candidate.bytes)?,
+        })
+    }
+}
+
+/// Chooses blocks, and adds the settled ones to `holders`. `newly_hidden` has the rows of scattered
+/// traces by holder. Errors: those of the store, `Data`.
+pub(super) async fn choose(
+    settle: &Settle<'_>,
+    holders: &mut Holders,
+    newly_hidden: &BTreeMap<usize, Ranges>,
+) -> Result<Merged> {
+    let (Some(window_nanos), Some(arrival)) =
+        (settle.merged_window_nanos, holders.last_arrival_unix_nano())
+    else {
+        return Ok(Merged::default());
+    };
+    let window = arrival / window_nanos;
+    add_settled(settle, holders, window, window_nanos).await?;
+    let limits = &settle.limits;
+    let mut candidates = Vec::new();
+    for (at, holder) in holders.iter().enumerate() {
+        let (meta, spans) = (&holder.meta, holder.visible_spans(newly_hidden.get(&at)));
+        let leaves_anyway = spans == 0 && meta.total_spans > 0;
+        let is_of_window = meta.created_unix_nano / window_nanos == window;
+        let is_finished = limits.merged_level > 0 && meta.compaction_level >= limits.merged_level;
+        if is_of_window && !leaves_anyway && !is_finished && !settle.reads.is_damaged(meta.id) {
+            candidates.push(Candidate {
+                holder: at,
+                spans,
+                traces: holder.share(meta.total_traces, spans),
+                bytes: holder.share(meta.data_bytes, spans),
+                is_settled: holder.serial.is_some(),
+                is_small: spans < SMALL_SPANS_BELOW
+                    && spans <= limits.patch_spans / 2
+                    && holder.patch_bytes(spans) <= limits.patch_bytes() / 2,
+                is_quarter_hidden: spans > 0 && spans * 4 <= meta.total_spans * 3,
+            });
+        }
+    }
+    candidates.sort_by_key(|candidate| (candidate.bytes, candidate.holder));
+
+    // A block may turn out to be unfit, and then the others may no longer be worth merging. Each
+    // round that does not return removes a candidate.
+    loop {
+        let chosen = select(&candidates, Room::of(limits));
+        let pieces = visible_pieces(settle, holders, &chosen, newly_hidden).await?;
+        let unfit: BTreeSet<usize> = chosen
+            .iter()
+            .zip(&pieces)
+            .filter(|(_, own)| own.is_none())
+            .map(|(at, _)| *at)
+            .collect();
+        if unfit.is_empty() {
+            let pieces = pieces.into_iter().flatten().flatten().collect();
+            return Ok(Merged { holders: chosen, pieces });
+        }
+        candidates.retain(|candidate| !unfit.contains(&candidate.holder));
+    }
+}
+
+/// Adds the settled blocks of an arrival window that may be small. A large block can only become a
+/// quarter hidden if it has scattered traces, and then it is a holder already.
+async fn add_settled(
+    settle: &Settle<'_>,
+    holders: &mut Holders,
+    window: u64,
+    window_nanos: u64,
+) -> Result<()> {
+    let all = &settle.root.periods;
+    let mut chosen = all.clone();
+    chosen.retain(|period| {
+        let (first, last) = (period.first_arrival_unix_nano, period.last_arrival_unix_nano);
+        period.totals.blocks > 0 && (first / window_nanos..=last / window_nanos).contains(&window)
+    });
+    let keep = |block: &SettledBlock| {
+        block.meta.created_unix_nano / window_nanos == window
+            && block.meta.total_spans < SMALL_SPANS_BELOW
+    };
+    for visible in settle.periods.visible(settle.tenant, all, &chosen, &keep).await? {
+        holders.add(visible);
+    }
+    Ok(())
+}
+
+/// Returns the holders to merge. `candidates` must ascend by their bytes.
+fn select(candidates: &[Candidate], mut room: Room) -> BTreeSet<usize> {
+    let small: Vec<&Candidate> = candidates.iter().filter(|it| it.is_small).collect();
+    let (mut count, mut left, mut bytes) = (0, room, 0u64);
+    for (before, candidate) in small.iter().enumerate() {
+        let Some(next) = left.beside(candidate) else { break };
+        left = next;
+        let is_costly = candidate.is_settled && candidate.bytes > CHEAP_BYTES_MAX;
+        let ratio = if is_costly { COSTLY_SIZE_RATIO_MAX } else { SIZE_RATIO_MAX };
+        // A block without spans has no bytes to compare with, and is always worth removing.
+        let has_only_empty_before = bytes == 0 && candidate.bytes <= CHEAP_BYTES_MAX;
+        if before > 0 && (candidate.bytes <= bytes.saturating_mul(ratio) || has_only_empty_before) {
+            (count, room) = (before + 1, left);
+        }
+        bytes += candidate.bytes;
+    }
+    let mut chosen: BTreeSet<usize> = small[..count].iter().map(|it| it.holder).collect();
+    for candidate in candidates.iter().filter(|it| it.is_quarter_hidden) {
+        if let Some(left) = room.beside(candidate)
+            && chosen.insert(candidate.holder)
+        {
+            room = left;
+        }
+    }
+    chosen
+}
+
+/// Returns the visible traces of each of the `chosen` holders. Returns None for a block that must
+/// stay: it has a flag against compaction, or a trace that fits no patch.
+async fn visible_pieces(
+    settle: &Settle<'_>,
+    holders: &Holders,
+    chosen: &BTreeSet<usize>,
+    newly_hidden: &BTreeMap<usize, Ranges>,
+) -> Result<Vec<Option<Vec<Piece>>>> {
+    let mut listing = Vec::new();
+    for &at in chosen {
+        let (store, reads) = (settle.runner.store.clone(), settle.reads.clone());
+        let meta = holders[at].meta.clone();
+        let hidden = holders[at].hidden.with(newly_hidden.get(&at).unwrap_or(&Ranges::default()));
+        let pieces = spawned(async move {
+            // The flag is an object of its own, which no meta shows.
+            match store.head(&meta.object_path(NO_COMPACTION_NAME)).await {
+                Ok(_) => return Ok(None),
+                Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+            let source = reads.open(meta).await?;
+            let all = source.traces().all().map(|(_, rows)| Piece::new(at, &source, rows));
+            Ok(Some(all.filter(|piece| !hidden.overlaps(&piece.rows)).collect::<Vec<_>>()))
+        });
+        listing.push(pieces.boxed());
+    }
+    let mut pieces: Vec<_> = stream::iter(listing).buffered(OPENS_AT_ONCE).try_collect().await?;
+    let is_too_large = |piece: &Piece| {
+        let (spans, bytes) = holders.size_of(std::slice::from_ref(piece));
+        spans > settle.limits.patch_spans || bytes > settle.limits.patch_bytes()
+    };
+    for own in &mut pieces {
+        own.take_if(|own| own.iter().any(is_too_large));
+    }
+    Ok(pieces)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many of the small blocks with these sizes in KiB are merged.
+    fn merged(sizes: &[u64], is_settled: bool) -> usize {
+        let candidate = |(holder, &size): (usize, &u64)| Candidate {
+            holder,
+            spans: size,
+            traces: size,
+            bytes: size << 10,
+            is_settled,
+            is_small: true,
+            is_quarter_hidden: false,
+        };
+        let room = Room { blocks: BLOCKS_MAX, spans: 10_000, traces: u64::MAX, bytes: u64::MAX };
+        select(&sizes.iter().enumerate().map(candidate).collect::<Vec<_>>(), room).len()
+    }
+
+    #[test]
+    fn a_small_block_does_not_have_a_large_one_rewritten() {
+        assert_eq!(merged(&[10], true), 0);
+        assert_eq!(merged(&[10, 80], true), 2);
+        assert_eq!(merged(&[10, 81], true), 0);
+        assert_eq!(merged(&[10, 10, 900], true), 2);
+        assert_eq!(merged(&[1, 100, 100], true), 3);
+        assert_eq!(merged(&[1_000, 2_001], true), 0);
+        assert_eq!(merged(&[1_000, 2_001], false), 2);
+    }
+
+    #[test]
+    fn one_settle_merges_a_bounded_number_of_blocks_and_spans() {
+        assert_eq!(merged(&[1; 300], false), BLOCKS_MAX);
+        assert_eq!(merged(&[4_000; 3], false), 2);
+    }
+}

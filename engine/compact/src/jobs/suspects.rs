@@ -1,0 +1,30 @@
+//! The section `suspects` of a period: hashes of traces that may have parts in periods beyond reach.
+//! A join writes it, and the next settle patches these traces. The hashes ascend, and each takes
+//! eight bytes in little-endian order.
+
+use skein_base::{error::Result, tenant::TenantId};
+use skein_catalog::{
+    period::{PeriodWriter, Periods, Section},
+    root::Period,
+};
+
+/// The most suspects of a period. A settle needs some 200 bytes of memory for each.
+pub(super) const SUSPECTS_MAX: usize = 1 << 20;
+
+/// Returns the suspects of a period. Errors: those of the store, `Data`.
+pub(super) async fn read(
+    periods: &Periods,
+    tenant: &TenantId,
+    period: &Period,
+) -> Result<Vec<u64>> {
+    let Some(section) = period.suspects else { return Ok(Vec::new()) };
+    let bytes = periods.bytes(tenant, period, section).await?;
+    let hash = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
+    Ok(bytes.chunks_exact(8).map(hash).collect())
+}
+
+/// Appends the section with `hashes`, which must ascend. Returns None if there are none.
+pub(super) fn write(hashes: &[u64], out: &mut PeriodWriter) -> Option<Section> {
+    let bytes: Vec<u8> = hashes.iter().flat_map(|hash| hash.to_le_bytes()).collect();
+    (!bytes.is_empty()).then(|| out.append(&bytes))
+}

@@ -1,0 +1,625 @@
+//! Settles and joins real small blocks, and checks the root as a query would read it.
+
+#![allow(clippy::unwrap_used)]
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    time::Duration,
+};
+
+use futures::TryStreamExt;
+use object_store::{ObjectStoreExt, memory::InMemory};
+use prost::Message;
+use skein_base::clock::TestClock;
+use skein_blocks::{
+    native::{put::put_block, writer::write_block},
+    open_block::OpenBlock,
+};
+use skein_catalog::{
+    BlockMeta, CatalogMetrics, WalRange,
+    meta::{DATA_NAME, INDEX_NAME, NO_COMPACTION_NAME, tenant_path},
+    period::{Posting, VisibleBlock, trace_hash},
+    ranges::Ranges,
+    root::{Totals, root_path},
+};
+use skein_eval::{ColumnNeeds, Frame};
+use skein_proto::otlp::{
+    collector::trace::v1::ExportTraceServiceRequest,
+    common::v1::{AnyValue, KeyValue, any_value::Value},
+    trace::v1::{ResourceSpans, ScopeSpans, Span},
+};
+use skein_source::{SourceRef, stats::ScanMetrics};
+use skein_spans::{
+    TraceId,
+    builder::SpanBuilder,
+    gather::OrderedSpans,
+    otlp::decode::decode,
+    schema::{Column, ColumnPolicy},
+};
+use skein_summary::values::add_value_hashes;
+use skein_testkit::{
+    faults::{FailingStore, LastChange},
+    memory::unlimited_pool,
+    random::{Random, fuzz_rounds, seed},
+};
+
+use super::*;
+
+const SECOND: u64 = 1_000_000_000;
+/// The start of a day.
+const START: u64 = 20_000 * 24 * HOUR_NANOS;
+
+/// A span as the tests know it: its trace, its id, and its start in Unix nanoseconds.
+type Sent = (u128, u64, u64);
+
+struct World {
+    store: Arc<dyn ObjectStore>,
+    catalog: Arc<Catalog>,
+    clock: Arc<TestClock>,
+    limits: JobLimits,
+    merges_small: bool,
+    root: Root,
+    sent: BTreeSet<Sent>,
+    generation: u64,
+}
+
+fn tenant() -> TenantId {
+    TenantId::single()
+}
+
+/// Returns the span `id` of each of `traces`.
+fn spans(traces: Range<u128>, id: u64, start: u64) -> Vec<Sent> {
+    traces.map(|trace| (trace, id, start)).collect()
+}
+
+impl World {
+    async fn new() -> Self {
+        let metrics = CatalogMetrics::new(&prometheus::Registry::new()).unwrap();
+        let limits = JobLimits::of(&CompactionSettings::default());
+        let mut world = Self {
+            store: Arc::new(InMemory::new()),
+            catalog: Arc::new(Catalog::new(metrics)),
+            clock: Arc::new(TestClock::new(START)),
+            limits: JobLimits { rollup_share: 1.0, ..limits },
+            merges_small: false,
+            root: Root::empty(),
+            sent: BTreeSet::new(),
+            generation: 0,
+        };
+        world.set_root(Root::empty()).await;
+        world
+    }
+
+    fn now(&self) -> u64 {
+        self.clock.now_unix_nano()
+    }
+
+    fn pass_hours(&self, hours: u64) {
+        self.clock.advance(Duration::from_secs(hours * 3_600));
+    }
+
+    fn periods(&self) -> Arc<Periods> {
+        self.catalog.periods(&self.store)
+    }
+
+    async fn set_root(&mut self, root: Root) {
+        self.store.put(&root_path(&tenant()), root.to_bytes().unwrap().into()).await.unwrap();
+        self.root = root;
+    }
+
+    /// Writes a block as an ingester does.
+    async fn block(&mut self, sent: &[Sent]) -> BlockMeta {
+        let span = |&(trace, id, start): &Sent| Span {
+            trace_id: trace.to_be_bytes().to_vec(),
+            span_id: id.to_be_bytes().to_vec(),
+            name: format!("name {}", id % 3),
+            start_time_unix_nano: start,
+            end_time_unix_nano: if start == 0 { 0 } else { start + SECOND },
+            attributes: vec![KeyValue {
+                key: "order".into(),
+                value: Some(AnyValue { value: Some(Value::StringValue(format!("{trace}/{id}"))) }),
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let scope = ScopeSpans { spans: sent.iter().map(span).collect(), ..Default::default() };
+        let resource = ResourceSpans { scope_spans: vec![scope], ..Default::default() };
+        let request = ExportTraceServiceRequest { resource_spans: vec![resource] };
+        let mut builder = SpanBuilder::default();
+        decode(&request.encode_to_vec(), &mut builder).unwrap();
+        let objects = write_block(&OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK));
+        let meta = put_block(&*self.store, &tenant(), BlockId::random(), objects.unwrap()).await;
+        self.generation += 1;
+        let (first, last) = (self.generation, self.generation);
+        let wal = vec![WalRange { log: "log".into(), first, last }];
+        let meta = BlockMeta { created_unix_nano: self.now(), wal, ..meta.unwrap() };
+        write_meta(&*self.store, &meta).await.unwrap();
+        self.sent.extend(sent);
+        meta
+    }
+
+    fn settling(&self, blocks: &[BlockId]) -> Work {
+        let (window_nanos, merges_small) = (24 * HOUR_NANOS, self.merges_small);
+        Work::Settle { blocks: blocks.to_vec(), window_nanos, merges_small }
+    }
+
+    fn joining(&self, periods: Range<usize>) -> Work {
+        Work::Join { periods: self.root.periods[periods].iter().map(|it| it.id).collect() }
+    }
+
+    fn runner(&self, store: Arc<dyn ObjectStore>) -> JobRunner {
+        let metrics = Arc::new(CompactionMetrics::new(&prometheus::Registry::new()).unwrap());
+        JobRunner::new(store, self.catalog.clone(), self.clock.clone(), self.limits, metrics)
+    }
+
+    /// Runs a job without applying it.
+    async fn run(&self, work: Work) -> Outcome {
+        let job = Job { tenant: tenant(), id: BlockId::random(), work };
+        let job: Job = serde_json::from_str(&serde_json::to_string(&job).unwrap()).unwrap();
+        self.runner(self.store.clone()).run(&job).await.unwrap();
+        Outcome::read(&*self.store, &job).await.unwrap()
+    }
+
+    async fn apply(&mut self, outcome: &Outcome) -> Applied {
+        let applied = outcome.apply(&self.root, self.now()).unwrap();
+        self.set_root(applied.root.clone()).await;
+        applied
+    }
+
+    async fn settle(&mut self, blocks: &[BlockId]) -> Applied {
+        let outcome = self.run(self.settling(blocks)).await;
+        self.apply(&outcome).await
+    }
+
+    /// Writes a block and settles it.
+    async fn add(&mut self, sent: &[Sent]) -> BlockMeta {
+        let meta = self.block(sent).await;
+        assert_eq!(self.settle(&[meta.id]).await.settled, [meta.id]);
+        meta
+    }
+
+    async fn join(&mut self, periods: Range<usize>) {
+        let outcome = self.run(self.joining(periods)).await;
+        self.apply(&outcome).await;
+    }
+
+    async fn visible(&self) -> Vec<VisibleBlock> {
+        let all = &self.root.periods;
+        self.periods().visible(&tenant(), all, all, &|_| true).await.unwrap()
+    }
+
+    /// Returns the serials that have entries in a period.
+    async fn entries(&self, period: usize) -> Vec<u64> {
+        let blocks = self.periods().blocks(&tenant(), &self.root.periods[period]).await.unwrap();
+        blocks.blocks.iter().map(|block| block.serial).collect()
+    }
+
+    async fn folders(&self) -> usize {
+        let listing = self.store.list(Some(&tenant_path(&tenant())));
+        let objects: Vec<_> = listing.try_collect().await.unwrap();
+        objects.iter().filter(|object| object.location.filename() == Some(DATA_NAME)).count()
+    }
+
+    /// Overwrites an object of a block, except for its first `kept` bytes.
+    async fn damage(&self, block: &BlockMeta, name: &str, kept: usize) {
+        let path = block.object_path(name);
+        let mut bytes = self.store.get(&path).await.unwrap().bytes().await.unwrap().to_vec();
+        bytes[kept..].fill(0xA5);
+        self.store.put(&path, bytes.into()).await.unwrap();
+    }
+
+    /// Returns the visible spans of a block. Checks that its period describes them.
+    async fn spans_of(&self, visible: &VisibleBlock) -> Vec<Sent> {
+        let (block, periods, tenant) = (&visible.block, self.periods(), tenant());
+        let period = self.root.period_of(block.serial).unwrap();
+        let open = OpenBlock::open(self.store.clone(), block.meta.clone()).await.unwrap();
+        let source: SourceRef = Arc::new(open);
+        let mut found = Vec::new();
+        for at in 0..source.row_groups().len() {
+            let group = block.first_group + at as u32;
+            let needs = ColumnNeeds { columns: source.schema().columns(), events: Vec::new() };
+            let mut frame = Frame::new(source.clone(), at, None, &unlimited_pool());
+            frame.load(&needs, &ScanMetrics::default()).await.unwrap();
+            let (mut traces, mut values) = (Vec::new(), Vec::new());
+            for part in &period.traces {
+                traces.push(periods.loaded(&tenant, period, &part.postings).await.unwrap());
+            }
+            add_value_hashes(&frame, &mut values).unwrap();
+            values.sort_unstable();
+            if let Some(postings) = &period.values {
+                let hits = periods.find(&tenant, period, postings, &values).await.unwrap();
+                assert!(values.iter().all(|&hash| hits.contains(&Posting { hash, group })));
+            }
+            for row in 0..frame.len() {
+                if visible.hidden.contains((frame.first_row() + row) as u64) {
+                    continue;
+                }
+                let int = |column| frame.ints(column).unwrap().value(row);
+                let id = TraceId::from_halves(int(Column::TraceIdHigh), int(Column::TraceIdLow));
+                let trace = u128::from_be_bytes(id.0);
+                let start = int(Column::TraceStart).wrapping_add(int(Column::StartOffset)) as u64;
+                let (hash, mut hits) = (trace_hash(trace), Vec::new());
+                traces.iter().for_each(|part| part.find(hash, &mut hits));
+                assert!(hits.contains(&Posting { hash, group }), "trace {trace} has no posting");
+                assert!(
+                    block.times.contains(start / SECOND) && period.times.contains(start / SECOND)
+                );
+                assert!(block.longest_trace_nanos >= int(Column::TraceDuration) as u64);
+                found.push((trace, int(Column::SpanId) as u64, start));
+            }
+        }
+        found
+    }
+
+    /// Checks that each span is visible, and at most once per block. Returns the traces that are
+    /// visible in several blocks.
+    async fn scattered(&self) -> Vec<u128> {
+        let (mut totals, mut seen) = (Totals::default(), BTreeSet::new());
+        let mut holders: BTreeMap<u128, BTreeSet<u64>> = BTreeMap::new();
+        for visible in self.visible().await {
+            let (block, spans) = (&visible.block, self.spans_of(&visible).await);
+            assert!(!spans.is_empty(), "block {} is wholly hidden", block.serial);
+            assert!(!block.is_patch || block.meta.total_spans <= self.limits.patch_spans);
+            assert!(block.meta.bloom_copy.is_none() && block.serial < self.root.next_serial);
+            assert_eq!(spans.iter().collect::<BTreeSet<_>>().len(), spans.len());
+            totals = totals.plus(Totals::of(&block.meta));
+            for span in spans {
+                holders.entry(span.0).or_default().insert(block.serial);
+                seen.insert(span);
+            }
+        }
+        assert_eq!(seen, self.sent);
+        assert_eq!(totals, self.root.totals());
+        holders.into_iter().filter(|(_, own)| own.len() > 1).map(|(trace, _)| trace).collect()
+    }
+
+    async fn assert_whole(&self) {
+        assert_eq!(self.scattered().await, Vec::<u128>::new());
+    }
+
+    fn listed(&self) -> Vec<u128> {
+        self.root.scattered.iter().map(|trace| trace.id).collect()
+    }
+}
+
+/// Returns the spans of a block: new traces, late spans of old ones, and spans that were sent before.
+fn random_spans(world: &World, random: &mut Random) -> Vec<Sent> {
+    let before: Vec<Sent> = world.sent.iter().copied().collect();
+    let mut spans = Vec::new();
+    for _ in 0..=random.below(8) {
+        let id = 1 + random.below(1 << 40);
+        let start = match random.below(20) {
+            0 => 0,
+            1 => world.now() + 100 * HOUR_NANOS,
+            _ => world.now() - random.below(100 * SECOND),
+        };
+        match random.below(5) {
+            0 if !before.is_empty() => spans.push(random.pick(&before)),
+            1 if !before.is_empty() => spans.push((random.pick(&before).0, id, start)),
+            _ => {
+                let trace = u128::from(random.bits()) << 64 | 1;
+                spans.extend((0..=random.below(3)).map(|more| (trace, id + more, start)));
+            }
+        }
+    }
+    spans
+}
+
+#[tokio::test]
+async fn late_and_repeated_spans_are_visible_once_through_settles_and_joins() {
+    let mut random = Random::new(seed("settles and joins"));
+    for _ in fuzz_rounds(4) {
+        let mut world = World::new().await;
+        world.limits.patch_spans = random.pick(&[40, 1_000]);
+        for _ in 0..25 {
+            world.clock.advance(Duration::from_secs(random.pick(&[1, 300, 30_000])));
+            world.merges_small = !random.one_in(3);
+            world.limits.rollup_share = random.pick(&[0.0, 1.0, 1.0]);
+            let mut blocks = Vec::new();
+            for _ in 0..=random.below(3) {
+                let spans = random_spans(&world, &mut random);
+                blocks.push(world.block(&spans).await.id);
+            }
+            let mut outcomes = vec![world.run(world.settling(&blocks)).await];
+            let count = world.root.periods.len();
+            if count > 0 && random.one_in(3) {
+                // Both jobs have read the same root, and either may end first.
+                let from = random.index(count);
+                let join = world.run(world.joining(from..from + 1 + random.index(count - from)));
+                let join = join.await;
+                outcomes.insert(random.index(2), join);
+            }
+            for outcome in outcomes {
+                world.apply(&outcome).await;
+            }
+            let listed = world.listed();
+            assert!(world.scattered().await.iter().all(|trace| listed.contains(trace)));
+        }
+        world.join(0..world.root.periods.len()).await;
+        world.scattered().await;
+        assert_eq!(world.root.periods[0].corrections, None);
+        assert_eq!(world.entries(0).await.len() as u64, world.root.totals().blocks);
+    }
+}
+
+#[tokio::test]
+async fn the_last_patch_takes_over_from_wholly_hidden_blocks() {
+    let mut world = World::new().await;
+    world.limits.patch_spans = 4;
+    let first = world.add(&spans(1..5, 1, START)).await;
+    world.pass_hours(1);
+    let second = world.block(&spans(1..5, 2, START)).await;
+    let outcome = world.run(world.settling(&[second.id, BlockId::random()])).await;
+    let applied = world.apply(&outcome).await;
+    world.assert_whole().await;
+    assert_eq!(applied.settled, [second.id], "a block without a meta is skipped");
+    assert!(world.root.is_recent(second.id));
+    let retired: Vec<BlockId> = applied.retired.iter().map(|meta| meta.id).collect();
+    assert_eq!(retired, [second.id, first.id]);
+    assert_eq!(world.root.periods[0].dropped, Ranges::of([1]));
+    assert_eq!(world.root.unpublished, Ranges::of([2, 3]));
+
+    let patches: Vec<_> = world.visible().await.iter().map(|it| it.block.meta.clone()).collect();
+    assert_eq!(patches.iter().map(|meta| meta.id).collect::<Vec<_>>(), outcome.patches());
+    assert!(patches[0].replaces.is_empty() && patches[0].wal.is_empty());
+    assert_eq!(patches[1].replaces, retired);
+    assert_eq!(patches[1].wal, [WalRange { log: "log".into(), first: 1, last: 2 }]);
+    for patch in patches {
+        assert_eq!((patch.created_unix_nano, patch.compaction_level), (world.now(), 1));
+        assert!(patch.unpacked_bytes.is_some());
+        assert!(read_meta(&*world.store, &tenant(), patch.id).await.is_err());
+    }
+}
+
+#[tokio::test]
+async fn jobs_that_began_with_another_root_are_refused() {
+    let mut world = World::new().await;
+    world.add(&spans(1..9, 1, START)).await;
+    let late = world.block(&spans(1..2, 2, START)).await;
+    let settle = world.run(world.settling(&[late.id])).await;
+    let join = world.run(world.joining(0..1)).await;
+    let other_epoch = Root { epoch: BlockId::random(), ..world.root.clone() };
+    assert!(
+        settle.apply(&other_epoch, START).is_none() && join.apply(&other_epoch, START).is_none()
+    );
+    let mut cut = world.root.clone();
+    Arc::make_mut(&mut cut.periods[0]).is_cut = true;
+    assert!(join.apply(&cut, START).is_none());
+
+    world.settle(&[late.id]).await;
+    assert!(settle.apply(&world.root, START).is_none());
+    assert_eq!(settle.patches().len(), 1);
+    world.apply(&join).await;
+    assert!(join.apply(&world.root, START).is_none());
+    world.assert_whole().await;
+}
+
+#[tokio::test]
+async fn a_block_that_is_settled_already_adds_no_period() {
+    let mut world = World::new().await;
+    let block = world.add(&spans(1..9, 1, START)).await;
+    let before = world.root.clone();
+    let applied = world.settle(&[block.id]).await;
+    assert_eq!((applied.settled, applied.removed_periods.len()), (vec![block.id], 1));
+    assert_eq!(world.root, before);
+}
+
+#[tokio::test]
+async fn a_huge_trace_is_listed_until_it_is_quiet_and_fits_a_patch() {
+    let mut world = World::new().await;
+    (world.limits.scattered_spans, world.limits.patch_spans) = (5, 10);
+    let part = |ids: Range<u64>, start| ids.map(|id| (7, id, start)).collect::<Vec<Sent>>();
+    world.add(&part(1..5, START)).await;
+    world.add(&part(5..9, START)).await;
+    assert_eq!((world.scattered().await, world.listed()), (vec![7], vec![7]));
+    assert!(!has_work_without_blocks(&world.root, world.now()));
+
+    // This part is beyond reach of the others.
+    world.limits.reach_bytes = 0;
+    world.pass_hours(10);
+    world.add(&part(9..13, world.now())).await;
+    let times = &world.root.scattered[0].times;
+    assert!(times.contains(START / SECOND) && times.contains(world.now() / SECOND));
+    assert!(!has_work_without_blocks(&world.root, world.now()));
+
+    world.pass_hours(1);
+    assert!(has_work_without_blocks(&world.root, world.now()));
+    world.settle(&[]).await;
+    assert_eq!((world.listed(), world.root.periods.len()), (vec![7], 3), "it fits no patch");
+    assert!(!has_work_without_blocks(&world.root, world.now()));
+
+    world.limits.patch_spans = 12;
+    world.pass_hours(1);
+    assert_eq!(world.settle(&[]).await.retired.len(), 3);
+    world.assert_whole().await;
+    assert!(world.root.scattered.is_empty());
+}
+
+#[tokio::test]
+async fn parts_beyond_reach_become_one_trace_after_a_join_and_a_settle() {
+    for joined in [1..2, 0..2] {
+        let mut world = World::new().await;
+        world.limits.reach_bytes = 0;
+        world.add(&spans(1..9, 1, START)).await;
+        world.pass_hours(10);
+        world.add(&spans(8..16, 2, world.now())).await;
+        assert_eq!(world.scattered().await, [8]);
+        assert!(needs_comparing(&world.root, &world.root.periods[1]));
+        assert!(!has_work_without_blocks(&world.root, world.now()));
+
+        world.join(joined).await;
+        assert!(world.root.periods.iter().all(|period| !needs_comparing(&world.root, period)));
+        // A second join must not lose the suspects.
+        world.join(0..world.root.periods.len()).await;
+        assert!(has_work_without_blocks(&world.root, world.now()));
+        world.settle(&[]).await;
+        world.assert_whole().await;
+        assert!(!has_work_without_blocks(&world.root, world.now()));
+    }
+}
+
+#[tokio::test]
+async fn a_repeated_span_is_always_in_reach() {
+    let mut world = World::new().await;
+    world.limits.reach_bytes = 0;
+    world.add(&spans(1..9, 1, START)).await;
+    world.pass_hours(100);
+    world.add(&spans(8..10, 1, START)).await;
+    world.assert_whole().await;
+}
+
+#[tokio::test]
+async fn a_join_keeps_the_hidden_rows_and_corrections_of_older_blocks() {
+    let mut world = World::new().await;
+    world.add(&spans(1..9, 1, START)).await;
+    world.add(&spans(1..2, 2, START)).await;
+    world.add(&spans(2..3, 2, START)).await;
+    world.join(1..3).await;
+    world.assert_whole().await;
+    let joined = &world.root.periods[1];
+    assert!(joined.hides.contains(1) && joined.corrections.is_some() && joined.joins == 1);
+}
+
+#[tokio::test]
+async fn a_dropped_block_keeps_its_entry_while_the_rollup_counts_it() {
+    let mut world = World::new().await;
+    world.add(&spans(1..3, 1, START)).await;
+    world.add(&spans(1..2, 2, START)).await;
+    world.add(&spans(2..3, 2, START)).await;
+    world.join(0..2).await;
+    assert_eq!(world.entries(0).await, [1, 2]);
+    world.assert_whole().await;
+    world.join(0..2).await;
+    assert_eq!(world.entries(0).await, [2, 3]);
+    assert_eq!(world.root.periods[0].dropped, Ranges::of([1]));
+    world.assert_whole().await;
+}
+
+#[tokio::test]
+async fn a_join_with_a_cut_input_has_no_names_and_does_not_count_its_blocks() {
+    let mut world = World::new().await;
+    world.add(&spans(1..3, 1, START)).await;
+    world.add(&spans(3..5, 1, START)).await;
+    let mut root = world.root.clone();
+    Arc::make_mut(&mut root.periods[0]).is_cut = true;
+    world.set_root(root).await;
+    world.join(0..2).await;
+    assert!(world.root.periods[0].names.is_none() && !world.root.periods[0].is_cut);
+    let counted: Vec<bool> = world.visible().await.iter().map(|block| block.in_rollup).collect();
+    assert_eq!(counted, [false, true]);
+}
+
+#[tokio::test]
+async fn traces_of_a_wrong_clock_have_a_part_of_their_own() {
+    let mut world = World::new().await;
+    let future = START + 100 * HOUR_NANOS;
+    world.add(&[(1, 1, START), (1, 2, 0), (2, 1, future)]).await;
+    world.add(&[(3, 1, START)]).await;
+    world.join(0..2).await;
+    world.assert_whole().await;
+    let seconds = |start| Ranges::seconds(start, start + SECOND);
+    let [present, later] = &world.root.periods[0].traces[..] else { panic!("two parts") };
+    assert_eq!((present.is_future, present.times.ranges()), (false, &[0..1, seconds(START)][..]));
+    assert_eq!((later.is_future, later.times.ranges()), (true, &[seconds(future)][..]));
+}
+
+#[tokio::test]
+async fn small_blocks_are_merged_within_their_arrival_window() {
+    let mut world = World::new().await;
+    world.merges_small = true;
+    let flagged = world.block(&spans(1..3, 1, START)).await;
+    world.store.put(&flagged.object_path(NO_COMPACTION_NAME), Vec::new().into()).await.unwrap();
+    world.settle(&[flagged.id]).await;
+    for first in [10, 20, 30] {
+        world.add(&spans(first..first + 5, 1, START)).await;
+        assert_eq!(world.root.totals().blocks, 2);
+    }
+    world.pass_hours(24);
+    world.add(&spans(40..45, 1, world.now())).await;
+    assert_eq!(world.root.totals().blocks, 3);
+    world.assert_whole().await;
+}
+
+#[tokio::test]
+async fn a_block_that_is_a_quarter_hidden_is_rewritten() {
+    let mut world = World::new().await;
+    // With this limit, no block of the test is small, except the patches.
+    (world.merges_small, world.limits.patch_spans) = (true, 8);
+    let block = world.add(&spans(1..9, 1, START)).await;
+    for (trace, stays) in [(1, true), (2, false)] {
+        world.add(&spans(trace..trace + 1, 2, START)).await;
+        world.assert_whole().await;
+        assert_eq!(world.visible().await.iter().any(|it| it.block.meta.id == block.id), stays);
+    }
+}
+
+#[tokio::test]
+async fn damaged_new_blocks_are_reported_and_the_others_are_settled() {
+    let mut world = World::new().await;
+    let (unopened, unread) = (spans(10..15, 1, START), spans(20..25, 1, START));
+    let (unopened, unread) = (world.block(&unopened).await, world.block(&unread).await);
+    world.damage(&unopened, INDEX_NAME, 0).await;
+    world.damage(&unopened, DATA_NAME, 0).await;
+    // The head stays, so that the damage shows only after the patch was written.
+    world.damage(&unread, DATA_NAME, 16 + unread.head.unwrap().head_bytes as usize).await;
+    world.sent.clear();
+    let (first, second) = (spans(1..5, 1, START), spans(4..9, 2, START));
+    let (first, second) = (world.block(&first).await, world.block(&second).await);
+    let outcome = world.run(world.settling(&[unopened.id, first.id, unread.id, second.id])).await;
+    let unreadable: Vec<BlockId> = outcome.unreadable().iter().map(|(id, _)| *id).collect();
+    assert_eq!(unreadable, [unopened.id, unread.id]);
+    assert_eq!(world.apply(&outcome).await.settled, [first.id, second.id]);
+    world.assert_whole().await;
+    assert_eq!(world.folders().await, 5, "the patch of the first attempt is deleted");
+}
+
+#[tokio::test]
+async fn a_trace_in_a_damaged_block_is_listed_until_the_block_is_restored() {
+    let mut world = World::new().await;
+    let holder = world.add(&spans(1..9, 1, START)).await;
+    let path = holder.object_path(DATA_NAME);
+    let backup = world.store.get(&path).await.unwrap().bytes().await.unwrap();
+    world.store.put(&path, backup.slice(..2).into()).await.unwrap();
+    world.add(&spans(8..12, 2, START)).await;
+    assert_eq!(world.listed(), [8]);
+
+    world.store.put(&path, backup.into()).await.unwrap();
+    world.pass_hours(1);
+    world.settle(&[]).await;
+    world.assert_whole().await;
+    assert!(world.root.scattered.is_empty());
+}
+
+#[tokio::test]
+async fn with_little_memory_a_settle_takes_one_block() {
+    let mut world = World::new().await;
+    world.limits.memory_bytes = 1;
+    let (first, second) = (spans(1..5, 1, START), spans(5..9, 1, START));
+    let (first, second) = (world.block(&first).await.id, world.block(&second).await.id);
+    assert_eq!(world.settle(&[first, second]).await.settled, [first]);
+    assert_eq!(world.settle(&[second]).await.settled, [second]);
+    world.join(0..2).await;
+    assert_eq!(world.root.periods[0].values, None);
+    world.assert_whole().await;
+}
+
+#[tokio::test]
+async fn a_failure_of_the_store_fails_the_settle_and_blames_no_block() {
+    let mut world = World::new().await;
+    world.add(&spans(1..9, 1, START)).await;
+    let late = world.block(&spans(8..12, 2, START)).await;
+    for changes in 0.. {
+        let store = Arc::new(FailingStore::new(world.store.clone(), changes, LastChange::Lost));
+        let job = Job { tenant: tenant(), id: BlockId::random(), work: world.settling(&[late.id]) };
+        let result = world.runner(store.clone()).run(&job).await;
+        assert_eq!(result.is_err(), store.has_failed());
+        assert!(world.catalog.unreadable().is_empty());
+        if result.is_ok() {
+            let outcome = Outcome::read(&*world.store, &job).await.unwrap();
+            world.apply(&outcome).await;
+            break;
+        }
+    }
+    world.assert_whole().await;
+}

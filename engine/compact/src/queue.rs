@@ -1,0 +1,36 @@
+//! The two questions that a worker asks the scheduler, in the same process or over gRPC.
+
+use async_trait::async_trait;
+use skein_base::error::Result;
+use skein_spans::BlockId;
+
+use crate::jobs::Job;
+
+/// The news of a worker about its job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Progress {
+    /// The worker is still at work.
+    Running,
+    /// All objects of the job are in the store.
+    Succeeded,
+    /// The job has failed.
+    Failed {
+        /// The error.
+        reason: String,
+        /// The tenant's periods that the worker has found missing or damaged.
+        damaged_periods: Vec<BlockId>,
+    },
+}
+
+/// Hands out jobs. These are the two questions of Tempo's service `BackendScheduler`.
+#[async_trait]
+pub trait JobQueue: Send + Sync + 'static {
+    /// Returns the next job for a worker, or None if none has become due within some seconds.
+    /// `worker` must be unique among the living workers: if a worker asks while it has an unfinished
+    /// job, that job is given up. Errors: `Unavailable` if the scheduler cannot be reached.
+    async fn next(&self, worker: &str) -> Result<Option<Job>>;
+
+    /// Receives the news about a job. Returns false if the worker does not have this job any more;
+    /// then it should give it up. Errors: `Unavailable` if the scheduler cannot be reached.
+    async fn update(&self, job: BlockId, progress: Progress) -> Result<bool>;
+}

@@ -1,0 +1,525 @@
+//! The scheduler: plans jobs, applies their outcomes to the roots, and marks and deletes blocks. A
+//! single process and a cluster use the same one.
+//!
+//! Each `compaction_cycle` it lists the markers of all tenants, and gives each tenant a **turn**. A
+//! tenant also gets a turn when one of its jobs ends. A turn sends requests only if something is
+//! due, so an idle tenant costs none.
+//!
+//! | module | job |
+//! |---|---|
+//! | `turn` | the steps of a turn, and what the scheduler remembers of a tenant |
+//! | `plan` | decides which jobs are due, and which settled blocks expire |
+//! | `offer` | plans the jobs of a tenant |
+//! | `board` | the jobs that wait for a worker, and those that workers have |
+//! | `outcomes` | applies the outcome of a job, and publishes patches |
+//! | `roots` | makes, changes and deletes a root |
+//! | `audits` | compares the root with the tenant's folder, and repairs it |
+//! | `removals` | retention, and the deletion of markers, blocks and periods |
+//!
+//! A settle has these steps. After a crash between any two, queries see each span once:
+//!
+//! | step | state after a crash here |
+//! |---|---|
+//! | 1. a worker writes patches without metas, and the period | no query sees them; they are deleted later |
+//! | 2. swap the root | queries see the period; the next scheduler continues |
+//! | 3. write the metas of the patches, by ascending serial | a listing sees some spans twice, which count once |
+//! | 4. mark the wholly hidden blocks | the last patch replaces them, so an audit finds them |
+//! | 5. a minute later, delete the markers | readers ignore them, since the root names them as recent |
+
+mod audits;
+mod board;
+mod offer;
+mod outcomes;
+mod plan;
+mod removals;
+mod roots;
+#[cfg(test)]
+mod tests;
+mod turn;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use futures::{FutureExt, future::join_all};
+use object_store::{ObjectStore, path::Path};
+use parking_lot::Mutex;
+use prometheus::Registry;
+use skein_base::{
+    clock::{Clock, nanos},
+    error::{Error, Result},
+    tenant::TenantId,
+};
+use skein_catalog::{
+    Catalog,
+    markers::{Markers, list_all_markers, list_markers},
+    poll::Poller,
+    root::CATALOG_FOLDER,
+};
+use skein_spans::BlockId;
+use tokio::{
+    sync::{Notify, OnceCell, OwnedMutexGuard, watch},
+    time::timeout,
+};
+
+use self::{
+    board::Board,
+    turn::{Tenant, Turn},
+};
+use crate::{
+    CompactionMetrics, CompactionSettings, JobQueue, Progress, TenantCompaction, TenantCompactions,
+    cluster::{ClusterParts, SchedulerMetrics, election::Term},
+    jobs::{Job, JobLimits, JobRunner},
+    retention::RetentionReport,
+    safeguards::Safeguards,
+    urge,
+    worker::run_job,
+};
+
+/// The most tenants that have their turn at the same time.
+const TURNS_AT_ONCE: usize = 16;
+/// The longest time that a worker waits for a job before it must ask again.
+const JOB_WAIT: Duration = Duration::from_secs(20);
+
+/// The parts of a process with which a [`Scheduler`] works.
+#[derive(Clone)]
+pub struct SchedulerParts {
+    /// The object store. In a cluster it must honour conditional writes, see
+    /// [`swap::check`](skein_store::swap::check).
+    pub store: Arc<dyn ObjectStore>,
+    /// The views of the tenants.
+    pub catalog: Arc<Catalog>,
+    /// Fills `catalog`.
+    pub poller: Arc<Poller>,
+    /// The longest time for which any process uses a view.
+    pub blocklist_poll: Duration,
+    /// The wall clock.
+    pub clock: Arc<dyn Clock>,
+    /// The settings.
+    pub settings: CompactionSettings,
+    /// The settings of single tenants.
+    pub tenants: Arc<dyn TenantCompactions>,
+    /// The metrics of compaction. The worker of this process uses the same.
+    pub metrics: Arc<CompactionMetrics>,
+    /// The metrics of Tempo's backend scheduler.
+    pub job_metrics: SchedulerMetrics,
+    /// None in a single process, which schedules without an election.
+    pub cluster: Option<ClusterParts>,
+}
+
+impl SchedulerParts {
+    /// Returns the parts of a single process without overrides, whose metrics nobody reads. Errors:
+    /// `Internal`.
+    pub fn single(
+        store: Arc<dyn ObjectStore>,
+        catalog: Arc<Catalog>,
+        poller: Arc<Poller>,
+        clock: Arc<dyn Clock>,
+        settings: CompactionSettings,
+    ) -> Result<Self> {
+        let registry = Registry::new();
+        Ok(Self {
+            store,
+            catalog,
+            poller,
+            blocklist_poll: Duration::from_secs(300),
+            clock,
+            settings,
+            tenants: Arc::new(TenantCompaction::default()),
+            metrics: Arc::new(CompactionMetrics::new(&registry)?),
+            job_metrics: SchedulerMetrics::new(&registry)?,
+            cluster: None,
+        })
+    }
+
+    /// Returns a runner of jobs with the limits that follow from the settings.
+    pub fn runner(&self) -> JobRunner {
+        let Self { store, catalog, clock, settings, metrics, .. } = self.clone();
+        JobRunner::new(store, catalog, clock, JobLimits::of(&settings), metrics)
+    }
+
+    fn has_old_members(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| (cluster.has_old_members)())
+    }
+}
+
+/// The work of one cycle.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct CycleReport {
+    /// The number of settles that have changed a root.
+    pub settled: usize,
+    /// The number of joins that have changed a root.
+    pub joined: usize,
+    /// The number of rewritten blocks of Grafana Tempo.
+    pub rewritten: usize,
+    /// The number of jobs that have failed.
+    pub failed: usize,
+    /// The result of retention.
+    pub retention: RetentionReport,
+}
+
+/// Plans jobs and applies retention, for all tenants. Clones are the same scheduler.
+#[derive(Clone)]
+pub struct Scheduler(Arc<Shared>);
+
+/// The state that all turns share. No two of its locks are held at the same time.
+struct Shared {
+    parts: SchedulerParts,
+    board: Mutex<Board>,
+    tenants: Mutex<Tenants>,
+    safeguards: Mutex<Safeguards>,
+    report: Mutex<CycleReport>,
+    /// True if the store honours conditional writes. Empty until it has accepted a write.
+    has_conditions: OnceCell<bool>,
+    /// True if a log waits for an ingester. None until somebody asks in this cycle.
+    is_log_waiting: Mutex<Option<bool>>,
+    /// False while another process of the cluster schedules.
+    is_leading: watch::Sender<bool>,
+    cycle_wanted: Notify,
+    turn_wanted: Notify,
+    job_planned: Notify,
+    urge_ended: Notify,
+}
+
+/// The tenants that the scheduler knows.
+#[derive(Default)]
+struct Tenants {
+    slots: BTreeMap<TenantId, Slot>,
+    /// The tenants that wait for a turn.
+    waiting: VecDeque<TenantId>,
+    listed_unix_nano: Option<u64>,
+}
+
+#[derive(Default)]
+struct Slot {
+    /// Locked during a turn.
+    tenant: Arc<tokio::sync::Mutex<Tenant>>,
+    /// The result of the last listing, until a turn takes it.
+    markers: Option<Markers>,
+    is_waiting: bool,
+}
+
+/// A turn that can begin.
+type ReadyTurn = (TenantId, OwnedMutexGuard<Tenant>, Option<Markers>);
+
+impl Tenants {
+    /// Lets a tenant wait for a turn. Without `markers`, the reason is the end of a job. Such a turn
+    /// comes first, because workers wait for it.
+    fn want_turn(&mut self, id: &TenantId, markers: Option<Markers>) {
+        let slot = self.slots.entry(id.clone()).or_default();
+        let was_waiting = std::mem::replace(&mut slot.is_waiting, true);
+        if markers.is_none() {
+            if was_waiting {
+                self.waiting.retain(|other| other != id);
+            }
+            self.waiting.push_front(id.clone());
+            return;
+        }
+        slot.markers = markers;
+        if !was_waiting {
+            self.waiting.push_back(id.clone());
+        }
+    }
+
+    /// Returns the first waiting tenant that has no turn at the moment.
+    fn next_turn(&mut self) -> Option<ReadyTurn> {
+        let free = |id| self.slots.get(id)?.tenant.clone().try_lock_owned().ok();
+        let mut waiting = self.waiting.iter().enumerate();
+        let (at, tenant) = waiting.find_map(|(at, id)| Some((at, free(id)?)))?;
+        let id = self.waiting.remove(at)?;
+        let slot = self.slots.get_mut(&id)?;
+        slot.is_waiting = false;
+        Some((id, tenant, slot.markers.take()))
+    }
+}
+
+impl Scheduler {
+    /// Makes a scheduler that does not run yet.
+    pub fn new(parts: SchedulerParts) -> Self {
+        let is_single = parts.cluster.is_none();
+        Self(Arc::new(Shared {
+            board: Mutex::new(Board::new(parts.job_metrics.clone())),
+            tenants: Mutex::default(),
+            safeguards: Mutex::default(),
+            report: Mutex::default(),
+            has_conditions: OnceCell::new_with((!is_single).then_some(true)),
+            is_log_waiting: Mutex::default(),
+            is_leading: watch::Sender::new(is_single),
+            cycle_wanted: Notify::new(),
+            turn_wanted: Notify::new(),
+            job_planned: Notify::new(),
+            urge_ended: Notify::new(),
+            parts,
+        }))
+    }
+
+    /// Returns the queue from which workers get jobs. While this process stands by, every answer is
+    /// an `Unavailable` error. So if several processes have a scheduler, their workers must be able
+    /// to ask all of them.
+    pub fn queue(&self) -> Arc<dyn JobQueue> {
+        self.0.clone()
+    }
+
+    /// Schedules until `stop` is true or its sender is gone. In a cluster it stands by whenever
+    /// another process schedules.
+    pub async fn run(self, mut stop: watch::Receiver<bool>) {
+        let shared = &*self.0;
+        let work = async {
+            match shared.parts.cluster {
+                Some(_) => shared.schedule_when_elected().await,
+                None => shared.schedule().await,
+            }
+        };
+        // Dropping the work at any point is safe, since it is no worse than a crash.
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => {}
+            () = work => {}
+        }
+        shared.is_leading.send_replace(false);
+    }
+
+    /// Runs one cycle, and with `runner` all jobs that are or become due. Needs no timers, and must
+    /// not be used beside [`run`](Self::run).
+    pub async fn run_cycle_with(&self, runner: &JobRunner) -> CycleReport {
+        self.0.survey().await.unwrap_or_else(|error| log_survey(&error));
+        // The turns have logged their errors.
+        drop(self.0.work_inline(runner, None).await);
+        std::mem::take(&mut *self.0.report.lock())
+    }
+
+    /// Does with `runner` all that an urge asks for: settles the tenant's own blocks, and joins the
+    /// periods that share an hour. Must not be used beside [`run`](Self::run). Errors: those of the
+    /// store; `Data` or `Unavailable` if a block stays unsettled.
+    pub async fn settle_now(&self, tenant: &TenantId, runner: &JobRunner) -> Result<()> {
+        let SchedulerParts { store, catalog, .. } = &self.0.parts;
+        let markers = Markers { is_urgent: true, ..list_markers(&**store, tenant).await? };
+        let state = self.0.tenants.lock().slots.entry(tenant.clone()).or_default().tenant.clone();
+        // An earlier call may have failed halfway.
+        state.lock().await.urged = None;
+        self.0.want_turn(tenant, Some(markers));
+        let result = self.0.work_inline(runner, Some(tenant)).await;
+        *self.0.report.lock() = CycleReport::default();
+        result?;
+        match urge::own_unsettled(catalog, tenant).as_slice() {
+            [] => Ok(()),
+            left => Err(urge::not_settled(catalog, tenant, left)),
+        }
+    }
+
+    /// Begins the next cycle now.
+    pub(crate) fn wake(&self) {
+        self.0.cycle_wanted.notify_one();
+    }
+
+    /// Notifies when this scheduler has deleted an urge.
+    pub(crate) fn urge_ended(&self) -> &Notify {
+        &self.0.urge_ended
+    }
+}
+
+fn log_survey(error: &Error) {
+    tracing::warn!(%error, "the scheduler cannot list tenants or new blocks");
+}
+
+impl Shared {
+    fn now(&self) -> u64 {
+        self.parts.clock.now_unix_nano()
+    }
+
+    async fn schedule_when_elected(&self) {
+        loop {
+            let term = Term::wait_for(&self.parts.store).await;
+            tracing::info!("this process now schedules merges");
+            self.is_leading.send_replace(true);
+            tokio::select! {
+                () = term.hold(&self.parts.job_metrics) => {}
+                () = self.schedule() => {}
+            }
+            tracing::info!("this process no longer schedules merges");
+            self.is_leading.send_replace(false);
+            self.board.lock().clear();
+            *self.tenants.lock() = Tenants::default();
+            self.parts.metrics.keep_tenants(&[]);
+        }
+    }
+
+    /// Runs cycles and turns. Never returns.
+    async fn schedule(&self) {
+        let turns: Vec<_> = (0..TURNS_AT_ONCE).map(|_| self.take_turns().boxed()).collect();
+        futures::join!(self.run_cycles(), join_all(turns));
+    }
+
+    async fn run_cycles(&self) {
+        let mut failures = 0u64;
+        loop {
+            match self.survey().await {
+                Ok(()) => failures = 0,
+                Err(error) => {
+                    failures += 1;
+                    if failures.is_power_of_two() {
+                        log_survey(&error);
+                    }
+                }
+            }
+            drop(timeout(self.parts.settings.compaction_cycle, self.cycle_wanted.notified()).await);
+            let report = std::mem::take(&mut *self.report.lock());
+            if report != CycleReport::default() {
+                tracing::info!(?report, "compaction pass");
+            }
+        }
+    }
+
+    async fn take_turns(&self) {
+        loop {
+            // Listen first, or a wish between the look and the wait would be missed.
+            let wanted = self.turn_wanted.notified();
+            let next = self.tenants.lock().next_turn();
+            match next {
+                // The turn has logged its error.
+                Some(turn) => drop(self.take_turn(turn).await),
+                None => wanted.await,
+            }
+            // The turn of an idle tenant never waits, and thousands of them would hold the thread.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn take_turn(&self, (id, mut tenant, markers): ReadyTurn) -> Result<()> {
+        Turn::new(self, &id, &mut tenant).take(markers).boxed().await
+    }
+
+    /// Takes turns and runs jobs, until neither is due. Returns the first error of a turn.
+    async fn work_inline(&self, runner: &JobRunner, only: Option<&TenantId>) -> Result<()> {
+        let periods = self.parts.catalog.periods(&self.parts.store);
+        let mut result = Ok(());
+        loop {
+            let next = self.tenants.lock().next_turn();
+            if let Some(turn) = next {
+                result = result.and(self.take_turn(turn).await);
+                continue;
+            }
+            let Some(job) = self.board.lock().hand_out("inline", only, self.now()) else {
+                return result;
+            };
+            let progress = run_job(runner, &periods, &job).boxed().await;
+            self.receive(job.id, progress);
+        }
+    }
+
+    fn want_turn(&self, id: &TenantId, markers: Option<Markers>) {
+        self.tenants.lock().want_turn(id, markers);
+        self.turn_wanted.notify_waiters();
+    }
+
+    /// Records the news about a job. Returns false if the job is not running.
+    fn receive(&self, job: BlockId, progress: Progress) -> bool {
+        let has_ended = progress != Progress::Running;
+        let tenant = self.board.lock().update(job, progress, self.now());
+        if has_ended && let Some(tenant) = &tenant {
+            self.want_turn(tenant, None);
+        }
+        tenant.is_some()
+    }
+
+    /// Begins a cycle: lets each tenant wait for a turn. Cost: one request per thousand markers, and
+    /// one per thousand tenants each `blocklist_poll`.
+    async fn survey(&self) -> Result<()> {
+        let (now, catalog) = (self.now(), &self.parts.catalog);
+        *self.is_log_waiting.lock() = None;
+        {
+            let mut board = self.board.lock();
+            if self.parts.cluster.is_some() {
+                board.give_up_silent(now);
+            }
+            board.show();
+        }
+        let listed = self.list_tenants_if_due(now).await;
+        let mut markers = list_all_markers(&*self.parts.store).await?;
+        let mut ids: BTreeSet<TenantId> = self.tenants.lock().slots.keys().cloned().collect();
+        ids.extend(catalog.served_tenants());
+        ids.extend(markers.keys().filter(|id| catalog.serves(id)).cloned());
+        {
+            let mut tenants = self.tenants.lock();
+            for id in &ids {
+                tenants.want_turn(id, Some(markers.remove(id).unwrap_or_default()));
+            }
+        }
+        self.turn_wanted.notify_waiters();
+        let ids: Vec<TenantId> = ids.into_iter().collect();
+        self.safeguards.lock().keep_tenants(&ids);
+        self.parts.metrics.keep_tenants(&ids);
+        listed
+    }
+
+    /// Adds the tenants that have a folder, and forgets those of which nothing is left.
+    async fn list_tenants_if_due(&self, now: u64) -> Result<()> {
+        let before = self.tenants.lock().listed_unix_nano;
+        if before.is_some_and(|before| now.abs_diff(before) < nanos(self.parts.blocklist_poll)) {
+            return Ok(());
+        }
+        let mut found: BTreeSet<TenantId> =
+            self.parts.poller.list_tenants().await?.into_iter().collect();
+        if before.is_none() {
+            // If somebody has removed a tenant's folder, its root and periods are still to be deleted.
+            let folder = Path::parse(format!("{CATALOG_FOLDER}/periods"))
+                .map_err(|e| Error::internal("naming the folder of periods").with_source(e))?;
+            let listed = self.parts.store.list_with_delimiter(Some(&folder)).await?;
+            let names = listed.common_prefixes.iter().filter_map(Path::filename);
+            found.extend(names.filter_map(|name| TenantId::parse(name).ok()));
+        }
+        found.retain(|id| self.parts.catalog.serves(id));
+        let mut tenants = self.tenants.lock();
+        tenants.listed_unix_nano = Some(now);
+        tenants.slots.retain(|id, slot| {
+            let is_done = slot.tenant.try_lock().is_ok_and(|tenant| tenant.is_done());
+            found.contains(id) || slot.is_waiting || !is_done
+        });
+        for id in found {
+            tenants.slots.entry(id).or_default();
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl JobQueue for Shared {
+    async fn next(&self, worker: &str) -> Result<Option<Job>> {
+        let left = self.board.lock().give_up_of(worker);
+        left.iter().for_each(|tenant| self.want_turn(tenant, None));
+        let mut is_leading = self.is_leading.subscribe();
+        let mut standing_by = pin!(is_leading.wait_for(|is_leading| !is_leading).map(drop));
+        let planned = async {
+            loop {
+                let planned = self.job_planned.notified();
+                if !self.parts.has_old_members()
+                    && let Some(job) = self.board.lock().hand_out(worker, None, self.now())
+                {
+                    return job;
+                }
+                planned.await;
+            }
+        };
+        let job = tokio::select! {
+            biased;
+            () = &mut standing_by => return Err(elsewhere()),
+            job = timeout(JOB_WAIT, planned) => job.ok(),
+        };
+        if job.is_none() {
+            self.parts.job_metrics.not_found(worker);
+        }
+        Ok(job)
+    }
+
+    async fn update(&self, job: BlockId, progress: Progress) -> Result<bool> {
+        if *self.is_leading.borrow() { Ok(self.receive(job, progress)) } else { Err(elsewhere()) }
+    }
+}
+
+fn elsewhere() -> Error {
+    Error::unavailable("another process schedules merges")
+}

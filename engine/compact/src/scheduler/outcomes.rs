@@ -1,0 +1,169 @@
+//! Deals with the end of a job: applies its outcome to the root, and publishes its patches.
+
+use std::sync::Arc;
+
+use skein_base::error::Result;
+use skein_catalog::{
+    Attempt,
+    meta::{is_disk_full, write_meta},
+    period::period_path,
+    ranges::Ranges,
+    root::Root,
+};
+
+use super::{
+    board::{Kind, OpenJob, inputs},
+    roots::numbers,
+    turn::Turn,
+};
+use crate::{
+    Progress,
+    jobs::{Job, Outcome},
+    merger::discard,
+};
+
+/// The fate of a job.
+enum Ending {
+    Applied,
+    /// The root has changed since the job read it.
+    Refused,
+    Failed(String),
+}
+
+impl Turn<'_> {
+    /// Deals with a job that has ended. Errors: those of the store, while the outcome is applied.
+    pub(super) async fn finish(&mut self, open: OpenJob) -> Result<()> {
+        let OpenJob { job, progress, seconds, .. } = open;
+        let kind = Kind::of(&job.work);
+        if kind == Kind::Rewrite {
+            // Even a rewrite that is said to have failed may have written its meta.
+            self.state.audits.want();
+        }
+        let ending = match progress {
+            Progress::Failed { reason, damaged_periods } => {
+                self.state.audits.suspect(damaged_periods);
+                Ok(Ending::Failed(reason))
+            }
+            _ if kind == Kind::Rewrite => Ok(Ending::Applied),
+            _ => self.apply(&job).await,
+        };
+        let (metrics, job_metrics) = (&self.parts.metrics, &self.parts.job_metrics);
+        let result = match &ending {
+            Ok(Ending::Applied) => {
+                job_metrics.completed(self.id, seconds);
+                self.state.attempts.succeed(&job.work);
+                let mut report = self.shared.report.lock();
+                *match kind {
+                    Kind::Settle => &mut report.settled,
+                    Kind::Join => &mut report.joined,
+                    Kind::Rewrite => &mut report.rewritten,
+                } += 1;
+                "succeeded"
+            }
+            Ok(Ending::Refused) => {
+                job_metrics.dropped(self.id);
+                self.state.attempts.add_idle_job();
+                "refused"
+            }
+            Ok(Ending::Failed(_)) | Err(_) => {
+                job_metrics.failed(self.id);
+                metrics.add_error();
+                self.shared.report.lock().failed += 1;
+                "failed"
+            }
+        };
+        metrics.add_job(kind.name(), result, seconds);
+        if let Ending::Failed(error) = ending? {
+            tracing::error!(tenant = %self.id, job = kind.name(), inputs = ?inputs(&job.work), %error, "merging blocks failed");
+            let now = self.now();
+            self.state.attempts.fail(&job.work, now, self.settings.compaction_cycle);
+        }
+        Ok(())
+    }
+
+    async fn apply(&mut self, job: &Job) -> Result<Ending> {
+        let outcome = Outcome::read(self.store, job).await?;
+        let now = self.now();
+        for (block, reason) in outcome.unreadable() {
+            self.parts.catalog.add_unreadable(self.id, *block, Attempt::Merge, reason.clone());
+            self.state.attempts.backoff.add(*block, now);
+        }
+        let (mut settled, mut was_written) = (0, false);
+        let clock = &self.parts.clock;
+        let changed = self.change_root(|root| {
+            // A swap can count as lost although it took place, if another one follows at once.
+            was_written = root.periods.iter().any(|period| period.id == job.id);
+            let applied = outcome.apply(&root, clock.now_unix_nano()).filter(|_| !was_written)?;
+            settled = applied.settled.len();
+            Some(applied)
+        });
+        match changed.await {
+            Ok(true) => self.is_fresh = true,
+            Ok(false) if was_written => self.state.audits.want(),
+            Ok(false) => {
+                self.discard(job, &outcome).await;
+                return Ok(Ending::Refused);
+            }
+            Err(error) => {
+                // After other failures, the root may still arrive.
+                if is_disk_full(&error) {
+                    self.discard(job, &outcome).await;
+                }
+                return Err(error);
+            }
+        }
+        if Kind::of(&job.work) == Kind::Settle && settled == 0 && outcome.unreadable().is_empty() {
+            self.state.attempts.add_idle_job();
+            if !inputs(&job.work).is_empty() {
+                // The view takes a marked block for a live one as long as it has a marker.
+                self.state.audits.want();
+            }
+        }
+        Ok(Ending::Applied)
+    }
+
+    /// Deletes the objects of a job that no root names. If this fails, an audit finds them.
+    async fn discard(&self, job: &Job, outcome: &Outcome) {
+        for patch in outcome.patches() {
+            discard(self.store, self.id, patch).await;
+        }
+        if let Err(error) = self.delete_object(&period_path(self.id, job.id)).await {
+            tracing::warn!(tenant = %self.id, %error, "a period that is of no use could not be deleted");
+        }
+    }
+
+    /// Returns the patches of `root` whose metas this scheduler has written.
+    pub(super) fn published(&self, root: &Root) -> Option<&Ranges> {
+        let (epoch, serials) = self.state.published.as_ref()?;
+        (*epoch == root.epoch).then_some(serials)
+    }
+
+    /// Returns the serials of the patches that may lack their metas, ascending.
+    pub(super) fn unpublished(&self, root: &Root) -> Vec<u64> {
+        let published = self.published(root);
+        let is_left = |serial: &u64| published.is_none_or(|done| !done.contains(*serial));
+        numbers(&root.unpublished).filter(is_left).collect()
+    }
+
+    /// Writes the metas that the patches of the view lack.
+    pub(super) async fn publish_view(&mut self) -> Result<()> {
+        match self.view().root.clone() {
+            Some(root) => self.publish(&root).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Writes the metas that the patches of `root` lack. The order matters: the last patch of a
+    /// settle replaces blocks whose spans are partly in the earlier ones.
+    pub(super) async fn publish(&mut self, root: &Arc<Root>) -> Result<()> {
+        for serial in self.unpublished(root) {
+            let period = root.period_of(serial).filter(|period| !period.dropped.contains(serial));
+            let Some(period) = period else { continue };
+            if let Some(patch) = self.periods().blocks(self.id, period).await?.by_serial(serial) {
+                write_meta(self.store, &patch.meta).await?;
+            }
+        }
+        self.state.published = Some((root.epoch, root.unpublished.clone()));
+        Ok(())
+    }
+}

@@ -1,0 +1,267 @@
+//! Decides which jobs are due, and which settled blocks expire. All functions are pure.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use skein_base::clock::nanos;
+use skein_catalog::{
+    BlockMeta,
+    root::{Period, Root},
+};
+use skein_spans::BlockId;
+
+use crate::{CompactionSettings, jobs::needs_comparing};
+
+/// The most blocks of a settle, and the most periods of a join.
+pub(super) const INPUTS_MAX: usize = 64;
+/// A settle is due as soon as this many blocks wait.
+const MANY_BLOCKS: usize = 32;
+/// A block with this many spans waits only for [`LARGE_CYCLES`] cycles.
+const LARGE_SPANS: u64 = 100_000;
+const LARGE_CYCLES: u32 = 10;
+/// This many periods that were joined equally often are joined before their hour ends.
+const MANY_PERIODS: usize = 10;
+
+const HOUR: Duration = Duration::from_secs(3_600);
+const DAY: Duration = Duration::from_secs(24 * 3_600);
+
+/// Returns the length of the arrival windows. Neither a merged block nor a period has blocks of two
+/// windows, so nothing outlives its retention by more than a tenth.
+pub(super) fn window_nanos(settings: &CompactionSettings) -> u64 {
+    let kept = settings.block_retention;
+    nanos(if kept.is_zero() { DAY } else { (kept / 10).clamp(Duration::from_secs(1), DAY) })
+}
+
+/// Returns true if the `waiting` blocks are many, small or old enough for a settle.
+pub(super) fn is_settle_due(
+    waiting: &[Arc<BlockMeta>],
+    now_unix_nano: u64,
+    settings: &CompactionSettings,
+) -> bool {
+    if waiting.len() >= MANY_BLOCKS {
+        return true;
+    }
+    let mut spans: Vec<u64> = waiting.iter().map(|block| block.total_spans).collect();
+    spans.sort_unstable();
+    let are_small = spans.get(..settings.min_input_blocks).is_some_and(|smallest| {
+        let sum = smallest.iter().fold(0u64, |sum, &spans| sum.saturating_add(spans));
+        sum <= settings.max_compaction_spans / 2
+    });
+    let has_waited = |block: &Arc<BlockMeta>| {
+        let age = Duration::from_nanos(now_unix_nano.saturating_sub(block.created_unix_nano));
+        age >= settings.compaction_window
+            || block.total_spans >= LARGE_SPANS
+                && age >= settings.compaction_cycle.saturating_mul(LARGE_CYCLES)
+    };
+    are_small || waiting.iter().any(has_waited)
+}
+
+/// Returns the blocks of the next settle. `waiting` must be sorted by arrival.
+pub(super) fn next_blocks(
+    waiting: &[Arc<BlockMeta>],
+    window_nanos: u64,
+    blocks_max: usize,
+) -> Vec<BlockId> {
+    let window = |block: &Arc<BlockMeta>| block.created_unix_nano / window_nanos;
+    let first = waiting.first().map(window);
+    let same = waiting.iter().take_while(|block| Some(window(block)) == first);
+    same.take(blocks_max).map(|block| block.id).collect()
+}
+
+/// The facts by which a join is chosen.
+pub(super) struct Joining<'a> {
+    pub(super) root: &'a Root,
+    /// The blocks that are still to be settled.
+    pub(super) waiting: &'a [Arc<BlockMeta>],
+    pub(super) window_nanos: u64,
+    pub(super) now_unix_nano: u64,
+    pub(super) is_urged: bool,
+    pub(super) inputs_max: usize,
+}
+
+impl Joining<'_> {
+    /// Returns the periods of the next join, among those that are `ready`.
+    pub(super) fn next(&self, ready: impl Fn(&Period) -> bool) -> Option<Vec<BlockId>> {
+        let (window_nanos, hour_nanos) = (self.window_nanos, self.window_nanos.min(nanos(HOUR)));
+        let mut windows: BTreeMap<u64, Vec<&Period>> = BTreeMap::new();
+        // A window need not be a whole number of hours, so an hour may have two halves.
+        let mut hours: BTreeMap<(u64, u64), Vec<&Period>> = BTreeMap::new();
+        for period in self.root.periods.iter().filter(|period| ready(period)) {
+            let last = period.last_arrival_unix_nano;
+            windows.entry(last / window_nanos).or_default().push(period);
+            hours.entry((last / window_nanos, last / hour_nanos)).or_default().push(period);
+        }
+        let of_window = windows.iter().find_map(|(&window, periods)| {
+            self.is_over(window, window_nanos, window_nanos / 4).then(|| self.fitting(periods))?
+        });
+        let of_hour = || {
+            hours.iter().find_map(|(&(_, hour), periods)| {
+                if self.is_urged || self.is_over(hour, hour_nanos, 0) {
+                    let alone = periods.iter().find(|period| needs_comparing(self.root, period));
+                    return self.fitting(periods).or_else(|| Some(vec![alone?.id]));
+                }
+                let mut by_joins: BTreeMap<u32, Vec<&Period>> = BTreeMap::new();
+                periods.iter().for_each(|it| by_joins.entry(it.joins).or_default().push(it));
+                let mut many = by_joins.values().filter(|same| same.len() >= MANY_PERIODS);
+                many.find_map(|same| self.fitting(same))
+            })
+        };
+        of_window.or_else(of_hour)
+    }
+
+    /// Returns true if the hour or window `number` has ended `delay_nanos` ago, and none of its
+    /// blocks waits.
+    fn is_over(&self, number: u64, length_nanos: u64, delay_nanos: u64) -> bool {
+        let end = number.saturating_add(1).saturating_mul(length_nanos);
+        self.now_unix_nano >= end.saturating_add(delay_nanos)
+            && !self.waiting.iter().any(|block| block.created_unix_nano / length_nanos == number)
+    }
+
+    /// Returns two or more of `periods` that together span at most one window.
+    fn fitting(&self, periods: &[&Period]) -> Option<Vec<BlockId>> {
+        let mut periods = periods.to_vec();
+        periods.sort_by_key(|period| period.first_arrival_unix_nano);
+        (0..periods.len()).find_map(|at| {
+            let first = periods[at].first_arrival_unix_nano;
+            let fits =
+                |it: &&Period| it.last_arrival_unix_nano.saturating_sub(first) <= self.window_nanos;
+            let mut chosen: Vec<&Period> = periods[at..].iter().copied().filter(fits).collect();
+            // If not all can be taken, leave out the large ones, so that they are written once.
+            chosen.sort_by_key(|period| period.joins);
+            chosen.truncate(self.inputs_max);
+            chosen.sort_by_key(|period| period.serials.hull().map(|serials| serials.start));
+            (chosen.len() > 1).then(|| chosen.iter().map(|period| period.id).collect())
+        })
+    }
+}
+
+/// Returns the time up to which settled blocks expire, itself included. The time is lowered by up to
+/// a tenth of the retention, so that it cuts no period that is still whole.
+pub(super) fn cutoff(root: &Root, now_unix_nano: u64, retention: Duration) -> Option<u64> {
+    if retention.is_zero() {
+        return None;
+    }
+    let latest = now_unix_nano.checked_sub(nanos(retention))?.checked_sub(1)?;
+    let earliest = latest.saturating_sub(nanos(retention / 10));
+    let mut cutoff = latest;
+    // Each round moves below one more period, so the loop ends.
+    while let Some(period) = root.periods.iter().find(|it| !it.is_cut && is_cut_by(it, cutoff)) {
+        if period.first_arrival_unix_nano <= earliest {
+            return Some(earliest);
+        }
+        cutoff = period.first_arrival_unix_nano - 1;
+    }
+    Some(cutoff)
+}
+
+/// Returns true if only some of the blocks of `period` arrived up to `cutoff`.
+pub(super) fn is_cut_by(period: &Period, cutoff: u64) -> bool {
+    (period.first_arrival_unix_nano..period.last_arrival_unix_nano).contains(&cutoff)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use skein_catalog::examples::{SECOND, block, id};
+
+    use super::*;
+
+    const MINUTE: u64 = 60 * SECOND;
+    const HOUR: u64 = 60 * MINUTE;
+    const DAY: u64 = 24 * HOUR;
+
+    fn period(first: u64, last: u64) -> Arc<Period> {
+        Arc::new(Period {
+            id: BlockId::random(),
+            first_arrival_unix_nano: first,
+            last_arrival_unix_nano: last,
+            ..Period::default()
+        })
+    }
+
+    fn root_of(periods: impl IntoIterator<Item = Arc<Period>>) -> Root {
+        Root { periods: periods.into_iter().collect(), ..Root::empty() }
+    }
+
+    fn joining(root: &Root, now_unix_nano: u64) -> Joining<'_> {
+        let (window_nanos, inputs_max) = (DAY, INPUTS_MAX);
+        Joining { root, waiting: &[], window_nanos, now_unix_nano, is_urged: false, inputs_max }
+    }
+
+    /// Settles every five minutes for `days`, and returns the most periods that the root had.
+    fn most_periods(days: u64, window_nanos: u64) -> usize {
+        let (mut root, mut most) = (Root::empty(), 0);
+        for now in (1..=days * 288).map(|round| round * 5 * MINUTE) {
+            root.periods.push(period(now - 5 * MINUTE, now - 1));
+            while let Some(ids) = (Joining { window_nanos, ..joining(&root, now) }).next(|_| true) {
+                let (inputs, others): (Vec<_>, Vec<_>) =
+                    root.periods.iter().cloned().partition(|period| ids.contains(&period.id));
+                let first = inputs.iter().map(|it| it.first_arrival_unix_nano).min().unwrap();
+                let last = inputs.iter().map(|it| it.last_arrival_unix_nano).max().unwrap();
+                let joins = inputs.iter().map(|it| it.joins).max().unwrap() + 1;
+                assert!(last - first <= window_nanos && inputs.len() <= INPUTS_MAX);
+                root.periods = others;
+                root.periods.push(Arc::new(Period { joins, ..(*period(first, last)).clone() }));
+            }
+            most = most.max(root.periods.len());
+        }
+        most
+    }
+
+    #[test]
+    fn thirty_days_have_at_most_seventy_periods() {
+        assert!((30..=70).contains(&most_periods(30, DAY)));
+        assert!(most_periods(7, 7 * DAY / 10) <= 70, "windows that cut hours");
+    }
+
+    #[test]
+    fn an_hour_is_joined_when_it_is_over_or_urged() {
+        let root = root_of([period(0, MINUTE), period(MINUTE, 2 * MINUTE), period(HOUR, HOUR)]);
+        let first_two = Some(vec![root.periods[0].id, root.periods[1].id]);
+        assert_eq!(joining(&root, HOUR - 1).next(|_| true), None);
+        assert_eq!(joining(&root, HOUR).next(|_| true), first_two);
+        assert_eq!(Joining { is_urged: true, ..joining(&root, 0) }.next(|_| true), first_two);
+        let waiting = &[Arc::new(block(1, 0, 600))];
+        assert_eq!(Joining { waiting, ..joining(&root, 2 * DAY) }.next(|_| true), None);
+        assert_eq!(joining(&root, DAY + 6 * HOUR).next(|_| true).unwrap().len(), 3);
+    }
+
+    #[test]
+    fn a_join_has_a_bound() {
+        let root = root_of((0..100).map(|at| period(at, at)));
+        assert_eq!(joining(&root, 0).next(|_| true).unwrap().len(), INPUTS_MAX);
+    }
+
+    #[test]
+    fn blocks_wait_until_they_are_many_small_or_old() {
+        let settings = CompactionSettings::default();
+        let is_due = |count: u128, total_spans: u64, age: u64| {
+            let made = |number| Arc::new(BlockMeta { total_spans, ..block(number, 0, 0) });
+            is_settle_due(&(0..count).map(made).collect::<Vec<_>>(), age, &settings)
+        };
+        assert!(!is_due(0, 0, DAY));
+        assert!(!is_due(1, 10, HOUR - 1) && is_due(1, 10, HOUR));
+        assert!(is_due(2, 250_000, 0) && !is_due(2, 250_001, 0));
+        assert!(!is_due(1, 100_000, 5 * MINUTE - 1) && is_due(1, 100_000, 5 * MINUTE));
+        assert!(!is_due(31, 500_000, 0) && is_due(32, 500_000, 0));
+    }
+
+    #[test]
+    fn a_settle_stays_within_one_window() {
+        let waiting = [1, 2, 3, 12].map(|second| Arc::new(block(second.into(), 0, second)));
+        assert_eq!(next_blocks(&waiting, 10 * SECOND, 64), [id(1), id(2), id(3)]);
+        assert_eq!(next_blocks(&waiting, DAY, 2), [id(1), id(2)]);
+    }
+
+    #[test]
+    fn the_cutoff_spares_whole_periods_for_a_tenth_of_the_retention() {
+        let kept = Duration::from_nanos(100);
+        let root = root_of([period(1_000, 1_005), period(1_004, 1_008), period(1_020, 1_090)]);
+        let at = |latest: u64| cutoff(&root, latest + 101, kept).unwrap();
+        assert_eq!([999, 1_000, 1_007, 1_008].map(at), [999, 999, 999, 1_008]);
+        assert_eq!([1_029, 1_030, 1_050].map(at), [1_019, 1_020, 1_040]);
+        let cut = root_of([Arc::new(Period { is_cut: true, ..(*period(1_020, 1_090)).clone() })]);
+        assert_eq!(cutoff(&cut, 1_151, kept), Some(1_050));
+        assert_eq!(cutoff(&root, 5_000, Duration::ZERO), None);
+        assert_eq!(cutoff(&root, 50, kept), None);
+    }
+}

@@ -1,0 +1,347 @@
+//! Lets blocks expire, marks them, and deletes the blocks, markers and periods that nobody needs.
+
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use futures::FutureExt;
+use object_store::ObjectStoreExt;
+use skein_base::{clock::nanos, error::Result};
+use skein_catalog::{
+    BlockMeta, Blocklist,
+    markers::{Markers, delete_marker},
+    meta::{COMPACTED_META_NAME, META_NAME, is_disk_full, object_path},
+    period::{SettledBlock, period_path},
+    root::{RecentBlock, Root},
+};
+use skein_spans::BlockId;
+
+use super::{
+    board::inputs,
+    plan,
+    roots::{cut_out, only_root},
+    turn::Turn,
+};
+use crate::{
+    CompactionSettings,
+    jobs::Applied,
+    retention::{self, Step, is_expired, is_past},
+};
+
+/// Markers stay this long after the root has taken their blocks. A reader lists them and reads the
+/// root at the same time, and must find each block in one of the two.
+const MARKER_WAIT: Duration = Duration::from_secs(60);
+/// A marker without a meta is deleted after this time. Writing a block never takes as long.
+const LONE_MARKER_WAIT: Duration = Duration::from_secs(24 * 3_600);
+/// The least time between marking and deleting a block in a cluster. If the answer to a request was
+/// lost, the request may still reach the store up to 15 minutes later.
+const CLUSTER_WAIT_MIN: Duration = Duration::from_secs(30 * 60);
+
+/// Returns `root` without the `expired` blocks, and without all else that arrived up to `cutoff`.
+fn after_retention(mut root: Root, cutoff: Option<u64>, expired: &[Arc<SettledBlock>]) -> Applied {
+    cut_out(&mut root, expired);
+    // A period without blocks may still hide rows of other periods, so it stays as long as they do.
+    let is_empty = root.totals().blocks == 0;
+    let has_expired = |unix_nano| is_empty || cutoff.is_some_and(|cutoff| unix_nano <= cutoff);
+    let removed = root.periods.extract_if(.., |period| has_expired(period.last_arrival_unix_nano));
+    let removed_periods = removed.map(|period| period.id).collect();
+    for period in &mut root.periods {
+        if !period.is_cut && cutoff.is_some_and(|cutoff| plan::is_cut_by(period, cutoff)) {
+            Arc::make_mut(period).is_cut = true;
+        }
+    }
+    root.scattered.retain(|trace| !has_expired(trace.arrived_unix_nano));
+    let retired = expired.iter().map(|block| block.meta.clone()).collect();
+    Applied { root, settled: Vec::new(), retired, removed_periods }
+}
+
+/// Returns the blocks that have a marker, but are replaced or marked.
+fn dead_with_markers(list: &Blocklist, markers: &Markers) -> Vec<BlockId> {
+    let dead = list.superseded().iter().chain(list.compacted().iter().map(|block| &block.meta));
+    dead.map(|block| block.id).filter(|id| markers.blocks.contains_key(id)).collect()
+}
+
+impl Turn<'_> {
+    /// Returns the time between marking and deleting a block.
+    pub(super) fn deletion_wait(&self) -> Duration {
+        let kept = self.settings.compacted_block_retention;
+        match self.parts.cluster {
+            Some(_) => kept.max(self.parts.blocklist_poll.saturating_mul(2)).max(CLUSTER_WAIT_MIN),
+            None => kept,
+        }
+    }
+
+    /// Takes the expired blocks out of the root, and marks the unsettled ones among them. Lets
+    /// readers ignore the markers of blocks that will never be settled.
+    pub(super) async fn expire(&mut self, markers: Option<&Markers>) -> Result<()> {
+        let (view, now) = (self.view(), self.now());
+        let may_expire = self.shared.safeguards.lock().may_expire(now);
+        let kept = self.settings.block_retention;
+        let cutoff = view.root.as_ref().filter(|_| may_expire);
+        let cutoff = cutoff.and_then(|root| plan::cutoff(root, now, kept));
+        let settled = match view.root.as_ref().zip(cutoff) {
+            Some((root, cutoff)) => self.settled_up_to(root, cutoff).await?,
+            None => Vec::new(),
+        };
+        let mut unsettled = Vec::new();
+        if may_expire {
+            unsettled = self.expired_unsettled(&view.blocklist, now);
+            let all = settled.iter().map(|block| &block.meta).chain(&unsettled);
+            let all: Vec<_> = all.cloned().collect();
+            self.shared.safeguards.lock().announce(self.id, &all, &self.settings);
+        }
+        let mut ignored = Vec::new();
+        if let Some(markers) = markers {
+            // If a block without a marker replaces them, readers must first be told to list.
+            if self.has_announced_unmarked() {
+                ignored = dead_with_markers(&view.blocklist, markers);
+            }
+            let expired = unsettled.iter().map(|block| block.id);
+            ignored.extend(expired.filter(|id| markers.blocks.contains_key(id)));
+        }
+        let mut result = Ok(());
+        if let Some(known) = &view.root {
+            let clock = &self.parts.clock;
+            let change = |root: Root| {
+                let mut next = after_retention(root, cutoff, &settled);
+                let since_unix_nano = clock.now_unix_nano();
+                for &id in &ignored {
+                    if !next.root.is_recent(id) {
+                        next.root.recent.push(RecentBlock { id, since_unix_nano });
+                    }
+                }
+                next.retired.extend(unsettled.iter().cloned());
+                next
+            };
+            if change((**known).clone()).root != **known {
+                // If the periods have changed, so may the expired blocks. The next turn finds out.
+                let changed = |root: Root| (root.periods == known.periods).then(|| change(root));
+                result = self.change_root(changed).await.map(drop);
+            }
+        }
+        if result.as_ref().is_err_and(is_disk_full) {
+            // Only deleting makes room for a new root. An audit drops these blocks from it later.
+            unsettled.extend(settled.iter().map(|block| block.meta.clone()));
+            self.state.audits.want();
+        }
+        result.and(self.take_retention_steps(unsettled.into_iter().map(Step::Mark).collect()).await)
+    }
+
+    /// Returns the settled blocks that arrived up to `cutoff`.
+    async fn settled_up_to(&self, root: &Root, cutoff: u64) -> Result<Vec<Arc<SettledBlock>>> {
+        let mut found = Vec::new();
+        for period in root.periods.iter().filter(|it| it.first_arrival_unix_nano <= cutoff) {
+            let blocks = self.periods().blocks(self.id, period).await?;
+            let is_due = |block: &&Arc<SettledBlock>| {
+                block.meta.created_unix_nano <= cutoff && !period.dropped.contains(block.serial)
+            };
+            found.extend(blocks.blocks.iter().filter(is_due).cloned());
+        }
+        Ok(found)
+    }
+
+    fn expired_unsettled(&self, list: &Blocklist, now: u64) -> Vec<Arc<BlockMeta>> {
+        let mut expired = retention::expired(list, now, &self.settings);
+        if !expired.is_empty() {
+            // A block that was marked during its settle would be deleted while the root names it.
+            self.withdraw();
+            let board = self.shared.board.lock();
+            let is_busy = |id| board.open_of(self.id).any(|it| inputs(&it.job.work).contains(&id));
+            expired.retain(|block| !is_busy(block.id));
+        }
+        expired
+    }
+
+    /// Marks the blocks that are replaced, wholly hidden, or dropped because of their age.
+    pub(super) async fn mark_superseded(&mut self) -> Result<()> {
+        let (view, now) = (self.view(), self.now());
+        // A listing must be able to find the successors, and readers must know that they have to list.
+        let has_successors = !self.state.audits.needs_epoch
+            && view.root.as_ref().is_none_or(|root| self.unpublished(root).is_empty());
+        let list = &view.blocklist;
+        let may_mark = |block: &&Arc<BlockMeta>| {
+            self.settings.may_change(block) && !retention::is_stray(list, block)
+        };
+        let step = |block: &Arc<BlockMeta>| {
+            if block.tempo.is_none() && is_expired(block, now, &self.settings) {
+                Some(Step::Mark(block.clone()))
+            } else {
+                has_successors.then(|| Step::MarkReplaced(block.clone()))
+            }
+        };
+        let steps = list.superseded().iter().filter(may_mark).filter_map(step).collect();
+        self.take_retention_steps(steps).await
+    }
+
+    async fn take_retention_steps(&self, steps: Vec<Step>) -> Result<()> {
+        let (catalog, metrics) = (&self.parts.catalog, &self.parts.metrics);
+        let (clock, settings) = (&*self.parts.clock, &self.settings);
+        let (report, result) =
+            retention::take_steps(self.store, catalog, self.id, clock, steps, settings, metrics)
+                .await;
+        self.shared.report.lock().retention.add(report);
+        result
+    }
+
+    /// Deletes all objects that are due. One failure does not hold up the other kinds of objects.
+    pub(super) async fn delete(&mut self, markers: Option<&Markers>) -> Result<()> {
+        // Nothing here is so urgent that it could not wait for the next cycle.
+        let Some(markers) = markers else { return Ok(()) };
+        let mut result = self.delete_blocks().await;
+        result = result.and(self.delete_periods().await);
+        result = result.and(self.delete_settled_markers().await);
+        result = result.and(self.delete_other_markers(markers).await);
+        result = result.and(self.delete_empty_root(markers).await);
+        result.and(self.delete_old_indexes().await)
+    }
+
+    /// Returns the time by which deletions are judged. A running job may read all that its root
+    /// names, even if the deletion wait is short.
+    fn deletion_time(&self) -> u64 {
+        let board = self.shared.board.lock();
+        let oldest = board.open_of(self.id).map(|open| open.since_unix_nano).min();
+        let latest = oldest.map(|since| since.saturating_add(nanos(self.deletion_wait())));
+        self.now().min(latest.unwrap_or(u64::MAX))
+    }
+
+    async fn delete_blocks(&mut self) -> Result<()> {
+        let compacted_block_retention = self.deletion_wait();
+        let settings = CompactionSettings { compacted_block_retention, ..self.settings.clone() };
+        let view = self.view();
+        // An unpublished patch looks like an abandoned block.
+        let has_all_metas = match &view.root {
+            Some(root) => self.unpublished(root).is_empty(),
+            None => !self.state.audits.has_root,
+        };
+        let mut steps = Vec::new();
+        if has_all_metas {
+            let abandoned =
+                self.shared.safeguards.lock().abandoned(self.id, &view, self.now(), &settings);
+            steps.extend(abandoned.into_iter().map(Step::DeleteUnfinished));
+        }
+        // Each round makes the blocks deletable that replace those of this round.
+        let mut tried = HashSet::new();
+        loop {
+            let due = retention::deletable(&self.view().blocklist, self.deletion_time(), &settings);
+            if due.iter().any(|id| tried.contains(id)) {
+                // The time is over, or somebody has brought a marked block back.
+                self.state.audits.want();
+                return Ok(());
+            }
+            tried.extend(due.iter().copied());
+            steps.extend(due.into_iter().map(Step::Delete));
+            if steps.is_empty() || self.is_log_waiting().await? {
+                return Ok(());
+            }
+            self.take_retention_steps(std::mem::take(&mut steps)).await?;
+        }
+    }
+
+    async fn is_log_waiting(&self) -> Result<bool> {
+        let Some(cluster) = &self.parts.cluster else { return Ok(false) };
+        let known = *self.shared.is_log_waiting.lock();
+        let is_waiting = match known {
+            Some(is_waiting) => is_waiting,
+            None => cluster.logs.is_any_waiting().await?,
+        };
+        *self.shared.is_log_waiting.lock() = Some(is_waiting);
+        Ok(is_waiting)
+    }
+
+    async fn delete_periods(&mut self) -> Result<()> {
+        let (wait, now) = (self.deletion_wait(), self.deletion_time());
+        let removed = self.state.removed_periods.iter();
+        let due: Vec<BlockId> =
+            removed.filter(|(_, since)| is_past(**since, wait, now)).map(|(id, _)| *id).collect();
+        if due.is_empty() {
+            return Ok(());
+        }
+        // An audit may have seen the object just before another scheduler put it into the root.
+        let periods = self.read_root().await?.map(|(root, _)| root.periods).unwrap_or_default();
+        let unnamed = due.iter().filter(|id| !periods.iter().any(|period| period.id == **id));
+        let paths: Vec<_> = unnamed.map(|&id| period_path(self.id, id)).collect();
+        self.send_all(paths.iter().map(|path| self.delete_object(path).boxed()).collect()).await?;
+        self.state.removed_periods.retain(|id, _| !due.contains(id));
+        Ok(())
+    }
+
+    async fn delete_markers(&self, blocks: &[BlockId]) -> Result<()> {
+        let delete = |&block: &BlockId| delete_marker(self.store, self.id, block).boxed();
+        self.send_all(blocks.iter().map(delete).collect()).await
+    }
+
+    /// Deletes the markers that readers have ignored for a minute. Then takes their blocks, and the
+    /// patches that are published, out of the lists of the root.
+    async fn delete_settled_markers(&mut self) -> Result<()> {
+        let Some(known) = self.view().root.clone() else { return Ok(()) };
+        let now = self.now();
+        let is_old =
+            |it: &RecentBlock| now.saturating_sub(it.since_unix_nano) >= nanos(MARKER_WAIT);
+        let only_patches = known.recent.is_empty() && !known.unpublished.is_empty();
+        if !only_patches && !known.recent.iter().any(is_old) {
+            return Ok(());
+        }
+        // On a store without conditions, another process may have overwritten the view's root.
+        let Some((root, _)) = self.read_root().await? else { return Ok(()) };
+        let old: Vec<RecentBlock> = root.recent.into_iter().filter(is_old).collect();
+        self.delete_markers(&old.iter().map(|recent| recent.id).collect::<Vec<_>>()).await?;
+        let changed = self.change_root(|mut root| {
+            root.recent.retain(|recent| !old.contains(recent));
+            Some(only_root(root))
+        });
+        changed.await?;
+        let first_audit = self.state.audits.first_unix_nano;
+        if old.iter().any(|recent| Some(recent.since_unix_nano) < first_audit) {
+            // An operator may have brought these blocks back while no scheduler was running.
+            self.state.audits.want();
+        }
+        Ok(())
+    }
+
+    /// Deletes the markers of blocks that were never finished. Without a root, readers list the
+    /// folder, so the markers of replaced and marked blocks are deleted too.
+    async fn delete_other_markers(&mut self, markers: &Markers) -> Result<()> {
+        let (view, now) = (self.view(), self.now());
+        let mut due = Vec::new();
+        if view.root.is_none() && !self.state.audits.has_root {
+            due = dead_with_markers(&view.blocklist, markers);
+        }
+        for block in self.unknown(markers) {
+            if is_past(markers.blocks[&block], LONE_MARKER_WAIT, now)
+                && !self.has_object(block, META_NAME).await?
+                && !self.has_object(block, COMPACTED_META_NAME).await?
+            {
+                due.push(block);
+            }
+        }
+        self.delete_markers(&due).await
+    }
+
+    async fn has_object(&self, block: BlockId, name: &str) -> Result<bool> {
+        match self.store.head(&object_path(self.id, block, name)).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Deletes a root that has no periods, if no block is left for it.
+    async fn delete_empty_root(&mut self, markers: &Markers) -> Result<()> {
+        let view = self.view();
+        let Some(known) = view.root.as_ref().filter(|root| root.periods.is_empty()) else {
+            return Ok(());
+        };
+        let mut unmarked = view.blocklist.live().iter().chain(view.blocklist.superseded());
+        if unmarked.any(|block| block.tempo.is_none())
+            || !self.unknown(markers).is_empty()
+            || self.shared.board.lock().has_jobs(self.id)
+        {
+            return Ok(());
+        }
+        if self.read_root().await?.is_none_or(|(root, _)| root.write != known.write) {
+            return self.refresh().await;
+        }
+        self.delete_markers(&known.recent.iter().map(|it| it.id).collect::<Vec<_>>()).await?;
+        self.delete_root().await?;
+        self.parts.catalog.set_root(self.id, None, &[], Vec::new());
+        Ok(())
+    }
+}

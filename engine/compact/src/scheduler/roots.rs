@@ -1,0 +1,172 @@
+//! Makes, changes and deletes the root of a tenant.
+
+use std::sync::Arc;
+
+use object_store::{ObjectStoreExt, UpdateVersion, path::Path};
+use skein_base::error::{Error, ErrorKind, Result};
+use skein_catalog::{
+    BlockMeta,
+    period::SettledBlock,
+    ranges::Ranges,
+    root::{CATALOG_FOLDER, Root, Totals, root_path},
+};
+use skein_spans::BlockId;
+use skein_store::swap::{self, Swap};
+
+use super::turn::Turn;
+use crate::jobs::Applied;
+
+/// How often a change is tried while another scheduler changes the root.
+const TRIES_MAX: usize = 8;
+
+/// Returns a change that only replaces the root.
+pub(super) fn only_root(root: Root) -> Applied {
+    Applied { root, settled: Vec::new(), retired: Vec::new(), removed_periods: Vec::new() }
+}
+
+/// Drops blocks whose spans are in no patch, and cuts their periods.
+pub(super) fn cut_out(root: &mut Root, blocks: &[Arc<SettledBlock>]) {
+    for period in &mut root.periods {
+        let has = |serial| period.serials.contains(serial) && !period.dropped.contains(serial);
+        let own: Vec<_> = blocks.iter().filter(|block| has(block.serial)).collect();
+        if own.is_empty() {
+            continue;
+        }
+        let period = Arc::make_mut(period);
+        period.dropped = period.dropped.with(&Ranges::of(own.iter().map(|block| block.serial)));
+        period.totals =
+            own.iter().map(|block| Totals::of(&block.meta)).fold(period.totals, Totals::minus);
+        period.is_cut = true;
+    }
+}
+
+/// The view lacks the list of a settled part. With `part_of`, a retired part would look like the only
+/// copy of its spans, and would not be marked.
+fn without_list(meta: Arc<BlockMeta>) -> Arc<BlockMeta> {
+    match meta.part_of {
+        Some(_) => Arc::new(BlockMeta { part_of: None, ..(*meta).clone() }),
+        None => meta,
+    }
+}
+
+/// Returns the numbers of a small set.
+pub(super) fn numbers(set: &Ranges) -> impl Iterator<Item = u64> + '_ {
+    set.ranges().iter().flat_map(Clone::clone)
+}
+
+impl Turn<'_> {
+    /// Returns true if the store honours conditional writes. The first call tries a write, so a
+    /// process that may only read fails here, before it has read blocks for a job.
+    pub(super) async fn has_conditions(&self) -> Result<bool> {
+        let check = async {
+            let folder = Path::parse(CATALOG_FOLDER)
+                .map_err(|e| Error::internal("naming the catalog's folder").with_source(e))?;
+            match swap::check(self.store, &folder).await {
+                Err(error) if error.kind() == ErrorKind::Invalid => {
+                    tracing::info!(%error, "roots are written without conditions, so only one process may write to this store");
+                    Ok(false)
+                }
+                checked => checked.map(|()| true),
+            }
+        };
+        self.shared.has_conditions.get_or_try_init(|| check).await.copied()
+    }
+
+    /// Writes `root` if the stored one still has the version `seen`, and returns true. Errors: those
+    /// of the store; then the root may have been written.
+    pub(super) async fn write_root(
+        &mut self,
+        root: &mut Root,
+        seen: Option<&UpdateVersion>,
+    ) -> Result<bool> {
+        let has_conditions = self.has_conditions().await?;
+        root.write = BlockId::random();
+        let (path, bytes) = (root_path(self.id), root.to_bytes()?);
+        let swap = match seen {
+            _ if !has_conditions => {
+                self.store.put(&path, bytes.into()).await.map(|_| Swap::Done).map_err(Error::from)
+            }
+            Some(seen) => swap::replace(self.store, &path, bytes, seen).await,
+            None => swap::create(self.store, &path, bytes).await,
+        };
+        if swap.is_err() {
+            // If the write took place, only an audit finds the blocks that it has retired.
+            self.state.audits.want();
+        }
+        Ok(swap? == Swap::Done)
+    }
+
+    /// Makes a root without periods, unless another scheduler was faster.
+    pub(super) async fn make_root(&mut self) -> Result<()> {
+        let needs_listing = !self.state.audits.unmarked.is_empty();
+        let mut root = Root { needs_listing, ..Root::empty() };
+        if self.write_root(&mut root, None).await? {
+            self.parts.catalog.set_root(self.id, Some(Arc::new(root)), &[], Vec::new());
+        } else {
+            self.refresh().await?;
+        }
+        self.state.audits.has_root = true;
+        Ok(())
+    }
+
+    /// Reads the root, applies `change`, and writes the result to the store and into the view.
+    /// Repeats this if another scheduler was faster. Returns false if `change` has returned None, or
+    /// if there is no root. Cost: two requests. Errors: see [`write_root`](Self::write_root).
+    pub(super) async fn change_root(
+        &mut self,
+        mut change: impl FnMut(Root) -> Option<Applied> + Send,
+    ) -> Result<bool> {
+        for _ in 0..TRIES_MAX {
+            let Some((mut root, version)) = self.read_root().await? else { return Ok(false) };
+            if self.view().root.as_ref().map(|known| known.write) != Some(root.write) {
+                // The changes of another scheduler must be in the view before ours come on top.
+                self.refresh().await?;
+                if self.view().root.is_none() {
+                    self.state.audits.want();
+                    let path = root_path(self.id);
+                    return Err(Error::unavailable(format!("{path} must be repaired first")));
+                }
+                continue;
+            }
+            if let Some(published) = self.published(&root) {
+                let left = numbers(&root.unpublished).filter(|&it| !published.contains(it));
+                root.unpublished = Ranges::of(left);
+            }
+            let Some(mut applied) = change(root) else { return Ok(false) };
+            if self.write_root(&mut applied.root, Some(&version)).await? {
+                let Applied { root, settled, retired, removed_periods } = applied;
+                let retired = retired.into_iter().map(without_list).collect();
+                self.parts.catalog.set_root(self.id, Some(Arc::new(root)), &settled, retired);
+                let now = self.now();
+                self.state.removed_periods.extend(removed_periods.into_iter().map(|id| (id, now)));
+                return Ok(true);
+            }
+        }
+        Err(Error::unavailable(format!("{} changes too often", root_path(self.id))))
+    }
+
+    /// Reads the root that the store has now. If it is missing or damaged, the next turn audits.
+    pub(super) async fn read_root(&mut self) -> Result<Option<(Root, UpdateVersion)>> {
+        let found = Root::read(self.store, self.id).await;
+        let is_damaged = found.as_ref().is_err_and(|error| error.kind() == ErrorKind::Data);
+        if is_damaged || self.state.audits.has_root && matches!(found, Ok(None)) {
+            self.state.audits.want();
+        }
+        found
+    }
+
+    /// Deletes the root. Then readers list the folder, so this loses nothing.
+    pub(super) async fn delete_root(&mut self) -> Result<()> {
+        self.delete_object(&root_path(self.id)).await?;
+        (self.state.audits.has_root, self.state.published) = (false, None);
+        Ok(())
+    }
+
+    /// Deletes an object, if it exists.
+    pub(super) async fn delete_object(&self, path: &Path) -> Result<()> {
+        match self.store.delete(path).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(Error::from(error).context(format!("deleting {path}"))),
+        }
+    }
+}

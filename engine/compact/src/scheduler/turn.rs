@@ -1,0 +1,248 @@
+//! The steps of a tenant's turn, and what the scheduler remembers from one turn to the next.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
+use object_store::ObjectStore;
+use skein_base::{
+    error::{ErrorKind, Result},
+    tenant::TenantId,
+};
+use skein_catalog::{
+    TenantBlocks,
+    markers::{Markers, delete_urge},
+    period::Periods,
+    poll::Audit,
+    ranges::Ranges,
+};
+use skein_spans::BlockId;
+
+use super::{SchedulerParts, Shared, audits::Audits, offer::Attempts};
+use crate::{
+    CompactionSettings,
+    backoff::{self, Retry},
+    urge,
+};
+
+/// The longest wait of a step after a failure, unless the store has denied it.
+const STEP_WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// The scheduler's memory of a tenant. It can be lost at any time: an audit builds it again.
+#[derive(Debug, Default)]
+pub(super) struct Tenant {
+    pub(super) audits: Audits,
+    pub(super) attempts: Attempts,
+    /// The blocks that were unsettled when the urge was seen. None without an urge.
+    pub(super) urged: Option<HashSet<BlockId>>,
+    /// The epoch of a root, and the serials of its patches whose metas are known to be written.
+    pub(super) published: Option<(BlockId, Ranges)>,
+    /// The objects of periods that the root does not name, each with the time from which the wait
+    /// for its deletion counts.
+    pub(super) removed_periods: HashMap<BlockId, u64>,
+    /// The markers of the last turn.
+    markers: Vec<BlockId>,
+    /// The failures by [`Step`].
+    retries: [Retry; 3],
+}
+
+impl Tenant {
+    /// Returns true if nothing of the tenant is left in `@catalog`, as far as an audit has shown.
+    pub(super) fn is_done(&self) -> bool {
+        self.audits.has_found_no_root() && self.removed_periods.is_empty()
+    }
+}
+
+/// The parts of a turn that fail and wait independently. For example, a full disk refuses new
+/// roots, but blocks must still be deleted.
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    Settling,
+    Marking,
+    Deleting,
+}
+
+/// One turn of a tenant.
+pub(super) struct Turn<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) parts: &'a SchedulerParts,
+    pub(super) store: &'a dyn ObjectStore,
+    pub(super) id: &'a TenantId,
+    pub(super) state: &'a mut Tenant,
+    /// The settings with the tenant's overrides.
+    pub(super) settings: CompactionSettings,
+    /// False with `compaction_disabled`.
+    pub(super) may_merge: bool,
+    /// True if the view was compared with the store in this turn.
+    pub(super) is_fresh: bool,
+}
+
+impl<'a> Turn<'a> {
+    pub(super) fn new(shared: &'a Shared, id: &'a TenantId, state: &'a mut Tenant) -> Self {
+        let parts = &shared.parts;
+        let own = parts.tenants.compaction(id);
+        let (settings, may_merge) = (parts.settings.of_tenant(&own), !own.compaction_disabled);
+        let store = &*parts.store;
+        Self { shared, parts, store, id, state, settings, may_merge, is_fresh: false }
+    }
+
+    pub(super) fn now(&self) -> u64 {
+        self.shared.now()
+    }
+
+    pub(super) fn view(&self) -> Arc<TenantBlocks> {
+        self.parts.catalog.snapshot(self.id)
+    }
+
+    pub(super) fn periods(&self) -> Arc<Periods> {
+        self.parts.catalog.periods(&self.parts.store)
+    }
+
+    /// Does all that is due. `markers` is None if the turn follows the end of a job. Logs the errors
+    /// of its steps, and also returns the first one.
+    pub(super) async fn take(mut self, markers: Option<Markers>) -> Result<()> {
+        let result = self.take_steps(markers.as_ref()).await;
+        self.show();
+        result
+    }
+
+    async fn take_steps(&mut self, markers: Option<&Markers>) -> Result<()> {
+        let is_new_urge = markers.is_some_and(|it| it.is_urgent) && self.state.urged.is_none();
+        if let Some(markers) = markers {
+            self.state.attempts.begin_cycle();
+            self.state.urged.take_if(|_| !markers.is_urgent);
+        }
+        if is_new_urge {
+            // Whoever urges may have repaired something, and waits for the answer.
+            (self.state.retries, self.state.attempts) = Default::default();
+            self.state.audits.want();
+        }
+        let ended = self.shared.board.lock().take_ended(self.id);
+        if ended.is_empty() && self.waits(Step::Settling) {
+            return Ok(());
+        }
+        let mut settling = Ok(());
+        for job in ended {
+            settling = settling.and(self.finish(job).await);
+        }
+        match self.look(markers).await {
+            Ok(Some(audit)) => settling = settling.and(self.repair(audit).await),
+            Ok(None) => {}
+            Err(error) => return self.end_settling(Err(error)),
+        }
+        if is_new_urge {
+            let own = urge::own_unsettled(&self.parts.catalog, self.id);
+            self.state.urged = Some(own.into_iter().collect());
+        }
+        settling = settling.and(self.publish_view().await);
+
+        let may_mark = !self.waits(Step::Marking);
+        let mut marking = if may_mark { self.expire(markers).await } else { Ok(()) };
+        settling = settling.and(self.announce_unmarked().await);
+        if may_mark {
+            marking = marking.and(self.mark_superseded().await);
+            marking = self.note(Step::Marking, marking);
+        }
+        if settling.is_ok() {
+            settling = self.offer().await;
+        }
+        if settling.is_ok() && may_mark && marking.is_ok() {
+            settling = self.end_urge().await;
+        }
+        let result = self.end_settling(settling).and(marking);
+        if self.waits(Step::Deleting) {
+            return result;
+        }
+        let deleting = self.delete(markers).await;
+        result.and(self.note(Step::Deleting, deleting))
+    }
+
+    /// Brings the view up to date, if there is a reason. Returns the result if this took an audit.
+    async fn look(&mut self, markers: Option<&Markers>) -> Result<Option<Audit>> {
+        if !self.is_audit_due()
+            && let Some(markers) = markers
+        {
+            let ids = markers.blocks.keys();
+            if ids.clone().ne(&self.state.markers) || !self.unknown(markers).is_empty() {
+                self.refresh().await?;
+                self.state.markers = ids.copied().collect();
+            }
+        }
+        // Ask again, since the refresh may have found damage.
+        if self.is_audit_due() { self.audit().await.map(Some) } else { Ok(None) }
+    }
+
+    /// Returns the blocks that have markers and that the view lacks.
+    pub(super) fn unknown(&self, markers: &Markers) -> Vec<BlockId> {
+        if markers.blocks.is_empty() {
+            return Vec::new();
+        }
+        let known = self.view().known_ids();
+        markers.blocks.keys().copied().filter(|id| !known.contains(id)).collect()
+    }
+
+    pub(super) async fn refresh(&mut self) -> Result<()> {
+        self.parts.poller.refresh(self.id).await?;
+        self.is_fresh = true;
+        Ok(())
+    }
+
+    /// Deletes the urge if the tenant has no job left.
+    async fn end_urge(&mut self) -> Result<()> {
+        if self.state.urged.is_none() || self.shared.board.lock().has_jobs(self.id) {
+            return Ok(());
+        }
+        delete_urge(self.store, self.id).await?;
+        self.state.urged = None;
+        self.shared.urge_ended.notify_waiters();
+        Ok(())
+    }
+
+    /// Takes the tenant's planned jobs back, so that no worker begins one.
+    pub(super) fn withdraw(&self) {
+        self.shared.board.lock().offer(self.id, Vec::new());
+    }
+
+    fn end_settling(&mut self, result: Result<()>) -> Result<()> {
+        if result.is_err() {
+            self.withdraw();
+        }
+        self.note(Step::Settling, result)
+    }
+
+    fn waits(&self, step: Step) -> bool {
+        self.state.retries[step as usize].waits(self.now())
+    }
+
+    /// Records the result of a step. A process that may only read fails for ever, so failures are
+    /// repeated and logged less and less often.
+    fn note(&mut self, step: Step, result: Result<()>) -> Result<()> {
+        let now = self.now();
+        let retry = &mut self.state.retries[step as usize];
+        let Err(error) = &result else {
+            *retry = Retry::default();
+            return result;
+        };
+        let is_denied = error.kind() == ErrorKind::Denied;
+        let most = if is_denied { backoff::WAIT_MAX } else { STEP_WAIT_MAX };
+        let failures = retry.fail(now, self.settings.compaction_cycle / 2, most);
+        if failures == 1 || failures >= 16 && failures.is_power_of_two() {
+            let failed = match step {
+                Step::Settling => "blocks cannot be settled",
+                Step::Marking => "retention could not mark a block",
+                Step::Deleting => "objects that are no longer needed cannot be deleted",
+            };
+            tracing::warn!(tenant = %self.id, failures, %error, "{failed}");
+        }
+        result
+    }
+
+    /// Sends these requests, `retention_concurrency` at a time. Errors: the first one.
+    pub(super) async fn send_all(&self, requests: Vec<BoxFuture<'_, Result<()>>>) -> Result<()> {
+        let at_once = self.settings.retention_concurrency.max(1);
+        stream::iter(requests).buffer_unordered(at_once).try_collect().await
+    }
+}

@@ -1,0 +1,143 @@
+//! `POST /flush?settle=true`: urges the scheduler, which may be in another process, and waits until
+//! the blocks are settled.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use object_store::ObjectStore;
+use skein_base::{
+    clock::{Stopwatch, format_duration},
+    error::{Error, Result},
+    tenant::TenantId,
+};
+use skein_catalog::{
+    Catalog,
+    markers::{list_markers, write_urge},
+    poll::Poller,
+};
+use skein_spans::BlockId;
+use tokio::time::timeout;
+
+use crate::{Scheduler, worker::pause};
+
+/// The most tenants that are urged at the same time.
+const TENANTS_AT_ONCE: usize = 64;
+/// How often an urge is written. The scheduler may delete one that came while it was answering an
+/// earlier one, and a job may fail once.
+const URGES_MAX: usize = 3;
+/// The time between two looks at the urge. It doubles, up to [`LOOK_MAX`].
+const LOOK_FIRST: Duration = Duration::from_millis(50);
+const LOOK_MAX: Duration = Duration::from_secs(1);
+/// The scheduler is woken this often, so that it repeats a failed step even if its cycle is long.
+const WAKE_EVERY: Duration = Duration::from_secs(10);
+/// The wait ends with an error if the tenant's root does not change for this long.
+const STANDSTILL_MAX: Duration = Duration::from_secs(600);
+
+/// Has blocks settled at once.
+pub struct Urger {
+    /// The object store.
+    pub store: Arc<dyn ObjectStore>,
+    /// The views of the tenants.
+    pub catalog: Arc<Catalog>,
+    /// Fills `catalog`.
+    pub poller: Arc<Poller>,
+    /// The scheduler of this process, if it has one.
+    pub scheduler: Option<Scheduler>,
+}
+
+impl Urger {
+    /// Returns when all own blocks that one tenant or all tenants have now are settled, and the
+    /// scheduler has no job left for them. Errors: those of the store; `Invalid` for a tenant that
+    /// the process does not serve; `Data` if a block is damaged; `Unavailable` if a block stays
+    /// unsettled for another reason.
+    pub async fn settle(&self, tenant: Option<TenantId>) -> Result<()> {
+        let tenants = match tenant {
+            Some(tenant) if !self.catalog.serves(&tenant) => {
+                return Err(Error::invalid(format!(
+                    "blocks of tenant {tenant} are not settled, because multitenancy_enabled is false"
+                )));
+            }
+            Some(tenant) => vec![tenant],
+            None => self.poller.list_tenants().await?,
+        };
+        let served = tenants.iter().filter(|tenant| self.catalog.serves(tenant));
+        let settling: Vec<_> = served.map(|tenant| self.settle_tenant(tenant).boxed()).collect();
+        stream::iter(settling).buffer_unordered(TENANTS_AT_ONCE).try_collect().await
+    }
+
+    async fn settle_tenant(&self, tenant: &TenantId) -> Result<()> {
+        self.poller.refresh(tenant).await?;
+        let mut left = own_unsettled(&self.catalog, tenant);
+        left.sort_unstable();
+        for _ in 0..URGES_MAX {
+            write_urge(&*self.store, tenant).await?;
+            self.wait_for_answer(tenant).await?;
+            self.poller.refresh(tenant).await?;
+            let mut unsettled = own_unsettled(&self.catalog, tenant);
+            unsettled.retain(|id| left.binary_search(id).is_ok());
+            unsettled.sort_unstable();
+            left = unsettled;
+            if left.is_empty() {
+                return Ok(());
+            }
+        }
+        Err(not_settled(&self.catalog, tenant, &left))
+    }
+
+    /// Waits until the scheduler has deleted the urge.
+    async fn wait_for_answer(&self, tenant: &TenantId) -> Result<()> {
+        let version = || {
+            let view = self.catalog.snapshot(tenant);
+            view.root.as_ref().map(|root| root.write)
+        };
+        let (mut wait, mut seen, mut since) = (LOOK_FIRST, version(), Stopwatch::start());
+        let mut woken: Option<Stopwatch> = None;
+        loop {
+            if woken.is_none_or(|woken| woken.elapsed() >= WAKE_EVERY) {
+                self.scheduler.iter().for_each(Scheduler::wake);
+                woken = Some(Stopwatch::start());
+            }
+            match &self.scheduler {
+                Some(scheduler) => drop(timeout(wait, scheduler.urge_ended().notified()).await),
+                None => pause(wait).await,
+            }
+            if !list_markers(&*self.store, tenant).await?.is_urgent {
+                return Ok(());
+            }
+            wait = wait.saturating_mul(2).min(LOOK_MAX);
+            if since.elapsed() < STANDSTILL_MAX {
+                continue;
+            }
+            self.poller.refresh(tenant).await?;
+            if version() == seen {
+                return Err(Error::unavailable(format!(
+                    "no block of tenant {tenant} was settled for {}; check that a scheduler and a worker run, and read their logs",
+                    format_duration(STANDSTILL_MAX)
+                )));
+            }
+            (seen, since) = (version(), Stopwatch::start());
+        }
+    }
+}
+
+/// Returns the live blocks of our own format that are not settled.
+pub(crate) fn own_unsettled(catalog: &Catalog, tenant: &TenantId) -> Vec<BlockId> {
+    let view = catalog.snapshot(tenant);
+    let own = view.blocklist.live().iter().filter(|block| block.tempo.is_none());
+    own.map(|block| block.id).collect()
+}
+
+/// Returns the error about blocks that an urge has left unsettled.
+pub(crate) fn not_settled(catalog: &Catalog, tenant: &TenantId, left: &[BlockId]) -> Error {
+    let mut unreadable = catalog.unreadable().into_iter();
+    match unreadable.find(|(own, block, _)| own == tenant && left.contains(block)) {
+        Some((_, block, reason)) => {
+            Error::data(format!("block {block} of tenant {tenant} cannot be settled: {reason}"))
+        }
+        None => Error::unavailable(format!(
+            "{} blocks of tenant {tenant} could not be settled, such as {}; a job has failed, as the log of the scheduler shows, or a process of an earlier version is still a member of the cluster",
+            left.len(),
+            left.first().map(BlockId::to_string).unwrap_or_default(),
+        )),
+    }
+}

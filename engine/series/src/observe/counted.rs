@@ -1,0 +1,117 @@
+//! Adds spans to series that were counted in advance, as in a rollup.
+
+use skein_base::error::{Error, Result};
+use skein_spans::{
+    TraceId,
+    value::{Value, key_value},
+};
+use skein_traceql::FieldRef;
+
+use super::Observer;
+use crate::{
+    cells::{BUCKETS, BUCKETS_BYTES, Cells},
+    exemplars::{Candidate, class_of, hash_in, hash_of_start},
+    groups::labels_of,
+    slots::PARITIES,
+};
+
+/// Spans of one series and interval. For functions of durations, all are in the same bucket.
+#[derive(Debug, Clone, Copy)]
+pub struct CountedSpans {
+    /// The series, from [`Observer::place_of_fields`].
+    pub place: usize,
+    /// The interval in which they start.
+    pub interval: u32,
+    /// The [`bucket_of`](crate::cells::bucket_of) their durations.
+    pub bucket: Option<usize>,
+    /// Their number.
+    pub count: u64,
+    /// The sum of their durations.
+    pub sum_nanos: u128,
+}
+
+/// A span that may become an exemplar.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct ExampleSpan {
+    pub trace: TraceId,
+    pub trace_start_unix_nano: i64,
+    pub start_unix_nano: u64,
+    pub duration_nanos: i64,
+}
+
+impl Observer {
+    /// Returns the position of the series of spans whose fields have these values. Creates the
+    /// series if necessary. Errors: `Exhausted`.
+    pub fn place_of_fields(&mut self, value_of: impl Fn(&FieldRef) -> Value) -> Result<usize> {
+        let grouped = |field: &FieldRef| match value_of(field).single() {
+            Value::Array(_) => Value::Nil,
+            value => value.clone(),
+        };
+        let values: Vec<Value> = self.function.by().iter().map(grouped).collect();
+        self.partial.place(labels_of(&self.function, &values))
+    }
+
+    /// Adds `spans` to their cell. Errors: `Exhausted`, and `Internal` for cells with weights or
+    /// sketches. Minima and maxima stay as they are, so they are of no use afterwards.
+    pub fn add_counted(&mut self, spans: &CountedSpans) -> Result<()> {
+        let (at, mut grown) = (spans.interval as usize, 0);
+        match self.partial.cells(spans.place) {
+            Cells::Counts(cells) => cells[at] += spans.count,
+            Cells::Numbers(cells) => {
+                // One double has too few digits for the sum.
+                let rounded = spans.sum_nanos as f64;
+                cells[at].count += spans.count;
+                cells[at].sum.add(rounded);
+                cells[at].sum.add((spans.sum_nanos as i128 - rounded as i128) as f64);
+            }
+            Cells::Buckets(cells) => {
+                if let Some(bucket) = spans.bucket {
+                    let cell = cells[at].get_or_insert_with(|| {
+                        grown = BUCKETS_BYTES;
+                        Box::new([0; BUCKETS])
+                    });
+                    cell[bucket] += spans.count;
+                }
+            }
+            _ => return Err(Error::internal("these series need single spans")),
+        }
+        if grown > 0 { self.partial.hold(grown) } else { Ok(()) }
+    }
+
+    /// Offers one of `spans` to the slot that it has in a scan. `fields` runs only if the span wins
+    /// the slot, and returns a function from fields to the span's values. Errors: `Exhausted`, and
+    /// those of `fields`.
+    pub fn offer_example<F: Fn(&FieldRef) -> Value>(
+        &mut self,
+        spans: &CountedSpans,
+        span: &ExampleSpan,
+        fields: impl FnOnce() -> Result<F>,
+    ) -> Result<()> {
+        let Some(picker) = &self.picker else { return Ok(()) };
+        let (trace, duration) =
+            (hash_of_start(span.trace_start_unix_nano), span.duration_nanos as f64);
+        let (class, value) = match self.partial.cells(spans.place) {
+            Cells::Counts(_) => ((trace as usize % PARITIES) as i32, f64::NAN),
+            Cells::Buckets(_) if spans.bucket.is_none() => return Ok(()),
+            _ => (class_of(duration), duration),
+        };
+        let stretch = picker.stretches().of_interval(spans.interval);
+        let hash = hash_in(trace, stretch, class);
+        self.partial.offer((spans.place as u32, stretch, class), hash, || {
+            let value_of = fields()?;
+            let label = |field: &FieldRef| match value_of(field).single() {
+                Value::Nil => None,
+                value => Some(key_value(&field.to_string(), value)),
+            };
+            Ok(Candidate {
+                hash,
+                interval: spans.interval,
+                trace: span.trace,
+                start_unix_nano: span.start_unix_nano,
+                value,
+                labels: picker.fields().iter().filter_map(label).collect(),
+            })
+        })
+    }
+}

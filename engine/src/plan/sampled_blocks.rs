@@ -1,0 +1,61 @@
+//! Chooses the settled row groups that a metrics query with a [`Sample`] reads.
+//!
+//! The choice depends only on the periods. So all shares and operands agree on it, and a dashboard
+//! that refreshes finds the same row groups in the cache.
+
+use skein_base::{error::Result, time::Window};
+use skein_series::sample::{Sample, is_chosen};
+use skein_source::{
+    set::SourceSet,
+    settled::{ChosenBlock, Required, SettledPart, seconds_of},
+    stats::ScanMetrics,
+};
+
+/// Returns the stride for the blocks of all shares that may have traces as `required`. Counts the
+/// row groups of the share `part` in `metrics`. Errors: those of [`SettledPart::blocks`].
+pub(super) async fn stride_of(
+    sample: Sample,
+    sources: &SourceSet,
+    part: &SettledPart,
+    window: Window,
+    required: &Required,
+    metrics: &ScanMetrics,
+) -> Result<u64> {
+    let seconds = seconds_of(Some(window));
+    let periods = part.periods.iter().filter(|period| period.times.overlaps(&seconds));
+    let periods: Vec<_> = periods.cloned().collect();
+    if sample.stride_for(periods.iter().map(|period| period.totals.row_groups).sum()) == 1 {
+        return Ok(1);
+    }
+    let whole = SettledPart { share: (0, 1), ..part.clone() };
+    let blocks =
+        whole.blocks(sources.periods()?, sources.tenant(), &periods, seconds, required).await?;
+    let stride = sample.stride_for(blocks.iter().map(row_groups_of).sum());
+    let (number, count) = (u64::from(part.share.0), u64::from(part.share.1.max(1)));
+    for mut block in blocks {
+        if stride > 1 && block.visible.block.serial % count == number {
+            let all = row_groups_of(&block);
+            keep_sample(&mut block, part, stride);
+            metrics.sampled(row_groups_of(&block), all - row_groups_of(&block));
+        }
+    }
+    Ok(stride)
+}
+
+fn row_groups_of(block: &ChosenBlock) -> u64 {
+    block.groups.as_ref().map_or(block.meta().row_groups.into(), |groups| groups.len() as u64)
+}
+
+/// Leaves `block` only its row groups that are in the sample. Returns false if there are none.
+pub(super) fn keep_sample(block: &mut ChosenBlock, part: &SettledPart, stride: u64) -> bool {
+    let entry = &block.visible.block;
+    let period = part.periods.iter().find(|period| period.serials.contains(entry.serial));
+    // The id of a period is random.
+    let offset = period.map_or(0, |period| period.id.0.as_u128() as u64);
+    let is_kept = |&group: &u32| {
+        block.has_group(group as usize)
+            && is_chosen(u64::from(entry.first_group) + u64::from(group), stride, offset)
+    };
+    let groups: Vec<u32> = (0..entry.meta.row_groups).filter(is_kept).collect();
+    !block.groups.insert(groups).is_empty()
+}

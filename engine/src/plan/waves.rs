@@ -1,0 +1,234 @@
+//! Reads the settled blocks of a scan in waves, newest first.
+//!
+//! A wave is a small set of open blocks, over which the scan runs as over any other. Periods are read
+//! and blocks are opened only when their turn comes. So a search that has found enough reads no
+//! more, and no scan has more than two waves open, however long its window is.
+
+use std::{
+    ops::Range,
+    sync::{Arc, Weak},
+};
+
+use arrow::record_batch::RecordBatch;
+use datafusion::common::runtime::SpawnedTask;
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
+use skein_base::{
+    error::{Error, Result},
+    stop,
+};
+use skein_catalog::{ranges::Ranges, root::Period};
+use skein_query::progress::{mark, with_mark};
+use skein_source::{
+    set::SourceSet,
+    settled::{ChosenBlock, SettledPart, seconds_of},
+    stats::{Pruned, ScanMetrics},
+};
+use tokio::sync::Mutex;
+
+use super::{
+    pace::timer_of,
+    scan::{Partition, ScanWork},
+};
+
+/// The row groups of the first wave of a scan that may end early.
+const FIRST_ROW_GROUPS: u32 = 16;
+/// The most row groups of a wave, some 32 full blocks.
+const ROW_GROUPS_MAX: u32 = 256;
+/// The most blocks of a wave.
+const BLOCKS_MAX: usize = 128;
+/// The periods that a scan reads first if it may end early.
+const FIRST_PERIODS: usize = 2;
+/// Each wave, and each further group of periods, is this many times as large as the one before.
+const GROWTH: u32 = 4;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
+
+/// The name of the number in the metadata of a batch from a wave: the largest sort key in that wave and
+/// all later ones.
+const UNREAD: &str = "unread";
+
+/// If `batch` comes from a wave, returns the latest start in the settled blocks that its partition has
+/// not finished. The partition has finished all other sources then.
+pub(super) fn unread_in(batch: &RecordBatch) -> Option<u64> {
+    mark(batch, UNREAD)
+}
+
+/// Returns a time in Unix nanoseconds that no start of a trace or span in `times` exceeds, if that
+/// trace or span overlaps `seconds`.
+pub(super) fn latest_start(times: &Ranges, seconds: &Range<u64>) -> u64 {
+    times.last_in(&(0..seconds.end)).map_or(0, |last| (last + 1).saturating_mul(NANOS_PER_SECOND))
+}
+
+/// Returns the latest start in all settled blocks of `work`, or 0 if it has none.
+pub(super) fn latest_settled(work: &dyn ScanWork) -> u64 {
+    let periods = work.sources().settled().into_iter().flat_map(|part| &part.periods);
+    let seconds = seconds_of(work.window());
+    let within = periods.filter(|period| period.times.overlaps(&seconds));
+    within.map(|period| latest_start(&period.times, &seconds)).max().unwrap_or(0)
+}
+
+/// The waves of one scan. All its partitions read the same waves, each some of their row groups.
+#[derive(Debug, Default)]
+pub(super) struct Waves(Mutex<Option<Planning>>);
+
+#[derive(Debug)]
+struct Planning {
+    /// The periods that were not read yet, by ascending sort key.
+    periods: Vec<(u64, Arc<Period>)>,
+    periods_at_once: usize,
+    /// The blocks that are in no wave yet, by ascending sort key.
+    blocks: Vec<(u64, ChosenBlock)>,
+    row_groups: u32,
+    waves: Vec<Arc<Wave>>,
+    is_complete: bool,
+    /// The number of traces in the blocks of all waves.
+    traces: u64,
+}
+
+#[derive(Debug)]
+struct Wave {
+    key: u64,
+    blocks: Vec<ChosenBlock>,
+    /// The number of traces in the blocks of earlier waves.
+    traces_before: u64,
+    opened: Mutex<Weak<SourceSet>>,
+}
+
+impl Planning {
+    fn new(work: &dyn ScanWork, part: &SettledPart) -> Self {
+        let seconds = seconds_of(work.window());
+        let within = part.periods.iter().filter(|period| period.times.overlaps(&seconds));
+        let key = |period: &Period| work.sort_key_max(&period.times, u64::MAX);
+        let mut periods: Vec<_> = within.map(|period| (key(period), period.clone())).collect();
+        periods.sort_by_key(|(key, _)| *key);
+        let (periods_at_once, row_groups) = if work.ends_early() {
+            (FIRST_PERIODS, FIRST_ROW_GROUPS)
+        } else {
+            (usize::MAX, ROW_GROUPS_MAX)
+        };
+        let (blocks, waves) = Default::default();
+        Self { periods, periods_at_once, blocks, row_groups, waves, is_complete: false, traces: 0 }
+    }
+
+    /// Reads periods until none that is left can have the next block.
+    async fn read_periods(&mut self, work: &dyn ScanWork, metrics: &ScanMetrics) -> Result<()> {
+        loop {
+            let next = self.blocks.last().map_or(0, |(key, _)| *key).max(work.sort_key_min());
+            if self.periods.last().is_none_or(|(key, _)| *key < next) {
+                return Ok(());
+            }
+            let from = self.periods.len().saturating_sub(self.periods_at_once);
+            let periods: Vec<_> = self.periods[from..].iter().map(|(_, it)| it.clone()).collect();
+            let (seconds, required) = (seconds_of(work.window()), work.required());
+            work.before_blocks(metrics).await?;
+            let blocks = work.sources().blocks_of(&periods, seconds, &required).await?;
+            // Change the lists only now. The partition that asks may be dropped while it waits.
+            self.periods.truncate(from);
+            self.periods_at_once = self.periods_at_once.saturating_mul(GROWTH as usize);
+            for mut block in blocks {
+                metrics.block(block.meta().data_bytes);
+                if work.needs_block(&mut block) {
+                    let own = &block.visible.block;
+                    self.blocks
+                        .push((work.sort_key_max(&own.times, own.longest_trace_nanos), block));
+                }
+            }
+            self.blocks.sort_by_key(|(key, block)| (*key, block.visible.block.serial));
+        }
+    }
+
+    /// Adds the next wave, or finds that there is none.
+    async fn add_wave(&mut self, work: &dyn ScanWork, metrics: &ScanMetrics) -> Result<()> {
+        self.read_periods(work, metrics).await?;
+        let needless = self.blocks.partition_point(|(key, _)| *key < work.sort_key_min());
+        let dropped = self.blocks.drain(..needless).map(|(_, block)| block.meta().row_groups);
+        metrics.pruned(Pruned::Limit, dropped.map(u64::from).sum());
+        let Some(&(key, _)) = self.blocks.last() else {
+            self.is_complete = true;
+            return Ok(());
+        };
+        let (mut blocks, mut row_groups, traces_before) = (Vec::new(), 0, self.traces);
+        while row_groups < self.row_groups
+            && blocks.len() < BLOCKS_MAX
+            && let Some((_, block)) = self.blocks.pop()
+        {
+            // All row groups count, also if few are read, because opening the block costs the same.
+            row_groups += block.meta().row_groups;
+            self.traces += block.meta().total_traces;
+            blocks.push(block);
+        }
+        self.row_groups = (self.row_groups * GROWTH).min(ROW_GROUPS_MAX);
+        self.waves.push(Arc::new(Wave { key, blocks, traces_before, opened: Mutex::default() }));
+        Ok(())
+    }
+}
+
+/// An open wave, and its largest sort key.
+type OpenWave = Option<(Arc<SourceSet>, u64)>;
+
+impl Waves {
+    /// Opens wave `number`, unless another partition has it open. Returns None after the last wave.
+    async fn open(
+        &self,
+        work: &dyn ScanWork,
+        number: usize,
+        metrics: &ScanMetrics,
+    ) -> Result<OpenWave> {
+        let Some(part) = work.sources().settled() else { return Ok(None) };
+        let wave = {
+            let mut planning = self.0.lock().await;
+            let planning = planning.get_or_insert_with(|| Planning::new(work, part));
+            while planning.waves.len() <= number && !planning.is_complete {
+                planning.add_wave(work, metrics).await?;
+            }
+            planning.waves.get(number).cloned()
+        };
+        let Some(wave) = wave else { return Ok(None) };
+        let mut opened = wave.opened.lock().await;
+        let set = match opened.upgrade() {
+            Some(set) => set,
+            None => work.sources().wave(wave.blocks.clone(), wave.traces_before).await?,
+        };
+        *opened = Arc::downgrade(&set);
+        Ok(Some((set, wave.key)))
+    }
+
+    /// Returns the batches of one partition over all waves.
+    pub(super) fn batches(
+        self: Arc<Self>,
+        work: Arc<dyn ScanWork>,
+        partition: Partition,
+    ) -> BoxStream<'static, Result<RecordBatch>> {
+        let (is_paced, reads_ahead) = (timer_of(&partition.context).is_some(), !work.ends_early());
+        let opening = {
+            let (work, metrics) = (work.clone(), partition.metrics.clone());
+            move |number: usize| {
+                let (waves, work, metrics) = (self.clone(), work.clone(), metrics.clone());
+                async move { waves.open(&*work, number, &metrics).await }
+            }
+        };
+        let first = reads_ahead.then(|| SpawnedTask::spawn(opening(0)));
+        let waves = stream::try_unfold((0, first), move |(number, ahead)| {
+            let opening = opening.clone();
+            async move {
+                stop::check()?;
+                let wave = match ahead {
+                    Some(task) => {
+                        task.await.map_err(|e| Error::internal("opening blocks").with_source(e))?
+                    }
+                    None => opening(number).await,
+                };
+                let next = || reads_ahead.then(|| SpawnedTask::spawn(opening(number + 1)));
+                Ok::<_, Error>(wave?.map(|wave| (wave, (number + 1, next()))))
+            }
+        });
+        let run = move |(set, key): (Arc<SourceSet>, u64)| {
+            let marked =
+                move |batch| if is_paced { with_mark(batch, UNREAD, key) } else { Ok(batch) };
+            work.in_wave(set).run(partition.clone()).map(move |batch| batch.and_then(marked))
+        };
+        waves.map_ok(run).try_flatten().boxed()
+    }
+}

@@ -1,0 +1,296 @@
+//! Finds the settled spans of traces that also have unsettled ones.
+//!
+//! The next settle will patch such a trace. Until then queries merge it, and leave its rows out of
+//! the settled blocks. The result of looking up the traces of a block or of a live generation is
+//! cached, so a query looks up only traces that are new, and only in periods that are new.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{DefaultHasher, Hash, Hasher},
+    ops::Range,
+    sync::Arc,
+};
+
+use skein_base::{error::Result, tenant::TenantId, time::Window};
+use skein_blocks::open_block::OpenBlock;
+use skein_catalog::{
+    BlockMeta,
+    period::{SettledBlock, trace_hash},
+    ranges::Ranges,
+    reach::{TimedTrace, copies_in_reach, copies_since, holders, holders_of_hashes},
+    root::Root,
+};
+use skein_source::settled::{SettledPart, blocks_by_serial, seconds_of};
+use skein_spans::{BlockId, TraceId};
+
+use super::sources::Core;
+use crate::sql::block_choice::BlockNeed;
+
+/// The traces of a live generation: the id of its future block, and its trace ids, ascending.
+pub(super) type LiveIds<'a> = (BlockId, &'a [u128]);
+
+/// The result of looking up the traces of a block or a live generation.
+#[derive(Debug)]
+pub(super) struct LookedUp {
+    epoch: BlockId,
+    /// The blocks below this serial were asked.
+    next_serial: u64,
+    /// The traces of a live generation at that time. None for a block, which never changes.
+    live_ids: Option<Vec<u128>>,
+    /// Traces with the serials of blocks that may have them.
+    candidates: Vec<(u128, u64)>,
+}
+
+impl LookedUp {
+    /// Estimates the memory.
+    pub(super) fn bytes(&self) -> usize {
+        let ids = self.live_ids.as_deref().unwrap_or_default();
+        size_of::<Self>() + size_of_val(ids) + size_of_val(&*self.candidates)
+    }
+}
+
+/// The traces of a query that must be merged although they have settled spans.
+#[derive(Debug, Default)]
+pub(super) struct Copies {
+    /// Those that lie in an unsettled block, or that the root names as scattered.
+    pub(super) stored: CopiedTraces,
+    /// Those that have live spans.
+    pub(super) live: CopiedTraces,
+    /// The settled blocks that have them.
+    pub(super) holders: Vec<Arc<OpenBlock>>,
+    /// The settled blocks of the query, without these traces.
+    pub(super) settled: Option<SettledPart>,
+}
+
+/// Traces, each with the serials of the settled blocks that have it.
+#[derive(Debug, Default)]
+pub(super) struct CopiedTraces(BTreeSet<(u128, u64)>);
+
+impl CopiedTraces {
+    pub(super) fn ids(&self) -> BTreeSet<u128> {
+        self.0.iter().map(|(id, _)| *id).collect()
+    }
+
+    /// Returns a number for the keys of caches, which changes with the traces and their blocks.
+    pub(super) fn digest(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.0.hash(&mut hasher);
+        hasher.finish()
+    }
+}
+
+/// An unsettled source: its id, its trace ids, and the block if it is one.
+type Unsettled<'a> = (BlockId, &'a [u128], Option<&'a OpenBlock>);
+
+/// Returns the traces of an unsettled source that `is_wanted` accepts. Other processes name no times
+/// of their live traces, so these count as traces of the time `live_seconds`.
+fn timed(
+    source: Unsettled<'_>,
+    live_seconds: &Range<u64>,
+    is_wanted: impl Fn(&u128) -> bool,
+) -> Vec<TimedTrace> {
+    let (_, ids, block) = source;
+    let traces =
+        block.and_then(|it| it.index().traces.traces_in(0..it.meta().total_spans as usize));
+    if let Some(traces) = traces
+        && let Some(starts) = traces.starts
+    {
+        let trace = |(at, &start): (usize, &i64)| TimedTrace {
+            id: traces.id(at),
+            seconds: Ranges::seconds(start as u64, start as u64),
+        };
+        return starts.iter().enumerate().map(trace).filter(|trace| is_wanted(&trace.id)).collect();
+    }
+    let of_meta =
+        |meta: &BlockMeta| Ranges::seconds(meta.min_start_unix_nano, meta.max_end_unix_nano);
+    let seconds = block.map_or(live_seconds.clone(), |block| of_meta(block.meta()));
+    let wanted = ids.iter().copied().filter(is_wanted);
+    wanted.map(|id| TimedTrace { id, seconds: seconds.clone() }).collect()
+}
+
+/// Returns the second in which the newest settled block was written.
+fn newest_second(root: &Root) -> Range<u64> {
+    let newest = root.periods.iter().map(|period| period.last_arrival_unix_nano).max().unwrap_or(0);
+    Ranges::seconds(newest, newest)
+}
+
+impl Core {
+    /// Finds the settled spans of the traces in `live` and in the unsettled `blocks`, and chooses the
+    /// periods for `needs`. Cost: looks up new traces in the periods in reach, and opens the blocks
+    /// that have some. Errors: those of the store, `Exhausted`.
+    pub(super) async fn copies(
+        &self,
+        tenant: &TenantId,
+        root: Option<&Root>,
+        needs: &[BlockNeed],
+        live: &[LiveIds<'_>],
+        blocks: &[Arc<OpenBlock>],
+    ) -> Result<Copies> {
+        let Some(root) = root.filter(|root| !root.periods.is_empty()) else {
+            return Ok(Copies::default());
+        };
+        let times: Ranges = needs.iter().map(|need| seconds_of(need.window)).collect();
+        let of_blocks =
+            blocks.iter().map(|it| (it.meta().id, it.index().traces.ids(), Some(&**it)));
+        let sources: Vec<Unsettled<'_>> =
+            live.iter().map(|&(id, ids)| (id, ids, None)).chain(of_blocks).collect();
+        let found = self.look_up(tenant, root, &sources).await?;
+        let pairs = |found: &[Arc<LookedUp>]| -> BTreeSet<(u128, u64)> {
+            found.iter().flat_map(|own| own.candidates.iter().copied()).collect()
+        };
+        let (mut in_live, mut stored) = (pairs(&found[..live.len()]), pairs(&found[live.len()..]));
+        let has = |ids: &[u128], id: u128| ids.binary_search(&id).is_ok();
+        let scattered = root.scattered.iter().filter(|trace| {
+            trace.times.meets(&times) || sources.iter().any(|(_, ids, _)| has(ids, trace.id))
+        });
+        let scattered: BTreeMap<u64, u128> =
+            scattered.map(|it| (trace_hash(it.id), it.id)).collect();
+        let hashes: Vec<u64> = scattered.keys().copied().collect();
+        for (hash, serial) in
+            holders_of_hashes(&self.periods, tenant, &root.periods, &hashes).await?
+        {
+            stored.extend(scattered.get(&hash).map(|&id| (id, serial)));
+        }
+        // The last merged source takes a trace from all others, so it needs all its blocks.
+        in_live.extend(stored.iter().filter(|(id, _)| live.iter().any(|(_, ids)| has(ids, *id))));
+        let (holders, taken, confirmed) = self.confirm(tenant, root, &stored | &in_live).await?;
+        Ok(Copies {
+            stored: CopiedTraces(&stored & &confirmed),
+            live: CopiedTraces(&in_live & &confirmed),
+            holders,
+            settled: SettledPart::of(root, times, taken),
+        })
+    }
+
+    /// Returns the candidates of each of `sources`.
+    async fn look_up(
+        &self,
+        tenant: &TenantId,
+        root: &Root,
+        sources: &[Unsettled<'_>],
+    ) -> Result<Vec<Arc<LookedUp>>> {
+        let cache = &self.caches.settled_copies;
+        let known = |&(id, _, block): &Unsettled<'_>| {
+            let known = cache.look_up(&(id, block.is_some()));
+            known.filter(|known| known.epoch == root.epoch && known.next_serial <= root.next_serial)
+        };
+        let known: Vec<Option<Arc<LookedUp>>> = sources.iter().map(known).collect();
+        let is_current = |known: &LookedUp, ids: &[u128]| {
+            known.next_serial == root.next_serial
+                && known.live_ids.as_ref().is_none_or(|it| it == ids)
+        };
+        let (mut new, mut old, mut from_serial) = (Vec::new(), Vec::new(), root.next_serial);
+        let now = newest_second(root);
+        for (&source, known) in sources.iter().zip(&known) {
+            let Some(known) = known else {
+                new.extend(timed(source, &now, |_| true));
+                continue;
+            };
+            let is_known =
+                |id: &u128| known.live_ids.as_ref().is_none_or(|it| it.binary_search(id).is_ok());
+            if known.live_ids.as_ref().is_some_and(|ids| ids != source.1) {
+                new.extend(timed(source, &now, |id| !is_known(id)));
+            }
+            if known.next_serial < root.next_serial {
+                from_serial = from_serial.min(known.next_serial);
+                old.extend(timed(source, &now, is_known));
+            }
+        }
+        let ask = |from, traces| {
+            copies_since(&self.periods, tenant, root, self.reach_bytes, from, traces)
+        };
+        let (new, old) = futures::try_join!(ask(0, &new), ask(from_serial, &old))?;
+        let mut results = Vec::new();
+        for (&(id, ids, block), known) in sources.iter().zip(known) {
+            if let Some(known) = known.as_ref().filter(|known| is_current(known, ids)) {
+                results.push(known.clone());
+                continue;
+            }
+            let all = known
+                .iter()
+                .flat_map(|it| &it.candidates)
+                .chain(&new.candidates)
+                .chain(&old.candidates);
+            let own: BTreeSet<_> = all.filter(|(id, _)| ids.binary_search(id).is_ok()).collect();
+            let result = Arc::new(LookedUp {
+                epoch: root.epoch,
+                next_serial: root.next_serial,
+                live_ids: block.is_none().then(|| ids.to_vec()),
+                candidates: own.into_iter().copied().collect(),
+            });
+            cache.insert((id, block.is_some()), result.clone());
+            results.push(result);
+        }
+        Ok(results)
+    }
+
+    /// Keeps those `candidates` whose block has visible rows of the trace. Returns these blocks, their
+    /// rows by serial, and the candidates.
+    async fn confirm(
+        &self,
+        tenant: &TenantId,
+        root: &Root,
+        mut candidates: BTreeSet<(u128, u64)>,
+    ) -> Result<(Vec<Arc<OpenBlock>>, BTreeMap<u64, Ranges>, BTreeSet<(u128, u64)>)> {
+        let serials = Ranges::of(candidates.iter().map(|(_, serial)| *serial));
+        let chosen = root.periods.iter().filter(|period| period.serials.meets(&serials));
+        let chosen: Vec<_> = chosen.cloned().collect();
+        let is_candidate = |block: &SettledBlock| serials.contains(block.serial);
+        let visible = self.periods.visible(tenant, &root.periods, &chosen, &is_candidate).await?;
+        let metas: Vec<_> = visible.iter().map(|it| it.block.meta.clone()).collect();
+        let opened = self.open_settled(&metas, true).await?;
+        let blocks: BTreeMap<u64, _> =
+            visible.iter().zip(opened).map(|(it, open)| (it.block.serial, (it, open))).collect();
+        let mut rows: BTreeMap<u64, Vec<Range<u64>>> = BTreeMap::new();
+        candidates.retain(|&(id, serial)| {
+            let own = blocks.get(&serial).and_then(|(visible, open)| {
+                let own = open.index().traces.rows_of(id)?;
+                (!visible.hidden.contains(own.start as u64))
+                    .then_some(own.start as u64..own.end as u64)
+            });
+            own.map(|own| rows.entry(serial).or_default().push(own)).is_some()
+        });
+        let holders = blocks.into_iter().filter(|(serial, _)| rows.contains_key(serial));
+        let holders = holders.map(|(_, (_, open))| open).collect();
+        let taken = rows.into_iter().map(|(serial, rows)| (serial, rows.into_iter().collect()));
+        Ok((holders, taken.collect(), candidates))
+    }
+
+    /// Returns the settled blocks that may have spans of a trace in `window`. Errors: those of the store.
+    pub(super) async fn settled_with(
+        &self,
+        tenant: &TenantId,
+        root: Option<&Root>,
+        id: TraceId,
+        window: Option<Window>,
+    ) -> Result<Vec<Arc<BlockMeta>>> {
+        let (seconds, hash) = (seconds_of(window), trace_hash(u128::from_be_bytes(id.0)));
+        let periods = root.iter().flat_map(|root| &root.periods);
+        let periods: Vec<_> = periods.filter(|it| it.times.overlaps(&seconds)).cloned().collect();
+        let found = holders(&self.periods, tenant, &periods, &[hash]).await?;
+        let mut serials: Vec<u64> = found.iter().map(|holder| holder.serial).collect();
+        serials.dedup();
+        let blocks = blocks_by_serial(&self.periods, tenant, &periods, &serials).await?;
+        let within = blocks.iter().filter(|block| block.times.overlaps(&seconds));
+        Ok(within.map(|block| block.meta.clone()).collect())
+    }
+
+    /// Returns the settled blocks in reach that may have spans of the traces `ids`, whose known spans
+    /// lie in `times`. Errors: those of the store.
+    pub(super) async fn settled_near(
+        &self,
+        tenant: &TenantId,
+        root: Option<&Root>,
+        ids: impl Iterator<Item = u128>,
+        times: Option<(u64, u64)>,
+    ) -> Result<Vec<Arc<BlockMeta>>> {
+        let Some(root) = root else { return Ok(Vec::new()) };
+        let seconds = times.map_or(newest_second(root), |(start, end)| Ranges::seconds(start, end));
+        let traces: Vec<_> = ids.map(|id| TimedTrace { id, seconds: seconds.clone() }).collect();
+        let reach = copies_in_reach(&self.periods, tenant, root, self.reach_bytes, &traces).await?;
+        let serials: BTreeSet<u64> = reach.candidates.iter().map(|(_, serial)| *serial).collect();
+        let serials = Vec::from_iter(serials);
+        let blocks = blocks_by_serial(&self.periods, tenant, &root.periods, &serials).await?;
+        Ok(blocks.iter().map(|block| block.meta.clone()).collect())
+    }
+}

@@ -1,0 +1,296 @@
+//! Takes names and values from the sections of periods, and chooses the settled blocks that must
+//! still be read.
+//!
+//! A block is read only while it may have a name or value that the answer lacks. Blocks come in small
+//! waves, newest first, so that the first wave often makes all others needless.
+
+use std::{cmp::Reverse, collections::HashSet, sync::Arc};
+
+use futures::{FutureExt, StreamExt, TryStreamExt, future::try_join_all, stream};
+use prometheus::{IntCounter, Registry};
+use skein_base::{
+    error::{ErrorKind, Result},
+    metrics::Register,
+    tenant::TenantId,
+};
+use skein_catalog::{
+    meta::BlockMeta,
+    period::SettledBlock,
+    ranges::Ranges,
+    root::{Period, Root},
+};
+use skein_query::ScanStats;
+use skein_summary::{
+    names::{Listing, Question},
+    values::term_hash,
+};
+use skein_traceql::{CompareOp, FieldExpr};
+
+use super::{
+    names::{Asked, totals},
+    sources::Core,
+};
+use crate::service::tags::Found;
+
+/// The blocks of the first wave. Each further wave has twice as many, up to [`WAVE_BLOCKS_MAX`].
+const FIRST_WAVE_BLOCKS: usize = 4;
+const WAVE_BLOCKS_MAX: usize = 16;
+/// How many sections `names` are fetched at the same time.
+const SECTIONS_AT_ONCE: usize = 64;
+/// The number of periods whose blocks are listed together.
+const PERIODS_AT_ONCE: usize = 16;
+/// The most values of a filter that are looked up in each period.
+const HASHES_MAX: usize = 8;
+
+/// The counters of questions for names and values.
+#[derive(Debug)]
+pub(super) struct NamesMetrics {
+    pub(super) hits: IntCounter,
+    failures: IntCounter,
+}
+
+impl NamesMetrics {
+    pub(super) fn new() -> Self {
+        let counter = |name: &str, help: &str| {
+            IntCounter::new(name, help).expect("the name is that of a metric")
+        };
+        Self {
+            hits: counter(
+                "skein_attribute_index_hits_total",
+                "Settled blocks that a request for names or values did not have to open",
+            ),
+            failures: counter(
+                "skein_attribute_index_failures_total",
+                "Times that the names of a period were damaged, so that its blocks were read",
+            ),
+        }
+    }
+
+    /// Registers the counters. Errors: `Internal` if they are registered already.
+    pub(super) fn register(&self, registry: &Registry) -> Result<()> {
+        registry.add(self.hits.clone())?;
+        registry.add(self.failures.clone()).map(drop)
+    }
+}
+
+/// A period whose blocks may add to the answer.
+struct OpenPeriod<'a> {
+    period: &'a Period,
+    listing: Listing,
+    /// Its blocks that were neither read nor ruled out. Empty until they are listed.
+    blocks: Vec<Arc<SettledBlock>>,
+}
+
+/// The settled blocks of one request.
+pub(super) struct SettledNames<'a> {
+    core: &'a Core,
+    tenant: &'a TenantId,
+    question: Question<'a>,
+    /// A block with a match has one hash of each list.
+    required: Vec<Vec<u64>>,
+    /// The periods in the window, oldest first.
+    periods: Vec<&'a Period>,
+    /// The periods whose blocks are not listed yet, oldest first.
+    waiting: Vec<OpenPeriod<'a>>,
+    listed: Vec<OpenPeriod<'a>>,
+    wave_blocks: usize,
+}
+
+impl<'a> SettledNames<'a> {
+    pub(super) fn new(
+        core: &'a Core,
+        tenant: &'a TenantId,
+        root: Option<&'a Root>,
+        asked: &'a Asked,
+    ) -> Self {
+        let question = asked.question();
+        let periods = root.iter().flat_map(|root| &root.periods).map(|period| &**period);
+        let periods = periods.filter(|it| it.totals.blocks > 0 && may_count(&it.times, question));
+        let mut required = asked.filter.as_ref().map(required_hashes).unwrap_or_default();
+        required.sort_by_key(Vec::len);
+        let mut hashes = 0;
+        required.retain(|any| {
+            hashes += any.len();
+            hashes <= HASHES_MAX
+        });
+        Self {
+            core,
+            tenant,
+            question,
+            required,
+            periods: periods.collect(),
+            waiting: Vec::new(),
+            listed: Vec::new(),
+            wave_blocks: FIRST_WAVE_BLOCKS,
+        }
+    }
+
+    /// Returns the number and the size of the settled blocks in the window. Cost: one request for
+    /// each period at an end of the window. Errors: those of the periods.
+    pub(super) async fn totals(&self) -> Result<ScanStats> {
+        let counting: Vec<_> = self.periods.iter().map(|it| self.totals_of(it).boxed()).collect();
+        let counts = stream::iter(counting).buffer_unordered(PERIODS_AT_ONCE);
+        counts.try_fold(ScanStats::default(), |all, own| async move { Ok(all.plus(&own)) }).await
+    }
+
+    async fn totals_of(&self, period: &Period) -> Result<ScanStats> {
+        let seconds = period.times.hull().unwrap_or_default();
+        let window = self.question.window.map(Ranges::seconds_of);
+        if window.is_none_or(|window| window.start <= seconds.start && seconds.end <= window.end) {
+            let (blocks, block_bytes) = (period.totals.blocks, period.totals.bytes);
+            return Ok(ScanStats { blocks, block_bytes, ..ScanStats::default() });
+        }
+        let all = self.core.periods.blocks(self.tenant, period).await?;
+        let own = all.blocks.iter().filter(|block| self.is_in_window(period, block));
+        Ok(totals(own.map(|block| &block.meta)))
+    }
+
+    fn is_in_window(&self, period: &Period, block: &SettledBlock) -> bool {
+        !period.dropped.contains(block.serial)
+            && self.question.reaches(block.meta.min_start_unix_nano, block.meta.max_end_unix_nano)
+    }
+
+    /// Adds the answers of the sections to `found`, and returns the [totals](Self::totals). Cost: one
+    /// or two requests per period. Errors: those of the periods, `Exhausted`.
+    pub(super) async fn start(&mut self, found: &mut Found) -> Result<ScanStats> {
+        let reading: Vec<_> = self.periods.iter().map(|it| self.open(it).boxed()).collect();
+        let adding = async {
+            let (mut opened, mut waiting) =
+                (stream::iter(reading).buffered(SECTIONS_AT_ONCE), Vec::new());
+            while let Some(mut open) = opened.try_next().await? {
+                std::mem::take(&mut open.listing.certain).into_iter().for_each(|it| found.add(it));
+                found.reserve()?;
+                waiting.push(open);
+            }
+            Ok(waiting)
+        };
+        let (waiting, totals) = futures::try_join!(adding, self.totals())?;
+        self.waiting = waiting;
+        Ok(totals)
+    }
+
+    async fn open(&self, period: &'a Period) -> Result<OpenPeriod<'a>> {
+        let listing = match Listing::read(&self.core.periods, self.tenant, period, self.question)
+            .await
+        {
+            Err(error) if error.kind() == ErrorKind::Data => {
+                self.core.names_metrics.failures.inc();
+                tracing::warn!(tenant = %self.tenant, %error, "reading the blocks of a period whose names are damaged");
+                Listing::unknown(period)
+            }
+            listing => listing?,
+        };
+        Ok(OpenPeriod { period, listing, blocks: Vec::new() })
+    }
+
+    /// Returns the next blocks to read, or None if no block can add to `found`. Errors: those of the
+    /// periods.
+    pub(super) async fn next_wave(&mut self, found: &Found) -> Result<Option<Vec<Arc<BlockMeta>>>> {
+        let lacking = |open: &mut OpenPeriod<'_>| {
+            open.listing.serials_to_read(|entry| found.entries().contains(entry))
+        };
+        // Each round returns, or takes periods out of `waiting`.
+        while !found.has_enough() {
+            self.listed.retain_mut(|open| {
+                let serials = lacking(open);
+                open.blocks.retain(|block| serials.contains(block.serial));
+                !open.blocks.is_empty()
+            });
+            if !self.listed.is_empty() {
+                return Ok(Some(self.take_newest()));
+            }
+            self.waiting.retain_mut(|open| !lacking(open).is_empty());
+            if self.waiting.is_empty() {
+                break;
+            }
+            let mut next =
+                self.waiting.split_off(self.waiting.len().saturating_sub(PERIODS_AT_ONCE));
+            let listing: Vec<_> = next.iter().map(|it| self.blocks_of(it.period).boxed()).collect();
+            let lists = try_join_all(listing).await?;
+            next.iter_mut().zip(lists).for_each(|(open, blocks)| open.blocks = blocks);
+            self.listed = next;
+        }
+        Ok(None)
+    }
+
+    /// Takes the newest of the listed blocks.
+    fn take_newest(&mut self) -> Vec<Arc<BlockMeta>> {
+        let mut wave: Vec<_> = self.listed.iter().flat_map(|open| &open.blocks).cloned().collect();
+        wave.sort_by_key(|block| Reverse(block.meta.max_end_unix_nano));
+        wave.truncate(self.wave_blocks);
+        self.wave_blocks = WAVE_BLOCKS_MAX.min(2 * self.wave_blocks);
+        let taken = Ranges::of(wave.iter().map(|block| block.serial));
+        for open in &mut self.listed {
+            open.blocks.retain(|block| !taken.contains(block.serial));
+        }
+        wave.iter().map(|block| block.meta.clone()).collect()
+    }
+
+    /// Returns the blocks of `period` that are in the window and may have a match of the filter.
+    async fn blocks_of(&self, period: &Period) -> Result<Vec<Arc<SettledBlock>>> {
+        let periods = &self.core.periods;
+        // For each list of required hashes, the row groups that have one of them.
+        let mut groups: Vec<Vec<u32>> = Vec::new();
+        if let Some(values) = &period.values {
+            let mut hashes = self.required.concat();
+            hashes.sort_unstable();
+            hashes.dedup();
+            let postings = periods.find(self.tenant, period, values, &hashes).await?;
+            for any in &self.required {
+                let own = postings.iter().filter(|posting| any.contains(&posting.hash));
+                groups.push(own.map(|posting| posting.group).collect());
+            }
+        }
+        if groups.iter().any(Vec::is_empty) {
+            return Ok(Vec::new());
+        }
+        let all = periods.blocks(self.tenant, period).await?;
+        let serials_of = |groups: &Vec<u32>| -> HashSet<u64> {
+            groups.iter().filter_map(|&group| Some(all.by_group(group)?.0.serial)).collect()
+        };
+        let matching: Vec<_> = groups.iter().map(serials_of).collect();
+        let blocks = all.blocks.iter().filter(|block| {
+            self.is_in_window(period, block)
+                && may_count(&block.times, self.question)
+                && matching.iter().all(|serials| serials.contains(&block.serial))
+        });
+        Ok(blocks.cloned().collect())
+    }
+}
+
+/// Returns false if blocks whose spans lie in the seconds `times` cannot add to the answer.
+fn may_count(times: &Ranges, question: Question<'_>) -> bool {
+    let Some(window) = question.window.map(Ranges::seconds_of) else { return true };
+    if question.takes_whole_blocks() {
+        // The window may lie in a gap between the traces of a block.
+        return times.hull().is_some_and(|all| all.start < window.end && window.start < all.end);
+    }
+    times.overlaps(&window)
+}
+
+/// Returns lists of hashes. A row group in which `filter` holds has one hash of each list.
+fn required_hashes(filter: &FieldExpr) -> Vec<Vec<u64>> {
+    match filter {
+        FieldExpr::And(lhs, rhs) => [required_hashes(lhs), required_hashes(rhs)].concat(),
+        FieldExpr::Or(lhs, rhs) => {
+            let shortest =
+                |side: &FieldExpr| required_hashes(side).into_iter().min_by_key(Vec::len);
+            shortest(lhs)
+                .zip(shortest(rhs))
+                .map(|(lhs, rhs)| [lhs, rhs].concat())
+                .into_iter()
+                .collect()
+        }
+        FieldExpr::Compare { op: CompareOp::Eq, lhs, rhs } => match (&**lhs, &**rhs) {
+            (FieldExpr::Field(field), FieldExpr::Literal(literal))
+            | (FieldExpr::Literal(literal), FieldExpr::Field(field)) => {
+                term_hash(field, literal).map(|hash| vec![hash]).into_iter().collect()
+            }
+            _ => Vec::new(),
+        },
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,17 @@
+//! The facts that a period records about the spans of its blocks, so that queries need not read them.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`values`] | the hashes of attribute keys and values |
+//! | [`columns`] | the attributes that SQL shows as columns |
+//! | [`names`] | attribute names, and their values |
+//! | `scalars` | visits the single values of attributes |
+//! | [`rollup`] | counts of spans per minute |
+
+pub mod columns;
+pub mod names;
+#[cfg(test)]
+mod random_blocks;
+pub mod rollup;
+mod scalars;
+pub mod values;

@@ -1,0 +1,88 @@
+//! The section `names` of a period: the attribute names of its blocks, and the values of each.
+//!
+//! The blocks of one settle share a **slot**. The section says in which slots each name and value
+//! occurs. If a slot lies within the window of a query, the section answers for its blocks.
+//! Otherwise it says which names or values they may have, and the query reads them only while it
+//! lacks one of these. See "Periods" in `engine/FORMAT.md`.
+//!
+//! | module | job |
+//! |---|---|
+//! | `section` | the stored form, and its limits |
+//! | `slots` | sets of slots as bitmaps |
+//! | `builder` | collects the slot of a settle |
+//! | `join` | joins the sections of several periods |
+//! | `listing` | answers a question from a section |
+
+mod builder;
+mod join;
+mod listing;
+mod section;
+mod slots;
+#[cfg(test)]
+mod tests;
+
+use skein_source::SourceRef;
+use skein_spans::schema::RestScope;
+use skein_traceql::{AttributeScope, Intrinsic};
+
+pub use self::{
+    builder::NamesBuilder,
+    join::join_names,
+    listing::{Listing, Question},
+    section::FIELD_VALUES_MAX,
+};
+
+/// A name after its [scope](SCOPES), or a value after its type, as the API shows them.
+pub type Entry = (&'static str, String);
+
+/// The scopes of attributes, each with its name.
+pub const SCOPES: [(AttributeScope, &str); 5] = [
+    (AttributeScope::Resource, RESOURCE),
+    (AttributeScope::Span, SPAN),
+    (AttributeScope::Event, EVENT),
+    (AttributeScope::Link, LINK),
+    (AttributeScope::Instrumentation, INSTRUMENTATION),
+];
+
+/// The name of a scope in an [`Entry`].
+pub const RESOURCE: &str = "resource";
+/// The name of a scope in an [`Entry`].
+pub const SPAN: &str = "span";
+/// The name of a scope in an [`Entry`].
+pub const EVENT: &str = "event";
+/// The name of a scope in an [`Entry`].
+pub const LINK: &str = "link";
+/// The name of a scope in an [`Entry`].
+pub const INSTRUMENTATION: &str = "instrumentation";
+
+/// The scopes whose attributes lie in rows, each with its name.
+const ROW_SCOPES: [(RestScope, &str); 3] =
+    [(RestScope::Span, SPAN), (RestScope::Event, EVENT), (RestScope::Link, LINK)];
+
+/// The intrinsics whose values are in the section, each with the key of its field.
+const INTRINSICS: [(Intrinsic, &str); 7] = [
+    (Intrinsic::Name, "intrinsic:name"),
+    (Intrinsic::StatusMessage, "intrinsic:statusMessage"),
+    (Intrinsic::RootName, "intrinsic:rootName"),
+    (Intrinsic::RootService, "intrinsic:rootService"),
+    (Intrinsic::EventName, "intrinsic:eventName"),
+    (Intrinsic::InstrumentationName, "intrinsic:instrumentationName"),
+    (Intrinsic::InstrumentationVersion, "intrinsic:instrumentationVersion"),
+];
+
+/// Returns the key of an attribute's field in the section.
+fn field_key(scope: &str, name: &str) -> String {
+    format!("{scope}:{name}")
+}
+
+/// Visits the scope and the name of each attribute of `source`, some of them more than once. They
+/// come from the schema and from the tables of resources and scopes, so no row is read.
+pub fn visit_names(source: &SourceRef, mut visit: impl FnMut(&'static str, &str)) {
+    source.resources().keys().iter().for_each(|key| visit(RESOURCE, key));
+    source.scopes().keys().iter().for_each(|key| visit(INSTRUMENTATION, key));
+    source.schema().attributes.iter().for_each(|field| visit(SPAN, &field.column.key));
+    source.schema().event_attributes.iter().for_each(|field| visit(EVENT, &field.column.key));
+    for (rest, scope) in ROW_SCOPES {
+        source.rest_keys(rest).iter().for_each(|key| visit(scope, key));
+    }
+}

@@ -1,0 +1,51 @@
+//! Rollups: the number of spans and the sum of their durations, per minute, [`Key`] and power of
+//! two of the duration. The commonest metrics queries read these rows instead of blocks.
+//!
+//! Invariant RO-1: the section `rollup` of a period counts the rows of its `in_rollup` blocks that
+//! the period itself does not hide. If a period hides rows of such a block of another period, its
+//! section `corrections` counts them, and queries subtract these counts.
+//!
+//! Both sections are a [`Directory`] of [`Chunk`]s. A chunk has rows of one hour only.
+//!
+//! | module | job |
+//! |---|---|
+//! | `key` | the fields by which spans are counted |
+//! | `minutes` | minutes, and which of them the steps of a query cut |
+//! | `chunk` | rows and their format |
+//! | `directory` | the list of chunks, and writing a section |
+//! | `builder` | counts the spans of frames |
+//! | `join` | merges the sections of several periods |
+//! | `query` | which queries rollups can answer, and turning rows into series |
+
+mod builder;
+mod bytes;
+mod chunk;
+mod directory;
+mod join;
+mod key;
+mod minutes;
+mod query;
+
+use skein_catalog::period::Section;
+
+pub use self::{
+    builder::{RollupBuilder, chunks_of, rollup_needs},
+    chunk::Chunk,
+    directory::{ChunkPlace, Directory},
+    join::join_rollups,
+    key::Key,
+    minutes::QueriedMinutes,
+    query::{RollupQuery, Tally},
+};
+
+/// The sections of a period that count spans.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RollupSections {
+    /// None if no block of the period is in a rollup.
+    pub rollup: Option<Section>,
+    /// None if the period corrects no other rollup.
+    pub corrections: Option<Section>,
+}
+
+#[cfg(test)]
+mod tests;

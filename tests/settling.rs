@@ -1,0 +1,24 @@
+//! Settling changes no answer, whatever fails. The cost of a query follows its answer, and not the
+//! size of the store.
+//!
+//! | module | proves |
+//! |---|---|
+//! | `recorded` | the truth files hold if spans come in pieces, late and twice; so does an export |
+//! | `crashes` | a kill at any write loses and doubles nothing |
+//! | `damage` | lost or damaged roots, periods and blocks; restored backups |
+//! | `sharing` | other processes and other programs on the same bucket |
+//! | `progress` | the gauges of unsettled blocks |
+//! | `cost` | requests and memory of queries, in a store that counts them |
+//!
+//! Shared by the tests: `orders` (spans and the answers about them), `shop` (a process on a
+//! bucket), `settler` (the scheduler inside a test, with a test clock).
+
+mod cost;
+mod crashes;
+mod damage;
+mod orders;
+mod progress;
+mod recorded;
+pub mod settler;
+mod sharing;
+mod shop;
