@@ -55,6 +55,23 @@ pub struct Holder {
     pub group: u32,
 }
 
+/// Returns the serial from which on all blocks are in reach of every trace. 0 means all blocks.
+pub fn first_in_reach(root: &Root, reach_bytes: u64) -> u64 {
+    let mut newest_first: Vec<&Arc<Period>> = root.periods.iter().collect();
+    newest_first.sort_by_key(|period| std::cmp::Reverse(end_of(period)));
+    let mut bytes = 0;
+    let far = newest_first.into_iter().find(|period| {
+        bytes += period.traces.iter().map(|part| part.postings.bytes).sum::<u64>();
+        bytes > reach_bytes
+    });
+    far.map_or(0, |period| end_of(period))
+}
+
+/// Returns the serial after the last one of a period.
+fn end_of(period: &Period) -> u64 {
+    period.serials.hull().map_or(0, |serials| serials.end)
+}
+
 /// Compares `traces` with the periods in reach. Errors: those of [`Periods::find`].
 pub async fn copies_in_reach(
     periods: &Periods,
@@ -79,15 +96,8 @@ pub async fn copies_since(
         traces.iter().map(|trace| (trace_hash(trace.id), trace)).collect();
     hashed.sort_unstable_by_key(|(hash, _)| *hash);
     let all: Arc<[u64]> = distinct(hashed.iter().map(|(hash, _)| *hash));
-    let end_of = |period: &Period| period.serials.hull().map_or(0, |serials| serials.end);
-    let mut newest_first: Vec<&Arc<Period>> = root.periods.iter().collect();
-    newest_first.sort_by_key(|period| std::cmp::Reverse(end_of(period)));
-    let (mut bytes, mut compared_from, mut questions) = (0, 0, Vec::new());
-    for period in newest_first {
-        bytes += period.traces.iter().map(|part| part.postings.bytes).sum::<u64>();
-        if bytes > reach_bytes {
-            compared_from = compared_from.max(end_of(period));
-        }
+    let (compared_from, mut questions) = (first_in_reach(root, reach_bytes), Vec::new());
+    for period in &root.periods {
         for part in period.traces.iter().filter(|_| end_of(period) > from_serial) {
             let is_near = |(_, trace): &&(u64, &TimedTrace)| {
                 let Range { start, end } = trace.seconds;
@@ -95,7 +105,11 @@ pub async fn copies_since(
                 part.times.overlaps(&near)
             };
             let near = || distinct(hashed.iter().filter(is_near).map(|(hash, _)| *hash));
-            questions.push((period, part, if bytes > reach_bytes { near() } else { all.clone() }));
+            questions.push((
+                period,
+                part,
+                if end_of(period) <= compared_from { near() } else { all.clone() },
+            ));
         }
     }
     let mut candidates = Vec::new();
@@ -148,11 +162,14 @@ fn distinct(ascending: impl Iterator<Item = u64>) -> Arc<[u64]> {
     hashes.into()
 }
 
+/// A part of a period's traces, and the hashes to look up in it.
+type Question<'a> = (&'a Arc<Period>, &'a TracePart, Arc<[u64]>);
+
 /// Looks up hashes in parts of periods. No question has more than `hashes_max` hashes.
 async fn ask(
     periods: &Periods,
     tenant: &TenantId,
-    questions: Vec<(&Arc<Period>, &TracePart, Arc<[u64]>)>,
+    questions: Vec<Question<'_>>,
     hashes_max: usize,
 ) -> Result<Vec<Holder>> {
     let at_once = if hashes_max <= FEW_HASHES { questions.len().max(1) } else { PERIODS_AT_ONCE };

@@ -68,7 +68,7 @@ impl Display for Sample {
 /// The place of the chosen row group changes from one run of `stride` to the next. With a fixed
 /// place, blocks of equal size could all give their short last row group.
 pub fn is_chosen(number: u64, stride: u64, offset: u64) -> bool {
-    let shift = hash_of_start((number / stride ^ offset / stride) as i64) % stride;
+    let shift = hash_of_start(((number / stride) ^ (offset / stride)) as i64) % stride;
     number % stride == (offset % stride + shift) % stride
 }
 

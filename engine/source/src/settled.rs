@@ -41,9 +41,7 @@ pub struct SettledPart {
     pub periods: Vec<Arc<Period>>,
     /// Further periods: those that hide rows of `periods`, and those with blocks of `taken`.
     pub others: Vec<Arc<Period>>,
-    /// The number of this share, and the number of shares. A share reads the blocks whose serial
-    /// leaves its number as the remainder. Serials are consecutive, so the shares are even, and a
-    /// block stays with its worker when periods are joined.
+    /// The number of this share, and the number of shares, see [`has_block`](Self::has_block).
     pub share: (u32, u32),
     /// The rows that a merged source has, because their traces also have unsettled spans. By serial.
     /// No period hides them.
@@ -117,6 +115,16 @@ impl SettledPart {
         (number < count).then(|| Self { share: (number as u32, count as u32), ..self.clone() })
     }
 
+    /// Returns true if the block with this serial belongs to this share. Each run of as many serials
+    /// as there are shares gives one block to each. So the shares are even, and a block stays with its
+    /// worker when periods are joined.
+    pub fn has_block(&self, serial: u64) -> bool {
+        let (number, count) = (u64::from(self.share.0), u64::from(self.share.1.max(1)));
+        // Each run begins with another share. Otherwise, if every second block is a small patch, half
+        // of the workers would get only patches.
+        (serial + trace_hash((serial / count).into())) % count == number
+    }
+
     /// Returns `periods` and `others`.
     pub fn all_periods(&self) -> Vec<Arc<Period>> {
         [&self.periods[..], &self.others].concat()
@@ -160,9 +168,8 @@ impl SettledPart {
                     .collect(),
             )
         };
-        let (number, count) = (u64::from(self.share.0), u64::from(self.share.1.max(1)));
         let keep = |block: &SettledBlock| {
-            block.serial % count == number
+            self.has_block(block.serial)
                 && block.times.overlaps(&seconds)
                 && block.times.meets(&self.times)
                 && groups_of(block).is_none_or(|groups| !groups.is_empty())

@@ -31,9 +31,8 @@ pub(super) async fn stride_of(
     let blocks =
         whole.blocks(sources.periods()?, sources.tenant(), &periods, seconds, required).await?;
     let stride = sample.stride_for(blocks.iter().map(row_groups_of).sum());
-    let (number, count) = (u64::from(part.share.0), u64::from(part.share.1.max(1)));
     for mut block in blocks {
-        if stride > 1 && block.visible.block.serial % count == number {
+        if stride > 1 && part.has_block(block.visible.block.serial) {
             let all = row_groups_of(&block);
             keep_sample(&mut block, part, stride);
             metrics.sampled(row_groups_of(&block), all - row_groups_of(&block));

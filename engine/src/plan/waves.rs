@@ -2,7 +2,7 @@
 //!
 //! A wave is a small set of open blocks, over which the scan runs as over any other. Periods are read
 //! and blocks are opened only when their turn comes. So a search that has found enough reads no
-//! more, and no scan has more than two waves open, however long its window is.
+//! more, and no partition of a scan has more than two waves open, however long its window is.
 
 use std::{
     ops::Range,

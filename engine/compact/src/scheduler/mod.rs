@@ -51,7 +51,7 @@ use parking_lot::Mutex;
 use prometheus::Registry;
 use skein_base::{
     clock::{Clock, nanos},
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };
 use skein_catalog::{
@@ -439,7 +439,11 @@ impl Shared {
             board.show();
         }
         let listed = self.list_tenants_if_due(now).await;
-        let mut markers = list_all_markers(&*self.parts.store).await?;
+        let mut markers = match list_all_markers(&*self.parts.store).await {
+            // Without the right to `@catalog/` nothing is settled, but retention must go on.
+            Err(error) if error.kind() == ErrorKind::Denied => BTreeMap::new(),
+            markers => markers?,
+        };
         let mut ids: BTreeSet<TenantId> = self.tenants.lock().slots.keys().cloned().collect();
         ids.extend(catalog.served_tenants());
         ids.extend(markers.keys().filter(|id| catalog.serves(id)).cloned());

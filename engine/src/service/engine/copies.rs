@@ -17,10 +17,15 @@ use skein_catalog::{
     BlockMeta,
     period::{SettledBlock, trace_hash},
     ranges::Ranges,
-    reach::{TimedTrace, copies_in_reach, copies_since, holders, holders_of_hashes},
+    reach::{
+        TimedTrace, copies_in_reach, copies_since, first_in_reach, holders, holders_of_hashes,
+    },
     root::Root,
 };
-use skein_source::settled::{SettledPart, blocks_by_serial, seconds_of};
+use skein_source::{
+    scattered::add_common,
+    settled::{SettledPart, blocks_by_serial, seconds_of},
+};
 use skein_spans::{BlockId, TraceId};
 
 use super::sources::Core;
@@ -77,6 +82,16 @@ impl CopiedTraces {
         self.0.hash(&mut hasher);
         hasher.finish()
     }
+}
+
+/// Traces that have visible rows in settled blocks.
+struct Confirmed {
+    /// Each trace with the serial of a block.
+    candidates: BTreeSet<(u128, u64)>,
+    /// These blocks, by serial.
+    holders: BTreeMap<u64, Arc<OpenBlock>>,
+    /// The rows of the traces, by serial.
+    rows: BTreeMap<u64, Ranges>,
 }
 
 /// An unsettled source: its id, its trace ids, and the block if it is one.
@@ -153,12 +168,26 @@ impl Core {
         }
         // The last merged source takes a trace from all others, so it needs all its blocks.
         in_live.extend(stored.iter().filter(|(id, _)| live.iter().any(|(_, ids)| has(ids, *id))));
-        let (holders, taken, confirmed) = self.confirm(tenant, root, &stored | &in_live).await?;
+        let mut confirmed = self.confirm(tenant, root, &stored | &in_live).await?;
+        // A block beyond reach was opened for some traces only. But merging takes all scattered
+        // traces from it, so their rows must be left out too.
+        let near = first_in_reach(root, self.reach_bytes);
+        for (&serial, holder) in confirmed.holders.range(..near) {
+            for (at, (_, ids, _)) in sources.iter().enumerate() {
+                let mut common = BTreeSet::new();
+                add_common(ids, holder.index().traces.ids(), &mut common);
+                let pairs = if at < live.len() { &mut in_live } else { &mut stored };
+                pairs.extend(common.into_iter().map(|id| (id, serial)));
+            }
+        }
+        if confirmed.holders.range(..near).next().is_some() {
+            confirmed = self.confirm(tenant, root, &stored | &in_live).await?;
+        }
         Ok(Copies {
-            stored: CopiedTraces(&stored & &confirmed),
-            live: CopiedTraces(&in_live & &confirmed),
-            holders,
-            settled: SettledPart::of(root, times, taken),
+            stored: CopiedTraces(&stored & &confirmed.candidates),
+            live: CopiedTraces(&in_live & &confirmed.candidates),
+            holders: confirmed.holders.into_values().collect(),
+            settled: SettledPart::of(root, times, confirmed.rows),
         })
     }
 
@@ -224,14 +253,13 @@ impl Core {
         Ok(results)
     }
 
-    /// Keeps those `candidates` whose block has visible rows of the trace. Returns these blocks, their
-    /// rows by serial, and the candidates.
+    /// Keeps those `candidates` whose block has visible rows of the trace.
     async fn confirm(
         &self,
         tenant: &TenantId,
         root: &Root,
         mut candidates: BTreeSet<(u128, u64)>,
-    ) -> Result<(Vec<Arc<OpenBlock>>, BTreeMap<u64, Ranges>, BTreeSet<(u128, u64)>)> {
+    ) -> Result<Confirmed> {
         let serials = Ranges::of(candidates.iter().map(|(_, serial)| *serial));
         let chosen = root.periods.iter().filter(|period| period.serials.meets(&serials));
         let chosen: Vec<_> = chosen.cloned().collect();
@@ -251,28 +279,34 @@ impl Core {
             own.map(|own| rows.entry(serial).or_default().push(own)).is_some()
         });
         let holders = blocks.into_iter().filter(|(serial, _)| rows.contains_key(serial));
-        let holders = holders.map(|(_, (_, open))| open).collect();
+        let holders = holders.map(|(serial, (_, open))| (serial, open)).collect();
         let taken = rows.into_iter().map(|(serial, rows)| (serial, rows.into_iter().collect()));
-        Ok((holders, taken.collect(), candidates))
+        Ok(Confirmed { candidates, holders, rows: taken.collect() })
     }
 
-    /// Returns the settled blocks that may have spans of a trace in `window`. Errors: those of the store.
+    /// Opens the settled blocks in `window` that have visible spans of a trace. Errors: those of the
+    /// store, `Exhausted`.
     pub(super) async fn settled_with(
         &self,
         tenant: &TenantId,
         root: Option<&Root>,
         id: TraceId,
         window: Option<Window>,
-    ) -> Result<Vec<Arc<BlockMeta>>> {
-        let (seconds, hash) = (seconds_of(window), trace_hash(u128::from_be_bytes(id.0)));
-        let periods = root.iter().flat_map(|root| &root.periods);
-        let periods: Vec<_> = periods.filter(|it| it.times.overlaps(&seconds)).cloned().collect();
-        let found = holders(&self.periods, tenant, &periods, &[hash]).await?;
-        let mut serials: Vec<u64> = found.iter().map(|holder| holder.serial).collect();
-        serials.dedup();
-        let blocks = blocks_by_serial(&self.periods, tenant, &periods, &serials).await?;
-        let within = blocks.iter().filter(|block| block.times.overlaps(&seconds));
-        Ok(within.map(|block| block.meta.clone()).collect())
+    ) -> Result<Vec<Arc<OpenBlock>>> {
+        let Some(root) = root else { return Ok(Vec::new()) };
+        let (seconds, id) = (seconds_of(window), u128::from_be_bytes(id.0));
+        let periods = root.periods.iter().filter(|period| period.times.overlaps(&seconds));
+        let periods: Vec<_> = periods.cloned().collect();
+        let found = holders(&self.periods, tenant, &periods, &[trace_hash(id)]).await?;
+        let serials: Vec<u64> = found.iter().map(|holder| holder.serial).collect();
+        let mut blocks = blocks_by_serial(&self.periods, tenant, &periods, &serials).await?;
+        blocks.retain(|block| block.times.overlaps(&seconds));
+        let metas: Vec<_> = blocks.iter().map(|block| block.meta.clone()).collect();
+        let candidates = blocks.iter().map(|block| (id, block.serial)).collect();
+        // Open the blocks while their hidden rows are fetched, which saves a round of requests.
+        let opening = self.open_settled(&metas, true);
+        let (_, confirmed) = futures::try_join!(opening, self.confirm(tenant, root, candidates))?;
+        Ok(confirmed.holders.into_values().collect())
     }
 
     /// Returns the settled blocks in reach that may have spans of the traces `ids`, whose known spans

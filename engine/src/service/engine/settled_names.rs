@@ -20,17 +20,13 @@ use skein_catalog::{
     root::{Period, Root},
 };
 use skein_query::ScanStats;
-use skein_summary::{
-    names::{Listing, Question},
-    values::term_hash,
-};
-use skein_traceql::{CompareOp, FieldExpr};
+use skein_summary::names::{Listing, Question};
 
 use super::{
     names::{Asked, totals},
     sources::Core,
 };
-use crate::service::tags::Found;
+use crate::{plan::required::required_by, service::tags::Found};
 
 /// The blocks of the first wave. Each further wave has twice as many, up to [`WAVE_BLOCKS_MAX`].
 const FIRST_WAVE_BLOCKS: usize = 4;
@@ -39,8 +35,6 @@ const WAVE_BLOCKS_MAX: usize = 16;
 const SECTIONS_AT_ONCE: usize = 64;
 /// The number of periods whose blocks are listed together.
 const PERIODS_AT_ONCE: usize = 16;
-/// The most values of a filter that are looked up in each period.
-const HASHES_MAX: usize = 8;
 
 /// The counters of questions for names and values.
 #[derive(Debug)]
@@ -106,13 +100,7 @@ impl<'a> SettledNames<'a> {
         let question = asked.question();
         let periods = root.iter().flat_map(|root| &root.periods).map(|period| &**period);
         let periods = periods.filter(|it| it.totals.blocks > 0 && may_count(&it.times, question));
-        let mut required = asked.filter.as_ref().map(required_hashes).unwrap_or_default();
-        required.sort_by_key(Vec::len);
-        let mut hashes = 0;
-        required.retain(|any| {
-            hashes += any.len();
-            hashes <= HASHES_MAX
-        });
+        let required = required_by(None, asked.filter.as_ref()).values;
         Self {
             core,
             tenant,
@@ -266,30 +254,6 @@ fn may_count(times: &Ranges, question: Question<'_>) -> bool {
         return times.hull().is_some_and(|all| all.start < window.end && window.start < all.end);
     }
     times.overlaps(&window)
-}
-
-/// Returns lists of hashes. A row group in which `filter` holds has one hash of each list.
-fn required_hashes(filter: &FieldExpr) -> Vec<Vec<u64>> {
-    match filter {
-        FieldExpr::And(lhs, rhs) => [required_hashes(lhs), required_hashes(rhs)].concat(),
-        FieldExpr::Or(lhs, rhs) => {
-            let shortest =
-                |side: &FieldExpr| required_hashes(side).into_iter().min_by_key(Vec::len);
-            shortest(lhs)
-                .zip(shortest(rhs))
-                .map(|(lhs, rhs)| [lhs, rhs].concat())
-                .into_iter()
-                .collect()
-        }
-        FieldExpr::Compare { op: CompareOp::Eq, lhs, rhs } => match (&**lhs, &**rhs) {
-            (FieldExpr::Field(field), FieldExpr::Literal(literal))
-            | (FieldExpr::Literal(literal), FieldExpr::Field(field)) => {
-                term_hash(field, literal).map(|hash| vec![hash]).into_iter().collect()
-            }
-            _ => Vec::new(),
-        },
-        _ => Vec::new(),
-    }
 }
 
 #[cfg(test)]

@@ -508,8 +508,7 @@ impl Core {
         Ok(sources)
     }
 
-    /// Opens the blocks in `window` that contain spans of a trace. Hidden rows count too, since copies
-    /// of a span are dropped when the trace is merged. Errors: those of the store.
+    /// Opens the blocks in `window` that contain spans of a trace. Errors: those of the store.
     pub(super) async fn blocks_with(
         &self,
         tenant: &TenantId,
@@ -518,14 +517,10 @@ impl Core {
         window: Option<Window>,
         metrics: &ScanMetrics,
     ) -> Result<Vec<SourceRef>> {
-        let settled = async {
-            let metas = self.settled_with(tenant, view.root.as_deref(), id, window).await?;
-            self.open_settled(&metas, true).await
-        };
+        let settled = self.settled_with(tenant, view.root.as_deref(), id, window);
         let metas: Vec<_> = view.blocklist.overlapping(window).cloned().collect();
-        let (mut sources, mut settled) =
+        let (mut sources, settled) =
             futures::try_join!(self.unsettled_with(&metas, id, metrics), settled)?;
-        settled.retain(|block| block.index().traces.rows_of(u128::from_be_bytes(id.0)).is_some());
         sources.extend(settled.into_iter().map(|block| block as SourceRef));
         Ok(sources)
     }

@@ -1,7 +1,8 @@
 //! `system.columns`: the attributes of blocks and live spans, with their sizes. They come from the
-//! footers and indexes of the blocks.
+//! footers and indexes of the newest blocks. Of older blocks, the periods tell the names.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, HashSet},
     hash::BuildHasher,
 };
@@ -9,6 +10,7 @@ use std::{
 use arrow::{array::ArrayRef, datatypes::Field};
 use skein_base::{error::Result, stop};
 use skein_blocks::{native::reader::ColumnSize, open_block::OpenBlock};
+use skein_catalog::period::{ColumnKind, ColumnScope, SettledColumn};
 use skein_source::{SourceRef, set::SourceSet};
 use skein_spans::{
     columns::AttributeType,
@@ -33,6 +35,9 @@ struct Attribute {
 /// The type that is shown for attributes without a column.
 const NO_COLUMN: &str = "any";
 
+/// The newest settled blocks are opened up to this many row groups, some 64 full blocks. Editors ask
+/// for this table to complete names, so it must not cost more in a larger tenant.
+const ROW_GROUPS_MAX: u32 = 512;
 /// The most settled blocks that are open at the same time.
 const BLOCKS_AT_ONCE: usize = 32;
 
@@ -56,11 +61,25 @@ pub(super) async fn arrays(sources: &SourceSet) -> Result<Vec<ArrayRef>> {
     let (stored, others) = sources.stored_and_others().await?;
     stored.iter().for_each(|source| add(source, source.block()));
     others.iter().for_each(|source| add(source, None));
-    for blocks in sources.settled_blocks().await?.chunks(BLOCKS_AT_ONCE) {
+    let mut settled = sources.settled_blocks().await?;
+    settled.sort_by_key(|block| Reverse(block.visible.block.serial));
+    let mut row_groups = 0;
+    settled.retain(|block| {
+        row_groups += block.meta().row_groups;
+        row_groups - block.meta().row_groups < ROW_GROUPS_MAX
+    });
+    for blocks in settled.chunks(BLOCKS_AT_ONCE) {
         stop::check()?;
         let metas: Vec<_> = blocks.iter().map(|block| block.meta().clone()).collect();
         let opened = sources.resolver().open_settled(&metas, false).await?;
         opened.iter().for_each(|source| add(source, source.block()));
+    }
+    for column in sources.settled_columns().await? {
+        let (scope, kind) = names_of(&column);
+        let same_key = attributes.range((scope, column.key.clone(), "")..).next();
+        if same_key.is_none_or(|((own, key, _), _)| (*own, key) != (scope, &column.key)) {
+            attributes.entry((scope, column.key, kind)).or_default();
+        }
     }
     let keys = || attributes.keys();
     let known = |of: fn(&Attribute) -> Option<u64>| optional_counts(attributes.values().map(of));
@@ -121,6 +140,24 @@ fn add_shared(
             attribute.blocks += 1;
         }
     }
+}
+
+/// Returns the scope and the type of an attribute that a period names.
+fn names_of(column: &SettledColumn) -> (&'static str, &'static str) {
+    let scope = match column.scope {
+        ColumnScope::Resource => "resource",
+        ColumnScope::Instrumentation => "instrumentation",
+        ColumnScope::Span => "span",
+        ColumnScope::Event => "event",
+        ColumnScope::Link => "link",
+    };
+    let kind = match column.kind {
+        ColumnKind::Dictionary | ColumnKind::Text => AttributeType::String,
+        ColumnKind::Int => AttributeType::Int,
+        ColumnKind::Float => AttributeType::Double,
+        ColumnKind::Bool => AttributeType::Bool,
+    };
+    (scope, type_name(kind))
 }
 
 fn type_name(kind: AttributeType) -> &'static str {

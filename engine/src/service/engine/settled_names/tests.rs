@@ -11,7 +11,7 @@ use prost::Message;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use skein_base::{clock::SystemClock, time::Window};
 use skein_blocks::native::{put::put_block, writer::write_block};
-use skein_catalog::{Catalog, CatalogMetrics, root::root_path};
+use skein_catalog::{Catalog, CatalogMetrics, meta::write_meta, root::root_path};
 use skein_compact::{
     CompactionMetrics, CompactionSettings,
     jobs::{Job, JobLimits, JobRunner, Outcome, Work},
@@ -195,6 +195,7 @@ impl World {
         }
         let objects = write_block(&OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK));
         let meta = put_block(&*self.store, &tenant(), BlockId::random(), objects.unwrap()).await;
+        write_meta(&*self.store, meta.as_ref().unwrap()).await.unwrap();
         self.blocks.push(meta.unwrap());
         for catalog in [&self.plain, &self.settled] {
             catalog.add_block(self.blocks[self.blocks.len() - 1].clone());
@@ -322,17 +323,4 @@ async fn progress_has_each_value_once_over_all_waves() {
     assert!(found.stats.row_groups > WAVE_BLOCKS_MAX as u64);
     reported.lock().sort_by(|a, b| a.value.cmp(&b.value));
     assert_eq!(*reported.lock(), found.values);
-}
-
-#[test]
-fn only_terms_that_every_match_needs_rule_out_blocks() {
-    for (filter, expected) in [
-        ("{ .a = 1 && name = \"x\" && .b > 2 }", &[1, 1][..]),
-        ("{ .a = 1 || .a = 2 && .b = 3 }", &[2]),
-        ("{ .a = 1 || .b > 2 }", &[]),
-        ("{ .a != 1 && .b = true }", &[]),
-    ] {
-        let lists = required_hashes(&skein_traceql::tag_filter(filter).unwrap());
-        assert_eq!(lists.iter().map(Vec::len).collect::<Vec<_>>(), expected, "{filter}");
-    }
 }
