@@ -57,9 +57,9 @@ impl LookedUp {
 /// The traces of a query that must be merged although they have settled spans.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
-    /// Those that lie in an unsettled block, or that the root names as scattered.
+    /// The traces that lie in an unsettled block, or that the root names as scattered.
     pub(super) stored: CopiedTraces,
-    /// Those that have live spans.
+    /// The traces that have live spans.
     pub(super) live: CopiedTraces,
     /// The settled blocks that have them.
     pub(super) holders: Vec<Arc<OpenBlock>>,
