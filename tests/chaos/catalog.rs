@@ -21,7 +21,7 @@ pub fn urge(bucket: &Bucket, tenant: &str) {
     }
 }
 
-/// What happens to the writes below a folder.
+/// A delay or a refusal of the writes below a folder.
 #[derive(Clone, Copy, Debug)]
 pub struct CatalogFault {
     folder: &'static str,

@@ -179,7 +179,7 @@ impl Query<'_> {
     }
 }
 
-/// What the first query of a process has found and taken.
+/// The results, requests and memory of the first query of a process.
 #[derive(Debug)]
 struct Cost {
     found: u64,

@@ -78,7 +78,7 @@ impl Shop {
         Self { server: start_on(&bucket, overlay), bucket, store, orders: Orders::of(TENANT) }
     }
 
-    /// Starts with three settled rounds, of which the last two have made a patch each.
+    /// Starts with three settled rounds. The last two have made a patch each.
     pub fn settled(overlay: Value) -> Self {
         let mut shop = Self::start(overlay);
         (0..3).for_each(|_| shop.settle_round());

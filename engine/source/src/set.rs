@@ -277,7 +277,7 @@ impl SourceSet {
         self.wave.1.get(at)
     }
 
-    /// Returns the number of source `at` in the whole set, of which this one may be a wave.
+    /// Returns the number of source `at` in the whole query. It differs from `at` only in a wave.
     pub fn number_of(&self, at: usize) -> usize {
         self.wave.0 + at
     }

@@ -12,7 +12,7 @@ const VALUES_MAX: usize = 16;
 /// A trace has one value of each list.
 type Lists = Vec<Vec<u64>>;
 
-/// Returns the conditions for traces in which `pipeline` finds a spanset and `filter` a span.
+/// Returns the values that a trace must have to match both `pipeline` and `filter`.
 pub(crate) fn required_by(pipeline: Option<&Pipeline>, filter: Option<&FieldExpr>) -> Required {
     let mut values = pipeline.map(of_pipeline).unwrap_or_default();
     values.extend(filter.map(of_filter).unwrap_or_default());

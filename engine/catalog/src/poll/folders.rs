@@ -31,7 +31,7 @@ pub(super) struct Remembered {
     /// The [`Folder::content`] of each live block at the last listing. If the next listing finds
     /// another number, the block was changed.
     contents: HashMap<BlockId, u64>,
-    /// The same for the listing whose view is not stored yet.
+    /// The numbers of the newest listing. They replace `contents` when its view is stored.
     next_contents: HashMap<BlockId, u64>,
     /// The lists of parts, since the view leaves most of them out.
     lists: Vec<Arc<BlockMeta>>,

@@ -116,7 +116,7 @@ impl<'a> Turn<'a> {
             self.state.urged.take_if(|_| !markers.is_urgent);
         }
         if is_new_urge {
-            // Whoever urges may have repaired something, and waits for the answer.
+            // The operator may have repaired a block and is waiting, so try again at once.
             (self.state.retries, self.state.attempts) = Default::default();
             self.state.audits.want();
         }

@@ -100,7 +100,7 @@ impl Deref for Holders {
     }
 }
 
-/// All spans that one holder has of a trace.
+/// The spans of one trace in one block.
 #[derive(Debug, Clone)]
 pub(super) struct Piece {
     /// The position of the holder.

@@ -29,8 +29,8 @@ const PATCHES_MAX: u64 = 4;
 /// number of times.
 const SIZE_RATIO_MAX: u64 = 8;
 
-/// The same for a settled block above [`CHEAP_BYTES_MAX`]. Otherwise each new block would have it
-/// rewritten to gain an eighth.
+/// Replaces [`SIZE_RATIO_MAX`] for a settled block above [`CHEAP_BYTES_MAX`]. Otherwise such a block
+/// would be rewritten each time to grow by only an eighth.
 const COSTLY_SIZE_RATIO_MAX: u64 = 2;
 const CHEAP_BYTES_MAX: u64 = 1 << 20;
 

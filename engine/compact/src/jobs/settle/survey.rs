@@ -249,7 +249,7 @@ impl Survey {
     }
 }
 
-/// Returns `length` bits, of which those in `rows` are set.
+/// Returns `length` bits. The bits in `rows` are set.
 fn bits_of(rows: &[Range<usize>], length: usize) -> BooleanBuffer {
     let mut bits = BooleanBufferBuilder::new(length);
     for range in rows {
