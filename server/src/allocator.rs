@@ -16,6 +16,12 @@ pub(crate) fn keep_within(total_bytes: u64) {
     let _ = total_bytes;
 }
 
+/// Returns all freed memory to the system.
+pub(crate) fn release() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    glibc::release();
+}
+
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[allow(unsafe_code)]
 mod glibc {
@@ -51,12 +57,16 @@ mod glibc {
         loop {
             let since = Stopwatch::start();
             if resident_bytes().is_some_and(|resident| resident > bytes) {
-                // SAFETY: malloc_trim takes a number, and any thread may call it at any time.
-                unsafe { libc::malloc_trim(0) };
+                release();
             }
             let pause = since.elapsed() * PAUSE_PER_TRIM;
             thread::park_timeout(pause.clamp(CHECK_PERIOD, 10 * CHECK_PERIOD));
         }
+    }
+
+    pub(super) fn release() {
+        // SAFETY: malloc_trim takes a number, and any thread may call it at any time.
+        unsafe { libc::malloc_trim(0) };
     }
 
     fn resident_bytes() -> Option<u64> {

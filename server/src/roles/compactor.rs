@@ -58,7 +58,8 @@ impl Compactor {
         metrics: WorkerMetrics,
     ) {
         let periods = parts.catalog.periods(&parts.store);
-        let worker = Worker::new(name, queue, parts.runner(), periods, metrics);
+        let runner = parts.runner().releasing_with(crate::allocator::release);
+        let worker = Worker::new(name, queue, runner, periods, metrics);
         self.tasks.push(Task::spawn_watching("merging", &shared.query, |stop| async {
             worker.run(stop).await;
             Ok(())

@@ -52,6 +52,9 @@ const PERIOD_TIMES_MAX: usize = 16;
 /// The most ranges in the `hides` of a period.
 const HIDES_MAX: usize = 8;
 
+/// A step of a job with fewer spans frees too little memory to be worth returning.
+const RELEASED_SPANS_MIN: u64 = 100_000;
+
 /// A piece of work for a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
@@ -175,6 +178,7 @@ pub struct JobRunner {
     clock: Arc<dyn Clock>,
     limits: JobLimits,
     metrics: Arc<CompactionMetrics>,
+    release_memory: fn(),
 }
 
 impl fmt::Debug for JobRunner {
@@ -193,7 +197,24 @@ impl JobRunner {
         limits: JobLimits,
         metrics: Arc<CompactionMetrics>,
     ) -> Self {
-        Self { store, catalog, clock, limits, metrics }
+        Self { store, catalog, clock, limits, metrics, release_memory: || () }
+    }
+
+    /// Calls `release_memory` after each large step of a settle, to return freed memory to the
+    /// system. The steps run on different threads, and an allocator keeps freed memory per thread. So
+    /// without this, the process holds the sum of all steps instead of the largest.
+    pub fn releasing_with(self, release_memory: fn()) -> Self {
+        Self { release_memory, ..self }
+    }
+
+    /// Returns the memory that a step over `spans` spans has freed.
+    async fn release_after(&self, spans: u64) {
+        let release = self.release_memory;
+        if spans >= RELEASED_SPANS_MIN
+            && let Err(error) = tokio::task::spawn_blocking(release).await
+        {
+            tracing::debug!(%error, "freed memory was not returned");
+        }
     }
 
     /// Runs a job with the root that the store has now. After a settle or a join,

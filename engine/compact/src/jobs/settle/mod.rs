@@ -109,6 +109,8 @@ pub(super) async fn run(
                 let (mut settled, out) = *prepared;
                 settled.blocks.extend(settled_before);
                 settled.unreadable = settle.reads.damage_among(blocks);
+                settle.reads.close(&settled.blocks);
+                runner.release_after(spans_of(&new)).await;
                 return settle.report(settled, out, patches).await;
             }
             Ok(Ending::SettledBefore(ids)) => settled_before.extend(ids),
@@ -130,6 +132,7 @@ impl Settle<'_> {
             Search::Found(found) => found,
             Search::SettledBefore(ids) => return Ok(Ending::SettledBefore(ids)),
         };
+        self.runner.release_after(spans_of(new)).await;
         let mut moved = std::mem::take(&mut found.traces);
         let merged = small::choose(self, &mut holders, &hidden_by(&moved)).await?;
         // Two periods that have not been compared yet may share a trace. If its part moves out of
@@ -255,6 +258,10 @@ impl Settle<'_> {
         }
         Ok(())
     }
+}
+
+fn spans_of(blocks: &[Arc<BlockMeta>]) -> u64 {
+    blocks.iter().map(|meta| meta.total_spans).sum()
 }
 
 /// Returns the rows of these traces, by the position of their holder.

@@ -102,6 +102,7 @@ impl Patches {
         let id = BlockId::random();
         self.ids.push(id);
         let meta = write_spans(&*self.store, &self.tenant, id, builder, Some(unpacked)).await?;
+        settle.runner.release_after(expected).await;
         self.traces += meta.total_traces;
         self.bytes += meta.data_bytes;
         let metas = || sources.iter().map(|&at| &holders[at].meta);
