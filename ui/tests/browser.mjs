@@ -43,7 +43,9 @@ async function open(path, options = {}) {
   page = await context.newPage();
   page.setDefaultTimeout(PATIENCE);
   // The browser notes each answer that is an error: a reader who still types gets some.
-  page.on("console", (message) => /status of 40[01]/.test(message.text()) || noise.push(message.text()));
+  page.on("console", (message) => {
+    if (!/status of 40[01]/.test(message.text())) noise.push(`${message.text()} at ${message.location().url}`);
+  });
   page.on("pageerror", (error) => noise.push(String(error)));
   page.on("request", (request) => {
     const url = request.url();

@@ -86,8 +86,11 @@ export interface Cost {
   totalBlockBytes: number;
 }
 
+/** The name of a statement. It is never empty: `/api/queries/` without a name is no route. */
+export type QueryName = `q${string}`;
+
 /** The cost of the statement that was sent with this name; null before it began. */
-export async function cost(name: string, signal?: AbortSignal): Promise<Cost | null> {
+export async function cost(name: QueryName, signal?: AbortSignal): Promise<Cost | null> {
   try {
     // Do not wait in the queue of questions: the running statement may be the one that fills it.
     return await (await send(`/api/queries/${name}`, { signal })).json();
@@ -97,8 +100,9 @@ export async function cost(name: string, signal?: AbortSignal): Promise<Cost | n
 }
 
 /** A name for a statement whose cost will be asked for. */
-export function queryName(): string {
-  return [...crypto.getRandomValues(new Uint8Array(12))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
+export function queryName(): QueryName {
+  const bytes = [...crypto.getRandomValues(new Uint8Array(12))];
+  return `q${bytes.map((byte) => byte.toString(16).padStart(2, "0")).join("")}`;
 }
 
 /** Reads an answer without an end, line by line. It has a connection of its own. */

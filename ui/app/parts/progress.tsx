@@ -1,7 +1,7 @@
 // A question that takes long: how far it is, and a way to end it. Quick answers show nothing.
 
 import { useEffect, useState } from "preact/hooks";
-import { type Cost, cost } from "../ask/api.ts";
+import { type Cost, cost, type QueryName } from "../ask/api.ts";
 import { count, percent } from "../time.ts";
 
 const EVERY_MS = 400;
@@ -26,7 +26,7 @@ export function bytes(value: number): string {
   return `${power === 0 || number >= 99.5 ? Math.round(number) : number.toFixed(1)} ${units[power]}`;
 }
 
-export function Waiting({ name, cancel }: { name: string; cancel: () => void }) {
+export function Waiting({ name, cancel }: { name: QueryName; cancel: () => void }) {
   const [share, setShare] = useState<number | null>(null);
   useEffect(() => {
     const stop = new AbortController();

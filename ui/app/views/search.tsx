@@ -57,7 +57,7 @@ export function Search() {
   const [isBusy, setBusy] = useState(true);
   const [took, setTook] = useState(0);
   const cancel = useRef(() => {});
-  const [name, setName] = useState("");
+  const name = useMemo(queryName, [query, within, tenant]);
   const [cost, setCost] = useState<Cost | null>(null);
   const utc = tz === "utc";
   const box = inTime(parseBox(sel), within);
@@ -71,8 +71,6 @@ export function Search() {
     document.title = `${query} · Skein`;
     const stop = new AbortController();
     const started = performance.now();
-    const name = queryName();
-    setName(name);
     setBusy(true);
     cancel.current = () => {
       stop.abort();
