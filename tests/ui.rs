@@ -11,7 +11,7 @@ use std::{
 use serde_json::json;
 
 use crate::{
-    harness::{Server, tests_dir},
+    harness::{Server, binary, tests_dir},
     tools,
 };
 
@@ -84,6 +84,8 @@ fn people_find_the_cause_with_the_page() {
         ("SKEIN_URL", format!("http://{}", addresses.http)),
         ("SKEIN_OTLP", format!("http://{}", addresses.otlp_http)),
         ("CHROMIUM", chromium),
+        // Tests that need other settings start a server of their own.
+        ("SKEIN", binary().display().to_string()),
     ];
     let variables = variables.each_ref().map(|(name, value)| (*name, value.as_str()));
     npm(&folder, "browse", &variables);

@@ -1,4 +1,4 @@
-// Settings and latest queries of the reader, kept by the browser. The server keeps nothing.
+// Settings, saved views and latest queries of the reader, kept by the browser. The server keeps nothing.
 
 const PREFIX = "skein.";
 
@@ -11,11 +11,13 @@ export function remembered(key: string): string {
   }
 }
 
-export function remember(key: string, value: string) {
+/** Returns false if the browser refuses to keep the value. */
+export function remember(key: string, value: string): boolean {
   try {
     if (value === "") localStorage.removeItem(PREFIX + key);
     else localStorage.setItem(PREFIX + key, value);
+    return true;
   } catch {
-    // Nothing to do: it is a convenience.
+    return false;
   }
 }

@@ -40,6 +40,20 @@ export function range(params: Record<string, string>, now: number): Range {
   return from < to ? { from, to } : { from: to - UNITS.h, to };
 }
 
+/** The smallest range around `range` that begins and ends at multiples of the step. */
+export function wholeSteps({ from, to }: Range, stepMs: number): Range {
+  return { from: Math.floor(from / stepMs) * stepMs, to: Math.ceil(to / stepMs) * stepMs };
+}
+
+const STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21_600, 43_200, 86_400];
+
+/** Seconds of a round interval that gives a plot at most about this many points. */
+export function stepOf({ from, to }: Range, points = 120): number {
+  // A range that was widened to whole minutes keeps its step.
+  const least = (to - from) / SECOND / (1.1 * points);
+  return STEPS.find((step) => step >= least) ?? Math.ceil(least / 86_400) * 86_400;
+}
+
 /** The name of the range, if it has one. */
 export function rangeName(params: Record<string, string>): string | undefined {
   if (params.to && params.to !== "now") return undefined;
@@ -93,37 +107,44 @@ export function exact(nanos: number): string {
   return `${count(Math.floor(nanos / 1e6))}${rest && `.${rest}`} ms`;
 }
 
-/** Round marks of an axis, at most `count` of them. Above two minutes they are round minutes. */
-export function ticks(from: number, to: number, count: number): number[] {
-  const least = (to - from) / count;
-  if (!(least > 0)) return [from];
-  const unit = to - from > 120e9 ? MINUTE_NANOS : 1;
-  const factors = unit === 1 ? [1, 2, 2.5, 5, 10] : [1, 1.5, 3, 6, 12];
-  const power = unit * 10 ** Math.max(unit === 1 ? -9 : 0, Math.floor(Math.log10(least / unit)));
-  const step = factors.map((factor) => factor * power).find((step) => step >= least) ?? power * 10;
-  const marks: number[] = [];
-  for (let mark = Math.ceil(from / step) * step; mark <= to; mark += step) marks.push(mark);
-  return marks;
-}
-
-const MINUTE_NANOS = 60e9;
-
 const TIME_STEPS = [1 / 60, 1 / 12, 0.25, 0.5, 1, 2, 5, 10, 15, 30, 60, 180, 360, 720, 1440, 2880, 10_080].map(
   (minutes) => minutes * UNITS.m,
 );
 
-/** Round times of an axis in Unix milliseconds, at most `most` of them. */
-export function timeMarks({ from, to }: Range, most: number): number[] {
-  const step = TIME_STEPS.find((step) => (to - from) / step <= most) ?? (to - from) / most;
+/** Round times of an axis in Unix milliseconds, at most `most` of them. They are round on the reader's clock. */
+export function timeMarks({ from, to }: Range, most: number, utc: boolean): number[] {
+  const least = (to - from) / most;
+  const step = TIME_STEPS.find((step) => step >= least) ?? Math.ceil(least / UNITS.d) * UNITS.d;
+  const offset = (ms: number) => (utc ? 0 : new Date(ms).getTimezoneOffset() * UNITS.m);
   const marks: number[] = [];
-  for (let mark = Math.ceil(from / step) * step; mark < to; mark += step) marks.push(mark);
-  return marks;
+  for (let shown = Math.ceil((from - offset(from)) / step) * step; ; shown += step) {
+    // If summer time begins or ends within the range, long steps stay at their hours.
+    const mark = shown + offset(step > UNITS.h ? shown + offset(from) : from);
+    if (mark >= to) return marks;
+    marks.push(mark);
+  }
 }
 
-/** The label of one of `marks`. Marks that are less than a minute apart show seconds. */
+/** The day of a text of {@link clock}, if it has one. */
+const DAY = /^.* /;
+
+/** The label of one of `marks`. Marks that are less than a minute apart show seconds. A day is named once. */
 export function markText(ms: number, marks: number[], utc: boolean): string {
   const isClose = marks.length > 1 && marks[1] - marks[0] < 60_000;
-  return isClose ? clock(ms, utc, true).slice(0, -4) : clock(ms, utc);
+  const text = isClose ? clock(ms, utc, true).slice(0, -4) : clock(ms, utc);
+  const before = marks[marks.indexOf(ms) - 1];
+  return before === undefined ? text : withoutDayOf(text, clock(before, utc));
+}
+
+function withoutDayOf(text: string, before: string): string {
+  return DAY.exec(text)?.[0] === DAY.exec(before)?.[0] ? text.replace(DAY, "") : text;
+}
+
+/** `28 Dec 02:48 – 02:56`, with seconds if the range is short and does not consist of whole minutes. */
+export function period({ from, to }: Range, utc: boolean): string {
+  const hasSeconds = to - from < 5 * UNITS.m && (from % UNITS.m) + (to % UNITS.m) > 0;
+  const [start, end] = [from, to].map((ms) => (hasSeconds ? clock(ms, utc, true).slice(0, -4) : clock(ms, utc)));
+  return `${start} – ${withoutDayOf(end, start)}`;
 }
 
 const MONTHS = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sept", "Oct", "Nov", "Dec"];

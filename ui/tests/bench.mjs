@@ -145,7 +145,7 @@ async function measureHome() {
   const signs = {
     paint: ".top",
     services: ".services tbody tr",
-    changes: ".change",
+    changes: ".changes h1",
     traces: ".side li",
     path: ".path-share i:not([style*=' 0%'])",
   };

@@ -35,12 +35,20 @@ const ids = { hostile: roll.hex(32), large: roll.hex(32) };
 let browser;
 let page;
 let noise = [];
+/** The requests of the page that have not ended. */
+let pending = new Set();
+/** The browser's profile for all tests without options of their own. A new one would load and compile all scripts. */
+let usual;
 
 /** A page that fails the test for any line in its console and any request to another host. */
-async function open(path, options = {}) {
-  await page?.context().close();
-  const context = await browser.newContext({ viewport: { width: 1440, height: 900 }, ...options });
-  page = await context.newPage();
+async function open(path, options) {
+  if (page?.context() === usual) await page?.evaluate(() => localStorage.clear());
+  await (page?.context() === usual ? page : page?.context())?.close();
+  const profile = () => browser.newContext({ viewport: { width: 1440, height: 900 }, ...options });
+  if (!options) usual ??= await profile();
+  page = await (options ? await profile() : usual).newPage();
+  pending = new Set();
+  for (const end of ["requestfinished", "requestfailed"]) page.on(end, (request) => pending.delete(request));
   page.setDefaultTimeout(PATIENCE);
   // The browser notes each answer that is an error: a reader who still types gets some.
   page.on("console", (message) => {
@@ -49,9 +57,23 @@ async function open(path, options = {}) {
   page.on("pageerror", (error) => noise.push(String(error)));
   page.on("request", (request) => {
     const url = request.url();
+    // The browser does not always report the end of a request whose page has gone.
+    if (request.isNavigationRequest()) pending.clear();
+    if (!url.includes("/api/tail")) pending.add(request);
     if (!url.startsWith(server) && !/^(data|blob):/.test(url)) noise.push(`a request to ${url}`);
   });
   await page.goto(server + path);
+}
+
+/** Waits until the page has drawn all answers and asks for no more. */
+async function settled() {
+  const deadline = Date.now() + PATIENCE;
+  // An answer can lead to the next question a frame later.
+  for (let quiet = 0; quiet < 3; quiet = pending.size === 0 ? quiet + 1 : 0) {
+    assert.ok(Date.now() < deadline, `no answer to ${[...pending].map((request) => request.url())}`);
+    await Promise.all([...pending].map((request) => request.response().catch(() => {})));
+    await page.evaluate(() => new Promise((go) => requestAnimationFrame(() => setTimeout(go))));
+  }
 }
 
 const MARKUP = `<img src=x onerror="document.title='owned'"><script>document.title='owned'</script>`;
@@ -69,6 +91,26 @@ function hostile() {
     error: text.slice(0, 3000),
   }));
   return { start: now - 60_000, traceId: ids.hostile, spans };
+}
+
+/** Five minutes, eight hours ago, in which nothing else happens. */
+const QUEUED = Math.floor(now / 3_600_000 - 8) * 3_600_000 + 7 * 60_000;
+const AROUND_QUEUED = `from=${QUEUED - 7 * 60_000}&to=${QUEUED + 53 * 60_000}`;
+const LONG_NAME = "POST /api/v1/travelservice/trips/left_parallel/{trip}/reservations";
+
+/** Orders whose mails wait 37 s in a queue. Every fifth order fails without a message. */
+function queued() {
+  return Array.from({ length: 25 }, (_, at) => {
+    const [start, traceId, rootId] = [QUEUED + 1000 + at * 10_000, roll.hex(32), roll.hex(16)];
+    const failed = at % 5 === 0 && { error: "", attributes: { "http.response.status_code": 503 } };
+    const order = { parent: -1, service: "orders", name: LONG_NAME, kind: 2, start: 0, end: 50, ...failed };
+    const links = [{ traceId, spanId: rootId }];
+    const mail = { parent: -1, service: "mailer", name: "send", kind: 5, start: 0, end: 9, links };
+    return [
+      { start, traceId, rootId, spans: [order] },
+      { start: start + 37_050, spans: [mail] },
+    ];
+  }).flat();
 }
 
 /** Waits until the address differs from what it was before `act`. */
@@ -91,7 +133,7 @@ function haveColumns(names) {
 
 before(async () => {
   await send(receiver, hour(roll, now, since));
-  await send(receiver, [otlp(roll, [hostile()])]);
+  await send(receiver, [otlp(roll, [hostile(), ...queued()])]);
   const start = now - 4 * 3_600_000;
   await send(receiver, nightlyRun(roll, { start, traceId: ids.large, count: LARGE_SPANS }));
   browser = await chromium.launch({ executablePath: program, args: QUIET });
@@ -111,19 +153,79 @@ afterEach(() => {
 test("from slow to why with two clicks", async () => {
   await open("/");
   assert.match(page.url(), /\/ui\/$/);
-  const change = page.locator(".change", { hasText: "POST /checkout" }).first();
+  // The callers of pricing are slower too, but the fault has one entry.
+  const change = page.locator(".change", { has: page.getByRole("heading", { name: /^pricing/ }) });
+  await change.getByText("going on").waitFor();
+  assert.match(await change.textContent(), /Affects .*checkout/);
+  assert.equal(await page.locator(".change h2", { hasText: /^(checkout|frontend|gateway)/ }).count(), 0);
   await change.getByRole("link", { name: "Why?" }).click();
-  const differences = page.getByRole("region", { name: "Differences" });
-  await differences.getByText("feature.price_engine").waitFor();
-  await differences.getByText("cart.lines").waitFor();
-  // Attributes that differ become columns, which moves the rows.
-  await page.locator("tbody").getByRole("button", { name: "v2" }).first().waitFor();
+  const common = page.getByRole("region", { name: "What they have in common" });
+  await common.getByText("feature.price_engine").waitFor();
+  await common.getByText("cart.lines").waitFor();
+  await settled();
   await page.locator("tbody .cover").first().click();
   const headline = page.getByRole("region", { name: "Where the time went" }).getByRole("heading");
   assert.match(
     await headline.textContent(),
     /of the time goes to \d+ × SELECT price_rule, one after another, below Pricing\/Quote/,
   );
+});
+
+test("the first page zooms to its spans, shows whole names and status codes, and the same figures again", async () => {
+  await open(`/ui/?${AROUND_QUEUED}&tz=utc`);
+  await page.getByText(/^Only .*:07 – .*:12 has spans/).waitFor();
+  const errors = page.locator(".side").getByRole("link", { name: "orders HTTP 503 5" });
+  await errors.waitFor();
+  const marks = await page.locator(".chart").first().locator(".times span").allTextContents();
+  assert.deepEqual(
+    marks.map((mark) => mark.slice(-3)),
+    [":07", ":08", ":09", ":10", ":11"],
+  );
+  const name = page.locator(".side .what", { hasText: LONG_NAME }).first();
+  assert.ok(await name.evaluate((it) => it.scrollWidth <= it.clientWidth && it.scrollHeight <= it.clientHeight));
+  const figures = async () => {
+    await page.locator(".changes h1").waitFor();
+    await settled();
+    return page.locator(".changes, .charts, .columns").allTextContents();
+  };
+  const first = await figures();
+  assert.equal(
+    await page
+      .getByRole("row", { name: /^orders/ })
+      .locator("td.num")
+      .nth(1)
+      .textContent(),
+    "20",
+  );
+  await page.reload();
+  assert.deepEqual(await figures(), first);
+  await page.getByRole("button", { name: "Show the whole time" }).click();
+  await page.locator(".times", { hasText: ":45" }).first().waitFor();
+  await errors.click();
+  await page.locator("tbody").getByText("HTTP 503").nth(4).waitFor();
+});
+
+test("a queue is a line of the graph with its wait, and leads to the spans that took the messages", async () => {
+  await open(`/ui/services?${AROUND_QUEUED}`);
+  await page.locator(".graph .queue text", { hasText: "waits 37.0 s" }).waitFor();
+  await page.getByRole("link", { name: "Search calls of mailer by orders" }).click();
+  await page.getByText("25 spans in 25 traces").waitFor();
+});
+
+test("a view is saved under a name, opened after a reload, and deleted", async () => {
+  await open(`/ui/sql?q=${encodeURIComponent("SELECT 40 + 2 AS answer")}`);
+  const views = page.locator("summary", { hasText: "Views" });
+  await views.click();
+  await page.getByRole("textbox", { name: "Name of this view" }).fill("The answer");
+  await page.keyboard.press("Enter");
+  await page.goto(`${server}/ui/live`);
+  await views.click();
+  await page.getByRole("link", { name: "The answer" }).click();
+  await page.getByRole("table", { name: "Rows of the answer" }).getByText("42").waitFor();
+  await views.click();
+  await page.getByRole("button", { name: "Delete The answer" }).click();
+  await page.getByRole("link", { name: "The answer" }).waitFor({ state: "detached" });
+  assert.equal(await page.evaluate(() => localStorage.getItem("skein.views")), "[]");
 });
 
 test("the same with keys alone", async () => {
@@ -183,8 +285,24 @@ test("a mistake in a query is told below its token", async () => {
 
 test("nothing in this time: the page says where there is something", async () => {
   await open(`/ui/search?from=${now - 90 * 86_400_000}&to=${now - 89 * 86_400_000}`);
-  await page.getByRole("link", { name: "Show the hour before it" }).click();
+  await page.getByRole("link", { name: /^Show .* – / }).click();
   await page.locator("tbody .cover").first().waitFor();
+});
+
+test("a search asks for its progress by name, also if its first picture takes long", async () => {
+  await open("/ui/live");
+  // As on a busy machine, the first timer is due before the page can draw again.
+  await page.evaluate(() => {
+    const usual = setInterval;
+    globalThis.setInterval = (tick, ms) => {
+      tick();
+      return usual(tick, ms);
+    };
+  });
+  await page.route("**/api/sql", () => {});
+  const asked = page.waitForRequest(/\/api\/queries\//);
+  await page.getByRole("link", { name: "Search", exact: true }).click();
+  assert.equal((await (await asked).response()).status(), 200);
 });
 
 test("text of others stays text", async () => {
@@ -210,7 +328,8 @@ test("text of others stays text", async () => {
   ];
   for (const path of others) {
     await page.goto(server + path);
-    if (!path.includes("live")) await page.waitForLoadState("networkidle");
+    await page.locator("main > *").first().waitFor();
+    await settled();
     assert.equal(await page.locator("main img, main script").count(), 0, path);
     assert.doesNotMatch(await page.title(), /^owned/, path);
   }
@@ -474,7 +593,7 @@ test("why requests fail: the errors beside the others", async () => {
   await open(`/ui/search?q=${query}`);
   await page.getByRole("button", { name: "Select the errors" }).click();
   await page.waitForURL(/sel=.*error/);
-  await page.getByRole("region", { name: "Differences" }).getByText("statusMessage").waitFor();
+  await page.getByRole("region", { name: "How they fail" }).getByText("i/o timeout").first().waitFor();
   await page.locator("tbody").getByText("i/o timeout").first().waitFor();
 });
 
@@ -496,7 +615,7 @@ test("columns move, and stay where they are", async () => {
   await page.getByText("by span.cart.lines").waitFor();
 });
 
-test("a copied link has its times; with Shift the last hour stays the last hour", async () => {
+test("a copied link has its times; with Shift the last hour stays the last hour; a search becomes a rule", async () => {
   await open("/ui/search", { permissions: ["clipboard-read", "clipboard-write"] });
   const copied = (text) =>
     page.waitForFunction(async (text) => new RegExp(text).test(await navigator.clipboard.readText()), text);
@@ -505,6 +624,8 @@ test("a copied link has its times; with Shift the last hour stays the last hour"
   await copied("/ui/search\\?from=\\d+&to=\\d+$");
   await link.click({ modifiers: ["Shift"] });
   await copied("/ui/search$");
+  await page.getByRole("button", { name: "rule", exact: true }).click();
+  await copied("^groups:[^]*expr: '{ }'");
 });
 
 test("a key that ends while the page is open: the way to log in again", async () => {
@@ -523,11 +644,12 @@ test("a key that ends while the page is open: the way to log in again", async ()
 
 test("what the first page loads is within its budget", async () => {
   const sizes = [];
-  await open("/ui/");
+  await open("/ui/", {});
   page.on("response", (response) => {
     if (!response.url().includes("/api/")) sizes.push(response.request().sizes());
   });
-  await page.reload({ waitUntil: "networkidle" });
+  await page.reload();
+  await page.locator(".change").first().waitFor();
   assert.ok(sizes.length > 0 && sizes.length <= 4, `${sizes.length} requests`);
   const bytes = (await Promise.all(sizes)).reduce((sum, { responseBodySize }) => sum + responseBodySize, 0);
   assert.ok(bytes <= 60_000, `${bytes} bytes`);
@@ -535,54 +657,62 @@ test("what the first page loads is within its budget", async () => {
 
 const rules = await readFile(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 
-for (const [name, options] of [
-  ["in light colours", { colorScheme: "light" }],
-  ["in dark colours", { colorScheme: "dark" }],
-  ["on a phone", { viewport: { width: 390, height: 800 } }],
-]) {
-  test(`all pages are accessible ${name}`, async () => {
-    const sel = [since, now, 900_000_000, 9_000_000_000].join();
-    const search = `/ui/search?q=${encodeURIComponent('{ name = "POST /checkout" }')}&sel=${sel}`;
-    const [slow, quick] = await twoTraces();
-    // The checker is put into the page past its policy.
-    await open("/ui/", { ...options, bypassCSP: true });
-    for (const [path, sign] of [
-      ["/ui/", ".change"],
-      [search, ".difference"],
-      ["/ui/search?as=series", ".timeplot"],
-      ["/ui/search?as=flame", ".flame-picture"],
-      [`/ui/trace/${ids.hostile}`, ".det table"],
-      [`/ui/trace/${slow}?view=flame`, ".flame-picture"],
-      [`/ui/trace/${slow}?view=table`, "tbody tr"],
-      [`/ui/trace/${slow}?view=services`, ".graph"],
-      [`/ui/trace/${slow}?vs=${quick}`, "tbody tr"],
-      ["/ui/metrics", ".timeplot"],
-      ["/ui/services", ".graph"],
-      ["/ui/live", ".live-charts"],
-      ["/ui/sql", ".sheet-row"],
-      ["/ui/engine", ".gauges"],
-      ["/ui/engine?tab=attributes", "tbody tr"],
-      ["/ui/engine?tab=queries", "tbody tr"],
-    ]) {
-      await page.goto(server + path);
-      await page.locator(sign).first().waitFor();
-      if (!path.includes("live")) await page.waitForLoadState("networkidle");
-      await page.evaluate(rules);
-      const { violations } = await page.evaluate(() =>
-        globalThis.axe.run({ runOnly: ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa"] }),
+/** Other colours change only what these rules check. They take most of the checker's time. */
+const OF_COLOURS = ["color-contrast", "link-in-text-block"];
+const TAGS = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa"];
+/** Each page is loaded once, and checked in all of these looks. */
+const LOOKS = [
+  ["light", 1440, { runOnly: TAGS }],
+  ["dark", 1440, { runOnly: OF_COLOURS }],
+  ["light", 390, { runOnly: TAGS, rules: { "color-contrast": { enabled: false } } }],
+];
+
+test("all pages are accessible in light and dark colours, and on a phone", async () => {
+  const sel = [since, now, 900_000_000, 9_000_000_000].join();
+  const search = `/ui/search?q=${encodeURIComponent('{ name = "POST /checkout" }')}&sel=${sel}`;
+  const [slow, quick] = await twoTraces();
+  const found = [];
+  // The checker is put into the page past its policy.
+  await open("/ui/live", { bypassCSP: true, reducedMotion: "reduce" });
+  for (const [path, sign] of [
+    ["/ui/", ".change"],
+    [search, ".difference"],
+    ["/ui/search?as=series", ".timeplot"],
+    ["/ui/search?as=flame", ".flame-picture"],
+    [`/ui/trace/${ids.hostile}`, ".det table"],
+    [`/ui/trace/${slow}?view=flame`, ".flame-picture"],
+    [`/ui/trace/${slow}?view=table`, "tbody tr"],
+    [`/ui/trace/${slow}?view=services`, ".graph"],
+    [`/ui/trace/${slow}?vs=${quick}`, "tbody tr"],
+    ["/ui/metrics", ".timeplot"],
+    ["/ui/services", ".graph"],
+    ["/ui/live", ".live-charts"],
+    ["/ui/sql", ".sheet-row"],
+    ["/ui/engine", ".gauges"],
+    ["/ui/engine?tab=attributes", "tbody tr"],
+    ["/ui/engine?tab=queries", "tbody tr"],
+  ]) {
+    await page.setViewportSize({ width: LOOKS[0][1], height: 900 });
+    await page.goto(server + path);
+    await page.locator(sign).first().waitFor();
+    await page.evaluate(rules);
+    for (const [colorScheme, width, options] of LOOKS) {
+      await page.emulateMedia({ colorScheme });
+      await page.setViewportSize({ width, height: 900 });
+      await settled();
+      const check = async (options) =>
+        (await globalThis.axe.run({ ...options, resultTypes: ["violations"] })).violations;
+      const where = `${path} (${colorScheme}, ${width} px)`;
+      for (const { id, nodes } of await page.evaluate(check, options)) {
+        // A link with this class covers its whole row. The checker measures only its text.
+        const wrong = nodes.filter(({ html }) => id !== "target-size" || !html.startsWith('<a class="cover"'));
+        found.push(...wrong.map(({ html }) => `${where} ${id}: ${html.slice(0, 200)}`));
+      }
+      const over = await page.evaluate(
+        () => document.documentElement.scrollWidth - document.documentElement.clientWidth,
       );
-      // A link with this class covers its whole row. The checker measures only its text.
-      const covers = (id, { html }) => id === "target-size" && html.startsWith('<a class="cover"');
-      const found = violations
-        .map(({ id, nodes }) => ({ id, nodes: nodes.filter((node) => !covers(id, node)) }))
-        .filter(({ nodes }) => nodes.length > 0)
-        .map(({ id, nodes }) => `${path} ${id}: ${nodes.map((node) => node.html.slice(0, 200)).join("\n")}`);
-      assert.deepEqual(found, []);
-      const [wide, room] = await page.evaluate(() => [
-        document.documentElement.scrollWidth,
-        document.documentElement.clientWidth,
-      ]);
-      assert.ok(wide <= room, `${path} is ${wide} pixels wide, of ${room}`);
+      if (over > 0) found.push(`${where} is ${over} pixels too wide`);
     }
-  });
-}
+  }
+  assert.deepEqual(found, []);
+});

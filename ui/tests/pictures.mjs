@@ -19,8 +19,11 @@ try {
   };
   await page.goto(url);
   await take("home", ".change");
-  await page.locator(".change", { hasText: "checkout" }).getByRole("link", { name: "Why?" }).first().click();
-  await page.locator("tbody").getByRole("button", { name: "v2" }).first().waitFor();
+  await page
+    .locator(".change", { hasText: /^pricing/ })
+    .getByRole("link", { name: "Why?" })
+    .first()
+    .click();
   await take("search", ".difference");
   await page.locator("tbody .cover").first().click();
   await take("trace", ".usual");

@@ -23,13 +23,16 @@ function settings(folder) {
   };
 }
 
-/** The addresses of the query API and of the receiver, and what ends the server. */
-export async function startServer() {
+/**
+ * The addresses of the query API and of the receiver, and what ends the server. With `more`, which are further
+ * settings, the server is always a new one.
+ */
+export async function startServer(more) {
   const { SKEIN_URL: url, SKEIN_OTLP: receiver, SKEIN: program = PROGRAM } = process.env;
-  if (url && receiver) return { url, receiver, stop: async () => {} };
+  if (url && receiver && !more) return { url, receiver, stop: async () => {} };
   const folder = await mkdtemp(join(tmpdir(), "skein-ui-"));
   const file = join(folder, "skein.yaml");
-  await writeFile(file, JSON.stringify(settings(folder)));
+  await writeFile(file, JSON.stringify({ ...settings(folder), ...more }));
   const server = spawn(resolve(program), [`-config.file=${file}`], {
     cwd: folder,
     stdio: ["ignore", "pipe", "ignore"],

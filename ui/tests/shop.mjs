@@ -234,6 +234,7 @@ export function otlp(roll, traces) {
         startTimeUnixNano: nanos(span.start),
         endTimeUnixNano: nanos(span.end),
         attributes: Object.entries(span.attributes ?? {}).map(attribute),
+        ...(span.links && { links: span.links }),
         ...(span.error !== undefined && { status: { code: 2, message: span.error } }),
       });
     });

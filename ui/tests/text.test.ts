@@ -6,8 +6,8 @@ import { moved } from "../app/parts/columns.ts";
 import { parseOrder, sorted } from "../app/parts/table.tsx";
 import { attributesAmong, columnsOf, serviceOf } from "../app/search/columns.ts";
 import { ranked } from "../app/search/complete.ts";
-import { attributesOf, sqlTokens, termsOf, tokens } from "../app/search/tokens.ts";
-import { clock, count, duration, exact, mark, percent, range, ticks } from "../app/time.ts";
+import { attributesOf, sqlTokens, tokens } from "../app/search/tokens.ts";
+import { clock, count, duration, exact, mark, percent, range } from "../app/time.ts";
 
 test("durations have the digits that one compares, and the unit that fits", () => {
   const expected: [number, string][] = [
@@ -48,15 +48,6 @@ test("shares keep the digits that matter", () => {
   assert.deepEqual([0, 0.0004, 0.016, 0.8032, 1].map(percent), ["0 %", "0.04 %", "1.6 %", "80 %", "100 %"]);
 });
 
-test("axes have round marks, minutes included", () => {
-  assert.deepEqual(ticks(0, 2.78e9, 6), [0, 0.5e9, 1e9, 1.5e9, 2e9, 2.5e9]);
-  assert.deepEqual(
-    ticks(0, 1380e9, 5).map((mark) => mark / 60e9),
-    [0, 6, 12, 18],
-  );
-  assert.deepEqual(ticks(5, 5, 4), [5]);
-});
-
 test("a range that cannot be read is the last hour", () => {
   const now = 1_700_000_000_000;
   assert.deepEqual(range({}, now), { from: now - 3_600_000, to: now });
@@ -91,12 +82,6 @@ test("tokens are the whole query", () => {
     "span.http.route",
     "resource.service.name",
   ]);
-});
-
-test("conditions of a query, as far as each can be left out", () => {
-  assert.deepEqual(termsOf('{ a = "x && y" && (b || c) && d > 1 }'), ['a = "x && y"', "(b || c)", "d > 1"]);
-  for (const other of ["{ a || b }", "{ a } >> { b }", "{ a } | count() > 1", "a", ""])
-    assert.deepEqual(termsOf(other), []);
 });
 
 test("tokens of SQL are the whole statement", () => {

@@ -4,18 +4,16 @@ import { tableFromArrays, tableToIPC } from "@uwdata/flechette";
 import { searchOf } from "../app/ask/traceql.ts";
 import { around, boxes, merged, ofWays } from "../app/flame/tree.ts";
 import { exporter, reached } from "../app/home/welcome.tsx";
-import { forgetZeros, hasFalseZeros, isDuration, mean, read, stepOf } from "../app/metrics/data.ts";
+import { forgetZeros, hasFalseZeros, isDuration, mean, read } from "../app/metrics/data.ts";
 import { isMetrics, placeOf } from "../app/parts/goto.tsx";
 import { bytes, shareOf } from "../app/parts/progress.tsx";
 import { valueMarks } from "../app/parts/timeplot.tsx";
-import { slower } from "../app/search/causes.tsx";
-import { parseBox, printBox } from "../app/search/data.ts";
-import { changeOf, comparisonText } from "../app/services/data.ts";
+import { comparisonOf, LONGEST, parseBox, printBox } from "../app/search/data.ts";
 import { BOX, layout } from "../app/services/layout.ts";
 import { chartsOf, linesOf } from "../app/sql/chart.tsx";
 import { Result } from "../app/sql/result.ts";
 import { withTimes } from "../app/sql/statement.ts";
-import { markText } from "../app/time.ts";
+import { markText, period, stepOf, timeMarks } from "../app/time.ts";
 import { differing, pairsOf, workText } from "../app/trace/compare.ts";
 import { callsOf, groupsOf } from "../app/trace/groups.ts";
 import type { Spans } from "../app/trace/spans.ts";
@@ -93,21 +91,6 @@ test("operations and calls of a trace", () => {
   );
 });
 
-test("what takes the added time is named, most first", () => {
-  const work = (name: string, nanos: number) => ({ service: "a", name, calls: 1, nanos, p99: 0, longest: 0 });
-  const found = slower(
-    [work("query", 900), work("render", 60), work("new", 200), work("quick", 1)],
-    [work("query", 100), work("render", 50), work("quick", 2)],
-  );
-  assert.deepEqual(
-    found.map(({ own, more }) => [own.name, more]),
-    [
-      ["query", 800],
-      ["new", 200],
-    ],
-  );
-});
-
 test("services stand right of their callers, and no two on the same place", () => {
   const names = "abcdefghij".split("");
   const calls = names.flatMap((client, at) =>
@@ -128,25 +111,6 @@ test("services stand right of their callers, and no two on the same place", () =
   });
   assert.ok(back.length > 0 && back.length <= 4, "only calls that close a circle lead back");
   assert.equal(layout([]).services.size, 0);
-});
-
-test("a call changed if it is slower by half, or fails more often for certain", () => {
-  const figures = { client: "a", server: "b", calls: 1000, errors: 0, p50: 1, p95: 100, p99: 1 };
-  assert.equal(changeOf(figures, { ...figures, p95: 60 }, true).change, "slower");
-  assert.equal(changeOf(figures, { ...figures, p95: 90 }, true).change, "same");
-  assert.equal(changeOf({ ...figures, errors: 50 }, figures, true).change, "errors");
-  assert.equal(changeOf({ ...figures, errors: 2 }, figures, true).change, "same");
-  assert.equal(changeOf(figures, undefined, true).change, "new");
-  assert.equal(changeOf(figures, undefined, false).change, "", "nothing is known of the time before");
-});
-
-test("a call is not called the same if the time before has almost no data", () => {
-  const figures = { client: "a", server: "b", calls: 9000, errors: 0, p50: 1, p95: 100, p99: 1 };
-  for (const calls of [5, 50]) assert.equal(changeOf(figures, { ...figures, calls }, false).change, "");
-  assert.equal(changeOf(figures, { ...figures, calls: 50, p95: 10 }, false).change, "slower");
-  assert.equal(comparisonText([{ change: "" }], "T"), "too few calls to compare with the time before (T)");
-  assert.equal(comparisonText([{ change: "same" }], "T"), "none changed compared with the time before (T)");
-  assert.match(comparisonText([{ change: "new" }, { change: "" }], "T"), /^1 changed .*; 1 with too few calls/);
 });
 
 test("one span beside many shows its number", () => {
@@ -275,6 +239,24 @@ test("a selection is the same after it was printed", () => {
   for (const wrong of ["", "1,2,3", "2,1,3,4", "a,b,c,d", "1,2,3,4,errors"]) assert.equal(parseBox(wrong), null, wrong);
 });
 
+test("a selection is compared with the other matches, also with those of another time", () => {
+  const [query, range] = ["{ a }", { from: 10_000, to: 90_000 }];
+  const common = { start: "10", end: "90" };
+  assert.deepEqual(comparisonOf(query, range, null), { q: query, ...common });
+  assert.deepEqual(comparisonOf(query, range, { ...range, shortest: 0, longest: LONGEST, isError: true }), {
+    q: "{ a && status = error }",
+    against: query,
+    ...common,
+  });
+  assert.deepEqual(comparisonOf(query, range, { from: 50_000, to: 70_000, shortest: 2e6, longest: 5e6 }), {
+    q: "{ a && duration >= 2000us && duration < 5000us }",
+    against: query,
+    ...common,
+    selected_start: "50",
+    selected_end: "70",
+  });
+});
+
 test("how far a query is", () => {
   const cost = {
     running: true,
@@ -329,4 +311,30 @@ test("marks of a short time show seconds", () => {
   const at = Date.UTC(2026, 0, 2, 3, 4, 0);
   assert.match(markText(at, [at, at + 30_000], true), /03:04:00$/);
   assert.match(markText(at, [at, at + 60_000], true), /03:04$/);
+});
+
+test("marks of time are round on the reader's clock, and name a day once", () => {
+  const labels = (from: string, hours: number, utc: boolean) => {
+    const marks = timeMarks({ from: Date.parse(from), to: Date.parse(from) + hours * 3_600_000 }, 5, utc);
+    return marks.map((mark) => markText(mark, marks, utc));
+  };
+  process.env.TZ = "Asia/Kolkata";
+  assert.deepEqual(labels("2020-01-02T03:07:41Z", 0.5, true), ["2 Jan 2020 03:10", "03:20", "03:30"]);
+  assert.deepEqual(labels("2020-01-02T03:07:41Z", 24, false), [
+    "2 Jan 2020 12:00",
+    "18:00",
+    "3 Jan 2020 00:00",
+    "06:00",
+  ]);
+  // Summer time begins on 29 March.
+  process.env.TZ = "Europe/Berlin";
+  assert.deepEqual(labels("2020-03-28T12:00:00Z", 24, false), [
+    "28 Mar 2020 18:00",
+    "29 Mar 2020 00:00",
+    "06:00",
+    "12:00",
+  ]);
+  const at = Date.UTC(2020, 0, 2, 3, 4);
+  assert.equal(period({ from: at, to: at + 480_000 }, true), "2 Jan 2020 03:04 – 03:12");
+  assert.equal(period({ from: at + 5000, to: at + 65_000 }, true), "2 Jan 2020 03:04:05 – 03:05:05");
 });

@@ -2,7 +2,6 @@
 
 import type { Table } from "@uwdata/flechette";
 import { settings } from "../settings.ts";
-import type { Range } from "../time.ts";
 import { request, requestRows, tenant } from "./request.ts";
 import { ArrowPieces } from "./stream.ts";
 
@@ -119,13 +118,6 @@ export async function lines(path: string, line: (text: string) => void, signal: 
 
 export function json<T>(path: string, signal?: AbortSignal): Promise<T> {
   return ask(path, { signal, headers: { Accept: "application/json" } }, (answer) => answer.json());
-}
-
-/** Returns the server's warning about a search, or null if it has none. */
-export function searchWarning(query: string, { from, to }: Range, signal?: AbortSignal): Promise<string | null> {
-  const [start, end] = [Math.floor(from / 1000), Math.ceil(to / 1000)].map(String);
-  const path = `/api/search?${new URLSearchParams({ q: query, start, end, limit: "1" })}`;
-  return ask(path, { signal }, async (answer) => answer.headers.get("X-Skein-Warning"));
 }
 
 /** Gets a plain text, such as `/metrics`. Its path does not begin with the prefix of the API. */

@@ -7,6 +7,11 @@ export function quote(text: string): string {
   return `"${text.replaceAll("\\", "\\\\").replaceAll('"', '\\"').replaceAll("\n", "\\n")}"`;
 }
 
+/** A quoted pattern that matches exactly these texts. */
+export function oneOf(texts: string[]): string {
+  return quote(texts.map((text) => text.replace(/[.*+?^${}()|[\]\\]/g, "\\$&")).join("|"));
+}
+
 /** An attribute such as `span.http.route`, quoted where it has to be: `span."a b"`. */
 export function attribute(scope: string, key: string): string {
   return `${scope}.${PLAIN.test(key) ? key : quote(key)}`;

@@ -1,147 +1,170 @@
-// The answer of the first page: what changed, or fails all the time, each with a way to why.
+// The answer of the first page: the incidents that the server has found, each with its evidence and a way to why.
 
+import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
-import type { Row } from "../ask/api.ts";
-import { quote } from "../ask/traceql.ts";
+import type { Changes as Answer, Difference, Incident } from "../ask/analysis.ts";
 import { Line } from "../parts/line.tsx";
+import { Name } from "../parts/name.tsx";
 import { usePlace } from "../place.ts";
-import { LONGEST, printBox } from "../search/data.ts";
-import { clock, count, duration, percent, type Range, rangeName } from "../time.ts";
-import { go, type Place, print } from "../url.ts";
-import type { Explained, Service } from "./data.ts";
-import { plainMessage, shortened } from "./names.ts";
+import { clock, count, percent, period, type Range } from "../time.ts";
+import { go, print } from "../url.ts";
+import { markedOf, type Table } from "./data.ts";
+import { differenceText, figuresText, toneOf, whyOf } from "./incident.ts";
 
-const SHOWN = 3;
-
-/** The search that shows why: the operation, with the slow or failing requests since the change selected. */
-function whyOf(place: Place, change: Explained, times: Record<string, string>): string {
-  const to = place.params.to ? LONGEST : Date.now() + 60_000;
-  const terms = [
-    ...(change.service ? [`resource.service.name = ${quote(change.service)}`] : []),
-    ...(change.name ? [`name = ${quote(change.name)}`] : []),
-  ];
-  const isSlower = change.kind === "slower";
-  const sel = printBox({
-    from: change.since,
-    to,
-    shortest: change.slowFrom,
-    longest: isSlower ? Math.ceil(change.slowest * 1.05) + 1 : LONGEST,
-    isError: !isSlower,
-  });
-  return print(go(place, "search", { q: `{ ${terms.join(" && ")} }`, sel, ...times }));
-}
+const SHOWN = 5;
+/** The most differences of each group, and the most example traces, in one incident. "Why?" has all. */
+const LISTED = 3;
+const CALLERS_LISTED = 6;
 
 interface ChangesProps {
-  found: { value?: Explained[]; problem: string };
-  services: Service[];
+  answer?: Answer;
+  problem?: string;
+  table: Table;
   utc: boolean;
-  /** The part of the time range that has requests, if this is only a small part. */
-  part: Range | null;
-  /** Error messages by service, the most frequent first. */
-  messages: Row[];
+  /** Stands at the end of the heading. */
+  children: ComponentChildren;
 }
 
-/**
- * A service is also listed if nothing changed, but at least this share and number of its requests fail all the time.
- */
-const STEADY_SHARE = 0.02;
-const STEADY_ERRORS = 3;
-
-export function Changes({ found: { value, problem }, services, utc, part, messages }: ChangesProps) {
-  const place = usePlace();
+export function Changes({ answer, problem, table, utc, children }: ChangesProps) {
   const [isOpen, setOpen] = useState(false);
-  const times: Record<string, string> = part ? { from: String(part.from), to: String(part.to) } : {};
-  const name = part ? "minutes with requests" : (rangeName(place.params)?.toLowerCase() ?? "this time");
-  if (!value) return <section class="card changes">{problem || "Looking for changes…"}</section>;
-  const more = value.length - SHOWN;
-  const touched = new Set(value.map((change) => change.service));
-  const failing = new Set(value.filter(({ kind }) => kind === "errors").map(({ service }) => service));
-  const steady = services
-    .filter(({ name, errors, calls }) => !failing.has(name) && errors >= STEADY_ERRORS && errors > STEADY_SHARE * calls)
-    .sort((a, b) => b.errors - a.errors)
-    .slice(0, Math.max(0, SHOWN - value.length));
-  const untouched = services.filter(({ name }) => !touched.has(name)).length;
+  if (problem || !answer) {
+    return (
+      <section class="card changes" aria-label="Changes">
+        <header class={problem ? "bad" : "quiet"}>{problem || "Looking for changes…"}</header>
+      </section>
+    );
+  }
+  const { incidents, omitted, sampled } = answer;
+  const all = incidents.length + omitted;
+  const ended = incidents.filter(({ end }) => end !== null).length;
+  const notes = [
+    all === 0 && "no service became slower, failed more often or stopped sending",
+    all > 1 && "the most important first",
+    ended > 0 && `${ended} ended`,
+    omitted > 0 && `${count(omitted)} are left out: choose a shorter time`,
+    sampled && "explained with a sample of the traces",
+  ];
   return (
-    <section class={`card changes${isOpen ? " all" : ""}`} aria-label="Changes">
+    <section class="card changes" aria-label="Changes">
       <header>
-        <h1>
-          {value.length === 0
-            ? `Nothing changed in ${name === "this time" ? name : `the ${name}`}`
-            : things(value.length)}
-        </h1>
-        <p class="quiet">
-          {more > 0
-            ? !isOpen && `the ${SHOWN} that matter most`
-            : value.length > 0
-              ? untouched > 0 && `${count(untouched)} ${untouched === 1 ? "service" : "services"} did not`
-              : steady.length > 0
-                ? "but some requests fail all the time"
-                : "no service is slower or fails more often than at its start"}
-        </p>
-        {more > 0 && (
-          <button class="link" type="button" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>
-            {isOpen ? "Show fewer" : `Show ${more} more`}
-          </button>
-        )}
+        <h1>{all === 0 ? "Nothing changed" : all === 1 ? "1 incident" : `${count(all)} incidents`}</h1>
+        <p class="quiet">{notes.filter(Boolean).join(" · ")}</p>
+        <span class="grow" />
+        {children}
       </header>
-      {value.slice(0, isOpen ? value.length : SHOWN).map((change, at) => (
-        <div key={`${change.service} ${change.name}`} class="change">
-          <Line values={change.line} cut={change.cut} kind={change.kind} hasGaps={change.kind === "slower"} />
-          <div>
-            <p title={`${change.service} ${change.name}`}>
-              <b>{change.service || "all services"}</b>{" "}
-              <span class="soft">{shortened(change.name, Math.max(14, 38 - change.service.length))}</span>
-            </p>
-            <p class={change.kind}>
-              {change.kind === "slower" ? `p95 ${duration(change.after)}` : `${percent(change.after)} errors`},{" "}
-              <span class="figure">
-                {change.kind === "slower"
-                  ? `was ${duration(change.before)}`
-                  : change.before > 0
-                    ? `were ${percent(change.before)}`
-                    : "none before"}
-              </span>
-            </p>
-            <p class="quiet">
-              since {clock(change.since, utc)}
-              {change.kind === "errors" && messageOf(change, messages)}
-            </p>
-          </div>
-          <a class={`btn${at === 0 ? " main" : ""}`} href={whyOf(place, change, times)}>
-            Why?<span class="hidden"> {change.name || change.service}</span>
-          </a>
-        </div>
+      {incidents.slice(0, isOpen ? undefined : SHOWN).map((incident, at) => (
+        <Change
+          key={`${incident.id} ${incident.start}`}
+          incident={incident}
+          table={table}
+          utc={utc}
+          isFirst={at === 0}
+        />
       ))}
-      {steady.map((service) => (
-        <div key={service.name} class="change">
-          <Line values={service.errorsOverTime} cut={0} kind="errors" />
-          <div>
-            <p>
-              <b>{service.name || "(no service)"}</b>
-            </p>
-            <p class="errors">{percent(service.errors / service.calls)} errors</p>
-            <p class="quiet">all the time</p>
-          </div>
-          <a class="btn" href={failuresOf(place, service.name)}>
-            Why?<span class="hidden"> {service.name} fails</span>
-          </a>
-        </div>
-      ))}
+      {incidents.length > SHOWN && (
+        <button class="btn more-rows" type="button" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>
+          {isOpen ? "Show fewer" : `Show ${incidents.length - SHOWN} more`}
+        </button>
+      )}
     </section>
   );
 }
 
-/** The most frequent error message of the service. */
-function messageOf({ service }: Explained, messages: Row[]): string {
-  const message = messages.find((row) => row.service === service)?.message;
-  return message ? ` · ${plainMessage(String(message)).slice(0, 100)}` : "";
+function Change({
+  incident,
+  table,
+  utc,
+  isFirst,
+}: {
+  incident: Incident;
+  table: Table;
+  utc: boolean;
+  isFirst: boolean;
+}) {
+  const place = usePlace();
+  const { origin, end, affected, evidence, failure, traces } = incident;
+  const callers = [...new Set(affected.map(({ service }) => service))];
+  return (
+    <article class={`change${end === null ? "" : " ended"}`}>
+      <Trend incident={incident} table={table} />
+      <div>
+        <h2>
+          <b>
+            <Name text={origin.service || "(no service)"} />
+          </b>{" "}
+          <span class="soft">
+            <Name text={origin.operation} />
+          </span>
+        </h2>
+        <p class={toneOf(incident)}>{figuresText(incident)}</p>
+        <p class="quiet">
+          <span class="state">{end === null ? "going on" : "ended"}</span> {timeText(incident, utc)}
+        </p>
+      </div>
+      <div>
+        <p class="soft">{incident.summary}</p>
+        <Evidence title="In common" differences={evidence} />
+        <Evidence title="Fails with" differences={failure} />
+        <p class="evidence quiet">
+          {callers.length > 0 && (
+            <span title={affected.map(({ service, operation }) => `${service} ${operation}`).join("\n")}>
+              Affects {callers.slice(0, CALLERS_LISTED).join(", ")}
+              {callers.length > CALLERS_LISTED && ` and ${callers.length - CALLERS_LISTED} more`}.
+            </span>
+          )}
+          {traces.length > 0 && <span>Traces</span>}
+          {traces.slice(0, LISTED).map((id) => (
+            <a key={id} class="link mono" href={print(go(place, "trace", {}, id))}>
+              {id.replace(/^0+/, "").slice(0, 8)}
+            </a>
+          ))}
+        </p>
+      </div>
+      <a class={`btn${isFirst ? " main" : ""}`} href={print(whyOf(place, incident))}>
+        Why?<span class="hidden"> {origin.service}</span>
+      </a>
+    </article>
+  );
 }
 
-function failuresOf(place: Place, service: string): string {
-  const sel = printBox({ from: 0, to: LONGEST, shortest: 0, longest: LONGEST, isError: true });
-  return print(go(place, "search", { q: `{ resource.service.name = ${quote(service)} }`, sel }));
+function timeText({ start, end }: Incident, utc: boolean): string {
+  const time: Range = { from: start * 1000, to: (end ?? start) * 1000 };
+  return end === null ? `since ${clock(time.from, utc)}` : period(time, utc);
 }
 
-function things(count: number): string {
-  return count === 1 ? "1 thing changed" : `${count} things changed`;
+/** The figure of the whole service that is nearest to the incident's own, over time. */
+function Trend({ incident, table }: { incident: Incident; table: Table }) {
+  const service = table.services.find(({ name }) => name === incident.origin.service);
+  if (!service) return <span />;
+  const { kind } = incident;
+  const isCount = kind === "traffic" || kind === "missing_calls";
+  const [what, values] =
+    kind === "errors"
+      ? ["Errors", service.errorsOverTime]
+      : isCount
+        ? ["Requests", service.callsOverTime]
+        : ["p95", service.p95OverTime];
+  return (
+    <span title={`${what} of ${service.name}`}>
+      <Line values={values} marked={markedOf(table, incident)} kind={toneOf(incident)} hasGaps={what === "p95"} />
+    </span>
+  );
+}
+
+function Evidence({ title, differences }: { title: string; differences: Difference[] }) {
+  if (differences.length === 0) return null;
+  return (
+    <p class="evidence">
+      <span class="quiet">{title}</span>
+      {differences.slice(0, LISTED).map((difference) => {
+        const { service, selected, others, condition } = difference;
+        const shares = `${percent(selected)} of the affected traces, ${percent(others)} of others`;
+        return (
+          <code key={`${service} ${condition}`} title={`${condition}${service ? ` in ${service}` : ""}: ${shares}`}>
+            {differenceText(difference)}
+          </code>
+        );
+      })}
+    </p>
+  );
 }

@@ -1,110 +1,85 @@
 // Requests, errors and durations of all services over time.
 
+import type { Incident } from "../ask/analysis.ts";
 import { Line } from "../parts/line.tsx";
-import { sum } from "../stats/change.ts";
-import { clock, count, duration, percent, type Range } from "../time.ts";
-import { BINS, type Explained, type Service } from "./data.ts";
+import { count, duration, markText, percent, type Range, timeMarks } from "../time.ts";
+import { markedOf, type Service, type Table } from "./data.ts";
+import { toneOf } from "./incident.ts";
 import { rate } from "./names.ts";
 
-interface ChartsProps {
-  services: Service[];
-  changes: Explained[];
-  within: Range;
-  utc: boolean;
+const MARKS = 5;
+
+/** The seconds of a range that have passed. */
+export function secondsOf({ from, to }: Range): number {
+  return Math.max(1, (Math.min(to, Date.now()) - from) / 1000);
 }
 
-export function Charts({ services, changes, within, utc }: ChartsProps) {
-  const seconds = (within.to - within.from) / 1000;
-  const overTime = (of: (service: Service) => number[]) =>
-    Array.from({ length: BINS }, (_, bin) => services.reduce((sum, service) => sum + of(service)[bin], 0));
-  const calls = overTime(({ callsOverTime }) => callsOverTime);
-  const failed = overTime(({ errorsOverTime }) => errorsOverTime);
-  const shares = calls.map((calls, bin) => (calls > 0 ? failed[bin] / calls : 0));
-  const changeOf = (kind: Explained["kind"], service?: string) =>
-    changes.find((change) => change.kind === kind && change.since > 0 && (!service || change.service === service));
-  const cutOf = (change?: Explained) =>
-    change && Math.round(((change.since - within.from) / (within.to - within.from)) * BINS);
-  const [first] = services;
-  const [failing, slower] = [changeOf("errors"), changeOf("slower", first.name)];
-  const cut = cutOf(failing);
-  const share = (from?: number, to?: number) =>
-    percent(sum(failed.slice(from, to)) / Math.max(1, sum(calls.slice(from, to))));
+export function Charts({ table, incidents, utc }: { table: Table; incidents: Incident[]; utc: boolean }) {
+  const { services, grid, stepMs } = table;
+  const sum = (of: (service: Service) => number) => services.reduce((sum, service) => sum + of(service), 0);
+  const calls = services[0].callsOverTime.map((_, at) => sum(({ callsOverTime }) => callsOverTime[at]));
+  const shares = calls.map((calls, at) => sum(({ errorsOverTime }) => errorsOverTime[at]) / Math.max(1, calls));
+  const requests = sum(({ calls }) => calls);
+  const failing = incidents.find(({ kind }) => kind === "errors");
+  const slower = incidents.find(({ kind }) => kind === "latency" || kind === "repeated_calls");
+  const slow = services.find(({ name }) => name === slower?.origin.service) ?? services[0];
+  const marks = timeMarks(grid, MARKS, utc);
+  const chart = (title: string, value: string, note: string, line: ChartLine) => {
+    const { values, show, incident, hasGaps } = line;
+    const most = Math.max(...values);
+    // A value stands in the middle of its step.
+    const paddingInline = `${50 / values.length}%`;
+    return (
+      <div class="chart">
+        <p>
+          {title} <b>{value}</b> <span class="quiet">{note}</span>
+        </p>
+        <div class="plot-area" style={{ paddingInline }}>
+          <span class="quiet">{most > 0 && show(most)}</span>
+          <Line
+            values={values}
+            marked={incident && markedOf(table, incident)}
+            kind={incident && toneOf(incident)}
+            label={`${title} over time, at most ${show(most)}`}
+            hasGaps={hasGaps}
+          />
+        </div>
+        <p class="times quiet">
+          {marks.map((mark) => (
+            <span key={mark} style={{ "--at": `${(100 * (mark - grid.from)) / (grid.to - grid.from)}%` }}>
+              {markText(mark, marks, utc)}
+            </span>
+          ))}
+        </p>
+      </div>
+    );
+  };
+  const receivers = services.length === 1 ? "to 1 service" : `to ${count(services.length)} services`;
   return (
     <section class="card charts" aria-label="All services">
-      <Chart
-        title="Requests"
-        value={rate(sum(calls) / seconds)}
-        note={`to ${count(services.length)} services`}
-        values={calls.map((calls) => calls / (seconds / BINS))}
-        show={rate}
-        within={within}
-        utc={utc}
-      />
-      <Chart
-        title="Errors"
-        value={share(cut)}
-        note={failing ? `of all requests since ${clock(failing.since, utc)}, were ${share(0, cut)}` : "of all requests"}
-        values={shares}
-        show={percent}
-        cut={cut}
-        kind="errors"
-        within={within}
-        utc={utc}
-      />
-      <Chart
-        title={`Duration of ${first.name || "(no service)"}`}
-        value={`p95 ${duration(slower?.after ?? first.p95)}`}
-        // A change belongs to one operation, while the line shows the whole service.
-        note={slower ? `since ${clock(slower.since, utc)} in ${slower.name}` : "over the whole time"}
-        values={first.p95OverTime}
-        hasGaps
-        show={duration}
-        cut={cutOf(slower)}
-        within={within}
-        utc={utc}
-      />
+      {chart("Requests", rate(requests / secondsOf(table.range)), receivers, {
+        values: calls.map((calls) => (1000 * calls) / stepMs),
+        show: rate,
+      })}
+      {chart("Errors", percent(sum(({ errors }) => errors) / requests), "of all requests", {
+        values: shares,
+        show: percent,
+        incident: failing,
+      })}
+      {chart("Duration", `p95 ${duration(slow.p95)}`, `of ${slow.name || "(no service)"}`, {
+        values: slow.p95OverTime,
+        show: duration,
+        incident: slower,
+        hasGaps: true,
+      })}
     </section>
   );
 }
 
-interface ChartProps {
-  title: string;
-  value: string;
-  note: string;
+interface ChartLine {
   values: number[];
   show: (value: number) => string;
-  cut?: number;
-  kind?: "slower" | "errors";
-  within: Range;
-  utc: boolean;
+  /** The line is coloured for the time of this incident. */
+  incident?: Incident;
   hasGaps?: boolean;
-}
-
-function Chart({ title, value, note, values, show, cut, kind, within, utc, hasGaps }: ChartProps) {
-  const most = Math.max(...values);
-  /** Where the change is, as a share of the width. */
-  const at = cut === undefined ? 0 : cut / (values.length - 1);
-  return (
-    <div class="chart">
-      <p title={note}>
-        {title} <b>{value}</b> <span class="quiet">{note}</span>
-      </p>
-      <div class="plot-area">
-        <span class="quiet">{most > 0 && show(most)}</span>
-        {at > 0 && at < 1 && <i class="cut" style={{ left: `${100 * at}%` }} />}
-        <Line
-          values={values}
-          cut={cut}
-          kind={kind}
-          label={`${title} over time, at most ${show(most)}`}
-          hasGaps={hasGaps}
-        />
-      </div>
-      <p class="axis quiet">
-        {[0, 0.25, 0.5, 0.75, 1].map((share) => (
-          <span key={share}>{clock(within.from + share * (within.to - within.from), utc)}</span>
-        ))}
-      </p>
-    </div>
-  );
 }

@@ -1,381 +1,180 @@
-// The questions of the first page: how many requests services answer and how fast, what changed, and
-// where the time goes. A request is a span that enters a service: a root, or a call from another service.
+// The questions of the first page. Their cost does not grow with the number of spans: rollups answer the table and
+// the charts, the server bounds its analysis, and the lists read at most `READ_MAX` spans.
 
-import { problemText, type Row, sql } from "../ask/api.ts";
-import { text, time, within } from "../ask/sql.ts";
-import { areSlower, type Change, changes, failing, type Operation, type Requests } from "../stats/change.ts";
-import type { Range } from "../time.ts";
-import { isVague } from "./names.ts";
+import { type Changes, changes, type Incident } from "../ask/analysis.ts";
+import { problemText, type QueryName, sql } from "../ask/api.ts";
+import { time } from "../ask/sql.ts";
+import { oneOf } from "../ask/traceql.ts";
+import { latestPart, MINUTE_MS, series, volume } from "../ask/volume.ts";
+import { type Range, stepOf, wholeSteps } from "../time.ts";
+import { critical, errors, type Failure, type SlowTrace, slowest } from "./lists.ts";
 
-/** Points of each line. */
-export const BINS = 60;
-/** Parts in which changes are looked for. */
-const PARTS = 24;
-/** Operations with most time; the others are too rare or too quick to matter. */
-const OPERATIONS = 300;
-const LISTED = 8;
+/** The most points of a line. */
+const POINTS = 60;
+/** Up to this number, the spans of the time range are read one by one. */
+const READ_MAX = 3_000_000;
+/** With more services that have no request, all spans count as requests. */
+const NAMED_MAX = 500;
+
+const SERVICE = `"resource.service.name"`;
+const BY = "by (resource.service.name)";
+/** Rollups know the kind of a span and whether it is a root, but not whether another service has called it. */
+const REQUEST = "kind = server || kind = consumer || nestedSetParent < 0";
 
 export interface Service {
   name: string;
   calls: number;
   errors: number;
+  /** Nanoseconds. */
   p50: number;
   p95: number;
   p99: number;
-  /** Per bin. */
+  /** Per step. */
   callsOverTime: number[];
   errorsOverTime: number[];
   p95OverTime: number[];
 }
 
-function entries({ from, to }: Range): string {
-  return `spans WHERE is_entry AND start_time >= ${time(from)} AND start_time < ${time(to)}`;
+/** How the requests are counted. */
+export interface Plan {
+  /** The filter for requests. */
+  requests: string;
+  /** The time of the totals. */
+  range: Range;
+  /** The whole steps of the lines. */
+  grid: Range;
+  stepMs: number;
+  /** If false, percentiles are estimated from buckets by powers of two. */
+  isExact: boolean;
 }
 
-/** The number of the part of the range in which a span starts. */
-function part(range: Range, parts: number): string {
-  const ms = Math.max(1, Math.ceil((range.to - range.from) / parts));
-  return `date_bin(INTERVAL '${ms} milliseconds', start_time, ${time(range.from)})`;
+export interface Table extends Plan {
+  services: Service[];
 }
 
-function partOf(range: Range, parts: number, start: unknown): number {
-  const ms = Math.max(1, Math.ceil((range.to - range.from) / parts));
-  return Math.min(parts - 1, Math.max(0, Math.round((Number(start) - range.from) / ms)));
+/** `unmarked` are the services without a span that looks like a request. All of their spans count. */
+export function planOf(shown: Range, spans: number, unmarked: string[], now: number): Plan {
+  const isExact = spans <= READ_MAX;
+  const named = unmarked.length > 0 ? ` || resource.service.name =~ ${oneOf(unmarked)}` : "";
+  // Rollups answer only for whole minutes.
+  const range = isExact ? shown : wholeSteps(shown, MINUTE_MS);
+  const stepMs = Math.max(stepOf(range, POINTS) * 1000, isExact ? 0 : MINUTE_MS);
+  const { from, to } = wholeSteps(range, stepMs);
+  // A step that is still filling would look like a drop.
+  const grid = { from, to: Math.min(to, Math.max(from + stepMs, now - (now % stepMs))) };
+  return { requests: unmarked.length > NAMED_MAX ? "{ }" : `{ ${REQUEST}${named} }`, range, grid, stepMs, isExact };
 }
 
-const quantile = (share: number) => `approx_percentile_cont(duration_nanos, ${share})`;
-const ERRORS = "count(*) FILTER (WHERE status = 'error') AS errors";
-const SERVICE = `coalesce("resource.service.name", '') AS service`;
-
-const SKETCH = "percentile_sketch(duration_nanos)";
-
-/** The columns `p50`, `p95` and `p99` of a sketch. */
-function percentiles(sketch: string): string {
-  return [50, 95, 99].map((percent) => `sketch_percentile(${sketch}, ${percent / 100}) AS p${percent}`).join(", ");
+/** The first and the last step of an incident. */
+export function markedOf({ grid, stepMs }: Plan, { start, end }: Incident): [number, number] {
+  const step = (seconds: number) => Math.max(0, Math.floor((seconds * 1000 - grid.from) / stepMs));
+  return [step(start), step(end ?? grid.to / 1000)];
 }
 
-/** Requests, errors and durations by service, for the reader to copy. */
-export function totalsStatement(range: Range): string {
-  return `SELECT ${SERVICE}, count(*) AS calls, ${ERRORS},
-  ${percentiles(SKETCH)} FROM ${entries(range)} GROUP BY 1`;
+/** Requests, errors and percentiles by service: of the whole time, or per step. */
+export function servicesStatement({ requests, range, grid, stepMs, isExact }: Plan, perStep = false): string {
+  const table = (query: string) => (perStep ? series(query, grid, stepMs) : series(query, range));
+  const keys = `coalesce(${SERVICE}, '') AS service${perStep ? ", time" : ""}`;
+  const shares = perStep ? [95] : [50, 95, 99];
+  const quantiles = `quantile_over_time(duration, ${shares.map((share) => share / 100).join(", ")})`;
+  return `SELECT * FROM (
+  SELECT ${keys}, sum(value) AS calls, sum(CASE WHEN status = 'error' THEN value ELSE 0 END) AS errors
+  FROM ${table(`${requests} | count_over_time() by (resource.service.name, status)`)}
+  WHERE value > 0 GROUP BY ALL
+) counts LEFT JOIN (
+  SELECT ${keys}, ${shares.map((share) => `max(CASE WHEN p = ${share / 100} THEN value END) * 1e9 AS p${share}_nanos`).join(", ")}
+  FROM ${table(`${requests} | ${quantiles} ${BY}${isExact ? " with (exact=true)" : ""}`)}
+  GROUP BY ALL
+) durations USING (service${perStep ? ", time" : ""})`;
 }
 
-/** Returns the services. Under `name`, the server can be asked for the cost of the statement while it runs. */
-async function services(range: Range, signal: AbortSignal, name?: string): Promise<Service[]> {
-  // The spans are read once: the row of a service, which has no bin, is added up from its bins.
-  const rows = await sql(
-    `SELECT service, bin, sum(calls) AS calls, sum(errors) AS errors, ${percentiles("percentile_sketch(sketch)")}
-FROM (SELECT ${SERVICE}, ${part(range, BINS)} AS bin, count(*) AS calls, ${ERRORS}, ${SKETCH} AS sketch FROM ${entries(range)} GROUP BY 1, 2)
-GROUP BY service, ROLLUP (bin)`,
-    signal,
-    name,
-  );
-  const totals = rows.filter(({ bin }) => bin === null);
-  const zeros = () => new Array<number>(BINS).fill(0);
+async function services(plan: Plan, signal: AbortSignal, name: QueryName): Promise<Service[]> {
+  const [totals, steps] = await Promise.all([
+    sql(servicesStatement(plan), signal, name),
+    sql(servicesStatement(plan, true), signal),
+  ]);
+  const zeros = () => new Array<number>((plan.grid.to - plan.grid.from) / plan.stepMs).fill(0);
   const all = totals.map(
     (row): Service => ({
       name: String(row.service),
       calls: Number(row.calls),
       errors: Number(row.errors),
-      p50: Number(row.p50 ?? 0),
-      p95: Number(row.p95 ?? 0),
-      p99: Number(row.p99 ?? 0),
+      p50: Number(row.p50_nanos),
+      p95: Number(row.p95_nanos),
+      p99: Number(row.p99_nanos),
       callsOverTime: zeros(),
       errorsOverTime: zeros(),
       p95OverTime: zeros(),
     }),
   );
   const byName = new Map(all.map((service) => [service.name, service]));
-  for (const row of rows) {
+  for (const row of steps) {
     const service = byName.get(String(row.service));
-    const at = partOf(range, BINS, row.bin);
-    if (!service || row.bin === null) continue;
-    service.callsOverTime[at] += Number(row.calls);
-    service.errorsOverTime[at] += Number(row.errors);
-    service.p95OverTime[at] = Number(row.p95 ?? 0);
+    // A sample has the time of its step's end, so the first one lies before the grid.
+    const at = Math.round((Number(row.time) - plan.grid.from) / plan.stepMs) - 1;
+    if (!service || at < 0) continue;
+    service.callsOverTime[at] = Number(row.calls);
+    service.errorsOverTime[at] = Number(row.errors);
+    service.p95OverTime[at] = Number(row.p95_nanos);
   }
-  return all.sort((a, b) => b.calls * b.p50 - a.calls * a.p50);
+  return all.sort((a, b) => b.calls * b.p50 - a.calls * a.p50 || a.name.localeCompare(b.name));
+}
+
+/** Returns the services that have spans, but no request. Some senders give their spans no kind. */
+async function unmarkedServices(range: Range, signal: AbortSignal): Promise<string[]> {
+  const of = (filter: string) =>
+    `SELECT ${SERVICE} AS service FROM ${series(`{ ${filter} } | count_over_time() ${BY}`, wholeSteps(range, MINUTE_MS))}
+     WHERE value > 0 AND ${SERVICE} IS NOT NULL`;
+  const rows = await sql(`${of("")} EXCEPT ${of(REQUEST)} ORDER BY 1 LIMIT ${NAMED_MAX + 1}`, signal);
+  return rows.map(({ service }) => String(service));
 }
 
 /** The answers of the first page, as far as they are there. */
 export interface Overview {
-  services?: Service[];
-  /** The time range of the services. */
-  within?: Range;
-  /** The part of the asked range that has requests, if this is only a small part. Then only this part is shown. */
-  part?: Range | null;
+  table?: Table;
   /** If there are no services, the end of the latest span in Unix milliseconds, or null if there is none at all. */
   latest?: number | null;
   problem?: string;
-  changes?: Explained[];
+  changes?: Changes;
   changesProblem?: string;
+  /** The time of `paths`, `slow` and `failed`, if it is only a part of the table's time. */
+  part?: Range;
   /** The share that each service has of all critical paths. */
   paths?: Map<string, number>;
   slow?: SlowTrace[];
-  /** Error messages by service, the most frequent first. */
-  failed?: Row[];
+  failed?: Failure[];
 }
 
-/** If requests fill less than this part of the time, the page shows that part alone. */
-const SPARSE = 1 / 3;
-/** If requests fill less than this part of the time, changes are looked for again, in that part alone. */
-const FULL = 0.9;
-
 /**
- * Asks for all that the first page shows, and passes on each answer when it comes. All questions are asked at the
- * start, so that the server also works while the browser draws. They are sent in this order, four at a time. Under
- * `name`, the server can be asked for the cost of the first statement while it runs.
+ * Asks for all that the first page shows, and passes on each answer when it comes. Under `name`, the server can be
+ * asked for the cost of the table. With `isWhole`, the page does not zoom to the minutes that have spans.
  */
-export async function askAll(asked: Range, signal: AbortSignal, name: string, show: (part: Overview) => void) {
-  // Without these answers, their parts of the page stay empty.
-  const ignore = () => {};
-  const asking = services(asked, signal, name);
-  const early = changed(asked, signal);
-  early.catch(ignore);
-  critical(asked, signal).then((paths) => show({ paths }), ignore);
-  slowest(asked, signal).then((slow) => show({ slow }), ignore);
-  errors(asked, signal).then((failed) => show({ failed }), ignore);
-  const all = await asking;
-  if (all.length === 0) {
-    show({ services: all, latest: await latest(signal), problem: "" });
-    return;
-  }
-  // A new server has seen some minutes of the hour: changes are looked for there, and lines show them.
-  const busy = filled(all, asked);
-  const share = (busy.to - busy.from) / (asked.to - asked.from);
-  const isSparse = share < SPARSE;
-  const within = isSparse ? busy : asked;
-  const near = isSparse ? services(busy, signal) : all;
-  (share < FULL ? changed(busy, signal) : early).then(
+export async function askAll(
+  asked: Range,
+  isWhole: boolean,
+  signal: AbortSignal,
+  name: QueryName,
+  show: (part: Overview) => void,
+) {
+  const counting = Promise.all([volume(asked, signal), unmarkedServices(asked, signal)]);
+  changes(asked, signal).then(
     (changes) => show({ changes, changesProblem: "" }),
     (error) => show({ changesProblem: problemText(error) }),
   );
-  show({ services: await near, within, part: isSparse ? busy : null, latest: undefined, problem: "" });
-}
-
-/** The part of the range that has requests: of an hour, a new server may have seen some minutes. */
-function filled(services: Service[], range: Range): Range {
-  const hasCalls = (bin: number) => services.some(({ callsOverTime }) => callsOverTime[bin] > 0);
-  const bins = Array.from({ length: BINS }, (_, bin) => bin).filter(hasCalls);
-  const ms = Math.ceil((range.to - range.from) / BINS);
-  if (bins.length === 0) return range;
-  return {
-    from: range.from + bins[0] * ms,
-    to: Math.min(range.to, range.from + (bins[bins.length - 1] + 1) * ms),
-  };
-}
-
-/**
- * Returns services whose errors rise although no single operation has enough calls to show it. If no error rises
- * anywhere else, looks at all services together. The changes have no operation name.
- */
-function failingServices(operations: Operation[], found: Change[]): Change[] {
-  const together = (service: string, all: Operation[]): Operation => {
-    const sums = (of: (operation: Operation) => number[]) =>
-      all[0].calls.map((_, part) => all.reduce((sum, operation) => sum + of(operation)[part], 0));
-    const [calls, errors] = [sums(({ calls }) => calls), sums(({ errors }) => errors)];
-    return { service, name: "", calls, errors, p95: [], time: [] };
-  };
-  const known = found.filter(({ kind }) => kind === "errors");
-  const names = [...new Set(operations.map(({ service }) => service))];
-  const rest = names.filter((name) => !known.some(({ service }) => service === name));
-  const more = rest.flatMap(
-    (name) =>
-      failing(
-        together(
-          name,
-          operations.filter(({ service }) => service === name),
-        ),
-      ) ?? [],
-  );
-  if (known.length + more.length > 0 || operations.length === 0) return more;
-  return [failing(together("", operations)) ?? []].flat();
-}
-
-/** Takes slower operations and failing ones in turns, so that neither kind hides the other. */
-function inTurns(changes: Change[]): Change[] {
-  const [slower, errors] = (["slower", "errors"] as const).map((kind) => changes.filter((one) => one.kind === kind));
-  const pairs = Array.from({ length: Math.max(slower.length, errors.length) }, (_, at) => [slower[at], errors[at]]);
-  return pairs.flat().filter((change) => change !== undefined);
-}
-
-/** Exact figures of a change, and what its search selects. */
-export interface Explained extends Change {
-  /** Unix milliseconds. */
-  since: number;
-  /** The search selects requests that take at least this long, in nanoseconds. 0 for errors. */
-  slowFrom: number;
-  slowest: number;
-  /** The 95th percentile, or the number of errors, in each part of the time range. */
-  line: number[];
-}
-
-async function changed(range: Range, signal: AbortSignal): Promise<Explained[]> {
-  const rows = await sql(
-    `WITH parts AS (SELECT ${SERVICE}, name, ${part(range, PARTS)} AS part, count(*) AS calls, ${ERRORS}, ${quantile(0.95)} AS p95,
-       sum(duration_nanos) AS time FROM ${entries(range)} GROUP BY 1, 2, 3),
-     sums AS (SELECT *, sum(time) OVER (PARTITION BY service, name) AS total FROM parts),
-     ranks AS (SELECT *, dense_rank() OVER (ORDER BY total DESC, service, name) AS place FROM sums)
-     SELECT service, name, part, calls, errors, p95, time FROM ranks WHERE place <= ${OPERATIONS}`,
-    signal,
-  );
-  const operations = new Map<string, Operation>();
-  for (const row of rows) {
-    const [service, name] = [String(row.service), String(row.name)];
-    const key = JSON.stringify([service, name]);
-    const zeros = () => new Array<number>(PARTS).fill(0);
-    const operation = operations.get(key) ?? {
-      service,
-      name,
-      calls: zeros(),
-      errors: zeros(),
-      p95: zeros(),
-      time: zeros(),
-    };
-    operations.set(key, operation);
-    const at = partOf(range, PARTS, row.part);
-    operation.calls[at] += Number(row.calls);
-    operation.errors[at] += Number(row.errors);
-    operation.p95[at] = Number(row.p95 ?? 0);
-    operation.time[at] += Number(row.time ?? 0);
+  const [counted, unmarked] = await counting;
+  const plan = planOf(isWhole ? asked : counted.shown, counted.spans, unmarked, Date.now());
+  const asking = counted.spans > 0 ? services(plan, signal, name) : [];
+  const part = latestPart(counted, READ_MAX);
+  if (counted.spans > 0) {
+    // Without these answers, their parts of the page stay empty.
+    const ignore = () => {};
+    critical(part, signal).then((paths) => show({ paths }), ignore);
+    slowest(part, signal).then((slow) => show({ slow }), ignore);
+    errors(part, signal).then((failed) => show({ failed }), ignore);
   }
-  const all = [...operations.values()];
-  const ofOperations = changes(all);
-  const found = inTurns([...ofOperations, ...failingServices(all, ofOperations)]);
-  return explained(found.slice(0, CHANGES_MAX), operations, range, signal);
-}
-
-/** The most changes that are examined. If there are more, they probably have a common cause. */
-const CHANGES_MAX = 12;
-
-/**
- * Adds exact figures of the time before and after each change, with one statement for all. Leaves out operations that
- * are not slower for sure.
- */
-async function explained(
-  found: Change[],
-  operations: Map<string, Operation>,
-  range: Range,
-  signal: AbortSignal,
-): Promise<Explained[]> {
-  const sinceOf = ({ cut }: Change) => range.from + cut * Math.ceil((range.to - range.from) / PARTS);
-  // An empty name stands for spans without one. Named services can be looked up without reading all spans.
-  const conditionOf = ({ service, name }: Change) =>
-    `${service ? `"resource.service.name"` : `coalesce("resource.service.name", '')`} = ${text(service)} AND name = ${text(name)}`;
-  const slower = found.filter(({ kind }) => kind === "slower");
-  const byChange = (wanted: (change: Change) => string) =>
-    `CASE ${slower.map((change) => `WHEN ${conditionOf(change)} THEN ${wanted(change)}`).join(" ")} END`;
-  // Requests are slow if they take longer than the middle between the usual p95 before and after.
-  const limitOf = ({ before, after }: Change) => String(Math.round(Math.sqrt(before * after)));
-  const rows =
-    slower.length === 0
-      ? []
-      : await sql(
-          `SELECT ${SERVICE}, name, ${byChange((change) => `start_time >= ${time(sinceOf(change))}`)} AS later,
-             ${quantile(0.95)} AS p95, ${quantile(0.99)} AS p99, max(duration_nanos) AS slowest, count(*) AS calls,
-             count(*) FILTER (WHERE duration_nanos > ${byChange(limitOf)}) AS slow
-           FROM ${entries(range)} AND (${slower.map((change) => `(${conditionOf(change)})`).join(" OR ")}) GROUP BY 1, 2, 3`,
-          signal,
-        );
-  const requests = (row: Row): Requests => ({
-    calls: Number(row.calls),
-    slow: Number(row.slow),
-    p95: Number(row.p95 ?? 0),
-  });
-  return found.flatMap((change) => {
-    const since = sinceOf(change);
-    const ofErrors = (change: Change): Explained => {
-      return { ...change, since: sinceOf(change), slowFrom: 0, slowest: 0, line: lineOf(change, operations) };
-    };
-    if (change.kind === "errors") return [ofErrors(change)];
-    const own = rows.filter(({ service, name }) => service === change.service && name === change.name);
-    const [earlier, later] = ["false", "true"].map((side) => own.find((row) => String(row.later) === side));
-    const operation = operations.get(JSON.stringify([change.service, change.name]));
-    if (!earlier || !later || !areSlower(requests(earlier), requests(later))) {
-      // Errors were not looked for, as the operation seemed to be slower.
-      const errors = operation && failing(operation);
-      return errors ? [ofErrors(errors)] : [];
-    }
-    const [before, after] = [earlier, later].map((row) => Number(row.p95 ?? 0));
-    return [
-      {
-        ...change,
-        before,
-        after,
-        since,
-        // If some requests were slow before too, the p99 lies among them. Then select from the middle on.
-        slowFrom: Math.floor(Math.min(Number(earlier.p99 ?? 0), Math.sqrt(before * after))),
-        slowest: Number(later.slowest ?? 0),
-        line: operation?.p95 ?? [],
-      },
-    ];
-  });
-}
-
-/** The errors of an operation, a service, or of all, in each part. */
-function lineOf({ service, name }: Change, operations: Map<string, Operation>): number[] {
-  const own = [...operations.values()].filter(
-    (operation) => (!service || operation.service === service) && (!name || operation.name === name),
-  );
-  return Array.from({ length: PARTS }, (_, part) => own.reduce((sum, { errors }) => sum + errors[part], 0));
-}
-
-/** Returns the share that each service has of all critical paths. */
-async function critical(range: Range, signal: AbortSignal): Promise<Map<string, number>> {
-  const rows = await sql(
-    `SELECT ${SERVICE}, sum(critical_path_nanos) AS nanos FROM critical_path(NULL, ${within(range)}) GROUP BY 1`,
-    signal,
-  );
-  const all = rows.reduce((sum, row) => sum + Number(row.nanos), 0);
-  return new Map(rows.map((row) => [String(row.service), Number(row.nanos) / Math.max(1, all)]));
-}
-
-export interface SlowTrace {
-  id: string;
-  /** Unix milliseconds. */
-  start: number;
-  nanos: number;
-  service: string;
-  name: string;
-}
-
-async function slowest({ from, to }: Range, signal: AbortSignal): Promise<SlowTrace[]> {
-  const rows = await sql(
-    `SELECT trace_id, root_service_name, root_name, start_time, duration_nanos FROM traces
-     WHERE start_time >= ${time(from)} AND start_time < ${time(to)} ORDER BY duration_nanos DESC LIMIT ${LISTED}`,
-    signal,
-  );
-  const traces = rows.map((row): SlowTrace => {
-    return {
-      id: String(row.trace_id),
-      start: Number(row.start_time),
-      nanos: Number(row.duration_nanos),
-      service: String(row.root_service_name ?? ""),
-      name: String(row.root_name ?? ""),
-    };
-  });
-  const vague = traces.filter(({ name }) => isVague(name));
-  if (vague.length === 0) return traces;
-  // Name such a trace after the first request in it whose name says something.
-  const within = await sql(
-    `SELECT trace_id, ${SERVICE}, name FROM spans WHERE trace_id IN (${vague.map(({ id }) => text(id)).join(", ")})
-       AND is_entry AND parent_span_id IS NOT NULL ORDER BY start_time LIMIT 1000`,
-    signal,
-  );
-  for (const trace of vague) {
-    const first = within.find((row) => row.trace_id === trace.id && !isVague(String(row.name)));
-    if (first) Object.assign(trace, { service: String(first.service), name: String(first.name) });
-  }
-  return traces;
-}
-
-function errors({ from, to }: Range, signal: AbortSignal): Promise<Row[]> {
-  return sql(
-    `SELECT ${SERVICE}, coalesce(status_message, '') AS message, count(*) AS spans FROM spans
-     WHERE status = 'error' AND start_time >= ${time(from)} AND start_time < ${time(to)}
-     GROUP BY 1, 2 ORDER BY 3 DESC LIMIT ${LISTED}`,
-    signal,
-  );
+  const table = { ...plan, services: await asking };
+  const newest = table.services.length === 0 ? await latest(signal) : undefined;
+  show({ table, part: plan.isExact ? undefined : part, latest: newest, problem: "" });
 }
 
 /** The trace that came first; undefined if there is none. */

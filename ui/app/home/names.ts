@@ -2,12 +2,6 @@
 
 import { count } from "../time.ts";
 
-/** The end of a long path says more than its middle. */
-export function shortened(name: string, most = 44): string {
-  const head = Math.floor(most / 4);
-  return name.length > most ? `${name.slice(0, head)}…${name.slice(head + 1 - most)}` : name;
-}
-
 /** Whether many different requests have this name, as gateways give it: `/*`, `GET`, `HTTP POST`. */
 export function isVague(name: string): boolean {
   return /^(\/?\*+|\/|(HTTP )?(GET|POST|PUT|PATCH|DELETE|HEAD|OPTIONS)( \/?\**)?|)$/i.test(name);

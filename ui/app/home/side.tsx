@@ -1,37 +1,38 @@
 // Beside the services: the slowest traces, what errors say, and questions to begin with.
 
 import type { ComponentChildren } from "preact";
-import type { Row } from "../ask/api.ts";
 import { quote } from "../ask/traceql.ts";
+import { Name } from "../parts/name.tsx";
 import { usePlace } from "../place.ts";
 import { settings } from "../settings.ts";
 import { clock, count, duration } from "../time.ts";
 import { go, print } from "../url.ts";
-import type { SlowTrace } from "./data.ts";
-import { plainMessage, shortened } from "./names.ts";
+import type { Failure, SlowTrace } from "./lists.ts";
+import { plainMessage } from "./names.ts";
 
-function Side({ title, children }: { title: string; children: ComponentChildren }) {
+/** `time` names the time of a list if that is only a part of the page's time. */
+function Side({ title, time, children }: { title: string; time?: string; children: ComponentChildren }) {
   return (
     <section class="card side">
-      <h2>{title}</h2>
+      <h2>
+        {title} <span class="quiet">{time}</span>
+      </h2>
       {children}
     </section>
   );
 }
 
-export function Slowest({ traces, utc }: { traces: SlowTrace[]; utc: boolean }) {
+export function Slowest({ traces, time, utc }: { traces: SlowTrace[]; time?: string; utc: boolean }) {
   const place = usePlace();
-  const longest = Math.max(...traces.map(({ nanos }) => nanos), 1);
   return (
-    <Side title="Slowest traces">
+    <Side title="Slowest traces" time={time}>
       <ul>
         {traces.map(({ id, start, nanos, service, name }) => (
           <li key={id}>
-            <a href={print(go(place, "trace", {}, id))} title={`${service} ${name}`}>
-              <span class="soft">{clock(start, utc)}</span>
-              <span class="what two-lines">{shortened(name || service || "(no name)")}</span>
-              <span class="bar" aria-hidden="true">
-                <i style={{ width: `${(100 * nanos) / longest}%` }} />
+            <a href={print(go(place, "trace", {}, id))} title={`${service}, ${clock(start, utc, true)}`}>
+              <span class="soft">{clock(start, utc).slice(-5)}</span>
+              <span class="what">
+                <Name text={name || service || "(no name)"} />
               </span>
               <b>{duration(nanos)}</b>
             </a>
@@ -42,27 +43,35 @@ export function Slowest({ traces, utc }: { traces: SlowTrace[]; utc: boolean }) 
   );
 }
 
-export function Errors({ rows }: { rows: Row[] }) {
+/** The search for the spans of a row of errors. */
+export function failureQuery({ service, message, code }: Failure): string {
+  const terms = ["status = error", `resource.service.name = ${quote(service)}`];
+  if (message) terms.push(`statusMessage = ${quote(message)}`);
+  if (code) {
+    const term = (value: string) => `span.${code.key} = ${value}`;
+    const asText = term(quote(code.value));
+    // Some senders have their codes as numbers, others as text.
+    terms.push(/^\d+$/.test(code.value) ? `(${term(code.value)} || ${asText})` : asText);
+  }
+  return `{ ${terms.join(" && ")} }`;
+}
+
+export function Errors({ rows, time }: { rows?: Failure[]; time?: string }) {
   const place = usePlace();
-  const queryOf = (service: string, message: string) => {
-    const words = message ? ` && statusMessage = ${quote(message)}` : "";
-    return `{ status = error && resource.service.name = ${quote(service)}${words} }`;
-  };
   return (
-    <Side title="Errors">
-      {rows.length === 0 && <p class="quiet">None in this time.</p>}
+    <Side title="Errors" time={time}>
+      {rows?.length === 0 && <p class="quiet">None in this time.</p>}
       <ul>
-        {rows.map(({ service, message, spans }) => (
-          <li key={`${service} ${message}`}>
-            <a
-              href={print(go(place, "search", { q: queryOf(String(service), String(message)) }))}
-              title={String(message).slice(0, 2000)}
-            >
+        {rows?.map((row) => (
+          <li key={failureQuery(row)}>
+            <a href={print(go(place, "search", { q: failureQuery(row) }))} title={row.message.slice(0, 2000)}>
               <span class="what three-lines">
-                <b>{service}</b>{" "}
-                <span class="soft">{plainMessage(String(message)).slice(0, 300) || "without a message"}</span>
+                <b>{row.service}</b>{" "}
+                <span class="soft">
+                  {(plainMessage(row.message) || row.code?.text || "without a message").slice(0, 300)}
+                </span>
               </span>
-              <span>{count(Number(spans))}</span>
+              <span>{count(row.spans)}</span>
             </a>
           </li>
         ))}

@@ -1,27 +1,36 @@
-// All services in a table, those that changed first.
+// All services in a table, the origins of incidents first.
 
+import type { Incident } from "../ask/analysis.ts";
 import { quote } from "../ask/traceql.ts";
 import { Line } from "../parts/line.tsx";
+import { Name } from "../parts/name.tsx";
 import { type Column, Table } from "../parts/table.tsx";
 import { usePlace } from "../place.ts";
-import { duration, mark, percent, type Range } from "../time.ts";
+import { duration, mark, percent } from "../time.ts";
 import { go, print } from "../url.ts";
-import { BINS, type Explained, type Service } from "./data.ts";
+import { secondsOf } from "./charts.tsx";
+import { type Table as Figures, markedOf, type Service } from "./data.ts";
 import { number, rateUnit } from "./names.ts";
 
 /** Rows before the reader asks for more. */
 const SHOWN = 60;
 
+const REQUESTS = "Server spans, consumer spans and roots. Of a service that has none of these, all spans.";
+
 interface ServicesProps {
-  services: Service[];
-  changes: Explained[];
+  table: Figures;
+  incidents: Incident[];
   paths?: Map<string, number>;
-  within: Range;
 }
 
-export function Services({ services, changes, paths, within }: ServicesProps) {
+export function Services({ table, incidents, paths }: ServicesProps) {
   const place = usePlace();
-  const seconds = (within.to - within.from) / 1000;
+  const rank = ({ name }: Service) => {
+    const at = incidents.findIndex(({ origin }) => origin.service === name);
+    return at < 0 ? incidents.length : at;
+  };
+  const services = [...table.services].sort((a, b) => rank(a) - rank(b));
+  const seconds = secondsOf(table.range);
   const known = services.flatMap(({ p50, p99 }) => [p50, p99]).filter((nanos) => nanos > 0);
   const [low, high] = [Math.min(...known) / 1.3, Math.max(...known) * 1.3];
   const x = (nanos: number) => (100 * Math.log(Math.max(nanos, low) / low)) / Math.log(high / low);
@@ -29,25 +38,16 @@ export function Services({ services, changes, paths, within }: ServicesProps) {
   const powers = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11].filter((nanos) => nanos > low && nanos < high);
   const shownPowers = powers.filter((_, at) => powers.length <= 4 || at % 2 === 0);
   const widest = Math.max(...(paths?.values() ?? []), 0.01);
-  const changeOf = ({ name }: Service, kind: Explained["kind"]) =>
-    changes.find((change) => change.service === name && change.kind === kind);
-  /**
-   * Returns the number of the part from which on a service has more errors, or the number of parts if its errors did
-   * not rise.
-   */
-  const cutOf = (service: Service) => {
-    // The time of the change is known only for the first changes.
-    const since = changeOf(service, "errors")?.since;
-    return since ? Math.round(((since - within.from) / (within.to - within.from)) * BINS) : BINS;
-  };
-  const slower = (service: Service) => (changeOf(service, "slower") ? "slower" : "");
+  const incidentOf = ({ name }: Service, ...kinds: Incident["kind"][]) =>
+    incidents.find(({ origin, kind }) => origin.service === name && kinds.includes(kind));
+  const slower = (service: Service) => (incidentOf(service, "latency", "repeated_calls") ? "slower" : "");
   const quantile = (key: "p50" | "p95" | "p99", kind = ""): Column<Service> => ({
     key,
     name: key,
     isNumber: true,
     kind,
     value: (service) => service[key],
-    cell: (service) => duration(service[key]),
+    cell: (service) => (table.isExact ? "" : "≈ ") + duration(service[key]),
   });
   const columns: Column<Service>[] = [
     {
@@ -56,14 +56,16 @@ export function Services({ services, changes, paths, within }: ServicesProps) {
       value: ({ name }) => name,
       cell: ({ name }) => (
         <a class="cover" href={print(go(place, "search", { q: `{ resource.service.name = ${quote(name)} }` }))}>
-          <b>{name || "(no service)"}</b>
+          <b>
+            <Name text={name || "(no service)"} />
+          </b>
         </a>
       ),
     },
     { key: "over time", name: "", kind: "spark calls", cell: ({ callsOverTime }) => <Line values={callsOverTime} /> },
     {
       key: "requests",
-      name: `Requests/${unit}`,
+      name: <span title={REQUESTS}>Requests/{unit}</span>,
       isNumber: true,
       kind: "minor",
       value: ({ calls }) => calls,
@@ -73,7 +75,10 @@ export function Services({ services, changes, paths, within }: ServicesProps) {
       key: "errors over time",
       name: "",
       kind: "spark",
-      cell: (service) => <Line values={service.errorsOverTime} cut={cutOf(service)} kind="errors" />,
+      cell: (service) => {
+        const incident = incidentOf(service, "errors");
+        return <Line values={service.errorsOverTime} marked={incident && markedOf(table, incident)} kind="errors" />;
+      },
     },
     {
       key: "errors",
@@ -81,7 +86,7 @@ export function Services({ services, changes, paths, within }: ServicesProps) {
       isNumber: true,
       value: ({ errors, calls }) => errors / Math.max(1, calls),
       cell: ({ errors, calls }) => percent(errors / Math.max(1, calls)).replace(" %", ""),
-      tone: (service) => (changeOf(service, "errors") ? "errors" : service.errors === 0 ? "quiet" : ""),
+      tone: (service) => (incidentOf(service, "errors") ? "errors" : service.errors === 0 ? "quiet" : ""),
     },
     {
       key: "spread",

@@ -1,5 +1,6 @@
 // TraceQL metrics as the API answers them: series of labels with a value for each interval.
 
+import { seconds } from "../ask/analysis.ts";
 import { json } from "../ask/api.ts";
 import { type AnyValue, type KeyValue, valueText } from "../ask/otlp.ts";
 import type { Range } from "../time.ts";
@@ -45,29 +46,14 @@ interface Sent {
   message?: string;
 }
 
-const POINTS = 120;
-const STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21_600, 43_200, 86_400];
-
-/** Seconds of an interval that gives a plot some hundred points. */
-export function stepOf({ from, to }: Range): number {
-  const least = (to - from) / 1000 / POINTS;
-  return STEPS.find((step) => step >= least) ?? Math.ceil(least / 86_400) * 86_400;
-}
-
 export async function query(
   text: string,
-  { from, to }: Range,
+  range: Range,
   step: string,
   exemplars: number,
   signal: AbortSignal,
 ): Promise<Answer> {
-  const parameters = new URLSearchParams({
-    q: text,
-    start: String(Math.floor(from / 1000)),
-    end: String(Math.ceil(to / 1000)),
-    step,
-    exemplars: String(exemplars),
-  });
+  const parameters = new URLSearchParams({ q: text, ...seconds(range), step, exemplars: String(exemplars) });
   const answer = read(await json<Sent>(`/api/metrics/query_range?${parameters}`, signal));
   if (hasFalseZeros(text)) forgetZeros(answer.series);
   return answer;

@@ -4,24 +4,17 @@ import { useEffect, useState } from "preact/hooks";
 import { problemText } from "../ask/api.ts";
 import { text, within } from "../ask/sql.ts";
 import { attribute, quote, searchOf, withTerm } from "../ask/traceql.ts";
+import { metricsRule } from "../parts/rule.ts";
 import { type Column, Table } from "../parts/table.tsx";
 import { Take } from "../parts/take.tsx";
 import { lineColour, type Style, TimePlot } from "../parts/timeplot.tsx";
 import { adjust, open, usePlace } from "../place.ts";
 import { LONGEST, printBox } from "../search/data.ts";
+import { Nothing } from "../search/nothing.tsx";
 import { keepResult } from "../search/result.ts";
-import { count, duration, type Range } from "../time.ts";
+import { count, duration, type Range, stepOf } from "../time.ts";
 import { change, go, type Place, print } from "../url.ts";
-import {
-  type Answer,
-  query as ask,
-  type Exemplar,
-  isDuration,
-  mean,
-  type Series,
-  stepOf,
-  withoutGaps,
-} from "./data.ts";
+import { type Answer, query as ask, type Exemplar, isDuration, mean, type Series, withoutGaps } from "./data.ts";
 
 const EXEMPLARS = 60;
 /** Rows of a table before the reader asks for more. */
@@ -77,7 +70,7 @@ export function MetricsPlot({ query, range, step, style, utc, tenant, cursor, mo
   }
   if (!answer) return <p class="notice quiet">Reading…</p>;
   const { series, times, buckets } = answer;
-  if (series.length === 0) return <p class="notice quiet">No span in this time matches.</p>;
+  if (series.length === 0) return <Nothing query={query} range={range} utc={utc} />;
   const isTime = isDuration(query);
   const show = (value: number) => (isTime ? duration(value * 1e9) : plain(value));
   const points = buckets
@@ -113,9 +106,17 @@ export function MetricsPlot({ query, range, step, style, utc, tenant, cursor, mo
       />
       {answer.partial && <p class="notice bad">{answer.partial}</p>}
       {!buckets && <SeriesTable series={series} query={query} show={show} mark={mark} place={place} />}
-      <Take statement={() => statement(query, range, every)} name="series" />
+      <Take
+        statement={() => statement(query, range, every)}
+        rule={() => metricsRule(query, Math.max(0, ...series.map(({ values }) => largest(values))))}
+        name="series"
+      />
     </div>
   );
+}
+
+function largest(values: Float64Array): number {
+  return withoutGaps(values).reduce((most, value) => Math.max(most, value), Number.NEGATIVE_INFINITY);
 }
 
 function statement(query: string, range: Range, every: string): string {
@@ -169,9 +170,7 @@ function SeriesTable({ series, query, show, mark, place }: TableProps) {
     },
     figure("last", "Last", (values) => withoutGaps(values).at(-1) ?? Number.NaN),
     figure("mean", "Mean", mean),
-    figure("largest", "Largest", (values) =>
-      withoutGaps(values).reduce((most, value) => Math.max(most, value), Number.NEGATIVE_INFINITY),
-    ),
+    figure("largest", "Largest", largest),
   ];
   return (
     <Table

@@ -3,13 +3,13 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type Row, sql } from "../ask/api.ts";
-import { time } from "../ask/sql.ts";
 import { attribute, quote } from "../ask/traceql.ts";
+import { MINUTE_MS, series } from "../ask/volume.ts";
 import { useKeys } from "../keys.ts";
 import { remembered } from "../memory.ts";
 import { open, place } from "../place.ts";
 import { columns } from "../search/complete.ts";
-import { range } from "../time.ts";
+import { range, wholeSteps } from "../time.ts";
 import { go, type Place } from "../url.ts";
 
 const ID = /^[0-9a-f]{16}$|^[0-9a-f]{32}$/i;
@@ -39,11 +39,13 @@ interface Destination {
 }
 
 async function destinations(): Promise<Destination[]> {
-  const { from, to } = range(place().params, Date.now());
+  // Rollups answer this for whole minutes.
+  const minutes = wholeSteps(range(place().params, Date.now()), MINUTE_MS);
+  const counts = series("{ } | count_over_time() by (resource.service.name, name)", minutes);
   const [operations, attributes] = await Promise.all([
     sql(
-      `SELECT coalesce("resource.service.name", '') AS service, name, count(*) AS calls FROM spans
-       WHERE is_entry AND start_time >= ${time(from)} AND start_time < ${time(to)} GROUP BY 1, 2 ORDER BY 3 DESC LIMIT ${OPERATIONS_MAX}`,
+      `SELECT coalesce("resource.service.name", '') AS service, name FROM ${counts}
+       WHERE value > 0 ORDER BY value DESC LIMIT ${OPERATIONS_MAX}`,
     ),
     columns(),
   ]);

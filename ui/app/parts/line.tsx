@@ -1,9 +1,9 @@
-// A small line over time. The part after a change is coloured.
+// A small line over time. The time of an incident is coloured.
 
 interface Props {
   values: number[];
-  /** The first value after a change. */
-  cut?: number;
+  /** The places of the first and the last value that are coloured. */
+  marked?: [number, number];
   kind?: "slower" | "errors";
   label?: string;
   /** True if 0 means that there is no value, such as a duration where no request ran. */
@@ -26,7 +26,7 @@ export function lonely(values: number[]): number[] {
   );
 }
 
-export function Line({ values, cut = values.length, kind = "slower", label, hasGaps = false }: Props) {
+export function Line({ values, marked, kind = "slower", label, hasGaps = false }: Props) {
   const most = Math.max(...values, Number.MIN_VALUE);
   const path = (from: number, to: number) => {
     let text = "";
@@ -48,11 +48,11 @@ export function Line({ values, cut = values.length, kind = "slower", label, hasG
       aria-label={label}
       aria-hidden={label ? undefined : "true"}
     >
-      <path d={path(0, cut + 1)} />
+      <path d={path(0, values.length)} />
       {alone.length > 0 && (
         <path class="points" d={alone.map((at) => `M${at} ${height(values[at], most)}h.01`).join("")} />
       )}
-      {cut < values.length && <path class={kind} d={path(cut, values.length)} />}
+      {marked && <path class={kind} d={path(Math.max(0, marked[0] - 1), marked[1] + 1)} />}
     </svg>
   );
 }

@@ -1,4 +1,4 @@
-// The menu with which a reader copies or saves what a view shows: as link, SQL, curl command, notebook cell or file.
+// The menu with which a reader copies or saves what a view shows: as link, SQL, curl command, notebook cell, rule or file.
 
 import { useState } from "preact/hooks";
 import { download, problemText, sql } from "../ask/api.ts";
@@ -41,11 +41,13 @@ export function curl(path: string, options: string): string {
 interface Props {
   /** The statement for what is shown, or with `isWhole` for all of it. */
   statement: (isWhole: boolean) => string | Promise<string>;
+  /** The view's question as a rule file, if it can be one. */
+  rule?: () => string;
   /** The name of the file when the reader downloads it. */
   name?: string;
 }
 
-export function Take({ statement, name = "spans" }: Props) {
+export function Take({ statement, rule, name = "spans" }: Props) {
   const [said, say] = useState("");
   const ways: [string, () => string | Promise<string>][] = [
     ["SQL", () => statement(false)],
@@ -53,6 +55,7 @@ export function Take({ statement, name = "spans" }: Props) {
     ["Markdown", async () => markdown(await statement(false))],
     ["notebook cell", async () => `server.sql("""${(await statement(false)).replaceAll("\\", "\\\\")}""").to_pandas()`],
   ];
+  if (rule) ways.push(["rule", rule]);
   const copy = async (what: string, text: () => string | Promise<string>) => {
     try {
       await navigator.clipboard.writeText(await text());

@@ -1,57 +1,84 @@
-// The differences between the selected spans and the others: in the services below them, and in their attributes.
+// How the traces of the selected spans differ from others: what they have in common, and how they fail.
 
 import { useEffect, useState } from "preact/hooks";
-import { problemText } from "../ask/api.ts";
-import { compare, type Difference } from "../stats/compare.ts";
-import type { Range } from "../time.ts";
-import { Causes } from "./causes.tsx";
-import { type Box, compareWithOthers, type Found, printBox } from "./data.ts";
-import { Differences } from "./differences.tsx";
+import { type Difference, type Differences, differences } from "../ask/analysis.ts";
+import { problemText, sql } from "../ask/api.ts";
+import { text, within } from "../ask/sql.ts";
+import { quote, withTerm } from "../ask/traceql.ts";
+import { count, type Range } from "../time.ts";
+import { serviceOf } from "./columns.ts";
+import { type Box, comparisonOf } from "./data.ts";
+import { Group } from "./differences.tsx";
 
 /** Columns of the table for attributes that differ. */
-const COLUMNS = 4;
+const COLUMNS = 3;
 
 interface ComparisonProps {
   query: string;
   range: Range;
-  box: Box;
-  filter: (term: string) => void;
-  /** All matches of the query. */
-  matches: Found;
+  /** Null compares all matches with similar traces that do not match. */
+  box: Box | null;
+  run: (query: string) => void;
   /** Is called with the attributes that differ most. They become columns of the table. */
   found: (attributes: string[]) => void;
 }
 
-export function Comparison({ query, range, box, filter, matches, found }: ComparisonProps) {
-  const [state, setState] = useState<{ key: string; differences: Difference[]; problem: string }>();
-  const key = `${query} ${range.from} ${printBox(box)}`;
+export function Comparison({ query, range, box, run, found }: ComparisonProps) {
+  const [state, setState] = useState<{ key: string; answer?: Differences; problem?: string }>();
+  const parameters = comparisonOf(query, range, box);
+  const key = JSON.stringify(parameters);
   // The key contains all values that the effect depends on.
   useEffect(() => {
     const stop = new AbortController();
-    compareWithOthers(query, range, box, stop.signal).then(
-      ({ selected, others, attributes }) => {
-        const isEmpty = selected.spans === 0 || others.spans === 0;
-        const problem = isEmpty ? "There must be spans both in the selection and outside of it." : "";
-        const differences = isEmpty ? [] : compare(attributes, selected, others);
-        setState({ key, differences, problem });
-        const clear = differences.filter(({ attribute, score }) => score > 0 && /^(span|resource)\./.test(attribute));
-        found(clear.slice(0, COLUMNS).map(({ attribute }) => attribute));
+    differences(parameters, stop.signal).then(
+      (answer) => {
+        setState({ key, answer });
+        const isColumn = ({ group, key, service }: Difference) =>
+          group === "common" && /^(span|resource)\.[^"]*$/.test(key) && [service, ""].includes(serviceOf(query));
+        found([...new Set(answer.differences.filter(isColumn).map(({ key }) => key))].slice(0, COLUMNS));
       },
-      (error) => !stop.signal.aborted && setState({ key, differences: [], problem: problemText(error) }),
+      (error) => !stop.signal.aborted && setState({ key, problem: problemText(error) }),
     );
     return () => stop.abort();
   }, [key]);
+  /** The value may be on another span of the traces. Then no match has it, and the search goes on at that span. */
+  const follow = async ({ condition, service }: Difference) => {
+    const narrowed = withTerm(query, condition);
+    const rows = await sql(`SELECT 1 FROM traceql(${text(narrowed)}, ${within(range)}) LIMIT 1`).catch(() => []);
+    run(
+      rows.length > 0 ? narrowed : `{ ${service ? `resource.service.name = ${quote(service)} && ` : ""}${condition} }`,
+    );
+  };
   const isBusy = state?.key !== key;
+  const answer = state?.answer;
+  const group = (name: Difference["group"]) => answer?.differences.filter(({ group }) => group === name) ?? [];
   return (
     <section class={`card different${isBusy ? " busy" : ""}`} aria-label="Differences" aria-busy={isBusy}>
       <header>
-        <h2>What is different about the selected</h2>
+        <h2>What is different about {box ? "the selected" : "these traces"}</h2>
+        {answer && (
+          <p class="quiet">
+            {answer.sampled && "A sample: "}
+            <i class="mark" />
+            {count(answer.selected)} traces, compared with <i class="mark rest" />
+            {count(answer.others)} others
+          </p>
+        )}
       </header>
-      <Causes query={query} box={box} range={range} found={matches} />
-      <p class="quiet measure">Their attributes: share of spans in percentage points, with 99.9 % intervals</p>
       {!state && <p class="empty quiet">Comparing all attributes…</p>}
       {state?.problem && <p class="notice bad">{state.problem}</p>}
-      {state && !state.problem && <Differences differences={state.differences} filter={filter} />}
+      {answer && Math.min(answer.selected, answer.others) === 0 && (
+        <p class="empty">There must be traces both in the selection and outside of it.</p>
+      )}
+      {answer && Math.min(answer.selected, answer.others) > 0 && (
+        <>
+          <Group title="What they have in common" differences={group("common")} follow={follow} />
+          {group("failure").length > 0 && (
+            <Group title="How they fail" differences={group("failure")} follow={follow} />
+          )}
+          {answer.omitted > 0 && <p class="measure quiet">{count(answer.omitted)} smaller differences are left out.</p>}
+        </>
+      )}
     </section>
   );
 }

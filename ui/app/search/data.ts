@@ -1,10 +1,12 @@
 // The questions of the search page. Each is SQL over `traceql()`: all matches count, not the
 // newest twenty.
 
+import { seconds } from "../ask/analysis.ts";
 import { type Row, sql, sqlRows } from "../ask/api.ts";
+import { CODE, codeOf } from "../ask/errors.ts";
 import { name, text, time, within as times } from "../ask/sql.ts";
+import { withTerm } from "../ask/traceql.ts";
 import type { Order } from "../parts/table.tsx";
-import type { Value } from "../stats/compare.ts";
 import type { Range } from "../time.ts";
 import { columnOf } from "./complete.ts";
 
@@ -25,6 +27,9 @@ export interface Box {
 }
 
 const ERROR = ",error";
+
+/** The value of `sel` that selects all matches. They are compared with similar traces that do not match. */
+export const ALL_SELECTED = "all";
 
 export function parseBox(value = ""): Box | null {
   const isError = value.endsWith(ERROR);
@@ -93,17 +98,26 @@ export interface Found {
   cells: Cell[];
   /** Width of a cell in milliseconds. */
   cellMs: number;
+  /** The time of the plot. */
+  plotted: Range;
 }
 
-/** The matches for the plot. `name` is the name under which the server tells how far it is. */
-export async function find(query: string, range: Range, signal: AbortSignal, name: string): Promise<Found> {
-  const points = await readPoints(query, range, signal, name);
-  if (points) return { spans: points.length, traces: new Set(points.trace).size, points, cells: [], cellMs: 0 };
-  const cellMs = Math.max(1, Math.ceil((range.to - range.from) / 160));
+/** The matches for the plot, which shows the time `shown`. Under `name`, the server tells how far it is. */
+export async function find(
+  query: string,
+  range: Range,
+  shown: Promise<Range>,
+  signal: AbortSignal,
+  name: string,
+): Promise<Found> {
+  const [points, plotted] = await Promise.all([readPoints(query, range, signal, name), shown]);
+  if (points)
+    return { spans: points.length, traces: new Set(points.trace).size, points, cells: [], cellMs: 0, plotted };
+  const cellMs = Math.max(1, Math.ceil((plotted.to - plotted.from) / 160));
   const [[sums], cells] = await Promise.all([
     sql(`SELECT count(*) AS spans, count(DISTINCT trace_id) AS traces FROM ${matches(query, range)}`, signal),
     sql(
-      `SELECT date_bin(INTERVAL '${cellMs} milliseconds', start_time, ${time(range.from)}) AS x,
+      `SELECT date_bin(INTERVAL '${cellMs} milliseconds', start_time, ${time(plotted.from)}) AS x,
          CAST(floor(log2(greatest(duration_nanos, 1)) * ${CELL_STEPS}) AS INT) AS y, count(*) AS n,
          count(*) FILTER (WHERE status = 'error') AS errors, min(trace_id) AS example
        FROM ${matches(query, range)} WHERE duration_nanos IS NOT NULL GROUP BY 1, 2`,
@@ -117,7 +131,7 @@ export async function find(query: string, range: Range, signal: AbortSignal, nam
     errors: Number(errors),
     trace: String(example),
   }));
-  return { spans: Number(sums.spans), traces: Number(sums.traces), points: null, cells: all, cellMs };
+  return { spans: Number(sums.spans), traces: Number(sums.traces), points: null, cells: all, cellMs, plotted };
 }
 
 /** All matches, or null if there are too many. */
@@ -193,51 +207,39 @@ export async function tracesStatement(
 ORDER BY ${name(order.column)} ${direction} NULLS LAST, trace_id LIMIT ${limit}`;
 }
 
-export interface Compared {
-  selected: { spans: number; traces: number };
-  others: { spans: number; traces: number };
-  attributes: Map<string, Value[]>;
+/** The most rows whose status codes are looked up. */
+const CODES_MAX = 2000;
+
+/**
+ * Returns the status codes of those of `rows` that have failed without a message, by span id. The table's own statement
+ * would have to read the codes of all matches.
+ */
+export async function codesOf(rows: Row[], signal: AbortSignal): Promise<Map<string, string | undefined>> {
+  const silent = rows.filter((row) => row.status === "error" && !row.status_message).slice(0, CODES_MAX);
+  if (silent.length === 0) return new Map();
+  const starts = silent.map((row) => Number(row.start_time));
+  const traces = [...new Set(silent.map((row) => text(String(row.trace_id))))];
+  const found = await sql(
+    `SELECT span_id, ${CODE} AS code FROM spans WHERE status = 'error' AND trace_id IN (${traces.join(", ")})
+       AND start_time >= ${time(Math.min(...starts) - 1)} AND start_time < ${time(Math.max(...starts) + 2)}`,
+    signal,
+  );
+  return new Map(found.map(({ span_id, code }) => [String(span_id), codeOf(code)?.text]));
 }
 
-/** Values of all attributes on the selected spans and on all others that the query finds. */
-export async function compareWithOthers(query: string, range: Range, box: Box, signal: AbortSignal): Promise<Compared> {
-  const failed = box.isError ? " && status = error" : "";
-  const chosen = `{ duration >= ${Math.round(box.shortest)}ns && duration < ${Math.round(box.longest)}ns${failed} }`;
-  // `compare()` excludes the start of its window, so begin a nanosecond earlier.
-  const [from, to] = [BigInt(Math.round(box.from)) * 1_000_000n - 1n, BigInt(Math.round(box.to)) * 1_000_000n - 1n];
-  const metrics = `${query} | compare(${chosen}, 1000, ${from}, ${to})`;
-  const [rows, sides] = await Promise.all([
-    sql(
-      `SELECT meta_type, attribute, attribute_value, value FROM traceql_metrics(${text(metrics)}, ${times(range)})
-       WHERE attribute_value IS NOT NULL`,
-      signal,
-    ),
-    sql(
-      `SELECT coalesce(${inBox(box)}, false) AS chosen, count(*) AS spans, count(DISTINCT trace_id) AS traces
-       FROM ${matches(query, range)} GROUP BY 1`,
-      signal,
-    ),
-  ]);
-  const side = (isChosen: boolean) => {
-    const row = sides.find(({ chosen }) => String(chosen) === String(isChosen));
-    return { spans: Number(row?.spans ?? 0), traces: Number(row?.traces ?? 0) };
-  };
-  const attributes = byAttribute(rows);
-  // All selected spans are errors, so their status explains nothing. Their messages do.
-  if (box.isError) attributes.delete("status");
-  return { selected: side(true), others: side(false), attributes };
+/** The query for the spans of a selection, at any time. */
+export function narrowed(query: string, { isError, shortest, longest }: Box): string {
+  const terms = [
+    ...(isError ? ["status = error"] : []),
+    ...(shortest > 0 ? [`duration >= ${Math.floor(shortest / 1e3)}us`] : []),
+    ...(longest < LONGEST / 2 ? [`duration < ${Math.ceil(longest / 1e3)}us`] : []),
+  ];
+  return terms.length > 0 ? withTerm(query, terms.join(" && ")) : query;
 }
 
-function byAttribute(rows: Row[]): Map<string, Value[]> {
-  const attributes = new Map<string, Map<string, Value>>();
-  for (const { meta_type, attribute, attribute_value, value } of rows) {
-    const values = attributes.get(String(attribute)) ?? new Map<string, Value>();
-    attributes.set(String(attribute), values);
-    const key = String(attribute_value);
-    const known = values.get(key) ?? { value: key, selected: 0, others: 0 };
-    values.set(key, known);
-    if (meta_type === "selection") known.selected += Number(value);
-    if (meta_type === "baseline") known.others += Number(value);
-  }
-  return new Map([...attributes].map(([attribute, values]) => [attribute, [...values.values()]]));
+/** The parameters of `/api/differences`: a selection against the other matches, or all matches against similar traces. */
+export function comparisonOf(query: string, range: Range, box: Box | null): Record<string, string> {
+  if (!box) return { q: query, ...seconds(range) };
+  const isPart = box.from > range.from + 1000 || box.to < range.to - 1000;
+  return { q: narrowed(query, box), against: query, ...seconds(range), ...(isPart && seconds(box, "selected_")) };
 }

@@ -177,7 +177,7 @@ function paint(
     context.fillText(roundText(mark), LEFT - 8, y);
   }
   context.textAlign = "center";
-  const timeLabels = timeMarks(range, Math.max(2, Math.floor((scale.right - LEFT) / 90)));
+  const timeLabels = timeMarks(range, Math.max(2, Math.floor((scale.right - LEFT) / 90)), utc);
   for (const mark of timeLabels) {
     context.fillText(markText(mark, timeLabels, utc), scale.x(mark), HEIGHT - 8);
   }

@@ -1,11 +1,10 @@
 // The selected spans of the plot: in words, and chosen by buttons.
 
 import { useMemo } from "preact/hooks";
-import { withTerm } from "../ask/traceql.ts";
-import { open, place } from "../place.ts";
+import { adjust, open, place } from "../place.ts";
 import { clock, count, duration, type Range } from "../time.ts";
 import { change } from "../url.ts";
-import { type Box, type Found, isInBox, LONGEST } from "./data.ts";
+import { ALL_SELECTED, type Box, type Found, isInBox, LONGEST, narrowed } from "./data.ts";
 
 /** The part of the spans that the button for the slowest selects. */
 const SLOWEST_SHARE = 0.05;
@@ -25,16 +24,12 @@ export function Selection({ found, box, range, query, utc, select }: SelectionPr
     () => (box ? countIn(found, box) : 0),
     [found, box?.from, box?.to, box?.shortest, box?.longest],
   );
+  const isCompared = place().params.sel === ALL_SELECTED;
   const only = () => {
     if (!box) return;
-    const terms = [
-      ...(box.isError ? ["status = error"] : []),
-      ...(box.shortest > 0 ? [`duration >= ${Math.floor(box.shortest / 1e3)}us`] : []),
-      ...(box.longest < LONGEST / 2 ? [`duration < ${Math.ceil(box.longest / 1e3)}us`] : []),
-    ].join(" && ");
     open(
       change(place(), {
-        q: terms ? withTerm(query, terms) : query,
+        q: narrowed(query, box),
         sel: "",
         from: String(Math.floor(Math.max(box.from, range.from))),
         to: String(Math.ceil(Math.min(box.to, range.to))),
@@ -68,6 +63,11 @@ export function Selection({ found, box, range, query, utc, select }: SelectionPr
           {hasErrors(found) && <span class="mark-error">error</span>}
           <span class="quiet">Drag over spans to see what is different about them</span>
           <span class="grow" />
+          {!/^\{\s*\}$/.test(query) && (
+            <button class="link" type="button" onClick={() => adjust({ sel: isCompared ? "" : ALL_SELECTED })}>
+              {isCompared ? "End the comparison" : "Compare with other traces"}
+            </button>
+          )}
           {hasErrors(found) && !hasOnlyErrors(found) && (
             <button
               class="link"

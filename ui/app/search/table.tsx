@@ -4,12 +4,13 @@ import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { problemText, type Row, sql } from "../ask/api.ts";
 import { attribute, quote } from "../ask/traceql.ts";
 import { AddColumn } from "../parts/addcolumn.tsx";
+import { Name } from "../parts/name.tsx";
 import { type Column, type Order, Table } from "../parts/table.tsx";
 import { adjust, open, usePlace } from "../place.ts";
 import { clock, count, duration, type Range } from "../time.ts";
 import { go, print } from "../url.ts";
 import { attributesAmong, columnsOf, keepColumns, keptColumns, serviceOf } from "./columns.ts";
-import { type Box, type Found, SLOWEST_FIRST } from "./data.ts";
+import { type Box, codesOf, type Found, SLOWEST_FIRST } from "./data.ts";
 import { keepResult } from "./result.ts";
 import { countIn } from "./selection.tsx";
 
@@ -73,6 +74,17 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
     return () => stop.abort();
   }, [question, range]);
 
+  const [codes, setCodes] = useState(new Map<string, string | undefined>());
+  useEffect(() => {
+    const stop = new AbortController();
+    // Without its code, a row still says that it is an error.
+    codesOf(rows ?? [], stop.signal).then(
+      (found) => found.size > 0 && setCodes(found),
+      () => {},
+    );
+    return () => stop.abort();
+  }, [rows]);
+
   const service = serviceOf(query);
   const choose = (columns: string[]) => {
     keepColumns(service, columns.join(","));
@@ -100,7 +112,7 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
         open(traceOf(row));
       }}
     >
-      {text || "(no name)"}
+      <Name text={String(text || "(no name)")} />
     </a>
   );
   const plain = (key: string, name: string, more: Partial<Column<Row>> = {}): Column<Row> => ({
@@ -133,7 +145,11 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
     plain("name", "Name", { cell: (row) => link(row, row.name) }),
     plain("status", "Status", {
       tone: (row) => (row.status === "error" ? "bad" : "quiet"),
-      cell: (row) => <span title={String(row.status_message ?? "")}>{row.status_message || row.status}</span>,
+      cell: (row) => (
+        <span title={String(row.status_message ?? "")}>
+          {row.status_message || codes.get(String(row.span_id)) || row.status}
+        </span>
+      ),
     }),
     trace,
   ];

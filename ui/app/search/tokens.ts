@@ -58,24 +58,3 @@ export function attributesOf(query: string): string[] {
   const names = tokens(query).filter(({ kind, text }) => kind === "name" && /^(span|resource)\../.test(text));
   return [...new Set(names.map(({ text }) => text.replaceAll('"', "")))];
 }
-
-/** The conditions of a query that is one pair of braces with `&&` between them; else none. */
-export function termsOf(query: string): string[] {
-  const all = tokens(query).filter(({ kind }) => kind !== "space");
-  const inner = all.slice(1, -1);
-  if (all[0]?.text !== "{" || all[all.length - 1]?.text !== "}") return [];
-  if (inner.some(({ text }) => ["{", "}", "|"].includes(text))) return [];
-  const terms: string[] = [];
-  let depth = 0;
-  let start = all[0].start + 1;
-  for (const { text, start: at } of [...inner, { text: "&&", start: all[all.length - 1].start }]) {
-    if (text === "(") depth++;
-    if (text === ")") depth--;
-    if (depth > 0) continue;
-    if (text === "||") return [];
-    if (text !== "&&") continue;
-    terms.push(query.slice(start, at).trim());
-    start = at + 2;
-  }
-  return terms;
-}

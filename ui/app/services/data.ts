@@ -1,8 +1,9 @@
-// The data of the page of services: the calls between them, compared with an equally long time before.
+// The data of the page of services: the calls and the queues between them.
 
+import type { Incident } from "../ask/analysis.ts";
 import { sql } from "../ask/api.ts";
 import { text, within } from "../ask/sql.ts";
-import { difference } from "../stats/compare.ts";
+import { quote } from "../ask/traceql.ts";
 import type { Range } from "../time.ts";
 
 export interface Pair {
@@ -14,25 +15,18 @@ export interface Pair {
   p50: number;
   p95: number;
   p99: number;
-  /** The kind of change since the time before. Empty if there are too few calls to tell. */
-  change: "" | "same" | "new" | "slower" | "errors";
-  /** The p95 or the share of errors before. */
-  before: number;
+  /** Only for a queue: how long its messages waited, in nanoseconds. */
+  wait?: { p50: number; p95: number };
 }
-
-export const CALLS_MIN = 30;
-const SLOWER_MIN = 1.5;
-/** If the time before has less than this share of the calls, it cannot show that a pair is new or unchanged. */
-const BEFORE_SHARE_MIN = 0.1;
-
-type Figures = Omit<Pair, "change" | "before">;
 
 export function graphStatement(query: string, range: Range): string {
-  return `SELECT client, server, sum(calls) AS calls, sum(errors) AS errors, max(p50_nanos) AS p50, max(p95_nanos) AS p95,
-  max(p99_nanos) AS p99 FROM service_graph(${query ? text(query) : "NULL"}, ${within(range)}) GROUP BY 1, 2 ORDER BY 1, 2`;
+  return `SELECT client, server, wait_p95_nanos IS NOT NULL AS is_queue, sum(calls) AS calls, sum(errors) AS errors,
+  max(p50_nanos) AS p50, max(p95_nanos) AS p95, max(p99_nanos) AS p99,
+  max(wait_p50_nanos) AS wait_p50, max(wait_p95_nanos) AS wait_p95
+FROM service_graph(${query ? text(query) : "NULL"}, ${within(range)}) GROUP BY 1, 2, 3 ORDER BY 1, 2, 3`;
 }
 
-async function graph(query: string, range: Range, signal: AbortSignal): Promise<Figures[]> {
+export async function pairs(query: string, range: Range, signal: AbortSignal): Promise<Pair[]> {
   const rows = await sql(graphStatement(query, range), signal);
   return rows.map((row) => ({
     client: String(row.client),
@@ -42,51 +36,22 @@ async function graph(query: string, range: Range, signal: AbortSignal): Promise<
     p50: Number(row.p50),
     p95: Number(row.p95),
     p99: Number(row.p99),
+    wait: row.wait_p95 === null ? undefined : { p50: Number(row.wait_p50), p95: Number(row.wait_p95) },
   }));
 }
 
-export interface Graph {
-  pairs: Pair[];
-  /** The time with which the calls are compared. */
-  earlier: Range;
+/** Two services can have both calls and a queue between them. */
+export function keyOf({ client, server, wait }: Pair): string {
+  return JSON.stringify([client, server, wait !== undefined]);
 }
 
-/** The calls of the range, compared with those of the same length of time before it. */
-export async function pairs(query: string, range: Range, signal: AbortSignal): Promise<Graph> {
-  const earlier = { from: 2 * range.from - range.to, to: range.from };
-  const [now, before] = await Promise.all([graph(query, range, signal), graph(query, earlier, signal)]);
-  const known = new Map(before.map((pair) => [JSON.stringify([pair.client, pair.server]), pair]));
-  const calls = (all: Figures[]) => all.reduce((sum, pair) => sum + pair.calls, 0);
-  const hasBefore = calls(before) >= BEFORE_SHARE_MIN * calls(now);
-  const changes = now.map((pair) => changeOf(pair, known.get(JSON.stringify([pair.client, pair.server])), hasBefore));
-  return { pairs: now.map((pair, at) => ({ ...pair, ...changes[at] })), earlier };
+/** Returns the most important incident that begins at a service. */
+export function incidentAt(service: string, incidents: Incident[]): Incident | undefined {
+  return incidents.find(({ origin }) => origin.service === service);
 }
 
-export function changeOf(
-  now: Figures,
-  before: Figures | undefined,
-  hasBefore: boolean,
-): { change: Pair["change"]; before: number } {
-  // If there were hardly any calls before, do not mark every call as new.
-  if (!before) return { change: hasBefore && now.calls >= CALLS_MIN ? "new" : "", before: 0 };
-  if (Math.min(now.calls, before.calls) >= CALLS_MIN) {
-    const [low] = difference([now.errors, now.calls], [before.errors, before.calls]);
-    if (low > 0) return { change: "errors", before: before.errors / before.calls };
-    if (now.p95 >= SLOWER_MIN * before.p95) return { change: "slower", before: before.p95 };
-    if (before.calls >= BEFORE_SHARE_MIN * now.calls) return { change: "same", before: 0 };
-  }
-  return { change: "", before: 0 };
-}
-
-export function isChanged({ change }: Pick<Pair, "change">): boolean {
-  return change !== "" && change !== "same";
-}
-
-/** Sums up the comparison with the time before, whose name is `earlier`. */
-export function comparisonText(all: Pick<Pair, "change">[], earlier: string): string {
-  const changed = all.filter(isChanged).length;
-  const unknown = all.filter(({ change }) => change === "").length;
-  if (unknown === all.length) return `too few calls to compare with the time before (${earlier})`;
-  const rest = unknown > 0 ? `; ${unknown} with too few calls to tell` : "";
-  return `${changed || "none"} changed compared with the time before (${earlier})${rest}`;
+/** The search for the called spans of a pair. A message's sender is in another trace, so the query cannot name it. */
+export function queryOf({ client, server, wait }: Pair): string {
+  const service = (name: string) => `resource.service.name = ${quote(name)}`;
+  return wait ? `{ ${service(server)} && link:traceID != "" }` : `{ ${service(client)} } > { ${service(server)} }`;
 }

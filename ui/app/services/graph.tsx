@@ -1,8 +1,11 @@
 // The graph of services: boxes from left to right by who calls whom, lines as wide as their calls.
+// A queue is a dashed line with its wait.
 
 import { useLayoutEffect, useMemo, useRef } from "preact/hooks";
+import type { Incident } from "../ask/analysis.ts";
+import { figuresText, toneOf } from "../home/incident.ts";
 import { count, duration, percent } from "../time.ts";
-import type { Pair } from "./data.ts";
+import { incidentAt, keyOf, type Pair } from "./data.ts";
 import { BOX, type Layout, layout, type Point } from "./layout.ts";
 
 /** A wide graph is drawn smaller, but not below this part of its size. */
@@ -11,6 +14,9 @@ const SCALE_MIN = 0.72;
 const LINE_MAX = 9;
 /** A narrower graph shows only two columns at a time. */
 const NARROW_MAX = 500;
+/** Pixels of a letter of a name, in the mean. */
+const LETTER = 7.2;
+const LETTERS_MAX = 40;
 
 interface Props {
   pairs: Pair[];
@@ -19,10 +25,12 @@ interface Props {
   /** Returns the address that a click on a call opens. */
   hrefOf: (pair: Pair) => string;
   choose?: (service: string) => void;
+  /** Their origins are marked. */
+  incidents?: Incident[];
 }
 
-export function Graph({ pairs, focus, hrefOf, choose }: Props) {
-  const drawn: Layout<Pair> = useMemo(() => layout(pairs), [pairs.length, pairs[0], focus]);
+export function Graph({ pairs, focus, hrefOf, choose, incidents = [] }: Props) {
+  const drawn: Layout<Pair> = useMemo(() => layout(pairs, boxWidth(pairs)), [pairs.length, pairs[0], focus]);
   const most = Math.max(...pairs.map(({ calls }) => calls));
   const wide = ({ calls }: Pair) => 1.2 + LINE_MAX * Math.sqrt(calls / most);
   const callers = new Map<string, Pair[]>();
@@ -32,7 +40,7 @@ export function Graph({ pairs, focus, hrefOf, choose }: Props) {
   useLayoutEffect(() => {
     const element = region.current;
     if (!element || element.clientWidth >= NARROW_MAX) return;
-    const right = (fullestColumn(drawn) + BOX.width + 4) * (element.scrollWidth / (drawn.width + 4));
+    const right = (fullestColumn(drawn) + drawn.boxWidth + 4) * (element.scrollWidth / (drawn.width + 4));
     element.scrollLeft = right - element.clientWidth;
   }, [drawn]);
   return (
@@ -49,9 +57,12 @@ export function Graph({ pairs, focus, hrefOf, choose }: Props) {
         >
           {drawn.lines.map(({ call, points }) => {
             const path = pathOf(points);
-            const title = `${call.client} → ${call.server}: ${count(call.calls)} calls, ${percent(call.errors / call.calls)} errors, p95 ${duration(call.p95)}`;
+            const { client, server, calls, errors, p95, wait } = call;
+            const waits = wait ? `, wait p50 ${duration(wait.p50)}, p95 ${duration(wait.p95)}` : "";
+            const title = `${client} → ${server}: ${count(calls)} ${wait ? "messages" : "calls"}, ${percent(errors / calls)} errors, p95 ${duration(p95)}${waits}`;
+            const end = points[points.length - 1];
             return (
-              <a key={`${call.client} ${call.server}`} href={hrefOf(call)} tabIndex={-1} class={call.change}>
+              <a key={keyOf(call)} href={hrefOf(call)} tabIndex={-1} class={wait ? "queue" : ""}>
                 <title>{title}</title>
                 <path class="near" d={path} />
                 <path class="calls" d={path} style={{ strokeWidth: wide(call) }} />
@@ -61,6 +72,11 @@ export function Graph({ pairs, focus, hrefOf, choose }: Props) {
                     d={path}
                     style={{ strokeWidth: Math.max(1.2, (wide(call) * call.errors) / call.calls) }}
                   />
+                )}
+                {wait && (
+                  <text x={end.x - 6} y={end.y - 9}>
+                    waits {duration(wait.p95)}
+                  </text>
                 )}
               </a>
             );
@@ -72,6 +88,8 @@ export function Graph({ pairs, focus, hrefOf, choose }: Props) {
               x={x}
               y={y}
               calls={callers.get(name) ?? []}
+              width={drawn.boxWidth}
+              incident={incidentAt(name, incidents)}
               isFocus={name === focus}
               choose={choose}
             />
@@ -80,6 +98,12 @@ export function Graph({ pairs, focus, hrefOf, choose }: Props) {
       </div>
     </section>
   );
+}
+
+/** Returns a width in which the longest name fits. */
+function boxWidth(pairs: Pair[]): number {
+  const longest = pairs.reduce((most, { client, server }) => Math.max(most, client.length, server.length), 0);
+  return Math.max(BOX.width, Math.ceil(22 + LETTER * Math.min(longest, LETTERS_MAX)));
 }
 
 /** Returns the left edge of the column with the most services. */
@@ -105,31 +129,32 @@ function pathOf(points: Point[]): string {
 interface ServiceProps extends Point {
   name: string;
   calls: Pair[];
+  width: number;
+  incident?: Incident;
   isFocus: boolean;
   choose?: (service: string) => void;
 }
 
-function Service({ name, x, y, calls, isFocus, choose }: ServiceProps) {
+function Service({ name, x, y, calls, width, incident, isFocus, choose }: ServiceProps) {
   const all = calls.reduce((sum, pair) => sum + pair.calls, 0);
   const errors = calls.reduce((sum, pair) => sum + pair.errors, 0);
   const slowest = Math.max(0, ...calls.map(({ p95 }) => p95));
-  const isSlower = calls.some(({ change }) => change === "slower");
-  const label = name.length > 23 ? `${name.slice(0, 22)}…` : name;
+  const label = name.length > LETTERS_MAX ? `${name.slice(0, LETTERS_MAX - 1)}…` : name;
   return (
     // biome-ignore lint/a11y/noStaticElementInteractions: the table has a button for the same.
     <g
-      class={`service${isFocus ? " focus" : ""}`}
+      class={`service${isFocus ? " focus" : ""}${incident ? ` origin ${toneOf(incident)}` : ""}`}
       transform={`translate(${x} ${y - BOX.height / 2})`}
       onClick={() => choose?.(isFocus ? "" : name)}
     >
-      <title>{name}</title>
-      <rect width={BOX.width} height={BOX.height} rx="8" />
+      <title>{incident ? `${name}. ${figuresText(incident)}` : name}</title>
+      <rect width={width} height={BOX.height} rx="8" />
       <text x="11" y="17" class="strong">
         {label}
       </text>
       <text x="11" y="32">
         {all === 0 && "calls others"}
-        {all > 0 && <tspan class={isSlower ? "slower" : ""}>{`${all > 1 ? "p95 " : ""}${duration(slowest)}`}</tspan>}
+        {all > 0 && <tspan>{`${all > 1 ? "p95 " : ""}${duration(slowest)}`}</tspan>}
         {errors > 0 && <tspan class="errors"> · {percent(errors / all)} errors</tspan>}
       </text>
     </g>

@@ -19,6 +19,7 @@ export interface Layout<T extends Call> {
   lines: { call: T; points: Point[] }[];
   width: number;
   height: number;
+  boxWidth: number;
 }
 
 export const BOX = { width: 180, height: 40, gapX: 76, gapY: 18 };
@@ -33,7 +34,7 @@ interface Place {
   y: number;
 }
 
-export function layout<T extends Call>(calls: T[]): Layout<T> {
+export function layout<T extends Call>(calls: T[], boxWidth = BOX.width): Layout<T> {
   const all = [...calls].sort((a, b) => b.calls - a.calls);
   const names = [...new Set(all.flatMap(({ client, server }) => [client, server]))];
   const forward = withoutCircles(names, all);
@@ -59,21 +60,22 @@ export function layout<T extends Call>(calls: T[]): Layout<T> {
     bends.set(call, way);
   }
   const height = arrange(places);
-  const x = (place: Place) => place.column * (BOX.width + BOX.gapX);
+  const x = (place: Place) => place.column * (boxWidth + BOX.gapX);
   const lines = all.map((call) => {
     const [from, to] = [services.get(call.client) as Place, services.get(call.server) as Place];
     const way = (bends.get(call) ?? []).flatMap((bend) => [
       { x: x(bend), y: bend.y },
-      { x: x(bend) + BOX.width, y: bend.y },
+      { x: x(bend) + boxWidth, y: bend.y },
     ]);
-    return { call, points: [{ x: x(from) + BOX.width, y: from.y }, ...way, { x: x(to), y: to.y }] };
+    return { call, points: [{ x: x(from) + boxWidth, y: from.y }, ...way, { x: x(to), y: to.y }] };
   });
   const last = Math.max(0, ...places.map(({ column }) => column));
   return {
     services: new Map([...services].map(([name, place]) => [name, { x: x(place), y: place.y }])),
     lines,
-    width: last * (BOX.width + BOX.gapX) + BOX.width,
+    width: last * (boxWidth + BOX.gapX) + boxWidth,
     height,
+    boxWidth,
   };
 }
 

@@ -1,17 +1,20 @@
 // The first page: what changed, how the services are, and the way to why.
 
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
-import { cost as costOf, problemText, queryName } from "../ask/api.ts";
+import { cost as costOf, problemText, type QueryName, queryName } from "../ask/api.ts";
+import { MINUTE_MS } from "../ask/volume.ts";
 import { Changes } from "../home/changes.tsx";
 import { Charts } from "../home/charts.tsx";
-import { askAll, firstTrace, type Overview, type Service, totalsStatement } from "../home/data.ts";
+import { askAll, firstTrace, type Overview, servicesStatement, type Table } from "../home/data.ts";
 import { Ask, Errors, Slowest } from "../home/side.tsx";
 import { Services } from "../home/table.tsx";
 import { Welcome } from "../home/welcome.tsx";
 import { costText } from "../parts/progress.tsx";
+import { changesRule } from "../parts/rule.ts";
+import { Zoomed } from "../parts/shown.tsx";
 import { Take } from "../parts/take.tsx";
 import { open, usePlace } from "../place.ts";
-import { clock, duration, type Range, range } from "../time.ts";
+import { clock, duration, period, range, wholeSteps } from "../time.ts";
 import { go, print } from "../url.ts";
 
 const REFRESH_MS = 30_000;
@@ -20,20 +23,24 @@ const WAIT_MS = 2000;
 
 export function Home() {
   const place = usePlace();
-  const { from = "", to = "", tz = "", tenant = "" } = place.params;
+  const { from = "", to = "", tz = "", tenant = "", whole } = place.params;
   const [round, setRound] = useState(0);
-  const within = useMemo(() => range({ from, to }, Date.now()), [from, to, round]);
-  const name = useMemo(queryName, [within]);
+  const within = useMemo(() => {
+    const asked = range({ from, to }, Date.now());
+    // "The last hour" moves by whole minutes, so that a reload shows the same figures.
+    return to ? asked : wholeSteps(asked, MINUTE_MS);
+  }, [from, to, round]);
+  const name = useMemo(queryName, [within, tenant, whole]);
   // After a change of the time range, the page shows the old figures until the new ones arrive.
   const [shown, setShown] = useState<Overview>({});
   // Ask before the browser draws, so that the server works meanwhile.
   useLayoutEffect(() => {
     const stop = new AbortController();
     const show = (part: Overview) => stop.signal.aborted || setShown((all) => ({ ...all, ...part }));
-    askAll(within, stop.signal, name, show).catch((error) => show({ problem: problemText(error) }));
+    askAll(within, Boolean(whole), stop.signal, name, show).catch((error) => show({ problem: problemText(error) }));
     return () => stop.abort();
-  }, [within, tenant]);
-  const { services, problem, latest } = shown;
+  }, [name]);
+  const { table, problem, latest } = shown;
   const hasNone = latest === null;
   useEffect(() => {
     document.title = "Skein";
@@ -61,37 +68,54 @@ export function Home() {
   }, [hasNone]);
 
   if (hasNone) return <Welcome />;
-  if (problem && !services) {
-    return (
-      <pre class="notice bad" role="alert">
-        {problem}
-      </pre>
-    );
-  }
-  if (!services) return <p class="notice quiet">Reading…</p>;
+  const notice = problem && (
+    <pre class="notice bad" role="alert">
+      {problem}
+    </pre>
+  );
+  if (!table) return notice || <p class="notice quiet">Reading…</p>;
   const utc = tz === "utc";
   if (typeof latest === "number") return <Nothing latest={latest} utc={utc} />;
+  const incidents = shown.changes?.incidents ?? [];
+  const part = shown.part && period(shown.part, utc);
   return (
-    <>
-      <Answers {...shown} services={services} within={shown.within ?? within} utc={utc} />
-      <Cost name={name} range={within} answer={services} />
-    </>
+    <div class="home">
+      {notice}
+      <Changes answer={shown.changes} problem={shown.changesProblem} table={table} utc={utc}>
+        <Zoomed asked={within} shown={table.range} />
+      </Changes>
+      <Charts table={table} incidents={incidents} utc={utc} />
+      <div class="columns">
+        <div class="column">
+          <Services table={table} incidents={incidents} paths={shown.paths} />
+          <Ask />
+        </div>
+        <div class="column">
+          <Slowest traces={shown.slow ?? []} time={part} utc={utc} />
+          <Errors rows={shown.failed} time={part} />
+        </div>
+      </div>
+      <Cost name={name} table={table} part={part} />
+    </div>
   );
 }
 
-/** The cost of the table of services, and the button to copy or save it. */
-function Cost({ name, range, answer }: { name: string; range: Range; answer: Service[] }) {
+/** The cost of the table of services, and the buttons to copy or save it. */
+function Cost({ name, table, part }: { name: QueryName; table: Table; part?: string }) {
   const [cost, setCost] = useState<Awaited<ReturnType<typeof costOf>>>(null);
   useEffect(() => {
     const stop = new AbortController();
     costOf(name, stop.signal).then((cost) => !stop.signal.aborted && setCost(cost));
     return () => stop.abort();
-  }, [answer]);
+  }, [table]);
   return (
     <footer class="facts-bar cost">
-      <span class="quiet">{cost && `Services in ${duration(cost.durationNanos)}, ${costText(cost)}`}</span>
+      <span class="quiet">
+        {cost && `Services in ${duration(cost.durationNanos)}, ${costText(cost)}. `}
+        {part && `Percentiles are estimates from rollups. The critical path is that of ${part}.`}
+      </span>
       <span class="grow" />
-      <Take statement={() => totalsStatement(range)} name="services" />
+      <Take statement={() => servicesStatement(table)} rule={changesRule} name="services" />
     </footer>
   );
 }
@@ -108,35 +132,5 @@ function Nothing({ latest, utc }: { latest: number; utc: boolean }) {
         Show the hour before it
       </a>
     </section>
-  );
-}
-
-type AnswersProps = Overview & { services: Service[]; within: Range; utc: boolean };
-
-function Answers({ services, within, part, changes, changesProblem = "", paths, slow, failed, utc }: AnswersProps) {
-  // Services that changed come first.
-  const isChanged = (service: Service) => changes?.some((change) => change.service === service.name);
-  const ordered = [...services.filter(isChanged), ...services.filter((service) => !isChanged(service))];
-  return (
-    <div class="home">
-      <Changes
-        found={{ value: changes, problem: changesProblem }}
-        services={services}
-        utc={utc}
-        part={part ?? null}
-        messages={failed ?? []}
-      />
-      <Charts services={ordered} changes={changes ?? []} within={within} utc={utc} />
-      <div class="columns">
-        <div class="column">
-          <Services services={ordered} changes={changes ?? []} paths={paths} within={within} />
-          <Ask />
-        </div>
-        <div class="column">
-          <Slowest traces={slow ?? []} utc={utc} />
-          <Errors rows={failed ?? []} />
-        </div>
-      </div>
-    </div>
   );
 }

@@ -4,6 +4,7 @@ import { useEffect, useMemo, useState } from "preact/hooks";
 import { useKeys } from "../keys.ts";
 import { MetricsPlot } from "../metrics/plot.tsx";
 import { Ask } from "../parts/ask.tsx";
+import { useShown, Zoomed } from "../parts/shown.tsx";
 import { Tabs } from "../parts/tabs.tsx";
 import type { Style } from "../parts/timeplot.tsx";
 import { adjust, open, usePlace } from "../place.ts";
@@ -32,6 +33,7 @@ export function Metrics() {
   const queries = q ? listOf(q) : FIRST;
   const [round, setRound] = useState(0);
   const within = useMemo(() => range({ from, to }, Date.now()), [from, to, round]);
+  const shown = useShown(within);
   const [cursor, move] = useState<number | null>(null);
   useEffect(() => {
     document.title = "Metrics · Skein";
@@ -65,6 +67,7 @@ export function Metrics() {
         </label>
         <span class="quiet">Drag to zoom, with Shift to compare a time with the rest. ◇ opens a trace.</span>
         <span class="grow" />
+        <Zoomed asked={within} shown={shown} />
         {queries.length < QUERIES_MAX && (
           <button class="btn" type="button" onClick={() => run([...queries, suggestion])}>
             Add a query
@@ -91,16 +94,18 @@ export function Metrics() {
               </button>
             )}
           </Ask>
-          <MetricsPlot
-            query={query}
-            range={within}
-            step={step}
-            style={style as Style}
-            utc={tz === "utc"}
-            tenant={tenant}
-            cursor={cursor}
-            move={move}
-          />
+          {shown && (
+            <MetricsPlot
+              query={query}
+              range={shown}
+              step={step}
+              style={style as Style}
+              utc={tz === "utc"}
+              tenant={tenant}
+              cursor={cursor}
+              move={move}
+            />
+          )}
         </section>
       ))}
     </div>

@@ -3,12 +3,15 @@
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { type Cost, cost as costOf, problemText, queryName } from "../ask/api.ts";
 import { withTerm } from "../ask/traceql.ts";
+import { volume } from "../ask/volume.ts";
 import { useKeys } from "../keys.ts";
 import { Outdated, useMore } from "../later.tsx";
 import { remember, remembered } from "../memory.ts";
 import { Ask } from "../parts/ask.tsx";
 import { nextFrame } from "../parts/frame.ts";
 import { costText, Waiting } from "../parts/progress.tsx";
+import { searchRule } from "../parts/rule.ts";
+import { Zoomed } from "../parts/shown.tsx";
 import { parseOrder } from "../parts/table.tsx";
 import { Tabs } from "../parts/tabs.tsx";
 import { Take } from "../parts/take.tsx";
@@ -16,10 +19,12 @@ import { adjust, open, usePlace } from "../place.ts";
 import { attributesAmong, columnsOf, serviceOf } from "../search/columns.ts";
 import { Comparison } from "../search/comparison.tsx";
 import {
+  ALL_SELECTED,
   type Box,
   type Found,
   find,
   within as inTime,
+  narrowed,
   parseBox,
   printBox,
   rowsStatement,
@@ -49,6 +54,7 @@ const ROWS_FIRST_MS = 400;
 export function Search() {
   const place = usePlace();
   const { q: query = ALL, from = "", to = "", tz = "", tenant = "", sel = "", as = "spans", cols = "" } = place.params;
+  const { whole } = place.params;
   const [round, setRound] = useState(0);
   // Compute "now" once per search, so that the table and the plot have the same range.
   const within = useMemo(() => range({ from, to }, Date.now()), [from, to, round]);
@@ -57,16 +63,17 @@ export function Search() {
   const [isBusy, setBusy] = useState(true);
   const [took, setTook] = useState(0);
   const cancel = useRef(() => {});
-  const name = useMemo(queryName, [query, within, tenant]);
+  const name = useMemo(queryName, [query, within, tenant, whole]);
   const [cost, setCost] = useState<Cost | null>(null);
   const utc = tz === "utc";
   const box = inTime(parseBox(sel), within);
+  const isCompared = box !== null || sel === ALL_SELECTED;
   const isPicture = as === "series" || as === "flame";
   const { more, problem: moreProblem } = useMore(isPicture);
   /** The end of the table's question. The effects of the table run before those of this component. */
   const rowsEnd = useRef<Promise<void>>(Promise.resolve());
 
-  // Ask again when the tenant changes.
+  // The name is new whenever the question is.
   useLayoutEffect(() => {
     document.title = `${query} · Skein`;
     const stop = new AbortController();
@@ -78,7 +85,17 @@ export function Search() {
     };
     // The reader waits for the first rows, and the points take as much work. So let the rows be drawn first.
     const turn = Promise.race([rowsEnd.current.then(nextFrame), new Promise((go) => setTimeout(go, ROWS_FIRST_MS))]);
-    const found = turn.then(() => find(query, within, stop.signal, name));
+    // If the minutes with spans stay unknown, the plot shows the whole time.
+    const shown = async () => (whole ? within : (await volume(within, stop.signal)).shown);
+    const found = turn.then(() =>
+      find(
+        query,
+        within,
+        shown().catch(() => within),
+        stop.signal,
+        name,
+      ),
+    );
     found.then(
       (answer) => {
         costOf(name, stop.signal).then((cost) => !stop.signal.aborted && setCost(cost));
@@ -94,7 +111,7 @@ export function Search() {
       },
     );
     return () => stop.abort();
-  }, [query, within, tenant]);
+  }, [name]);
 
   const run = (next: string) => {
     const wanted = next.trim() || ALL;
@@ -105,10 +122,10 @@ export function Search() {
   };
   const filter = (term: string) => run(withTerm(query, term));
   const select = (next: Box | null) => adjust({ sel: next ? printBox(next) : "" });
-  useKeys(box ? { Escape: () => select(null) } : {});
+  useKeys(isCompared ? { Escape: () => select(null) } : {});
   const chosen = cols.split(",").filter(Boolean);
   const [different, setDifferent] = useState<string[]>([]);
-  const named = [...attributesOf(query), ...(box ? different : [])];
+  const named = [...attributesOf(query), ...(isCompared ? different : [])];
   const order = parseOrder(place.params.sort ?? SLOWEST_FIRST);
   const statement = (limit: number) =>
     as === "traces"
@@ -147,51 +164,46 @@ export function Search() {
                 </span>
               </>
             )}
+            {found && found.spans > 0 && <Zoomed asked={within} shown={found.plotted} />}
             <span class="grow" />
             {/* The pictures have statements of their own. */}
-            {!isPicture && <Take statement={(isWhole) => statement(isWhole ? ROWS_MAX * 1000 : rowsShown)} />}
+            {!isPicture && (
+              <Take
+                statement={(isWhole) => statement(isWhole ? ROWS_MAX * 1000 : rowsShown)}
+                rule={() => searchRule(box ? narrowed(query, box) : query)}
+              />
+            )}
           </div>
           {found?.spans === 0 ? (
             <Nothing query={query} range={within} utc={utc} />
           ) : isPicture ? (
             <>
-              {as === "series" && more && <more.OverTime query={query} range={within} utc={utc} />}
+              {as === "series" && more && found && <more.OverTime query={query} range={found.plotted} utc={utc} />}
               {as === "flame" && more && <more.FlameOfMany query={query} range={within} />}
               {moreProblem && <Outdated />}
             </>
           ) : (
-            <>
-              <div class={`two${box ? " compared" : ""}`}>
-                <section class="card plot-card" aria-label="Duration">
-                  {found && (
-                    <>
-                      <Selection found={found} box={box} utc={utc} select={select} range={within} query={query} />
-                      <Plot
-                        found={found}
-                        range={within}
-                        box={box}
-                        utc={utc}
-                        select={select}
-                        open={(trace, span) => {
-                          // A point has no neighbours, unlike a row of the table.
-                          keepResult({ url: print(place), traces: [] });
-                          open(go(place, "trace", { span }, trace));
-                        }}
-                      />
-                    </>
-                  )}
-                </section>
-                {box && found && (
-                  <Comparison
-                    query={query}
-                    range={within}
-                    box={box}
-                    filter={filter}
-                    matches={found}
-                    found={setDifferent}
-                  />
+            <div class={`two${isCompared ? " compared" : ""}`}>
+              <section class="card plot-card" aria-label="Duration">
+                {found && (
+                  <>
+                    <Selection found={found} box={box} utc={utc} select={select} range={found.plotted} query={query} />
+                    <Plot
+                      found={found}
+                      range={found.plotted}
+                      box={box}
+                      utc={utc}
+                      select={select}
+                      open={(trace, span) => {
+                        // A point has no neighbours, unlike a row of the table.
+                        keepResult({ url: print(place), traces: [] });
+                        open(go(place, "trace", { span }, trace));
+                      }}
+                    />
+                  </>
                 )}
-              </div>
+              </section>
+              {isCompared && <Comparison query={query} range={within} box={box} run={run} found={setDifferent} />}
               <Rows
                 key={as}
                 query={query}
@@ -208,7 +220,7 @@ export function Search() {
                 filter={filter}
                 utc={utc}
               />
-            </>
+            </div>
           )}
         </>
       )}

@@ -1,24 +1,18 @@
-// Services: who calls whom, how often, how fast, and with how many errors.
+// Services: who calls whom, how often, how fast, with how many errors, and how long messages wait.
 
 import { useEffect, useMemo, useState } from "preact/hooks";
+import { changes, type Incident } from "../ask/analysis.ts";
 import { problemText } from "../ask/api.ts";
-import { quote } from "../ask/traceql.ts";
+import { MINUTE_MS } from "../ask/volume.ts";
+import { figuresText, toneOf, whyOf } from "../home/incident.ts";
 import { useKeys } from "../keys.ts";
 import { Ask } from "../parts/ask.tsx";
 import { type Column, Table } from "../parts/table.tsx";
 import { Take } from "../parts/take.tsx";
 import { adjust, open, usePlace } from "../place.ts";
-import {
-  CALLS_MIN,
-  type Graph as Calls,
-  comparisonText,
-  graphStatement,
-  isChanged,
-  type Pair,
-  pairs,
-} from "../services/data.ts";
+import { graphStatement, incidentAt, keyOf, type Pair, pairs, queryOf } from "../services/data.ts";
 import { Graph } from "../services/graph.tsx";
-import { clock, count, duration, percent, range, rangeName } from "../time.ts";
+import { count, duration, percent, range, rangeName, wholeSteps } from "../time.ts";
 import { change, go, type Place, print } from "../url.ts";
 
 /** Larger graphs show nothing; they begin as a table. */
@@ -29,7 +23,8 @@ export function Services() {
   const { q: query = "", from = "", to = "", tenant = "", focus = "" } = place.params;
   const [round, setRound] = useState(0);
   const within = useMemo(() => range({ from, to }, Date.now()), [from, to, round]);
-  const [found, setFound] = useState<Calls | null>(null);
+  const [found, setFound] = useState<Pair[] | null>(null);
+  const [incidents, setIncidents] = useState<Incident[]>([]);
   const [problem, setProblem] = useState("");
   useEffect(() => {
     document.title = "Services · Skein";
@@ -43,15 +38,24 @@ export function Services() {
     );
     return () => stop.abort();
   }, [query, within, tenant]);
+  useEffect(() => {
+    const stop = new AbortController();
+    // The window is that of the first page, so that both name the same incidents. That page also shows errors.
+    changes(to ? within : wholeSteps(within, MINUTE_MS), stop.signal).then(
+      ({ incidents }) => setIncidents(incidents),
+      () => stop.signal.aborted || setIncidents([]),
+    );
+    return () => stop.abort();
+  }, [within, tenant]);
   useKeys(focus ? { Escape: () => adjust({ focus: "" }) } : {});
   const run = (next: string) => {
     if (next.trim() === query) setRound((round) => round + 1);
     else open(change(place, { q: next.trim(), focus: "" }));
   };
-  const all = found?.pairs ?? [];
+  const all = found ?? [];
   const shown = focus ? all.filter(({ client, server }) => client === focus || server === focus) : all;
   const services = new Set(shown.flatMap(({ client, server }) => [client, server]));
-  const earlier = found ? [found.earlier.from, found.earlier.to].map((ms) => clock(ms, place.params.tz === "utc")) : [];
+  const origins = [...services].filter((service) => incidentAt(service, incidents)).length;
   return (
     <div class="page">
       <h1 class="hidden">Services</h1>
@@ -65,7 +69,9 @@ export function Services() {
       {found && all.length === 0 && (
         <section class="card empty">
           <h2>No service calls another in {rangeName(place.params)?.toLowerCase() ?? "this time"}.</h2>
-          <p>A call is a span whose parent belongs to another service.</p>
+          <p>
+            A call is a span whose parent belongs to another service, or that has a link to a span of another service.
+          </p>
         </section>
       )}
       {shown.length > 0 && (
@@ -80,7 +86,13 @@ export function Services() {
                 </>
               )}
             </span>
-            <span class={shown.some(isChanged) ? "slower" : "quiet"}>{comparisonText(shown, earlier.join(" – "))}</span>
+            {origins > 0 && (
+              <span class="quiet">
+                {origins === 1
+                  ? "An incident begins in the marked service"
+                  : `Incidents begin in the ${origins} marked services`}
+              </span>
+            )}
             {focus && (
               <button class="link" type="button" onClick={() => adjust({ focus: "" })}>
                 Show all services
@@ -93,6 +105,7 @@ export function Services() {
             <Graph
               pairs={shown}
               focus={focus}
+              incidents={incidents}
               hrefOf={(pair) => callOf(place, pair)}
               choose={(name) => adjust({ focus: name })}
             />
@@ -102,20 +115,18 @@ export function Services() {
               neighbours.
             </p>
           )}
-          <Pairs pairs={shown} />
+          <Pairs pairs={shown} incidents={incidents} />
         </>
       )}
     </div>
   );
 }
 
-function callOf(place: Place, { client, server, change }: Pair): string {
-  const service = (name: string) => `resource.service.name = ${quote(name)}`;
-  const failed = change === "errors" ? " && status = error" : "";
-  return print(go(place, "search", { q: `{ ${service(client)} } > { ${service(server)}${failed} }` }));
+function callOf(place: Place, pair: Pair): string {
+  return print(go(place, "search", { q: queryOf(pair) }));
 }
 
-function Pairs({ pairs }: { pairs: Pair[] }) {
+function Pairs({ pairs, incidents }: { pairs: Pair[]; incidents: Incident[] }) {
   const place = usePlace();
   const service = (key: "client" | "server", name: string): Column<Pair> => ({
     key,
@@ -139,6 +150,28 @@ function Pairs({ pairs }: { pairs: Pair[] }) {
     value: (pair) => pair[key],
     cell: (pair) => duration(pair[key]),
   });
+  const waited = (key: "p50" | "p95"): Column<Pair> => ({
+    key: `wait ${key}`,
+    name: `Queue, wait ${key}`,
+    isNumber: true,
+    value: ({ wait }) => wait?.[key] ?? null,
+    cell: ({ wait }) => wait && duration(wait[key]),
+  });
+  const incident: Column<Pair> = {
+    key: "incident",
+    name: "Incident in the called service",
+    cell: ({ server }) => {
+      const found = incidentAt(server, incidents);
+      return (
+        found && (
+          <a class={`above ${toneOf(found)}`} href={print(whyOf(place, found))} title={found.summary}>
+            {figuresText(found)}
+            {found.end !== null && " (ended)"}
+          </a>
+        )
+      );
+    },
+  };
   const columns: Column<Pair>[] = [
     service("client", "Caller"),
     service("server", "Called"),
@@ -155,18 +188,13 @@ function Pairs({ pairs }: { pairs: Pair[] }) {
       isNumber: true,
       value: ({ errors, calls }) => errors / calls,
       cell: ({ errors, calls }) => percent(errors / calls),
-      tone: ({ change, errors }) => (change === "errors" ? "errors" : errors === 0 ? "quiet" : ""),
+      tone: ({ errors }) => (errors === 0 ? "quiet" : ""),
     },
     quantile("p50"),
-    { ...quantile("p95"), tone: ({ change }) => (change === "slower" ? "slower" : "") },
+    quantile("p95"),
     quantile("p99"),
-    {
-      key: "change",
-      name: "Since the time before",
-      value: ({ change }) => change,
-      cell: changeText,
-      tone: (pair) => (pair.change === "errors" ? "errors" : isChanged(pair) ? "slower" : "quiet"),
-    },
+    ...(pairs.some(({ wait }) => wait) ? [waited("p50"), waited("p95")] : []),
+    ...(incidents.length > 0 ? [incident] : []),
     {
       key: "spans",
       name: "Spans",
@@ -183,20 +211,7 @@ function Pairs({ pairs }: { pairs: Pair[] }) {
   ];
   return (
     <section class="card list" aria-label="Calls">
-      <Table
-        label="Calls, table"
-        columns={columns}
-        rows={pairs}
-        keyOf={({ client, server }) => `${client} ${server}`}
-        order="-calls"
-      />
+      <Table label="Calls, table" columns={columns} rows={pairs} keyOf={keyOf} order="-calls" />
     </section>
   );
-}
-
-function changeText({ change, before, calls }: Pair): string {
-  if (change === "") return calls < CALLS_MIN ? "too few calls" : "too few calls before";
-  if (change === "new") return "new";
-  if (change === "slower") return `p95 was ${duration(before)}`;
-  return change === "errors" ? `${percent(before)} errors before` : "the same";
 }

@@ -1,0 +1,89 @@
+// The server's analysis: incidents, differences between traces, and advice on empty answers.
+
+import type { Range } from "../time.ts";
+import { json } from "./api.ts";
+
+export interface Operation {
+  service: string;
+  /** Empty if the whole service is meant. */
+  operation: string;
+}
+
+/** A value that is more frequent in the selected traces than in others. */
+export interface Difference {
+  /** `common`: the traces have it in common. `failure`: it says how they fail. */
+  group: "common" | "failure";
+  key: string;
+  value: string;
+  service: string | null;
+  /** Shares of traces. */
+  selected: number;
+  others: number;
+  /** The value as a condition of TraceQL. */
+  condition: string;
+  /** Attributes that say the same. */
+  same: { key: string; value: string }[];
+}
+
+export interface Incident {
+  id: string;
+  origin: Operation;
+  kind: "errors" | "latency" | "repeated_calls" | "waiting" | "missing_calls" | "traffic";
+  /** Unix seconds. `end` is null while the incident goes on. */
+  start: number;
+  end: number | null;
+  summary: string;
+  unit: "share" | "seconds" | "calls" | "per_second";
+  before: number;
+  after: number;
+  /** The part of the origin's calls that the fault hits. */
+  share: number;
+  affected: Operation[];
+  evidence: Difference[];
+  failure: Difference[];
+  traces: string[];
+  /** TraceQL for the affected spans at the origin. */
+  query: string;
+}
+
+export interface Changes {
+  /** The most important first. */
+  incidents: Incident[];
+  /** The number of further incidents, which the server has left out. */
+  omitted: number;
+  sampled: boolean;
+}
+
+export interface Differences {
+  /** Numbers of traces. */
+  selected: number;
+  others: number;
+  sampled: boolean;
+  differences: Difference[];
+  omitted: number;
+}
+
+export interface Advice {
+  text: string;
+  query: string | null;
+  /** A time that has spans, in Unix seconds. */
+  start: number | null;
+  end: number | null;
+}
+
+/** Returns a range as the parameters `start` and `end`, whose names begin with `prefix`. */
+export function seconds({ from, to }: Range, prefix = ""): Record<string, string> {
+  return { [`${prefix}start`]: String(Math.floor(from / 1000)), [`${prefix}end`]: String(Math.ceil(to / 1000)) };
+}
+
+export function changes(range: Range, signal: AbortSignal): Promise<Changes> {
+  return json(`/api/changes?${new URLSearchParams(seconds(range))}`, signal);
+}
+
+export function differences(parameters: Record<string, string>, signal: AbortSignal): Promise<Differences> {
+  return json(`/api/differences?${new URLSearchParams(parameters)}`, signal);
+}
+
+export function advice(q: string, range: Range, signal: AbortSignal): Promise<{ advice: Advice[]; complete: boolean }> {
+  return json(`/api/advice?${new URLSearchParams({ q, ...seconds(range) })}`, signal);
+}

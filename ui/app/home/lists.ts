@@ -1,0 +1,85 @@
+// The parts of the first page that no rollup has: critical paths, the slowest traces and error messages. Each reads
+// all spans of its time, so the caller bounds that time.
+
+import { sql } from "../ask/api.ts";
+import { CODE, type Code, codeOf } from "../ask/errors.ts";
+import { text, time, within } from "../ask/sql.ts";
+import type { Range } from "../time.ts";
+import { isVague } from "./names.ts";
+
+const LISTED = 8;
+const SERVICE = `coalesce("resource.service.name", '') AS service`;
+
+/** Returns the share that each service has of all critical paths. */
+export async function critical(range: Range, signal: AbortSignal): Promise<Map<string, number>> {
+  const rows = await sql(
+    `SELECT ${SERVICE}, sum(critical_path_nanos) AS nanos FROM critical_path(NULL, ${within(range)}) GROUP BY 1`,
+    signal,
+  );
+  const all = rows.reduce((sum, row) => sum + Number(row.nanos), 0);
+  return new Map(rows.map((row) => [String(row.service), Number(row.nanos) / Math.max(1, all)]));
+}
+
+export interface SlowTrace {
+  id: string;
+  /** Unix milliseconds. */
+  start: number;
+  nanos: number;
+  service: string;
+  name: string;
+}
+
+export async function slowest({ from, to }: Range, signal: AbortSignal): Promise<SlowTrace[]> {
+  const rows = await sql(
+    `SELECT trace_id, root_service_name, root_name, start_time, duration_nanos FROM traces
+     WHERE start_time >= ${time(from)} AND start_time < ${time(to)} ORDER BY duration_nanos DESC NULLS LAST, trace_id LIMIT ${LISTED}`,
+    signal,
+  );
+  const traces = rows.map((row): SlowTrace => {
+    return {
+      id: String(row.trace_id),
+      start: Number(row.start_time),
+      nanos: Number(row.duration_nanos),
+      service: String(row.root_service_name ?? ""),
+      name: String(row.root_name ?? ""),
+    };
+  });
+  const vague = traces.filter(({ name }) => isVague(name));
+  if (vague.length === 0) return traces;
+  // Name such a trace after the first request in it whose name says something.
+  const within = await sql(
+    `SELECT trace_id, ${SERVICE}, name FROM spans WHERE trace_id IN (${vague.map(({ id }) => text(id)).join(", ")})
+       AND is_entry AND parent_span_id IS NOT NULL ORDER BY start_time, span_id LIMIT 1000`,
+    signal,
+  );
+  for (const trace of vague) {
+    const first = within.find((row) => row.trace_id === trace.id && !isVague(String(row.name)));
+    if (first) Object.assign(trace, { service: String(first.service), name: String(first.name) });
+  }
+  return traces;
+}
+
+export interface Failure {
+  service: string;
+  message: string;
+  /** Only for spans without a message. */
+  code?: Code;
+  spans: number;
+}
+
+/** Returns the errors by service and message, the most frequent first. */
+export async function errors({ from, to }: Range, signal: AbortSignal): Promise<Failure[]> {
+  const rows = await sql(
+    `SELECT ${SERVICE}, coalesce(status_message, '') AS message,
+       CASE WHEN coalesce(status_message, '') = '' THEN ${CODE} END AS code, count(*) AS spans
+     FROM spans WHERE status = 'error' AND start_time >= ${time(from)} AND start_time < ${time(to)}
+     GROUP BY 1, 2, 3 ORDER BY 4 DESC, 1, 2, 3 LIMIT ${LISTED}`,
+    signal,
+  );
+  return rows.map(({ service, message, code, spans }) => ({
+    service: String(service),
+    message: String(message),
+    code: codeOf(code),
+    spans: Number(spans),
+  }));
+}

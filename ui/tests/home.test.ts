@@ -1,0 +1,103 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { Incident } from "../app/ask/analysis.ts";
+import { codeOf } from "../app/ask/errors.ts";
+import { latestPart, zoomed } from "../app/ask/volume.ts";
+import { markedOf, planOf, servicesStatement } from "../app/home/data.ts";
+import { differenceText, figuresText, whyOf } from "../app/home/incident.ts";
+import { failureQuery } from "../app/home/side.tsx";
+import { parse } from "../app/url.ts";
+
+const MINUTE = 60_000;
+const minutes = (from: number, to: number) => ({ from: from * MINUTE, to: to * MINUTE });
+const LATER = 1000 * MINUTE;
+
+const outage: Incident = {
+  id: "errors:stock:GET /stock",
+  origin: { service: "stock", operation: "GET /stock" },
+  kind: "errors",
+  start: 120,
+  end: 180,
+  summary: "",
+  unit: "share",
+  before: 0.01,
+  after: 0.85,
+  share: 0.85,
+  affected: [{ service: "web", operation: "GET /" }],
+  evidence: [],
+  failure: [],
+  traces: [],
+  query: '{ resource.service.name = "stock" && status = error }',
+};
+
+test("an incident has its figures in their unit", () => {
+  const expected: [Partial<Incident>, string][] = [
+    [{}, "Errors: 85 %, before 1 %"],
+    [{ kind: "waiting", unit: "seconds", before: 0.004, after: 37 }, "Waiting: 37.0 s, before 4.0 ms"],
+    [{ kind: "repeated_calls", unit: "calls", before: 1, after: 60 }, "Repeated calls: 60, before 1"],
+    [{ kind: "traffic", unit: "per_second", before: 0.2, after: 0 }, "Stopped sending, before 12/min"],
+  ];
+  for (const [change, text] of expected) assert.equal(figuresText({ ...outage, ...change }), text);
+  assert.equal(differenceText({ key: "resource.service.version", value: "1.5.0" }), "service.version = 1.5.0");
+  assert.equal(differenceText({ key: "span.cart.lines", value: ">= 12" }), "cart.lines >= 12");
+});
+
+test("why leads to the spans at the origin, in the time of the incident", () => {
+  const home = parse(new URL("http://localhost/ui/?from=-6h&tenant=a"));
+  const common = { tenant: "a", q: outage.query, sel: "all", from: "120000" };
+  assert.deepEqual(whyOf(home, outage).params, { ...common, to: "180000" });
+  assert.deepEqual(whyOf(home, { ...outage, end: null }).params, common);
+  assert.equal(whyOf(home, { ...outage, kind: "traffic" }).params.from, "-6h", "missing spans show in the whole time");
+});
+
+test("a view zooms if its spans fill only a part of the time", () => {
+  const hour = minutes(0.5, 60.5);
+  assert.deepEqual(zoomed(hour, [minutes(12, 13), minutes(20, 21)]), minutes(12, 21));
+  assert.deepEqual(zoomed(hour, [minutes(55, 56), minutes(60, 61)]), minutes(55, 60.5));
+  assert.equal(zoomed(hour, [minutes(3, 4), minutes(58, 59)]), hour);
+  assert.equal(zoomed(hour, []), hour);
+});
+
+test("with a billion spans, the first page asks only what rollups answer", () => {
+  for (const shown of [minutes(0.3, 15.3), minutes(0, 61), minutes(7, 30 * 1440)]) {
+    const plan = planOf(shown, 1e9, [], shown.to);
+    const { range, grid, stepMs } = plan;
+    for (const ms of [range.from, range.to, grid.from, grid.to, stepMs]) assert.equal(ms % MINUTE, 0);
+    assert.ok((grid.to - grid.from) / stepMs <= 70);
+    for (const perStep of [false, true]) assert.doesNotMatch(servicesStatement(plan, perStep), /exact|FROM spans/);
+  }
+  const few = planOf(minutes(0, 8), 30_000, [], LATER);
+  assert.equal(few.stepMs, 10_000);
+  assert.match(servicesStatement(few), /exact=true/);
+  assert.deepEqual(markedOf(few, outage), [12, 18]);
+});
+
+test("a line ends before the step that is still filling", () => {
+  assert.deepEqual(planOf(minutes(0, 61), 1e9, [], 60.5 * MINUTE).grid, minutes(0, 60));
+  assert.deepEqual(planOf(minutes(0, 1), 1e9, [], 0.5 * MINUTE).grid, minutes(0, 1));
+});
+
+test("all spans of a service without kinds are its requests", () => {
+  const { requests } = planOf(minutes(0, 8), 9, ["a.b", 'c"|d'], LATER);
+  assert.ok(requests.endsWith(String.raw`|| resource.service.name =~ "a\\.b|c\"\\|d" }`), requests);
+  const many = Array.from({ length: 501 }, (_, at) => `s${at}`);
+  assert.equal(planOf(minutes(0, 8), 9, many, LATER).requests, "{ }");
+});
+
+test("lists read a late part with a bounded number of spans", () => {
+  const steps = Array.from({ length: 60 }, (_, at) => ({ ...minutes(at, at + 1), spans: at === 59 ? 10 : 600 }));
+  const volume = { shown: minutes(0, 60), spans: 59 * 600 + 10, steps };
+  assert.equal(latestPart(volume, 40_000), volume.shown);
+  assert.deepEqual(latestPart(volume, 1200), minutes(57, 59));
+  assert.deepEqual(latestPart(volume, 60), { from: 59 * MINUTE - 6000, to: 59 * MINUTE });
+  assert.deepEqual(latestPart({ shown: minutes(0, 1), spans: 600, steps: [steps[0]] }, 60), { from: 0, to: 6000 });
+});
+
+test("an error without a message has its status code, and leads to the spans with it", () => {
+  const code = codeOf("http.status_code=503");
+  assert.deepEqual([code?.text, codeOf("error.type=a=b")?.text, codeOf(null)], ["HTTP 503", "a=b", undefined]);
+  assert.equal(
+    failureQuery({ service: "a", message: "", code, spans: 1 }),
+    '{ status = error && resource.service.name = "a" && (span.http.status_code = 503 || span.http.status_code = "503") }',
+  );
+});
