@@ -2,8 +2,8 @@
 // `--dev` keeps names and lines readable, in `dev`.
 
 import { readFile, rm, writeFile } from "node:fs/promises";
-import { basename } from "node:path";
-import { build } from "esbuild";
+import { basename, join } from "node:path";
+import { build, transform } from "esbuild";
 
 const isDev = process.argv.includes("--dev");
 const folder = new URL(isDev ? "./dev/" : "./dist/", import.meta.url);
@@ -19,6 +19,20 @@ const common = {
   minify: !isDev,
   legalComments: "none",
 };
+/** A style sheet that a script imports becomes a text in that script, so that the first page does not load it. */
+const sheetsAsText = {
+  name: "sheets-as-text",
+  setup(builder) {
+    builder.onResolve({ filter: /\.css$/ }, ({ kind, path, resolveDir }) =>
+      kind === "import-statement" ? { path: join(resolveDir, path), suffix: "?text" } : undefined,
+    );
+    builder.onLoad({ filter: /\.css$/ }, async ({ path, suffix }) => {
+      if (suffix !== "?text") return undefined;
+      const options = { loader: "css", minify: !isDev, target: common.target, charset: "utf8" };
+      return { contents: (await transform(await readFile(path, "utf8"), options)).code, loader: "text" };
+    });
+  },
+};
 // Build a classic script. A module would wait for the style sheet.
 await build({ ...common, entryPoints: ["app/early.ts"], format: "iife" });
 const result = await build({
@@ -33,6 +47,7 @@ const result = await build({
   splitting: true,
   chunkNames: "[name]-[hash]",
   metafile: true,
+  plugins: [sheetsAsText],
 });
 const built = Object.entries(result.metafile.outputs);
 const nameOf = (source) => basename(built.find(([, output]) => output.entryPoint === source)[0]);

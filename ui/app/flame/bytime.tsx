@@ -3,10 +3,11 @@
 
 import { useState } from "preact/hooks";
 import { pointerOn, textFont, useCanvas, useDrawing } from "../parts/canvas.ts";
-import { duration, mark, ticks } from "../time.ts";
+import { duration } from "../time.ts";
 import type { Loaded } from "../trace/loaded.ts";
 import { ERROR } from "../trace/spans.ts";
 import { colours } from "../trace/theme.ts";
+import { ticksOf } from "../trace/ticks.ts";
 import { paintBox, ROW } from "./box.ts";
 
 const RULER = 20;
@@ -87,8 +88,8 @@ function paint(
   const palette = colours();
   context.font = textFont(11.5);
   context.fillStyle = palette.quiet;
-  for (const at of ticks(0, spans.to - spans.from, Math.max(1, Math.floor(width / 110)))) {
-    context.fillText(mark(at), x(at + spans.from) + 3, RULER / 2);
+  for (const { nanos, label } of ticksOf(0, spans.to - spans.from, Math.floor(width / 110))) {
+    context.fillText(label, x(nanos + spans.from) + 3, RULER / 2);
   }
   // The end of the last box at each depth. Boxes that would lie in the same column of pixels are drawn once.
   const drawn = new Float64Array(DEPTHS_MAX).fill(-1);

@@ -48,7 +48,7 @@ export function callsOf(spans: Spans, tree: Tree): { pairs: Pair[]; spans: Map<P
     const key = client * services.length + server;
     let call = found.get(key);
     if (!call) {
-      const figures = { calls: 0, errors: 0, p50: 0, p95: 0, p99: 0, change: "" as const, before: 0 };
+      const figures = { calls: 0, errors: 0, p50: 0, p95: 0, p99: 0 };
       call = { pair: { client: services[client], server: services[server], ...figures }, first: span, durations: [] };
       found.set(key, call);
     }

@@ -1,6 +1,11 @@
 // A whole trace with everything that the page has computed for it.
 
+import { problemText } from "../ask/api.ts";
+import { type Calls, callsOf, NO_CALLS } from "./calls.ts";
+import { eventsOf } from "./events.ts";
+import { type Failure, failuresOf, originOf } from "./failures.ts";
 import { type Headline, headlineOf } from "./headline.ts";
+import { type Links, linksOf, NO_LINKS } from "./links.ts";
 import { Rows } from "./rows.ts";
 import type { Spans } from "./spans.ts";
 import { type Tree, treeOf } from "./tree.ts";
@@ -18,6 +23,13 @@ export interface Loaded {
   colours: number[];
   /** The times of the events on a span, as the starts of spans. */
   events: Map<number, number[]>;
+  /** The span in which the failure of the root begins, or -1. */
+  origin: number;
+  failures: Map<number, Failure>;
+  links: Links;
+  calls: Calls;
+  /** A sentence for each of these details that the server did not give. */
+  missing: string[];
   /** The reason why a part of the trace is missing. Empty if the trace is whole. */
   broken: string;
 }
@@ -33,7 +45,27 @@ export function analysed(id: string, spans: Spans, broken: string): Loaded {
     colours[service] = colour;
   });
   const [rows, headline] = [new Rows(spans, tree), headlineOf(spans, tree)];
-  return { id, spans, tree, rows, headline, colours, events: new Map(), broken };
+  const details = { events: new Map(), failures: new Map(), links: NO_LINKS, calls: NO_CALLS, missing: [] };
+  return { id, spans, tree, rows, headline, colours, origin: originOf(spans, tree), broken, ...details };
+}
+
+/** Asks for the details that the first picture does not need. `show` receives the trace anew with each answer. */
+export function addDetails(first: Loaded, show: (loaded: Loaded) => void, signal: AbortSignal) {
+  const { id, spans, tree } = first;
+  let loaded = first;
+  const add = async <Key extends keyof Loaded>(key: Key, name: string, asked: Promise<Loaded[Key]>) => {
+    try {
+      const value = await asked;
+      loaded = { ...loaded, [key]: value };
+    } catch (error) {
+      loaded = { ...loaded, missing: [...loaded.missing, `The ${name} could not be read: ${problemText(error)}`] };
+    }
+    if (!signal.aborted) show(loaded);
+  };
+  add("failures", "status codes", failuresOf(id, spans, signal));
+  add("calls", "calls of models", callsOf(id, spans, tree, signal));
+  add("events", "events", eventsOf(id, spans, signal));
+  add("links", "links", linksOf(id, spans, signal));
 }
 
 export function colourOf({ colours }: Loaded) {

@@ -1,37 +1,35 @@
 // The panel beside the waterfall: all attributes of the selected span, or what alike spans share.
 
-import { useEffect, useState } from "preact/hooks";
-import { json, type Row, sql } from "../ask/api.ts";
-import { type AnyValue, type Found, hexId, type KeyValue, spansOf, type Trace, valueText } from "../ask/otlp.ts";
+import { useEffect, useMemo, useState } from "preact/hooks";
+import { type Row, sql } from "../ask/api.ts";
+import { type AnyValue, type Found, hexId, type KeyValue, valueText } from "../ask/otlp.ts";
 import { text, time } from "../ask/sql.ts";
 import { attribute, quote } from "../ask/traceql.ts";
+import { conversationOf, isEmpty, isMessageKey } from "../models/messages.ts";
 import { Copy } from "../parts/copy.tsx";
 import { place } from "../place.ts";
 import { settings } from "../settings.ts";
 import { count, duration, exact, percent } from "../time.ts";
 import { go, print } from "../url.ts";
+import { CallOfModel } from "./conversation.tsx";
+import { useFound } from "./found.ts";
 import { atOnce } from "./headline.ts";
-import type { Spans } from "./spans.ts";
-import type { Tree } from "./tree.ts";
+import { LinksOfSpan, PointsHere } from "./linked.tsx";
+import type { Loaded } from "./loaded.ts";
+import { Long, VALUE_MAX } from "./long.tsx";
 
 /** Attributes of more alike spans are not compared. */
 const COMPARED_MAX = 5000;
-/** Longer values are cut until the reader asks for them. */
-const VALUE_MAX = 400;
 /** Up to this many different texts of alike spans are shown. */
 const TEXTS_MAX = 3;
 /** Texts that are together longer than this stand on lines of their own. */
 const LINE_MAX = 34;
-/** A text of many lines is shown up to this length: the reason often stands in the last line of a stack trace. */
-const LINES_MAX = 4000;
 const BARS = 30;
 /** Longer values get no link to a search, because nobody could read the query. */
 const QUERIED_MAX = 300;
 
 interface Props {
-  traceId: string;
-  spans: Spans;
-  tree: Tree;
+  loaded: Loaded;
   span: number;
   /** How many alike spans the row stands for. */
   members: number;
@@ -43,23 +41,7 @@ export function Panel(props: Props) {
   return props.members > 1 ? <Alike {...props} /> : <Single {...props} />;
 }
 
-/** Returns the spans of the trace that `query` finds, or null while the answer is on its way. */
-function useFound(traceId: string, query: string): { found: Found[] | null; problem: string } {
-  const [state, setState] = useState<{ query: string; found: Found[] | null; problem: string }>();
-  useEffect(() => {
-    if (!query) return;
-    const stop = new AbortController();
-    const path = `/api/v2/traces/${traceId}?q=${encodeURIComponent(query)}`;
-    json<{ trace?: Trace }>(path, stop.signal).then(
-      (answer) => setState({ query, found: spansOf(answer.trace ?? {}), problem: "" }),
-      (error) => !stop.signal.aborted && setState({ query, found: null, problem: String(error.message) }),
-    );
-    return () => stop.abort();
-  }, [traceId, query]);
-  return state?.query === query ? state : { found: null, problem: "" };
-}
-
-function Heading({ spans, span, colour }: Props) {
+function Heading({ loaded: { spans }, span, colour }: Props) {
   const [service, name] = spans.labels(span);
   return (
     <header>
@@ -71,11 +53,17 @@ function Heading({ spans, span, colour }: Props) {
 }
 
 function Single(props: Props) {
-  const { spans, tree, span, traceId } = props;
+  const { loaded, span } = props;
+  const { id: traceId, spans, tree } = loaded;
   const id = spans.spanId(span);
   const { found, problem } = useFound(traceId, `{ span:id = "${id}" }`);
   const it = found?.find((found) => hexId(found.span.spanId) === id);
-  const status = it?.span.status?.message;
+  const failure = loaded.failures.get(span);
+  const code = failure?.code ? `Failed with ${failure.code}` : failure && "Failed, without a message or a status code";
+  const status = it && (it.span.status?.message || code);
+  const talk = useMemo(() => it && conversationOf(it.span), [it]);
+  const isSaid = ({ key }: KeyValue) => talk !== undefined && !isEmpty(talk) && isMessageKey(key);
+  const said = it?.span.attributes?.filter(isSaid) ?? [];
   return (
     <aside class="card det" aria-label="Selected span">
       <Heading {...props} />
@@ -95,12 +83,14 @@ function Single(props: Props) {
         </p>
       )}
       {problem && <p class="notice bad">{problem}</p>}
-      {it && (
+      {it && talk && (
         <>
-          <Attributes title="Attributes" scope="span" attributes={it.span.attributes} />
+          <CallOfModel loaded={loaded} span={span} it={it} own={talk} />
+          <LinksOfSpan loaded={loaded} span={span} it={it} />
+          <Attributes title="Attributes" scope="span" attributes={it.span.attributes?.filter((one) => !isSaid(one))} />
+          {said.length > 0 && <AsSent attributes={said} />}
           <Events it={it} />
-          <Links it={it} />
-          <PointsHere key={id} span={id} />
+          <PointsHere loaded={loaded} span={span} />
           <Attributes title="Resource" scope="resource" attributes={it.resource} />
           <Attributes title="Scope" attributes={scopeOf(it)} />
         </>
@@ -128,6 +118,17 @@ function Single(props: Props) {
       </table>
       {it && <Elsewhere {...props} it={it} />}
     </aside>
+  );
+}
+
+/** The attributes that the conversation shows. They may be thousands, so they are drawn only on request. */
+function AsSent({ attributes }: { attributes: KeyValue[] }) {
+  const [isOpen, setOpen] = useState(false);
+  return (
+    <details onToggle={(event) => setOpen(event.currentTarget.open)}>
+      <summary class="quiet">The messages as they were sent</summary>
+      {isOpen && <Attributes title="Attributes with messages" scope="span" attributes={attributes} />}
+    </details>
   );
 }
 
@@ -197,22 +198,6 @@ function Value({ text, href }: { text: string; href?: string }) {
   );
 }
 
-/** The beginning of a text, with a button for the rest. */
-function Long({ text }: { text: string }) {
-  const [isWhole, setWhole] = useState(false);
-  const shown = isWhole ? text : text.slice(0, text.includes("\n") ? LINES_MAX : VALUE_MAX);
-  return (
-    <>
-      {shown}
-      {shown.length < text.length && (
-        <button class="link" type="button" onClick={() => setWhole(true)}>
-          … all {count(text.length)} characters
-        </button>
-      )}
-    </>
-  );
-}
-
 function Events({ it: { span } }: { it: Found }) {
   if (!span.events?.length) return null;
   // If the span has no start, times count from its first event.
@@ -242,54 +227,9 @@ function Events({ it: { span } }: { it: Found }) {
   );
 }
 
-function Links({ it: { span } }: { it: Found }) {
-  if (!span.links?.length) return null;
-  return (
-    <>
-      <h3>Links</h3>
-      <ul>
-        {span.links.map((link) => (
-          <li key={`${link.traceId}${link.spanId}`}>
-            <a class="link mono" href={print(go(place(), "trace", { span: hexId(link.spanId) }, hexId(link.traceId)))}>
-              {hexId(link.traceId)}
-            </a>
-          </li>
-        ))}
-      </ul>
-    </>
-  );
-}
-
-/** Spans of other traces that link to this one, asked for when the reader opens the list. */
-function PointsHere({ span }: { span: string }) {
-  const [rows, setRows] = useState<Row[] | null>(null);
-  const look = () => {
-    if (rows) return;
-    sql(
-      `SELECT trace_id, span_id, name, "resource.service.name" AS service FROM links WHERE linked_span_id = ${text(span)} LIMIT 100`,
-    ).then(setRows, () => setRows([]));
-  };
-  return (
-    <details onToggle={look}>
-      <summary class="quiet">Which spans link to this one?</summary>
-      {!rows && <p class="quiet">Looking…</p>}
-      {rows?.length === 0 && <p>None.</p>}
-      <ul>
-        {rows?.map((row) => (
-          <li key={`${row.trace_id}${row.span_id}`}>
-            <a class="link" href={print(go(place(), "trace", { span: String(row.span_id) }, String(row.trace_id)))}>
-              {row.service} {row.name}
-            </a>
-          </li>
-        ))}
-      </ul>
-    </details>
-  );
-}
-
 /** Links of the configuration whose fields this span all has. */
-function Elsewhere({ traceId, spans, span, it }: Props & { it: Found }) {
-  const start = Number(spans.startNanos / 1_000_000n) + spans.start[span] / 1e6;
+function Elsewhere({ loaded: { id: traceId, spans }, span, it }: Props & { it: Found }) {
+  const start = spans.unixMs(spans.start[span]);
   const fields = new Map<string, string>([
     ["trace_id", traceId],
     ["span_id", spans.spanId(span)],
@@ -318,7 +258,8 @@ function Elsewhere({ traceId, spans, span, it }: Props & { it: Found }) {
 }
 
 function Alike(props: Props) {
-  const { spans, tree, span, members, traceId, colour, showAll } = props;
+  const { span, members, colour, showAll } = props;
+  const { id: traceId, spans, tree } = props.loaded;
   const all: number[] = [];
   for (let at = span; at < tree.alikeAfter[span]; at = tree.after[at]) all.push(at);
   const durations = Float64Array.from(all, (at) => spans.duration[at]).sort();
@@ -378,7 +319,7 @@ function Alike(props: Props) {
 const HOUR_MS = 3_600_000;
 
 /** How many such spans other traces have, and how long each takes there. */
-function InOtherTraces({ spans, span, traceId }: Props) {
+function InOtherTraces({ loaded: { id: traceId, spans }, span }: Props) {
   const [row, setRow] = useState<Row>();
   const [service, name] = [spans.serviceOf(span), spans.nameOf(span)];
   useEffect(() => {

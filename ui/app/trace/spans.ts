@@ -6,9 +6,17 @@ import type { Column, Table } from "@uwdata/flechette";
 
 export const ERROR = 2;
 const STATUSES = ["unset", "ok", "error"];
+export const PRODUCER = 1;
+export const CONSUMER = 2;
+/** The kinds that the page tells apart. All others are 0. */
+const KINDS = ["", "producer", "consumer"];
+
+export function kindOf(name: string): number {
+  return Math.max(0, KINDS.indexOf(name));
+}
 
 const FIRST_CAPACITY = 4096;
-const LABEL_MAX = 160;
+export const LABEL_MAX = 160;
 
 /** Texts by number: each service and name is kept once. */
 export class Texts {
@@ -34,6 +42,7 @@ export class Spans {
   service = new Uint32Array(FIRST_CAPACITY);
   name = new Uint32Array(FIRST_CAPACITY);
   status = new Uint8Array(FIRST_CAPACITY);
+  kind = new Uint8Array(FIRST_CAPACITY);
   /** Nanoseconds since `startNanos`. */
   start = new Float64Array(FIRST_CAPACITY);
   duration = new Float64Array(FIRST_CAPACITY);
@@ -60,7 +69,8 @@ export class Spans {
     fill(column("critical_path_nanos"), first, this.path);
     fillTexts(column("service"), first, this.service, this.services);
     fillTexts(column("name"), first, this.name, this.names);
-    fillStatus(column("status"), first, this.status);
+    fillChoice(column("status"), first, this.status, STATUSES);
+    fillChoice(column("kind"), first, this.kind, KINDS);
     this.addStarts(column("start_time"), first);
     fillIds(column("span_id"), first, this.id);
     this.length += table.numRows;
@@ -93,7 +103,7 @@ export class Spans {
       wanted.set(low, [...(wanted.get(low) ?? []), id]);
     }
     const found = new Map<string, number>();
-    for (let span = 0; span < this.length; span++) {
+    for (let span = 0; wanted.size > 0 && span < this.length; span++) {
       const candidates = wanted.get(this.id[2 * span + 1]);
       const id = candidates && this.spanId(span);
       if (id && candidates.includes(id)) found.set(id, span);
@@ -118,6 +128,11 @@ export class Spans {
     return this.start[span] + this.duration[span];
   }
 
+  /** A time of this trace in Unix milliseconds. */
+  unixMs(nanos: number): number {
+    return Number(this.startNanos / 1_000_000n) + (Number(this.startNanos % 1_000_000n) + nanos) / 1e6;
+  }
+
   private addStarts(starts: Column<unknown>, first: number) {
     // A span without a start must not set `startNanos`. It is drawn there.
     for (const batch of starts.data) {
@@ -135,6 +150,7 @@ export class Spans {
     this.service = grown(this.service, new Uint32Array(capacity));
     this.name = grown(this.name, new Uint32Array(capacity));
     this.status = grown(this.status, new Uint8Array(capacity));
+    this.kind = grown(this.kind, new Uint8Array(capacity));
     this.start = grown(this.start, new Float64Array(capacity));
     this.duration = grown(this.duration, new Float64Array(capacity));
     this.self = grown(this.self, new Float64Array(capacity));
@@ -213,10 +229,11 @@ function fillTexts(column: Column<unknown>, first: number, to: Uint32Array, text
   }
 }
 
-function fillStatus(column: Column<unknown>, first: number, to: Uint8Array) {
+/** Copies texts as their places in `choices`; any other text becomes 0. */
+function fillChoice(column: Column<unknown>, first: number, to: Uint8Array, choices: string[]) {
   const texts = new Texts();
   const numbers = new Uint32Array(column.length);
   fillTexts(column, 0, numbers, texts);
-  const statuses = texts.all.map((text) => Math.max(0, STATUSES.indexOf(text)));
-  for (let row = 0; row < column.length; row++) to[first + row] = statuses[numbers[row]];
+  const places = texts.all.map((text) => Math.max(0, choices.indexOf(text)));
+  for (let row = 0; row < column.length; row++) to[first + row] = places[numbers[row]];
 }

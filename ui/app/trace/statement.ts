@@ -7,6 +7,6 @@ import { text } from "../ask/sql.ts";
  * with `ORDER BY` the server would keep all of them before it sends the first.
  */
 export function spansStatement(trace: string): string {
-  return `SELECT depth, service, name, status, start_time, duration_nanos, self_time_nanos, critical_path_nanos, span_id
-FROM span_tree(${text(trace)})`;
+  return `SELECT depth, service, name, kind, status, start_time, duration_nanos, self_time_nanos, critical_path_nanos,
+  span_id FROM span_tree(${text(trace)})`;
 }

@@ -8,6 +8,7 @@ import { adjust, usePlace } from "../place.ts";
 import { count, duration } from "../time.ts";
 import { colourOf, type Loaded } from "./loaded.ts";
 import { drawMinimap } from "./minimap.ts";
+import { notesOf } from "./notes.ts";
 import { ERROR, type Spans } from "./spans.ts";
 import { ViewTabs } from "./tabs.tsx";
 import type { Waterfall } from "./waterfall.ts";
@@ -45,14 +46,16 @@ export function Tools({ loaded, view, selected, select }: ToolsProps) {
       colourOf: colourOf(loaded),
       found: found?.marks ?? null,
       events: loaded.events,
+      codeOf: (span) => loaded.failures.get(span)?.code ?? "",
+      notesOf: (span) => notesOf(loaded, span),
     });
   // Use layout effects, or the first frame shows the rows and times of a trace that is still loading.
   useLayoutEffect(show, [loaded, found]);
   useLayoutEffect(() => view.zoom(...zoom), [zoom, view]);
   useEffect(() => view.focus(), [loaded.spans]);
-  // The rows of the whole trace are there only now, so scroll to the selected one again.
+  // The rows of the whole trace are there only now, so scroll again to the one that the reader chose.
   useEffect(() => {
-    if (selected >= 0) view.select(selected);
+    if (selected >= 0 && place.params.span) view.select(selected);
   }, [loaded.spans, selected]);
   useEffect(() => {
     const draw = () => {

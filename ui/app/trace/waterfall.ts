@@ -1,11 +1,14 @@
 // The waterfall: some forty rows of elements that are filled anew while one scrolls, over one canvas
 // with the bars. This class owns its elements; Preact only provides the empty element around them.
 
-import { count, duration, mark as roundText, ticks } from "../time.ts";
+import { count, duration } from "../time.ts";
+import type { Note } from "./notes.ts";
 import type { Rows } from "./rows.ts";
 import { ERROR, type Spans } from "./spans.ts";
 import { canvasOf, colours } from "./theme.ts";
+import { ticksOf } from "./ticks.ts";
 import { alone, type Tree } from "./tree.ts";
+import { Widths } from "./widths.ts";
 
 /** Below this width the name stands above its bar, in rows for fingers. */
 const NARROW_MAX = 600;
@@ -17,6 +20,8 @@ const INDENTS = 10;
 const LEFT = 12;
 /** Room for the duration behind a bar that ends at the end. */
 const LABEL = 62;
+/** The columns are made wide enough for this many rows from the top, and for those in sight. */
+const MEASURED_ROWS = 200;
 const BAR = { height: 11, path: 13, pathHeight: 2.4 };
 
 /** The data behind the waterfall. `tree` and `rows` are missing while spans still arrive. */
@@ -30,6 +35,9 @@ export interface Model {
   found: Uint8Array | null;
   /** The times of the events on a span. */
   events?: Map<number, number[]>;
+  /** The status code of a span with an error, or an empty text. */
+  codeOf?: (span: number) => string;
+  notesOf?: (span: number) => Note[];
 }
 
 interface RowElements {
@@ -42,6 +50,7 @@ interface RowElements {
   error: HTMLElement;
   more: HTMLElement;
   time: HTMLElement;
+  notes: HTMLElement;
 }
 
 export class Waterfall {
@@ -52,6 +61,11 @@ export class Waterfall {
   private readonly layer = element("div", "layer");
   private readonly spacer = element("div", "spacer");
   private readonly scroller = element("div", "rows");
+  /** A copy of the root's row, which stays on top while its spans scroll. */
+  private readonly pinned = element("div", "pinned");
+  private readonly pinnedCanvas = document.createElement("canvas");
+  private readonly pinnedRow = rowElements();
+  private readonly widths = new Widths();
   private readonly observer = new ResizeObserver(() => this.draw());
   /** The rows that the first elements of the pool show. The count is 0 after any change but scrolling. */
   private filled = { first: 0, count: 0 };
@@ -63,8 +77,9 @@ export class Waterfall {
   private to = 1;
   /** The left edge of the bars. */
   private barLeft = 352;
-  /** Pixels of a row, of its name, and above its bar. */
-  private size = { row: 25, name: 25, bar: 6 };
+  /** Pixels to the right of the bars: for the last duration, and for notes. */
+  private barRight = LABEL;
+  private size = sizeOf(NARROW_MAX);
 
   constructor(
     private readonly host: HTMLElement,
@@ -77,7 +92,9 @@ export class Waterfall {
     this.canvas.setAttribute("aria-hidden", "true");
     this.spacer.setAttribute("role", "presentation");
     this.layer.setAttribute("role", "rowgroup");
-    this.layer.append(this.canvas);
+    this.pinned.setAttribute("aria-hidden", "true");
+    this.pinned.append(this.pinnedCanvas);
+    this.layer.append(this.pinned, this.canvas);
     this.spacer.append(this.layer);
     this.scroller.append(this.spacer);
     this.ruler.setAttribute("aria-hidden", "true");
@@ -113,11 +130,11 @@ export class Waterfall {
     this.scroller.focus({ preventScroll: true });
   }
 
-  /** Marks a span and scrolls to it if it is out of sight. */
-  select(span: number) {
+  /** Marks a span. Scrolls to it if it is out of sight and `isFollowed` is true. */
+  select(span: number, isFollowed = true) {
     this.selected = span;
     const rows = this.model?.rows;
-    if (rows && span >= 0) this.scrollTo(rows.rowOf(span));
+    if (rows && span >= 0 && isFollowed) this.scrollTo(rows.rowOf(span));
     this.draw();
   }
 
@@ -134,14 +151,17 @@ export class Waterfall {
   }
 
   private scrollTo(row: number) {
-    const { clientHeight } = this.scroller;
+    // The height of rows depends on the width, and that of the scroller on the rows. So set both before measuring.
+    this.size = sizeOf(this.scroller.clientWidth);
     const all = this.rowCount * this.size.row;
     this.spacer.style.height = `${Math.min(all, HEIGHT_MAX)}px`;
+    const { clientHeight } = this.scroller;
     const top = row * this.size.row;
     let offset = this.offsetOf(this.scroller.scrollTop, clientHeight);
-    if (top >= offset && top + this.size.row <= offset + clientHeight) return;
+    const covered = offset > 0 ? this.size.row : 0;
+    if (top >= offset + covered && top + this.size.row <= offset + clientHeight) return;
     // Also show some rows before the span, seen in the direction of scrolling.
-    offset = top < offset ? top - 3 * this.size.row : top + 4 * this.size.row - clientHeight;
+    offset = top < offset + covered ? top - 3 * this.size.row : top + 4 * this.size.row - clientHeight;
     offset = Math.max(0, Math.min(offset, all - clientHeight));
     this.scroller.scrollTop =
       all <= HEIGHT_MAX ? offset : (offset / (all - clientHeight)) * (HEIGHT_MAX - clientHeight);
@@ -172,31 +192,65 @@ export class Waterfall {
     const { clientWidth: width, clientHeight: height, scrollTop } = this.scroller;
     const isNarrow = width < NARROW_MAX;
     this.host.classList.toggle("narrow", isNarrow);
-    this.size = isNarrow ? { row: 44, name: 24, bar: 25 } : { row: 25, name: 25, bar: 6 };
-    this.barLeft = isNarrow ? LEFT : Math.min(440, Math.max(300, Math.round(width * 0.34)));
+    this.size = sizeOf(width);
     this.spacer.style.height = `${Math.min(this.rowCount * this.size.row, HEIGHT_MAX)}px`;
     this.layer.style.height = `${height}px`;
     this.scroller.setAttribute("aria-rowcount", String(this.rowCount));
     const context = canvasOf(this.canvas, width, height);
     if (!context) return;
-    this.paintRuler(context, width, height);
     const offset = this.offsetOf(scrollTop, height);
     const first = Math.floor(offset / this.size.row);
     const shift = first * this.size.row - offset;
     const visible = Math.min(this.rowCount - first, Math.ceil(height / this.size.row) + 1);
+    // Not while the reader scrolls, or the bars would move sideways.
+    if (this.filled.count === 0) {
+      this.measure(model, 0, Math.min(this.rowCount, MEASURED_ROWS));
+      this.measure(model, first, first + visible);
+    }
+    const [names, notes] = this.widths.within(width);
+    [this.barLeft, this.barRight] = isNarrow ? [LEFT, LABEL] : [names, LABEL + notes];
+    this.paintRuler(context, width, height);
+    this.paintPinned(model, offset > 0 ? first : -1, width);
     const [keptFrom, keptTo] = this.keepRows(first, visible);
     for (let at = 0; at < visible; at++) {
       const span = model.rows ? model.rows.spans[first + at] : first + at;
       const top = Math.round(at * this.size.row + shift);
       const elements = this.elements(at);
       elements.row.style.transform = `translateY(${top}px)`;
-      if (at < keptFrom || at >= keptTo) this.fill(elements, model, span, first + at, width);
+      if (at < keptFrom || at >= keptTo) {
+        this.fill(elements, model, span, width);
+        this.describe(elements.row, model, span, first + at);
+      }
       this.paintRow(context, model, span, top, width);
     }
     for (let at = Math.max(0, visible); at < this.pool.length; at++) this.pool[at].row.hidden = true;
     const active = model.rows && this.selected >= 0 ? model.rows.rowOf(this.selected) - first : -1;
     if (active >= 0 && active < visible) this.scroller.setAttribute("aria-activedescendant", this.pool[active].row.id);
     else this.scroller.removeAttribute("aria-activedescendant");
+  }
+
+  private measure(model: Model, fromRow: number, toRow: number) {
+    for (let row = fromRow; row < toRow; row++) {
+      const span = model.rows ? model.rows.spans[row] : row;
+      const left = LEFT + indent(model.spans.depth[span]);
+      this.widths.add(left, labelsOf(model, span), model.codeOf?.(span) ?? "", model.notesOf?.(span) ?? []);
+    }
+  }
+
+  /** Shows the root of the row `first` on top of that row. With -1 nothing is pinned. */
+  private paintPinned(model: Model, first: number, width: number) {
+    const { tree, rows } = model;
+    this.pinned.hidden = first < 0 || !tree || !rows;
+    if (first < 0 || !tree || !rows) {
+      this.pinnedRow.row.remove();
+      return;
+    }
+    let root = rows.spans[first];
+    while (tree.parent[root] !== root) root = tree.parent[root];
+    if (!this.pinnedRow.row.parentNode) this.pinned.append(this.pinnedRow.row);
+    this.fill(this.pinnedRow, model, root, width);
+    const context = canvasOf(this.pinnedCanvas, width, this.size.row);
+    if (context) this.paintRow(context, model, root, 0, width);
   }
 
   /**
@@ -219,22 +273,22 @@ export class Waterfall {
   /** Pixels of a time from the left edge of the row. */
   private x(nanos: number, width: number): number {
     const share = (nanos - this.from) / (this.to - this.from);
-    return this.barLeft + Math.max(-0.01, Math.min(1.01, share)) * (width - this.barLeft - LABEL);
+    return this.barLeft + Math.max(-0.01, Math.min(1.01, share)) * (width - this.barLeft - this.barRight);
   }
 
   private paintRuler(context: CanvasRenderingContext2D, width: number, height: number) {
     const base = this.model?.spans.from ?? 0;
-    const room = width - this.barLeft - LABEL;
-    const marks = ticks(this.from - base, this.to - base, Math.max(1, Math.floor(room / 96)));
+    const room = width - this.barLeft - this.barRight;
+    const marks = ticksOf(this.from - base, this.to - base, Math.floor(room / 80));
     context.fillStyle = colours().hair;
-    for (const mark of marks) context.fillRect(Math.round(this.x(mark + base, width)), 0, 1, height);
-    const view = `${this.from} ${this.to} ${base} ${width}`;
+    for (const { nanos } of marks) context.fillRect(Math.round(this.x(nanos + base, width)), 0, 1, height);
+    const view = `${this.from} ${this.to} ${base} ${this.barLeft} ${room}`;
     if (view === this.rulerFor) return;
     this.rulerFor = view;
-    const texts = marks.map((at) => {
+    const texts = marks.map(({ nanos, label }) => {
       const text = element("span");
-      text.textContent = roundText(at);
-      text.style.left = `${this.x(at + base, width)}px`;
+      text.textContent = label;
+      text.style.left = `${this.x(nanos + base, width)}px`;
       return text;
     });
     const title = element("b");
@@ -242,40 +296,41 @@ export class Waterfall {
     this.ruler.replaceChildren(title, ...texts);
   }
 
-  private fill(
-    to: RowElements,
-    { spans, tree, rows, colourOf, found }: Model,
-    span: number,
-    row: number,
-    width: number,
-  ) {
+  /** Tells screen readers which row this is. */
+  private describe(to: HTMLElement, { spans, rows }: Model, span: number, row: number) {
+    to.setAttribute("aria-rowindex", String(row + 1));
+    to.setAttribute("aria-level", String(spans.depth[span] + 1));
+    if (rows?.hasChildren(span)) to.setAttribute("aria-expanded", String(rows.isOpen(span)));
+    else to.removeAttribute("aria-expanded");
+    to.setAttribute("aria-selected", String(span === this.selected));
+  }
+
+  private fill(to: RowElements, model: Model, span: number, width: number) {
+    const { spans, tree, rows, colourOf, found } = model;
     const members = rows?.members(span) ?? 1;
     const isError = spans.status[span] === ERROR;
     const isOpen = rows?.isOpen(span) ?? true;
     const hasChildren = rows?.hasChildren(span) ?? false;
     to.row.hidden = false;
     to.row.dataset.span = String(span);
-    to.row.setAttribute("aria-rowindex", String(row + 1));
-    to.row.setAttribute("aria-level", String(spans.depth[span] + 1));
-    if (hasChildren) to.row.setAttribute("aria-expanded", String(isOpen));
-    else to.row.removeAttribute("aria-expanded");
-    to.row.setAttribute("aria-selected", String(span === this.selected));
     to.row.classList.toggle("found", found?.[span] === 1);
     to.row.classList.toggle("other", found !== null && found[span] !== 1);
-    to.name.style.width = `${(this.barLeft === LEFT ? width : this.barLeft) - 8}px`;
+    // In a narrow waterfall, the name takes the part of the line that the notes leave.
+    to.name.style.width = this.barLeft === LEFT ? "" : `${this.barLeft - 8}px`;
     to.name.style.paddingLeft = `${LEFT + indent(spans.depth[span])}px`;
     to.dot.style.background = isError ? "var(--error)" : colourOf(spans.service[span]);
     const spread = rows?.isFolding && tree && tree.alike[span] > 0 && members === 1 ? tree.alike[span] : 0;
     write(to.many, members > 1 ? `${members} ×` : spread > 0 ? `1 of ${spread}` : "");
     to.many.classList.toggle("unfolded", spread > 0);
-    // Leave out the service if the parent has the same.
-    const parent = tree?.parent[span] ?? span;
-    const [service, name] = spans.labels(span);
-    const isSame = parent !== span && spans.service[parent] === spans.service[span];
-    write(to.service, isSame ? "" : service);
+    const [service, name] = labelsOf(model, span);
+    to.name.title = spans.labels(span).join(" ");
+    write(to.service, service);
     write(to.label, name);
     to.label.classList.toggle("bad", isError);
-    to.error.hidden = !isError;
+    const code = model.codeOf?.(span) ?? "";
+    write(to.error, isError ? code || "!" : "");
+    to.error.classList.toggle("coded", code !== "");
+    to.error.setAttribute("aria-label", `error ${code}`.trim());
     const hidden = tree && members === 1 && hasChildren && !isOpen ? tree.after[span] - span - 1 : 0;
     write(to.more, hidden > 0 ? `+${count(hidden)}` : "");
     to.more.classList.toggle("bad", !!tree && hidden > 0 && tree.errors[span] > (isError ? 1 : 0));
@@ -283,7 +338,11 @@ export class Waterfall {
     write(to.time, duration(end - from));
     to.time.classList.toggle("bad", isError);
     const behind = this.x(end, width) + 6;
-    to.time.style.left = `${Math.min(behind, width - LABEL + 6)}px`;
+    to.time.style.left = `${Math.min(behind, width - this.barRight + 6)}px`;
+    const notes = model.notesOf?.(span) ?? [];
+    to.notes.hidden = notes.length === 0;
+    to.notes.style.width = this.barLeft === LEFT ? "" : `${this.barRight - LABEL}px`;
+    if (to.notes.firstChild || notes.length > 0) to.notes.replaceChildren(...notes.map(noteElement));
   }
 
   /** Start and end of a span, or of alike siblings together. */
@@ -375,7 +434,7 @@ export class Waterfall {
     width: number,
     each: (draw: (from: number, to: number) => void) => void,
   ): [number, number][] {
-    const view = `${this.from} ${this.to} ${width}`;
+    const view = `${this.from} ${this.to} ${width - this.barLeft - this.barRight}`;
     if (view !== this.knownFor || this.known.size > 2000) {
       this.known.clear();
       this.knownFor = view;
@@ -383,7 +442,7 @@ export class Waterfall {
     let found = this.known.get(key);
     if (!found) {
       const pieces: [number, number][] = [];
-      const gap = (0.5 * (this.to - this.from)) / Math.max(1, width - this.barLeft - LABEL);
+      const gap = (0.5 * (this.to - this.from)) / Math.max(1, width - this.barLeft - this.barRight);
       each((from, to) => {
         const last = pieces[pieces.length - 1];
         if (last && from - last[1] < gap && to - from < gap) last[1] = to;
@@ -422,22 +481,9 @@ export class Waterfall {
   private elements(at: number): RowElements {
     let found = this.pool[at];
     if (!found) {
-      const row = element("div", "row");
-      row.id = `row${at}`;
-      row.setAttribute("role", "row");
-      const name = element("div", "name");
-      const time = element("div", "time");
-      for (const cell of [name, time]) cell.setAttribute("role", "gridcell");
-      const [dot, many, service, label, error, more] = ["dot", "many", "service", "label", "error", "more"].map((c) =>
-        element("span", c),
-      );
-      error.textContent = "!";
-      error.setAttribute("role", "img");
-      error.setAttribute("aria-label", "error");
-      name.append(dot, many, service, label, error, more);
-      row.append(name, time);
-      this.layer.append(row);
-      found = { row, name, dot, many, service, label, error, more, time };
+      found = rowElements();
+      found.row.id = `row${at}`;
+      this.layer.append(found.row);
       this.pool[at] = found;
     }
     return found;
@@ -450,8 +496,9 @@ export class Waterfall {
 
   private click(event: MouseEvent) {
     const span = this.spanAt(event);
-    if (span < 0) return;
     const target = event.target as Element;
+    // A link leads to another span, and the way back should not depend on this click.
+    if (span < 0 || target.closest("a")) return;
     const rows = this.model?.rows;
     if (rows && target.closest(".unfolded")) {
       rows.gather(span);
@@ -469,6 +516,47 @@ export class Waterfall {
     rows.toggle(span);
     this.chosen(span);
   }
+}
+
+/** Pixels of a row, of its name, and above its bar. */
+function sizeOf(width: number) {
+  return width < NARROW_MAX ? { row: 44, name: 24, bar: 25 } : { row: 25, name: 25, bar: 6 };
+}
+
+/** The service and the name in a row. The service is left out if the parent has the same. */
+function labelsOf({ spans, tree }: Model, span: number): [string, string] {
+  const parent = tree?.parent[span] ?? span;
+  const [service, name] = spans.labels(span);
+  return [parent !== span && spans.service[parent] === spans.service[span] ? "" : service, name];
+}
+
+function rowElements(): RowElements {
+  const row = element("div", "row");
+  row.setAttribute("role", "row");
+  const [name, time, notes] = ["name", "time", "notes"].map((kind) => element("div", kind));
+  for (const cell of [name, time, notes]) cell.setAttribute("role", "gridcell");
+  const [dot, many, service, label, error, more] = ["dot", "many", "service", "label", "error", "more"].map((kind) =>
+    element("span", kind),
+  );
+  error.setAttribute("role", "img");
+  name.append(dot, many, service, label, error, more);
+  row.append(name, time, notes);
+  return { row, name, dot, many, service, label, error, more, time, notes };
+}
+
+function noteElement({ kind, name, figures, title, href }: Note): HTMLElement {
+  const note = element(href ? "a" : "span", `note-${kind}`);
+  note.title = title;
+  if (href) {
+    note.setAttribute("href", href);
+    // Rows come and go while one scrolls. Keys reach the same link in the panel.
+    note.tabIndex = -1;
+  }
+  const parts = [element("span"), element("span")];
+  write(parts[0], name);
+  write(parts[1], figures);
+  note.append(...parts);
+  return note;
 }
 
 function indent(depth: number): number {

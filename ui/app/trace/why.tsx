@@ -1,20 +1,27 @@
 // The sentence that says where the time of a trace went, with the largest parts as a bar.
 
 import { count, percent } from "../time.ts";
-import type { Group, Headline } from "./headline.ts";
+import { Findings } from "./findings.tsx";
+import type { Group } from "./headline.ts";
 import { colourOf, type Loaded } from "./loaded.ts";
 
-export function Why({
-  headline,
-  loaded,
-  select,
-}: {
-  headline: Headline;
+interface Props {
   loaded: Loaded;
   select: (span: number) => void;
-}) {
-  const { groups: all, total } = headline;
-  if (total <= 0 || all.length === 0) return null;
+}
+
+export function Why(props: Props) {
+  return (
+    <section class="card why" aria-label="Where the time went">
+      <Shares {...props} />
+      <Findings {...props} />
+    </section>
+  );
+}
+
+function Shares({ loaded, select }: Props) {
+  const { groups: all, total } = loaded.headline;
+  if (total <= 0 || all.length === 0) return <h2>Its spans take no time</h2>;
   // A box for less than a hundredth has no room for its text.
   const groups = all.filter(({ path }, at) => at === 0 || path >= total / 100);
   const others = total - groups.reduce((sum, { path }) => sum + path, 0);
@@ -23,7 +30,7 @@ export function Why({
   const isClear = first.path >= total / 3;
   const isOwnTime = isClear && isRoot(first);
   return (
-    <section class="card why" aria-label="Where the time went">
+    <>
       <h2>{isClear ? <Largest group={first} total={total} /> : <Several groups={groups} total={total} />}</h2>
       {isOwnTime && (
         <p class="quiet">
@@ -55,7 +62,7 @@ export function Why({
           </div>
         )}
       </div>
-    </section>
+    </>
   );
 }
 

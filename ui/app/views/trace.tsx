@@ -12,9 +12,8 @@ import { Tabs } from "../parts/tabs.tsx";
 import { adjust, open, place, usePlace } from "../place.ts";
 import { count } from "../time.ts";
 import { Compared } from "../trace/compared.tsx";
-import { eventsOf } from "../trace/events.ts";
 import { groupsOf } from "../trace/groups.ts";
-import { analysed, COLOURS, colourOf, type Loaded, rowOf } from "../trace/loaded.ts";
+import { addDetails, analysed, COLOURS, colourOf, type Loaded, rowOf } from "../trace/loaded.ts";
 import { TraceServices, TraceTable } from "../trace/others.tsx";
 import { Panel } from "../trace/panel.tsx";
 import { Spans } from "../trace/spans.ts";
@@ -79,15 +78,16 @@ export function TraceView() {
       const wanted = place.params.span ? spans.find(place.params.span) : -1;
       if (wanted >= 0) whole.rows.reveal(wanted, true);
       document.title = `${titleOf(spans)} · Skein`;
-      const first = wanted >= 0 ? wanted : rowOf(whole, whole.headline.groups[0]?.span ?? 0);
+      const telling = whole.origin >= 0 ? whole.origin : (whole.headline.groups[0]?.span ?? 0);
+      const first = wanted >= 0 ? wanted : rowOf(whole, telling);
       setState({ kind: "shown", loaded: whole });
       // The reader sees the headline first, and a frame later the details of its span.
       await nextFrame();
       if (stop.signal.aborted) return;
-      select(first);
-      // Without this answer, the panel still shows the events of the selected span.
-      const events = await eventsOf(id, spans, stop.signal).catch(() => null);
-      if (!stop.signal.aborted && events?.size) setState({ kind: "shown", loaded: { ...whole, events } });
+      setSelected(first);
+      // A trace opens at its root, unless the address names a span.
+      view.select(first, wanted >= 0);
+      addDetails(whole, (detailed) => setState({ kind: "shown", loaded: detailed }), stop.signal);
     };
     // A large trace comes faster than it can be read. Its first spans are drawn at once, later ones after each pause.
     let [drawnSpans, drawnAt] = [0, Number.NEGATIVE_INFINITY];
@@ -132,6 +132,18 @@ export function TraceView() {
     adjust({ view: "", span: loaded.spans.spanId(span) });
     select(span);
   };
+  /** Opens the waterfall at a row that the sentences on top name. */
+  const showRow = (span: number) => {
+    adjust({ view: "", vs: "" });
+    choose(span);
+  };
+  // A link may lead to another span of the same trace, and the browser's history back from there.
+  useEffect(() => {
+    const named = loaded && selected >= 0 && place.params.span ? loaded.spans.find(place.params.span) : -1;
+    if (!loaded || named < 0 || loaded.spans.spanId(selected) === place.params.span) return;
+    loaded.rows.reveal(named, true);
+    select(named);
+  }, [place.params.span]);
   const colourByName = (service: string) => {
     const number = loaded?.spans.services.all.indexOf(service) ?? -1;
     return loaded && number >= 0 ? colourOf(loaded)(number) : "var(--s7)";
@@ -143,7 +155,7 @@ export function TraceView() {
       ) : (
         <div class="hd">{state.kind === "loading" && <Loading count={state.count} />}</div>
       )}
-      {loaded && <Why headline={loaded.headline} loaded={loaded} select={(span) => choose(rowOf(loaded, span))} />}
+      {loaded && <Why loaded={loaded} select={(span) => showRow(rowOf(loaded, span))} />}
       {state.kind === "none" && <None id={id} retry={() => setAttempt(attempt + 1)} />}
       {state.kind === "failed" && (
         <p class="notice bad" role="alert">
@@ -151,7 +163,10 @@ export function TraceView() {
         </p>
       )}
       {loaded && vs && <Compared spans={loaded.spans} tree={loaded.tree} other={vs} colourOf={colourByName} />}
-      <div class={`wrap${view === WATERFALL ? "" : " alone"}`} hidden={!hasRows || vs !== ""}>
+      <div
+        class={`wrap${view !== WATERFALL ? " alone" : loaded?.calls.total.calls ? " with-calls" : ""}`}
+        hidden={!hasRows || vs !== ""}
+      >
         <section class="card waterfall" aria-label={VIEWS.find(([key]) => key === view)?.[1] ?? "Waterfall"}>
           {loaded && view !== WATERFALL && (
             <div class="tools">
@@ -179,9 +194,7 @@ export function TraceView() {
             </button>
             <Panel
               key={`${selected} ${loaded.rows.members(selected)}`}
-              traceId={id}
-              spans={loaded.spans}
-              tree={loaded.tree}
+              loaded={loaded}
               span={selected}
               members={loaded.rows.members(selected)}
               colour={colourOf(loaded)(loaded.spans.service[selected])}
@@ -269,7 +282,7 @@ function None({ id, retry }: { id: string; retry: () => void }) {
   );
 }
 
-function Legend({ loaded: { spans, rows, events } }: { loaded: Loaded }) {
+function Legend({ loaded: { spans, rows, events, calls } }: { loaded: Loaded }) {
   return (
     <footer class="legend">
       <span>
@@ -290,6 +303,7 @@ function Legend({ loaded: { spans, rows, events } }: { loaded: Loaded }) {
           event
         </span>
       )}
+      {calls.total.calls > 0 && <span>tokens: in → out</span>}
       <span class="grow" />
       <span>
         {count(rows.length)} rows for {count(spans.length)} spans

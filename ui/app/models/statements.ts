@@ -1,0 +1,56 @@
+// The statements of the view Models.
+
+import { text, time } from "../ask/sql.ts";
+import type { Order } from "../parts/table.tsx";
+import type { Range } from "../time.ts";
+
+/** Pairs of model and service in the table. */
+export const GROUPS_MAX = 1000;
+/** Calls in the list of one pair. */
+export const LISTED_MAX = 200;
+
+const MODEL = "coalesce(model, '')";
+const SERVICE = `coalesce("resource.service.name", '')`;
+
+/** The columns by which the server can order a list of calls. */
+const ORDERS = ["start_time", "duration_nanos", "status", "input_tokens", "cached_tokens", "output_tokens", "cost"];
+
+function callsIn({ from, to }: Range): string {
+  return `FROM llm_calls WHERE start_time >= ${time(from)} AND start_time < ${time(to)}`;
+}
+
+/** A row for each model and service, the busiest first. */
+export function groupsStatement(range: Range): string {
+  return `SELECT ${MODEL} AS model, ${SERVICE} AS service,
+  count(*) AS calls, count(*) FILTER (WHERE status = 'error') AS errors,
+  sketch_percentile(percentile_sketch(duration_nanos), 0.5) AS p50_nanos,
+  sketch_percentile(percentile_sketch(duration_nanos), 0.95) AS p95_nanos,
+  sum(input_tokens) AS input_tokens, sum(cached_tokens) AS cached_tokens, sum(output_tokens) AS output_tokens,
+  sum(cost) AS cost, count(cost) AS priced
+${callsIn(range)}
+GROUP BY 1, 2 ORDER BY 3 DESC, 1, 2`;
+}
+
+/** Returns the order of a list of calls. The address may have that of another table; then the newest come first. */
+export function orderOf(order: Order): Order {
+  return ORDERS.includes(order.column) ? order : { column: "start_time", isDescending: true };
+}
+
+export interface Chosen {
+  model: string;
+  service: string;
+  isFailed: boolean;
+}
+
+/** The calls of one model by one service. */
+export function callsStatement(range: Range, { model, service, isFailed }: Chosen, order: Order): string {
+  const { column, isDescending } = orderOf(order);
+  return `SELECT trace_id, span_id, start_time, root_name, duration_nanos, status,
+  input_tokens, cached_tokens, output_tokens, cost
+${callsIn(range)}
+  AND ${MODEL} = ${text(model)} AND ${SERVICE} = ${text(service)}${isFailed ? " AND status = 'error'" : ""}
+ORDER BY ${column} ${isDescending ? "DESC" : "ASC"} NULLS LAST`;
+}
+
+/** One of the newest calls, at any time. A scan reads the newest traces first, and ends with the first row. */
+export const LATEST = "SELECT start_time FROM llm_calls LIMIT 1";

@@ -1,0 +1,113 @@
+// Rules and their alerts as the server lists them, in the form of Prometheus, and the links that lead on from them.
+
+import { json } from "../ask/api.ts";
+import { isMetrics } from "../parts/goto.tsx";
+import { count } from "../time.ts";
+import { go, type Page, type Place, print } from "../url.ts";
+
+/** An alert may fire for weeks. Its query is opened for at most this time. */
+const SHOWN_MAX_MS = 6 * 3_600_000;
+
+export interface Alert {
+  labels: Record<string, string>;
+  annotations: Record<string, string>;
+  state: "pending" | "firing";
+  /** RFC 3339. */
+  activeAt: string;
+  value: string;
+}
+
+/** Durations are seconds. */
+export interface Rule {
+  type: "alerting" | "recording";
+  name: string;
+  query: string;
+  language: "traceql" | "sql" | "changes";
+  window: number;
+  labels?: Record<string, string>;
+  health: "ok" | "err" | "unknown";
+  lastError?: string;
+  lastEvaluation: string;
+  state?: "inactive" | "pending" | "firing";
+  duration?: number;
+  keepFiringFor?: number;
+  alerts?: Alert[];
+}
+
+export interface Group {
+  name: string;
+  file: string;
+  interval: number;
+  rules: Rule[];
+}
+
+export interface Listing {
+  groups: Group[];
+  /** Files that cannot be read. Their earlier rules stay in force. */
+  errors?: { file: string; error: string }[];
+}
+
+export async function listing(signal: AbortSignal): Promise<Listing> {
+  return (await json<{ data: Listing }>("/prometheus/api/v1/rules", signal)).data;
+}
+
+/** The states of a rule, the most urgent first. */
+const STATES = ["firing", "failing", "pending", "waiting", "quiet", "recording"] as const;
+
+export type State = (typeof STATES)[number];
+
+export function stateOf({ state, health, type }: Rule): State {
+  if (state === "firing") return "firing";
+  if (health === "err") return "failing";
+  if (state === "pending") return "pending";
+  if (health === "unknown") return "waiting";
+  return type === "recording" ? "recording" : "quiet";
+}
+
+/** All rules with their groups: the most urgent first, and else in the order of their files. */
+export function byUrgency(groups: Group[]): [Rule, Group][] {
+  const rules = groups.flatMap((group) => group.rules.map((rule): [Rule, Group] => [rule, group]));
+  return rules.sort(([one], [other]) => STATES.indexOf(stateOf(one)) - STATES.indexOf(stateOf(other)));
+}
+
+/** The value of an alert for people. The server writes `1.5e+00`. */
+export function valueText(value: string): string {
+  const number = Number(value);
+  if (value === "" || !Number.isFinite(number)) return value;
+  return Math.abs(number) >= 1000 ? count(Math.round(number)) : String(Number(number.toPrecision(4)));
+}
+
+/**
+ * Returns the address for an annotation that is a link: an http or https URL, or a path of this page. Annotations
+ * contain values of spans, which any sender chooses, so everything else stays text.
+ */
+export function linkOf(annotation: string): string | undefined {
+  const isPath = annotation.startsWith("/ui/");
+  if (!(isPath || /^https?:\/\//i.test(annotation)) || /\s/.test(annotation)) return undefined;
+  if (!URL.canParse(annotation, location.origin)) return undefined;
+  const url = new URL(annotation, location.origin);
+  // `/ui/../flush` begins like a path of the page.
+  return isPath && !url.pathname.startsWith("/ui/") ? undefined : url.href;
+}
+
+/** The link to the trace that shows an alert. It stays on this server, whatever `ruler.external_url` is. */
+export function traceLink(here: Place, { annotations }: Alert): string | undefined {
+  const id = annotations.trace_id ?? "";
+  return /^[0-9a-f]{1,32}$/i.test(id) ? print(go(here, "trace", {}, id)) : undefined;
+}
+
+/**
+ * The link to the query of a rule, over its window up to now. For an alert it begins a window before the alert did,
+ * so that the reader sees the time before as well.
+ */
+export function queryLink(here: Place, rule: Rule, now: number, alert?: Alert): string {
+  const since = Math.min(now, alert ? Date.parse(alert.activeAt) : now);
+  // A statement is often written for one length of the window, and divides by it.
+  const start = (rule.language === "sql" ? now : Math.max(since, now - SHOWN_MAX_MS)) - rule.window * 1000;
+  const times = { from: String(start), to: String(now) };
+  const open = (page: Page, q?: string) => print(go(here, page, q ? { q, ...times } : times));
+  if (rule.language === "changes")
+    return alert?.annotations.query ? open("search", alert.annotations.query) : open("home");
+  if (rule.language === "sql") return open("sql", rule.query);
+  return open(isMetrics(rule.query) ? "metrics" : "search", rule.query);
+}

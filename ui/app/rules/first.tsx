@@ -1,0 +1,48 @@
+// The view Rules while there are none: it says how to write the first.
+
+import { tenant } from "../ask/request.ts";
+import { Copy } from "../parts/copy.tsx";
+import { settings } from "../settings.ts";
+
+const CONFIGURATION = `ruler:
+  directory: /etc/skein/rules
+  alertmanager_url: http://alertmanager:9093   # or webhook_url, or neither`;
+
+const FIRST_RULES = `groups:
+  - name: first
+    rules:
+      # Fires for each incident that the first page would show. It needs no threshold.
+      - alert: SomethingChanged
+        changes: {}
+      # Fires while a service has more than one error per second.
+      - alert: ManyErrors
+        expr: '{ status = error } | rate() by (resource.service.name) > 1'
+        for: 2m
+        annotations:
+          summary: '{{ $labels.resource_service_name }} has {{ $value }} errors per second'`;
+
+export function FirstRule() {
+  const file = `/etc/skein/rules/${settings.multitenancy ? `${tenant() || "TENANT"}/` : ""}first.yaml`;
+  const steps = [
+    ["Name a folder for rules in the configuration, and start Skein again", CONFIGURATION],
+    [`Write ${file}. Skein reads it again when it changes`, FIRST_RULES],
+    ["See when these rules would have fired last week", `skein rules test ${file} --start 7d`],
+  ];
+  return (
+    <section class="card welcome">
+      <h1>Write the first rule</h1>
+      <p>
+        There are no rules yet. A TraceQL search, a metrics query or a SQL statement can be an alert, which then links
+        to a trace that shows it.
+      </p>
+      {steps.map(([title, text], at) => (
+        <div key={title}>
+          <h2>
+            {at + 1}. {title} <Copy text={text} what={`text of step ${at + 1}`} />
+          </h2>
+          <pre>{text}</pre>
+        </div>
+      ))}
+    </section>
+  );
+}

@@ -1,0 +1,76 @@
+// The calls of language models in a trace, and their sums for each span above them.
+
+import { text } from "../ask/sql.ts";
+import { added, UNUSED, type Usage, usageOf } from "../models/usage.ts";
+import { rowsBySpan } from "./lookup.ts";
+import { LABEL_MAX, type Spans } from "./spans.ts";
+import type { Tree } from "./tree.ts";
+
+export const CALLS_MAX = 50_000;
+/** Spans above a call that may hold its messages: another library's span for the same request, and a framework's. */
+const WRAPPERS_MAX = 2;
+
+export interface Call {
+  model: string;
+  provider: string;
+  usage: Usage;
+}
+
+export interface Calls {
+  bySpan: Map<number, Call>;
+  /** For each call and each span above one: the sum of its sub-tree. */
+  sums: Map<number, Usage>;
+  total: Usage;
+  /** True if the trace has more than `CALLS_MAX` calls. Then the sums are too low. */
+  isCut: boolean;
+}
+
+export const NO_CALLS: Calls = { bySpan: new Map(), sums: new Map(), total: UNUSED, isCut: false };
+
+export async function callsOf(id: string, spans: Spans, tree: Tree, signal: AbortSignal): Promise<Calls> {
+  const rows = await rowsBySpan(
+    `SELECT span_id, model, provider, input_tokens, output_tokens, cached_tokens, cost
+     FROM llm_calls WHERE trace_id = ${text(id)} LIMIT ${CALLS_MAX + 1}`,
+    spans,
+    signal,
+  );
+  const label = (value: unknown) => String(value ?? "").slice(0, LABEL_MAX);
+  const calls = rows.slice(0, CALLS_MAX).map(([span, row]): [number, Call] => {
+    return [span, { model: label(row.model), provider: label(row.provider), usage: usageOf(row) }];
+  });
+  return { ...summed(new Map(calls), tree), isCut: rows.length > CALLS_MAX };
+}
+
+export function summed(bySpan: Map<number, Call>, tree: Tree): Calls {
+  const sums = new Map([...bySpan].map(([span, { usage }]) => [span, usage]));
+  let total = UNUSED;
+  // From the last to the first, so that children are complete before their parents.
+  for (let span = bySpan.size > 0 ? tree.parent.length - 1 : -1; span >= 0; span--) {
+    const [sum, parent] = [sums.get(span), tree.parent[span]];
+    if (!sum) continue;
+    if (parent === span) total = added(total, sum);
+    else sums.set(parent, added(sums.get(parent) ?? UNUSED, sum));
+  }
+  return { bySpan, sums, total, isCut: false };
+}
+
+/** Returns the spans that may hold the messages of a call: its own, then those above that have no other call. */
+export function holdersOf({ sums }: Calls, tree: Tree, call: number): number[] {
+  const holders = [call];
+  for (let at = call; holders.length <= WRAPPERS_MAX && tree.parent[at] !== at; at = tree.parent[at]) {
+    if (sums.get(tree.parent[at])?.calls !== sums.get(call)?.calls) break;
+    holders.push(tree.parent[at]);
+  }
+  return holders;
+}
+
+/** Returns the last call that started before a span, or -1. Calls below the span are not earlier ones. */
+export function previousCall({ bySpan }: Calls, spans: Spans, tree: Tree, span: number): number {
+  const isBefore = (one: number, other: number) => (spans.start[one] - spans.start[other] || one - other) < 0;
+  let previous = -1;
+  for (const call of bySpan.keys()) {
+    const isBelow = call >= span && call < tree.after[span];
+    if (!isBelow && isBefore(call, span) && (previous < 0 || isBefore(previous, call))) previous = call;
+  }
+  return previous;
+}

@@ -1,0 +1,47 @@
+// How the spans of a trace fail, and in which span the failure begins.
+
+import { CODE, codeOf } from "../ask/errors.ts";
+import { ofTrace, rowsBySpan } from "./lookup.ts";
+import { ERROR, type Spans } from "./spans.ts";
+import type { Tree } from "./tree.ts";
+
+/** Further errors show their code only among the attributes in their panel. */
+const FAILURES_MAX = 10_000;
+/** A status message may hold a whole stack trace. The panel has all of it. */
+const MESSAGE_MAX = 200;
+
+export interface Failure {
+  message: string;
+  /** Such as `HTTP 503`; empty if the span has no code. */
+  code: string;
+}
+
+export async function failuresOf(id: string, spans: Spans, signal: AbortSignal): Promise<Map<number, Failure>> {
+  if (!spans.status.includes(ERROR)) return new Map();
+  const statement = `SELECT span_id, left(status_message, ${MESSAGE_MAX + 1}) AS message, ${CODE} AS code
+    FROM spans WHERE ${ofTrace(id, spans)} AND status = 'error' LIMIT ${FAILURES_MAX}`;
+  const short = (text: string) => (text.length > MESSAGE_MAX ? `${text.slice(0, MESSAGE_MAX)}…` : text);
+  const failures = new Map<number, Failure>();
+  for (const [span, { message, code }] of await rowsBySpan(statement, spans, signal)) {
+    failures.set(span, { message: short(String(message ?? "")), code: short(codeOf(code)?.text ?? "") });
+  }
+  return failures;
+}
+
+/**
+ * Returns the span in which the failure of the first root begins, or -1 if that root did not fail. The way leads down
+ * through the last failing child, because a caller that went on after an error has coped with it.
+ */
+export function originOf(spans: Spans, tree: Tree): number {
+  if (spans.status[0] !== ERROR) return -1;
+  for (let span = 0; ; ) {
+    let next = -1;
+    for (let child = span + 1; child < tree.after[span]; child = tree.after[child]) {
+      // Spans of middleware often have no status, although the spans above and below them fail.
+      const isFailing = spans.status[child] === ERROR;
+      if (isFailing || (tree.errors[child] > 0 && (next < 0 || spans.status[next] !== ERROR))) next = child;
+    }
+    if (next < 0) return span;
+    span = next;
+  }
+}

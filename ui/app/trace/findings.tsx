@@ -1,0 +1,42 @@
+// What a reader should know of a trace besides its time: where it fails, its links, and its calls of models.
+
+import { callsText, usageText } from "../models/usage.ts";
+import { count } from "../time.ts";
+import { CALLS_MAX } from "./calls.ts";
+import { OtherSides } from "./linked.tsx";
+import type { Loaded } from "./loaded.ts";
+
+export function Findings({ loaded, select }: { loaded: Loaded; select: (span: number) => void }) {
+  const { spans, origin, failures, calls, missing } = loaded;
+  const failure = failures.get(origin);
+  const reason = failure?.message || failure?.code;
+  const [firstCall] = [...calls.bySpan.keys()].sort((a, b) => a - b);
+  return (
+    <div class="findings">
+      {origin >= 0 && (
+        <p>
+          Fails in{" "}
+          <button class="link" type="button" onClick={() => select(origin)}>
+            {spans.labels(origin).join(" ")}
+          </button>
+          {reason && ": "}
+          {reason && <b class="bad">{reason}</b>}
+        </p>
+      )}
+      <OtherSides loaded={loaded} select={select} />
+      {calls.total.calls > 0 && (
+        <p>
+          <button class="link" type="button" title="Show the first" onClick={() => select(firstCall)}>
+            {callsText(calls.total)} of {calls.total.calls === 1 ? "a model" : "models"}
+          </button>
+          : {usageText(calls.total)}.{calls.isCut && ` The trace has more; all sums are of ${count(CALLS_MAX)} calls.`}
+        </p>
+      )}
+      {missing.map((problem) => (
+        <p key={problem} class="quiet">
+          {problem}
+        </p>
+      ))}
+    </div>
+  );
+}

@@ -1,0 +1,154 @@
+// Links as the reader sees them: sentences above the trace, and lists in the panel of a span.
+
+import { useEffect, useState } from "preact/hooks";
+import { problemText } from "../ask/api.ts";
+import { type Found, hexId } from "../ask/otlp.ts";
+import { place } from "../place.ts";
+import { count } from "../time.ts";
+import { go, print } from "../url.ts";
+import { incoming, LINKS_MAX, type Link, lookedUp, sidesOf, verbOf, waitText } from "./links.ts";
+import type { Loaded } from "./loaded.ts";
+
+/** Sentences above the trace. The panels have all links. */
+const SIDES_MAX = 3;
+/** The panel lists this many links at a time, which one statement looks up. */
+const PAGE = 30;
+
+export function hrefOf({ traceId, spanId }: Link): string {
+  return print(go(place(), "trace", { span: spanId }, traceId));
+}
+
+/** Says who sent the messages that this trace handles, and who received those that it sent. */
+export function OtherSides({ loaded: { id, links }, select }: { loaded: Loaded; select: (span: number) => void }) {
+  const foreign = links.all.filter((link) => link.traceId !== id);
+  if (foreign.length === 0) return null;
+  const sides = sidesOf(foreign).slice(0, SIDES_MAX);
+  const rest = foreign.length - sides.reduce((sum, side) => sum + side.links, 0);
+  const unnamed = foreign.find((link) => !link.other) ?? foreign[foreign.length - 1];
+  const isAbsent = foreign.every((link) => link.other === null);
+  return (
+    <ul aria-label="Linked traces">
+      {sides.map(({ link, other, links, leastWait }) => (
+        <li key={`${link.isIncoming}${link.traceId}${link.spanId}`}>
+          {verbOf(link, other)} <b>{other.service || other.name}</b>
+          {links > 1 && ` ${count(links)} times`}, <b>{waitText(link, leastWait, other.wait)}</b>.{" "}
+          <a class="link" href={hrefOf(link)}>
+            Open {links > 1 ? "the longest wait" : other.name || "it"}
+          </a>
+        </li>
+      ))}
+      {rest > 0 && (
+        <li class="quiet">
+          {links.isCut && "At least "}
+          {count(rest)} {sides.length > 0 && "more "}
+          {rest === 1 ? "link" : "links"}
+          {isAbsent && (rest === 1 ? " to a span that is not stored" : " to spans that are not stored")}.{" "}
+          <button class="link" type="button" onClick={() => select(unnamed.span)}>
+            Show in the waterfall
+          </button>
+        </li>
+      )}
+    </ul>
+  );
+}
+
+/** The links of a span, and the links that point to it. */
+export function LinksOfSpan({ loaded, span, it }: { loaded: Loaded; span: number; it: Found }) {
+  const known = loaded.links.bySpan.get(span) ?? [];
+  const own = (it.span.links ?? []).map(({ traceId, spanId }): Link => {
+    return { span, isIncoming: false, traceId: hexId(traceId), spanId: hexId(spanId) };
+  });
+  const all = [...own, ...known.filter((link) => link.isIncoming)];
+  if (all.length === 0) return null;
+  return (
+    <>
+      <h3>Links</h3>
+      <List key={all.length} loaded={loaded} links={all} />
+    </>
+  );
+}
+
+/** Links with their other sides, which are looked up for the part of the list that is shown. */
+function List({ loaded: { id, spans }, links }: { loaded: Loaded; links: Link[] }) {
+  const [shown, setShown] = useState(links.slice(0, PAGE));
+  const [problem, setProblem] = useState("");
+  useEffect(() => {
+    const stop = new AbortController();
+    lookedUp(id, spans, shown, stop.signal).then(
+      setShown,
+      (error) => !stop.signal.aborted && setProblem(problemText(error)),
+    );
+    return () => stop.abort();
+  }, [shown.length]);
+  return (
+    <>
+      <ul class="links">
+        {shown.map((link, at) => (
+          <li key={at}>
+            <One link={link} />
+          </li>
+        ))}
+      </ul>
+      {problem && <p class="notice bad">{problem}</p>}
+      {shown.length < links.length && (
+        <button
+          class="link"
+          type="button"
+          onClick={() => setShown([...shown, ...links.slice(shown.length, shown.length + PAGE)])}
+        >
+          Show more of {count(links.length)}
+        </button>
+      )}
+    </>
+  );
+}
+
+function One({ link }: { link: Link }) {
+  const { other, traceId } = link;
+  if (!other) {
+    return (
+      <>
+        <a class="link mono" href={hrefOf(link)}>
+          {traceId}
+        </a>
+        {other === null && <span class="quiet"> The linked span is not stored.</span>}
+      </>
+    );
+  }
+  return (
+    <>
+      {verbOf(link, other)}{" "}
+      <a class="link" href={hrefOf(link)}>
+        {other.service} {other.name}
+      </a>
+      , {waitText(link, other.wait, other.wait)}
+    </>
+  );
+}
+
+/** Searches all later spans for links to this one. The search may be long, so the reader has to ask for it. */
+export function PointsHere({ loaded, span }: { loaded: Loaded; span: number }) {
+  const [isAsked, setAsked] = useState(false);
+  const [links, setLinks] = useState<Link[]>();
+  const [problem, setProblem] = useState("");
+  useEffect(() => {
+    if (!isAsked) return;
+    const stop = new AbortController();
+    const { id, spans } = loaded;
+    incoming(id, spans, stop.signal, Math.max(Date.now(), spans.unixMs(spans.to)), span).then(
+      setLinks,
+      (error) => !stop.signal.aborted && setProblem(problemText(error)),
+    );
+    return () => stop.abort();
+  }, [isAsked]);
+  return (
+    <details onToggle={() => setAsked(true)}>
+      <summary class="quiet">Which spans have linked to this one until now?</summary>
+      {problem && <p class="notice bad">{problem}</p>}
+      {!links && !problem && <p class="quiet">Looking…</p>}
+      {links?.length === 0 && <p>None.</p>}
+      {links && links.length > LINKS_MAX && <p class="quiet">More than {count(LINKS_MAX)}. These are some of them.</p>}
+      {links && <List loaded={loaded} links={links} />}
+    </details>
+  );
+}

@@ -1,0 +1,55 @@
+// The note at the end of a row of the waterfall: the model and its tokens, or where a link leads.
+
+import { added, callsText, tokensText, UNUSED, usageText } from "../models/usage.ts";
+import { count } from "../time.ts";
+import { hrefOf } from "./linked.tsx";
+import { type Link, sidesOf, verbOf, waitText } from "./links.ts";
+import type { Loaded } from "./loaded.ts";
+
+export interface Note {
+  kind: "call" | "sum" | "link";
+  /** A name, which is cut if there is too little room. */
+  name: string;
+  figures: string;
+  title: string;
+  href?: string;
+}
+
+/** Returns the notes for the row of a span, which may stand for alike siblings. */
+export function notesOf(loaded: Loaded, span: number): Note[] {
+  const { tree, rows, calls, links } = loaded;
+  if (calls.sums.size === 0 && links.all.length === 0) return [];
+  const isFolded = rows.members(span) > 1;
+  const end = isFolded ? tree.alikeAfter[span] : tree.after[span];
+  // A closed row shows the links of the spans that it hides, or nobody would find them.
+  const shown = rows.isOpen(span)
+    ? (links.bySpan.get(span) ?? [])
+    : links.all.filter((link) => link.span >= span && link.span < end);
+  return [callNote(loaded, span, end), linkNote(shown)].filter((note) => note !== null);
+}
+
+function callNote({ tree, calls }: Loaded, span: number, end: number): Note | null {
+  let usage = UNUSED;
+  for (let at = span; at < end && calls.sums.size > 0; at = tree.after[at]) {
+    const sum = calls.sums.get(at);
+    if (sum) usage = added(usage, sum);
+  }
+  if (usage.calls === 0) return null;
+  const call = usage.calls === 1 ? calls.bySpan.get(span) : undefined;
+  const name = call ? call.model || "unknown model" : `Σ ${callsText(usage)}`;
+  return { kind: call ? "call" : "sum", name, figures: tokensText(usage), title: `${name}: ${usageText(usage)}` };
+}
+
+function linkNote(links: Link[]): Note | null {
+  if (links.length === 0) return null;
+  const [side] = sidesOf(links);
+  const arrow = (side?.link ?? links[0]).isIncoming ? "→" : "←";
+  if (!side || links.length > 1) {
+    const name = `${arrow} ${count(links.length)} ${links.length === 1 ? "link" : "links"}`;
+    return { kind: "link", name, figures: "", title: "The panel of a span lists its links" };
+  }
+  const { link, other } = side;
+  const figures = waitText(link, other.wait, other.wait);
+  const title = `${verbOf(link, other)} ${other.service} ${other.name}, ${figures}`;
+  return { kind: "link", name: `${arrow} ${other.service || other.name}`, figures, title, href: hrefOf(link) };
+}

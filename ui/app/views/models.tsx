@@ -1,0 +1,230 @@
+// Models: calls of language models by model and service, and the calls behind each row.
+
+import { useEffect, useMemo, useState } from "preact/hooks";
+import { problemText, type Row, sql } from "../ask/api.ts";
+import { useKeys } from "../keys.ts";
+import { callsStatement, GROUPS_MAX, groupsStatement, LATEST, LISTED_MAX, orderOf } from "../models/statements.ts";
+import { added, callsText, costText, countText, UNUSED, usageOf, usageText } from "../models/usage.ts";
+import { type Column, parseOrder, Table } from "../parts/table.tsx";
+import { Take } from "../parts/take.tsx";
+import { open, place, usePlace } from "../place.ts";
+import { clock, count, duration, percent, type Range, range, rangeName } from "../time.ts";
+import { go, print } from "../url.ts";
+
+const DAY_MS = 86_400_000;
+const MINUTE_MS = 60_000;
+const NO_MODEL = "(unknown model)";
+
+export function Models() {
+  const { from = "", to = "", tenant = "", calls = "" } = usePlace().params;
+  const within = useMemo(() => range({ from, to }, Date.now()), [from, to, tenant, calls]);
+  useEffect(() => {
+    document.title = "Models · Skein";
+  }, []);
+  return (
+    <div class="page models" key={tenant}>
+      <h1 class="hidden">Models</h1>
+      {calls ? <Calls within={within} /> : <Groups within={within} />}
+    </div>
+  );
+}
+
+/** Returns the rows of a statement. The rows of the previous one stay until the answer is there. */
+function useRows(statement: string): { rows: Row[] | null; problem: string; isBusy: boolean } {
+  const [state, setState] = useState({ statement: "", rows: null as Row[] | null, problem: "" });
+  useEffect(() => {
+    const stop = new AbortController();
+    sql(statement, stop.signal).then(
+      (rows) => setState({ statement, rows, problem: "" }),
+      (error) => !stop.signal.aborted && setState({ statement, rows: null, problem: problemText(error) }),
+    );
+    return () => stop.abort();
+  }, [statement]);
+  return { ...state, isBusy: state.statement !== statement };
+}
+
+function Pending({ problem }: { problem: string }) {
+  if (!problem) return <p class="notice quiet">Reading…</p>;
+  return (
+    <pre class="notice bad" role="alert">
+      {problem}
+    </pre>
+  );
+}
+
+function figure(key: string, name: string, show: (value: number | null) => string, kind = ""): Column<Row> {
+  const value = (row: Row) => row[key] as number | null;
+  return { key, name, kind, isNumber: true, value, cell: (row) => show(value(row)) };
+}
+
+const durationText = (nanos: number | null) => (nanos === null ? "–" : duration(nanos));
+
+/** The columns for tokens, and for the cost if a row has one. */
+function usageColumns(rows: Row[]): Column<Row>[] {
+  return [
+    figure("input_tokens", "Tokens in", countText),
+    figure("cached_tokens", "Of these cached", countText, "minor"),
+    figure("output_tokens", "Tokens out", countText),
+    ...(rows.some((row) => row.cost !== null) ? [figure("cost", "Cost", costText)] : []),
+  ];
+}
+
+function Groups({ within }: { within: Range }) {
+  const { rows: all, problem, isBusy } = useRows(`${groupsStatement(within)} LIMIT ${GROUPS_MAX + 1}`);
+  if (!all) return <Pending problem={problem} />;
+  if (all.length === 0) return <NoCalls />;
+  const rows = all.slice(0, GROUPS_MAX);
+  const total = rows.map(usageOf).reduce(added, UNUSED);
+  const hrefOf = ({ model, service }: Row, calls: string) =>
+    print(go(place(), "models", { calls, model: String(model), service: String(service) }));
+  const columns: Column<Row>[] = [
+    {
+      key: "model",
+      name: "Model",
+      value: (row) => row.model,
+      cell: (row) => (
+        <a class="cover" href={hrefOf(row, "all")}>
+          <b>{row.model || NO_MODEL}</b>
+        </a>
+      ),
+    },
+    { key: "service", name: "Service", value: (row) => row.service, cell: (row) => row.service },
+    figure("calls", "Calls", countText),
+    {
+      key: "errors",
+      name: "Errors",
+      isNumber: true,
+      value: (row) => Number(row.errors) / Number(row.calls),
+      cell: (row) =>
+        row.errors === 0 ? (
+          "0 %"
+        ) : (
+          <a class="over" href={hrefOf(row, "failed")} title={`${count(Number(row.errors))} failed`}>
+            {percent(Number(row.errors) / Number(row.calls))}
+          </a>
+        ),
+      tone: (row) => (row.errors === 0 ? "quiet" : "errors"),
+    },
+    figure("p50_nanos", "p50", durationText, "minor"),
+    figure("p95_nanos", "p95", durationText),
+    ...usageColumns(rows),
+  ];
+  return (
+    <>
+      <div class="facts-bar">
+        <span role="status">
+          <b>{callsText(total)}</b>: {usageText(total)}
+        </span>
+        <span class="grow" />
+        <Take statement={() => groupsStatement(within)} name="models" />
+      </div>
+      <section class={`card list${isBusy ? " busy" : ""}`} aria-label="Models" aria-busy={isBusy}>
+        <Table
+          label="Models, table"
+          columns={columns}
+          rows={rows}
+          keyOf={({ model, service }) => JSON.stringify([model, service])}
+          order="-calls"
+        />
+      </section>
+      {all.length > GROUPS_MAX && (
+        <p class="hint">The table and the sums have the {count(GROUPS_MAX)} busiest pairs. An export has all.</p>
+      )}
+      {total.priced < total.calls && (
+        <p class="hint">
+          A call has a cost if it has counts of tokens, and <code>llm.prices</code> in the configuration has a price for
+          its model.
+        </p>
+      )}
+    </>
+  );
+}
+
+function Calls({ within }: { within: Range }) {
+  const here = usePlace();
+  const { model = "", service = "", calls, sort = "", tz } = here.params;
+  const order = orderOf(parseOrder(sort));
+  const statement = callsStatement(within, { model, service, isFailed: calls === "failed" }, order);
+  const { rows: all, problem, isBusy } = useRows(`${statement} LIMIT ${LISTED_MAX + 1}`);
+  const back = go(here, "models");
+  useKeys({ Escape: () => open(back) });
+  const rows = all?.slice(0, LISTED_MAX) ?? [];
+  const columns: Column<Row>[] = [
+    {
+      key: "start_time",
+      name: "Start",
+      value: (row) => row.start_time,
+      cell: (row) => (
+        <a class="cover" href={print(go(here, "trace", { span: String(row.span_id) }, String(row.trace_id)))}>
+          {clock(Number(row.start_time), tz === "utc", true)}
+        </a>
+      ),
+    },
+    { key: "root", name: "Trace", cell: (row) => <b>{row.root_name ?? row.trace_id}</b> },
+    figure("duration_nanos", "Duration", durationText),
+    {
+      key: "status",
+      name: "Status",
+      value: (row) => row.status,
+      cell: (row) => row.status,
+      tone: (row) => (row.status === "error" ? "errors" : "quiet"),
+    },
+    ...usageColumns(rows),
+  ];
+  return (
+    <>
+      <div class="facts-bar">
+        <a class="link" href={print(back)}>
+          ← All models
+        </a>
+        <h2>
+          {calls === "failed" ? "Failed calls" : "Calls"} of <b>{model || NO_MODEL}</b>
+          {service && " by "}
+          <b>{service}</b>
+        </h2>
+        <span class="grow" />
+        <Take statement={(isWhole) => (isWhole ? statement : `${statement} LIMIT ${LISTED_MAX}`)} name="calls" />
+      </div>
+      {!all && <Pending problem={problem} />}
+      {all?.length === 0 && <p class="notice quiet">There are none in this time.</p>}
+      {rows.length > 0 && (
+        <section class={`card list${isBusy ? " busy" : ""}`} aria-label="Calls" aria-busy={isBusy}>
+          <Table
+            label="Calls, table"
+            columns={columns}
+            rows={rows}
+            keyOf={(row) => `${row.trace_id}${row.span_id}`}
+            order="-start_time"
+            isOrdered
+          />
+        </section>
+      )}
+      {all && all.length > LISTED_MAX && (
+        <p class="hint">These are the first {LISTED_MAX} in this order. A click on a heading sorts all calls.</p>
+      )}
+    </>
+  );
+}
+
+function NoCalls() {
+  const here = usePlace();
+  const latest = useRows(LATEST).rows?.[0];
+  const end = Math.ceil(Number(latest?.start_time)) + MINUTE_MS;
+  return (
+    <section class="card empty">
+      <h2>
+        No call of a language model in{" "}
+        {rangeName(here.params)?.toLowerCase().replace("last", "the last") ?? "this time"}.
+      </h2>
+      <p>
+        A call is a span with a model or a count of tokens, in the attributes of OpenTelemetry (<code>gen_ai.…</code>)
+        or of OpenInference (<code>llm.…</code>).
+      </p>
+      {latest && (
+        <a class="btn main" href={print(go(here, "models", { from: String(end - DAY_MS), to: String(end) }))}>
+          Show the day up to the call at {clock(Number(latest.start_time), here.params.tz === "utc")}
+        </a>
+      )}
+    </section>
+  );
+}

@@ -1,0 +1,74 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { type Alert, byUrgency, linkOf, queryLink, type Rule, traceLink, valueText } from "../app/rules/data.ts";
+import { type Place, parse } from "../app/url.ts";
+
+const HERE: Place = { page: "rules", trace: "", params: { tenant: "shop", from: "-7d" } };
+const RULE: Rule = {
+  type: "alerting",
+  name: "Errors",
+  query: "{ status = error }",
+  language: "traceql",
+  window: 300,
+  health: "ok",
+  lastEvaluation: "",
+  state: "inactive",
+};
+const NOW = Date.parse("2026-01-01T12:00:00Z");
+const ALERT: Alert = { labels: {}, annotations: {}, state: "firing", activeAt: "2026-01-01T11:50:00Z", value: "1e+00" };
+
+test("an annotation is a link only if it is an http(s) URL or a path of the page", () => {
+  assert.equal(linkOf("https://wiki.example/runbook?a=1"), "https://wiki.example/runbook?a=1");
+  assert.equal(linkOf("/ui/search?q=x"), `${location.origin}/ui/search?q=x`);
+  const others = [
+    "javascript:alert(1)",
+    " javascript:alert(1)",
+    "data:text/html,x",
+    "//other.example/ui/",
+    "/\\other.example",
+    "/flush",
+    "/ui/../flush",
+    "/ui/%2e%2e/flush",
+    "http://",
+    "https://wiki.example is down",
+  ];
+  for (const text of others) assert.equal(linkOf(text), undefined, text);
+});
+
+test("an alert leads to its trace, in the same tenant", () => {
+  const link = (trace_id: string) => traceLink(HERE, { ...ALERT, annotations: { trace_id } });
+  assert.equal(link("0af7651916cd43dd"), "/ui/trace/0af7651916cd43dd?from=-7d&tenant=shop");
+  assert.equal(link("../../flush"), undefined);
+  assert.equal(traceLink(HERE, ALERT), undefined);
+});
+
+test("the query of a rule opens in the view for its language, from before the alert", () => {
+  const opened = (rule: Partial<Rule>, alert?: Alert) => {
+    const { page, params } = parse(new URL(queryLink(HERE, { ...RULE, ...rule }, NOW, alert), location.origin));
+    return [page, params.q, (Number(params.to) - Number(params.from)) / 60_000];
+  };
+  assert.deepEqual(opened({}), ["search", RULE.query, 5]);
+  assert.deepEqual(opened({ query: "{ } | rate() > 1" }, ALERT), ["metrics", "{ } | rate() > 1", 15]);
+  assert.deepEqual(opened({}, { ...ALERT, activeAt: "2025-01-01T00:00:00Z" }), ["search", RULE.query, 365]);
+  assert.deepEqual(opened({ language: "sql", query: "SELECT 1" }, ALERT), ["sql", "SELECT 1", 5]);
+  assert.deepEqual(opened({ language: "changes" }, ALERT), ["home", undefined, 15]);
+});
+
+test("rules that fire or fail come first", () => {
+  const rules: Rule[] = [
+    { ...RULE, name: "quiet" },
+    { ...RULE, name: "pending", state: "pending" },
+    { ...RULE, name: "failing", health: "err" },
+    { ...RULE, name: "firing", state: "firing", health: "err" },
+  ];
+  const ordered = byUrgency([{ name: "", file: "", interval: 60, rules }]);
+  assert.deepEqual(
+    ordered.map(([rule]) => rule.name),
+    ["firing", "failing", "pending", "quiet"],
+  );
+});
+
+test("values of alerts are written for people", () => {
+  const values = ["1.5e+00", "1.23456e-01", "1.2345678e+06", "+Inf"];
+  assert.deepEqual(values.map(valueText), ["1.5", "0.1235", "1,234,568", "+Inf"]);
+});
