@@ -1,5 +1,5 @@
-//! The engine as the other crates see it. It answers the questions of [`query`](skein_query) and
-//! runs SQL statements.
+//! The engine as the other crates see it. It answers the questions of [`query`](skein_query), runs
+//! SQL statements, and analyses what changed.
 //!
 //! `skein-frontend` knows only the traits. `skein-flight` also uses [`engine::Engine`] itself, to
 //! run parts of a query on a cluster. This is the top layer of the engine: it may use all other
@@ -18,10 +18,28 @@ pub mod tail;
 pub mod trace;
 
 use async_trait::async_trait;
-use skein_base::{error::Result, tenant::TenantId};
+use skein_base::{error::Result, tenant::TenantId, time::Window};
+pub use skein_changes::{Changes, Differences};
 
 use self::tail::{Tail, TailPass, TailRequest};
+pub use crate::analysis::DifferencesRequest;
 use crate::sql::session::SqlStatement;
+
+/// Finds what changed in the spans of a tenant, and why. Dropping a returned future stops the work.
+#[async_trait]
+pub trait AnalysisService: Send + Sync + 'static {
+    /// Returns the incidents of `window`, which should not reach into the future. Errors: those of
+    /// opening blocks, `Exhausted`.
+    async fn changes(&self, tenant: &TenantId, window: Window) -> Result<Changes>;
+
+    /// Ranks how the traces that a query selects differ from others. Errors: `Invalid` if a query is
+    /// not a TraceQL search, those of opening blocks, `Exhausted`.
+    async fn differences(
+        &self,
+        tenant: &TenantId,
+        request: DifferencesRequest,
+    ) -> Result<Differences>;
+}
 
 /// Runs SQL statements and tails over the spans of a tenant.
 #[async_trait]

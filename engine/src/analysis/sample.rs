@@ -1,0 +1,247 @@
+//! Reads a sample of whole traces, at a cost that has a bound.
+//!
+//! 1. List the **pieces** that may have wanted traces: settled blocks, and row groups of the other
+//!    sources. If they are too many, keep some, evenly over time.
+//! 2. Find the wanted traces in each piece, and keep those with the [lowest ranks](super::lowest_ranks).
+//!    If the pieces are too large, each stops after its share of row groups with such traces.
+//! 3. Read all columns of the kept traces.
+//!
+//! A row group costs about the same for one trace as for all. So the bound is on the rows of row groups.
+//! Below it, the sample depends only on the spans. Above it, the sample also depends on their blocks.
+
+use std::sync::Arc;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use skein_base::{
+    error::Result,
+    memory::{Pool, Reservation},
+    stop::{self, spawned},
+};
+use skein_changes::{Spans, trace_rank};
+use skein_source::{set::SourceSet, settled::ChosenBlock, stats::ScanMetrics};
+
+use super::{
+    fill::Filler,
+    lowest_ranks::{KeptTrace, LowestRanks},
+    wanted::Wanted,
+};
+
+/// A sample may read row groups with this many rows for each span that it returns.
+const ROWS_PER_SPAN: u64 = 64;
+/// A small sample may read this many rows too. These are 64 full row groups.
+const ROWS_MIN: u64 = 4 << 20;
+/// The requests for a piece cost as much as reading this many rows.
+const PIECE_ROWS_MIN: u64 = 8192;
+/// A piece may search this many times the rows of its share. A search reads only a few columns.
+const SEARCHED_FACTOR: u64 = 32;
+/// The pieces that are read at the same time: per partition, and at most.
+const PIECES_PER_PARTITION: usize = 4;
+const PIECES_AT_ONCE_MAX: usize = 16;
+
+#[derive(Debug)]
+enum Place {
+    /// A row group of an open source.
+    Open {
+        source: usize,
+        group: usize,
+    },
+    Settled(ChosenBlock),
+}
+
+#[derive(Debug)]
+struct Piece {
+    place: Place,
+    end_unix_nano: u64,
+    /// The rows of its row groups that may have wanted traces.
+    rows: u64,
+    /// The cost of reading one of these row groups, in rows.
+    cost: u64,
+    /// The rows of row groups with wanted traces, after which the piece is not searched further.
+    share: u64,
+    /// The number of traces in the settled blocks before it, which decides whether it is cached.
+    traces_before: u64,
+}
+
+impl Piece {
+    fn new(place: Place, end_unix_nano: u64, groups: u64, rows_per_group: u64) -> Self {
+        let (rows, cost) = (groups * rows_per_group, rows_per_group.max(PIECE_ROWS_MIN));
+        Self { place, end_unix_nano, rows, cost, share: u64::MAX, traces_before: 0 }
+    }
+}
+
+/// One read of traces.
+pub(super) struct Sampler {
+    sources: Arc<SourceSet>,
+    wanted: Wanted,
+    spans_max: usize,
+    metrics: Arc<ScanMetrics>,
+    pool: Pool,
+    kept: Mutex<LowestRanks>,
+}
+
+impl Sampler {
+    /// Prepares to read at most `spans_max` spans of the `wanted` traces.
+    pub(super) fn new(
+        sources: Arc<SourceSet>,
+        wanted: Wanted,
+        spans_max: usize,
+        metrics: Arc<ScanMetrics>,
+        pool: Pool,
+    ) -> Arc<Self> {
+        let kept = Mutex::new(LowestRanks::new(spans_max));
+        Arc::new(Self { sources, wanted, spans_max, metrics, pool, kept })
+    }
+
+    /// Reads the sample. Errors: those of the sources, `Exhausted`.
+    pub(super) async fn read(self: Arc<Self>, partitions: usize) -> Result<Spans> {
+        let at_once = (partitions * PIECES_PER_PARTITION).clamp(1, PIECES_AT_ONCE_MAX);
+        let pieces: Arc<[Piece]> = self.within_bounds(self.pieces().await?).into();
+        let rows: u64 = pieces.iter().map(|piece| piece.rows).sum();
+        let memory = Reservation::new("places of sampled traces", &self.pool);
+        memory.grow(self.spans_max.min(rows as usize) * LowestRanks::BYTES_PER_SPAN)?;
+
+        let mut searches = Vec::new();
+        for number in 0..pieces.len() {
+            let (own, pieces) = (self.clone(), pieces.clone());
+            searches.push(spawned(async move { own.search(number, &pieces[number]).await }));
+        }
+        stream::iter(searches).buffer_unordered(at_once).try_collect::<()>().await?;
+
+        let (mut traces, is_thinned) = std::mem::take(&mut *self.kept.lock()).finish();
+        self.metrics.traces(traces.len() as u64);
+        let filler = Arc::new(Filler::new(self.metrics.clone(), &self.pool));
+        let mut loads = Vec::new();
+        while let Some(number) = traces.last().map(|trace| trace.piece) {
+            let of_piece = traces.split_off(traces.partition_point(|trace| trace.piece < number));
+            traces.shrink_to(2 * traces.len());
+            let (own, pieces, filler) = (self.clone(), pieces.clone(), filler.clone());
+            loads.push(spawned(async move { own.load(&pieces[number], &of_piece, &filler).await }));
+        }
+        stream::iter(loads).buffer_unordered(at_once).try_collect::<()>().await?;
+
+        let mut spans = filler.take();
+        if is_thinned {
+            spans.set_thinned();
+        }
+        Ok(spans)
+    }
+
+    /// Returns all pieces that may have wanted traces, newest first.
+    async fn pieces(&self) -> Result<Vec<Piece>> {
+        let mut pieces = Vec::new();
+        for (at, source) in self.sources.sources().await?.iter().enumerate() {
+            for (group, rows) in source.row_groups().iter().enumerate() {
+                if self.wanted.may_be_in(source, group) {
+                    let place = Place::Open { source: at, group };
+                    pieces.push(Piece::new(place, rows.trace_end_max, 1, rows.rows.into()));
+                }
+            }
+        }
+        let seconds = self.wanted.seconds();
+        if let Some((part, hull)) = self.sources.settled().zip(seconds.hull()) {
+            let mut periods = part.periods.clone();
+            periods.retain(|period| period.times.meets(&seconds));
+            let mut blocks =
+                self.sources.blocks_of(&periods, hull, &self.wanted.required()).await?;
+            blocks.retain(|block| block.visible.block.times.meets(&seconds));
+            for block in blocks {
+                let meta = block.meta().clone();
+                let all = u64::from(meta.row_groups.max(1));
+                let groups = block.groups.as_ref().map_or(all, |groups| groups.len() as u64);
+                let (end, rows) = (meta.max_end_unix_nano, meta.total_spans.div_ceil(all));
+                pieces.push(Piece::new(Place::Settled(block), end, groups, rows));
+            }
+        }
+        pieces.sort_by_key(|piece| std::cmp::Reverse(piece.end_unix_nano));
+        Ok(pieces)
+    }
+
+    /// Keeps as many pieces as the bound allows, and gives each its share of the bound.
+    fn within_bounds(&self, mut pieces: Vec<Piece>) -> Vec<Piece> {
+        let rows_max = ROWS_MIN.max(self.spans_max as u64 * ROWS_PER_SPAN);
+        let cost: u64 = pieces.iter().map(|piece| piece.cost).sum();
+        if cost > rows_max {
+            self.kept.lock().leave_out();
+            // Of each `cost` pieces, `rows_max` stay. The first one always does.
+            let mut passed = 0;
+            pieces.retain(|_| {
+                let stays = passed < rows_max;
+                passed = (passed + rows_max) % cost;
+                stays
+            });
+        }
+        let (rows, mut traces): (u64, u64) = (pieces.iter().map(|piece| piece.rows).sum(), 0);
+        for piece in &mut pieces {
+            // Blocks at the ends of a window lie mostly outside of it, so allow twice the rows.
+            if rows > 2 * rows_max {
+                piece.share = piece.rows * rows_max / rows;
+            }
+            if let Place::Settled(block) = &piece.place {
+                piece.traces_before = traces;
+                traces += block.meta().total_traces;
+            }
+        }
+        pieces
+    }
+
+    /// Returns the set that has the source of a piece, and the place of the source in it. No block stays
+    /// open between searching and loading: all of them together could take gigabytes.
+    async fn open(&self, piece: &Piece) -> Result<(Arc<SourceSet>, usize)> {
+        Ok(match &piece.place {
+            Place::Open { source, .. } => (self.sources.clone(), *source),
+            Place::Settled(block) => {
+                (self.sources.wave(vec![block.clone()], piece.traces_before).await?, 0)
+            }
+        })
+    }
+
+    /// Offers the wanted traces of a piece to the sample.
+    async fn search(&self, number: usize, piece: &Piece) -> Result<()> {
+        let (set, at) = self.open(piece).await?;
+        let source = &set.sources().await?[at];
+        let mut groups: Vec<usize> = match &piece.place {
+            Place::Open { group, .. } => vec![*group],
+            Place::Settled(block) => {
+                self.metrics.block(block.meta().data_bytes);
+                let all = 0..source.row_groups().len();
+                all.filter(|&it| block.has_group(it) && self.wanted.may_be_in(source, it)).collect()
+            }
+        };
+        // The first row group of each block has the spans of the moment before a flush. Mix the order,
+        // so that a small share stands for the whole block.
+        let start_of = |group: usize| u128::from(source.row_groups()[group].trace_start_max);
+        groups.sort_by_key(|&group| trace_rank(&start_of(group).to_be_bytes()));
+        let searched_max = piece.share.max(piece.cost).saturating_mul(SEARCHED_FACTOR);
+        let (mut searched, mut with_traces) = (0, 0);
+        for group in groups {
+            stop::check()?;
+            if with_traces > piece.share || searched > searched_max {
+                self.kept.lock().leave_out();
+                break;
+            }
+            let excluded = set.excluded_rows(at, source);
+            let found =
+                self.wanted.find(source, group, excluded, &self.metrics, &self.pool).await?;
+            let rows = u64::from(source.row_groups()[group].rows);
+            searched += rows;
+            with_traces += if found.is_empty() { 0 } else { rows };
+            let mut kept = self.kept.lock();
+            found.into_iter().for_each(|it| kept.add(number, group, it, self.wanted.marks_matches));
+        }
+        Ok(())
+    }
+
+    /// Reads `traces`, which are those of a piece in the order of their rows.
+    async fn load(&self, piece: &Piece, traces: &[KeptTrace], filler: &Filler) -> Result<()> {
+        let (set, at) = self.open(piece).await?;
+        let source = &set.sources().await?[at];
+        let mut rest = traces;
+        while let Some(first) = rest.first() {
+            let (own, later) = rest.split_at(rest.partition_point(|it| it.group == first.group));
+            filler.add(source, first.group, own).await?;
+            rest = later;
+        }
+        Ok(())
+    }
+}
