@@ -6,7 +6,7 @@
 //! never waits for the thread. All series belong to the thread, so that there are no locks.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     path::PathBuf,
     sync::{
         Arc,
@@ -43,8 +43,10 @@ use crate::{
         sender::TargetQueue,
         target::{Target, header_map},
     },
-    series::table::Series,
-    settings::{GeneratorOverrides, GeneratorSettings, StorageSettings, TenantSettings},
+    series::table::{Kind, Series, Value},
+    settings::{
+        GeneratorOverrides, GeneratorSettings, RegistrySettings, StorageSettings, TenantSettings,
+    },
     spans::recent::RecentSpans,
     tenant::{Tenant, common_labels},
     warnings::Hourly,
@@ -88,6 +90,7 @@ pub struct Generator {
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
     senders: Arc<Senders>,
     flush_deadline: Duration,
+    registry_settings: RegistrySettings,
     /// Spaces out the warnings about dropped requests.
     dropping: Mutex<Hourly>,
 }
@@ -115,6 +118,7 @@ impl Generator {
         let (commands, waiting) = sync_channel(QUEUE_REQUESTS_MAX);
         let queued_bytes = Arc::<AtomicUsize>::default();
         let flush_deadline = settings.storage.remote_write_flush_deadline;
+        let registry_settings = settings.registry.clone();
         let worker = Worker {
             instance: instance_id(&settings),
             settings,
@@ -139,6 +143,7 @@ impl Generator {
             thread: Mutex::new(Some(thread)),
             senders,
             flush_deadline,
+            registry_settings,
             dropping: Mutex::default(),
         })
     }
@@ -169,6 +174,53 @@ impl Generator {
     /// Notes in a metric that a client wanted no series from the spans of its request.
     pub fn skip(&self, tenant: &TenantId) {
         self.metrics.skipped_pushes(tenant).inc();
+    }
+
+    /// Puts the samples of a recording rule into the queues of `tenant`. A series without a value
+    /// gets a stale marker. The caller waits for the disk. Errors: `Invalid` if there is no target;
+    /// `Unavailable`.
+    pub fn record(
+        &self,
+        tenant: &TenantId,
+        name: &str,
+        unix_milli: i64,
+        series: Vec<(BTreeMap<String, String>, Option<f64>)>,
+    ) -> Result<()> {
+        if self.senders.targets.is_empty() {
+            return Err(Error::invalid(
+                "nobody receives recorded series: set metrics_generator.storage.remote_write",
+            ));
+        }
+        let queues = self.senders.queues(tenant);
+        if queues.is_empty() {
+            return Err(Error::unavailable("metrics_generator.storage.path cannot be written"));
+        }
+        self.senders.set_headers(tenant, &self.overrides.generator(tenant));
+        // No label names this process, so that a series goes on when another one takes over.
+        let common = common_labels(&self.registry_settings, tenant.as_str(), "");
+        let with_common = |(own, value): (BTreeMap<String, String>, Option<f64>)| {
+            let common = common.iter().filter(|(_, value)| !value.is_empty()).cloned();
+            let own = own.into_iter().map(|(name, value)| (name.into(), value.into()));
+            let labels: BTreeMap<Arc<str>, Arc<str>> = common.chain(own).collect();
+            (Vec::from_iter(labels), value)
+        };
+        // The writer tells lists of labels apart by their addresses, so all must exist at once.
+        let series: Vec<_> = series.into_iter().map(with_common).collect();
+        let name = Arc::from(name);
+        enqueue(&queues, unix_milli, "", |add| {
+            for (labels, value) in &series {
+                add(&Series {
+                    name: &name,
+                    kind: Kind::Gauge,
+                    labels,
+                    le: None,
+                    value: value.map_or(Value::Ended, Value::Number),
+                    since_unix_milli: 0,
+                    is_new: false,
+                    exemplars: &[],
+                });
+            }
+        })
     }
 
     /// Returns the series of `tenant` in Prometheus's text format. Returns None if the tenant has
@@ -214,6 +266,46 @@ fn instance_id(settings: &GeneratorSettings) -> String {
 fn queue_name(target: &Target) -> String {
     let settings = target.settings();
     format!("{:08x}", crc32fast::hash(format!("{} {}", settings.url, settings.name).as_bytes()))
+}
+
+/// Puts series into `queues`. `each` calls its argument with every series, even if there is no
+/// queue. Errors: the last one with which a request was lost; the other requests are queued.
+fn enqueue(
+    queues: &[Arc<TargetQueue>],
+    unix_milli: i64,
+    trace_id_label: &str,
+    each: impl FnOnce(&mut dyn FnMut(&Series<'_>)),
+) -> Result<()> {
+    let smallest = queues
+        .iter()
+        .map(|target_queue| target_queue.target.settings().queue_config.max_samples_per_send)
+        .min();
+    let Some(samples_max) = smallest else {
+        each(&mut |_| {});
+        return Ok(());
+    };
+    let mut lost = None;
+    let mut done = |request: Request, samples: usize| {
+        let body = match compressed(&request) {
+            Ok(body) => body,
+            Err(error) => {
+                lost = Some(error);
+                return;
+            }
+        };
+        for target_queue in queues {
+            match target_queue.queue.push(&body, samples) {
+                Ok(dropped) => target_queue.metrics.dropped.inc_by(dropped as u64),
+                // The other targets still get the request.
+                Err(error) => lost = Some(error),
+            }
+            target_queue.metrics.pending.set(target_queue.queue.samples() as i64);
+        }
+    };
+    let mut writer = BatchWriter::new(unix_milli, trace_id_label, samples_max, &mut done);
+    each(&mut |series| writer.add(series));
+    writer.finish();
+    lost.map_or(Ok(()), Err)
 }
 
 /// The queues of all tenants with the tasks that send them.
@@ -507,35 +599,10 @@ impl Worker {
         each: impl FnOnce(&mut dyn FnMut(&Series<'_>)),
     ) {
         let queues = if settings.disable_collection { Vec::new() } else { self.senders.queues(id) };
-        let smallest = queues
-            .iter()
-            .map(|target_queue| target_queue.target.settings().queue_config.max_samples_per_send)
-            .min();
-        let Some(samples_max) = smallest else {
-            return each(&mut |_| {});
-        };
-        let mut done = |request: Request, samples: usize| {
-            let lost = |error| {
-                tracing::error!(tenant = %id, %error, "samples are lost");
-                self.metrics.of(id).collections_failed.inc();
-            };
-            let body = match compressed(&request) {
-                Ok(body) => body,
-                Err(error) => return lost(error),
-            };
-            for target_queue in &queues {
-                match target_queue.queue.push(&body, samples) {
-                    Ok(dropped) => target_queue.metrics.dropped.inc_by(dropped as u64),
-                    // The other targets still get the request.
-                    Err(error) => lost(error),
-                }
-                target_queue.metrics.pending.set(target_queue.queue.samples() as i64);
-            }
-        };
-        let mut writer =
-            BatchWriter::new(now_unix_milli, &settings.trace_id_label, samples_max, &mut done);
-        each(&mut |series| writer.add(series));
-        writer.finish();
+        if let Err(error) = enqueue(&queues, now_unix_milli, &settings.trace_id_label, each) {
+            tracing::error!(tenant = %id, %error, "samples are lost");
+            self.metrics.of(id).collections_failed.inc();
+        }
     }
 
     fn show(&mut self, id: &TenantId) -> Option<String> {

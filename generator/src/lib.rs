@@ -11,6 +11,8 @@
 //!    on the disk, and from there to the targets: Prometheus, or other servers with its remote
 //!    write.
 //!
+//! The samples of recording rules enter at step 4.
+//!
 //! | module | owns |
 //! |---|---|
 //! | [`settings`], [`scalars`] | `metrics_generator` and overrides; keys and defaults are Tempo's |

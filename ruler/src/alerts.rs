@@ -1,0 +1,143 @@
+//! The states of an alert.
+//!
+//! ```text
+//!          appears             has appeared for `for`          is absent for `keep_firing_for`
+//! (none) ──────────▶ pending ─────────────────────────▶ firing ───────────────────────────────▶ ended
+//!    ▲                  │
+//!    └──── is absent ───┘
+//! ```
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{labels::Labels, rule::Rule};
+
+/// An alert that is pending or firing. Its labels identify it.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Alert {
+    /// The labels, with `alertname`.
+    pub labels: Labels,
+    /// The annotations of its last appearance.
+    pub annotations: Labels,
+    /// The value of its last appearance.
+    #[serde(with = "as_text")]
+    pub value: f64,
+    /// The address of the query over the window of its last appearance.
+    pub generator_url: String,
+    /// The evaluation in which it appeared.
+    pub active_at: u32,
+    /// The evaluation in which it began to fire. None while it is pending.
+    pub fired_at: Option<u32>,
+    /// The first of the evaluations in a row from which it was absent.
+    pub absent_since: Option<u32>,
+    /// A trace that shows it.
+    pub trace_id: Option<String>,
+    /// The evaluation in which a trace was last searched for.
+    pub searched_at: Option<u32>,
+}
+
+/// JSON has no numbers for infinity and NaN.
+mod as_text {
+    use serde::{Deserialize, Deserializer, Serializer, de};
+
+    pub(super) fn serialize<S: Serializer>(value: &f64, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(value)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
+    }
+}
+
+/// The alerts of a rule after an evaluation.
+#[derive(Debug, Default)]
+pub(crate) struct Step {
+    /// The pending and firing alerts, ordered by their labels.
+    pub(crate) alerts: Vec<Alert>,
+    /// The alerts that were firing and have ended.
+    pub(crate) ended: Vec<Alert>,
+}
+
+/// Applies the evaluation at `time` to the alerts of a rule. `appearing` has an alert without a
+/// history for each result.
+pub(crate) fn step(rule: &Rule, before: &[Alert], appearing: Vec<Alert>, time: u32) -> Step {
+    let mut before: BTreeMap<&Labels, &Alert> =
+        before.iter().map(|alert| (&alert.labels, alert)).collect();
+    let mut step = Step::default();
+    for mut alert in appearing {
+        alert.active_at = time;
+        if let Some(earlier) = before.remove(&alert.labels) {
+            alert.active_at = earlier.active_at;
+            alert.fired_at = earlier.fired_at;
+            alert.searched_at = earlier.searched_at;
+            alert.trace_id = alert.trace_id.or_else(|| earlier.trace_id.clone());
+        }
+        if time.saturating_sub(alert.active_at) >= rule.pending_for {
+            alert.fired_at.get_or_insert(time);
+        }
+        step.alerts.push(alert);
+    }
+    for absent in before.into_values().filter(|alert| alert.fired_at.is_some()) {
+        let since = absent.absent_since.unwrap_or(time);
+        let has_ended = time.saturating_sub(since) >= rule.keep_firing_for;
+        let list = if has_ended { &mut step.ended } else { &mut step.alerts };
+        list.push(Alert { absent_since: Some(since), ..absent.clone() });
+    }
+    step.alerts.sort_by(|one, other| one.labels.cmp(&other.labels));
+    step
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::time::Duration;
+
+    use skein_base::clock::TestClock;
+
+    use super::*;
+    use crate::{doubles::rule, time};
+
+    /// Evaluates a rule once a minute. In `presence`, `x` says that the alert appears. The answer
+    /// has a letter per minute: `p`ending, `F`iring, `e`nded or `.` for none.
+    fn states(settings: &str, presence: &str) -> String {
+        let rule = rule(&format!("alert: A, expr: '{{}}', {settings}"));
+        let (clock, mut alerts) = (TestClock::new(0), Vec::new());
+        let letters = presence.chars().map(|letter| {
+            clock.advance(Duration::from_secs(60));
+            let appearing = Vec::from_iter((letter == 'x').then(Alert::default));
+            let next = step(&rule, &alerts, appearing, time::now(&clock));
+            // A restart may come between any two evaluations.
+            alerts = serde_json::from_value(serde_json::to_value(&next.alerts).unwrap()).unwrap();
+            match next.alerts.first().map(|alert| alert.fired_at) {
+                Some(Some(_)) => 'F',
+                Some(None) => 'p',
+                None if next.ended.is_empty() => '.',
+                None => 'e',
+            }
+        });
+        letters.collect()
+    }
+
+    #[test]
+    fn an_alert_fires_once_it_has_appeared_in_every_evaluation_for_for() {
+        assert_eq!(states("", ".xx..x"), ".FFe.F");
+        assert_eq!(states("for: 2m", "xx.xxxx.x"), "pp.ppFFep");
+        assert_eq!(states("for: 90s", "xxx"), "ppF");
+    }
+
+    #[test]
+    fn an_alert_ends_when_it_is_absent_for_keep_firing_for() {
+        assert_eq!(states("keep_firing_for: 2m", "x..x...."), "FFFFFFe.");
+        assert_eq!(states("for: 1m, keep_firing_for: 1m", "x.xx..x"), "p.pFFep");
+    }
+
+    #[test]
+    fn values_that_json_lacks_are_saved() {
+        for value in [f64::INFINITY, f64::NEG_INFINITY, f64::NAN, 0.1] {
+            let json = serde_json::to_string(&Alert { value, ..Alert::default() }).unwrap();
+            let read: Alert = serde_json::from_str(&json).unwrap();
+            assert_eq!(read.value.to_bits(), value.to_bits());
+        }
+    }
+}

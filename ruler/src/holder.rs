@@ -1,0 +1,342 @@
+//! The work of the process that holds a tenant's lease: it starts the evaluations that are due,
+//! saves their outcome, and then lets the alerts be sent.
+//!
+//! News is saved before it is sent. So the next holder never takes back an alert that was sent.
+//! It sends a message to the webhook again if this process died before it could save the success.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use skein_base::{
+    clock::{Stopwatch, format_duration},
+    error::{Error, Result},
+    stop,
+};
+use tokio::task::JoinSet;
+
+use crate::{
+    delivery::Delivery,
+    directory::RuleFiles,
+    evaluation::{Evaluated, Evaluator, RuleState},
+    ruler::Shared,
+    schedule::{self, Due},
+    state::{TenantState, last_samples},
+    tenant::Tenant,
+    time::{self, Backoff},
+};
+
+/// A query may take the interval of its rule, within these bounds.
+const TIMEOUT_MIN: u32 = 30;
+const TIMEOUT_MAX: u32 = 300;
+/// The search for traces may delay alerts by half the interval, within these bounds.
+const EXAMPLES_TIME_MIN: u32 = 5;
+const EXAMPLES_TIME_MAX: u32 = 30;
+/// While evaluations run, news waits this long for further news, so that one request saves all.
+const GATHERING: u32 = 2;
+/// How long a stopping process waits for the answers to its requests.
+const LAST_ANSWERS: Duration = Duration::from_secs(2);
+
+/// The reason why a process no longer holds a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Release {
+    /// The lease has ended, or another process has it.
+    Lost,
+    /// The tenant has no rules any more, or the process stops.
+    Done,
+}
+
+/// An evaluation that has ended.
+struct Finished {
+    /// The place of the rule in the listing.
+    at: usize,
+    due: Due,
+    seconds: f64,
+    outcome: Result<Evaluated>,
+}
+
+/// Evaluates the rules of a tenant.
+pub(crate) struct Holder<'a> {
+    tenant: &'a mut Tenant,
+    shared: Arc<Shared>,
+    state: TenantState,
+    /// The files whose rules are in force. None at the beginning.
+    files: Option<Arc<RuleFiles>>,
+    evaluations: JoinSet<Finished>,
+    /// The places of the rules that are being evaluated.
+    running: BTreeSet<usize>,
+    delivery: Delivery,
+    lease_until: u32,
+    saving: Backoff,
+    /// True if the state differs from the saved one.
+    is_changed: bool,
+    /// Since when the state has had unsaved news: other alerts, other states, or other rules.
+    news_since: Option<u32>,
+    /// True if the webhook has accepted messages that the saved state still has.
+    has_sent: bool,
+}
+
+impl<'a> Holder<'a> {
+    pub(crate) fn new(tenant: &'a mut Tenant, state: TenantState, lease_until: u32) -> Self {
+        Self {
+            shared: tenant.shared.clone(),
+            delivery: Delivery::new(tenant.shared.clone(), tenant.id.clone()),
+            tenant,
+            state,
+            files: None,
+            evaluations: JoinSet::new(),
+            running: BTreeSet::new(),
+            lease_until,
+            saving: Backoff::default(),
+            is_changed: false,
+            news_since: None,
+            has_sent: false,
+        }
+    }
+
+    /// Works until the lease is lost or no longer needed.
+    pub(crate) async fn run(mut self) -> Release {
+        loop {
+            if *self.tenant.stop.borrow() {
+                self.hand_over().await;
+                return Release::Done;
+            }
+            if self.has_lapsed() {
+                return Release::Lost;
+            }
+            self.follow_files().await;
+            self.trim_outbox();
+            self.start_evaluations();
+            if self.must_save() && !self.save().await {
+                return Release::Lost;
+            }
+            // Without a store, alerts that may come twice are better than none.
+            if (self.news_since.is_none() || self.saving.is_failing()) && !self.has_lapsed() {
+                self.delivery.start(&self.state, &self.tenant.metrics, self.shared.now());
+            }
+            if self.files.as_ref().is_some_and(|it| it.is_empty()) && self.state.outbox.is_empty() {
+                if let Err(error) = self.shared.leases.remove(&self.tenant.id).await {
+                    tracing::warn!(tenant = %self.tenant.id, %error, "the state of removed rules stays");
+                }
+                return Release::Done;
+            }
+            self.wait().await;
+        }
+    }
+
+    /// Returns true if another process may have taken over. A single process has no successor, so
+    /// it goes on.
+    fn has_lapsed(&self) -> bool {
+        self.shared.now() >= self.lease_until && !self.shared.leases.is_alone()
+    }
+
+    /// Waits until something ends or changes, at most until the next second.
+    async fn wait(&mut self) {
+        tokio::select! {
+            Some(Ok(finished)) = self.evaluations.join_next() => {
+                self.finish(finished);
+                self.show();
+            }
+            Some(sent) = self.delivery.next() => {
+                let (outbox, now) = (&mut self.state.outbox, self.shared.now());
+                self.has_sent |= self.delivery.end(sent, outbox, &self.tenant.metrics, now);
+            }
+            Ok(()) = self.tenant.files.changed() => {}
+            Ok(()) = self.tenant.stop.changed() => {}
+            () = time::next_second(&*self.shared.clock) => {}
+        }
+    }
+
+    /// Puts changed files in force, and ends the alerts and series of the rules that are gone.
+    async fn follow_files(&mut self) {
+        let files = self.tenant.read_files();
+        if self.files.as_ref().is_some_and(|known| Arc::ptr_eq(known, &files)) {
+            return;
+        }
+        // The places of the rules change. Their evaluations are still due, and start again.
+        (self.evaluations, self.running) = (JoinSet::new(), BTreeSet::new());
+        let now = self.shared.now();
+        for gone in self.state.listing.adopt(&files) {
+            for alert in &gone.alerts {
+                if let Some(fired_at) = alert.fired_at {
+                    self.state.outbox.add(alert.clone(), Some(now.max(fired_at)), now);
+                }
+            }
+            if let Some(samples) = last_samples(&gone, now)
+                && let Err(error) = self.shared.recorder.record(&self.tenant.id, samples).await
+            {
+                tracing::warn!(tenant = %self.tenant.id, %error, "removed series get no stale marker");
+            }
+        }
+        self.files = Some(files);
+        self.news_since.get_or_insert(now);
+        self.delivery.hurry();
+        self.show();
+    }
+
+    fn trim_outbox(&mut self) {
+        let (outbox, receivers) = (&mut self.state.outbox, &self.shared.receivers);
+        if receivers.alertmanagers.is_empty() {
+            outbox.ended.clear();
+        }
+        if receivers.webhook.is_none() {
+            outbox.webhook.clear();
+        }
+        self.tenant.metrics.dropped.inc_by(outbox.trim(self.shared.now()) as u64);
+    }
+
+    /// Starts the evaluations that have been due for longest. A tenant lets only as many wait as
+    /// the process runs at a time. So the tenants take turns, however many rules each has.
+    fn start_evaluations(&mut self) {
+        let (rules, now) = (&self.state.listing.rules, self.shared.now());
+        let idle = rules.iter().enumerate().filter(|(at, _)| !self.running.contains(at));
+        let mut due: Vec<(Due, usize)> = idle
+            .filter_map(|(at, state)| {
+                Some((schedule::due(state, now, self.shared.started_at)?, at))
+            })
+            .collect();
+        // Order by the last evaluation. With equal due times, the last rules of a tenant that
+        // cannot keep up would never get their turn.
+        due.sort_by_key(|&(_, at)| rules[at].evaluated_at);
+        for (due, at) in due.into_iter().take(self.shared.queries_max - self.running.len()) {
+            self.running.insert(at);
+            let (shared, before) = (self.shared.clone(), rules[at].clone());
+            let evaluator = shared.evaluator(&self.tenant.id);
+            self.evaluations.spawn(async move {
+                let _turn = shared.turns.clone().acquire_owned().await;
+                let watch = Stopwatch::start();
+                // In a task of its own, a panic is only a failed evaluation.
+                let outcome = stop::spawned(evaluate(shared, evaluator, before, due.time)).await;
+                Finished { at, due, seconds: watch.seconds(), outcome }
+            });
+        }
+    }
+
+    fn finish(&mut self, Finished { at, due, seconds, outcome }: Finished) {
+        self.running.remove(&at);
+        let (metrics, now) = (&self.tenant.metrics, self.shared.now());
+        metrics.evaluations.inc();
+        metrics.missed.inc_by(due.missed.into());
+        self.shared.metrics.evaluation_seconds.observe(seconds);
+        let before = self.state.listing.rules[at].clone();
+        let after = match outcome {
+            Ok(Evaluated { state, ended, .. }) => {
+                let fired = state.alerts.iter().filter(|alert| alert.fired_at == Some(due.time));
+                let fired = fired.map(|alert| (alert.clone(), None));
+                for (alert, end) in ended.into_iter().map(|it| (it, Some(due.time))).chain(fired) {
+                    self.state.outbox.add(alert, end, now);
+                    self.delivery.hurry();
+                }
+                state
+            }
+            Err(error) => {
+                metrics.failures.inc();
+                if before.error.is_none() {
+                    tracing::warn!(tenant = %self.tenant.id, rule = before.rule.name, %error, "a rule has failed; its alerts stay as they are");
+                }
+                before.failed(due.time, &error)
+            }
+        };
+        if is_news(&before, &after) {
+            self.news_since.get_or_insert(now);
+        }
+        self.state.listing.rules[at] = Arc::new(RuleState { evaluation_seconds: seconds, ..after });
+        self.is_changed = true;
+    }
+
+    /// Passes the present rules and alerts to the API and the metrics.
+    fn show(&mut self) {
+        let listing = &self.state.listing;
+        let firing = listing.alerts().filter(|alert| alert.fired_at.is_some()).count();
+        self.tenant.metrics.firing.set(firing);
+        self.tenant.metrics.pending.set(listing.alerts().count() - firing);
+        *self.tenant.shown.lock() = Some(Arc::new(listing.clone()));
+    }
+
+    /// News is saved at once. New values and times are saved when all evaluations have ended, but
+    /// at most four times per lease. So with the usual interval, one write per minute does both,
+    /// and renews the lease too.
+    fn must_save(&self) -> bool {
+        let (now, lease) = (self.shared.now(), self.shared.leases.seconds);
+        let (age, is_idle) =
+            (now.abs_diff(self.lease_until.saturating_sub(lease)), self.running.is_empty());
+        let is_due =
+            self.news_since.is_some_and(|since| is_idle || now.abs_diff(since) >= GATHERING)
+                || self.has_sent && (self.state.outbox.webhook.is_empty() || age >= GATHERING)
+                || self.is_changed && is_idle && age >= lease.div_ceil(4)
+                || age >= lease * 2 / 3;
+        is_due && self.saving.is_over(now)
+    }
+
+    /// Saves the state and renews the lease. Returns false if another process holds the lease.
+    async fn save(&mut self) -> bool {
+        let (leases, now) = (&self.shared.leases, self.shared.now());
+        match leases.save(&self.tenant.id, &self.state, now + leases.seconds).await {
+            Ok(is_holder) => {
+                (self.lease_until, self.saving) = (now + leases.seconds, Backoff::default());
+                (self.is_changed, self.news_since, self.has_sent) = (false, None, false);
+                return is_holder;
+            }
+            Err(error) => {
+                self.tenant.metrics.state_failures.inc();
+                let pause_max = leases.seconds / if leases.is_alone() { 2 } else { 12 };
+                if self.saving.fail(self.shared.now(), pause_max) {
+                    tracing::warn!(tenant = %self.tenant.id, %error, "the state of rules is not saved, so a restart would lose it");
+                }
+            }
+        }
+        true
+    }
+
+    /// Saves the state with a lease that has ended, so that another process need not wait.
+    async fn hand_over(&mut self) {
+        self.evaluations = JoinSet::new();
+        let last_answers = async {
+            while let Some(sent) = self.delivery.next().await {
+                let now = self.shared.now();
+                self.delivery.end(sent, &mut self.state.outbox, &self.tenant.metrics, now);
+            }
+        };
+        // The next holder sends the messages that have no answer by then.
+        let _ = tokio::time::timeout(LAST_ANSWERS, last_answers).await;
+        let (tenant, now) = (&self.tenant.id, self.shared.now());
+        if let Err(error) = self.shared.leases.save(tenant, &self.state, now).await {
+            tracing::warn!(%tenant, %error, "the last state of rules is not saved");
+        }
+    }
+}
+
+/// Returns true if other processes must learn of this evaluation at once.
+fn is_news(before: &RuleState, after: &RuleState) -> bool {
+    let health = |state: &RuleState| (state.evaluated_at.is_some(), state.error.is_some());
+    let alerts = [before, after].map(|state| {
+        state.alerts.iter().map(|alert| (&alert.labels, alert.fired_at, alert.absent_since))
+    });
+    let [earlier, later] = alerts;
+    health(before) != health(after) || !earlier.eq(later)
+}
+
+/// Runs an evaluation within its time, and records its samples.
+async fn evaluate(
+    shared: Arc<Shared>,
+    evaluator: Evaluator,
+    before: Arc<RuleState>,
+    time: u32,
+) -> Result<Evaluated> {
+    let rule = &before.rule;
+    let limit = Duration::from_secs(rule.interval.clamp(TIMEOUT_MIN, TIMEOUT_MAX).into());
+    let late = |_| {
+        Error::unavailable(format!(
+            "the query took more than {}: take a shorter window, a stricter filter or a longer interval",
+            format_duration(limit)
+        ))
+    };
+    let answer = tokio::time::timeout(limit, evaluator.ask(rule, &before.incidents, time));
+    let mut evaluated = evaluator.apply(&before, answer.await.map_err(late)??, time)?;
+    if let Some(samples) = evaluated.samples.take() {
+        shared.recorder.record(&evaluator.tenant, samples).await?;
+    }
+    let limit = (rule.interval / 2).clamp(EXAMPLES_TIME_MIN, EXAMPLES_TIME_MAX);
+    let examples = evaluator.add_examples(&mut evaluated, time);
+    // The remaining alerts get their traces in the next evaluations.
+    let _ = tokio::time::timeout(Duration::from_secs(limit.into()), examples).await;
+    Ok(evaluated)
+}

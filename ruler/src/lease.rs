@@ -1,0 +1,358 @@
+//! The lease and the saved state of each tenant. Both are one object in the store,
+//! `@cluster/rules/<tenant>`: JSON, compressed with zstd.
+//!
+//! The object is only changed with a condition, after its holder was read. So a process that has
+//! lost the lease cannot overwrite the state of its successor. Saving the state renews the lease.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::TryStreamExt;
+use object_store::{ObjectStore, ObjectStoreExt, UpdateVersion, path::Path};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use skein_base::{
+    clock::Clock,
+    error::{Error, ErrorKind, Result},
+    tenant::TenantId,
+};
+use skein_store::swap::{self, Swap};
+use tokio::sync::OnceCell;
+use uuid::Uuid;
+
+use crate::{
+    state::{Listing, TenantState},
+    time,
+};
+
+/// A tenant's alerts are not sent while it waits for the store, so this must be well below the
+/// period of sending.
+const STORE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Says which process evaluates a tenant's rules, and until when.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Lease {
+    /// The name of the holder, which a restart does not change. Empty for a single process.
+    name: String,
+    /// The id of the holder, which is new after each start.
+    run: String,
+    until: u32,
+    /// Makes each written text unique, as [`swap`] needs it.
+    write: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Saved<S> {
+    lease: Lease,
+    state: S,
+}
+
+/// The beginning of [`Saved`]. Reading only this allocates nothing for the state.
+#[derive(Deserialize)]
+struct OnlyLease {
+    lease: Lease,
+}
+
+/// The result of an attempt to get a lease.
+#[derive(Debug)]
+pub(crate) enum Taking {
+    /// This process is the holder until this time, and goes on from this state.
+    Taken(TenantState, u32),
+    /// Another process is the holder. Try again at this time.
+    Held(u32),
+    /// Nothing is saved for the tenant, and this process has no rules for it.
+    Needless,
+}
+
+/// How much a process wants a lease.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Claim {
+    /// True if the process has rule files for the tenant.
+    pub(crate) has_files: bool,
+    /// True if it has not been the holder or seen another holder since its start.
+    pub(crate) is_first: bool,
+}
+
+/// The leases and states of all tenants.
+pub(crate) struct Leases {
+    store: Arc<dyn ObjectStore>,
+    /// The folder in which the processes of a cluster share objects.
+    shared_folder: Path,
+    clock: Arc<dyn Clock>,
+    name: String,
+    run: String,
+    /// The duration of a lease.
+    pub(crate) seconds: u32,
+    has_conditions: OnceCell<bool>,
+}
+
+impl Leases {
+    /// `name` is that of this process in its cluster, or None for a single process.
+    pub(crate) fn new(
+        store: Arc<dyn ObjectStore>,
+        shared_folder: Path,
+        clock: Arc<dyn Clock>,
+        name: Option<String>,
+        seconds: u32,
+    ) -> Self {
+        // A cluster has checked its store at the start.
+        let has_conditions = OnceCell::new_with(name.is_some().then_some(true));
+        let (name, run) = (name.unwrap_or_default(), Uuid::new_v4().to_string());
+        Self { store, shared_folder, clock, name, run, seconds, has_conditions }
+    }
+
+    /// Returns true in a single process, which has nobody to take over from it.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.name.is_empty()
+    }
+
+    fn folder(&self) -> Path {
+        self.shared_folder.clone().join("rules")
+    }
+
+    fn path(&self, tenant: &TenantId) -> Result<Path> {
+        // `Path::join` would escape some characters of tenants.
+        Path::parse(format!("{}/{tenant}", self.folder()))
+            .map_err(|error| Error::internal("naming the state of rules").with_source(error))
+    }
+
+    /// Returns the tenants that have a saved state. Cost: one request per 1,000 tenants.
+    pub(crate) async fn tenants(&self) -> Result<Vec<TenantId>> {
+        let list =
+            async { Ok(self.store.list(Some(&self.folder())).try_collect::<Vec<_>>().await?) };
+        let objects = in_time(list).await?;
+        Ok(objects.iter().filter_map(|it| TenantId::parse(it.location.filename()?).ok()).collect())
+    }
+
+    /// Returns the rules of a tenant as their holder has last saved them. Cost: one request.
+    pub(crate) async fn listing(&self, tenant: &TenantId) -> Result<Listing> {
+        let path = self.path(tenant)?;
+        match in_time(swap::read(&*self.store, &path)).await? {
+            Some(object) => Ok(decode::<Saved<TenantState>>(&path, &object.bytes)?.state.listing),
+            None => Ok(Listing::default()),
+        }
+    }
+
+    /// Takes the lease if it is free. Cost: one request, and one more if it is free. Errors: those
+    /// of the store. A single process takes the lease even if it cannot write.
+    pub(crate) async fn take(&self, tenant: &TenantId, claim: Claim) -> Result<Taking> {
+        let (path, now) = (self.path(tenant)?, time::now(&*self.clock));
+        let object = match in_time(swap::read(&*self.store, &path)).await {
+            Err(error) if error.kind() == ErrorKind::Denied && self.is_alone() => None,
+            object => object?,
+        };
+        let mut state = TenantState::default();
+        if let Some(object) = &object {
+            if let Ok(OnlyLease { lease }) = decode(&path, &object.bytes) {
+                // A process without files would end all alerts. So those with files go first.
+                let free_at = lease.until + if claim.has_files { 0 } else { self.seconds };
+                let is_own = lease.run == self.run || claim.is_first && lease.name == self.name;
+                if now < free_at && !is_own {
+                    return Ok(Taking::Held(free_at));
+                }
+            }
+            match decode::<Saved<TenantState>>(&path, &object.bytes) {
+                Ok(saved) => state = saved.state,
+                Err(error) => tracing::error!(%tenant, %error, "all alerts begin anew"),
+            }
+        } else if !claim.has_files {
+            return Ok(Taking::Needless);
+        }
+        let until = now + self.seconds;
+        match in_time(self.write(&path, &state, until, object.map(|it| it.version))).await {
+            Ok(Swap::Done) => Ok(Taking::Taken(state, until)),
+            Ok(Swap::Lost) => Ok(Taking::Held(until)),
+            // The next attempt to save reports the error.
+            Err(_) if self.is_alone() => Ok(Taking::Taken(state, now)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Saves the state, and sets the end of the lease. Returns false if another process holds the
+    /// lease. Cost: two requests. Errors: those of the store.
+    pub(crate) async fn save(
+        &self,
+        tenant: &TenantId,
+        state: &TenantState,
+        until: u32,
+    ) -> Result<bool> {
+        let path = self.path(tenant)?;
+        let save = async {
+            // The version is read each time. After a write without an answer, nobody knows it.
+            let object = swap::read(&*self.store, &path).await?;
+            if object.as_ref().is_some_and(|object| self.is_of_other(&path, &object.bytes)) {
+                return Ok(false);
+            }
+            Ok(self.write(&path, state, until, object.map(|it| it.version)).await? == Swap::Done)
+        };
+        in_time(save).await
+    }
+
+    /// Removes the object of a tenant that has neither rules nor messages.
+    pub(crate) async fn remove(&self, tenant: &TenantId) -> Result<()> {
+        let path = self.path(tenant)?;
+        let remove = async {
+            match swap::read(&*self.store, &path).await? {
+                Some(object) if !self.is_of_other(&path, &object.bytes) => {
+                    Ok(self.store.delete(&path).await?)
+                }
+                _ => Ok(()),
+            }
+        };
+        in_time(remove).await
+    }
+
+    fn is_of_other(&self, path: &Path, bytes: &[u8]) -> bool {
+        let Ok(OnlyLease { lease }) = decode(path, bytes) else { return false };
+        // A single process may have begun without a write, so an ended lease does not stop it.
+        let has_ended = lease.until <= time::now(&*self.clock);
+        lease.run != self.run && !(self.is_alone() && has_ended)
+    }
+
+    async fn write(
+        &self,
+        path: &Path,
+        state: &TenantState,
+        until: u32,
+        seen: Option<UpdateVersion>,
+    ) -> Result<Swap> {
+        let write = Uuid::new_v4().to_string();
+        let lease = Lease { name: self.name.clone(), run: self.run.clone(), until, write };
+        let bytes = encode(&Saved { lease, state })?;
+        match (self.has_conditions().await?, seen) {
+            (true, Some(seen)) => swap::replace(&*self.store, path, bytes.into(), &seen).await,
+            (true, None) => swap::create(&*self.store, path, bytes.into()).await,
+            (false, _) => Ok(self.store.put(path, bytes.into()).await.map(|_| Swap::Done)?),
+        }
+    }
+
+    async fn has_conditions(&self) -> Result<bool> {
+        let check = async {
+            match swap::check(&*self.store, &self.shared_folder).await {
+                Err(error) if error.kind() == ErrorKind::Invalid => Ok(false),
+                checked => checked.map(|()| true),
+            }
+        };
+        self.has_conditions.get_or_try_init(|| check).await.copied()
+    }
+}
+
+async fn in_time<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    let late = |_| Err(Error::unavailable("the store has not answered in time"));
+    tokio::time::timeout(STORE_TIMEOUT, work).await.unwrap_or_else(late)
+}
+
+fn encode(saved: &impl Serialize) -> Result<Vec<u8>> {
+    let failed = || Error::internal("encoding the state of rules");
+    let json = serde_json::to_vec(saved).map_err(|error| failed().with_source(error))?;
+    zstd::encode_all(&*json, 1).map_err(|error| failed().with_source(error))
+}
+
+fn decode<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Result<T> {
+    let damaged = || Error::data(format!("{path} is damaged"));
+    let json = zstd::decode_all(bytes).map_err(|error| damaged().with_source(error))?;
+    serde_json::from_slice(&json).map_err(|error| damaged().with_source(error))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use object_store::memory::InMemory;
+    use skein_base::clock::TestClock;
+
+    use super::*;
+    use crate::{doubles::rule, evaluation::RuleState};
+
+    const FIRST: Claim = Claim { has_files: true, is_first: true };
+    const LATER: Claim = Claim { has_files: true, is_first: false };
+
+    struct Cluster {
+        store: Arc<dyn ObjectStore>,
+        clock: Arc<TestClock>,
+    }
+
+    impl Cluster {
+        fn new() -> Self {
+            Self { store: Arc::new(InMemory::new()), clock: Arc::default() }
+        }
+
+        fn start(&self, name: Option<&str>) -> Leases {
+            let (store, name) = (self.store.clone(), name.map(str::to_owned));
+            Leases::new(store, "@cluster".into(), self.clock.clone(), name, 120)
+        }
+
+        fn set_time(&self, seconds: u64) {
+            self.clock.set(seconds * 1_000_000_000);
+        }
+    }
+
+    fn tenant() -> TenantId {
+        TenantId::parse("it's*(1)").unwrap()
+    }
+
+    fn one_rule() -> TenantState {
+        let mut state = TenantState::default();
+        state.listing.rules.push(Arc::new(RuleState::new(rule("alert: A, changes: {}"))));
+        state
+    }
+
+    /// Returns the number of rules that the process has taken over, or None without the lease.
+    async fn take(leases: &Leases, claim: Claim) -> Option<usize> {
+        match leases.take(&tenant(), claim).await.unwrap() {
+            Taking::Taken(state, _) => Some(state.listing.rules.len()),
+            Taking::Held(_) | Taking::Needless => None,
+        }
+    }
+
+    #[tokio::test]
+    async fn the_lease_passes_on_when_it_ends_and_the_old_holder_cannot_write() {
+        let cluster = Cluster::new();
+        let (a, b) = (cluster.start(Some("a")), cluster.start(Some("b")));
+        assert_eq!(take(&a, FIRST).await, Some(0));
+        assert!(a.save(&tenant(), &one_rule(), 200).await.unwrap());
+        assert_eq!(b.listing(&tenant()).await.unwrap().rules.len(), 1);
+        assert_eq!(b.tenants().await.unwrap(), [tenant()]);
+        cluster.set_time(199);
+        assert_eq!(take(&b, FIRST).await, None);
+        cluster.set_time(200);
+        assert_eq!(take(&b, LATER).await, Some(1));
+        assert!(!a.save(&tenant(), &TenantState::default(), 900).await.unwrap());
+        a.remove(&tenant()).await.unwrap();
+        assert_eq!(a.listing(&tenant()).await.unwrap().rules.len(), 1);
+        b.remove(&tenant()).await.unwrap();
+        assert_eq!(b.tenants().await.unwrap(), []);
+    }
+
+    #[tokio::test]
+    async fn a_restarted_process_takes_its_lease_at_once_but_namesakes_do_not_fight() {
+        for name in [None, Some("a")] {
+            let cluster = Cluster::new();
+            let (old, new) = (cluster.start(name), cluster.start(name));
+            assert!(old.save(&tenant(), &one_rule(), 120).await.unwrap());
+            assert_eq!(take(&new, FIRST).await, Some(1));
+            assert!(!old.save(&tenant(), &one_rule(), 120).await.unwrap());
+            assert_eq!(take(&old, LATER).await, None);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_process_without_files_lets_the_others_go_first() {
+        let cluster = Cluster::new();
+        let (a, b) = (cluster.start(Some("a")), cluster.start(Some("b")));
+        let without_files = Claim { has_files: false, is_first: true };
+        assert!(matches!(b.take(&tenant(), without_files).await.unwrap(), Taking::Needless));
+        a.save(&tenant(), &one_rule(), 100).await.unwrap();
+        cluster.set_time(219);
+        assert_eq!(take(&b, without_files).await, None);
+        cluster.set_time(220);
+        assert_eq!(take(&b, without_files).await, Some(1));
+    }
+
+    #[tokio::test]
+    async fn a_damaged_state_is_replaced() {
+        let cluster = Cluster::new();
+        let a = cluster.start(Some("a"));
+        cluster.store.put(&a.path(&tenant()).unwrap(), "junk".into()).await.unwrap();
+        assert_eq!(a.listing(&tenant()).await.unwrap_err().kind(), ErrorKind::Data);
+        assert_eq!(take(&a, LATER).await, Some(0));
+        assert!(a.listing(&tenant()).await.is_ok());
+    }
+}

@@ -1,0 +1,167 @@
+//! Whole rulers with a test clock, over a store in memory.
+#![allow(clippy::unwrap_used)]
+
+use async_trait::async_trait;
+use object_store::memory::InMemory;
+use skein_base::clock::TestClock;
+use skein_testkit::faults::{FailingStore, LastChange};
+use tempfile::TempDir;
+
+use super::*;
+use crate::{
+    doubles::{Answers, series},
+    queries::Samples,
+};
+
+const RULES: &str = "groups: [{name: g, query_offset: 0s, rules: [
+    {alert: A, expr: '{} | rate()', for: 3m}, {record: r, expr: '{} | rate()'}]}]";
+
+/// Has the time and the value of each sample.
+#[derive(Default)]
+struct Recorded(Mutex<Vec<(u32, Option<f64>)>>);
+
+#[async_trait]
+impl Recorder for Recorded {
+    async fn record(&self, _: &TenantId, samples: Samples) -> Result<()> {
+        self.0.lock().extend(samples.series.iter().map(|(_, value)| (samples.time, *value)));
+        Ok(())
+    }
+}
+
+struct World {
+    dir: TempDir,
+    store: Arc<dyn ObjectStore>,
+    clock: Arc<TestClock>,
+    recorded: Arc<Recorded>,
+}
+
+struct Process {
+    ruler: Arc<Ruler>,
+    stop: watch::Sender<bool>,
+    task: JoinHandle<()>,
+}
+
+impl World {
+    fn new() -> Self {
+        let (dir, store) = (TempDir::new().unwrap(), Arc::new(InMemory::new()));
+        let world = Self { dir, store, clock: Arc::default(), recorded: Arc::default() };
+        std::fs::write(world.file(), RULES).unwrap();
+        world.set_time(6000);
+        world
+    }
+
+    fn file(&self) -> std::path::PathBuf {
+        self.dir.path().join("a.yaml")
+    }
+
+    /// Rulers look at the clock when its second ends. This time lets them look each millisecond.
+    fn set_time(&self, seconds: u64) {
+        self.clock.set(seconds * 1_000_000_000 + 999_000_000);
+    }
+
+    fn start(&self, name: Option<&str>, store: Arc<dyn ObjectStore>) -> Process {
+        let answers =
+            Answers { series: Box::new(|_, _| Ok(vec![series(&[], 1.0)])), ..Answers::default() };
+        let parts = RulerParts {
+            settings: RulerSettings {
+                directory: self.dir.path().to_owned(),
+                poll_interval: Duration::from_millis(10),
+                ..RulerSettings::default()
+            },
+            multitenancy_enabled: false,
+            member_name: name.map(str::to_owned),
+            queries: Arc::new(answers),
+            recorder: self.recorded.clone(),
+            store,
+            shared_folder: "@cluster".into(),
+            clock: self.clock.clone(),
+            registry: Registry::new(),
+        };
+        let (ruler, (stop, stopped)) =
+            (Arc::new(Ruler::new(parts).unwrap()), watch::channel(false));
+        let running = ruler.clone();
+        Process { ruler, stop, task: tokio::spawn(async move { running.run(stopped).await }) }
+    }
+
+    async fn has_state(&self) -> bool {
+        let path = "@cluster/rules/single-tenant".into();
+        skein_store::swap::read(&*self.store, &path).await.unwrap().is_some()
+    }
+}
+
+impl Process {
+    fn own_listing(&self) -> Option<Arc<Listing>> {
+        self.ruler.shown.lock().get(&TenantId::single())?.lock().clone()
+    }
+
+    /// Waits until all rules are evaluated at `time`. Returns when the alert appeared and fired.
+    async fn evaluated(&self, time: u32) -> (u32, Option<u32>) {
+        let is_there = |it: &Arc<Listing>| it.rules.iter().all(|it| it.evaluated_at == Some(time));
+        until(async || self.own_listing().filter(is_there).is_some()).await;
+        let listing = self.own_listing().unwrap();
+        let alert = listing.alerts().next().unwrap();
+        (alert.active_at, alert.fired_at)
+    }
+
+    async fn stop(self) {
+        self.stop.send_replace(true);
+        self.task.await.unwrap();
+    }
+}
+
+async fn until(condition: impl AsyncFn() -> bool) {
+    let waiting = async {
+        while !condition().await {
+            time::pause(Duration::from_millis(2)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), waiting).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_successor_catches_up_with_the_old_rules_if_the_file_is_broken() {
+    let world = World::new();
+    let first = world.start(Some("a"), world.store.clone());
+    assert_eq!(first.evaluated(6000).await, (6000, None));
+    first.stop().await;
+    std::fs::write(world.file(), "groups: [").unwrap();
+    world.set_time(6300);
+    let second = world.start(Some("b"), world.store.clone());
+    assert_eq!(second.evaluated(6300).await, (6000, Some(6180)));
+    let times = world.recorded.0.lock().iter().map(|(time, _)| *time).collect::<Vec<_>>();
+    assert_eq!(times, [6000, 6060, 6120, 6180, 6240, 6300]);
+    second.stop().await;
+}
+
+#[tokio::test]
+async fn a_tenant_that_is_removed_during_a_pause_leaves_nothing_behind() {
+    let world = World::new();
+    let first = world.start(None, world.store.clone());
+    first.evaluated(6000).await;
+    first.stop().await;
+    std::fs::remove_file(world.file()).unwrap();
+    world.set_time(6100);
+    let second = world.start(None, world.store.clone());
+    until(async || !world.has_state().await && second.ruler.shown.lock().is_empty()).await;
+    assert_eq!(*world.recorded.0.lock(), [(6000, Some(1.0)), (6100, None)]);
+    second.stop().await;
+}
+
+#[tokio::test]
+async fn without_the_store_a_single_process_goes_on_and_a_member_stops_with_its_lease() {
+    for name in [None, Some("a")] {
+        let world = World::new();
+        let store = Arc::new(FailingStore::new(world.store.clone(), i64::MAX, LastChange::Lost));
+        let process = world.start(name, store.clone());
+        process.evaluated(6000).await;
+        store.repair(-1);
+        world.set_time(6060);
+        process.evaluated(6060).await;
+        world.set_time(6180);
+        match name {
+            None => assert_eq!(process.evaluated(6180).await, (6000, Some(6180))),
+            Some(_) => until(async || process.own_listing().is_none()).await,
+        }
+        process.stop().await;
+    }
+}

@@ -1,0 +1,248 @@
+//! The state of a tenant: its rules in force, their alerts, and the messages that wait. It has all
+//! that another process needs to go on, even if a file is broken by then.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    alerts::Alert, directory::RuleFiles, evaluation::RuleState, labels::Labels, queries::Samples,
+    rule::Rule,
+};
+
+/// How often Alertmanagers get all firing alerts.
+pub(crate) const SENDING_PERIOD: u32 = 60;
+/// An Alertmanager ends an alert by itself this long after it was last sent.
+pub(crate) const ALERT_LIFE: u32 = 4 * SENDING_PERIOD;
+/// The most messages that wait for the webhook, and their highest age.
+const WEBHOOK_MESSAGES_MAX: usize = 5_000;
+const WEBHOOK_AGE_MAX: u32 = 24 * 3600;
+
+/// The rules of a tenant, as the API lists them.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Listing {
+    /// In the order of the files, and within a file as they are written.
+    pub(crate) rules: Vec<Arc<RuleState>>,
+    pub(crate) broken: Vec<BrokenFile>,
+}
+
+/// A file that cannot be used. Its earlier rules are in force.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct BrokenFile {
+    pub(crate) file: String,
+    pub(crate) error: String,
+}
+
+/// The news that an alert fires or has ended.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Message {
+    /// Counts the messages of the tenant.
+    pub(crate) number: u64,
+    pub(crate) made_at: u32,
+    pub(crate) alert: Alert,
+    pub(crate) ended_at: Option<u32>,
+}
+
+/// The messages that wait.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Outbox {
+    next_number: u64,
+    /// The alerts that have ended within [`ALERT_LIFE`]. Alertmanagers get them again and again.
+    pub(crate) ended: Vec<Arc<Message>>,
+    /// The messages that the webhook has not accepted yet, the oldest first.
+    pub(crate) webhook: VecDeque<Arc<Message>>,
+}
+
+/// All that is saved for a tenant.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct TenantState {
+    pub(crate) listing: Listing,
+    pub(crate) outbox: Outbox,
+}
+
+impl Listing {
+    /// Returns the pending and firing alerts of all rules.
+    pub(crate) fn alerts(&self) -> impl Iterator<Item = &Alert> {
+        self.rules.iter().flat_map(|state| &state.alerts)
+    }
+
+    /// Puts the rules of `files` in force. A broken file keeps its earlier rules. Returns the
+    /// states of the rules that are gone.
+    pub(crate) fn adopt(&mut self, files: &RuleFiles) -> Vec<Arc<RuleState>> {
+        let rules = self.rules_in_force(files);
+        let mut earlier: Vec<_> = std::mem::take(&mut self.rules).into_iter().map(Some).collect();
+        let mut successors: Vec<Option<Arc<RuleState>>> = vec![None; rules.len()];
+        // Several rules may have the same name and labels. Match the unchanged ones first, so that
+        // none takes the alerts of another.
+        let tests: [fn(&Rule, &Rule) -> bool; 3] = [
+            |new, old| new == old,
+            |new, old| new.continues(old) && (&new.file, &new.group) == (&old.file, &old.group),
+            Rule::continues,
+        ];
+        for fits in tests {
+            for (rule, successor) in rules.iter().zip(&mut successors).filter(|it| it.1.is_none()) {
+                let mut states = earlier.iter_mut();
+                *successor = states.find_map(|state| state.take_if(|it| fits(rule, &it.rule)));
+            }
+        }
+        let with_rule = |(rule, state): (Arc<Rule>, Option<Arc<RuleState>>)| match state {
+            Some(state) if state.rule == rule => state,
+            Some(state) => Arc::new(RuleState { rule, ..Arc::unwrap_or_clone(state) }),
+            None => Arc::new(RuleState::new(rule)),
+        };
+        self.rules = rules.into_iter().zip(successors).map(with_rule).collect();
+        let errors =
+            files.files.iter().filter_map(|(file, it)| Some((&**file, it.as_ref().err()?)));
+        self.broken = errors
+            .chain(files.error.iter().map(|error| (".", error)))
+            .map(|(file, error)| BrokenFile { file: file.to_owned(), error: error.clone() })
+            .collect();
+        earlier.into_iter().flatten().collect()
+    }
+
+    fn rules_in_force(&self, files: &RuleFiles) -> Vec<Arc<Rule>> {
+        let is_kept = |rule: &&Arc<Rule>| match files.files.get(&rule.file) {
+            Some(file) => file.is_err(),
+            None => files.error.is_some(),
+        };
+        let kept = self.rules.iter().map(|state| &state.rule).filter(is_kept);
+        let mut rules: Vec<_> =
+            files.files.values().flatten().flatten().chain(kept).cloned().collect();
+        rules.sort_by(|one, other| one.file.cmp(&other.file));
+        rules
+    }
+}
+
+/// Returns the stale markers for the series of a rule that is gone at `now`.
+pub(crate) fn last_samples(gone: &RuleState, now: u32) -> Option<Samples> {
+    let last = gone.evaluated_at.filter(|_| !gone.series.is_empty())?;
+    Some(Samples {
+        name: gone.rule.name.clone(),
+        time: gone.rule.window_at(now.max(last + 1)).end_seconds,
+        series: gone.series.iter().map(|labels| (labels.clone(), None)).collect(),
+    })
+}
+
+impl Outbox {
+    /// Returns true if nothing waits.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.ended.is_empty() && self.webhook.is_empty()
+    }
+
+    /// Adds the news that an alert fires, or that it has ended at `ended_at`.
+    pub(crate) fn add(&mut self, alert: Alert, ended_at: Option<u32>, now: u32) {
+        let message = Arc::new(Message { number: self.next_number, made_at: now, alert, ended_at });
+        self.next_number += 1;
+        self.ended.extend(ended_at.map(|_| message.clone()));
+        self.webhook.push_back(message);
+    }
+
+    /// Drops the messages that are too old or too many. Returns how many the webhook has lost.
+    pub(crate) fn trim(&mut self, now: u32) -> usize {
+        self.ended.retain(|message| now < message.made_at + ALERT_LIFE);
+        let too_old = self.webhook.iter().take_while(|it| now >= it.made_at + WEBHOOK_AGE_MAX);
+        let dropped = too_old.count().max(self.webhook.len().saturating_sub(WEBHOOK_MESSAGES_MAX));
+        self.webhook.drain(..dropped);
+        dropped
+    }
+}
+
+impl TenantState {
+    /// Returns the alerts for an Alertmanager, each with its `endsAt`. If an alert fires again, or
+    /// another rule has the same one, its earlier end is left out.
+    pub(crate) fn for_alertmanager(&self, now: u32) -> Vec<(Alert, u32)> {
+        let firing = self.listing.alerts().filter(|alert| alert.fired_at.is_some());
+        let ended = self.outbox.ended.iter().rev().filter_map(|it| Some((&it.alert, it.ended_at?)));
+        let mut seen: BTreeSet<&Labels> = BTreeSet::new();
+        firing
+            .map(|alert| (alert, now + ALERT_LIFE))
+            .chain(ended)
+            .filter(|(alert, _)| seen.insert(&alert.labels))
+            .map(|(alert, ends_at)| (alert.clone(), ends_at))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::doubles::rule;
+
+    fn files(rules: &[&str]) -> RuleFiles {
+        let rules = rules.iter().map(|keys| rule(keys)).collect();
+        RuleFiles { files: [("a.yaml".to_owned(), Ok(rules))].into(), error: None }
+    }
+
+    /// Returns a listing whose rules were last evaluated at the times 1, 2 and so on.
+    fn evaluated(rules: &[&str]) -> Listing {
+        let mut listing = Listing::default();
+        listing.adopt(&files(rules));
+        for (time, state) in (1..).zip(&mut listing.rules) {
+            Arc::make_mut(state).evaluated_at = Some(time);
+        }
+        listing
+    }
+
+    fn times(states: &[Arc<RuleState>]) -> Vec<Option<u32>> {
+        states.iter().map(|state| state.evaluated_at).collect()
+    }
+
+    #[test]
+    fn a_rule_keeps_its_state_unless_its_name_or_labels_change() {
+        let mut listing = evaluated(&[
+            "alert: A, expr: '{.a}'",
+            "alert: A, expr: '{.b}'",
+            "alert: B, expr: '{}'",
+            "alert: C, expr: '{}'",
+        ]);
+        let gone = listing.adopt(&files(&[
+            "alert: A, expr: '{.new}', for: 5m",
+            "alert: B, expr: '{}', labels: {a: b}",
+            "alert: A, expr: '{.a}'",
+        ]));
+        assert_eq!(times(&listing.rules), [Some(2), None, Some(1)]);
+        assert_eq!(listing.rules[0].rule.pending_for, 300);
+        assert_eq!(times(&gone), [Some(3), Some(4)]);
+    }
+
+    #[test]
+    fn a_broken_file_or_folder_keeps_its_rules_and_a_removed_file_does_not() {
+        let mut listing = evaluated(&["alert: A, expr: '{}'"]);
+        let broken = [("a.yaml".to_owned(), Err("wrong".to_owned()))].into();
+        for files in [
+            RuleFiles { files: broken, error: None },
+            RuleFiles { error: Some("unreadable".to_owned()), ..RuleFiles::default() },
+        ] {
+            assert!(listing.adopt(&files).is_empty());
+            assert_eq!((times(&listing.rules), listing.broken.len()), (vec![Some(1)], 1));
+        }
+        assert_eq!(listing.adopt(&RuleFiles::default()).len(), 1);
+        assert!(listing.rules.is_empty() && listing.broken.is_empty());
+    }
+
+    #[test]
+    fn the_outbox_of_dead_receivers_is_bounded() {
+        let mut outbox = Outbox::default();
+        (0..WEBHOOK_MESSAGES_MAX + 7).for_each(|_| outbox.add(Alert::default(), Some(90), 100));
+        assert_eq!((outbox.trim(100), outbox.webhook[0].number), (7, 7));
+        assert_eq!((outbox.trim(100 + ALERT_LIFE), outbox.ended.len()), (0, 0));
+        assert_eq!(outbox.trim(100 + WEBHOOK_AGE_MAX), WEBHOOK_MESSAGES_MAX);
+        assert!(outbox.is_empty());
+    }
+
+    #[test]
+    fn an_earlier_end_does_not_resolve_an_alert_that_fires_again() {
+        let alert = Alert { fired_at: Some(60), ..Alert::default() };
+        let mut state = TenantState::default();
+        state.outbox.add(alert.clone(), Some(120), 120);
+        state.outbox.add(alert.clone(), Some(180), 180);
+        assert_eq!(state.for_alertmanager(200), [(alert.clone(), 180)]);
+        state.listing = evaluated(&["alert: A, expr: '{}'"]);
+        Arc::make_mut(&mut state.listing.rules[0]).alerts.push(alert.clone());
+        assert_eq!(state.for_alertmanager(200), [(alert, 440)]);
+    }
+}

@@ -1,0 +1,97 @@
+//! The task of one tenant: it waits for the lease, and then lets a [`Holder`] evaluate the rules.
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use skein_base::tenant::TenantId;
+use tokio::sync::watch;
+
+use crate::{
+    directory::RuleFiles,
+    holder::{Holder, Release},
+    lease::{Claim, Taking},
+    metrics::TenantMetrics,
+    ruler::Shared,
+    state::{Listing, TenantState},
+    time::{self, Backoff},
+};
+
+/// The rules of a tenant while this process holds its lease.
+pub(crate) type Shown = Arc<Mutex<Option<Arc<Listing>>>>;
+
+/// The task of a tenant.
+pub(crate) struct Tenant {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) id: TenantId,
+    pub(crate) files: watch::Receiver<Arc<RuleFiles>>,
+    pub(crate) stop: watch::Receiver<bool>,
+    pub(crate) shown: Shown,
+    pub(crate) metrics: TenantMetrics,
+}
+
+impl Tenant {
+    /// Runs until the ruler stops, or until the tenant has no files and nothing is left to do.
+    pub(crate) async fn run(mut self) {
+        let (mut is_first, mut backoff) = (true, Backoff::default());
+        // The holder may give up the lease before its end.
+        let look_interval = (self.shared.leases.seconds / 2).max(1);
+        while !*self.stop.borrow() {
+            let claim = Claim { has_files: !self.read_files().is_empty(), is_first };
+            let taking = self.shared.leases.take(&self.id, claim).await;
+            let now = self.shared.now();
+            let pause = match taking {
+                Ok(Taking::Taken(state, until)) => {
+                    if self.hold(state, until).await != Release::Lost {
+                        return;
+                    }
+                    (is_first, backoff) = (false, Backoff::default());
+                    1
+                }
+                Ok(Taking::Held(until)) if claim.has_files => {
+                    (is_first, backoff) = (false, Backoff::default());
+                    until.saturating_sub(now).clamp(1, look_interval)
+                }
+                Ok(Taking::Held(_) | Taking::Needless) => return,
+                Err(error) => {
+                    self.metrics.state_failures.inc();
+                    if backoff.fail(now, look_interval) {
+                        tracing::error!(tenant = %self.id, %error, "rules are not evaluated, as their lease cannot be taken");
+                    }
+                    backoff.pause()
+                }
+            };
+            self.wait(Duration::from_secs(pause.into())).await;
+        }
+    }
+
+    /// Returns the present files, and shows how many of them are broken.
+    pub(crate) fn read_files(&mut self) -> Arc<RuleFiles> {
+        let files = self.files.borrow_and_update().clone();
+        self.metrics.broken_files.set(files.broken());
+        files
+    }
+
+    async fn hold(&mut self, state: TenantState, until: u32) -> Release {
+        tracing::info!(tenant = %self.id, "this process evaluates the rules");
+        self.metrics.lease_held.set(1);
+        let release = Holder::new(self, state, until).run().await;
+        *self.shown.lock() = None;
+        let metrics = &mut self.metrics;
+        for gauge in [&mut metrics.lease_held, &mut metrics.pending, &mut metrics.firing] {
+            gauge.set(0);
+        }
+        if release == Release::Lost {
+            tracing::warn!(tenant = %self.id, "this process has lost the lease of the rules");
+        }
+        release
+    }
+
+    /// Waits for this time, for a change of the files, or for the stop.
+    async fn wait(&mut self, pause: Duration) {
+        tokio::select! {
+            () = time::pause(pause) => {}
+            Ok(()) = self.files.changed() => {}
+            Ok(()) = self.stop.changed() => {}
+        }
+    }
+}

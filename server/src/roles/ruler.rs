@@ -1,0 +1,172 @@
+//! The ruler: evaluates alerting and recording rules, in each process that has the query frontend.
+//!
+//! Dashboards cannot starve rules. The queries of rules pass by the queue of the API, run on
+//! threads of their own, and have a part of the memory of queries to themselves.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use axum::Router;
+use serde_json::Value;
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+    time::{Window, intervals::Intervals},
+};
+use skein_engine::{service::Changes, sql::placeholders};
+use skein_generator::generator::Generator;
+use skein_ingest::log::owner::CLUSTER_FOLDER;
+use skein_proto::tempo::{InstantSeries, TimeSeries};
+use skein_query::{MetricsRequest, SearchRequest};
+use skein_ruler::{
+    http::RulePages,
+    queries::{Queries, Recorder, Rows, Samples, too_many},
+    ruler::{Ruler, RulerParts},
+};
+
+use super::{querier::Querier, query_frontend::Listeners};
+use crate::{
+    process::{ProcessContext, cluster::Member, storage::Storage, tasks::Task},
+    runtime,
+};
+
+/// The ruler of a process, which has not started yet.
+#[derive(Default)]
+pub(crate) struct OpenRuler {
+    /// None if this process evaluates no rules.
+    ruler: Option<Arc<Ruler>>,
+    /// Prometheus' routes for rules and alerts.
+    pub(crate) pages: Router,
+}
+
+/// Builds the ruler. `member` is None in a single process. Errors: `Invalid` for settings that
+/// cannot work.
+pub(crate) async fn open(
+    shared: &ProcessContext,
+    storage: &Storage,
+    querier: &mut Querier,
+    generator: &Arc<Generator>,
+    member: Option<&Member>,
+    listeners: &Listeners,
+) -> Result<OpenRuler> {
+    if member.is_some_and(|member| !member.roles.query_frontend) {
+        return Ok(OpenRuler::default());
+    }
+    let (settings, mut ruler) = (&shared.settings, None);
+    let multitenancy_enabled = settings.multitenancy_enabled;
+    if let Some(querier) = querier.for_rules.take() {
+        let mut section = settings.ruler.clone();
+        if section.external_url.is_empty() {
+            let scheme = if settings.server.http_tls()?.is_some() { "https" } else { "http" };
+            section.external_url =
+                format!("{scheme}://localhost:{}", listeners.http_address.port());
+        }
+        let attribute = &settings.query_frontend.metrics.sampling_attribute;
+        let sampling_attribute = Some(attribute.clone()).filter(|name| !name.is_empty());
+        let parts = RulerParts {
+            settings: section,
+            multitenancy_enabled,
+            member_name: member.map(|member| member.name.clone()),
+            queries: Arc::new(EngineQueries { querier, sampling_attribute }),
+            recorder: Arc::new(RemoteWrite(generator.clone())),
+            store: storage.store.clone(),
+            shared_folder: CLUSTER_FOLDER.into(),
+            clock: shared.clock.clone(),
+            registry: shared.registry.clone(),
+        };
+        ruler = Some(Arc::new(blocking(move || Ruler::new(parts)).await?));
+        if let Some(memory) = shared.query_memory.get() {
+            memory.keep_for_rules();
+        }
+    }
+    let pages = RulePages { ruler: ruler.clone(), multitenancy_enabled, threads: runtime::api()? };
+    Ok(OpenRuler { ruler, pages: pages.router(&settings.http_api_prefix) })
+}
+
+impl OpenRuler {
+    /// Starts to evaluate rules. Returns no task if this process has none. Errors: `Internal`.
+    pub(crate) fn spawn(self) -> Result<Vec<Task>> {
+        let Some(ruler) = self.ruler else { return Ok(Vec::new()) };
+        Ok(vec![Task::spawn_watching("ruler", &runtime::rules()?, |stop| async move {
+            ruler.run(stop).await;
+            Ok(())
+        })])
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let ended = tokio::task::spawn_blocking(work).await;
+    ended.map_err(|error| Error::internal("a task of the ruler").with_source(error))?
+}
+
+/// Runs the queries of rules in the engine, or on the cluster.
+struct EngineQueries {
+    querier: Box<Querier>,
+    sampling_attribute: Option<String>,
+}
+
+#[async_trait]
+impl Queries for EngineQueries {
+    async fn series(
+        &self,
+        tenant: &TenantId,
+        query: &str,
+        window: Window,
+        limit: usize,
+    ) -> Result<Vec<InstantSeries>> {
+        let intervals = Intervals::of_instant(window.start_unix_nano(), window.end_unix_nano())?;
+        let request = MetricsRequest {
+            max_series: limit,
+            sampling_attribute: self.sampling_attribute.clone(),
+            ..MetricsRequest::new(query, intervals)
+        };
+        let result = self.querier.queries.metrics(tenant, request, None).await?;
+        if result.truncated {
+            return Err(too_many(limit));
+        }
+        let instant = |series: TimeSeries| {
+            Some(InstantSeries { value: series.samples.first()?.value, labels: series.labels })
+        };
+        Ok(result.series.into_iter().filter_map(instant).collect())
+    }
+
+    async fn rows(&self, tenant: &TenantId, statement: &str, parameters: Value) -> Result<Rows> {
+        let (statement, parameters) = placeholders::bound(statement, &parameters)?;
+        let rows = self.querier.sql.prepare(tenant, &statement).await?.run(parameters).await?;
+        Ok(Rows { schema: rows.schema, batches: rows.batches })
+    }
+
+    async fn changes(&self, tenant: &TenantId, window: Window) -> Result<Changes> {
+        self.querier.analysis.changes(tenant, window).await
+    }
+
+    async fn first_trace(
+        &self,
+        tenant: &TenantId,
+        query: &str,
+        window: Window,
+    ) -> Result<Option<String>> {
+        let request = SearchRequest {
+            query: query.into(),
+            limit: 1,
+            spans_per_spanset: 1,
+            window: Some(window),
+        };
+        let result = self.querier.queries.search(tenant, request, None).await?;
+        Ok(result.traces.into_iter().next().map(|trace| trace.trace_id))
+    }
+}
+
+/// Sends recorded samples through the queues of the generator, which every process has.
+struct RemoteWrite(Arc<Generator>);
+
+#[async_trait]
+impl Recorder for RemoteWrite {
+    async fn record(&self, tenant: &TenantId, samples: Samples) -> Result<()> {
+        let (generator, tenant) = (self.0.clone(), tenant.clone());
+        let Samples { name, time, series } = samples;
+        blocking(move || generator.record(&tenant, &name, i64::from(time) * 1000, series)).await
+    }
+}
