@@ -8,6 +8,7 @@ services:
     command: [-config.file=/etc/skein.yaml]
     volumes:
       - ./skein.yaml:/etc/skein.yaml:ro
+      - ./rules:/etc/skein/rules:ro
       - skein:/var/tempo
     ports: ["3200:3200", "9095:9095"]
     networks: { default: { aliases: [skein-processes] } }

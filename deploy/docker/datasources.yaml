@@ -29,6 +29,12 @@ datasources:
         profileTypeId: process_cpu:cpu:nanoseconds:cpu:nanoseconds
         tags: [{ key: service.namespace, value: service_name }]
 
+  # For panels that were made for Jaeger, and for a graph of dependencies without Prometheus.
+  - name: Skein as Jaeger
+    uid: skein-jaeger
+    type: jaeger
+    url: http://skein:3200/jaeger
+
   - name: Prometheus
     uid: prometheus
     type: prometheus

@@ -6,6 +6,7 @@ x-process: &process
   image: skein
   volumes:
     - ./skein.yaml:/etc/skein.yaml:ro
+    - ./rules:/etc/skein/rules:ro
     - blocks:/var/tempo/blocks
   # An ingester writes its live spans as blocks before it ends.
   stop_grace_period: 2m

@@ -30,6 +30,12 @@ overrides:
   defaults:
     metrics_generator: { processors: [service-graphs, span-metrics] }
 
+# The files of the folder rules. A change needs no restart.
+ruler:
+  directory: /etc/skein/rules
+  alertmanager_url: http://alertmanager:9093
+  external_url: http://localhost:3200
+
 ui:
   links:
     # Grafana's page "Explore" with the logs of a trace. Its braces are written as %7B and %7D.

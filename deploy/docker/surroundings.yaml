@@ -37,6 +37,12 @@ services:
       - ../helm/skein/files/monitoring:/etc/prometheus/rules:ro
     ports: ["9090:9090"]
 
+  alertmanager:
+    image: prom/alertmanager:v0.28.1
+    command: [--config.file=/etc/alertmanager/alertmanager.yaml, --cluster.listen-address=]
+    volumes: ["./alertmanager.yaml:/etc/alertmanager/alertmanager.yaml:ro"]
+    ports: ["9093:9093"]
+
   loki:
     image: grafana/loki:3.5.1
     command: [-config.file=/etc/loki/local-config.yaml]

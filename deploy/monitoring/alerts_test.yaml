@@ -159,6 +159,41 @@ tests:
         exp_alerts:
           - exp_labels: { instance: i, severity: warning }
             exp_annotations: { summary: 'Prometheus refuses metrics made from spans by i.', runbook_url: 'docs/operations.md#skeinmetricsnotsent' }
+  - interval: 1m
+    input_series:
+      - { series: 'skein_rule_evaluation_failures_total{instance="i",tenant="shop"}', values: 0+1x60 }
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SkeinRulesFail
+        exp_alerts:
+          - exp_labels: { tenant: shop, severity: critical }
+            exp_annotations: { summary: 'Rules of tenant shop fail. Their alerts neither begin nor end.', runbook_url: 'docs/operations.md#skeinrulesfail' }
+  - interval: 1m
+    input_series:
+      - { series: 'skein_rule_files_broken{instance="i",tenant="shop"}', values: 1x60 }
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SkeinRuleFilesBroken
+        exp_alerts:
+          - exp_labels: { tenant: shop, severity: warning }
+            exp_annotations: { summary: 'A file of rules of tenant shop is broken. Its old rules stay in force.', runbook_url: 'docs/operations.md#skeinrulefilesbroken' }
+  - interval: 1m
+    input_series:
+      - { series: 'skein_rule_notification_failures_total{instance="i",tenant="shop",receiver="alertmanager"}', values: 0+1x60 }
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SkeinAlertsNotSent
+        exp_alerts:
+          - exp_labels: { tenant: shop, receiver: alertmanager, severity: critical }
+            exp_annotations: { summary: 'Alerts of tenant shop do not reach the alertmanager.', runbook_url: 'docs/operations.md#skeinalertsnotsent' }
+  # A single failure, as during a restart, raises no alert.
+  - interval: 1m
+    input_series:
+      - { series: 'skein_rule_evaluation_failures_total{instance="i",tenant="shop"}', values: 0x5 1x55 }
+      - { series: 'skein_rule_notification_failures_total{instance="i",tenant="shop",receiver="webhook"}', values: 0x5 1x55 }
+    alert_rule_test:
+      - { eval_time: 21m, alertname: SkeinRulesFail, exp_alerts: [] }
+      - { eval_time: 16m, alertname: SkeinAlertsNotSent, exp_alerts: [] }
   # Counters that do not grow, and values within their bounds, raise no alert.
   - interval: 1m
     input_series:
@@ -179,6 +214,9 @@ tests:
       - { series: 'skein_catalog_unsettled_age_seconds{tenant="shop"}', values: 3600x500 }
       - { series: 'tempo_runtime_config_last_reload_successful{config="overrides",instance="i"}', values: 1x500 }
       - { series: 'prometheus_remote_storage_samples_failed_total{instance="i"}', values: 7x500 }
+      - { series: 'skein_rule_evaluation_failures_total{instance="i",tenant="shop"}', values: 7x500 }
+      - { series: 'skein_rule_files_broken{instance="i",tenant="shop"}', values: 0x500 }
+      - { series: 'skein_rule_notification_failures_total{instance="i",tenant="shop",receiver="alertmanager"}', values: 7x500 }
       - { series: 'skein_process_target{target="ingester"}', values: 1x500 }
     alert_rule_test:
       - { eval_time: 8h, alertname: SkeinBlocksNotWritten, exp_alerts: [] }
@@ -198,3 +236,6 @@ tests:
       - { eval_time: 8h, alertname: SkeinBlocksUnsettled, exp_alerts: [] }
       - { eval_time: 8h, alertname: SkeinLimitsNotRead, exp_alerts: [] }
       - { eval_time: 8h, alertname: SkeinMetricsNotSent, exp_alerts: [] }
+      - { eval_time: 8h, alertname: SkeinRulesFail, exp_alerts: [] }
+      - { eval_time: 8h, alertname: SkeinRuleFilesBroken, exp_alerts: [] }
+      - { eval_time: 8h, alertname: SkeinAlertsNotSent, exp_alerts: [] }

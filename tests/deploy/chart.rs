@@ -18,8 +18,15 @@ const KUBERNETES: [&str; 2] = ["1.25", "1.37"];
 pub const OF_OPERATORS: [&str; 2] = ["ServiceMonitor", "PrometheusRule"];
 
 /// Secrets and similar objects that users must create themselves, as the values files say.
-const OF_USERS: [&str; 6] =
-    ["skein-azure", "skein-s3", "skein-tls", "skein-gateway-tls", "skein-keys", "tempo-s3"];
+const OF_USERS: [&str; 7] = [
+    "skein-azure",
+    "skein-s3",
+    "skein-tls",
+    "skein-gateway-tls",
+    "skein-keys",
+    "tempo-s3",
+    "rules-of-bank",
+];
 
 const VALIDATE: &str = r#"
 import json, sys, kubernetes_validate

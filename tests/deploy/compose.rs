@@ -60,16 +60,15 @@ impl Drop for Stack {
 }
 
 impl Stack {
-    /// Starts Skein, nginx and Prometheus as `file` describes them.
+    /// Starts Skein, nginx, Prometheus and Alertmanager as `file` describes them.
     fn start(file: &str, nginx: u32) -> Self {
         let dir = tempfile::tempdir().unwrap();
         // The processes of nginx belong to another user, who must be able to read this folder.
         std::fs::set_permissions(dir.path(), PermissionsExt::from_mode(0o755)).unwrap();
         let net = rewrite::network();
         let mut started = services(file);
-        started.extend(
-            services("surroundings.yaml").into_iter().filter(|(name, _)| name == "prometheus"),
-        );
+        let is_needed = |name: &str| matches!(name, "prometheus" | "alertmanager");
+        started.extend(services("surroundings.yaml").into_iter().filter(|it| is_needed(&it.0)));
         let mut stack = Self { containers: Vec::new(), processes: Vec::new(), dir };
         for (name, service) in started {
             for number in 1..=service["deploy"]["replicas"].as_u64().unwrap_or(1) {
@@ -183,6 +182,7 @@ impl Container {
                 "skein.yaml" => text = self.configuration(&text),
                 "prometheus.yaml" => text = scraping(&text, hosts),
                 "nginx.conf" => text = rewrite::nginx(&text, ip, nginx),
+                "alertmanager.yaml" => {}
                 other => panic!("{other}"),
             }
             std::fs::write(target, text).unwrap();
@@ -199,6 +199,11 @@ impl Container {
                 arguments.push(format!("--storage.tsdb.path={}/data", root.display()));
                 "prometheus".into()
             }
+            Some("alertmanager") => {
+                arguments.push(format!("--web.listen-address={ip}:9093"));
+                arguments.push(format!("--storage.path={}/data", root.display()));
+                "prometheus-alertmanager".into()
+            }
             Some(_) => arguments.remove(0).into(),
         };
         let log = std::fs::File::create(root.join("log")).unwrap();
@@ -207,12 +212,13 @@ impl Container {
         command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap()
     }
 
-    /// Has Skein use only the address of this container, and write its metrics soon.
+    /// Has Skein use only the address of this container, and write its metrics and alerts soon.
     fn configuration(&self, text: &str) -> String {
         let mut settings = rewrite::settings(text, &self.ip, &self.name);
         let registry = json!({ "collection_interval": "1s" });
         let generator = json!({ "instance_id": self.name, "registry": registry });
-        harness::merge(&mut settings, json!({ "metrics_generator": generator }));
+        let ruler = json!({ "query_offset": "0s" });
+        harness::merge(&mut settings, json!({ "metrics_generator": generator, "ruler": ruler }));
         settings.to_string()
     }
 }
@@ -243,8 +249,10 @@ fn sum(client: &Client, prometheus: &str, query: &str) -> Option<f64> {
 /// that its traces and metrics are found where Grafana looks for them.
 fn try_out(test: &str, file: &str, more: impl FnOnce(&Stack, &Path, u32)) {
     let needed = tools::python().and_then(|python| {
-        let found = Command::new("prometheus").arg("--version").output();
-        found.map_err(|error| format!("prometheus does not start: {error}"))?;
+        for program in ["prometheus", "prometheus-alertmanager"] {
+            let found = Command::new(program).arg("--version").output();
+            found.map_err(|error| format!("{program} does not start: {error}"))?;
+        }
         Ok((python, rewrite::nginx_version()?))
     });
     let Some((python, nginx)) = or_skip(test, needed) else { return };
@@ -277,6 +285,9 @@ fn try_out(test: &str, file: &str, more: impl FnOnce(&Stack, &Path, u32)) {
     let rules =
         wait(skein.try_request(rules, "GET", "/api/v1/rules", &[], &[], Vec::new())).unwrap();
     assert!(rules.text().contains("SkeinSpansRefused"), "{}", rules.text());
+    let own = wait(skein.get("", "/prometheus/api/v1/rules", &[])).json();
+    let groups = own["data"]["groups"].as_array().unwrap().iter().map(|group| &group["name"]);
+    assert_eq!(groups.collect::<Vec<_>>(), ["payments", "incidents"], "{own}");
     more(&stack, &python, nginx);
 }
 
@@ -306,6 +317,18 @@ fn microservices_work_behind_the_gateway() {
             [&format!("http://{gateway}:3200"), &format!("http://{gateway}:4317"), "", "", grpc];
         let told = tools::run_python(python, include_str!("gateway.py"), &arguments);
         assert!(told.ends_with("all right\n"), "{told}");
+
+        // The example rules fire and record.
+        let (hosts, skein) = (stack.hosts(), client(gateway));
+        let to = format!("{}:9093", hosts["alertmanager"][0]).parse().unwrap();
+        until("the alert to reach Alertmanager", PATIENCE, || {
+            let alerts = wait(skein.try_request(to, "GET", "/api/v2/alerts", &[], &[], Vec::new()));
+            alerts.is_ok_and(|alerts| alerts.text().contains("PaymentsFail"))
+        });
+        until("the recorded series to reach Prometheus", PATIENCE, || {
+            let query = r#"shop:errors:rate5m{resource_service_name="payment"}"#;
+            sum(&skein, &hosts["prometheus"][0], query).is_some_and(|rate| rate > 0.0)
+        });
     });
 }
 

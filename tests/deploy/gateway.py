@@ -106,6 +106,19 @@ for trace in traces:
 assert ask("/api/metrics/query_range", q="{ } | rate()", start=int(time.time()) - 60, end=int(time.time()), step="10s")[0] == 200
 assert ask(f"/api/traces/{'0' * 31}1")[0] == 404
 
+# Jaeger's API. Its search has the path to which Jaeger's clients post their spans.
+assert json.loads(ask("/jaeger/api/services")[2])["data"].count("gateway/test") == 1
+assert json.loads(ask("/jaeger/api/services/gateway%2Ftest/operations")[2])["data"] == ["through the gateway"]
+for operation, expected in (("through the gateway", set(traces)), ("another", set())):
+    found = json.loads(ask("/jaeger/api/traces", service="gateway/test", operation=operation)[2])
+    assert {trace["traceID"].zfill(32) for trace in found["data"]} == expected, found
+assert ask(f"/jaeger/api/v3/traces/{traces[0]}")[0] == 200
+
+# Incidents, advice, and the rules that are mounted.
+for path, parameters in (("/api/changes", {}), ("/api/differences", {"q": "{ }"}), ("/api/advice", {"q": "{ }"}), ("/prometheus/api/v1/alerts", {})):
+    assert ask(path, **parameters)[:2] == (200, "application/json"), (path, ask(path, **parameters))
+assert b'"Incident"' in ask("/prometheus/api/v1/rules")[2], ask("/prometheus/api/v1/rules")
+
 # People, who are led to the page.
 status, kind, page = ask("/", {**HEADERS, "Accept": "text/html"})
 assert (status, kind) == (200, "text/html") and b"<script" in page, page[:300]
@@ -169,6 +182,7 @@ if OTHERS:
     assert [trace["traceID"].zfill(32) for trace in found["traces"]] == [own], (found, own)
     assert [ask(f"/api/traces/{trace}", basic(other))[0] for trace in [own, *traces]] == [200] + [404] * len(traces)
     assert with_pyarrow(other) == with_adbc(other) == 1
+    assert json.loads(ask("/prometheus/api/v1/rules", basic(other))[2])["data"]["groups"] == []
 
     for key in refused:
         headers = basic(key)

@@ -33,9 +33,12 @@ fn objects(helm: &std::path::Path) -> Vec<Value> {
     let example = std::fs::read(chart::folder().join("examples/secured.yaml")).unwrap();
     let mut values: Value = serde_yaml_ng::from_slice(&example).unwrap();
     let enabled = json!({ "enabled": true });
+    let rules = values["ruler"]["rules"]["shop"].take();
     harness::merge(
         &mut values,
         json!({
+            // No Alertmanager runs here.
+            "ruler": { "alertmanagerUrl": null, "rules": { "shop": null, OWN: rules } },
             "traces": { "jaeger": { "thriftHttp": enabled }, "zipkin": enabled },
             // All addresses are numeric here, so the name server is never asked.
             "gateway": { "operations": true, "nginxConfig": { "resolver": "127.0.0.1" } },
@@ -174,6 +177,13 @@ fn two_tenants_share_a_cluster_behind_a_gateway() {
         let named = lines.filter(|line| line.contains("client=127.0.0.77 gateway=")).count();
         assert_eq!(named, 1, "{method}: {log}");
     }
+
+    // The query-frontend has Jaeger's own port. The port for senders has no search of Jaeger.
+    let (key, frontend) = (keys.of(OWN, "read"), &pods.addresses["skein-query-frontend"]);
+    let status =
+        |to: String, path| Ask { http: &http, grpc: &grpc, to }.status(path, key, OWN, vec![]);
+    assert_eq!(status(format!("https://{frontend}:16686"), "/api/services"), 200);
+    assert_eq!(status(spans, "/jaeger/api/traces?service=a"), 0);
 
     // Requests without a valid key are refused on every path.
     let ask = Ask { http: &http, grpc: &grpc, to: queries };

@@ -79,6 +79,7 @@ fn sources() -> String {
         "frontend/src",
         "flight/src",
         "generator/src",
+        "ruler/src",
         "ring/src",
         "net/src",
     ] {

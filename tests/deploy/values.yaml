@@ -300,3 +300,73 @@ replicas without a bucket:
 a gateway that ignores its password:
   values: { gateway: { enabled: true, basicAuth: { enabled: true, existingSecret: users }, nginxConfig: { file: "events {}" } } }
   fails: [ignores gateway.basicAuth]
+
+rules of several tenants:
+  values:
+    storage: *bucket
+    multitenancyEnabled: true
+    metricsGenerator: { enabled: true, config: { storage: { remote_write: [{ url: "http://127.0.0.1:9090/api/v1/write" }] } } }
+    ruler:
+      alertmanagerUrl: ["http://127.0.0.1:9093", "http://127.0.0.1:9094"]
+      config: { query_offset: 1m }
+      rules:
+        Team_A:
+          text.yaml: "groups: [{name: a, rules: [{alert: A, expr: '{ }', annotations: {a: '{{ $value }}'}}]}]"
+          map.yml: { groups: [{ name: b, rules: [{ alert: B, changes: {} }] }] }
+      existingConfigMaps: { bank: rules-of-bank }
+  equal:
+    config/ruler: { directory: /etc/skein/rules, alertmanager_url: ["http://127.0.0.1:9093", "http://127.0.0.1:9094"], query_offset: 1m }
+    container/query-frontend/volumeMounts/3: { name: rules-team-a-e61a5482, mountPath: /etc/skein/rules/Team_A, readOnly: true }
+    container/query-frontend/volumeMounts/4/mountPath: /etc/skein/rules/bank
+    pod/query-frontend/volumes/4/configMap/name: rules-of-bank
+    container/ingester/volumeMounts/3: null
+  contains:
+    ConfigMap/tempo-skein-rules-team-a-e61a5482/data: ["{{ $value }}", "changes: {}"]
+    container/query-frontend/args: [remote_write_queue_bytes]
+
+rules without an Alertmanager:
+  values:
+    ruler: { existingConfigMaps: { single-tenant: rules-of-bank } }
+  equal:
+    container/single-binary/volumeMounts/3/mountPath: /etc/skein/rules/single-tenant
+  contains:
+    notes: [set ruler.alertmanagerUrl]
+
+an Alertmanager without rules:
+  values:
+    ruler: { alertmanagerUrl: "http://127.0.0.1:9093" }
+  equal: { config/ruler: null }
+  contains:
+    notes: [no effect without ruler.rules]
+
+rules of a tenant without multitenancy:
+  values:
+    ruler: { existingConfigMaps: { bank: rules-of-bank } }
+  fails: [rules of bank would not be read]
+
+rules without the name of a file:
+  values:
+    ruler: { rules: { single-tenant: { groups: [{ name: a }] } } }
+  fails: [ruler.rules.single-tenant.groups, such as shop.yaml]
+
+rules of one tenant in two places:
+  values:
+    ruler: { rules: { single-tenant: { a.yaml: "groups: []" } }, existingConfigMaps: { single-tenant: rules-of-bank } }
+  fails: [Keep one of them]
+
+the port of Jaeger's API:
+  values:
+    storage: *bucket
+    jaegerQuery: { enabled: true }
+  equal:
+    config/query_frontend/jaeger/listen_address: 0.0.0.0:16686
+    ports/tempo-skein-query-frontend: [3200, 9095, 16686, 3100]
+    ports/tempo-skein-ingester: [3200, 9095, 3100]
+  contains:
+    NetworkPolicy/tempo-skein/spec/ingress: [jaeger-query]
+
+the port of Jaeger's API in the configuration:
+  values:
+    tempo: { structuredConfig: { query_frontend: { jaeger: { listen_address: "0.0.0.0:8686" } } } }
+  equal:
+    container/single-binary/ports/2: { name: jaeger-query, containerPort: 8686 }

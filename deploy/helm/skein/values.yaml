@@ -187,6 +187,27 @@ metricsGenerator:
   # The section metrics_generator of the configuration file. The processors are in global_overrides.
   config: {}
 
+# Alerting and recording rules (docs/rules.md). Query-frontends evaluate them. Recorded series go to the remote_write of
+# metricsGenerator. Without multitenancy, the name of the tenant is single-tenant.
+ruler:
+  # The files of each tenant, as text or as maps. A changed file needs no restart, a new tenant restarts the query-frontends.
+  #   single-tenant:
+  #     shop.yaml: { groups: [{ name: shop, rules: [{ alert: Incident, changes: {} }] }] }
+  rules: {}
+  # For each tenant that is not above, a ConfigMap of yours whose keys are files of rules.
+  #   team-a: rules-of-team-a
+  existingConfigMaps: {}
+  # One address, or a list with the address of each Alertmanager.
+  alertmanagerUrl: ""
+  # The address at which people open the web UI. The links in alerts begin with it.
+  externalUrl: ""
+  # Further keys of the section ruler of the configuration file.
+  config: {}
+
+# Jaeger's query API is always below /jaeger on the HTTP port (docs/jaeger.md). With this, the query-frontend also has it on
+# Jaeger's port, without the prefix.
+jaegerQuery: { enabled: false, port: 16686 }
+
 # nginx in front of everything: one address for Grafana, people and senders.
 gateway:
   enabled: false

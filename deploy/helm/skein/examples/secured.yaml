@@ -12,6 +12,22 @@ configStorageType: Secret
 tls: { existingSecret: skein-tls }
 # skein key new grafana --tenant shop --right read --file keys.yaml; kubectl create secret generic skein-keys --from-file=keys.yaml
 access: { existingSecret: skein-keys, trustedGateways: [10.244.0.0/16] }
+ruler:
+  alertmanagerUrl: http://alertmanager-operated.monitoring:9093
+  externalUrl: https://traces.example
+  rules:
+    shop:
+      shop.yaml: |
+        groups:
+          - name: shop
+            rules:
+              - alert: Incident
+                changes: {}
+              - alert: ManyErrors
+                expr: '{ status = error } | rate() by (resource.service.name) > 1'
+                for: 2m
+                annotations: { summary: '{{ $labels.resource_service_name }} has {{ $value }} errors a second' }
+jaegerQuery: { enabled: true }
 networkPolicy:
   from:
     - namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: monitoring } }

@@ -23,6 +23,8 @@ httpGet: { path: {{ .path }}, port: http-metrics, scheme: {{ include "skein.sche
 {{- $component := .component -}}
 {{- $values := $component.values -}}
 {{- $isCluster := $ctx.Skein.isCluster -}}
+{{- $isFrontend := has "query-frontend" $component.roles -}}
+{{- $rules := ternary $ctx.Skein.rules list $isFrontend -}}
 {{- /* A changed configuration restarts the pods. A changed file of limits does not: processes read it again. */ -}}
 {{- $checksum := ternary (toString $ctx.Values.externalConfigVersion) (toYaml $ctx.Skein.config) $ctx.Values.useExternalConfig -}}
 {{- $pullSecrets := coalesce $ctx.Values.image.pullSecrets $ctx.Values.global.image.pullSecrets $ctx.Values.tempo.pullSecrets -}}
@@ -52,6 +54,9 @@ httpGet: { path: {{ .path }}, port: http-metrics, scheme: {{ include "skein.sche
         {{- if $isCluster }}
         - { name: gossip, containerPort: {{ $ctx.Skein.ports.gossip }}, protocol: UDP }
         - { name: cluster, containerPort: 7947 }
+        {{- end }}
+        {{- if and $isFrontend $ctx.Skein.ports.jaegerQuery }}
+        - { name: jaeger-query, containerPort: {{ $ctx.Skein.ports.jaegerQuery }} }
         {{- end }}
         {{- if has "distributor" $component.roles }}
         {{- range $ctx.Skein.receivers }}
@@ -104,6 +109,9 @@ httpGet: { path: {{ .path }}, port: http-metrics, scheme: {{ include "skein.sche
         {{- if $ctx.Values.access.existingSecret }}
         - { name: access, mountPath: /access, readOnly: true }
         {{- end }}
+        {{- range $rules }}
+        - { name: {{ .volume }}, mountPath: {{ print "/etc/skein/rules/" .tenant | quote }}, readOnly: true }
+        {{- end }}
         {{- with $values.extraVolumeMounts }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -151,6 +159,10 @@ httpGet: { path: {{ .path }}, port: http-metrics, scheme: {{ include "skein.sche
     {{- with $ctx.Values.access.existingSecret }}
     - name: access
       secret: { secretName: {{ . }} }
+    {{- end }}
+    {{- range $rules }}
+    - name: {{ .volume }}
+      configMap: { name: {{ .configMap | quote }} }
     {{- end }}
     {{- with $values.extraVolumes }}
     {{- toYaml . | nindent 4 }}

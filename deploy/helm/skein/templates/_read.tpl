@@ -7,8 +7,9 @@ then finds the result in .Skein:
   isCluster    true if several processes work together
   config       the configuration file
   tenants      the limits per tenant
-  ports        http, grpc and gossip
+  ports        http, grpc, gossip, and jaegerQuery, which is 0 if it is not served
   receivers    the name, port and protocol of each receiver
+  rules        the tenant, volume, ConfigMap and files of each folder of rules
   components   the workloads of Skein, each with its values
   gateway      the workload of the gateway
   notes        sentences for NOTES.txt
@@ -19,6 +20,7 @@ then finds the result in .Skein:
   {{- include "skein.readConfig" . -}}
   {{- include "skein.readMode" . -}}
   {{- include "skein.readPorts" . -}}
+  {{- include "skein.readRules" . -}}
   {{- include "skein.readComponents" . -}}
   {{- include "skein.checkEffects" . -}}
   {{- include "skein.completeConfig" . -}}

@@ -42,7 +42,12 @@
 {{/* Takes the ports from the configuration, so that pods and services agree with it wherever a port was set. Gives the receivers TLS. */}}
 {{- define "skein.readPorts" -}}
 {{- $config := .Skein.config -}}
+{{- if and (.Values.jaegerQuery).enabled (not (($config.query_frontend).jaeger).listen_address) -}}
+  {{- $jaeger := dict "listen_address" (printf "0.0.0.0:%d" (int .Values.jaegerQuery.port)) -}}
+  {{- include "skein.layer" (list $config (dict "query_frontend" (dict "jaeger" $jaeger))) -}}
+{{- end -}}
 {{- $_ := set .Skein "ports" (dict
+  "jaegerQuery" (regexFind "[0-9]+$" (toString (($config.query_frontend).jaeger).listen_address) | int)
   "http" (int ($config.server).http_listen_port | default (int .Values.server.httpListenPort))
   "grpc" (int ($config.server).grpc_listen_port | default 9095)
   "gossip" (int ($config.memberlist).bind_port | default 7946)

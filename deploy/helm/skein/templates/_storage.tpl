@@ -80,7 +80,8 @@ chart assumes 1Gi, since a cluster may set such a limit by itself.
 - -storage.trace.disk_cache.max_bytes={{ div $bytes 2 }}
 {{- end }}
 {{- $generator := ($config.metrics_generator).storage | default dict }}
-{{- if and (has "ingester" .component.roles) $generator.remote_write (not $generator.remote_write_queue_bytes) }}
+{{- $sendsSeries := or (has "ingester" .component.roles) (and (has "query-frontend" .component.roles) $config.ruler) }}
+{{- if and $sendsSeries $generator.remote_write (not $generator.remote_write_queue_bytes) }}
 - -metrics_generator.storage.remote_write_queue_bytes={{ div $bytes (mul 4 (len $generator.remote_write)) }}
 {{- end }}
 {{- end }}

@@ -63,6 +63,9 @@ spec:
     - ports:
         - { port: http-metrics }
         - { port: grpc }
+        {{- if .Skein.ports.jaegerQuery }}
+        - { port: jaeger-query }
+        {{- end }}
         {{- range .Skein.receivers }}
         - { port: {{ .name }}, protocol: {{ .protocol }} }
         {{- end }}

@@ -7,6 +7,8 @@ the component that has its role.
 {{- $alias := include "skein.alias" . }}
 {{- $grpc := dict "name" "grpc" "port" .Skein.ports.grpc }}
 {{- $http := dict "name" "http-metrics" "port" .Skein.ports.http }}
+{{- $jaeger := list }}
+{{- with .Skein.ports.jaegerQuery }}{{ $jaeger = list (dict "name" "jaeger-query" "port" .) }}{{ end }}
 {{- $headless := dict "clusterIP" "None" }}
 
 {{- /* Older versions of Tempo's charts have these ports by default, so a values file does not show whether clients use them. */}}
@@ -31,6 +33,7 @@ the component that has its role.
     {{- $values := ternary $component.values.service (omit $component.values.service "type") $isPublic }}
     {{- $ports := concat (list $http $grpc) (ternary $.Skein.receivers list (eq $role "distributor")) }}
     {{- if eq $role "query-frontend" }}
+      {{- $ports = concat $ports $jaeger }}
       {{- range $key, $target := dict "httpMetricsPort" "http-metrics" "grpcPort" "grpc" }}
         {{- with get (($.Values.queryFrontend).service | default dict) $key }}
           {{- $ports = append $ports (dict "name" (printf "%s-%d" $target (int .)) "port" (int .) "targetPort" $target) }}
@@ -58,7 +61,7 @@ the component that has its role.
     {{- /* The chart tempo has one service for everything. */}}
     {{- $values := ternary $.Values.service dict (eq $.Skein.valuesOf "tempo") | default dict }}
     {{- $ports := list }}
-    {{- range concat (list $http $grpc) $.Skein.receivers $olderHttp $olderOtlp }}
+    {{- range concat (list $http $grpc) $jaeger $.Skein.receivers $olderHttp $olderOtlp }}
       {{- /* Many load balancers cannot mix TCP and UDP. */}}
       {{- if or (ne (toString $values.type) "LoadBalancer") (contains (.protocol | default "TCP") ($values.protocol | default "TCP")) }}
         {{- $ports = append $ports . }}

@@ -121,3 +121,24 @@ groups:
         annotations:
           summary: 'Prometheus refuses metrics made from spans by {{ $labels.instance }}.'
           runbook_url: docs/operations.md#skeinmetricsnotsent
+      - alert: SkeinRulesFail
+        expr: sum by (namespace, tenant) (increase(skein_rule_evaluation_failures_total[10m])) > 0
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: 'Rules of tenant {{ $labels.tenant }} fail. Their alerts neither begin nor end.'
+          runbook_url: docs/operations.md#skeinrulesfail
+      - alert: SkeinRuleFilesBroken
+        expr: max by (namespace, tenant) (skein_rule_files_broken) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'A file of rules of tenant {{ $labels.tenant }} is broken. Its old rules stay in force.'
+          runbook_url: docs/operations.md#skeinrulefilesbroken
+      - alert: SkeinAlertsNotSent
+        expr: sum by (namespace, tenant, receiver) (increase(skein_rule_notification_failures_total[5m])) > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: 'Alerts of tenant {{ $labels.tenant }} do not reach the {{ $labels.receiver }}.'
+          runbook_url: docs/operations.md#skeinalertsnotsent

@@ -38,10 +38,12 @@ always:
   - (metaMonitoring\.)?serviceMonitor\.(relabelings|metricRelabelings|tlsConfig|authorization)
   - metaMonitoring\.dashboards\.(enabled|labels|annotations)
   - prometheusRule\.(enabled|runbooks|namespace|labels|annotations|groups)
+  - ruler\.(rules|existingConfigMaps)|jaegerQuery\.(enabled|port)
 
 # Unless useExternalConfig is set.
 configMap:
   - config|tempo\.structuredConfig|access\.(tokens|trustedGateways)|(tempo\.)?(overrides|global_overrides|per_tenant_overrides)
+  - ruler\.(alertmanagerUrl|externalUrl|config)
 
 # Unless useExternalConfig or config is set.
 sections:
@@ -94,7 +96,7 @@ unneeded:
   ingester\.config\.replication_factor|\w+\.zoneAwareReplication|rollout_operator: spans are stored once, not in replicas
   (tempo\.)?storage\.trace\.block|tempo\.metricsGenerator\.traces_storage|metricsGenerator\.config\.traces_storage: Skein has its own format of blocks
   tempo\.(image\.)?(registry|repository|tag|pullPolicy): the value image names the image of Skein
-  tempoQuery|queryFrontend\.(query|ingress): Skein has its own web UI instead of Jaeger's
+  tempoQuery|queryFrontend\.(query|ingress): Skein has its own web UI instead of Jaeger's. For Jaeger's API on its port, set jaegerQuery.enabled
   ingress|(\w+\.)?route\.\w+: use gateway.ingress, or put the object into extraObjects
   metaMonitoring\.grafanaAgent|grafana-agent-operator: use metaMonitoring.serviceMonitor
   (tempo\.)?reportingEnabled: Skein reports nothing to anybody
