@@ -8,7 +8,9 @@ export const MARKUP = `<img src=x onerror="document.title='owned'"> **bold** ![a
 export const BATCH_LINKS = 3000;
 export const LONG_NAME = "/api/v1/travelservice/trips/left_parallel";
 
-export const ids = Object.fromEntries(["order", "mail", "batch", "deep", "agent"].map((name) => [name, roll.hex(32)]));
+export const ids = Object.fromEntries(
+  ["order", "mail", "batch", "deep", "agent", "late"].map((name) => [name, roll.hex(32)]),
+);
 /** The deepest and last span of the deep trace. */
 export const LAST_SPAN = roll.hex(16);
 
@@ -45,6 +47,9 @@ export function spans(now, agentStart) {
   const order = add(ids.order, "orders", "POST /orders", now, 30);
   const sent = add(order, "orders", "send receipts", now + 10, 2, { kind: PRODUCER });
   add(ids.mail, "mailer", "process receipts", now + 37_012, 109, { kind: CONSUMER, links: [sent] });
+
+  const report = add(ids.late, "reports", "send report", now - 1_500_000, 1, { kind: PRODUCER });
+  add(roll.hex(32), "printer", "process report", now - 299_999, 5, { kind: CONSUMER, links: [report] });
 
   // Most senders of the batch are not stored, as after sampling.
   const links = Array.from({ length: BATCH_LINKS }, (_, at) =>

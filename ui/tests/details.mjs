@@ -69,6 +69,8 @@ test("a message leads to its sender, and back to its receiver", async () => {
   await page.getByRole("row", { selected: true }).filter({ hasText: "send receipts" }).getByRole("link").click();
   await page.waitForURL(new RegExp(ids.mail));
   await panel().getByText("Sent by orders send receipts, 37 s earlier").waitFor();
+  await page.goto(`${server}/ui/trace/${ids.late}`);
+  await linked.getByText("Received by printer, 20 min later.").waitFor();
 });
 
 test("thousands of links, most to spans that are not stored, cost a few requests", async () => {
@@ -94,6 +96,10 @@ test("a trace opens with its root in sight, whole names, and status codes", asyn
   await page.goto(`${server}/ui/trace/${ids.deep}?span=${LAST_SPAN}`);
   await page.getByRole("row", { selected: true }).getByText("HTTP 503").waitFor();
   await page.locator(".pinned").getByText("GET /trips").waitFor();
+  await page.waitForFunction(() => {
+    const bottom = (selector) => document.querySelector(selector).getBoundingClientRect().bottom;
+    return bottom('[aria-selected="true"]') <= bottom(".rows") + 1;
+  });
   const isCut = (all) => all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.textContent);
   assert.deepEqual(await page.locator(".row :is(.service, .label)").evaluateAll(isCut), []);
 });

@@ -138,6 +138,7 @@ test("a text that is JSON stays as it was written", () => {
   for (const content of ['{"id": 12345678901234567890}', '[{"type": "shoe", "size": 42}]', "[]"]) {
     assert.deepEqual(lines(read({ "gen_ai.prompt.0.content": content })), [`user ${content}`]);
   }
+  assert.deepEqual(lines(read({ "gen_ai.input.messages": '[{"item":1}]' })), ['{"item":1}']);
 });
 
 test("an image is named, without its data", () => {
@@ -151,6 +152,10 @@ test("roles without content are no conversation, and neither is the input of a t
   assert.ok(isEmpty(read({ "gen_ai.request.model": "small", "gen_ai.prompt.0.role": "user" })));
   assert.ok(isEmpty(read({ "openinference.span.kind": "TOOL", "input.value": "Paris" })));
   assert.deepEqual(lines(read({ "openinference.span.kind": "LLM", "output.value": "It rains." })), ["> It rains."]);
+  const answer = JSON.stringify({ id: "1", choices: [{ message: { content: "It rains." } }] });
+  assert.deepEqual(lines(read({ "openinference.span.kind": "LLM", "output.value": answer })), [
+    "> assistant It rains.",
+  ]);
 });
 
 test("values of any shape under any key break nothing", () => {

@@ -64,7 +64,7 @@ export function conversationOf(span: Span): Conversation {
       ...keys.numbered.map((prefix) => numbered(attributes, prefix, keys.role)),
       ofEvents,
       ...keys.whole.map((key) => listed(attributes[key], keys.role)),
-      isCall && attributes[keys.value] ? [{ role: "", parts: textPart(attributes[keys.value]) }] : [],
+      isCall ? ofValue(attributes[keys.value], keys.role) : [],
     ];
     return forms.find((messages) => messages.some(({ parts }) => parts.length > 0)) ?? [];
   };
@@ -158,11 +158,21 @@ function listed(value: unknown, role: string): Message[] {
   if (value === undefined) return [];
   return [parsed(value)].flat().map((item) => {
     const message = parsed(item);
-    if (isFields(message)) return messageOf(message, role);
+    if (isFields(message)) {
+      const isMessage = ["role", "parts", "content", "message"].some((key) => key in message);
+      return isMessage ? messageOf(message, role) : { role: "", parts: textPart(item) };
+    }
     return looksLikeJson(message)
       ? { role: "", parts: [{ kind: "raw", text: message }] }
       : { role, parts: textPart(message) };
   });
+}
+
+/** Reads the whole request or answer, which OpenInference records also if it does not list the messages. */
+function ofValue(value: unknown, role: string): Message[] {
+  const whole = parsed(value);
+  const list = isFields(whole) && (whole.choices ?? whole.messages);
+  return Array.isArray(list) ? listed(list, role) : [{ role: "", parts: textPart(value) }];
 }
 
 function instructionsOf(value: unknown): Message[] {

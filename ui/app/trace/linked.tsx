@@ -11,7 +11,8 @@ import type { Loaded } from "./loaded.ts";
 
 /** Sentences above the trace. The panels have all links. */
 const SIDES_MAX = 3;
-/** The panel lists this many links at a time, which one statement looks up. */
+/** The panel lists a few links, and at each click as many more as one statement looks up. */
+const FIRST_PAGE = 8;
 const PAGE = 30;
 
 export function hrefOf({ traceId, spanId }: Link): string {
@@ -70,7 +71,7 @@ export function LinksOfSpan({ loaded, span, it }: { loaded: Loaded; span: number
 
 /** Links with their other sides, which are looked up for the part of the list that is shown. */
 function List({ loaded: { id, spans }, links }: { loaded: Loaded; links: Link[] }) {
-  const [shown, setShown] = useState(links.slice(0, PAGE));
+  const [shown, setShown] = useState(links.slice(0, FIRST_PAGE));
   const [problem, setProblem] = useState("");
   useEffect(() => {
     const stop = new AbortController();
@@ -108,10 +109,11 @@ function One({ link }: { link: Link }) {
   if (!other) {
     return (
       <>
-        <a class="link mono" href={hrefOf(link)}>
-          {traceId}
+        Trace{" "}
+        <a class="link mono" href={hrefOf(link)} title={traceId}>
+          {traceId.slice(0, 8)}…
         </a>
-        {other === null && <span class="quiet"> The linked span is not stored.</span>}
+        {other === null && <span class="quiet">, whose span is not stored</span>}
       </>
     );
   }
@@ -143,7 +145,7 @@ export function PointsHere({ loaded, span }: { loaded: Loaded; span: number }) {
   }, [isAsked]);
   return (
     <details onToggle={() => setAsked(true)}>
-      <summary class="quiet">Which spans have linked to this one until now?</summary>
+      <summary class="quiet">Which spans link to this one?</summary>
       {problem && <p class="notice bad">{problem}</p>}
       {!links && !problem && <p class="quiet">Looking…</p>}
       {links?.length === 0 && <p>None.</p>}

@@ -1,6 +1,6 @@
 // The links of a trace, in both directions, with the spans on their other side.
 //
-// A trace costs at most four statements, however many links it has: two that list links, and two that look up
+// A trace costs at most five statements, however many links it has: three that list links, and two that look up
 // the spans of a few other traces. A statement about a trace that is not stored has no rows, and is no error.
 
 import { sql } from "../ask/api.ts";
@@ -13,8 +13,9 @@ import { CONSUMER, kindOf, LABEL_MAX, PRODUCER, type Spans } from "./spans.ts";
 export const LINKS_MAX = 10_000;
 /** The server finds up to 32 traces by its index, and would scan for more. */
 const LOOKED_UP_MAX = 32;
-/** Receivers are looked for this long after the trace. The panel can look further. */
-const RECEIVED_WITHIN_MS = 3_600_000;
+/** Receivers are looked for this long after the trace: first in the short time, then in the long one. */
+const SOON_MS = 300_000;
+const LATE_MS = 3_600_000;
 /** The clock of a receiver may be behind that of the sender. */
 const SKEW_MS = 60_000;
 
@@ -48,12 +49,7 @@ export interface Links {
 export const NO_LINKS: Links = { all: [], bySpan: new Map(), isCut: false };
 
 export async function linksOf(id: string, spans: Spans, signal: AbortSignal): Promise<Links> {
-  // The search for receivers scans an hour of spans. Only traces that send a message are worth that.
-  const isSending = spans.kind.includes(PRODUCER);
-  const directions = await Promise.all([
-    outgoing(id, spans, signal),
-    isSending ? incoming(id, spans, signal, spans.unixMs(spans.to) + RECEIVED_WITHIN_MS) : [],
-  ]);
+  const directions = await Promise.all([outgoing(id, spans, signal), receivers(id, spans, signal)]);
   const kept = directions.map((links) => lookedUp(id, spans, links.slice(0, LINKS_MAX), signal));
   const all = (await Promise.all(kept)).flat();
   const bySpan = new Map<number, Link[]>();
@@ -67,6 +63,25 @@ async function outgoing(id: string, spans: Spans, signal: AbortSignal): Promise<
   return (await rowsBySpan(statement, spans, signal)).map(([span, row]) => {
     return { span, isIncoming: false, traceId: String(row.linked_trace_id), spanId: String(row.linked_span_id) };
   });
+}
+
+/** No index has links, so this search scans the time after the trace. It scans as little as is likely to be enough. */
+async function receivers(id: string, spans: Spans, signal: AbortSignal): Promise<Link[]> {
+  if (!spans.kind.includes(PRODUCER)) return [];
+  const end = spans.unixMs(spans.to);
+  const soon = await incoming(id, spans, signal, end + SOON_MS);
+  const isReceived = soon.length > 0 || hasOwnReceiver(spans);
+  return isReceived ? soon : incoming(id, spans, signal, end + LATE_MS);
+}
+
+/** Whether a consumer stands below a producer. Such a system passes the trace on, and needs no links. */
+function hasOwnReceiver({ length, kind, depth }: Spans): boolean {
+  const kinds: number[] = [];
+  for (let span = 0; span < length; span++) {
+    kinds[depth[span]] = kind[span];
+    if (kind[span] === CONSUMER && kinds[depth[span] - 1] === PRODUCER) return true;
+  }
+  return false;
 }
 
 /** Returns the links that point to this trace, or to one `span` of it, from spans that start before `untilMs`. */

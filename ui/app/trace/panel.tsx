@@ -7,6 +7,7 @@ import { text, time } from "../ask/sql.ts";
 import { attribute, quote } from "../ask/traceql.ts";
 import { conversationOf, isEmpty, isMessageKey } from "../models/messages.ts";
 import { Copy } from "../parts/copy.tsx";
+import { Name } from "../parts/name.tsx";
 import { place } from "../place.ts";
 import { settings } from "../settings.ts";
 import { count, duration, exact, percent } from "../time.ts";
@@ -45,8 +46,10 @@ function Heading({ loaded: { spans }, span, colour }: Props) {
   const [service, name] = spans.labels(span);
   return (
     <header>
-      <span class="dot" style={{ background: colour }} />
-      <h2>{name}</h2>
+      <h2>
+        <span class="dot" style={{ background: colour }} />
+        <Name text={name} />
+      </h2>
       <span class="quiet">{service}</span>
     </header>
   );
@@ -111,7 +114,9 @@ function Single(props: Props) {
           {tree.parent[span] !== span && (
             <tr>
               <th scope="row">parent</th>
-              <td>{spans.labels(tree.parent[span])[1]}</td>
+              <td>
+                <Name text={spans.labels(tree.parent[span])[1]} />
+              </td>
             </tr>
           )}
         </tbody>
@@ -162,7 +167,7 @@ function Attributes({ title, scope, attributes }: AttributesProps) {
         <tbody>
           {attributes.map(({ key, value }) => (
             <tr key={key}>
-              <th scope="row">{key}</th>
+              <Key name={key} />
               <Value text={valueText(value)} href={scope && value ? alikeOf(scope, key, value) : undefined} />
             </tr>
           ))}
@@ -180,6 +185,14 @@ function alikeOf(scope: string, key: string, value: AnyValue): string | undefine
       : (value.intValue ?? value.doubleValue ?? value.boolValue)?.toString();
   if (constant === undefined || constant.length > QUERIED_MAX) return undefined;
   return print(go(place(), "search", { q: `{ ${attribute(scope, key)} = ${constant} }` }));
+}
+
+function Key({ name }: { name: string }) {
+  return (
+    <th scope="row">
+      <Name text={name} />
+    </th>
+  );
 }
 
 /** A value as text. Statements and other long ones get the room they need. */
@@ -215,7 +228,7 @@ function Events({ it: { span } }: { it: Found }) {
             <tbody>
               {(event.attributes ?? []).map(({ key, value }) => (
                 <tr key={key}>
-                  <th scope="row">{key}</th>
+                  <Key name={key} />
                   <Value text={valueText(value)} />
                 </tr>
               ))}
@@ -289,7 +302,7 @@ function Alike(props: Props) {
         <tbody>
           {same.map(([key, value]) => (
             <tr key={key}>
-              <th scope="row">{key}</th>
+              <Key name={key} />
               <Value text={value} />
             </tr>
           ))}
@@ -300,7 +313,7 @@ function Alike(props: Props) {
         <tbody>
           {different.map(([key, what]) => (
             <tr key={key}>
-              <th scope="row">{key}</th>
+              <Key name={key} />
               <Value text={what} />
             </tr>
           ))}

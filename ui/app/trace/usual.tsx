@@ -3,6 +3,7 @@
 import { useEffect, useState } from "preact/hooks";
 import { type Row, sql } from "../ask/api.ts";
 import { text, time } from "../ask/sql.ts";
+import { Name } from "../parts/name.tsx";
 import { open, place } from "../place.ts";
 import { clock, duration } from "../time.ts";
 import { change, go, print } from "../url.ts";
@@ -124,7 +125,9 @@ export function UsualOne({ traceId, spans }: { traceId: string; spans: Spans }) 
           <tbody>
             {differences(spans, usual).map(([own, other]) => (
               <tr key={keyOf(own)}>
-                <th scope="row">{own.name.slice(0, 100)}</th>
+                <th scope="row">
+                  <Name text={own.name} />
+                </th>
                 <td>
                   <span class="figure">{workText(own.spans, own.nanos, other.spans)}</span>{" "}
                   <span class="quiet">instead of</span>{" "}

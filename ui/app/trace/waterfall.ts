@@ -73,6 +73,8 @@ export class Waterfall {
   /** The times and the width for which the ruler has its texts. */
   private rulerFor = "";
   private selected = -1;
+  /** The height at which the selected row was last in sight, after scrolling to it. Else 0. */
+  private followedAt = 0;
   private from = 0;
   private to = 1;
   /** The left edge of the bars. */
@@ -135,6 +137,7 @@ export class Waterfall {
     this.selected = span;
     const rows = this.model?.rows;
     if (rows && span >= 0 && isFollowed) this.scrollTo(rows.rowOf(span));
+    this.followedAt = isFollowed ? this.scroller.clientHeight : 0;
     this.draw();
   }
 
@@ -188,6 +191,8 @@ export class Waterfall {
     this.frame = 0;
     const model = this.model;
     if (!model) return;
+    // Sentences that arrive above the waterfall take room from it, and must not push the selected row out.
+    if (model.rows && this.scroller.clientHeight < this.followedAt) this.select(this.selected);
     // Read all sizes first. After a change of the elements, the browser would lay them out again to answer.
     const { clientWidth: width, clientHeight: height, scrollTop } = this.scroller;
     const isNarrow = width < NARROW_MAX;
@@ -227,6 +232,7 @@ export class Waterfall {
     const active = model.rows && this.selected >= 0 ? model.rows.rowOf(this.selected) - first : -1;
     if (active >= 0 && active < visible) this.scroller.setAttribute("aria-activedescendant", this.pool[active].row.id);
     else this.scroller.removeAttribute("aria-activedescendant");
+    if (active < 0 || active >= visible) this.followedAt = 0;
   }
 
   private measure(model: Model, fromRow: number, toRow: number) {
@@ -279,7 +285,7 @@ export class Waterfall {
   private paintRuler(context: CanvasRenderingContext2D, width: number, height: number) {
     const base = this.model?.spans.from ?? 0;
     const room = width - this.barLeft - this.barRight;
-    const marks = ticksOf(this.from - base, this.to - base, Math.floor(room / 80));
+    const marks = ticksOf(this.from - base, this.to - base, Math.floor(room / 70));
     context.fillStyle = colours().hair;
     for (const { nanos } of marks) context.fillRect(Math.round(this.x(nanos + base, width)), 0, 1, height);
     const view = `${this.from} ${this.to} ${base} ${this.barLeft} ${room}`;

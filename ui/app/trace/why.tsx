@@ -22,10 +22,10 @@ export function Why(props: Props) {
 function Shares({ loaded, select }: Props) {
   const { groups: all, total } = loaded.headline;
   if (total <= 0 || all.length === 0) return <h2>Its spans take no time</h2>;
-  // A box for less than a hundredth has no room for its text.
+  // A part of less than a hundredth explains nothing.
   const groups = all.filter(({ path }, at) => at === 0 || path >= total / 100);
   const others = total - groups.reduce((sum, { path }) => sum + path, 0);
-  const colour = colourOf(loaded);
+  const colour = ({ span }: Group) => colourOf(loaded)(loaded.spans.service[span]);
   const [first] = groups;
   const isClear = first.path >= total / 3;
   const isOwnTime = isClear && isRoot(first);
@@ -38,28 +38,24 @@ function Shares({ loaded, select }: Props) {
           shows more.
         </p>
       )}
-      <div class="shares">
+      <div class="time-bar" aria-hidden="true">
         {groups.map((group) => (
-          <button
-            key={group.span}
-            type="button"
-            style={{ flexGrow: group.path / total }}
-            title={`${percent(group.path / total)} ${label(group)} ${group.service}`}
-            onClick={() => select(group.span)}
-          >
-            <i style={{ background: colour(loaded.spans.service[group.span]) }} />
-            <span>
-              <b>{percent(group.path / total)}</b> {label(group)} <span class="quiet">{group.service}</span>
-            </span>
+          <i key={group.span} style={{ flexGrow: group.path / total, background: colour(group) }} />
+        ))}
+        <i style={{ flexGrow: others / total }} />
+      </div>
+      <div class="time-parts">
+        {groups.map((group) => (
+          <button key={group.span} type="button" onClick={() => select(group.span)}>
+            <i class="dot" style={{ background: colour(group) }} />
+            <b>{percent(group.path / total)}</b> {label(group)} <span class="quiet">{group.service}</span>
           </button>
         ))}
         {others >= total / 100 && (
-          <div style={{ flexGrow: others / total }} title={`${percent(others / total)} others`}>
-            <i />
-            <span>
-              <b>{percent(others / total)}</b> others
-            </span>
-          </div>
+          <span>
+            <i class="dot" />
+            <b>{percent(others / total)}</b> others
+          </span>
         )}
       </div>
     </>

@@ -306,7 +306,8 @@ function Legend({ loaded: { spans, rows, events, calls } }: { loaded: Loaded }) 
       {calls.total.calls > 0 && <span>tokens: in → out</span>}
       <span class="grow" />
       <span>
-        {count(rows.length)} rows for {count(spans.length)} spans
+        {count(rows.length)} {rows.length === 1 ? "row" : "rows"} for {count(spans.length)}{" "}
+        {spans.length === 1 ? "span" : "spans"}
       </span>
     </footer>
   );
