@@ -44,7 +44,8 @@ test("an alert leads to its trace, in the same tenant", () => {
 
 test("the query of a rule opens in the view for its language, from before the alert", () => {
   const opened = (rule: Partial<Rule>, alert?: Alert) => {
-    const { page, params } = parse(new URL(queryLink(HERE, { ...RULE, ...rule }, NOW, alert), location.origin));
+    const { page, params } = parse(new URL(queryLink(HERE, { ...RULE, ...rule }, 30, NOW, alert), location.origin));
+    assert.equal(Number(params.to), NOW - 30_000);
     return [page, params.q, (Number(params.to) - Number(params.from)) / 60_000];
   };
   assert.deepEqual(opened({}), ["search", RULE.query, 5]);

@@ -43,6 +43,8 @@ export interface Group {
 
 export interface Listing {
   groups: Group[];
+  /** The window of an evaluation ends this many seconds before it. */
+  queryOffset?: number;
   /** Files that cannot be read. Their earlier rules stay in force. */
   errors?: { file: string; error: string }[];
 }
@@ -97,14 +99,14 @@ export function traceLink(here: Place, { annotations }: Alert): string | undefin
 }
 
 /**
- * The link to the query of a rule, over its window up to now. For an alert it begins a window before the alert did,
+ * The link to the query of a rule, over its latest window. For an alert it begins a window before the alert did,
  * so that the reader sees the time before as well.
  */
-export function queryLink(here: Place, rule: Rule, now: number, alert?: Alert): string {
+export function queryLink(here: Place, rule: Rule, offset: number, now: number, alert?: Alert): string {
   const since = Math.min(now, alert ? Date.parse(alert.activeAt) : now);
   // A statement is often written for one length of the window, and divides by it.
-  const start = (rule.language === "sql" ? now : Math.max(since, now - SHOWN_MAX_MS)) - rule.window * 1000;
-  const times = { from: String(start), to: String(now) };
+  const start = (rule.language === "sql" ? now : Math.max(since, now - SHOWN_MAX_MS)) - (rule.window + offset) * 1000;
+  const times = { from: String(start), to: String(now - offset * 1000) };
   const open = (page: Page, q?: string) => print(go(here, page, q ? { q, ...times } : times));
   if (rule.language === "changes")
     return alert?.annotations.query ? open("search", alert.annotations.query) : open("home");

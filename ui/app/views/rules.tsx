@@ -92,6 +92,7 @@ export function Rules() {
             key={JSON.stringify([group.file, group.name, group.rules.indexOf(rule)])}
             rule={rule}
             group={group}
+            offset={found?.queryOffset ?? 0}
           />
         )}
       </Some>
@@ -143,7 +144,7 @@ function Some<Item>({ all, shown, what, children }: SomeProps<Item>) {
 
 const secondsText = (seconds: number) => (seconds < 120 ? `${seconds} s` : duration(seconds * 1e9));
 
-function OneRule({ rule, group }: { rule: Rule; group: Group }) {
+function OneRule({ rule, group, offset }: { rule: Rule; group: Group; offset: number }) {
   const here = usePlace();
   const state = stateOf(rule);
   const evaluated = Date.parse(rule.lastEvaluation);
@@ -167,7 +168,7 @@ function OneRule({ rule, group }: { rule: Rule; group: Group }) {
           {group.name}: {facts.filter(Boolean).join(", ")}
         </span>
       </header>
-      <a class="rule-query" href={queryLink(here, rule, Date.now())} title="Run this query">
+      <a class="rule-query" href={queryLink(here, rule, offset, Date.now())} title="Run this query">
         <code>{rule.query.trim()}</code>
       </a>
       {rule.lastError && (
@@ -176,7 +177,13 @@ function OneRule({ rule, group }: { rule: Rule; group: Group }) {
         </pre>
       )}
       <Some all={alerts} shown={ALERTS_SHOWN} what="alerts">
-        {(alert) => <OneAlert key={JSON.stringify(alert.labels)} alert={alert} rule={rule} />}
+        {(alert) => (
+          <OneAlert
+            key={JSON.stringify(alert.labels)}
+            alert={alert}
+            query={queryLink(here, rule, offset, Date.now(), alert)}
+          />
+        )}
       </Some>
     </article>
   );
@@ -196,7 +203,7 @@ function Labels({ labels }: { labels: Record<string, string> }) {
   );
 }
 
-function OneAlert({ alert, rule }: { alert: Alert; rule: Rule }) {
+function OneAlert({ alert, query }: { alert: Alert; query: string }) {
   const here = usePlace();
   const [now, since] = [Date.now(), Date.parse(alert.activeAt)];
   const trace = traceLink(here, alert);
@@ -242,7 +249,7 @@ function OneAlert({ alert, rule }: { alert: Alert; rule: Rule }) {
             Open the trace
           </a>
         )}
-        <a class="btn" href={queryLink(here, rule, now, alert)}>
+        <a class="btn" href={query}>
           Open the query
         </a>
       </p>
