@@ -1,0 +1,155 @@
+//! The numbers of spans per step of time, and the candidates for incidents that they show.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use skein_base::{error::Result, time::Window};
+
+use crate::{
+    answers::Operation,
+    scan::{self, Cell, Episode, Period, Rule, Tally},
+    source::{Source, Steps},
+};
+
+/// The window is cut into about this many steps.
+const STEPS: u32 = 120;
+
+/// The most candidates that are followed up.
+const CANDIDATES_MAX: usize = 100;
+
+/// The share of failing calls must grow by this factor.
+pub(crate) const ERRORS_FACTOR: f64 = 2.0;
+
+/// The share of slow calls must grow by this factor.
+const SLOW_FACTOR: f64 = 3.0;
+
+pub(crate) struct Counts {
+    pub(crate) steps: Steps,
+    pub(crate) operations: BTreeMap<Operation, OperationCounts>,
+}
+
+/// Numbers of spans per step.
+pub(crate) struct OperationCounts {
+    pub(crate) all: Vec<f64>,
+    failed: Vec<f64>,
+    /// By the upper bound of the duration.
+    durations: BTreeMap<u64, Vec<f64>>,
+}
+
+/// An operation whose spans fail more often or take longer. It may be a caller of the origin.
+pub(crate) struct Candidate {
+    pub(crate) operation: Operation,
+    /// The duration above which spans are hits. None if failed spans are.
+    pub(crate) slow_nanos: Option<u64>,
+    pub(crate) episode: Episode,
+}
+
+impl Counts {
+    pub(crate) async fn read(source: &dyn Source, window: Window) -> Result<Self> {
+        let seconds = window.end_seconds.saturating_sub(window.start_seconds);
+        let step_seconds = (seconds / (60 * STEPS) + 1) * 60;
+        let start_seconds = window.start_seconds / step_seconds * step_seconds;
+        let len = (window.end_seconds.saturating_sub(start_seconds) / step_seconds) as usize + 1;
+        let steps = Steps { start_seconds, step_seconds, len };
+        let mut operations = BTreeMap::new();
+        for series in source.counts(steps).await? {
+            let operation = Operation { service: series.service, operation: series.name };
+            let counts = operations.entry(operation).or_insert_with(|| OperationCounts {
+                all: vec![0.0; len],
+                failed: vec![0.0; len],
+                durations: BTreeMap::new(),
+            });
+            let add = |sums: &mut [f64]| {
+                sums.iter_mut().zip(&series.counts).for_each(|(sum, &count)| *sum += count as f64);
+            };
+            add(&mut counts.all);
+            add(counts.durations.entry(series.duration_nanos_max).or_insert(vec![0.0; len]));
+            if series.failed {
+                add(&mut counts.failed);
+            }
+        }
+        Ok(Self { steps, operations })
+    }
+
+    pub(crate) fn spans(&self) -> f64 {
+        self.operations.values().flat_map(|counts| &counts.all).sum()
+    }
+
+    /// Returns the steps from the first to the last that has spans.
+    pub(crate) fn filled(&self) -> Range<usize> {
+        let has_spans = |&step: &usize| self.operations.values().any(|it| it.all[step] > 0.0);
+        let first = (0..self.steps.len).find(has_spans).unwrap_or(0);
+        first..(0..self.steps.len).rfind(has_spans).map_or(0, |last| last + 1)
+    }
+
+    /// Returns the spans of an operation between two times, as if they were even within a step.
+    pub(crate) fn between(&self, operation: &Operation, times: &Range<f64>) -> f64 {
+        let counts = self.operations.get(operation).map_or(&[][..], |counts| &counts.all);
+        let parts = counts.iter().enumerate().map(|(step, count)| {
+            let from = self.steps.time(step).max(times.start);
+            let seconds = self.steps.time(step + 1).min(times.end) - from;
+            count * seconds.max(0.0) / f64::from(self.steps.step_seconds)
+        });
+        parts.sum()
+    }
+
+    /// Returns the candidates, the clearest first.
+    pub(crate) fn candidates(&self) -> Vec<Candidate> {
+        let mut candidates = Vec::new();
+        for (operation, counts) in &self.operations {
+            let candidate = |slow_nanos, episode| Candidate {
+                operation: operation.clone(),
+                slow_nanos,
+                episode,
+            };
+            let errors = self.episodes(&counts.failed, &counts.all, ERRORS_FACTOR);
+            candidates.extend(errors.into_iter().map(|episode| candidate(None, episode)));
+
+            let mut slow = counts.all.clone();
+            let mut slowdowns = Vec::new();
+            for (&nanos_max, faster) in &counts.durations {
+                slow.iter_mut().zip(faster).for_each(|(slow, faster)| *slow -= faster);
+                let episodes = self.episodes(&slow, &counts.all, SLOW_FACTOR);
+                slowdowns.extend(episodes.into_iter().map(|it| candidate(Some(nanos_max), it)));
+            }
+            let clearest =
+                |a: &Candidate, b: &Candidate| a.episode.score.total_cmp(&b.episode.score);
+            candidates.extend(slowdowns.into_iter().max_by(clearest));
+        }
+        candidates.sort_by(|a, b| b.episode.score.total_cmp(&a.episode.score));
+        candidates.truncate(CANDIDATES_MAX);
+        candidates
+    }
+
+    fn episodes(&self, hits: &[f64], all: &[f64], factor: f64) -> Vec<Episode> {
+        let cells: Vec<Cell> = (hits.iter().zip(all).enumerate())
+            .filter(|(_, (_, all))| **all > 0.0)
+            .map(|(at, (&hits, &all))| Cell {
+                time: self.steps.time(at),
+                tally: Tally { hits, all },
+            })
+            .collect();
+        let rule =
+            Rule { peers: self.operations.len(), factor, seconds_min: 0.0, from_start: true };
+        let mut episodes = scan::episodes(&cells, rule);
+        for episode in &mut episodes {
+            episode.period = self.period(&cells, episode);
+        }
+        episodes
+    }
+
+    /// A fault begins and ends within a step. The share of that step shows how much of it the fault
+    /// has filled.
+    fn period(&self, cells: &[Cell], episode: &Episode) -> Period {
+        let step = f64::from(self.steps.step_seconds);
+        let (low, high) = (episode.outside.share(), episode.inside.share());
+        let filled = |at: Option<usize>| {
+            let share = at.and_then(|at| cells.get(at)).map_or(low, |cell| cell.tally.share());
+            step * ((share - low) / (high - low).max(f64::MIN_POSITIVE)).clamp(0.0, 1.0)
+        };
+        let (first, last) = (episode.cells.start, episode.cells.end - 1);
+        let start = cells[first].time + step - filled(Some(first)) - filled(first.checked_sub(1));
+        let end = cells[last].time + filled(Some(last)) + filled(Some(last + 1));
+        let earliest = start.min(cells[first].time);
+        Period { earliest, start, last: end, end: episode.period.end.map(|_| end) }
+    }
+}

@@ -1,0 +1,108 @@
+//! More calls fail, and the error begins in the service.
+
+use super::{Detail, Finding, hits_per_second, named, origin};
+use crate::{
+    answers::Operation,
+    counts::{Candidate, ERRORS_FACTOR},
+    rise,
+    sample::Sample,
+    scan::{self, Cell, Episode, Rule},
+    statistics::heaviest,
+    text::{operation_condition, percent},
+    visits::{Series, Visit, Visits},
+};
+
+pub(super) fn in_series(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) -> Vec<Finding> {
+    let failure = |at: usize| series.traces[at].iter().find_map(|visit| visit.failure);
+    let cells: Vec<Cell> = (series.traces.iter().enumerate())
+        .map(|(at, it)| Cell::one(visits.forest.nodes[it[0].node].start(), failure(at).is_some()))
+        .collect();
+    let rule =
+        Rule { peers: series.peers, factor: ERRORS_FACTOR, seconds_min: 0.0, from_start: true };
+    let episodes = scan::episodes(&cells, rule);
+    let findings = episodes.iter().filter_map(|episode| {
+        let calls = |at: usize| series.traces[at].iter().copied();
+        let before = failing(rise::outside(cells.len(), &episodes).into_iter().flat_map(calls));
+        let after = failing(episode.cells.clone().flat_map(calls));
+        let hits: Vec<usize> = episode.cells.clone().filter_map(failure).collect();
+        let spared = (0..cells.len()).filter(|&at| failure(at).is_none());
+        let others = spared.map(|at| series.traces[at][0].node).collect();
+        let harm = hits_per_second(visits, sample, &hits, &episode.period);
+        // A trace also fails more often if it only makes more calls.
+        (after >= ERRORS_FACTOR * before)
+            .then(|| finding(visits, episode, (before, after), harm, hits, others))?
+    });
+    findings.collect()
+}
+
+/// Finds errors that are too rare or too short for the overview.
+pub(super) fn in_counts(visits: &Visits<'_>, sample: &Sample) -> Vec<Finding> {
+    let errors = sample.candidates.iter().filter(|candidate| candidate.slow_nanos.is_none());
+    errors.filter_map(|candidate| of_candidate(visits, candidate)).collect()
+}
+
+fn of_candidate(visits: &Visits<'_>, candidate: &Candidate) -> Option<Finding> {
+    let Candidate { operation, episode, .. } = candidate;
+    let (forest, nodes) = (visits.forest, &visits.forest.nodes);
+    let number = forest.find_operation(operation);
+    let spans = (0..nodes.len()).filter(|&node| {
+        Some(nodes[node].operation) == number
+            || (operation.operation.is_empty() && forest.service(node) == operation.service)
+    });
+    let (mut hits, others): (Vec<_>, Vec<_>) = spans.partition(|&node| nodes[node].row.failed);
+    hits.retain(|&node| episode.period.contains(nodes[node].start()));
+    let failed = hits.len();
+    hits.retain(|&node| visits.origins[node]);
+    // Otherwise the operation passes on the errors of a callee, which is a candidate too.
+    if hits.len() * 2 <= failed {
+        return None;
+    }
+    let seconds = (episode.period.last - episode.period.start).max(1.0);
+    let shares = (episode.outside.share(), episode.inside.share());
+    finding(visits, episode, shares, episode.inside.hits / seconds, hits, others)
+}
+
+fn failing<'v>(calls: impl Iterator<Item = &'v Visit>) -> f64 {
+    let (failed, all) = calls.fold((0, 0), |(failed, all), visit| {
+        (failed + usize::from(visit.failure.is_some()), all + 1)
+    });
+    failed as f64 / all.max(1) as f64
+}
+
+fn finding(
+    visits: &Visits<'_>,
+    episode: &Episode,
+    (before, after): (f64, f64),
+    harm: f64,
+    hits: Vec<usize>,
+    others: Vec<usize>,
+) -> Option<Finding> {
+    let own = |node: usize| visits.forest.nodes[node].operation;
+    let (charged, part) =
+        heaviest(hits.iter().map(|&node| (visits.callee(node).unwrap_or(own(node)), 1.0)))?;
+    let origin = origin(visits, charged, part);
+    // Only the caller's span shows a call that the callee has refused or has not answered.
+    let (failed, _) = heaviest(hits.iter().map(|&node| (own(node), 1.0)))?;
+    let failed = visits.forest.operation(failed);
+    let Operation { service, operation } =
+        if failed.service == origin.service { &origin } else { &failed };
+    Some(Finding {
+        summary: format!(
+            "{} fails in {} of the calls, against {} otherwise",
+            named(&origin),
+            percent(after),
+            percent(before)
+        ),
+        query: format!("{{ {} && status = error }}", operation_condition(service, operation)),
+        origin,
+        detail: Detail::Errors,
+        period: episode.period,
+        score: episode.score,
+        harm,
+        before,
+        after,
+        share: after,
+        hits,
+        others,
+    })
+}

@@ -1,0 +1,235 @@
+//! Calls take longer, and the time is spent in the service or on the way to it.
+
+use std::collections::BTreeMap;
+
+use super::{Delay, Detail, Finding, hits_per_second, named, origin};
+use crate::{
+    rise::{self, Rise, Size},
+    sample::Sample,
+    statistics::{heaviest, median, quantile},
+    text::{duration, duration_condition, operation_condition, percent},
+    visits::{Role, Series, Time, Visit, Visits},
+};
+
+/// Added to both sides of a ratio of times. Below a millisecond, times double by chance.
+const NOISE_SECONDS: f64 = 0.001;
+
+/// A slowdown matters if it reaches one of these pairs: a factor, and a part of the usual duration
+/// of the whole request. Load alone doubles and triples the times of small steps.
+const SIZES_MIN: [(f64, f64); 2] = [(2.0, 0.25), (4.0, 0.05)];
+
+/// The gaps to a callee have grown if their mean has grown by this factor.
+const GAP_FACTOR: f64 = 3.0;
+
+/// Where a span's own time is, seen from a visit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    /// In the gap of the call to the service.
+    Inbound,
+    /// In the service.
+    Within,
+    /// In the gap of a call that the service makes.
+    Outbound,
+}
+
+pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) -> Vec<Finding> {
+    let mut traces = series.traces.clone();
+    for trace in &mut traces {
+        trace.retain(|visit| visits.forest.is_entry(visit.node));
+    }
+    traces.retain(|trace| !trace.is_empty());
+    let mut findings = Search::new(visits, &traces, Place::Within).findings(sample, series.peers);
+    // A service that is short of CPU is also late to send its calls and to read their answers.
+    let service = visits.service(series.traces[0][0]);
+    if visits.callees.contains_key(service) {
+        let search = Search::new(visits, &traces, Place::Outbound);
+        findings.extend(search.findings(sample, series.peers));
+    }
+    findings
+}
+
+struct Search<'a> {
+    visits: &'a Visits<'a>,
+    traces: &'a [Vec<&'a Visit>],
+    /// The last place whose time is charged to the service.
+    reach: Place,
+    /// The charged time of each trace.
+    times: Vec<Time>,
+}
+
+impl<'a> Search<'a> {
+    fn new(visits: &'a Visits<'a>, traces: &'a [Vec<&'a Visit>], reach: Place) -> Self {
+        let mut search = Self { visits, traces, reach, times: Vec::new() };
+        search.times = traces.iter().map(|trace| search.time(trace)).collect();
+        search
+    }
+
+    /// Returns the spans that have a part in the time of a visit.
+    fn pieces(&self, visit: &Visit) -> impl Iterator<Item = (Place, usize)> {
+        let local =
+            self.visits.forest.local(visit.node).map(|node| match self.visits.roles[node] {
+                Role::Work => (Place::Within, node),
+                Role::Client | Role::Unanswered => (Place::Outbound, node),
+            });
+        visit.client.map(|client| (Place::Inbound, client)).into_iter().chain(local)
+    }
+
+    fn time(&self, visits: &[&Visit]) -> Time {
+        let mut sum = Time::default();
+        for (place, node) in visits.iter().flat_map(|visit| self.pieces(visit)) {
+            if place <= self.reach {
+                sum += self.visits.times[node];
+            }
+        }
+        sum
+    }
+
+    fn findings(&self, sample: &Sample, peers: usize) -> Vec<Finding> {
+        let sizes: Vec<Size> = (self.traces.iter().zip(&self.times))
+            .map(|(trace, time)| Size {
+                time: self.visits.forest.nodes[trace[0].node].start(),
+                ratio: (time.actual + NOISE_SECONDS) / (time.usual + NOISE_SECONDS),
+            })
+            .collect();
+        let matters = |rise: &Rise| {
+            let part = self.added(rise) / self.request_seconds(rise);
+            SIZES_MIN.iter().any(|&(factor, least)| rise.factor >= factor && part >= least)
+        };
+        let rises = rise::rises(&sizes, peers, true, matters);
+        rises.iter().filter_map(|rise| self.finding(sample, rise)).collect()
+    }
+
+    fn added(&self, rise: &Rise) -> f64 {
+        median(rise.hits.iter().map(|&at| self.times[at].actual)) * (1.0 - 1.0 / rise.factor)
+    }
+
+    /// Returns the usual duration of the requests that reach the service.
+    fn request_seconds(&self, rise: &Rise) -> f64 {
+        let forest = self.visits.forest;
+        let root =
+            |at: usize| forest.traces[forest.nodes[self.traces[at][0].node].trace].nodes.start;
+        median(rise.outside.iter().map(|&at| forest.nodes[root(at)].seconds())) + NOISE_SECONDS
+    }
+
+    /// Returns the mean gap to each callee.
+    fn gaps(&self, traces: &[usize]) -> BTreeMap<&'a str, f64> {
+        let mut sums: BTreeMap<&str, (f64, f64)> = BTreeMap::new();
+        let visits = traces.iter().flat_map(|&at| &self.traces[at]);
+        for (place, node) in visits.flat_map(|visit| self.pieces(visit)) {
+            if place == Place::Outbound && self.visits.roles[node] == Role::Client {
+                let (sum, count) = sums.entry(self.visits.forest.service(node + 1)).or_default();
+                *sum += self.visits.times[node].actual + NOISE_SECONDS;
+                *count += 1.0;
+            }
+        }
+        sums.into_iter().map(|(callee, (sum, count))| (callee, sum / count)).collect()
+    }
+
+    /// Returns the number of callees whose gaps have grown, and the number of all callees.
+    fn delayed_callees(&self, rise: &Rise) -> (usize, usize) {
+        let (inside, outside) = (self.gaps(&rise.hits), self.gaps(&rise.outside));
+        let factors = inside.iter().filter_map(|(callee, gap)| Some(gap / outside.get(callee)?));
+        (factors.clone().filter(|&factor| factor >= GAP_FACTOR).count(), factors.count())
+    }
+
+    fn finding(&self, sample: &Sample, rise: &Rise) -> Option<Finding> {
+        let (forest, times) = (self.visits.forest, &self.visits.times);
+        let (delayed, callees) = self.delayed_callees(rise);
+        let delays_callees = delayed * 2 > callees;
+        // The gaps to a single callee are that callee's.
+        if self.reach == Place::Outbound && !(delays_callees && delayed >= 2) {
+            return None;
+        }
+
+        let slowest = |&at: &usize| {
+            let added = |visit: &&Visit| self.time(&[visit]).added();
+            self.traces[at].iter().copied().max_by(|a, b| added(a).total_cmp(&added(b)))
+        };
+        let slow: Vec<&Visit> = rise.hits.iter().filter_map(slowest).collect();
+        // Each slow call has one vote, so that a single long stall does not decide.
+        let mut votes = Vec::new();
+        for visit in &slow {
+            let pieces = self.pieces(visit).filter(|(place, _)| *place <= self.reach);
+            let longest = pieces.max_by(|a, b| times[a.1].added().total_cmp(&times[b.1].added()));
+            votes.extend(longest.map(|(place, node)| Vote { visit, place, node }));
+        }
+        let majority = |holds: &dyn Fn(&Vote<'_>) -> bool| {
+            votes.iter().filter(|vote| holds(vote)).count() * 2 > votes.len()
+        };
+        let operation = |vote: &Vote<'_>| match vote.place {
+            Place::Within => forest.nodes[vote.node].operation,
+            Place::Inbound | Place::Outbound => vote.visit.operation,
+        };
+        let (main, part) = heaviest(votes.iter().map(|vote| (operation(vote), 1.0)))?;
+        let origin = origin(self.visits, main, part);
+        let is_on_the_way = majority(&|vote| vote.place == Place::Inbound);
+        let inbound = votes.iter().filter(|vote| vote.place == Place::Inbound);
+        let caller = heaviest(inbound.map(|vote| (forest.service(vote.node), 1.0)));
+        let is_in_leaf = majority(&|vote| {
+            !forest.is_entry(vote.node) && forest.nodes[vote.node].end == vote.node + 1
+        });
+
+        let of_slow = slow.iter().map(|visit| self.time(&[visit]));
+        let before = median(of_slow.clone().map(|time| time.usual));
+        let after = median(of_slow.map(|time| time.actual));
+        let (added, share) = (self.added(rise), rise.episode.inside.share());
+        let hits: Vec<usize> = slow.iter().map(|visit| visit.node).collect();
+        let severity = added / (added + self.request_seconds(rise));
+        let place =
+            if is_on_the_way { ", and the time is lost before and after its spans" } else { "" };
+        votes.retain(|vote| operation(vote) == main);
+        Some(Finding {
+            summary: format!(
+                "{} is slow in {} of the requests: {} instead of {}{place}",
+                named(&origin),
+                percent(share),
+                duration(after),
+                duration(before)
+            ),
+            query: self.query(main, &votes),
+            origin,
+            detail: Detail::Latency(Delay {
+                added,
+                gap_from: caller.filter(|_| is_on_the_way).map(|(caller, _)| caller.to_owned()),
+                delays_callees,
+                is_in_leaf,
+            }),
+            period: rise.episode.period,
+            score: rise.episode.score,
+            harm: severity * hits_per_second(self.visits, sample, &hits, &rise.episode.period),
+            before,
+            after,
+            share,
+            hits,
+            others: rise.others().map(|at| self.traces[at][0].node).collect(),
+        })
+    }
+
+    /// Selects the spans of an operation that are as slow as nine in ten of its hits. If the time is
+    /// in the gap, only the parent's duration shows it.
+    fn query(&self, operation: usize, votes: &[Vote<'_>]) -> String {
+        let forest = self.visits.forest;
+        let (service, name) = forest.operations[operation];
+        let condition = operation_condition(service, name);
+        let is_inbound = |vote: &&Vote<'_>| vote.place == Place::Inbound;
+        let by_parent = votes.iter().filter(is_inbound).count() * 2 > votes.len();
+        let spans = votes
+            .iter()
+            .filter(|vote| is_inbound(vote) == by_parent)
+            .map(|vote| if vote.place == Place::Outbound { vote.visit.node } else { vote.node });
+        let slow =
+            duration_condition(quantile(spans.map(|node| forest.nodes[node].seconds()), 0.1));
+        if by_parent {
+            format!("{{ {slow} }} > {{ {condition} }}")
+        } else {
+            format!("{{ {condition} && {slow} }}")
+        }
+    }
+}
+
+/// The span in which a slow visit has lost the most time.
+struct Vote<'a> {
+    visit: &'a Visit,
+    place: Place,
+    node: usize,
+}

@@ -1,0 +1,118 @@
+//! One search per kind of incident. Each returns *findings*. A fault often causes several, which
+//! `merge` joins.
+
+mod calls;
+mod errors;
+mod latency;
+mod traffic;
+mod waiting;
+
+use skein_base::{error::Result, stop};
+
+use crate::{
+    answers::{IncidentKind, Operation, Unit},
+    sample::Sample,
+    scan::Period,
+    visits::{Use, Visits},
+};
+
+/// A change in one series.
+pub(crate) struct Finding {
+    pub(crate) origin: Operation,
+    pub(crate) detail: Detail,
+    pub(crate) period: Period,
+    /// How sure the change is; see `scan`.
+    pub(crate) score: f64,
+    /// The requests per second that it hits, each weighed from 0 to 1 by how badly.
+    pub(crate) harm: f64,
+    pub(crate) before: f64,
+    pub(crate) after: f64,
+    pub(crate) share: f64,
+    /// Spans that it hits.
+    pub(crate) hits: Vec<usize>,
+    /// Spans of the same series that it does not hit.
+    pub(crate) others: Vec<usize>,
+    /// A sentence without its full stop.
+    pub(crate) summary: String,
+    pub(crate) query: String,
+}
+
+/// The kind of a finding, with the facts that `merge` and `report` need of it.
+pub(crate) enum Detail {
+    Errors,
+    Latency(Delay),
+    RepeatedCalls {
+        /// The operation that is called more often.
+        call: usize,
+    },
+    Waiting,
+    MissingCalls,
+    /// The service sends no spans.
+    Silence {
+        /// Whether its callers still send client spans for it.
+        is_called: bool,
+    },
+    Traffic,
+}
+
+/// Where the time of a slowdown goes.
+pub(crate) struct Delay {
+    /// The seconds that a slow call takes longer.
+    pub(crate) added: f64,
+    /// The caller, if most of the time is in the gaps of its calls to the service.
+    pub(crate) gap_from: Option<String>,
+    /// Whether the gaps to most of the service's own callees have grown.
+    pub(crate) delays_callees: bool,
+    /// Whether most of the time is in an inner span without children, which may be a call.
+    pub(crate) is_in_leaf: bool,
+}
+
+impl Detail {
+    pub(crate) fn kind(&self) -> (IncidentKind, Unit) {
+        match self {
+            Self::Errors => (IncidentKind::Errors, Unit::Share),
+            Self::Latency(_) => (IncidentKind::Latency, Unit::Seconds),
+            Self::RepeatedCalls { .. } => (IncidentKind::RepeatedCalls, Unit::Calls),
+            Self::Waiting => (IncidentKind::Waiting, Unit::Seconds),
+            Self::MissingCalls => (IncidentKind::MissingCalls, Unit::Calls),
+            Self::Silence { .. } | Self::Traffic => (IncidentKind::Traffic, Unit::PerSecond),
+        }
+    }
+}
+
+/// Errors: `Cancelled`.
+pub(crate) fn all(visits: &Visits<'_>, sample: &Sample) -> Result<Vec<Finding>> {
+    let mut findings = errors::in_counts(visits, sample);
+    for series in visits.series() {
+        stop::check()?;
+        findings.extend(errors::in_series(visits, sample, &series));
+        findings.extend(latency::find(visits, sample, &series));
+        findings.extend(waiting::find(visits, sample, &series));
+    }
+    findings.extend(calls::find(visits, sample));
+    findings.extend(traffic::find(visits, sample));
+    Ok(findings)
+}
+
+/// Estimates how many requests per second are hit, from one span of each that was read.
+fn hits_per_second(visits: &Visits<'_>, sample: &Sample, hits: &[usize], period: &Period) -> f64 {
+    let in_overview = hits.iter().filter(|&&node| visits.uses[node] == Use::All).count();
+    (in_overview as f64 / sample.share).max(hits.len() as f64) / period.seconds()
+}
+
+/// Writes an operation for a sentence.
+fn named(operation: &Operation) -> String {
+    match operation.operation.as_str() {
+        "" => operation.service.clone(),
+        name => format!("{name} in {}", operation.service),
+    }
+}
+
+/// Returns an operation, or its whole service if the operation has no more than half of a change.
+fn origin(visits: &Visits<'_>, operation: usize, part: f64) -> Operation {
+    let mut origin = visits.forest.operation(operation);
+    if part <= 0.5 {
+        origin.operation.clear();
+    }
+    origin
+}

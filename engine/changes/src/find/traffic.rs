@@ -1,0 +1,314 @@
+//! A service has stopped sending, or gets far more or fewer requests.
+//!
+//! Only the time from the first to the last span of any service is searched. Before and after it, a
+//! silent system cannot be told from a recording that has ended, or from the future.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use hashbrown::HashSet;
+
+use super::{Detail, Finding};
+use crate::{
+    answers::Operation,
+    sample::Sample,
+    scan::{Period, score_min},
+    statistics::surprise,
+    text::{number, operation_condition},
+    visits::{Role, Use, Visits},
+};
+
+/// Shorter changes do not count. Spans arrive in batches, and requests in waves.
+const SECONDS_MIN: f64 = 30.0;
+
+/// A rate must change by this factor, and a silence be this many times as long as any other pause.
+const FACTOR_MIN: f64 = 3.0;
+
+/// Fewer steps before a change do not show what is usual.
+const STEPS_BEFORE_MIN: usize = 3;
+
+/// A change of traffic hurts nobody by itself, so a request counts a tenth of a failed one.
+const SEVERITY: f64 = 0.1;
+
+/// The most spans that serve as examples.
+const EXAMPLES_MAX: usize = 100;
+
+/// The requests of one service in equal steps.
+struct Rates<'a> {
+    service: &'a str,
+    counts: Vec<f64>,
+    /// Unix seconds.
+    start: f64,
+    step_seconds: f64,
+    /// The part of the requests that were counted.
+    share: f64,
+    peers: usize,
+}
+
+pub(super) fn find(visits: &Visits<'_>, sample: &Sample) -> Vec<Finding> {
+    let counted = if sample.share < 1.0 { of_counts(visits, sample) } else { Vec::new() };
+    let mut findings = Vec::new();
+    for rates in of_overview(visits, sample) {
+        // A service may be missing from a sample, and yet send a little.
+        let sends = |period: &Period| {
+            counted.iter().any(|exact| exact.service == rates.service && exact.sends_in(period))
+        };
+        findings.extend(rates.finding(visits).filter(|it| it.after > 0.0 || !sends(&it.period)));
+    }
+    findings.extend(counted.iter().filter_map(|rates| rates.finding(visits)));
+    findings
+}
+
+fn of_overview<'a>(visits: &Visits<'a>, sample: &Sample) -> Vec<Rates<'a>> {
+    let forest = visits.forest;
+    let is_whole = sample.share >= 1.0;
+    let mut requests: Vec<(&str, f64)> = Vec::new();
+    for visit in &visits.all {
+        let node = &forest.nodes[visit.node];
+        if forest.is_entry(visit.node) && visits.uses[visit.node] == Use::All {
+            // Slices select traces by their start.
+            let sampled_at = forest.traces[node.trace].start_unix_nano as f64 / 1e9;
+            requests
+                .push((visits.service(visit), if is_whole { node.start() } else { sampled_at }));
+        }
+    }
+    requests.retain(|(_, time)| *time <= sample.times.end);
+    let Some((first, last)) = requests.first().zip(requests.last()) else { return Vec::new() };
+    let times = if is_whole { first.1..last.1 } else { sample.times.clone() };
+    let len = sample.even_steps();
+    let step_seconds = ((times.end - times.start) / len as f64).max(1e-3);
+    let step = |time: f64| (((time - times.start) / step_seconds) as usize).min(len - 1);
+    let mut services: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
+    for &(service, time) in &requests {
+        services.entry(service).or_insert_with(|| vec![0.0; len])[step(time)] += 1.0;
+    }
+    let steps = requests.iter().map(|&(_, time)| step(time));
+    let filled = steps.clone().min().unwrap_or(0)..steps.max().map_or(0, |last| last + 1);
+    let start = times.start + filled.start as f64 * step_seconds;
+    rates(services, filled, start, step_seconds, sample.share)
+}
+
+fn of_counts<'a>(visits: &Visits<'_>, sample: &'a Sample) -> Vec<Rates<'a>> {
+    let (forest, counts) = (visits.forest, &sample.counts);
+    let entries = (0..forest.nodes.len()).filter(|&node| forest.is_entry(node));
+    let entries: HashSet<usize> = entries.map(|node| forest.nodes[node].operation).collect();
+    let mut services: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
+    for (operation, spans) in &counts.operations {
+        if forest.find_operation(operation).is_none_or(|known| entries.contains(&known)) {
+            let sums = services.entry(&operation.service).or_insert(vec![0.0; counts.steps.len]);
+            sums.iter_mut().zip(&spans.all).for_each(|(sum, count)| *sum += count);
+        }
+    }
+    // The spans may fill only a part of the first and the last step.
+    let filled = counts.filled();
+    let inner = filled.start + 1..filled.end.saturating_sub(1);
+    if inner.is_empty() {
+        return Vec::new();
+    }
+    let start = counts.steps.time(inner.start);
+    let mut all = rates(services.clone(), inner, start, f64::from(counts.steps.step_seconds), 1.0);
+    for rates in &mut all {
+        // A service that sends in the last step is not silent.
+        let last = services[rates.service][filled.end - 1];
+        if last > 0.0 && rates.counts.last() == Some(&0.0) {
+            rates.counts.push(last);
+        }
+    }
+    all
+}
+
+fn rates<'a>(
+    services: BTreeMap<&'a str, Vec<f64>>,
+    steps: Range<usize>,
+    start: f64,
+    step_seconds: f64,
+    share: f64,
+) -> Vec<Rates<'a>> {
+    let peers = services.len();
+    let rates = services.into_iter().map(|(service, counts)| Rates {
+        service,
+        counts: counts[steps.clone()].to_vec(),
+        start,
+        step_seconds,
+        share,
+        peers,
+    });
+    rates.collect()
+}
+
+impl Rates<'_> {
+    fn time(&self, step: usize) -> f64 {
+        self.start + step as f64 * self.step_seconds
+    }
+
+    fn sends_in(&self, period: &Period) -> bool {
+        let is_within =
+            |at: usize| period.contains(self.time(at)) && period.contains(self.time(at + 1));
+        self.counts.iter().enumerate().any(|(at, &count)| count > 0.0 && is_within(at))
+    }
+
+    fn finding(&self, visits: &Visits<'_>) -> Option<Finding> {
+        // A service that is new has no earlier rate.
+        let first = self.counts.iter().position(|&count| count > 0.0)?;
+        let scored = |steps: Range<usize>| {
+            let score = self.score(first, &steps);
+            (score >= score_min(self.peers)).then_some((steps, score))
+        };
+        let (steps, score) = (self.silence(first).and_then(scored))
+            .or_else(|| self.shift(first).and_then(scored))?;
+        let (outside, inside) = self.means(first, &steps);
+        let per_second = |mean: f64| mean / self.step_seconds / self.share;
+        let (before, after) = (per_second(outside), per_second(inside));
+        let (start, last) = (self.time(steps.start), self.time(steps.end));
+        let end = (steps.end < self.counts.len()).then_some(last);
+        let earliest = start - self.step_seconds * (3.0 / outside.max(inside)).max(1.0);
+        let period = Period { earliest, start, last, end };
+
+        let service = self.service;
+        let (detail, severity, summary) = if inside == 0.0 {
+            let verb =
+                if end.is_some() { "sent no spans for a while" } else { "has stopped sending" };
+            let summary = format!("{service} {verb}, after {} requests per second", number(before));
+            (Detail::Silence { is_called: self.is_called(visits, &period) }, 1.0, summary)
+        } else {
+            let (after, before) = (number(after), number(before));
+            let summary = format!("{service} gets {after} requests per second instead of {before}");
+            (Detail::Traffic, SEVERITY, summary)
+        };
+        let (hits, others) = self.examples(visits, &period, after > before);
+        Some(Finding {
+            origin: Operation { service: service.to_owned(), operation: String::new() },
+            detail,
+            period,
+            score,
+            harm: severity * (after - before).abs(),
+            before,
+            after,
+            share: (after - before).abs() / after.max(before),
+            hits,
+            others,
+            summary,
+            query: format!("{{ {} }}", operation_condition(service, "")),
+        })
+    }
+
+    /// Returns the longest pause, if it is far longer than all others. A periodic job has many.
+    fn silence(&self, first: usize) -> Option<Range<usize>> {
+        let mut pauses = Vec::new();
+        let mut start = first;
+        for run in self.counts[first..].chunk_by(|a, b| (*a == 0.0) == (*b == 0.0)) {
+            if run[0] == 0.0 {
+                pauses.push(start..start + run.len());
+            }
+            start += run.len();
+        }
+        pauses.sort_by_key(Range::len);
+        let longest = pauses.pop()?;
+        // A job that has run once was silent before, too.
+        let before = if longest.start - first < longest.len() { first } else { 0 };
+        let other = pauses.last().map_or(0, Range::len).max(before);
+        (longest.len() as f64 >= FACTOR_MIN * other as f64
+            && self.counts_as_change(first, &longest))
+        .then_some(longest)
+    }
+
+    /// Returns the likeliest period with another rate, if the rate changes by a large, sudden step.
+    /// Traffic also rises and falls with the time of day, but slowly.
+    fn shift(&self, first: usize) -> Option<Range<usize>> {
+        let len = self.counts.len();
+        let mut sums = vec![0.0];
+        self.counts.iter().for_each(|count| sums.push(sums[sums.len() - 1] + count));
+        let mean = sums[len] / (len - first) as f64;
+        let fit = |steps: &Range<usize>| {
+            let (inside, expected) =
+                (sums[steps.end] - sums[steps.start], mean * steps.len() as f64);
+            surprise(inside, expected) + surprise(sums[len] - inside, sums[len] - expected)
+                - self.choices(steps)
+        };
+        let periods = (first..len).flat_map(|start| (start + 1..=len).map(move |end| start..end));
+        let (_, steps) = (periods.filter(|steps| self.counts_as_change(first, steps)))
+            .map(|steps| (fit(&steps), steps))
+            .max_by(|a, b| a.0.total_cmp(&b.0))?;
+
+        let differ = |a: f64, b: f64, factor: f64| a.max(b) >= factor * a.min(b);
+        let (outside, inside) = self.means(first, &steps);
+        let near = STEPS_BEFORE_MIN.min(steps.len());
+        let (from, at, to) =
+            (sums[steps.start - near], sums[steps.start], sums[steps.start + near]);
+        (inside > 0.0 && differ(outside, inside, FACTOR_MIN) && differ(at - from, to - at, 2.0))
+            .then_some(steps)
+    }
+
+    fn counts_as_change(&self, first: usize, steps: &Range<usize>) -> bool {
+        let is_long = |steps: usize| steps as f64 * self.step_seconds >= SECONDS_MIN;
+        let before = steps.start - first;
+        before >= STEPS_BEFORE_MIN && is_long(before) && is_long(steps.len())
+    }
+
+    /// A period that has ended could lie in many places.
+    fn choices(&self, steps: &Range<usize>) -> f64 {
+        if steps.end < self.counts.len() { (self.counts.len() as f64).ln() } else { 0.0 }
+    }
+
+    /// Returns the requests per step outside and inside of a period.
+    fn means(&self, first: usize, steps: &Range<usize>) -> (f64, f64) {
+        let inside: f64 = self.counts[steps.clone()].iter().sum();
+        let outside = self.counts.iter().sum::<f64>() - inside;
+        (outside / (self.counts.len() - first - steps.len()) as f64, inside / steps.len() as f64)
+    }
+
+    /// Returns the log-likelihood ratio of Poisson's distribution, divided by the dispersion.
+    fn score(&self, first: usize, steps: &Range<usize>) -> f64 {
+        let (outside, inside) = self.means(first, steps);
+        let len = self.counts.len();
+        let mean = self.counts.iter().sum::<f64>() / (len - first) as f64;
+        let (within, without) = (steps.len() as f64, (len - first - steps.len()) as f64);
+        let ratio = within * surprise(inside, mean) + without * surprise(outside, mean);
+        // Single steps show bursts, and groups of steps show waves.
+        let dispersion = [1, 8].map(|width| {
+            let stretches =
+                [(first..steps.start, outside), (steps.clone(), inside), (steps.end..len, outside)];
+            let (mut squares, mut parts) = (0.0, 0.0);
+            for (stretch, mean) in stretches.into_iter().filter(|(_, mean)| *mean > 0.0) {
+                for part in self.counts[stretch].chunks(width) {
+                    let expected = mean * part.len() as f64;
+                    squares += (part.iter().sum::<f64>() - expected).powi(2) / expected;
+                    parts += 1.0;
+                }
+            }
+            squares / f64::max(parts - 1.0, 1.0)
+        });
+        ratio / dispersion[0].max(dispersion[1]).max(1.0) - self.choices(steps)
+    }
+
+    /// Returns whether calls that the service used to answer are still made.
+    fn is_called(&self, visits: &Visits<'_>, period: &Period) -> bool {
+        let forest = visits.forest;
+        let own = visits.all.iter().filter(|visit| visits.service(visit) == self.service);
+        let clients = own.filter_map(|visit| Some(forest.nodes[visit.client?].operation));
+        let clients: HashSet<usize> = clients.collect();
+        // Without client spans, a call that is not made looks like one that is not recorded.
+        clients.is_empty()
+            || forest.nodes.iter().zip(&visits.roles).any(|(node, role)| {
+                *role == Role::Unanswered
+                    && clients.contains(&node.operation)
+                    && period.contains(node.start() - self.step_seconds)
+            })
+    }
+
+    /// Returns the requests of a rise and the others, or else the last requests before a fall.
+    fn examples(
+        &self,
+        visits: &Visits<'_>,
+        period: &Period,
+        is_rise: bool,
+    ) -> (Vec<usize>, Vec<usize>) {
+        let start = |node: usize| visits.forest.nodes[node].start();
+        let own = visits.all.iter().filter(|visit| visits.service(visit) == self.service);
+        let own = own.map(|visit| visit.node).filter(|&node| visits.uses[node] == Use::All);
+        if is_rise {
+            return own.partition(|&node| period.contains(start(node)));
+        }
+        let before = own.rev().filter(|&node| start(node) < period.start);
+        (before.take(EXAMPLES_MAX).collect(), Vec::new())
+    }
+}

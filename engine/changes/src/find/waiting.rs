@@ -1,0 +1,67 @@
+//! Messages wait longer between their producer's span and their consumer's.
+
+use super::{Detail, Finding, hits_per_second, named, origin};
+use crate::{
+    rise::{self, Rise, Size},
+    sample::Sample,
+    statistics::{heaviest, median, usual},
+    text::{duration, operation_condition, percent},
+    visits::{Series, Visits},
+};
+
+/// Added to both sides of a ratio of waits. Queues exist to absorb short waits.
+const NOISE_SECONDS: f64 = 0.25;
+
+/// Waits scatter more than durations, so they must grow by this factor.
+const FACTOR_MIN: f64 = 4.0;
+
+/// A late message counts half as much as a failed request.
+const SEVERITY: f64 = 0.5;
+
+pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) -> Vec<Finding> {
+    let nodes = &visits.forest.nodes;
+    let messages = series.traces.iter().filter_map(|trace| {
+        trace.iter().find_map(|visit| visit.message.map(|(_, wait)| (visit.node, wait)))
+    });
+    let mut messages: Vec<(usize, f64)> = messages.collect();
+    messages.sort_by_key(|&(node, _)| nodes[node].row.start_unix_nano);
+    let (consumers, waits): (Vec<usize>, Vec<f64>) = messages.into_iter().unzip();
+    let usual = usual(&waits) + NOISE_SECONDS;
+    let sizes: Vec<Size> = (consumers.iter().zip(&waits))
+        .map(|(&node, wait)| Size {
+            time: nodes[node].start(),
+            ratio: (wait + NOISE_SECONDS) / usual,
+        })
+        .collect();
+
+    let finding = |rise: &Rise| {
+        let hits: Vec<usize> = rise.hits.iter().map(|&at| consumers[at]).collect();
+        let (operation, part) = heaviest(hits.iter().map(|&node| (nodes[node].operation, 1.0)))?;
+        let origin = origin(visits, operation, part);
+        let before = median(rise.outside.iter().map(|&at| waits[at]));
+        let after = median(rise.hits.iter().map(|&at| waits[at]));
+        let (period, share) = (rise.episode.period, rise.episode.inside.share());
+        Some(Finding {
+            summary: format!(
+                "{} of the messages for {} wait {} instead of {}",
+                percent(share),
+                named(&origin),
+                duration(after),
+                duration(before)
+            ),
+            query: format!("{{ {} }}", operation_condition(&origin.service, &origin.operation)),
+            origin,
+            detail: Detail::Waiting,
+            period,
+            score: rise.episode.score,
+            harm: SEVERITY * hits_per_second(visits, sample, &hits, &period),
+            before,
+            after,
+            share,
+            hits,
+            others: rise.others().map(|at| consumers[at]).collect(),
+        })
+    };
+    let rises = rise::rises(&sizes, series.peers, true, |rise| rise.factor >= FACTOR_MIN);
+    rises.iter().filter_map(finding).collect()
+}

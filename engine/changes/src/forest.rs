@@ -1,0 +1,178 @@
+//! Spans as trees. Traces, spans, services and operations are numbered in an order that depends only
+//! on their content.
+
+use std::ops::Range;
+
+use hashbrown::{HashMap, HashSet};
+use skein_traceql::Kind;
+
+use crate::{
+    answers::Operation,
+    source::trace_rank,
+    spans::{Row, SpanId, Spans, TraceId},
+};
+
+pub(crate) struct Forest<'a> {
+    pub(crate) spans: &'a Spans,
+    /// Each span comes right before its descendants.
+    pub(crate) nodes: Vec<Node<'a>>,
+    /// In the order of [`trace_rank`], so that the first traces of any set are a fair sample of it.
+    pub(crate) traces: Vec<Trace>,
+    /// Service and name, in the order of the alphabet.
+    pub(crate) operations: Vec<(&'a str, &'a str)>,
+}
+
+pub(crate) struct Node<'a> {
+    pub(crate) row: &'a Row,
+    pub(crate) trace: usize,
+    pub(crate) operation: usize,
+    /// None for a root, and for a span whose parent is missing.
+    pub(crate) parent: Option<usize>,
+    /// The node after the last descendant.
+    pub(crate) end: usize,
+    /// The span with which the request entered this span's service. It may be the span itself.
+    pub(crate) entry: usize,
+}
+
+pub(crate) struct Trace {
+    pub(crate) id: TraceId,
+    pub(crate) nodes: Range<usize>,
+    pub(crate) start_unix_nano: u64,
+}
+
+impl Node<'_> {
+    /// Unix seconds.
+    pub(crate) fn start(&self) -> f64 {
+        self.row.start_unix_nano as f64 / 1e9
+    }
+
+    pub(crate) fn seconds(&self) -> f64 {
+        self.row.duration_nanos as f64 / 1e9
+    }
+
+    pub(crate) fn end_unix_nano(&self) -> u64 {
+        self.row.start_unix_nano.saturating_add(self.row.duration_nanos)
+    }
+}
+
+impl<'a> Forest<'a> {
+    pub(crate) fn new(spans: &'a Spans) -> Self {
+        let pairs: HashSet<_> = spans.rows.iter().map(|row| (row.service, row.name)).collect();
+        let texts = |&(service, name): &(u32, u32)| (spans.text(service), spans.text(name));
+        let mut pairs: Vec<_> = pairs.into_iter().collect();
+        pairs.sort_unstable_by_key(texts);
+        let numbers: HashMap<(u32, u32), usize> = pairs.iter().copied().zip(0..).collect();
+
+        let mut rows: Vec<(u64, &Row, usize)> = (spans.rows.iter())
+            .map(|row| (trace_rank(&row.trace_id), row, numbers[&(row.service, row.name)]))
+            .collect();
+        rows.sort_unstable_by(|a, b| {
+            let key = |&(_, row, operation): &(u64, &Row, usize)| {
+                let ids = (u128::from_be_bytes(row.trace_id), u64::from_be_bytes(row.span_id));
+                (ids, row.start_unix_nano, row.duration_nanos, operation, row.failed, !row.matched)
+            };
+            a.0.cmp(&b.0).then_with(|| key(a).cmp(&key(b)))
+        });
+        rows.dedup_by_key(|(_, row, _)| (row.trace_id, row.span_id));
+
+        let mut forest = Self {
+            spans,
+            nodes: Vec::with_capacity(rows.len()),
+            traces: Vec::new(),
+            operations: pairs.iter().map(texts).collect(),
+        };
+        for trace in rows.chunk_by(|a, b| a.1.trace_id == b.1.trace_id) {
+            forest.add_trace(trace);
+        }
+        forest
+    }
+
+    /// Adds the spans of a trace, which are in the order of their ids. Spans whose parents form a
+    /// circle are below no root, and are left out.
+    fn add_trace(&mut self, rows: &[(u64, &'a Row, usize)]) {
+        let place = |id: SpanId| rows.binary_search_by_key(&id, |(_, row, _)| row.span_id).ok();
+        let mut family: Vec<(Option<usize>, u64, usize)> = (rows.iter().enumerate())
+            .map(|(at, (_, row, _))| {
+                let parent = place(row.parent_id).filter(|&parent| parent != at);
+                (parent.filter(|_| row.parent_id != [0; 8]), row.start_unix_nano, at)
+            })
+            .collect();
+        family.sort_unstable();
+        let children = |parent: Option<usize>| {
+            let from = family.partition_point(|child| child.0 < parent);
+            let to = family.partition_point(|child| child.0 <= parent);
+            family[from..to].iter().rev().map(|child| child.2)
+        };
+
+        let first = self.nodes.len();
+        let mut stack: Vec<(usize, Option<usize>)> = children(None).map(|at| (at, None)).collect();
+        while let Some((at, parent)) = stack.pop() {
+            let (_, row, operation) = rows[at];
+            let node = self.nodes.len();
+            let local = parent.map(|parent| &self.nodes[parent]).filter(|it| !enters(it.row, row));
+            let entry = local.map_or(node, |parent| parent.entry);
+            let trace = self.traces.len();
+            self.nodes.push(Node { row, trace, operation, parent, end: node + 1, entry });
+            stack.extend(children(Some(at)).map(|child| (child, Some(node))));
+        }
+        let nodes = first..self.nodes.len();
+        for node in nodes.clone().rev() {
+            if let Some(parent) = self.nodes[node].parent {
+                self.nodes[parent].end = self.nodes[parent].end.max(self.nodes[node].end);
+            }
+        }
+        let starts = self.nodes[first..].iter().map(|node| node.row.start_unix_nano);
+        if let Some(start_unix_nano) = starts.min() {
+            self.traces.push(Trace { id: rows[0].1.trace_id, nodes, start_unix_nano });
+        }
+    }
+
+    /// Returns the children of a span, in the order of their starts.
+    pub(crate) fn children(&self, node: usize) -> impl Iterator<Item = usize> {
+        let end = self.nodes[node].end;
+        let within = move |child: usize| (child < end).then_some(child);
+        std::iter::successors(within(node + 1), move |&child| within(self.nodes[child].end))
+    }
+
+    /// Returns an entry and the spans that its service made for this request.
+    pub(crate) fn local(&self, entry: usize) -> impl Iterator<Item = usize> {
+        let end = self.nodes[entry].end;
+        std::iter::successors(Some(entry), move |&node| {
+            let mut next = node + 1;
+            while next < end && self.is_entry(next) {
+                next = self.nodes[next].end;
+            }
+            (next < end).then_some(next)
+        })
+    }
+
+    pub(crate) fn is_entry(&self, node: usize) -> bool {
+        self.nodes[node].entry == node
+    }
+
+    pub(crate) fn service(&self, node: usize) -> &'a str {
+        self.operations[self.nodes[node].operation].0
+    }
+
+    pub(crate) fn operation(&self, operation: usize) -> Operation {
+        let (service, name) = self.operations[operation];
+        Operation { service: service.to_owned(), operation: name.to_owned() }
+    }
+
+    pub(crate) fn find_operation(&self, operation: &Operation) -> Option<usize> {
+        self.operations.binary_search(&(operation.service.as_str(), operation.operation.as_str())).ok()
+    }
+
+    pub(crate) fn find_trace(&self, id: &TraceId) -> Option<&Trace> {
+        let key = |id: &TraceId| (trace_rank(id), *id);
+        let place = self.traces.binary_search_by_key(&key(id), |trace| key(&trace.id)).ok()?;
+        Some(&self.traces[place])
+    }
+}
+
+/// Returns whether a request enters a service with `child`. A service may also call itself.
+fn enters(parent: &Row, child: &Row) -> bool {
+    parent.service != child.service
+        || child.kind == Kind::Consumer
+        || (parent.kind, child.kind) == (Kind::Client, Kind::Server)
+}

@@ -1,0 +1,77 @@
+//! What the name of an attribute means for the ranking of differences.
+
+use skein_traceql::{AttributeScope, FieldRef, Intrinsic};
+
+use crate::spans::Key;
+
+pub(crate) fn field(key: Key<'_>) -> FieldRef {
+    let attribute = |scope, name: &str| FieldRef::Attribute { scope, name: name.to_owned() };
+    match key {
+        Key::Span(name) => attribute(AttributeScope::Span, name),
+        Key::Resource(name) => attribute(AttributeScope::Resource, name),
+        Key::Event(name) => attribute(AttributeScope::Event, name),
+        Key::EventName => FieldRef::Intrinsic(Intrinsic::EventName),
+        Key::StatusMessage => FieldRef::Intrinsic(Intrinsic::StatusMessage),
+    }
+}
+
+/// Returns whether a field of a query reads `field`.
+pub(crate) fn reads(own: &FieldRef, field: &FieldRef) -> bool {
+    match (own, field) {
+        (
+            FieldRef::Attribute { scope: AttributeScope::Any, name: own },
+            FieldRef::Attribute { name, .. },
+        ) => own == name,
+        _ => own == field,
+    }
+}
+
+/// Returns whether an attribute describes how a call went, and not what was asked of whom.
+pub(crate) fn is_outcome(key: Key<'_>) -> bool {
+    match key {
+        Key::Resource(_) => false,
+        Key::EventName | Key::StatusMessage => true,
+        Key::Event(name) => !name.starts_with("feature_flag"),
+        Key::Span(name) => {
+            let has = |wanted: &[&str]| words(name).any(|word| wanted.contains(&word));
+            has(&["error", "exception", "failure", "retry", "retries", "resend", "attempt"])
+                || (has(&["status"]) && has(&["code", "http", "rpc", "grpc", "otel"]))
+                || (has(&["response"]) && has(&["http", "rpc", "grpc", "db"]))
+        }
+    }
+}
+
+/// Returns whether the numbers of an attribute are amounts, so that a range of them has a meaning.
+pub(crate) fn is_amount(field: &FieldRef) -> bool {
+    let labels = ["id", "pid", "port", "code", "offset", "timestamp", "time", "sequence"];
+    !words(name(field)).next_back().is_some_and(|last| labels.contains(&last))
+}
+
+/// Of attributes that say the same, the lowest in this order is shown.
+pub(crate) fn obscurity(field: &FieldRef) -> u8 {
+    let name = name(field);
+    let has = |wanted: &[&str]| words(name).any(|word| wanted.contains(&word));
+    let technical =
+        ["http", "url", "rpc", "db", "messaging", "telemetry", "thread", "code", "user_agent"];
+    match field {
+        FieldRef::Intrinsic(Intrinsic::StatusMessage) => 0,
+        FieldRef::Intrinsic(Intrinsic::Name) => 2,
+        FieldRef::Intrinsic(_) => 4,
+        _ if name == "service.version" || name == "exception.type" => 0,
+        _ if has(&["id", "uid", "pid", "ip", "port", "stacktrace", "escaped"]) => 5,
+        _ if has(&["net", "network", "host", "address", "pod", "container", "process"]) => 4,
+        _ if technical.iter().any(|prefix| name.split('.').next() == Some(prefix)) => 3,
+        _ => 1,
+    }
+}
+
+fn name(field: &FieldRef) -> &str {
+    match field {
+        FieldRef::Attribute { name, .. } => name,
+        FieldRef::Intrinsic(_) => "",
+    }
+}
+
+fn words(name: &str) -> impl DoubleEndedIterator<Item = &str> {
+    name.split(['.', '_', '-'])
+}

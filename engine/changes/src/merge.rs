@@ -1,0 +1,210 @@
+//! Joins the findings of one fault. One finding *explains* another if both are the same change, or
+//! if the other is its consequence. The findings that nothing explains are the faults.
+
+use std::{cmp::Ordering, collections::BTreeSet};
+
+use crate::{
+    find::{Detail, Finding},
+    visits::Visits,
+};
+
+/// The most findings that are compared with each other, those with the most harm.
+const FINDINGS_MAX: usize = 500;
+
+pub(crate) struct Fault {
+    /// The finding that names the origin.
+    pub(crate) finding: Finding,
+    /// The findings that it explains.
+    pub(crate) symptoms: Vec<Finding>,
+}
+
+impl Fault {
+    fn harm(&self) -> f64 {
+        self.symptoms.iter().fold(self.finding.harm, |harm, symptom| harm.max(symptom.harm))
+    }
+
+    /// A fault lasts as long as the same change shows in any series of its service.
+    fn add(&mut self, symptom: Finding) {
+        let (period, other) = (&mut self.finding.period, &symptom.period);
+        if symptom.origin.service == self.finding.origin.service
+            && precedence(&symptom.detail) == precedence(&self.finding.detail)
+            && period.end.is_some_and(|end| other.last - end > (end - period.start) / 2.0)
+        {
+            (period.last, period.end) = (other.last, other.end);
+        }
+        self.symptoms.push(symptom);
+    }
+}
+
+/// Returns the faults, the most important first, and the number of findings that were left out.
+pub(crate) fn faults(mut findings: Vec<Finding>, visits: &Visits<'_>) -> (Vec<Fault>, usize) {
+    findings.sort_by(|a, b| b.harm.total_cmp(&a.harm));
+    let left_out = findings.len().saturating_sub(FINDINGS_MAX);
+    findings.truncate(FINDINGS_MAX);
+    findings.sort_by(|a, b| {
+        precedence(&a.detail).cmp(&precedence(&b.detail)).then(b.score.total_cmp(&a.score))
+    });
+
+    let facts: Vec<Facts<'_>> = findings.iter().map(|it| Facts::new(it, visits)).collect();
+    let mut roots: Vec<usize> = (0..facts.len()).collect();
+    let mut join = |explains: &dyn Fn(usize, usize) -> bool| {
+        for symptom in (0..facts.len()).rev() {
+            let is_cause = |&cause: &usize| roots[cause] != symptom && explains(cause, symptom);
+            if roots[symptom] == symptom
+                && let Some(root) = (0..facts.len()).find(is_cause).map(|cause| roots[cause])
+            {
+                roots.iter_mut().filter(|it| **it == symptom).for_each(|it| *it = root);
+            }
+        }
+    };
+    join(&|first, second| first < second && facts[first].is_same_as(&facts[second]));
+    join(&|cause, symptom| facts[cause].causes(&facts[symptom]));
+
+    let mut faults: Vec<Option<Fault>> = findings.iter().map(|_| None).collect();
+    let mut symptoms = Vec::new();
+    for (at, finding) in findings.into_iter().enumerate() {
+        if roots[at] == at {
+            faults[at] = Some(Fault { finding, symptoms: Vec::new() });
+        } else {
+            symptoms.push((roots[at], finding));
+        }
+    }
+    for (root, symptom) in symptoms {
+        if let Some(fault) = &mut faults[root] {
+            fault.add(symptom);
+        }
+    }
+    let mut faults: Vec<Fault> = faults.into_iter().flatten().collect();
+    faults.sort_by(importance);
+    (faults, left_out)
+}
+
+/// Faults that go on come first.
+fn importance(a: &Fault, b: &Fault) -> Ordering {
+    let has_ended = |fault: &Fault| fault.finding.period.end.is_some();
+    has_ended(a).cmp(&has_ended(b)).then(b.harm().total_cmp(&a.harm()))
+}
+
+/// Of the findings of one fault in one service, the first in this order names the fault.
+fn precedence(detail: &Detail) -> u8 {
+    match detail {
+        Detail::Silence { .. } => 0,
+        Detail::Errors => 1,
+        Detail::RepeatedCalls { .. } => 2,
+        Detail::Latency(_) => 3,
+        Detail::MissingCalls => 4,
+        Detail::Waiting => 5,
+        Detail::Traffic => 6,
+    }
+}
+
+struct Facts<'a> {
+    finding: &'a Finding,
+    service: &'a str,
+    /// The traces that the finding hits, in order.
+    traces: Vec<usize>,
+    /// The services that its service reaches through calls and messages.
+    below: BTreeSet<&'a str>,
+}
+
+impl<'a> Facts<'a> {
+    fn new(finding: &'a Finding, visits: &Visits<'a>) -> Self {
+        let service = finding.origin.service.as_str();
+        let mut traces: Vec<_> =
+            finding.hits.iter().map(|&it| visits.forest.nodes[it].trace).collect();
+        traces.sort_unstable();
+        traces.dedup();
+        let (mut below, mut stack) = (BTreeSet::new(), vec![service]);
+        while let Some(caller) = stack.pop() {
+            let callees = visits.callees.get(caller).into_iter().flatten().copied();
+            stack.extend(callees.filter(|callee| below.insert(*callee)));
+        }
+        Self { finding, service, traces, below }
+    }
+
+    /// Returns whether this finding hits most of the traces that the other hits.
+    fn covers(&self, other: &Self) -> bool {
+        // The first traces are a fair sample.
+        let some = &other.traces[..other.traces.len().min(100)];
+        some.iter().filter(|it| self.traces.binary_search(it).is_ok()).count() * 2 > some.len()
+    }
+
+    /// Returns whether a finding of lower precedence in the same service shows the same fault.
+    fn is_same_as(&self, other: &Self) -> bool {
+        let (one, two) = (self.finding, other.finding);
+        if self.service != other.service {
+            return false;
+        }
+        let together = one.period.begins_with(&two.period);
+        if !one.period.overlaps(&two.period) {
+            // The messages that have piled up are consumed after the fault.
+            let follows = one.period.end.is_some_and(|end| {
+                (end..end + one.period.seconds()).contains(&two.period.earliest.max(end))
+                    && two.period.start >= end
+            });
+            return together || (follows && matches!(two.detail, Detail::Waiting));
+        }
+        if precedence(&one.detail) == precedence(&two.detail) {
+            return together
+                || one.origin == two.origin
+                || self.covers(other)
+                || other.covers(self);
+        }
+        match (&one.detail, &two.detail) {
+            // A queue takes time to fill.
+            (Detail::Latency(_) | Detail::RepeatedCalls { .. }, Detail::Waiting) => {
+                together || one.period.start <= two.period.start
+            }
+            (Detail::RepeatedCalls { .. }, Detail::Latency(_)) => together || self.covers(other),
+            _ => together || (self.covers(other) && other.covers(self)),
+        }
+    }
+
+    /// Returns whether a finding in another service is a consequence of this one.
+    fn causes(&self, other: &Self) -> bool {
+        let (cause, symptom) = (self.finding, other.finding);
+        if self.service == other.service || !cause.period.begins_with(&symptom.period) {
+            return false;
+        }
+        let is_above = self.below.contains(other.service);
+        let is_below = other.below.contains(self.service);
+        match (&cause.detail, &symptom.detail) {
+            // The gap belongs to the callee, unless the caller is the slow one.
+            (Detail::Latency(own), Detail::Latency(delay)) if delay.gap_from.is_some() => {
+                delay.gap_from.as_deref() == Some(self.service)
+                    && (own.delays_callees || (!own.is_in_leaf && own.added >= delay.added))
+            }
+            // A call whose server span is not recorded looks like work of the caller.
+            (Detail::Latency(own), Detail::Latency(delay)) => {
+                own.gap_from.is_some() && delay.is_in_leaf && self.covers(other)
+            }
+            // Callers give up on a slow callee, and not every failed span has a status.
+            (
+                Detail::Latency(_) | Detail::RepeatedCalls { .. } | Detail::Errors,
+                Detail::Errors,
+            ) => is_below && self.covers(other),
+            // The services behind a silent one get no calls.
+            (Detail::Silence { .. }, Detail::Silence { .. } | Detail::Traffic) if is_above => true,
+            (_, Detail::Silence { is_called }) => {
+                let stops_calls =
+                    matches!(cause.detail, Detail::Errors | Detail::MissingCalls | Detail::Traffic);
+                stops_calls && (is_above || is_below) && !is_called
+            }
+            (Detail::Silence { is_called }, _) => is_below && *is_called,
+            (Detail::MissingCalls, Detail::MissingCalls) => {
+                (is_above || is_below) && cause.harm > symptom.harm
+            }
+            (Detail::Traffic, Detail::Traffic) => is_above,
+            (Detail::Traffic | Detail::Waiting, _) => false,
+            (_, Detail::MissingCalls) => is_above || (is_below && self.covers(other)),
+            // A rise may be the cause of a fault below it. A fall is a consequence, also next door:
+            // users who wait send fewer requests of all sorts.
+            (_, Detail::Traffic) => is_above || symptom.after < symptom.before,
+            // Messages wait if the consumer waits for a slow callee, or if more are sent.
+            (_, Detail::Waiting) => {
+                is_below || matches!(cause.detail, Detail::RepeatedCalls { .. }) && is_above
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Finds the periods in which a size is larger than usual: a duration, a wait, a number of calls.
+//!
+//! Means and percentiles miss a change in a small part of the calls. So for each limit of 2, 4, 8, …
+//! times the usual size, the share of the observations above it is scanned.
+
+use std::ops::Range;
+
+use crate::{
+    scan::{self, Cell, Episode, Rule},
+    statistics::{median, quantile},
+};
+
+/// Shorter slowdowns are pauses, such as those of a garbage collector. Services also send their
+/// spans some seconds apart, so that the newest traces are incomplete.
+pub(crate) const SECONDS_MIN: f64 = 15.0;
+
+/// The share above a limit must grow by this factor. A tail that is always there grows less.
+const SHARE_FACTOR: f64 = 4.0;
+
+/// The limits are the powers of two up to this exponent.
+const DOUBLINGS_MAX: i32 = 16;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Size {
+    /// Unix seconds.
+    pub(crate) time: f64,
+    /// The size divided by the usual size.
+    pub(crate) ratio: f64,
+}
+
+pub(crate) struct Rise {
+    pub(crate) episode: Episode,
+    /// The observations of the episode that are above the limit.
+    pub(crate) hits: Vec<usize>,
+    /// The observations outside of all episodes.
+    pub(crate) outside: Vec<usize>,
+    /// The median of the hits, divided by the same percentile outside. It is at least 2.
+    pub(crate) factor: f64,
+}
+
+impl Rise {
+    /// Returns the observations with which the hits are compared.
+    pub(crate) fn others(&self) -> impl Iterator<Item = usize> {
+        let spared = self.episode.cells.clone().filter(|at| self.hits.binary_search(at).is_err());
+        spared.chain(self.outside.iter().copied())
+    }
+}
+
+/// Returns the rises of observations that are in the order of time. Of rises that overlap, it
+/// returns the clearest one that `matters`.
+pub(crate) fn rises(
+    sizes: &[Size],
+    peers: usize,
+    from_start: bool,
+    matters: impl Fn(&Rise) -> bool,
+) -> Vec<Rise> {
+    let rule = Rule { peers, factor: SHARE_FACTOR, seconds_min: SECONDS_MIN, from_start };
+    let mut found = Vec::new();
+    let mut above_last = usize::MAX;
+    for limit in (1..=DOUBLINGS_MAX).map(|doublings| 2_f64.powi(doublings)) {
+        let above = sizes.iter().filter(|size| size.ratio >= limit).count();
+        if (above as f64) < scan::HITS_MIN {
+            break;
+        }
+        if std::mem::replace(&mut above_last, above) == above {
+            continue;
+        }
+        let cells: Vec<_> = sizes.iter().map(|it| Cell::one(it.time, it.ratio >= limit)).collect();
+        let episodes = scan::episodes(&cells, rule);
+        for episode in &episodes {
+            let hits: Vec<_> =
+                episode.cells.clone().filter(|&at| sizes[at].ratio >= limit).collect();
+            let outside = outside(sizes.len(), &episodes);
+            let percentile = 1.0 - episode.inside.share() / 2.0;
+            let factor = median(hits.iter().map(|&at| sizes[at].ratio))
+                / quantile(outside.iter().map(|&at| sizes[at].ratio), percentile).max(1.0);
+            found.push(Rise { episode: episode.clone(), hits, outside, factor });
+        }
+    }
+    found.retain(|rise| rise.factor >= 2.0 && matters(rise));
+    found.sort_by(|a, b| b.episode.score.total_cmp(&a.episode.score));
+    let mut rises: Vec<Rise> = Vec::new();
+    for rise in found {
+        if !rises.iter().any(|other| overlap(&other.episode.cells, &rise.episode.cells)) {
+            rises.push(rise);
+        }
+    }
+    rises
+}
+
+/// Returns the places below `len` that no episode has.
+pub(crate) fn outside(len: usize, episodes: &[Episode]) -> Vec<usize> {
+    (0..len).filter(|at| !episodes.iter().any(|episode| episode.cells.contains(at))).collect()
+}
+
+fn overlap(a: &Range<usize>, b: &Range<usize>) -> bool {
+    a.start < b.end && b.start < a.end
+}

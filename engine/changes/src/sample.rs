@@ -1,0 +1,261 @@
+//! Decides which traces are read. A small window is read whole. Of a large one, thin slices of time
+//! give an overview, and further reads follow up the candidates that the counts show.
+
+use std::ops::Range;
+
+use hashbrown::{HashMap, HashSet};
+use skein_base::{error::Result, time::Window};
+
+use crate::{
+    answers::Operation,
+    counts::{Candidate, Counts},
+    forest::Trace,
+    source::{Selection, Source, mix, trace_rank},
+    spans::{Spans, TraceId},
+    text::operation_condition,
+};
+
+/// The slices of the overview.
+const SLICES: usize = 240;
+
+/// The slices of a candidate.
+const CANDIDATE_SLICES: usize = 80;
+
+/// A slice, however thin, costs a row group. Up to this number of spans, many slices share one.
+/// Above it, a read has a fifth of the slices.
+const SPANS_MANY: u64 = 4_000_000;
+
+/// The most reads for candidates. Each aims at a sixteenth of the spans that may be read.
+const CANDIDATE_READS_MAX: usize = 6;
+
+/// A candidate needs no read of its own if this many of its hits have been read.
+const HITS_ENOUGH: usize = 30;
+
+/// The most traces that are read because links lead to them.
+const LINKED_MAX: usize = 500;
+
+/// How often the counts are read again for the part of the window that has spans.
+const ZOOMS_MAX: usize = 3;
+
+pub(crate) struct Sample {
+    pub(crate) spans: Spans,
+    pub(crate) spans_in_window: u64,
+    /// The part of the traces that the overview has. It is 1 if the window was read whole.
+    pub(crate) share: f64,
+    /// The Unix seconds that the overview covers.
+    pub(crate) times: Range<f64>,
+    pub(crate) counts: Counts,
+    pub(crate) candidates: Vec<Candidate>,
+    /// The traces of the overview start in these Unix nanoseconds.
+    slices: Vec<Range<u64>>,
+    /// The traces that were read after the overview, and the slow candidate that they are for.
+    added: HashMap<TraceId, Option<usize>>,
+}
+
+/// Why a trace was read.
+pub(crate) enum Purpose<'a> {
+    /// Only its time has selected it.
+    Overview,
+    /// It has a span of this operation.
+    Candidate(&'a Operation),
+    /// It has failed, or a link leads to it.
+    Example,
+}
+
+impl Sample {
+    pub(crate) async fn read(
+        source: &dyn Source,
+        window: Window,
+        spans_max: usize,
+    ) -> Result<Self> {
+        let (counts, times) = zoom(source, window, spans_max).await?;
+        let total = counts.spans();
+        let mut sample = Self {
+            spans: Spans::default(),
+            spans_in_window: total as u64,
+            share: 1.0,
+            times,
+            counts,
+            candidates: Vec::new(),
+            slices: Vec::new(),
+            added: HashMap::new(),
+        };
+        if total == 0.0 {
+            return Ok(sample);
+        }
+        let selection = if total <= spans_max as f64 {
+            let all = window.start_unix_nano()..window.end_unix_nano() + 1;
+            sample.slices.push(all.clone());
+            Selection::Window(all)
+        } else {
+            sample.share = spans_max as f64 / 2.0 / total;
+            sample.slices = slices(&sample.times, sample.affordable(SLICES), sample.share);
+            Selection::Slices(sample.slices.clone())
+        };
+        sample.spans = source.traces(&selection, spans_max).await?;
+        if sample.spans.is_thinned() {
+            sample.share = sample.share.min(sample.spans.len().max(1) as f64 / (total + 1.0));
+        }
+
+        let mut known: HashSet<TraceId> = sample.spans.rows.iter().map(|it| it.trace_id).collect();
+        if sample.share < 1.0 {
+            sample.candidates = sample.counts.candidates();
+            sample.follow_candidates(source, &mut known, spans_max / 16).await?;
+        } else {
+            let starts = sample.spans.rows.iter().map(|row| row.start_unix_nano);
+            sample.spans_in_window =
+                starts.filter(|it| sample.slices[0].contains(it)).count() as u64;
+        }
+        sample.follow_links(source, &mut known, window, spans_max / 4).await?;
+        Ok(sample)
+    }
+
+    fn affordable(&self, slices: usize) -> usize {
+        if self.spans_in_window > SPANS_MANY { slices / 5 } else { slices }
+    }
+
+    /// Returns a number of equal steps of `times` of which the overview has the same part each.
+    pub(crate) fn even_steps(&self) -> usize {
+        self.affordable(SLICES).min(SLICES / 2)
+    }
+
+    pub(crate) fn purpose(&self, trace: &Trace) -> Purpose<'_> {
+        let slice = self.slices.partition_point(|slice| slice.end <= trace.start_unix_nano);
+        let is_in_slice =
+            self.slices.get(slice).is_some_and(|it| it.start <= trace.start_unix_nano);
+        match self.added.get(&trace.id) {
+            Some(&Some(candidate)) => Purpose::Candidate(&self.candidates[candidate].operation),
+            None if is_in_slice => Purpose::Overview,
+            _ => Purpose::Example,
+        }
+    }
+
+    async fn follow_candidates(
+        &mut self,
+        source: &dyn Source,
+        known: &mut HashSet<TraceId>,
+        spans_each: usize,
+    ) -> Result<()> {
+        let spans_per_trace = self.spans.len().max(1) as f64 / known.len().max(1) as f64;
+        let traces = spans_each as f64 / spans_per_trace;
+        let mut reads = 0;
+        for at in 0..self.candidates.len() {
+            let candidate = &self.candidates[at];
+            if reads == CANDIDATE_READS_MAX || self.has_enough_of(candidate) {
+                continue;
+            }
+            reads += 1;
+            let purpose = candidate.slow_nanos.map(|_| at);
+            let spans = source.traces(&self.aim_at(candidate, traces), 2 * spans_each).await?;
+            self.add(&spans, known, purpose);
+        }
+        Ok(())
+    }
+
+    fn has_enough_of(&self, candidate: &Candidate) -> bool {
+        let service = self.spans.find_text(&candidate.operation.service);
+        let name = self.spans.find_text(&candidate.operation.operation);
+        let is_any_name = candidate.operation.operation.is_empty();
+        let hits = self.spans.rows.iter().filter(|row| {
+            Some(row.service) == service
+                && (is_any_name || Some(row.name) == name)
+                && candidate.slow_nanos.map_or(row.failed, |nanos| row.duration_nanos > nanos)
+                && candidate.episode.period.contains(row.start_unix_nano as f64 / 1e9)
+        });
+        let traces: HashSet<_> = hits.map(|row| row.trace_id).collect();
+        traces.len() >= HITS_ENOUGH
+    }
+
+    /// The counts have the figures of errors, so failed traces are enough to find their origin. Own
+    /// times are in no count, so a slow operation is sampled fairly, in its period and outside.
+    fn aim_at(&self, candidate: &Candidate, traces: f64) -> Selection {
+        let Candidate { operation, episode, .. } = candidate;
+        let condition = operation_condition(&operation.service, &operation.operation);
+        let within = |time: f64| time.clamp(self.times.start, self.times.end);
+        let inside = within(episode.period.earliest)..within(episode.period.last);
+        let count = self.affordable(CANDIDATE_SLICES);
+        if candidate.slow_nanos.is_none() {
+            let slices = slices(&inside, count, traces / episode.inside.hits);
+            return Selection::Matches {
+                filter: format!("{{ {condition} && status = error }}"),
+                slices,
+            };
+        }
+        let (before, after) = (self.times.start..inside.start, inside.end..self.times.end);
+        let slices =
+            [(before, 3), (inside, 4), (after, 1)].into_iter().flat_map(|(times, eighths)| {
+                let share =
+                    traces * eighths as f64 / 8.0 / self.counts.between(operation, &times).max(1.0);
+                slices(&times, count * eighths / 8, share)
+            });
+        Selection::Matches { filter: format!("{{ {condition} }}"), slices: slices.collect() }
+    }
+
+    async fn follow_links(
+        &mut self,
+        source: &dyn Source,
+        known: &mut HashSet<TraceId>,
+        window: Window,
+        spans_max: usize,
+    ) -> Result<()> {
+        // One link of a span is enough, so that a batch does not use up the read.
+        let links = self.spans.rows.iter().filter_map(|row| self.spans.links_of(row).iter().min());
+        let mut ids: Vec<_> = links.map(|link| link.0).filter(|id| !known.contains(id)).collect();
+        ids.sort_unstable_by_key(|id| (trace_rank(id), *id));
+        ids.dedup();
+        ids.truncate(LINKED_MAX);
+        ids.sort_unstable();
+        if !ids.is_empty() {
+            // A message may have been sent before the window.
+            let (start, end) = (window.start_unix_nano(), window.end_unix_nano());
+            let within = start.saturating_sub(end.saturating_sub(start))..end + 1;
+            let spans = source.traces(&Selection::Ids { ids, within }, spans_max).await?;
+            self.add(&spans, known, None);
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, spans: &Spans, known: &mut HashSet<TraceId>, candidate: Option<usize>) {
+        self.spans.append(spans, |id| !known.contains(id));
+        for row in &spans.rows {
+            if known.insert(row.trace_id) {
+                self.added.insert(row.trace_id, candidate);
+            }
+        }
+    }
+}
+
+/// Returns the counts, and the Unix seconds of the window that have spans. If these are a small part
+/// of the window, it counts them again in finer steps.
+async fn zoom(
+    source: &dyn Source,
+    mut window: Window,
+    spans_max: usize,
+) -> Result<(Counts, Range<f64>)> {
+    let mut zooms = 0;
+    loop {
+        let counts = Counts::read(source, window).await?;
+        let (filled, steps) = (counts.filled(), counts.steps);
+        let start = steps.time(filled.start).max(f64::from(window.start_seconds));
+        let end = steps.time(filled.end).min(f64::from(window.end_seconds)).max(start);
+        let is_coarse = steps.step_seconds > 60 && filled.len() <= steps.len / 4;
+        if !is_coarse || zooms == ZOOMS_MAX || counts.spans() <= spans_max as f64 {
+            return Ok((counts, start..end));
+        }
+        window = Window { start_seconds: start as u32, end_seconds: end as u32 };
+        zooms += 1;
+    }
+}
+
+/// Returns `count` slices in Unix nanoseconds that together cover the part `share` of `times`. Each
+/// has another place in its part of the time, so that they do not keep step with a periodic job.
+fn slices(times: &Range<f64>, count: usize, share: f64) -> Vec<Range<u64>> {
+    let (start, end) = ((times.start * 1e9) as u64, (times.end * 1e9) as u64);
+    let spacing = end.saturating_sub(start) / count as u64;
+    if spacing == 0 {
+        return Vec::new();
+    }
+    let width = ((spacing as f64 * share) as u64).clamp(1, spacing);
+    let starts = (0..count as u64).map(|at| start + at * spacing + mix(at) % (spacing - width + 1));
+    starts.map(|start| start..start + width).collect()
+}

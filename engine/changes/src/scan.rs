@@ -1,0 +1,341 @@
+//! Finds the periods in which a share is higher than outside of them: the share of calls that fail,
+//! that are slow, or that lack a step.
+//!
+//! The *score* of a period is the logarithm of a Bayes factor: how much better "the period has a
+//! share of its own" explains the observations than "one share holds throughout". It is divided by
+//! the dispersion, because real calls fail and stall in bursts.
+
+use std::ops::Range;
+
+use crate::statistics::{ln_beta, surprise};
+
+/// The most periods of one series. What happens more often is usual for the series.
+const EPISODES_MAX: usize = 4;
+
+/// Fewer hits are an accident, however unlikely they are.
+pub(crate) const HITS_MIN: f64 = 3.0;
+
+/// Fewer observations outside of a period do not show what is usual.
+const OUTSIDE_MIN: f64 = 5.0;
+
+/// A claim must be this many times likelier than its opposite.
+const ODDS: f64 = 100.0;
+
+/// Two changes that begin within this time begin together. Faults take seconds to spread.
+const TOGETHER_SECONDS: f64 = 15.0;
+
+/// Observations at one time.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Cell {
+    /// Unix seconds.
+    pub(crate) time: f64,
+    pub(crate) tally: Tally,
+}
+
+impl Cell {
+    pub(crate) fn one(time: f64, is_hit: bool) -> Self {
+        Self { time, tally: Tally { hits: f64::from(u8::from(is_hit)), all: 1.0 } }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Tally {
+    pub(crate) hits: f64,
+    pub(crate) all: f64,
+}
+
+impl Tally {
+    pub(crate) fn share(self) -> f64 {
+        if self.all > 0.0 { self.hits / self.all } else { 0.0 }
+    }
+
+    /// The share, but never 0 or 1.
+    fn estimate(self) -> f64 {
+        (self.hits + 0.5) / (self.all + 1.0)
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self { hits: self.hits + other.hits, all: self.all + other.all }
+    }
+
+    fn minus(self, other: Self) -> Self {
+        Self { hits: self.hits - other.hits, all: self.all - other.all }
+    }
+
+    /// The log-likelihood if any share is as likely as any other.
+    fn ln_any(self) -> f64 {
+        ln_beta(self.hits + 1.0, self.all - self.hits + 1.0)
+    }
+
+    /// The log-likelihood in a healthy series. Nine in ten such series are taken to have few hits,
+    /// about 2 %. Without this, four stalls in a row would mean nothing in a quiet service.
+    fn ln_healthy(self) -> f64 {
+        let rare = ln_beta(self.hits + 0.5, self.all - self.hits + 25.0) - ln_beta(0.5, 25.0);
+        let (rare, any) = (rare + 0.9_f64.ln(), self.ln_any() + 0.1_f64.ln());
+        rare.max(any) + (-(rare - any).abs()).exp().ln_1p()
+    }
+}
+
+/// Which periods count.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Rule {
+    /// The number of series that are searched in the same way.
+    pub(crate) peers: usize,
+    /// How many times higher the share must be.
+    pub(crate) factor: f64,
+    /// The time over which the hits must spread. It is twice as long for a period that has ended.
+    pub(crate) seconds_min: f64,
+    /// Whether a period may be under way when the series begins.
+    pub(crate) from_start: bool,
+}
+
+/// Returns the least score that counts if `peers` series are searched.
+pub(crate) fn score_min(peers: usize) -> f64 {
+    (ODDS * peers.max(1) as f64).ln()
+}
+
+/// The time of a change, in Unix seconds.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Period {
+    /// The change may have begun as early as this, without showing.
+    pub(crate) earliest: f64,
+    pub(crate) start: f64,
+    /// When it was last seen.
+    pub(crate) last: f64,
+    /// None if it goes on.
+    pub(crate) end: Option<f64>,
+}
+
+impl Period {
+    pub(crate) fn contains(&self, time: f64) -> bool {
+        self.start <= time && self.end.is_none_or(|end| time <= end)
+    }
+
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        let reaches = |a: &Self, b: &Self| a.end.is_none_or(|end| b.earliest <= end);
+        reaches(self, other) && reaches(other, self)
+    }
+
+    pub(crate) fn begins_with(&self, other: &Self) -> bool {
+        self.earliest.max(other.earliest) <= self.start.min(other.start) + TOGETHER_SECONDS
+    }
+
+    pub(crate) fn seconds(&self) -> f64 {
+        (self.last - self.earliest).max(1.0)
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Episode {
+    pub(crate) cells: Range<usize>,
+    pub(crate) period: Period,
+    pub(crate) inside: Tally,
+    /// The observations outside of all episodes.
+    pub(crate) outside: Tally,
+    pub(crate) score: f64,
+}
+
+/// Returns the episodes of cells that are in the order of time.
+pub(crate) fn episodes(cells: &[Cell], rule: Rule) -> Vec<Episode> {
+    if cells.iter().map(|cell| cell.tally.hits).sum::<f64>() < HITS_MIN {
+        return Vec::new();
+    }
+    let mut scan = Scan::new(cells, rule);
+    for _ in 0..EPISODES_MAX {
+        let Some(range) = scan.best() else { break };
+        scan.take(range);
+    }
+    if scan.taken.is_empty() {
+        return Vec::new();
+    }
+    let dispersion = scan.dispersion(16).max(scan.dispersion(64));
+    let episodes = scan.taken.iter().map(|range| Episode {
+        cells: range.clone(),
+        period: scan.period(range),
+        inside: scan.tally(range),
+        outside: scan.rest,
+        score: scan.score(range, scan.rest) / dispersion,
+    });
+    episodes.filter(|episode| episode.score >= score_min(rule.peers)).collect()
+}
+
+struct Scan<'a> {
+    cells: &'a [Cell],
+    rule: Rule,
+    /// The sum of the cells before each cell.
+    sums: Vec<Tally>,
+    /// The periods that were found, in order.
+    taken: Vec<Range<usize>>,
+    /// The sum of the other cells.
+    rest: Tally,
+}
+
+impl<'a> Scan<'a> {
+    fn new(cells: &'a [Cell], rule: Rule) -> Self {
+        let mut rest = Tally::default();
+        let mut sums = vec![rest];
+        for cell in cells {
+            rest = rest.plus(cell.tally);
+            sums.push(rest);
+        }
+        Self { cells, rule, sums, taken: Vec::new(), rest }
+    }
+
+    fn tally(&self, range: &Range<usize>) -> Tally {
+        self.sums[range.end].minus(self.sums[range.start])
+    }
+
+    /// Returns the stretches between the periods that were found.
+    fn free(&self) -> impl Iterator<Item = Range<usize>> {
+        let starts = [0].into_iter().chain(self.taken.iter().map(|range| range.end));
+        let ends = self.taken.iter().map(|range| range.start).chain([self.cells.len()]);
+        starts.zip(ends).map(|(start, end)| start..end)
+    }
+
+    /// Returns the best period that is still free. For two given shares, the likeliest period is
+    /// found in one pass. So a few pairs of shares are tried, and then the shares of the best period.
+    fn best(&self) -> Option<Range<usize>> {
+        if self.rest.hits < HITS_MIN {
+            return None;
+        }
+        let overall = self.rest.estimate();
+        let mut best: Option<(f64, Range<usize>)> = None;
+        let mut pairs = vec![(overall / 8.0, overall), (overall / 2.0, (1.0 + overall) / 2.0)];
+        pairs.extend([2.0, 8.0, 32.0].map(|times| (overall / 2.0, overall * times)));
+        for _ in 0..2 {
+            for (low, high) in pairs.drain(..).filter(|&(low, high)| low < high && high < 1.0) {
+                for range in self.likeliest(low, high) {
+                    let range = self.until_recovery(range);
+                    let score = self.score(&range, self.rest.minus(self.tally(&range)));
+                    let to_beat = best.as_ref().map_or(score_min(self.rule.peers), |best| best.0);
+                    if score > to_beat && self.counts(&range) {
+                        best = Some((score, range));
+                    }
+                }
+            }
+            let inside = self.tally(&best.as_ref()?.1);
+            pairs.push((self.rest.minus(inside).estimate(), inside.estimate()));
+        }
+        best.map(|(_, range)| range)
+    }
+
+    /// Returns, for each free stretch, its likeliest period and its likeliest period that lasts to
+    /// the end, if the share is `high` inside and `low` outside (Kadane's algorithm).
+    fn likeliest(&self, low: f64, high: f64) -> Vec<Range<usize>> {
+        let (hit, miss) = ((high / low).ln(), ((1.0 - high) / (1.0 - low)).ln());
+        let mut ranges = Vec::new();
+        for free in self.free() {
+            let (mut sum, mut start, mut best) = (0.0, free.start, (0.0, 0..0));
+            for at in free.clone() {
+                let Tally { hits, all } = self.cells[at].tally;
+                sum += hits * hit + (all - hits) * miss;
+                if sum <= 0.0 {
+                    (sum, start) = (0.0, at + 1);
+                } else if sum > best.0 {
+                    best = (sum, start..at + 1);
+                }
+            }
+            ranges.extend([best.1, start..free.end].into_iter().filter(|range| !range.is_empty()));
+        }
+        ranges
+    }
+
+    /// A fault that hits a part of the calls has pauses. It has ended only if the calls after it
+    /// are clearly better.
+    fn until_recovery(&self, range: Range<usize>) -> Range<usize> {
+        let longer = range.start..self.cells.len();
+        if self.taken.iter().any(|taken| taken.start >= range.end) {
+            return range;
+        }
+        let fit = |range: &Range<usize>| {
+            let inside = self.tally(range);
+            inside.ln_any() + self.rest.minus(inside).ln_healthy()
+        };
+        if fit(&range) - fit(&longer) > ODDS.ln() { range } else { longer }
+    }
+
+    fn score(&self, range: &Range<usize>, outside: Tally) -> f64 {
+        let inside = self.tally(range);
+        let both = inside.plus(outside);
+        let factor = inside.ln_any() + outside.ln_healthy() - both.ln_healthy();
+        if range.end == self.cells.len() {
+            return factor;
+        }
+        // A period that has ended could lie in many places and have many lengths.
+        factor - (both.all / inside.all.max(1.0) * both.all.log2().max(1.0)).ln()
+    }
+
+    fn counts(&self, range: &Range<usize>) -> bool {
+        let inside = self.tally(range);
+        let outside = self.rest.minus(inside);
+        let has_ended = range.end < self.cells.len();
+        let has_before = self.sums[range.start].all >= OUTSIDE_MIN;
+        inside.hits >= HITS_MIN
+            && outside.all >= OUTSIDE_MIN
+            && inside.share() >= self.rule.factor * outside.share()
+            && (has_before || (self.rule.from_start && has_ended && inside.all <= outside.all))
+            && self.spread(range) >= self.rule.seconds_min * if has_ended { 2.0 } else { 1.0 }
+    }
+
+    /// Returns the seconds over which the hits spread. The first and the last twentieth are left
+    /// out, since a stray hit next to a burst makes no long period.
+    fn spread(&self, range: &Range<usize>) -> f64 {
+        let hits = self.tally(range).hits;
+        let stray = (hits / 20.0).round();
+        self.time_of_hit(range, hits - stray) - self.time_of_hit(range, stray + 1.0)
+    }
+
+    /// Returns the time of a period's `nth` hit, counted from 1.
+    fn time_of_hit(&self, range: &Range<usize>, nth: f64) -> f64 {
+        let hits = self.sums[range.start].hits + nth;
+        self.cells[self.sums.partition_point(|sum| sum.hits < hits) - 1].time
+    }
+
+    /// Notes a period. A fault that grows or fades is found in pieces, which are joined here.
+    fn take(&mut self, range: Range<usize>) {
+        let mut ranges = std::mem::take(&mut self.taken);
+        ranges.push(range);
+        ranges.sort_by_key(|range| range.start);
+        for range in ranges {
+            let joins = self.taken.last().is_some_and(|last| {
+                let share = self.tally(last).share().min(self.tally(&range).share());
+                self.tally(&(last.end..range.start)).all * share < ODDS.ln()
+            });
+            match self.taken.last_mut() {
+                Some(last) if joins => last.end = range.end,
+                _ => self.taken.push(range),
+            }
+        }
+        self.rest = self.free().fold(Tally::default(), |sum, free| sum.plus(self.tally(&free)));
+    }
+
+    /// Returns how many times more the hits scatter over `parts` equal parts of the time than
+    /// independent calls would: the deviance per degree of freedom, but at least 1.
+    fn dispersion(&self, parts: usize) -> f64 {
+        let first = self.cells[0].time;
+        let width = ((self.cells[self.cells.len() - 1].time - first) / parts as f64).max(1e-3);
+        let part = |cell: &Cell| ((cell.time - first) / width) as usize;
+        let inside = self.taken.iter().map(|range| (range.clone(), self.tally(range)));
+        let (mut deviance, mut count) = (0.0, 0_usize);
+        for (range, whole) in inside.chain(self.free().map(|range| (range, self.rest))) {
+            let share = whole.share();
+            for cells in self.cells[range].chunk_by(|a, b| part(a) == part(b)) {
+                let Tally { hits, all } =
+                    cells.iter().fold(Tally::default(), |sum, cell| sum.plus(cell.tally));
+                deviance += surprise(hits, all * share) + surprise(all - hits, all * (1.0 - share));
+                count += 1;
+            }
+        }
+        (2.0 * deviance / count.saturating_sub(self.taken.len() + 1).max(1) as f64).max(1.0)
+    }
+
+    fn period(&self, range: &Range<usize>) -> Period {
+        let hits = self.tally(range).hits;
+        let (start, last) = (self.time_of_hit(range, 1.0), self.time_of_hit(range, hits));
+        let before = self.cells[range.start.saturating_sub(1)].time;
+        // Three times the mean distance between hits passes without one in 5 % of the cases.
+        let earliest = before.min(start - 3.0 * (last - start) / hits);
+        let end = (range.end < self.cells.len()).then_some(last);
+        Period { earliest, start, last, end }
+    }
+}

@@ -1,0 +1,94 @@
+//! The two reads through which the analysis gets its data.
+
+use std::ops::Range;
+
+use async_trait::async_trait;
+use skein_base::error::Result;
+
+use crate::spans::{Spans, TraceId};
+
+/// The spans of one tenant. Both reads must give the same answer for the same stored spans.
+#[async_trait]
+pub trait Source: Send + Sync {
+    /// Counts the spans that start in each step. Series without spans may be missing, and series
+    /// with equal labels are added up.
+    async fn counts(&self, steps: Steps) -> Result<Vec<CountSeries>>;
+
+    /// Reads whole traces, in any order. If they have more than `spans_max` spans, it keeps the
+    /// traces with the lowest [`trace_rank`], and calls [`Spans::set_thinned`].
+    async fn traces(&self, selection: &Selection, spans_max: usize) -> Result<Spans>;
+}
+
+/// Equal steps of time. Step `i` begins at `start_seconds + i * step_seconds`, and ends before the
+/// next one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Steps {
+    /// Unix seconds; a multiple of `step_seconds`.
+    pub start_seconds: u32,
+    /// A multiple of 60, so that rollups have the answer.
+    pub step_seconds: u32,
+    /// The number of steps, at most 121.
+    pub len: usize,
+}
+
+impl Steps {
+    /// Returns the Unix second at which a step begins.
+    pub(crate) fn time(&self, step: usize) -> f64 {
+        f64::from(self.start_seconds) + step as f64 * f64::from(self.step_seconds)
+    }
+}
+
+/// The spans of one operation that have the same outcome and about the same duration.
+#[derive(Debug, Clone, PartialEq)]
+pub struct CountSeries {
+    /// The name of the service.
+    pub service: String,
+    /// The name of the spans.
+    pub name: String,
+    /// Whether their status is `error`.
+    pub failed: bool,
+    /// The upper bound of their durations, a power of two.
+    pub duration_nanos_max: u64,
+    /// The number of spans in each step.
+    pub counts: Vec<u64>,
+}
+
+/// Which traces to read. Times are Unix nanoseconds. Slices are in order and do not overlap.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Selection {
+    /// The traces that have a span which starts in this time. Their other spans may be missing.
+    Window(Range<u64>),
+    /// The traces whose earliest span starts in one of these slices.
+    Slices(Vec<Range<u64>>),
+    /// The traces in which a span that matches `filter` starts in one of the slices.
+    Matches {
+        /// TraceQL: one filter `{ … }` over `resource.service.name`, `name` and `status`.
+        filter: String,
+        /// The slices.
+        slices: Vec<Range<u64>>,
+    },
+    /// The traces with these ids, of which there are at most 500.
+    Ids {
+        /// The ids, in order.
+        ids: Vec<TraceId>,
+        /// Traces outside of this time need not be found.
+        within: Range<u64>,
+    },
+}
+
+/// Returns the place of a trace in an order that looks random. Samplers have used the bits of the
+/// id already, so the bits are mixed.
+#[inline]
+pub fn trace_rank(id: &TraceId) -> u64 {
+    let id = u128::from_be_bytes(*id);
+    mix(mix((id >> 64) as u64) ^ id as u64)
+}
+
+/// The last step of the generator SplitMix64.
+#[inline]
+pub(crate) fn mix(bits: u64) -> u64 {
+    let bits = bits.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ (bits >> 31)
+}

@@ -1,0 +1,292 @@
+//! The table of spans that a [`Source`](crate::Source) fills. Each text is stored once.
+
+use std::{ops::Range, sync::Arc};
+
+use hashbrown::HashMap;
+use skein_traceql::Kind;
+
+/// The id of a trace.
+pub type TraceId = [u8; 16];
+
+/// The id of a span.
+pub type SpanId = [u8; 8];
+
+/// Longer texts, such as stack traces and prompts, are compared by their beginning.
+pub const TEXT_BYTES_MAX: usize = 256;
+
+/// A span, as it is given to [`Spans::push`].
+#[derive(Debug, Clone, Copy)]
+pub struct Span<'a> {
+    /// The id of its trace.
+    pub trace_id: TraceId,
+    /// Its own id.
+    pub span_id: SpanId,
+    /// The id of its parent; all zeros for a root.
+    pub parent_id: SpanId,
+    /// `resource.service.name`.
+    pub service: &'a str,
+    /// Its name.
+    pub name: &'a str,
+    /// Its kind.
+    pub kind: Kind,
+    /// Whether its status is `error`.
+    pub failed: bool,
+    /// Its start.
+    pub start_unix_nano: u64,
+    /// Its duration.
+    pub duration_nanos: u64,
+    /// The attributes of the span, its resource and its events, in any order.
+    pub attributes: &'a [AttributeId],
+    /// The spans to which it links.
+    pub links: &'a [(TraceId, SpanId)],
+    /// Whether the query of [`differences`](crate::differences) selects this very span.
+    pub matched: bool,
+}
+
+/// The name of an attribute.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Key<'a> {
+    /// An attribute of the span.
+    Span(&'a str),
+    /// An attribute of its resource.
+    Resource(&'a str),
+    /// An attribute of one of its events.
+    Event(&'a str),
+    /// The name of one of its events.
+    EventName,
+    /// The message of its status, unless that is empty.
+    StatusMessage,
+}
+
+/// The value of an attribute. Arrays, maps and bytes are not compared.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Value<'a> {
+    /// A text.
+    Text(&'a str),
+    /// A whole number.
+    Int(i64),
+    /// A number with a fraction.
+    Float(f64),
+    /// True or false.
+    Bool(bool),
+}
+
+/// A key with a value. It is valid only for the [`Spans`] that made it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct AttributeId(pub(crate) u32);
+
+/// Spans of whole traces, in any order. A span that is pushed twice counts once.
+#[derive(Debug, Default)]
+pub struct Spans {
+    pub(crate) rows: Vec<Row>,
+    texts: Numbered<Arc<str>>,
+    attributes: Numbered<(StoredKey, StoredValue)>,
+    attribute_lists: Vec<AttributeId>,
+    link_lists: Vec<(TraceId, SpanId)>,
+    text_bytes: usize,
+    thinned: bool,
+}
+
+/// A stored span. Texts are numbers for [`Spans::text`].
+#[derive(Debug, Clone)]
+pub(crate) struct Row {
+    pub(crate) trace_id: TraceId,
+    pub(crate) span_id: SpanId,
+    pub(crate) parent_id: SpanId,
+    pub(crate) service: u32,
+    pub(crate) name: u32,
+    pub(crate) kind: Kind,
+    pub(crate) failed: bool,
+    pub(crate) matched: bool,
+    pub(crate) start_unix_nano: u64,
+    pub(crate) duration_nanos: u64,
+    attributes: Range<usize>,
+    links: Range<usize>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum StoredKey {
+    Span(u32),
+    Resource(u32),
+    Event(u32),
+    EventName,
+    StatusMessage,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum StoredValue {
+    Text(u32),
+    Int(i64),
+    FloatBits(u64),
+    Bool(bool),
+}
+
+/// Gives each distinct item a number.
+#[derive(Debug)]
+struct Numbered<T> {
+    items: Vec<T>,
+    numbers: HashMap<T, u32>,
+}
+
+impl<T> Default for Numbered<T> {
+    fn default() -> Self {
+        Self { items: Vec::new(), numbers: HashMap::new() }
+    }
+}
+
+impl<T: Clone + Eq + std::hash::Hash> Numbered<T> {
+    fn number(&mut self, item: T) -> u32 {
+        *self.numbers.entry(item).or_insert_with_key(|item| {
+            self.items.push(item.clone());
+            self.items.len() as u32 - 1
+        })
+    }
+}
+
+impl Spans {
+    /// Returns the id of an attribute. Ids of a resource can be kept for all of its spans.
+    pub fn attribute(&mut self, key: Key<'_>, value: Value<'_>) -> AttributeId {
+        let key = match key {
+            Key::Span(name) => StoredKey::Span(self.number(name)),
+            Key::Resource(name) => StoredKey::Resource(self.number(name)),
+            Key::Event(name) => StoredKey::Event(self.number(name)),
+            Key::EventName => StoredKey::EventName,
+            Key::StatusMessage => StoredKey::StatusMessage,
+        };
+        let value = match value {
+            Value::Text(text) => {
+                StoredValue::Text(self.number(&text[..text.ceil_char_boundary(TEXT_BYTES_MAX)]))
+            }
+            Value::Int(number) => StoredValue::Int(number),
+            Value::Float(number) => StoredValue::FloatBits(number.to_bits()),
+            Value::Bool(truth) => StoredValue::Bool(truth),
+        };
+        AttributeId(self.attributes.number((key, value)))
+    }
+
+    /// Adds a span.
+    pub fn push(&mut self, span: Span<'_>) {
+        let (attributes, links) = (self.attribute_lists.len(), self.link_lists.len());
+        self.attribute_lists.extend_from_slice(span.attributes);
+        self.link_lists.extend_from_slice(span.links);
+        let (service, name) = (self.number(span.service), self.number(span.name));
+        self.rows.push(Row {
+            trace_id: span.trace_id,
+            span_id: span.span_id,
+            parent_id: span.parent_id,
+            service,
+            name,
+            kind: span.kind,
+            failed: span.failed,
+            matched: span.matched,
+            start_unix_nano: span.start_unix_nano,
+            duration_nanos: span.duration_nanos,
+            attributes: attributes..self.attribute_lists.len(),
+            links: links..self.link_lists.len(),
+        });
+    }
+
+    /// Notes that these are only some of the traces that were asked for.
+    pub fn set_thinned(&mut self) {
+        self.thinned = true;
+    }
+
+    /// Returns whether these are only some of the traces that were asked for.
+    pub fn is_thinned(&self) -> bool {
+        self.thinned
+    }
+
+    /// Returns the number of spans.
+    pub fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Returns about how many bytes of memory the table holds.
+    pub fn bytes(&self) -> usize {
+        // A numbered item is in a list and in a hash table, and both have spare room.
+        let numbered = 128 * (self.texts.items.len() + self.attributes.items.len());
+        self.rows.capacity() * size_of::<Row>()
+            + self.attribute_lists.capacity() * size_of::<AttributeId>()
+            + self.link_lists.capacity() * size_of::<(TraceId, SpanId)>()
+            + self.text_bytes
+            + numbered
+    }
+
+    /// Returns whether there is no span.
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// Adds the spans of `other` whose trace passes `keep`.
+    pub(crate) fn append(&mut self, other: &Self, keep: impl Fn(&TraceId) -> bool) {
+        let mut known = vec![None; other.attributes.items.len()];
+        let mut attributes = Vec::new();
+        for row in other.rows.iter().filter(|row| keep(&row.trace_id)) {
+            attributes.clear();
+            for &id in other.attributes_of(row) {
+                let here = || self.attribute(other.key(id), other.value(id));
+                attributes.push(*known[id.0 as usize].get_or_insert_with(here));
+            }
+            self.push(Span {
+                trace_id: row.trace_id,
+                span_id: row.span_id,
+                parent_id: row.parent_id,
+                service: other.text(row.service),
+                name: other.text(row.name),
+                kind: row.kind,
+                failed: row.failed,
+                start_unix_nano: row.start_unix_nano,
+                duration_nanos: row.duration_nanos,
+                attributes: &attributes,
+                links: other.links_of(row),
+                matched: row.matched,
+            });
+        }
+    }
+
+    pub(crate) fn text(&self, number: u32) -> &str {
+        &self.texts.items[number as usize]
+    }
+
+    pub(crate) fn find_text(&self, text: &str) -> Option<u32> {
+        self.texts.numbers.get(text).copied()
+    }
+
+    pub(crate) fn attributes_of(&self, row: &Row) -> &[AttributeId] {
+        &self.attribute_lists[row.attributes.clone()]
+    }
+
+    pub(crate) fn links_of(&self, row: &Row) -> &[(TraceId, SpanId)] {
+        &self.link_lists[row.links.clone()]
+    }
+
+    pub(crate) fn stored_key(&self, id: AttributeId) -> StoredKey {
+        self.attributes.items[id.0 as usize].0
+    }
+
+    pub(crate) fn key(&self, id: AttributeId) -> Key<'_> {
+        match self.stored_key(id) {
+            StoredKey::Span(name) => Key::Span(self.text(name)),
+            StoredKey::Resource(name) => Key::Resource(self.text(name)),
+            StoredKey::Event(name) => Key::Event(self.text(name)),
+            StoredKey::EventName => Key::EventName,
+            StoredKey::StatusMessage => Key::StatusMessage,
+        }
+    }
+
+    pub(crate) fn value(&self, id: AttributeId) -> Value<'_> {
+        match self.attributes.items[id.0 as usize].1 {
+            StoredValue::Text(text) => Value::Text(self.text(text)),
+            StoredValue::Int(number) => Value::Int(number),
+            StoredValue::FloatBits(bits) => Value::Float(f64::from_bits(bits)),
+            StoredValue::Bool(truth) => Value::Bool(truth),
+        }
+    }
+
+    fn number(&mut self, text: &str) -> u32 {
+        self.find_text(text).unwrap_or_else(|| {
+            self.text_bytes += text.len();
+            self.texts.number(text.into())
+        })
+    }
+}

@@ -1,0 +1,114 @@
+//! Volumes, windows and traces at the limits.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use skein_changes::{IncidentKind, Kind, SPANS_MAX};
+
+use super::{
+    store::{Store, Stored, describe},
+    system::{Fault, Plan, START, generate},
+};
+
+/// A root span of its own trace, `second` after the start.
+fn span(service: &'static str, second: f64, failed: bool) -> Stored {
+    Stored {
+        id: [1; 8],
+        parent: [0; 8],
+        service,
+        name: "work",
+        kind: Kind::Server,
+        failed,
+        start: u64::from(START) * 1_000_000_000 + (second * 1e9) as u64,
+        nanos: 10_000_000,
+        attributes: Vec::new(),
+        links: Vec::new(),
+    }
+}
+
+fn store(spans: impl Iterator<Item = Stored>) -> Store {
+    let traces = (1_u128..).zip(spans).map(|(id, span)| (id.to_be_bytes(), vec![span]));
+    Store { traces: traces.collect(), ..Store::default() }
+}
+
+#[test]
+fn a_window_without_spans_has_no_incident() {
+    let store = store([span("a", 100.0, true)].into_iter());
+    for window in [0..0, START..START, START + 100..START + 100, START..START + 3600] {
+        assert_eq!(store.changes(window, SPANS_MAX).incidents, []);
+    }
+}
+
+#[test]
+fn a_short_fault_in_a_long_window_is_found_within_the_bound_of_reading() {
+    for (fault, kind) in
+        [(Fault::Errors(0.5), IncidentKind::Errors), (Fault::Slow, IncidentKind::Latency)]
+    {
+        let during = 10_000.0..10_300.0;
+        let plan = Plan { seed: 3, seconds: 21_600, requests: 30_000, fault: Some(fault), during };
+        let (store, origin) = generate(&plan);
+        let spans_max = store.len() / 25;
+        let changes = store.changes(START..START + plan.seconds, spans_max);
+        let all = describe(&changes);
+        assert!(store.spans_read.load(Relaxed) <= spans_max);
+        let [incident] = &changes.incidents[..] else { panic!("{fault:?}:\n{all}") };
+        assert_eq!((incident.origin.service.as_str(), incident.kind), (origin, kind), "{all}");
+        assert!(incident.start.abs_diff(START + 10_000) <= 120, "{all}");
+        assert!(incident.end.is_some_and(|end| end.abs_diff(START + 10_300) <= 120), "{all}");
+    }
+}
+
+#[test]
+fn errors_that_are_too_rare_for_a_sample_are_found_in_the_counts() {
+    let store =
+        store((0..60_000).map(|at| span("a", f64::from(at) / 20.0, at > 40_000 && at % 199 == 0)));
+    let changes = store.changes(START..START + 3000, 1000);
+    let [incident] = &changes.incidents[..] else { panic!("{}", describe(&changes)) };
+    assert_eq!((incident.id.as_str(), incident.end), ("errors:a:work", None));
+    assert!((0.004..0.006).contains(&incident.after) && !incident.traces.is_empty());
+}
+
+#[test]
+fn a_fault_that_returns_is_two_incidents() {
+    let fails = |second: u32| (600..700).contains(&second) || second >= 1900;
+    let store = store((0..2000).map(|second| span("a", f64::from(second), fails(second))));
+    let changes = store.changes(START..START + 2000, SPANS_MAX);
+    let found: Vec<_> =
+        changes.incidents.iter().map(|it| (it.id.clone(), it.start - START)).collect();
+    let earlier = format!("errors:a:work:{}", START + 600);
+    assert_eq!(found, [("errors:a:work".to_owned(), 1900), (earlier, 600)]);
+}
+
+#[test]
+fn a_service_is_silent_only_after_its_spans_could_have_arrived() {
+    for (last, expected) in [(575, &[][..]), (500, &["traffic:b:"])] {
+        let spans =
+            (0..600).map(|second| ("a", second)).chain((0..last).map(|second| ("b", second)));
+        let store = store(spans.map(|(service, second)| span(service, f64::from(second), false)));
+        let changes = store.changes(START..START + 3600, SPANS_MAX);
+        assert_eq!(changes.incidents.iter().map(|it| &it.id).collect::<Vec<_>>(), expected);
+        assert!(changes.incidents.iter().all(|it| it.after == 0.0 && it.end.is_none()));
+    }
+}
+
+#[test]
+fn incidents_beyond_the_limit_are_counted() {
+    let services = (0..25).map(|at| &*format!("service-{at}").leak());
+    let spans = services
+        .flat_map(|it| (0..100).map(move |second| span(it, f64::from(second), second > 60)));
+    let changes = store(spans).changes(START..START + 100, SPANS_MAX);
+    assert_eq!((changes.incidents.len(), changes.omitted), (20, 5));
+}
+
+#[test]
+fn deep_circular_and_endless_traces_do_no_harm() {
+    let linked = |id: u64, parent: u64| Stored {
+        id: id.to_be_bytes(),
+        parent: parent.to_be_bytes(),
+        nanos: 1 << 62,
+        ..span(["a", "b"][id as usize / 1000 % 2], 1.0, true)
+    };
+    let deep = (1..50_000).map(|id| linked(id, id - 1)).collect();
+    let circle = vec![linked(1, 2), linked(2, 1), linked(3, 3)];
+    let store = Store { traces: vec![([1; 16], deep), ([2; 16], circle)], ..Store::default() };
+    assert_eq!(store.changes(START..START + 60, SPANS_MAX).incidents, []);
+}

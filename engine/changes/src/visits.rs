@@ -1,0 +1,358 @@
+//! Charges time and errors to services. A *visit* is the work of one service for one call: the span
+//! with which the call enters, and the service's spans below it.
+//!
+//! - A span is charged its *own time*, in which none of its children runs.
+//! - The own time of a client span is the *gap* to its server span. It is charged to the callee.
+//! - An error is charged to the failed span that has no failed child. If that is a client span, the
+//!   callee is charged: it has refused the call, or has not answered.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hashbrown::{HashMap, HashSet};
+use skein_traceql::Kind;
+
+use crate::{
+    forest::Forest,
+    sample::{Purpose, Sample},
+    statistics::{earliest, heaviest, usual},
+};
+
+/// A thing holds "as a rule" if it holds in this part of the cases.
+const AS_A_RULE: f64 = 0.9;
+
+pub(crate) struct Visits<'a> {
+    pub(crate) forest: &'a Forest<'a>,
+    /// The visits that are a fair sample of their operation, in the order of time.
+    pub(crate) all: Vec<Visit>,
+    /// Per span: its part in a call to another service.
+    pub(crate) roles: Vec<Role>,
+    /// Per span: its own time.
+    pub(crate) times: Vec<Time>,
+    /// Per span: whether an error begins here.
+    pub(crate) origins: Vec<bool>,
+    /// Per span: how far statistics may use it.
+    pub(crate) uses: Vec<Use>,
+    /// The services that each service calls or sends messages to.
+    pub(crate) callees: BTreeMap<&'a str, BTreeSet<&'a str>>,
+    /// Per client span without a server span: the operation that it calls as a rule.
+    usual_callees: HashMap<usize, usize>,
+}
+
+pub(crate) struct Visit {
+    /// The entry. If the callee sent no span for a failed call, the caller's client span.
+    pub(crate) node: usize,
+    pub(crate) operation: usize,
+    /// The caller's client span.
+    pub(crate) client: Option<usize>,
+    /// The span in which an error of this visit begins.
+    pub(crate) failure: Option<usize>,
+    /// The producer's span, and the seconds for which its message waited.
+    pub(crate) message: Option<(usize, f64)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// Work of the span's own service, or a call to something that sends no spans.
+    Work,
+    /// A client span with its server span.
+    Client,
+    /// A client span that has a server span as a rule, but not here.
+    Unanswered,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Use {
+    /// Its trace was picked for its outcome, or lies outside of the window.
+    Example,
+    /// It is a fair sample of its operation, but the operation is sampled more often than others.
+    Operation,
+    /// It is a fair sample of all spans.
+    All,
+}
+
+/// Seconds, and the seconds that the same steps usually take.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Time {
+    pub(crate) actual: f64,
+    pub(crate) usual: f64,
+}
+
+impl std::ops::AddAssign for Time {
+    fn add_assign(&mut self, other: Self) {
+        self.actual += other.actual;
+        self.usual += other.usual;
+    }
+}
+
+impl Time {
+    pub(crate) fn added(self) -> f64 {
+        (self.actual - self.usual).max(0.0)
+    }
+}
+
+impl<'a> Visits<'a> {
+    pub(crate) fn new(forest: &'a Forest<'a>, sample: &Sample) -> Self {
+        let nodes = &forest.nodes;
+        let mut visits = Self {
+            forest,
+            all: Vec::new(),
+            roles: (0..nodes.len()).map(|node| role(forest, node)).collect(),
+            times: vec![Time::default(); nodes.len()],
+            origins: Vec::new(),
+            uses: uses(forest, sample),
+            callees: BTreeMap::new(),
+            usual_callees: HashMap::new(),
+        };
+        let mut by_time: Vec<usize> = (0..nodes.len()).collect();
+        by_time.sort_by_cached_key(|&node| nodes[node].row.start_unix_nano);
+        visits.find_unanswered(&by_time);
+        visits.measure(&by_time);
+        visits.origins = visits.find_origins();
+
+        let ends = LinkEnds::new(forest);
+        for node in by_time {
+            let Some(mut visit) = visits.visit(node) else { continue };
+            visit.message = ends.message(node);
+            let caller = visit.message.map(|(producer, _)| producer);
+            if let Some(caller) = caller.or(visit.client).or(nodes[node].parent) {
+                let callee = forest.operations[visit.operation].0;
+                visits.callees.entry(forest.service(caller)).or_default().insert(callee);
+            }
+            if visits.uses[node] > Use::Example {
+                visits.all.push(visit);
+            }
+        }
+        visits
+    }
+
+    /// Returns the visit that begins with a span, if one does. Its message is not looked up.
+    fn visit(&self, node: usize) -> Option<Visit> {
+        let forest = self.forest;
+        if let Some(&operation) = self.usual_callees.get(&node).filter(|_| self.origins[node]) {
+            let (client, failure) = (Some(node), Some(node));
+            return Some(Visit { node, operation, client, failure, message: None });
+        }
+        if !forest.is_entry(node) {
+            return None;
+        }
+        let client = forest.nodes[node].parent.filter(|&it| self.roles[it] == Role::Client);
+        let mut own = forest.local(node).filter(|&span| self.callee(span).is_none());
+        let failure =
+            own.find(|&span| self.origins[span]).or(client.filter(|&span| self.origins[span]));
+        let operation = forest.nodes[node].operation;
+        Some(Visit { node, operation, client, failure, message: None })
+    }
+
+    /// Returns the operation of another service that a client span calls.
+    pub(crate) fn callee(&self, node: usize) -> Option<usize> {
+        match self.roles[node] {
+            Role::Work => None,
+            Role::Client => Some(self.forest.nodes[node + 1].operation),
+            Role::Unanswered => self.usual_callees.get(&node).copied(),
+        }
+    }
+
+    /// Client spans often have names like `GET`. The name of the parent tells them apart.
+    fn place(&self, node: usize) -> (Option<usize>, usize) {
+        let nodes = &self.forest.nodes;
+        (nodes[node].parent.map(|parent| nodes[parent].operation), nodes[node].operation)
+    }
+
+    fn find_unanswered(&mut self, by_time: &[usize]) {
+        let forest = self.forest;
+        let mut places: HashMap<_, Vec<usize>> = HashMap::new();
+        for &node in by_time.iter().filter(|&&node| may_be_client(forest, node)) {
+            places.entry(self.place(node)).or_default().push(node);
+        }
+        for spans in places.values() {
+            let mut succeeded = spans.clone();
+            succeeded.retain(|&node| !forest.nodes[node].row.failed);
+            let are_answered = |spans: &[usize]| {
+                let answered = spans.iter().filter(|&&node| self.roles[node] == Role::Client);
+                !spans.is_empty() && answered.count() as f64 >= AS_A_RULE * spans.len() as f64
+            };
+            if !are_answered(&succeeded) && !are_answered(earliest(&succeeded)) {
+                continue;
+            }
+            let callees = || spans.iter().filter_map(|&node| self.callee(node));
+            let service = heaviest(callees().map(|callee| (forest.operations[callee].0, 1.0)));
+            let callee = heaviest(callees().map(|callee| (callee, 1.0)))
+                .filter(|_| service.is_some_and(|(_, share)| share >= AS_A_RULE));
+            for &node in spans.iter().filter(|&&node| forest.nodes[node].end == node + 1) {
+                self.roles[node] = Role::Unanswered;
+                self.usual_callees.extend(callee.map(|(callee, _)| (node, callee)));
+            }
+        }
+    }
+
+    fn measure(&mut self, by_time: &[usize]) {
+        let mut steps: HashMap<_, (Vec<usize>, Vec<f64>)> = HashMap::new();
+        for &node in by_time {
+            // The time of an unanswered call includes the callee's work, so it fits no usual time.
+            if self.roles[node] == Role::Unanswered || self.uses[node] == Use::Example {
+                continue;
+            }
+            let (nodes, seconds) = steps.entry((self.place(node), self.callee(node))).or_default();
+            nodes.push(node);
+            seconds.push(self.own_seconds(node));
+        }
+        for (nodes, seconds) in steps.values() {
+            let usual = usual(seconds);
+            for (&node, &actual) in nodes.iter().zip(seconds) {
+                self.times[node] = Time { actual, usual };
+            }
+        }
+    }
+
+    fn own_seconds(&self, node: usize) -> f64 {
+        let nodes = &self.forest.nodes;
+        let span = &nodes[node];
+        if self.roles[node] == Role::Client && nodes[node + 1].end == span.end {
+            // Durations are right even if the clocks of the two machines disagree.
+            return (span.seconds() - nodes[node + 1].seconds()).max(0.0);
+        }
+        let (mut own, mut covered_to) = (span.row.duration_nanos, span.row.start_unix_nano);
+        for child in self.forest.children(node).map(|child| &nodes[child]) {
+            let end = child.end_unix_nano().min(span.end_unix_nano());
+            own -= end.saturating_sub(covered_to.max(child.row.start_unix_nano));
+            covered_to = covered_to.max(end);
+        }
+        own as f64 / 1e9
+    }
+
+    fn find_origins(&self) -> Vec<bool> {
+        let nodes = &self.forest.nodes;
+        // Some steps fail as a habit, such as look-ups in a cache. They explain no other failure.
+        let mut balance = vec![0_i64; self.forest.operations.len()];
+        for (node, span) in nodes.iter().enumerate() {
+            let is_tolerated = span.parent.is_some_and(|parent| !nodes[parent].row.failed);
+            if is_tolerated && !self.forest.is_entry(node) && self.uses[node] > Use::Example {
+                balance[span.operation] += if span.row.failed { 1 } else { -9 };
+            }
+        }
+        let is_habit = |node: usize| balance[nodes[node].operation] > 0;
+
+        let mut has_cause = vec![false; nodes.len()];
+        for (node, span) in nodes.iter().enumerate().rev() {
+            // A failure counts through spans without a status: not every library sets one.
+            if let Some(parent) = span.parent {
+                has_cause[parent] |= has_cause[node] || (span.row.failed && !is_habit(node));
+            }
+        }
+        let is_origin = |node: usize| nodes[node].row.failed && !has_cause[node] && !is_habit(node);
+        (0..nodes.len()).map(is_origin).collect()
+    }
+
+    pub(crate) fn service(&self, visit: &Visit) -> &'a str {
+        self.forest.operations[visit.operation].0
+    }
+
+    /// Returns the series in which changes are looked for: the visits of each operation, and those
+    /// of each service with several operations. Rare operations show a change only together.
+    pub(crate) fn series(&self) -> Vec<Series<'_>> {
+        let mut operations: BTreeMap<usize, Vec<&Visit>> = BTreeMap::new();
+        let mut services: BTreeMap<&str, Vec<&Visit>> = BTreeMap::new();
+        for visit in &self.all {
+            operations.entry(visit.operation).or_default().push(visit);
+            if self.uses[visit.node] == Use::All {
+                services.entry(self.service(visit)).or_default().push(visit);
+            }
+        }
+        let mut series = Vec::new();
+        let (service_count, operation_count) = (services.len(), operations.len());
+        for visits in services.into_values() {
+            operations.retain(|&operation, own| {
+                operation != visits[0].operation || own.len() != visits.len()
+            });
+            series.push(self.by_trace(visits, service_count));
+        }
+        series.extend(operations.into_values().map(|it| self.by_trace(it, operation_count)));
+        series
+    }
+
+    fn by_trace<'v>(&self, visits: Vec<&'v Visit>, peers: usize) -> Series<'v> {
+        let mut places = HashMap::new();
+        let mut traces: Vec<Vec<&Visit>> = Vec::new();
+        for visit in visits {
+            let place = *places.entry(self.forest.nodes[visit.node].trace).or_insert(traces.len());
+            traces.resize_with(traces.len().max(place + 1), Vec::new);
+            traces[place].push(visit);
+        }
+        Series { traces, peers }
+    }
+}
+
+/// Visits in the order of time. Those of one trace share their fate, so they are one observation.
+pub(crate) struct Series<'v> {
+    pub(crate) traces: Vec<Vec<&'v Visit>>,
+    /// The number of series of this sort. Each is one more chance of a false alarm.
+    pub(crate) peers: usize,
+}
+
+/// Spans without a kind count too, unless a request enters the service with them.
+fn may_be_client(forest: &Forest<'_>, node: usize) -> bool {
+    matches!(forest.nodes[node].row.kind, Kind::Client | Kind::Unspecified)
+        && !forest.is_entry(node)
+}
+
+fn role(forest: &Forest<'_>, node: usize) -> Role {
+    let is_server =
+        |child: usize| forest.is_entry(child) && forest.nodes[child].row.kind != Kind::Consumer;
+    let has_children = forest.nodes[node].end > node + 1;
+    if may_be_client(forest, node) && has_children && forest.children(node).all(is_server) {
+        Role::Client
+    } else {
+        Role::Work
+    }
+}
+
+fn uses(forest: &Forest<'_>, sample: &Sample) -> Vec<Use> {
+    let mut uses = vec![Use::Example; forest.nodes.len()];
+    for trace in &forest.traces {
+        match sample.purpose(trace) {
+            Purpose::Example => {}
+            Purpose::Overview => uses[trace.nodes.clone()].fill(Use::All),
+            Purpose::Candidate(operation) => {
+                let operation = forest.find_operation(operation);
+                for node in &forest.nodes[trace.nodes.clone()] {
+                    if Some(node.operation) == operation && uses[node.entry] == Use::Example {
+                        uses[node.entry..forest.nodes[node.entry].end].fill(Use::Operation);
+                    }
+                }
+            }
+        }
+    }
+    uses
+}
+
+/// The spans to which links lead.
+struct LinkEnds<'a> {
+    forest: &'a Forest<'a>,
+    nodes: HashMap<(crate::TraceId, crate::SpanId), usize>,
+}
+
+impl<'a> LinkEnds<'a> {
+    fn new(forest: &'a Forest<'a>) -> Self {
+        let links = forest.nodes.iter().flat_map(|node| forest.spans.links_of(node.row));
+        let linked: HashSet<_> = links.map(|(trace, _)| trace).collect();
+        let nodes = (linked.into_iter().filter_map(|id| forest.find_trace(id)))
+            .flat_map(|trace| trace.nodes.clone())
+            .map(|node| ((forest.nodes[node].row.trace_id, forest.nodes[node].row.span_id), node))
+            .collect();
+        Self { forest, nodes }
+    }
+
+    /// Returns the producer of the oldest message that an entry consumes, and the wait.
+    fn message(&self, entry: usize) -> Option<(usize, f64)> {
+        let nodes = &self.forest.nodes;
+        let consumer = &nodes[entry];
+        let parent = consumer.parent.filter(|&parent| {
+            consumer.row.kind == Kind::Consumer || nodes[parent].row.kind == Kind::Producer
+        });
+        let linked = self.forest.spans.links_of(consumer.row).iter();
+        let producer = (linked.filter_map(|link| self.nodes.get(link).copied()).chain(parent))
+            .min_by_key(|&producer| (nodes[producer].end_unix_nano(), producer))?;
+        let wait = consumer.row.start_unix_nano.saturating_sub(nodes[producer].end_unix_nano());
+        Some((producer, wait as f64 / 1e9))
+    }
+}
