@@ -69,10 +69,15 @@ fn an_empty_answer_suggests_a_correction() {
             "{ span.http.status_code = \"200\" }",
             "span.http.status_code is not text: write 200 without quotes",
         ),
-        ("{ name = \"pay\" && duration > 1s }", "no span has duration > 1s"),
+        (
+            "{ name = \"pay\" && duration > 1s }",
+            "no span has duration > 1s\nskein: without duration > 1s there are matches",
+        ),
         (
             "{ name = \"pay\" && span.http.status_code = 200 }",
-            "each condition finds spans, but nothing meets all of them",
+            "each condition finds spans, but nothing meets all of them\n\
+             skein: without name = \"pay\" there are matches\n\
+             skein: without span.http.status_code = 200 there are matches",
         ),
         ("{ name = \"pay\" } | count() > 1", "spans match, but no trace has count() > 1"),
         ("{ kind = server } | rate()", ""),
@@ -104,13 +109,10 @@ fn an_empty_answer_suggests_a_correction() {
     assert_eq!(stderr(&output), "skein: no span has kind = server: all have internal\n");
 
     let older = "skein: the newest match is older:";
-    let search = shop.run(&["query", "{ name = \"pay\" }", "--start", "1h"]);
-    assert_eq!(stderr(&search), format!("{older} --start '2023-11-14 22:13:20' finds it\n"));
-    let metric = shop.run(&["query", "{ name = \"pay\" } | rate()"]);
-    assert_eq!(
-        stderr(&metric),
-        format!("{older} --start '2023-11-14 21:14:00' --end '2023-11-14 22:14:00' finds it\n")
-    );
+    let older =
+        format!("{older} --start '2023-11-14 21:14:00' --end '2023-11-14 22:14:00' finds it\n");
+    assert_eq!(stderr(&shop.run(&["query", "{ name = \"pay\" }", "--start", "1h"])), older);
+    assert_eq!(stderr(&shop.run(&["query", "{ name = \"pay\" } | rate()"])), older);
     // The advised command works.
     let advised = ["--start", "2023-11-14 21:14:00", "--end", "2023-11-14 22:14:00"];
     let output = shop.run(&[&["query", "{ name = \"pay\" } | rate()"][..], &advised].concat());

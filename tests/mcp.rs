@@ -117,7 +117,11 @@ fn failed(told: &Value, at: usize, parts: &[&str]) {
     parts.iter().for_each(|part| assert!(text.contains(part), "`{part}` is not in `{text}`"));
 }
 
-const TOOLS: [(&str, &[&str], &[&str]); 9] = [
+const TOOLS: [(&str, &[&str], &[&str]); 13] = [
+    ("get-changes", &[], &["end", "service", "start"]),
+    ("rank-differences", &["query"], &["against", "end", "start"]),
+    ("explain-trace", &["trace_id"], &[]),
+    ("sql-query", &["query"], &[]),
     ("traceql-search", &["query"], &["end", "start"]),
     ("traceql-metrics-instant", &["query"], &["end", "start"]),
     ("traceql-metrics-range", &["query"], &["end", "start"]),

@@ -133,6 +133,22 @@ fn three_questions_lead_to_the_cause() {
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
         assert!(found.contains("ts-"), "{command} finds nothing:\n{found}");
     }
+
+    let url = demo.url();
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let text = |request: reqwest::RequestBuilder| {
+        harness::wait(async { request.send().await.unwrap().text().await.unwrap() })
+    };
+    let call =
+        r#"{"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": "get-changes"}}"#;
+    let mcp = client.post(format!("{url}/api/mcp")).header("Content-Type", "application/json");
+    let changes = text(mcp.body(call));
+    assert!(changes.contains("ts-travel"), "{changes}");
+    harness::until("an alert of the demo's rule", PATIENCE, || {
+        let alerts = text(client.get(format!("{url}/prometheus/api/v1/alerts")));
+        alerts.contains("\"firing\"")
+            && alerts.contains("8 requests have failed in ts-travel2-service")
+    });
     demo.stop();
 }
 

@@ -30,6 +30,7 @@ fn an_empty_server_suggests_the_next_step() {
         ["query", "{ status = error }"],
         ["query", "{ } | rate()"],
         ["query", "{ } | compare({ status = error })"],
+        ["changes", "--start=1d"],
         ["sql", "SELECT * FROM spans"],
         ["trace", "5b142b6ba55cfcb1e9c9ae5a238bdf24"],
     ] {

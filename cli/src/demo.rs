@@ -2,7 +2,6 @@
 //! questions that lead to what is wrong with it.
 
 use std::{
-    env,
     fmt::Write,
     fs,
     path::{Path, PathBuf},
@@ -29,6 +28,7 @@ use super::{
     otlp::{self, Compression, Payload, Protocol, Renewal, Sender},
     output,
     query::Question,
+    shell::{self, program},
     table::{self, Screen},
     trace,
 };
@@ -65,6 +65,10 @@ const PAGE_QUESTIONS: [(&str, &str); 3] = [
     ("Which requests are slow?", "{ name =~ \"/api/.*\" && duration > 500ms }"),
     ("What does a slow search for tickets wait for?", SLOW_SEARCHES),
 ];
+
+/// A rule that fires for the shop, and its file in the demo's folder.
+const RULES: &str = include_str!("demo-data/rules.yaml");
+const RULES_FILE: &str = "rules/shop.yaml";
 
 /// The most rows of each answer, and the most lines of the trace.
 const ROWS_MAX: u32 = 5;
@@ -155,6 +159,10 @@ fn settings(arguments: &Arguments) -> Result<Loaded> {
     settings.compactor.compaction.block_retention = Duration::ZERO;
     // Recorded traces that are loaded later may cover months.
     settings.query_frontend.metrics.max_duration = Duration::ZERO;
+    settings.query_frontend.mcp_server.enabled = true;
+    settings.ruler.directory = write_rules(dir)?;
+    // The shop's failures are of its last minute. With the usual offset the alert would come late.
+    settings.ruler.query_offset = Duration::ZERO;
     settings.ui.questions = PAGE_QUESTIONS
         .map(|(text, query)| skein_ui::Question { text: text.into(), query: query.into() })
         .to_vec();
@@ -165,6 +173,19 @@ fn settings(arguments: &Arguments) -> Result<Loaded> {
     };
     let receivers = ReceiverSettings { otlp, ..ReceiverSettings::default() };
     Ok(Loaded { settings, receivers, tenant_file: None, warnings: Vec::new() })
+}
+
+/// Writes the rules into a folder below `dir`, and returns this folder. Rules of an earlier start
+/// stay, since people may have edited them.
+fn write_rules(dir: &Path) -> Result<PathBuf> {
+    let file = dir.join(RULES_FILE);
+    let folder = file.parent().unwrap_or(dir).to_owned();
+    if !file.exists() {
+        fs::create_dir_all(&folder).and_then(|()| fs::write(&file, RULES)).map_err(|error| {
+            Error::unavailable(format!("writing {}", file.display())).with_source(error)
+        })?;
+    }
+    Ok(folder)
 }
 
 async fn show(arguments: Arguments, addresses: Addresses, stop: StopHandle) -> Result<ExitCode> {
@@ -189,7 +210,10 @@ async fn show(arguments: Arguments, addresses: Addresses, stop: StopHandle) -> R
     for command in commands(&url, addresses.http.port(), window) {
         let _ = writeln!(text, "  {command}");
     }
-    let _ = writeln!(text, "\nGrafana: add a data source of type Tempo with the URL {url}");
+    let rules = arguments.dir.join(RULES_FILE);
+    let _ = writeln!(text, "\nAlerts: {url}/ui/rules shows the rule in {}", rules.display());
+    let _ = writeln!(text, "Grafana: add a data source of type Tempo with the URL {url}");
+    let _ = writeln!(text, "Language models: add a server of MCP with the address {url}/api/mcp");
     if let (Some(http), Some(grpc)) = (addresses.otlp_http, addresses.otlp_grpc) {
         let _ = writeln!(
             text,
@@ -248,7 +272,7 @@ fn server(url: &str, port: u16) -> String {
 
 /// Returns the arguments that name the server and the time of the recording.
 fn place(url: &str, port: u16, start: u64, end: u64) -> String {
-    let window = format!("--start '{}' --end '{}'", table::seconds(start), table::seconds(end));
+    let window = shell::window(start / 1_000_000_000, end / 1_000_000_000);
     format!("{window}{}", server(url, port))
 }
 
@@ -257,9 +281,10 @@ fn commands(url: &str, port: u16, (start, end): (u64, u64)) -> Vec<String> {
     let (program, server) = (program(), server(url, port));
     let place = place(url, port, start, end);
     vec![
+        format!("{program} changes {place}"),
         format!("{program} query '{{ duration > 1s }}'{server}"),
         format!("{program} query '{{ }} | rate() by (resource.service.name)' {place}"),
-        format!("{program} query '{{ }} | compare({{ status = error }})' {place}"),
+        format!("{program} query '{FAILURES}' --why {place}"),
         format!(
             "{program} sql 'SELECT service, spans, errors FROM services ORDER BY errors DESC'{server}"
         ),
@@ -301,36 +326,6 @@ fn sample_end(dir: &Path) -> Result<u64> {
         Error::unavailable(format!("writing {}", path.display())).with_source(error)
     })?;
     Ok(end)
-}
-
-/// Returns how to call this program from the current folder, quoted for the shell.
-fn program() -> String {
-    let Ok(program) = env::current_exe() else { return "skein".to_owned() };
-    let path = env::var_os("PATH").unwrap_or_default();
-    shortest_call(&program, &env::current_dir().unwrap_or_default(), env::split_paths(&path))
-}
-
-/// Returns the name of `program` if the shell finds it by name. Otherwise returns its path,
-/// relative if the program lies below `here`.
-fn shortest_call(
-    program: &Path,
-    here: &Path,
-    mut search_path: impl Iterator<Item = PathBuf>,
-) -> String {
-    let name = Path::new(program.file_name().unwrap_or_default());
-    let is_found = search_path
-        .find_map(|dir| dir.join(name).canonicalize().ok())
-        .is_some_and(|found| found == program);
-    let path = match program.strip_prefix(here) {
-        _ if is_found => name.to_owned(),
-        // The shell would search for a name without a slash in `PATH`.
-        Ok(below) if below == name => Path::new(".").join(below),
-        Ok(below) => below.to_owned(),
-        Err(_) => program.to_owned(),
-    };
-    let path = path.display().to_string();
-    let is_plain = |c: char| c.is_alphanumeric() || "/._-+@%,:=".contains(c);
-    if path.chars().all(is_plain) { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
 
 /// Sends `samples`, each moved in time so that its last span ends at `end_unix_nano`.
@@ -451,28 +446,5 @@ mod tests {
         assert_eq!(sample_end(dir.path()).unwrap(), end);
         fs::write(dir.path().join(SAMPLE_END), "").unwrap();
         assert!(sample_end(dir.path()).unwrap() > end, "a torn file is written again");
-    }
-
-    #[test]
-    fn the_program_is_called_in_the_shortest_way_that_works() {
-        let dir = tempfile::tempdir().unwrap();
-        let dir = dir.path().canonicalize().unwrap();
-        let program = dir.join("it's built/skein");
-        fs::create_dir(program.parent().unwrap()).unwrap();
-        fs::write(&program, "").unwrap();
-        let call = |here: &Path, search_path: &[&Path]| {
-            shortest_call(&program, here, search_path.iter().map(|dir| dir.to_path_buf()))
-        };
-        let own = program.parent().unwrap();
-        assert_eq!(call(own, &[&dir, own]), "skein");
-        assert_eq!(call(own, &[]), "./skein");
-        assert_eq!(call(&dir, &[]), r"'it'\''s built/skein'");
-        assert_eq!(
-            call(Path::new("/elsewhere"), &[]),
-            format!(r"'{}/it'\''s built/skein'", dir.display())
-        );
-        // Another program with the same name comes first in `PATH`.
-        fs::write(dir.join("skein"), "").unwrap();
-        assert_eq!(call(own, &[&dir, own]), "./skein");
     }
 }

@@ -32,7 +32,7 @@ pub fn client(url: &str, access: &Access) -> Result<reqwest::Client> {
 
 /// Returns `url` with a scheme. An address without one may lack the port too: `localhost` is
 /// `http://localhost:3200`.
-fn with_scheme(url: &str) -> String {
+pub(crate) fn with_scheme(url: &str) -> String {
     if url.contains("://") {
         return url.to_owned();
     }

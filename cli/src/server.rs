@@ -8,7 +8,11 @@ use skein_base::{
     error::{Error, Result},
 };
 
-use super::{access::AccessArguments, http::Api};
+use super::{
+    access::{AccessArguments, without_password},
+    http::{Api, with_scheme},
+    shell,
+};
 
 const URL_DEFAULT: &str = "http://127.0.0.1:3200";
 /// Names the server if no argument does. The Python package reads the same variables.
@@ -30,6 +34,15 @@ pub struct ServerArguments {
 }
 
 impl ServerArguments {
+    /// Returns the options by which a further command asks the same server, each after a blank.
+    /// They are printed, so credentials are not among them.
+    pub fn for_shell(&self) -> String {
+        let url = self.url.as_deref().map(|url| without_password(&with_scheme(url)));
+        let options = [("url", url), ("tenant", self.tenant.clone())].into_iter();
+        let given = options.filter_map(|(name, value)| Some((name, value?)));
+        given.map(|(name, value)| format!(" --{name} {}", shell::word(&value))).collect()
+    }
+
     /// Returns the query API. Errors: `Invalid` for what is no address, and for credentials and
     /// certificates that cannot be used.
     pub fn api(self) -> Result<Api> {
@@ -97,6 +110,35 @@ impl WindowArguments {
             )));
         }
         Ok((start, end))
+    }
+}
+
+/// A window in Unix seconds that is an hour long unless it is given a start.
+#[derive(Debug, Clone, Copy)]
+pub struct Hour {
+    start: u64,
+    end: u64,
+}
+
+impl Hour {
+    /// Completes the result of [`WindowArguments::times`].
+    pub fn of((start, end): (Option<u64>, Option<u64>)) -> Self {
+        const SECOND_NANOS: u64 = 1_000_000_000;
+        // Round both up, so that `--start 1d` is not longer than a limit of a day.
+        let end = end.unwrap_or_else(|| SystemClock.now_unix_nano()).div_ceil(SECOND_NANOS);
+        let start = start.map_or(end.saturating_sub(3600), |start| start.div_ceil(SECOND_NANOS));
+        // The API takes 0 for a missing time.
+        Self { start: start.min(end.saturating_sub(1)).max(1), end }
+    }
+
+    /// Returns the parameters of a request.
+    pub fn parameters(self) -> Vec<(&'static str, String)> {
+        vec![("start", self.start.to_string()), ("end", self.end.to_string())]
+    }
+
+    /// Returns the two arguments of a table function.
+    pub fn for_sql(self) -> String {
+        format!("{}, {}", self.start, self.end)
     }
 }
 

@@ -61,9 +61,10 @@ pub struct Arguments {
 
 /// How rows are shown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
-enum Format {
+pub(crate) enum Format {
     /// For reading.
     #[default]
+    #[value(alias = "text")]
     Table,
     /// An array of objects.
     Json,
@@ -88,6 +89,26 @@ impl Format {
             Self::Parquet => "application/vnd.apache.parquet",
         }
     }
+
+    /// Refuses a format that is no text, if there is no `file` and standard output is a terminal.
+    pub(crate) fn refuse_terminal(self, file: Option<&Path>) -> Result<()> {
+        match (self, file) {
+            (Self::Arrow, None) => output::refuse_terminal("arrow"),
+            (Self::Parquet, None) => output::refuse_terminal("parquet"),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns `text` as a constant of SQL.
+pub(crate) fn text(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+/// Returns all rows of a statement with a short answer. Errors: those of the server.
+pub(crate) async fn rows(api: &Api, statement: &str, format: Format) -> Result<bytes::Bytes> {
+    let body = json!({ "query": statement });
+    api.post_json("/api/sql", &body, format.content_type()).await?.whole().await
 }
 
 /// The exit code that shells show for a program that was ended by Ctrl-C.
@@ -125,9 +146,7 @@ async fn show(arguments: Arguments, statement: String) -> Result<ExitCode> {
         None => Screen::of_stdout(),
     };
     let format = format_for(arguments.format, arguments.output.as_deref());
-    if let (Format::Arrow | Format::Parquet, None) = (format, &arguments.output) {
-        output::refuse_terminal(if format == Format::Arrow { "arrow" } else { "parquet" })?;
-    }
+    format.refuse_terminal(arguments.output.as_deref())?;
     output::warn_of_file_name::<Format>(arguments.output.as_deref());
     let body = json!({ "query": statement, "parameters": parameters });
     let mut answer = api.post_json("/api/sql", &body, format.content_type()).await?;

@@ -63,7 +63,7 @@ fn pictures_show_the_figures_of_the_recording() {
         *per_step.entry(span.start_time_unix_nano.div_ceil(10 * SECOND)).or_default() += 1;
     }
     let highest_rate = f64::from(per_step.into_values().max().unwrap()) / 10.0;
-    let (failures, others) = (failed().count(), spans().count() - failed().count());
+    let failed_traces = distinct(failed().map(|span| &span.trace_id));
     let size_of_trace = |id: &str| {
         let id = otlp::trace_id(id);
         let own = || recorded.iter().filter(|(_, span)| span.trace_id == id);
@@ -81,14 +81,7 @@ fn pictures_show_the_figures_of_the_recording() {
         ("select", format!("\n{seat_traces} traces with {} matching spans", slow_seats.len())),
         ("series", format!(" of {routes} series")),
         ("chart", format!("highest {highest_rate:.1}/s")),
-        (
-            "comparison",
-            format!(
-                "\n{failures} spans selected, compared with {},{:03} spans",
-                others / 1000,
-                others % 1000
-            ),
-        ),
+        ("comparison", format!("\n{failed_traces} traces selected, compared with ")),
         ("trace", size_of_trace(SLOW_TRACE)),
         ("failure", size_of_trace(FAILED_TRACE)),
         ("sql", format!("\n{slow} rows,")),

@@ -4,17 +4,19 @@
 //! |---|---|
 //! | [`search`] | searches: a row for each matching span |
 //! | [`series`] | metrics queries: a row and a plot for each series |
-//! | [`comparison`] | `compare()`: the attributes that differ most |
+//! | [`ranking`] | `--why` and `compare()`: how the selected traces differ from others |
+//! | [`counts`] | `compare()` for programs: counts of spans |
 //! | [`notes`] | notes on the values of a metrics query |
 //! | [`plot`] | the plots |
-//! | [`absence`] | why an answer is empty |
+//! | [`doubts`] | whether an answer with rows needs advice |
 //! | [`answer`] | reads the JSON of answers |
 
-mod absence;
 mod answer;
-mod comparison;
+mod counts;
+mod doubts;
 mod notes;
 mod plot;
+mod ranking;
 mod search;
 mod series;
 
@@ -27,16 +29,19 @@ use parquet::arrow::ArrowWriter;
 use serde_json::Value;
 use skein_base::{
     clock::{Clock, SystemClock, format_rfc3339, parse_duration},
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     text::printable,
 };
 use skein_engine::sql::formulas::Formulas;
 use skein_traceql::{MetricsExpr, MetricsFunction, Query, QueryBody, TRACE_ID_DIGITS};
 
+use self::ranking::Ranking;
 use super::{
+    advice,
     http::Api,
     output::{self, DataWriter, Output, format_for},
-    server::{ServerArguments, WindowArguments},
+    server::{Hour, ServerArguments, WindowArguments},
+    sql,
     table::Screen,
     trace,
 };
@@ -53,8 +58,8 @@ pub struct Arguments {
     server: ServerArguments,
     #[command(flatten)]
     window: WindowArguments,
-    /// Most traces of a search (default: 20, the newest), or most series in the table of a metric
-    /// (default: 20 in a terminal, all in a pipe).
+    /// Most traces of a search (default: 20, the newest), or most series or differences in a table
+    /// (default: the first ones in a terminal, all in a pipe).
     #[arg(short = 'n', long)]
     limit: Option<u32>,
     /// Most matching spans shown of each trace. Default: 3.
@@ -66,6 +71,13 @@ pub struct Arguments {
     /// One value per series of a metric for exactly the window, such as the number of errors in it.
     #[arg(long, alias = "total", conflicts_with = "step")]
     instant: bool,
+    /// Instead of the matches of a search, show what their traces have in common and how they fail,
+    /// compared with other traces of the same operations. Without --start, of the last hour.
+    #[arg(long, conflicts_with_all = ["instant", "step", "spss", "explain"])]
+    why: bool,
+    /// With --why: a search for the traces to compare with.
+    #[arg(long, requires = "why", value_name = "SEARCH")]
+    against: Option<String>,
     /// How to show the answer. Default: the ending of the file of --output, or else a table. In a
     /// pipe a table has all rows and whole cells.
     #[arg(long, value_enum, ignore_case = true)]
@@ -183,12 +195,28 @@ impl Question {
             }
         };
         notes.extend(notes::of_sample(answer));
-        if has_no_times && self.window.0.is_none() && !self.is_empty(query, answer) {
-            let hour = if self.window.1.is_some() { "hour before --end" } else { "last hour" };
-            notes
-                .push(format!("only the spans of the {hour} count; --start names an earlier time"));
+        if has_no_times && !self.is_empty(query, answer) {
+            notes.extend(self.note_of_hour());
         }
         notes
+    }
+
+    /// Returns the note for an answer that shows no times, if the user has named no start.
+    fn note_of_hour(&self) -> Option<String> {
+        let hour = if self.window.1.is_some() { "hour before --end" } else { "last hour" };
+        let note = format!("only the spans of the {hour} count; --start names an earlier time");
+        self.window.0.is_none().then_some(note)
+    }
+
+    /// Returns the tables of a ranking. Errors: as [`Ranking::table`].
+    async fn ranked(&self, api: &Api, ranking: &Ranking, screen: Screen) -> Result<Vec<u8>> {
+        let (mut table, has_traces) = ranking.table(api, self.limit, screen).await?;
+        match self.note_of_hour().filter(|_| has_traces) {
+            Some(note) if screen.width.is_some() => table += &(note + "\n"),
+            Some(note) => eprintln!("skein: {note}"),
+            None => {}
+        }
+        Ok(table.into_bytes())
     }
 
     /// Returns the notes on the step, if the user has chosen one for a metric.
@@ -213,9 +241,7 @@ impl Question {
                 Ok(series::as_range(parsed(&self.instant(api, self.query.clone()).await?)?, end))
             }
             Kind::Series => parsed(&self.series(api).await?),
-            Kind::Comparison => {
-                parsed(&self.instant(api, comparison::with_all_values(query)).await?)
-            }
+            Kind::Comparison => parsed(&self.instant(api, counts::with_all_values(query)).await?),
         }
     }
 
@@ -226,7 +252,7 @@ impl Question {
                 let settled_end = notes::settled_end(answer, query, SystemClock.now_unix_nano());
                 series::render(answer, query, settled_end, self.limit, screen)
             }
-            Kind::Comparison => comparison::render(answer, query, self.limit, screen),
+            Kind::Comparison => counts::render(answer, query, self.limit, screen),
         }
     }
 
@@ -245,25 +271,32 @@ impl Question {
             .collect())
     }
 
-    /// Returns the reason why `answer` is empty, has an empty column, or has spans that the query
-    /// was meant to exclude. Returns None if no such mistake is found.
-    async fn advice(&self, api: &Api, query: &Query, answer: &Value) -> Option<String> {
-        if !self.is_empty(query, answer) {
-            return match absence::unknown_attribute(api, self, query, answer).await {
-                None => absence::idle_negation(api, self, query).await,
-                advice => advice,
-            };
+    /// Prints why `answer` is empty, has an empty column, or has spans that the query was meant to
+    /// exclude.
+    async fn advise(&self, api: &Api, query: &Query, answer: &Value) {
+        if !self.is_empty(query, answer) && !doubts::has_doubts(query, answer) {
+            return;
         }
-        match api.advice_without_spans().await {
-            Some(advice) => Some(advice),
-            None => absence::reason(api, self).await,
-        }
+        let mut parameters = match kind_of(query) {
+            Kind::Search => self.search_parameters(&self.query),
+            Kind::Series | Kind::Comparison => self.metrics_parameters(self.query.clone()),
+        };
+        parameters.retain(|(name, _)| ["q", "start", "end"].contains(name));
+        advice::print(api, &parameters).await;
     }
 
     /// Asks and returns the answer in `format`. Remarks about it go to standard error. Errors: as
     /// [`table`](Self::table).
     async fn formatted(&self, api: &Api, format: Format, screen: Screen) -> Result<Vec<u8>> {
         let query = skein_traceql::parse(&self.query)?;
+        if format == Format::Table
+            && let Some(ranking) = Ranking::of_comparison(&query, Hour::of(self.window))
+        {
+            match self.ranked(api, &ranking, screen).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                ranked => return ranked,
+            }
+        }
         let (answer, json) = match format {
             Format::Json => {
                 let json = self.json(api).await?;
@@ -272,10 +305,9 @@ impl Question {
             _ => (self.answer(api, &query).await?, Bytes::new()),
         };
         // JSON is for programs, which would only wait longer for advice.
-        let advice = match format {
-            Format::Json => None,
-            _ => self.advice(api, &query, &answer).await,
-        };
+        if format != Format::Json {
+            self.advise(api, &query, &answer).await;
+        }
         // A table says in its own lines what it leaves out.
         let cut = search::left_out(&answer, &query, self.limit).filter(|_| format != Format::Table);
         let notes = match format {
@@ -285,13 +317,13 @@ impl Question {
                 [self.notes_of_step(&query, &answer), self.notes(&query, &answer, format)].concat()
             }
         };
-        for remark in advice.into_iter().chain(cut).chain(notes) {
+        for remark in cut.into_iter().chain(notes) {
             eprintln!("skein: {}", printable(&remark));
         }
         let batch = || match kind_of(&query) {
             Kind::Search => search::batch(&answer),
             Kind::Series => series::batch(&answer, &query),
-            Kind::Comparison => comparison::batch(&answer, &query),
+            Kind::Comparison => counts::batch(&answer, &query),
         };
         match format {
             Format::Table => Ok(self.with_notes(&query, &answer, screen).into_bytes()),
@@ -381,8 +413,13 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
             "--instant is for metrics: to count the matches, add '| count_over_time()' to the query",
         ));
     }
+    if arguments.why && is_metric {
+        return Err(Error::invalid(
+            "--why is for searches: leave out the function, as in '{ status = error }' --why",
+        ));
+    }
     let ends_now = end.is_none();
-    if is_metric && start.is_some() {
+    if (is_metric || arguments.why) && start.is_some() {
         // If the window ended when the server reads the request, `--start 1d` would be longer than
         // a limit of 24 hours. A search may look into the future, see `AHEAD_NANOS`.
         end = end.or(Some(now));
@@ -419,9 +456,19 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     if let (Format::Arrow | Format::Parquet, None) = (format, &arguments.output) {
         output::refuse_terminal(if format == Format::Arrow { "arrow" } else { "parquet" })?;
     }
-    let shown = match arguments.explain {
-        Some(how) => question.explain(&api, how).await?.to_vec(),
-        None => question.formatted(&api, format, screen).await?,
+    let shown = if let Some(how) = arguments.explain {
+        question.explain(&api, how).await?.to_vec()
+    } else if arguments.why {
+        skein_traceql::parse(&question.query)?;
+        let ranking = Ranking {
+            selected: question.query.clone(),
+            against: arguments.against,
+            selected_window: None,
+            window: Hour::of(question.window),
+        };
+        why(&api, &question, &ranking, format, screen).await?
+    } else {
+        question.formatted(&api, format, screen).await?
     };
     output::warn_of_file_name::<Format>(arguments.output.as_deref());
     let mut out = Output::open(arguments.output)?;
@@ -433,6 +480,27 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     };
     out.finish()?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the answer to `--why` in `format`.
+async fn why(
+    api: &Api,
+    question: &Question,
+    ranking: &Ranking,
+    format: Format,
+    screen: Screen,
+) -> Result<Vec<u8>> {
+    let format = match format {
+        Format::Table => return question.ranked(api, ranking, screen).await,
+        Format::Json => {
+            let json = ranking.json(api, Screen::PLAIN.rows(question.limit, 0)).await?;
+            return Ok([&json[..], b"\n"].concat());
+        }
+        Format::Csv => sql::Format::Csv,
+        Format::Arrow => sql::Format::Arrow,
+        Format::Parquet => sql::Format::Parquet,
+    };
+    Ok(sql::rows(api, &ranking.statement(), format).await?.to_vec())
 }
 
 fn csv(batch: &RecordBatch) -> Result<Vec<u8>> {

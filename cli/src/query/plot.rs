@@ -48,14 +48,6 @@ pub(super) fn chart(parts: &[Option<f64>], most: f64, height: usize) -> Vec<Stri
         .collect()
 }
 
-/// Returns a bar of `width` characters for a share of one.
-pub(super) fn bar(share: f64, width: usize) -> String {
-    let eighths = (share.clamp(0.0, 1.0) * (width * 8) as f64).round() as usize;
-    // The last character of the bar, filled from the left: from nothing to seven eighths.
-    const PARTS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
-    format!("{}{}", "█".repeat(eighths / 8), PARTS[eighths % 8])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -74,13 +66,5 @@ mod tests {
         assert_eq!(line(&parts, 8.0), "█▄▁_ _");
         assert_eq!(chart(&parts, 8.0, 2), ["█     ", "██▁_ _"]);
         assert_eq!(line(&[Some(0.0)], 0.0), "_");
-    }
-
-    #[test]
-    fn bars_have_eighths() {
-        assert_eq!(bar(0.5, 4), "██");
-        assert_eq!(bar(1.0 / 32.0, 4), "▏");
-        assert_eq!(bar(2.0, 3), "███");
-        assert_eq!(bar(0.0, 3), "");
     }
 }

@@ -1,9 +1,9 @@
 //! The MCP server at `/api/mcp`: tools that let language models query traces, and documentation for
 //! them.
 //!
-//! A tool call becomes a request to our own HTTP API, with the caller's tenants and `Accept:
-//! application/vnd.grafana.llm`. So the checks, limits, queue and answers are those of HTTP. If the
-//! request fails, the result has `isError` and a text that the model can read.
+//! A tool call becomes requests to our own HTTP API, with the caller's tenants. So the checks,
+//! limits and queue are those of HTTP. If a request fails, the result has `isError` and a text that
+//! the model can read.
 //!
 //! There are no sessions. Each POST gets a single JSON answer, so the server stores nothing about
 //! its clients, and no stream is open when the process stops. If a client leaves, its query is
@@ -12,9 +12,14 @@
 //! | module | job |
 //! |---|---|
 //! | `tools` | the tools: their names, their arguments, and the requests that they send |
+//! | `api` | sends these requests on behalf of the caller |
+//! | `answers`, `rows` | make the results: JSON with advice, and short texts |
 //! | `documents` | the documentation, as MCP resources and for two of the tools |
 
+mod answers;
+mod api;
 mod documents;
+mod rows;
 mod tools;
 
 use std::{
@@ -22,11 +27,8 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use axum::{
-    Router,
-    body::{Body, to_bytes},
-    http::{Request, header, request::Parts},
-};
+use api::Api;
+use axum::{Router, http::request::Parts};
 use documents::DOCUMENTS;
 use rmcp::{
     ErrorData, RoleServer, ServerHandler,
@@ -42,10 +44,9 @@ use rmcp::{
     },
 };
 use skein_net::tenant::TENANT_HEADER;
-use tools::{Call, ToolSpec};
-use tower::ServiceExt;
+use tools::ToolSpec;
 
-use crate::{Frontend, http::LLM_ASKED};
+use crate::Frontend;
 
 /// The largest request: a TraceQL query and some arguments.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -54,7 +55,8 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 const SERVER_NAME: &str = "tempo";
 const SERVER_VERSION: &str = "0.1.0";
 
-const INSTRUCTIONS: &str = "Traces of distributed systems, asked with TraceQL. Look up attribute names and values before writing a query, count with the \
+const INSTRUCTIONS: &str = "Traces of distributed systems, asked with TraceQL or SQL. If something is wrong, begin with get-changes, and go on with \
+                            explain-trace and rank-differences. Look up attribute names and values before writing a query, count with the \
                             metrics tools before listing with the search tool, and read the TraceQL documentation when a query is refused.";
 
 /// The service of the endpoint: MCP over HTTP without sessions.
@@ -120,11 +122,13 @@ impl ServerHandler for McpServer {
         self.frontend.metrics.mcp_calls.with_label_values(&[tool.name]).inc();
         let asked =
             tool.call(&request.arguments.unwrap_or_default(), self.frontend.clock.now_unix_nano());
+        let caller = context.extensions.get::<Parts>();
+        let tenant = caller.and_then(|parts| parts.headers.get(TENANT_HEADER)).cloned();
+        let api = Api { frontend: &self.frontend, queries: &self.queries, tenant };
         let answered = match asked {
             Err(problem) => Err(problem),
-            Ok(Call::Document(text)) => Ok(vec![text.to_owned()]),
-            Ok(Call::Request(request)) => tokio::select! {
-                answered = self.ask(*request, context.extensions.get::<Parts>()) => answered,
+            Ok(call) => tokio::select! {
+                answered = answers::answer(&api, call) => answered,
                 () = context.ct.cancelled() => Err("the client has left".to_owned()),
             },
         };
@@ -175,51 +179,5 @@ impl ServerHandler for McpServer {
                 Err(ErrorData::resource_not_found(text, None))
             }
         })
-    }
-}
-
-impl McpServer {
-    /// Sends a request to the query API on behalf of the caller. Returns the answer, and then its
-    /// warnings. Errors: the text for the model.
-    async fn ask(
-        &self,
-        mut request: Request<Body>,
-        caller: Option<&Parts>,
-    ) -> Result<Vec<String>, String> {
-        let prefix = self.frontend.http_api_prefix.as_str();
-        if !prefix.is_empty() {
-            *request.uri_mut() = format!("{prefix}{}", request.uri())
-                .parse()
-                .map_err(|error| format!("the arguments are too long: {error}"))?;
-        }
-        let headers = request.headers_mut();
-        headers.insert(header::ACCEPT, header::HeaderValue::from_static(LLM_ASKED));
-        if let Some(tenant) = caller.and_then(|parts| parts.headers.get(TENANT_HEADER)) {
-            headers.insert(TENANT_HEADER, tenant.clone());
-        }
-        let is_trace = request.uri().path().contains("/api/v2/traces/");
-        let response = match self.queries.clone().oneshot(request).await {
-            Ok(response) => response,
-            Err(never) => match never {},
-        };
-        let status = response.status();
-        let warnings = response.headers().get_all(skein_engine::sql::WARNING_KEY);
-        let warnings: Vec<String> =
-            warnings.iter().map(|it| String::from_utf8_lossy(it.as_bytes()).into_owned()).collect();
-        // The whole answer is in memory already, so a limit would not save any.
-        let body = to_bytes(response.into_body(), usize::MAX)
-            .await
-            .map_err(|_| "the answer could not be read".to_owned())?;
-        let text = String::from_utf8_lossy(&body).into_owned();
-        if !status.is_success() {
-            return Err(format!(
-                "tool failed with http status code {} and reason {text}",
-                status.as_u16()
-            ));
-        }
-        if is_trace && text == "{}" {
-            return Err("no such trace: check the trace_id, which a search shows as traceID, and the tenant".to_owned());
-        }
-        Ok([text].into_iter().chain(warnings).collect())
     }
 }

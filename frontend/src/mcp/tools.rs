@@ -1,15 +1,16 @@
-//! The tools for language models: their names, their arguments, and the request to the query API
-//! for each.
+//! The tools for language models: their names, their arguments, and what each asks of the query API.
 
 use axum::{body::Body, http::Request};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rmcp::model::{JsonObject, Tool, ToolAnnotations};
 use serde_json::{Value as Json, json};
 use skein_base::{clock::parse_rfc3339, error::ErrorKind};
 use skein_spans::TraceId;
 use skein_traceql::QueryBody;
 
-use super::documents::{CONFIG_TOOL, TRACEQL_TOOL, names_of, text_of};
+use super::{
+    api::{self, encoded},
+    documents::{CONFIG_TOOL, TRACEQL_TOOL, names_of, text_of},
+};
 use crate::diff::DiffFormat;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
@@ -32,6 +33,10 @@ enum Action {
     Names,
     Values,
     Document,
+    Changes,
+    Differences,
+    TraceText,
+    Sql,
 }
 
 /// An argument of a tool. All arguments are texts.
@@ -59,6 +64,27 @@ pub(super) enum Call {
     Request(Box<Request<Body>>),
     /// Return this text.
     Document(&'static str),
+    /// Describe the incidents of a window, or only those that arise in one service.
+    Changes { window: [String; 2], service: Option<String> },
+    /// Describe how the traces of a search differ from others.
+    Differences { question: Question, against: Option<String> },
+    /// Describe where the time of a trace went.
+    Trace(TraceId),
+    /// Show the first rows of a statement.
+    Sql(String),
+}
+
+/// A search with its window.
+pub(super) struct Question {
+    pub(super) query: String,
+    /// Start and end, as parameters of a request.
+    pub(super) window: [String; 2],
+}
+
+impl Question {
+    pub(super) fn params(&self) -> [(&str, &str); 3] {
+        [("q", &self.query), ("start", &self.window[0]), ("end", &self.window[1])]
+    }
 }
 
 const fn required(name: &'static str, description: &'static str) -> Argument {
@@ -74,7 +100,58 @@ const START: Argument =
 const END: Argument = optional("end", "End of the window, RFC 3339; now if missing");
 
 /// All tools.
-pub(super) const TOOLS: [ToolSpec; 9] = [
+pub(super) const TOOLS: [ToolSpec; 13] = [
+    ToolSpec {
+        name: "get-changes",
+        description: "Begin here if something is wrong. Lists the incidents of a window, the most important first: errors, latency, repeated or \
+                      missing calls, waiting messages, traffic. Each is named at the service where it arises, with its time, its evidence, a trace \
+                      and a query. Let the window begin well before the trouble.",
+        arguments: &[START, END, optional("service", "Only incidents that arise in this service")],
+        action: Action::Changes,
+        result: ("changes", "text", "1"),
+    },
+    ToolSpec {
+        name: "rank-differences",
+        description: "Compares the traces that a search selects with others, and ranks the attribute values that tell them apart. What they have in \
+                      common (version, tier, region) stands apart from how they fail (status, exception, code). Use it to find out why requests \
+                      fail or are slow.",
+        arguments: &[
+            required(
+                "query",
+                "A TraceQL search, such as { name = \"POST /charge\" && status = error }",
+            ),
+            START,
+            END,
+            optional(
+                "against",
+                "A search for the other traces; by default those of the same operations",
+            ),
+        ],
+        action: Action::Differences,
+        result: ("differences", "text", "1"),
+    },
+    ToolSpec {
+        name: "explain-trace",
+        description: "Shows one trace as a short tree: where its time went, why spans failed, who sent or received its messages, and the tokens of \
+                      model calls. Prefer it to get-trace, which has all attributes and is far longer.",
+        arguments: &[required("trace_id", "Hexadecimal trace id, such as a search shows it")],
+        action: Action::TraceText,
+        result: ("trace-text", "text", "1"),
+    },
+    ToolSpec {
+        name: "sql-query",
+        description: "Runs a read-only SQL statement in DataFusion's dialect, and shows the first rows. The table spans has trace_id, span_id, \
+                      parent_span_id, name, kind, status ('error'), status_message, start_time, duration_nanos, self_time_nanos, is_entry, root_name, \
+                      and attributes such as \"resource.service.name\" and \"span.http.route\". Other tables: traces, services, events, links, \
+                      llm_calls. Table functions: traceql('{ … }'), trace('id'), service_graph(), critical_path('{ … }'). SHOW COLUMNS FROM spans \
+                      and system.functions describe them. Always bound start_time, and aggregate.",
+        arguments: &[required(
+            "query",
+            "A statement, such as SELECT name, count(*) FROM spans WHERE start_time >= now() - INTERVAL '1 hour' GROUP BY 1 ORDER BY 2 DESC",
+        )],
+        action: Action::Sql,
+        result: ("sql-rows", "text", "1"),
+    },
     ToolSpec {
         name: SEARCH,
         description: "Finds traces by a TraceQL query and shows the spans that match. For numbers use the metrics tools, which are cheaper. Read \
@@ -222,6 +299,17 @@ impl<'a> Given<'a> {
             Err("invalid start time: start must be before end".to_owned())
         }
     }
+
+    /// Returns the time window in whole Unix seconds.
+    fn seconds(&self, now_unix_nano: u64) -> Result<[String; 2], String> {
+        let (start, end) = self.window(now_unix_nano)?;
+        Ok([start / NANOS_PER_SECOND, end.div_ceil(NANOS_PER_SECOND)].map(|time| time.to_string()))
+    }
+
+    fn question(&self, now_unix_nano: u64) -> Result<Question, String> {
+        let query = self.required("query")?.to_owned();
+        Ok(Question { query, window: self.seconds(now_unix_nano)? })
+    }
 }
 
 impl ToolSpec {
@@ -270,17 +358,19 @@ impl ToolSpec {
         match self.action {
             Action::Search => {
                 self.check_query(given.required("query")?)?;
-                let (start, end) = given.window(now_unix_nano)?;
-                let (start, end) = (start / NANOS_PER_SECOND, end.div_ceil(NANOS_PER_SECOND));
-                get(
-                    "/api/search",
-                    &[
-                        ("q", given.required("query")?),
-                        ("start", &start.to_string()),
-                        ("end", &end.to_string()),
-                    ],
-                )
+                get("/api/search", &given.question(now_unix_nano)?.params())
             }
+            Action::Changes => Ok(Call::Changes {
+                window: given.seconds(now_unix_nano)?,
+                service: given.get("service").map(str::to_owned),
+            }),
+            Action::Differences => {
+                self.check_query(given.required("query")?)?;
+                let against = given.get("against").map(str::to_owned);
+                Ok(Call::Differences { question: given.question(now_unix_nano)?, against })
+            }
+            Action::TraceText => trace_id(&given, "trace_id").map(Call::Trace),
+            Action::Sql => Ok(Call::Sql(given.required("query")?.to_owned())),
             Action::MetricsInstant | Action::MetricsRange => {
                 self.check_query(given.required("query")?)?;
                 let (start, end) = given.window(now_unix_nano)?;
@@ -411,22 +501,7 @@ fn values(given: &Given<'_>) -> Result<Call, String> {
 }
 
 fn get(path: &str, params: &[(&str, &str)]) -> Result<Call, String> {
-    let query: Vec<String> =
-        params.iter().map(|(name, value)| format!("{name}={}", encoded(value))).collect();
-    let uri =
-        if query.is_empty() { path.to_owned() } else { format!("{path}?{}", query.join("&")) };
-    // A URI may have at most 64 KiB, so a longer query fails here.
-    Request::get(uri)
-        .body(Body::empty())
-        .map(|request| Call::Request(Box::new(request)))
-        .map_err(|error| format!("the arguments are too long: {error}"))
-}
-
-/// Escapes all characters except letters, digits and `-_.~` for a URL.
-fn encoded(text: &str) -> String {
-    const ESCAPED: &AsciiSet =
-        &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
-    utf8_percent_encode(text, ESCAPED).to_string()
+    api::get(path, params).map(|request| Call::Request(Box::new(request)))
 }
 
 #[cfg(test)]

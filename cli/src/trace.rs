@@ -1,39 +1,23 @@
-//! `skein trace`: where the time of one trace went.
-//!
-//! | module | job |
-//! |---|---|
-//! | [`tree`] | the spans as a tree, with self times and the critical path |
-//! | [`lines`] | which spans share a line, and which lines are shown |
-//! | [`calls`] | the statements and URLs behind a slow operation |
-//! | [`picture`] | draws the lines |
-
-mod calls;
-mod lines;
-mod picture;
-mod tree;
-
-#[cfg(test)]
-mod tests;
+//! `skein trace`: where the time of one trace went. [`skein_frontend::text::trace`] draws it.
 
 use std::{process::ExitCode, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use clap::Args;
-use prost::Message;
 use serde_json::{Value, json};
 use skein_base::{
     clock::format_rfc3339,
     error::{Error, ErrorKind, Result},
 };
-use skein_proto::otlp::trace::v1::TracesData;
+use skein_frontend::text::trace::{Detail, Statements, Style, Trace};
 use skein_spans::TraceId;
 use skein_traceql::TRACE_ID_DIGITS;
 
-use self::picture::{Detail, Style};
 use super::{
     http::Api,
     output,
     server::{ServerArguments, WindowArguments},
+    sql,
     table::Screen,
 };
 
@@ -120,10 +104,13 @@ async fn picture_of(
     style: Style,
 ) -> Result<String> {
     let body = fetch(api, id, window, "application/protobuf").await?;
-    // The trace in the answer is encoded like OTLP's `TracesData`, so that type can decode it.
-    let trace = TracesData::decode(body)
-        .map_err(|error| Error::data("reading the server's answer").with_source(error))?;
-    Ok(picture::render(&trace.resource_spans, style))
+    Ok(Trace::read(body, api).await?.render(style))
+}
+
+impl Statements for Api {
+    async fn rows(&self, statement: String) -> Result<bytes::Bytes> {
+        sql::rows(self, &statement, sql::Format::Json).await
+    }
 }
 
 async fn fetch(
@@ -171,4 +158,22 @@ async fn longer_ids(api: &Api, id: &str) -> Vec<String> {
     let rows = answer.whole().await.ok().and_then(|rows| serde_json::from_slice(&rows).ok());
     let rows: Vec<Value> = rows.unwrap_or_default();
     rows.iter().filter_map(|row| Some(row.get("trace_id")?.as_str()?.to_owned())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    #[test]
+    fn ids_have_the_forms_of_other_tools() {
+        // The Python package is tested with the same file.
+        let forms = include_str!("../../tests/golden/terminal/ids.json");
+        let forms: serde_json::Value = serde_json::from_str(forms).unwrap();
+        for form in forms["forms"].as_array().unwrap() {
+            assert_eq!(super::digits_of(form.as_str().unwrap()), forms["id"], "{form}");
+        }
+        for same in ["ABAB", "xyz", "shop-cart", "c2hvcA==", ""] {
+            assert_eq!(super::digits_of(same), same);
+        }
+    }
 }

@@ -12,17 +12,15 @@ use skein_proto::otlp::{
     common::v1::{AnyValue, KeyValue, any_value::Value},
     trace::v1::{ResourceSpans, Span, span::SpanKind},
 };
-use unicode_width::UnicodeWidthStr;
 
 use super::{
+    Context,
     calls::slowest_call,
+    failures,
     lines::{self, Line},
     tree::{self, Node},
 };
-use crate::{
-    table,
-    table::{Screen, duration, grouped, shortened},
-};
+use crate::text::table::{self, Screen, duration, grouped, shortened};
 
 /// Lines of spans that a terminal shows.
 const LINES_MAX: usize = 100;
@@ -45,7 +43,7 @@ const REASON_LINES_MAX: usize = 4;
 
 /// How a trace is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Style {
+pub struct Style {
     /// The screen on which the trace is shown.
     pub screen: Screen,
     /// How much of the trace is shown.
@@ -54,12 +52,14 @@ pub(super) struct Style {
 
 /// How much of a trace is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Detail {
+pub enum Detail {
     /// Similar siblings on one line. A terminal shows only the failures and the longest spans, if
     /// there are too many lines.
     Summary,
     /// Similar siblings on one line, and at most this many lines.
     Essence(usize),
+    /// The same for a language model. The notes name tools of MCP instead of options.
+    Brief(usize),
     /// Each span on a line.
     EachSpan,
     /// Each span with its attributes, events and links. If `is_bounded` is true, a terminal shows
@@ -68,19 +68,26 @@ pub(super) enum Detail {
     Everything { is_bounded: bool },
 }
 
+impl Detail {
+    /// Returns how the reader gets more details: by `option` on the command line.
+    fn more(self, option: &'static str) -> &'static str {
+        if matches!(self, Self::Brief(_)) { "get-trace" } else { option }
+    }
+}
+
 /// Draws the spans as a tree, parents first, siblings by start.
-pub(super) fn render(resource_spans: &[ResourceSpans], style: Style) -> String {
+pub(super) fn render(resource_spans: &[ResourceSpans], context: &Context, style: Style) -> String {
     let nodes = tree::nodes(resource_spans);
     let Some(first) = nodes.first() else { return "no spans\n".to_owned() };
     let id = hex::encode(&first.span.trace_id);
     let start = nodes.iter().map(|node| node.interval().0).min().unwrap_or(0);
     let end = nodes.iter().map(|node| node.interval().1).max().unwrap_or(start);
     let lines = match style.detail {
-        Detail::Summary | Detail::Essence(_) => lines::folded(&nodes),
+        Detail::Summary | Detail::Essence(_) | Detail::Brief(_) => lines::folded(&nodes),
         Detail::EachSpan | Detail::Everything { .. } => lines::single(&nodes),
     };
     let lines_max = match style.detail {
-        Detail::Essence(lines_max) => lines_max,
+        Detail::Essence(lines_max) | Detail::Brief(lines_max) => lines_max,
         Detail::Summary | Detail::Everything { is_bounded: true }
             if style.screen.width.is_some() =>
         {
@@ -89,18 +96,24 @@ pub(super) fn render(resource_spans: &[ResourceSpans], style: Style) -> String {
         _ => lines.len(),
     };
     let shown = lines::weightiest(&nodes, &lines, lines_max);
-    let picture = Picture::new(&nodes, start, end, style);
+    let picture = Picture::new(&nodes, context, start, end, style);
 
     let services: BTreeSet<&str> = nodes.iter().map(|node| node.service).collect();
     let errors = nodes.iter().filter(|node| node.is_error()).count() as u64;
     let mut out = format!(
-        "trace {id}  {} UTC\n{}: {}, {}, {}\n\n",
+        "trace {id}  {} UTC\n{}: {}, {}, {}\n",
         table::time(start),
         duration(Duration::from_nanos(end - start)),
         table::count(nodes.len() as u64, "span"),
         table::count(services.len() as u64, "service"),
         table::count(errors, "error"),
     );
+    for fact in context.models.total().iter().chain(&context.links.lines) {
+        for line in in_lines(fact, style.screen.width) {
+            let _ = writeln!(out, "{line}");
+        }
+    }
+    out.push('\n');
     let _ = writeln!(out, "{}", style.screen.bold(&picture.heading()));
     for at in &shown {
         picture.line(&mut out, &lines, *at);
@@ -108,7 +121,7 @@ pub(super) fn render(resource_spans: &[ResourceSpans], style: Style) -> String {
     out.push_str(&causes(&nodes, style.screen));
     let mut notes = picture.legend(&lines, &shown);
     if shown.len() < lines.len() {
-        notes.push(left_out(&nodes, &lines, &shown));
+        notes.push(left_out(&nodes, &lines, &shown, style.detail));
     }
     if !notes.is_empty() {
         out.push('\n');
@@ -163,23 +176,25 @@ fn causes(nodes: &[Node<'_>], screen: Screen) -> String {
 }
 
 /// Returns a text that says how many spans are not shown, and how to see them.
-fn left_out(nodes: &[Node<'_>], lines: &[Line], shown: &[usize]) -> String {
+fn left_out(nodes: &[Node<'_>], lines: &[Line], shown: &[usize], detail: Detail) -> String {
     let mut is_shown = vec![false; lines.len()];
     shown.iter().for_each(|at| is_shown[*at] = true);
     let hidden = || lines.iter().zip(&is_shown).filter(|(_, is_shown)| !**is_shown);
     let spans = || hidden().flat_map(|(line, _)| &line.spans);
     let longest = spans().map(|at| nodes[*at].length()).max().unwrap_or(0);
     format!(
-        "{} more lines ({}), none longer than {}: --all shows them",
+        "{} more lines ({}), none longer than {}: {} shows them",
         grouped(hidden().count() as u64),
         table::count(spans().count() as u64, "span"),
         duration(Duration::from_nanos(longest)),
+        detail.more("--all"),
     )
 }
 
 /// The values that all lines of a picture share.
 struct Picture<'a> {
     nodes: &'a [Node<'a>],
+    context: &'a Context,
     /// Whether a span or one below it is on the critical path.
     is_critical: Vec<bool>,
     start: u64,
@@ -191,7 +206,13 @@ struct Picture<'a> {
 }
 
 impl<'a> Picture<'a> {
-    fn new(nodes: &'a [Node<'a>], start: u64, end: u64, style: Style) -> Self {
+    fn new(
+        nodes: &'a [Node<'a>],
+        context: &'a Context,
+        start: u64,
+        end: u64,
+        style: Style,
+    ) -> Self {
         let mut is_critical: Vec<bool> = nodes.iter().map(|node| node.critical_nanos > 0).collect();
         for (at, node) in nodes.iter().enumerate().rev() {
             if let Some(parent) = node.parent {
@@ -206,6 +227,7 @@ impl<'a> Picture<'a> {
             style.screen.width.map(|width| rest(width).saturating_sub(bar_width).max(20));
         Self {
             nodes,
+            context,
             is_critical,
             start,
             length: (end - start).max(1),
@@ -224,19 +246,39 @@ impl<'a> Picture<'a> {
 
     fn legend(&self, lines: &[Line], shown: &[usize]) -> Vec<String> {
         let shown = || shown.iter().map(|at| &lines[*at]);
-        let mut parts = Vec::new();
+        let (mut parts, detail) = (Vec::new(), self.style.detail);
         if shown().flat_map(|line| &line.spans).any(|at| !self.is_critical[*at]) {
             parts.push("█ on the critical path   ░ beside it".to_owned());
         }
         if shown().any(|line| line.spans.len() > 1) {
-            parts.push("N × means N alike spans: --all shows each".to_owned());
+            parts.push(format!("N × means N alike spans: {} shows each", detail.more("--all")));
         }
-        let is_detailed = matches!(self.style.detail, Detail::Everything { .. });
-        let mut spans = shown().flat_map(|line| &line.spans).map(|at| &self.nodes[*at]);
-        if !is_detailed && spans.any(has_stack_trace) {
-            parts.push("-v shows the stack traces of failures".to_owned());
+        let is_detailed = matches!(detail, Detail::Everything { .. });
+        let nodes = || shown().flat_map(|line| &line.spans).map(|at| &self.nodes[*at]);
+        if !is_detailed && nodes().any(|node| !node.span.links.is_empty()) {
+            parts.push(format!("← marks spans with links: {} shows all links", detail.more("-v")));
+        }
+        if nodes().any(|node| self.context.links.lead_to(node.span)) {
+            parts.push("→ marks spans to which other traces link".to_owned());
+        }
+        if !is_detailed
+            && nodes().any(|node| node.is_error() && failures::has_stack_trace(node.span))
+        {
+            parts.push(format!("{} shows the stack traces of failures", detail.more("-v")));
         }
         parts
+    }
+
+    fn spans(&self, line: &Line) -> impl Iterator<Item = &'a Span> {
+        line.spans.iter().map(|at| self.nodes[*at].span)
+    }
+
+    /// Returns the marks for a failure and for links, which stand before the name of a line.
+    fn marks(&self, line: &Line, is_error: bool) -> String {
+        let has_links = self.spans(line).any(|span| !span.links.is_empty());
+        let is_linked = self.spans(line).any(|span| self.context.links.lead_to(span));
+        let marks = [(is_error, "✗ "), (has_links, "← "), (is_linked, "→ ")];
+        marks.into_iter().filter_map(|(is_marked, mark)| is_marked.then_some(mark)).collect()
     }
 
     fn line(&self, out: &mut String, lines: &[Line], number: usize) {
@@ -260,7 +302,7 @@ impl<'a> Picture<'a> {
         let is_named =
             screen.width.is_none() || caller.is_none_or(|caller| caller.service != first.service);
         let service = if is_named { format!("{} · ", first.service) } else { String::new() };
-        let mark = if first.is_error() { "✗ " } else { "" };
+        let mark = self.marks(line, first.is_error());
         let label = format!("{}{mark}{count}{service}{}", " ".repeat(indent), first.span.name);
         let label =
             self.label_width.map_or_else(|| table::clean(&label), |width| shortened(&label, width));
@@ -278,8 +320,11 @@ impl<'a> Picture<'a> {
             sum(|node| node.length()),
             sum(|node| node.self_nanos)
         );
-        if let Some(reason) = reason(first).filter(|_| first.is_error()) {
-            self.reason(out, indent, &reason);
+        if let Some(reason) = first.is_error().then(|| failures::reason(first.span)).flatten() {
+            self.below(out, indent, &reason, Screen::red);
+        }
+        if let Some(tokens) = self.context.models.of(self.spans(line)) {
+            self.below(out, indent, &tokens, Screen::dim);
         }
         if matches!(self.style.detail, Detail::Everything { .. }) {
             let above = caller.map_or(&[][..], |caller| caller.resource);
@@ -309,85 +354,29 @@ impl<'a> Picture<'a> {
         cells.into_iter().collect()
     }
 
-    /// Writes the reason of a failure on lines of its own, below the name of the span.
-    fn reason(&self, out: &mut String, indent: usize, reason: &str) {
+    /// Writes `text` on lines of its own, below the name of a span.
+    fn below(
+        &self,
+        out: &mut String,
+        indent: usize,
+        text: &str,
+        colour: fn(Screen, &str) -> String,
+    ) {
         let before = 2 * (TIME_WIDTH + 1) + 1 + self.bar_width + 2 + indent + 2;
         let width = self.label_width.map(|width| width.saturating_sub(indent + 2));
-        for line in in_lines(reason, width) {
-            let _ = writeln!(out, "{}{}", " ".repeat(before), self.style.screen.red(&line));
+        for line in in_lines(text, width) {
+            let _ = writeln!(out, "{}{}", " ".repeat(before), colour(self.style.screen, &line));
         }
     }
 }
 
-/// Why a span failed: its status message, or else the exception that it recorded.
-fn reason(node: &Node<'_>) -> Option<String> {
-    let message = node.span.status.as_ref().map_or("", |status| status.message.trim());
-    if !message.is_empty() {
-        return Some(message.to_owned());
-    }
-    let exception = node.span.events.iter().rfind(|event| event.name == "exception")?;
-    let text = |key: &str| {
-        let found = exception.attributes.iter().find(|attribute| attribute.key == key)?;
-        Some(shown(found.value.as_ref())).filter(|text| !text.is_empty())
-    };
-    match (text("exception.type"), text("exception.message")) {
-        (Some(kind), Some(message)) => Some(format!("{kind}: {message}")),
-        (kind, message) => kind.or(message),
-    }
-}
-
-/// Returns true if a span failed and recorded where in the code.
-fn has_stack_trace(node: &Node<'_>) -> bool {
-    let mut attributes = node.span.events.iter().flat_map(|event| &event.attributes);
-    node.is_error() && attributes.any(|attribute| attribute.key == "exception.stacktrace")
-}
-
-/// Returns `text` without control characters: in a pipe as one line, in a terminal in lines of
-/// about `width` columns.
+/// Returns `text` without control characters: in a pipe as one line, in a terminal in a few lines
+/// of about `width` columns. The last line tells if more is left.
 fn in_lines(text: &str, width: Option<usize>) -> Vec<String> {
-    let text = table::clean(text);
-    match width {
-        _ if text.is_empty() => Vec::new(),
-        None => vec![text],
-        Some(width) => wrapped(&text, width.max(18)),
-    }
-}
-
-/// `text` in lines of at most `width` columns, broken between words where that is possible. The
-/// last line tells if more is left.
-fn wrapped(text: &str, width: usize) -> Vec<String> {
-    let mut lines = vec![String::new()];
-    for word in text.split_whitespace() {
-        let mut word = word;
-        loop {
-            let line = lines.last_mut().expect("there is a first line");
-            let used = line.width() + usize::from(!line.is_empty());
-            if used + word.width() <= width {
-                if !line.is_empty() {
-                    line.push(' ');
-                }
-                line.push_str(word);
-                break;
-            }
-            if !line.is_empty() {
-                lines.push(String::new());
-                continue;
-            }
-            // The word alone is longer than a line, such as a class name or a URL. So break it.
-            let mut taken = 0;
-            let end = word
-                .char_indices()
-                .find(|(_, c)| {
-                    taken += unicode_width::UnicodeWidthChar::width(*c).unwrap_or(0);
-                    taken > width
-                })
-                .map_or(word.len(), |(at, _)| at);
-            line.push_str(&word[..end]);
-            word = &word[end..];
-            lines.push(String::new());
-        }
-    }
-    lines.retain(|line| !line.is_empty());
+    let Some(width) = width else {
+        return Vec::from_iter((!text.is_empty()).then(|| table::clean(text)));
+    };
+    let mut lines = table::wrapped(text, width);
     if lines.len() > REASON_LINES_MAX {
         lines.truncate(REASON_LINES_MAX);
         if let Some(last) = lines.last_mut() {
@@ -431,7 +420,8 @@ fn details(out: &mut String, node: &Node<'_>, above: &[KeyValue]) {
     }
 }
 
-fn shown(value: Option<&AnyValue>) -> String {
+/// Returns the value of an attribute as text.
+pub(super) fn shown(value: Option<&AnyValue>) -> String {
     match value.and_then(|value| value.value.as_ref()) {
         None => "(empty)".to_owned(),
         Some(Value::StringValue(text)) => text.clone(),

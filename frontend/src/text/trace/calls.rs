@@ -9,7 +9,7 @@ use std::{
 use skein_proto::otlp::common::v1::any_value::Value;
 
 use super::tree::Node;
-use crate::table::{duration, grouped};
+use crate::text::table::{duration, grouped};
 
 /// The attributes that say which call a span is.
 const CALL_KEYS: [&str; 4] = ["db.query.text", "db.statement", "url.full", "http.url"];

@@ -1,9 +1,8 @@
-//! Shows answers of `compare()`: the attribute values that are more or less frequent among the
-//! selected spans than among the others, the largest difference first.
+//! The counts of spans in an answer of `compare()`, as rows for CSV, Arrow and Parquet. People get
+//! the server's ranking instead, see [`ranking`](super::ranking).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::Write,
     sync::Arc,
 };
 
@@ -15,22 +14,11 @@ use serde_json::Value;
 use skein_base::error::{Error, Result};
 use skein_traceql::{MetricsExpr, MetricsFunction, Query, QueryBody};
 
-use super::{
-    answer::{attributes, float, list, shown},
-    plot,
-};
-use crate::{
-    table,
-    table::{Align, Screen},
-};
+use super::answer::{attributes, float, list, shown};
+use crate::table::{self, Align, Screen};
 
 /// Rows that a terminal shows without `--limit`.
 const SHOWN_MAX: usize = 20;
-const BAR_WIDTH: usize = 16;
-const NARROW_BAR_WIDTH: usize = 8;
-const NARROW_WIDTH: usize = 100;
-/// Names of attributes up to this width are never cut, because people copy them into queries.
-const ATTRIBUTE_WIDTH: usize = 32;
 /// The most values of an attribute that `compare()` can be asked for.
 const VALUES_MAX: i64 = 1000;
 /// The label that names the group of spans.
@@ -108,6 +96,7 @@ impl Comparison {
         });
         let mut comparison = Self { rows: rows.collect(), selection, baseline };
         let mut rows = std::mem::take(&mut comparison.rows);
+        // Programs rely on this order of the rows.
         rows.sort_by(|a, b| {
             comparison.difference(b).abs().total_cmp(&comparison.difference(a).abs())
         });
@@ -144,69 +133,36 @@ fn keep_most_frequent(counts: &mut BTreeMap<(String, String), [f64; 2]>, wanted:
     counts.retain(|value, _| kept.contains(value));
 }
 
-fn percent(share: f64) -> String {
-    match share * 100.0 {
-        0.0 => "0 %".to_owned(),
-        percent if percent < 1.0 => "<1 %".to_owned(),
-        // Show 100 % only if really all spans have the value.
-        percent if percent < 100.0 => format!("{:.0} %", percent.min(99.0)),
-        _ => "100 %".to_owned(),
-    }
-}
-
-/// Returns the ranking, with the greatest difference first.
+/// Returns the counts as a table, for a server without a ranking, such as Tempo.
 pub(super) fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: Screen) -> String {
     let comparison = Comparison::of(answer, query);
     let spans = |spans: f64| table::count(spans.round() as u64, "span");
+    let (selected, others) = (spans(comparison.selection), spans(comparison.baseline));
     if comparison.selection == 0.0 || comparison.baseline == 0.0 {
-        return format!(
-            "nothing to compare: {} selected, {} not\n",
-            spans(comparison.selection),
-            spans(comparison.baseline)
-        );
+        return format!("nothing to compare: {selected} selected, {others} not\n");
     }
-    let shown = screen.rows(limit, SHOWN_MAX);
-    let rows = || comparison.rows.iter().take(shown);
-    let has_long_names = rows().any(|row| row.attribute.chars().count() > ATTRIBUTE_WIDTH);
-    let is_narrow = screen.width.is_some_and(|width| width < NARROW_WIDTH);
-    let bar_width = if is_narrow { NARROW_BAR_WIDTH } else { BAR_WIDTH };
     let heading = [
-        ("attribute", if has_long_names { Align::Left } else { Align::Whole }),
+        ("attribute", Align::Left),
         ("value", Align::Left),
         ("selected", Align::Right),
         ("others", Align::Right),
-        ("difference", Align::Whole),
     ];
     let row = |row: &Row| {
         let (selection, baseline) = comparison.shares(row);
-        let difference = selection - baseline;
-        let sign = if difference < 0.0 { '-' } else { '+' };
-        vec![
-            row.attribute.clone(),
-            // A blank cell would look as if the value were not known.
-            if row.value.is_empty() { "\"\"".to_owned() } else { row.value.clone() },
-            percent(selection),
-            percent(baseline),
-            format!("{sign}{}", plot::bar(difference.abs(), bar_width)),
-        ]
+        let shares = [selection, baseline].map(table::percent);
+        [[row.attribute.clone(), row.value.clone()], shares].concat()
     };
-    let rows: Vec<Vec<String>> = rows().map(row).collect();
+    let (shown, all) = (screen.rows(limit, SHOWN_MAX), comparison.rows.len());
+    let rows: Vec<Vec<String>> = comparison.rows.iter().take(shown).map(row).collect();
     let mut out = table::render(&heading, &rows, screen.width.unwrap_or(usize::MAX));
-    let _ = write!(
-        out,
-        "{} selected, compared with {}",
-        spans(comparison.selection),
-        spans(comparison.baseline)
-    );
-    if comparison.rows.len() > shown {
-        let all = comparison.rows.len();
-        let _ = write!(out, "\nthe first {shown} of {all} rows, --limit {all} shows all");
+    out += &format!("{selected} selected, compared with {others}\n");
+    if all > shown {
+        out += &format!("the first {shown} of {all} rows, --limit {all} shows all\n");
     }
-    out.push('\n');
     out
 }
 
-/// Returns the ranking with counts of spans.
+/// Returns a row for each value.
 pub(super) fn batch(answer: &Value, query: &Query) -> Result<RecordBatch> {
     let comparison = Comparison::of(answer, query);
     let rows = &comparison.rows;
@@ -277,31 +233,14 @@ mod tests {
         assert_eq!(
             lines,
             [
-                "attribute  value  selected  others  difference",
-                "span.card  gold      100 %     0 %  +████████████████",
-                "name       get        30 %    75 %  -███████▎",
-                "name       pay        70 %    25 %  +███████▎",
+                "attribute  value  selected  others",
+                "span.card  gold      100 %     0 %",
+                "name       get        30 %    75 %",
+                "name       pay        70 %    25 %",
                 "10 spans selected, compared with 200 spans",
             ]
         );
         assert_eq!(batch(&answer, &usual()).unwrap().num_rows(), 3);
-    }
-
-    #[test]
-    fn names_of_attributes_are_whole_in_a_narrow_terminal() {
-        let pod = "ts-travel-service-64469b5b48-25zj6".repeat(2);
-        let answer = answer(&[
-            ("baseline", "name", Some("get"), 1),
-            ("selection", "name", Some("get"), 1),
-            ("selection", "event.exception.stacktrace", Some(&pod), 1),
-            ("baseline_total", "name", None, 1),
-            ("selection_total", "name", None, 1),
-        ]);
-        let text = render(&answer, &usual(), None, Screen { width: Some(80), colour: false });
-        let row = text.lines().nth(1).unwrap();
-        assert!(row.starts_with("event.exception.stacktrace  ts-travel"), "{text}");
-        assert!(row.ends_with("100 %     0 %  +████████"), "{text}");
-        assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
     }
 
     #[test]
@@ -321,10 +260,7 @@ mod tests {
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(
             lines[1..3],
-            [
-                "name       pay        70 %    25 %  +███████▎",
-                "name       get        30 %    75 %  -███████▏",
-            ]
+            ["name       pay        70 %    25 %", "name       get        30 %    75 %",]
         );
         assert_eq!(lines.len(), 4, "{text}");
     }

@@ -5,7 +5,7 @@ use std::{
     hash::{DefaultHasher, Hash, Hasher},
 };
 
-use super::tree::Node;
+use super::{failures, tree::Node};
 
 /// Similar siblings share a line if there are at least this many. Fewer are easier to read one by
 /// one.
@@ -39,7 +39,7 @@ struct Likeness<'a> {
     service: &'a str,
     name: &'a str,
     is_error: bool,
-    message: &'a str,
+    reason: Option<String>,
     calls: u64,
 }
 
@@ -101,7 +101,7 @@ fn likeness<'a>(nodes: &[Node<'a>], at: usize) -> Likeness<'a> {
         service: node.service,
         name: &node.span.name,
         is_error: node.is_error(),
-        message: node.span.status.as_ref().map_or("", |status| &status.message),
+        reason: node.is_error().then(|| failures::reason(node.span)).flatten(),
         calls: hasher.finish(),
     }
 }

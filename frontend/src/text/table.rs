@@ -14,6 +14,8 @@ const WORDS_WIDTH_MIN: usize = 8;
 /// Widest column in a pipe or a file, where nothing is cut. Longer cells push the rest of their own
 /// row to the right, so that one long cell does not fill all other rows with blanks.
 const WHOLE_WIDTH_MAX: usize = 60;
+/// Text is never wrapped into narrower lines.
+const WRAPPED_WIDTH_MIN: usize = 18;
 
 /// The properties of the terminal or file to which text is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -182,6 +184,47 @@ pub fn shortened(text: &str, width: usize) -> String {
     }
     out.push('…');
     out
+}
+
+/// Returns `text` in lines of about `width` columns, broken between words where that is possible.
+pub fn wrapped(text: &str, width: usize) -> Vec<String> {
+    let width = width.max(WRAPPED_WIDTH_MIN);
+    let (mut lines, mut line) = (Vec::new(), String::new());
+    for mut word in clean(text).split_whitespace() {
+        if !line.is_empty() && line.width() + 1 + word.width() > width {
+            lines.push(std::mem::take(&mut line));
+        }
+        // A word that is longer than a line, such as a class name or a URL, is broken too.
+        while let Some(end) = end_of_columns(word, width) {
+            lines.push(word[..end].to_owned());
+            word = &word[end..];
+        }
+        if !line.is_empty() {
+            line.push(' ');
+        }
+        line.push_str(word);
+    }
+    lines.extend((!line.is_empty()).then_some(line));
+    lines
+}
+
+/// Returns the position of the first character of `text` that does not fit into `width` columns.
+fn end_of_columns(text: &str, width: usize) -> Option<usize> {
+    let mut taken = 0;
+    text.char_indices().find_map(|(at, c)| {
+        taken += c.width().unwrap_or(0);
+        (taken > width).then_some(at)
+    })
+}
+
+/// Returns a share of one in whole per cent. Only none is 0 %, and only all is 100 %.
+pub fn percent(share: f64) -> String {
+    match share * 100.0 {
+        0.0 => "0 %".to_owned(),
+        percent if percent < 1.0 => "<1 %".to_owned(),
+        percent if percent < 100.0 => format!("{:.0} %", percent.min(99.0)),
+        _ => "100 %".to_owned(),
+    }
 }
 
 /// Returns a count with its noun: `1 span`, `1,200 spans`.

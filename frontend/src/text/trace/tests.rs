@@ -9,11 +9,8 @@ use skein_proto::otlp::{
     },
 };
 
-use super::{
-    picture::{Detail, Style, render},
-    tree::nodes,
-};
-use crate::table::Screen;
+use super::{Context, Detail, Style, picture, tree::nodes};
+use crate::text::table::Screen;
 
 const MILLI: u64 = 1_000_000;
 /// The time from which spans count. It is not 0, which means that a span has no start.
@@ -50,6 +47,10 @@ fn of_service(service: &str, spans: Vec<Span>) -> ResourceSpans {
 
 fn terminal(width: usize, detail: Detail) -> Style {
     Style { screen: Screen { width: Some(width), colour: false }, detail }
+}
+
+fn render(trace: &[ResourceSpans], style: Style) -> String {
+    picture::render(trace, &Context::default(), style)
 }
 
 fn shown(trace: &[ResourceSpans], style: Style) -> Vec<String> {
@@ -350,14 +351,25 @@ fn self_times_equal_the_example_in_the_documentation() {
 }
 
 #[test]
-fn ids_have_the_forms_of_other_tools() {
-    // The Python package is tested with the same file.
-    let forms = include_str!("../../../tests/golden/terminal/ids.json");
-    let forms: serde_json::Value = serde_json::from_str(forms).unwrap();
-    for form in forms["forms"].as_array().unwrap() {
-        assert_eq!(super::digits_of(form.as_str().unwrap()), forms["id"], "{form}");
-    }
-    for same in ["ABAB", "xyz", "shop-cart", "c2hvcA==", ""] {
-        assert_eq!(super::digits_of(same), same);
-    }
+fn a_failure_without_a_message_shows_its_code() {
+    let failed = |id: u64, attributes: &[(&str, &str)]| Span {
+        status: Some(Status { code: StatusCode::Error as i32, message: String::new() }),
+        attributes: attributes.iter().map(|(key, value)| string(key, value)).collect(),
+        ..span(id, 1, id, id + 1, "call")
+    };
+    let mut spans = vec![span(1, 0, 0, 100, "root")];
+    spans.extend((2..5).map(|id| failed(id, &[("http.status_code", "503")])));
+    spans.push(failed(5, &[("http.response.status_code", "500")]));
+    spans.push(failed(6, &[("http.status_code", "200"), ("rpc.grpc.status_code", "14")]));
+    assert_eq!(
+        names(&[of_service("shop", spans)], Detail::Summary)[1..],
+        [
+            "  ✗ 3 × call",
+            "    HTTP 503",
+            "  ✗ call",
+            "    HTTP 500",
+            "  ✗ call",
+            "    gRPC UNAVAILABLE"
+        ]
+    );
 }

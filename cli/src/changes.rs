@@ -1,0 +1,142 @@
+//! `skein changes`: the incidents of a window, each with the commands that lead on.
+
+use std::{path::PathBuf, process::ExitCode};
+
+use clap::Args;
+use skein_base::error::{Error, Result};
+use skein_changes::{Changes, Incident, IncidentKind};
+use skein_engine::sql::formulas::Formulas;
+use skein_frontend::text::changes::{Style, render};
+use skein_traceql::Static;
+
+use super::{
+    advice,
+    http::Api,
+    output::{self, DataWriter, Output, format_for},
+    server::{Hour, ServerArguments, WindowArguments},
+    shell,
+    sql::{self, Format},
+    table::Screen,
+};
+
+/// Incidents that a terminal shows without `--limit`.
+const SHOWN_MAX: usize = 10;
+
+/// Arguments of `skein changes`.
+#[derive(Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    server: ServerArguments,
+    #[command(flatten)]
+    window: WindowArguments,
+    /// Only incidents that arise in this service. May be given several times.
+    #[arg(long = "service", value_name = "NAME")]
+    services: Vec<String>,
+    /// Most incidents in the text. Default: 10 in a terminal, all in a pipe.
+    #[arg(short = 'n', long)]
+    limit: Option<u32>,
+    /// How to show the incidents. json is the answer of /api/changes; the other formats for
+    /// programs have the columns of changes() in SQL. Default: the ending of the file of --output,
+    /// or else text.
+    #[arg(long, value_enum, ignore_case = true)]
+    format: Option<Format>,
+    /// How to treat cells of CSV that a spreadsheet would run, such as =1+1: warn, keep (without
+    /// a warning), or escape (with a ' before them).
+    #[arg(long, default_value = "warn", value_name = "HOW")]
+    formulas: Formulas,
+    /// Write to a file instead of the terminal.
+    #[arg(short, long)]
+    output: Option<PathBuf>,
+}
+
+/// Asks for the incidents and shows them.
+pub async fn run(arguments: Arguments) -> Result<ExitCode> {
+    let window = Hour::of(arguments.window.times()?);
+    let server = arguments.server.for_shell();
+    let api = arguments.server.api()?;
+    let screen = if arguments.output.is_some() { Screen::PLAIN } else { Screen::of_stdout() };
+    let format = format_for(arguments.format, arguments.output.as_deref());
+    format.refuse_terminal(arguments.output.as_deref())?;
+    output::warn_of_file_name::<Format>(arguments.output.as_deref());
+    let mut out = Output::open(arguments.output)?;
+    match format {
+        Format::Table => {
+            let changes = read(&api, window, &arguments.services).await?;
+            let shown_max = screen.rows(arguments.limit, SHOWN_MAX);
+            out.write(text(&changes, screen, shown_max, &server).as_bytes())?;
+            if changes.incidents.is_empty() {
+                advise(&api, window, &arguments.services).await;
+            }
+        }
+        Format::Json => {
+            let json = ask(&api, window, &arguments.services).await?;
+            DataWriter::new(None).write(&[&json[..], b"\n"].concat(), &mut out)?;
+        }
+        _ => {
+            let mut statement = format!("SELECT * FROM changes({})", window.for_sql());
+            if !arguments.services.is_empty() {
+                let services: Vec<String> =
+                    arguments.services.iter().map(|it| sql::text(it)).collect();
+                statement += &format!(" WHERE service IN ({})", services.join(", "));
+            }
+            let rows = sql::rows(&api, &statement, format).await?;
+            let formulas = (format == Format::Csv).then_some(arguments.formulas);
+            DataWriter::new(formulas).write(&rows, &mut out)?;
+        }
+    }
+    out.finish()?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn ask(api: &Api, window: Hour, services: &[String]) -> Result<bytes::Bytes> {
+    let mut parameters = window.parameters();
+    parameters.extend(services.iter().map(|service| ("service", service.clone())));
+    api.get("/api/changes", &parameters, "application/json").await
+}
+
+/// Returns the incidents that arise in `services`, or all. Errors: those of the server.
+pub async fn read(api: &Api, window: Hour, services: &[String]) -> Result<Changes> {
+    serde_json::from_slice(&ask(api, window, services).await?)
+        .map_err(|error| Error::data("reading the server's answer").with_source(error))
+}
+
+/// Returns the first incidents for people. `server` has the options that name the server.
+pub fn text(changes: &Changes, screen: Screen, shown_max: usize, server: &str) -> String {
+    let program = shell::program();
+    let leads = |incident: &Incident| {
+        // A service that has stopped sending has spans only before its incident.
+        let (start, end) = match incident.kind {
+            IncidentKind::Traffic => (changes.start, changes.end),
+            _ => (incident.start, incident.end.unwrap_or(changes.end)),
+        };
+        let window = shell::window(start.into(), u64::from(end).max(u64::from(start) + 1));
+        let trace = incident.traces.first();
+        let trace = trace.map(|id| format!("{program} trace {}{server}", shell::word(id)));
+        let query = format!("{program} query {} {window}{server}", shell::word(&incident.query));
+        trace.into_iter().chain([query]).collect()
+    };
+    let more = match changes.incidents.len() {
+        all if all > shown_max => format!("--limit {all} shows more"),
+        _ => "--service chooses among them".to_owned(),
+    };
+    let mut text = render(changes, &Style { screen, shown_max, more: &more, leads: &leads });
+    if shown_max > 0 && !changes.incidents.is_empty() {
+        let why = "--why behind a query ranks all that its traces have in common";
+        text += &format!("\n{}\n", screen.dim(why));
+    }
+    text
+}
+
+/// Says if the window has no spans, or none of a service. A mistyped name has no incidents either.
+async fn advise(api: &Api, window: Hour, services: &[String]) {
+    let of_service = |service: &String| {
+        format!("{{ resource.service.name = {} }}", Static::String(service.as_str().into()))
+    };
+    let mut queries: Vec<String> = services.iter().map(of_service).collect();
+    if queries.is_empty() {
+        queries.push("{ }".to_owned());
+    }
+    for query in queries {
+        advice::print(api, &[window.parameters(), vec![("q", query)]].concat()).await;
+    }
+}

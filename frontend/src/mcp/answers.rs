@@ -1,0 +1,228 @@
+//! Makes the answers of tools. Tempo's tools return the JSON of the API. Skein's own return the
+//! text that the command line shows, in at most [`CHARS_MAX`] characters.
+
+use axum::{
+    body::Body,
+    http::{Request, StatusCode},
+};
+use serde_json::{Value, json};
+use skein_base::clock::format_rfc3339;
+use skein_changes::{Changes, Differences, Incident};
+use skein_spans::TraceId;
+
+use super::{
+    api::{Api, get, warnings, whole},
+    rows,
+    tools::{Call, Question},
+};
+use crate::{
+    advice::{Advice, AdviceAnswer},
+    http::LLM_ASKED,
+    text::{
+        changes, differences,
+        table::Screen,
+        trace::{Detail, Style, Trace},
+    },
+};
+
+/// The most characters of a text. A model pays for each of them, in every later turn.
+pub(super) const CHARS_MAX: usize = 5_000;
+
+/// The width bounds each line of a text, whatever the spans hold.
+const SCREEN: Screen = Screen { width: Some(140), colour: false };
+/// The bars of a trace grow with the width, and tell a model little.
+const TRACE_SCREEN: Screen = Screen { width: Some(100), colour: false };
+/// The most lines of spans, and the most incidents, that are tried.
+const TRACE_LINES_MAX: usize = 48;
+const INCIDENTS_MAX: usize = 12;
+
+/// A decoded trace with its tree takes about this many times the memory of its protobuf.
+const TRACE_MEMORY_FACTOR: usize = 8;
+
+const NO_TRACE: &str =
+    "no such trace: check the trace_id, which a search shows as traceID, and the tenant";
+
+/// Returns the texts that answer a call. Errors: a text for the model.
+pub(super) async fn answer(api: &Api<'_>, call: Call) -> Result<Vec<String>, String> {
+    let text = match call {
+        Call::Document(text) => return Ok(vec![text.to_owned()]),
+        Call::Request(request) => return of_request(api, *request).await,
+        Call::Changes { window, service } => of_changes(api, &window, service).await?,
+        Call::Differences { question, against } => of_differences(api, &question, against).await?,
+        Call::Trace(id) => of_trace(api, id).await?,
+        Call::Sql(statement) => rows::table(api, statement).await?,
+    };
+    Ok(vec![within_limit(text)])
+}
+
+/// Returns the answer of the API, and then its warnings. An empty answer to a query gains the field
+/// `advice`.
+async fn of_request(api: &Api<'_>, request: Request<Body>) -> Result<Vec<String>, String> {
+    let uri = request.uri().clone();
+    let response = api.send(request, LLM_ASKED).await?;
+    let warnings = warnings(&response);
+    let mut text = String::from_utf8_lossy(&whole(response).await?).into_owned();
+    if uri.path().starts_with("/api/v2/traces/") && text == "{}" {
+        return Err(NO_TRACE.to_owned());
+    }
+    let is_query = uri.path() == "/api/search" || uri.path().starts_with("/api/metrics/");
+    if is_query && let Some(mut answer) = empty_answer(&text) {
+        let path = format!("/api/advice?{}", uri.query().unwrap_or_default());
+        let advice = advice(api, get(&path, &[])?).await;
+        if !advice.is_empty() {
+            answer.insert("advice".to_owned(), json!(advice));
+            text = Value::Object(answer).to_string();
+        }
+    }
+    Ok([text].into_iter().chain(warnings).collect())
+}
+
+/// Returns the answer of a search or metrics query if it has no trace, and no value other than 0.
+fn empty_answer(text: &str) -> Option<serde_json::Map<String, Value>> {
+    // Protobuf's JSON leaves out values of 0. These looks spare most large answers from being read.
+    if text.contains("\"traceID\"") || text.len() > 1 << 20 {
+        return None;
+    }
+    let answer: serde_json::Map<String, Value> = serde_json::from_str(text).ok()?;
+    let has_value = |point: &Value| point.get("value").is_some_and(|it| it.as_f64() != Some(0.0));
+    let is_filled = |series: &Value| {
+        has_value(series)
+            || series["samples"].as_array().is_some_and(|all| all.iter().any(has_value))
+    };
+    let series = answer.get("series").and_then(Value::as_array);
+    (!series.is_some_and(|all| all.iter().any(is_filled))).then_some(answer)
+}
+
+/// Returns the sentences of the advice. An answer is right without them, so errors are dropped.
+async fn advice(api: &Api<'_>, request: Request<Body>) -> Vec<String> {
+    let sentence = |Advice { mut text, query, start, end }: Advice| {
+        if let Some((start, end)) = start.zip(end) {
+            let [start, end] = [start, end].map(|time| format_rfc3339(time * 1_000_000_000));
+            text += &format!(": try start {start} and end {end}");
+        }
+        text + &query.map(|query| format!(" (try the query {query})")).unwrap_or_default()
+    };
+    let answer = api.json::<AdviceAnswer>(request).await;
+    answer.map(|answer| answer.advice.into_iter().map(sentence).collect()).unwrap_or_default()
+}
+
+/// Adds the advice on `question` to `text`.
+async fn with_advice(api: &Api<'_>, text: String, question: &Question) -> Result<String, String> {
+    let advice = advice(api, get("/api/advice", &question.params())?).await;
+    Ok(advice.iter().fold(text, |text, sentence| format!("{text}advice: {sentence}\n")))
+}
+
+/// Returns the longest text of `render` that fits. Its argument counts down from `most`.
+fn fitting(most: usize, smaller: fn(usize) -> usize, render: impl Fn(usize) -> String) -> String {
+    let mut size = most;
+    loop {
+        let text = render(size);
+        if size <= 1 || text.chars().count() <= CHARS_MAX {
+            return text;
+        }
+        size = smaller(size);
+    }
+}
+
+/// Cuts a text that is still too long, and says so.
+fn within_limit(text: String) -> String {
+    const CUT: &str = "\n[cut here: the answer is longer]";
+    match text.char_indices().nth(CHARS_MAX - CUT.len()) {
+        Some((end, _)) if text.chars().count() > CHARS_MAX => format!("{}{CUT}", &text[..end]),
+        _ => text,
+    }
+}
+
+async fn of_changes(
+    api: &Api<'_>,
+    window: &[String; 2],
+    service: Option<String>,
+) -> Result<String, String> {
+    let mut params = vec![("start", window[0].as_str()), ("end", window[1].as_str())];
+    params.extend(service.as_deref().map(|service| ("service", service)));
+    let changes: Changes = api.json(get("/api/changes", &params)?).await?;
+    let text = fitting(
+        INCIDENTS_MAX,
+        |size| size - 1,
+        |shown_max| {
+            let more = "name a service, or a shorter window";
+            changes::render(
+                &changes,
+                &changes::Style { screen: SCREEN, shown_max, more, leads: &leads },
+            )
+        },
+    );
+    if changes.spans > 0 {
+        return Ok(text);
+    }
+    with_advice(api, text, &Question { query: "{ }".to_owned(), window: window.clone() }).await
+}
+
+fn leads(incident: &Incident) -> Vec<String> {
+    let trace = incident.traces.first().map(|id| format!("trace_id for explain-trace: {id}"));
+    trace.into_iter().chain([format!("query for rank-differences: {}", incident.query)]).collect()
+}
+
+async fn of_differences(
+    api: &Api<'_>,
+    question: &Question,
+    against: Option<String>,
+) -> Result<String, String> {
+    let mut params = question.params().to_vec();
+    params.push(("limit", "10"));
+    params.extend(against.as_deref().map(|against| ("against", against)));
+    let answer: Differences = api.json(get("/api/differences", &params)?).await?;
+    let text = differences::render(&answer, SCREEN, "differences() in sql-query has all");
+    if answer.selected > 0 { Ok(text) } else { with_advice(api, text, question).await }
+}
+
+async fn of_trace(api: &Api<'_>, id: TraceId) -> Result<String, String> {
+    let response =
+        api.send(get(&format!("/api/traces/{id}"), &[])?, "application/protobuf").await?;
+    if response.status() == StatusCode::NOT_FOUND {
+        return Err(NO_TRACE.to_owned());
+    }
+    let body = whole(response).await?;
+    let memory = api.frontend.answer_memory();
+    memory.grow(body.len() * TRACE_MEMORY_FACTOR).map_err(|error| error.to_string())?;
+    let trace = Trace::read(body, api).await.map_err(|error| error.to_string())?;
+    // Drawing a large trace takes long, and would delay other answers on this thread.
+    let draw = move || {
+        let _memory = memory;
+        fitting(
+            TRACE_LINES_MAX,
+            |lines| lines * 2 / 3,
+            |lines| trace.render(Style { screen: TRACE_SCREEN, detail: Detail::Brief(lines) }),
+        )
+    };
+    tokio::task::spawn_blocking(draw).await.map_err(|error| format!("internal error: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_text_says_where_it_is_cut() {
+        let fits = "ä".repeat(CHARS_MAX);
+        assert_eq!(within_limit(fits.clone()), fits);
+        let cut = within_limit(fits + "ä");
+        assert!(
+            cut.chars().count() == CHARS_MAX && cut.ends_with("the answer is longer]"),
+            "{cut}"
+        );
+    }
+
+    #[test]
+    fn answers_without_traces_and_values_are_empty() {
+        for (text, is_empty) in [
+            (r#"{"traces":[],"metrics":{}}"#, true),
+            (r#"{"traces":[{"traceID":"1"}]}"#, false),
+            (r#"{"series":[{"labels":[{"value":{}}],"samples":[{"timestampMs":"1"}]}]}"#, true),
+            (r#"{"series":[{"samples":[{"value":0.5}]}]}"#, false),
+            (r#"{"series":[{"value":2}]}"#, false),
+        ] {
+            assert_eq!(empty_answer(text).is_some(), is_empty, "{text}");
+        }
+    }
+}

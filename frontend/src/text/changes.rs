@@ -1,0 +1,143 @@
+//! The answer of `/api/changes` as text: a paragraph for each incident.
+
+use std::fmt::Write;
+
+use skein_changes::{Changes, Difference, Incident, Operation};
+
+use super::table::{self, Screen, percent};
+
+const SECOND_NANOS: u64 = 1_000_000_000;
+/// The most pieces of evidence, symptoms and callers that an incident names.
+const EVIDENCE_MAX: usize = 3;
+const FAILURES_MAX: usize = 2;
+const CALLERS_MAX: usize = 3;
+/// The columns before the facts of an incident: an indent, and a word that names the fact.
+const INDENT: usize = 3;
+const WORD_WIDTH: usize = 11;
+
+/// How incidents are shown.
+pub struct Style<'a> {
+    /// The screen on which they are shown.
+    pub screen: Screen,
+    /// The most incidents.
+    pub shown_max: usize,
+    /// Says how to see the other incidents.
+    pub more: &'a str,
+    /// Returns the lines that lead on from an incident. They are never cut, so that they can be
+    /// copied.
+    pub leads: &'a dyn Fn(&Incident) -> Vec<String>,
+}
+
+/// Returns a heading, and the incidents in their order.
+pub fn render(changes: &Changes, style: &Style<'_>) -> String {
+    let screen = style.screen;
+    let all = changes.incidents.len() + changes.omitted;
+    let title = match all {
+        _ if changes.spans == 0 && all == 0 => "no spans".to_owned(),
+        0 => "nothing has changed".to_owned(),
+        all => table::count(all as u64, "incident"),
+    };
+    let start = table::seconds(nanos(changes.start));
+    let mut heading = format!("{title} from {start} to {} UTC", time(changes, changes.end));
+    if changes.spans > 0 {
+        let sample = if changes.sampled { "a sample of " } else { "" };
+        let _ = write!(heading, ", in {sample}{}", table::count(changes.spans, "span"));
+    }
+    let mut out = String::new();
+    for line in in_lines(&heading, screen, 0) {
+        let _ = writeln!(out, "{line}");
+    }
+    let shown = changes.incidents.len().min(style.shown_max);
+    for (incident, number) in changes.incidents[..shown].iter().zip(1..) {
+        out.push('\n');
+        paragraph(&mut out, changes, number, incident, screen);
+        for lead in (style.leads)(incident) {
+            let _ = writeln!(out, "{:INDENT$}{}", "", screen.cyan(&table::clean(&lead)));
+        }
+    }
+    if shown < all {
+        let left_out = table::count((all - shown) as u64, "less important incident");
+        let _ = writeln!(out, "\n{left_out} left out: {}", style.more);
+    }
+    out
+}
+
+fn nanos(seconds: u32) -> u64 {
+    u64::from(seconds) * SECOND_NANOS
+}
+
+/// Returns a time of the window. It has a date only if the window has several.
+fn time(changes: &Changes, seconds: u32) -> String {
+    let (day, whole) = (table::day(nanos(changes.start)), table::seconds(nanos(seconds)));
+    match whole.strip_prefix(&day) {
+        Some(time) if table::day(nanos(changes.end)) == day => time.trim_start().to_owned(),
+        _ => whole,
+    }
+}
+
+fn name(operation: &Operation) -> String {
+    match operation.operation.as_str() {
+        "" => operation.service.clone(),
+        name => format!("{} · {name}", operation.service),
+    }
+}
+
+/// Returns `text` in lines that fit behind `indent` columns.
+fn in_lines(text: &str, screen: Screen, indent: usize) -> Vec<String> {
+    match screen.width {
+        Some(width) => table::wrapped(text, width.saturating_sub(indent)),
+        None => vec![table::clean(text)],
+    }
+}
+
+fn paragraph(
+    out: &mut String,
+    changes: &Changes,
+    number: u32,
+    incident: &Incident,
+    screen: Screen,
+) {
+    let start = time(changes, incident.start);
+    let when = match incident.end {
+        None => format!("since {start}"),
+        Some(end) => format!("from {start}, ended at {}", time(changes, end)),
+    };
+    let kind = incident.kind.as_str().replace('_', " ");
+    let title = format!("{}: {kind} {when}", name(&incident.origin));
+    let mut before = format!("{number}.");
+    for line in in_lines(&title, screen, INDENT + 1) {
+        let line = format!("{:<2} {line}", std::mem::take(&mut before));
+        let _ = writeln!(out, "{}", screen.bold(&line));
+    }
+    for line in in_lines(&incident.summary, screen, INDENT) {
+        let _ = writeln!(out, "{:INDENT$}{line}", "");
+    }
+    let callers: Vec<String> = incident.affected.iter().map(name).collect();
+    let mut named = callers[..callers.len().min(CALLERS_MAX)].join(", ");
+    if callers.len() > CALLERS_MAX {
+        let _ = write!(named, " and {} more", callers.len() - CALLERS_MAX);
+    }
+    let facts = |differences: &[Difference], most: usize| -> Vec<String> {
+        differences.iter().take(most).map(|it| fact(it, &incident.origin, screen)).collect()
+    };
+    for (mut word, facts) in [
+        ("in common", facts(&incident.evidence, EVIDENCE_MAX)),
+        ("fails with", facts(&incident.failure, FAILURES_MAX)),
+        ("affects", Vec::from_iter((!callers.is_empty()).then_some(named))),
+    ] {
+        for line in facts.iter().flat_map(|fact| in_lines(fact, screen, INDENT + WORD_WIDTH + 1)) {
+            let word = format!("{:WORD_WIDTH$}", std::mem::take(&mut word));
+            let _ = writeln!(out, "{:INDENT$}{} {line}", "", screen.dim(&word));
+        }
+    }
+}
+
+/// Returns a difference with its shares.
+fn fact(difference: &Difference, origin: &Operation, screen: Screen) -> String {
+    let service = difference.service.as_ref().filter(|service| **service != origin.service);
+    let service = service.map(|service| format!(" in {service}")).unwrap_or_default();
+    // The message of an exception can fill a screen.
+    let condition = table::shortened(&difference.condition, screen.width.unwrap_or(usize::MAX));
+    let (selected, others) = (percent(difference.selected), percent(difference.others));
+    format!("{condition}{service} ({selected}, others {others})")
+}
