@@ -186,7 +186,8 @@ impl<'a> Holder<'a> {
     /// Starts the evaluations that have been due for longest. A tenant lets only as many wait as
     /// the process runs at a time. So the tenants take turns, however many rules each has.
     fn start_evaluations(&mut self) {
-        let (rules, now) = (&self.state.listing.rules, self.shared.now());
+        let rules = &self.state.listing.rules;
+        let now = self.shared.now().saturating_sub(self.shared.lag);
         let idle = rules.iter().enumerate().filter(|(at, _)| !self.running.contains(at));
         let mut due: Vec<(Due, usize)> = idle
             .filter_map(|(at, state)| {

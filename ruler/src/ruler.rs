@@ -47,6 +47,9 @@ pub struct RulerParts {
     pub member_name: Option<String>,
     /// Runs the queries.
     pub queries: Arc<dyn Queries>,
+    /// The seconds by which `queries` may lag behind the arriving spans. Each evaluation begins
+    /// this much after its time.
+    pub lag: u32,
     /// Sends the recorded samples.
     pub recorder: Arc<dyn Recorder>,
     /// Keeps the leases and states.
@@ -63,6 +66,7 @@ pub struct RulerParts {
 pub(crate) struct Shared {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) started_at: u32,
+    pub(crate) lag: u32,
     queries: Arc<dyn Queries>,
     pub(crate) recorder: Arc<dyn Recorder>,
     pub(crate) receivers: Receivers,
@@ -114,6 +118,7 @@ impl Ruler {
         let lease = time::seconds(settings.lease_duration);
         let shared = Shared {
             started_at: time::now(&*clock),
+            lag: parts.lag,
             queries: parts.queries,
             recorder: parts.recorder,
             receivers: Receivers::new(&settings, multitenancy_enabled)?,

@@ -28,9 +28,7 @@ pub(crate) fn due(state: &RuleState, now: u32, started_at: u32) -> Option<Due> {
     };
     // While the process was away, senders may have kept their spans. Without these, alerts would
     // end. So give senders the usual time to deliver.
-    if (started_at..started_at.saturating_add(rule.query_offset)).contains(&now)
-        && last < started_at
-    {
+    if last < started_at && now.abs_diff(started_at) < rule.query_offset {
         return None;
     }
     let next = rule.next_time(last);

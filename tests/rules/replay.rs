@@ -97,7 +97,7 @@ fn an_incident_fires_until_its_fault_ends_even_if_it_fills_the_window() {
     let client = server.client();
     let zero = (now() - 3 * 3600).next_multiple_of(3600);
     let fault = 20 * 60..60 * 60;
-    let fails = |at: u64| fault.contains(&at) && at % 3 == 0;
+    let fails = |at: u64| fault.contains(&at) && at.is_multiple_of(3);
     send(client, TENANT, "pay", (0..80 * 60).map(|at| call(zero + at, fails(at))).collect());
     send(client, TENANT, "ship", (0..80 * 60).map(|at| call(zero + at, false)).collect());
     let rules = Rules::new();

@@ -71,6 +71,7 @@ impl World {
             multitenancy_enabled: false,
             member_name: name.map(str::to_owned),
             queries: Arc::new(answers),
+            lag: 0,
             recorder: self.recorded.clone(),
             store,
             shared_folder: "@cluster".into(),

@@ -13,7 +13,10 @@ use skein_base::{
     tenant::TenantId,
     time::{Window, intervals::Intervals},
 };
-use skein_engine::{service::Changes, sql::placeholders};
+use skein_engine::{
+    service::{Changes, engine::RULES_LIVE_AGE_MAX},
+    sql::placeholders,
+};
 use skein_generator::generator::Generator;
 use skein_ingest::log::owner::CLUSTER_FOLDER;
 use skein_proto::tempo::{InstantSeries, TimeSeries};
@@ -68,6 +71,8 @@ pub(crate) async fn open(
             multitenancy_enabled,
             member_name: member.map(|member| member.name.clone()),
             queries: Arc::new(EngineQueries { querier, sampling_attribute }),
+            // The further second is for the time between taking live spans and ordering them.
+            lag: RULES_LIVE_AGE_MAX.as_secs() as u32 + 1,
             recorder: Arc::new(RemoteWrite(generator.clone())),
             store: storage.store.clone(),
             shared_folder: CLUSTER_FOLDER.into(),
