@@ -115,7 +115,7 @@ function Change({
           {traces.length > 0 && <span>Traces</span>}
           {traces.slice(0, LISTED).map((id) => (
             <a key={id} class="link mono" href={print(go(place, "trace", {}, id))}>
-              {id.replace(/^0+/, "").slice(0, 8)}
+              {id.replace(/^0{16}/, "").slice(0, 8)}
             </a>
           ))}
         </p>

@@ -66,7 +66,7 @@ export function Charts({ table, incidents, utc }: { table: Table; incidents: Inc
         show: percent,
         incident: failing,
       })}
-      {chart("Duration", `p95 ${duration(slow.p95)}`, `of ${slow.name || "(no service)"}`, {
+      {chart("Duration", `p95 ${table.isExact ? "" : "≈ "}${duration(slow.p95)}`, `of ${slow.name || "(no service)"}`, {
         values: slow.p95OverTime,
         show: duration,
         incident: slower,

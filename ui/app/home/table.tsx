@@ -36,18 +36,18 @@ export function Services({ table, incidents, paths }: ServicesProps) {
   const x = (nanos: number) => (100 * Math.log(Math.max(nanos, low) / low)) / Math.log(high / low);
   const [factor, unit] = rateUnit(Math.max(...services.map(({ calls }) => calls)) / seconds);
   const powers = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11].filter((nanos) => nanos > low && nanos < high);
-  const shownPowers = powers.filter((_, at) => powers.length <= 4 || at % 2 === 0);
+  const shownPowers = powers.filter((_, at) => at % Math.ceil(powers.length / 3) === 0);
   const widest = Math.max(...(paths?.values() ?? []), 0.01);
   const incidentOf = ({ name }: Service, ...kinds: Incident["kind"][]) =>
     incidents.find(({ origin, kind }) => origin.service === name && kinds.includes(kind));
   const slower = (service: Service) => (incidentOf(service, "latency", "repeated_calls") ? "slower" : "");
   const quantile = (key: "p50" | "p95" | "p99", kind = ""): Column<Service> => ({
     key,
-    name: key,
+    name: table.isExact ? key : `≈ ${key}`,
     isNumber: true,
     kind,
     value: (service) => service[key],
-    cell: (service) => (table.isExact ? "" : "≈ ") + duration(service[key]),
+    cell: (service) => duration(service[key]),
   });
   const columns: Column<Service>[] = [
     {

@@ -114,7 +114,6 @@ function Cost({ name, table, part }: { name: QueryName; table: Table; part?: str
         {cost && `Services in ${duration(cost.durationNanos)}, ${costText(cost)}. `}
         {part && `Percentiles are estimates from rollups. The critical path is that of ${part}.`}
       </span>
-      <span class="grow" />
       <Take statement={() => servicesStatement(table)} rule={changesRule} name="services" />
     </footer>
   );
