@@ -11,7 +11,7 @@ use std::{
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use futures::TryStreamExt;
 use prost::Message;
-use rand::{SeedableRng, rngs::StdRng};
+use rand::{Rng, SeedableRng, rngs::StdRng};
 use skein_base::tenant::TenantId;
 use skein_engine::service::{SqlService, engine::Engine};
 use skein_proto::otlp::common::v1::any_value;
@@ -20,9 +20,9 @@ use skein_spans::builder::SpanBuilder;
 use super::{
     engines::{cluster_with_blocks, engine_of, local_engines},
     fields,
-    model::{Span, Value},
-    structure::{Trace, traces},
-    traces::World,
+    model::{Link, Span, Value},
+    structure::{Node, Trace, traces},
+    traces::{World, once_in, one},
 };
 use crate::{
     harness::{self, wait},
@@ -38,9 +38,9 @@ const CONSUMER: i32 = 5;
 const ERROR: i32 = 2;
 
 /// Rows as text, sorted.
-type Rows = Vec<Vec<String>>;
+pub type Rows = Vec<Vec<String>>;
 
-async fn rows(engine: &dyn SqlService, query: &str) -> Rows {
+pub async fn rows(engine: &dyn SqlService, query: &str) -> Rows {
     let statement = engine
         .prepare(&TenantId::single(), query)
         .await
@@ -65,7 +65,7 @@ async fn rows(engine: &dyn SqlService, query: &str) -> Rows {
     rows
 }
 
-fn assert_rows(what: &str, query: &str, found: &Rows, mut expected: Rows) {
+pub fn assert_rows(what: &str, query: &str, found: &Rows, mut expected: Rows) {
     expected.sort();
     let difference = found.iter().zip(&expected).find(|(found, expected)| found != expected);
     assert!(
@@ -252,30 +252,88 @@ fn service_rows(traces: &[Trace<'_>]) -> Rows {
     services.into_iter().map(row).collect()
 }
 
-const GRAPH: &str = "SELECT client, server, connection_type, calls, errors, p50_nanos, p95_nanos, p99_nanos FROM service_graph()";
+const GRAPH: &str = "SELECT client, server, connection_type, calls, errors, p50_nanos, p95_nanos, p99_nanos, wait_p50_nanos, wait_p95_nanos FROM service_graph()";
 
-/// The edges of the service graph: client, server and kind of connection. Each call has its result
-/// and its duration, if they are known.
-type Edges = BTreeMap<[String; 3], Vec<(bool, Option<u64>)>>;
+/// A call between two services.
+struct Call {
+    failed: bool,
+    duration: Option<u64>,
+    wait: Option<u64>,
+}
+
+/// The edges of the service graph: client, server and kind of connection, with their calls.
+type Edges = BTreeMap<[String; 3], Vec<Call>>;
+
+/// Returns the parent of span `at`, if it belongs to another service.
+fn caller<'a>(trace: &Trace<'a>, at: usize) -> Option<&'a Span> {
+    let (span, parent) = (trace.nodes[at].span, trace.nodes[trace.nodes[at].parent?].span);
+    (service(parent)? != service(span)?).then_some(parent)
+}
+
+/// Returns the linked spans that count as callers of span `at`.
+fn senders<'a>(traces: &[Trace<'a>], trace: &Trace<'a>, at: usize) -> Vec<&'a Span> {
+    let span = trace.nodes[at].span;
+    let targets: BTreeSet<(u128, u64)> = span.links.iter().map(|it| (it.trace, it.span)).collect();
+    let counts_elsewhere = |target: &(u128, u64)| {
+        let of_service =
+            (0..trace.nodes.len()).filter(|&it| service(trace.nodes[it].span) == service(span));
+        of_service.into_iter().any(|other| {
+            let links = &trace.nodes[other].span.links;
+            caller(trace, other).is_some_and(|parent| (parent.trace, parent.id) == *target)
+                || other > at && links.iter().any(|link| (link.trace, link.span) == *target)
+        })
+    };
+    let find = |(id, span): (u128, u64)| {
+        let nodes = &traces.iter().find(|trace| trace.id == id)?.nodes;
+        nodes.iter().map(|node| node.span).find(|found| found.id == span)
+    };
+    let repeats_parent = |sender: &&Span| {
+        let is_of_caller = caller(trace, at).is_some_and(|it| service(it) == service(sender));
+        span.links.len() == 1 && sender.trace == trace.id && is_of_caller
+    };
+    let senders = targets.into_iter().filter(|it| !counts_elsewhere(it)).filter_map(find);
+    senders.filter(|sender| !repeats_parent(sender)).collect()
+}
 
 fn edges(traces: &[Trace<'_>]) -> Edges {
     let mut edges = Edges::new();
+    let mut add = |from: &Span, to: &Span, is_message: bool| {
+        let (Some(client), Some(server)) = (service(from), service(to)) else { return };
+        if client == server {
+            return;
+        }
+        let has_wait = is_message && from.duration().is_some() && to.start != 0;
+        let connection = if is_message { "messaging_system" } else { "" };
+        edges.entry([client, server, connection.to_owned()]).or_default().push(Call {
+            failed: is_error(from) || is_error(to),
+            duration: to.duration(),
+            wait: has_wait.then(|| to.start.saturating_sub(from.end)),
+        });
+    };
     for trace in traces {
-        for node in &trace.nodes {
-            let Some(caller) = node.parent.map(|parent| trace.nodes[parent].span) else { continue };
-            let (Some(client), Some(server)) = (service(caller), service(node.span)) else {
-                continue;
-            };
-            if client == server {
-                continue;
+        for (at, Node { span, .. }) in trace.nodes.iter().enumerate() {
+            if let Some(parent) = caller(trace, at) {
+                add(parent, span, parent.kind == PRODUCER || span.kind == CONSUMER);
             }
-            let messaging = caller.kind == PRODUCER || node.span.kind == CONSUMER;
-            let connection = if messaging { "messaging_system" } else { "" };
-            let call = (is_error(caller) || is_error(node.span), node.span.duration());
-            edges.entry([client, server, connection.to_owned()]).or_default().push(call);
+            senders(traces, trace, at).into_iter().for_each(|sender| add(sender, span, true));
         }
     }
     edges
+}
+
+/// Gives some spans further links: to their parents, or to any spans of `world`.
+fn with_links(mut world: World, random: &mut StdRng) -> World {
+    let ids: Vec<(u128, u64)> = world.all().map(|span| (span.trace, span.id)).collect();
+    for (own, _) in &mut world.spans {
+        for _ in 0..random.random_range(0..5_usize).saturating_sub(2) {
+            let (trace, span) = match own.parent.filter(|_| once_in(random, 4)) {
+                Some(parent) => (own.trace, parent),
+                None => one(random, &ids),
+            };
+            own.links.push(Link { trace, span, attributes: Vec::new() });
+        }
+    }
+    world
 }
 
 /// Returns the value at quantile `q` of the sorted `values`, between two neighbours in proportion,
@@ -291,29 +349,30 @@ fn check_graph(what: &str, found: &Rows, traces: &[Trace<'_>]) {
     let edges = edges(traces);
     assert_eq!(found.len(), edges.len(), "{what}: edges");
     for (row, (edge, calls)) in found.iter().zip(&edges) {
-        let errors = calls.iter().filter(|(failed, _)| *failed).count();
+        let errors = calls.iter().filter(|call| call.failed).count();
         assert_eq!(
             row[..5],
             [edge.to_vec(), vec![calls.len().to_string(), errors.to_string()]].concat(),
             "{what}"
         );
-        let mut nanos: Vec<u64> = calls.iter().filter_map(|(_, nanos)| *nanos).collect();
-        nanos.sort_unstable();
-        if nanos.is_empty() {
-            assert!(
-                row[5..].iter().all(String::is_empty),
-                "{what} {edge:?}: latencies of calls without an end"
-            );
-            continue;
-        }
-        for (q, shown) in [0.5, 0.95, 0.99].into_iter().zip(&row[5..]) {
-            let ((expected, apart), shown) = (quantile(&nanos, q), shown.parse::<f64>().unwrap());
-            // DataFusion interpolates in steps of a millionth, and the table shows whole numbers.
-            assert!(
-                (shown - expected).abs() <= 1.0 + apart * 1e-6 + expected.abs() * 1e-12,
-                "{what} {edge:?}: {q}: {shown}, expected {expected}"
-            );
-        }
+        let what = format!("{what} {edge:?}");
+        check_quantiles(&what, &row[5..8], calls.iter().filter_map(|it| it.duration).collect());
+        check_quantiles(&what, &row[8..], calls.iter().filter_map(|it| it.wait).collect());
+    }
+}
+
+fn check_quantiles(what: &str, shown: &[String], mut nanos: Vec<u64>) {
+    nanos.sort_unstable();
+    if nanos.is_empty() {
+        return assert!(shown.iter().all(String::is_empty), "{what}: {shown:?} without times");
+    }
+    for (q, shown) in [0.5, 0.95, 0.99].into_iter().zip(shown) {
+        let ((expected, apart), shown) = (quantile(&nanos, q), shown.parse::<f64>().unwrap());
+        // DataFusion interpolates in steps of a millionth, and the table shows whole numbers.
+        assert!(
+            (shown - expected).abs() <= 1.0 + apart * 1e-6 + expected.abs() * 1e-12,
+            "{what}: {q}: {shown}, expected {expected}"
+        );
     }
 }
 
@@ -335,7 +394,8 @@ fn tables_of_random_traces_are_as_defined() {
     let seed = harness::seed("tables");
     let (mut on_path, mut edges_seen) = (0, 0);
     for own_seed in seed..seed + WORLDS {
-        let world = World::random(&mut StdRng::seed_from_u64(own_seed));
+        let random = &mut StdRng::seed_from_u64(own_seed);
+        let world = with_links(World::random(random), random);
         let traces = traces(world.all());
         on_path += traces
             .iter()
@@ -425,13 +485,21 @@ fn recorded(dataset: &str) -> Vec<Span> {
                 status: span.status.as_ref().map(|status| (status.code, status.message.clone())),
                 attributes: vec![(String::new(), Value::Bytes(span.encode_to_vec()))],
                 events: Vec::new(),
-                links: Vec::new(),
+                links: span.links.iter().filter_map(recorded_link).collect(),
                 resource: Some(service.clone().into_iter().collect()),
                 scope: None,
             });
         }
     }
     spans
+}
+
+fn recorded_link(link: &skein_proto::otlp::trace::v1::span::Link) -> Option<Link> {
+    Some(Link {
+        trace: u128::from_be_bytes(link.trace_id.as_slice().try_into().ok()?),
+        span: u64::from_be_bytes(link.span_id.as_slice().try_into().ok()?),
+        attributes: Vec::new(),
+    })
 }
 
 /// An example with the numbers of `docs/sql.md`.

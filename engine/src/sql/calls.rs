@@ -1,7 +1,8 @@
-//! Finds calls between services: spans whose parent is a span of another service.
+//! Finds calls between services: spans whose parent is a span of another service. `linked_calls`
+//! finds those that a link makes.
 
 use arrow::{
-    array::{ArrayRef, BooleanArray, Int32Array, StringArray},
+    array::{ArrayRef, BooleanArray, Int32Array, Int64Array, StringArray},
     buffer::BooleanBuffer,
 };
 use skein_base::error::Result;
@@ -9,6 +10,7 @@ use skein_eval::{
     Frame,
     vector::{kind_of, status_of},
 };
+use skein_source::SourceRef;
 use skein_spans::schema::Column;
 use skein_traceql::{Kind, Status};
 
@@ -17,8 +19,12 @@ use super::{arrays, groups::ServiceCodes};
 /// The columns that are needed to find calls.
 pub const CALLS: [Column; 2] = [Column::ParentDistance, Column::Service];
 
+/// The columns that are needed for [`SpanTimes`].
+pub(super) const SPAN_TIMES: [Column; 3] =
+    [Column::TraceStart, Column::StartOffset, Column::Duration];
+
 /// The connection type of producers and consumers.
-const MESSAGING: &str = "messaging_system";
+pub(super) const MESSAGING: &str = "messaging_system";
 
 /// The number for spans without a service.
 const NO_SERVICE: u32 = u32::MAX;
@@ -28,12 +34,63 @@ fn are_different(client: Option<u32>, server: Option<u32>) -> bool {
     client.is_some() && server.is_some() && client != server
 }
 
+/// Returns false if `source` certainly has no producer and no consumer. Nothing is read.
+pub(super) fn may_have_messages(source: &SourceRef) -> bool {
+    // The codes of the two kinds in OTLP.
+    const PRODUCER: i64 = 4;
+    const CONSUMER: i64 = 5;
+    (0..source.row_groups().len()).any(|group| {
+        let codes = source.int_range(group, Column::Kind);
+        codes.is_none_or(|codes| codes.contains(&PRODUCER) || codes.contains(&CONSUMER))
+    })
+}
+
+/// Returns how long a message waited. A consumer can start before the producer has seen the answer
+/// of the queue, which is no wait.
+pub(super) fn wait_nanos(sent: Option<i64>, received: Option<i64>) -> Option<i64> {
+    let nanos = (received? as u64).saturating_sub(sent? as u64);
+    Some(i64::try_from(nanos).unwrap_or(i64::MAX))
+}
+
+/// The times of the spans of a frame.
+#[derive(Debug)]
+pub(super) struct SpanTimes<'a> {
+    traces: &'a [i64],
+    offsets: &'a [i64],
+    durations: &'a [i64],
+}
+
+impl<'a> SpanTimes<'a> {
+    /// Reads the times of `frame`, which must have loaded [`SPAN_TIMES`]. Errors: `Internal`, `Data`.
+    pub(super) fn of(frame: &'a Frame) -> Result<Self> {
+        Ok(Self {
+            traces: frame.ints(Column::TraceStart)?.values(),
+            offsets: frame.ints(Column::StartOffset)?.values(),
+            durations: frame.ints(Column::Duration)?.values(),
+        })
+    }
+
+    /// Returns the start in Unix nanoseconds, if the span has one.
+    pub(super) fn start(&self, row: usize) -> Option<i64> {
+        Some(self.traces[row].wrapping_add(self.offsets[row])).filter(|&start| start != 0)
+    }
+
+    /// Returns the duration, unless the span lacks a start or ends before it.
+    pub(super) fn duration(&self, row: usize) -> Option<i64> {
+        self.start(row).map(|_| self.durations[row]).filter(|&nanos| nanos >= 0)
+    }
+
+    fn end(&self, row: usize) -> Option<i64> {
+        Some(self.start(row)?.wrapping_add(self.duration(row)?))
+    }
+}
+
 /// The calls in a frame.
 #[derive(Debug)]
 pub struct Calls<'a> {
     frame: &'a Frame,
     distance: &'a [i32],
-    services: ServiceCodes,
+    pub(super) services: ServiceCodes,
 }
 
 impl<'a> Calls<'a> {
@@ -46,7 +103,8 @@ impl<'a> Calls<'a> {
         })
     }
 
-    fn parent(&self, row: usize) -> Option<usize> {
+    /// Returns the row of the parent.
+    pub(super) fn parent(&self, row: usize) -> Option<usize> {
         (self.distance[row] > 0).then(|| row - self.distance[row] as usize)
     }
 
@@ -81,19 +139,34 @@ impl<'a> Calls<'a> {
         arrays::dictionary(codes, StringArray::from_iter_values(self.services.names.iter()))
     }
 
-    /// Returns the connection type of each call: `messaging_system` if the parent is a producer or
-    /// the span a consumer, otherwise the empty text. [`Column::Kind`] must be loaded.
+    /// Returns true if the parent is a producer or the span a consumer.
+    fn is_message(&self, kinds: &Int32Array, row: usize) -> bool {
+        kind_of(kinds.value(row)) == Kind::Consumer
+            || self.parent(row).is_some_and(|parent| kind_of(kinds.value(parent)) == Kind::Producer)
+    }
+
+    /// Returns the connection type of each call: `messaging_system` for a message, otherwise the
+    /// empty text. [`Column::Kind`] must be loaded.
     pub fn connections(&self) -> Result<ArrayRef> {
         let kinds = self.frame.small_ints(Column::Kind)?;
-        let kind = |row: usize| kind_of(kinds.value(row));
-        let messaging = |row| {
-            kind(row) == Kind::Consumer
-                || self.parent(row).is_some_and(|parent| kind(parent) == Kind::Producer)
-        };
         let codes = Int32Array::from_iter_values(
-            (0..self.frame.len()).map(|row| i32::from(messaging(row))),
+            (0..self.frame.len()).map(|row| i32::from(self.is_message(kinds, row))),
         );
         arrays::dictionary(codes, StringArray::from(vec!["", MESSAGING]))
+    }
+
+    /// Returns the wait of each of `rows` that is a message. If the source
+    /// [may have messages](may_have_messages), [`Column::Kind`] and [`SPAN_TIMES`] must be loaded.
+    pub(super) fn waits(&self, rows: &[u32]) -> Result<Int64Array> {
+        if !may_have_messages(self.frame.source()) {
+            return Ok(Int64Array::new_null(rows.len()));
+        }
+        let (kinds, times) = (self.frame.small_ints(Column::Kind)?, SpanTimes::of(self.frame)?);
+        let wait = |row: usize| {
+            let parent = self.parent(row).filter(|_| self.is_message(kinds, row))?;
+            wait_nanos(times.end(parent), times.start(row))
+        };
+        Ok(rows.iter().map(|&row| wait(row as usize)).collect())
     }
 
     /// Returns whether the caller or the called span has the status error. [`Column::StatusCode`]

@@ -32,8 +32,10 @@ use skein_traceql::{AttributeScope, FieldRef, Intrinsic, Status};
 
 use super::{
     arrays::{self, hex_array},
-    calls::{CALLS, Calls},
+    calls::{CALLS, Calls, SPAN_TIMES, may_have_messages},
     groups::{Groups, Traces},
+    llm_calls::{LlmCalls, LlmField},
+    llm_prices::Price,
     tree::{self, TIMED_TREE, TimedTree},
 };
 
@@ -120,6 +122,8 @@ pub enum Content {
     TraceStartTime,
     /// A count that most spans do not have, such as dropped attributes. Missing counts are zero.
     Count(Column),
+    /// A fixed column of 64-bit integers, as it is stored.
+    Stored(Column),
     EventTime,
     LinkTraceId,
     LinkSpanId,
@@ -144,6 +148,11 @@ pub enum Content {
     CallClient,
     CallConnection,
     CallFailed,
+    CallWait,
+    /// A property of a call of a language model, see [`LlmCalls`].
+    Llm(LlmField),
+    /// The cost of such a call, by these prices.
+    LlmCost(Vec<Price>),
     /// A total over the group that the row stands for, see [`Groups`].
     GroupSpans,
     GroupErrors,
@@ -294,7 +303,7 @@ impl SqlColumn {
             Content::StartTime => &[Column::TraceStart, Column::StartOffset],
             Content::EndTime => &[Column::TraceStart, Column::StartOffset, Column::Duration],
             Content::TraceStartTime => &[Column::TraceStart],
-            Content::Count(column) => std::slice::from_ref(column),
+            Content::Count(column) | Content::Stored(column) => std::slice::from_ref(column),
             Content::EventTime => {
                 needs.add_event(EventColumn::TimeOffset);
                 &[Column::TraceStart, Column::StartOffset]
@@ -311,6 +320,13 @@ impl SqlColumn {
             Content::Entry | Content::CallClient => &CALLS,
             Content::CallConnection => &[Column::ParentDistance, Column::Service, Column::Kind],
             Content::CallFailed => &[Column::ParentDistance, Column::Service, Column::StatusCode],
+            Content::CallWait if may_have_messages(source) => {
+                SPAN_TIMES.into_iter().for_each(|column| needs.add(column));
+                &[Column::ParentDistance, Column::Service, Column::Kind]
+            }
+            Content::CallWait => &CALLS,
+            Content::Llm(field) => return field.add_needs(needs, source),
+            Content::LlmCost(_) => return needs.add_all(&LlmCalls::needs(source)),
             Content::GroupErrors => &[Column::StatusCode],
             Content::GroupStart => &[Column::TraceStart, Column::StartOffset],
             Content::GroupEnd => &[Column::TraceStart, Column::StartOffset, Column::Duration],
@@ -335,12 +351,15 @@ pub struct Selection {
     pub spansets: Option<Int64Array>,
     /// The groups of spans, if each row stands for such a group.
     pub groups: Option<Groups>,
+    /// The calls of language models, if the rows are such calls.
+    pub llm_calls: Option<LlmCalls>,
 }
 
 impl Selection {
     /// Selects one span per row: `spans`, or all.
     pub fn of(spans: Option<UInt32Array>) -> Self {
-        Self { level: FieldLevel::Span, spans, entries: None, spansets: None, groups: None }
+        let level = FieldLevel::Span;
+        Self { level, spans, entries: None, spansets: None, groups: None, llm_calls: None }
     }
 
     /// Returns the number of rows in a frame of `spans` spans.
@@ -349,14 +368,15 @@ impl Selection {
     }
 
     /// Returns the first `rows` rows of a selection of spans in a frame of `spans` spans. Returns
-    /// None if each row is an event, a link, a span in a spanset, or stands for a group.
+    /// None if each row is an event, a link, a span in a spanset, a call of a model, or stands for a
+    /// group.
     pub fn first(&self, rows: usize, spans: usize) -> Option<Self> {
         let are_spans = self.entries.is_none() && self.spansets.is_none() && self.groups.is_none();
         let first = || match &self.spans {
             Some(chosen) => chosen.slice(0, rows.min(chosen.len())),
             None => UInt32Array::from_iter_values(0..rows.min(spans) as u32),
         };
-        are_spans.then(|| Self::of(Some(first())))
+        (are_spans && self.llm_calls.is_none()).then(|| Self::of(Some(first())))
     }
 
     /// Keeps only the first `rows` rows of a selection in a frame of `spans` spans. The selection
@@ -382,6 +402,11 @@ impl Selection {
         self.groups.as_ref().ok_or_else(|| {
             Error::internal("a scan without groups was asked for what they add up to")
         })
+    }
+
+    fn llm_calls(&self) -> Result<&LlmCalls> {
+        let calls = self.llm_calls.as_ref();
+        calls.ok_or_else(|| Error::internal("a scan of spans was asked for calls of models"))
     }
 
     /// Returns the values of the selected spans. `values` has one per span of the frame.
@@ -440,6 +465,7 @@ impl SqlColumn {
             Content::EndTime => return end_times(frame, selection),
             Content::TraceStartTime => times(frame.ints(Column::TraceStart)?.values().to_vec()),
             Content::Count(column) => counts(frame, *column)?,
+            Content::Stored(column) => frame.column(*column)?.clone(),
             Content::Service => arrays::of_vector(
                 &Vector::Text(frame.texts(Column::Service)?, frame.len()),
                 self.kind,
@@ -473,6 +499,18 @@ impl SqlColumn {
             Content::CallClient => Calls::of(frame)?.clients()?,
             Content::CallConnection => Calls::of(frame)?.connections()?,
             Content::CallFailed => Arc::new(Calls::of(frame)?.failures()?),
+            Content::CallWait => {
+                let rows = selection.rows(frame.len());
+                return Ok(Arc::new(Calls::of(frame)?.waits(rows.values())?));
+            }
+            Content::Llm(field) => {
+                let rows = selection.rows(frame.len());
+                return selection.llm_calls()?.values(frame, *field, self.kind, rows.values());
+            }
+            Content::LlmCost(prices) => {
+                let rows = selection.rows(frame.len());
+                return selection.llm_calls()?.costs(frame, prices, rows.values());
+            }
             Content::GroupServices => {
                 return selection.groups()?.service_lists(frame, &selection.rows(frame.len()));
             }
@@ -700,24 +738,59 @@ pub fn call_columns() -> Vec<SqlColumn> {
         column("connection_type", SqlType::Dictionary, Content::CallConnection, false),
         column("failed", SqlType::Bool, Content::CallFailed, false),
         column("duration_nanos", SqlType::Int, duration, true),
+        column("wait_nanos", SqlType::Int, Content::CallWait, true),
     ]
+}
+
+/// Returns the columns by which `service_graph()` finds and describes a linked span.
+pub(super) fn linked_span_columns() -> Vec<SqlColumn> {
+    let stored = |name, column| SqlColumn::new(name, SqlType::Int, Content::Stored(column), false);
+    let mut columns = vec![
+        stored("trace_id_high", Column::TraceIdHigh),
+        stored("trace_id_low", Column::TraceIdLow),
+        stored("span_id", Column::SpanId),
+        SqlColumn::new("service", SqlType::Dictionary, Content::Service, true),
+    ];
+    columns.extend(of_spans(&["status", "start_time", "duration_nanos"]));
+    columns
+}
+
+/// Returns the columns of `llm_calls`, which has one row per call of a language model.
+pub fn llm_call_columns(prices: &[Price]) -> Vec<SqlColumn> {
+    use SqlType::{Dictionary, Float, Int, Text};
+    let column = |name, kind, field| SqlColumn::new(name, kind, Content::Llm(field), true);
+    let mut columns = of_spans(&["trace_id", "span_id", "start_time", "duration_nanos", "status"]);
+    columns.push(SqlColumn::attribute(AttributeScope::Resource, SERVICE_NAME, Dictionary));
+    columns.extend(of_spans(&["root_name"]));
+    columns.extend([
+        column("provider", Dictionary, LlmField::Provider),
+        column("model", Dictionary, LlmField::Model),
+        column("operation", Dictionary, LlmField::Operation),
+        column("input_tokens", Int, LlmField::InputTokens),
+        column("output_tokens", Int, LlmField::OutputTokens),
+        column("cached_tokens", Int, LlmField::CachedTokens),
+        column("conversation_id", Text, LlmField::Conversation),
+        SqlColumn::new("cost", Float, Content::LlmCost(prices.to_vec()), true),
+    ]);
+    columns
+}
+
+/// Returns the fixed columns of `spans` with these names, in this order.
+fn of_spans(names: &[&str]) -> Vec<SqlColumn> {
+    let own = |name: &&str| SPAN_COLUMNS.iter().find(|column| column.name == *name).cloned();
+    names.iter().filter_map(own).collect()
 }
 
 /// Returns the columns of `span_tree()`: the position of a span in its trace, and its times.
 pub fn tree_columns() -> Vec<SqlColumn> {
     let column = SqlColumn::new;
-    let own = |name: &str| SPAN_COLUMNS.iter().find(|column| column.name == name).cloned();
-    let mut columns: Vec<SqlColumn> =
-        ["trace_id", "span_id", "parent_span_id"].into_iter().filter_map(own).collect();
+    let mut columns = of_spans(&["trace_id", "span_id", "parent_span_id"]);
     columns.push(column("ordinal", SqlType::Int, Content::Ordinal, false));
     columns.push(column("depth", SqlType::Int, Content::Depth, false));
     columns.push(column("path", SqlType::Text, Content::Path, false));
     columns.push(column("service", SqlType::Dictionary, Content::Service, true));
-    columns.extend(
-        ["name", "kind", "status", "start_time", "duration_nanos", "self_time_nanos"]
-            .into_iter()
-            .filter_map(own),
-    );
+    columns.extend(of_spans(&["name", "kind", "status", "start_time", "duration_nanos"]));
+    columns.extend(of_spans(&["self_time_nanos"]));
     columns.push(SqlColumn::critical_path());
     columns
 }
@@ -866,12 +939,7 @@ pub fn link_columns(sources: &[SourceRef], settled: &[SettledColumn]) -> Vec<Sql
 
 /// Returns the columns that describe the span of an event or link.
 fn owner_columns() -> Vec<SqlColumn> {
-    let wanted = ["trace_id", "span_id", "name", "start_time"];
-    let mut columns: Vec<SqlColumn> = SPAN_COLUMNS
-        .iter()
-        .filter(|column| wanted.contains(&column.name.as_str()))
-        .cloned()
-        .collect();
+    let mut columns = of_spans(&["trace_id", "span_id", "name", "start_time"]);
     columns.push(SqlColumn::attribute(AttributeScope::Resource, SERVICE_NAME, SqlType::Dictionary));
     columns
 }

@@ -39,6 +39,8 @@ use super::{
     calls::{CALLS, Calls},
     columns::{Selection, SqlColumn},
     groups::{Groups, Traces},
+    linked_calls::{Linked, linked_calls},
+    llm_calls::{LlmCalls, candidate_keys, may_have_calls},
     pushdown::ScanBounds,
 };
 use crate::plan::{
@@ -58,11 +60,15 @@ pub enum SpanRows {
     WholeTraces,
     /// Like `WholeTraces`, but only spans that were called by another service.
     Calls,
+    /// Only those of the `Calls` that links make.
+    LinkedCalls,
     /// The first span of each trace. Its row stands for the whole trace.
     Traces,
     /// The first span of each service in each trace. Its row stands for all spans of that service
     /// in the trace.
     Services,
+    /// The calls of language models.
+    LlmCalls,
 }
 
 /// The settings of a scan for SQL.
@@ -85,9 +91,17 @@ pub struct SqlScan {
     pub bounds: ScanBounds,
     /// The most rows that the statement needs. None means all.
     pub limit: Option<usize>,
+    /// If rows are calls between services: how links are followed. None follows no link.
+    pub linked: Option<Linked>,
 }
 
 impl SqlScan {
+    /// Returns the scan of one task on a cluster, which reads the sources `part`.
+    pub fn of_task(&self, part: Arc<SourceSet>, task: usize) -> Self {
+        let linked = self.linked.clone().and_then(|linked| linked.of_task(task));
+        Self { sources: part, linked, ..self.clone() }
+    }
+
     /// Returns the rows of a row group, or None if there are none. If there are many, the batch has
     /// only the first of them, and [`LaterRows`] can compute the others.
     async fn rows_of(
@@ -99,19 +113,16 @@ impl SqlScan {
     ) -> Result<Option<(RecordBatch, Option<LaterRows>)>> {
         stop::check()?;
         let source = self.sources.sources().await?[unit.source].clone();
-        let wanted = self.wanted_rows(&source, unit.group);
-        if wanted.as_ref().is_some_and(Vec::is_empty) {
+        let opened = if self.rows == SpanRows::LlmCalls && !may_have_calls(&source) {
+            None
+        } else {
+            let expected = self.needs(&source);
+            self.frame_of(source, unit, expected, metrics, pool).await?
+        };
+        let Some((mut frame, active)) = opened else {
             metrics.pruned(Pruned::Columns, 1);
             return Ok(None);
-        }
-        let expected = self.needs(&source);
-        let mut frame = Frame::new(source, unit.group, None, pool).expecting(expected);
-        let excluded = self.sources.excluded_rows(unit.source, frame.source());
-        let mut active =
-            active_rows(&mut frame, unit.group, self.window, excluded, metrics).await?;
-        if let Some(wanted) = wanted {
-            active = &active & &bits_of(&wanted, frame.len());
-        }
+        };
         let mut kept = active.clone();
         if let Some(filter) = &self.bounds.filter {
             kept = filter_rows(&filter_terms(filter), &mut frame, unit.group, &active, metrics)
@@ -148,6 +159,45 @@ impl SqlScan {
         Ok(Some((self.batch(&frame, unit.group, &selected, schema, pool)?, None)))
     }
 
+    /// Returns the frame of a row group of `source`, and the spans of the traces to look at. Returns
+    /// None if it has none of the wanted traces. Errors: those of the source.
+    pub(super) async fn frame_of(
+        &self,
+        source: SourceRef,
+        unit: ScanUnit,
+        expected: ColumnNeeds,
+        metrics: &ScanMetrics,
+        pool: &Pool,
+    ) -> Result<Option<(Frame, BooleanBuffer)>> {
+        let wanted = self.wanted_rows(&source, unit.group);
+        if wanted.as_ref().is_some_and(Vec::is_empty) {
+            return Ok(None);
+        }
+        let mut frame = Frame::new(source, unit.group, None, pool).expecting(expected);
+        let excluded = self.sources.excluded_rows(unit.source, frame.source());
+        let mut active =
+            active_rows(&mut frame, unit.group, self.window, excluded, metrics).await?;
+        if let Some(wanted) = wanted {
+            active = &active & &bits_of(&wanted, frame.len());
+        }
+        Ok(Some((frame, active)))
+    }
+
+    /// Returns the spans of those `active` traces in which the query finds something. Without a
+    /// query, these are all. Errors: those of the query and of the source.
+    pub(super) async fn matching_traces(
+        &self,
+        frame: &mut Frame,
+        group: usize,
+        active: &BooleanBuffer,
+        metrics: &ScanMetrics,
+    ) -> Result<BooleanBuffer> {
+        let Some(pipeline) = &self.pipeline else { return Ok(active.clone()) };
+        let found = matches_of(pipeline, frame, group, active, metrics).await?;
+        let rows = |trace: &TraceMatch| trace.rows.start as usize..trace.rows.end as usize;
+        Ok(bits_of(&found.iter().map(rows).collect::<Vec<_>>(), frame.len()))
+    }
+
     /// Returns all columns that the scan may have to read from a row group of `source`.
     fn needs(&self, source: &SourceRef) -> ColumnNeeds {
         let mut needs = ColumnNeeds::default();
@@ -156,6 +206,9 @@ impl SqlScan {
         }
         if let Some(pipeline) = &self.pipeline {
             needs.add_all(&SpansetPipeline::from(pipeline.clone()).needs(source));
+        }
+        if self.rows == SpanRows::LlmCalls {
+            needs.add_all(&LlmCalls::needs(source));
         }
         self.columns.iter().for_each(|column| column.add_needs(&mut needs, source));
         needs
@@ -172,8 +225,18 @@ impl SqlScan {
                 .rows_of(u128::from_be_bytes(id.0))
                 .filter(|rows| own.contains(&rows.start))
         };
+        let ids = self.bounds.traces.as_ref()?;
+        // Links name more traces than a row group has. Then it is faster to look up its traces.
+        let here = source.traces().traces_in(own.clone());
         let mut wanted: Vec<Range<usize>> =
-            self.bounds.traces.as_ref()?.iter().filter_map(of_trace).collect();
+            match here.filter(|here| here.ends.len() < ids.len() && ids.is_sorted()) {
+                Some(here) => (0..here.ends.len())
+                    .map(|at| skein_spans::TraceId(here.id(at).to_be_bytes()))
+                    .filter(|id| ids.binary_search(id).is_ok())
+                    .filter_map(|id| of_trace(&id))
+                    .collect(),
+                None => ids.iter().filter_map(of_trace).collect(),
+            };
         wanted.iter_mut().for_each(|rows| *rows = rows.start - own.start..rows.end - own.start);
         wanted.sort_unstable_by_key(|rows| rows.start);
         wanted.dedup();
@@ -190,18 +253,11 @@ impl SqlScan {
         metrics: &ScanMetrics,
     ) -> Result<Selection> {
         if let Some(pipeline) = &self.pipeline {
-            let found = SpansetPipeline::from(pipeline.clone())
-                .run(frame, group, active, usize::MAX, metrics)
-                .await?;
-            metrics.traces(found.len() as u64);
             if self.rows == SpanRows::Matches {
+                let found = matches_of(pipeline, frame, group, active, metrics).await?;
                 return Ok(spanset_rows(&found));
             }
-            let traces: Vec<Range<usize>> = found
-                .iter()
-                .map(|trace| trace.rows.start as usize..trace.rows.end as usize)
-                .collect();
-            kept = &kept & &bits_of(&traces, frame.len());
+            kept = &kept & &self.matching_traces(frame, group, active, metrics).await?;
         }
         match self.level {
             FieldLevel::Span => self.span_rows(frame, group, &kept, metrics).await,
@@ -220,10 +276,17 @@ impl SqlScan {
             |columns: &[Column]| ColumnNeeds { columns: columns.to_vec(), events: Vec::new() };
         let groups = match self.rows {
             SpanRows::Matches | SpanRows::WholeTraces => return Ok(Selection::of(rows_of(kept))),
+            SpanRows::LinkedCalls => return Ok(Selection::of(Some(Vec::<u32>::new().into()))),
             SpanRows::Calls => {
                 frame.load(&load(&CALLS), metrics).await?;
                 let calls = Calls::of(frame)?;
                 return Ok(Selection::of(Some(chosen(kept, |row| calls.is_call(row)))));
+            }
+            SpanRows::LlmCalls => {
+                frame.load(&LlmCalls::needs(frame.source()), metrics).await?;
+                let calls = LlmCalls::of(frame)?;
+                let rows = chosen(kept, |row| calls.is_call(row));
+                return Ok(Selection { llm_calls: Some(calls), ..Selection::of(Some(rows)) });
             }
             SpanRows::Traces => Groups::of_traces(frame, group)?,
             SpanRows::Services => {
@@ -285,6 +348,20 @@ fn first_traces(frame: Frame, group: usize, selected: &Selection, pool: &Pool) -
         Some(rows) => Frame::new(frame.source().clone(), group, Some(vec![rows]), pool),
         None => frame,
     })
+}
+
+/// Returns the matches of `pipeline` among the `active` traces.
+async fn matches_of(
+    pipeline: &Pipeline,
+    frame: &mut Frame,
+    group: usize,
+    active: &BooleanBuffer,
+    metrics: &ScanMetrics,
+) -> Result<Vec<TraceMatch>> {
+    let pipeline = SpansetPipeline::from(pipeline.clone());
+    let found = pipeline.run(frame, group, active, usize::MAX, metrics).await?;
+    metrics.traces(found.len() as u64);
+    Ok(found)
 }
 
 fn bits_of(ranges: &[Range<usize>], length: usize) -> BooleanBuffer {
@@ -349,7 +426,7 @@ async fn entry_rows(
 
 /// **Shape**: batches with the columns of the scan. A batch has rows of one row group, and at most
 /// `batch_size` rows. Row groups come newest first. Rows are in block order: traces are whole, and
-/// their spans in pre-order.
+/// their spans in pre-order. The calls that links make come in batches of their own.
 impl ScanWork for SqlScan {
     fn name(&self) -> &'static str {
         "SqlScanExec"
@@ -371,12 +448,23 @@ impl ScanWork for SqlScan {
         Arc::new(Self { sources, ..self.clone() })
     }
 
+    fn in_wave(&self, wave: Arc<SourceSet>) -> Arc<dyn ScanWork> {
+        let linked = self.linked.clone().filter(|linked| !linked.reads_all_links);
+        Arc::new(Self { sources: wave, linked, ..self.clone() })
+    }
+
     fn required(&self) -> Required {
         let ids = self.bounds.traces.as_ref();
         Required {
             traces: ids.map(|ids| ids.iter().map(|id| u128::from_be_bytes(id.0)).collect()),
             ..required_by(self.pipeline.as_ref(), self.bounds.filter.as_ref())
         }
+    }
+
+    fn required_keys(&self) -> Vec<&'static str> {
+        // Trace ids leave so few blocks that the names of the periods would cost more than they save.
+        let is_wide = self.rows == SpanRows::LlmCalls && self.bounds.traces.is_none();
+        if is_wide { candidate_keys() } else { Vec::new() }
     }
 
     fn ends_early(&self) -> bool {
@@ -428,7 +516,11 @@ impl ScanWork for SqlScan {
     fn run(self: Arc<Self>, partition: Partition) -> BoxStream<'static, Result<RecordBatch>> {
         let schema = ScanWork::schema(&*self);
         let batch_size = partition.context.session_config().batch_size().max(1);
-        stream::once(async move {
+        let linked = linked_calls(self.clone(), partition.clone());
+        if self.rows == SpanRows::LinkedCalls {
+            return linked;
+        }
+        let own = stream::once(async move {
             let (scan, own, of_scan) = (self.clone(), partition.clone(), schema.clone());
             let read = move |unit| {
                 let (scan, schema, partition) = (scan.clone(), of_scan.clone(), own.clone());
@@ -444,11 +536,13 @@ impl ScanWork for SqlScan {
             };
             let row_groups = partition.row_groups(&*self, read).await?;
             Ok::<_, Error>(batches(self, schema, partition, row_groups))
-        })
-        .try_flatten()
-        .map_ok(move |batch| stream::iter(slices(Some(batch), batch_size).map(Ok)))
-        .try_flatten()
-        .boxed()
+        });
+        // Links come first: other processes keep the listed live spans only for a short time.
+        linked
+            .chain(own.try_flatten())
+            .map_ok(move |batch| stream::iter(slices(Some(batch), batch_size).map(Ok)))
+            .try_flatten()
+            .boxed()
     }
 }
 

@@ -20,6 +20,7 @@ use skein_traceql::Pipeline;
 use super::{
     block_choice::BlockNeed,
     columns::SqlColumn,
+    linked_calls::{Linked, reach_of},
     pushdown::ScanBounds,
     scan::{SpanRows, SqlScan},
 };
@@ -93,6 +94,16 @@ impl SqlTable {
             whole_traces: !of_single_spans,
         }
     }
+
+    /// Returns the further blocks in which a scan looks for linked spans.
+    pub(super) fn linked_need(&self) -> Option<BlockNeed> {
+        let window = self.window.filter(|_| self.rows == SpanRows::Calls && self.traces.is_none());
+        window.map(|window| BlockNeed {
+            window: Some(reach_of(window)),
+            traces: None,
+            whole_traces: false,
+        })
+    }
 }
 
 #[async_trait]
@@ -136,8 +147,10 @@ impl TableProvider for SqlTable {
         }
         let (sources, level, rows, pipeline) =
             (self.sources.clone(), self.level, self.rows, self.pipeline.clone());
+        let linked = || Linked { sources: sources.clone(), reads_all_links: false };
+        let (window, linked) = (self.window, (rows == SpanRows::Calls).then(linked));
         let scan =
-            SqlScan { sources, level, columns, rows, pipeline, window: self.window, bounds, limit };
+            SqlScan { sources, level, columns, rows, pipeline, window, bounds, limit, linked };
         let partitions = state.config().target_partitions();
         Ok(Arc::new(SourceScanExec::new(scan, partitions)))
     }

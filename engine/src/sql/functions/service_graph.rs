@@ -1,5 +1,5 @@
 //! `service_graph([query or id [, start, end]])`: which services call each other, with numbers of
-//! calls and errors, and latencies.
+//! calls and errors, latencies, and the waits of messages.
 
 use std::sync::Arc;
 
@@ -15,8 +15,15 @@ use skein_source::set::SourceSet;
 
 use super::traces::TracesFunction;
 
-/// The columns with latency quantiles. They are exact and interpolated between neighbouring values.
-const QUANTILES: [(&str, f64); 3] = [("p50_nanos", 0.5), ("p95_nanos", 0.95), ("p99_nanos", 0.99)];
+/// The columns with quantiles, each with the column of a call that it is made of. They are exact and
+/// interpolated between neighbouring values.
+const QUANTILES: [(&str, &str, f64); 5] = [
+    ("p50_nanos", "duration_nanos", 0.5),
+    ("p95_nanos", "duration_nanos", 0.95),
+    ("p99_nanos", "duration_nanos", 0.99),
+    ("wait_p50_nanos", "wait_nanos", 0.5),
+    ("wait_p95_nanos", "wait_nanos", 0.95),
+];
 
 /// The function over the sources of one statement.
 #[derive(Debug)]
@@ -42,13 +49,13 @@ impl TableFunctionImpl for ServiceGraphFunction {
         let calls = provider_as_source(Arc::new(self.calls.table(&args)?));
         let edge = [col("client"), col("server"), col("connection_type")];
         let failed = when(col("failed"), lit(1_i64)).otherwise(lit(0_i64))?;
-        let quantile = |(name, q): (&str, f64)| {
-            let nanos = cast(col("duration_nanos"), DataType::Float64);
+        let quantile = |(name, of_call, q): (&str, &str, f64)| {
+            let nanos = cast(col(of_call), DataType::Float64);
             percentile_cont(SortExpr::new(nanos, true, false), lit(q)).alias(name)
         };
         let mut totals = vec![count(lit(1_i64)).alias("calls"), sum(failed).alias("errors")];
         totals.extend(QUANTILES.map(quantile));
-        let whole = |(name, _): (&str, f64)| {
+        let whole = |(name, ..): (&str, &str, f64)| {
             cast(datafusion::functions::expr_fn::round(vec![col(name)]), DataType::Int64)
                 .alias(name)
         };

@@ -1,0 +1,39 @@
+//! Finds the settled blocks that have some span attributes, without opening any block.
+
+use std::sync::Arc;
+
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use skein_base::error::{Error, ErrorKind, Result};
+use skein_catalog::{ranges::Ranges, root::Period};
+use skein_source::set::SourceSet;
+use skein_summary::names::{Listing, Question, SPAN};
+
+/// How many sections `names` are fetched at the same time.
+const SECTIONS_AT_ONCE: usize = 32;
+
+/// Returns the serials of the blocks in `periods` that may have a span attribute with one of
+/// `keys`. Cost: one request per period, unless its names are cached. Errors: those of the store.
+pub(super) async fn holders_of_keys(
+    sources: &SourceSet,
+    periods: &[Arc<Period>],
+    keys: &[&str],
+) -> Result<Ranges> {
+    let reading: Vec<_> = periods.iter().map(|it| holders_in(sources, it, keys).boxed()).collect();
+    let add = |all: Ranges, own: Ranges| async move { Ok::<_, Error>(all.with(&own)) };
+    stream::iter(reading).buffer_unordered(SECTIONS_AT_ONCE).try_fold(Ranges::default(), add).await
+}
+
+async fn holders_in(sources: &SourceSet, period: &Period, keys: &[&str]) -> Result<Ranges> {
+    // For a question with a filter, the listing keeps the blocks of each name.
+    let question = Question { field: None, scope: Some(SPAN), window: None, is_filtered: true };
+    let mut listing = match Listing::read(sources.periods()?, sources.tenant(), period, question)
+        .await
+    {
+        Err(error) if error.kind() == ErrorKind::Data => {
+            tracing::warn!(tenant = %sources.tenant(), %error, "reading the blocks of a period whose names are damaged");
+            Listing::unknown(period)
+        }
+        listing => listing?,
+    };
+    Ok(listing.serials_to_read(|(_, name)| !keys.contains(&name.as_str())))
+}

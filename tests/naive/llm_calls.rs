@@ -1,0 +1,206 @@
+//! Examples for each rule of `llm_calls` in `docs/llm.md`, with the spans in all kinds of places.
+
+use std::sync::Arc;
+
+use object_store::memory::InMemory;
+use skein_base::tenant::TenantId;
+use skein_engine::service::engine::Engine;
+use skein_spans::{BlockId, schema::ColumnPolicy};
+use skein_testkit::sources::TestLive;
+
+use super::{
+    engines::{engine_of, settings, spans},
+    examples::{check_everywhere, cost, span},
+    model::{
+        Span,
+        Value::{self, Bool, Double, Int},
+    },
+    tables::rows,
+    traces::{BASE_SECONDS, World},
+};
+use crate::{
+    harness::wait,
+    settling::settler::{HOUR, Habits, Settler},
+};
+
+const MODEL: &str = "gen_ai.request.model";
+const INPUT: &str = "gen_ai.usage.input_tokens";
+const OUTPUT: &str = "gen_ai.usage.output_tokens";
+const CACHED: &str = "gen_ai.usage.cache_read.input_tokens";
+const OPERATION: &str = "gen_ai.operation.name";
+
+fn text(text: &str) -> Value {
+    Value::Text(text.to_owned())
+}
+
+/// Returns a span that starts at the second of its id.
+fn with(trace: u128, id: u64, parent: u64, attributes: &[(&str, Value)]) -> Span {
+    let attributes = attributes.iter().map(|(key, value)| ((*key).to_owned(), value.clone()));
+    Span { attributes: attributes.collect(), ..span("agent", trace, id, parent, id) }
+}
+
+/// Scatters the spans over the places.
+fn scattered(spans: Vec<Span>) -> World {
+    World { spans: spans.into_iter().zip([1, 2, 4].into_iter().cycle()).collect() }
+}
+
+#[test]
+fn the_first_attribute_that_is_present_counts() {
+    let texts = [
+        &["gen_ai.provider.name", "gen_ai.system", "llm.provider", "llm.system"][..],
+        &["gen_ai.response.model", MODEL, "llm.model_name"],
+        &[OPERATION, "openinference.span.kind"],
+        &["gen_ai.conversation.id", "session.id"],
+    ];
+    let counts = [
+        &[INPUT, "gen_ai.usage.prompt_tokens", "llm.token_count.prompt"][..],
+        &[OUTPUT, "gen_ai.usage.completion_tokens", "llm.token_count.completion"],
+        &[CACHED, "llm.token_count.prompt_details.cache_read"],
+    ];
+    // Span n lacks the first n keys of each column, but keeps the last one. A value is the position
+    // of its key.
+    let call = |lacking: usize| {
+        let mut attributes = Vec::new();
+        for (column, keys) in texts.iter().chain(&counts).enumerate() {
+            for (at, key) in keys.iter().enumerate().skip(lacking.min(keys.len() - 1)).rev() {
+                let is_text = column < texts.len();
+                attributes
+                    .push((*key, if is_text { text(&format!("t{at}")) } else { Int(at as i64) }));
+            }
+        }
+        with(1, lacking as u64 + 1, 0, &attributes)
+    };
+    let statement = "SELECT provider, model, operation, conversation_id, input_tokens, output_tokens, cached_tokens FROM llm_calls";
+    let expected =
+        ["t0|t0|t0|t0|0|0|0", "t1|t1|t1|t1|1|1|1", "t2|t2|t1|t1|2|2|1", "t3|t2|t1|t1|2|2|1"];
+    check_everywhere(&scattered((0..4).map(call).collect()), &[(statement, &expected)]);
+}
+
+#[test]
+fn counts_come_in_any_type_and_a_missing_one_is_null() {
+    let world = scattered(vec![
+        with(1, 1, 0, &[(INPUT, Int(7)), (OUTPUT, Double(8.0)), (CACHED, text("3"))]),
+        with(1, 2, 0, &[(INPUT, text(" 9.0")), (OUTPUT, Int(0))]),
+        with(1, 3, 0, &[(CACHED, Int(2))]),
+        with(1, 4, 0, &[(MODEL, text("m")), ("gen_ai.response.model", text(""))]),
+        with(1, 5, 0, &[(INPUT, text("many")), ("llm.token_count.prompt", Int(4))]),
+        // These are no calls.
+        with(1, 6, 0, &[(INPUT, Int(-1)), (OUTPUT, Double(f64::NAN)), (CACHED, Bool(true))]),
+        with(1, 7, 0, &[("gen_ai.system", text("p")), (OPERATION, text("chat"))]),
+    ]);
+    let statement = "SELECT model, input_tokens, output_tokens, cached_tokens, cost FROM llm_calls";
+    check_everywhere(&world, &[(statement, &["|7|8|3|", "|9|0||", "|||2|", "m||||", "|4|||"])]);
+}
+
+#[test]
+fn tokens_count_once() {
+    let named = |name: &str| vec![(MODEL, text(name))];
+    let counted = |name: &str, input| vec![(MODEL, text(name)), (INPUT, Int(input))];
+    let world = scattered(vec![
+        // An agent repeats the total of its calls.
+        with(1, 1, 0, &counted("agent", 30)),
+        with(1, 2, 1, &[]),
+        with(1, 3, 2, &counted("first", 10)),
+        with(1, 4, 1, &counted("second", 20)),
+        // The only call takes the counts of the nearest span that has some.
+        with(2, 1, 0, &counted("far", 99)),
+        with(2, 2, 1, &[(INPUT, Int(5)), (OUTPUT, Int(6))]),
+        with(2, 3, 2, &named("wrapper")),
+        with(2, 4, 3, &named("only")),
+        // One of two calls takes nothing, nor does a call with some count.
+        with(3, 1, 0, &counted("agent", 40)),
+        with(3, 2, 1, &named("one of two")),
+        with(3, 3, 1, &[(INPUT, Int(1)), (OUTPUT, Int(2))]),
+        with(3, 4, 3, &counted("own", 3)),
+        // A call stays one if its tools call models. These take nothing from it.
+        with(4, 1, 0, &counted("with tools", 50)),
+        with(4, 2, 1, &[(OPERATION, text("execute_tool"))]),
+        with(4, 3, 2, &named("in a tool")),
+        with(4, 4, 1, &[("openinference.span.kind", text("TOOL"))]),
+        with(4, 5, 4, &counted("in another tool", 7)),
+        // A tool repeats the total of its call.
+        with(5, 1, 0, &[(OPERATION, text("execute_tool")), (INPUT, Int(8))]),
+        with(5, 2, 1, &counted("repeated", 8)),
+    ]);
+    let calls = [
+        "first|10|",
+        "second|20|",
+        "only|5|6",
+        "one of two||",
+        "own|3|",
+        "with tools|50|",
+        "in a tool||",
+        "in another tool|7|",
+        "repeated|8|",
+    ];
+    check_everywhere(
+        &world,
+        &[("SELECT model, input_tokens, output_tokens FROM llm_calls", &calls)],
+    );
+}
+
+#[test]
+fn conditions_filter_calls_and_do_not_make_others() {
+    let failed = |span| Span { status: Some((2, String::new())), ..span };
+    let world = scattered(vec![
+        failed(with(1, 1, 0, &[(INPUT, Int(5)), ("gen_ai.conversation.id", text("far"))])),
+        with(1, 2, 1, &[("session.id", text("near"))]),
+        with(1, 9, 2, &[(MODEL, text("a"))]),
+        with(2, 1, 0, &[("session.id", text("above"))]),
+        failed(with(2, 2, 1, &[(MODEL, text("b")), ("session.id", text("own"))])),
+        with(3, 1, 0, &[(MODEL, text("c"))]),
+    ]);
+    let of = |condition: &str| {
+        format!("SELECT model, input_tokens, conversation_id FROM llm_calls WHERE {condition}")
+    };
+    let time = format!("to_timestamp({})", BASE_SECONDS + 5);
+    let all_columns =
+        "00000000000000000000000000000001|0000000000000009|1000000000|unset|agent|span 1";
+    check_everywhere(
+        &world,
+        &[
+            (&of("status = 'error'"), &["b||own"]),
+            (&of(&format!("start_time > {time}")), &["a|5|near"]),
+            (&of(&format!("start_time < {time}")), &["b||own", "c||"]),
+            (&of("trace_id = '1'"), &["a|5|near"]),
+            ("SELECT count(*) FROM (SELECT model, input_tokens FROM llm_calls LIMIT 2)", &["2"]),
+            (
+                "SELECT trace_id, span_id, duration_nanos, status, resource.service.name, root_name FROM llm_calls WHERE model = 'a'",
+                &[all_columns],
+            ),
+        ],
+    );
+}
+
+/// Returns 400 spans without calls in one trace.
+fn ordinary(trace: u128) -> Vec<Span> {
+    (1..=400).map(|id| with(trace, id, 0, &[("http.route", text("/"))])).collect()
+}
+
+#[test]
+fn only_blocks_with_calls_are_read_even_if_these_have_no_column() {
+    let mut with_call = ordinary(3);
+    with_call.push(with(4, 1, 0, &[(MODEL, text("rare")), (INPUT, Int(5))]));
+    let blocks =
+        [ordinary(1), with_call, ordinary(2)].map(|it| (spans(it.iter()), ColumnPolicy::BLOCK));
+    let (settler, tenant) =
+        (Settler::new(Arc::new(InMemory::new()), Habits::PLAIN), TenantId::single());
+    for (set, policy) in &blocks {
+        wait(settler.write(&tenant, BlockId::random(), set.clone(), *policy));
+        wait(settler.settle(&tenant));
+        settler.clock.advance(HOUR);
+    }
+    let settled = Engine::new(settler.store, settler.catalog, TestLive::of([]), settings());
+    let unsettled = wait(engine_of(&[], &blocks));
+    let statement = "SELECT model, input_tokens FROM llm_calls";
+    for (engine, opened) in [(&settled, 1), (&*unsettled, 3)] {
+        assert!(
+            wait(rows(engine, "SHOW COLUMNS FROM spans")).iter().all(|row| !row[3].contains(MODEL))
+        );
+        assert_eq!(wait(rows(engine, statement)), [["rare", "5"]]);
+        let read = cost(engine, statement);
+        assert_eq!((read.blocks, read.row_groups), (opened, 1));
+        assert_eq!(cost(engine, &format!("{statement} WHERE trace_id = '1'")).row_groups, 0);
+        assert_eq!(cost(engine, &format!("{statement} WHERE start_time > now()")).row_groups, 0);
+    }
+}
