@@ -67,6 +67,9 @@ pub(super) struct Arguments {
     /// The share of traces that fail outside of incidents.
     #[arg(long, value_name = "SHARE", default_value_t = 0.03, value_parser = parse_share)]
     errors: f64,
+    /// Leave out most attributes and all logs, so that more spans fit on a disk.
+    #[arg(long)]
+    small: bool,
     /// Print the truth file.
     #[arg(long)]
     json: bool,
@@ -95,6 +98,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode> {
         "seed": arguments.seed,
         "batch": arguments.batch,
         "errors": arguments.errors,
+        "small": arguments.small,
     });
     let json = format!("{json:#}\n");
     truth_file.write_all(json.as_bytes()).map_err(writing(&truth_path))?;
@@ -124,18 +128,22 @@ fn write(arguments: &Arguments, traces: Traces<'_>, file: File) -> io::Result<Tr
     let mut file = BufWriter::new(file);
     let truth = if arguments.file.extension().is_some_and(|ending| ending == "zst") {
         let mut encoder = zstd::Encoder::new(&mut file, 3)?;
-        let truth = write_requests(traces, arguments.batch, &mut encoder)?;
+        let truth = write_requests(traces, arguments, &mut encoder)?;
         encoder.finish()?;
         truth
     } else {
-        write_requests(traces, arguments.batch, &mut file)?
+        write_requests(traces, arguments, &mut file)?
     };
     file.flush()?;
     Ok(truth)
 }
 
-fn write_requests(mut traces: Traces<'_>, batch: u32, out: &mut dyn Write) -> io::Result<Truth> {
-    let mut requests = Requests::new(out, batch as usize);
+fn write_requests(
+    mut traces: Traces<'_>,
+    arguments: &Arguments,
+    out: &mut dyn Write,
+) -> io::Result<Truth> {
+    let mut requests = Requests::new(out, arguments.batch as usize, arguments.small);
     while let Some((start, spans)) = traces.next_trace() {
         requests.add(start, spans)?;
     }

@@ -30,6 +30,8 @@ pub(super) struct PodSpan {
 pub(super) struct Requests<'a> {
     out: &'a mut dyn Write,
     batch: usize,
+    /// If true, resources have only the names of their service and their pod.
+    is_small: bool,
     /// Spans that have not ended, by their end and their number.
     running: BTreeMap<(u64, u64), PodSpan>,
     /// The spans of the next request.
@@ -40,10 +42,11 @@ pub(super) struct Requests<'a> {
 }
 
 impl<'a> Requests<'a> {
-    pub(super) fn new(out: &'a mut dyn Write, batch: usize) -> Self {
+    pub(super) fn new(out: &'a mut dyn Write, batch: usize, is_small: bool) -> Self {
         Self {
             out,
             batch,
+            is_small,
             running: BTreeMap::new(),
             ended: Vec::new(),
             spans: 0,
@@ -92,8 +95,14 @@ impl<'a> Requests<'a> {
                 spans: spans.iter_mut().map(|span| std::mem::take(&mut span.span)).collect(),
                 ..ScopeSpans::default()
             });
+            let mut resource = pod.resource.clone();
+            if self.is_small {
+                resource
+                    .attributes
+                    .retain(|it| ["service.name", "k8s.pod.name"].contains(&&*it.key));
+            }
             request.resource_spans.push(ResourceSpans {
-                resource: Some(pod.resource.clone()),
+                resource: Some(resource),
                 scope_spans: scopes.collect(),
                 ..ResourceSpans::default()
             });

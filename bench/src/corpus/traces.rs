@@ -149,6 +149,13 @@ impl<'a> Traces<'a> {
         let pools = self.pools.clone();
         let template = one_of(&pools[self.pool_weights.draw(&mut self.random)], &mut self.random);
         let mut spans = self.spans(template, start);
+        if self.arguments.small {
+            for PodSpan { span, scope, .. } in &mut spans {
+                span.attributes.retain(|attribute| attribute.key == "app.order.id");
+                span.events.retain(|event| event.name != "log");
+                *scope = 0;
+            }
+        }
         self.mark(&mut spans[0].span, template.len() as u64);
         self.count(template, &spans, start);
         Some((start, spans))
