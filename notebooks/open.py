@@ -50,11 +50,16 @@ def main() -> int:
             "SKEIN_OTLP_URL": f"http://{addresses['otlp http']}",
         }
         say(f"{urls['SKEIN_URL']} has the tenants {', '.join(arguments.datasets)}, until this command ends")
-        child = subprocess.Popen([str(python) if word == "python" else word for word in command], env={**os.environ, **urls})
+        child = subprocess.Popen([str(python) if word == "python" else word for word in command], env={**without_tenant(), **urls})
         # Leave Ctrl-C to JupyterLab, which asks before it stops.
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         signal.signal(signal.SIGTERM, lambda *_: child.terminate())
         return child.wait()
+
+
+def without_tenant() -> dict[str, str]:
+    """Returns the environment without the tenant of another server, which the notebooks would ask for."""
+    return {name: value for name, value in os.environ.items() if name != "SKEIN_TENANT"}
 
 
 def allowed() -> list[str]:
@@ -108,12 +113,16 @@ def running(binary: Path) -> Iterator[dict[str, str]]:
 
 
 def settings(folder: Path) -> dict[str, object]:
-    """Returns the configuration: free ports, one tenant per set of traces, and no limit for the rate of spans. A limit for rows ends wrong joins early."""
+    """Returns the configuration: free ports, one tenant per set of traces, and no limit for the rate of spans. A limit for rows ends wrong joins early.
+
+    The prices are US dollars, from the providers' lists in the second half of 2025.
+    """
     here = {"http_listen_address": "127.0.0.1", "http_listen_port": 0, "grpc_listen_address": "127.0.0.1", "grpc_listen_port": 0}
     otlp = {"protocols": {"grpc": {"endpoint": "127.0.0.1:0"}, "http": {"endpoint": "127.0.0.1:0"}}}
     return {
         "multitenancy_enabled": True,
         "server": here,
+        "llm": {"prices": json.loads((HERE / "prices.json").read_text())},
         "distributor": {"receivers": {"otlp": otlp}},
         "storage": {"trace": {"backend": "local", "local": {"path": str(folder / "blocks")}, "wal": {"path": str(folder / "wal")}}},
         "overrides": {"defaults": {"ingestion": {"rate_limit_bytes": 0, "burst_size_bytes": 0}, "read": {"max_sql_rows": 10_000_000}}},

@@ -85,6 +85,8 @@ fn the_package_and_the_notebooks_agree_with_the_recorded_traces() {
     let mut settings = nothing_is_cut();
     // The same limit as in notebooks/open.py, since one test reaches the default.
     settings["overrides"] = json!({ "defaults": { "read": { "max_sql_rows": 10_000_000 } } });
+    let prices = std::fs::read(notebooks().join("prices.json")).unwrap();
+    settings["llm"]["prices"] = serde_json::from_slice(&prices).unwrap();
     let server = Server::start(settings);
     for dataset in DATASETS {
         server.client().load(Transport::HttpProtobuf, dataset);

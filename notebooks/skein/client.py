@@ -7,7 +7,7 @@ import os
 import re
 import time
 import warnings
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from types import TracebackType
@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from . import absence, comparison, errors, intervals, outgoing, quantiles, times, values
+from . import advice, comparison, errors, intervals, outgoing, quantiles, queries, times, values
 from .access import Access
 from .tables import Table, arrow_of
 from .times import Duration, Time, seconds_of
-from .transport import WARNING, Flight, Transport, open_transport
+from .transport import WARNING, Flight, Http, Transport, open_transport
 from .values import Parameters
 
 DEFAULT_URL = "http://localhost:3200"
@@ -33,6 +33,8 @@ _ADVICE = {
     "TraceQL goes to `skein query` and /api/search": "TraceQL goes to the methods traceql() and metrics()",
     "`skein sql` and /api/sql take it": "the method sql() takes it",
 }
+#: The window of questions without a start, in Unix seconds.
+_ALL_TIME = (1, 2**32 - 1)
 _NO_LENGTH = "the window has no length, because start and end are the same moment: a date is its midnight, so for a whole day pass the next day as the end"
 
 
@@ -83,7 +85,7 @@ class Client:
         def __getattr__(self, name: str) -> Any:
             if name.startswith("_"):
                 raise AttributeError(name)
-            questions = "sql(), traceql() for searches, metrics() for series, compare(), trace() and tail()"
+            questions = "sql(), traceql() for searches, metrics() for series, changes(), differences(), compare(), trace() and tail()"
             raise AttributeError(f"a client has no {name}: it has {questions}. sql('SHOW TABLES') lists the tables")
 
     def sql(self, statement: str, parameters: Parameters | None = None) -> pa.Table:
@@ -121,22 +123,21 @@ class Client:
 
         Has all columns of `spans` (or those named in `columns`) and `spanset`, the number of the spanset in its trace. An attribute in `select(…)`
         that `spans` lacks is added as text. With `start`, only traces that overlap the window from there to `end`, or to now: `start="1h"` is the last
-        hour. If nothing matches because of a wrong name, text or time, a warning says what was probably meant; finding that takes a few more searches.
+        hour. If nothing matches, a warning has the server's advice: a wrong name, text or time, and what was probably meant.
         """
         _warn_of_units(query)
         found = self._matches(query, start, end, self._with_selected(query) if columns is None else _columns(columns), limit)
-        if found.num_rows > 0 or limit == 0:
-            self._warn(lambda spans: absence.idle_negation(query, spans), start, end)
-        elif start is not None and end is not None and times.is_same(start, end):
+        is_empty = found.num_rows == 0 and limit != 0
+        if is_empty and start is not None and end is not None and times.is_same(start, end):
             # Only warn: such a window is a valid way to find the traces that were running at one moment.
             warnings.warn(_NO_LENGTH, stacklevel=2)
-        else:
-            self._warn(lambda spans: absence.reason(query, spans), start, end)
+        elif is_empty or "!~" in query:
+            self._advise(query, start, end)
         return found
 
     def _with_selected(self, query: str) -> str:
         """Returns SQL for all columns, and for the attributes that `query` selects and that have no column. Warns of those that a row of a span cannot have."""
-        fields = absence.selected(query)
+        fields = queries.selected(query)
         known = self.sql("SELECT * FROM spans LIMIT 0").column_names if fields else []
         added = ""
         for field in fields:
@@ -158,29 +159,23 @@ class Client:
             # The server names its function for SQL.
             raise errors.InvalidRequest(str(problem).replace("traceql_metrics()", "metrics()")) from None
 
-    def _warn(self, advice_of: Callable[[absence.Spans], str | None], start: Time | None, end: Time | None) -> None:
-        """Warns the caller's caller, if `advice_of` finds a mistake by looking at the spans from `start` to `end`."""
-
-        def have(condition: str) -> bool:
-            return len(self.sql(f"SELECT 1 FROM traceql({_arguments('{ ' + condition + ' }', start, end)}) LIMIT 1")) > 0
-
-        def at_another_time(condition: str) -> datetime | None:
-            if start is None:
-                return None
-            found = self.sql(f"SELECT date_trunc('second', start_time) FROM traceql({_text('{ ' + condition + ' }')}) LIMIT 1")
-            return found[0][0].as_py() if found.num_rows else None
-
-        # The answer is there already. It must not be lost because the search for advice fails.
+    def _advise(self, query: str, start: Time | None, end: Time | None) -> None:
+        """Warns the caller's caller with the server's advice on `query`, if there is some."""
+        first, last = (None, None) if start is None else (times.unix_nano_of(start), times.unix_nano_of("now" if end is None else end))
+        if not isinstance(self._transport, (Http, Flight)) or (start is not None and None in (first, last)):
+            return
+        # A start of 0 would mean that there is none.
+        window = _ALL_TIME if first is None or last is None else (max(first // 10**9, 1), min(-(-last // 10**9), _ALL_TIME[1]))
+        # The answer is there already. It must not be lost because the question for advice fails.
         with suppress(errors.SkeinError):
-            advice = advice_of(absence.Spans(have, at_another_time, lambda: self.sql("SELECT * FROM spans LIMIT 0").column_names))
-            if advice:
-                warnings.warn(advice, stacklevel=3)
+            if found := self._transport.advice(query, *window):
+                warnings.warn(advice.text_of(found), stacklevel=3)
 
     def metrics(self, query: str, start: Time | None = None, end: Time | None = None, step: float | str | timedelta | None = None) -> pa.Table:
         """Returns the series of a TraceQL metrics query, with one row per series and interval of `step` (seconds, text such as `"1m"`, or a `timedelta`).
 
         Has `time` (the end of the interval), a column for each label of `by`, and `value` (durations are in seconds); some queries have more, see docs/sql.md.
-        Without `step`, there is one interval from `start` to `end`, or to now. Without `start`, it begins with the oldest span. `compare` ranks the answer of a `compare()`.
+        Without `step`, there is one interval from `start` to `end`, or to now. Without `start`, it begins with the oldest span. `compare` has a row per value for a `compare()`.
 
         Intervals end at multiples of `step`, as in Grafana. So the first and the last one can have spans from outside the window.
         An interval without spans has no row for quantiles. Only in arithmetic with rough quantiles, it counts as 0.
@@ -196,28 +191,62 @@ class Client:
             arguments += ", " + _text(_step(values.plain(step)))
         _warn_of_units(query)
         found = self.sql(f"SELECT * FROM traceql_metrics({arguments}) ORDER BY time")
-        if not pc.any(pc.not_equal(found["value"], 0)).as_py():
-            self._warn(lambda spans: absence.reason(query, spans), start, end)
-        elif empty := [name for name in found.column_names if found[name].null_count == found.num_rows]:
-            self._warn(lambda spans: absence.unknown_attribute(empty, spans), start, end)
-        else:
-            self._warn(lambda spans: absence.idle_negation(query, spans), start, end)
+        has_empty_column = any(column.null_count == found.num_rows for column in found.columns)
+        if not pc.any(pc.not_equal(found["value"], 0)).as_py() or has_empty_column or "!~" in query:
+            self._advise(query, start, end)
         if start is not None and step is not None:
             for remark in intervals.remarks(query, found, start, end, step):
                 warnings.warn(remark, stacklevel=2)
         return quantiles.without_empty_intervals(query, found)
 
-    def compare(self, query: str, start: Time | None = None, end: Time | None = None) -> pa.Table:
-        """Returns what distinguishes the selected spans from the others: a row per value of an attribute, the largest difference first.
+    def changes(self, start: Time = "1h", end: Time | None = None) -> pa.Table:
+        """Returns what went wrong from `start` to `end`, or to now: a row per incident, the most important first.
 
-        `query` ends with the selection: `{ name =~ "/api/.*" } | compare({ duration > 500ms })`. The columns are those of `skein query --format csv`:
+        An incident is named at its origin (`service`, `operation`), and has a `kind`, a `summary`, `start_time`, and `end_time` unless it still goes on.
+        `evidence` lists what the affected traces have in common, `traces` has examples, and `query` finds the affected spans. docs/changes.md has the rest.
+        """
+        return self.sql(f"SELECT * FROM changes({_window(start, end)})")
+
+    def differences(self, query: str, start: Time = "1h", end: Time | None = None, *, against: str | None = None) -> pa.Table:
+        """Returns what distinguishes the traces that a TraceQL search selects from comparable ones, or from those of the search `against`.
+
+        A row is a value of an attribute, with the shares of the `selected` traces and of the `others` that have it, and its `condition` in TraceQL. The rows
+        of the `kind` `common` come first, the strongest at the top. Those of the kind `failure` say how the traces fail. docs/changes.md has the method.
+        """
+        _warn_of_units(query)
+        found = self._differences(query, start, end, against)
+        if found.num_rows == 0:
+            self._advise(query, start, end)
+        return found
+
+    def _differences(self, query: str, start: Time, end: Time | None, against: str | None) -> pa.Table:
+        others = "" if against is None else f", {_text(against)}"
+        return self.sql(f"SELECT * FROM differences({_arguments(query, start, end)}{others})")
+
+    def compare(self, query: str, start: Time | None = None, end: Time | None = None) -> pa.Table:
+        """Counts the values of attributes in the selected spans and in the others. The values that `differences` finds come first, in its order.
+
+        `query` ends with the selection: `{ name =~ "/api/.*" } | compare({ duration > 500ms })`. The columns are
         `attribute`, `value`, `selected_spans`, `other_spans`, and the shares of all spans in each group, `selected_share` and `other_share` (0 to 1).
         Each group has the 10 most frequent values of an attribute, or up to 1,000 with `compare({ … }, 1000)`; this warns if a 0 may stand for a rarer value.
         All values of an attribute that are lists are one row with an empty value.
         """
-        if not re.search(r"\|\s*compare\s*\(", query):
+        searches = queries.compared(query)
+        if searches is None:
             raise errors.InvalidRequest("the query has no selection: write it at the end, as in '{ } | compare({ duration > 500ms })'")
-        return comparison.ranked(self.metrics(query, start, end))
+        counts = self.metrics(query, start, end)
+        spans, selection = searches
+        window = _ALL_TIME if start is None else (start, end)
+        return comparison.counted(counts, self._differences(f"{spans} | {selection}", *window, against=spans))
+
+    def latest_window(self, spans: int = 1_000_000) -> tuple[datetime, datetime]:
+        """Returns a start and an end around about the newest `spans` spans, in whole seconds. Raises `NotFound` if the tenant has no spans."""
+        ends = "date_trunc('second', min(trace_start_time)), date_trunc('second', max(start_time)) + INTERVAL '1 second'"
+        found = self.sql(f"SELECT {ends} FROM (SELECT trace_start_time, start_time FROM spans WHERE start_time IS NOT NULL LIMIT {int(spans)})")
+        start, end = (column[0].as_py() for column in found.columns)
+        if start is None:
+            raise errors.NotFound(f"there are no spans at {self._transport}; is connect(…, tenant=…) right?")
+        return start, end
 
     def trace(self, trace_id: str | int) -> pa.Table:
         """Returns all spans of one trace, in the order of their start. Raises `InvalidRequest` if the id is not a trace id, and `NotFound`.
@@ -308,9 +337,9 @@ def _advice_for_python() -> Iterator[None]:
     try:
         yield
     except errors.InvalidRequest as problem:
-        for advice, for_python in _ADVICE.items():
-            if advice in str(problem):
-                raise errors.InvalidRequest(str(problem).replace(advice, for_python)) from None
+        for general, for_python in _ADVICE.items():
+            if general in str(problem):
+                raise errors.InvalidRequest(str(problem).replace(general, for_python)) from None
         raise
 
 
@@ -401,12 +430,17 @@ def _columns(columns: Sequence[str] | str | None) -> str:
     return ", ".join('"' + name.replace('"', '""') + '"' for name in names)
 
 
+def _window(start: Time, end: Time | None) -> str:
+    """Returns the arguments for a window. It ends now if it has no end."""
+    if end is None and times.is_future(start):
+        raise errors.InvalidRequest(f"the start {start} is in the future, and a window without an end ends now; times without a zone are UTC")
+    return f"{times.sql_of(start)}, {times.sql_of('now' if end is None else end)}"
+
+
 def _arguments(query: str, start: Time | None, end: Time | None) -> str:
-    """Returns the arguments for a query and its window. The window ends now if it has no end."""
+    """Returns the arguments for a query and its window, if it has one."""
     if start is not None:
-        if end is None and times.is_future(start):
-            raise errors.InvalidRequest(f"the start {start} is in the future, and a window without an end ends now; times without a zone are UTC")
-        return f"{_text(query)}, {times.sql_of(start)}, {times.sql_of('now' if end is None else end)}"
+        return f"{_text(query)}, {_window(start, end)}"
     if end is not None:
         raise errors.InvalidRequest("a window needs a start: pass one, such as start='1h', or leave out the end too")
     return _text(query)

@@ -1,4 +1,4 @@
-"""Ranks the answer of a TraceQL `compare()`, as `skein query` does."""
+"""Turns the answer of a TraceQL `compare()` into a row per value of an attribute."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ import pyarrow as pa
 VALUES_MAX = 1000
 
 
-def ranked(answer: pa.Table) -> pa.Table:
-    """Returns a row per value of an attribute, with its spans in both groups and their share, the largest difference of the shares first.
+def counted(answer: pa.Table, differences: pa.Table) -> pa.Table:
+    """Returns a row per value of an attribute, with its spans in both groups and their share. The values of the server's `differences` come first, and
+    then the others by their selected spans.
 
     In the tables of the server, values that are lists have an empty text. So all lists of an attribute are one row, together with empty texts.
     Warns the caller's caller if a group has no spans, and if a value may have spans that the answer leaves out.
@@ -32,7 +33,10 @@ def ranked(answer: pa.Table) -> pa.Table:
     # Every span has a name, so its totals count the spans.
     selected, others = totals["name", 0], totals["name", 1]
     shares = {key: (counts[0] / (selected or 1.0), counts[1] / (others or 1.0)) for key, counts in spans_of.items()}
-    order = sorted(shares, key=lambda key: (-abs(shares[key][0] - shares[key][1]), key))
+    ranks: dict[tuple[str, str], int] = {}
+    for row in differences.to_pylist():
+        ranks.setdefault((row["key"], row["value"]), len(ranks))
+    order = sorted(shares, key=lambda key: (ranks.get(key, len(ranks)), -spans_of[key][0], key))
 
     def is_cut(attribute: str, group: int) -> bool:
         """Returns whether the group has spans with further values of the attribute. Weights of sampled spans add up with rounding errors."""

@@ -16,15 +16,17 @@ from .tables import Table, arrow_of
 def draw_service_graph(edges: Table, ax: Any = None) -> Any:
     """Draws services and who calls whom: callers left of those they call, arrows as thick as there are calls (logarithmically), red where calls fail.
 
-    `edges` is what `SELECT * FROM service_graph()` gives: `client`, `server`, `calls`, and `errors` if there. Arrows have `client > server` as
-    `gid`, services their name. Gives matplotlib's `Axes`. Raises `InvalidRequest` for a table without edges.
+    Messages through a queue are a dashed arrow, with the time within which 95 % of them were taken.
+
+    `edges` is what `SELECT * FROM service_graph()` gives: `client`, `server`, `calls`, and `errors`, `connection_type` and `wait_p95_nanos` if there. Arrows have
+    `client > server` as `gid`, services their name. Gives matplotlib's `Axes`. Raises `InvalidRequest` for a table without edges.
     """
-    table = arrow_of(edges, ["client", "server", "calls", "errors"])
+    table = arrow_of(edges, ["client", "server", "calls", "errors", "connection_type", "wait_p95_nanos"])
     missing = [name for name in ("client", "server", "calls") if name not in table.column_names]
     if missing or table.num_rows == 0:
         what = f"lacks {', '.join(missing)}" if missing else "has no rows"
         raise errors.InvalidRequest(f"the table of edges {what}: pass SELECT * FROM service_graph(…) over a window with calls between services")
-    calls = _calls(table)
+    calls, queues = _calls(table), _queues(table)
     places = _places(list(calls))
     columns = max(x for x, _ in places.values()) + 1
     rows = max(sum(1 for x, _ in places.values() if x == column) for column in range(columns))
@@ -40,7 +42,10 @@ def draw_service_graph(edges: Table, ax: Any = None) -> Any:
     for (client, server), (count, failed) in calls.items():
         if client != server:
             width = 0.5 + 3.0 * log10(1 + count) / log10(1 + most)
-            _arrow(ax, labels[client], labels[server], places[server][0] - places[client][0], width, colors.ERROR if failed else (0.45, 0.45, 0.45, 0.8))
+            color = colors.ERROR if failed else (0.45, 0.45, 0.45, 0.8)
+            arrow = _arrow(ax, labels[client], labels[server], places[server][0] - places[client][0], width, color)
+            if (client, server) in queues:
+                _mark_queue(ax, arrow, queues[client, server])
     ax.set(xlim=(-0.6, columns - 0.4), ylim=(min(y for _, y in places.values()) - 0.8, max(y for _, y in places.values()) + 0.8))
     ax.axis("off")
     ax.set_title(f"{_counted(len(places), 'service')}, {_counted(sum(count for count, _ in calls.values()), 'call')}", fontsize=9, loc="left")
@@ -62,15 +67,32 @@ def _calls(edges: pa.Table) -> dict[tuple[str, str], tuple[int, int]]:
     return found
 
 
-def _arrow(ax: Any, client: Any, server: Any, columns: int, width: float, color: colors.Color) -> None:
-    """Draws an arrow between two labels. The server is `columns` to the right of the client."""
+def _queues(edges: pa.Table) -> dict[tuple[str, str], int | None]:
+    """Returns the edges with messages, each with its wait in nanoseconds if it is known."""
+    rows = edges.to_pylist()
+    return {(row["client"], row["server"]): row.get("wait_p95_nanos") for row in rows if row.get("connection_type") == "messaging_system"}
+
+
+def _mark_queue(ax: Any, arrow: Any, wait_nanos: int | None) -> None:
+    """Makes an arrow dashed, and writes the wait at its middle."""
+    arrow.arrow_patch.set_linestyle((0, (2, 1.5)))
+    text = "queue"
+    if wait_nanos is not None:
+        unit, name = colors.unit_of(wait_nanos)
+        text += f", {wait_nanos / unit:.3g} {name}"
+    box = {"boxstyle": "round,pad=0.15", "facecolor": "white", "edgecolor": "none"}
+    ax.annotate(text, xy=(0.5, 0.5), xycoords=arrow.arrow_patch, ha="center", va="center", fontsize=6, color="0.2", bbox=box, zorder=2)
+
+
+def _arrow(ax: Any, client: Any, server: Any, columns: int, width: float, color: colors.Color) -> Any:
+    """Draws an arrow between two labels, and returns it. The server is `columns` to the right of the client."""
     # Bend the lines between services of one column and those that lead back, so that they do not cross other services.
     bow = 0.12 if columns > 0 else 0.35
     # End at the sides of the labels, outside their boxes, which would hide the head. Coordinates are parts of a label's width and height.
     start, end = (1, 0.5), (0 if columns > 0 else 1, 0.5)
     style = {"arrowstyle": "-|>", "color": color, "linewidth": width, "connectionstyle": f"arc3,rad={bow}", "shrinkA": 3, "shrinkB": 3, "alpha": 0.8}
     gid = f"{client.get_gid()} > {server.get_gid()}"
-    ax.annotate("", xy=end, xycoords=server, xytext=start, textcoords=client, arrowprops=style, gid=gid, zorder=1)
+    return ax.annotate("", xy=end, xycoords=server, xytext=start, textcoords=client, arrowprops=style, gid=gid, zorder=1)
 
 
 def _places(edges: list[tuple[str, str]]) -> dict[str, tuple[int, float]]:

@@ -76,6 +76,13 @@ def _ticket(key: str, sql: str, parameters: Parameters | None) -> bytes:
     return json.dumps(message).encode()
 
 
+def _advice_in(answer: bytes) -> list[dict[str, Any]]:
+    try:
+        return list(json.loads(answer)["advice"])
+    except (ValueError, KeyError, TypeError):
+        raise errors.SkeinError(errors.NO_SQL.format(what="advice")) from None
+
+
 def _interruptible(
     work: Callable[[], _Answer], stop: Callable[[], None] | None = None, unwanted: Callable[[_Answer], None] = lambda _: None
 ) -> _Answer:
@@ -155,6 +162,13 @@ class Http:
             # The Arrow stream is whole only if the body has ended too.
             if response.read(1):
                 raise errors.SkeinError("there is more after the end of the Arrow stream")
+
+    def advice(self, query: str, start: int, end: int) -> list[dict[str, Any]]:
+        """Asks why a TraceQL query has no result between two Unix seconds."""
+        url = f"{self._url.removesuffix('/sql')}/advice?{urllib.parse.urlencode({'q': query, 'start': start, 'end': end})}"
+        request = urllib.request.Request(url, headers={**self._headers, "Accept": "application/json"})
+        with self._explained(query), urllib.request.urlopen(request, timeout=self._timeout, context=self._tls) as response:
+            return _advice_in(response.read())
 
     def write(self, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> int:
         raise errors.InvalidRequest(f"spans are written over Arrow Flight: connect to grpc://HOST:9095, the server's gRPC port, instead of {self._url}")
@@ -275,6 +289,12 @@ class Flight:
             reader = _interruptible(lambda: self._client.do_get(ticket, self._options), unwanted=lambda reader: reader.cancel())
             schema = reader.schema
         return schema, self._read(reader)
+
+    def advice(self, query: str, start: int, end: int) -> list[dict[str, Any]]:
+        """Asks why a TraceQL query has no result between two Unix seconds."""
+        action = self._flight.Action("advice", json.dumps({"traceql": query, "start": start, "end": end}).encode())
+        with self._explained():
+            return _advice_in(_interruptible(lambda: b"".join(part.body.to_pybytes() for part in self._client.do_action(action, self._options))))
 
     def write(self, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> int:
         stopped = threading.Event()

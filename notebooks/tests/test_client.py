@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import time
+import urllib.parse
 import urllib.request
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -19,7 +21,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 
 import recorded
 import skein
-from skein import Parameters
+from skein import Parameters, comparison, queries
 
 Connect = Callable[[str], skein.Client]
 
@@ -285,7 +287,41 @@ def test_a_comparison_ranks_what_distinguishes_the_selected_spans(connect: Conne
     assert {key: numbers for key, numbers in rows.items() if key[0] in ("name", "resource.service.name")} == expected
     # Some values occur in one group only, and they must not drop out.
     assert any(not selected for selected, *_ in expected.values())
-    assert (found.selected_share - found.other_share).abs().is_monotonic_decreasing
+    ranked = connect("trainticket").differences('{ name =~ "/api/.*" && duration > 500ms }', 1, against='{ name =~ "/api/.*" }').to_pylist()
+    first = list(dict.fromkeys(key for key in ((row["key"], row["value"]) for row in ranked) if key in rows))
+    assert first and list(rows)[: len(first)] == first
+    assert found.selected_spans[len(first) :].is_monotonic_decreasing
+
+
+def of_route(server_url: str, tenant: str, route: str, **parameters: str | int) -> Any:
+    request = urllib.request.Request(f"{server_url}/api/{route}?{urllib.parse.urlencode(parameters)}", headers={"X-Scope-OrgID": tenant})
+    with urllib.request.urlopen(request) as response:
+        return json.load(response)
+
+
+def test_changes_are_those_of_the_server(connect: Connect, server_url: str) -> None:
+    found = connect("onlineboutique").changes("2022-08-22 04:19", "2022-08-22 04:30").to_pylist()
+    expected = of_route(server_url, "onlineboutique", "changes", start="2022-08-22T04:19:00Z", end="2022-08-22T04:30:00Z")["incidents"]
+    assert expected
+    assert [(row["service"], row["kind"], row["summary"], row["traces"]) for row in found] == [
+        (incident["origin"]["service"], incident["kind"], incident["summary"], incident["traces"]) for incident in expected
+    ]
+    assert connect("onlineboutique").changes().num_rows == 0, "the last hour has no spans"
+
+
+def test_differences_are_those_of_the_server(connect: Connect, server_url: str) -> None:
+    server = connect("shellci")
+    start, end = server.latest_window()
+    starts = [span.start / 1e9 for span in recorded.spans("shellci")]
+    assert (start.timestamp(), end.timestamp()) == (int(min(starts)), int(max(starts)) + 1)
+    found = server.differences("{ status = error }", start, end)
+    expected = of_route(server_url, "shellci", "differences", q="{ status = error }", start=int(start.timestamp()), end=int(end.timestamp()), limit=1000)
+    assert found.num_rows and found["condition"].to_pylist()[:5] == [difference["condition"] for difference in expected["differences"]][:5]
+    with pytest.warns(UserWarning, match="the newest match is older: try start="):
+        assert server.differences("{ status = error }").num_rows == 0
+    assert server.latest_window(spans=10)[0] > start
+    with pytest.raises(skein.NotFound, match="there are no spans at .* tenant 'nobody'"):
+        connect("nobody").latest_window()
 
 
 def test_a_comparison_says_what_it_does_not_count(connect: Connect) -> None:
@@ -419,11 +455,17 @@ def test_lists_are_compared_as_one_value() -> None:
         ("selection_total", "span.args", None, 2.0),
     ]
     answer = pa.record_batch([pa.array(column) for column in zip(*rows)], ["meta_type", "attribute", "attribute_value", "value"])
-    found = skein.connect(transport=Fixed(answer)).compare("{ } | compare({ status = error })")
+    found = comparison.counted(pa.Table.from_batches([answer]), pa.table({"key": ["span.args"], "value": [""]}))
     assert [tuple(row.values()) for row in found.to_pylist()] == [
         ("span.args", "", 2.0, 3.0, 1.0, 0.75),
         ("name", "get", 2.0, 4.0, 1.0, 1.0),
     ]
+
+
+def test_the_searches_of_a_comparison_are_found_whatever_their_texts() -> None:
+    spans, selection = '{ name = "| compare({" } ', "{ span.a = `}` /* } */ }"
+    assert queries.compared(f"{spans}| compare( {selection}, 1000) with (sample=true)") == (spans, selection)
+    assert queries.compared(spans) is None
 
 
 def test_tail_takes_durations_in_all_forms() -> None:

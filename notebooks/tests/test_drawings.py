@@ -183,6 +183,14 @@ def test_service_graph_arrows_tell_calls_and_errors() -> None:
     assert red == {"web > mail"}
 
 
+def test_a_queue_is_dashed_and_has_its_wait() -> None:
+    edges = {"client": ["web", "web"], "server": ["cart", "mail"], "calls": [9, 3], "connection_type": ["", "messaging_system"], "wait_p95_nanos": [None, 37 * 10**9]}
+    ax = skein.draw_service_graph(pa.table(edges).to_pandas())
+    assert {gid: arrow.get_linestyle() in ("solid", "-") for gid, arrow in arrows(ax).items()} == {"web > cart": True, "web > mail": False}
+    assert [text.get_text() for text in ax.texts if text.get_gid() is None] == ["queue, 37 s"]
+    renders(ax)
+
+
 def test_one_is_not_many() -> None:
     ax = skein.draw_service_graph(pa.table({"client": ["web"], "server": ["web"], "calls": [1]}))
     assert ax.get_title(loc="left") == "1 service, 1 call"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import re
+import statistics
 from collections import Counter, defaultdict
 from pathlib import Path
 from typing import Any
@@ -12,7 +13,6 @@ from typing import Any
 import nbformat
 import pytest
 from nbclient import NotebookClient
-from nbclient.exceptions import CellExecutionError
 
 import naive
 import recorded
@@ -21,18 +21,25 @@ FOLDER = Path(__file__).resolve().parents[1]
 BARS = "[[bar.get_gid(), bar.get_x(), bar.get_width()] for bar in {}.patches]"
 
 
-def run(name: str, monkeypatch: pytest.MonkeyPatch, server_url: str, **probes: str) -> dict[str, Any]:
-    """Runs a notebook and compares its texts with the committed ones. Returns the values of some expressions after its last cell."""
+def executed(name: str, monkeypatch: pytest.MonkeyPatch, server_url: str, last_cell: str, tenant: str | None = None) -> Any:
+    """Runs a notebook and a further cell, on its own recording or on the spans of `tenant`."""
     monkeypatch.setenv("SKEIN_URL", server_url)
+    monkeypatch.delenv("SKEIN_TENANT", raising=False)
+    if tenant is not None:
+        monkeypatch.setenv("SKEIN_TENANT", tenant)
     # Let Jupyter choose how figures are shown. The setting of this process must not apply to the notebook.
     monkeypatch.delenv("MPLBACKEND", raising=False)
-    committed = nbformat.read(FOLDER / f"{name}.ipynb", as_version=4)
-    notebook = nbformat.from_dict(json.loads(json.dumps(committed)))
+    notebook = nbformat.read(FOLDER / f"{name}.ipynb", as_version=4)
+    notebook.cells.append(nbformat.v4.new_code_cell(last_cell))
+    return NotebookClient(notebook, timeout=150, kernel_name="python3", resources={"metadata": {"path": str(FOLDER)}}).execute()
+
+
+def run(name: str, monkeypatch: pytest.MonkeyPatch, server_url: str, **probes: str) -> dict[str, Any]:
+    """Runs a notebook and compares its texts with the committed ones. Returns the values of some expressions after its last cell."""
     asked = ", ".join(f"{key!r}: {expression}" for key, expression in probes.items())
     probe = f"import json as json_; print(json_.dumps({{{asked}}}, default=lambda number: number.item()))"
-    notebook.cells.append(nbformat.v4.new_code_cell(probe))
-    NotebookClient(notebook, timeout=150, kernel_name="python3", resources={"metadata": {"path": str(FOLDER)}}).execute()
-    answer = notebook.cells.pop().outputs[0].text
+    committed, notebook = nbformat.read(FOLDER / f"{name}.ipynb", as_version=4), executed(name, monkeypatch, server_url, probe)
+    answer = "".join(output.text for output in notebook.cells.pop().outputs)
     for old, new in zip(committed.cells, notebook.cells, strict=True):
         if old.cell_type == "code":
             assert old.execution_count is not None, f"not executed: {old.source}"
@@ -118,9 +125,7 @@ def test_failed_requests(monkeypatch: pytest.MonkeyPatch, server_url: str) -> No
     for cause in found["found"]:
         field, key = cause["attribute"].split(".", 1)
         having = [span for span in requests if str((span.attributes if field == "span" else span.resource).get(key)) == cause["value"]]
-        assert cause["good"] == sum(span.status != "error" for span in having)
-        assert cause["confirmed"] == sum(span.status == "error" for span in having)
-        assert cause["failing"] == pytest.approx(cause["confirmed"] / len(having)) and cause["failing"] >= 0.9
+        assert cause["failing"] == pytest.approx(sum(span.status == "error" for span in having) / len(having)) and cause["failing"] >= 0.9
         explained = [span for span in having if span in left]
         assert cause["failures"] == len(explained)
         # No other value explains more.
@@ -173,7 +178,8 @@ def test_the_regression(monkeypatch: pytest.MonkeyPatch, server_url: str) -> Non
         "04-regression",
         monkeypatch,
         server_url,
-        minutes="minutes[['requests', 'median_ms']].values.tolist()",
+        steps="[[row.time.value, row.requests, row.median_ms] for row in steps.itertuples()]",
+        chosen="[usual.time.value, slow.time.value]",
         line="[float(value) for value in line.get_ydata()]",
         before="before.num_rows",
         during="during.num_rows",
@@ -181,42 +187,34 @@ def test_the_regression(monkeypatch: pytest.MonkeyPatch, server_url: str) -> Non
         bars=BARS.format("ax"),
         colors="[list(bar.get_facecolor()) for bar in ax.patches]",
     )
-    windows = [recorded_window("04:19", "04:21"), recorded_window("04:27", "04:30")]
+    windows = [recorded_minute(start) for start in found["chosen"]]
     before, during = ([span for spans in window for span in spans] for window in windows)
     assert (found["before"], found["during"]) == (len(before), len(during))
     old, new = (naive.self_time_by_path(window) for window in windows)
     expected = {path: new.get(path, 0.0) - old.get(path, 0.0) for path in {*old, *new}}
     assert {tuple(path): pytest.approx(change, abs=1e-3) for path, change in found["changes"]} == expected
     culprit, _change = max(expected.items(), key=lambda item: item[1])
-    assert found["changes"][0][0] == list(culprit) and culprit[-1] == "frontend: hipstershop.CartService/GetCart"
+    assert found["changes"][0][0] == list(culprit)
     # The widest red rectangle is the culprit, as wide as what it and what it called took.
     width, color = next((bar[2], color) for bar, color in zip(found["bars"], found["colors"]) if bar[0] == " > ".join(culprit))
     assert color == [1, 0, 0, 1]
     assert width == pytest.approx(sum(nanos for path, nanos in new.items() if path[: len(culprit)] == culprit) / 1e6)
-    assert found["line"] == [median for _, median in found["minutes"]]
-    for (requests, median), window in zip(found["minutes"][:2], [recorded_window("04:19", "04:20"), recorded_window("04:20", "04:21")]):
-        durations = sorted(max(span.end for span in spans) - min(span.start for span in spans) for spans in window)
-        middle = len(durations) // 2
-        assert requests == len(durations)
-        assert median == pytest.approx((durations[middle] + durations[-middle - 1]) / 2e6, rel=1e-6)
+    assert found["line"] == [median for *_, median in found["steps"]]
+    for start, requests, median in found["steps"]:
+        durations = [max(span.end for span in spans) - min(span.start for span in spans) for spans in recorded_minute(start)]
+        assert (requests, median) == (len(durations), pytest.approx(statistics.median(durations) / 1e6, rel=1e-6))
+    usual, slow = (next(median for start, _, median in found["steps"] if start == chosen) for chosen in found["chosen"])
+    assert slow > 1.5 * usual
 
 
-def recorded_window(start: str, end: str) -> list[list[recorded.Span]]:
-    """Returns the traces of OnlineBoutique that begin in a window of the recorded morning."""
-    midnight = 1_661_126_400_000_000_000  # 2022-08-22T00:00:00Z
-    bounds = [midnight + (int(time[:2]) * 60 + int(time[3:])) * 60_000_000_000 for time in (start, end)]
-    return [spans for spans in recorded.traces("onlineboutique").values() if bounds[0] <= min(span.start for span in spans) < bounds[1]]
+def recorded_minute(start: int) -> list[list[recorded.Span]]:
+    """Returns the traces of OnlineBoutique that begin in the minute from `start`."""
+    return [spans for spans in recorded.traces("onlineboutique").values() if 0 <= min(span.start for span in spans) - start < 60 * 10**9]
 
 
-#: Dollars per million tokens in and out.
-PRICES = {
-    "gpt-4o": (2.50, 10.00),
-    "gpt-4o-mini": (0.15, 0.60),
-    "gpt-4.1": (2.00, 8.00),
-    "gemini-2.0-flash": (0.10, 0.40),
-    "gemini-2.5-flash": (0.30, 2.50),
-    "claude-sonnet-4-5": (3.00, 15.00),
-}
+def has_model(span: recorded.Span) -> bool:
+    """In this recording, exactly the calls have a model. Only the span of one agent repeats tokens."""
+    return "gen_ai.request.model" in span.attributes or "llm.model_name" in span.attributes
 
 
 def test_the_calls_of_language_models(monkeypatch: pytest.MonkeyPatch, server_url: str) -> None:
@@ -224,42 +222,25 @@ def test_the_calls_of_language_models(monkeypatch: pytest.MonkeyPatch, server_ur
         "05-llm-calls",
         monkeypatch,
         server_url,
-        models="by_model[['model', 'calls', 'counted', 'hidden']].values.tolist()",
-        costs="costs[['model', 'input', 'billed_output', 'dollars']].values.tolist()",
+        models="by_model[['model', 'calls', 'counted', 'input', 'output', 'cost']].values.tolist()",
         tokens="[[bar.get_x(), bar.get_width()] for bar in tokens.patches]",
-        cents="[bar.get_width() for bar in dollars.patches]",
+        costs="[bar.get_width() for bar in costs.patches]",
         waterfall=BARS.format("waterfall"),
     )
-    calls, counted, hidden = Counter[str](), Counter[str](), Counter[str]()
-    costs: dict[str, list[float]] = defaultdict(lambda: [0, 0, 0.0])
-    for span in recorded.spans("genai"):
-        if not is_call(span) or any(is_call(child) for child in span.children):
-            continue
-        parents = [parent for parent in recorded.traces("genai")[span.trace] if parent.id == span.parent and is_call(parent)]
-        # If the span lacks the value, its parent may have it.
-        said = {**(parents[0].attributes if parents else {}), **span.attributes}
-        names = ["gen_ai.response.model", "gen_ai.request.model", "llm.model_name", "langfuse.observation.model.name"]
-        model = next(str(span.attributes[name]) for name in names if name in span.attributes)
-        model = re.sub("-20[0-9-]+$", "", model.rpartition("/")[2])
-        calls[model] += 1
-        tokens = said.get("gen_ai.usage.input_tokens", said.get("llm.token_count.prompt"))
-        if tokens is None:
-            continue
-        counted[model] += 1
-        output = int(said.get("gen_ai.usage.output_tokens", said.get("llm.token_count.completion")))
-        total = int(said.get("llm.token_count.total", int(tokens) + output))
-        hidden[model] += total - int(tokens) - output
-        price = PRICES[model]
-        of_model = costs[model]
-        of_model[0] += int(tokens)
-        of_model[1] += total - int(tokens)
-        of_model[2] += (int(tokens) * price[0] + (total - int(tokens)) * price[1]) / 1e6
-    assert found["models"] == [[model, calls[model], counted[model], hidden[model]] for model in sorted(calls)]
-    assert {model: pytest.approx(row) for model, *row in found["costs"]} == dict(costs)
-    order = [model for model, *_ in found["costs"]]
-    assert found["cents"] == pytest.approx([100 * costs[model][2] for model in order]) and found["cents"] == sorted(found["cents"], reverse=True)
-    bars = [[0, costs[model][0]] for model in order] + [[costs[model][0], costs[model][1]] for model in order]
-    assert found["tokens"] == bars
+    prices = json.loads((FOLDER / "prices.json").read_text())
+    models: dict[str, list[float]] = defaultdict(lambda: [0, 0, 0, 0, 0.0])
+    for said in (span.attributes for span in recorded.spans("genai") if has_model(span)):
+        model = next(said[name] for name in ("gen_ai.response.model", "gen_ai.request.model", "llm.model_name") if name in said)
+        tokens = int(said.get("gen_ai.usage.input_tokens", said.get("llm.token_count.prompt", 0)))
+        output = int(said.get("gen_ai.usage.output_tokens", said.get("llm.token_count.completion", 0)))
+        price = next(price for price in prices if re.fullmatch(price["model"], model))
+        short = re.sub("-20[0-9-]+$", "", model.rpartition("/")[2])
+        own = [1, tokens > 0, tokens, output, (tokens * price["input"] + output * price["output"]) / 1e6]
+        models[short] = [total + more for total, more in zip(models[short], own)]
+    assert {model: pytest.approx(row) for model, *row in found["models"]} == dict(models)
+    rows = [models[model] for model, *_ in found["models"]]
+    assert found["costs"] == pytest.approx([row[4] for row in rows]) and found["costs"] == sorted(found["costs"], reverse=True)
+    assert found["tokens"] == [[0, row[2]] for row in rows] + [[row[2], row[3]] for row in rows]
     agent = next(span for span in recorded.spans("genai") if span.name == "claude.conversation")
     spans = recorded.traces("genai")[agent.trace]
     begin = min(span.start for span in spans)
@@ -267,19 +248,12 @@ def test_the_calls_of_language_models(monkeypatch: pytest.MonkeyPatch, server_ur
     assert {gid: pytest.approx([left, width]) for gid, left, width in found["waterfall"]} == expected
 
 
-def is_call(span: recorded.Span) -> bool:
-    return span.attributes.get("langfuse.observation.type") == "GENERATION"
-
-
 @pytest.mark.parametrize("path", sorted(FOLDER.glob("*.ipynb")), ids=lambda path: path.stem)
-def test_a_notebook_without_its_traces_says_where_they_are(path: Path, monkeypatch: pytest.MonkeyPatch, server_url: str) -> None:
-    monkeypatch.setenv("SKEIN_URL", server_url)
-    monkeypatch.delenv("MPLBACKEND", raising=False)
-    notebook = nbformat.read(path, as_version=4)
-    notebook.cells = [cell for cell in notebook.cells if cell.cell_type == "code"][:1]
-    notebook.cells[0].source = notebook.cells[0].source.replace('connect(tenant="', 'connect(tenant="no-')
-    with pytest.raises(CellExecutionError, match=r"AssertionError\S*: this server lacks the recorded traces .*: python3 notebooks/open.py starts one"):
-        NotebookClient(notebook, timeout=150, kernel_name="python3").execute()
+def test_a_notebook_runs_on_other_spans(path: Path, monkeypatch: pytest.MonkeyPatch, server_url: str) -> None:
+    """The agents are eleven traces of one service without a failure. TrainTicket has no calls of models."""
+    tenant = "trainticket" if "llm" in path.stem else "genai"
+    notebook = executed(path.stem, monkeypatch, server_url, "print(start.timestamp())", tenant)
+    assert float(notebook.cells[-1].outputs[0].text) == min(span.start for span in recorded.spans(tenant)) // 10**9
 
 
 @pytest.mark.parametrize("path", sorted(FOLDER.glob("*.ipynb")), ids=lambda path: path.stem)

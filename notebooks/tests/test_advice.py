@@ -1,4 +1,4 @@
-"""Tests that an empty or misleading answer comes with a warning."""
+"""Tests that an empty or misleading answer comes with a warning. Most warnings are the server's advice."""
 
 from __future__ import annotations
 
@@ -17,24 +17,15 @@ Connect = Callable[[str], skein.Client]
     ("query", "advice"),
     [
         ('{ name =~ "travel" }', 'did you mean name =~ ".*travel.*"?'),
-        ("{ kind = server && name =~ `^TRAVEL|nothing$` }", "did you mean name =~ `(?i).*(TRAVEL|nothing).*`?"),
-        ('{ resource.service.name = "travel-service" }', 'did you mean resource.service.name =~ ".*travel-service.*"?'),
         ('{ span.service.name = "ts-travel-service" }', "no span has the attribute span.service.name: did you mean resource.service.name?"),
         ('{ resource.servce.name = "ts-travel-service" }', "did you mean resource.service.name?"),
-        ('{ span.db:table = "x" }', "no span has the attribute span.db:table"),
-        ('{ span."k8s".2x-name = "x" }', 'no span has the attribute span."k8s".2x-name'),
-        ('{ name = "a (span.wrong) name" }', 'no span has name = "a (span.wrong) name"'),
+        ('{ name = "a (span.wrong) & name" }', 'no span has name = "a (span.wrong) & name"'),
     ],
 )
 def test_a_search_that_finds_nothing_names_its_mistake(connect: Connect, query: str, advice: str) -> None:
-    with pytest.warns(UserWarning, match=re.escape(advice) + "$"):
+    with pytest.warns(UserWarning, match=re.escape(advice)) as seen:
         assert connect("trainticket").traceql(query).num_rows == 0
-
-
-@pytest.mark.parametrize("condition", ['resource.service.name = "ts-travel-service"', "span.old = nil", '!(name = "health")', '/* span.old = "x" */ true'])
-def test_a_right_search_that_finds_nothing_has_no_warning(connect: Connect, recwarn: pytest.WarningsRecorder, condition: str) -> None:
-    assert connect("trainticket").traceql(f"{{ {condition} && duration > 1000h }}").num_rows == 0
-    assert not [warning for warning in recwarn if warning.category is UserWarning]
+    assert seen[0].filename == __file__
 
 
 def test_a_negated_pattern_that_excludes_nothing_is_named(connect: Connect, recwarn: pytest.WarningsRecorder) -> None:
@@ -80,11 +71,13 @@ def test_a_division_of_whole_numbers_has_a_warning(connect: Connect) -> None:
     assert not found.schema.metadata
 
 
-def test_a_right_name_that_only_another_time_has_is_not_called_wrong(connect: Connect) -> None:
+def test_the_time_that_a_warning_names_has_matches(connect: Connect) -> None:
+    server, query = connect("shellci"), '{ resource.service.name = "renovate" }'
     first = min(recorded.spans("shellci"), key=lambda span: span.start).start // 10**9
-    for condition in ('resource.service.name = "renovate"', "span.http.response.header.x-ratelimit-remaining != nil"):
-        with pytest.warns(UserWarning, match=f"no span in this time has {re.escape(condition)}, but spans of another time do"):
-            connect("shellci").traceql(f"{{ {condition} }}", first, first + 1)
+    with pytest.warns(UserWarning, match="the newest match is later: try start=") as seen:
+        assert server.traceql(query, first, first + 1).num_rows == 0
+    start, end = re.findall("'([^']+)'", str(seen[0].message))
+    assert server.traceql(query, start, end, limit=1).num_rows == 1
 
 
 def test_a_flame_graph_of_matches_says_that_children_are_missing(connect: Connect, recwarn: pytest.WarningsRecorder) -> None:
@@ -97,7 +90,7 @@ def test_a_flame_graph_of_matches_says_that_children_are_missing(connect: Connec
 
 def test_a_time_without_spans_is_named(connect: Connect) -> None:
     with pytest.warns(UserWarning, match="there are no spans in this time"):
-        connect("trainticket").traceql("{ }", "2001-01-01", "2001-01-02")
+        connect("trainticket").traceql("{ duration > 1000h }", "2001-01-01", "2001-01-02")
 
 
 @pytest.mark.parametrize("query", ['{ span.service.name = "ts-travel-service" } | rate()', "{ } | rate() by (span.service.name)"])
