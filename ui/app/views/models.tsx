@@ -85,10 +85,11 @@ function Groups({ within }: { within: Range }) {
       cell: (row) => (
         <a class="cover" href={hrefOf(row, "all")}>
           <b>{row.model || NO_MODEL}</b>
+          <span class="below quiet">{row.service}</span>
         </a>
       ),
     },
-    { key: "service", name: "Service", value: (row) => row.service, cell: (row) => row.service },
+    { key: "service", name: "Service", kind: "minor", value: (row) => row.service, cell: (row) => row.service },
     figure("calls", "Calls", countText),
     {
       key: "errors",
@@ -106,7 +107,7 @@ function Groups({ within }: { within: Range }) {
       tone: (row) => (row.errors === 0 ? "quiet" : "errors"),
     },
     figure("p50_nanos", "p50", durationText, "minor"),
-    figure("p95_nanos", "p95", durationText),
+    figure("p95_nanos", "p95", durationText, "minor"),
     ...usageColumns(rows),
   ];
   return (

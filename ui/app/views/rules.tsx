@@ -79,7 +79,7 @@ export function Rules() {
       {broken.map(({ file, error }) => (
         <section key={file} class="card rule" aria-label={file}>
           <header>
-            <span class="state failing">broken file</span>
+            <span class="rule-state failing">broken file</span>
             <h2>{file}</h2>
             <span class="quiet">If Skein has read it before, those rules stay in force.</span>
           </header>
@@ -160,7 +160,7 @@ function OneRule({ rule, group, offset }: { rule: Rule; group: Group; offset: nu
   return (
     <article class="card rule" aria-label={rule.name}>
       <header>
-        <span class={`state ${state}`}>{STATE_NAMES[state]}</span>
+        <span class={`rule-state ${state}`}>{STATE_NAMES[state]}</span>
         <h2>{rule.name}</h2>
         {alerts.length === 0 && <Labels labels={rule.labels ?? {}} />}
         <span class="grow" />

@@ -163,7 +163,9 @@ export function TraceView() {
         </p>
       )}
       {loaded && vs && <Compared spans={loaded.spans} tree={loaded.tree} other={vs} colourOf={colourByName} />}
+      {/* Without its key, Preact would reuse this element for the heading of the next trace, and drop the waterfall. */}
       <div
+        key="wrap"
         class={`wrap${view !== WATERFALL ? " alone" : loaded?.calls.total.calls ? " with-calls" : ""}`}
         hidden={!hasRows || vs !== ""}
       >
