@@ -43,14 +43,9 @@ pub(super) async fn read(analysis: &Analysis, steps: Steps) -> Result<Vec<CountS
         Ok(found) => match crowded_services(&found.series, OPERATIONS_MAX) {
             crowded if crowded.is_empty() => vec![(String::new(), named)],
             crowded => {
-                let terms = |operator: &str, joint: &str| {
-                    let term = |it: &&str| {
-                        format!("{SERVICE} {operator} {}", Static::String((*it).into()))
-                    };
-                    crowded.iter().map(term).collect::<Vec<_>>().join(joint)
-                };
-                let rest = format!("{SERVICE} = nil || ({})", terms("!=", " && "));
-                vec![(rest, named), (terms("=", " || "), unnamed)]
+                let term = |it: &&str| format!("{SERVICE} = {}", Static::String((*it).into()));
+                let is_crowded = crowded.iter().map(term).collect::<Vec<_>>().join(" || ");
+                vec![(format!("!({is_crowded})"), named), (is_crowded, unnamed)]
             }
         },
         Err(error) if error.kind() == ErrorKind::Exhausted => vec![(String::new(), unnamed)],
