@@ -4,7 +4,7 @@ import type { Incident } from "../app/ask/analysis.ts";
 import { codeOf } from "../app/ask/errors.ts";
 import { latestPart, zoomed } from "../app/ask/volume.ts";
 import { markedOf, planOf, servicesStatement } from "../app/home/data.ts";
-import { differenceText, figuresText, whyOf } from "../app/home/incident.ts";
+import { differenceText, figuresText, stateOf, whyOf } from "../app/home/incident.ts";
 import { failureQuery } from "../app/home/side.tsx";
 import { parse } from "../app/url.ts";
 
@@ -40,6 +40,14 @@ test("an incident has its figures in their unit", () => {
   for (const [change, text] of expected) assert.equal(figuresText({ ...outage, ...change }), text);
   assert.equal(differenceText({ key: "resource.service.version", value: "1.5.0" }), "service.version = 1.5.0");
   assert.equal(differenceText({ key: "span.cart.lines", value: ">= 12" }), "cart.lines >= 12");
+});
+
+test("an incident goes on only while spans show it", () => {
+  assert.deepEqual(stateOf(outage, undefined, true), ["ended", "1 Jan 1970 00:02 – 00:03"]);
+  const open = { ...outage, end: null };
+  assert.deepEqual(stateOf(open, undefined, true), ["going on", "since 1 Jan 1970 00:02"]);
+  assert.equal(stateOf(open, 8 * MINUTE, true)[0], "until the last spans");
+  assert.equal(stateOf({ ...open, kind: "traffic" }, 8 * MINUTE, true)[0], "going on");
 });
 
 test("why leads to the spans at the origin, in the time of the incident", () => {

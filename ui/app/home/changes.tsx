@@ -6,10 +6,10 @@ import type { Changes as Answer, Difference, Incident } from "../ask/analysis.ts
 import { Line } from "../parts/line.tsx";
 import { Name } from "../parts/name.tsx";
 import { usePlace } from "../place.ts";
-import { clock, count, percent, period, type Range } from "../time.ts";
+import { count, percent } from "../time.ts";
 import { go, print } from "../url.ts";
 import { markedOf, type Table } from "./data.ts";
-import { differenceText, figuresText, toneOf, whyOf } from "./incident.ts";
+import { differenceText, figuresText, stateOf, toneOf, whyOf } from "./incident.ts";
 
 const SHOWN = 5;
 /** The most differences of each group, and the most example traces, in one incident. "Why?" has all. */
@@ -83,6 +83,7 @@ function Change({
 }) {
   const place = usePlace();
   const { origin, end, affected, evidence, failure, traces } = incident;
+  const [state, time] = stateOf(incident, table.silentFrom, utc);
   const callers = [...new Set(affected.map(({ service }) => service))];
   return (
     <article class={`change${end === null ? "" : " ended"}`}>
@@ -98,13 +99,13 @@ function Change({
         </h2>
         <p class={toneOf(incident)}>{figuresText(incident)}</p>
         <p class="quiet">
-          <span class="state">{end === null ? "going on" : "ended"}</span> {timeText(incident, utc)}
+          <span class="state">{state}</span> {time}
         </p>
       </div>
       <div>
         <p class="soft">{incident.summary}</p>
         <Evidence title="In common" differences={evidence} />
-        <Evidence title="Fails with" differences={failure} />
+        <Evidence title={incident.kind === "errors" ? "Fails with" : "Shows as"} differences={failure} />
         <p class="evidence quiet">
           {callers.length > 0 && (
             <span title={affected.map(({ service, operation }) => `${service} ${operation}`).join("\n")}>
@@ -125,11 +126,6 @@ function Change({
       </a>
     </article>
   );
-}
-
-function timeText({ start, end }: Incident, utc: boolean): string {
-  const time: Range = { from: start * 1000, to: (end ?? start) * 1000 };
-  return end === null ? `since ${clock(time.from, utc)}` : period(time, utc);
 }
 
 /** The figure of the whole service that is nearest to the incident's own, over time. */

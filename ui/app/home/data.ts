@@ -50,6 +50,8 @@ export interface Plan {
 
 export interface Table extends Plan {
   services: Service[];
+  /** The time at which the spans end, if the range goes on for more than a minute without any. */
+  silentFrom?: number;
 }
 
 /** `unmarked` are the services without a span that looks like a request. All of their spans count. */
@@ -172,7 +174,9 @@ export async function askAll(
     slowest(part, signal).then((slow) => show({ slow }), ignore);
     errors(part, signal).then((failed) => show({ failed }), ignore);
   }
-  const table = { ...plan, services: await asking };
+  const end = counted.steps.at(-1)?.to ?? asked.to;
+  const silentFrom = end + MINUTE_MS < Math.min(asked.to, Date.now()) ? end : undefined;
+  const table = { ...plan, services: await asking, silentFrom };
   const newest = table.services.length === 0 ? await latest(signal) : undefined;
   show({ table, part: plan.isExact ? undefined : part, latest: newest, problem: "" });
 }

@@ -1,7 +1,7 @@
 // An incident in words, and the search that explains it.
 
 import type { Difference, Incident } from "../ask/analysis.ts";
-import { duration, percent } from "../time.ts";
+import { clock, duration, percent, period } from "../time.ts";
 import { go, type Place } from "../url.ts";
 import { number, rate } from "./names.ts";
 
@@ -26,6 +26,14 @@ export function figuresText({ kind, unit, before, after }: Incident): string {
   const show = UNITS[unit];
   const now = kind === "traffic" && after === 0 ? "Stopped sending" : `${KINDS[kind]}: ${show(after)}`;
   return `${now}, before ${show(before)}`;
+}
+
+/** Returns whether an incident goes on, and its time. After `silentFrom` there are no spans that could tell. */
+export function stateOf({ start, end, kind }: Incident, silentFrom: number | undefined, utc: boolean): string[] {
+  const from = start * 1000;
+  if (end !== null) return ["ended", period({ from, to: end * 1000 }, utc)];
+  if (silentFrom === undefined || kind === "traffic") return ["going on", `since ${clock(from, utc)}`];
+  return ["until the last spans", `since ${clock(from, utc)}`];
 }
 
 /** The class that colours an incident. */

@@ -60,7 +60,7 @@ export function Graph({ pairs, focus, hrefOf, choose, incidents = [] }: Props) {
             const { client, server, calls, errors, p95, wait } = call;
             const waits = wait ? `, wait p50 ${duration(wait.p50)}, p95 ${duration(wait.p95)}` : "";
             const title = `${client} → ${server}: ${count(calls)} ${wait ? "messages" : "calls"}, ${percent(errors / calls)} errors, p95 ${duration(p95)}${waits}`;
-            const end = points[points.length - 1];
+            const [bend, end] = points.slice(-2);
             return (
               <a key={keyOf(call)} href={hrefOf(call)} tabIndex={-1} class={wait ? "queue" : ""}>
                 <title>{title}</title>
@@ -74,7 +74,8 @@ export function Graph({ pairs, focus, hrefOf, choose, incidents = [] }: Props) {
                   />
                 )}
                 {wait && (
-                  <text x={end.x - 6} y={end.y - 9}>
+                  // The label stands on the side from which the line does not come.
+                  <text x={end.x - 6} y={end.y + (bend.y < end.y ? 17 : -9)}>
                     waits {duration(wait.p95)}
                   </text>
                 )}
