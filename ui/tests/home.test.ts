@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { Incident } from "../app/ask/analysis.ts";
 import { codeOf } from "../app/ask/errors.ts";
 import { latestPart, zoomed } from "../app/ask/volume.ts";
-import { markedOf, planOf, servicesStatement } from "../app/home/data.ts";
+import { markedOf, planOf, servicesStatement, trimmed } from "../app/home/data.ts";
 import { differenceText, figuresText, stateOf, whyOf } from "../app/home/incident.ts";
 import { failureQuery } from "../app/home/side.tsx";
 import { parse } from "../app/url.ts";
@@ -83,6 +83,14 @@ test("with a billion spans, the first page asks only what rollups answer", () =>
 test("a line ends before the step that is still filling", () => {
   assert.deepEqual(planOf(minutes(0, 61), 1e9, [], 60.5 * MINUTE).grid, minutes(0, 60));
   assert.deepEqual(planOf(minutes(0, 1), 1e9, [], 0.5 * MINUTE).grid, minutes(0, 1));
+});
+
+test("zoomed lines begin and end with requests", () => {
+  const line = [0, 3, 0, 2, 0, 0];
+  const figures = { name: "a", calls: 5, errors: 5, p50: 1, p95: 1, p99: 1 };
+  const services = [{ ...figures, callsOverTime: line, errorsOverTime: line, p95OverTime: line }];
+  const table = trimmed({ ...planOf(minutes(0, 6), 1e9, [], LATER), services });
+  assert.deepEqual([table.grid, table.services[0].errorsOverTime], [minutes(1, 4), [3, 0, 2]]);
 });
 
 test("all spans of a service without kinds are its requests", () => {

@@ -19,11 +19,10 @@ try {
   };
   await page.goto(url);
   await take("home", ".change");
-  await page
-    .locator(".change", { hasText: /^pricing/ })
-    .getByRole("link", { name: "Why?" })
-    .first()
-    .click();
+  const sel = [now - 25 * 60_000, now, 900_000_000, 9_000_000_000].join();
+  const q = '{ resource.service.name = "checkout" && name = "POST /checkout" }';
+  await page.goto(`${url}/ui/search?${new URLSearchParams({ q, sel })}`);
+  await page.locator("tbody").getByRole("button", { name: "v2" }).first().waitFor();
   await take("search", ".difference");
   await page.locator("tbody .cover").first().click();
   await take("trace", ".usual");

@@ -122,6 +122,22 @@ async function services(plan: Plan, signal: AbortSignal, name: QueryName): Promi
   return all.sort((a, b) => b.calls * b.p50 - a.calls * a.p50 || a.name.localeCompare(b.name));
 }
 
+/** Drops the steps without requests at both ends. A zoom ends at whole minutes, and their rest would look like a drop. */
+export function trimmed(table: Table): Table {
+  const { services, grid, stepMs } = table;
+  const hasCalls = services[0]?.callsOverTime.map((_, at) => services.some((it) => it.callsOverTime[at] > 0)) ?? [];
+  const [first, end] = [hasCalls.indexOf(true), hasCalls.lastIndexOf(true) + 1];
+  if (end - first < 2) return table;
+  const cut = (service: Service) => ({
+    ...service,
+    callsOverTime: service.callsOverTime.slice(first, end),
+    errorsOverTime: service.errorsOverTime.slice(first, end),
+    p95OverTime: service.p95OverTime.slice(first, end),
+  });
+  const from = grid.from + first * stepMs;
+  return { ...table, services: services.map(cut), grid: { from, to: grid.from + end * stepMs } };
+}
+
 /** Returns the services that have spans, but no request. Some senders give their spans no kind. */
 async function unmarkedServices(range: Range, signal: AbortSignal): Promise<string[]> {
   const of = (filter: string) =>
@@ -176,7 +192,8 @@ export async function askAll(
   }
   const end = counted.steps.at(-1)?.to ?? asked.to;
   const silentFrom = end + MINUTE_MS < Math.min(asked.to, Date.now()) ? end : undefined;
-  const table = { ...plan, services: await asking, silentFrom };
+  const whole = { ...plan, services: await asking, silentFrom };
+  const table = isWhole || counted.shown === asked ? whole : trimmed(whole);
   const newest = table.services.length === 0 ? await latest(signal) : undefined;
   show({ table, part: plan.isExact ? undefined : part, latest: newest, problem: "" });
 }

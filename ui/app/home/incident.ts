@@ -51,5 +51,7 @@ export function whyOf(place: Place, { kind, query: q, start, end }: Incident): P
   // Spans that no longer come cannot be compared. Their number over the whole time shows the change.
   if (kind === "traffic") return go(place, "search", { q, as: "series", by: "name" });
   const to: Record<string, string> = end === null ? {} : { to: String(end * 1000) };
-  return go(place, "search", { q, sel: "all", from: String(start * 1000), ...to });
+  // The rows of one loop would fill the table.
+  const as = kind === "repeated_calls" ? "traces" : "";
+  return go(place, "search", { q, sel: "all", from: String(start * 1000), ...to, ...(as && { as }) });
 }

@@ -36,7 +36,8 @@ export function Nothing({ query, range, utc }: { query: string; range: Range; ut
           return (
             <p key={text}>
               {/* A clause that begins with the name of an attribute keeps its case. */}
-              {text.replace(/^[a-z](?=[a-z]* )/, (letter) => letter.toUpperCase())}.{" "}
+              {text.replace(/^[a-z](?=[a-z]* )/, (letter) => letter.toUpperCase())}
+              {text.endsWith("?") ? " " : ". "}
               {(better || time) && (
                 <a class="link" href={print(change(place, params))}>
                   {better ? <code>{better}</code> : time && `Show ${period(time, utc)}`}
