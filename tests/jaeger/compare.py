@@ -6,6 +6,7 @@ Each allowance in this file is a row of "Jaeger's query API" in docs/differences
 import argparse
 import json
 import random
+import threading
 import time
 import urllib.error
 import urllib.parse
@@ -91,9 +92,10 @@ def of_jaegers_clients() -> list[Span]:
     odd: list[tuple[str, Value]] = [("bytes", b"\x00\xff"), ('a "key" \\ with } all', 'a `value` \\ " } || { true\n'), ("padded", "007")]
     failed: list[tuple[str, Value]] = [("error", True), ("otel.status_code", "ERROR")]
     return [
-        Span(shop, 1, 1, 0, "order", start, 900, [("span.kind", "client"), *values, *odd], [(start + 5, [("z", 1), ("event", "retry")])]),
+        Span(shop, 1, 9, 0, "checkout", start - 1, 1000),
+        Span(shop, 1, 1, 9, "order", start, 900, [("span.kind", "client"), *values, *odd], [(start + 5, [("z", 1), ("event", "retry")])]),
         # Zipkin's clients give both sides of a call the same id.
-        Span(bank, 1, 1, 0, "pay", start + 1, 500, [("span.kind", "server"), *failed]),
+        Span(bank, 1, 1, 9, "pay", start + 1, 500, [("span.kind", "server"), *failed]),
         Span(bank, 1, 7, 1, "book", start + 2, 0, logs=[(start + 2, [("message", "without a name")])]),
         Span(shop, 2**64, 1, 0, "batch", start + 10**6, 10, references=[Reference(True, 1, 7), Reference(False, 1, 1)]),
         Span(shop, 2**64, 2, 0, "later", start + 10**6 + 20, 10, references=[Reference(True, 2**64, 1)]),
@@ -124,13 +126,14 @@ def send() -> list[Span]:
     deadline = time.monotonic() + PATIENCE_SECONDS
     while saved_by_jaeger() < len(spans):
         assert time.monotonic() < deadline, f"Jaeger has saved {saved_by_jaeger()} of {len(spans)} spans"
+        threading.Event().wait(0.05)  # The pause only keeps the machine free.
     return spans
 
 
 def saved_by_jaeger() -> int:
     with opener.open(f"http://{ARGUMENTS.jaeger_admin}/metrics", timeout=PATIENCE_SECONDS) as answer:
         lines = answer.read().decode().splitlines()
-    return sum(int(float(line.split()[-1])) for line in lines if line.startswith("jaeger_collector_spans_saved_by_svc_total"))
+    return sum(int(float(line.split()[-1])) for line in lines if line.startswith("jaeger_spans_saved_by_svc_total"))
 
 
 def compare_lists(kind: str, path: str, parameters: Parameters) -> None:
@@ -156,8 +159,8 @@ def compare_traces(traces: dict[int, list[Span]]) -> None:
         for one, other in zip(of_jaeger["data"], of_skein["data"], strict=True):
             compare("trace id", one["traceID"], (one["traceID"], one["warnings"]), (other["traceID"], other["warnings"]))
             compare("trace", one["traceID"], plain_spans(one), plain_spans(other))
-    found = [plain_spans(answer["data"][0]) for _, answer in both("traces/1", [("raw", "true")])]
-    compare("trace", "without adjustments", *found)
+    raw = [answer["data"][0]["spans"] for _, answer in both("traces/1", [("raw", "true")])]
+    compare("trace", "without new ids", *(sorted(text([it["spanID"], it["references"]]) for it in spans) for spans in raw))
     compare("trace", "unknown", *both("traces/abc", []))
 
 

@@ -19,8 +19,8 @@ use skein_query::MetricsRequest;
 
 use crate::{Frontend, window::Times};
 
-/// The number of parts. It is a prime, so that the samples of a day do not all begin at the same
-/// minute of the hour.
+/// A part has at most one in this many spans. It is a prime, so that the samples of a day do not all
+/// begin at the same minute of the hour.
 const PARTS: f64 = 23.0;
 /// The most steps in which spans are counted: the minutes of a week.
 const STEPS_MAX: u32 = 7 * 24 * 60;
@@ -120,15 +120,14 @@ async fn samples(frontend: &Frontend, tenant: &TenantId, window: Window) -> Resu
     Ok(if spans <= spans_max { whole } else { of_parts(&steps, spans / PARTS, spans_max / PARTS) })
 }
 
-/// Joins `steps`, each with its number of spans, to parts of at least `part_spans`. The sample of a
-/// part has its first steps, up to the one with which it reaches `sample_spans`.
+/// Joins `steps`, each with its number of spans, to parts of at most `part_spans`. A larger step is a
+/// part by itself, so a burst is never judged by the quiet minutes before it. The sample of a part
+/// has its first steps, up to the one with which it reaches `sample_spans`.
 fn of_parts(steps: &[(Window, f64)], part_spans: f64, sample_spans: f64) -> Vec<Sample> {
-    let (mut samples, mut steps) = (Vec::new(), steps.iter());
+    let (mut samples, mut steps) = (Vec::new(), steps.iter().peekable());
     while let Some(&(mut window, mut spans)) = steps.next() {
         let mut sampled = spans;
-        while spans < part_spans
-            && let Some((step, more)) = steps.next()
-        {
+        while let Some((step, more)) = steps.next_if(|(_, more)| spans + more <= part_spans) {
             spans += more;
             if sampled < sample_spans {
                 (window.end_seconds, sampled) = (step.end_seconds, spans);
