@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { Incident } from "../app/ask/analysis.ts";
 import { codeOf } from "../app/ask/errors.ts";
 import { latestPart, zoomed } from "../app/ask/volume.ts";
-import { markedOf, planOf, servicesStatement, trimmed } from "../app/home/data.ts";
+import { markedOf, planOf, statements, trimmed } from "../app/home/data.ts";
 import { differenceText, figuresText, stateOf, whyOf } from "../app/home/incident.ts";
 import { failureQuery } from "../app/home/side.tsx";
 import { parse } from "../app/url.ts";
@@ -72,11 +72,11 @@ test("with a billion spans, the first page asks only what rollups answer", () =>
     const { range, grid, stepMs } = plan;
     for (const ms of [range.from, range.to, grid.from, grid.to, stepMs]) assert.equal(ms % MINUTE, 0);
     assert.ok((grid.to - grid.from) / stepMs <= 70);
-    for (const perStep of [false, true]) assert.doesNotMatch(servicesStatement(plan, perStep), /exact|FROM spans/);
+    for (const statement of statements(plan)) assert.doesNotMatch(statement, /exact|FROM spans/);
   }
   const few = planOf(minutes(0, 8), 30_000, [], LATER);
   assert.equal(few.stepMs, 10_000);
-  assert.match(servicesStatement(few), /exact=true/);
+  assert.match(statements(few).join(), /FROM spans WHERE is_entry/);
   assert.deepEqual(markedOf(few, outage), [12, 18]);
 });
 
@@ -93,7 +93,7 @@ test("zoomed lines begin and end with requests", () => {
   assert.deepEqual([table.grid, table.services[0].errorsOverTime], [minutes(1, 4), [3, 0, 2]]);
 });
 
-test("all spans of a service without kinds are its requests", () => {
+test("in rollups, all spans of a service without kinds are its requests", () => {
   const { requests } = planOf(minutes(0, 8), 9, ["a.b", 'c"|d'], LATER);
   assert.ok(requests.endsWith(String.raw`|| resource.service.name =~ "a\\.b|c\"\\|d" }`), requests);
   const many = Array.from({ length: 501 }, (_, at) => `s${at}`);

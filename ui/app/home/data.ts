@@ -1,5 +1,5 @@
-// The questions of the first page. Their cost does not grow with the number of spans: rollups answer the table and
-// the charts, the server bounds its analysis, and the lists read at most `READ_MAX` spans.
+// The questions of the first page. Their cost does not grow with the number of spans: no statement reads more than
+// about `READ_MAX` spans. Beyond that, rollups answer the table and the charts, and the lists read a part of the time.
 
 import { type Changes, changes, type Incident } from "../ask/analysis.ts";
 import { problemText, type QueryName, sql } from "../ask/api.ts";
@@ -37,14 +37,14 @@ export interface Service {
 
 /** How the requests are counted. */
 export interface Plan {
-  /** The filter for requests. */
+  /** The filter by which rollups find requests. */
   requests: string;
   /** The time of the totals. */
   range: Range;
   /** The whole steps of the lines. */
   grid: Range;
   stepMs: number;
-  /** If false, percentiles are estimated from buckets by powers of two. */
+  /** If false, the figures come from rollups, whose percentiles are estimated from buckets by powers of two. */
   isExact: boolean;
 }
 
@@ -73,8 +73,33 @@ export function markedOf({ grid, stepMs }: Plan, { start, end }: Incident): [num
   return [step(start), step(end ?? grid.to / 1000)];
 }
 
-/** Requests, errors and percentiles by service: of the whole time, or per step. */
-export function servicesStatement({ requests, range, grid, stepMs, isExact }: Plan, perStep = false): string {
+/** Requests, errors and percentiles by service, for the reader to copy. */
+export function servicesStatement(plan: Plan): string {
+  if (!plan.isExact) return fromRollups(plan, false);
+  return `SELECT ${COUNTS}, ${percentiles(SKETCH)}\nFROM ${entries(plan.range)} GROUP BY 1`;
+}
+
+const SKETCH = "percentile_sketch(duration_nanos)";
+const COUNTS = `coalesce(${SERVICE}, '') AS service, count(*) AS calls, count(*) FILTER (WHERE status = 'error') AS errors`;
+
+function percentiles(sketch: string): string {
+  return [50, 95, 99].map((share) => `sketch_percentile(${sketch}, ${share / 100}) AS p${share}_nanos`).join(", ");
+}
+
+function entries({ from, to }: Range): string {
+  return `spans WHERE is_entry AND start_time >= ${time(from)} AND start_time < ${time(to)}`;
+}
+
+/** Reads the spans once: the row of a service, which has no time, is added up from its steps. */
+function fromSpans({ range, grid, stepMs }: Plan): string {
+  const step = `INTERVAL '${stepMs} milliseconds'`;
+  return `SELECT service, time, sum(calls) AS calls, sum(errors) AS errors, ${percentiles("percentile_sketch(sketch)")}
+FROM (SELECT ${COUNTS}, date_bin(${step}, start_time, ${time(grid.from)}) + ${step} AS time, ${SKETCH} AS sketch
+  FROM ${entries(range)} GROUP BY 1, 4)
+GROUP BY service, ROLLUP (time)`;
+}
+
+function fromRollups({ requests, range, grid, stepMs }: Plan, perStep: boolean): string {
   const table = (query: string) => (perStep ? series(query, grid, stepMs) : series(query, range));
   const keys = `coalesce(${SERVICE}, '') AS service${perStep ? ", time" : ""}`;
   const shares = perStep ? [95] : [50, 95, 99];
@@ -85,16 +110,20 @@ export function servicesStatement({ requests, range, grid, stepMs, isExact }: Pl
   WHERE value > 0 GROUP BY ALL
 ) counts LEFT JOIN (
   SELECT ${keys}, ${shares.map((share) => `max(CASE WHEN p = ${share / 100} THEN value END) * 1e9 AS p${share}_nanos`).join(", ")}
-  FROM ${table(`${requests} | ${quantiles} ${BY}${isExact ? " with (exact=true)" : ""}`)}
+  FROM ${table(`${requests} | ${quantiles} ${BY}`)}
   GROUP BY ALL
 ) durations USING (service${perStep ? ", time" : ""})`;
 }
 
+/** The statements for the table. Their rows with a `time` are the steps that end then, the others are totals. */
+export function statements(plan: Plan): string[] {
+  return plan.isExact ? [fromSpans(plan)] : [fromRollups(plan, false), fromRollups(plan, true)];
+}
+
 async function services(plan: Plan, signal: AbortSignal, name: QueryName): Promise<Service[]> {
-  const [totals, steps] = await Promise.all([
-    sql(servicesStatement(plan), signal, name),
-    sql(servicesStatement(plan, true), signal),
-  ]);
+  const asked = statements(plan).map((statement, at) => sql(statement, signal, at === 0 ? name : undefined));
+  const rows = (await Promise.all(asked)).flat();
+  const [totals, steps] = [rows.filter(({ time }) => !time), rows.filter(({ time }) => time)];
   const zeros = () => new Array<number>((plan.grid.to - plan.grid.from) / plan.stepMs).fill(0);
   const all = totals.map(
     (row): Service => ({
@@ -112,9 +141,8 @@ async function services(plan: Plan, signal: AbortSignal, name: QueryName): Promi
   const byName = new Map(all.map((service) => [service.name, service]));
   for (const row of steps) {
     const service = byName.get(String(row.service));
-    // A sample has the time of its step's end, so the first one lies before the grid.
     const at = Math.round((Number(row.time) - plan.grid.from) / plan.stepMs) - 1;
-    if (!service || at < 0) continue;
+    if (service?.callsOverTime[at] === undefined) continue;
     service.callsOverTime[at] = Number(row.calls);
     service.errorsOverTime[at] = Number(row.errors);
     service.p95OverTime[at] = Number(row.p95_nanos);
@@ -174,12 +202,13 @@ export async function askAll(
   name: QueryName,
   show: (part: Overview) => void,
 ) {
-  const counting = Promise.all([volume(asked, signal), unmarkedServices(asked, signal)]);
+  const counting = volume(asked, signal);
   changes(asked, signal).then(
     (changes) => show({ changes, changesProblem: "" }),
     (error) => show({ changesProblem: problemText(error) }),
   );
-  const [counted, unmarked] = await counting;
+  const counted = await counting;
+  const unmarked = counted.spans > READ_MAX ? await unmarkedServices(counted.shown, signal) : [];
   const plan = planOf(isWhole ? asked : counted.shown, counted.spans, unmarked, Date.now());
   const asking = counted.spans > 0 ? services(plan, signal, name) : [];
   const part = latestPart(counted, READ_MAX);

@@ -15,6 +15,7 @@ import { number, rateUnit } from "./names.ts";
 /** Rows before the reader asks for more. */
 const SHOWN = 60;
 
+const ENTRIES = "Roots, and spans that another service has called.";
 const REQUESTS = "Server spans, consumer spans and roots. Of a service that has none of these, all spans.";
 
 interface ServicesProps {
@@ -35,7 +36,7 @@ export function Services({ table, incidents, paths }: ServicesProps) {
   const [low, high] = [Math.min(...known) / 1.3, Math.max(...known) * 1.3];
   const x = (nanos: number) => (100 * Math.log(Math.max(nanos, low) / low)) / Math.log(high / low);
   const [factor, unit] = rateUnit(Math.max(...services.map(({ calls }) => calls)) / seconds);
-  const powers = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11].filter((nanos) => nanos > low && nanos < high);
+  const powers = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11].filter((nanos) => x(nanos) > 8 && x(nanos) < 96);
   const shownPowers = powers.filter((_, at) => at % Math.ceil(powers.length / 3) === 0);
   const widest = Math.max(...(paths?.values() ?? []), 0.01);
   const incidentOf = ({ name }: Service, ...kinds: Incident["kind"][]) =>
@@ -65,7 +66,7 @@ export function Services({ table, incidents, paths }: ServicesProps) {
     { key: "over time", name: "", kind: "spark calls", cell: ({ callsOverTime }) => <Line values={callsOverTime} /> },
     {
       key: "requests",
-      name: <span title={REQUESTS}>Requests/{unit}</span>,
+      name: <span title={table.isExact ? ENTRIES : REQUESTS}>Requests/{unit}</span>,
       isNumber: true,
       kind: "minor",
       value: ({ calls }) => calls,

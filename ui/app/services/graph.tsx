@@ -9,7 +9,7 @@ import { incidentAt, keyOf, type Pair } from "./data.ts";
 import { BOX, type Layout, layout, type Point } from "./layout.ts";
 
 /** A wide graph is drawn smaller, but not below this part of its size. */
-const SCALE_MIN = 0.72;
+const SCALE_MIN = 0.68;
 /** Pixels of the line with most calls. */
 const LINE_MAX = 9;
 /** A narrower graph shows only two columns at a time. */

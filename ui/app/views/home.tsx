@@ -112,7 +112,7 @@ function Cost({ name, table, part }: { name: QueryName; table: Table; part?: str
     <footer class="facts-bar cost">
       <span class="quiet">
         {cost && `Services in ${duration(cost.durationNanos)}, ${costText(cost)}. `}
-        {part && `Percentiles are estimates from rollups. The critical path is that of ${part}.`}
+        {part && `Requests and percentiles are estimates from rollups. The critical path is that of ${part}.`}
       </span>
       <Take statement={() => servicesStatement(table)} rule={changesRule} name="services" />
     </footer>
