@@ -117,7 +117,7 @@ fn check_ranking(text: &str) {
     let (common, failure) = text.split_once("How they fail").unwrap_or_else(|| panic!("{text}"));
     let lines: Vec<&str> = common.lines().collect();
     assert_eq!(lines[0], "What they have in common", "{text}");
-    assert!(lines[2].starts_with(CAUSE) && lines[2].contains("100 %"), "{text}");
+    assert!(lines[2].starts_with("   100 %") && lines[2].contains(CAUSE), "{text}");
     assert!(!common.contains("status") && !common.contains("region"), "{text}");
     assert!(failure.contains("span.http.response.status_code = 500"), "{text}");
 }

@@ -117,6 +117,7 @@ fn three_questions_lead_to_the_cause() {
     let of_trace = answers[2]
         .lines()
         .find_map(|line| line.strip_prefix("  ").filter(|line| line.contains(" trace ")));
+    let of_changes = answers[2].lines().find(|line| line.contains(" changes --start "));
     let commands: Vec<&str> = printed
         .split("\nGo on:\n")
         .nth(1)
@@ -124,8 +125,9 @@ fn three_questions_lead_to_the_cause() {
         .lines()
         .map_while(|line| line.strip_prefix("  "))
         .chain(of_trace)
+        .chain(of_changes)
         .collect();
-    assert!(commands.len() >= 6, "{printed}");
+    assert!(commands.len() >= 7, "{printed}");
     for command in commands {
         let output =
             Command::new("sh").args(["-c", command]).current_dir(dir.path()).output().unwrap();

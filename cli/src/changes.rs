@@ -95,13 +95,13 @@ async fn ask(api: &Api, window: Hour, services: &[String]) -> Result<bytes::Byte
 }
 
 /// Returns the incidents that arise in `services`, or all. Errors: those of the server.
-pub async fn read(api: &Api, window: Hour, services: &[String]) -> Result<Changes> {
+async fn read(api: &Api, window: Hour, services: &[String]) -> Result<Changes> {
     serde_json::from_slice(&ask(api, window, services).await?)
         .map_err(|error| Error::data("reading the server's answer").with_source(error))
 }
 
 /// Returns the first incidents for people. `server` has the options that name the server.
-pub fn text(changes: &Changes, screen: Screen, shown_max: usize, server: &str) -> String {
+fn text(changes: &Changes, screen: Screen, shown_max: usize, server: &str) -> String {
     let program = shell::program();
     let leads = |incident: &Incident| {
         // A service that has stopped sending has spans only before its incident.
@@ -121,7 +121,7 @@ pub fn text(changes: &Changes, screen: Screen, shown_max: usize, server: &str) -
     };
     let mut text = render(changes, &Style { screen, shown_max, more: &more, leads: &leads });
     if shown_max > 0 && !changes.incidents.is_empty() {
-        let why = "--why behind a query ranks all that its traces have in common";
+        let why = "Add --why to a query to see all that its traces have in common.";
         text += &format!("\n{}\n", screen.dim(why));
     }
     text

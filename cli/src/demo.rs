@@ -262,7 +262,11 @@ async fn answer_questions(api: &Api, url: &str, port: u16, (start, end): (u64, u
     output::print(&trace::essence(api, &trace, LINES_MAX, screen).await?)?;
     output::print(
         "\nA caller with much self time, above a service that answers fast, waits for the network between them.\n",
-    )
+    )?;
+    output::print(&format!(
+        "\n{}\n  {program} changes {place}\n",
+        screen.bold("You need not know what to ask. This finds the failures, and when they began:")
+    ))
 }
 
 /// Returns the argument that names the server of the demo. A command asks port 3200 by itself.
@@ -281,7 +285,6 @@ fn commands(url: &str, port: u16, (start, end): (u64, u64)) -> Vec<String> {
     let (program, server) = (program(), server(url, port));
     let place = place(url, port, start, end);
     vec![
-        format!("{program} changes {place}"),
         format!("{program} query '{{ duration > 1s }}'{server}"),
         format!("{program} query '{{ }} | rate() by (resource.service.name)' {place}"),
         format!("{program} query '{FAILURES}' --why {place}"),

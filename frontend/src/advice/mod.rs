@@ -100,7 +100,12 @@ impl Frontend {
         let mut inquiry = Inquiry::new(&*self.queries, tenants.ids(), window);
         let examined = examine(&mut inquiry, &query, !length.is_zero());
         let has_ended = tokio::time::timeout(PATIENCE, examined).await.is_ok();
-        Ok(AdviceAnswer { complete: has_ended && inquiry.is_complete, advice: inquiry.advice })
+        let advice = inquiry.advice.into_iter().map(|advice| Advice {
+            text: spelling::with_usual_quotes(&advice.text),
+            query: advice.query.as_deref().map(spelling::with_usual_quotes),
+            ..advice
+        });
+        Ok(AdviceAnswer { advice: advice.collect(), complete: has_ended && inquiry.is_complete })
     }
 }
 

@@ -224,6 +224,30 @@ pub(super) fn no_attribute(field: &FieldRef, meant: Option<&FieldRef>) -> String
     }
 }
 
+/// Returns `printed` with double quotes around each text that needs no escapes in them. A printed
+/// query has backticks, which few people write.
+pub(super) fn with_usual_quotes(printed: &str) -> String {
+    let mut out = String::with_capacity(printed.len());
+    let (mut rest, mut is_quoted, mut is_escaped) = (printed, false, false);
+    while let Some(next) = rest.chars().next() {
+        rest = &rest[next.len_utf8()..];
+        if next == '`'
+            && !is_quoted
+            && let Some((text, after)) = rest.split_once('`')
+        {
+            let needs_escapes = text.contains(|c: char| c == '"' || c == '\\' || c.is_control());
+            let quote = if needs_escapes { "`" } else { "\"" };
+            out.extend([quote, text, quote]);
+            rest = after;
+        } else {
+            is_quoted ^= next == '"' && !is_escaped;
+            is_escaped = is_quoted && next == '\\' && !is_escaped;
+            out.push(next);
+        }
+    }
+    out
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -237,7 +261,7 @@ mod tests {
     }
 
     fn meant(correction: Option<Correction>) -> Option<String> {
-        correction.map(|correction| correction.condition.unwrap().to_string())
+        correction.map(|correction| with_usual_quotes(&correction.condition.unwrap().to_string()))
     }
 
     #[test]
@@ -257,6 +281,16 @@ mod tests {
         names.is_cut = true;
         assert!(names.listed().unwrap().ends_with(", and many others"));
         assert!(other_text(&name, "shpo", &names).is_none());
+    }
+
+    #[test]
+    fn other_quotes_never_change_a_query() {
+        let query =
+            skein_traceql::parse(r#"{ .a = "x" && .b = "\"`y`" && .c =~ "\\d" && .d = "" }"#)
+                .unwrap();
+        let shown = with_usual_quotes(&query.to_string());
+        assert!(shown.contains(r#".a = "x""#) && shown.contains(r#".d = """#), "{shown}");
+        assert_eq!(skein_traceql::parse(&shown).unwrap(), query);
     }
 
     #[test]

@@ -30,11 +30,13 @@ pub(super) const CHARS_MAX: usize = 5_000;
 
 /// The width bounds each line of a text, whatever the spans hold.
 const SCREEN: Screen = Screen { width: Some(140), colour: false };
-/// The bars of a trace grow with the width, and tell a model little.
-const TRACE_SCREEN: Screen = Screen { width: Some(100), colour: false };
-/// The most lines of spans, and the most incidents, that are tried.
+/// The bars of a trace grow with the width, and tell a model little. Below 100 columns a level of
+/// the tree takes only one, which leaves more room for names.
+const TRACE_SCREEN: Screen = Screen { width: Some(99), colour: false };
+/// The most lines of spans, incidents, and differences per group. Fewer are shown if they are long.
 const TRACE_LINES_MAX: usize = 48;
 const INCIDENTS_MAX: usize = 12;
+const DIFFERENCES_MAX: usize = 10;
 
 /// A decoded trace with its tree takes about this many times the memory of its protobuf.
 const TRACE_MEMORY_FACTOR: usize = 8;
@@ -169,10 +171,20 @@ async fn of_differences(
     against: Option<String>,
 ) -> Result<String, String> {
     let mut params = question.params().to_vec();
-    params.push(("limit", "10"));
+    let limit = DIFFERENCES_MAX.to_string();
+    params.push(("limit", &limit));
     params.extend(against.as_deref().map(|against| ("against", against)));
     let answer: Differences = api.json(get("/api/differences", &params)?).await?;
-    let text = differences::render(&answer, SCREEN, "differences() in sql-query has all");
+    // Shorten both groups alike. A cut at the end would drop how the traces fail.
+    let render = |per_group: usize| {
+        let groups = answer.differences.chunk_by(|a, b| a.group == b.group);
+        let first: Vec<_> =
+            groups.flat_map(|group| group.iter().take(per_group)).cloned().collect();
+        let omitted = answer.omitted + answer.differences.len() - first.len();
+        let shown = Differences { differences: first, omitted, ..answer };
+        differences::render(&shown, SCREEN, "differences() in sql-query has all")
+    };
+    let text = fitting(DIFFERENCES_MAX, |size| size - 1, render);
     if answer.selected > 0 { Ok(text) } else { with_advice(api, text, question).await }
 }
 

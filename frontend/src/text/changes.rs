@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use skein_changes::{Changes, Difference, Incident, Operation};
+use skein_changes::{Changes, Difference, Incident, IncidentKind, Operation};
 
 use super::table::{self, Screen, percent};
 
@@ -11,6 +11,8 @@ const SECOND_NANOS: u64 = 1_000_000_000;
 const EVIDENCE_MAX: usize = 3;
 const FAILURES_MAX: usize = 2;
 const CALLERS_MAX: usize = 3;
+/// The most lines of a sentence or fact in a terminal.
+const LINES_MAX: usize = 5;
 /// The columns before the facts of an incident: an indent, and a word that names the fact.
 const INDENT: usize = 3;
 const WORD_WIDTH: usize = 11;
@@ -38,7 +40,7 @@ pub fn render(changes: &Changes, style: &Style<'_>) -> String {
         all => table::count(all as u64, "incident"),
     };
     let start = table::seconds(nanos(changes.start));
-    let mut heading = format!("{title} from {start} to {} UTC", time(changes, changes.end));
+    let mut heading = format!("{title} from {start} to {} UTC", time(changes.end, changes.start));
     if changes.spans > 0 {
         let sample = if changes.sampled { "a sample of " } else { "" };
         let _ = write!(heading, ", in {sample}{}", table::count(changes.spans, "span"));
@@ -66,13 +68,10 @@ fn nanos(seconds: u32) -> u64 {
     u64::from(seconds) * SECOND_NANOS
 }
 
-/// Returns a time of the window. It has a date only if the window has several.
-fn time(changes: &Changes, seconds: u32) -> String {
-    let (day, whole) = (table::day(nanos(changes.start)), table::seconds(nanos(seconds)));
-    match whole.strip_prefix(&day) {
-        Some(time) if table::day(nanos(changes.end)) == day => time.trim_start().to_owned(),
-        _ => whole,
-    }
+/// Returns a time. It has no date if `earlier` is of the same day.
+fn time(seconds: u32, earlier: u32) -> String {
+    let whole = table::seconds(nanos(seconds));
+    whole.strip_prefix(&table::day(nanos(earlier))).unwrap_or(&whole).trim_start().to_owned()
 }
 
 fn name(operation: &Operation) -> String {
@@ -84,10 +83,7 @@ fn name(operation: &Operation) -> String {
 
 /// Returns `text` in lines that fit behind `indent` columns.
 fn in_lines(text: &str, screen: Screen, indent: usize) -> Vec<String> {
-    match screen.width {
-        Some(width) => table::wrapped(text, width.saturating_sub(indent)),
-        None => vec![table::clean(text)],
-    }
+    table::in_lines(text, screen.width.map(|width| width.saturating_sub(indent)), LINES_MAX)
 }
 
 fn paragraph(
@@ -97,10 +93,10 @@ fn paragraph(
     incident: &Incident,
     screen: Screen,
 ) {
-    let start = time(changes, incident.start);
+    let start = time(incident.start, changes.start);
     let when = match incident.end {
         None => format!("since {start}"),
-        Some(end) => format!("from {start}, ended at {}", time(changes, end)),
+        Some(end) => format!("from {start}, ended at {}", time(end, incident.start)),
     };
     let kind = incident.kind.as_str().replace('_', " ");
     let title = format!("{}: {kind} {when}", name(&incident.origin));
@@ -120,9 +116,10 @@ fn paragraph(
     let facts = |differences: &[Difference], most: usize| -> Vec<String> {
         differences.iter().take(most).map(|it| fact(it, &incident.origin, screen)).collect()
     };
+    let symptom = if incident.kind == IncidentKind::Errors { "fails with" } else { "shows as" };
     for (mut word, facts) in [
         ("in common", facts(&incident.evidence, EVIDENCE_MAX)),
-        ("fails with", facts(&incident.failure, FAILURES_MAX)),
+        (symptom, facts(&incident.failure, FAILURES_MAX)),
         ("affects", Vec::from_iter((!callers.is_empty()).then_some(named))),
     ] {
         for line in facts.iter().flat_map(|fact| in_lines(fact, screen, INDENT + WORD_WIDTH + 1)) {

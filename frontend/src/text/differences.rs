@@ -5,11 +5,13 @@ use std::fmt::Write;
 
 use skein_changes::{Difference, Differences, Group};
 
-use super::table::{self, Align, Screen, percent};
+use super::table::{self, Screen, percent};
 
-const BAR_WIDTH: usize = 12;
-/// Narrower terminals have no room for bars.
-const BARS_WIDTH_MIN: usize = 100;
+const HEADING: &str = "selected  others  condition";
+/// The column at which conditions begin.
+const INDENT: usize = 18;
+/// The most lines of a condition in a terminal. The message of an exception can fill a screen.
+const CONDITION_LINES_MAX: usize = 3;
 /// The most values that are named as saying the same as a difference.
 const SAME_MAX: usize = 3;
 
@@ -24,30 +26,19 @@ pub fn render(answer: &Differences, screen: Screen, more: &str) -> String {
     if answer.others == 0 {
         return format!("nothing to compare: {selected} selected, and there are no others\n");
     }
-    let width = screen.width.unwrap_or(usize::MAX);
     let mut out = String::new();
     for (group, title) in
         [(Group::Common, "What they have in common"), (Group::Failure, "How they fail")]
     {
-        let own = |difference: &&Difference| difference.group == group;
-        if !answer.differences.iter().any(|difference| own(&difference)) {
-            if group == Group::Common {
-                let _ = writeln!(out, "{}\nno attribute tells them apart\n", screen.bold(title));
-            }
-            continue;
+        let own: Vec<&Difference> =
+            answer.differences.iter().filter(|it| it.group == group).collect();
+        if !own.is_empty() {
+            let _ = writeln!(out, "{}\n{}", screen.bold(title), screen.dim(HEADING));
+            own.into_iter().for_each(|difference| row(&mut out, difference, screen));
+            out.push('\n');
+        } else if group == Group::Common {
+            let _ = writeln!(out, "{}\nno attribute tells them apart\n", screen.bold(title));
         }
-        // Both tables are made of all rows, so that their columns line up.
-        let lines = lines(&answer.differences, width);
-        let _ = writeln!(out, "{}\n{}", screen.bold(title), screen.dim(&lines[0]));
-        for (difference, line) in answer.differences.iter().zip(&lines[1..]) {
-            if own(&difference) {
-                let _ = writeln!(out, "{line}");
-                if let Some(same) = same(difference) {
-                    let _ = writeln!(out, "{}", screen.dim(&table::shortened(&same, width)));
-                }
-            }
-        }
-        out.push('\n');
     }
     let sample = if answer.sampled { "a sample: " } else { "" };
     let _ = writeln!(out, "{sample}{selected} selected, compared with {others} others");
@@ -58,45 +49,29 @@ pub fn render(answer: &Differences, screen: Screen, more: &str) -> String {
     out
 }
 
-/// Returns the heading, and a line for each difference.
-fn lines(differences: &[Difference], width: usize) -> Vec<String> {
-    let heading = [
-        ("condition", Align::Left),
-        ("service", Align::Left),
-        ("selected", Align::Right),
-        ("others", Align::Right),
-        ("difference", Align::Whole),
-    ];
-    let row = |difference: &Difference| {
-        vec![
-            difference.condition.clone(),
-            difference.service.clone().unwrap_or_default(),
-            percent(difference.selected),
-            percent(difference.others),
-            bar(difference.selected - difference.others, BAR_WIDTH),
-        ]
-    };
-    let rows: Vec<Vec<String>> = differences.iter().map(row).collect();
-    let columns = heading.len() - usize::from(width < BARS_WIDTH_MIN);
-    table::lines(&heading[..columns], &rows, width)
-}
-
-/// Returns a line with the values that were folded into `difference`.
-fn same(difference: &Difference) -> Option<String> {
-    let named = difference.same.iter().take(SAME_MAX);
-    let mut named: Vec<String> = named.map(|same| format!("{} {}", same.key, same.value)).collect();
-    if difference.same.len() > SAME_MAX {
-        named.push(format!("and {} more", difference.same.len() - SAME_MAX));
+fn row(out: &mut String, difference: &Difference, screen: Screen) {
+    let service = difference.service.as_ref().map(|service| format!(" in {service}"));
+    let text = format!("{}{}", difference.condition, service.unwrap_or_default());
+    let width = screen.width.map(|width| width.saturating_sub(INDENT));
+    let mut shares =
+        format!("{:>8}  {:>6}", percent(difference.selected), percent(difference.others));
+    for line in table::in_lines(&text, width, CONDITION_LINES_MAX) {
+        let _ = writeln!(out, "{:INDENT$}{line}", std::mem::take(&mut shares));
     }
-    (!named.is_empty()).then(|| format!("  also: {}", named.join(", ")))
-}
-
-/// Returns a bar of `width` characters for a share of one.
-fn bar(share: f64, width: usize) -> String {
-    let eighths = (share.clamp(0.0, 1.0) * (width * 8) as f64).round() as usize;
-    // The last character of the bar, filled from the left: from nothing to seven eighths.
-    const PARTS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
-    format!("{}{}", "█".repeat(eighths / 8), PARTS[eighths % 8])
+    let mut same: Vec<String> =
+        difference.same.iter().map(|it| format!("{}: {}", it.key, it.value)).collect();
+    // Short values, such as a version, say more at a glance than a stack trace.
+    same.sort_by_key(String::len);
+    if same.len() > SAME_MAX {
+        let more = format!("and {} more", same.len() - SAME_MAX);
+        same.truncate(SAME_MAX);
+        same.push(more);
+    }
+    if !same.is_empty() {
+        let line =
+            table::shortened(&format!("also {}", same.join(", ")), width.unwrap_or(usize::MAX));
+        let _ = writeln!(out, "{:INDENT$}{}", "", screen.dim(&line));
+    }
 }
 
 #[cfg(test)]
@@ -133,25 +108,17 @@ mod tests {
             text.lines().collect::<Vec<_>>(),
             [
                 "What they have in common",
-                "condition             service  selected  others",
-                "resource.version = 2  till        100 %    <1 %",
-                "  also: resource.pod b ",
+                "selected  others  condition",
+                "   100 %    <1 %  resource.version = 2 in till",
+                "                  also resource.pod: b ",
                 "",
                 "How they fail",
-                "condition             service  selected  others",
-                "span.code = 500       till        100 %    <1 %",
+                "selected  others  condition",
+                "   100 %    <1 %  span.code = 500 in till",
                 "",
                 "a sample: 12 traces selected, compared with 1,200 others",
                 "3 weaker differences left out: ask for more",
             ]
         );
-    }
-
-    #[test]
-    fn bars_have_eighths() {
-        assert_eq!(bar(0.5, 4), "██");
-        assert_eq!(bar(1.0 / 32.0, 4), "▏");
-        assert_eq!(bar(2.0, 3), "███");
-        assert_eq!(bar(0.0, 3), "");
     }
 }

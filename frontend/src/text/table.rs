@@ -186,9 +186,24 @@ pub fn shortened(text: &str, width: usize) -> String {
     out
 }
 
-/// Returns `text` in lines of about `width` columns, broken between words where that is possible.
-pub fn wrapped(text: &str, width: usize) -> Vec<String> {
-    let width = width.max(WRAPPED_WIDTH_MIN);
+/// Returns `text` without control characters: in a pipe as one line, in a terminal in at most
+/// `lines_max` lines of about `width` columns. The last line tells if more is left.
+pub fn in_lines(text: &str, width: Option<usize>, lines_max: usize) -> Vec<String> {
+    let Some(width) = width.map(|width| width.max(WRAPPED_WIDTH_MIN)) else {
+        return Vec::from_iter((!text.is_empty()).then(|| clean(text)));
+    };
+    let mut lines = wrapped(text, width);
+    if lines.len() > lines_max {
+        lines.truncate(lines_max);
+        if let Some(last) = lines.last_mut() {
+            *last = shortened(&format!("{last}…"), width);
+        }
+    }
+    lines
+}
+
+/// Returns `text` in lines of `width` columns, broken between words where that is possible.
+fn wrapped(text: &str, width: usize) -> Vec<String> {
     let (mut lines, mut line) = (Vec::new(), String::new());
     for mut word in clean(text).split_whitespace() {
         if !line.is_empty() && line.width() + 1 + word.width() > width {

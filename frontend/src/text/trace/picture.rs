@@ -370,20 +370,8 @@ impl<'a> Picture<'a> {
     }
 }
 
-/// Returns `text` without control characters: in a pipe as one line, in a terminal in a few lines
-/// of about `width` columns. The last line tells if more is left.
 fn in_lines(text: &str, width: Option<usize>) -> Vec<String> {
-    let Some(width) = width else {
-        return Vec::from_iter((!text.is_empty()).then(|| table::clean(text)));
-    };
-    let mut lines = table::wrapped(text, width);
-    if lines.len() > REASON_LINES_MAX {
-        lines.truncate(REASON_LINES_MAX);
-        if let Some(last) = lines.last_mut() {
-            *last = shortened(&format!("{last}…"), width);
-        }
-    }
-    lines
+    table::in_lines(text, width, REASON_LINES_MAX)
 }
 
 /// Writes the attributes, events and links of a span below its line. Leaves out the attributes of
