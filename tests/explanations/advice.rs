@@ -26,7 +26,7 @@ fn a_corrected_query_has_matches() {
         (r#"{ kind = server && name =~ "charge" }"#, "did you mean name =~ \".*charge.*\"?"),
         (r#"{ name = "POST *" }"#, "= knows no wildcards"),
         // There are more paths than the server reads of their list.
-        (r#"{ span.url.path = "/1199/" }"#, "did you mean span.url.path =~ \".*/1199/.*\"?"),
+        (r#"{ span.url.path = "/1199/" }"#, "did you mean span.url.path =~ \".*1199.*\"?"),
         (r#"{ span.url.path =~ "1199/PAY" }"#, "=~ \"(?i).*1199/PAY.*\"?"),
         (r#"{ name = "POST" && duration > 1s }"#, "without duration > 1s there are matches"),
         (r#"{ name = "POST" && kind = server }"#, "without kind = server there are matches"),
