@@ -13,6 +13,11 @@ import skein
 Connect = Callable[[str], skein.Client]
 
 
+def in_any_quotes(text: str) -> str:
+    """Returns a pattern for a text with TraceQL, which has two kinds of quotes."""
+    return re.escape(text).replace('"', '["`]')
+
+
 @pytest.mark.parametrize(
     ("query", "advice"),
     [
@@ -23,7 +28,7 @@ Connect = Callable[[str], skein.Client]
     ],
 )
 def test_a_search_that_finds_nothing_names_its_mistake(connect: Connect, query: str, advice: str) -> None:
-    with pytest.warns(UserWarning, match=re.escape(advice)) as seen:
+    with pytest.warns(UserWarning, match=in_any_quotes(advice)) as seen:
         assert connect("trainticket").traceql(query).num_rows == 0
     assert seen[0].filename == __file__
 
@@ -32,7 +37,7 @@ def test_a_negated_pattern_that_excludes_nothing_is_named(connect: Connect, recw
     server = connect("trainticket")
     server.traceql('{ name !~ ".*api.*" && name !~ "no such name" }', limit=1)
     assert not [warning for warning in recwarn if warning.category is UserWarning]
-    with pytest.warns(UserWarning, match=re.escape('did you mean name !~ ".*api.*"?')):
+    with pytest.warns(UserWarning, match=in_any_quotes('did you mean name !~ ".*api.*"?')):
         server.traceql('{ name !~ "api" }', limit=1)
 
 

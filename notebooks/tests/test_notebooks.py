@@ -198,7 +198,7 @@ def test_the_regression(monkeypatch: pytest.MonkeyPatch, server_url: str) -> Non
     # The widest red rectangle is the culprit, as wide as what it and what it called took.
     width, color = next((bar[2], color) for bar, color in zip(found["bars"], found["colors"]) if bar[0] == " > ".join(culprit))
     assert color == [1, 0, 0, 1]
-    assert width == pytest.approx(sum(nanos for path, nanos in new.items() if path[: len(culprit)] == culprit) / 1e6)
+    assert width == pytest.approx(sum(nanos for path, nanos in new.items() if path[: len(culprit)] == culprit) / 1e9)
     assert found["line"] == [median for *_, median in found["steps"]]
     for start, requests, median in found["steps"]:
         durations = [max(span.end for span in spans) - min(span.start for span in spans) for spans in recorded_minute(start)]
