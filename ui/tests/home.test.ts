@@ -46,7 +46,7 @@ test("an incident goes on only while spans show it", () => {
   assert.deepEqual(stateOf(outage, undefined, true), ["ended", "1 Jan 1970 00:02 – 00:03"]);
   const open = { ...outage, end: null };
   assert.deepEqual(stateOf(open, undefined, true), ["going on", "since 1 Jan 1970 00:02"]);
-  assert.equal(stateOf(open, 8 * MINUTE, true)[0], "until the last spans");
+  assert.deepEqual(stateOf(open, 8 * MINUTE, true), ["not ended", "1 Jan 1970 00:02 – last span"]);
   assert.equal(stateOf({ ...open, kind: "traffic" }, 8 * MINUTE, true)[0], "going on");
 });
 

@@ -33,7 +33,7 @@ export function stateOf({ start, end, kind }: Incident, silentFrom: number | und
   const from = start * 1000;
   if (end !== null) return ["ended", period({ from, to: end * 1000 }, utc)];
   if (silentFrom === undefined || kind === "traffic") return ["going on", `since ${clock(from, utc)}`];
-  return ["until the last spans", `since ${clock(from, utc)}`];
+  return ["not ended", `${clock(from, utc)} – last span`];
 }
 
 /** The class that colours an incident. */

@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { useKeys } from "../keys.ts";
 import { remember } from "../memory.ts";
 import { adjust, usePlace } from "../place.ts";
-import { clock, DEFAULT_FROM, RANGES, range, rangeName, zone } from "../time.ts";
+import { DEFAULT_FROM, period, RANGES, range, rangeName, zone } from "../time.ts";
 
 /** When the name of the time zone is looked up. */
 const ZONE_MS = 1000;
@@ -77,7 +77,7 @@ export function TimeRange() {
         </svg>
         <span class="range-name">{name ?? "Time range"}</span>
         <span class="quiet range-times">
-          {clock(from, utc)} – {clock(to, utc)} {zoneName}
+          {period({ from, to }, utc)} {zoneName}
         </span>
       </button>
       {isOpen && (
