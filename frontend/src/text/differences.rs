@@ -50,7 +50,8 @@ pub fn render(answer: &Differences, screen: Screen, more: &str) -> String {
 }
 
 fn row(out: &mut String, difference: &Difference, screen: Screen) {
-    let service = difference.service.as_ref().map(|service| format!(" in {service}"));
+    let service = difference.service.as_ref().filter(|service| **service != difference.value);
+    let service = service.map(|service| format!(" in {service}"));
     let text = format!("{}{}", difference.condition, service.unwrap_or_default());
     let width = screen.width.map(|width| width.saturating_sub(INDENT));
     let mut shares =
