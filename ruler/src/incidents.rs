@@ -82,8 +82,14 @@ pub(crate) async fn ongoing(
         let start_seconds = end.saturating_sub(age + age.max(end - start));
         let longer = Window { start_seconds, end_seconds: end };
         let listed = asker.queries.changes(asker.tenant, longer).await?.incidents;
-        undecided
-            .retain(|lost| listed.iter().any(|it| it.id == lost.incident.id && it.end.is_none()));
+        // A longer window may name the cause of a symptom, such as the slow span behind a queue.
+        // Unless this cause has an alert of its own, the alert of the symptom goes on.
+        let explains = |found: &Incident, lost: &Incident| {
+            let is_cause =
+                found.origin.service == lost.origin.service && !ongoing.contains_key(&found.id);
+            found.end.is_none() && (found.id == lost.id || is_cause)
+        };
+        undecided.retain(|lost| listed.iter().any(|found| explains(found, &lost.incident)));
         ongoing.extend(undecided.into_iter().map(|it| (it.incident.id.clone(), it)));
     }
     Ok(ongoing.into_values().collect())

@@ -183,6 +183,7 @@ fn time_text(time: u32) -> String {
 /// Returns a sentence about the rule, its failures, and a table of its firings.
 fn text(rule: &Rule, report: &Report) -> String {
     let outcome = match (rule.kind, report.firings.len() as u64) {
+        _ if report.failures > 0 && report.failures == report.evaluations => "fails".to_owned(),
         (RuleKind::Recording, _) => {
             let samples = table::count(report.samples, "sample");
             format!("{samples} of {} series", table::grouped(report.series.len() as u64))
