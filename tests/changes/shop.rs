@@ -21,7 +21,7 @@ type Fault = (&'static str, &'static str, u64, Option<u64>, &'static [&'static s
 const FAULTS: [Fault; 4] = [
     ("orders", "repeated_calls", 160, None, &["enterprise"]),
     ("payments", "errors", 240, None, &["1.5.0", "JPY"]),
-    ("mailer", "waiting", 280, None, &["invoice-pdf"]),
+    ("mailer", "latency", 280, None, &["invoice-pdf"]),
     ("inventory", "errors", 320, Some(380), &[]),
 ];
 
