@@ -160,7 +160,9 @@ impl<'a> Forest<'a> {
     }
 
     pub(crate) fn find_operation(&self, operation: &Operation) -> Option<usize> {
-        self.operations.binary_search(&(operation.service.as_str(), operation.operation.as_str())).ok()
+        self.operations
+            .binary_search(&(operation.service.as_str(), operation.operation.as_str()))
+            .ok()
     }
 
     pub(crate) fn find_trace(&self, id: &TraceId) -> Option<&Trace> {

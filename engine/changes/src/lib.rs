@@ -46,11 +46,6 @@ mod statistics;
 mod text;
 mod visits;
 
-#[cfg(test)]
-extern crate self as skein_changes;
-#[cfg(test)]
-mod tests;
-
 pub use answers::{
     Changes, Difference, Differences, Group, Incident, IncidentKind, KeyValue, Operation, Unit,
 };

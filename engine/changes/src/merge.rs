@@ -58,6 +58,9 @@ pub(crate) fn faults(mut findings: Vec<Finding>, visits: &Visits<'_>) -> (Vec<Fa
         }
     };
     join(&|first, second| first < second && facts[first].is_same_as(&facts[second]));
+    // A finding of a whole service links those of its operations, also if these are clearer.
+    let rank = |at: usize| precedence(&facts[at].finding.detail);
+    join(&|one, other| rank(one) == rank(other) && facts[one].is_same_as(&facts[other]));
     join(&|cause, symptom| facts[cause].causes(&facts[symptom]));
 
     let mut faults: Vec<Option<Fault>> = findings.iter().map(|_| None).collect();
@@ -145,8 +148,11 @@ impl<'a> Facts<'a> {
             return together || (follows && matches!(two.detail, Detail::Waiting));
         }
         if precedence(&one.detail) == precedence(&two.detail) {
+            let (a, b) = (&one.origin.operation, &two.origin.operation);
             return together
-                || one.origin == two.origin
+                || a == b
+                || a.is_empty()
+                || b.is_empty()
                 || self.covers(other)
                 || other.covers(self);
         }
@@ -185,10 +191,17 @@ impl<'a> Facts<'a> {
             ) => is_below && self.covers(other),
             // The services behind a silent one get no calls.
             (Detail::Silence { .. }, Detail::Silence { .. } | Detail::Traffic) if is_above => true,
-            (_, Detail::Silence { is_called }) => {
-                let stops_calls =
-                    matches!(cause.detail, Detail::Errors | Detail::MissingCalls | Detail::Traffic);
-                stops_calls && (is_above || is_below) && !is_called
+            // A request that fails does not reach its later steps, wherever these are.
+            (
+                Detail::Errors | Detail::Silence { is_called: true },
+                Detail::Silence { is_called },
+            ) => !is_called,
+            (Detail::MissingCalls | Detail::Traffic, Detail::Silence { is_called }) => {
+                is_above && !is_called
+            }
+            (_, Detail::Silence { .. }) => false,
+            (Detail::Silence { is_called: true }, Detail::Traffic) => {
+                symptom.after < symptom.before
             }
             (Detail::Silence { is_called }, _) => is_below && *is_called,
             (Detail::MissingCalls, Detail::MissingCalls) => {

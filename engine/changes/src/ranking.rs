@@ -11,7 +11,7 @@ use crate::{
     forest::Forest,
     keys,
     spans::{AttributeId, StoredKey, TEXT_BYTES_MAX, Value},
-    statistics::{difference_at_least, quantile},
+    statistics::{difference_at_least, quantile, rounded},
     text::quoted,
 };
 
@@ -214,8 +214,7 @@ impl Ranking<'_> {
     /// traces' numbers.
     fn ranges(&self, facts: &HashMap<(Place, Fact), Traces>) -> Vec<Entry> {
         let spans = self.forest.spans;
-        let mut keys: HashMap<(Place, StoredKey), Vec<Number<'_>>> =
-            HashMap::new();
+        let mut keys: HashMap<(Place, StoredKey), Vec<Number<'_>>> = HashMap::new();
         for (&(place, fact), traces) in facts {
             let Fact::Attribute(id) = fact else { continue };
             let number = match spans.value(id) {
@@ -281,9 +280,9 @@ impl Ranking<'_> {
             key,
             value,
             service: service.map(|service| self.forest.spans.text(service).to_owned()),
-            selected: hits as f64 / self.selected as f64,
-            others: (traces.len() - hits) as f64 / self.others as f64,
-            score,
+            selected: rounded(hits as f64 / self.selected as f64),
+            others: rounded((traces.len() - hits) as f64 / self.others as f64),
+            score: rounded(score),
             same: Vec::new(),
         };
         Some(Entry { difference, traces, obscurity: keys::obscurity(field) })

@@ -11,6 +11,7 @@ use crate::{
     forest::Forest,
     merge::Fault,
     ranking::{self, Comparison},
+    statistics::rounded,
     text::duration,
     visits::Visits,
 };
@@ -47,9 +48,9 @@ pub(crate) fn incident(fault: &Fault, visits: &Visits<'_>, window: Window) -> In
         end: finding.period.end.map(|end| within(end.ceil())),
         summary: summary(fault),
         unit,
-        before: finding.before,
-        after: finding.after,
-        share: finding.share,
+        before: rounded(finding.before),
+        after: rounded(finding.after),
+        share: rounded(finding.share),
         affected: affected(finding, visits, &hits),
         evidence: group(Group::Common),
         failure: group(Group::Failure),
@@ -124,10 +125,15 @@ fn differences(finding: &Finding, visits: &Visits<'_>, hits: &[usize]) -> Vec<Di
         }
         _ => false,
     };
-    // An inner span has failed for the whole visit, whose other spans show how.
-    let visit = |&node: &usize| match visits.callee(node) {
-        Some(_) => node,
-        None => forest.nodes[node].entry,
+    // All spans of a visit show how it fails, and so may the caller's client span.
+    let visit = |&node: &usize| {
+        let is_of_calls =
+            matches!(finding.detail, Detail::RepeatedCalls { .. } | Detail::MissingCalls);
+        if is_of_calls || visits.callee(node).is_some() {
+            return node;
+        }
+        let entry = forest.nodes[node].entry;
+        forest.nodes[entry].parent.filter(|&it| visits.callee(it).is_some()).unwrap_or(entry)
     };
     let hits: Vec<usize> = hits.iter().map(visit).collect();
     let others: Vec<usize> = others.iter().map(visit).collect();

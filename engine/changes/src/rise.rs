@@ -15,7 +15,18 @@ use crate::{
 pub(crate) const SECONDS_MIN: f64 = 15.0;
 
 /// The share above a limit must grow by this factor. A tail that is always there grows less.
-const SHARE_FACTOR: f64 = 4.0;
+const SHARE_FACTOR: f64 = 5.0;
+
+/// The hits are compared with this percentile outside, or with a higher one if they are few. Under
+/// load, calls move within their usual range; a fault lifts them out of it.
+const PERCENTILE_MIN: f64 = 0.95;
+
+/// Load alone doubles and triples sizes. A rise by this factor is large.
+pub(crate) const LARGE_FACTOR: f64 = 4.0;
+
+/// Waves of load are small and pass by themselves. So a rise needs this many times the score if it
+/// is not large, and again if it has ended.
+const DOUBT: f64 = 3.0;
 
 /// The limits are the powers of two up to this exponent.
 const DOUBLINGS_MAX: i32 = 16;
@@ -39,6 +50,11 @@ pub(crate) struct Rise {
 }
 
 impl Rise {
+    fn is_sure(&self, peers: usize) -> bool {
+        let doubts =
+            i32::from(self.episode.period.end.is_some()) + i32::from(self.factor < LARGE_FACTOR);
+        self.episode.score >= DOUBT.powi(doubts) * scan::score_min(peers)
+    }
     /// Returns the observations with which the hits are compared.
     pub(crate) fn others(&self) -> impl Iterator<Item = usize> {
         let spared = self.episode.cells.clone().filter(|at| self.hits.binary_search(at).is_err());
@@ -47,14 +63,14 @@ impl Rise {
 }
 
 /// Returns the rises of observations that are in the order of time. Of rises that overlap, it
-/// returns the clearest one that `matters`.
+/// returns the clearest one that `matters`. Times vary with the load, but numbers of calls do not.
 pub(crate) fn rises(
     sizes: &[Size],
     peers: usize,
-    from_start: bool,
+    varies_with_load: bool,
     matters: impl Fn(&Rise) -> bool,
 ) -> Vec<Rise> {
-    let rule = Rule { peers, factor: SHARE_FACTOR, seconds_min: SECONDS_MIN, from_start };
+    let rule = Rule { peers, factor: SHARE_FACTOR, seconds_min: SECONDS_MIN, from_start: true };
     let mut found = Vec::new();
     let mut above_last = usize::MAX;
     for limit in (1..=DOUBLINGS_MAX).map(|doublings| 2_f64.powi(doublings)) {
@@ -71,21 +87,40 @@ pub(crate) fn rises(
             let hits: Vec<_> =
                 episode.cells.clone().filter(|&at| sizes[at].ratio >= limit).collect();
             let outside = outside(sizes.len(), &episodes);
+            let times = |percentile: f64| {
+                median(hits.iter().map(|&at| sizes[at].ratio))
+                    / quantile(outside.iter().map(|&at| sizes[at].ratio), percentile).max(1.0)
+            };
             let percentile = 1.0 - episode.inside.share() / 2.0;
-            let factor = median(hits.iter().map(|&at| sizes[at].ratio))
-                / quantile(outside.iter().map(|&at| sizes[at].ratio), percentile).max(1.0);
-            found.push(Rise { episode: episode.clone(), hits, outside, factor });
+            let factor = times(percentile);
+            if times(percentile.max(PERCENTILE_MIN)) >= 2.0 {
+                found.push(Rise { episode: episode.clone(), hits, outside, factor });
+            }
         }
     }
-    found.retain(|rise| rise.factor >= 2.0 && matters(rise));
+    found.retain(|rise| (!varies_with_load || rise.is_sure(peers)) && matters(rise));
     found.sort_by(|a, b| b.episode.score.total_cmp(&a.episode.score));
     let mut rises: Vec<Rise> = Vec::new();
     for rise in found {
-        if !rises.iter().any(|other| overlap(&other.episode.cells, &rise.episode.cells)) {
-            rises.push(rise);
+        let overlaps = |other: &Rise| overlap(&other.episode.cells, &rise.episode.cells);
+        match (rises.iter().position(overlaps), rises.iter().rposition(overlaps)) {
+            (None, _) => rises.push(rise),
+            (Some(at), last) if last == Some(at) && extends(&rise.episode, &rises[at].episode) => {
+                rises[at] = rise
+            }
+            _ => {}
         }
     }
     rises
+}
+
+/// A size that keeps growing passes the lower limits first. Returns whether `longer` shows such an
+/// earlier start, and divides the observations as cleanly as `clearest` does.
+fn extends(longer: &Episode, clearest: &Episode) -> bool {
+    longer.cells.start < clearest.cells.start
+        && longer.cells.end >= clearest.cells.end
+        && longer.inside.share() >= clearest.inside.share() - 0.05
+        && longer.outside.share() <= clearest.outside.share() + 0.01
 }
 
 /// Returns the places below `len` that no episode has.

@@ -181,6 +181,9 @@ impl Sample {
                 slices,
             };
         }
+        // The dense slices reach beyond the period, so that they show where it begins and ends.
+        let margin = f64::from(self.counts.steps.step_seconds);
+        let inside = within(inside.start - margin)..within(inside.end + margin);
         let (before, after) = (self.times.start..inside.start, inside.end..self.times.end);
         let slices =
             [(before, 3), (inside, 4), (after, 1)].into_iter().flat_map(|(times, eighths)| {

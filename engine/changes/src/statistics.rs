@@ -39,6 +39,11 @@ pub(crate) fn heaviest<K: Ord>(weights: impl IntoIterator<Item = (K, f64)>) -> O
     Some((key, sum / all.max(f64::MIN_POSITIVE)))
 }
 
+/// Rounds a figure of an answer to five significant digits, which JSON keeps exactly.
+pub(crate) fn rounded(figure: f64) -> f64 {
+    format!("{figure:.4e}").parse().ok().filter(|it: &f64| it.is_finite()).unwrap_or(0.0)
+}
+
 /// The logarithm of the beta function.
 pub(crate) fn ln_beta(a: f64, b: f64) -> f64 {
     ln_gamma(a) + ln_gamma(b) - ln_gamma(a + b)

@@ -25,6 +25,10 @@ const PRESENT_MIN: f64 = 0.75;
 const MISSING_FACTOR: f64 = 3.0;
 const MISSING_MIN: f64 = 0.1;
 
+/// Calls depend on what users ask for, and a few users may ask for the same for a minute. So a call
+/// must be missing in this many traces.
+const MISSING_TRACES_MIN: f64 = 50.0;
+
 /// Other calls may be meant, so a request with them counts a quarter of a failed one.
 const SEVERITY: f64 = 0.25;
 
@@ -106,7 +110,7 @@ impl Calls<'_> {
         let sizes: Vec<Size> = (self.counts.iter().enumerate())
             .map(|(at, count)| Size { time: self.time(at), ratio: count / usual })
             .collect();
-        let rises = rise::rises(&sizes, self.peers, true, |rise| rise.factor >= REPEATS_FACTOR);
+        let rises = rise::rises(&sizes, self.peers, false, |rise| rise.factor >= REPEATS_FACTOR);
         rises.iter().map(|rise| self.of_repeats(rise)).collect()
     }
 
@@ -150,7 +154,13 @@ impl Calls<'_> {
         let mut findings = Vec::new();
         for episode in scan::episodes(&cells, rule) {
             let (before, after) = (1.0 - episode.outside.share(), 1.0 - episode.inside.share());
-            if before < PRESENT_MIN || before - after < MISSING_MIN {
+            // If most of the window is like a period that has ended, the time after it is the change.
+            let is_usual = episode.period.end.is_some() && episode.inside.all > episode.outside.all;
+            if before < PRESENT_MIN
+                || before - after < MISSING_MIN
+                || episode.inside.hits < MISSING_TRACES_MIN
+                || is_usual
+            {
                 continue;
             }
             let hits: Vec<_> =

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Delay, Detail, Finding, hits_per_second, named, origin};
 use crate::{
-    rise::{self, Rise, Size},
+    rise::{self, LARGE_FACTOR, Rise, Size},
     sample::Sample,
     statistics::{heaviest, median, quantile},
     text::{duration, duration_condition, operation_condition, percent},
@@ -15,11 +15,15 @@ use crate::{
 const NOISE_SECONDS: f64 = 0.001;
 
 /// A slowdown matters if it reaches one of these pairs: a factor, and a part of the usual duration
-/// of the whole request. Load alone doubles and triples the times of small steps.
-const SIZES_MIN: [(f64, f64); 2] = [(2.0, 0.25), (4.0, 0.05)];
+/// of the whole request.
+const SIZES_MIN: [(f64, f64); 2] = [(2.0, 0.25), (LARGE_FACTOR, 0.05)];
 
 /// The gaps to a callee have grown if their mean has grown by this factor.
 const GAP_FACTOR: f64 = 3.0;
+
+/// A slow caller delays all its calls alike. So a gap counts only if it has grown by this part of
+/// the largest growth.
+const GAP_PART: f64 = 0.1;
 
 /// Where a span's own time is, seen from a visit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,9 +131,15 @@ impl<'a> Search<'a> {
 
     /// Returns the number of callees whose gaps have grown, and the number of all callees.
     fn delayed_callees(&self, rise: &Rise) -> (usize, usize) {
-        let (inside, outside) = (self.gaps(&rise.hits), self.gaps(&rise.outside));
-        let factors = inside.iter().filter_map(|(callee, gap)| Some(gap / outside.get(callee)?));
-        (factors.clone().filter(|&factor| factor >= GAP_FACTOR).count(), factors.count())
+        let during: Vec<usize> = rise.episode.cells.clone().collect();
+        let (inside, outside) = (self.gaps(&during), self.gaps(&rise.outside));
+        let gaps = inside.iter().filter_map(|(callee, gap)| Some((*gap, *outside.get(callee)?)));
+        let largest =
+            gaps.clone().fold(0.0, |largest, (gap, usual)| f64::max(largest, gap - usual));
+        let delayed = gaps
+            .clone()
+            .filter(|(gap, usual)| *gap >= GAP_FACTOR * usual && gap - usual >= GAP_PART * largest);
+        (delayed.count(), gaps.count())
     }
 
     fn finding(&self, sample: &Sample, rise: &Rise) -> Option<Finding> {

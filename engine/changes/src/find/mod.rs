@@ -49,7 +49,7 @@ pub(crate) enum Detail {
     MissingCalls,
     /// The service sends no spans.
     Silence {
-        /// Whether its callers still send client spans for it.
+        /// Whether its callers still call it, or send messages to it.
         is_called: bool,
     },
     Traffic,
@@ -108,10 +108,10 @@ fn named(operation: &Operation) -> String {
     }
 }
 
-/// Returns an operation, or its whole service if the operation has no more than half of a change.
+/// Returns an operation, or its whole service if the operation has less than two thirds of a change.
 fn origin(visits: &Visits<'_>, operation: usize, part: f64) -> Operation {
     let mut origin = visits.forest.operation(operation);
-    if part <= 0.5 {
+    if part < 2.0 / 3.0 {
         origin.operation.clear();
     }
     origin

@@ -3,7 +3,10 @@
 //! Only the time from the first to the last span of any service is searched. Before and after it, a
 //! silent system cannot be told from a recording that has ended, or from the future.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use hashbrown::HashSet;
 
@@ -22,6 +25,9 @@ const SECONDS_MIN: f64 = 30.0;
 
 /// A rate must change by this factor, and a silence be this many times as long as any other pause.
 const FACTOR_MIN: f64 = 3.0;
+
+/// Behind other services, the rate also varies with the mix of requests. It must change by this factor.
+const INNER_FACTOR_MIN: f64 = 10.0;
 
 /// Fewer steps before a change do not show what is usual.
 const STEPS_BEFORE_MIN: usize = 3;
@@ -149,12 +155,17 @@ impl Rates<'_> {
     fn finding(&self, visits: &Visits<'_>) -> Option<Finding> {
         // A service that is new has no earlier rate.
         let first = self.counts.iter().position(|&count| count > 0.0)?;
+        let calls_it = |(caller, callees): (&&str, &BTreeSet<&str>)| {
+            *caller != self.service && callees.contains(self.service)
+        };
+        let factor =
+            if visits.callees.iter().any(calls_it) { INNER_FACTOR_MIN } else { FACTOR_MIN };
         let scored = |steps: Range<usize>| {
             let score = self.score(first, &steps);
             (score >= score_min(self.peers)).then_some((steps, score))
         };
         let (steps, score) = (self.silence(first).and_then(scored))
-            .or_else(|| self.shift(first).and_then(scored))?;
+            .or_else(|| self.shift(first, factor).and_then(scored))?;
         let (outside, inside) = self.means(first, &steps);
         let per_second = |mean: f64| mean / self.step_seconds / self.share;
         let (before, after) = (per_second(outside), per_second(inside));
@@ -213,7 +224,7 @@ impl Rates<'_> {
 
     /// Returns the likeliest period with another rate, if the rate changes by a large, sudden step.
     /// Traffic also rises and falls with the time of day, but slowly.
-    fn shift(&self, first: usize) -> Option<Range<usize>> {
+    fn shift(&self, first: usize, factor: f64) -> Option<Range<usize>> {
         let len = self.counts.len();
         let mut sums = vec![0.0];
         self.counts.iter().for_each(|count| sums.push(sums[sums.len() - 1] + count));
@@ -234,7 +245,7 @@ impl Rates<'_> {
         let near = STEPS_BEFORE_MIN.min(steps.len());
         let (from, at, to) =
             (sums[steps.start - near], sums[steps.start], sums[steps.start + near]);
-        (inside > 0.0 && differ(outside, inside, FACTOR_MIN) && differ(at - from, to - at, 2.0))
+        (inside > 0.0 && differ(outside, inside, factor) && differ(at - from, to - at, 2.0))
             .then_some(steps)
     }
 
@@ -284,14 +295,18 @@ impl Rates<'_> {
     fn is_called(&self, visits: &Visits<'_>, period: &Period) -> bool {
         let forest = visits.forest;
         let own = visits.all.iter().filter(|visit| visits.service(visit) == self.service);
-        let clients = own.filter_map(|visit| Some(forest.nodes[visit.client?].operation));
-        let clients: HashSet<usize> = clients.collect();
-        // Without client spans, a call that is not made looks like one that is not recorded.
-        clients.is_empty()
+        // Per operation that calls the service: whether it is a client, and not a producer.
+        let senders = own.filter_map(|visit| {
+            let sender = visit.client.or(visit.message.map(|(producer, _)| producer))?;
+            Some((forest.nodes[sender].operation, visit.client.is_some()))
+        });
+        let senders: HashSet<(usize, bool)> = senders.collect();
+        // Without such spans, a call that is not made looks like one that is not recorded.
+        senders.is_empty()
             || forest.nodes.iter().zip(&visits.roles).any(|(node, role)| {
-                *role == Role::Unanswered
-                    && clients.contains(&node.operation)
+                senders.contains(&(node.operation, *role == Role::Unanswered))
                     && period.contains(node.start() - self.step_seconds)
+                    && period.contains(node.start() + self.step_seconds)
             })
     }
 

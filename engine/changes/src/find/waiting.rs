@@ -2,7 +2,7 @@
 
 use super::{Detail, Finding, hits_per_second, named, origin};
 use crate::{
-    rise::{self, Rise, Size},
+    rise::{self, LARGE_FACTOR, Rise, Size},
     sample::Sample,
     statistics::{heaviest, median, usual},
     text::{duration, operation_condition, percent},
@@ -11,9 +11,6 @@ use crate::{
 
 /// Added to both sides of a ratio of waits. Queues exist to absorb short waits.
 const NOISE_SECONDS: f64 = 0.25;
-
-/// Waits scatter more than durations, so they must grow by this factor.
-const FACTOR_MIN: f64 = 4.0;
 
 /// A late message counts half as much as a failed request.
 const SEVERITY: f64 = 0.5;
@@ -62,6 +59,6 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
             others: rise.others().map(|at| consumers[at]).collect(),
         })
     };
-    let rises = rise::rises(&sizes, series.peers, true, |rise| rise.factor >= FACTOR_MIN);
+    let rises = rise::rises(&sizes, series.peers, true, |rise| rise.factor >= LARGE_FACTOR);
     rises.iter().filter_map(finding).collect()
 }

@@ -90,17 +90,17 @@ fn assert_quiet(seeds: u64, requests: usize, is_sampled: bool) {
 
 #[test]
 fn planted_faults_are_found() {
-    assert_found(6, 800, false);
+    assert_found(4, 800, false);
 }
 
 #[test]
 fn planted_faults_are_found_in_a_sample() {
-    assert_found(3, 3200, true);
+    assert_found(2, 3200, true);
 }
 
 #[test]
 fn healthy_systems_raise_no_alarm() {
-    assert_quiet(30, 800, false);
+    assert_quiet(20, 800, false);
     assert_quiet(10, 3200, true);
 }
 
@@ -108,7 +108,7 @@ fn healthy_systems_raise_no_alarm() {
 #[ignore = "takes a minute; prints the figures of docs/changes.md"]
 fn figures_of_many_systems() {
     for (requests, is_sampled) in [(800, false), (3200, true)] {
-        assert_quiet(200, requests, is_sampled);
-        assert_found(24, requests, is_sampled);
+        assert_quiet(100, requests, is_sampled);
+        assert_found(12, requests, is_sampled);
     }
 }

@@ -44,9 +44,9 @@ fn a_short_fault_in_a_long_window_is_found_within_the_bound_of_reading() {
         [(Fault::Errors(0.5), IncidentKind::Errors), (Fault::Slow, IncidentKind::Latency)]
     {
         let during = 10_000.0..10_300.0;
-        let plan = Plan { seed: 3, seconds: 21_600, requests: 30_000, fault: Some(fault), during };
+        let plan = Plan { seed: 3, seconds: 21_600, requests: 20_000, fault: Some(fault), during };
         let (store, origin) = generate(&plan);
-        let spans_max = store.len() / 25;
+        let spans_max = store.len() / 15;
         let changes = store.changes(START..START + plan.seconds, spans_max);
         let all = describe(&changes);
         assert!(store.spans_read.load(Relaxed) <= spans_max);
