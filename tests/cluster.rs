@@ -751,7 +751,9 @@ async fn lists_and_traces_beyond_one_message_are_whole() {
     let found: BTreeSet<String> =
         result.traces.iter().map(|trace| trace.trace_id.clone()).collect();
     assert_eq!((found.len() as u64, result.traces.len() as u64), (most + 3000, most + 3000));
-    assert_eq!(cluster.nodes.iter().map(Node::fetches).collect::<Vec<_>>(), [2, 2, 0]);
+    // The worker that merges the traces does not fetch its own spans.
+    let fetches: Vec<u64> = cluster.nodes.iter().map(Node::fetches).collect();
+    assert!([[2, 2, 0], [0, 2, 0], [2, 0, 0]].iter().any(|it| fetches == it), "{fetches:?}");
 }
 
 #[tokio::test]

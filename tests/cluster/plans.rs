@@ -197,23 +197,22 @@ async fn scans_run_where_their_live_spans_are() {
         "a scan of two partitions is divided"
     );
     let undivided = scan(&cluster, 1, is_live).await;
-    let for_planning = fetches();
-    assert!(for_planning > 0);
+    assert_eq!(fetches(), 0, "planning fetches no spans");
     cluster.coordinator.run(&plan).await.unwrap();
+    assert_eq!(fetches(), 0, "each worker reads its own live spans");
     search(&*cluster, "{ }", 1000, None).await;
-    assert_eq!(fetches(), for_planning, "scattered traces are kept, and no others are fetched");
+    let for_merging = fetches();
+    assert!(for_merging > 0);
+    search(&*cluster, "{ }", 1000, None).await;
+    assert_eq!(fetches(), for_merging, "scattered traces are kept, and no others are fetched");
     rows(&cluster, "bare scan", undivided).await;
-    assert!(fetches() > for_planning, "a scan that is not divided fetches its spans");
+    assert!(fetches() > for_merging, "a scan that is not divided fetches its spans");
     let text = cluster
         .coordinator
         .explain_search(&TenantId::single(), request("{ }", 5, None), true)
         .await
         .unwrap();
-    assert_eq!(
-        text.matches("SpansetScanExec").count(),
-        4,
-        "three workers and the coordinator:\n{text}"
-    );
+    assert_eq!(text.matches("SpansetScanExec").count(), 3, "three workers:\n{text}");
 
     let search = cluster
         .coordinator
@@ -222,14 +221,9 @@ async fn scans_run_where_their_live_spans_are() {
         .unwrap()
         .unwrap();
     let shown = displayable(search.as_ref()).indent(false).to_string();
-    for node in [
-        "DistributedExec",
-        "NewestResultsExec: limit=5",
-        "ShareResultsExec",
-        "UnionExec",
-        "NetworkCoalesceExec",
-        "ShareExec: worker=coordinator",
-    ] {
+    for node in
+        ["DistributedExec", "NewestResultsExec: limit=5", "ShareResultsExec", "NetworkCoalesceExec"]
+    {
         assert!(shown.contains(node), "{node} is missing in\n{shown}");
     }
     let (survey, shares) = cluster.coordinator.survey(&TenantId::single(), None).await.unwrap();
@@ -269,7 +263,7 @@ async fn explain_shows_the_cost_of_each_node_of_each_worker() {
     };
     let scans: Vec<&str> = text.lines().filter(|line| line.contains("SpansetScanExec")).collect();
     let scanned: Vec<u64> = scans.iter().flat_map(|line| counts(line, "spans_scanned=")).collect();
-    assert_eq!(scans.len(), 4, "three workers and the coordinator:\n{text}");
+    assert_eq!(scans.len(), 3, "three workers:\n{text}");
     assert_eq!(counts(&text, " spans: "), [scanned.iter().sum::<u64>()], "the sum of all\n{text}");
     for worker in 0..3 {
         let at_least = (1..=TRACES)
@@ -286,4 +280,34 @@ async fn explain_shows_the_cost_of_each_node_of_each_worker() {
         let read = counts(share, "spans_scanned=").first().copied().unwrap_or_default();
         assert!(read >= at_least, "its live spans\n{text}");
     }
+}
+
+#[tokio::test]
+async fn the_coordinator_reads_indexes_and_the_workers_read_spans() {
+    let (cluster, tenant) = (TestCluster::start(live(), blocks()).await, TenantId::single());
+    let alone = one_process(live(), blocks()).await;
+    let (survey, _) = cluster.coordinator.survey(&tenant, None).await.unwrap();
+    assert!(!survey.scattered.is_empty());
+    let before = cluster.bytes_read();
+    assert!(before[0] > 0 && before[1..] == [0; 3], "{before:?}");
+
+    assert_eq!(search(&*cluster, "{ }", 1000, None).await.len() as u64, TRACES);
+    let statement = "SELECT name, count(*), max(span.http.status_code) FROM spans GROUP BY 1";
+    assert_eq!(sql::rows(cluster.sql(), statement).await, sql::rows(&alone, statement).await);
+    for filter in [None, Some("{ duration > 0 }".to_owned())] {
+        let request = TagValuesRequest {
+            tag: "span.http.status_code".into(),
+            filter: filter.clone(),
+            ..TagValuesRequest::default()
+        };
+        let values = cluster.tag_values(&tenant, request.clone(), None).await.unwrap().values;
+        assert!(!values.is_empty());
+        assert_eq!(values, alone.tag_values(&tenant, request, None).await.unwrap().values);
+        let request = TagNamesRequest { filter, ..TagNamesRequest::default() };
+        let names = cluster.tag_names(&tenant, request.clone(), None).await.unwrap().scopes;
+        assert_eq!(names, alone.tag_names(&tenant, request, None).await.unwrap().scopes);
+    }
+    let after = cluster.bytes_read();
+    assert_eq!(after[0], before[0]);
+    assert!(after[1..].iter().sum::<u64>() > 0);
 }

@@ -14,6 +14,7 @@
 //! | `block`, `memory` | blocks and spans in memory as sources |
 //! | [`live`] | live spans of this and of other processes, as traits |
 //! | [`set`] | the sources of one query and their names in a plan |
+//! | [`outline`] | the facts about these sources that planning needs, without their spans |
 //! | [`settled`] | the settled blocks of a query, which are opened when their turn comes |
 //! | [`packed_ids`] | long lists of trace ids in a plan |
 //! | [`scattered`] | finding and merging traces that lie in several sources |
@@ -30,6 +31,7 @@ pub mod changes;
 pub mod live;
 mod memory;
 pub mod merged;
+pub mod outline;
 pub mod packed_ids;
 pub mod portions;
 pub mod read;

@@ -24,11 +24,13 @@ use skein_catalog::{
     root::Period,
 };
 use skein_query::ScanStats;
-use skein_spans::{BlockId, TraceId};
+use skein_spans::{BlockId, TraceId, schema::Column};
 use tokio::sync::OnceCell;
 
 use super::{
-    SourceRef, packed_ids,
+    SourceRef,
+    outline::{Outline, hull, size_of_sources, times_of},
+    packed_ids,
     scattered::WantedTraces,
     settled::{ALL_SECONDS, ChosenBlock, Required, SettledPart},
     stats::ScanMetrics,
@@ -140,6 +142,8 @@ pub struct SourceSet {
     merged_from: Vec<SourceName>,
     resolver: Arc<dyn SourceResolver>,
     opened: OnceCell<Vec<SourceRef>>,
+    /// Stands for the sources while a statement is planned. None if they are opened for this.
+    outline: Option<Outline>,
     /// The traces that blocks and live spans skip, because they are read elsewhere: `left_out` and
     /// those of merged sources. Computed when first needed.
     skipped_traces: OnceLock<WantedTraces>,
@@ -173,6 +177,7 @@ impl SourceSet {
             merged_from: Vec::new(),
             resolver,
             opened: OnceCell::new(),
+            outline: None,
             skipped_traces: OnceLock::new(),
             later_traces: OnceLock::new(),
             skipped_rows,
@@ -201,6 +206,11 @@ impl SourceSet {
     /// Makes the merged sources of `names` instead of the set's own blocks and live spans.
     pub fn merging_from(self, names: Vec<SourceName>) -> Self {
         Self { merged_from: names, ..self }
+    }
+
+    /// Lets planning use `outline`, so that the sources are opened only where the plan runs.
+    pub fn with_outline(self, outline: Outline) -> Self {
+        Self { outline: Some(outline), ..self }
     }
 
     /// Also reads the settled blocks of `part`.
@@ -235,22 +245,52 @@ impl SourceSet {
         self.blocks_of(periods, ALL_SECONDS, &Required::default()).await
     }
 
-    /// Returns the attributes of the settled blocks. Errors: those of [`SettledPart::columns`].
+    /// Returns the unsettled sources that planning can look at. [`Self::settled_columns`] has the
+    /// attributes of all others. Errors: those of opening the sources.
+    pub async fn known_sources(&self) -> Result<&[SourceRef]> {
+        match &self.outline {
+            Some(outline) => Ok(&outline.blocks),
+            None => self.sources().await,
+        }
+    }
+
+    /// Returns the attributes of the settled blocks, and of live spans that have only an outline.
+    /// Errors: those of [`SettledPart::columns`].
     pub async fn settled_columns(&self) -> Result<Vec<SettledColumn>> {
-        let Some(part) = &self.settled else { return Ok(Vec::new()) };
-        part.columns(self.periods()?, &self.tenant).await
+        let live = self.outline.iter().flat_map(|outline| &outline.live);
+        let mut columns: Vec<SettledColumn> = live.flat_map(|it| it.columns.clone()).collect();
+        if let Some(part) = &self.settled {
+            columns.extend(part.columns(self.periods()?, &self.tenant).await?);
+        }
+        Ok(columns)
     }
 
     /// Returns the time from the first start to the last end of all traces, or None if there are no
     /// traces. Errors: those of opening the sources and of reading periods.
     pub async fn times(&self) -> Result<Option<(u64, u64)>> {
-        let groups = self.sources().await?.iter().flat_map(|source| source.row_groups());
-        let mut times: Vec<_> = groups.map(|it| (it.trace_start_min, it.trace_end_max)).collect();
+        let mut times = Vec::from_iter(times_of(self.known_sources().await?));
+        times.extend(self.outline.iter().flat_map(|it| &it.live).filter_map(|live| live.times));
         if let Some(part) = &self.settled {
             let metas = part.metas(self.periods()?, &self.tenant).await?;
             times.extend(metas.iter().map(|it| (it.min_start_unix_nano, it.max_end_unix_nano)));
         }
-        Ok(times.into_iter().reduce(|one, other| (one.0.min(other.0), one.1.max(other.1))))
+        Ok(hull(times))
+    }
+
+    /// Returns true if an unsettled span has a link, as far as the outline or the open sources tell.
+    /// Opens nothing.
+    pub fn has_known_links(&self) -> bool {
+        let known = self.outline.as_ref().map(|it| &it.blocks).or(self.opened.get());
+        known.into_iter().flatten().any(|source| source.schema().has(Column::Links))
+            || self.outline.iter().flat_map(|it| &it.live).any(|live| live.has_links)
+    }
+
+    /// Returns about how many spans and row groups are not settled. Errors: those of opening the
+    /// sources.
+    pub async fn unsettled_size(&self) -> Result<(u64, u64)> {
+        let known = size_of_sources(self.known_sources().await?);
+        let live = self.outline.iter().flat_map(|outline| &outline.live);
+        Ok(live.fold(known, |(spans, groups), it| (spans + it.spans, groups + it.row_groups)))
     }
 
     /// Opens settled blocks as a set of their own. `traces_before` is the number of traces in the
@@ -344,8 +384,12 @@ impl SourceSet {
         if self.merged_from.is_empty() { self.plain_names() } else { &self.merged_from }
     }
 
-    /// Returns the id and the bytes of each block. Until the set is open, each counts as one byte.
+    /// Returns the id and the bytes of each block. Until the blocks are open, each counts as one byte.
     pub fn block_sizes(&self) -> Vec<(BlockId, u64)> {
+        if let Some(outline) = &self.outline {
+            let ids = self.names.iter().filter_map(SourceName::block);
+            return ids.zip(outline.blocks.iter().map(|block| block.data_bytes())).collect();
+        }
         let bytes = |at: usize| self.opened.get().map_or(1, |sources| sources[at].data_bytes());
         let names = self.names.iter().enumerate();
         names.filter_map(|(at, name)| Some((name.block()?, bytes(at)))).collect()
@@ -355,6 +399,14 @@ impl SourceSet {
     /// [`SourceResolver::resolve`].
     pub async fn sources(&self) -> Result<&[SourceRef]> {
         Ok(self.opened.get_or_try_init(|| self.resolver.resolve(self)).await?)
+    }
+
+    /// Returns the unsettled blocks of the store. Errors: those of opening the sources.
+    pub async fn stored(&self) -> Result<Vec<SourceRef>> {
+        match &self.outline {
+            Some(outline) => Ok(outline.blocks.clone()),
+            None => Ok(self.stored_and_others().await?.0),
+        }
     }
 
     /// Returns the blocks of the store, and the other sources. Only the names tell them apart, since

@@ -115,14 +115,9 @@ impl SettledPart {
         (number < count).then(|| Self { share: (number as u32, count as u32), ..self.clone() })
     }
 
-    /// Returns true if the block with this serial belongs to this share. Each run of as many serials
-    /// as there are shares gives one block to each. So the shares are even, and a block stays with its
-    /// worker when periods are joined.
+    /// Returns true if the block with this serial belongs to this share.
     pub fn has_block(&self, serial: u64) -> bool {
-        let (number, count) = (u64::from(self.share.0), u64::from(self.share.1.max(1)));
-        // Each run begins with another share. Otherwise, if every second block is a small patch, half
-        // of the workers would get only patches.
-        (serial + trace_hash((serial / count).into())) % count == number
+        is_in_share(serial, self.share)
     }
 
     /// Returns `periods` and `others`.
@@ -218,6 +213,16 @@ impl SettledPart {
         }
         Ok(columns.into_values().collect())
     }
+}
+
+/// Returns true if the block with this serial belongs to a share, which is given by its number and
+/// the number of shares. Each run of as many serials as there are shares gives one block to each. So
+/// the shares are even, and a block stays with its worker when periods are joined.
+pub fn is_in_share(serial: u64, share: (u32, u32)) -> bool {
+    let (number, count) = (u64::from(share.0), u64::from(share.1.max(1)));
+    // Each run begins with another share. Otherwise, if every second block is a small patch, half of
+    // the workers would get only patches.
+    (serial + trace_hash((serial / count).into())) % count == number
 }
 
 /// Returns the blocks of `periods` with these serials. Errors: those of [`Periods`].

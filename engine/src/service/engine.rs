@@ -10,6 +10,7 @@
 //! |---|---|
 //! | [`sources`] | finds and opens the sources of a query |
 //! | [`statements`] | plans a SQL statement over the blocks that it needs |
+//! | [`analyses`] | opens the sources of an analysis |
 //! | [`settings`] | the limits of an engine |
 //! | [`caches`] | all caches in memory, with their sizes and metrics |
 //! | [`block_cache`], [`live_cache`] | the caches of open blocks and of ordered live spans |
@@ -22,15 +23,19 @@
 //! | [`turns`] | keeps two queries from fetching the same thing at the same time |
 //! | [`remote`] | live spans of other processes, and those that this process lists for others |
 //! | [`resolver`] | opens the sources that the plan of another process names |
+//! | [`merged_names`] | names scattered traces for the querier that merges them |
+//! | [`stored_shares`] | divides requests for names and values among queriers |
 //! | [`watch`] | finds the traces that get new spans, for tails |
 //! | [`arrivals`] | the same if other processes have the live spans |
 
+mod analyses;
 mod arrivals;
 mod block_cache;
 mod caches;
 mod columns;
 mod copies;
 mod live_cache;
+mod merged_names;
 mod merged_portions;
 mod merged_traces;
 mod names;
@@ -40,6 +45,7 @@ mod settings;
 mod settled_names;
 mod sources;
 mod statements;
+mod stored_shares;
 mod turns;
 mod unseen_blocks;
 mod watch;
@@ -70,9 +76,13 @@ use skein_source::{
 use skein_spans::schema::ColumnSet;
 
 pub use self::{
+    analyses::Analysing,
+    live_cache::RULES_LIVE_AGE_MAX,
+    names::{united_names, united_values},
     remote::{LocalListing, Survey},
     settings::EngineSettings,
     statements::StatementSources,
+    stored_shares::StoredShare,
     watch::{ChangedTraces, Watch},
 };
 use self::{resolver::Resolver, sources::Core};
@@ -91,7 +101,7 @@ use crate::{
         stats::stats_of_plan,
         tenant_series::{TenantSeries, sum_of_tenants},
     },
-    sql::{SqlLimits, SqlStatement, block_choice::BlockNeed},
+    sql::{SqlLimits, SqlStatement, block_choice::BlockNeed, llm_prices::Price},
 };
 
 /// Blocks that take at most this much memory when they are open are few.
@@ -109,6 +119,7 @@ pub struct Engine {
     memory: Arc<QueryMemory>,
     settings: EngineSettings,
     log: Arc<QueryLog>,
+    prices: Arc<[Price]>,
 }
 
 impl Engine {
@@ -136,7 +147,12 @@ impl Engine {
         let core = Core::new(store, catalog, live, &settings, pools);
         skein_eval::matcher::keep_patterns_within(settings.pattern_cache_bytes);
         let log = Arc::new(QueryLog::new(settings.query_log_bytes));
-        Self { core: Arc::new(core), memory, settings, log }
+        Self { core: Arc::new(core), memory, settings, log, prices: Arc::default() }
+    }
+
+    /// Returns the same engine with the prices of language models.
+    pub fn with_prices(self, prices: &[Price]) -> Self {
+        Self { prices: prices.into(), ..self }
     }
 
     /// Registers the engine's counters in `registry`. Errors: `Internal` if they are registered

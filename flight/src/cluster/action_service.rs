@@ -21,8 +21,8 @@ use crate::{
     cluster::{
         live_service::{LiveService, Pieces},
         messages::{
-            ARRIVALS, COLUMNS, LIVE, LOGS, MESSAGE_BYTES_MAX, TAG_NAMES, TAG_VALUES, TRACE, TRACES,
-            name_logs,
+            ANALYSIS, ARRIVALS, COLUMNS, LIVE, LOGS, MESSAGE_BYTES_MAX, OUTLINE, STORED_TAGS,
+            TAG_NAMES, TAG_VALUES, TRACE, TRACES, name_logs,
         },
         push_service::PushService,
         threads::QueryThreads,
@@ -70,7 +70,7 @@ impl ActionService {
 
 /// Returns the tenant of a question about live spans. Each question begins like a [`LiveRequest`].
 fn asked_tenant(action: &Action) -> Option<TenantId> {
-    if action.r#type == PUSH || action.r#type == LOGS {
+    if [PUSH, LOGS, STORED_TAGS, ANALYSIS].contains(&action.r#type.as_str()) {
         return None;
     }
     TenantId::parse(&decode::<LiveRequest>(action.body.clone()).ok()?.tenant).ok()
@@ -122,8 +122,21 @@ impl FlightService for ActionService {
         };
         Ok(Response::new(
             stream::iter(
-                [LIVE, TRACES, TRACE, ARRIVALS, COLUMNS, TAG_NAMES, TAG_VALUES, PUSH, LOGS]
-                    .map(action),
+                [
+                    LIVE,
+                    TRACES,
+                    TRACE,
+                    ARRIVALS,
+                    COLUMNS,
+                    TAG_NAMES,
+                    TAG_VALUES,
+                    PUSH,
+                    LOGS,
+                    OUTLINE,
+                    STORED_TAGS,
+                    ANALYSIS,
+                ]
+                .map(action),
             )
             .boxed(),
         ))

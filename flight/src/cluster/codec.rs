@@ -31,6 +31,7 @@ use skein_engine::{
     sql::{
         columns::SqlColumn,
         grouping::GroupByCodesExec,
+        linked_calls::Linked,
         metrics_scan::{MetricsColumn, SqlMetrics, SqlMetricsExec},
         pushdown::ScanBounds,
         scan::{SpanRows, SqlScan},
@@ -119,6 +120,9 @@ enum Node {
         traces: Option<Vec<TraceId>>,
         filter: Option<String>,
         limit: Option<usize>,
+        /// The fields of [`Linked`]. Plans of earlier versions follow no links.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        linked: Option<(Box<Sources>, bool)>,
         partitions: usize,
     },
     GroupByCodes {},
@@ -300,6 +304,10 @@ fn scan_node(node: &SourceScanExec) -> Result<Node> {
         traces: scan.bounds.traces.clone(),
         filter: scan.bounds.filter.as_ref().map(FieldExpr::to_string),
         limit: scan.limit,
+        linked: scan
+            .linked
+            .as_ref()
+            .map(|it| (Box::new((&*it.sources).into()), it.reads_all_links)),
         partitions,
     })
 }
@@ -386,6 +394,7 @@ impl PhysicalExtensionCodec for PlanCodec {
                 traces,
                 filter: kept,
                 limit,
+                linked,
                 partitions,
             } => {
                 let bounds =
@@ -401,6 +410,12 @@ impl PhysicalExtensionCodec for PlanCodec {
                     window: window.map(window_of),
                     bounds,
                     limit,
+                    linked: match linked {
+                        Some((all, reads_all_links)) => {
+                            Some(Linked { sources: self.sources(*all)?, reads_all_links })
+                        }
+                        None => None,
+                    },
                 };
                 Arc::new(SourceScanExec::new(scan, partitions))
             }

@@ -3,11 +3,10 @@
 //! SQL has the first two of these steps, and then [`spread`] divides its scans. TraceQL has all:
 //!
 //! 1. Ask every worker which spans are live, then read the blocklist.
-//! 2. Find the traces that are scattered over several sources, fetch only these, and merge them
-//!    here.
-//! 3. Divide the sources into one share per worker: its own live spans, and some of the blocks. The
-//!    shares leave out the scattered traces. Settled blocks are not opened here: a share names their
-//!    periods, and its number.
+//! 2. Find the traces that are scattered over several sources, from the indexes of these.
+//! 3. Divide the sources into one share per worker: its own live spans, and some of the blocks. One
+//!    share also merges the scattered traces, and all others leave them out. Settled blocks are not
+//!    opened here: a share names their periods, and its number.
 //! 4. Merge the results of all shares.
 //!
 //! So invariant EX-1 also holds across processes: each trace is read whole, and from one source.
@@ -16,13 +15,17 @@
 //! DistributedExec              datafusion-distributed: sends each worker its task
 //!   NewestResultsExec          here: keeps the newest results (metrics: MetricsMergeExec, adds up)
 //!     ShareResultsExec         here: receives the results of all shares, counts what they read
-//!       UnionExec
-//!         NetworkCoalesceExec  the network
-//!           DistributedLeafExec    one ShareExec per worker, with the whole plan of its share
-//!         ShareExec            here: the scattered traces
+//!       NetworkCoalesceExec    the network
+//!         DistributedLeafExec  one ShareExec per worker, with the whole plan of its share
 //! ```
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use datafusion::{
@@ -34,13 +37,17 @@ use datafusion::{
         context::{QueryPlanner, SessionState},
     },
     logical_expr::{EmptyRelation, LogicalPlan},
-    physical_plan::{ExecutionPlan, SendableRecordBatchStream, execute_stream, union::UnionExec},
+    physical_plan::{ExecutionPlan, SendableRecordBatchStream, execute_stream},
 };
 use datafusion_distributed::{
     DistributedExt, DistributedLeafExec, NetworkCoalesceExec, RouteTasksEvent,
     ScaleUpLeafNodeEvent, SessionStateBuilderExt, WorkerResolver,
 };
-use futures::{TryStreamExt, future::BoxFuture};
+use futures::{
+    TryStreamExt,
+    future::{BoxFuture, try_join_all},
+};
+use serde::de::DeserializeOwned;
 use skein_base::{
     clock::Stopwatch,
     error::{Error, ErrorKind, Result},
@@ -60,8 +67,8 @@ use skein_engine::{
         tenant_series::{TenantSeries, sum_of_tenants},
     },
     service::{
-        SqlService,
-        engine::{Engine, StatementSources, Survey},
+        AnalysisService, Changes, Differences, DifferencesRequest, SqlService,
+        engine::{Analysing, Engine, StatementSources, Survey},
         tail::{LiveElsewhere, Tail, TailPass, TailRequest},
     },
     sql::{
@@ -79,19 +86,23 @@ use skein_series::{evaluate, evaluate::distinct_operands, progress::MetricsProgr
 use skein_source::{
     SourceRef,
     live::RemoteLive,
+    outline::Outline,
     set::{SourceName, SourceResolver, SourceSet},
-    shares::{Share, deal, deal_settled},
+    shares::{Share, deal, deal_settled, in_order_of},
 };
 use skein_wire::peers::{Peers, Workers, worker_names, worker_url};
 use url::Url;
 
 use crate::{
     cluster::{
+        analyses::Question,
         codec::PlanCodec,
         explain::explained,
         live_client::{LiveClient, pause},
+        messages::{ANALYSIS, to_json},
         plan_channels::PlanChannels,
         spread,
+        stored_tags::TagLister,
     },
     metrics::CoordinatorMetrics,
 };
@@ -108,8 +119,6 @@ const PLANNING_PAUSE: Duration = Duration::from_millis(100);
 /// The fewest tasks of a stage. datafusion-distributed does not send a stage with a single task to
 /// a worker. It would run such a stage in this process.
 const TASKS_MIN: usize = 2;
-/// The name of this process in plans.
-const HERE: &str = "coordinator";
 
 /// Runs queries with the help of workers.
 pub struct Coordinator {
@@ -150,9 +159,9 @@ impl Coordinator {
         Self { engine, workers, peers, remote, resolver, session, distribution, metrics }
     }
 
-    /// Finds the sources of a query and divides them into one share per worker. Cost: one question
-    /// to every worker, and reading the scattered traces unless they are cached. Errors:
-    /// `Unavailable` if a worker does not answer, otherwise those of the store.
+    /// Finds the sources of a query and divides them into one share per worker. The first share
+    /// also merges the scattered traces. Cost: one question to every worker, and the indexes of the
+    /// unsettled blocks. Errors: `Unavailable` if a worker does not answer, otherwise those of the store.
     pub async fn survey(
         &self,
         tenant: &TenantId,
@@ -166,6 +175,19 @@ impl Coordinator {
         let mut shares = deal(&workers, &survey.live, &blocks)?;
         if let Some(settled) = &survey.settled {
             deal_settled(tenant, &workers, settled, &mut shares)?;
+        }
+        if !survey.merged.is_empty() {
+            // The same worker for all queries of a tenant has the merged traces in its cache. It
+            // also has the first share of the settled blocks, which names their holders.
+            let with_shares = || shares.iter().map(|share| share.worker.clone()).collect();
+            let readers = if workers.is_empty() { with_shares() } else { workers.clone() };
+            let worker = in_order_of(tenant, readers).into_iter().next();
+            let worker = worker.ok_or_else(|| Error::unavailable("there are no workers"))?;
+            let own = match shares.iter().position(|share| share.worker == worker) {
+                Some(at) => shares.remove(at),
+                None => Share { worker, names: Vec::new(), settled: None },
+            };
+            shares.insert(0, own);
         }
         // An ingester of another version gets no plan. Another worker fetches its live spans.
         let others = shares.iter_mut().filter(|own| !self.workers.understands_plans(&own.worker));
@@ -188,8 +210,8 @@ impl Coordinator {
         })
     }
 
-    /// Plans a search. Also returns the number of its row groups, and the cost of merging the
-    /// scattered traces. With `pace`, the shares send partial results.
+    /// Plans a search. Also returns the number of its row groups, and the cost of planning.
+    /// With `pace`, the shares send partial results.
     async fn plan_search_at(
         &self,
         tenant: &TenantId,
@@ -252,9 +274,9 @@ impl Coordinator {
         Ok(MetricsPlan { query, detail, operands, row_groups, read: survey.read })
     }
 
-    /// Returns the plan that collects the results of all shares: one per worker, and one for the
-    /// scattered traces. `lower` makes the plan for a set of sources. Returns None if there are no
-    /// sources, or if the query can never match. Errors: those of `lower`, `Internal`.
+    /// Returns the plan that collects the results of all shares. `lower` makes the plan for a set of
+    /// sources. Returns None if there are no sources, or if the query can never match. Errors: those
+    /// of `lower`, `Internal`.
     fn share_results(
         &self,
         tenant: &TenantId,
@@ -275,39 +297,51 @@ impl Coordinator {
                     .with_progress(pace.map(|pace| pace.durations()));
                 Ok(Some(Arc::new(share)))
             };
-        let mut inputs: Vec<Arc<dyn ExecutionPlan>> = Vec::with_capacity(2);
-        if let Some(Share { worker, .. }) = shares.first() {
-            let of_worker = |own: &Share| {
-                share(
-                    &own.worker,
-                    self.sources(tenant, own.names.clone())
-                        .leaving_out(survey.scattered.clone())
-                        .with_settled(own.settled.clone()),
-                )
+        let Some(Share { worker, .. }) = shares.first() else { return Ok(None) };
+        let of_worker = |(at, own): (usize, &Share)| {
+            let sources = if at == 0 && !survey.merged.is_empty() {
+                let names = [&own.names[..], &survey.merged].concat();
+                self.sources(tenant, names).merging_from(survey.merged_from())
+            } else {
+                self.sources(tenant, own.names.clone()).leaving_out(survey.scattered.clone())
             };
-            let missing =
-                (shares.len()..TASKS_MIN).map(|_| share(worker, self.sources(tenant, Vec::new())));
-            let Some(variants) =
-                shares.iter().map(of_worker).chain(missing).collect::<Result<Option<Vec<_>>>>()?
-            else {
-                return Ok(None);
-            };
-            let tasks = variants.len();
-            let leaf = DistributedLeafExec::try_new(variants[0].clone(), variants)?;
-            inputs.push(Arc::new(NetworkCoalesceExec::try_new(Arc::new(leaf), tasks, 1)?));
-        }
-        if !survey.merged.is_empty() {
-            let merged = survey.merged.clone();
-            let sources = SourceSet::opened(tenant.clone(), merged, self.resolver.clone());
-            let Some(merged) = share(&HERE.into(), sources)? else { return Ok(None) };
-            inputs.push(merged);
-        }
-        let input = match inputs.len() {
-            0 => return Ok(None),
-            1 => inputs.remove(0),
-            _ => UnionExec::try_new(inputs)?,
+            share(&own.worker, sources.with_settled(own.settled.clone()))
         };
+        let missing =
+            (shares.len()..TASKS_MIN).map(|_| share(worker, self.sources(tenant, Vec::new())));
+        let variants = shares.iter().enumerate().map(of_worker).chain(missing);
+        let Some(variants) = variants.collect::<Result<Option<Vec<_>>>>()? else { return Ok(None) };
+        let tasks = variants.len();
+        let leaf = DistributedLeafExec::try_new(variants[0].clone(), variants)?;
+        let input = Arc::new(NetworkCoalesceExec::try_new(Arc::new(leaf), tasks, 1)?);
         Ok(Some(Arc::new(ShareResultsExec::new(input)?)))
+    }
+
+    /// Returns the processes that read blocks, in the order of the tenant.
+    fn readers(&self, tenant: &TenantId) -> Result<Vec<Arc<str>>> {
+        Ok(in_order_of(tenant, self.peers.reachable(worker_names(&*self.workers)?)))
+    }
+
+    fn tag_lister(&self, tenant: &TenantId) -> Result<TagLister<'_>> {
+        Ok(TagLister { engine: &self.engine, remote: &self.remote, readers: self.readers(tenant)? })
+    }
+
+    /// Has the first reader of the tenant run an analysis. If it fails, the next one is asked.
+    fn analysing<'a, T: DeserializeOwned + Send + 'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        question: &'a Question,
+    ) -> Analysing<'a, T> {
+        Box::pin(async move {
+            let (body, attempts) = (to_json(question)?, AtomicUsize::new(0));
+            let attempt = || async {
+                let readers = self.readers(tenant)?;
+                let reader = readers.iter().cycle().nth(attempts.fetch_add(1, Relaxed));
+                let reader = reader.ok_or_else(|| Error::unavailable("there are no workers"))?;
+                self.remote.ask_json(reader, ANALYSIS, body.clone()).await
+            };
+            self.planning_again(tenant, attempt).await
+        })
     }
 
     fn sources(&self, tenant: &TenantId, names: Vec<SourceName>) -> SourceSet {
@@ -333,23 +367,27 @@ impl Coordinator {
         })
     }
 
-    /// Opens the sources of `needs` in one set, as a single process would. SQL needs one set instead of one
-    /// share per worker, because datafusion-distributed divides its scans. Cost: that of
-    /// [`survey`](Self::survey), and fetching all live spans, whose columns a statement must know.
-    /// Errors: those of `survey`.
+    /// Returns the sources of `needs` as one set. SQL needs one set instead of one share per worker,
+    /// because datafusion-distributed divides its scans. Cost: that of [`survey`](Self::survey), and
+    /// one question per live generation, whose columns a statement must know. Errors: those of
+    /// `survey`.
     pub async fn scan_sources(&self, tenant: &TenantId, needs: &[BlockNeed]) -> Result<SourceSet> {
-        let Survey { live, blocks, merged, settled, .. } =
-            self.engine.survey(tenant, needs, &*self.remote).await?;
-        let names =
-            live.into_iter().map(|own| SourceName::Live { id: own.block, at: Some(own.at) });
-        let live = self.sources(tenant, names.collect());
-        let fetched = live.sources().await?;
-        let live = live.names().iter().cloned().zip(fetched.iter().cloned());
-        let blocks = blocks
-            .into_iter()
-            .map(|block| (SourceName::Block { id: block.meta().id }, block as SourceRef));
-        let all = live.chain(blocks).chain(merged).collect();
-        Ok(SourceSet::opened(tenant.clone(), all, self.resolver.clone()).with_settled(settled))
+        let survey = self.engine.survey(tenant, needs, &*self.remote).await?;
+        let set = survey.sources(tenant, self.resolver.clone());
+        let Survey { live, blocks, .. } = survey;
+        let mut workers = Urls(self.workers.clone(), self.peers.clone()).get_urls()?;
+        workers.sort();
+        workers.dedup();
+        // datafusion-distributed runs a plan here unless it has several tasks. And ingesters of
+        // another version give no outlines.
+        let runs_elsewhere = workers.len() >= TASKS_MIN && self.engine.partitions() >= TASKS_MIN;
+        if !runs_elsewhere || !live.iter().all(|it| self.workers.understands_plans(&it.at.worker)) {
+            set.sources().await?;
+            return Ok(set);
+        }
+        let asking: Vec<_> = live.iter().map(|own| self.remote.outline(tenant, own)).collect();
+        let blocks = blocks.into_iter().map(|block| block as SourceRef).collect();
+        Ok(set.with_outline(Outline { blocks, live: try_join_all(asking).await? }))
     }
 
     /// Runs a plan to its end. Dropping the future stops the work of all workers. Errors: those of
@@ -555,7 +593,7 @@ impl QueryService for Coordinator {
         request: TagNamesRequest,
         progress: Option<&Progress<TagNames>>,
     ) -> Result<TagNames> {
-        self.engine.tag_names_with(tenant, &request, &*self.remote, progress).await
+        self.tag_lister(tenant)?.names(tenant, &request, progress).await
     }
 
     async fn tag_values(
@@ -565,7 +603,25 @@ impl QueryService for Coordinator {
         progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
         skein_traceql::parse_identifier(&request.tag)?;
-        self.engine.tag_values_with(tenant, &request, &*self.remote, progress).await
+        self.tag_lister(tenant)?.values(tenant, &request, progress).await
+    }
+}
+
+/// Analyses run in this process, over the same sources as statements.
+#[async_trait]
+impl AnalysisService for Coordinator {
+    async fn changes(&self, tenant: &TenantId, window: Window) -> Result<Changes> {
+        let question = Question::changes(tenant, window);
+        self.engine.logged_changes(tenant, window, self.analysing(tenant, &question)).await
+    }
+
+    async fn differences(
+        &self,
+        tenant: &TenantId,
+        request: DifferencesRequest,
+    ) -> Result<Differences> {
+        let question = Question::differences(tenant, &request);
+        self.engine.logged_differences(tenant, &request, self.analysing(tenant, &question)).await
     }
 }
 

@@ -17,6 +17,7 @@ use bytes::{Bytes, BytesMut};
 use futures::future::{join_all, try_join_all};
 use object_store::memory::InMemory;
 use prost::Message;
+use serde::de::DeserializeOwned;
 use skein_base::{
     clock::Stopwatch,
     error::{Error, ErrorKind, Result},
@@ -39,6 +40,7 @@ use skein_query::{TagNames, TagNamesRequest, TagValues, TagValuesRequest};
 use skein_source::{
     SourceRef,
     live::{ArrivalListing, Arrivals, ListedGeneration, LiveListing, LiveTraces, RemoteLive},
+    outline::LiveOutline,
     set::LiveAt,
 };
 use skein_spans::{BlockId, TraceId};
@@ -49,9 +51,10 @@ use tokio::{net::TcpStream, time::timeout};
 use tonic::Streaming;
 
 use crate::cluster::messages::{
-    ARRIVALS, COLUMNS, IDS_PER_MESSAGE, LIVE, LOGS, MESSAGE_BYTES_MAX, TAG_NAMES, TAG_VALUES,
-    TRACE, TRACES, add_names, block_id_from_bytes, block_ids_from_bytes, block_ids_to_bytes,
-    logs_of, names_message, stats_of, trace_ids_from_bytes, trace_ids_to_bytes, values_message,
+    ARRIVALS, COLUMNS, IDS_PER_MESSAGE, LIVE, LOGS, MESSAGE_BYTES_MAX, OUTLINE, TAG_NAMES,
+    TAG_VALUES, TRACE, TRACES, add_names, block_id_from_bytes, block_ids_from_bytes,
+    block_ids_to_bytes, from_json, logs_of, names_message, stats_of, trace_ids_from_bytes,
+    trace_ids_to_bytes, values_message,
 };
 
 /// The largest block in one answer. A generation, the live spans that will become one block, is
@@ -96,11 +99,46 @@ impl LiveClient {
     }
 
     async fn ask(&self, worker: &str, action: &str, body: impl Message) -> Result<Pieces> {
+        self.ask_bytes(worker, action, body.encode_to_vec().into()).await
+    }
+
+    /// Asks one worker a question whose answer is JSON. Errors: those of the worker, `Unavailable`.
+    pub(super) async fn ask_json<T: DeserializeOwned>(
+        &self,
+        worker: &str,
+        action: &str,
+        body: Bytes,
+    ) -> Result<T> {
+        let (mut pieces, mut json) = (self.ask_bytes(worker, action, body).await?, Vec::new());
+        let memory = Reservation::new("an answer of another process", &self.pools.new_pool());
+        while let Some(piece) = pieces.next_bytes().await? {
+            memory.grow(piece.len())?;
+            json.extend_from_slice(&piece);
+        }
+        from_json(&json).map_err(|_| pieces.cut_short())
+    }
+
+    /// Returns the attributes and times of a listed generation. Errors: `Unavailable`.
+    pub(super) async fn outline(
+        &self,
+        tenant: &TenantId,
+        listed: &ListedGeneration,
+    ) -> Result<LiveOutline> {
+        let request = TracesRequest {
+            tenant: tenant.to_string(),
+            block: block_ids_to_bytes(&[listed.block]),
+            version: listed.at.version,
+            ..TracesRequest::default()
+        };
+        self.ask_json(&listed.at.worker, OUTLINE, request.encode_to_vec().into()).await
+    }
+
+    async fn ask_bytes(&self, worker: &str, action: &str, body: Bytes) -> Result<Pieces> {
         let channel = self.peers.channel(&worker_url(worker)?)?;
         let mut client = FlightServiceClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let action = Action { r#type: action.into(), body: body.encode_to_vec().into() };
+        let action = Action { r#type: action.into(), body };
         let answer =
             client.do_action(action).await.map_err(|status| peer_error(worker, &status))?;
         let logs = logs_of(answer.metadata());
@@ -298,13 +336,15 @@ struct Pieces {
 }
 
 impl Pieces {
-    async fn next<M: Message + Default>(&mut self) -> Result<Option<M>> {
+    async fn next_bytes(&mut self) -> Result<Option<Bytes>> {
         let piece =
             self.stream.message().await.map_err(|status| peer_error(&self.worker, &status))?;
-        piece
-            .map(|piece| decode(piece.body))
-            .transpose()
-            .map_err(|e| e.context(format_args!("worker {}", self.worker)))
+        Ok(piece.map(|piece| piece.body))
+    }
+
+    async fn next<M: Message + Default>(&mut self) -> Result<Option<M>> {
+        let piece = self.next_bytes().await?;
+        piece.map(decode).transpose().map_err(|e| e.context(format_args!("worker {}", self.worker)))
     }
 
     /// Returns the error for an answer that ends too early, as when the worker stops.

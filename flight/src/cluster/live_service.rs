@@ -1,5 +1,6 @@
 //! Answers the questions of other processes about the live spans of this one.
-//! `proto/proto/live.proto` describes the questions and their messages.
+//! `proto/proto/live.proto` describes the questions and their messages. Questions about blocks take
+//! the same way, and go on to [`stored_tags`] and [`Analyst`].
 
 use std::sync::Arc;
 
@@ -19,10 +20,15 @@ use skein_source::SpanSource;
 use skein_spans::BlockId;
 use skein_wire::peers::decode;
 
-use crate::cluster::messages::{
-    ARRIVALS, COLUMNS, IDS_PER_MESSAGE, LIVE, LOGS, PIECE_BYTES, TAG_NAMES, TAG_VALUES, TRACE,
-    TRACES, block_id_from_bytes, block_ids_from_bytes, block_ids_to_bytes, cost_of, names_request,
-    pieces, scope_number, trace_ids_from_bytes, trace_ids_to_bytes, values_request,
+use crate::cluster::{
+    analyses::Analyst,
+    messages::{
+        ANALYSIS, ARRIVALS, COLUMNS, IDS_PER_MESSAGE, LIVE, LOGS, OUTLINE, PIECE_BYTES,
+        STORED_TAGS, TAG_NAMES, TAG_VALUES, TRACE, TRACES, block_id_from_bytes,
+        block_ids_from_bytes, block_ids_to_bytes, cost_of, names_request, pieces, scope_number,
+        to_json, trace_ids_from_bytes, trace_ids_to_bytes, values_request,
+    },
+    stored_tags,
 };
 
 /// The messages of an answer. Each is encoded when it is sent.
@@ -32,11 +38,12 @@ pub(super) type Pieces = Box<dyn Iterator<Item = Bytes> + Send>;
 #[derive(Clone)]
 pub(super) struct LiveService {
     engine: Arc<Engine>,
+    analyst: Analyst,
 }
 
 impl LiveService {
-    pub(super) fn new(engine: Arc<Engine>) -> Self {
-        Self { engine }
+    pub(super) fn new(analyst: Analyst) -> Self {
+        Self { engine: analyst.engine.clone(), analyst }
     }
 
     /// Returns the name of the action, as a label for metrics, and the answer. Returns None if
@@ -56,6 +63,11 @@ impl LiveService {
             COLUMNS => (COLUMNS, async { self.columns(decode(body)?) }.await),
             TAG_NAMES => (TAG_NAMES, async { self.tag_names(decode(body)?).await }.await),
             TAG_VALUES => (TAG_VALUES, async { self.tag_values(decode(body)?).await }.await),
+            OUTLINE => (OUTLINE, async { self.outline(decode(body)?) }.await),
+            STORED_TAGS => {
+                (STORED_TAGS, stored_tags::answer(&self.engine, &body).await.map(sliced))
+            }
+            ANALYSIS => (ANALYSIS, self.analyst.answer(&body).await.map(sliced)),
             _ => return None,
         })
     }
@@ -94,6 +106,12 @@ impl LiveService {
         let objects =
             self.engine.live_traces(&tenant, block, request.version, ids.as_deref()).await?;
         Ok(encoded(block_pieces(objects, &[])))
+    }
+
+    fn outline(&self, request: TracesRequest) -> Result<Pieces> {
+        let (tenant, block) =
+            (TenantId::parse(&request.tenant)?, block_id_from_bytes(&request.block)?);
+        to_json(&self.engine.live_outline(&tenant, block, request.version)?).map(sliced)
     }
 
     async fn trace(&self, request: TraceRequest) -> Result<Pieces> {
@@ -187,6 +205,10 @@ impl LiveService {
 
 fn encoded<M: Message>(messages: impl Iterator<Item = M> + Send + 'static) -> Pieces {
     Box::new(messages.map(|message| message.encode_to_vec().into()))
+}
+
+fn sliced(bytes: Bytes) -> Pieces {
+    Box::new(slices(bytes))
 }
 
 /// Splits a block into messages. The first one also has the ids of the newest blocks.

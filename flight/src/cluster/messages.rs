@@ -3,6 +3,7 @@
 //! the schema of the messages.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use serde::{Serialize, de::DeserializeOwned};
 use skein_base::{
     error::{Error, Result},
     time::Window,
@@ -26,6 +27,12 @@ pub const COLUMNS: &str = "skein.columns";
 pub const TAG_NAMES: &str = "skein.tag_names";
 /// The action that lists the values of an attribute.
 pub const TAG_VALUES: &str = "skein.tag_values";
+/// The action that returns the attributes and times of a listed generation, as JSON.
+pub const OUTLINE: &str = "skein.outline";
+/// The action that lists the names or values in a share of the blocks, as JSON.
+pub const STORED_TAGS: &str = "skein.stored_tags";
+/// The action that finds incidents or differences, as JSON.
+pub const ANALYSIS: &str = "skein.analysis";
 /// The action that returns the ids of the logs that the process serves. They are in the header of
 /// the answer. The answer itself is empty.
 pub const LOGS: &str = "skein.logs";
@@ -149,6 +156,18 @@ pub fn add_names(names: &mut TagNames, piece: NamesPiece) -> Result<()> {
     }
     names.stats = names.stats.plus(&stats_of(piece.looked_at));
     Ok(())
+}
+
+/// Writes a question or an answer as JSON. Errors: `Internal`.
+pub fn to_json(value: &impl Serialize) -> Result<Bytes> {
+    let failed = |e| Error::internal("writing a message between processes").with_source(e);
+    serde_json::to_vec(value).map(Bytes::from).map_err(failed)
+}
+
+/// Reads a question or an answer. Errors: `Invalid`.
+pub fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+    let failed = |e| Error::invalid("reading a message between processes").with_source(e);
+    serde_json::from_slice(bytes).map_err(failed)
 }
 
 /// Encodes trace ids one after another.

@@ -21,6 +21,8 @@
 //! | [`codec`] | encodes the engine's plan nodes |
 //! | [`messages`] | the actions for questions about live spans, and conversions of their messages |
 //! | `live_service`, [`live_client`] | answer and ask these questions |
+//! | `stored_tags` | has queriers read the names and values in blocks |
+//! | `analyses` | has a querier find incidents and differences |
 //! | `push_service` | stores the spans that distributors send |
 //! | `action_service` | routes the Flight actions on the port to these two services |
 //! | `plan_channels` | the connections that carry plans and their batches |
@@ -29,6 +31,7 @@
 //! | `explain` | prints a plan and its shares |
 
 mod action_service;
+mod analyses;
 pub mod codec;
 pub mod compaction;
 pub mod coordinator;
@@ -41,6 +44,7 @@ mod placement;
 mod plan_channels;
 mod push_service;
 pub mod spread;
+mod stored_tags;
 pub mod threads;
 pub mod worker;
 

@@ -47,9 +47,15 @@ pub fn scale_up_leaf(
     (event.task_count > 1 && is_divisible(sources)).then(|| {
         let parts =
             placement(sources, event.session_config, workers)?.divide(sources, event.task_count)?;
-        let variant = |part| Arc::new(scan.over(Arc::new(part))) as Arc<dyn ExecutionPlan>;
-        let leaf =
-            DistributedLeafExec::try_new(event.plan.clone(), parts.into_iter().map(variant))?;
+        let variant = |(task, part): (usize, SourceSet)| {
+            let part = Arc::new(part);
+            Arc::new(match scan.work::<SqlScan>() {
+                Some(work) => SourceScanExec::new(work.of_task(part, task), scan.partitions()),
+                None => scan.over(part),
+            }) as Arc<dyn ExecutionPlan>
+        };
+        let variants = parts.into_iter().enumerate().map(variant);
+        let leaf = DistributedLeafExec::try_new(event.plan.clone(), variants)?;
         Ok(ScaleUpLeafNodeEventResponse::new(Arc::new(leaf)))
     })
 }

@@ -30,6 +30,7 @@ use tonic::service::Routes;
 use crate::{
     cluster::{
         action_service::ActionService,
+        analyses::Analyst,
         codec::PlanCodec,
         live_client::LiveClient,
         live_service::LiveService,
@@ -43,7 +44,7 @@ use crate::{
 
 /// A worker that does not serve yet.
 pub struct WorkerNode {
-    engine: Arc<Engine>,
+    analyst: Analyst,
     worker: Worker,
     holder: Option<Arc<dyn LogHolder>>,
     metrics: WorkerMetrics,
@@ -62,8 +63,9 @@ impl WorkerNode {
         metrics: WorkerMetrics,
     ) -> Result<Self> {
         let remote = Arc::new(LiveClient::new(workers, peers.clone(), engine.pools().clone()));
-        let resolver = engine.cluster_resolver(Some(worker_name(&worker_url(url)?)), remote);
-        let codec = Arc::new(PlanCodec::new(resolver));
+        let resolver =
+            engine.cluster_resolver(Some(worker_name(&worker_url(url)?)), remote.clone());
+        let codec = Arc::new(PlanCodec::new(resolver.clone()));
         let runtimes = WorkerRuntimes::new(engine.pools().clone());
         let worker = Worker::from_session_builder(move |context: WorkerQueryContext| {
             ready(within_limits(context, &runtimes).map(|builder| {
@@ -74,7 +76,8 @@ impl WorkerNode {
                     .build()
             }))
         });
-        Ok(Self { engine, worker, holder: None, metrics, threads: QueryThreads::default() })
+        let analyst = Analyst { engine, remote, resolver };
+        Ok(Self { analyst, worker, holder: None, metrics, threads: QueryThreads::default() })
     }
 
     /// Adds the ingester of this process, which stores the spans that distributors send.
@@ -93,7 +96,7 @@ impl WorkerNode {
         let threads = self.threads;
         let actions = ActionService {
             pushes: PushService::new(self.holder),
-            live: LiveService::new(self.engine),
+            live: LiveService::new(self.analyst),
             metrics: self.metrics,
             threads: threads.clone(),
         };

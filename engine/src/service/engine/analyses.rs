@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use skein_base::{error::Result, tenant::TenantId, time::Window};
 use skein_changes::{Changes, Differences};
-use skein_query::history::Language;
+use skein_query::{ScanStats, history::Language};
 use skein_source::stats::ScanMetrics;
 
 use super::{Engine, StatementSources};
@@ -16,6 +16,9 @@ use crate::{
     sql::block_choice::BlockNeed,
 };
 
+/// An analysis on its way: its answer, and the amount of data that it read.
+pub type Analysing<'a, T> = BoxFuture<'a, Result<(T, ScanStats)>>;
+
 impl Engine {
     /// Finds the incidents of `window` in `sources`. Errors: see [`AnalysisService::changes`].
     pub fn changes_over<'a>(
@@ -23,18 +26,12 @@ impl Engine {
         sources: &'a dyn StatementSources,
         tenant: &'a TenantId,
         window: Window,
-    ) -> BoxFuture<'a, Result<Changes>> {
+    ) -> Analysing<'a, Changes> {
         Box::pin(async move {
-            let Window { start_seconds, end_seconds } = window;
-            let text = format!("SELECT * FROM changes({start_seconds}, {end_seconds})");
-            let (running, metrics) = (self.log.begin(tenant, Language::Sql, &text), Arc::default());
-            let result =
-                match self.analysis(sources, tenant, reach_of_changes(window), &metrics).await {
-                    Ok(analysis) => analysis.changes(window).await,
-                    Err(error) => Err(error),
-                };
-            running.end_with(&result, |found| (found.incidents.len(), metrics.snapshot()));
-            result
+            let metrics = Arc::default();
+            let analysis =
+                self.analysis(sources, tenant, reach_of_changes(window), &metrics).await?;
+            Ok((analysis.changes(window).await?, metrics.snapshot()))
         })
     }
 
@@ -44,25 +41,49 @@ impl Engine {
         sources: &'a dyn StatementSources,
         tenant: &'a TenantId,
         request: &'a DifferencesRequest,
-    ) -> BoxFuture<'a, Result<Differences>> {
+    ) -> Analysing<'a, Differences> {
         Box::pin(async move {
-            request.check()?;
-            let Window { start_seconds, end_seconds } = request.window;
-            let quoted = |query: &str| format!("'{}'", query.replace('\'', "''"));
-            let against = request.against.as_ref().map(|query| format!(", {}", quoted(query)));
-            let text = format!(
-                "SELECT * FROM differences({}, {start_seconds}, {end_seconds}{})",
-                quoted(&request.query),
-                against.unwrap_or_default()
-            );
-            let (running, metrics) = (self.log.begin(tenant, Language::Sql, &text), Arc::default());
-            let result = match self.analysis(sources, tenant, request.window, &metrics).await {
-                Ok(analysis) => analysis.differences(request).await,
-                Err(error) => Err(error),
-            };
-            running.end_with(&result, |found| (found.differences.len(), metrics.snapshot()));
-            result
+            let metrics = Arc::default();
+            let analysis = self.analysis(sources, tenant, request.window, &metrics).await?;
+            Ok((analysis.differences(request).await?, metrics.snapshot()))
         })
+    }
+
+    /// Runs `analysing`, which finds the incidents of `window`, and notes it in the log of queries.
+    pub async fn logged_changes(
+        &self,
+        tenant: &TenantId,
+        window: Window,
+        analysing: Analysing<'_, Changes>,
+    ) -> Result<Changes> {
+        let text =
+            format!("SELECT * FROM changes({}, {})", window.start_seconds, window.end_seconds);
+        let running = self.log.begin(tenant, Language::Sql, &text);
+        let result = analysing.await;
+        running.end_with(&result, |(found, stats)| (found.incidents.len(), *stats));
+        Ok(result?.0)
+    }
+
+    /// Checks `request`, runs `analysing`, which answers it, and notes it in the log of queries.
+    pub async fn logged_differences(
+        &self,
+        tenant: &TenantId,
+        request: &DifferencesRequest,
+        analysing: Analysing<'_, Differences>,
+    ) -> Result<Differences> {
+        request.check()?;
+        let Window { start_seconds, end_seconds } = request.window;
+        let quoted = |query: &str| format!("'{}'", query.replace('\'', "''"));
+        let against = request.against.as_ref().map(|query| format!(", {}", quoted(query)));
+        let text = format!(
+            "SELECT * FROM differences({}, {start_seconds}, {end_seconds}{})",
+            quoted(&request.query),
+            against.unwrap_or_default()
+        );
+        let running = self.log.begin(tenant, Language::Sql, &text);
+        let result = analysing.await;
+        running.end_with(&result, |(found, stats)| (found.differences.len(), *stats));
+        Ok(result?.0)
     }
 
     async fn analysis(
@@ -80,7 +101,7 @@ impl Engine {
 #[async_trait]
 impl AnalysisService for Engine {
     async fn changes(&self, tenant: &TenantId, window: Window) -> Result<Changes> {
-        self.changes_over(self, tenant, window).await
+        self.logged_changes(tenant, window, self.changes_over(self, tenant, window)).await
     }
 
     async fn differences(
@@ -88,6 +109,7 @@ impl AnalysisService for Engine {
         tenant: &TenantId,
         request: DifferencesRequest,
     ) -> Result<Differences> {
-        self.differences_over(self, tenant, &request).await
+        let analysing = self.differences_over(self, tenant, &request);
+        self.logged_differences(tenant, &request, analysing).await
     }
 }

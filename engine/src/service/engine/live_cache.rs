@@ -12,13 +12,17 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use skein_base::{cache::CacheUsage, tenant::TenantId};
+use skein_base::{cache::CacheUsage, clock::Stopwatch, tenant::TenantId};
 use skein_source::{
     MemorySource,
     live::{LiveGeneration, LiveSpans},
 };
 use skein_spans::BlockId;
 
+/// The queries of rules may read a version of live spans that was ordered this long ago. They run
+/// one after another while spans arrive. Each new version would be ordered and its scattered traces
+/// merged, which costs more than most rules themselves.
+pub const RULES_LIVE_AGE_MAX: Duration = Duration::from_secs(2);
 /// How long a listed version stays after its last use if it is outdated and there is room.
 const LISTED_TIME: Duration = Duration::from_secs(300);
 /// How long the newest entries stay after their last use if they are outdated and there is no room.
@@ -42,6 +46,7 @@ struct Entry {
     has_successor: bool,
     is_flushed: bool,
     unused_for: Duration,
+    age: Stopwatch,
 }
 
 impl Entry {
@@ -135,6 +140,7 @@ impl LiveCache {
                 has_successor: false,
                 is_flushed: false,
                 unused_for: Duration::ZERO,
+                age: Stopwatch::start(),
             });
             source
         };
@@ -152,6 +158,19 @@ impl LiveCache {
         }
         self.trim(state);
         source.clone()
+    }
+
+    /// Replaces the spans of `generation` by their newest ordered version, if this is not older than
+    /// [`RULES_LIVE_AGE_MAX`].
+    pub(super) fn use_recent(&self, tenant: &TenantId, generation: &mut LiveGeneration) {
+        let state = self.state.lock();
+        let own = state.entries.iter().filter(|it| it.is_of(tenant, generation.block));
+        let recent = own.filter(|it| it.age.elapsed() < RULES_LIVE_AGE_MAX);
+        let newest =
+            recent.filter_map(|it| it.source.get()).max_by_key(|it| it.spans().set.version);
+        if let Some(source) = newest {
+            generation.set = source.spans().set.clone();
+        }
     }
 
     /// Returns a version if it is still there.

@@ -55,6 +55,16 @@ pub(super) struct MergedKey {
 }
 
 impl MergedKey {
+    /// Returns the key of a merged source that a plan names. `digest` stands for its traces.
+    pub(super) fn of_named(
+        tenant: &TenantId,
+        blocks: Arc<[BlockId]>,
+        live: Vec<BlockId>,
+        digest: u64,
+    ) -> Self {
+        Self { tenant: tenant.clone(), blocks, live, copies: digest }
+    }
+
     /// Estimates the memory.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>() + size_of_val(&*self.blocks) + size_of_val(&*self.live)
@@ -266,7 +276,11 @@ impl Core {
 
     /// Returns the traces that lie in several of `blocks`. Cost: one step per such trace. If some
     /// blocks were not compared before, also one pass over their trace ids and those of all others.
-    fn scattered_over(&self, tenant: &TenantId, blocks: &[Arc<OpenBlock>]) -> Vec<ScatteredTrace> {
+    pub(super) fn scattered_over(
+        &self,
+        tenant: &TenantId,
+        blocks: &[Arc<OpenBlock>],
+    ) -> Vec<ScatteredTrace> {
         let key = (tenant.clone(), blocks.len().max(1).ilog2());
         let ids: HashSet<BlockId> = blocks.iter().map(|block| block.meta().id).collect();
         let known = self.caches.scattered_traces.get(&key);
@@ -334,6 +348,27 @@ impl Core {
         let kept = MergedEntry { traces: to_trace_ids(ids), spans };
         let name = kept.name();
         Ok(Some((kept, (name, source))))
+    }
+
+    /// Returns the merged source that a plan names, if it is cached for these `versions` of the live
+    /// spans.
+    pub(super) fn cached_whole(&self, key: &MergedKey, versions: &[u64]) -> Option<SourceRef> {
+        let cached = self.caches.merged_traces.get(key).filter(|(known, _)| **known == *versions);
+        self.caches.merged_traces.count(cached.is_some());
+        Some(cached?.1.first()?.source(&[]).1)
+    }
+
+    /// Keeps `source`, which has the traces `ids`, for [`Self::cached_whole`].
+    pub(super) fn keep_whole(
+        &self,
+        key: MergedKey,
+        versions: &[u64],
+        ids: &BTreeSet<u128>,
+        source: &MemorySource,
+    ) {
+        let spans = KeptSpans::Whole(Arc::new(source.for_cache()));
+        let entry = MergedEntry { traces: to_trace_ids(ids), spans };
+        self.caches.merged_traces.insert(key, (versions.into(), [entry].into()));
     }
 
     /// Merges the traces `ids` from the live `sources` and from `blocks`, with all their columns.
@@ -415,7 +450,7 @@ impl Core {
 }
 
 /// Returns the ids that are in one of the live `lists` and also in another list or a block.
-fn partly_live(lists: &[&[u128]], blocks: &[Arc<OpenBlock>]) -> BTreeSet<u128> {
+pub(super) fn partly_live(lists: &[&[u128]], blocks: &[Arc<OpenBlock>]) -> BTreeSet<u128> {
     let mut ids = BTreeSet::new();
     for (at, list) in lists.iter().enumerate() {
         let of_blocks = blocks.iter().map(|block| block.index().traces.ids());

@@ -67,7 +67,8 @@ impl Engine {
     ) -> Result<TagValues> {
         let asked = Asked::values(request)?;
         if let Some(values) = asked.fixed_values() {
-            let settled = SettledNames::new(&self.core, tenant, sources.root.as_deref(), &asked);
+            let settled = SettledNames::new(&self.core, tenant, sources.root.as_deref(), &asked)
+                .of_share(sources.share);
             let stats = totals(&sources.blocks).plus(&settled.totals().await?);
             return Ok(TagValues { values, stats });
         }
@@ -115,7 +116,8 @@ impl Engine {
         reading: &mut Reading<'_>,
     ) -> Result<()> {
         let root = sources.root.clone();
-        let mut settled = SettledNames::new(&self.core, tenant, root.as_deref(), reading.asked);
+        let mut settled = SettledNames::new(&self.core, tenant, root.as_deref(), reading.asked)
+            .of_share(sources.share);
         let (opened, totals) =
             futures::try_join!(self.core.open_plain(sources), settled.start(&mut reading.found))?;
         reading.count(&opened);
@@ -266,7 +268,7 @@ fn listed_values(entries: BTreeSet<Entry>, stats: ScanStats) -> TagValues {
 }
 
 /// Returns the names of two answers about different sources.
-pub(super) fn united_names(one: TagNames, other: TagNames) -> TagNames {
+pub fn united_names(one: TagNames, other: TagNames) -> TagNames {
     let mut all: BTreeMap<TagScope, BTreeSet<String>> = BTreeMap::new();
     for (scope, names) in one.scopes.into_iter().chain(other.scopes) {
         all.entry(scope).or_default().extend(names);
@@ -276,7 +278,7 @@ pub(super) fn united_names(one: TagNames, other: TagNames) -> TagNames {
 }
 
 /// Returns the values of two answers about different sources.
-pub(super) fn united_values(one: TagValues, other: TagValues) -> TagValues {
+pub fn united_values(one: TagValues, other: TagValues) -> TagValues {
     let mut values = one.values;
     values.extend(other.values);
     values.sort_by(|a, b| (&a.r#type, &a.value).cmp(&(&b.r#type, &b.value)));

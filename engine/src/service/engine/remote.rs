@@ -10,11 +10,10 @@ use std::{
     sync::Arc,
 };
 
-use futures::future::{BoxFuture, join_all, try_join_all};
+use futures::future::{BoxFuture, join_all};
 use skein_base::{
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
-    time::Window,
 };
 use skein_blocks::{
     native::writer::{BlockObjects, ROW_GROUP_ROWS, write_block},
@@ -26,13 +25,13 @@ use skein_catalog::{
 };
 use skein_query::{
     ScanStats, TagNames, TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult,
-    progress::Progress,
 };
 use skein_source::{
     MemorySource, SourceRef,
     live::{ListedGeneration, LiveGeneration, LiveListing, LiveTraces, RemoteLive, outdated},
+    outline::{LiveOutline, size_of_sources, times_of},
     scattered::{append_traces, merge_traces},
-    set::SourceName,
+    set::{SourceName, SourceResolver, SourceSet},
     settled::SettledPart,
     stats::ScanMetrics,
 };
@@ -43,11 +42,11 @@ use skein_spans::{
     schema::{ColumnPolicy, ColumnSet},
     set::SpanSet,
 };
+use skein_summary::columns::ColumnsBuilder;
 
 use super::{
     Engine,
-    names::{united_names, united_values},
-    sources::{Core, PlainSources, REQUESTS_AT_ONCE, live_traces},
+    sources::{Core, REQUESTS_AT_ONCE, live_traces},
 };
 use crate::{service::trace::trace_in, sql::block_choice::BlockNeed};
 
@@ -71,11 +70,11 @@ pub struct Survey {
     pub blocks: Vec<Arc<OpenBlock>>,
     /// The traces that are scattered over several of these sources, ascending.
     pub scattered: Arc<[TraceId]>,
-    /// The sources that have the scattered traces whole.
-    pub merged: Vec<(SourceName, SourceRef)>,
+    /// The sources that will have the scattered traces whole.
+    pub merged: Vec<SourceName>,
     /// The settled blocks.
     pub settled: Option<SettledPart>,
-    /// The counters of merging the scattered traces in this process.
+    /// The counters of opening the blocks in this process.
     pub read: ScanStats,
 }
 
@@ -86,9 +85,35 @@ impl Survey {
         let blocks = self.blocks.iter().map(|block| block.index().row_groups.len() as u64);
         let live =
             self.live.iter().map(|generation| generation.spans.div_ceil(ROW_GROUP_ROWS as u64));
-        let merged = self.merged.iter().map(|(_, source)| source.row_groups().len() as u64);
+        let merged = self.merged.iter().filter_map(SourceName::merged_traces);
+        let merged = merged.map(|traces| u64::from(!traces.is_empty()));
         let settled = self.settled.iter().map(SettledPart::row_groups);
         blocks.chain(live).chain(merged).chain(settled).sum()
+    }
+
+    /// Returns all sources as one set, which `resolver` opens.
+    pub fn sources(&self, tenant: &TenantId, resolver: Arc<dyn SourceResolver>) -> SourceSet {
+        let live =
+            self.live.iter().map(|it| SourceName::Live { id: it.block, at: Some(it.at.clone()) });
+        let blocks = self.blocks.iter().map(|block| SourceName::Block { id: block.meta().id });
+        let names = live.chain(blocks).chain(self.merged.iter().cloned()).collect();
+        SourceSet::new(tenant.clone(), names, resolver)
+            .merging_from(self.merged_from())
+            .with_settled(self.settled.clone())
+    }
+
+    /// Returns the live spans and blocks that the merged sources are made of.
+    pub fn merged_from(&self) -> Vec<SourceName> {
+        let partly_live =
+            self.merged.last().and_then(SourceName::merged_traces).unwrap_or_default();
+        let has_some = |own: &&ListedGeneration| {
+            partly_live
+                .iter()
+                .any(|id| own.trace_ids.binary_search(&u128::from_be_bytes(id.0)).is_ok())
+        };
+        let live = self.live.iter().filter(has_some);
+        let live = live.map(|own| SourceName::Live { id: own.block, at: Some(own.at.clone()) });
+        live.chain(self.blocks.iter().map(|it| SourceName::Block { id: it.meta().id })).collect()
     }
 }
 
@@ -203,56 +228,27 @@ impl Engine {
             .collect()
     }
 
-    /// Returns the attribute names in the blocks of this engine and in the live spans of other
-    /// processes. Progress only has names from blocks. Errors: those of `remote` and of the store.
-    pub fn tag_names_with<'a>(
-        &'a self,
-        tenant: &'a TenantId,
-        request: &'a TagNamesRequest,
-        remote: &'a dyn RemoteLive,
-        progress: Option<&'a Progress<TagNames>>,
-    ) -> BoxFuture<'a, Result<TagNames>> {
-        Box::pin(async move {
-            let (answers, recent_blocks) = remote.tag_names(tenant, request).await?;
-            let blocks = self.block_sources(tenant, request.window, &recent_blocks).await?;
-            let own = self.names_over(tenant, blocks, request, progress).await?;
-            Ok(answers.into_iter().fold(own, united_names))
-        })
-    }
-
-    /// Returns the values of an attribute in the blocks of this engine and in the live spans of
-    /// other processes. Progress only has values from blocks. Errors: those of `remote` and of the
-    /// store, and `Invalid` if the tag is not an identifier.
-    pub fn tag_values_with<'a>(
-        &'a self,
-        tenant: &'a TenantId,
-        request: &'a TagValuesRequest,
-        remote: &'a dyn RemoteLive,
-        progress: Option<&'a Progress<TagValues>>,
-    ) -> BoxFuture<'a, Result<TagValues>> {
-        Box::pin(async move {
-            let (answers, recent_blocks) = remote.tag_values(tenant, request).await?;
-            let blocks = self.block_sources(tenant, request.window, &recent_blocks).await?;
-            let own = self.values_over(tenant, blocks, request, progress).await?;
-            Ok(answers.into_iter().fold(own, united_values))
-        })
-    }
-
-    async fn block_sources(
+    /// Returns the attributes and times of a listed version of live spans. Errors: `Unavailable` if
+    /// this version is gone.
+    pub fn live_outline(
         &self,
         tenant: &TenantId,
-        window: Option<Window>,
-        recent: &[BlockId],
-    ) -> Result<PlainSources> {
-        let view = self.core.view_with(tenant, recent).await?;
-        let blocks = view.blocklist.overlapping(window).cloned().collect();
-        Ok(PlainSources { live: Vec::new(), blocks, root: view.root.clone() })
+        block: BlockId,
+        version: u64,
+    ) -> Result<LiveOutline> {
+        let listed = self.core.listed(tenant, &self.core.live.live(tenant), block, version)?;
+        let (sources, mut columns) = ([listed as SourceRef], ColumnsBuilder::default());
+        columns.add(0, &sources[0]);
+        let (spans, row_groups) = size_of_sources(&sources);
+        let (columns, times) = (columns.finish(), times_of(&sources));
+        let has_links = sources[0].schema().has(skein_spans::schema::Column::Links);
+        Ok(LiveOutline { columns, times, spans, row_groups, has_links })
     }
 
     /// Collects the sources of a query over the blocks of this engine and the live spans of other
     /// processes. It asks for live spans first and reads the blocklist second, so that no span is
-    /// missed. Live spans whose block is known are left out, and scattered traces are merged.
-    /// Errors: those of `remote` and of the store.
+    /// missed. Live spans whose block is known are left out, and scattered traces are named.
+    /// Cost: reads indexes, but no spans. Errors: those of `remote` and of the store.
     pub fn survey<'a>(
         &'a self,
         tenant: &'a TenantId,
@@ -268,23 +264,14 @@ impl Engine {
             let metrics = ScanMetrics::default();
             let metas = self.core.needed_blocks(&view.blocklist, needs, &metrics).await?;
             let blocks = self.core.open_all(&metas, ColumnSet::All).await?;
-            let versions = live.iter().map(|own| (own.block, own.at.version)).collect();
             let lists: Vec<&[u128]> = live.iter().map(|own| own.trace_ids.as_slice()).collect();
-            let parts = |ids| live_parts(tenant, &live, ids, remote);
             let ids: Vec<_> =
                 live.iter().map(|own| (own.block, own.trace_ids.as_slice())).collect();
             let copies =
                 self.core.copies(tenant, view.root.as_deref(), needs, &ids, &blocks).await?;
-            let merged = self
-                .core
-                .merged_sources(tenant, (versions, &lists), parts, &blocks, &copies, &metrics)
-                .await?;
-            let scattered: BTreeSet<TraceId> = merged
-                .iter()
-                .filter_map(|(name, _)| name.merged_traces())
-                .flatten()
-                .copied()
-                .collect();
+            let merged = self.core.merged_names(tenant, &lists, &blocks, &copies);
+            let scattered: BTreeSet<TraceId> =
+                merged.iter().filter_map(SourceName::merged_traces).flatten().copied().collect();
             let (scattered, read) = (scattered.into_iter().collect(), metrics.snapshot());
             Ok(Survey { live, blocks, scattered, merged, settled: copies.settled, read })
         })
@@ -391,25 +378,4 @@ impl Core {
             meta => meta.map(Arc::new),
         }
     }
-}
-
-/// Fetches the live spans of the traces `ids` from other processes. They arrive as blocks in
-/// memory. Errors: those of `remote`.
-async fn live_parts(
-    tenant: &TenantId,
-    live: &[ListedGeneration],
-    ids: BTreeSet<u128>,
-    remote: &dyn RemoteLive,
-) -> Result<Vec<SourceRef>> {
-    let mut parts = Vec::new();
-    for generation in live {
-        let is_there = |id: &u128| generation.trace_ids.binary_search(id).is_ok();
-        let own: Vec<u128> = ids.iter().copied().filter(is_there).collect();
-        if !own.is_empty() {
-            parts.push(async move {
-                remote.traces(tenant, generation.block, &generation.at, Some(&own)).await
-            });
-        }
-    }
-    Ok(try_join_all(parts).await?.into_iter().flatten().collect())
 }

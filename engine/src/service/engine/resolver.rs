@@ -23,6 +23,8 @@ use skein_spans::{BlockId, TraceId, schema::ColumnSet};
 
 use super::{
     copies::Copies,
+    merged_names::{digest, matching, no_spans},
+    merged_traces::MergedKey,
     sources::{Core, REQUESTS_AT_ONCE, known_or_else},
 };
 
@@ -40,6 +42,31 @@ impl Core {
     /// Returns a resolver for blocks and the live spans of this process.
     pub(super) fn resolver(self: &Arc<Self>) -> Arc<dyn SourceResolver> {
         Arc::new(Resolver { core: self.clone(), own: None, remote: None })
+    }
+
+    /// Returns the metas of blocks that another process has named. The catalog need not know them
+    /// yet. Errors: `NotFound`, and those of the store.
+    pub(super) async fn metas_of(
+        &self,
+        tenant: &TenantId,
+        ids: &[BlockId],
+    ) -> Result<Vec<Arc<BlockMeta>>> {
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let listed = self.catalog.snapshot(tenant);
+        let known: HashMap<_, _> = listed.blocklist.known().map(|meta| (meta.id, meta)).collect();
+        let in_catalog = |id: &BlockId| known.get(id).map(|&meta| meta.clone());
+        let in_store = |id: &BlockId| self.meta_in_store(tenant, *id);
+        known_or_else(ids, in_catalog, in_store, REQUESTS_AT_ONCE).await
+    }
+}
+
+/// Returns the block and the version of live spans that another process has listed.
+fn listed(name: &SourceName) -> Option<(BlockId, u64)> {
+    match name {
+        SourceName::Live { id, at: Some(at) } => Some((*id, at.version)),
+        _ => None,
     }
 }
 
@@ -87,52 +114,78 @@ impl Resolver {
     /// Opens the merged sources of `set`.
     ///
     /// The first ones have the traces that are scattered over blocks. The same blocks give the same
-    /// portions in every process, so these sources come from the cache after the first query.
-    /// The others have traces with settled or live spans, and are merged anew.
+    /// portions in every process. Only the last source has live spans. All come from the cache after
+    /// the first query.
     async fn merged(&self, set: &SourceSet) -> Result<Vec<SourceRef>> {
         let (tenant, names, metrics) = (set.tenant(), set.merged_names(), &*set.metrics);
         let Some(last) = names.last().and_then(SourceName::merged_traces) else {
             return Ok(Vec::new());
         };
-        let number = |id: &TraceId| u128::from_be_bytes(id.0);
-        let (from, last) = (set.merged_from(), last.iter().map(number).collect::<Vec<_>>());
+        let (from, number) = (set.merged_from(), |id: &TraceId| u128::from_be_bytes(id.0));
+        let block_ids: Arc<[BlockId]> = from.iter().filter_map(SourceName::block).collect();
+        let key = |live, traces: &[TraceId]| {
+            MergedKey::of_named(tenant, block_ids.clone(), live, digest(set, traces))
+        };
+        let (generations, versions): (Vec<_>, Vec<_>) = from.iter().filter_map(listed).unzip();
+        // Live spans without a version change while they are cached.
+        let can_cache = block_ids.len() + generations.len() == from.len();
+        let last_key = key(generations, last);
+        let known_last = match last {
+            [] => Some(no_spans()),
+            _ => self.core.cached_whole(&last_key, &versions),
+        };
+        let (wanted, last_ids) = (known_last.is_none(), Vec::from_iter(last.iter().map(number)));
         // Fetch the live spans at once. Their listed version may be gone when the blocks are merged.
-        let (mut blocks, live) =
-            try_join(self.blocks(tenant, from), self.live(tenant, from, Some(&last))).await?;
+        let fetching = self.live(tenant, if wanted { from } else { &[] }, Some(&last_ids));
+        let (mut blocks, live) = try_join(self.blocks(tenant, from), fetching).await?;
         // The caches must not remember that a block has no spans, since it may be restored.
         blocks.retain(|block| block.is_readable());
+        let can_cache = can_cache && blocks.len() == block_ids.len();
         let (none, no_parts) = (Copies::default(), |_| std::future::ready(Ok(Vec::new())));
         let of_blocks = self
             .core
             .merged_sources(tenant, (Vec::new(), &[]), no_parts, &blocks, &none, metrics)
             .await?;
-        if let Some(part) = set.settled() {
-            let holders = part.holders(&self.core.periods, tenant).await?;
-            let metas: Vec<_> = holders.iter().map(|block| block.meta.clone()).collect();
-            blocks.extend(self.core.open_settled(&metas, true).await?);
-        }
-        let mut sources: Vec<SourceRef> = std::iter::zip(of_blocks, names)
-            .map_while(|((name, source), wanted)| (name == *wanted).then_some(source))
-            .collect();
-        for traces in names[sources.len()..].iter().filter_map(SourceName::merged_traces) {
+        let mut sources = matching(names, of_blocks);
+        for (at, name) in names.iter().enumerate().skip(sources.len()) {
+            let traces = name.merged_traces().unwrap_or_default();
+            let (key, versions, live, known) = if at + 1 == names.len() {
+                (last_key.clone(), &versions[..], live.clone(), known_last.clone())
+            } else {
+                let key = key(Vec::new(), traces);
+                let known = match traces {
+                    [] => Some(no_spans()),
+                    _ => self.core.cached_whole(&key, &[]),
+                };
+                (key, &[][..], Vec::new(), known)
+            };
+            if let Some(source) = known {
+                sources.push(source);
+                continue;
+            }
+            let all = [blocks.clone(), self.holders(set).await?].concat();
             let ids = traces.iter().map(number).collect();
-            sources.push(self.core.merge_whole(&ids, live.clone(), &blocks, metrics).await?);
+            let source = self.core.merge_whole(&ids, live, &all, metrics).await?;
+            if can_cache {
+                self.core.keep_whole(key, versions, &ids, &source);
+            }
+            sources.push(source);
         }
         Ok(sources)
     }
 
-    /// Opens the blocks among `names`, many at the same time. The catalog need not know them yet.
+    /// Opens the settled blocks that have spans of the merged traces.
+    async fn holders(&self, set: &SourceSet) -> Result<Vec<Arc<OpenBlock>>> {
+        let Some(part) = set.settled() else { return Ok(Vec::new()) };
+        let holders = part.holders(&self.core.periods, set.tenant()).await?;
+        let metas: Vec<_> = holders.iter().map(|block| block.meta.clone()).collect();
+        self.core.open_settled(&metas, true).await
+    }
+
+    /// Opens the blocks among `names`, many at the same time.
     async fn blocks(&self, tenant: &TenantId, names: &[SourceName]) -> Result<Vec<Arc<OpenBlock>>> {
         let ids: Vec<BlockId> = names.iter().filter_map(SourceName::block).collect();
-        if ids.is_empty() {
-            return Ok(Vec::new());
-        }
-        let listed = self.core.catalog.snapshot(tenant);
-        let known: HashMap<_, _> = listed.blocklist.known().map(|meta| (meta.id, meta)).collect();
-        let in_catalog = |id: &BlockId| known.get(id).map(|&meta| meta.clone());
-        let in_store = |id: &BlockId| self.core.meta_in_store(tenant, *id);
-        let metas = known_or_else(&ids, in_catalog, in_store, REQUESTS_AT_ONCE).await?;
-        self.core.open_each(&metas, ColumnSet::All).await
+        self.core.open_each(&self.core.metas_of(tenant, &ids).await?, ColumnSet::All).await
     }
 
     /// Returns the live spans among `names`, one source for each. With `traces`, other workers send

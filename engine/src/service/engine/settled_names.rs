@@ -20,6 +20,7 @@ use skein_catalog::{
     root::{Period, Root},
 };
 use skein_query::ScanStats;
+use skein_source::settled::is_in_share;
 use skein_summary::names::{Listing, Question};
 
 use super::{
@@ -88,6 +89,7 @@ pub(super) struct SettledNames<'a> {
     waiting: Vec<OpenPeriod<'a>>,
     listed: Vec<OpenPeriod<'a>>,
     wave_blocks: usize,
+    share: (u32, u32),
 }
 
 impl<'a> SettledNames<'a> {
@@ -110,7 +112,13 @@ impl<'a> SettledNames<'a> {
             waiting: Vec::new(),
             listed: Vec::new(),
             wave_blocks: FIRST_WAVE_BLOCKS,
+            share: (0, 1),
         }
+    }
+
+    /// Reads and counts only the blocks of one share, see [`is_in_share`].
+    pub(super) fn of_share(self, share: (u32, u32)) -> Self {
+        Self { share, ..self }
     }
 
     /// Returns the number and the size of the settled blocks in the window. Cost: one request for
@@ -125,7 +133,10 @@ impl<'a> SettledNames<'a> {
         let seconds = period.times.hull().unwrap_or_default();
         let window = self.question.window.map(Ranges::seconds_of);
         if window.is_none_or(|window| window.start <= seconds.start && seconds.end <= window.end) {
-            let (blocks, block_bytes) = (period.totals.blocks, period.totals.bytes);
+            // The parts of all shares add up to the whole, and no list of blocks is needed.
+            let (number, count) = (u64::from(self.share.0), u64::from(self.share.1.max(1)));
+            let part = |whole: u64| (whole + count - 1 - number) / count;
+            let (blocks, block_bytes) = (part(period.totals.blocks), part(period.totals.bytes));
             return Ok(ScanStats { blocks, block_bytes, ..ScanStats::default() });
         }
         let all = self.core.periods.blocks(self.tenant, period).await?;
@@ -135,6 +146,7 @@ impl<'a> SettledNames<'a> {
 
     fn is_in_window(&self, period: &Period, block: &SettledBlock) -> bool {
         !period.dropped.contains(block.serial)
+            && is_in_share(block.serial, self.share)
             && self.question.reaches(block.meta.min_start_unix_nano, block.meta.max_end_unix_nano)
     }
 

@@ -106,6 +106,8 @@ pub(super) struct PlainSources {
     pub(super) blocks: Vec<Arc<BlockMeta>>,
     /// The periods with the settled blocks, of all times.
     pub(super) root: Option<Arc<Root>>,
+    /// The share of the settled blocks: its number, and the number of shares.
+    pub(super) share: (u32, u32),
 }
 
 /// Returns the estimated memory of a block in the cache. `bytes_per_wait` is that of the store.
@@ -399,6 +401,9 @@ impl Core {
     /// the block counts, so no span is seen twice.
     fn snapshot(&self, tenant: &TenantId) -> (Vec<LiveGeneration>, Arc<TenantBlocks>) {
         let mut live = self.live.live(tenant);
+        if crate::memory::is_thread_of_rules() {
+            live.iter_mut().for_each(|it| self.caches.live_spans.use_recent(tenant, it));
+        }
         let blocks = self.catalog.snapshot(tenant);
         let forms = live.iter().map(|generation| (generation.block, &*generation.replaces));
         let outdated = outdated(forms, &blocks);
@@ -478,7 +483,7 @@ impl Core {
         let (live, view) = self.snapshot(tenant);
         let blocks = view.blocklist.overlapping(window).cloned().collect();
         let live = live.iter().map(|generation| self.order(tenant, generation) as SourceRef);
-        PlainSources { live: live.collect(), blocks, root: view.root.clone() }
+        PlainSources { live: live.collect(), blocks, root: view.root.clone(), share: (0, 1) }
     }
 
     /// Opens the unsettled blocks of `sources`, and returns them after the live spans. Errors: those of

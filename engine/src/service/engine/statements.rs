@@ -230,7 +230,8 @@ impl Planning<'_> {
             Err(error) if error.kind() == ErrorKind::Invalid => error,
             planned => return planned,
         };
-        let known = attributes_with(sources.sources().await?, &sources.settled_columns().await?);
+        let known =
+            attributes_with(sources.known_sources().await?, &sources.settled_columns().await?);
         let missing = lacking(named, &known);
         if missing.is_empty() || needs == [BlockNeed::around(None)] {
             return Err(error);
@@ -258,7 +259,11 @@ impl Planning<'_> {
         let none = || Arc::new(SourceSet::opened(tenant.clone(), Vec::new(), engine.resolver()));
         let parts = SessionParts {
             sources: sources.unwrap_or_else(none),
-            premises: Arc::new(Premises { attributes, now_unix_nano: Some(self.now_unix_nano) }),
+            premises: Arc::new(Premises {
+                attributes,
+                now_unix_nano: Some(self.now_unix_nano),
+                prices: engine.prices.clone(),
+            }),
             runtime: engine.pools().new_runtime(),
             partitions: engine.settings.partitions,
             distribution: cluster.map(|(distribution, _)| distribution.clone()),

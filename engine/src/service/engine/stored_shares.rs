@@ -1,0 +1,92 @@
+//! Divides the blocks of a request for names or values among the queriers of a cluster, and reads
+//! one such share.
+//!
+//! A share brings its own list of blocks and its root. If each querier took these from its own
+//! catalog, a block that is being replaced could belong to no share.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use skein_base::{error::Result, tenant::TenantId, time::Window};
+use skein_catalog::root::Root;
+use skein_query::{TagNames, TagNamesRequest, TagValues, TagValuesRequest};
+use skein_source::{set::SourceName, shares::deal};
+use skein_spans::BlockId;
+
+use super::{Engine, sources::PlainSources};
+
+/// The blocks that one process reads for a request for names or values.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct StoredShare {
+    /// Its unsettled blocks.
+    blocks: Vec<BlockId>,
+    /// The periods of all shares.
+    root: Option<Arc<Root>>,
+    /// The number of this share, and the number of shares. They choose its settled blocks.
+    share: (u32, u32),
+}
+
+/// A share, and the name of the process that reads it.
+type DealtShare = (Arc<str>, StoredShare);
+
+impl Engine {
+    /// Deals the blocks in `window` out to `readers`, which must not be empty. `recent` are blocks
+    /// that the catalog may lack. Readers without blocks are left out. Errors: those of the store.
+    pub fn stored_shares<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        window: Option<Window>,
+        recent: &'a [BlockId],
+        readers: &'a [Arc<str>],
+    ) -> BoxFuture<'a, Result<Vec<DealtShare>>> {
+        Box::pin(async move {
+            let view = self.core.view_with(tenant, recent).await?;
+            let sizes = view.blocklist.overlapping(window).map(|meta| (meta.id, meta.data_bytes));
+            let dealt = deal(readers, &[], &sizes.collect::<Vec<_>>())?;
+            let root = view.root.clone().filter(|root| !root.periods.is_empty());
+            let mut shares = Vec::new();
+            for (number, reader) in (0..).zip(readers) {
+                let names = dealt.iter().filter(|it| it.worker == *reader).flat_map(|it| &it.names);
+                let blocks: Vec<BlockId> = names.filter_map(SourceName::block).collect();
+                if root.is_some() || !blocks.is_empty() {
+                    let (root, share) = (root.clone(), (number, readers.len() as u32));
+                    shares.push((reader.clone(), StoredShare { blocks, root, share }));
+                }
+            }
+            Ok(shares)
+        })
+    }
+
+    /// Returns the attribute names in a share. Errors: those of the store, `Exhausted`.
+    pub fn stored_names<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        share: &'a StoredShare,
+        request: &'a TagNamesRequest,
+    ) -> BoxFuture<'a, Result<TagNames>> {
+        Box::pin(async move {
+            self.names_over(tenant, self.sources_of_share(tenant, share).await?, request, None)
+                .await
+        })
+    }
+
+    /// Returns the values of an attribute in a share. Errors: those of the store, `Exhausted`, and
+    /// `Invalid` if the tag is not an identifier.
+    pub fn stored_values<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        share: &'a StoredShare,
+        request: &'a TagValuesRequest,
+    ) -> BoxFuture<'a, Result<TagValues>> {
+        Box::pin(async move {
+            let sources = self.sources_of_share(tenant, share).await?;
+            self.values_over(tenant, sources, request, None).await
+        })
+    }
+
+    async fn sources_of_share(&self, tenant: &TenantId, own: &StoredShare) -> Result<PlainSources> {
+        let blocks = self.core.metas_of(tenant, &own.blocks).await?;
+        Ok(PlainSources { live: Vec::new(), blocks, root: own.root.clone(), share: own.share })
+    }
+}
