@@ -239,6 +239,8 @@ fn a_client_that_leaves_stops_its_query() {
         format!("/api/v2/traces/{}", otlp::hex(&TRACE)),
         format!("/api/v2/search/tag/name/values?{window}"),
         format!("/api/v2/search/tags?q=%7Bname%3D%22work%22%7D&{window}"),
+        format!("/api/changes?{window}"),
+        format!("/api/differences?q=%7B%7D&{window}"),
     ];
     for path in &paths {
         stalled.check(path, || stalled.ask(path), drop);

@@ -1,7 +1,7 @@
 //! Metrics from spans, as a Prometheus has them after remote write, and as a receiver of the tests
 //! sees them on the way.
 
-mod prometheus;
+pub mod prometheus;
 pub mod receiver;
 mod remote_write;
 

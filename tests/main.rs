@@ -8,6 +8,7 @@
 //! | `truth` | every figure of the truth files of `data/`, over each transport, live, flushed and restarted |
 //! | `sql` | SQL over HTTP: forms, limits, tenants, and statements that try to do damage |
 //! | `sql_truth` | figures of the truth files in SQL; `traceql()` finds what the search API finds |
+//! | `changes` | the analysis finds planted faults, however spans are stored and asked for, at a cost with a bound |
 //! | `stores` | the same over S3 and Azure servers that the tests start |
 //! | `durability` | no acknowledged span is lost or doubled by SIGKILL, a torn log or a full disk |
 //! | `settling` | settling changes no answer, whatever fails; the cost of a query follows its answer and not the store |
@@ -22,6 +23,7 @@
 //! | `terminal_demo` | the story of the demo, and the commands that it prints |
 //! | `manual` | links and paths of the manual exist; its commands, configurations and list of metrics are right |
 //! | `first_hour` | mistakes of new users are answered with what they meant |
+//! | `explanations` | the command line and MCP lead from an incident to its cause, follow queues, and say why an answer is empty |
 //! | `bench` | a server and DuckDB answer the same over the same blocks |
 //! | `cluster` | a coordinator and three workers answer as one process does |
 //! | `processes` | a cluster of real processes answers like one, and goes on when an ingester is killed |
@@ -34,6 +36,8 @@
 //! | `tls` | each port speaks TLS by its own section, and reads new certificates |
 //! | `deploy` | Kubernetes, Docker, nginx and Prometheus accept the files of `deploy/`, and spans and queries find their way through them; the commands of `docs/operations.md` do what they say |
 //! | `generator` | metrics from spans at a Prometheus and at a receiver of remote write 2.0 |
+//! | `llm` | `llm_calls` has the tokens of recorded agents and of real instrumentation libraries, and their costs |
+//! | `rules` | alerts reach an Alertmanager and a webhook, and series a Prometheus; they outlast kills and broken files; `skein rules test` agrees |
 //! | `mcp` | an MCP client lists and calls everything; filtered and compared traces |
 //! | `notebooks` | the Python package is typed and agrees with the recorded traces, as do the notebooks, run from top to bottom; one command opens them |
 //! | `strict_reader` | every JSON and protobuf answer holds only what released versions of Tempo send, and all that Grafana reads without asking |
@@ -45,6 +49,7 @@
 //! | `receivers_protocols` | the recorded Zipkin traces, bad input, limits and tenants over each of these protocols |
 //! | `files` | `skein load` takes traces in the forms in which people have them |
 //! | `ui` | the page in the binary is built from its sources; in Chromium, people find failures and slow spans with it |
+//! | `jaeger` | Jaeger's query API answers as a real Jaeger does, serves its page, and obeys keys, tenants and limits |
 //! | `jdbc` | clients that cannot decode dictionaries get plain columns over Flight SQL |
 //! | `matches` | the matches of a search do not depend on the spelling of ids, lists, times and text |
 //! | `naive` | random searches and metrics queries over random traces: the engine gives the same answers as a plain evaluator of the language |
@@ -60,6 +65,7 @@ mod access;
 mod api;
 mod bench;
 mod bounds;
+mod changes;
 mod chaos;
 mod cli;
 mod client_tls;
@@ -69,13 +75,16 @@ mod conformance;
 mod defence;
 mod deploy;
 mod durability;
+mod explanations;
 mod files;
 mod first_hour;
 mod flight;
 mod formats;
 mod generator;
 mod harness;
+mod jaeger;
 mod jdbc;
+mod llm;
 mod manual;
 mod matches;
 mod mcp;
@@ -90,6 +99,7 @@ mod processes;
 mod receive;
 mod receivers_protocols;
 mod receivers_senders;
+mod rules;
 mod senders;
 mod settling;
 mod sha256;

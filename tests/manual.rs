@@ -195,6 +195,13 @@ fn every_example_of_configuration_is_accepted() {
                     findings.holds(text, read.is_ok(), || format!("{read:?}"));
                     continue;
                 }
+                first if first.starts_with("# rules/") => {
+                    write("example.yaml", text);
+                    let file = dir.path().join("example.yaml");
+                    let output = crate::cli::run(&["rules", "check", file.to_str().unwrap()]);
+                    findings.holds(text, output.status.success(), || stderr(&output));
+                    continue;
+                }
                 "# overrides.yaml" => {
                     write("example.yaml", text);
                     "overrides: { per_tenant_override_config: example.yaml }".to_owned()

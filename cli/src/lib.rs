@@ -7,11 +7,14 @@
 //! | [`http`], [`otlp`], [`access`], [`server`] | how commands reach a server |
 //! | [`files`] | reads files of traces |
 //! | [`output`], [`table`] | prints results |
+//! | `advice`, `shell` | the server's advice on empty answers; commands that can be pasted |
 //! | [`child`] | starts servers as child processes |
 //!
 //! `skein bench` is the crate `skein-bench`. `src/commands.rs` joins both.
 
 pub mod access;
+mod advice;
+pub mod changes;
 pub mod child;
 pub mod cluster;
 pub mod demo;
@@ -26,16 +29,18 @@ pub mod manual;
 pub mod otlp;
 pub mod output;
 pub mod query;
+pub mod rules;
 pub mod serve;
 pub mod server;
+mod shell;
 pub mod sql;
-pub mod table;
 pub mod trace;
 
 use std::process::ExitCode;
 
 use clap::Subcommand;
 use skein_base::error::Result;
+pub use skein_frontend::text::table;
 
 /// The subcommands of this crate.
 #[derive(Subcommand)]
@@ -44,12 +49,17 @@ pub enum Command {
     Demo(demo::Arguments),
     /// Send files of traces, in nearly any format, to an OTLP endpoint.
     Load(load::Arguments),
+    /// Show what has changed, and why: errors, slowdowns and queues, each at its origin. Without
+    /// --start, of the last hour.
+    Changes(changes::Arguments),
     /// Ask in TraceQL: searches, metrics, comparisons.
     Query(query::Arguments),
     /// Run a SQL statement over spans.
     Sql(sql::Arguments),
     /// Show where the time of one trace went.
     Trace(trace::Arguments),
+    /// Check rule files, and tell when their alerts would have fired.
+    Rules(rules::Arguments),
     /// Show the columns of a block, and what they cost.
     Inspect(inspect::Arguments),
     /// Write blocks that a Grafana Tempo opens.
@@ -66,10 +76,12 @@ impl Command {
         match self {
             Self::Demo(arguments) => demo::run(arguments),
             Self::Load(arguments) => block_on(load::run(arguments)),
+            Self::Changes(arguments) => block_on(changes::run(arguments)),
             Self::Query(arguments) => block_on(query::run(arguments)),
             Self::Sql(arguments) => block_on(sql::run(arguments)),
             Self::Trace(arguments) => block_on(trace::run(arguments)),
             Self::Inspect(arguments) => inspect::run(&arguments),
+            Self::Rules(arguments) => block_on(rules::run(arguments)),
             Self::Key(arguments) => key::run(arguments),
             Self::Export(arguments) => block_on(export::run(arguments)),
             Self::Cluster(arguments) => cluster::run(arguments),

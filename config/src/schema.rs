@@ -389,6 +389,7 @@ const QUERY_FRONTEND: Node = Section(&[
     ("multi_tenant_queries_enabled tempo_parity", Key(Bool)),
     ("api_timeout query_end_cutoff stream_first_after stream_interval", Key(Duration)),
     ("url_deny_list", Key(Texts)),
+    ("jaeger", Section(&[("listen_address", Key(Text)), ("max_dependency_spans", Key(Integer))])),
     ("mcp_server", Section(&[("allowed_origins", Key(Texts)), ("enabled", Key(Bool))])),
     (
         "trace_by_id max_batch_size max_retries response_consumers weights rf1_after skip_ast_transformations",
@@ -655,8 +656,18 @@ pub const ROOT: Node = Section(&[
         ]),
     ),
     ("metrics_generator", GENERATOR),
+    (
+        "ruler",
+        Section(&[
+            ("directory webhook_url external_url", Key(Text)),
+            ("alertmanager_url", Key(Free)),
+            ("query_offset poll_interval lease_duration", Key(Duration)),
+            ("max_concurrent_queries", Key(Integer)),
+        ]),
+    ),
     ("ingest", MissingUnlessOff("enabled", NO_KAFKA)),
     ("storage", Section(&[("trace", TRACE_STORAGE)])),
+    ("llm", Section(&[("prices", Key(Free))])),
     ("ui", Section(&[("enabled", Key(Bool)), ("links questions", Key(Free))])),
     (
         "overrides",

@@ -9,6 +9,7 @@ use skein_base::{
     error::{Error, Result},
 };
 use skein_compact::CompactionSettings;
+use skein_engine::sql::llm_prices::LlmSettings;
 use skein_frontend::settings::FrontendSettings;
 use skein_generator::settings::GeneratorSettings;
 use skein_ingest::{span_log::SpanLog, wal::SyncMode};
@@ -16,6 +17,7 @@ use skein_net::{
     Timeouts,
     tls::{TlsSettings, client::ClientTlsSettings},
 };
+use skein_ruler::settings::RulerSettings;
 use skein_store::StorageSettings;
 use skein_ui::UiSettings;
 
@@ -58,12 +60,16 @@ pub struct Settings {
     pub compactor: CompactorSection,
     /// `metrics_generator`.
     pub metrics_generator: GeneratorSettings,
+    /// `ruler`: alerting and recording rules.
+    pub ruler: RulerSettings,
     /// `storage`.
     pub storage: StorageSection,
     /// `overrides`.
     pub overrides: OverridesSection,
     /// `ui`: the page in the browser.
     pub ui: UiSettings,
+    /// `llm`: the prices of language models.
+    pub llm: LlmSettings,
     /// `memberlist`, see [`Memberlist`].
     pub memberlist: Value,
     /// `cluster`.
@@ -121,9 +127,11 @@ impl Default for Settings {
             query_frontend,
             compactor: CompactorSection::default(),
             metrics_generator: GeneratorSettings::default(),
+            ruler: RulerSettings::default(),
             storage: StorageSection::default(),
             overrides: OverridesSection::default(),
             ui: UiSettings::default(),
+            llm: LlmSettings::default(),
             memberlist: Value::Null,
             cluster: ClusterSection::default(),
             access: AccessSection::default(),

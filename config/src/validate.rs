@@ -126,8 +126,10 @@ fn check_sections(settings: &Settings, findings: &mut Findings) {
         settings.access.validate(),
         settings.storage.trace.store.validate(),
         settings.query_frontend.validate(),
+        settings.llm.validate(),
         settings.compactor.compaction.validate(),
         settings.metrics_generator.validate(),
+        settings.ruler.validate(),
         settings.overrides.defaults.metrics_generator.validate(),
     ];
     findings.errors.extend(

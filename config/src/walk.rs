@@ -9,6 +9,7 @@ use std::{
 
 use serde_yaml_ng::{Mapping, Value};
 use skein_base::clock::parse_duration;
+pub use skein_frontend::text::closest;
 
 use super::{
     missing,
@@ -366,27 +367,6 @@ fn nearest(name: &str, siblings: &'static [(&'static str, Node)]) -> Option<Stri
         });
         found.into_iter().next()
     })
-}
-
-/// Returns the one of `names` for which `name` is probably a typing error. If there is none,
-/// returns the shortest that has all words of `name`, as `http_listen_port` has those of
-/// `http_port`.
-pub fn closest<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let limit = (name.chars().count() / 3).max(2);
-    let words = |text: &'a str| text.split(['.', '_', '-']);
-    let mut nearest: Option<(usize, &str)> = None;
-    let mut longer: Option<&str> = None;
-    for known in names {
-        let found = (strsim::osa_distance(name, known), known);
-        nearest = Some(nearest.map_or(found, |other| other.min(found)));
-        let has_all = name
-            .split(['.', '_', '-'])
-            .all(|word| !word.is_empty() && words(known).any(|other| other == word));
-        if has_all && longer.is_none_or(|other| known.len() < other.len()) {
-            longer = Some(known);
-        }
-    }
-    nearest.filter(|(distance, _)| *distance <= limit).map(|(_, known)| known).or(longer)
 }
 
 /// Calls `visit` with the path and node of everything below `node`.

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, fs, path::Path};
 
 /// The folders and files of `src/`, the highest first.
-const LAYERS: [&str; 4] = ["service", "sql", "plan", "memory"];
+const LAYERS: [&str; 5] = ["service", "sql", "analysis", "plan", "memory"];
 
 /// Returns the modules of the crate that `source` names after `crate::`, outside of comments and
 /// tests.

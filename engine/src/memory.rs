@@ -3,11 +3,14 @@
 //! A query that is too large grows until it is refused. If it could take the last byte, any other
 //! query that ran at that moment would be refused too, however little it needs. So each query has a
 //! pool of its own that counts what it holds, and the last part of the memory is only for queries
-//! that hold little.
+//! that hold little. If the process evaluates rules, a further part is only for their queries.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering::Relaxed},
+use std::{
+    cell::Cell,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use datafusion::{
@@ -31,6 +34,23 @@ use skein_base::{
 const KEPT_DIVISOR: usize = 16;
 /// The limit divided by this number is the most that a small query holds.
 const SMALL_DIVISOR: usize = 64;
+/// The limit divided by this number is the memory that only the queries of rules may take.
+const RULES_DIVISOR: usize = 8;
+
+thread_local! {
+    static IS_THREAD_OF_RULES: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Lets the queries that begin on this thread take the memory that is
+/// [kept for rules](QueryMemory::keep_for_rules).
+pub fn mark_thread_of_rules() {
+    IS_THREAD_OF_RULES.set(true);
+}
+
+/// Returns true on a thread that runs the queries of rules.
+pub(crate) fn is_thread_of_rules() -> bool {
+    IS_THREAD_OF_RULES.get()
+}
 
 /// Makes a pool for each query.
 #[derive(Debug, Clone)]
@@ -52,7 +72,8 @@ impl Pools {
     fn new_memory_pool(&self) -> Arc<dyn MemoryPool> {
         match self {
             Self::Sharing(all) => {
-                Arc::new(OneQuery { all: all.clone(), held: AtomicUsize::new(0) })
+                let is_of_rule = is_thread_of_rules();
+                Arc::new(OneQuery { all: all.clone(), held: AtomicUsize::new(0), is_of_rule })
             }
             #[cfg(test)]
             Self::Same(pool) => pool.clone(),
@@ -125,6 +146,7 @@ impl Account for DataFusionAccount {
 struct OneQuery {
     all: Arc<QueryMemory>,
     held: AtomicUsize,
+    is_of_rule: bool,
 }
 
 impl std::fmt::Display for OneQuery {
@@ -151,7 +173,8 @@ impl MemoryPool for OneQuery {
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> DataFusionResult<()> {
         let held = self.held.fetch_add(additional, Relaxed).saturating_add(additional);
         let is_small = held <= self.all.limit / SMALL_DIVISOR;
-        let kept = if is_small { 0 } else { self.all.limit / KEPT_DIVISOR };
+        let for_small = if is_small { 0 } else { self.all.limit / KEPT_DIVISOR };
+        let kept = if self.is_of_rule { 0 } else { for_small + self.all.for_rules.load(Relaxed) };
         self.all.take(reservation, additional, kept).inspect_err(|_| {
             self.held.fetch_sub(additional, Relaxed);
         })
@@ -175,6 +198,7 @@ pub struct QueryMemory {
     limit: usize,
     taken: AtomicUsize,
     peak: AtomicUsize,
+    for_rules: AtomicUsize,
     refused: IntCounter,
 }
 
@@ -186,7 +210,13 @@ impl QueryMemory {
             "Times that queries were refused memory",
         )
         .expect("the name is valid");
-        Self { limit, taken: AtomicUsize::new(0), peak: AtomicUsize::new(0), refused }
+        let [taken, peak, for_rules] = [0; 3].map(AtomicUsize::new);
+        Self { limit, taken, peak, for_rules, refused }
+    }
+
+    /// Keeps a part of the memory for the queries of rules from now on.
+    pub fn keep_for_rules(&self) {
+        self.for_rules.store(self.limit / RULES_DIVISOR, Relaxed);
     }
 
     /// Returns the most memory that was reserved at any time.
@@ -208,6 +238,12 @@ impl QueryMemory {
             self.refused.inc();
             let kept = match kept {
                 0 => String::new(),
+                _ if self.for_rules.load(Relaxed) > 0 => {
+                    format!(
+                        "; the last {} are for rules and small queries",
+                        human_readable_size(kept)
+                    )
+                }
                 _ => format!("; the last {} are for small queries", human_readable_size(kept)),
             };
             DataFusionError::ResourcesExhausted(format!(

@@ -16,6 +16,7 @@
 //! |---|---|
 //! | [`http`] | HTTP endpoints, one per file |
 //! | [`grpc`] | `tempopb.StreamingQuerier`, Arrow Flight and the health service |
+//! | `jaeger` | Jaeger's query API, as a translation |
 //! | `ports` | the limits of a port |
 //! | [`settings`] | the settings of this crate |
 //! | [`operations`] | the trait through which the API controls the process |
@@ -28,16 +29,20 @@
 //! | `progress`, `packets` | partial answers for gRPC clients; messages of limited size |
 //! | `merge` | joins the answers of several tenants |
 //! | `diff` | compares two traces |
+//! | [`advice`] | why a query has no result |
+//! | [`text`] | traces, incidents and differences as text, for the command line and MCP |
 //! | `mcp` | tools and documentation for language models |
 //! | `jsonpb`, `llm` | answers as JSON |
 //! | `trace_pieces` | writes large traces piece by piece |
 //! | `parity` | optionally removes data that Tempo would not return |
 //! | `window`, `tag_names`, `logfmt` | parse parts of a request |
 
+pub mod advice;
 mod answer_memory;
 mod diff;
 pub mod grpc;
 pub mod http;
+mod jaeger;
 mod jsonpb;
 mod llm;
 mod logfmt;
@@ -55,6 +60,7 @@ mod readers;
 mod service;
 pub mod settings;
 mod tag_names;
+pub mod text;
 mod threads;
 mod trace_pieces;
 mod window;
@@ -69,7 +75,10 @@ use skein_base::{
     error::{Error, Result},
     metrics::Register,
 };
-use skein_engine::{memory::Pools, service::SqlService};
+use skein_engine::{
+    memory::Pools,
+    service::{AnalysisService, SqlService},
+};
 use skein_flight::sql::FlightState;
 use skein_query::{QueryService, writer::SpanWriter};
 use tokio::runtime::Handle;
@@ -89,6 +98,8 @@ pub struct FrontendParts {
     pub queries: Arc<dyn QueryService>,
     /// Runs SQL statements.
     pub sql: Arc<dyn SqlService>,
+    /// Finds what changed.
+    pub analysis: Arc<dyn AnalysisService>,
     /// Stores tables of spans. A server always has it; tests may not.
     pub writer: Option<Arc<dyn SpanWriter>>,
     /// Controls the process.
@@ -115,6 +126,7 @@ pub struct FrontendParts {
 pub struct Frontend {
     queries: Arc<dyn QueryService>,
     sql: Arc<dyn SqlService>,
+    analysis: Arc<dyn AnalysisService>,
     writer: Option<Arc<dyn SpanWriter>>,
     operations: Arc<dyn Operations>,
     settings: FrontendSettings,
@@ -162,6 +174,7 @@ impl Frontend {
                 parts.queries
             },
             sql: parts.sql,
+            analysis: parts.analysis,
             writer: parts.writer,
             operations: parts.operations,
             settings: parts.settings,

@@ -84,11 +84,17 @@ impl Frontend {
             .unwrap_or_default()
     }
 
-    fn window(&self, tenants: &Tenants, times: Times) -> Result<Window> {
-        let length_max = self.strictest(tenants, |limits| {
-            own_or(limits.max_search_duration, self.settings.search.max_duration)
-        });
+    /// Returns the window of a search. Errors: `Invalid` if it is reversed or too long.
+    pub(crate) fn window(&self, tenants: &Tenants, times: Times) -> Result<Window> {
+        let length_max = self.search_duration_max(tenants);
         search_window(times, self.clock.now_unix_nano(), &self.settings, length_max)
+    }
+
+    /// Returns the longest window of a search. 0 means no limit.
+    pub(crate) fn search_duration_max(&self, tenants: &Tenants) -> Duration {
+        self.strictest(tenants, |limits| {
+            own_or(limits.max_search_duration, self.settings.search.max_duration)
+        })
     }
 
     /// Waits for a turn, then runs `ask` for each tenant. The answers are in the order of the
@@ -111,11 +117,7 @@ impl Frontend {
         ask: impl Fn(TenantId) -> F,
     ) -> Result<(Vec<T>, Turn)> {
         let turn = self.queue.admit(&tenants.name()).await?;
-        let answers = stream::iter(tenants.ids().iter().cloned().map(ask))
-            .buffered(TENANTS_AT_ONCE)
-            .try_collect()
-            .await?;
-        Ok((answers, turn))
+        Ok((ask_each(tenants, ask).await?, turn))
     }
 
     /// Returns a sender of partial answers. `message` converts them to messages for `client`.
@@ -275,6 +277,18 @@ impl Frontend {
         let (first, second) = results.into_iter().unzip();
         Ok(([merge::trace::merge(first), merge::trace::merge(second)], turn))
     }
+}
+
+/// Runs `ask` for each tenant, for a request that has its turn. The answers are in the order of the
+/// tenants.
+pub(crate) async fn ask_each<T, F: Future<Output = Result<T>>>(
+    tenants: &Tenants,
+    ask: impl Fn(TenantId) -> F,
+) -> Result<Vec<T>> {
+    stream::iter(tenants.ids().iter().cloned().map(ask))
+        .buffered(TENANTS_AT_ONCE)
+        .try_collect()
+        .await
 }
 
 /// Adds limits for the duration of traces to a search and returns it as text. `durations` has the

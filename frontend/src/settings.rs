@@ -60,6 +60,8 @@ pub struct FrontendSettings {
     pub metrics: MetricsSettings,
     /// Settings for the tools for language models.
     pub mcp_server: McpSettings,
+    /// Settings for Jaeger's query API.
+    pub jaeger: JaegerSettings,
 }
 
 impl Default for FrontendSettings {
@@ -81,6 +83,7 @@ impl Default for FrontendSettings {
             search: SearchSettings::default(),
             metrics: MetricsSettings::default(),
             mcp_server: McpSettings::default(),
+            jaeger: JaegerSettings::default(),
         }
     }
 }
@@ -112,6 +115,13 @@ impl FrontendSettings {
             return Err(Error::invalid(
                 "query_frontend.search.default_spans_per_span_set must be at least 1",
             ));
+        }
+        let address = &self.jaeger.listen_address;
+        let has_port = address.rsplit_once(':').is_some_and(|it| it.1.parse::<u16>().is_ok());
+        if !address.is_empty() && !has_port {
+            return Err(Error::invalid(format!(
+                "query_frontend.jaeger.listen_address must be a host and a port, such as 0.0.0.0:16686, not {address:?}"
+            )));
         }
         if self.metrics.max_exemplars > EXEMPLARS_MAX {
             return Err(Error::invalid(format!(
@@ -204,6 +214,23 @@ pub struct McpSettings {
     /// The web pages that may call `/api/mcp`, such as `https://chat.example.com`. Tempo does not
     /// have this key.
     pub allowed_origins: Vec<String>,
+}
+
+/// The section `query_frontend.jaeger`. Tempo does not have it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct JaegerSettings {
+    /// The host and port at which the API is also served without `/jaeger`. Empty means none.
+    pub listen_address: String,
+    /// About the most spans per tenant that are read to count the calls between services. If a
+    /// window has more, the counts are estimated. 0 means no limit.
+    pub max_dependency_spans: u64,
+}
+
+impl Default for JaegerSettings {
+    fn default() -> Self {
+        Self { listen_address: String::new(), max_dependency_spans: 100_000_000 }
+    }
 }
 
 /// The limits for the queries of one tenant, with the keys of Tempo's overrides. 0 means no limit.

@@ -69,6 +69,11 @@ impl TracePieces {
         Self::json_between(Style::Otlp, "{\"resourceSpans\":[", trace, "]}".to_owned())
     }
 
+    /// Returns the items of `resourceSpans` in OTLP JSON, for a list with several traces.
+    pub(crate) fn otlp_items(trace: Vec<ResourceSpans>) -> Self {
+        Self::json_between(Style::Otlp, "", trace, String::new())
+    }
+
     /// Returns a `Trace` message.
     pub(crate) fn protobuf(trace: Vec<ResourceSpans>) -> Self {
         Self::protobuf_between(Vec::new(), trace, Vec::new())

@@ -1,5 +1,5 @@
 //! The runtimes. Network and storage run on one, queries and their answers on two others, so that a
-//! heavy query does not delay an acknowledgement.
+//! heavy query does not delay an acknowledgement. Rules have a fourth, so that they wait for no query.
 
 use std::sync::OnceLock;
 
@@ -27,8 +27,18 @@ pub fn query() -> Result<Runtime> {
 /// refusals and finished answers do not wait for scans. They last as long as the process.
 pub fn api() -> Result<Handle> {
     static API: OnceLock<Result<Runtime>> = OnceLock::new();
+    lasting(&API, "api", || {})
+}
+
+/// Returns the threads for rules and their queries. They last as long as the process.
+pub fn rules() -> Result<Handle> {
+    static RULES: OnceLock<Result<Runtime>> = OnceLock::new();
+    lasting(&RULES, "rules", skein_engine::memory::mark_thread_of_rules)
+}
+
+fn lasting(cell: &OnceLock<Result<Runtime>>, name: &str, on_start: fn()) -> Result<Handle> {
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
-    match API.get_or_init(|| build("api", threads, QUERY_STACK_BYTES)) {
+    match cell.get_or_init(|| build_with(name, threads, QUERY_STACK_BYTES, on_start)) {
         Ok(runtime) => Ok(runtime.handle().clone()),
         Err(error) => Err(Error::internal(error.to_string())),
     }
@@ -40,11 +50,16 @@ pub fn client() -> Result<Runtime> {
 }
 
 fn build(name: &str, threads: usize, stack_bytes: usize) -> Result<Runtime> {
+    build_with(name, threads, stack_bytes, || {})
+}
+
+fn build_with(name: &str, threads: usize, stack_bytes: usize, on_start: fn()) -> Result<Runtime> {
     let name = format!("skein-{name}");
     let runtime = Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name(&name)
         .thread_stack_size(stack_bytes)
+        .on_thread_start(on_start)
         .enable_all()
         .build();
     runtime

@@ -10,6 +10,7 @@
 //! | `shrink` | making a disagreement smaller |
 //! | `metrics` | the same for metrics queries |
 //! | `tables` | what SQL says of whole traces, against its definitions |
+//! | `examples`, `queues`, `llm_calls` | a few spans with their expected rows: links in the service graph; calls of language models |
 //! | `found` | cases that were answered wrong once |
 //! | `processes` | the same questions to a cluster of processes |
 //! | `parts` | answers in parts against whole ones |
@@ -21,9 +22,11 @@
 
 mod answer;
 mod engines;
+mod examples;
 mod fields;
 mod found;
 mod listings;
+mod llm_calls;
 mod metrics;
 mod model;
 mod moving;
@@ -31,6 +34,7 @@ mod parts;
 mod pipeline;
 mod processes;
 mod queries;
+mod queues;
 mod shown;
 mod shrink;
 mod structure;

@@ -6,9 +6,11 @@ import { KEY_REFUSED } from "./ask/api.ts";
 import { useKeys } from "./keys.ts";
 import { loadMore, Outdated, useMore } from "./later.tsx";
 import { remembered } from "./memory.ts";
+import { useHasModels } from "./models/present.ts";
 import { GoTo } from "./parts/goto.tsx";
 import { Help } from "./parts/help.tsx";
 import { TimeRange } from "./parts/range.tsx";
+import { Saved } from "./parts/saved.tsx";
 import { adjust, place as here, usePlace } from "./place.ts";
 import { settings } from "./settings.ts";
 import { go, type Page, print } from "./url.ts";
@@ -26,7 +28,10 @@ const PAGES: [Page, string][] = [
   ["services", "Services"],
   ["live", "Live"],
   ["sql", "SQL"],
+  ["rules", "Rules"],
   ["engine", "Engine"],
+  // It is the last, because it appears only after an answer of the server and must not move the others.
+  ["models", "Models"],
 ];
 
 // An address without a time zone has that of the reader.
@@ -54,6 +59,7 @@ function Frame() {
         <span class="grow" />
         <GoTo />
         {settings.multitenancy && <Tenant value={place.params.tenant ?? ""} />}
+        <Saved />
         <TimeRange />
         <button class="btn icon" type="button" aria-label="Keys and settings" onClick={() => setHelpOpen(true)}>
           ?
@@ -94,6 +100,7 @@ function Pages({ page }: { page: Page }) {
   const place = usePlace();
   const [isOpen, setOpen] = useState(false);
   useEffect(() => setOpen(false), [page]);
+  const hasModels = useHasModels(place);
   const name = PAGES.find(([other]) => other === page)?.[1] ?? "Trace";
   return (
     <nav aria-label="Pages" class={isOpen ? "open" : ""}>
@@ -101,7 +108,7 @@ function Pages({ page }: { page: Page }) {
         {name} <span aria-hidden="true">▾</span>
       </button>
       <div>
-        {PAGES.map(([other, name]) => (
+        {PAGES.filter(([other]) => other !== "models" || hasModels).map(([other, name]) => (
           <a key={other} href={print(go(place, other))} aria-current={other === page ? "page" : undefined}>
             {name}
           </a>

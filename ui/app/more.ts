@@ -2,10 +2,16 @@
 // opened.
 
 import type { ComponentType } from "preact";
+import modelsSheet from "./models/models.css";
+import moreSheet from "./more.css";
+import rulesSheet from "./rules/rules.css";
+import detailsSheet from "./trace/details.css";
 import type { Page } from "./url.ts";
 import { Engine } from "./views/engine.tsx";
 import { Live } from "./views/live.tsx";
 import { Metrics } from "./views/metrics.tsx";
+import { Models } from "./views/models.tsx";
+import { Rules } from "./views/rules.tsx";
 import { Services } from "./views/services.tsx";
 import { Sql } from "./views/sql.tsx";
 import { TraceView } from "./views/trace.tsx";
@@ -16,8 +22,17 @@ export const VIEWS: Partial<Record<Page, ComponentType>> = {
   services: Services,
   live: Live,
   sql: Sql,
+  rules: Rules,
   engine: Engine,
+  models: Models,
 };
+
+// The styles of these views come with their script. The page's policy forbids style elements, but not adopted sheets.
+for (const text of [moreSheet, detailsSheet, modelsSheet, rulesSheet]) {
+  const sheet = new CSSStyleSheet();
+  sheet.replaceSync(text);
+  document.adoptedStyleSheets.push(sheet);
+}
 
 // Tabs of the search.
 export { FlameOfMany } from "./flame/many.tsx";

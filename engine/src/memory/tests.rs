@@ -32,6 +32,21 @@ fn a_large_query_leaves_room_even_if_each_of_its_holders_is_small() {
 }
 
 #[test]
+fn other_queries_leave_an_eighth_for_rules() {
+    let memory = Arc::new(QueryMemory::new(6400));
+    memory.keep_for_rules();
+    let pools = Pools::Sharing(memory);
+    let small = [(); 64].map(|()| Reservation::new("a search", &pools.new_pool()));
+    assert_eq!(small.iter().filter(|query| query.grow(100).is_ok()).count(), 56);
+    let of_rule = std::thread::spawn(move || {
+        mark_thread_of_rules();
+        pools.new_pool()
+    });
+    let rule = Reservation::new("a rule", &of_rule.join().unwrap());
+    assert_eq!([800, 1].map(|bytes| rule.grow(bytes).is_ok()), [true, false]);
+}
+
+#[test]
 fn only_what_a_query_holds_now_decides_whether_it_is_small() {
     let pools = pools();
     let [query, large] = [(); 2].map(|()| Reservation::new("a query", &pools.new_pool()));

@@ -50,6 +50,7 @@ use datafusion::{
 };
 
 mod bundles;
+mod key_holders;
 pub mod logical;
 pub mod lower;
 pub mod matches;

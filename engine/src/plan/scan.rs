@@ -69,6 +69,12 @@ pub trait ScanWork: Any + fmt::Debug + Send + Sync {
         Required::default()
     }
 
+    /// Returns keys of span attributes. If there are any, a settled block without one of them is not
+    /// opened.
+    fn required_keys(&self) -> Vec<&'static str> {
+        Vec::new()
+    }
+
     /// Reads the facts that [`needs_block`](Self::needs_block) depends on. Called before it, and
     /// perhaps several times.
     fn before_blocks<'a>(&'a self, _metrics: &'a ScanMetrics) -> BoxFuture<'a, Result<()>> {
@@ -133,6 +139,11 @@ pub struct Partition {
 }
 
 impl Partition {
+    /// Returns the number of this partition, and the number of all.
+    pub(crate) fn place(&self) -> (usize, usize) {
+        (self.number, self.count)
+    }
+
     /// Returns the memory pool of the run.
     pub fn pool(&self) -> &Pool {
         &self.pool

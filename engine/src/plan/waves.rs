@@ -29,6 +29,7 @@ use skein_source::{
 use tokio::sync::Mutex;
 
 use super::{
+    key_holders::holders_of_keys,
     pace::timer_of,
     scan::{Partition, ScanWork},
 };
@@ -123,7 +124,12 @@ impl Planning {
             let periods: Vec<_> = self.periods[from..].iter().map(|(_, it)| it.clone()).collect();
             let (seconds, required) = (seconds_of(work.window()), work.required());
             work.before_blocks(metrics).await?;
-            let blocks = work.sources().blocks_of(&periods, seconds, &required).await?;
+            let mut blocks = work.sources().blocks_of(&periods, seconds, &required).await?;
+            let keys = work.required_keys();
+            if !keys.is_empty() && !blocks.is_empty() {
+                let holders = holders_of_keys(work.sources(), &periods, &keys).await?;
+                blocks.retain(|block| holders.contains(block.visible.block.serial));
+            }
             // Change the lists only now. The partition that asks may be dropped while it waits.
             self.periods.truncate(from);
             self.periods_at_once = self.periods_at_once.saturating_mul(GROWTH as usize);

@@ -5,7 +5,10 @@
 //! names is a column of unknown type. DataFusion moves the filters of the draft into its scans, and
 //! the bounds of these scans choose the blocks.
 
-use std::collections::{BTreeSet, HashSet};
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+};
 
 use arrow::temporal_conversions::timestamp_ns_to_datetime;
 use datafusion::{
@@ -24,7 +27,9 @@ use skein_source::SourceRef;
 use skein_spans::TraceId;
 
 use super::{
+    analysis_scan::AnalysisTable,
     columns::{SqlColumn, SqlType, event_columns, link_columns, span_columns_with},
+    llm_prices::Price,
     metrics_scan::SqlMetrics,
     placeholders::tokens,
     system::SystemTable,
@@ -57,6 +62,8 @@ pub struct Premises {
     /// The value of `now()`, so that a statement runs with the bounds that chose its blocks. None
     /// takes the time at which it runs.
     pub now_unix_nano: Option<u64>,
+    /// The prices of language models.
+    pub prices: Arc<[Price]>,
 }
 
 impl Premises {
@@ -147,9 +154,16 @@ fn needs_of_scans(plan: &LogicalPlan) -> Result<Vec<BlockNeed>> {
             _ => None,
         };
         needs.extend(need.filter(|need| !needs.contains(need)));
+        needs.extend(linked_need_of(node).filter(|need| !needs.contains(need)));
         Ok(TreeNodeRecursion::Continue)
     })?;
     Ok(needs)
+}
+
+/// Returns the further blocks that `node` needs if it is a scan that follows links.
+fn linked_need_of(node: &LogicalPlan) -> Option<BlockNeed> {
+    let LogicalPlan::TableScan(scan) = node else { return None };
+    source_as_provider(&scan.source).ok()?.downcast_ref::<SqlTable>()?.linked_need()
 }
 
 /// Returns None if the scan reads nothing of blocks, like that of `range()`.
@@ -162,6 +176,9 @@ fn need_of(scan: &TableScan) -> Option<BlockNeed> {
         // Without times, the function takes those of all spans. In a draft they begin at zero.
         let window = Some(metrics.request.intervals.window());
         return Some(BlockNeed::around(window.filter(|window| window.start_seconds > 0)));
+    }
+    if let Some(analysis) = provider.downcast_ref::<AnalysisTable>() {
+        return Some(BlockNeed::around(Some(analysis.reach())));
     }
     let name = &scan.table_name;
     let needs_all = provider.downcast_ref::<SystemTable>().is_some_and(SystemTable::reads_sources)

@@ -39,7 +39,7 @@ pub fn sql_error(error: DataFusionError) -> Error {
 }
 
 /// The tables that each tenant has.
-const TABLES: [&str; 5] = ["spans", "traces", "events", "links", "services"];
+const TABLES: [&str; 6] = ["spans", "traces", "events", "links", "services", "llm_calls"];
 
 /// Makes a message of DataFusion easier to read. Removes prefixes such as `Error during planning:`,
 /// and adds advice for unknown tables and syntax errors.

@@ -18,8 +18,11 @@
 //! | `columns` | the columns of spans, events and links, and their values in a frame |
 //! | `arrays` | TraceQL values as Arrow arrays |
 //! | `tree`, `groups`, `calls` | columns about whole traces: self time, paths, services, calls |
+//! | `linked_calls` | calls between services that links make |
+//! | `llm_calls`, `llm_prices` | calls of language models, and their costs |
 //! | `table`, `scan` | the tables that DataFusion sees, and the leaf that reads them |
 //! | `metrics_scan` | the samples of a TraceQL metrics query as rows |
+//! | `analysis_scan` | incidents and differences as rows |
 //! | `pushdown` | SQL filters as time windows, trace ids and TraceQL filters |
 //! | `spelling` | finding ids, kinds and statuses that a statement writes in another way |
 //! | `functions` | table functions, `attr()`, and the functions of sketches |
@@ -49,6 +52,7 @@
 //! [`service::tail`](crate::service::tail).
 
 mod advice;
+mod analysis_scan;
 pub mod arrays;
 pub mod block_choice;
 pub mod calls;
@@ -63,6 +67,9 @@ pub mod groups;
 pub mod guards;
 mod harmless;
 mod limits;
+pub mod linked_calls;
+pub mod llm_calls;
+pub mod llm_prices;
 pub mod metrics_scan;
 mod names;
 pub mod parameters;

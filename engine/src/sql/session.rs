@@ -74,10 +74,7 @@ use super::{
     wildcard,
     worker_memory::RunOptions,
 };
-use crate::{
-    memory::pool_over,
-    plan::{run_metrics::row_groups_of, stats::stats_of_plan},
-};
+use crate::{memory::pool_over, plan::stats::stats_of_plan};
 
 /// The name of the catalog that contains the tenant's tables.
 pub const CATALOG: &str = "skein";
@@ -177,7 +174,7 @@ impl SqlCost {
     pub fn stats(&self) -> BoxFuture<'_, Result<ScanStats>> {
         Box::pin(async move {
             let mut stats = self.sources.metrics.snapshot().plus(&stats_of_plan(&self.plan));
-            set_block_totals(&mut stats, &self.sources.stored_and_others().await?.0);
+            set_block_totals(&mut stats, &self.sources.stored().await?);
             Ok(stats)
         })
     }
@@ -187,7 +184,7 @@ impl SqlCost {
     pub fn row_groups(&self) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
             let settled = self.sources.settled().map_or(0, |part| part.row_groups());
-            let row_groups = row_groups_of(self.sources.sources().await?) + settled;
+            let row_groups = self.sources.unsettled_size().await?.1 + settled;
             Ok(row_groups * scans_of(&self.plan))
         })
     }
@@ -297,6 +294,8 @@ impl SqlStatement {
             .verify_plan(&plan)
             .map_err(|error| Error::invalid(format!("{READ_ONLY}: {}", error.strip_backtrace())))?;
         if parts.distribution.is_some() && needs_one_process(&plan).map_err(sql_error)? {
+            // The statement may run much later, when the listed live spans are gone.
+            parts.sources.sources().await?;
             let parts = SessionParts { distribution: None, ..parts };
             return Box::pin(Self::planned(tenant, parts, text)).await;
         }
@@ -362,15 +361,7 @@ impl SqlStatement {
     /// wrong type.
     pub fn parts(&self, parameters: Option<ParamValues>) -> BoxFuture<'_, Result<usize>> {
         Box::pin(async move {
-            let spans = self
-                .parts
-                .sources
-                .sources()
-                .await?
-                .iter()
-                .flat_map(|source| source.row_groups())
-                .map(|group| u64::from(group.rows))
-                .sum();
+            let (spans, _) = self.parts.sources.unsettled_size().await?;
             if self.limits.rows > 0 && spans > self.limits.rows {
                 // The limit of rows is checked per stream. So an answer that may exceed it must come
                 // over one stream.
@@ -397,7 +388,7 @@ impl SqlStatement {
     /// Returns the attribute columns of all tables. Errors: those of the sources.
     pub(crate) async fn attributes(&self) -> Result<Vec<SqlColumn>> {
         let (sources, settled) = (&self.parts.sources, self.parts.sources.settled_columns().await?);
-        let mut all = block_choice::attributes_with(sources.sources().await?, &settled);
+        let mut all = block_choice::attributes_with(sources.known_sources().await?, &settled);
         all.extend(block_choice::lacking(&self.parts.premises.attributes, &all));
         Ok(all)
     }
@@ -606,7 +597,7 @@ async fn add_tables(
     parts: &SessionParts,
     rare: Vec<String>,
 ) -> Result<HashSet<String>> {
-    let sources = parts.sources.sources().await?;
+    let sources = parts.sources.known_sources().await?;
     let settled = &parts.sources.settled_columns().await?;
     let spans = columns::span_columns_with(sources, settled);
     let mut spans = parts.premises.completed(FieldLevel::Span, spans);
@@ -628,6 +619,9 @@ async fn add_tables(
     let traces = SqlTable::new(parts.sources.clone(), FieldLevel::Span, columns::trace_columns())
         .rows(SpanRows::Traces);
     add("traces", Arc::new(traces))?;
+    let calls = columns::llm_call_columns(&parts.premises.prices);
+    let calls = SqlTable::new(parts.sources.clone(), FieldLevel::Span, calls);
+    add("llm_calls", Arc::new(calls.rows(SpanRows::LlmCalls)))?;
     schema
         .register_table(
             "services".to_owned(),

@@ -6,8 +6,11 @@ use datafusion::{
         Result,
         tree_node::{TreeNode, TreeNodeRecursion},
     },
+    datasource::source_as_provider,
     logical_expr::{Expr, LogicalPlan},
 };
+
+use super::analysis_scan::AnalysisTable;
 
 /// Returns true if `plan` would fail or give another answer if it were divided between workers.
 pub(super) fn needs_one_process(plan: &LogicalPlan) -> Result<bool> {
@@ -21,7 +24,11 @@ pub(super) fn needs_one_process(plan: &LogicalPlan) -> Result<bool> {
 fn cannot_be_sent(node: &LogicalPlan) -> bool {
     match node {
         LogicalPlan::RecursiveQuery(_) => true,
-        LogicalPlan::TableScan(scan) => scan.table_name.schema() == Some(INFORMATION_SCHEMA),
+        LogicalPlan::TableScan(scan) => {
+            scan.table_name.schema() == Some(INFORMATION_SCHEMA)
+                || source_as_provider(&scan.source)
+                    .is_ok_and(|table| table.downcast_ref::<AnalysisTable>().is_some())
+        }
         _ => false,
     }
 }

@@ -1,5 +1,5 @@
-//! `DoAction`: prepared statements, cancellation of queries, sessions, and two actions of our own,
-//! `flush` and `explain`.
+//! `DoAction`: prepared statements, cancellation of queries, sessions, and three actions of our own,
+//! `flush`, `explain` and `advice`.
 
 use arrow_flight::{
     Action, ActionType, CancelFlightInfoRequest, CancelFlightInfoResult, CancelStatus, FlightInfo,
@@ -10,7 +10,11 @@ use arrow_flight::{
 };
 use futures::{StreamExt, future::BoxFuture};
 use prost::Message;
-use skein_base::error::{Error, Result};
+use serde::Deserialize;
+use skein_base::{
+    error::{Error, Result},
+    time::Window,
+};
 use skein_net::access::{Right, require};
 use tonic::Extensions;
 
@@ -30,12 +34,13 @@ const GET_SESSION_OPTIONS: &str = "GetSessionOptions";
 const CLOSE_SESSION: &str = "CloseSession";
 const FLUSH: &str = "flush";
 const EXPLAIN: &str = "explain";
+const ADVICE: &str = "advice";
 
 /// The value `CANCEL_RESULT_CANCELLED` of FlightSql.proto.
 const CANCELLED: i32 = 1;
 
 /// All actions with their descriptions.
-const ACTIONS: [(&str, &str); 9] = [
+const ACTIONS: [(&str, &str); 10] = [
     (
         CREATE_PREPARED,
         "ActionCreatePreparedStatementRequest: checks a statement and keeps it; gives ActionCreatePreparedStatementResult",
@@ -60,7 +65,19 @@ const ACTIONS: [(&str, &str); 9] = [
     (CLOSE_SESSION, "CloseSessionRequest: nothing is kept of a session; gives CloseSessionResult"),
     (FLUSH, "No body: writes the live spans of the tenant to blocks; ends when they are durable"),
     (EXPLAIN, "A statement, or a query in JSON as in tickets: gives its plan as text"),
+    (ADVICE, ADVICE_FORM),
 ];
+
+const ADVICE_FORM: &str = "JSON with traceql, start and end (Unix seconds): says why the query has no result, as /api/advice does";
+
+/// The body of the action `advice`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AdviceRequest {
+    traceql: String,
+    start: u32,
+    end: u32,
+}
 
 /// Returns the answer to `ListActions`.
 pub(crate) fn list() -> Messages<ActionType> {
@@ -117,6 +134,14 @@ impl FlightSql {
                     return Ok(futures::stream::empty().boxed());
                 }
                 EXPLAIN => self.explain(caller, &action.body).await?.into_bytes(),
+                ADVICE => {
+                    let AdviceRequest { traceql, start, end } =
+                        serde_json::from_slice(&action.body).map_err(|e| {
+                            Error::invalid(format!("{e}; advice takes {ADVICE_FORM}"))
+                        })?;
+                    let window = Window { start_seconds: start, end_seconds: end };
+                    self.backend.advice(&caller.tenant, &traceql, window).await?.into_bytes()
+                }
                 other => {
                     return Err(unimplemented(format!(
                         "there is no action '{other}'; ListActions names them"

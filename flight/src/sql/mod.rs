@@ -47,7 +47,7 @@ use datafusion::arrow::{datatypes::SchemaRef, record_batch::RecordBatch};
 pub use datafusion::common::ParamValues;
 use futures::stream::BoxStream;
 use prometheus::Registry;
-use skein_base::{error::Result, tenant::TenantId};
+use skein_base::{error::Result, tenant::TenantId, time::Window};
 use skein_engine::{
     service::tail::{Tail, TailPass, TailRequest},
     sql::{SqlRows, SqlStatement},
@@ -98,6 +98,10 @@ pub trait FlightBackend: Send + Sync + 'static {
     /// [`SqlService::tail_pass`](skein_engine::service::SqlService::tail_pass), and `Exhausted` if
     /// too many queries wait.
     async fn tail_pass(&self, tail: Tail) -> Result<(Tail, TailPass)>;
+
+    /// Says why a TraceQL `query` has no result in `window`, in the JSON of `/api/advice`. Errors:
+    /// `Invalid`, and those of the queue.
+    async fn advice(&self, tenant: &TenantId, query: &str, window: Window) -> Result<String>;
 
     /// Writes the live spans of `tenant` as blocks. Errors: `NotFound` for an unknown tenant.
     async fn flush(&self, tenant: TenantId) -> Result<()>;

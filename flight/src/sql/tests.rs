@@ -83,6 +83,10 @@ impl FlightBackend for Backend {
         self.0.tail_pass(tail).await
     }
 
+    async fn advice(&self, _: &TenantId, _: &str, _: skein_base::time::Window) -> Result<String> {
+        Err(skein_base::error::Error::internal("these tests ask for no advice"))
+    }
+
     async fn flush(&self, _: TenantId) -> Result<()> {
         Ok(())
     }

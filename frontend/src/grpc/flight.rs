@@ -8,6 +8,7 @@ use futures::{StreamExt, stream};
 use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
+    time::Window,
 };
 use skein_engine::{
     service::tail::{Tail, TailPass, TailRequest},
@@ -18,7 +19,7 @@ use skein_net::tenant::Tenants;
 use skein_query::writer::SpanWriter;
 use tokio::time::{Instant, timeout_at};
 
-use crate::{Frontend, metrics::RequestTimer, readers::beyond_api_timeout};
+use crate::{Frontend, metrics::RequestTimer, readers::beyond_api_timeout, window::Times};
 
 /// The prefix of Flight's methods in the request metrics.
 const SERVICE: &str = "/arrow.flight.protocol.FlightService/";
@@ -77,6 +78,13 @@ impl FlightBackend for Backend {
             self.0.sql.tail_pass(tail).await
         };
         before(self.deadline(), work).await
+    }
+
+    async fn advice(&self, tenant: &TenantId, query: &str, window: Window) -> Result<String> {
+        let tenants = self.0.tenants(Some(tenant.as_str()))?;
+        let times = Times::of_seconds(window.start_seconds, window.end_seconds);
+        let answer = before(self.deadline(), self.0.advice(&tenants, query, times)).await?;
+        Ok(serde_json::json!(answer).to_string())
     }
 
     async fn flush(&self, tenant: TenantId) -> Result<()> {

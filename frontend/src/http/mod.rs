@@ -1,5 +1,7 @@
 //! The HTTP API. Each file has one endpoint or one family of endpoints; [`router`] lists all paths.
 
+mod advice;
+mod analysis;
 mod diff;
 mod echo;
 mod error;
@@ -7,6 +9,7 @@ mod format;
 mod frames;
 mod gzip;
 mod index;
+mod jaeger;
 mod layers;
 mod mcp;
 mod metrics;
@@ -39,7 +42,8 @@ use axum::{
 pub(crate) use error::HttpError;
 pub(crate) use format::{LLM_ASKED, cost_figures};
 pub(crate) use frames::Frames;
-pub(crate) use params::unescaped;
+pub use jaeger::jaeger_router;
+pub(crate) use params::{Params, unescaped};
 pub(crate) use paths::NO_RECEIVER;
 use tower::ServiceExt;
 
@@ -78,6 +82,15 @@ pub fn router(frontend: Arc<Frontend>, other_paths: Vec<String>) -> Router {
             &api("/api/metrics/query"),
             any(metrics_query::instant).layer(takes(metrics_query::PARAMETERS)),
         )
+        .route(
+            &api("/api/changes"),
+            any(analysis::changes).layer(takes(analysis::CHANGES_PARAMETERS)),
+        )
+        .route(
+            &api("/api/differences"),
+            any(analysis::differences).layer(takes(analysis::DIFFERENCES_PARAMETERS)),
+        )
+        .route(&api("/api/advice"), any(advice::advice).layer(takes(advice::PARAMETERS)))
         .route(&api("/api/traceql"), any(traceql::check).layer(takes(traceql::PARAMETERS)))
         .route(&api("/api/queries/{name}"), get(queries::progress).layer(takes_in_url(&[])))
         .layer(counted())
@@ -129,7 +142,7 @@ pub fn router(frontend: Arc<Frontend>, other_paths: Vec<String>) -> Router {
     } else {
         Router::new()
     };
-    let routes = queries.merge(others).merge(mcp);
+    let routes = queries.merge(others).merge(mcp).merge(jaeger::routes(&frontend));
     let mut paths = skein_net::paths(&routes);
     paths.extend(other_paths);
     paths.sort();

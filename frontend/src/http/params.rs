@@ -70,6 +70,11 @@ impl Params {
         self.given().find(|(key, _)| *key == name).map(|(_, value)| value)
     }
 
+    /// Returns all values of a parameter that may be repeated.
+    pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.given().filter(move |(key, _)| *key == name).map(|(_, value)| value)
+    }
+
     /// Returns the query from the parameter `q`. For metrics, Tempo also allows the name `query`.
     pub(crate) fn query(&self) -> Option<&str> {
         self.get("q").or_else(|| self.get("query"))

@@ -279,7 +279,8 @@ impl Frontend {
         ))
     }
 
-    fn tag_bytes_max(&self, tenants: &Tenants) -> usize {
+    /// Returns the most bytes of names or values in an answer.
+    pub(crate) fn tag_bytes_max(&self, tenants: &Tenants) -> usize {
         match self.strictest(tenants, |limits| limits.max_bytes_per_tag_values_query) {
             0 => usize::MAX,
             bytes => bytes,

@@ -73,11 +73,26 @@ const API_NEEDS: &[(&str, Need)] = &[
     ("/api/v2/search/tag/**", READ),
     ("/api/metrics/query", READ),
     ("/api/metrics/query_range", READ),
+    ("/api/changes", READ),
+    ("/api/differences", READ),
     ("/api/traceql", READ),
     ("/api/sql", READ),
     ("/api/queries/*", READ),
     ("/api/tail", READ),
     ("/api/mcp", READ),
+    ("/prometheus/api/v1/rules", READ),
+    ("/prometheus/api/v1/alerts", READ),
+    // Archiving would keep a trace longer.
+    ("/jaeger/api/archive/*", Need::Tenant(Right::Write)),
+    ("/jaeger/api/services/**", READ),
+    ("/jaeger/api/services", READ),
+    ("/jaeger/api/operations", READ),
+    ("/jaeger/api/traces", READ),
+    ("/jaeger/api/traces/*", READ),
+    ("/jaeger/api/dependencies", READ),
+    ("/jaeger/api/metrics/*", READ),
+    ("/jaeger/api/v3/**", READ),
+    ("/api/advice", READ),
 ];
 
 /// The path of the tenant's own limits, which the tenant can change.
@@ -171,6 +186,15 @@ fn provider(login: &LoginSection) -> Option<Provider> {
 pub fn gate(access: &Arc<Access>, settings: &Settings) -> Arc<dyn skein_net::Gate> {
     let prefix = settings.http_api_prefix.clone();
     Arc::new(access.guard(move |request| need(request, &prefix)).with_login())
+}
+
+/// Returns the check in front of the port of Jaeger's API, whose paths lack the prefix `/jaeger`.
+pub fn jaeger_gate(access: &Arc<Access>) -> Arc<dyn skein_net::Gate> {
+    Arc::new(access.guard(|request| {
+        let path = format!("/jaeger{}", request.uri.path());
+        let known = API_NEEDS.iter().find(|(pattern, _)| fits(pattern, &path));
+        known.map_or(Need::Process(Right::Admin), |(_, need)| *need)
+    }))
 }
 
 /// Reads the keys of the identity provider, and keeps reading them in the background. If they

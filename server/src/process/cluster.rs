@@ -174,7 +174,8 @@ pub(super) async fn open(
     };
     let (catalog, urger) = (storage.catalog.clone(), Some(compactor.urger(&storage)));
     let process = Arc::new(Process::new(shared.clone(), catalog, lifecycle, urger, stop.clone()));
-    let member = Member { members: joined.members, roles, ingester, cluster_port };
+    let name = joined.own.instance;
+    let member = Member { members: joined.members, name, roles, ingester, cluster_port };
     Ok(OpenRoles {
         storage,
         generator,
@@ -190,9 +191,11 @@ pub(super) async fn open(
 }
 
 /// The parts of a process that exist only in a cluster.
-pub(super) struct Member {
+pub(crate) struct Member {
     pub(super) members: Arc<Membership>,
-    roles: Roles,
+    /// The name of this process in the cluster.
+    pub(crate) name: String,
+    pub(crate) roles: Roles,
     ingester: Option<OwnIngester>,
     cluster_port: Task,
 }

@@ -24,7 +24,7 @@
 //! store is opened, the log is replayed, and receivers and API are served. Only then is the process
 //! ready.
 //!
-//! **Stop.** `/ready` fails for `shutdown_delay`. Then receivers end, then background work, and
+//! **Stop.** `/ready` fails for `shutdown_delay`. Then rules and receivers end, then background work, and
 //! live spans are flushed or stay in the log. Then the API ends, so that all acknowledged spans can
 //! be queried for as long as it answers. In a cluster, the ingester flushes and leaves right after
 //! the receivers, and the process leaves the cluster after the API has ended. The metrics generator
@@ -73,7 +73,7 @@ use user_overrides::UserOverridesStore;
 
 use crate::{
     allocator,
-    roles::{generator, ingester::Ingester, querier::Querier, query_frontend},
+    roles::{generator, ingester::Ingester, querier::Querier, query_frontend, ruler},
     runtime,
 };
 
@@ -92,6 +92,8 @@ pub struct ProcessContext {
     /// The threads for queries and compaction. The network, the log and live spans have other
     /// threads, see [`runtime`](crate::runtime).
     pub query: tokio::runtime::Handle,
+    /// The threads for rules and their queries. None without `ruler.directory`.
+    pub rules: Option<tokio::runtime::Handle>,
     /// The memory of all queries, once the engine exists. The API counts its answers in it.
     pub query_memory: OnceLock<Arc<QueryMemory>>,
 }
@@ -122,6 +124,8 @@ pub struct Addresses {
     pub http: SocketAddr,
     /// The query API over gRPC.
     pub grpc: SocketAddr,
+    /// Jaeger's query API without a prefix.
+    pub jaeger_query: Option<SocketAddr>,
     /// OTLP over gRPC.
     pub otlp_grpc: Option<SocketAddr>,
     /// OTLP over HTTP.
@@ -138,6 +142,7 @@ impl Addresses {
         let all = [
             ("http", Some(self.http)),
             ("grpc", Some(self.grpc)),
+            ("jaeger query", self.jaeger_query),
             ("otlp grpc", self.otlp_grpc),
             ("otlp http", self.otlp_http),
         ];
@@ -182,6 +187,7 @@ async fn serve(
     let access = access::open(&settings, &registry)?;
     let shared = Arc::new(ProcessContext {
         query_memory: OnceLock::new(),
+        rules: settings.ruler.is_on().then(runtime::rules).transpose()?,
         settings,
         registry,
         clock: Arc::new(SystemClock),
@@ -193,7 +199,7 @@ async fn serve(
     let mode = shared.settings.mode()?;
     let (stop, stop_asked) = StopHandle::new();
     control::stop_on_signals(stop.clone())?;
-    let listeners = query_frontend::bind(&shared.settings.server).await?;
+    let listeners = query_frontend::bind(&shared.settings).await?;
     let roles = match mode {
         Mode::Single => single::open(&shared, receivers, &stop).await?,
         Mode::Cluster(roles) => cluster::open(&shared, roles, receivers, &stop, joined).await?,
@@ -202,7 +208,7 @@ async fn serve(
         storage,
         generator,
         user_overrides,
-        querier,
+        mut querier,
         process,
         receivers,
         tables,
@@ -210,8 +216,11 @@ async fn serve(
         ingester,
         mut member,
     } = roles;
+    let ruler =
+        ruler::open(&shared, &storage, &mut querier, &generator, member.as_ref(), &listeners)
+            .await?;
     let api = query_frontend::open(&shared, querier, tables, process.clone())?;
-    let mut pages = generator::pages(&generator, &shared.settings);
+    let mut pages = generator::pages(&generator, &shared.settings).merge(ruler.pages.clone());
     if let Some(member) = &member {
         pages = pages.merge(ring_pages::pages(&member.members, &shared.registry)?);
     }
@@ -221,6 +230,7 @@ async fn serve(
     if let Some(member) = &member {
         member.wait_until_ready(&stop_asked).await;
     }
+    let ruler = ruler.spawn()?;
     process.set_running();
     ready(addresses, stop);
 
@@ -230,7 +240,8 @@ async fn serve(
     control::pause(shared.settings.shutdown_delay).await;
     // The order matters, see the module. Each role is stopped even if an earlier one failed, and
     // the first error is returned.
-    let mut result = tasks.receivers.stop().await;
+    let mut result = stop_all(ruler).await;
+    result = result.and(tasks.receivers.stop().await);
     if let Some(member) = &mut member {
         result = result.and(member.stop_ingester().await);
     }

@@ -4,10 +4,11 @@ use async_trait::async_trait;
 use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
+    time::Window,
 };
 use skein_engine::{
     service::{
-        SqlService,
+        AnalysisService, Changes, Differences, DifferencesRequest, SqlService,
         tail::{Tail, TailPass, TailRequest},
     },
     sql::SqlStatement,
@@ -70,6 +71,17 @@ impl QueryService for NotHere {
         _: TagValuesRequest,
         _: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
+        not_here()
+    }
+}
+
+#[async_trait]
+impl AnalysisService for NotHere {
+    async fn changes(&self, _: &TenantId, _: Window) -> Result<Changes> {
+        not_here()
+    }
+
+    async fn differences(&self, _: &TenantId, _: DifferencesRequest) -> Result<Differences> {
         not_here()
     }
 }

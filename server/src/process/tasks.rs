@@ -34,6 +34,7 @@ impl Ports {
         Addresses {
             http: self.listeners.http_address,
             grpc: self.listeners.grpc_address,
+            jaeger_query: self.listeners.jaeger_address,
             otlp_grpc: self.receivers.otlp_grpc_address(),
             otlp_http: self.receivers.otlp_http_address(),
             otlp_has_tls: self.receivers.otlp_has_tls(),

@@ -8,11 +8,12 @@ use skein_base::{
     error::{Error, ErrorKind, Result},
     stop::Stop,
     tenant::TenantId,
+    time::Window,
 };
 use skein_catalog::poll::Poller;
 use skein_engine::{
     service::{
-        SqlService,
+        AnalysisService, Changes, Differences, DifferencesRequest, SqlService,
         engine::{Engine, EngineSettings},
         tail::{Tail, TailPass, TailRequest},
     },
@@ -41,6 +42,10 @@ pub(crate) struct Querier {
     pub queries: Arc<dyn QueryService>,
     /// Runs SQL statements and tails.
     pub sql: Arc<dyn SqlService>,
+    /// Finds what changed.
+    pub analysis: Arc<dyn AnalysisService>,
+    /// The same services on the threads for rules. None without `ruler.directory`.
+    pub for_rules: Option<Box<Querier>>,
 }
 
 /// Creates an engine over the blocks of `storage` and the `live` spans of this process. Errors:
@@ -57,23 +62,26 @@ pub(crate) fn open(
 /// Returns the services of the API in a cluster, which run `service` on the query threads.
 pub(crate) fn on_query_threads(
     shared: &ProcessContext,
-    service: Arc<impl QueryService + SqlService>,
+    service: Arc<impl QueryService + SqlService + AnalysisService>,
 ) -> Querier {
     services(shared, service, None)
 }
 
 fn services(
     shared: &ProcessContext,
-    service: Arc<impl QueryService + SqlService>,
+    service: Arc<impl QueryService + SqlService + AnalysisService>,
     poller: Option<Arc<Poller>>,
 ) -> Querier {
-    let queries = Arc::new(OnQueryThreads {
-        engine: service,
-        threads: shared.query.clone(),
-        overrides: shared.overrides.clone(),
-        poller,
-    });
-    Querier { sql: queries.clone(), queries }
+    let on = |threads: &Handle, for_rules| {
+        let queries = Arc::new(OnQueryThreads {
+            engine: service.clone(),
+            threads: threads.clone(),
+            overrides: shared.overrides.clone(),
+            poller: poller.clone(),
+        });
+        Querier { sql: queries.clone(), analysis: queries.clone(), queries, for_rules }
+    };
+    on(&shared.query, shared.rules.as_ref().map(|threads| Box::new(on(threads, None))))
 }
 
 /// Creates an engine, see [`open`].
@@ -83,7 +91,8 @@ pub(crate) fn engine(
     live: Arc<dyn LiveSpans>,
 ) -> Result<Arc<Engine>> {
     let (store, catalog) = (storage.store.clone(), storage.catalog.clone());
-    let engine = Engine::new(store, catalog, live, engine_settings(shared));
+    let engine = Engine::new(store, catalog, live, engine_settings(shared))
+        .with_prices(&shared.settings.llm.prices);
     engine.register(&shared.registry)?;
     engine.memory().register(&shared.registry)?;
     shared.query_memory.get_or_init(|| engine.memory().clone());
@@ -236,6 +245,24 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
             engine.tag_values(&tenant, request, progress.as_ref()).await
         })
         .await
+    }
+}
+
+#[async_trait]
+impl<S: AnalysisService> AnalysisService for OnQueryThreads<S> {
+    async fn changes(&self, tenant: &TenantId, window: Window) -> Result<Changes> {
+        let (engine, tenant) = (self.engine.clone(), tenant.clone());
+        self.query(vec![tenant.clone()], async move { engine.changes(&tenant, window).await }).await
+    }
+
+    async fn differences(
+        &self,
+        tenant: &TenantId,
+        request: DifferencesRequest,
+    ) -> Result<Differences> {
+        let (engine, tenant) = (self.engine.clone(), tenant.clone());
+        self.query(vec![tenant.clone()], async move { engine.differences(&tenant, request).await })
+            .await
     }
 }
 

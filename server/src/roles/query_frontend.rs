@@ -1,4 +1,4 @@
-//! The query frontend: the HTTP and gRPC API on its two ports.
+//! The query frontend: the HTTP and gRPC API on its two ports, and Jaeger's API on a third.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -6,7 +6,7 @@ use axum::{Router, http::header::CONTENT_TYPE, routing::get};
 use futures::future::try_join_all;
 use serde::Serialize;
 use skein_base::error::{Error, Result};
-use skein_config::{ServerSettings, Settings};
+use skein_config::Settings;
 use skein_engine::memory::Pools;
 use skein_frontend::{
     Frontend, FrontendParts, grpc, http,
@@ -36,21 +36,38 @@ pub struct Listeners {
     http_tls: Option<Arc<Tls>>,
     grpc: Vec<TcpListener>,
     grpc_tls: Option<Arc<Tls>>,
+    jaeger: Vec<TcpListener>,
     /// The address of the HTTP port.
     pub http_address: SocketAddr,
     /// The address of the gRPC port.
     pub grpc_address: SocketAddr,
+    /// The address of the port of Jaeger's API, if it has one.
+    pub jaeger_address: Option<SocketAddr>,
 }
 
-/// Raises the limit of open files and binds both ports. Errors: `Unavailable`, with the address;
+/// Raises the limit of open files and binds the ports. Errors: `Unavailable`, with the address;
 /// `Invalid` if the certificates cannot be read.
-pub(crate) async fn bind(settings: &ServerSettings) -> Result<Listeners> {
+pub(crate) async fn bind(settings: &Settings) -> Result<Listeners> {
+    let (jaeger, settings) = (&settings.query_frontend.jaeger, &settings.server);
     skein_net::raise_open_files_limit();
     let http_tls = certificates("server.http_tls_config", settings.http_tls()?)?;
     let grpc_tls = certificates("server.grpc_tls_config", settings.grpc_tls()?)?;
     let (http, http_address) = listen(&settings.http_endpoint()).await?;
     let (grpc, grpc_address) = listen(&settings.grpc_endpoint()).await?;
-    Ok(Listeners { http, http_tls, grpc, grpc_tls, http_address, grpc_address })
+    let (jaeger, jaeger_address) = match jaeger.listen_address.as_str() {
+        "" => (Vec::new(), None),
+        endpoint => listen(endpoint).await.map(|(sockets, address)| (sockets, Some(address)))?,
+    };
+    Ok(Listeners {
+        http,
+        http_tls,
+        grpc,
+        grpc_tls,
+        jaeger,
+        http_address,
+        grpc_address,
+        jaeger_address,
+    })
 }
 
 /// Reads the certificates of a port. Errors: `Invalid`, with the name of the section.
@@ -89,6 +106,7 @@ pub(crate) fn open(
     let parts = FrontendParts {
         queries: querier.queries,
         sql: querier.sql,
+        analysis: querier.analysis,
         memory: Pools::Sharing(memory.clone()),
         threads: runtime::api()?,
         writer: Some(writer),
@@ -104,7 +122,7 @@ pub(crate) fn open(
 }
 
 impl Api {
-    /// Serves both ports until `stop` resolves and all running requests have ended. Only requests
+    /// Serves the ports until `stop` resolves and all running requests have ended. Only requests
     /// that `access` admits are answered. If a path is in `other_pages` and in the API,
     /// `other_pages` answers. The page for browsers shows where spans can be sent, so it needs all
     /// `addresses`.
@@ -153,21 +171,28 @@ impl Api {
         }
         let rpc_on_http_port = settings.stream_over_http_enabled.then(rpc);
         // `localhost` has two addresses, each with its own socket.
-        let Listeners { http, http_tls, grpc, grpc_tls, .. } = listeners;
+        let Listeners { http, http_tls, grpc, grpc_tls, jaeger, .. } = listeners;
         let http_port = http.into_iter().map(|listener| {
-            (listener, rpc_on_http_port.clone(), options(http_tls.clone(), server.http_timeouts()))
+            let options = options(http_tls.clone(), server.http_timeouts());
+            (listener, pages.clone(), rpc_on_http_port.clone(), options)
         });
         let grpc_port = grpc.into_iter().map(|listener| {
-            (listener, Some(rpc()), options(grpc_tls.clone(), server.grpc_timeouts()))
-        });
-        let ports = try_join_all(http_port.chain(grpc_port).map(|(listener, rpc, options)| {
-            serve(
+            (
                 listener,
                 pages.clone(),
-                rpc,
-                options,
-                crate::process::tasks::stopped(watched.clone()),
+                Some(rpc()),
+                options(grpc_tls.clone(), server.grpc_timeouts()),
             )
+        });
+        let jaeger_port = jaeger.into_iter().map(|listener| {
+            let gate = access.as_ref().map(access::jaeger_gate);
+            let options =
+                ServeOptions { gate, ..options(http_tls.clone(), server.http_timeouts()) };
+            (listener, http::jaeger_router(self.0.clone()), None, options)
+        });
+        let ports = http_port.chain(grpc_port).chain(jaeger_port);
+        let ports = try_join_all(ports.map(|(listener, pages, rpc, options)| {
+            serve(listener, pages, rpc, options, crate::process::tasks::stopped(watched.clone()))
         }));
         let told = async {
             stop.await;

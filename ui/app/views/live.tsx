@@ -197,7 +197,12 @@ export function Live() {
             <p>
               {title} <b class={kind && last(values) > 0 ? "errors" : ""}>{last(values).toFixed(1)}</b>
             </p>
-            <Line values={values.slice(0, -1)} cut={kind && 0} kind={kind} label={`${title} in the last two minutes`} />
+            <Line
+              values={values.slice(0, -1)}
+              marked={kind && [0, values.length]}
+              kind={kind}
+              label={`${title} in the last two minutes`}
+            />
           </div>
         ))}
       </section>

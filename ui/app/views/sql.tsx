@@ -1,13 +1,14 @@
 // SQL: a statement, its rows as a table and as a chart, and what there is to ask.
 
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
-import { type Cost, cost, problemText, queryName, type Row, sql, sqlRows } from "../ask/api.ts";
+import { type Cost, cost, problemText, type QueryName, queryName, type Row, sql, sqlRows } from "../ask/api.ts";
 import { name as quotedName } from "../ask/sql.ts";
 import { useKeys } from "../keys.ts";
 import { remember, remembered } from "../memory.ts";
 import { Code } from "../parts/code.tsx";
 import { Grid, type GridColumn } from "../parts/grid.tsx";
 import { costText, Waiting } from "../parts/progress.tsx";
+import { sqlRule } from "../parts/rule.ts";
 import { Tabs } from "../parts/tabs.tsx";
 import { Take } from "../parts/take.tsx";
 import { adjust, open, usePlace } from "../place.ts";
@@ -41,7 +42,7 @@ export function Sql() {
   const [round, setRound] = useState(0);
   const within = useMemo(() => range({ from, to }, Date.now()), [from, to, round]);
   const [answer, setAnswer] = useState<Answer | null>(null);
-  const [running, setRunning] = useState<{ name: string; stop: AbortController } | null>(null);
+  const [running, setRunning] = useState<{ name: QueryName; stop: AbortController } | null>(null);
   const [took, setTook] = useState(0);
   const [plan, setPlan] = useState<string | null>(null);
   const [, redraw] = useState({});
@@ -240,7 +241,11 @@ function Found({ answer, took, statement }: { answer: Answer; took: number; stat
           {result.kinds.includes("time") && ", times in UTC"}
         </span>
         <span class="grow" />
-        <Take statement={() => statement} name="rows" />
+        <Take
+          statement={() => statement}
+          rule={() => sqlRule(place.params.q ?? FIRST, result.names, result.kinds)}
+          name="rows"
+        />
       </div>
       {charts.length > 0 && result.length > 1 && (
         <section class="card chart-card" aria-label="Chart">
@@ -365,7 +370,7 @@ function TableList({ insert, run }: { insert: (text: string) => void; run: (stat
     const table = column.schema === "system" ? `system.${column.table}` : String(column.table);
     tables.set(table, [...(tables.get(table) ?? []), column]);
   }
-  const order = ["spans", "traces", "services", "events", "links"];
+  const order = ["spans", "traces", "services", "events", "links", "llm_calls"];
   const rank = (name: string) => (order.includes(name) ? order.indexOf(name) : order.length);
   return (
     <aside class="card things" aria-label="Tables and functions">

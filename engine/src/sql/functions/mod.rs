@@ -1,5 +1,6 @@
 //! The functions that Skein adds to those of DataFusion, one per file.
 
+mod analysis;
 mod arguments;
 mod attr;
 mod percentile_sketch;
@@ -21,8 +22,16 @@ use datafusion::{
 use super::{columns::SqlColumn, session::SessionParts};
 
 /// The names of the table functions.
-pub(crate) const TABLE_FUNCTIONS: [&str; 6] =
-    ["traceql", "traceql_metrics", "trace", "critical_path", "span_tree", "service_graph"];
+pub(crate) const TABLE_FUNCTIONS: [&str; 8] = [
+    "traceql",
+    "traceql_metrics",
+    "trace",
+    "critical_path",
+    "span_tree",
+    "service_graph",
+    "changes",
+    "differences",
+];
 
 /// Returns `attr()`.
 pub(super) fn attr() -> ScalarUDF {
@@ -55,6 +64,10 @@ pub(crate) fn register(
     let metrics =
         traceql_metrics::TraceqlMetricsFunction::new(sources.clone(), times, parts.partitions);
     context.register_udtf("traceql_metrics", Arc::new(metrics));
+    let changes = analysis::AnalysisFunction::changes(sources.clone(), parts.partitions);
+    context.register_udtf("changes", Arc::new(changes));
+    let differences = analysis::AnalysisFunction::differences(sources.clone(), parts.partitions);
+    context.register_udtf("differences", Arc::new(differences));
     context.register_udtf(
         "trace",
         Arc::new(trace::TraceFunction::new(sources.clone(), spans.to_vec())),

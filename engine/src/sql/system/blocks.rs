@@ -30,7 +30,7 @@ pub(super) fn fields() -> Vec<Field> {
 
 /// Returns the rows. Settled blocks are not opened for this. Errors: those of the sources.
 pub(super) async fn arrays(sources: &SourceSet) -> Result<Vec<ArrayRef>> {
-    let (unsettled, _) = sources.stored_and_others().await?;
+    let unsettled = sources.stored().await?;
     let settled = sources.settled_blocks().await?;
     let size = |rows: &Ranges| rows.ranges().iter().map(|rows| rows.end - rows.start).sum::<u64>();
     let taken = |serial| sources.settled().and_then(|part| part.taken.get(&serial)).map_or(0, size);

@@ -15,7 +15,7 @@ struct Described {
     example: &'static str,
 }
 
-const FUNCTIONS: [Described; 9] = [
+const FUNCTIONS: [Described; 11] = [
     Described {
         name: "attr",
         kind: "scalar",
@@ -24,12 +24,26 @@ const FUNCTIONS: [Described; 9] = [
         example: "SELECT attr('http.route'), count(*) FROM spans GROUP BY 1",
     },
     Described {
+        name: "changes",
+        kind: "table",
+        arguments: "[start, end]",
+        description: "The incidents of a window, the most important first, each at its origin and with its evidence. Without times, of the last hour.",
+        example: "SELECT service, operation, kind, start_time, summary FROM changes()",
+    },
+    Described {
         name: "critical_path",
         kind: "table",
         arguments: "[query or trace id [, start, end]]",
         description: "All spans of all traces, of those in which a TraceQL query finds something, or of one, with critical_path_nanos: \
             the time that a span lies on the critical path of its trace.",
         example: "SELECT \"resource.service.name\", name, sum(critical_path_nanos) AS nanos FROM critical_path('{ status = error }') GROUP BY 1, 2 ORDER BY 3 DESC",
+    },
+    Described {
+        name: "differences",
+        kind: "table",
+        arguments: "query [, start, end [, other query]]",
+        description: "The values of attributes that the traces of a TraceQL search have more often than others, the clearest first. Without times, of the last hour.",
+        example: "SELECT kind, condition, selected, others FROM differences('{ status = error }')",
     },
     Described {
         name: "percentile_sketch",
@@ -42,7 +56,7 @@ const FUNCTIONS: [Described; 9] = [
         name: "service_graph",
         kind: "table",
         arguments: "[query or trace id [, start, end]]",
-        description: "Which service calls which, with calls, errors and quantiles of the time that calls take.",
+        description: "Which service calls which, also through queues, with calls, errors, and quantiles of the time that calls take and that messages wait.",
         example: "SELECT client, server, calls, errors, p99_nanos FROM service_graph() ORDER BY calls DESC",
     },
     Described {

@@ -28,7 +28,7 @@ async fn functions_take_whole_traces() {
         &["0 0 GET / shop GET /", "1 1 GET /;add cart add", "2 1 GET /;render shop render"],
     )
     .await;
-    check("SELECT * FROM service_graph()", &["shop cart  1 1 200 200 200"]).await;
+    check("SELECT * FROM service_graph()", &["shop cart  1 1 200 200 200  "]).await;
     check("SELECT calls FROM service_graph('{ name = \"render\" }') WHERE client = 'shop'", &["1"])
         .await;
     check("SELECT count(*) FROM service_graph(NULL, 2, 3)", &["0"]).await;

@@ -31,7 +31,7 @@ use skein_base::{
 use skein_engine::{
     memory::{Pools, QueryMemory},
     service::{
-        SqlService,
+        AnalysisService, Changes, Differences, DifferencesRequest, SqlService,
         tail::{Tail, TailPass, TailRequest},
     },
     sql::SqlStatement,
@@ -91,6 +91,25 @@ impl FakeQueries {
             }
             _ => Ok(true),
         }
+    }
+}
+
+/// A fake analysis that finds nothing.
+#[async_trait]
+impl AnalysisService for FakeQueries {
+    async fn changes(&self, tenant: &TenantId, window: Window) -> Result<Changes> {
+        let Window { start_seconds: start, end_seconds: end } = window;
+        self.note(tenant, format!("changes {start} {end}")).await?;
+        Ok(Changes { start, end, ..Changes::default() })
+    }
+
+    async fn differences(
+        &self,
+        tenant: &TenantId,
+        request: DifferencesRequest,
+    ) -> Result<Differences> {
+        self.note(tenant, format!("differences {}", request.query)).await?;
+        Ok(Differences::default())
     }
 }
 
@@ -462,6 +481,7 @@ impl Api {
         let parts = FrontendParts {
             queries: queries.clone(),
             sql: queries.clone(),
+            analysis: queries.clone(),
             writer: None,
             threads: tokio::runtime::Handle::current(),
             memory: Pools::Sharing(Arc::new(QueryMemory::new(1 << 30))),
