@@ -302,7 +302,7 @@ fn fold(mut entries: Vec<Entry>) -> Vec<Difference> {
     for entry in entries {
         let fits = |fold: &&mut Vec<Entry>| {
             fold[0].difference.group == entry.difference.group
-                && agree(&fold[0].traces, &entry.traces)
+                && (agree(&fold[0].traces, &entry.traces) || adds_nothing(&entry, fold))
         };
         match folds.iter_mut().find(fits) {
             Some(fold) => fold.push(entry),
@@ -314,11 +314,26 @@ fn fold(mut entries: Vec<Entry>) -> Vec<Difference> {
         fold.sort_by_key(|entry| entry.obscurity);
         let mut fold = fold.into_iter().map(|entry| entry.difference);
         let Some(shown) = fold.next() else { continue };
-        let same = fold.take(SAME_MAX).map(|it| KeyValue { key: it.key, value: it.value });
+        let mut keys: HashSet<_> = HashSet::from([(shown.key.clone(), shown.service.clone())]);
+        let same = fold
+            .filter(|it| keys.insert((it.key.clone(), it.service.clone())))
+            .take(SAME_MAX)
+            .map(|it| KeyValue { key: it.key, value: it.value });
         differences.push(Difference { same: same.collect(), ..shown });
     }
     differences.sort_by(|a, b| a.group.cmp(&b.group).then_with(|| clearest(a, b)));
     differences
+}
+
+/// Returns true if `fold` has the entry's key of the same service, and nearly all of its traces. A
+/// key with many values per trace, such as the parameter of a repeated query, would otherwise fill
+/// the list.
+fn adds_nothing(entry: &Entry, fold: &[Entry]) -> bool {
+    let Difference { key, service, .. } = &entry.difference;
+    let has_key =
+        fold.iter().any(|it| (&it.difference.key, &it.difference.service) == (key, service));
+    let shared = || entry.traces.iter().filter(|it| fold[0].traces.binary_search(it).is_ok());
+    has_key && shared().count() as f64 >= AGREEMENT * entry.traces.len() as f64
 }
 
 fn agree(a: &[u32], b: &[u32]) -> bool {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Of the normal distribution, for intervals of 99.9 %: hundreds of values are looked at.
+/// The normal quantile for intervals of 99.9 %. They are so wide because hundreds of values are tested.
 const Z: f64 = 3.29;
 
 /// Returns the value below which the part `share` of the values lie, or 0 if there are none.

@@ -177,7 +177,7 @@ impl Coordinator {
             deal_settled(tenant, &workers, settled, &mut shares)?;
         }
         if !survey.merged.is_empty() {
-            // The same worker for all queries of a tenant has the merged traces in its cache. It
+            // Always choose the same worker, so that it finds the merged traces in its cache. It
             // also has the first share of the settled blocks, which names their holders.
             let with_shares = || shares.iter().map(|share| share.worker.clone()).collect();
             let readers = if workers.is_empty() { with_shares() } else { workers.clone() };

@@ -83,7 +83,21 @@ fn amounts_are_compared_by_ranges_and_ids_are_not() {
     let answer = compare(&store, "{ status = error }", |_| true, 1);
     assert_eq!(conditions(&answer), ["span.items >= 50"]);
     assert_eq!((answer.differences[0].selected, answer.differences[0].others), (1.0, 0.0));
-    assert!(answer.differences[0].same.is_empty() && answer.omitted > 0);
+    assert!(answer.differences[0].same.is_empty() && answer.omitted == 0);
+}
+
+#[test]
+fn a_key_with_many_values_per_trace_is_one_difference() {
+    let store = store(|at| {
+        let items = ["a", "b", "c", "d"].map(|item| (Key::Span("item"), Value::Text(item)));
+        let count = if at < 100 { 1 + at as usize % 4 } else { 0 };
+        let zone = (Key::Span("zone"), Value::Bool(at < 60));
+        items[..count].iter().copied().chain([zone]).collect()
+    });
+    let answer = compare(&store, "{ status = error }", |_| true, 20);
+    assert_eq!(conditions(&answer), [r#"span.item = "a""#, "span.zone = true"]);
+    assert_eq!(answer.differences[0].same, []);
+    assert_eq!(compare(&store, "{ status = error }", |_| true, 1).omitted, 1);
 }
 
 #[test]
