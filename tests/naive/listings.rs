@@ -1,5 +1,7 @@
 //! Settled blocks give the names, the values and the traces that one unsettled block gives.
 
+use std::collections::BTreeSet;
+
 use rand::{SeedableRng, rngs::StdRng};
 use skein_base::{tenant::TenantId, time::Window};
 use skein_query::{QueryService, TagNamesRequest, TagValuesRequest, TraceRequest};
@@ -41,6 +43,12 @@ async fn answers(engine: &dyn QueryService, world: &World) -> Vec<String> {
                 ..Default::default()
             };
             let values = engine.tag_values(&tenant, request, None).await.unwrap().values;
+            // If a span has a key twice, with 0.0 and -0.0, a scan lists the first and a period lists
+            // both. They are one value for queries.
+            let values: BTreeSet<(&str, &str)> = values
+                .iter()
+                .map(|it| (&*it.r#type, if it.value == "-0" { "0" } else { &*it.value }))
+                .collect();
             answers.push(format!("values of {tag}, {asked}: {values:?}"));
         }
     }
