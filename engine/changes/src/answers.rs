@@ -29,7 +29,7 @@ pub struct Incident {
     pub id: String,
     /// Where the fault arises.
     pub origin: Operation,
-    /// What has changed.
+    /// The kind of the change.
     pub kind: IncidentKind,
     /// Unix seconds.
     pub start: u32,
@@ -47,7 +47,7 @@ pub struct Incident {
     pub share: f64,
     /// The callers that suffer from the fault.
     pub affected: Vec<Operation>,
-    /// What the affected traces have in common.
+    /// The values that the affected traces have more often than others.
     pub evidence: Vec<Difference>,
     /// How the affected traces fail.
     pub failure: Vec<Difference>,
@@ -66,7 +66,7 @@ pub struct Operation {
     pub operation: String,
 }
 
-/// What has changed in an incident.
+/// The kind of change that an incident is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IncidentKind {
@@ -183,7 +183,7 @@ pub struct Difference {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Group {
-    /// What the traces have in common: a version, a tier, a region.
+    /// A value that the traces share, such as a version, a tier or a region.
     Common,
     /// How they fail: a status, an exception, a code.
     Failure,

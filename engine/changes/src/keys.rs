@@ -1,4 +1,4 @@
-//! What the name of an attribute means for the ranking of differences.
+//! Classifies attributes by their names, for the ranking of differences.
 
 use skein_traceql::{AttributeScope, FieldRef, Intrinsic};
 

@@ -88,7 +88,7 @@ fn importance(a: &Fault, b: &Fault) -> Ordering {
     has_ended(a).cmp(&has_ended(b)).then(b.harm().total_cmp(&a.harm()))
 }
 
-/// Of the findings of one fault in one service, the first in this order names the fault.
+/// If one fault has several findings in a service, the one with the lowest number names the fault.
 fn precedence(detail: &Detail) -> u8 {
     match detail {
         Detail::Silence { .. } => 0,

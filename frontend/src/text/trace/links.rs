@@ -18,7 +18,8 @@ const NAMED_MAX: usize = 5;
 const RECEIVERS_MAX: usize = 1_000;
 /// How long after a trace with a producer's span its receivers are searched.
 const MESSAGE_WAIT_MAX: Duration = Duration::from_secs(3600);
-/// The same for all other traces. Few of them have receivers, so their search must be cheap.
+/// How long after any other trace its receivers are searched. Few such traces have any, so the
+/// search must be cheap.
 const OTHER_WAIT_MAX: Duration = Duration::from_secs(300);
 /// A span that waits for a message may start before the message is sent.
 const POLL_MAX: Duration = Duration::from_secs(60);
