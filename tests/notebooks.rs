@@ -111,8 +111,8 @@ fn the_other_python_programs_are_typed() {
     let Some(package) = Package::install("the_other_python_programs_are_typed") else { return };
     let mut command = package.python_command();
     command
-        .args(["-m", "mypy", "--ignore-missing-imports", "bench/src/sql.py", "deploy/docker/shop"])
-        .args(["deploy/monitoring", "deploy/packages", "--cache-dir"])
+        .args(["-m", "mypy", "--ignore-missing-imports", "bench/src/sql.py", "bench/clickhouse"])
+        .args(["deploy/docker/shop", "deploy/monitoring", "deploy/packages", "--cache-dir"])
         .arg(package.dir.path().join("cache"))
         .current_dir(notebooks().join(".."));
     package.check("mypy", &mut command);
