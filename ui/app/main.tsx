@@ -2,7 +2,7 @@
 
 import { type ComponentType, render } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { KEY_REFUSED } from "./ask/api.ts";
+import { KEY_REFUSED, WARNED } from "./ask/api.ts";
 import { useKeys } from "./keys.ts";
 import { loadMore, Outdated, useMore } from "./later.tsx";
 import { remembered } from "./memory.ts";
@@ -67,6 +67,7 @@ function Frame() {
       </header>
       <main id="main" tabIndex={-1}>
         <LoggedOut />
+        <Warning key={[place.page, ...["tenant", "from", "to", "q"].map((name) => place.params[name])].join()} />
         {View && <View />}
         {!View && problem && <Outdated />}
       </main>
@@ -91,6 +92,22 @@ function LoggedOut() {
       <button class="btn" type="button" onClick={() => location.reload()}>
         Log in again
       </button>
+    </p>
+  );
+}
+
+/** The server's latest warning about the figures on the page, such as that thinned traces are missing from them. */
+function Warning() {
+  const [warning, setWarning] = useState("");
+  useEffect(() => {
+    const notice = (event: Event) => setWarning((event as CustomEvent<string>).detail);
+    addEventListener(WARNED, notice);
+    return () => removeEventListener(WARNED, notice);
+  }, []);
+  if (!warning) return null;
+  return (
+    <p class="notice bad" role="status">
+      {warning}
     </p>
   );
 }

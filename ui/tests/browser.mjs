@@ -588,6 +588,35 @@ test("an exported trace is taken by a receiver again", async () => {
   assert.equal((await fetch(`${receiver}/v1/traces`, { method: "POST", headers, body })).status, 200);
 });
 
+test("a trace is kept, is so after a reload, and is let go; a key without the right is told so", async () => {
+  const kept = async () => (await (await fetch(`${server}/api/kept`)).json()).traces;
+  const keep = () => page.getByRole("button", { name: "Keep", exact: true });
+  await open(`/ui/trace/${ids.hostile}`);
+  await keep().click();
+  await page.getByRole("button", { name: "Kept until" }).waitFor();
+  const [{ trace_id, until }] = await kept();
+  assert.equal(trace_id, ids.hostile);
+  await page.reload();
+  await page.getByRole("button", { name: `Kept until ${until.slice(0, 10)}` }).click();
+  await keep().waitFor();
+  assert.deepEqual(await kept(), []);
+  await page.route("**/keep", (route) => route.fulfill({ status: 403, body: "the key 'ann' lacks the right 'write'" }));
+  await keep().click();
+  await page.getByRole("alert").getByText('Keeping a trace needs the right "write"').waitFor();
+  noise = noise.filter((line) => !line.includes("status of 403"));
+});
+
+test("a warning about the page's own statements is shown", async () => {
+  await open("/ui/sql");
+  await page.route("**/api/sql", async (route) => {
+    const response = await route.fetch();
+    await route.fulfill({ response, headers: { ...response.headers(), "X-Skein-Warning": "totals are too low" } });
+  });
+  await page.getByRole("link", { name: "Services", exact: true }).click();
+  await page.getByRole("status").getByText("totals are too low").waitFor();
+  await settled();
+});
+
 test("why requests fail: the errors beside the others", async () => {
   const query = encodeURIComponent('{ resource.service.name = "recommendations" }');
   await open(`/ui/search?q=${query}`);

@@ -120,6 +120,11 @@ export function json<T>(path: string, signal?: AbortSignal): Promise<T> {
   return ask(path, { signal, headers: { Accept: "application/json" } }, (answer) => answer.json());
 }
 
+/** Changes something on the server. Returns its answer, or null if that is empty. */
+export function modify<T>(method: "PUT" | "DELETE", path: string): Promise<T | null> {
+  return ask(path, { method }, async (answer) => (answer.status === 204 ? null : answer.json()));
+}
+
 /** Gets a plain text, such as `/metrics`. Its path does not begin with the prefix of the API. */
 export async function plainText(path: string, signal?: AbortSignal): Promise<string> {
   const answer = await fetch(path, { signal });
@@ -168,6 +173,9 @@ export function sqlRows(
 /** A row by the names of its columns. Numbers are doubles and times are Unix milliseconds. */
 export type Row = Record<string, string | number | null>;
 
+/** Sent to the window when the server warns of a statement of the page. Its `detail` is the warning. */
+export const WARNED = "warned";
+
 /** All rows of a short answer. */
 export async function sql(statement: string, signal?: AbortSignal, name?: string): Promise<Row[]> {
   const all: Row[] = [];
@@ -177,7 +185,8 @@ export async function sql(statement: string, signal?: AbortSignal, name?: string
       all.push(Object.fromEntries(columns.map(([name, column]) => [name, plain(column.at(row))])));
     }
   };
-  await sqlRows(statement, add, signal, name);
+  const detail = (await sqlRows(statement, add, signal, name)).get("X-Skein-Warning");
+  if (detail && !signal?.aborted) dispatchEvent(new CustomEvent(WARNED, { detail }));
   return all;
 }
 

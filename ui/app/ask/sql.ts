@@ -21,3 +21,18 @@ export function time(ms: number): string {
 export function within({ from, to }: Range): string {
   return `${time(from)}, ${time(to)}`;
 }
+
+/** The number of spans or traces that the rows stand for. In thinned blocks, one row stands for several. */
+export function weighted(condition?: string): string {
+  return `round(coalesce(sum(weight)${condition ? ` FILTER (WHERE ${condition})` : ""}, 0))`;
+}
+
+/** The sketch of a column, from which `sketch_percentile` reads weighted percentiles. */
+export function sketchOf(column: string): string {
+  return `percentile_sketch(${column}, weight)`;
+}
+
+/** A weighted percentile of a column, within 0.5 %. */
+export function percentile(column: string, share: number): string {
+  return `sketch_percentile(${sketchOf(column)}, ${share})`;
+}

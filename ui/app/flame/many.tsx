@@ -2,7 +2,7 @@
 
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { problemText, sql } from "../ask/api.ts";
-import { text, within } from "../ask/sql.ts";
+import { text, weighted, within } from "../ask/sql.ts";
 import { Take } from "../parts/take.tsx";
 import { usePlace } from "../place.ts";
 import { count, duration, type Range } from "../time.ts";
@@ -13,8 +13,8 @@ import { Flame } from "./view.tsx";
 const WAYS_MAX = 20_000;
 
 function statement(query: string, range: Range): string {
-  return `SELECT path AS way, coalesce(min(service), '') AS service, count(*) AS spans,
-  count(*) FILTER (WHERE status = 'error') AS errors, sum(duration_nanos) AS total, sum(self_time_nanos) AS self
+  return `SELECT path AS way, coalesce(min(service), '') AS service, ${weighted()} AS spans,
+  ${weighted("status = 'error'")} AS errors, sum(duration_nanos * weight) AS total, sum(self_time_nanos * weight) AS self
 FROM span_tree(${text(query)}, ${within(range)}) GROUP BY 1 ORDER BY total DESC NULLS LAST LIMIT ${WAYS_MAX}`;
 }
 

@@ -3,7 +3,7 @@
 
 import { type Changes, changes, type Incident } from "../ask/analysis.ts";
 import { problemText, type QueryName, sql } from "../ask/api.ts";
-import { time } from "../ask/sql.ts";
+import { sketchOf, time, weighted } from "../ask/sql.ts";
 import { oneOf } from "../ask/traceql.ts";
 import { latestPart, MINUTE_MS, series, volume } from "../ask/volume.ts";
 import { type Range, stepOf, wholeSteps } from "../time.ts";
@@ -79,8 +79,8 @@ export function servicesStatement(plan: Plan): string {
   return `SELECT ${COUNTS}, ${percentiles(SKETCH)}\nFROM ${entries(plan.range)} GROUP BY 1`;
 }
 
-const SKETCH = "percentile_sketch(duration_nanos)";
-const COUNTS = `coalesce(${SERVICE}, '') AS service, count(*) AS calls, count(*) FILTER (WHERE status = 'error') AS errors`;
+const SKETCH = sketchOf("duration_nanos");
+const COUNTS = `coalesce(${SERVICE}, '') AS service, ${weighted()} AS calls, ${weighted("status = 'error'")} AS errors`;
 
 function percentiles(sketch: string): string {
   return [50, 95, 99].map((share) => `sketch_percentile(${sketch}, ${share / 100}) AS p${share}_nanos`).join(", ");

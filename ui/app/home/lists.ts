@@ -3,7 +3,7 @@
 
 import { sql } from "../ask/api.ts";
 import { CODE, type Code, codeOf } from "../ask/errors.ts";
-import { text, time, within } from "../ask/sql.ts";
+import { text, time, weighted, within } from "../ask/sql.ts";
 import type { Range } from "../time.ts";
 import { isVague } from "./names.ts";
 
@@ -13,7 +13,7 @@ const SERVICE = `coalesce("resource.service.name", '') AS service`;
 /** Returns the share that each service has of all critical paths. */
 export async function critical(range: Range, signal: AbortSignal): Promise<Map<string, number>> {
   const rows = await sql(
-    `SELECT ${SERVICE}, sum(critical_path_nanos) AS nanos FROM critical_path(NULL, ${within(range)}) GROUP BY 1`,
+    `SELECT ${SERVICE}, sum(critical_path_nanos * weight) AS nanos FROM critical_path(NULL, ${within(range)}) GROUP BY 1`,
     signal,
   );
   const all = rows.reduce((sum, row) => sum + Number(row.nanos), 0);
@@ -71,7 +71,7 @@ export interface Failure {
 export async function errors({ from, to }: Range, signal: AbortSignal): Promise<Failure[]> {
   const rows = await sql(
     `SELECT ${SERVICE}, coalesce(status_message, '') AS message,
-       CASE WHEN coalesce(status_message, '') = '' THEN ${CODE} END AS code, count(*) AS spans
+       CASE WHEN coalesce(status_message, '') = '' THEN ${CODE} END AS code, ${weighted()} AS spans
      FROM spans WHERE status = 'error' AND start_time >= ${time(from)} AND start_time < ${time(to)}
      GROUP BY 1, 2, 3 ORDER BY 4 DESC, 1, 2, 3 LIMIT ${LISTED}`,
     signal,

@@ -1,6 +1,6 @@
 // The statements of the view Models.
 
-import { text, time } from "../ask/sql.ts";
+import { percentile, text, time, weighted } from "../ask/sql.ts";
 import type { Order } from "../parts/table.tsx";
 import type { Range } from "../time.ts";
 
@@ -21,12 +21,13 @@ function callsIn({ from, to }: Range): string {
 
 /** A row for each model and service, the busiest first. */
 export function groupsStatement(range: Range): string {
+  const tokens = (column: string) => `round(sum(${column} * weight)) AS ${column}`;
   return `SELECT ${MODEL} AS model, ${SERVICE} AS service,
-  count(*) AS calls, count(*) FILTER (WHERE status = 'error') AS errors,
-  sketch_percentile(percentile_sketch(duration_nanos), 0.5) AS p50_nanos,
-  sketch_percentile(percentile_sketch(duration_nanos), 0.95) AS p95_nanos,
-  sum(input_tokens) AS input_tokens, sum(cached_tokens) AS cached_tokens, sum(output_tokens) AS output_tokens,
-  sum(cost) AS cost, count(cost) AS priced
+  ${weighted()} AS calls, ${weighted("status = 'error'")} AS errors,
+  ${percentile("duration_nanos", 0.5)} AS p50_nanos,
+  ${percentile("duration_nanos", 0.95)} AS p95_nanos,
+  ${["input_tokens", "cached_tokens", "output_tokens"].map(tokens).join(", ")},
+  sum(cost * weight) AS cost, ${weighted("cost IS NOT NULL")} AS priced
 ${callsIn(range)}
 GROUP BY 1, 2 ORDER BY 3 DESC, 1, 2`;
 }

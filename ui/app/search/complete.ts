@@ -2,7 +2,7 @@
 // values of the data are added, values with how often they occur.
 
 import { json, type Row, sql } from "../ask/api.ts";
-import { name, text, within } from "../ask/sql.ts";
+import { name, text, weighted, within } from "../ask/sql.ts";
 import { attribute, quote } from "../ask/traceql.ts";
 import { count, type Range } from "../time.ts";
 
@@ -163,7 +163,7 @@ async function attributes(before: string | null, range: Range, signal: AbortSign
 async function values(field: string, before: string | null, range: Range, signal: AbortSignal): Promise<Suggestion[]> {
   const column = COLUMNS[field] ?? (await columnOf(field.replaceAll(/["`]/g, "")));
   const rows = await sql(
-    `SELECT ${column} AS value, count(*) AS spans FROM traceql(${text(before ?? "{ }")}, ${within(range)})
+    `SELECT ${column} AS value, ${weighted()} AS spans FROM traceql(${text(before ?? "{ }")}, ${within(range)})
      GROUP BY 1 ORDER BY 2 DESC LIMIT ${MOST * 10}`,
     signal,
   );

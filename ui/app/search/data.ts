@@ -4,7 +4,7 @@
 import { seconds } from "../ask/analysis.ts";
 import { type Row, sql, sqlRows } from "../ask/api.ts";
 import { CODE, codeOf } from "../ask/errors.ts";
-import { name, text, time, within as times } from "../ask/sql.ts";
+import { name, text, time, within as times, weighted } from "../ask/sql.ts";
 import { withTerm } from "../ask/traceql.ts";
 import type { Order } from "../parts/table.tsx";
 import type { Range } from "../time.ts";
@@ -75,6 +75,8 @@ export interface Points {
   /** Nanoseconds. */
   duration: Float64Array;
   isError: Uint8Array;
+  /** The number of spans that each point stands for. */
+  weight: Float64Array;
   trace: string[];
   span: string[];
 }
@@ -85,14 +87,19 @@ export interface Cell {
   y: number;
   count: number;
   errors: number;
+  /** The number of spans that the cell's matches stand for. */
+  weight: number;
   trace: string;
 }
 
 export const CELL_STEPS = 6;
 
 export interface Found {
+  /** The stored matches, which the plot and the table show. */
   spans: number;
   traces: number;
+  /** The number of matches before their blocks were thinned. */
+  estimate: number;
   /** All matches, if they are few enough. */
   points: Points | null;
   cells: Cell[];
@@ -111,27 +118,35 @@ export async function find(
   name: string,
 ): Promise<Found> {
   const [points, plotted] = await Promise.all([readPoints(query, range, signal, name), shown]);
-  if (points)
-    return { spans: points.length, traces: new Set(points.trace).size, points, cells: [], cellMs: 0, plotted };
+  if (points) {
+    const traces = new Set(points.trace).size;
+    const estimate = Math.round(points.weight.reduce((sum, weight) => sum + weight, 0));
+    return { spans: points.length, traces, estimate, points, cells: [], cellMs: 0, plotted };
+  }
   const cellMs = Math.max(1, Math.ceil((plotted.to - plotted.from) / 160));
   const [[sums], cells] = await Promise.all([
-    sql(`SELECT count(*) AS spans, count(DISTINCT trace_id) AS traces FROM ${matches(query, range)}`, signal),
+    sql(
+      `SELECT count(*) AS spans, count(DISTINCT trace_id) AS traces, ${weighted()} AS estimate FROM ${matches(query, range)}`,
+      signal,
+    ),
     sql(
       `SELECT date_bin(INTERVAL '${cellMs} milliseconds', start_time, ${time(plotted.from)}) AS x,
          CAST(floor(log2(greatest(duration_nanos, 1)) * ${CELL_STEPS}) AS INT) AS y, count(*) AS n,
-         count(*) FILTER (WHERE status = 'error') AS errors, min(trace_id) AS example
+         count(*) FILTER (WHERE status = 'error') AS errors, sum(weight) AS weight, min(trace_id) AS example
        FROM ${matches(query, range)} WHERE duration_nanos IS NOT NULL GROUP BY 1, 2`,
       signal,
     ),
   ]);
-  const all = cells.map(({ x, y, n, errors, example }) => ({
+  const all = cells.map(({ x, y, n, errors, weight, example }) => ({
     x: Number(x),
     y: Number(y),
     count: Number(n),
     errors: Number(errors),
+    weight: Number(weight),
     trace: String(example),
   }));
-  return { spans: Number(sums.spans), traces: Number(sums.traces), points: null, cells: all, cellMs, plotted };
+  const [spans, traces, estimate] = [sums.spans, sums.traces, sums.estimate].map(Number);
+  return { spans, traces, estimate, points: null, cells: all, cellMs, plotted };
 }
 
 /** All matches, or null if there are too many. */
@@ -141,14 +156,15 @@ async function readPoints(query: string, range: Range, signal: AbortSignal, name
     start: new Float64Array(POINTS_MAX + 1),
     duration: new Float64Array(POINTS_MAX + 1),
     isError: new Uint8Array(POINTS_MAX + 1),
+    weight: new Float64Array(POINTS_MAX + 1),
     trace: [],
     span: [],
   };
-  const statement = `SELECT start_time, duration_nanos, status, trace_id, span_id FROM ${matches(query, range)} LIMIT ${POINTS_MAX + 1}`;
+  const statement = `SELECT start_time, duration_nanos, status, trace_id, span_id, weight FROM ${matches(query, range)} LIMIT ${POINTS_MAX + 1}`;
   await sqlRows(
     statement,
     (table) => {
-      const [start, duration, status, trace, span] = table.names.map((_, at) => table.getChildAt(at));
+      const [start, duration, status, trace, span, weight] = table.names.map((_, at) => table.getChildAt(at));
       for (let row = 0; row < table.numRows; row++) {
         const at = points.length++;
         points.start[at] = Number(start.at(row));
@@ -156,6 +172,7 @@ async function readPoints(query: string, range: Range, signal: AbortSignal, name
         points.isError[at] = status.at(row) === "error" ? 1 : 0;
         points.trace.push(String(trace.at(row)));
         points.span.push(String(span.at(row)));
+        points.weight[at] = Number(weight.at(row));
       }
     },
     signal,

@@ -207,8 +207,8 @@ function paint(
       const isError = points.isError[at] === 1;
       const isChosen = box !== null && isInBox(box, points.start[at], points.duration[at], isError);
       const bin = binOf(points.duration[at]);
-      bins[bin]++;
-      if (isChosen) chosen[bin]++;
+      bins[bin] += points.weight[at];
+      if (isChosen) chosen[bin] += points.weight[at];
       if (isError) {
         crosses.push(at);
         continue;
@@ -230,15 +230,15 @@ function paint(
     context.stroke();
     context.lineWidth = 1;
   } else {
-    const most = Math.log(Math.max(...found.cells.map((cell) => cell.count)) + 1);
+    const most = Math.log(Math.max(...found.cells.map((cell) => cell.weight)) + 1);
     for (const cell of found.cells) {
       const [shortest, longest] = [cell.y, cell.y + 1].map((y) => 2 ** (y / CELL_STEPS));
       const isChosen = box !== null && isInBox(box, cell.x, (shortest + longest) / 2, cell.errors > 0);
       const bin = binOf((shortest + longest) / 2);
-      bins[bin] += cell.count;
-      if (isChosen) chosen[bin] += cell.count;
+      bins[bin] += cell.weight;
+      if (isChosen) chosen[bin] += cell.weight;
       const [x, y] = [scale.x(cell.x), scale.y(longest)];
-      context.globalAlpha = 0.15 + (0.85 * Math.log(cell.count + 1)) / most;
+      context.globalAlpha = 0.15 + (0.85 * Math.log(cell.weight + 1)) / most;
       context.fillStyle = isChosen ? palette.accent : quiet;
       const wide = Math.max(1, scale.x(cell.x + found.cellMs) - x);
       context.fillRect(x, y, wide, Math.max(1, scale.y(shortest) - y));

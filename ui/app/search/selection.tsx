@@ -111,14 +111,14 @@ function selectionText({ from, to, shortest, longest, isError }: Box, range: Ran
 /** All durations with how often they occur, shortest first. */
 function durations({ points, cells }: Found): [number, number][] {
   const all: [number, number][] = points
-    ? Array.from(points.duration.subarray(0, points.length), (nanos) => [nanos, 1])
-    : cells.map(({ y, count }) => [2 ** (y / 6), count]);
+    ? Array.from(points.duration.subarray(0, points.length), (nanos, at) => [nanos, points.weight[at]])
+    : cells.map(({ y, weight }) => [2 ** (y / 6), weight]);
   return all.sort(([a], [b]) => a - b);
 }
 
 function slowest(found: Found, { from, to }: Range): Box {
   const all = durations(found);
-  let left = Math.max(1, Math.round(found.spans * SLOWEST_SHARE));
+  let left = Math.max(1, Math.round(found.estimate * SLOWEST_SHARE));
   let at = all.length - 1;
   for (; at > 0 && left > all[at][1]; at--) left -= all[at][1];
   return { from, to, shortest: Math.floor(all[at][0]), longest: Math.ceil(all[all.length - 1][0] * 1.1) + 1 };

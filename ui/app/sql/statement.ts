@@ -4,9 +4,9 @@ import { time } from "../ask/sql.ts";
 import { sqlTokens } from "../search/tokens.ts";
 import type { Range } from "../time.ts";
 
-export const FIRST = `SELECT "resource.service.name" AS service, count(*) AS spans,
-  count(*) FILTER (WHERE status = 'error') AS errors,
-  approx_percentile_cont(duration_nanos, 0.95) / 1e6 AS p95_ms
+export const FIRST = `SELECT "resource.service.name" AS service, round(sum(weight)) AS spans,
+  round(sum(CASE WHEN status = 'error' THEN weight ELSE 0 END)) AS errors,
+  sketch_percentile(percentile_sketch(duration_nanos, weight), 0.95) / 1e6 AS p95_ms
 FROM spans
 WHERE start_time >= $start AND start_time < $end
 GROUP BY 1 ORDER BY 2 DESC`;

@@ -3,7 +3,7 @@
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { type Row, sql } from "../ask/api.ts";
 import { type AnyValue, type Found, hexId, type KeyValue, valueText } from "../ask/otlp.ts";
-import { text, time } from "../ask/sql.ts";
+import { percentile, text, time, weighted } from "../ask/sql.ts";
 import { attribute, quote } from "../ask/traceql.ts";
 import { conversationOf, isEmpty, isMessageKey } from "../models/messages.ts";
 import { Copy } from "../parts/copy.tsx";
@@ -339,9 +339,9 @@ function InOtherTraces({ loaded: { id: traceId, spans }, span }: Props) {
     const start = Number(spans.startNanos / 1_000_000n);
     const stop = new AbortController();
     sql(
-      `SELECT approx_percentile_cont(spans, 0.5) AS median, approx_percentile_cont(spans, 0.95) AS p95, count(*) AS traces,
-         approx_percentile_cont(nanos, 0.5) AS nanos
-       FROM (SELECT count(*) AS spans, avg(duration_nanos) AS nanos FROM spans WHERE name = ${text(name)}
+      `SELECT ${percentile("spans", 0.5)} AS median, ${percentile("spans", 0.95)} AS p95, ${weighted()} AS traces,
+         ${percentile("nanos", 0.5)} AS nanos
+       FROM (SELECT count(*) AS spans, avg(duration_nanos) AS nanos, max(weight) AS weight FROM spans WHERE name = ${text(name)}
          AND coalesce("resource.service.name", '') = ${text(service)} AND trace_id <> ${text(traceId)}
          AND start_time >= ${time(start - HOUR_MS)} AND start_time < ${time(start + HOUR_MS)} GROUP BY trace_id)`,
       stop.signal,

@@ -10,6 +10,7 @@ import { adjust, cameFrom, open, usePlace } from "../place.ts";
 import { latestResult } from "../search/result.ts";
 import { clock, count, duration } from "../time.ts";
 import { change, go, parse, print } from "../url.ts";
+import { Keep } from "./keep.tsx";
 import type { Loaded } from "./loaded.ts";
 import type { Spans } from "./spans.ts";
 
@@ -17,6 +18,7 @@ const HALF_HOUR_MS = 1_800_000;
 
 export function Summary({ id, spans, headline, broken }: Loaded) {
   const place = usePlace();
+  const [keepProblem, setKeepProblem] = useState("");
   const start = Number(spans.startNanos / 1_000_000n) + spans.from / 1e6;
   // Put the time of the trace into the address. Then the other pages show this time as well.
   const end = start + (spans.to - spans.from) / 1e6;
@@ -60,6 +62,7 @@ export function Summary({ id, spans, headline, broken }: Loaded) {
         <span class="grow" />
         <Neighbours id={id} />
         <CompareWith />
+        <Keep id={id} show={setKeepProblem} />
         <Export id={id} />
         <Copy
           text={(isShifted) => (isShifted ? location.href : location.origin + print(change(place, around)))}
@@ -70,6 +73,11 @@ export function Summary({ id, spans, headline, broken }: Loaded) {
         </Copy>
       </div>
       <Arriving id={id} spans={spans} />
+      {keepProblem && (
+        <p class="notice bad" role="alert">
+          {keepProblem}
+        </p>
+      )}
       {broken && (
         <p class="notice bad" role="alert">
           These are not all spans, since the answer broke off: {broken}

@@ -2,7 +2,7 @@
 
 import { useEffect, useState } from "preact/hooks";
 import { type Row, sql } from "../ask/api.ts";
-import { text, time } from "../ask/sql.ts";
+import { percentile, text, time } from "../ask/sql.ts";
 import { Name } from "../parts/name.tsx";
 import { open, place } from "../place.ts";
 import { clock, duration } from "../time.ts";
@@ -35,10 +35,7 @@ interface Usual {
 async function findUsual(traceId: string, spans: Spans, start: number, signal: AbortSignal): Promise<Usual | null> {
   const alike = `FROM traces WHERE root_service_name = ${text(spans.serviceOf(0))} AND root_name = ${text(spans.nameOf(0))}
     AND start_time >= ${time(start - HOUR_MS)} AND start_time < ${time(start + HOUR_MS)} AND trace_id <> ${text(traceId)}`;
-  const [sum] = await sql(
-    `SELECT count(*) AS traces, approx_percentile_cont(duration_nanos, 0.5) AS median ${alike}`,
-    signal,
-  );
+  const [sum] = await sql(`SELECT count(*) AS traces, ${percentile("duration_nanos", 0.5)} AS median ${alike}`, signal);
   if (Number(sum.traces) < TRACES_MIN) return null;
   const [usual] = await sql(
     `SELECT trace_id, start_time, duration_nanos ${alike} AND error_count = 0

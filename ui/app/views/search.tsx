@@ -157,6 +157,7 @@ export function Search() {
                 <span role="status">
                   <b>{count(found.spans)}</b> {found.spans === 1 ? "span" : "spans"} in {count(found.traces)}{" "}
                   {found.traces === 1 ? "trace" : "traces"}
+                  {found.estimate > found.spans && `, kept of about ${count(found.estimate)} spans`}
                 </span>
                 <span class="quiet">
                   {duration(took * 1e6)}
