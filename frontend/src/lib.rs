@@ -28,6 +28,7 @@
 //! | `named_queries` | statements whose progress clients ask for |
 //! | `progress`, `packets` | partial answers for gRPC clients; messages of limited size |
 //! | `merge` | joins the answers of several tenants |
+//! | `keeping`, `deletions` | store which traces are kept longer, and which are deleted or masked |
 //! | `diff` | compares two traces |
 //! | [`advice`] | why a query has no result |
 //! | [`text`] | traces, incidents and differences as text, for the command line and MCP |
@@ -39,11 +40,13 @@
 
 pub mod advice;
 mod answer_memory;
+mod deletions;
 mod diff;
 pub mod grpc;
 pub mod http;
 mod jaeger;
 mod jsonpb;
+mod keeping;
 mod llm;
 mod logfmt;
 mod mcp;
@@ -68,6 +71,7 @@ mod window;
 use std::sync::Arc;
 
 pub use metrics::Metrics;
+use object_store::ObjectStore;
 use prometheus::Registry;
 use regex::RegexSet;
 use skein_base::{
@@ -75,6 +79,7 @@ use skein_base::{
     error::{Error, Result},
     metrics::Register,
 };
+use skein_catalog::Catalog;
 use skein_engine::{
     memory::Pools,
     service::{AnalysisService, SqlService},
@@ -102,6 +107,10 @@ pub struct FrontendParts {
     pub analysis: Arc<dyn AnalysisService>,
     /// Stores tables of spans. A server always has it; tests may not.
     pub writer: Option<Arc<dyn SpanWriter>>,
+    /// The store with the lists of kept and deleted traces.
+    pub store: Arc<dyn ObjectStore>,
+    /// Is told of each deletion, so that this process hides its traces at once.
+    pub catalog: Arc<Catalog>,
     /// Controls the process.
     pub operations: Arc<dyn Operations>,
     /// The section `query_frontend` of the configuration.
@@ -128,6 +137,8 @@ pub struct Frontend {
     sql: Arc<dyn SqlService>,
     analysis: Arc<dyn AnalysisService>,
     writer: Option<Arc<dyn SpanWriter>>,
+    store: Arc<dyn ObjectStore>,
+    catalog: Arc<Catalog>,
     operations: Arc<dyn Operations>,
     settings: FrontendSettings,
     multitenancy_enabled: bool,
@@ -176,6 +187,8 @@ impl Frontend {
             sql: parts.sql,
             analysis: parts.analysis,
             writer: parts.writer,
+            store: parts.store,
+            catalog: parts.catalog,
             operations: parts.operations,
             settings: parts.settings,
             multitenancy_enabled: parts.multitenancy_enabled,

@@ -279,6 +279,18 @@ impl Frontend {
     }
 }
 
+/// Returns the tenant of a request that cannot have several. `subject` names the request. Errors:
+/// `Invalid`.
+pub(crate) fn only_tenant<'a>(tenants: &'a Tenants, subject: &str) -> Result<&'a TenantId> {
+    match tenants.ids() {
+        [tenant] => Ok(tenant),
+        _ => Err(Error::invalid(format!(
+            "{subject} is asked of one tenant at a time, not of {}",
+            tenants.name()
+        ))),
+    }
+}
+
 /// Runs `ask` for each tenant, for a request that has its turn. The answers are in the order of the
 /// tenants.
 pub(crate) async fn ask_each<T, F: Future<Output = Result<T>>>(

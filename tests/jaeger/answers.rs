@@ -132,9 +132,14 @@ fn the_old_json_has_each_field_of_a_span() {
     refused(&server, "operations", 400, "'service' is required");
     refused(&server, "metrics/calls", 501, "/api/metrics/query_range");
     let tenant = [("X-Scope-OrgID", TENANT)];
-    let archived =
-        wait(server.client().request("POST", "/jaeger/api/archive/9", &[], &tenant, vec![]));
-    assert_error("archive", &archived, 501, "cannot keep single traces");
+    let archive = |id: &str| {
+        let path = format!("/jaeger/api/archive/{id}");
+        wait(server.client().request("POST", &path, &[], &tenant, vec![]))
+    };
+    assert_error("archive", &archive("abcdef"), 404, "trace not found");
+    assert_eq!(archive("9").json()["data"], json!([]));
+    let kept = wait(server.client().get(TENANT, "/api/kept", &[])).json();
+    assert_eq!(kept["traces"][0]["trace_id"], format!("{:032x}", 9));
 }
 
 #[test]

@@ -7,7 +7,6 @@ use axum::{Extension, extract::State, http::HeaderMap, response::Response};
 use serde::Serialize;
 use skein_base::{
     error::{Error, Result},
-    tenant::TenantId,
     time::Window,
 };
 use skein_engine::{
@@ -19,6 +18,7 @@ use skein_net::tenant::Tenants;
 use super::{HttpError, format, params::Params};
 use crate::{
     Frontend,
+    service::only_tenant,
     window::{Times, read_time, trace_window},
 };
 
@@ -34,7 +34,7 @@ pub(super) async fn changes(
     Extension(tenants): Extension<Tenants>,
     params: Params,
 ) -> Result<Response, HttpError> {
-    let tenant = only_tenant(&tenants)?;
+    let tenant = only_tenant(&tenants, "an analysis")?;
     let window = until_now(window(&frontend, &tenants, &params)?, frontend.clock.now_unix_nano());
     let _turn = frontend.queue.admit(&tenants.name()).await?;
     let mut changes = frontend.analysis.changes(tenant, window).await?;
@@ -51,21 +51,11 @@ pub(super) async fn differences(
     headers: HeaderMap,
     params: Params,
 ) -> Result<Response, HttpError> {
-    let tenant = only_tenant(&tenants)?;
+    let tenant = only_tenant(&tenants, "an analysis")?;
     let request = differences_request(&frontend, &tenants, &params)?;
     request.check().map_err(|error| params.with_curl_advice(error, &headers))?;
     let _turn = frontend.queue.admit(&tenants.name()).await?;
     json(&frontend.analysis.differences(tenant, request).await?)
-}
-
-fn only_tenant(tenants: &Tenants) -> Result<&TenantId> {
-    match tenants.ids() {
-        [tenant] => Ok(tenant),
-        _ => Err(Error::invalid(format!(
-            "an analysis is asked of one tenant at a time, not of {}",
-            tenants.name()
-        ))),
-    }
 }
 
 /// Returns the window as for a search. But without a start, it has the default length.

@@ -95,6 +95,11 @@ pub(crate) fn body(content_type: &'static str, body: impl IntoResponse) -> Respo
     ([(header::CONTENT_TYPE, content_type)], body).into_response()
 }
 
+/// Returns an answer with this JSON.
+pub(crate) fn json(value: &Value) -> Response {
+    body(JSON, value.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

@@ -2,6 +2,7 @@
 
 mod advice;
 mod analysis;
+mod deletions;
 mod diff;
 mod echo;
 mod error;
@@ -10,6 +11,7 @@ mod frames;
 mod gzip;
 mod index;
 mod jaeger;
+mod keeping;
 mod layers;
 mod mcp;
 mod metrics;
@@ -106,7 +108,20 @@ pub fn router(frontend: Arc<Frontend>, other_paths: Vec<String>) -> Router {
         .layer(off_network())
         .layer(from_fn_with_state(frontend.clone(), layers::time_limit))
         .layer(from_fn(gzip::streamed));
-    let queries = queries.merge(sql).layer(from_fn_with_state(frontend.clone(), layers::tenants));
+    let with_tenants = || from_fn_with_state(frontend.clone(), layers::tenants);
+    let queries = queries.merge(sql).layer(with_tenants());
+    // These are apart from the queries, so that no tool of MCP can reach them.
+    let keep = get(keeping::one).put(keeping::keep).delete(keeping::stop);
+    let delete = get(deletions::list).post(deletions::create);
+    let retention = Router::new()
+        .route(&api("/api/traces/{traceID}/keep"), keep.layer(takes_in_url(keeping::PARAMETERS)))
+        .route(&api("/api/kept"), get(keeping::list).layer(takes_in_url(&[])))
+        .route(&api("/api/deletions"), delete.layer(takes_in_url(&[])))
+        .route(&api("/api/deletions/{id}"), get(deletions::one).layer(takes_in_url(&[])))
+        .layer(off_network())
+        .layer(from_fn_with_state(frontend.clone(), layers::time_limit))
+        .layer(from_fn(gzip::whole))
+        .layer(with_tenants());
     let acting = Router::new()
         .route("/flush", any(process::flush))
         .route("/shutdown", any(process::shutdown))
@@ -137,12 +152,12 @@ pub fn router(frontend: Arc<Frontend>, other_paths: Vec<String>) -> Router {
             .layer(off_network())
             .layer(from_fn(gzip::whole))
             .layer(counted())
-            .layer(from_fn_with_state(frontend.clone(), layers::tenants))
+            .layer(with_tenants())
             .layer(from_fn_with_state(frontend.clone(), mcp::known_origin))
     } else {
         Router::new()
     };
-    let routes = queries.merge(others).merge(mcp).merge(jaeger::routes(&frontend));
+    let routes = queries.merge(retention).merge(others).merge(mcp).merge(jaeger::routes(&frontend));
     let mut paths = skein_net::paths(&routes);
     paths.extend(other_paths);
     paths.sort();

@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use skein_base::error::{Error, Result};
 use skein_net::tenant::Tenants;
+use skein_spans::TraceId;
 
 use super::{
     answer::Answer,
@@ -26,6 +27,7 @@ use super::{
 use crate::{
     Frontend,
     http::{HttpError, Params},
+    service::only_tenant,
     window::Times,
 };
 
@@ -125,12 +127,13 @@ pub(super) async fn search(
     Ok(finish(answer, 0, missing, None)?)
 }
 
-pub(super) async fn archive() -> HttpError {
-    HttpError::new(
-        StatusCode::NOT_IMPLEMENTED,
-        "Skein cannot keep single traces longer than the others: save the trace as JSON, and \
-         bring it back with `skein load`",
-    )
+pub(super) async fn archive(
+    State(frontend): State<Arc<Frontend>>,
+    Extension(tenants): Extension<Tenants>,
+    Path(id): Path<String>,
+) -> Result<Response, HttpError> {
+    frontend.archive(only_tenant(&tenants, "archiving")?, TraceId::parse_hex(&id)?).await?;
+    Ok(list(&frontend, &json!([]), 0, None)?)
 }
 
 pub(super) async fn metrics() -> HttpError {

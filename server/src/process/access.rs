@@ -66,6 +66,10 @@ const API_NEEDS: &[(&str, Need)] = &[
     ("/api/receivers", Need::Key),
     ("/api/traces/*", READ),
     ("/api/v2/traces/*", READ),
+    ("/api/kept", READ),
+    // An open deletion shows its query, which names a secret.
+    ("/api/deletions", Need::Tenant(Right::Admin)),
+    ("/api/deletions/*", Need::Tenant(Right::Admin)),
     ("/api/search", READ),
     ("/api/search/tags", READ),
     ("/api/v2/search/tags", READ),
@@ -82,7 +86,7 @@ const API_NEEDS: &[(&str, Need)] = &[
     ("/api/mcp", READ),
     ("/prometheus/api/v1/rules", READ),
     ("/prometheus/api/v1/alerts", READ),
-    // Archiving would keep a trace longer.
+    // Archiving keeps a trace longer.
     ("/jaeger/api/archive/*", Need::Tenant(Right::Write)),
     ("/jaeger/api/services/**", READ),
     ("/jaeger/api/services", READ),
@@ -95,8 +99,9 @@ const API_NEEDS: &[(&str, Need)] = &[
     ("/api/advice", READ),
 ];
 
-/// The path of the tenant's own limits, which the tenant can change.
-const USER_OVERRIDES: &str = "/api/overrides";
+/// The paths below `http_api_prefix` that need `read` for GET, and this right for other methods.
+const CHANGING_RIGHTS: [(&str, Right); 2] =
+    [("/api/overrides", Right::Admin), ("/api/traces/*/keep", Right::Write)];
 
 /// Returns the key or right that a request to the API needs. Unknown paths need the most, so that a
 /// new page is closed until it has a line above.
@@ -112,9 +117,9 @@ fn need(request: &Parts, api_prefix: &str) -> Need {
     let is_below = |path: &str| fits(&format!("{api_prefix}/**"), path) || fits(api_prefix, path);
     let api_path =
         if is_below(path) { after(path, api_prefix) } else { return Need::Process(Right::Admin) };
-    if fits(USER_OVERRIDES, &api_path) {
+    if let Some((_, right)) = CHANGING_RIGHTS.iter().find(|(pattern, _)| fits(pattern, &api_path)) {
         let is_reading = matches!(request.method, Method::GET | Method::HEAD);
-        return if is_reading { READ } else { Need::Tenant(Right::Admin) };
+        return if is_reading { READ } else { Need::Tenant(*right) };
     }
     find(API_NEEDS, &api_path).unwrap_or(Need::Process(Right::Admin))
 }

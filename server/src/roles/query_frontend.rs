@@ -23,7 +23,7 @@ use tokio::net::TcpListener;
 
 use super::querier::Querier;
 use crate::{
-    process::{Addresses, ProcessContext, access},
+    process::{Addresses, ProcessContext, access, storage::Storage},
     runtime,
 };
 
@@ -91,6 +91,7 @@ pub struct Api(Arc<Frontend>);
 /// settings that cannot work.
 pub(crate) fn open(
     shared: &ProcessContext,
+    storage: &Storage,
     querier: Querier,
     writer: Arc<dyn SpanWriter>,
     operations: Arc<dyn Operations>,
@@ -110,6 +111,8 @@ pub(crate) fn open(
         memory: Pools::Sharing(memory.clone()),
         threads: runtime::api()?,
         writer: Some(writer),
+        store: storage.store.clone(),
+        catalog: storage.catalog.clone(),
         operations,
         settings: settings.query_frontend.clone(),
         multitenancy_enabled: settings.multitenancy_enabled,

@@ -20,6 +20,7 @@ use axum::{
     http::{Request, header},
 };
 use flate2::read::GzDecoder;
+use object_store::memory::InMemory;
 use parking_lot::Mutex;
 use prost::Message;
 use skein_base::{
@@ -28,6 +29,7 @@ use skein_base::{
     tenant::TenantId,
     time::Window,
 };
+use skein_catalog::{Catalog, CatalogMetrics};
 use skein_engine::{
     memory::{Pools, QueryMemory},
     service::{
@@ -483,6 +485,8 @@ impl Api {
             sql: queries.clone(),
             analysis: queries.clone(),
             writer: None,
+            store: Arc::new(InMemory::new()),
+            catalog: Arc::new(Catalog::new(CatalogMetrics::new(&Default::default()).unwrap())),
             threads: tokio::runtime::Handle::current(),
             memory: Pools::Sharing(Arc::new(QueryMemory::new(1 << 30))),
             operations: operations.clone(),

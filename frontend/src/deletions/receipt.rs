@@ -1,0 +1,49 @@
+//! The state of a deletion as JSON. It never has the ids of the traces.
+
+use serde_json::{Value, json};
+use skein_base::clock::format_rfc3339;
+use skein_catalog::deletions::{Action, Deletion, State};
+use skein_spans::BlockId;
+
+/// The places that may still have copies of erased spans.
+const NOT_REACHED: [&str; 5] = [
+    "old versions of objects in a bucket with versioning",
+    "backups and replicas of the store",
+    "exports, and answers that clients have saved",
+    "labels and exemplars that were sent to Prometheus or Alertmanager",
+    "logs of senders, proxies and Skein that quote a span or a query",
+];
+
+/// Returns the answer of `GET /api/deletions/ID`.
+pub(crate) fn receipt(deletion: &Deletion) -> Value {
+    let receipt = &deletion.receipt;
+    let (action, attributes, pattern) = match &deletion.action {
+        Action::Delete => ("delete", &[][..], None),
+        Action::Mask { attributes, pattern } => ("mask", &attributes[..], pattern.as_deref()),
+    };
+    let state = match receipt.state {
+        State::Hidden => "hidden",
+        State::Rewritten => "rewritten",
+        State::Erased => "erased",
+        State::Incomplete => "incomplete",
+    };
+    let names = |blocks: &[BlockId]| blocks.iter().map(BlockId::to_string).collect::<Vec<_>>();
+    json!({
+        "id": deletion.id.to_string(),
+        "action": action,
+        "state": state,
+        "query": deletion.query,
+        "attributes": attributes,
+        "pattern": pattern,
+        "key_name": receipt.key_name,
+        "requested": format_rfc3339(receipt.requested_unix_nano),
+        "rewritten": receipt.rewritten_unix_nano.map(format_rfc3339),
+        "erased": receipt.erased_unix_nano.map(format_rfc3339),
+        "traces": receipt.traces,
+        "spans": receipt.spans,
+        "replaced_blocks": names(&receipt.replaced_blocks),
+        "new_blocks": names(&receipt.new_blocks),
+        "obstacles": receipt.obstacles,
+        "not_reached": NOT_REACHED,
+    })
+}

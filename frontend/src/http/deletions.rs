@@ -1,0 +1,95 @@
+//! `/api/deletions`: deletes or masks traces, and tells how far that is.
+
+use std::sync::Arc;
+
+use axum::{
+    Extension,
+    body::to_bytes,
+    extract::{self, Path, State},
+    http::{HeaderMap, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use serde_json::{Value, json};
+use skein_net::{access::key_name, status, tenant::Tenants};
+
+use super::{HttpError, format};
+use crate::{
+    Frontend,
+    deletions::{Outcome, Request, receipt},
+    service::only_tenant,
+};
+
+const SUBJECT: &str = "a deletion";
+
+pub(super) async fn create(
+    State(frontend): State<Arc<Frontend>>,
+    Extension(tenants): Extension<Tenants>,
+    request: extract::Request,
+) -> Result<Response, HttpError> {
+    let tenant = only_tenant(&tenants, SUBJECT)?;
+    let (parts, body) = request.into_parts();
+    refuse_forms(&parts.headers)?;
+    let body = to_bytes(body, Request::BYTES_MAX).await.map_err(|_| {
+        let text = format!("the body broke off, or has more than {} bytes", Request::BYTES_MAX);
+        HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+    })?;
+    let request = Request::parse(&body, frontend.clock.now_unix_nano())?;
+    frontend.check_query_size(request.query().unwrap_or_default())?;
+    let key_name = key_name(&parts.extensions).map(str::to_owned);
+    // The usual conversion logs errors, and an error of the search may quote the query.
+    let outcome = (frontend.request_deletion(tenant, &request, key_name).await)
+        .map_err(|error| HttpError::new(status::http(&error), error.to_string()))?;
+    let conflict = |value: Value| (StatusCode::CONFLICT, format::json(&value)).into_response();
+    Ok(match outcome {
+        Outcome::Counted(found) => format::json(&json!({
+            "dry_run": request.is_dry_run,
+            "traces": found.count,
+            "examples": found.examples(),
+        })),
+        Outcome::TooMany(found) => conflict(json!({
+            "error": format!(
+                "{} traces match, more than max_traces ({}). Nothing was changed: narrow the request, or raise max_traces",
+                found.count, request.traces_max
+            ),
+            "traces": found.count,
+            "max_traces": request.traces_max,
+            "examples": found.examples(),
+        })),
+        Outcome::Partial(reason) => conflict(json!({
+            "error": format!("{reason}. Nothing was changed; allow_partial goes on without these traces"),
+        })),
+        Outcome::Stored(deletion) => {
+            let place = format!("{}/api/deletions/{}", frontend.http_api_prefix, deletion.id);
+            let receipt = format::json(&receipt(&deletion));
+            (StatusCode::ACCEPTED, [(header::LOCATION, place)], receipt).into_response()
+        }
+    })
+}
+
+pub(super) async fn list(
+    State(frontend): State<Arc<Frontend>>,
+    Extension(tenants): Extension<Tenants>,
+) -> Result<Response, HttpError> {
+    let all = frontend.deletions(only_tenant(&tenants, SUBJECT)?).await?;
+    Ok(format::json(&json!({ "deletions": all.iter().map(receipt).collect::<Vec<_>>() })))
+}
+
+pub(super) async fn one(
+    State(frontend): State<Arc<Frontend>>,
+    Extension(tenants): Extension<Tenants>,
+    Path(id): Path<String>,
+) -> Result<Response, HttpError> {
+    let deletion = frontend.deletion(only_tenant(&tenants, SUBJECT)?, &id).await?;
+    Ok(format::json(&receipt(&deletion)))
+}
+
+/// Any web page can make a browser post plain text to this server, but not JSON. Browsers send
+/// `Origin` with each POST, and other clients need no content type.
+fn refuse_forms(headers: &HeaderMap) -> Result<(), HttpError> {
+    let content_type = headers.get(header::CONTENT_TYPE).map_or(&[][..], |it| it.as_bytes());
+    if headers.contains_key(header::ORIGIN) && !content_type.starts_with(format::JSON.as_bytes()) {
+        let text = "a browser must send the content type application/json";
+        return Err(HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
+    }
+    Ok(())
+}
