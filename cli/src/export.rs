@@ -24,9 +24,13 @@ use skein_config::{
     settings::{TraceStorageSection, WalSection},
 };
 use skein_ingest::log::snapshot::{KnownBlocks, LogSnapshot};
-use skein_store::{Access, Backend, DurableLocal, StoreMetrics};
+use skein_store::{Backend, DurableLocal};
 
-use super::{output, table};
+use super::{
+    output,
+    storage::{open_store, settled_blocks},
+    table,
+};
 
 /// Arguments of `skein export`.
 #[derive(Args)]
@@ -65,16 +69,8 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     let Format::Tempo = arguments.format;
     let loaded = skein_config::load(&flags::parse(&arguments.flags).map_err(Error::invalid)?)?;
     let trace = &loaded.settings.storage.trace;
-    // Opening a store would create its folder.
-    if trace.store.backend == Backend::Local && !Path::new(&trace.store.local.path).is_dir() {
-        return Err(Error::not_found(format!(
-            "there is no folder {}. Flags behind -- name the storage, as in -- -config.file=skein.yaml",
-            trace.store.local.path
-        )));
-    }
     let registry = prometheus::Registry::new();
-    let store =
-        skein_store::open(&trace.store, &Access::default(), StoreMetrics::new(&registry)?).await?;
+    let store = open_store(trace, &registry).await?;
     // Open the logs before the list of blocks is read. Otherwise spans that become a block in
     // between would be in neither, see `LogSnapshot`.
     let mut logs = LogSnapshot::all_in_store(&*store).await?;
@@ -132,11 +128,13 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     let target: Arc<dyn ObjectStore> = Arc::new(DurableLocal::open(&arguments.to)?);
     let replication_factor = arguments.replication_factor;
     for tenant in &tenants {
-        let mut written = Vec::new();
+        let (mut written, mut thinned) = (Vec::new(), 0);
         for block in catalog.snapshot(tenant).blocklist.live() {
+            thinned += u64::from(block.thinned.is_some());
             written.push(export_block(&store, block, &*target, replication_factor).await?);
         }
         for VisibleBlock { block, hidden, .. } in settled_blocks(&store, &catalog, tenant).await? {
+            thinned += u64::from(block.meta.thinned.is_some());
             let export = export_visible(&store, &block.meta, hidden, &*target, replication_factor);
             written.push(export.await?);
         }
@@ -150,6 +148,12 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
             table::grouped(written.iter().map(|block| block.total_traces).sum()),
             table::bytes(written.iter().map(|block| block.data_bytes).sum())
         ))?;
+        if thinned > 0 {
+            eprintln!(
+                "skein: {tenant} has {}. Tempo knows no weights, so it counts only the traces that are left in them",
+                table::count(thinned, "thinned block")
+            );
+        }
     }
     if polled.unreadable_blocks > 0 {
         eprintln!(
@@ -159,22 +163,6 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
         return Ok(ExitCode::FAILURE);
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Returns the settled blocks of a tenant that have visible rows.
-async fn settled_blocks(
-    store: &Arc<dyn ObjectStore>,
-    catalog: &Catalog,
-    tenant: &TenantId,
-) -> Result<Vec<VisibleBlock>> {
-    let Some(root) = catalog.snapshot(tenant).root.clone() else { return Ok(Vec::new()) };
-    let periods = catalog.periods(store);
-    let mut blocks = periods.visible(tenant, &root.periods, &root.periods, &|_| true).await?;
-    blocks.retain(|visible| {
-        let hidden: u64 = visible.hidden.ranges().iter().map(|rows| rows.end - rows.start).sum();
-        hidden < visible.block.meta.total_spans
-    });
-    Ok(blocks)
 }
 
 /// Returns the folder in which the server has its log, or None if it keeps the log in the store.

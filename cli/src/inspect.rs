@@ -6,15 +6,19 @@ use std::{
     fs::File,
     path::{Path, PathBuf},
     process::ExitCode,
+    time::Duration,
 };
 
 use clap::Args;
 use parquet::file::{
     metadata::ParquetMetaData, reader::FileReader, serialized_reader::SerializedFileReader,
 };
-use skein_base::error::{Error, Result};
+use skein_base::{
+    clock::format_duration,
+    error::{Error, Result},
+};
 use skein_catalog::{
-    meta::{DATA_NAME, META_NAME},
+    meta::{DATA_NAME, META_NAME, Thinned},
     tempo::DedicatedColumn,
 };
 
@@ -45,8 +49,9 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
         File::open(&data).map_err(|error| Error::not_found(doing.clone()).with_source(error))?;
     let reader =
         SerializedFileReader::new(file).map_err(|error| Error::from(error).context(doing))?;
-    let dedicated = folder.map(|folder| read_meta(folder).dedicated_columns).unwrap_or_default();
-    let mut shown = render(reader.metadata(), &dedicated, table::width());
+    let meta = folder.map(read_meta).unwrap_or_default();
+    let mut shown = render(reader.metadata(), &meta.dedicated_columns, table::width());
+    shown.extend(meta.thinned.map(thinning));
     if let Some(folder) = folder.filter(|folder| folder.join(META_NAME).exists()) {
         shown.push_str(&objects(folder)?);
     }
@@ -91,6 +96,7 @@ struct Meta {
     parts: Vec<String>,
     /// The attributes that have a column of their own in a block of Tempo.
     dedicated_columns: Vec<DedicatedColumn>,
+    thinned: Option<Thinned>,
 }
 
 /// Reads the meta in `folder`. Returns an empty one if there is none, or if it is damaged.
@@ -268,6 +274,23 @@ fn render(metadata: &ParquetMetaData, dedicated: &[DedicatedColumn], width: usiz
         },
     ));
     out
+}
+
+/// Returns a line that says how a block was thinned.
+fn thinning(thinned: Thinned) -> String {
+    let age = format_duration(Duration::from_nanos(thinned.stage_nanos));
+    let mut parts = vec![match thinned.stage_nanos {
+        0 => "has thinned traces that got late spans".to_owned(),
+        _ => format!("thinned at the age of {age}"),
+    }];
+    parts.push("a span with a value in the column share stands for several".to_owned());
+    if thinned.has_gaps {
+        parts.push("no rule { } kept a sample, so totals cannot be estimated".to_owned());
+    }
+    if let Some(until) = thinned.kept_until_unix_nano {
+        parts.push(format!("the first of its single kept traces runs out {}", table::day(until)));
+    }
+    format!("{}\n", parts.join("; "))
 }
 
 /// Returns the objects of the block with their sizes.

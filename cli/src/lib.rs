@@ -5,6 +5,7 @@
 //! | [`serve`] | the server itself, which runs if there is no subcommand |
 //! | `logging` | the log of the server, as text or JSON |
 //! | [`http`], [`otlp`], [`access`], [`server`] | how commands reach a server |
+//! | `storage` | how commands read the store without a server |
 //! | [`files`] | reads files of traces |
 //! | [`output`], [`table`] | prints results |
 //! | `advice`, `shell` | the server's advice on empty answers; commands that can be pasted |
@@ -17,6 +18,7 @@ mod advice;
 pub mod changes;
 pub mod child;
 pub mod cluster;
+pub mod deletions;
 pub mod demo;
 pub mod export;
 pub mod files;
@@ -29,11 +31,13 @@ pub mod manual;
 pub mod otlp;
 pub mod output;
 pub mod query;
+pub mod retention;
 pub mod rules;
 pub mod serve;
 pub mod server;
 mod shell;
 pub mod sql;
+mod storage;
 pub mod trace;
 
 use std::process::ExitCode;
@@ -60,6 +64,16 @@ pub enum Command {
     Trace(trace::Arguments),
     /// Check rule files, and tell when their alerts would have fired.
     Rules(rules::Arguments),
+    /// Try rules that keep some traces longer than others.
+    Retention(retention::RetentionArgs),
+    /// Erase whole traces, by a search or by id. Without --start and --end, of all time. Without
+    /// --yes, only count them.
+    Delete(deletions::DeleteArguments),
+    /// Redact attributes or texts in stored traces. Without --start and --end, of
+    /// all time. Without --yes, only count the traces.
+    Mask(deletions::MaskArguments),
+    /// List the requests to delete or mask, or show the receipt of one.
+    Deletions(deletions::ListArguments),
     /// Show the columns of a block, and what they cost.
     Inspect(inspect::Arguments),
     /// Write blocks that a Grafana Tempo opens.
@@ -80,6 +94,10 @@ impl Command {
             Self::Query(arguments) => block_on(query::run(arguments)),
             Self::Sql(arguments) => block_on(sql::run(arguments)),
             Self::Trace(arguments) => block_on(trace::run(arguments)),
+            Self::Retention(arguments) => block_on(retention::run(arguments)),
+            Self::Delete(arguments) => block_on(deletions::delete(arguments)),
+            Self::Mask(arguments) => block_on(deletions::mask(arguments)),
+            Self::Deletions(arguments) => block_on(deletions::list(arguments)),
             Self::Inspect(arguments) => inspect::run(&arguments),
             Self::Rules(arguments) => block_on(rules::run(arguments)),
             Self::Key(arguments) => key::run(arguments),

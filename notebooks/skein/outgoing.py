@@ -27,6 +27,7 @@ DERIVED = (
     "is_entry",
     "spanset",
     "critical_path_nanos",
+    "weight",
 )
 #: Bytes of ids by column.
 ID_BYTES = {"trace_id": 16, "span_id": 8, "parent_span_id": 8}

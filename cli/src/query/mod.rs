@@ -194,7 +194,7 @@ impl Question {
                 self.is_instant
             }
         };
-        notes.extend(notes::of_sample(answer));
+        notes.extend(notes::of_server(answer));
         if has_no_times && !self.is_empty(query, answer) {
             notes.extend(self.note_of_hour());
         }

@@ -55,10 +55,13 @@ pub(super) fn of_values(answer: &Value, query: &Query) -> Option<String> {
     (has_rough_quantiles(query) && filled_ends(answer).is_some()).then(|| text.to_owned())
 }
 
-/// Returns the server's message that the values come from a sample.
-pub(super) fn of_sample(answer: &Value) -> Option<String> {
-    let (_, text) = answer["message"].as_str()?.split_once("Sampled: ")?;
-    Some(text.to_owned())
+/// Returns the server's message that the answer is partial, or that its values come from a sample.
+pub(super) fn of_server(answer: &Value) -> Option<String> {
+    let message = answer["message"].as_str()?;
+    if answer["status"] == "PARTIAL" {
+        return Some(message.replace("Sampled: ", ""));
+    }
+    message.split_once("Sampled: ").map(|(_, text)| text.to_owned())
 }
 
 /// Returns the end of the last step whose spans have arrived at the time `now`, if later steps of a

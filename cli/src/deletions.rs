@@ -1,0 +1,349 @@
+//! `skein delete` and `skein mask` ask a server to erase traces or texts. `skein deletions` shows how
+//! far that is.
+
+use std::{process::ExitCode, time::Duration};
+
+use clap::Args;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+use skein_base::{
+    clock::parse_rfc3339,
+    error::{Error, ErrorKind, Result},
+};
+
+use super::{
+    http::Api,
+    otlp,
+    output::{self, DataWriter, Output},
+    server::{ServerArguments, WindowArguments},
+    shell,
+    table::{self, Align},
+};
+
+const PATH: &str = "/api/deletions";
+const JSON: &str = "application/json";
+
+/// `--wait` asks soon at first, and then less and less often.
+const FIRST_PAUSE: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// `--wait` outlasts a restart of the server: it gives up after this many failures in a row.
+const FAILURES_MAX: u32 = 30;
+
+/// Arguments of `skein delete`. `skein mask` has them too.
+#[derive(Args)]
+pub struct DeleteArguments {
+    /// A TraceQL search, such as '{ span.user.id = "4711" }'. One match selects the whole trace.
+    #[arg(required_unless_present = "ids")]
+    query: Option<String>,
+    /// Traces by id instead of a query. May be given several times, or with commas.
+    #[arg(long = "id", value_name = "ID", value_delimiter = ',', conflicts_with_all = ["query", "start", "end"])]
+    ids: Vec<String>,
+    /// Do it. There is no way back. Without this, the traces are only counted.
+    #[arg(long)]
+    yes: bool,
+    /// Return only when the bytes are erased. Ctrl-C ends the waiting, not the request.
+    #[arg(long, requires = "yes")]
+    wait: bool,
+    /// Change nothing if more traces match. Default: 10000.
+    #[arg(long, value_name = "N")]
+    max_traces: Option<u64>,
+    /// Go on although the search cannot see all traces: those that an unfinished mask hides, and
+    /// those in blocks of Tempo that cannot be read.
+    #[arg(long)]
+    allow_partial: bool,
+    #[command(flatten)]
+    window: WindowArguments,
+    #[command(flatten)]
+    server: ServerArguments,
+}
+
+/// Arguments of `skein mask`.
+#[derive(Args)]
+pub struct MaskArguments {
+    /// An attribute whose values are redacted in every scope, by its key: user.id. May be given
+    /// several times.
+    #[arg(long = "attribute", value_name = "KEY", required_unless_present = "pattern")]
+    attributes: Vec<String>,
+    /// A regular expression whose matches are redacted in all texts. With --attribute, only in
+    /// these attributes.
+    #[arg(long, value_name = "REGEX", allow_hyphen_values = true)]
+    pattern: Option<String>,
+    #[command(flatten)]
+    traces: DeleteArguments,
+}
+
+/// Arguments of `skein deletions`.
+#[derive(Args)]
+pub struct ListArguments {
+    /// Show the receipt of this request. Without it, all requests are listed, newest first.
+    id: Option<String>,
+    /// Return only when the bytes are erased.
+    #[arg(long, requires = "id")]
+    wait: bool,
+    /// Print the server's JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    server: ServerArguments,
+}
+
+/// The answer to a request that has changed nothing.
+#[derive(Deserialize)]
+struct Count {
+    traces: u64,
+    examples: Vec<Example>,
+}
+
+#[derive(Deserialize)]
+struct Example {
+    trace_id: String,
+    service: Option<String>,
+    name: Option<String>,
+    start: String,
+    duration_ms: f64,
+}
+
+#[derive(Deserialize)]
+struct Receipt {
+    id: String,
+    action: String,
+    state: String,
+    query: Option<String>,
+    attributes: Vec<String>,
+    pattern: Option<String>,
+    key_name: Option<String>,
+    requested: String,
+    rewritten: Option<String>,
+    erased: Option<String>,
+    traces: u64,
+    spans: u64,
+    replaced_blocks: Vec<String>,
+    new_blocks: Vec<String>,
+    obstacles: Vec<String>,
+    not_reached: Vec<String>,
+}
+
+/// Counts the traces, or asks the server to delete them.
+pub async fn delete(arguments: DeleteArguments) -> Result<ExitCode> {
+    request(arguments, json!({ "action": "delete" }), "deletes them").await
+}
+
+/// Counts the traces, or asks the server to mask them.
+pub async fn mask(arguments: MaskArguments) -> Result<ExitCode> {
+    let MaskArguments { attributes, pattern, traces } = arguments;
+    let body = json!({ "action": "mask", "attributes": attributes, "pattern": pattern });
+    request(traces, body, "masks them").await
+}
+
+/// Lists the requests, or shows one.
+pub async fn list(arguments: ListArguments) -> Result<ExitCode> {
+    let api = arguments.server.api()?;
+    if let Some(id) = arguments.id.as_deref().filter(|_| arguments.wait) {
+        wait(&api, id).await?;
+    }
+    let path = arguments.id.as_ref().map_or(PATH.to_owned(), |id| format!("{PATH}/{id}"));
+    let answer = api.get(&path, &[], JSON).await?;
+    if arguments.json {
+        DataWriter::new(None).write(&[&answer[..], b"\n"].concat(), &mut Output::open(None)?)?;
+    } else if arguments.id.is_some() {
+        output::print(&read::<Receipt>(&answer)?.text())?;
+    } else {
+        #[derive(Deserialize)]
+        struct All {
+            deletions: Vec<Receipt>,
+        }
+        output::print(&overview(&read::<All>(&answer)?.deletions))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Completes `body` from the arguments, and sends it. `effect` says what `--yes` does.
+async fn request(arguments: DeleteArguments, mut body: Value, effect: &str) -> Result<ExitCode> {
+    let (start, end) = arguments.window.times()?;
+    body["query"] = json!(arguments.query);
+    body["trace_ids"] = json!(Some(&arguments.ids).filter(|ids| !ids.is_empty()));
+    body["start"] = json!(start);
+    body["end"] = json!(end);
+    body["dry_run"] = json!(!arguments.yes);
+    body["max_traces"] = json!(arguments.max_traces);
+    body["allow_partial"] = json!(arguments.allow_partial);
+    let server = arguments.server.for_shell();
+    let api = arguments.server.api()?;
+    let answer = api.post_json(PATH, &body, JSON).await.map_err(with_options)?.whole().await?;
+    if read::<Value>(&answer)?.get("id").is_none() {
+        output::print(&read::<Count>(&answer)?.text(effect))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let Receipt { id, traces, .. } = read(&answer)?;
+    output::print(&format!(
+        "The request {id} is stored, for {}. Within a minute, no query returns them.\n",
+        table::count(traces, "trace")
+    ))?;
+    if arguments.wait {
+        output::print(&format!("\n{}", wait(&api, &id).await?.text()))?;
+    } else {
+        output::print(&format!(
+            "To follow it: {} deletions {id} --wait{server}\n",
+            shell::program()
+        ))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The server explains a conflict in JSON, and names the fields of its API. Returns the explanation
+/// with the options of this command.
+fn with_options(error: Error) -> Error {
+    let conflict: Value = serde_json::from_str(error.message()).unwrap_or_default();
+    let Some(text) = conflict["error"].as_str() else { return error };
+    Error::invalid(
+        text.replace("max_traces", "--max-traces").replace("allow_partial", "--allow-partial"),
+    )
+}
+
+/// Returns the receipt when the state is `erased`, and reports each change before that. Errors:
+/// those of the server.
+async fn wait(api: &Api, id: &str) -> Result<Receipt> {
+    let (mut pause, mut failures, mut reported) = (FIRST_PAUSE, 0, String::new());
+    loop {
+        let report = match api.get(&format!("{PATH}/{id}"), &[], JSON).await {
+            Ok(answer) => {
+                let receipt: Receipt = read(&answer)?;
+                if receipt.state == "erased" {
+                    return Ok(receipt);
+                }
+                failures = 0;
+                [vec![receipt.meaning()], receipt.obstacles].concat().join("; ")
+            }
+            Err(error) if is_passing(&error) && failures < FAILURES_MAX => {
+                failures += 1;
+                error.to_string()
+            }
+            Err(error) => return Err(error),
+        };
+        if report != reported {
+            eprintln!("skein: {}", table::clean(&report));
+            reported = report;
+        }
+        otlp::pause(pause).await;
+        pause = PAUSE_MAX.min(pause.mul_f64(1.2));
+    }
+}
+
+fn is_passing(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Exhausted)
+}
+
+fn read<T: DeserializeOwned>(json: &[u8]) -> Result<T> {
+    serde_json::from_slice(json)
+        .map_err(|error| Error::data("reading the server's answer").with_source(error))
+}
+
+/// Returns a time of the server as the other commands show times.
+fn time(rfc3339: &str) -> String {
+    parse_rfc3339(rfc3339).map_or_else(|| rfc3339.to_owned(), table::seconds)
+}
+
+impl Count {
+    fn text(&self, effect: &str) -> String {
+        if self.traces == 0 {
+            return "No trace matches. Nothing was changed.\n".to_owned();
+        }
+        let heading = [
+            ("trace", Align::Whole),
+            ("start (UTC)", Align::Whole),
+            ("duration", Align::Right),
+            ("service", Align::Left),
+            ("name", Align::Left),
+        ];
+        let row = |trace: &Example| {
+            let duration = Duration::try_from_secs_f64(trace.duration_ms / 1e3).unwrap_or_default();
+            vec![
+                trace.trace_id.clone(),
+                time(&trace.start),
+                table::duration(duration),
+                trace.service.clone().unwrap_or_default(),
+                trace.name.clone().unwrap_or_default(),
+            ]
+        };
+        let rows: Vec<Vec<String>> = self.examples.iter().map(row).collect();
+        let examples = if rows.is_empty() {
+            String::new()
+        } else {
+            format!("The newest:\n\n{}\n", table::render(&heading, &rows, table::width()))
+        };
+        format!(
+            "{} selected. {examples}Nothing was changed. --yes {effect}, and there is no way back.\n",
+            table::count(self.traces, "trace")
+        )
+    }
+}
+
+impl Receipt {
+    /// Returns the state with its promise.
+    fn meaning(&self) -> String {
+        let promise = match self.state.as_str() {
+            "hidden" => "no query returns the traces; their blocks are being rewritten",
+            "rewritten" => {
+                "the blocks are replaced; the old ones wait for compacted_block_retention"
+            }
+            "erased" => "the old bytes are gone",
+            "incomplete" => "something is in the way; the server tries again",
+            _ => return self.state.clone(),
+        };
+        format!("{}: {promise}", self.state)
+    }
+
+    fn text(&self) -> String {
+        let blocks =
+            format!("{} replaced, {} new", self.replaced_blocks.len(), self.new_blocks.len());
+        let at = |when: &str| format!("{} UTC", time(when));
+        let single = [
+            ("request", Some(self.id.clone())),
+            ("action", Some(self.action.clone())),
+            ("state", Some(self.meaning())),
+            ("query", self.query.clone()),
+            ("pattern", self.pattern.clone()),
+            ("key", self.key_name.clone()),
+            ("requested", Some(at(&self.requested))),
+            ("rewritten", self.rewritten.as_deref().map(at)),
+            ("erased", self.erased.as_deref().map(at)),
+            ("traces", Some(table::grouped(self.traces))),
+            ("spans", Some(table::grouped(self.spans))),
+            ("blocks", Some(blocks)),
+        ];
+        let lists = [
+            ("attribute", &self.attributes),
+            ("in the way", &self.obstacles),
+            ("not reached", &self.not_reached),
+        ];
+        let line = |name: &str, value: &str| format!("{name:<12} {}\n", table::clean(value));
+        let single = single.iter().filter_map(|(name, value)| Some(line(name, value.as_deref()?)));
+        let lists = lists.iter().flat_map(|(name, all)| all.iter().map(move |it| line(name, it)));
+        single.chain(lists).collect()
+    }
+}
+
+fn overview(all: &[Receipt]) -> String {
+    if all.is_empty() {
+        return "Nobody has asked to delete or mask traces.\n".to_owned();
+    }
+    let heading = [
+        ("request", Align::Whole),
+        ("requested (UTC)", Align::Whole),
+        ("action", Align::Whole),
+        ("state", Align::Whole),
+        ("traces", Align::Right),
+        ("key", Align::Left),
+    ];
+    let row = |receipt: &Receipt| {
+        vec![
+            receipt.id.clone(),
+            time(&receipt.requested),
+            receipt.action.clone(),
+            receipt.state.clone(),
+            table::grouped(receipt.traces),
+            receipt.key_name.clone().unwrap_or_default(),
+        ]
+    };
+    table::render(&heading, &all.iter().map(row).collect::<Vec<_>>(), table::width())
+}
