@@ -1,0 +1,44 @@
+//! Access to the store, for the commands that read it without a server.
+
+use std::{path::Path, sync::Arc};
+
+use object_store::ObjectStore;
+use prometheus::Registry;
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
+use skein_catalog::{Catalog, period::VisibleBlock};
+use skein_config::settings::TraceStorageSection;
+use skein_store::{Access, Backend, StoreMetrics};
+
+/// Opens the store of a server. Errors: `NotFound` for a missing folder, and those of the store.
+pub(crate) async fn open_store(
+    trace: &TraceStorageSection,
+    registry: &Registry,
+) -> Result<Arc<dyn ObjectStore>> {
+    // Opening a store would create its folder.
+    if trace.store.backend == Backend::Local && !Path::new(&trace.store.local.path).is_dir() {
+        return Err(Error::not_found(format!(
+            "there is no folder {}. Flags behind -- name the storage, as in -- -config.file=skein.yaml",
+            trace.store.local.path
+        )));
+    }
+    skein_store::open(&trace.store, &Access::default(), StoreMetrics::new(registry)?).await
+}
+
+/// Returns the settled blocks of a tenant that have visible rows.
+pub(crate) async fn settled_blocks(
+    store: &Arc<dyn ObjectStore>,
+    catalog: &Catalog,
+    tenant: &TenantId,
+) -> Result<Vec<VisibleBlock>> {
+    let Some(root) = catalog.snapshot(tenant).root.clone() else { return Ok(Vec::new()) };
+    let periods = catalog.periods(store);
+    let mut blocks = periods.visible(tenant, &root.periods, &root.periods, &|_| true).await?;
+    blocks.retain(|visible| {
+        let hidden: u64 = visible.hidden.ranges().iter().map(|rows| rows.end - rows.start).sum();
+        hidden < visible.block.meta.total_spans
+    });
+    Ok(blocks)
+}

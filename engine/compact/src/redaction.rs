@@ -1,0 +1,309 @@
+//! Masks texts in spans. Ids, times, numbers of items and attribute keys stay as they are.
+
+use std::{collections::HashSet, fmt, ops::Range};
+
+use regex::bytes::Regex;
+use skein_base::error::{Error, Result};
+use skein_proto::otlp::{
+    common::v1::{AnyValue, KeyValue, any_value::Value},
+    trace::v1::{ResourceSpans, ScopeSpans, Span},
+};
+
+/// The text that takes the place of a secret.
+pub const REDACTED: &str = "[redacted]";
+
+/// TraceQL writes these before a key, so users do too.
+const SCOPES: [&str; 6] = ["span.", "resource.", "event.", "link.", "instrumentation.", "."];
+
+/// Replacing a match can make a new one. If that happens this often, the whole text is replaced.
+const ROUNDS_MAX: usize = 8;
+
+/// The rule of a mask.
+pub struct Redaction {
+    /// Empty if the pattern applies to all texts.
+    keys: HashSet<String>,
+    pattern: Option<Regex>,
+}
+
+/// The pattern may be the secret itself, so it is not shown.
+impl fmt::Debug for Redaction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Redaction").finish_non_exhaustive()
+    }
+}
+
+impl Redaction {
+    /// Masks the values of `attributes` in every scope, or the matches of `pattern` in all texts.
+    /// With both, it masks the matches in these attributes. Errors: `Invalid`.
+    pub fn new(attributes: &[String], pattern: Option<&str>) -> Result<Self> {
+        if attributes.iter().any(String::is_empty) || pattern == Some("") {
+            return Err(Error::invalid(
+                "the attributes and the pattern of a mask must not be empty",
+            ));
+        }
+        if attributes.is_empty() && pattern.is_none() {
+            return Err(Error::invalid("a mask needs attributes, a pattern, or both"));
+        }
+        let pattern = pattern.map(Regex::new).transpose();
+        let pattern = pattern.map_err(|e| Error::invalid(format!("the pattern is wrong: {e}")))?;
+        let without_scope = |key: &String| {
+            let own = SCOPES.iter().find_map(|scope| key.strip_prefix(scope))?;
+            Some(own.to_owned())
+        };
+        let keys = attributes.iter().filter_map(without_scope).chain(attributes.iter().cloned());
+        Ok(Self { keys: keys.collect(), pattern })
+    }
+
+    /// Masks `spans`, and returns true if that has changed them. A second call changes nothing.
+    pub fn apply(&self, spans: &mut [ResourceSpans]) -> bool {
+        any_changed(spans, |own| {
+            own.resource.as_mut().is_some_and(|resource| self.attributes(&mut resource.attributes))
+                | self.name(&mut own.schema_url)
+                | any_changed(&mut own.scope_spans, |spans| self.scope(spans))
+        })
+    }
+
+    /// Masks a text that is not an attribute, such as the name of a span. Returns true if it changes.
+    pub fn name(&self, text: &mut String) -> bool {
+        self.keys.is_empty() && self.text(text)
+    }
+
+    /// Masks a text that is the value of attribute `key`. Returns true if it changes.
+    pub fn attribute_text(&self, key: &str, text: &mut String) -> bool {
+        match self.pattern {
+            _ if !self.covers(key) => false,
+            Some(_) => self.text(text),
+            None => std::mem::replace(text, REDACTED.to_owned()) != REDACTED,
+        }
+    }
+
+    fn covers(&self, key: &str) -> bool {
+        self.keys.is_empty() || self.keys.contains(key)
+    }
+
+    fn scope(&self, spans: &mut ScopeSpans) -> bool {
+        let own = spans.scope.as_mut().is_some_and(|scope| {
+            self.name(&mut scope.name)
+                | self.name(&mut scope.version)
+                | self.attributes(&mut scope.attributes)
+        });
+        own | self.name(&mut spans.schema_url) | any_changed(&mut spans.spans, |it| self.span(it))
+    }
+
+    fn span(&self, span: &mut Span) -> bool {
+        self.name(&mut span.name)
+            | self.name(&mut span.trace_state)
+            | span.status.as_mut().is_some_and(|status| self.name(&mut status.message))
+            | self.attributes(&mut span.attributes)
+            | any_changed(&mut span.events, |event| {
+                self.name(&mut event.name) | self.attributes(&mut event.attributes)
+            })
+            | any_changed(&mut span.links, |link| {
+                self.name(&mut link.trace_state) | self.attributes(&mut link.attributes)
+            })
+    }
+
+    fn attributes(&self, attributes: &mut [KeyValue]) -> bool {
+        any_changed(attributes, |attribute| match self.pattern {
+            _ if !self.covers(&attribute.key) => false,
+            Some(_) => attribute.value.as_mut().is_some_and(|value| self.value(value)),
+            None => {
+                let redacted = AnyValue { value: Some(Value::StringValue(REDACTED.to_owned())) };
+                attribute.value.replace(redacted) != attribute.value
+            }
+        })
+    }
+
+    fn value(&self, value: &mut AnyValue) -> bool {
+        match &mut value.value {
+            Some(Value::StringValue(text)) => self.text(text),
+            Some(Value::BytesValue(bytes)) => self.masked(bytes).map(|it| *bytes = it).is_some(),
+            Some(Value::ArrayValue(list)) => any_changed(&mut list.values, |it| self.value(it)),
+            // The keys of a nested map are data, and belong to the value.
+            Some(Value::KvlistValue(list)) => any_changed(&mut list.values, |entry| {
+                self.text(&mut entry.key) | entry.value.as_mut().is_some_and(|it| self.value(it))
+            }),
+            _ => false,
+        }
+    }
+
+    fn text(&self, text: &mut String) -> bool {
+        let Some(masked) = self.masked(text.as_bytes()) else { return false };
+        // A pattern of single bytes may cut a character.
+        *text = String::from_utf8(masked).unwrap_or_else(|_| REDACTED.to_owned());
+        true
+    }
+
+    /// Returns the text without matches of the pattern, or None if it has none.
+    fn masked(&self, text: &[u8]) -> Option<Vec<u8>> {
+        let pattern = self.pattern.as_ref()?;
+        let mut text = replaced(pattern, text)?;
+        for _ in 0..ROUNDS_MAX {
+            match replaced(pattern, &text) {
+                Some(next) => text = next,
+                None => return Some(text),
+            }
+        }
+        Some(REDACTED.into())
+    }
+}
+
+/// Calls `change` for all items, and returns true if it has changed one.
+fn any_changed<T>(items: &mut [T], change: impl FnMut(&mut T) -> bool) -> bool {
+    items.iter_mut().map(change).filter(|&has_changed| has_changed).count() > 0
+}
+
+/// Replaces the matches that are not empty, and that do not lie within an earlier replacement.
+/// Returns None if there is none.
+fn replaced(pattern: &Regex, text: &[u8]) -> Option<Vec<u8>> {
+    let found = pattern.find_iter(text).map(|found| found.range());
+    let mut cuts: Vec<Range<usize>> = found.filter(|found| !found.is_empty()).collect();
+    if cuts.is_empty() {
+        return None;
+    }
+    let starts = (0..text.len()).filter(|&at| text[at..].starts_with(REDACTED.as_bytes()));
+    let earlier: Vec<_> = starts.map(|at| at..at + REDACTED.len()).collect();
+    cuts.retain(|cut| {
+        let around = earlier.get(earlier.partition_point(|it| it.end < cut.end));
+        around.is_none_or(|around| around.start > cut.start)
+    });
+    if cuts.is_empty() {
+        return None;
+    }
+    // A match that overlaps an earlier replacement takes all of it, so that no piece is left.
+    cuts.extend(earlier);
+    cuts.sort_by_key(|cut| cut.start);
+    let (mut out, mut done) = (Vec::with_capacity(text.len()), 0);
+    for cut in cuts {
+        if cut.start >= done {
+            out.extend_from_slice(&text[done..cut.start]);
+            out.extend_from_slice(REDACTED.as_bytes());
+        }
+        done = done.max(cut.end);
+    }
+    out.extend_from_slice(&text[done..]);
+    Some(out)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use skein_proto::otlp::{
+        common::v1::{ArrayValue, InstrumentationScope, KeyValueList},
+        resource::v1::Resource,
+        trace::v1::{Status, span},
+    };
+    use skein_testkit::random::{Random, fuzz_rounds, seed};
+
+    use super::*;
+
+    fn pair(key: &str, value: Value) -> KeyValue {
+        KeyValue {
+            key: key.into(),
+            value: Some(AnyValue { value: Some(value) }),
+            ..Default::default()
+        }
+    }
+
+    /// Returns a span that has `user` as the attribute `user.id` of every scope, and `text` as all
+    /// other texts.
+    fn spans(user: Value, text: &str) -> Vec<ResourceSpans> {
+        let nested = KeyValueList { values: vec![pair(text, Value::BytesValue(text.into()))] };
+        let values = [Value::StringValue(text.into()), Value::KvlistValue(nested)];
+        let list = ArrayValue { values: values.map(|it| AnyValue { value: Some(it) }).into() };
+        let attributes =
+            || vec![pair("user.id", user.clone()), pair("list", Value::ArrayValue(list.clone()))];
+        let span = Span {
+            name: text.into(),
+            trace_state: text.into(),
+            status: Some(Status { message: text.into(), code: 2 }),
+            attributes: attributes(),
+            events: vec![span::Event {
+                name: text.into(),
+                attributes: attributes(),
+                ..Default::default()
+            }],
+            links: vec![span::Link {
+                trace_state: text.into(),
+                attributes: attributes(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let (name, version) = (text.into(), text.into());
+        let scope =
+            InstrumentationScope { name, version, attributes: attributes(), ..Default::default() };
+        vec![ResourceSpans {
+            resource: Some(Resource { attributes: attributes(), ..Default::default() }),
+            scope_spans: vec![ScopeSpans {
+                scope: Some(scope),
+                spans: vec![span],
+                schema_url: text.into(),
+            }],
+            schema_url: text.into(),
+        }]
+    }
+
+    fn masked(
+        keys: &[&str],
+        pattern: Option<&str>,
+        mut spans: Vec<ResourceSpans>,
+    ) -> Vec<ResourceSpans> {
+        let keys: Vec<String> = keys.iter().map(|&key| key.into()).collect();
+        let redaction = Redaction::new(&keys, pattern).unwrap();
+        assert!(redaction.apply(&mut spans));
+        assert!(!redaction.apply(&mut spans));
+        spans
+    }
+
+    fn text(text: &str) -> Value {
+        Value::StringValue(text.into())
+    }
+
+    #[test]
+    fn a_pattern_masks_all_texts() {
+        let before = spans(text("token=1"), "/ä?token=abc&page=2&token=d");
+        let after = spans(text(REDACTED), "/ä?[redacted]&page=2&[redacted]");
+        assert_eq!(masked(&[], Some("token=[^&]+"), before), after);
+    }
+
+    #[test]
+    fn a_named_attribute_is_masked_in_every_scope_whatever_its_type() {
+        for key in ["user.id", "span.user.id", ".user.id"] {
+            let before = spans(Value::IntValue(4711), "4711");
+            assert_eq!(masked(&[key], None, before), spans(text(REDACTED), "4711"));
+        }
+    }
+
+    #[test]
+    fn with_both_the_pattern_applies_only_to_the_attributes() {
+        let before = spans(text("u-4711"), "4711");
+        assert_eq!(
+            masked(&["user.id"], Some("[0-9]*"), before),
+            spans(text("u-[redacted]"), "4711")
+        );
+    }
+
+    #[test]
+    fn masking_twice_equals_masking_once() {
+        let mut random = Random::new(seed("masking_twice_equals_masking_once"));
+        let pieces = ["a", "red", "]", "[", "ä", " ", "1", REDACTED];
+        let patterns =
+            ["red", ".", "^.", ".{4}", ".{3}$", r"\]\w", r"\w+", "a.*1", r"(?-u)\xc3", r"\b\w"];
+        for _ in fuzz_rounds(2_000) {
+            let redaction = Redaction::new(&[], Some(random.pick(&patterns))).unwrap();
+            let mut text = random.list(12, |random| random.pick(&pieces)).concat();
+            let before = text.clone();
+            redaction.name(&mut text);
+            assert!(!redaction.name(&mut text), "{before} became {text}");
+        }
+    }
+
+    #[test]
+    fn a_mask_that_could_change_nothing_is_refused() {
+        assert!(Redaction::new(&[], None).is_err());
+        assert!(Redaction::new(&[], Some("")).is_err());
+        assert!(Redaction::new(&[String::new()], None).is_err());
+        assert!(Redaction::new(&[], Some("(")).unwrap_err().message().contains("unclosed group"));
+    }
+}
