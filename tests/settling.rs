@@ -9,16 +9,22 @@
 //! | `sharing` | other processes and other programs on the same bucket |
 //! | `progress` | the gauges of unsettled blocks |
 //! | `cost` | requests and memory of queries, in a store that counts them |
+//! | `thinning` | rules, single kept traces and `max_bytes` keep just what they promise |
+//! | `erasing` | deleted and masked text leaves all objects of the store |
 //!
 //! Shared by the tests: `orders` (spans and the answers about them), `shop` (a process on a
-//! bucket), `settler` (the scheduler inside a test, with a test clock).
+//! bucket), `settler` (the scheduler inside a test, with a test clock), `world` (schedulers that
+//! can be killed).
 
 mod cost;
 mod crashes;
 mod damage;
+mod erasing;
 mod orders;
 mod progress;
 mod recorded;
 pub mod settler;
 mod sharing;
 mod shop;
+mod thinning;
+mod world;

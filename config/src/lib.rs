@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`settings`] | the settings and their defaults |
 //! | [`limits`] | `overrides`: the limits of tenants |
+//! | `keep_rules` | the rules of `compaction.keep` |
 //! | [`load`](mod@load) | reading the file and the flags |
 //! | `validate` | rules between keys |
 //! | [`schema`] | the keys: which are read, which are accepted without effect |
@@ -30,6 +31,7 @@ pub mod access;
 pub mod cluster;
 pub mod envsubst;
 pub mod flags;
+mod keep_rules;
 pub mod limits;
 pub mod load;
 mod missing;

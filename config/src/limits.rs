@@ -3,14 +3,17 @@
 use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use skein_base::clock::go_duration;
-use skein_compact::TenantCompaction;
+use skein_base::{
+    clock::{format_duration, go_duration},
+    error::{Error, Result},
+};
+use skein_compact::{TenantCompaction, keep::KeepRule};
 use skein_engine::sql::SqlLimits;
 use skein_frontend::settings::QueryLimits;
 use skein_generator::settings::GeneratorOverrides;
 use skein_ingest::limits::{IngestionLimits, RATE_LIMIT_BYTES_DEFAULT};
 
-use super::user_overrides::UserOverridesSection;
+use super::{keep_rules, user_overrides::UserOverridesSection};
 
 /// `overrides`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -58,9 +61,14 @@ pub struct LimitsSection {
 impl LimitsSection {
     /// Returns how blocks are merged and how long they are kept.
     pub fn compaction(&self) -> TenantCompaction {
-        let TenantCompactionSection { block_retention, compaction_window, compaction_disabled } =
-            self.compaction;
-        TenantCompaction { block_retention, compaction_window, compaction_disabled }
+        let own = &self.compaction;
+        TenantCompaction {
+            block_retention: own.block_retention,
+            compaction_window: own.compaction_window,
+            compaction_disabled: own.compaction_disabled,
+            keep: own.keep.to_vec(),
+            max_bytes: own.max_bytes,
+        }
     }
 
     /// Returns a warning for each processor that does not exist.
@@ -228,7 +236,7 @@ pub struct GlobalSection {
 }
 
 /// `overrides.defaults.compaction`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TenantCompactionSection {
     /// How long blocks are kept. 0 means `compactor.compaction.block_retention`.
@@ -237,6 +245,28 @@ pub struct TenantCompactionSection {
     /// The time window of merged blocks. 0 means `compactor.compaction.compaction_window`.
     #[serde(with = "go_duration")]
     pub compaction_window: Duration,
-    /// If true, blocks are not merged. Old ones are still deleted.
+    /// If true, blocks are not merged. Old ones are still thinned and deleted.
     pub compaction_disabled: bool,
+    /// The rules that keep traces beyond `block_retention`.
+    #[serde(with = "keep_rules")]
+    pub keep: Arc<[KeepRule]>,
+    /// The most bytes of all blocks. 0 means no limit.
+    pub max_bytes: u64,
+}
+
+impl TenantCompactionSection {
+    /// Checks that each rule prolongs the retention. `common` is the `block_retention` of the
+    /// compactor. Errors: `Invalid`, which names the key below the limits.
+    pub fn validate(&self, common: Duration) -> Result<()> {
+        let retention = if self.block_retention.is_zero() { common } else { self.block_retention };
+        let is_within = |rule: &&KeepRule| retention.is_zero() || rule.kept_for <= retention;
+        let Some(KeepRule { name, kept_for, .. }) = self.keep.iter().find(is_within) else {
+            return Ok(());
+        };
+        let all = if retention.is_zero() { "ever".to_owned() } else { format_duration(retention) };
+        Err(Error::invalid(format!(
+            "compaction.keep: rule '{name}': `for` is {}, but block_retention keeps all traces for {all}; rules only prolong, so set a shorter block_retention or a longer `for`",
+            format_duration(*kept_for)
+        )))
+    }
 }

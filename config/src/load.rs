@@ -140,8 +140,11 @@ fn read_expanded(text: &str, flags: &Flags) -> Result<Loaded> {
         findings.harmless.insert(OWN_CLUSTER, keys);
     }
     let path = &settings.overrides.per_tenant_override_config;
-    let tenant_file =
-        (!path.is_empty()).then(|| TenantFile { path: path.into(), expand_env: flags.expand_env });
+    let tenant_file = (!path.is_empty()).then(|| TenantFile {
+        path: path.into(),
+        expand_env: flags.expand_env,
+        block_retention: settings.compactor.compaction.block_retention,
+    });
     let warnings = findings.into_warnings();
     Ok(Loaded { settings, receivers: received, tenant_file, warnings })
 }

@@ -75,7 +75,7 @@ const NO_CLUSTER_CHECK: &str = "requests are not checked for the name of their c
 
 const COMPACTION: Node = Section(&[
     (
-        "compaction_window block_retention compacted_block_retention compaction_cycle max_time_per_tenant",
+        "compaction_window block_retention compacted_block_retention late_request_wait compaction_cycle max_time_per_tenant",
         Key(Duration),
     ),
     (
@@ -250,6 +250,8 @@ pub const LIMITS: Node = Section(&[
         Section(&[
             ("block_retention compaction_window", Key(Duration)),
             ("compaction_disabled", Key(Bool)),
+            ("keep", Key(Free)),
+            ("max_bytes", Key(Integer)),
         ]),
     ),
     ("storage", Unneeded(OWN_BLOCKS)),

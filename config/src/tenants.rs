@@ -6,7 +6,7 @@
 //! key that it leaves out has the built-in value. The entry `*` is for all tenants without an
 //! entry.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use serde_yaml_ng::{Mapping, Value};
 use skein_base::{
@@ -25,12 +25,14 @@ use super::{
 const ANY_TENANT: &str = "*";
 
 /// The path of the file, and how to read it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TenantFile {
     /// The path of the file.
     pub path: PathBuf,
     /// Whether `${…}` is replaced, as in the main file.
     pub expand_env: bool,
+    /// The retention of entries without their own. Their rules must prolong it.
+    pub block_retention: Duration,
 }
 
 /// The content of the file.
@@ -109,12 +111,12 @@ impl TenantFile {
     /// wrong key.
     pub fn read(&self) -> Result<TenantOverrides> {
         super::load::read_file(&self.path, self.expand_env)
-            .and_then(|text| parse(&text))
+            .and_then(|text| parse(&text, self.block_retention))
             .map_err(|error| error.context(self.path.display()))
     }
 }
 
-fn parse(text: &str) -> Result<TenantOverrides> {
+fn parse(text: &str, block_retention: Duration) -> Result<TenantOverrides> {
     let mut findings = Findings::default();
     let mut tenants = BTreeMap::new();
     let document = yaml::read(text)?;
@@ -159,23 +161,18 @@ fn parse(text: &str) -> Result<TenantOverrides> {
     }
     let written = tenants.clone();
     let limits = tenants.into_iter().map(|(tenant, entry)| {
-        Ok((
-            tenant,
-            if entry.is_null() {
-                LimitsSection::default()
-            } else {
-                serde_yaml_ng::from_value(entry)?
-            },
-        ))
+        if entry.is_null() {
+            return Ok((tenant, LimitsSection::default()));
+        }
+        let wrong = |error| Error::invalid(format!("overrides.{tenant}: {error}"));
+        let limits = serde_yaml_ng::from_value(entry).map_err(wrong)?;
+        Ok((tenant, limits))
     });
-    let wrong =
-        |error: serde_yaml_ng::Error| Error::invalid("limits per tenant").with_source(error);
-    let limits = TenantLimits(limits.collect::<Result<_, _>>().map_err(wrong)?);
+    let limits = TenantLimits(limits.collect::<Result<_>>()?);
     for (tenant, limits) in limits.iter() {
-        limits
-            .metrics_generator
-            .validate()
-            .map_err(|error| error.context(format!("overrides.{tenant}")))?;
+        let checked = limits.metrics_generator.validate();
+        let checked = checked.and_then(|()| limits.compaction.validate(block_retention));
+        checked.map_err(|error| error.context(format!("overrides.{tenant}")))?;
         let warnings = limits.generator_warnings();
         warnings.into_iter().for_each(|text| findings.warn(text));
     }
@@ -229,9 +226,11 @@ fn entries(file: Value, findings: &mut Findings) -> Mapping {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::time::Duration;
-
     use super::*;
+
+    fn parse(text: &str) -> Result<TenantOverrides> {
+        super::parse(text, Duration::from_secs(14 * 86_400))
+    }
 
     fn of(overrides: &TenantOverrides, tenant: &str) -> Option<LimitsSection> {
         overrides.limits.of(&TenantId::parse(tenant).unwrap()).cloned()
@@ -352,8 +351,56 @@ overrides:
     }
 
     #[test]
+    fn rules_are_read_and_an_entry_without_them_is_warned_of() {
+        let text = "
+overrides:
+  a:
+    compaction:
+      block_retention: 3d
+      max_bytes: 1000
+      keep:
+        - { name: 007, query: '{ status = error }', for: 30d }
+        - { name: sample, query: '{ }', for: 4d, share: 0.05 }
+  b: {compaction: {block_retention: 3d}}
+";
+        let file = parse(text).unwrap();
+        let own = of(&file, "a").unwrap();
+        let rules = own.compaction().keep;
+        let facts: Vec<_> =
+            rules.iter().map(|it| (&*it.name, it.kept_for.as_secs(), it.share.as_f64())).collect();
+        assert_eq!(facts, [("007", 30 * 86_400, 1.0), ("sample", 4 * 86_400, 0.05)]);
+        let shown = serde_yaml_ng::to_value(&own).unwrap();
+        assert_eq!(serde_yaml_ng::from_value::<LimitsSection>(shown).unwrap(), own);
+        let lost = file.lost_defaults(&TenantId::parse("b").unwrap(), &own);
+        assert!(lost[0].starts_with("compaction.keep: name: '007' query:"), "{lost:?}");
+        assert_eq!(lost[1..], ["compaction.max_bytes: 1000"]);
+    }
+
+    #[test]
+    fn a_wrong_rule_is_named_with_its_tenant() {
+        for (rules, expected) in [
+            ("{name: r, query: '{ status = }', for: 30d}", "rule 'r': "),
+            ("{name: r, query: '{ } | rate()', for: 30d}", "metrics"),
+            ("{name: r, query: '{ }', for: 30d, share: 0}", "share"),
+            ("{name: r, query: '{ }', for: 30d, share: 1.5}", "share"),
+            ("{name: r, query: '{ }', for: 14d}", "keeps all traces for 336h0m0s"),
+            ("{name: r, query: {}, for: 30d}", "put the query in quotes"),
+            ("{name: r, query: '{ }'}", "missing field `for`"),
+            ("{name: r, query: '{ }', for: 30d, shar: 1}", "unknown field `shar`"),
+            ("{query: '{ }', for: 30d}", "rule 1: missing field `name`"),
+            ("errors", "rule 1: invalid type"),
+            ("&r {name: r, query: '{ }', for: 30d}, *r", "two rules have the name 'r'"),
+        ] {
+            let text = format!("overrides: {{a: {{compaction: {{keep: [{rules}]}}}}}}");
+            let error = parse(&text).unwrap_err().to_string();
+            let is_named = error.starts_with("overrides.a: compaction.keep: ");
+            assert!(is_named && error.contains(expected), "{rules}: {error}");
+        }
+    }
+
+    #[test]
     fn a_missing_file_is_named() {
-        let file = TenantFile { path: "/nonexistent/overrides.yaml".into(), expand_env: false };
+        let file = TenantFile { path: "/nonexistent/overrides.yaml".into(), ..Default::default() };
         assert!(
             file.read()
                 .unwrap_err()
@@ -378,7 +425,7 @@ overrides:
         ] {
             let path = dir.path().join(name);
             std::fs::write(&path, bytes).unwrap();
-            let file = TenantFile { path, expand_env: false }.read().unwrap();
+            let file = TenantFile { path, ..Default::default() }.read().unwrap();
             assert_eq!(
                 ["a", "b"].map(|tenant| of(&file, tenant).unwrap().global.max_bytes_per_trace),
                 [6, 5],

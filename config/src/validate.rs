@@ -135,6 +135,10 @@ fn check_sections(settings: &Settings, findings: &mut Findings) {
     findings.errors.extend(
         parts.into_iter().filter_map(|part| part.err()).map(|error| error.message().to_owned()),
     );
+    let retention = settings.compactor.compaction.block_retention;
+    if let Err(error) = settings.overrides.defaults.compaction.validate(retention) {
+        findings.errors.push(format!("overrides.defaults.{error}"));
+    }
     if (1..MEMORY_BYTES_MIN).contains(&settings.memory.limit_bytes) {
         findings.errors.push(format!(
             "memory.limit_bytes: must be at least {MEMORY_BYTES_MIN} (128 MiB), or 0 for the memory of the container"

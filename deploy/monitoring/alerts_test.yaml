@@ -194,6 +194,21 @@ tests:
     alert_rule_test:
       - { eval_time: 21m, alertname: SkeinRulesFail, exp_alerts: [] }
       - { eval_time: 16m, alertname: SkeinAlertsNotSent, exp_alerts: [] }
+  - interval: 1m
+    input_series:
+      - { series: 'skein_retention_failing{instance="i",tenant="shop"}', values: 1x60 }
+      - { series: 'skein_deletions_age_seconds{instance="i",tenant="shop"}', values: 21000+60x60 }
+    alert_rule_test:
+      - eval_time: 40m
+        alertname: SkeinThinningFails
+        exp_alerts:
+          - exp_labels: { tenant: shop, severity: warning }
+            exp_annotations: { summary: 'Old blocks of tenant shop cannot be thinned or deleted. They stay, and its storage grows.', runbook_url: 'docs/operations.md#skeinthinningfails' }
+      - eval_time: 40m
+        alertname: SkeinDeletionOpen
+        exp_alerts:
+          - exp_labels: { tenant: shop, severity: warning }
+            exp_annotations: { summary: 'Traces of tenant shop are not erased six hours after a request to delete or mask them.', runbook_url: 'docs/operations.md#skeindeletionopen' }
   # Counters that do not grow, and values within their bounds, raise no alert.
   - interval: 1m
     input_series:
@@ -212,6 +227,8 @@ tests:
       - { series: 'tempodb_compaction_errors_total{instance="i"}', values: 7x500 }
       - { series: 'tempodb_compaction_outstanding_blocks{tenant="shop"}', values: 7x500 }
       - { series: 'skein_catalog_unsettled_age_seconds{tenant="shop"}', values: 3600x500 }
+      - { series: 'skein_retention_failing{tenant="shop"}', values: 0x500 }
+      - { series: 'skein_deletions_age_seconds{tenant="shop"}', values: 7200x500 }
       - { series: 'tempo_runtime_config_last_reload_successful{config="overrides",instance="i"}', values: 1x500 }
       - { series: 'prometheus_remote_storage_samples_failed_total{instance="i"}', values: 7x500 }
       - { series: 'skein_rule_evaluation_failures_total{instance="i",tenant="shop"}', values: 7x500 }
@@ -234,6 +251,8 @@ tests:
       - { eval_time: 8h, alertname: SkeinMergingFails, exp_alerts: [] }
       - { eval_time: 8h, alertname: SkeinMergingBehind, exp_alerts: [] }
       - { eval_time: 8h, alertname: SkeinBlocksUnsettled, exp_alerts: [] }
+      - { eval_time: 8h, alertname: SkeinThinningFails, exp_alerts: [] }
+      - { eval_time: 8h, alertname: SkeinDeletionOpen, exp_alerts: [] }
       - { eval_time: 8h, alertname: SkeinLimitsNotRead, exp_alerts: [] }
       - { eval_time: 8h, alertname: SkeinMetricsNotSent, exp_alerts: [] }
       - { eval_time: 8h, alertname: SkeinRulesFail, exp_alerts: [] }

@@ -28,6 +28,11 @@ impl Retry {
         self.failures
     }
 
+    /// Returns the number of failures in a row.
+    pub(super) fn failures(&self) -> u32 {
+        self.failures
+    }
+
     /// Returns true if the work must not be tried yet.
     pub(super) fn waits(&self, now_unix_nano: u64) -> bool {
         // If the clock was set back, the wait must not grow by as much.
@@ -48,6 +53,11 @@ impl Backoff {
     /// Returns true if `id` must stay out of jobs now.
     pub(super) fn waits(&self, id: BlockId, now_unix_nano: u64) -> bool {
         self.0.get(&id).is_some_and(|retry| retry.waits(now_unix_nano))
+    }
+
+    /// Returns true if a job has failed at `id`, however long ago.
+    pub(super) fn has(&self, id: BlockId) -> bool {
+        self.0.contains_key(&id)
     }
 
     /// Forgets all blocks and periods but those that still exist.

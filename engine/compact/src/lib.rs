@@ -1,4 +1,5 @@
-//! Settles new blocks, joins periods, rewrites blocks of Grafana Tempo, and deletes old blocks.
+//! Settles new blocks, joins periods, rewrites blocks of Grafana Tempo, thins and deletes old
+//! blocks, and erases traces on request.
 //!
 //! The [`scheduler`] decides and changes the roots, and [`Worker`]s run its [`jobs`]. A single
 //! process has one of each. Begin with [`scheduler`].
@@ -8,11 +9,15 @@
 //! | [`scheduler`] | plans jobs, applies their outcomes, and the order of steps that makes this safe |
 //! | `queue` | the questions of a worker to the scheduler |
 //! | `worker` | asks for jobs and runs them |
-//! | [`jobs`] | settle, join and rewrite |
+//! | [`jobs`] | settle, thin, purge, join and rewrite |
+//! | [`keep`] | the rules that keep traces beyond the retention |
+//! | [`redaction`] | masks texts in spans |
+//! | `processes` | the requests to all processes while traces are erased |
 //! | [`cluster`] | elects the scheduler among several processes |
 //! | `urge` | has blocks settled at once |
 //! | `merger` | merges the spans of blocks |
 //! | `memory` | estimates the memory of a merge |
+//! | `uncounted` | a pool of memory that counts nothing |
 //! | `parts` | replaces one large block by several |
 //! | [`retention`] | marks and deletes blocks |
 //! | `safeguards` | announces deletions, and holds back doubtful ones |
@@ -22,21 +27,26 @@
 //!
 //! Invariant CO-1: at any moment, also after a crash, each span is in a block with `meta.json`. A
 //! block is marked only after the blocks with copies of its spans have their metas, or because of
-//! its age. Copies do no harm, since a span in two blocks counts once. Invariant CO-2: a block is
-//! deleted only after all blocks that it replaced. Otherwise, these could become live again.
+//! its age or `max_bytes`. Only thinning and deletions leave spans out of the copies. Copies do no
+//! harm, since a span in two blocks counts once. Invariant CO-2: a block is deleted only after all
+//! blocks that it replaced. Otherwise, these could become live again.
 
 mod backoff;
 pub mod cluster;
 pub mod export;
 pub mod jobs;
+pub mod keep;
 mod memory;
 mod merger;
 mod metrics;
 mod parts;
+mod processes;
 mod queue;
+pub mod redaction;
 pub mod retention;
 mod safeguards;
 pub mod scheduler;
+mod uncounted;
 mod urge;
 mod worker;
 
@@ -44,6 +54,7 @@ use std::time::Duration;
 
 pub use merger::BlockMerger;
 pub use metrics::CompactionMetrics;
+pub use processes::{NoProcesses, Processes};
 pub use queue::{JobQueue, Progress};
 pub use scheduler::{CycleReport, Scheduler, SchedulerParts};
 use serde::{Deserialize, Serialize};
@@ -55,6 +66,8 @@ use skein_base::{
 use skein_catalog::BlockMeta;
 pub use urge::Urger;
 pub use worker::Worker;
+
+use self::keep::KeepRule;
 
 /// The settings `compactor.compaction`. The keys are those of Tempo, including those of its
 /// scheduler for the number of inputs.
@@ -79,6 +92,11 @@ pub struct CompactionSettings {
     /// How long the objects of a marked block stay, for queries that still read them.
     #[serde(with = "go_duration")]
     pub compacted_block_retention: Duration,
+    /// In a cluster, the least time between marking and deleting a block. A write without an answer
+    /// may still reach a bucket up to 15 minutes later, and could bring back the meta of a deleted
+    /// block. Tempo does not have this key.
+    #[serde(with = "go_duration")]
+    pub late_request_wait: Duration,
     /// The number of blocks that are marked or deleted at the same time.
     pub retention_concurrency: usize,
     /// The longest time for marking or deleting a tenant's blocks in one go. Meanwhile the tenant
@@ -102,6 +120,12 @@ pub struct CompactionSettings {
     /// share of the process's memory.
     #[serde(skip)]
     pub memory_bytes: u64,
+    /// The rules that keep traces beyond `block_retention`. This is a key of a tenant's overrides.
+    #[serde(skip)]
+    pub keep: Vec<KeepRule>,
+    /// The most bytes of all blocks of a tenant. 0 means no limit. This is a key of its overrides.
+    #[serde(skip)]
+    pub max_bytes: u64,
 }
 
 impl Default for CompactionSettings {
@@ -113,6 +137,7 @@ impl Default for CompactionSettings {
             max_block_bytes: 107_374_182_400,
             block_retention: Duration::from_secs(14 * 24 * 3_600),
             compacted_block_retention: Duration::from_secs(3_600),
+            late_request_wait: Duration::from_secs(30 * 60),
             retention_concurrency: 10,
             max_time_per_tenant: Duration::from_secs(300),
             compaction_cycle: Duration::from_secs(30),
@@ -121,19 +146,26 @@ impl Default for CompactionSettings {
             max_compaction_level: 0,
             rewrite_tempo_blocks: false,
             memory_bytes: u64::MAX,
+            keep: Vec::new(),
+            max_bytes: 0,
         }
     }
 }
 
 /// The settings that a tenant has of its own. The keys are those of Tempo's overrides.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TenantCompaction {
     /// Replaces [`CompactionSettings::block_retention`] if it is not 0.
     pub block_retention: Duration,
     /// Replaces [`CompactionSettings::compaction_window`] if it is not 0.
     pub compaction_window: Duration,
-    /// Turns off merging and rewriting for the tenant. Its blocks are still settled, and expire.
+    /// Turns off merging and rewriting for the tenant. Its blocks are still settled and thinned, and
+    /// they expire.
     pub compaction_disabled: bool,
+    /// See [`CompactionSettings::keep`].
+    pub keep: Vec<KeepRule>,
+    /// See [`CompactionSettings::max_bytes`].
+    pub max_bytes: u64,
 }
 
 impl TenantCompaction {
@@ -151,7 +183,7 @@ pub trait TenantCompactions: Send + Sync + 'static {
 /// Uses the same settings for all tenants.
 impl TenantCompactions for TenantCompaction {
     fn compaction(&self, _tenant: &TenantId) -> TenantCompaction {
-        *self
+        self.clone()
     }
 }
 
@@ -162,8 +194,18 @@ impl CompactionSettings {
         Self {
             block_retention: or(own.block_retention, self.block_retention),
             compaction_window: or(own.compaction_window, self.compaction_window),
+            keep: own.keep.clone(),
+            max_bytes: own.max_bytes,
             ..self.clone()
         }
+    }
+
+    /// Returns the age at which only single kept traces are left. 0 means that blocks stay for ever.
+    pub fn longest_retention(&self) -> Duration {
+        if self.block_retention.is_zero() {
+            return Duration::ZERO;
+        }
+        self.keep.iter().map(|rule| rule.kept_for).fold(self.block_retention, Duration::max)
     }
 
     /// Returns true if a block may be merged, marked and deleted. Blocks of Grafana Tempo may be

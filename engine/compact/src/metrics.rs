@@ -11,7 +11,7 @@ use skein_base::{
 use skein_catalog::BlockMeta;
 
 /// The work that is left for a tenant.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Backlog {
     /// The live blocks of our own format that are not settled.
     pub(super) unsettled_blocks: usize,
@@ -22,6 +22,13 @@ pub(super) struct Backlog {
     /// The size of the blocks of Grafana Tempo that can still be rewritten.
     pub(super) tempo_bytes: u64,
     pub(super) periods: usize,
+    /// No trace that arrived within this time was thinned out or has expired.
+    pub(super) complete_age: Duration,
+    /// True if a thinning that is due has failed, or if the single kept traces cannot be read.
+    pub(super) is_retention_failing: bool,
+    pub(super) open_deletions: usize,
+    /// The age of the oldest of them.
+    pub(super) deletions_age: Duration,
 }
 
 /// Counters and gauges of compaction and retention. The label `level` is the highest level among
@@ -38,6 +45,10 @@ pub struct CompactionMetrics {
     unsettled_blocks: IntGaugeVec,
     unsettled_age: IntGaugeVec,
     periods: IntGaugeVec,
+    complete_age: IntGaugeVec,
+    retention_failing: IntGaugeVec,
+    open_deletions: IntGaugeVec,
+    deletions_age: IntGaugeVec,
     shown_tenants: TenantLabels,
     jobs: IntCounterVec,
     job_seconds: CounterVec,
@@ -90,6 +101,22 @@ impl CompactionMetrics {
                 "Age of the oldest unsettled block, in seconds; 0 if there is none",
             )?,
             periods: by_tenant("skein_catalog_periods", "Periods in the root")?,
+            complete_age: by_tenant(
+                "skein_retention_complete_seconds",
+                "Age up to which no trace was thinned out or has expired, in seconds",
+            )?,
+            retention_failing: by_tenant(
+                "skein_retention_failing",
+                "1 while blocks cannot be thinned, or the single kept traces cannot be read",
+            )?,
+            open_deletions: by_tenant(
+                "skein_deletions_open",
+                "Requests to delete or mask traces that are not erased yet",
+            )?,
+            deletions_age: by_tenant(
+                "skein_deletions_age_seconds",
+                "Age of the oldest open request to delete or mask traces, in seconds; 0 if there is none",
+            )?,
             shown_tenants: TenantLabels::default(),
             jobs: registry.counters(
                 "skein_catalog_jobs_total",
@@ -155,15 +182,24 @@ impl CompactionMetrics {
         if !self.shown_tenants.admit(tenant) {
             return;
         }
-        for (gauge, value) in [
+        for (gauge, value) in self.gauges(backlog) {
+            gauge.with_label_values(&[tenant]).set(value as i64);
+        }
+    }
+
+    /// Returns all gauges by tenant, each with its value.
+    fn gauges(&self, backlog: Backlog) -> [(&IntGaugeVec, u64); 9] {
+        [
             (&self.outstanding, backlog.due_blocks as u64),
             (&self.tempo_bytes, backlog.tempo_bytes),
             (&self.unsettled_blocks, backlog.unsettled_blocks as u64),
             (&self.unsettled_age, backlog.unsettled_age.as_secs()),
             (&self.periods, backlog.periods as u64),
-        ] {
-            gauge.with_label_values(&[tenant]).set(value as i64);
-        }
+            (&self.complete_age, backlog.complete_age.as_secs()),
+            (&self.retention_failing, backlog.is_retention_failing.into()),
+            (&self.open_deletions, backlog.open_deletions as u64),
+            (&self.deletions_age, backlog.deletions_age.as_secs()),
+        ]
     }
 
     /// Removes the gauges of all tenants but `tenants`, which must be sorted.
@@ -178,8 +214,7 @@ impl CompactionMetrics {
     }
 
     fn remove_gauges(&self, tenant: &str) {
-        let Self { outstanding, tempo_bytes, unsettled_blocks, unsettled_age, periods, .. } = self;
-        for gauge in [outstanding, tempo_bytes, unsettled_blocks, unsettled_age, periods] {
+        for (gauge, _) in self.gauges(Backlog::default()) {
             // Ignore the error: it only means that the series does not exist.
             let _ = gauge.remove_label_values(&[tenant]);
         }

@@ -26,7 +26,7 @@ use super::{CompactionMetrics, CompactionSettings};
 /// block never takes as long.
 const UNFINISHED_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
-/// Returns the live blocks and stray parts that are older than `block_retention`, except those that
+/// Returns the live blocks and stray parts that are past the longest retention, except those that
 /// must not be changed: see [`CompactionSettings::may_change`].
 pub fn expired(
     list: &Blocklist,
@@ -53,14 +53,19 @@ pub(super) fn is_stray(list: &Blocklist, block: &BlockMeta) -> bool {
     !others.any(|other| other.id == own_list || other.replaces.iter().any(has_spans))
 }
 
-/// Returns true if a block is older than `block_retention`.
+/// Returns true if a block is older than `block_retention` and than the `for` of all rules. It may
+/// still have single kept traces.
 pub(super) fn is_expired(
     block: &BlockMeta,
     now_unix_nano: u64,
     settings: &CompactionSettings,
 ) -> bool {
-    !settings.block_retention.is_zero()
-        && is_past(block.created_unix_nano, settings.block_retention, now_unix_nano)
+    has_outlived(block.created_unix_nano, settings.longest_retention(), now_unix_nano)
+}
+
+/// Works like [`is_past`] for a retention, where 0 means for ever.
+pub(super) fn has_outlived(since_unix_nano: u64, retention: Duration, now_unix_nano: u64) -> bool {
+    !retention.is_zero() && is_past(since_unix_nano, retention, now_unix_nano)
 }
 
 /// Returns the compacted blocks whose objects can be deleted. They must have been marked for longer
@@ -131,7 +136,7 @@ impl RetentionReport {
 
 /// A change to one block.
 pub(super) enum Step {
-    /// Mark a block because of its age.
+    /// Mark a block because of its age, or because of `max_bytes`.
     Mark(Arc<BlockMeta>),
     /// Mark a block that other blocks replace.
     MarkReplaced(Arc<BlockMeta>),

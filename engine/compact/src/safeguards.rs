@@ -2,8 +2,8 @@
 //!
 //! | mistake | safeguard |
 //! |---|---|
-//! | a retention that is too short | a warning with the blocks that expire. They can be brought back until they are deleted |
-//! | a clock that jumps ahead | no block expires for a day, and folders without a meta are watched anew |
+//! | a retention that is too short, a lost rule, or a low `max_bytes` | a warning with the blocks that expire or are thinned. They can be brought back until they are deleted |
+//! | a clock that jumps ahead | no block expires or is thinned for a day, and folders without a meta are watched anew |
 //! | a block is being copied into the store, with the old times of its files | a folder must lack its meta for `compacted_block_retention` while this process watches |
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
@@ -15,7 +15,7 @@ use skein_base::{
 use skein_catalog::{BlockMeta, TenantBlocks};
 use skein_spans::BlockId;
 
-use super::{CompactionSettings, TenantCompaction, retention};
+use super::{CompactionSettings, TenantCompaction, keep::KeepRule, retention};
 
 /// If the clock gains more than this between two passes, no block expires for as long.
 const JUMP: Duration = Duration::from_secs(24 * 3_600);
@@ -31,8 +31,8 @@ pub(super) struct Safeguards {
 
 #[derive(Debug, Default)]
 struct Watched {
-    /// The `block_retention` of the last pass.
-    retention: Option<Duration>,
+    /// The settings of the last pass.
+    settings: Option<CompactionSettings>,
     unfinished: HashMap<BlockId, Unfinished>,
 }
 
@@ -54,23 +54,31 @@ impl Safeguards {
         self.since_jump.is_none_or(|since| since.elapsed() > JUMP)
     }
 
-    /// Warns of the `blocks` that expire now, if the retention is shorter than before or may be so.
+    /// Warns of the `blocks` that expire now and of the number of blocks that are to be thinned, if
+    /// the settings keep less than before or may do so.
     pub(super) fn announce(
         &mut self,
         tenant: &TenantId,
         blocks: &[Arc<BlockMeta>],
+        blocks_to_thin: u64,
         settings: &CompactionSettings,
     ) {
-        let kept = settings.block_retention;
-        let before = self.tenants.entry(tenant.clone()).or_default().retention.replace(kept);
-        let news = match before {
-            Some(before) if !kept.is_zero() && (before.is_zero() || kept < before) => {
-                format!("retention has become shorter than {}", shown(before))
-            }
+        let (kept, watched) =
+            (settings.block_retention, self.tenants.entry(tenant.clone()).or_default());
+        if watched.settings.as_ref() == Some(settings) {
+            return;
+        }
+        let news = match watched.settings.replace(settings.clone()) {
+            Some(before) => losses(&before, settings).join(", and "),
             // The retention before the start is not known, and may have been longer.
-            None if !blocks.is_empty() => "blocks are past their retention at the start".to_owned(),
-            _ => return,
+            None if !blocks.is_empty() || blocks_to_thin > 0 => {
+                "blocks are past their retention at the start".to_owned()
+            }
+            None => String::new(),
         };
+        if news.is_empty() {
+            return;
+        }
         let written = || blocks.iter().map(|block| block.created_unix_nano);
         tracing::warn!(
             %tenant,
@@ -80,6 +88,7 @@ impl Safeguards {
             bytes = blocks.iter().map(|block| block.data_bytes).sum::<u64>(),
             oldest = written().min().map(format_rfc3339),
             newest = written().max().map(format_rfc3339),
+            blocks_to_thin,
             deleted_in = %format_duration(settings.compacted_block_retention),
             "{news}; until the blocks are deleted they can be brought back, see Retention in docs/operations.md"
         );
@@ -124,6 +133,30 @@ impl Safeguards {
     }
 }
 
+/// Returns a sentence for each way in which `after` keeps less than `before`.
+fn losses(before: &CompactionSettings, after: &CompactionSettings) -> Vec<String> {
+    let (mut losses, kept) = (Vec::new(), after.block_retention);
+    if !kept.is_zero() && (before.block_retention.is_zero() || kept < before.block_retention) {
+        losses.push(format!("retention has become shorter than {}", shown(before.block_retention)));
+    }
+    for old in before.keep.iter().filter(|old| !kept.is_zero() && kept < old.kept_for) {
+        let covers = |new: &KeepRule| {
+            (new.query == old.query || new.matches_all())
+                && new.kept_for >= old.kept_for
+                && new.share >= old.share
+        };
+        if !after.keep.iter().any(covers) {
+            let is_gone = after.keep.iter().all(|new| new.name != old.name);
+            let fate = if is_gone { "is gone" } else { "may keep less than before" };
+            losses.push(format!("the rule '{}' of compaction.keep {fate}", old.name));
+        }
+    }
+    if after.max_bytes > 0 && (before.max_bytes == 0 || after.max_bytes < before.max_bytes) {
+        losses.push(format!("max_bytes has fallen to {}", after.max_bytes));
+    }
+    losses
+}
+
 fn shown(retention: Duration) -> String {
     let is_endless = retention.is_zero() || retention >= TenantCompaction::ENDLESS_RETENTION;
     if is_endless { "for ever".to_owned() } else { format_duration(retention) }
@@ -131,6 +164,7 @@ fn shown(retention: Duration) -> String {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use skein_catalog::{
         Blocklist, UnfinishedBlock,
         examples::{SECOND, block, id, tenant},
@@ -156,6 +190,31 @@ mod tests {
         };
         assert_eq!(may_expire([335, 336, 337]), [true; 3]);
         assert_eq!(may_expire([1, 9_000, 9_001]), [true, false, false]);
+    }
+
+    #[test]
+    fn only_settings_that_keep_less_are_announced() {
+        let with = |rules: &[(&str, &str, u64, f64)], max_bytes| {
+            let rule = |&(name, query, days, share): &(&str, &str, u64, f64)| {
+                KeepRule::new(name, query, Duration::from_secs(days * 86_400), share).unwrap()
+            };
+            let keep = rules.iter().map(rule).collect();
+            CompactionSettings { keep, max_bytes, ..Default::default() }
+        };
+        let errors = "{ status = error }";
+        let before = with(&[("errors", errors, 30, 0.5)], 100);
+        for more in
+            [("renamed", errors, 30, 0.5), ("errors", errors, 40, 1.), ("all", "{ }", 30, 1.)]
+        {
+            assert_eq!(losses(&before, &with(&[more], 0)), [""; 0], "{more:?}");
+        }
+        for less in [(errors, 29, 0.5), (errors, 30, 0.4), ("{ status = ok }", 30, 0.5)] {
+            let found = losses(&before, &with(&[("errors", less.0, less.1, less.2)], 100));
+            assert_eq!(found, ["the rule 'errors' of compaction.keep may keep less than before"]);
+        }
+        let expected =
+            ["the rule 'errors' of compaction.keep is gone", "max_bytes has fallen to 99"];
+        assert_eq!(losses(&before, &with(&[], 99)), expected);
     }
 
     #[test]

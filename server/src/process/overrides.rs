@@ -238,6 +238,8 @@ impl TenantCompactions for Overrides {
         if !self.knows_tenants.load(Ordering::Acquire) {
             return TenantCompaction {
                 block_retention: TenantCompaction::ENDLESS_RETENTION,
+                keep: Vec::new(),
+                max_bytes: 0,
                 ..self.defaults.compaction()
             };
         }
@@ -298,13 +300,14 @@ impl Metrics {
 }
 
 /// Returns the limits that are shown as metrics, with Tempo's names.
-fn shown(limits: &LimitsSection) -> [(&'static str, i64); 5] {
+fn shown(limits: &LimitsSection) -> [(&'static str, i64); 6] {
     let gauge = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     [
         ("ingestion_rate_limit_bytes", gauge(limits.ingestion.rate_limit_bytes)),
         ("ingestion_burst_size_bytes", gauge(limits.ingestion.burst_size_bytes)),
         ("max_bytes_per_trace", gauge(limits.global.max_bytes_per_trace as u64)),
         ("block_retention", gauge(limits.compaction.block_retention.as_secs())),
+        ("max_bytes", gauge(limits.compaction.max_bytes)),
         (
             "max_bytes_per_tag_values_query",
             gauge(limits.read.max_bytes_per_tag_values_query as u64),
@@ -333,7 +336,7 @@ mod tests {
 
     fn opened(path: &Path) -> Result<(Arc<Overrides>, Registry)> {
         let registry = Registry::new();
-        let file = TenantFile { path: path.to_owned(), expand_env: false };
+        let file = TenantFile { path: path.to_owned(), ..Default::default() };
         Ok((Arc::new(Overrides::open(LimitsSection::default(), Some(file), &registry)?), registry))
     }
 

@@ -115,6 +115,7 @@ impl Turn<'_> {
         (audits.has_old_index, audits.is_wanted) = (audit.has_old_index, false);
         audits.first_unix_nano.get_or_insert(now);
         audits.last_unix_nano = Some(now);
+        self.state.kept.doubt();
         self.is_fresh = true;
         Ok(audit)
     }
@@ -161,6 +162,11 @@ impl Turn<'_> {
 
         let mut next = Root { unpublished: Ranges::default(), ..(**root).clone() };
         cut_out(&mut next, &dropped);
+        // A thinned block that is settled again would count twice: by its weights, and in this rollup.
+        let counted = Ranges::of(dropped.iter().filter_map(|block| block.counted_in));
+        for period in next.periods.iter_mut().filter(|period| period.serials.meets(&counted)) {
+            Arc::make_mut(period).is_cut = true;
+        }
         let ids: HashSet<BlockId> = dropped.iter().map(|block| block.meta.id).collect();
         next.recent.retain(|recent| !ids.contains(&recent.id));
         // Readers that have seen the damage use no root until they list again.

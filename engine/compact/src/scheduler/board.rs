@@ -17,19 +17,28 @@ use crate::{
 /// A job is given up if its worker has sent nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 
-/// The kind of a job. A tenant has at most one job of each kind at a time.
+/// The kind of a job. Each kind fails and waits by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Settle,
+    Thin,
+    Purge,
     Join,
+    /// A join that makes its period clean of deletions.
+    Clean,
     Rewrite,
 }
 
 impl Kind {
+    pub(super) const COUNT: usize = 6;
+
     pub(super) fn of(work: &Work) -> Self {
         match work {
             Work::Settle { .. } => Self::Settle,
-            Work::Join { .. } => Self::Join,
+            Work::Thin { .. } => Self::Thin,
+            Work::Purge { .. } => Self::Purge,
+            Work::Join { deletions, .. } if deletions.is_empty() => Self::Join,
+            Work::Join { .. } => Self::Clean,
             Work::Rewrite { .. } => Self::Rewrite,
         }
     }
@@ -38,9 +47,21 @@ impl Kind {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Settle => "settle",
+            Self::Thin => "thin",
+            Self::Purge => "purge",
             Self::Join => "join",
+            Self::Clean => "clean",
             Self::Rewrite => "rewrite",
         }
+    }
+}
+
+/// Returns `Settle`, `Join` or `Rewrite`. A tenant has at most one job of each lane at a time.
+pub(super) fn lane(work: &Work) -> Kind {
+    match Kind::of(work) {
+        Kind::Settle | Kind::Thin | Kind::Purge => Kind::Settle,
+        Kind::Join | Kind::Clean => Kind::Join,
+        Kind::Rewrite => Kind::Rewrite,
     }
 }
 
@@ -48,9 +69,15 @@ impl Kind {
 pub(super) fn inputs(work: &Work) -> &[BlockId] {
     match work {
         Work::Settle { blocks, .. } => blocks,
-        Work::Join { periods } => periods,
+        Work::Thin { period, .. } | Work::Purge { period, .. } => std::slice::from_ref(period),
+        Work::Join { periods, .. } => periods,
         Work::Rewrite { block } => std::slice::from_ref(block),
     }
+}
+
+/// Returns true if the two jobs of a tenant must not run at the same time.
+pub(super) fn collide(one: &Work, other: &Work) -> bool {
+    lane(one) == lane(other) || inputs(one).iter().any(|id| inputs(other).contains(id))
 }
 
 /// A job that was handed out, and whose end its tenant has not dealt with yet.
@@ -94,17 +121,15 @@ impl Board {
         self.show();
     }
 
-    /// Replaces the planned jobs of a tenant. A job keeps the place of its predecessor. Kinds that
-    /// are open are left out.
+    /// Replaces the planned jobs of a tenant. A job keeps the place of its predecessor. Jobs that
+    /// collide with open ones are left out.
     pub(super) fn offer(&mut self, tenant: &TenantId, mut works: Vec<Work>) {
-        works.retain(|work| {
-            !self.open_of(tenant).any(|it| Kind::of(&it.job.work) == Kind::of(work))
-        });
+        works.retain(|work| !self.open_of(tenant).any(|it| collide(&it.job.work, work)));
         self.planned.retain_mut(|(own, planned)| {
             if own != tenant {
                 return true;
             }
-            let same = works.iter().position(|work| Kind::of(work) == Kind::of(planned));
+            let same = works.iter().position(|work| lane(work) == lane(planned));
             same.map(|at| *planned = works.remove(at)).is_some()
         });
         self.planned.extend(works.into_iter().map(|work| (tenant.clone(), work)));
@@ -186,7 +211,7 @@ impl Board {
 
     /// Sets the gauges of planned and open jobs.
     pub(super) fn show(&self) {
-        let of_blocks = self.planned.iter().filter(|(_, work)| Kind::of(work) != Kind::Join);
+        let of_blocks = self.planned.iter().filter(|(_, work)| lane(work) != Kind::Join);
         self.metrics.set_jobs(
             self.open.iter().map(|open| &open.job.tenant),
             self.planned.iter().map(|(tenant, _)| tenant),

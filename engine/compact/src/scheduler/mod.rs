@@ -1,22 +1,28 @@
 //! The scheduler: plans jobs, applies their outcomes to the roots, and marks and deletes blocks. A
 //! single process and a cluster use the same one.
 //!
-//! Each `compaction_cycle` it lists the markers of all tenants, and gives each tenant a **turn**. A
-//! tenant also gets a turn when one of its jobs ends. A turn sends requests only if something is
-//! due, so an idle tenant costs none.
+//! Each `compaction_cycle` it lists the markers and the open deletions of all tenants, and gives each
+//! tenant a **turn**. A tenant also gets a turn when one of its jobs ends. A turn sends requests only
+//! if something is due, so an idle tenant costs none.
 //!
 //! | module | job |
 //! |---|---|
 //! | `turn` | the steps of a turn, and what the scheduler remembers of a tenant |
-//! | `plan` | decides which jobs are due, and which settled blocks expire |
+//! | `plan` | decides which settles and joins are due, and which settled blocks expire |
+//! | `stages` | decides which thinnings are due |
 //! | `offer` | plans the jobs of a tenant |
 //! | `board` | the jobs that wait for a worker, and those that workers have |
 //! | `outcomes` | applies the outcome of a job, and publishes patches |
 //! | `roots` | makes, changes and deletes a root |
 //! | `audits` | compares the root with the tenant's folder, and repairs it |
-//! | `removals` | retention, and the deletion of markers, blocks and periods |
+//! | `expiry` | drops blocks because of their age or of `max_bytes` |
+//! | `kept_traces` | reads the list of single kept traces, and finds their blocks |
+//! | `removals` | marks blocks, and deletes markers, blocks and periods |
+//! | `deletions`, `erasure` | the open requests to delete or mask traces; the steps of one |
+//! | `errands` | the requests to all processes |
 //!
-//! A settle has these steps. After a crash between any two, queries see each span once:
+//! A settle, a thinning and a purge have these steps. After a crash between any two, queries see
+//! each span once:
 //!
 //! | step | state after a crash here |
 //! |---|---|
@@ -28,11 +34,17 @@
 
 mod audits;
 mod board;
+mod deletions;
+mod erasure;
+mod errands;
+mod expiry;
+mod kept_traces;
 mod offer;
 mod outcomes;
 mod plan;
 mod removals;
 mod roots;
+mod stages;
 #[cfg(test)]
 mod tests;
 mod turn;
@@ -56,6 +68,7 @@ use skein_base::{
 };
 use skein_catalog::{
     Catalog,
+    deletions::list_open,
     markers::{Markers, list_all_markers, list_markers},
     poll::Poller,
     root::CATALOG_FOLDER,
@@ -68,10 +81,12 @@ use tokio::{
 
 use self::{
     board::Board,
+    errands::{Answer, Errand},
     turn::{Tenant, Turn},
 };
 use crate::{
-    CompactionMetrics, CompactionSettings, JobQueue, Progress, TenantCompaction, TenantCompactions,
+    CompactionMetrics, CompactionSettings, JobQueue, NoProcesses, Processes, Progress,
+    TenantCompaction, TenantCompactions,
     cluster::{ClusterParts, SchedulerMetrics, election::Term},
     jobs::{Job, JobLimits, JobRunner},
     retention::RetentionReport,
@@ -109,6 +124,8 @@ pub struct SchedulerParts {
     pub job_metrics: SchedulerMetrics,
     /// None in a single process, which schedules without an election.
     pub cluster: Option<ClusterParts>,
+    /// All processes, also this one.
+    pub processes: Arc<dyn Processes>,
 }
 
 impl SchedulerParts {
@@ -133,6 +150,7 @@ impl SchedulerParts {
             metrics: Arc::new(CompactionMetrics::new(&registry)?),
             job_metrics: SchedulerMetrics::new(&registry)?,
             cluster: None,
+            processes: Arc::new(NoProcesses),
         })
     }
 
@@ -152,6 +170,10 @@ impl SchedulerParts {
 pub struct CycleReport {
     /// The number of settles that have changed a root.
     pub settled: usize,
+    /// The number of thinnings that have changed a root.
+    pub thinned: usize,
+    /// The number of purges that have changed a root.
+    pub purged: usize,
     /// The number of joins that have changed a root.
     pub joined: usize,
     /// The number of rewritten blocks of Grafana Tempo.
@@ -173,6 +195,9 @@ struct Shared {
     tenants: Mutex<Tenants>,
     safeguards: Mutex<Safeguards>,
     report: Mutex<CycleReport>,
+    /// The open deletions by tenant. None until they were listed.
+    open_deletions: Mutex<Option<BTreeMap<TenantId, Vec<BlockId>>>>,
+    errands: Mutex<Vec<(TenantId, Errand, Answer)>>,
     /// True if the store honours conditional writes. Empty until it has accepted a write.
     has_conditions: OnceCell<bool>,
     /// True if a log waits for an ingester. None until somebody asks in this cycle.
@@ -182,6 +207,7 @@ struct Shared {
     cycle_wanted: Notify,
     turn_wanted: Notify,
     job_planned: Notify,
+    errand_wanted: Notify,
     urge_ended: Notify,
 }
 
@@ -246,12 +272,15 @@ impl Scheduler {
             tenants: Mutex::default(),
             safeguards: Mutex::default(),
             report: Mutex::default(),
+            open_deletions: Mutex::default(),
+            errands: Mutex::default(),
             has_conditions: OnceCell::new_with((!is_single).then_some(true)),
             is_log_waiting: Mutex::default(),
             is_leading: watch::Sender::new(is_single),
             cycle_wanted: Notify::new(),
             turn_wanted: Notify::new(),
             job_planned: Notify::new(),
+            errand_wanted: Notify::new(),
             urge_ended: Notify::new(),
             parts,
         }))
@@ -312,7 +341,7 @@ impl Scheduler {
     }
 
     /// Begins the next cycle now.
-    pub(crate) fn wake(&self) {
+    pub fn wake(&self) {
         self.0.cycle_wanted.notify_one();
     }
 
@@ -323,7 +352,7 @@ impl Scheduler {
 }
 
 fn log_survey(error: &Error) {
-    tracing::warn!(%error, "the scheduler cannot list tenants or new blocks");
+    tracing::warn!(%error, "the scheduler cannot list tenants, new blocks or deletions");
 }
 
 impl Shared {
@@ -343,6 +372,8 @@ impl Shared {
             tracing::info!("this process no longer schedules merges");
             self.is_leading.send_replace(false);
             self.board.lock().clear();
+            self.errands.lock().clear();
+            *self.open_deletions.lock() = None;
             *self.tenants.lock() = Tenants::default();
             self.parts.metrics.keep_tenants(&[]);
         }
@@ -351,7 +382,7 @@ impl Shared {
     /// Runs cycles and turns. Never returns.
     async fn schedule(&self) {
         let turns: Vec<_> = (0..TURNS_AT_ONCE).map(|_| self.take_turns().boxed()).collect();
-        futures::join!(self.run_cycles(), join_all(turns));
+        futures::join!(self.run_cycles(), self.run_errands(), join_all(turns));
     }
 
     async fn run_cycles(&self) {
@@ -393,7 +424,7 @@ impl Shared {
         Turn::new(self, &id, &mut tenant).take(markers).boxed().await
     }
 
-    /// Takes turns and runs jobs, until neither is due. Returns the first error of a turn.
+    /// Takes turns, and runs errands and jobs, until none is due. Returns the first error of a turn.
     async fn work_inline(&self, runner: &JobRunner, only: Option<&TenantId>) -> Result<()> {
         let periods = self.parts.catalog.periods(&self.parts.store);
         let mut result = Ok(());
@@ -401,6 +432,9 @@ impl Shared {
             let next = self.tenants.lock().next_turn();
             if let Some(turn) = next {
                 result = result.and(self.take_turn(turn).await);
+                continue;
+            }
+            if self.run_asked_errands().await {
                 continue;
             }
             let Some(job) = self.board.lock().hand_out("inline", only, self.now()) else {
@@ -426,8 +460,8 @@ impl Shared {
         tenant.is_some()
     }
 
-    /// Begins a cycle: lets each tenant wait for a turn. Cost: one request per thousand markers, and
-    /// one per thousand tenants each `blocklist_poll`.
+    /// Begins a cycle: lets each tenant wait for a turn. Cost: one request per thousand markers, one
+    /// per thousand open deletions, and one per thousand tenants each `blocklist_poll`.
     async fn survey(&self) -> Result<()> {
         let (now, catalog) = (self.now(), &self.parts.catalog);
         *self.is_log_waiting.lock() = None;
@@ -444,7 +478,17 @@ impl Shared {
             Err(error) if error.kind() == ErrorKind::Denied => BTreeMap::new(),
             markers => markers?,
         };
+        // After the markers, because a request is written before its marker.
+        let open = match list_open(&*self.parts.store).await {
+            // Without the right to `@deletions/`, nobody can have stored a request.
+            Err(error) if error.kind() == ErrorKind::Denied => Ok(BTreeMap::new()),
+            open => open,
+        };
         let mut ids: BTreeSet<TenantId> = self.tenants.lock().slots.keys().cloned().collect();
+        let listed = listed.and(open.map(|open| {
+            ids.extend(open.keys().filter(|id| catalog.serves(id)).cloned());
+            *self.open_deletions.lock() = Some(open);
+        }));
         ids.extend(catalog.served_tenants());
         ids.extend(markers.keys().filter(|id| catalog.serves(id)).cloned());
         {

@@ -3,23 +3,30 @@
 use std::{sync::Arc, time::Duration};
 
 use skein_base::{clock::nanos, error::Result};
-use skein_catalog::{BlockMeta, TenantBlocks, root::Root};
+use skein_catalog::{
+    BlockMeta, TenantBlocks,
+    root::{Period, Root},
+};
+use skein_spans::BlockId;
 
 use super::{
-    board::{Kind, inputs},
+    board::{Kind, collide, inputs, lane},
     plan::{self, INPUTS_MAX, Joining},
+    stages::{self, Thinning},
     turn::Turn,
 };
 use crate::{
     backoff::{self, Backoff, Retry},
-    jobs::{Work, has_work_without_blocks},
+    jobs::{Work, has_work_without_blocks, next_cleaning},
     metrics::Backlog,
-    retention::is_expired,
+    retention::has_outlived,
 };
 
 /// After this many jobs in one cycle that may have changed nothing, the tenant waits for the next
 /// cycle. Otherwise such a job could be repeated without end.
 const IDLE_JOBS_MAX: u32 = 32;
+/// After this many failures in a row, the error of a job is an obstacle to deletions.
+const LASTING_FAILURES: u32 = 3;
 /// Progress is logged if more blocks wait than two settles take, and at most this often.
 const PROGRESS_EVERY: Duration = Duration::from_secs(60);
 
@@ -29,9 +36,13 @@ pub(super) struct Attempts {
     /// The blocks and periods that have made a job fail.
     pub(super) backoff: Backoff,
     /// The failures by [`Kind`].
-    retries: [Retry; 3],
+    retries: [Retry; Kind::COUNT],
+    /// The last error by [`Kind`].
+    errors: [String; Kind::COUNT],
     /// The most inputs by [`Kind`], if a job has failed. Perhaps it needed too much memory.
-    inputs_max: [Option<usize>; 3],
+    inputs_max: [Option<usize>; Kind::COUNT],
+    /// True if a settle of new blocks has ended after the last thinning or purge.
+    was_settle_last: bool,
     idle_jobs: u32,
     logged_unix_nano: u64,
 }
@@ -50,21 +61,47 @@ impl Attempts {
         self.retries[kind] = Retry::default();
         self.inputs_max[kind] =
             self.inputs_max[kind].map(|it| it * 2).filter(|&it| it < INPUTS_MAX);
-        if matches!(work, Work::Join { periods } if periods.len() == 1) {
+        if Kind::of(work) == Kind::Join && inputs(work).len() == 1 {
             self.add_idle_job();
         }
+        self.note_end(work);
     }
 
-    pub(super) fn fail(&mut self, work: &Work, now_unix_nano: u64, cycle: Duration) {
+    pub(super) fn fail(&mut self, work: &Work, error: String, now_unix_nano: u64, cycle: Duration) {
         let (kind, inputs) = (Kind::of(work), inputs(work));
-        let fewest = if kind == Kind::Join { 2 } else { 1 };
-        self.inputs_max[kind as usize] = Some((inputs.len() / 4).max(fewest));
-        let retry = &mut self.retries[kind as usize];
-        retry.fail(now_unix_nano, cycle / 2, backoff::WAIT_MAX / 4);
-        if inputs.len() <= fewest {
+        self.retries[kind as usize].fail(now_unix_nano, cycle / 2, backoff::WAIT_MAX / 4);
+        self.errors[kind as usize] = error;
+        self.note_end(work);
+        let (size, fewest) = match work {
+            Work::Thin { blocks_max, .. } => (*blocks_max, 1),
+            // These jobs have one size, and a deletion needs all of them.
+            _ if matches!(kind, Kind::Purge | Kind::Clean) => return,
+            Work::Join { .. } => (inputs.len(), 2),
+            _ => (inputs.len(), 1),
+        };
+        self.inputs_max[kind as usize] = Some((size / 4).max(fewest));
+        if size <= fewest {
             // The job cannot become smaller. So let the other inputs pass.
             inputs.iter().for_each(|&id| self.backoff.add(id, now_unix_nano));
         }
+    }
+
+    fn note_end(&mut self, work: &Work) {
+        if lane(work) == Kind::Settle {
+            self.was_settle_last = Kind::of(work) == Kind::Settle;
+        }
+    }
+
+    /// Returns the error of a kind of job that fails again and again.
+    pub(super) fn lasting_error(&self, kind: Kind) -> Option<&str> {
+        let is_lasting = self.retries[kind as usize].failures() >= LASTING_FAILURES;
+        is_lasting.then(|| self.errors[kind as usize].as_str())
+    }
+
+    /// Returns true if one of the thinnings that are `due` has failed.
+    fn is_failing(&self, due: &[Thinning]) -> bool {
+        let has_failed = self.retries[Kind::Thin as usize].failures() > 0;
+        due.iter().any(|it| has_failed || self.backoff.has(it.period))
     }
 
     /// Returns the most inputs of a job, or None if no job of this kind may begin now.
@@ -113,37 +150,97 @@ impl Turn<'_> {
             return Vec::new();
         }
         let (attempts, root) = (&self.state.attempts, view.root.as_deref());
-        let (waiting, window_nanos) = (self.waiting(&view), plan::window_nanos(&self.settings));
-        let settle =
-            attempts.room(Kind::Settle, now).filter(|_| self.is_settle_due(&waiting, root));
-        let settle = settle.map(|blocks_max| Work::Settle {
-            blocks: plan::next_blocks(&waiting, window_nanos, blocks_max),
-            window_nanos,
-            merges_small: self.may_merge,
-        });
+        let (waiting, thinnings) = (self.waiting(&view), self.thinnings());
+        let deletions = self.state.deletions.ids();
+        let cleaning = root.and_then(|root| next_cleaning(root, &deletions));
+        // A join of a clean period with another one would have to be cleaned again.
+        let must_be_clean_of = if cleaning.is_some() { &deletions[..] } else { &[] };
+        let cleaning = cleaning.filter(|work| attempts.room(Kind::of(work), now).is_some());
+        let open: Vec<Work> =
+            self.shared.board.lock().open_of(self.id).map(|it| it.job.work.clone()).collect();
+
+        let settle = self.next_settle(&waiting, root);
         // An urge joins at its end. Otherwise each of its settles would be followed by a join.
         let is_urged = self.state.urged.is_some() && settle.is_none();
+        let to_thin: Vec<BlockId> = thinnings.iter().map(|it| it.period).collect();
         let join = root.zip(attempts.room(Kind::Join, now)).and_then(|(root, inputs_max)| {
-            let (waiting, now_unix_nano) = (&waiting[..], now);
-            Joining { root, waiting, window_nanos, now_unix_nano, is_urged, inputs_max }
-                .next(|period| !attempts.backoff.waits(period.id, now))
+            let (waiting, window_nanos) = (&waiting[..], plan::window_nanos(&self.settings));
+            let joining =
+                Joining { root, waiting, window_nanos, now_unix_nano: now, is_urged, inputs_max };
+            let ready = |period: &Period| {
+                !attempts.backoff.waits(period.id, now)
+                    && !to_thin.contains(&period.id)
+                    && must_be_clean_of.iter().all(|id| period.clean_of.contains(id))
+            };
+            joining.next(ready).or_else(|| joining.next_thinned(&self.settings, &to_thin, ready))
         });
+        let join = join.map(|periods| Work::Join { periods, deletions: Vec::new() });
         let rewrite = attempts.room(Kind::Rewrite, now).and_then(|_| {
-            self.rewritable(&view).find(|block| !attempts.backoff.waits(block.id, now))
+            let ready = self.rewritable(&view).filter(|it| !attempts.backoff.waits(it.id, now));
+            ready.min_by_key(|block| !self.state.deletions.wait_for(block))
         });
-        let join = join.map(|periods| Work::Join { periods });
         let rewrite = rewrite.map(|block| Work::Rewrite { block: block.id });
-        [settle, join, rewrite].into_iter().flatten().collect()
+
+        // New and old blocks take turns, so that neither backlog holds up the other.
+        let thin = self.next_thin(thinnings);
+        let by_urgency = if attempts.was_settle_last {
+            [cleaning, thin, settle, join, rewrite]
+        } else {
+            [settle, cleaning, thin, join, rewrite]
+        };
+        let mut works: Vec<Work> = Vec::new();
+        for work in by_urgency.into_iter().flatten() {
+            if !open.iter().chain(&works).any(|other| collide(other, &work)) {
+                works.push(work);
+            }
+        }
+        works
+    }
+
+    fn next_settle(&self, waiting: &[Arc<BlockMeta>], root: Option<&Root>) -> Option<Work> {
+        let blocks_max = self.state.attempts.room(Kind::Settle, self.now())?;
+        let stage = waiting.first().map_or(0, |block| block.stage_nanos());
+        let window_nanos = stages::window_nanos(stage, &self.settings);
+        self.is_settle_due(waiting, root).then(|| Work::Settle {
+            blocks: plan::next_blocks(waiting, window_nanos, blocks_max),
+            window_nanos,
+            merges_small: self.may_merge,
+            deletions: self.state.deletions.ids(),
+        })
+    }
+
+    fn next_thin(&self, due: Vec<Thinning>) -> Option<Work> {
+        let (attempts, now) = (&self.state.attempts, self.now());
+        let blocks_max = attempts.room(Kind::Thin, now)?;
+        let Thinning { period, blocks, stage_nanos, rules } =
+            due.into_iter().find(|it| !attempts.backoff.waits(it.period, now))?;
+        Some(Work::Thin {
+            period,
+            blocks_max: blocks.min(blocks_max),
+            stage_nanos,
+            rules,
+            window_nanos: stages::window_nanos(stage_nanos, &self.settings),
+            deletions: self.state.deletions.ids(),
+        })
     }
 
     fn is_settle_due(&self, waiting: &[Arc<BlockMeta>], root: Option<&Root>) -> bool {
+        let (settings, now) = (&self.settings, self.now());
         let is_pressing = |block: &Arc<BlockMeta>| {
             self.state.urged.as_ref().is_some_and(|urged| urged.contains(&block.id))
                 || self.state.audits.unmarked.contains(&block.id)
+                || self.state.deletions.wait_for(block)
+                // Only settled blocks are thinned.
+                || has_outlived(block.created_unix_nano, settings.block_retention, now)
+        };
+        let exceed_max_bytes = || {
+            let bytes: u64 = waiting.iter().map(|block| block.data_bytes).sum();
+            bytes > 0 && bytes + root.map_or(0, |root| root.totals().bytes) > settings.max_bytes
         };
         waiting.iter().any(is_pressing)
-            || plan::is_settle_due(waiting, self.now(), &self.settings)
-            || root.is_some_and(|root| has_work_without_blocks(root, self.now()))
+            || settings.max_bytes > 0 && exceed_max_bytes()
+            || plan::is_settle_due(waiting, now, settings)
+            || root.is_some_and(|root| has_work_without_blocks(root, now))
     }
 
     /// Returns the blocks that a settle may take, the oldest first.
@@ -151,7 +248,7 @@ impl Turn<'_> {
         let (now, replaced) = (self.now(), view.blocklist.superseded_names());
         let is_ready = |block: &&Arc<BlockMeta>| {
             block.tempo.is_none()
-                && !is_expired(block, now, &self.settings)
+                && !self.has_expired(block)
                 && !self.state.attempts.backoff.waits(block.id, now)
                 // Once the block has left the list, an unmarked block that it replaces would count.
                 && !block.replaces.iter().any(|id| replaced.contains(id))
@@ -166,19 +263,36 @@ impl Turn<'_> {
         &'v self,
         view: &'v TenantBlocks,
     ) -> impl Iterator<Item = &'v Arc<BlockMeta>> {
-        let (now, may_rewrite) = (self.now(), self.may_merge && self.settings.rewrite_tempo_blocks);
+        let (now, settings) = (self.now(), &self.settings);
+        // Deletions and thinning need our own format, also with `compaction_disabled`.
+        let is_needed = move |block: &BlockMeta| {
+            self.state.deletions.wait_for(block)
+                || has_outlived(block.created_unix_nano, settings.block_retention, now)
+        };
         view.blocklist.live().iter().filter(move |block| {
-            may_rewrite
+            settings.rewrite_tempo_blocks
                 && block.tempo.is_some()
+                && (self.may_merge || is_needed(block))
                 && !block.no_compaction
-                && !is_expired(block, now, &self.settings)
+                && !self.has_expired(block)
+        })
+    }
+
+    /// Returns the arrival after which no trace was thinned out or has expired.
+    fn complete_since(&self, view: &TenantBlocks) -> Option<u64> {
+        let periods = || view.root.iter().flat_map(|root| &root.periods);
+        let thinned = periods().filter(|period| period.stage_nanos > 0);
+        let newest_loss = thinned.map(|period| period.last_arrival_unix_nano).max();
+        newest_loss.max(self.state.expired_unix_nano).or_else(|| {
+            let live = view.blocklist.live().iter().map(|block| block.created_unix_nano);
+            periods().map(|period| period.first_arrival_unix_nano).chain(live).min()
         })
     }
 
     /// Sets the gauges of the tenant, and logs the progress of a large backlog.
     pub(super) fn show(&mut self) {
         let (view, now) = (self.view(), self.now());
-        if view.root.is_none() && view.blocklist.is_empty() {
+        if view.is_empty() && self.state.deletions.is_empty() {
             self.parts.metrics.set_backlog(self.id, None);
             return;
         }
@@ -194,6 +308,13 @@ impl Turn<'_> {
             due_blocks: due + self.rewritable(&view).count(),
             tempo_bytes: of_tempo.map(|block| block.data_bytes).sum(),
             periods: view.root.as_ref().map_or(0, |root| root.periods.len()),
+            complete_age: Duration::from_nanos(
+                now.saturating_sub(self.complete_since(&view).unwrap_or(now)),
+            ),
+            is_retention_failing: self.state.kept.has_failed
+                || self.state.attempts.is_failing(&self.thinnings()),
+            open_deletions: self.state.deletions.len(),
+            deletions_age: self.state.deletions.age(now),
         };
         self.parts.metrics.set_backlog(self.id, Some(backlog));
         let logged = &mut self.state.attempts.logged_unix_nano;

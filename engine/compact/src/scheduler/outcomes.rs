@@ -10,6 +10,7 @@ use skein_catalog::{
     ranges::Ranges,
     root::Root,
 };
+use skein_spans::BlockId;
 
 use super::{
     board::{Kind, OpenJob, inputs},
@@ -18,14 +19,14 @@ use super::{
 };
 use crate::{
     Progress,
-    jobs::{Job, Outcome},
+    jobs::{Job, Outcome, Work},
     merger::discard,
 };
 
 /// The fate of a job.
 enum Ending {
     Applied,
-    /// The root has changed since the job read it.
+    /// The root, the rules or the single kept traces have changed since the job read them.
     Refused,
     Failed(String),
 }
@@ -55,7 +56,9 @@ impl Turn<'_> {
                 let mut report = self.shared.report.lock();
                 *match kind {
                     Kind::Settle => &mut report.settled,
-                    Kind::Join => &mut report.joined,
+                    Kind::Thin => &mut report.thinned,
+                    Kind::Purge => &mut report.purged,
+                    Kind::Join | Kind::Clean => &mut report.joined,
                     Kind::Rewrite => &mut report.rewritten,
                 } += 1;
                 "succeeded"
@@ -76,7 +79,7 @@ impl Turn<'_> {
         if let Ending::Failed(error) = ending? {
             tracing::error!(tenant = %self.id, job = kind.name(), inputs = ?inputs(&job.work), %error, "merging blocks failed");
             let now = self.now();
-            self.state.attempts.fail(&job.work, now, self.settings.compaction_cycle);
+            self.state.attempts.fail(&job.work, error, now, self.settings.compaction_cycle);
         }
         Ok(())
     }
@@ -88,13 +91,18 @@ impl Turn<'_> {
             self.parts.catalog.add_unreadable(self.id, *block, Attempt::Merge, reason.clone());
             self.state.attempts.backoff.add(*block, now);
         }
-        let (mut settled, mut was_written) = (0, false);
+        if !self.is_still_due(job, &outcome).await? {
+            self.discard(job, &outcome).await;
+            return Ok(Ending::Refused);
+        }
+        let (mut settled, mut retired, mut was_written) = (0, Vec::new(), false);
         let clock = &self.parts.clock;
         let changed = self.change_root(|root| {
             // A swap can count as lost although it took place, if another one follows at once.
             was_written = root.periods.iter().any(|period| period.id == job.id);
             let applied = outcome.apply(&root, clock.now_unix_nano()).filter(|_| !was_written)?;
             settled = applied.settled.len();
+            retired.clone_from(&applied.retired);
             Some(applied)
         });
         match changed.await {
@@ -112,14 +120,45 @@ impl Turn<'_> {
                 return Err(error);
             }
         }
-        if Kind::of(&job.work) == Kind::Settle && settled == 0 && outcome.unreadable().is_empty() {
-            self.state.attempts.add_idle_job();
-            if !inputs(&job.work).is_empty() {
-                // The view takes a marked block for a live one as long as it has a marker.
-                self.state.audits.want();
+        self.state.deletions.note(&outcome);
+        let damage = outcome.unreadable().first();
+        let damage =
+            damage.map(|(block, reason)| format!("block {block} cannot be read: {reason}"));
+        match &job.work {
+            Work::Settle { blocks, .. } if settled == 0 && damage.is_none() => {
+                self.state.attempts.add_idle_job();
+                if !blocks.is_empty() {
+                    // The view takes a marked block for a live one as long as it has a marker.
+                    self.state.audits.want();
+                }
             }
+            Work::Thin { .. } if retired.is_empty() => {
+                return Ok(Ending::Failed(damage.unwrap_or_else(|| "no block was thinned".into())));
+            }
+            Work::Thin { rules, .. } => {
+                let rules: Vec<&str> = rules.iter().map(|rule| rule.name.as_str()).collect();
+                let blocks: Vec<BlockId> = retired.iter().map(|block| block.id).collect();
+                tracing::info!(tenant = %self.id, ?rules, ?blocks, "blocks were thinned");
+            }
+            work if matches!(Kind::of(work), Kind::Purge | Kind::Clean) && outcome.is_idle() => {
+                return Ok(Ending::Failed(damage.unwrap_or_else(|| "nothing was changed".into())));
+            }
+            _ => {}
         }
         Ok(Ending::Applied)
+    }
+
+    /// Returns false for a thinning that the rules or the single kept traces no longer ask for.
+    async fn is_still_due(&mut self, job: &Job, outcome: &Outcome) -> Result<bool> {
+        let Work::Thin { period, stage_nanos, rules, .. } = &job.work else { return Ok(true) };
+        let is_due = self.thinnings().iter().any(|due| {
+            due.period == *period && due.stage_nanos == *stage_nanos && due.rules == *rules
+        });
+        if !is_due {
+            return Ok(false);
+        }
+        let version = self.read_kept().await?.version;
+        Ok(outcome.kept_version().is_none_or(|read| read == version))
     }
 
     /// Deletes the objects of a job that no root names. If this fails, an audit finds them.

@@ -1,4 +1,4 @@
-//! Decides which jobs are due, and which settled blocks expire. All functions are pure.
+//! Decides which settles and joins are due, and which settled blocks expire. All functions are pure.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -9,6 +9,7 @@ use skein_catalog::{
 };
 use skein_spans::BlockId;
 
+use super::stages;
 use crate::{CompactionSettings, jobs::needs_comparing};
 
 /// The most blocks of a settle, and the most periods of a join.
@@ -27,7 +28,11 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// Returns the length of the arrival windows. Neither a merged block nor a period has blocks of two
 /// windows, so nothing outlives its retention by more than a tenth.
 pub(super) fn window_nanos(settings: &CompactionSettings) -> u64 {
-    let kept = settings.block_retention;
+    window_for(settings.block_retention)
+}
+
+/// Returns the length of the arrival windows of blocks that stay as they are up to the age `kept`.
+pub(super) fn window_for(kept: Duration) -> u64 {
     nanos(if kept.is_zero() { DAY } else { (kept / 10).clamp(Duration::from_secs(1), DAY) })
 }
 
@@ -55,7 +60,7 @@ pub(super) fn is_settle_due(
     are_small || waiting.iter().any(has_waited)
 }
 
-/// Returns the blocks of the next settle. `waiting` must be sorted by arrival.
+/// Returns the blocks of the next settle, all of one stage. `waiting` must be sorted by arrival.
 pub(super) fn next_blocks(
     waiting: &[Arc<BlockMeta>],
     window_nanos: u64,
@@ -64,6 +69,8 @@ pub(super) fn next_blocks(
     let window = |block: &Arc<BlockMeta>| block.created_unix_nano / window_nanos;
     let first = waiting.first().map(window);
     let same = waiting.iter().take_while(|block| Some(window(block)) == first);
+    let stage = waiting.first().map(|block| block.stage_nanos());
+    let same = same.filter(|block| Some(block.stage_nanos()) == stage);
     same.take(blocks_max).map(|block| block.id).collect()
 }
 
@@ -79,33 +86,83 @@ pub(super) struct Joining<'a> {
 }
 
 impl Joining<'_> {
-    /// Returns the periods of the next join, among those that are `ready`.
+    /// Returns the periods of the next join, among the unthinned ones that are `ready`.
     pub(super) fn next(&self, ready: impl Fn(&Period) -> bool) -> Option<Vec<BlockId>> {
         let (window_nanos, hour_nanos) = (self.window_nanos, self.window_nanos.min(nanos(HOUR)));
         let mut windows: BTreeMap<u64, Vec<&Period>> = BTreeMap::new();
         // A window need not be a whole number of hours, so an hour may have two halves.
         let mut hours: BTreeMap<(u64, u64), Vec<&Period>> = BTreeMap::new();
-        for period in self.root.periods.iter().filter(|period| ready(period)) {
+        for period in self.root.periods.iter().filter(|it| it.stage_nanos == 0 && ready(it)) {
             let last = period.last_arrival_unix_nano;
             windows.entry(last / window_nanos).or_default().push(period);
             hours.entry((last / window_nanos, last / hour_nanos)).or_default().push(period);
         }
         let of_window = windows.iter().find_map(|(&window, periods)| {
-            self.is_over(window, window_nanos, window_nanos / 4).then(|| self.fitting(periods))?
+            let is_over = self.is_over(window, window_nanos, window_nanos / 4);
+            is_over.then(|| self.fitting(periods, window_nanos))?
         });
         let of_hour = || {
             hours.iter().find_map(|(&(_, hour), periods)| {
                 if self.is_urged || self.is_over(hour, hour_nanos, 0) {
                     let alone = periods.iter().find(|period| needs_comparing(self.root, period));
-                    return self.fitting(periods).or_else(|| Some(vec![alone?.id]));
+                    return self.fitting(periods, window_nanos).or_else(|| Some(vec![alone?.id]));
                 }
-                let mut by_joins: BTreeMap<u32, Vec<&Period>> = BTreeMap::new();
-                periods.iter().for_each(|it| by_joins.entry(it.joins).or_default().push(it));
-                let mut many = by_joins.values().filter(|same| same.len() >= MANY_PERIODS);
-                many.find_map(|same| self.fitting(same))
+                self.many(periods, window_nanos)
             })
         };
         of_window.or_else(of_hour)
+    }
+
+    /// Returns the next join of thinned periods, or of periods that thinning has left without
+    /// blocks. The periods `to_thin` will still add to them.
+    pub(super) fn next_thinned(
+        &self,
+        settings: &CompactionSettings,
+        to_thin: &[BlockId],
+        ready: impl Fn(&Period) -> bool,
+    ) -> Option<Vec<BlockId>> {
+        let length_of = |stage| match stage {
+            0 => window_for(settings.longest_retention()),
+            _ => stages::window_nanos(stage, settings),
+        };
+        let mut groups: BTreeMap<(u64, u64), Vec<&Period>> = BTreeMap::new();
+        for period in self.root.periods.iter().filter(|period| ready(period)) {
+            let (stage, last) = (period.stage_nanos, period.last_arrival_unix_nano);
+            if stage > 0 || period.totals.blocks == 0 && !settings.keep.is_empty() {
+                groups.entry((stage, last / length_of(stage))).or_default().push(period);
+            }
+        }
+        groups.iter().find_map(|(&(stage, number), periods)| {
+            let length = length_of(stage);
+            let will_add = |it: &Arc<Period>| {
+                let windows =
+                    it.first_arrival_unix_nano / length..=it.last_arrival_unix_nano / length;
+                it.totals.blocks > 0
+                    && (it.stage_nanos < stage.max(1) || to_thin.contains(&it.id))
+                    && windows.contains(&number)
+            };
+            let is_over =
+                self.is_over(number, length, 0) && !self.root.periods.iter().any(will_add);
+            // The unthinned window that a period comes from may have begun in the window before.
+            let span = length.saturating_add(self.window_nanos);
+            let joined =
+                if is_over { self.fitting(periods, span) } else { self.many(periods, span) };
+            let is_due_alone = |period: &&&Period| {
+                let window = period.last_arrival_unix_nano / self.window_nanos;
+                // Until then, an ordinary join may shed the postings.
+                period.is_spent() && self.is_over(window, self.window_nanos, self.window_nanos / 4)
+                    || is_over && needs_comparing(self.root, period)
+            };
+            joined.or_else(|| Some(vec![periods.iter().find(is_due_alone)?.id]))
+        })
+    }
+
+    /// Returns some of `periods` if there are many that were joined equally often.
+    fn many(&self, periods: &[&Period], span_nanos: u64) -> Option<Vec<BlockId>> {
+        let mut by_joins: BTreeMap<u32, Vec<&Period>> = BTreeMap::new();
+        periods.iter().for_each(|it| by_joins.entry(it.joins).or_default().push(it));
+        let mut many = by_joins.values().filter(|same| same.len() >= MANY_PERIODS);
+        many.find_map(|same| self.fitting(same, span_nanos))
     }
 
     /// Returns true if the hour or window `number` has ended `delay_nanos` ago, and none of its
@@ -116,14 +173,13 @@ impl Joining<'_> {
             && !self.waiting.iter().any(|block| block.created_unix_nano / length_nanos == number)
     }
 
-    /// Returns two or more of `periods` that together span at most one window.
-    fn fitting(&self, periods: &[&Period]) -> Option<Vec<BlockId>> {
+    /// Returns two or more of `periods` that together span at most `span_nanos`.
+    fn fitting(&self, periods: &[&Period], span_nanos: u64) -> Option<Vec<BlockId>> {
         let mut periods = periods.to_vec();
         periods.sort_by_key(|period| period.first_arrival_unix_nano);
         (0..periods.len()).find_map(|at| {
             let first = periods[at].first_arrival_unix_nano;
-            let fits =
-                |it: &&Period| it.last_arrival_unix_nano.saturating_sub(first) <= self.window_nanos;
+            let fits = |it: &&Period| it.last_arrival_unix_nano.saturating_sub(first) <= span_nanos;
             let mut chosen: Vec<&Period> = periods[at..].iter().copied().filter(fits).collect();
             // If not all can be taken, leave out the large ones, so that they are written once.
             chosen.sort_by_key(|period| period.joins);
@@ -161,7 +217,10 @@ pub(super) fn is_cut_by(period: &Period, cutoff: u64) -> bool {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use skein_catalog::examples::{SECOND, block, id};
+    use skein_catalog::{
+        examples::{SECOND, block, id},
+        root::Totals,
+    };
 
     use super::*;
 
@@ -223,6 +282,30 @@ mod tests {
         let waiting = &[Arc::new(block(1, 0, 600))];
         assert_eq!(Joining { waiting, ..joining(&root, 2 * DAY) }.next(|_| true), None);
         assert_eq!(joining(&root, DAY + 6 * HOUR).next(|_| true).unwrap().len(), 3);
+    }
+
+    #[test]
+    fn a_thinned_day_is_joined_once_and_apart_from_other_stages() {
+        let with = |stage_nanos, blocks, first, last| {
+            let totals = Totals { blocks, ..Totals::default() };
+            Arc::new(Period { stage_nanos, totals, ..(*period(first, last)).clone() })
+        };
+        let settings = CompactionSettings::default();
+        let mut root = root_of([
+            with(3 * DAY, 1, 0, HOUR),
+            with(3 * DAY, 1, HOUR, 2 * HOUR),
+            with(3 * DAY, 1, DAY, DAY),
+            with(7 * DAY, 1, 0, 0),
+            with(0, 1, 2 * HOUR, 3 * HOUR),
+        ]);
+        let next = |root: &Root, to_thin: &[BlockId]| {
+            let joining = joining(root, 10 * DAY);
+            joining.next(|_| true).or_else(|| joining.next_thinned(&settings, to_thin, |_| true))
+        };
+        assert_eq!(next(&root, &[]), None, "the day still has unthinned blocks");
+        root.periods.pop();
+        assert_eq!(next(&root, &[root.periods[3].id]), None);
+        assert_eq!(next(&root, &[]), Some(vec![root.periods[0].id, root.periods[1].id]));
     }
 
     #[test]

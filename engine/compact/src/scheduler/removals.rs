@@ -1,4 +1,4 @@
-//! Lets blocks expire, marks them, and deletes the blocks, markers and periods that nobody needs.
+//! Marks blocks, and deletes the blocks, markers and periods that nobody needs.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -8,22 +8,16 @@ use skein_base::{clock::nanos, error::Result};
 use skein_catalog::{
     BlockMeta, Blocklist,
     markers::{Markers, delete_marker},
-    meta::{COMPACTED_META_NAME, META_NAME, is_disk_full, object_path},
-    period::{SettledBlock, period_path},
-    root::{RecentBlock, Root},
+    meta::{COMPACTED_META_NAME, META_NAME, object_path},
+    period::period_path,
+    root::RecentBlock,
 };
 use skein_spans::BlockId;
 
-use super::{
-    board::inputs,
-    plan,
-    roots::{cut_out, only_root},
-    turn::Turn,
-};
+use super::{roots::only_root, turn::Turn};
 use crate::{
     CompactionSettings,
-    jobs::Applied,
-    retention::{self, Step, is_expired, is_past},
+    retention::{self, Step, is_past},
 };
 
 /// Markers stay this long after the root has taken their blocks. A reader lists them and reads the
@@ -31,30 +25,9 @@ use crate::{
 const MARKER_WAIT: Duration = Duration::from_secs(60);
 /// A marker without a meta is deleted after this time. Writing a block never takes as long.
 const LONE_MARKER_WAIT: Duration = Duration::from_secs(24 * 3_600);
-/// The least time between marking and deleting a block in a cluster. If the answer to a request was
-/// lost, the request may still reach the store up to 15 minutes later.
-const CLUSTER_WAIT_MIN: Duration = Duration::from_secs(30 * 60);
-
-/// Returns `root` without the `expired` blocks, and without all else that arrived up to `cutoff`.
-fn after_retention(mut root: Root, cutoff: Option<u64>, expired: &[Arc<SettledBlock>]) -> Applied {
-    cut_out(&mut root, expired);
-    // A period without blocks may still hide rows of other periods, so it stays as long as they do.
-    let is_empty = root.totals().blocks == 0;
-    let has_expired = |unix_nano| is_empty || cutoff.is_some_and(|cutoff| unix_nano <= cutoff);
-    let removed = root.periods.extract_if(.., |period| has_expired(period.last_arrival_unix_nano));
-    let removed_periods = removed.map(|period| period.id).collect();
-    for period in &mut root.periods {
-        if !period.is_cut && cutoff.is_some_and(|cutoff| plan::is_cut_by(period, cutoff)) {
-            Arc::make_mut(period).is_cut = true;
-        }
-    }
-    root.scattered.retain(|trace| !has_expired(trace.arrived_unix_nano));
-    let retired = expired.iter().map(|block| block.meta.clone()).collect();
-    Applied { root, settled: Vec::new(), retired, removed_periods }
-}
 
 /// Returns the blocks that have a marker, but are replaced or marked.
-fn dead_with_markers(list: &Blocklist, markers: &Markers) -> Vec<BlockId> {
+pub(super) fn dead_with_markers(list: &Blocklist, markers: &Markers) -> Vec<BlockId> {
     let dead = list.superseded().iter().chain(list.compacted().iter().map(|block| &block.meta));
     dead.map(|block| block.id).filter(|id| markers.blocks.contains_key(id)).collect()
 }
@@ -62,97 +35,17 @@ fn dead_with_markers(list: &Blocklist, markers: &Markers) -> Vec<BlockId> {
 impl Turn<'_> {
     /// Returns the time between marking and deleting a block.
     pub(super) fn deletion_wait(&self) -> Duration {
-        let kept = self.settings.compacted_block_retention;
+        let (kept, late) =
+            (self.settings.compacted_block_retention, self.settings.late_request_wait);
         match self.parts.cluster {
-            Some(_) => kept.max(self.parts.blocklist_poll.saturating_mul(2)).max(CLUSTER_WAIT_MIN),
+            Some(_) => kept.max(self.parts.blocklist_poll.saturating_mul(2)).max(late),
             None => kept,
         }
     }
 
-    /// Takes the expired blocks out of the root, and marks the unsettled ones among them. Lets
-    /// readers ignore the markers of blocks that will never be settled.
-    pub(super) async fn expire(&mut self, markers: Option<&Markers>) -> Result<()> {
-        let (view, now) = (self.view(), self.now());
-        let may_expire = self.shared.safeguards.lock().may_expire(now);
-        let kept = self.settings.block_retention;
-        let cutoff = view.root.as_ref().filter(|_| may_expire);
-        let cutoff = cutoff.and_then(|root| plan::cutoff(root, now, kept));
-        let settled = match view.root.as_ref().zip(cutoff) {
-            Some((root, cutoff)) => self.settled_up_to(root, cutoff).await?,
-            None => Vec::new(),
-        };
-        let mut unsettled = Vec::new();
-        if may_expire {
-            unsettled = self.expired_unsettled(&view.blocklist, now);
-            let all = settled.iter().map(|block| &block.meta).chain(&unsettled);
-            let all: Vec<_> = all.cloned().collect();
-            self.shared.safeguards.lock().announce(self.id, &all, &self.settings);
-        }
-        let mut ignored = Vec::new();
-        if let Some(markers) = markers {
-            // If a block without a marker replaces them, readers must first be told to list.
-            if self.has_announced_unmarked() {
-                ignored = dead_with_markers(&view.blocklist, markers);
-            }
-            let expired = unsettled.iter().map(|block| block.id);
-            ignored.extend(expired.filter(|id| markers.blocks.contains_key(id)));
-        }
-        let mut result = Ok(());
-        if let Some(known) = &view.root {
-            let clock = &self.parts.clock;
-            let change = |root: Root| {
-                let mut next = after_retention(root, cutoff, &settled);
-                let since_unix_nano = clock.now_unix_nano();
-                for &id in &ignored {
-                    if !next.root.is_recent(id) {
-                        next.root.recent.push(RecentBlock { id, since_unix_nano });
-                    }
-                }
-                next.retired.extend(unsettled.iter().cloned());
-                next
-            };
-            if change((**known).clone()).root != **known {
-                // If the periods have changed, so may the expired blocks. The next turn finds out.
-                let changed = |root: Root| (root.periods == known.periods).then(|| change(root));
-                result = self.change_root(changed).await.map(drop);
-            }
-        }
-        if result.as_ref().is_err_and(is_disk_full) {
-            // Only deleting makes room for a new root. An audit drops these blocks from it later.
-            unsettled.extend(settled.iter().map(|block| block.meta.clone()));
-            self.state.audits.want();
-        }
-        result.and(self.take_retention_steps(unsettled.into_iter().map(Step::Mark).collect()).await)
-    }
-
-    /// Returns the settled blocks that arrived up to `cutoff`.
-    async fn settled_up_to(&self, root: &Root, cutoff: u64) -> Result<Vec<Arc<SettledBlock>>> {
-        let mut found = Vec::new();
-        for period in root.periods.iter().filter(|it| it.first_arrival_unix_nano <= cutoff) {
-            let blocks = self.periods().blocks(self.id, period).await?;
-            let is_due = |block: &&Arc<SettledBlock>| {
-                block.meta.created_unix_nano <= cutoff && !period.dropped.contains(block.serial)
-            };
-            found.extend(blocks.blocks.iter().filter(is_due).cloned());
-        }
-        Ok(found)
-    }
-
-    fn expired_unsettled(&self, list: &Blocklist, now: u64) -> Vec<Arc<BlockMeta>> {
-        let mut expired = retention::expired(list, now, &self.settings);
-        if !expired.is_empty() {
-            // A block that was marked during its settle would be deleted while the root names it.
-            self.withdraw();
-            let board = self.shared.board.lock();
-            let is_busy = |id| board.open_of(self.id).any(|it| inputs(&it.job.work).contains(&id));
-            expired.retain(|block| !is_busy(block.id));
-        }
-        expired
-    }
-
     /// Marks the blocks that are replaced, wholly hidden, or dropped because of their age.
     pub(super) async fn mark_superseded(&mut self) -> Result<()> {
-        let (view, now) = (self.view(), self.now());
+        let view = self.view();
         // A listing must be able to find the successors, and readers must know that they have to list.
         let has_successors = !self.state.audits.needs_epoch
             && view.root.as_ref().is_none_or(|root| self.unpublished(root).is_empty());
@@ -161,7 +54,7 @@ impl Turn<'_> {
             self.settings.may_change(block) && !retention::is_stray(list, block)
         };
         let step = |block: &Arc<BlockMeta>| {
-            if block.tempo.is_none() && is_expired(block, now, &self.settings) {
+            if self.needs_no_successor(block) {
                 Some(Step::Mark(block.clone()))
             } else {
                 has_successors.then(|| Step::MarkReplaced(block.clone()))
@@ -171,7 +64,7 @@ impl Turn<'_> {
         self.take_retention_steps(steps).await
     }
 
-    async fn take_retention_steps(&self, steps: Vec<Step>) -> Result<()> {
+    pub(super) async fn take_retention_steps(&self, steps: Vec<Step>) -> Result<()> {
         let (catalog, metrics) = (&self.parts.catalog, &self.parts.metrics);
         let (clock, settings) = (&*self.parts.clock, &self.settings);
         let (report, result) =
@@ -195,24 +88,27 @@ impl Turn<'_> {
 
     /// Returns the time by which deletions are judged. A running job may read all that its root
     /// names, even if the deletion wait is short.
-    fn deletion_time(&self) -> u64 {
+    pub(super) fn deletion_time(&self) -> u64 {
         let board = self.shared.board.lock();
         let oldest = board.open_of(self.id).map(|open| open.since_unix_nano).min();
         let latest = oldest.map(|since| since.saturating_add(nanos(self.deletion_wait())));
         self.now().min(latest.unwrap_or(u64::MAX))
     }
 
+    /// Returns false while a patch may be unpublished. Such a patch looks like an abandoned block.
+    pub(super) fn has_all_metas(&self) -> bool {
+        match &self.view().root {
+            Some(root) => self.unpublished(root).is_empty(),
+            None => !self.state.audits.has_root,
+        }
+    }
+
     async fn delete_blocks(&mut self) -> Result<()> {
         let compacted_block_retention = self.deletion_wait();
         let settings = CompactionSettings { compacted_block_retention, ..self.settings.clone() };
         let view = self.view();
-        // An unpublished patch looks like an abandoned block.
-        let has_all_metas = match &view.root {
-            Some(root) => self.unpublished(root).is_empty(),
-            None => !self.state.audits.has_root,
-        };
         let mut steps = Vec::new();
-        if has_all_metas {
+        if self.has_all_metas() {
             let abandoned =
                 self.shared.safeguards.lock().abandoned(self.id, &view, self.now(), &settings);
             steps.extend(abandoned.into_iter().map(Step::DeleteUnfinished));
@@ -235,7 +131,7 @@ impl Turn<'_> {
         }
     }
 
-    async fn is_log_waiting(&self) -> Result<bool> {
+    pub(super) async fn is_log_waiting(&self) -> Result<bool> {
         let Some(cluster) = &self.parts.cluster else { return Ok(false) };
         let known = *self.shared.is_log_waiting.lock();
         let is_waiting = match known {
@@ -332,6 +228,8 @@ impl Turn<'_> {
         let mut unmarked = view.blocklist.live().iter().chain(view.blocklist.superseded());
         if unmarked.any(|block| block.tempo.is_none())
             || !self.unknown(markers).is_empty()
+            // The root counts the spans that a deletion has met.
+            || !self.state.deletions.is_empty()
             || self.shared.board.lock().has_jobs(self.id)
         {
             return Ok(());

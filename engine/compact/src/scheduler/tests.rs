@@ -227,7 +227,7 @@ async fn small_blocks_are_merged_and_all_leftovers_are_deleted() {
 }
 
 #[tokio::test]
-async fn an_idle_cycle_costs_one_request() {
+async fn an_idle_cycle_costs_two_listings() {
     let world = World::new();
     let metrics = StoreMetrics::new(&Registry::new()).unwrap();
     let store = Arc::new(MeteredStore::remote(world.store.clone(), metrics.clone()));
@@ -238,7 +238,7 @@ async fn an_idle_cycle_costs_one_request() {
     let requests = || ["GET", "PUT", "LIST"].map(|kind| metrics.requests(kind));
     let before = requests();
     world.pass(&process, 1, MINUTE).await;
-    assert_eq!(requests(), [before[0], before[1], before[2] + 1]);
+    assert_eq!(requests(), [before[0], before[1], before[2] + 2]);
 }
 
 /// Lets a process crash after every possible number of changes to the store. After each crash,

@@ -21,7 +21,10 @@ use skein_catalog::{
 };
 use skein_spans::BlockId;
 
-use super::{SchedulerParts, Shared, audits::Audits, offer::Attempts};
+use super::{
+    SchedulerParts, Shared, audits::Audits, deletions::Deletions, kept_traces::KeptTraces,
+    offer::Attempts,
+};
 use crate::{
     CompactionSettings,
     backoff::{self, Retry},
@@ -36,6 +39,10 @@ const STEP_WAIT_MAX: Duration = Duration::from_secs(300);
 pub(super) struct Tenant {
     pub(super) audits: Audits,
     pub(super) attempts: Attempts,
+    pub(super) kept: KeptTraces,
+    pub(super) deletions: Deletions,
+    /// The arrival of the newest settled block that has expired.
+    pub(super) expired_unix_nano: Option<u64>,
     /// The blocks that were unsettled when the urge was seen. None without an urge.
     pub(super) urged: Option<HashSet<BlockId>>,
     /// The epoch of a root, and the serials of its patches whose metas are known to be written.
@@ -46,13 +53,15 @@ pub(super) struct Tenant {
     /// The markers of the last turn.
     markers: Vec<BlockId>,
     /// The failures by [`Step`].
-    retries: [Retry; 3],
+    retries: [Retry; 4],
 }
 
 impl Tenant {
     /// Returns true if nothing of the tenant is left in `@catalog`, as far as an audit has shown.
     pub(super) fn is_done(&self) -> bool {
-        self.audits.has_found_no_root() && self.removed_periods.is_empty()
+        self.audits.has_found_no_root()
+            && self.removed_periods.is_empty()
+            && self.deletions.is_empty()
     }
 }
 
@@ -62,6 +71,7 @@ impl Tenant {
 enum Step {
     Settling,
     Marking,
+    Erasing,
     Deleting,
 }
 
@@ -76,6 +86,10 @@ pub(super) struct Turn<'a> {
     pub(super) settings: CompactionSettings,
     /// False with `compaction_disabled`.
     pub(super) may_merge: bool,
+    /// False after the clock has jumped ahead.
+    pub(super) may_expire: bool,
+    /// The settled blocks that have expired in this turn.
+    pub(super) expired: HashSet<BlockId>,
     /// True if the view was compared with the store in this turn.
     pub(super) is_fresh: bool,
 }
@@ -86,7 +100,20 @@ impl<'a> Turn<'a> {
         let own = parts.tenants.compaction(id);
         let (settings, may_merge) = (parts.settings.of_tenant(&own), !own.compaction_disabled);
         let store = &*parts.store;
-        Self { shared, parts, store, id, state, settings, may_merge, is_fresh: false }
+        let (may_expire, expired) =
+            (shared.safeguards.lock().may_expire(shared.now()), HashSet::new());
+        Self {
+            shared,
+            parts,
+            store,
+            id,
+            state,
+            settings,
+            may_merge,
+            may_expire,
+            expired,
+            is_fresh: false,
+        }
     }
 
     pub(super) fn now(&self) -> u64 {
@@ -139,6 +166,8 @@ impl<'a> Turn<'a> {
         }
         settling = settling.and(self.publish_view().await);
 
+        // The settings may have changed, so only this turn's pass of retention can tell.
+        self.state.kept.ending = Ranges::default();
         let may_mark = !self.waits(Step::Marking);
         let mut marking = if may_mark { self.expire(markers).await } else { Ok(()) };
         settling = settling.and(self.announce_unmarked().await);
@@ -146,13 +175,18 @@ impl<'a> Turn<'a> {
             marking = marking.and(self.mark_superseded().await);
             marking = self.note(Step::Marking, marking);
         }
+        let mut erasing = Ok(());
+        if !self.waits(Step::Erasing) {
+            erasing = self.erase(markers).await;
+            erasing = self.note(Step::Erasing, erasing);
+        }
         if settling.is_ok() {
             settling = self.offer().await;
         }
         if settling.is_ok() && may_mark && marking.is_ok() {
             settling = self.end_urge().await;
         }
-        let result = self.end_settling(settling).and(marking);
+        let result = self.end_settling(settling).and(marking).and(erasing);
         if self.waits(Step::Deleting) {
             return result;
         }
@@ -233,6 +267,7 @@ impl<'a> Turn<'a> {
             let failed = match step {
                 Step::Settling => "blocks cannot be settled",
                 Step::Marking => "retention could not mark a block",
+                Step::Erasing => "a deletion cannot go on",
                 Step::Deleting => "objects that are no longer needed cannot be deleted",
             };
             tracing::warn!(tenant = %self.id, failures, %error, "{failed}");

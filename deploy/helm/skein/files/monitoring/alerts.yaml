@@ -107,6 +107,20 @@ groups:
         annotations:
           summary: 'Blocks of tenant {{ $labels.tenant }} have waited for over two hours to be settled. Its queries get slower and need more memory.'
           runbook_url: docs/operations.md#skeinblocksunsettled
+      - alert: SkeinThinningFails
+        expr: max by (namespace, tenant) (skein_retention_failing) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Old blocks of tenant {{ $labels.tenant }} cannot be thinned or deleted. They stay, and its storage grows.'
+          runbook_url: docs/operations.md#skeinthinningfails
+      - alert: SkeinDeletionOpen
+        expr: max by (namespace, tenant) (skein_deletions_age_seconds) > 21600
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Traces of tenant {{ $labels.tenant }} are not erased six hours after a request to delete or mask them.'
+          runbook_url: docs/operations.md#skeindeletionopen
       - alert: SkeinLimitsNotRead
         expr: max by (namespace, instance) (tempo_runtime_config_last_reload_successful) == 0
         for: 15m

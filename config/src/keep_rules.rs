@@ -1,0 +1,70 @@
+//! Reads and writes the rules of `compaction.keep`, for `#[serde(with = …)]`.
+
+use std::{sync::Arc, time::Duration};
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+use serde_yaml_ng::Value;
+use skein_base::clock::go_duration;
+use skein_compact::keep::KeepRule;
+
+/// The most rules of a tenant. A thinning runs each of them over all spans.
+const RULES_MAX: usize = 100;
+
+/// A rule as the file has it.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a section with name, query and for")]
+struct Written {
+    name: String,
+    query: String,
+    #[serde(rename = "for", with = "go_duration")]
+    kept_for: Duration,
+    #[serde(default = "all")]
+    share: f64,
+}
+
+fn all() -> f64 {
+    1.0
+}
+
+pub(super) fn serialize<S: Serializer>(rules: &[KeepRule], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(rules.iter().map(|rule| Written {
+        name: rule.name.clone(),
+        query: rule.query.clone(),
+        kept_for: rule.kept_for,
+        share: rule.share.as_f64(),
+    }))
+}
+
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<[KeepRule]>, D::Error> {
+    let rules = read(Value::deserialize(from)?);
+    rules.map(Arc::from).map_err(|problem| D::Error::custom(format!("compaction.keep: {problem}")))
+}
+
+fn read(list: Value) -> Result<Vec<KeepRule>, String> {
+    let Value::Sequence(list) = list else {
+        return Err("expected a list of rules, each with name, query and for".to_owned());
+    };
+    if list.len() > RULES_MAX {
+        return Err(format!("more than {RULES_MAX} rules; join their queries with ||"));
+    }
+    let mut rules: Vec<KeepRule> = Vec::new();
+    for (at, value) in list.into_iter().enumerate() {
+        let place = value["name"].as_str().map_or(format!("{}", at + 1), |it| format!("'{it}'"));
+        let Written { name, query, kept_for, share } =
+            read_rule(value).map_err(|problem| format!("rule {place}: {problem}"))?;
+        let rule = KeepRule::new(&name, &query, kept_for, share).map_err(|it| it.to_string())?;
+        if rules.iter().any(|other| other.name == rule.name) {
+            return Err(format!("two rules have the name {place}"));
+        }
+        rules.push(rule);
+    }
+    Ok(rules)
+}
+
+fn read_rule(value: Value) -> Result<Written, String> {
+    if value["query"].is_mapping() {
+        return Err("put the query in quotes, or YAML takes its braces for a section".to_owned());
+    }
+    let rule: Written = serde_yaml_ng::from_value(value).map_err(|error| error.to_string())?;
+    if rule.name.is_empty() { Err("the name is empty".to_owned()) } else { Ok(rule) }
+}

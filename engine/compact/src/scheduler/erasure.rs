@@ -1,0 +1,457 @@
+//! The steps of one request to delete or mask traces, from `hidden` to `erased`.
+//!
+//! | phase | waits until |
+//! |---|---|
+//! | flushing | all ingesters have written their spans to blocks, and have dropped their logs |
+//! | rewriting | these blocks are settled, and all periods are clean. Now the state is `rewritten` |
+//! | deleting | the blocks and periods that were replaced up to then are deleted |
+//! | flushing, rewriting | the same, for late spans. If a job has met some, deleting follows again |
+//! | forgetting | a last search has found nothing, and all processes have emptied their caches |
+//!
+//! The phase lives only in memory. Each step can be repeated, so a new scheduler begins again with
+//! the first one.
+
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use skein_base::error::{ErrorKind, Result};
+use skein_catalog::{
+    BlockMeta, Blocklist, TenantBlocks,
+    deletions::{self, Action, Deletion, Receipt, State},
+    index::delete_old_indexes,
+    kept,
+    meta::{read_compacted_meta, read_meta},
+    ranges::Ranges,
+    root::Root,
+};
+use skein_spans::BlockId;
+
+use super::{
+    SchedulerParts,
+    board::Kind,
+    errands::{Answer, Errand},
+    roots::only_root,
+    turn::Turn,
+};
+use crate::{
+    backoff::Retry,
+    jobs::{blocks_with_traces, next_cleaning},
+    retention::{Step, is_past, is_stray},
+};
+
+/// The longest wait before the next attempt. Each attempt makes all ingesters write small blocks.
+const RETRY_MAX: Duration = Duration::from_secs(600);
+/// The most obstacles that a receipt names. One more sentence counts the others.
+const OBSTACLES_MAX: usize = 1_000;
+
+/// An open deletion, and its progress.
+#[derive(Debug)]
+pub(super) struct Erasure {
+    pub(super) deletion: Deletion,
+    /// The receipt that the store has.
+    stored: Receipt,
+    phase: Phase,
+    /// The old copies, as of the last time that all periods were clean.
+    leftovers: Option<Leftovers>,
+    /// The obstacles at which the last attempt has ended after rewriting.
+    late_obstacles: Vec<String>,
+    retry: Retry,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Starting,
+    Flushing(Answer),
+    Rewriting {
+        /// The blocks that must be settled, and the epoch of the root that lacked them.
+        blocks: HashSet<BlockId>,
+        epoch: Option<BlockId>,
+        unanswered: Vec<String>,
+    },
+    Deleting,
+    Forgetting(Answer),
+    Finished,
+}
+
+/// The objects that may still have the traces, although no query reads them.
+#[derive(Debug, Clone)]
+struct Leftovers {
+    blocks: HashSet<BlockId>,
+    periods: Vec<BlockId>,
+    /// The folders without a meta.
+    unfinished: HashSet<BlockId>,
+    seen_unix_nano: u64,
+    /// The time at which a job had last changed one of the traces, or 0.
+    changed_unix_nano: u64,
+}
+
+impl Erasure {
+    pub(super) fn new(deletion: Deletion) -> Self {
+        Self {
+            stored: deletion.receipt.clone(),
+            deletion,
+            phase: Phase::Starting,
+            leftovers: None,
+            late_obstacles: Vec::new(),
+            retry: Retry::default(),
+        }
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        matches!(self.phase, Phase::Finished)
+    }
+
+    /// Returns true if the request cannot go on before this block is settled or rewritten.
+    pub(super) fn waits_for(&self, block: &BlockMeta) -> bool {
+        match &self.phase {
+            _ if block.tempo.is_some() => self.touches(block),
+            Phase::Rewriting { blocks, .. } => blocks.contains(&block.id),
+            _ => false,
+        }
+    }
+
+    fn touches(&self, block: &BlockMeta) -> bool {
+        let seconds = Ranges::seconds(block.min_start_unix_nano, block.max_end_unix_nano);
+        self.deletion.times.overlaps(&seconds)
+    }
+
+    fn set_obstacles(&mut self, mut obstacles: Vec<String>) {
+        obstacles.extend(self.late_obstacles.iter().cloned());
+        if obstacles.len() > OBSTACLES_MAX {
+            let more = obstacles.split_off(OBSTACLES_MAX).len();
+            obstacles.push(format!("{more} more obstacles are not listed"));
+        }
+        let receipt = &mut self.deletion.receipt;
+        receipt.state = match receipt.rewritten_unix_nano {
+            _ if !obstacles.is_empty() => State::Incomplete,
+            Some(_) => State::Rewritten,
+            None => State::Hidden,
+        };
+        receipt.obstacles = obstacles;
+    }
+}
+
+impl Turn<'_> {
+    /// Goes through the phases until one has to wait. After an error, the phase is repeated.
+    pub(super) async fn advance(&mut self, erasure: &mut Erasure) -> Result<()> {
+        loop {
+            let next = match &erasure.phase {
+                Phase::Starting if erasure.retry.waits(self.now()) => None,
+                Phase::Starting => {
+                    if erasure.deletion.action == Action::Delete {
+                        kept::remove_all(self.store, self.id, &erasure.deletion.traces).await?;
+                    }
+                    Some(Phase::Flushing(self.shared.ask(self.id, Errand::Flush)))
+                }
+                Phase::Flushing(answer) => match answer.get().cloned() {
+                    Some(unanswered) => {
+                        self.refresh().await?;
+                        let view = self.view();
+                        let (blocks, epoch) = (own_live(&view).collect(), epoch_of(&view));
+                        Some(Phase::Rewriting { blocks, epoch, unanswered })
+                    }
+                    None => None,
+                },
+                Phase::Rewriting { .. } => self.after_rewriting(erasure).await?,
+                Phase::Deleting => {
+                    let is_done = erasure.leftovers.as_ref().is_none_or(|it| self.are_gone(it));
+                    is_done.then_some(Phase::Starting)
+                }
+                Phase::Forgetting(answer) => match answer.get().cloned() {
+                    Some(unanswered) if unanswered.is_empty() => Some(self.end(erasure).await?),
+                    Some(unanswered) => Some(self.try_again(erasure, unanswered)),
+                    None => None,
+                },
+                Phase::Finished => None,
+            };
+            match next {
+                Some(next) => erasure.phase = next,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Stores the receipt, if it has changed.
+    pub(super) async fn save(&self, erasure: &mut Erasure) -> Result<()> {
+        self.count_spans(erasure);
+        let Erasure { deletion, stored, .. } = erasure;
+        let Receipt { state, obstacles, .. } = &deletion.receipt;
+        if deletion.receipt == *stored {
+            return Ok(());
+        }
+        deletions::update(self.store, self.id, deletion).await?;
+        self.parts.catalog.set_deletion(self.id, Arc::new(deletion.clone()));
+        let (tenant, id) = (self.id, deletion.id);
+        match obstacles.first() {
+            _ if *state == stored.state => {}
+            Some(obstacle) => {
+                tracing::warn!(%tenant, deletion = %id, obstacles = obstacles.len(), %obstacle, "a deletion is incomplete");
+            }
+            None => tracing::info!(%tenant, deletion = %id, ?state, "a deletion goes on"),
+        }
+        *stored = deletion.receipt.clone();
+        Ok(())
+    }
+
+    fn count_spans(&self, erasure: &mut Erasure) {
+        let (view, deletion) = (self.view(), &mut erasure.deletion);
+        let mut purges = view.root.iter().flat_map(|root| &root.purges);
+        // A root that was built again has lost the count.
+        let spans = purges.find(|it| it.deletion == deletion.id).map_or(0, |it| it.spans);
+        deletion.receipt.spans = deletion.receipt.spans.max(spans);
+    }
+
+    /// Returns the next phase, or None while blocks or periods may have the traces.
+    async fn after_rewriting(&mut self, erasure: &mut Erasure) -> Result<Option<Phase>> {
+        if !self.is_rewritten(erasure) {
+            return Ok(None);
+        }
+        if matches!(&erasure.phase, Phase::Rewriting { unanswered, .. } if !unanswered.is_empty()) {
+            self.wait_before_retry(erasure);
+            return Ok(Some(Phase::Starting));
+        }
+        // Only a listing shows blocks without markers, folders without metas, and lost periods.
+        let audit = self.audit().await?;
+        self.repair(audit).await?;
+        if !self.is_rewritten(erasure) {
+            return Ok(None);
+        }
+        let damaged = self.damaged_metas().await?;
+        if !damaged.is_empty() {
+            return Ok(Some(self.try_again(erasure, damaged)));
+        }
+        let view = self.view();
+        let mut purges = view.root.iter().flat_map(|root| &root.purges);
+        let purge = purges.find(|purge| purge.deletion == erasure.deletion.id);
+        let changed_unix_nano = purge.map_or(0, |purge| purge.changed_unix_nano);
+        match erasure.leftovers.clone() {
+            Some(old) if old.changed_unix_nano == changed_unix_nano && self.are_gone(&old) => {
+                self.search_last(erasure, &old).await
+            }
+            _ => {
+                erasure.leftovers = Some(self.leftovers(erasure, changed_unix_nano).await?);
+                erasure.deletion.receipt.rewritten_unix_nano.get_or_insert(self.now());
+                erasure.late_obstacles.clear();
+                erasure.set_obstacles(Vec::new());
+                Ok(Some(Phase::Deleting))
+            }
+        }
+    }
+
+    /// Returns true if the view has no block or period with the traces. Records the obstacles.
+    fn is_rewritten(&self, erasure: &mut Erasure) -> bool {
+        let view = self.view();
+        let Phase::Rewriting { blocks, epoch, unanswered } = &mut erasure.phase else {
+            return false;
+        };
+        if std::mem::replace(epoch, epoch_of(&view)) != *epoch {
+            // Blocks that were settled may be unsettled again.
+            blocks.extend(own_live(&view));
+        }
+        let unmarked = self.parts.poller.unmarked_blocks(self.id);
+        blocks.extend(unmarked.iter().filter(|it| it.tempo.is_none()).map(|it| it.id));
+        let mut obstacles = unanswered.clone();
+        let is_clean = match &view.root {
+            Some(root) => next_cleaning(root, &[erasure.deletion.id]).is_none(),
+            None => !self.state.audits.has_root,
+        };
+        let is_settled = !view.blocklist.live().iter().any(|block| erasure.waits_for(block));
+        let in_the_way = self.obstacles(erasure, &view, is_clean, is_settled);
+        let is_free = in_the_way.is_empty();
+        obstacles.extend(in_the_way);
+        erasure.set_obstacles(obstacles);
+        is_clean && is_settled && is_free && self.has_all_metas()
+    }
+
+    /// Returns a sentence for each block and job that needs an operator.
+    fn obstacles(
+        &self,
+        erasure: &Erasure,
+        view: &TenantBlocks,
+        is_clean: bool,
+        is_settled: bool,
+    ) -> Vec<String> {
+        let (list, mut found) = (&view.blocklist, Vec::new());
+        if self.parts.has_old_members() {
+            found.push("a process of an earlier version is a member of the cluster".to_owned());
+        }
+        for block in list.known().filter(|block| block.tempo.is_some() && erasure.touches(block)) {
+            let id = block.id;
+            if !self.settings.may_change(block) {
+                found.push(format!("block {id} is a block of Grafana Tempo; set compactor.compaction.rewrite_tempo_blocks"));
+            } else if block.no_compaction && list.live().contains(block) {
+                found.push(format!(
+                    "block {id} of Grafana Tempo is not rewritten; delete its nocompact.flg"
+                ));
+            }
+        }
+        for block in list.superseded().iter().filter(|it| is_stray(list, it) && erasure.touches(it))
+        {
+            found.push(format!(
+                "block {} is a part of a rewritten block whose list is missing",
+                block.id
+            ));
+        }
+        for (tenant, id, reason) in self.parts.catalog.unreadable() {
+            // Settled blocks matter only if a job needs them, and then its error names them.
+            let is_awaited = |block: &Arc<BlockMeta>| block.id == id && erasure.waits_for(block);
+            if tenant == *self.id && list.live().iter().any(is_awaited) {
+                found.push(format!("block {id} cannot be read: {reason}"));
+            }
+        }
+        let jobs = [(Kind::Purge, is_clean), (Kind::Clean, is_clean)].into_iter();
+        for (kind, is_done) in jobs.chain([(Kind::Settle, is_settled), (Kind::Rewrite, is_settled)])
+        {
+            if let Some(error) = self.state.attempts.lasting_error(kind).filter(|_| !is_done) {
+                found.push(format!("the job '{}' fails: {error}", kind.name()));
+            }
+        }
+        found
+    }
+
+    /// Returns a sentence for each block that is in no view, because its meta is damaged.
+    async fn damaged_metas(&self) -> Result<Vec<String>> {
+        let mut found = Vec::new();
+        let unreadable = self.parts.catalog.unreadable().into_iter();
+        for (_, id, _) in unreadable.filter(|(tenant, ..)| tenant == self.id) {
+            let read = match read_meta(self.store, self.id, id).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    read_compacted_meta(self.store, self.id, id).await
+                }
+                read => read,
+            };
+            match read {
+                Err(error) if error.kind() == ErrorKind::Data => {
+                    found.push(format!("block {id} cannot be read: {error}"));
+                }
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the old copies. The view must be that of an audit.
+    async fn leftovers(&mut self, erasure: &Erasure, changed_unix_nano: u64) -> Result<Leftovers> {
+        let (view, now) = (self.view(), self.now());
+        let list = &view.blocklist;
+        // A list of parts has no spans, and the parts of an unrelated block may stay for long.
+        let may_have_traces = |block: &&Arc<BlockMeta>| {
+            self.settings.may_change(block)
+                && block.parts.is_empty()
+                && (block.part_of.is_none() || erasure.touches(block))
+        };
+        let blocks = not_live(list).filter(may_have_traces).map(|block| block.id).collect();
+        let mut unfinished = HashSet::new();
+        // Otherwise the folders may be those of a Tempo that still writes.
+        if list.known().all(|block| self.settings.may_change(block)) {
+            unfinished.extend(list.unfinished().iter().map(|folder| folder.id));
+        }
+        if !unfinished.is_empty() || self.state.removed_periods.values().any(|&since| since > now) {
+            // Such objects usually stay for long, since they may belong to a job of another
+            // scheduler. A new epoch refuses that job.
+            self.change_root(|root| Some(only_root(Root { epoch: BlockId::random(), ..root })))
+                .await?;
+            self.state.removed_periods.values_mut().for_each(|since| *since = now.min(*since));
+        }
+        delete_old_indexes(self.store, self.id).await?;
+        let periods = self.state.removed_periods.keys().copied().collect();
+        Ok(Leftovers { blocks, periods, unfinished, seen_unix_nano: now, changed_unix_nano })
+    }
+
+    /// Returns true if the blocks and periods are deleted, and no job can still need the folders.
+    fn are_gone(&self, leftovers: &Leftovers) -> bool {
+        let Leftovers { blocks, periods, unfinished, seen_unix_nano, .. } = leftovers;
+        let view = self.view();
+        !not_live(&view.blocklist).any(|block| blocks.contains(&block.id))
+            && !periods.iter().any(|id| self.state.removed_periods.contains_key(id))
+            && (unfinished.is_empty()
+                || is_past(*seen_unix_nano, self.deletion_wait(), self.deletion_time()))
+    }
+
+    /// Deletes the unfinished folders, and looks for the traces once more.
+    async fn search_last(
+        &mut self,
+        erasure: &mut Erasure,
+        leftovers: &Leftovers,
+    ) -> Result<Option<Phase>> {
+        let (view, id) = (self.view(), erasure.deletion.id);
+        // All ingesters have flushed since these folders were seen, so none of them writes one.
+        let folders = view.blocklist.unfinished().iter().map(|folder| folder.id);
+        let folders: Vec<BlockId> =
+            folders.filter(|it| leftovers.unfinished.contains(it)).collect();
+        if !folders.is_empty() {
+            if !self.is_log_waiting().await? {
+                let steps = folders.into_iter().map(Step::DeleteUnfinished).collect();
+                self.take_retention_steps(steps).await?;
+            }
+            // The next audit shows whether they are gone.
+            return Ok(None);
+        }
+        let found = match &view.root {
+            Some(root) => {
+                let SchedulerParts { store, catalog, .. } = self.parts;
+                blocks_with_traces(store, catalog, self.id, root, &erasure.deletion).await
+            }
+            None => Ok(Vec::new()),
+        };
+        let obstacles = match found {
+            Ok(blocks) if blocks.is_empty() => {
+                return Ok(Some(Phase::Forgetting(self.shared.ask(self.id, Errand::Forget))));
+            }
+            Ok(blocks) => {
+                let changed = self.change_root(|mut root| {
+                    root.begin_cleaning_again(id);
+                    Some(only_root(root))
+                });
+                changed.await?;
+                erasure.leftovers = None;
+                blocks
+                    .iter()
+                    .map(|it| format!("block {it} still had one of the traces, or is damaged"))
+                    .collect()
+            }
+            Err(error) => vec![format!("the last search for the traces has failed: {error}")],
+        };
+        Ok(Some(self.try_again(erasure, obstacles)))
+    }
+
+    fn try_again(&self, erasure: &mut Erasure, obstacles: Vec<String>) -> Phase {
+        erasure.late_obstacles = obstacles;
+        erasure.set_obstacles(Vec::new());
+        self.wait_before_retry(erasure);
+        Phase::Starting
+    }
+
+    fn wait_before_retry(&self, erasure: &mut Erasure) {
+        erasure.retry.fail(self.now(), self.settings.compaction_cycle / 2, RETRY_MAX);
+    }
+
+    async fn end(&self, erasure: &mut Erasure) -> Result<Phase> {
+        self.count_spans(erasure);
+        let mut deletion = erasure.deletion.clone();
+        deletion.receipt = Receipt {
+            state: State::Erased,
+            erased_unix_nano: Some(self.now()),
+            obstacles: Vec::new(),
+            ..deletion.receipt
+        };
+        deletions::finish(self.store, self.id, &deletion).await?;
+        let Receipt { traces, spans, .. } = deletion.receipt;
+        tracing::info!(tenant = %self.id, deletion = %deletion.id, traces, spans, "traces are erased");
+        self.parts.catalog.set_deletion(self.id, Arc::new(deletion));
+        Ok(Phase::Finished)
+    }
+}
+
+fn own_live(view: &TenantBlocks) -> impl Iterator<Item = BlockId> {
+    view.blocklist.live().iter().filter(|block| block.tempo.is_none()).map(|block| block.id)
+}
+
+fn epoch_of(view: &TenantBlocks) -> Option<BlockId> {
+    view.root.as_ref().map(|root| root.epoch)
+}
+
+fn not_live(list: &Blocklist) -> impl Iterator<Item = &Arc<BlockMeta>> {
+    let live: HashSet<BlockId> = list.live().iter().map(|block| block.id).collect();
+    list.known().filter(move |block| !live.contains(&block.id))
+}

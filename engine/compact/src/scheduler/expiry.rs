@@ -1,0 +1,225 @@
+//! Lets blocks expire, because of their age or of `max_bytes`.
+//!
+//! A block expires when all rules have run out. If it has a single kept trace, it is thinned to the
+//! last stage instead. All other blocks are dropped without a job, so retention works on a full disk.
+
+use std::sync::Arc;
+
+use skein_base::error::Result;
+use skein_catalog::{
+    BlockMeta, Blocklist,
+    markers::Markers,
+    meta::is_disk_full,
+    period::SettledBlock,
+    ranges::Ranges,
+    root::{Period, RecentBlock, Root},
+};
+
+use super::{
+    board::inputs,
+    kept_traces::KeptTraces,
+    plan,
+    removals::dead_with_markers,
+    roots::cut_out,
+    stages::{self, Aging, Thinning, blocks_among, has_only_kept},
+    turn::Turn,
+};
+use crate::{
+    jobs::Applied,
+    retention::{self, Step, is_expired},
+};
+
+/// The blocks that expire now.
+#[derive(Default)]
+struct Expired {
+    /// The arrival up to which settled blocks expire.
+    cutoff: Option<u64>,
+    settled: Vec<Arc<SettledBlock>>,
+    unsettled: Vec<Arc<BlockMeta>>,
+}
+
+impl Expired {
+    /// Returns `root` without the expired blocks, and without all else that arrived up to the cutoff.
+    /// With `has_rules`, a period without blocks may still have the rollup of thinned ones.
+    fn taken_from(&self, mut root: Root, kept: &KeptTraces, has_rules: bool) -> Applied {
+        cut_out(&mut root, &self.settled);
+        // A period without blocks may still hide rows of other periods, so it stays as long as they do.
+        let is_empty = root.totals().blocks == 0 && !has_rules;
+        let has_expired = |unix_nano| is_empty || self.cutoff.is_some_and(|it| unix_nano <= it);
+        let is_spared = |it: &&Arc<Period>| has_only_kept(it) || blocks_among(it, &kept.ending) > 0;
+        let spared: Vec<Arc<Period>> = root.periods.iter().filter(is_spared).cloned().collect();
+        let removed = root.periods.extract_if(.., |period| {
+            has_expired(period.last_arrival_unix_nano)
+                && period.totals.blocks == 0
+                && spared.iter().all(|other| blocks_among(other, &period.hides) == 0)
+        });
+        let removed_periods = removed.map(|period| period.id).collect();
+        for period in root.periods.iter_mut().filter(|it| !it.is_cut && !has_only_kept(it)) {
+            if self.cutoff.is_some_and(|cutoff| plan::is_cut_by(period, cutoff)) {
+                Arc::make_mut(period).is_cut = true;
+            }
+        }
+        root.scattered.retain(|trace| !has_expired(trace.arrived_unix_nano) || kept.has(trace.id));
+        let settled = self.settled.iter().map(|block| &block.meta);
+        let retired = settled.chain(&self.unsettled).cloned().collect();
+        Applied { root, settled: Vec::new(), retired, removed_periods }
+    }
+}
+
+impl Turn<'_> {
+    /// Returns the thinnings that are due, the oldest period first.
+    pub(super) fn thinnings(&self) -> Vec<Thinning> {
+        let (view, kept, none) = (self.view(), &self.state.kept, Ranges::default());
+        let Some(root) = view.root.as_deref().filter(|_| self.may_expire) else {
+            return Vec::new();
+        };
+        let (settings, now_unix_nano) = (&self.settings, self.now());
+        let (ending, released) = (&kept.ending, kept.released.as_ref().unwrap_or(&none));
+        Aging { root, settings, now_unix_nano, ending, released }.thinnings()
+    }
+
+    /// Returns true if an unsettled block is to be marked instead of settled.
+    pub(super) fn has_expired(&self, block: &BlockMeta) -> bool {
+        let now = self.now();
+        is_expired(block, now, &self.settings) && !self.state.kept.may_have_any(now)
+    }
+
+    /// Returns true if a superseded block may be marked even if its successors lack their metas.
+    pub(super) fn needs_no_successor(&self, block: &BlockMeta) -> bool {
+        let is_certain = self.may_expire && self.state.kept.is_known();
+        block.tempo.is_none()
+            && (self.expired.contains(&block.id) || is_certain && self.has_expired(block))
+    }
+
+    /// Takes the expired blocks out of the root, and marks the unsettled ones among them. Lets
+    /// readers ignore the markers of blocks that will never be settled.
+    pub(super) async fn expire(&mut self, markers: Option<&Markers>) -> Result<()> {
+        let view = self.view();
+        let expired = if self.may_expire { self.find_expired().await? } else { Expired::default() };
+        let mut ignored = Vec::new();
+        if let Some(markers) = markers {
+            // If a block without a marker replaces them, readers must first be told to list.
+            if self.has_announced_unmarked() {
+                ignored = dead_with_markers(&view.blocklist, markers);
+            }
+            let ids = expired.unsettled.iter().map(|block| block.id);
+            ignored.extend(ids.filter(|id| markers.blocks.contains_key(id)));
+        }
+        let mut result = Ok(());
+        if let Some(known) = &view.root {
+            let (clock, has_rules) = (&self.parts.clock, !self.settings.keep.is_empty());
+            let kept = self.state.kept.clone();
+            let change = |root: Root| {
+                let mut next = expired.taken_from(root, &kept, has_rules);
+                let since_unix_nano = clock.now_unix_nano();
+                for &id in &ignored {
+                    if !next.root.is_recent(id) {
+                        next.root.recent.push(RecentBlock { id, since_unix_nano });
+                    }
+                }
+                next
+            };
+            if change((**known).clone()).root != **known {
+                // If the periods have changed, so may the expired blocks. The next turn finds out.
+                let changed = |root: Root| (root.periods == known.periods).then(|| change(root));
+                result = self.change_root(changed).await.map(drop);
+            }
+        }
+        let Expired { settled, unsettled: mut to_mark, .. } = expired;
+        self.expired.extend(settled.iter().map(|block| block.meta.id));
+        let newest = settled.iter().map(|block| block.meta.created_unix_nano).max();
+        self.state.expired_unix_nano = self.state.expired_unix_nano.max(newest);
+        if result.as_ref().is_err_and(is_disk_full) {
+            // Only deleting makes room for a new root. An audit drops these blocks from it later.
+            to_mark.extend(settled.iter().map(|block| block.meta.clone()));
+            self.state.audits.want();
+        }
+        let steps = to_mark.into_iter().map(Step::Mark).collect();
+        result = result.and(self.take_retention_steps(steps).await);
+        result.and(self.follow_released().await)
+    }
+
+    /// Finds and announces the blocks that expire. Sends requests only if there may be some.
+    async fn find_expired(&mut self) -> Result<Expired> {
+        let (view, now, mut expired) = (self.view(), self.now(), Expired::default());
+        if let Some(root) = &view.root {
+            let by_age = plan::cutoff(root, now, self.settings.longest_retention());
+            expired.cutoff = by_age.max(self.cutoff_by_size(root).await?);
+            if let Some(cutoff) = expired.cutoff {
+                let old = self.settled_up_to(root, cutoff).await?;
+                expired.settled = self.without_kept(root, old).await?;
+            }
+        }
+        expired.unsettled = self.expired_unsettled(&view.blocklist).await?;
+        let all = expired.settled.iter().map(|block| &block.meta).chain(&expired.unsettled);
+        let all: Vec<_> = all.cloned().collect();
+        let to_thin = self.thinnings().iter().map(|it| it.blocks as u64).sum();
+        self.shared.safeguards.lock().announce(self.id, &all, to_thin, &self.settings);
+        Ok(expired)
+    }
+
+    /// Returns the arrival up to which blocks must go so that the others fit into `max_bytes`.
+    async fn cutoff_by_size(&self, root: &Root) -> Result<Option<u64>> {
+        let excess = stages::excess_bytes(root, &self.settings);
+        // Thinning comes first, also if it fails.
+        if excess == 0 || !self.thinnings().is_empty() {
+            return Ok(None);
+        }
+        let periods = root.periods.iter().filter(|it| !has_only_kept(it));
+        let sizes = periods.map(|it| (it.last_arrival_unix_nano, it.totals.bytes)).collect();
+        let Some(latest) = arrival_with(sizes, excess) else { return Ok(None) };
+        let blocks = self.settled_up_to(root, latest).await?;
+        let sizes = blocks.iter().map(|it| (it.meta.created_unix_nano, it.meta.data_bytes));
+        Ok(arrival_with(sizes.collect(), excess))
+    }
+
+    /// Returns the settled blocks that arrived up to `cutoff`, but not those of the last stage.
+    async fn settled_up_to(&self, root: &Root, cutoff: u64) -> Result<Vec<Arc<SettledBlock>>> {
+        let mut found = Vec::new();
+        for period in root.periods.iter().filter(|it| it.first_arrival_unix_nano <= cutoff) {
+            if period.totals.blocks == 0 || has_only_kept(period) {
+                continue;
+            }
+            let blocks = self.periods().blocks(self.id, period).await?;
+            let is_due = |block: &&Arc<SettledBlock>| {
+                block.meta.created_unix_nano <= cutoff && !period.dropped.contains(block.serial)
+            };
+            found.extend(blocks.blocks.iter().filter(is_due).cloned());
+        }
+        Ok(found)
+    }
+
+    /// Returns none while the tenant keeps single traces. Then such blocks are settled first.
+    async fn expired_unsettled(&mut self, list: &Blocklist) -> Result<Vec<Arc<BlockMeta>>> {
+        let now = self.now();
+        let mut expired = retention::expired(list, now, &self.settings);
+        let is_old =
+            |it: &Arc<BlockMeta>| it.tempo.is_none() && is_expired(it, now, &self.settings);
+        let is_any_old = !expired.is_empty() || list.superseded().iter().any(is_old);
+        if is_any_old && !self.state.kept.has_any(now) {
+            self.read_kept().await?;
+        }
+        if expired.is_empty() || self.state.kept.has_any(now) {
+            return Ok(Vec::new());
+        }
+        // A block that was marked during its settle would be deleted while the root names it.
+        self.withdraw();
+        let board = self.shared.board.lock();
+        let is_busy = |id| board.open_of(self.id).any(|it| inputs(&it.job.work).contains(&id));
+        expired.retain(|block| !is_busy(block.id));
+        Ok(expired)
+    }
+}
+
+/// Takes arrivals with their bytes. Returns the earliest arrival up to which there are `bytes`, or
+/// the last one with bytes if there are fewer.
+fn arrival_with(mut sizes: Vec<(u64, u64)>, bytes: u64) -> Option<u64> {
+    sizes.retain(|&(_, own)| own > 0);
+    sizes.sort_unstable();
+    let mut sum = 0u64;
+    let enough = sizes.iter().find(|(_, own)| {
+        sum = sum.saturating_add(*own);
+        sum >= bytes
+    });
+    enough.or(sizes.last()).map(|&(arrival, _)| arrival)
+}

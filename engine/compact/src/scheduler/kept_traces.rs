@@ -1,0 +1,140 @@
+//! The scheduler's knowledge of the single traces that a tenant keeps.
+//!
+//! The list is read before a block expires, before a thinning takes effect, and after an audit if
+//! blocks depend on it. So an idle tenant costs no further request.
+
+use std::sync::Arc;
+
+use skein_base::error::Result;
+use skein_catalog::{
+    kept::{self, Kept},
+    period::{SettledBlock, trace_hash},
+    ranges::Ranges,
+    reach::holders_of_hashes,
+    root::{Period, Root},
+};
+
+use super::{stages::blocks_among, turn::Turn};
+
+/// The list as it was last read, and the settled blocks that it concerns.
+#[derive(Debug, Clone, Default)]
+pub(super) struct KeptTraces {
+    list: Option<Arc<Kept>>,
+    /// True if the last attempt to read the list has failed.
+    pub(super) has_failed: bool,
+    is_read_due: bool,
+    /// The blocks in which a look-up has found a kept trace.
+    holders: Ranges,
+    /// The holders that have expired, as of the last pass of retention.
+    pub(super) ending: Ranges,
+    /// The thinned blocks with traces of [`Kept::released`]. None until they are looked up.
+    pub(super) released: Option<Ranges>,
+}
+
+impl KeptTraces {
+    pub(super) fn is_known(&self) -> bool {
+        self.list.is_some()
+    }
+
+    pub(super) fn has_any(&self, now_unix_nano: u64) -> bool {
+        self.ids(now_unix_nano).next().is_some()
+    }
+
+    pub(super) fn may_have_any(&self, now_unix_nano: u64) -> bool {
+        self.has_failed || self.has_any(now_unix_nano)
+    }
+
+    /// Returns true if the list has this trace, even if its time has run out.
+    pub(super) fn has(&self, id: u128) -> bool {
+        self.list.as_ref().is_some_and(|it| it.traces.binary_search_by_key(&id, |it| it.id).is_ok())
+    }
+
+    /// Forgets the serials after an audit, since a new root uses them for other blocks.
+    pub(super) fn doubt(&mut self) {
+        (self.holders, self.released, self.is_read_due) = (Ranges::default(), None, true);
+    }
+
+    fn ids(&self, now_unix_nano: u64) -> impl Iterator<Item = u128> {
+        let traces = self.list.iter().flat_map(|list| &list.traces);
+        traces.filter(move |it| it.until_unix_nano > now_unix_nano).map(|it| it.id)
+    }
+}
+
+impl Turn<'_> {
+    /// Reads the list. Cost: one request. Errors: those of [`kept::read`].
+    pub(super) async fn read_kept(&mut self) -> Result<Arc<Kept>> {
+        let read = kept::read(self.store, self.id).await;
+        let known = &mut self.state.kept;
+        known.has_failed = read.is_err();
+        let list = Arc::new(read?);
+        if known.list.as_ref().is_none_or(|before| before.version != list.version) {
+            known.released = None;
+        }
+        (known.list, known.is_read_due) = (Some(list.clone()), false);
+        Ok(list)
+    }
+
+    /// Returns those of the `expired` blocks that have no kept trace, and records the others as
+    /// ending.
+    pub(super) async fn without_kept(
+        &mut self,
+        root: &Root,
+        mut expired: Vec<Arc<SettledBlock>>,
+    ) -> Result<Vec<Arc<SettledBlock>>> {
+        let serials = || expired.iter().map(|block| block.serial);
+        let unknown = Ranges::of(serials().filter(|&it| !self.state.kept.holders.contains(it)));
+        if !unknown.is_empty() {
+            self.read_kept().await?;
+            let hashes: Vec<u64> = self.state.kept.ids(self.now()).map(trace_hash).collect();
+            let found = self.holders(root, |it| it.serials.meets(&unknown), &hashes).await?;
+            self.state.kept.holders = self.state.kept.holders.with(&found);
+        }
+        let known = &mut self.state.kept;
+        known.ending = Ranges::of(serials().filter(|&it| known.holders.contains(it)));
+        expired.retain(|block| !known.ending.contains(block.serial));
+        Ok(expired)
+    }
+
+    /// Finds the thinned blocks with traces that are no longer kept. When these blocks are replaced,
+    /// takes the traces off the list.
+    pub(super) async fn follow_released(&mut self) -> Result<()> {
+        let root = self.view().root.clone();
+        let periods = root.as_ref().map_or(&[][..], |root| &root.periods);
+        let has_kept = |it: &Period| it.kept_until_unix_nano.is_some() && it.totals.blocks > 0;
+        let known = &self.state.kept;
+        let matters = known.has_any(self.now()) || periods.iter().any(|it| has_kept(it));
+        if known.has_failed || known.is_read_due && matters {
+            self.read_kept().await?;
+        }
+        self.state.kept.is_read_due = false;
+        let list = self.state.kept.list.clone().filter(|list| !list.released.is_empty());
+        let (Some(list), Some(root)) = (list, &root) else { return Ok(()) };
+        let released = match self.state.kept.released.clone() {
+            Some(released) => released,
+            None => {
+                let hashes: Vec<u64> = list.released.iter().copied().map(trace_hash).collect();
+                self.holders(root, has_kept, &hashes).await?
+            }
+        };
+        let is_done = periods.iter().all(|period| blocks_among(period, &released) == 0);
+        self.state.kept.released = Some(released);
+        if is_done {
+            kept::forget_released(self.store, self.id, list.version).await?;
+            self.state.kept.list = Some(Arc::new(Kept { released: Vec::new(), ..(*list).clone() }));
+        }
+        Ok(())
+    }
+
+    /// Returns the serials of the blocks that may have one of the traces, in the periods that are
+    /// meant.
+    async fn holders(
+        &self,
+        root: &Root,
+        is_meant: impl Fn(&Period) -> bool + Send,
+        hashes: &[u64],
+    ) -> Result<Ranges> {
+        let asked: Vec<_> = root.periods.iter().filter(|it| is_meant(it)).cloned().collect();
+        let found = holders_of_hashes(&self.periods(), self.id, &asked, hashes).await?;
+        Ok(Ranges::of(found.into_iter().map(|(_, serial)| serial)))
+    }
+}

@@ -1,0 +1,227 @@
+//! Decides which thinnings are due. All functions are pure.
+//!
+//! The **stage** of a block is the age at which it was last thinned: `block_retention`, or the `for`
+//! of a rule. It is 0 for a block that was never thinned. In the [last stage](LAST_STAGE), a block
+//! has only single kept traces, and ends with them.
+
+use std::{sync::Arc, time::Duration};
+
+use skein_base::clock::nanos;
+use skein_catalog::{
+    ranges::Ranges,
+    root::{Period, Root},
+};
+use skein_spans::BlockId;
+
+use super::{plan, roots::numbers};
+use crate::{CompactionSettings, TenantCompaction, keep::KeepRule, retention::has_outlived};
+
+/// The stage after all rules. It does not depend on them, so it stays right when they change.
+pub(super) const LAST_STAGE: u64 = TenantCompaction::ENDLESS_RETENTION.as_secs() * 1_000_000_000;
+/// The arrival window of the last stage. Each period costs every look-up of a trace a request, and
+/// these periods are small and may stay for years.
+const LAST_WINDOW: Duration = Duration::from_secs(30 * 24 * 3_600);
+
+/// Returns the length of the arrival windows in which blocks of a stage are merged and joined.
+pub(super) fn window_nanos(stage_nanos: u64, settings: &CompactionSettings) -> u64 {
+    match stage_nanos {
+        0 => plan::window_nanos(settings),
+        LAST_STAGE => nanos(LAST_WINDOW),
+        _ => {
+            let next = rules_after(stage_nanos, settings).map(|rule| rule.kept_for).min();
+            plan::window_for(next.unwrap_or(settings.block_retention))
+        }
+    }
+}
+
+/// Returns the rules that have not run out at a stage.
+fn rules_after(stage_nanos: u64, settings: &CompactionSettings) -> impl Iterator<Item = &KeepRule> {
+    let is_left =
+        move |rule: &&KeepRule| stage_nanos != LAST_STAGE && nanos(rule.kept_for) > stage_nanos;
+    settings.keep.iter().filter(is_left)
+}
+
+/// Returns true if the period ends with its single kept traces, and not because of its age.
+pub(super) fn has_only_kept(period: &Period) -> bool {
+    period.stage_nanos == LAST_STAGE
+        && period.kept_until_unix_nano.is_some()
+        && period.totals.blocks > 0
+}
+
+/// Returns the number of the period's blocks that are among `serials` and not dropped.
+pub(super) fn blocks_among(period: &Period, serials: &Ranges) -> usize {
+    if !period.serials.meets(serials) {
+        return 0;
+    }
+    let is_meant = |&serial: &u64| serials.contains(serial) && !period.dropped.contains(serial);
+    numbers(&period.serials).filter(is_meant).count()
+}
+
+/// A thinning that is due.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Thinning {
+    pub(super) period: BlockId,
+    /// The number of its blocks that are due. They are the oldest.
+    pub(super) blocks: usize,
+    pub(super) stage_nanos: u64,
+    pub(super) rules: Vec<KeepRule>,
+}
+
+/// The facts by which thinnings are chosen.
+pub(super) struct Aging<'a> {
+    pub(super) root: &'a Root,
+    pub(super) settings: &'a CompactionSettings,
+    pub(super) now_unix_nano: u64,
+    /// The blocks that would have been dropped if they had no single kept trace.
+    pub(super) ending: &'a Ranges,
+    /// The blocks that have a trace which is no longer kept, or for a shorter time.
+    pub(super) released: &'a Ranges,
+}
+
+impl Aging<'_> {
+    /// Returns all thinnings that are due, the oldest period first.
+    pub(super) fn thinnings(&self) -> Vec<Thinning> {
+        let with_blocks = self.root.periods.iter().filter(|period| period.totals.blocks > 0);
+        let mut periods: Vec<&Arc<Period>> = with_blocks.collect();
+        periods.sort_by_key(|period| period.first_arrival_unix_nano);
+        let mut due: Vec<Thinning> = periods.iter().filter_map(|it| self.by_age(it)).collect();
+        if due.is_empty() {
+            due.extend(periods.iter().find(|it| it.stage_nanos == 0).and_then(|it| self.early(it)));
+        }
+        due
+    }
+
+    fn by_age(&self, period: &Period) -> Option<Thinning> {
+        let ending = blocks_among(period, self.ending);
+        if ending > 0 {
+            return Some(self.thinning(period, ending, LAST_STAGE));
+        }
+        let has_lost_kept = period.kept_until_unix_nano.is_some_and(|end| end < self.now_unix_nano)
+            || blocks_among(period, self.released) > 0;
+        let (stage, is_due) = if period.stage_nanos == LAST_STAGE {
+            (LAST_STAGE, has_lost_kept || self.holds_back_expired(period))
+        } else {
+            let stage = self.stage_at(period.last_arrival_unix_nano)?;
+            (stage, has_lost_kept || stage > period.stage_nanos)
+        };
+        is_due.then(|| self.thinning(period, period.totals.blocks as usize, stage))
+    }
+
+    /// Returns the stage for an arrival. Returns None within `block_retention`, and after all rules.
+    fn stage_at(&self, arrival_unix_nano: u64) -> Option<u64> {
+        let has_passed = |age: &Duration| has_outlived(arrival_unix_nano, *age, self.now_unix_nano);
+        let first = Some(self.settings.block_retention).filter(has_passed)?;
+        let later = self.settings.keep.iter().map(|rule| rule.kept_for).filter(has_passed);
+        let stage = nanos(later.fold(first, Duration::max));
+        rules_after(stage, self.settings).next().map(|_| stage)
+    }
+
+    /// Returns true if an expired period must stay because it may hide rows of `period`.
+    fn holds_back_expired(&self, period: &Period) -> bool {
+        let longest = self.settings.longest_retention();
+        self.root.periods.iter().any(|other| {
+            other.totals.blocks == 0
+                && has_outlived(other.last_arrival_unix_nano, longest, self.now_unix_nano)
+                && blocks_among(period, &other.hides) > 0
+        })
+    }
+
+    /// Returns the thinning of an unthinned period that `max_bytes` asks for.
+    fn early(&self, period: &Period) -> Option<Thinning> {
+        let (settings, totals) = (self.settings, period.totals);
+        let (excess, stage) = (excess_bytes(self.root, settings), nanos(settings.block_retention));
+        // Past all rules, a period expires anyway. It must not look like a young one.
+        let has_run_out = has_outlived(
+            period.last_arrival_unix_nano,
+            settings.longest_retention(),
+            self.now_unix_nano,
+        );
+        if excess == 0 || stage == 0 || has_run_out || rules_after(stage, settings).count() == 0 {
+            return None;
+        }
+        let blocks = excess.div_ceil((totals.bytes / totals.blocks).max(1)).min(totals.blocks);
+        Some(self.thinning(period, blocks as usize, stage))
+    }
+
+    fn thinning(&self, period: &Period, blocks: usize, stage_nanos: u64) -> Thinning {
+        Thinning {
+            period: period.id,
+            blocks,
+            // After a change of the rules, the stage by age may be the lower one.
+            stage_nanos: stage_nanos.max(period.stage_nanos),
+            rules: rules_after(stage_nanos, self.settings).cloned().collect(),
+        }
+    }
+}
+
+/// Returns the bytes by which the settled blocks exceed `max_bytes`. Unsettled blocks count only
+/// when they are settled: they may be the oldest, or shrink a lot by thinning.
+pub(super) fn excess_bytes(root: &Root, settings: &CompactionSettings) -> u64 {
+    match settings.max_bytes {
+        0 => 0,
+        most => root.totals().bytes.saturating_sub(most),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use skein_catalog::root::Totals;
+
+    use super::*;
+
+    const DAY: u64 = 24 * 3_600 * 1_000_000_000;
+
+    fn settings(max_bytes: u64) -> CompactionSettings {
+        let rule = |name, days| KeepRule::new(name, "{ }", Duration::from_nanos(days * DAY), 0.5);
+        CompactionSettings {
+            block_retention: Duration::from_nanos(3 * DAY),
+            keep: vec![rule("week", 7).unwrap(), rule("month", 30).unwrap()],
+            max_bytes,
+            ..Default::default()
+        }
+    }
+
+    /// Returns a period of the time 0 with four blocks of 100 bytes.
+    fn period(stage_nanos: u64, kept_until_unix_nano: Option<u64>) -> Period {
+        let (serials, totals) =
+            (Ranges::of(1..5), Totals { blocks: 4, bytes: 400, ..Default::default() });
+        Period { stage_nanos, kept_until_unix_nano, serials, totals, ..Period::default() }
+    }
+
+    /// Returns the stage, the number of rules and the number of blocks of the next thinning.
+    fn due(period: Period, settings: &CompactionSettings, now: u64) -> Option<(u64, usize, usize)> {
+        let (root, none) =
+            (&Root { periods: vec![Arc::new(period)], ..Root::empty() }, &Ranges::default());
+        let aging = Aging { root, settings, now_unix_nano: now, ending: none, released: none };
+        aging.thinnings().first().map(|it| (it.stage_nanos, it.rules.len(), it.blocks))
+    }
+
+    #[test]
+    fn a_period_is_thinned_once_at_each_age() {
+        let at = |stage, now| due(period(stage, None), &settings(0), now);
+        assert_eq!((at(0, 3 * DAY), at(0, 3 * DAY + 1)), (None, Some((3 * DAY, 2, 4))));
+        assert_eq!((at(3 * DAY, 7 * DAY), at(7 * DAY, 29 * DAY)), (None, None));
+        assert_eq!([at(0, 8 * DAY), at(3 * DAY, 8 * DAY)], [Some((7 * DAY, 1, 4)); 2]);
+        assert_eq!(at(7 * DAY, 31 * DAY), None, "it expires");
+    }
+
+    #[test]
+    fn the_end_of_a_kept_trace_never_thins_a_period_within_its_retention() {
+        let ended = |stage| period(stage, Some(4 * DAY));
+        assert_eq!(due(ended(3 * DAY), &settings(0), 4 * DAY), None);
+        assert_eq!(due(ended(3 * DAY), &settings(0), 5 * DAY), Some((3 * DAY, 2, 4)));
+        assert_eq!(due(ended(LAST_STAGE), &settings(0), 5 * DAY), Some((LAST_STAGE, 0, 4)));
+        // These are the settings while the file with the tenant's rules is empty.
+        let block_retention = TenantCompaction::ENDLESS_RETENTION;
+        let unknown = CompactionSettings { block_retention, ..Default::default() };
+        assert_eq!(due(ended(3 * DAY), &unknown, 5 * DAY), None);
+    }
+
+    #[test]
+    fn max_bytes_thins_as_few_blocks_early_as_could_be_enough() {
+        let with = |max_bytes| due(period(0, None), &settings(max_bytes), 0).map(|it| it.2);
+        assert_eq!([400, 399, 299, 1].map(with), [None, Some(1), Some(2), Some(4)]);
+        assert_eq!(due(period(3 * DAY, None), &settings(1), 0), None);
+    }
+}
