@@ -9,7 +9,11 @@ use std::{
 use skein_base::tenant::TenantId;
 use skein_spans::BlockId;
 
-use super::{BlockMeta, Catalog, Change, TenantBlocks, root::Root};
+use super::{
+    BlockMeta, Catalog, Change, TenantBlocks,
+    deletions::{self, Deletion},
+    root::Root,
+};
 
 /// The views of all tenants.
 #[derive(Debug, Default)]
@@ -32,6 +36,8 @@ pub(super) enum Edit {
     Blocks(Change),
     /// A new root, and its effect on the unsettled blocks.
     Root(Option<Arc<Root>>, Change),
+    /// A new deletion, or a new state of one.
+    Deletion(Arc<Deletion>),
 }
 
 impl Edit {
@@ -43,6 +49,13 @@ impl Edit {
             Self::Root(root, change) => {
                 view.root = root.clone();
                 view.blocklist = view.blocklist.with(change);
+            }
+            Self::Deletion(deletion) => {
+                view.deletions.retain(|known| known.id != deletion.id);
+                if deletion.receipt.state != deletions::State::Erased {
+                    view.deletions.push(deletion.clone());
+                    view.deletions.sort_by_key(|known| known.id);
+                }
             }
         }
     }
@@ -87,6 +100,11 @@ impl Catalog {
         self.edit(tenant, Edit::Root(root, Change::Settled { settled: settled.to_vec(), retired }));
     }
 
+    /// Stores a deletion that this process has created or changed. An erased one leaves the view.
+    pub fn set_deletion(&self, tenant: &TenantId, deletion: Arc<Deletion>) {
+        self.edit(tenant, Edit::Deletion(deletion));
+    }
+
     pub(super) fn change(&self, tenant: &TenantId, change: Change) {
         self.edit(tenant, Edit::Blocks(change));
     }
@@ -122,10 +140,10 @@ impl Catalog {
             self.metrics.set_blocks(tenant, &view);
             let next = || self.versions.fetch_add(1, Ordering::Relaxed) + 1;
             view.version = if view.is_empty() { 0 } else { next() };
-        } else if view.named == before.named {
+        } else if view.has_same_notes(&before) {
             return;
         }
-        if view.is_empty() && view.named.is_empty() {
+        if view.is_empty() && view.has_same_notes(&TenantBlocks::default()) {
             state.tenants.remove(tenant);
         } else {
             state.tenants.insert(tenant.clone(), Arc::new(view));
@@ -164,7 +182,7 @@ impl Session<'_> {
         let write = |root: &Option<Arc<Root>>| root.as_ref().map(|root| root.write);
         let written = edits.iter().filter_map(|edit| match edit {
             Edit::Root(root, _) => Some(write(root)),
-            Edit::Blocks(_) => None,
+            Edit::Blocks(_) | Edit::Deletion(_) => None,
         });
         let written: Vec<Option<BlockId>> = written.collect();
         let own = write(&found.root);
@@ -174,6 +192,7 @@ impl Session<'_> {
         edits.iter().for_each(|edit| edit.apply(&mut found));
         self.catalog.replace(&mut state, self.tenant, |view| {
             (view.blocklist, view.revisions) = (found.blocklist, found.revisions);
+            (view.deletions, view.damaged_deletions) = (found.deletions, found.damaged_deletions);
             // Keep an equal root, so that readers can compare roots by address.
             if view.root != found.root {
                 view.root = found.root;

@@ -11,6 +11,9 @@
 //! | [`blocklist`] | the unsettled blocks of one tenant |
 //! | [`markers`] | the objects that name unsettled blocks |
 //! | `view`, `edits` | the view of a tenant, and changes to it |
+//! | [`deletions`], [`kept`] | requests to delete or mask traces; single traces that are kept |
+//! | [`hidden`] | the traces that queries skip because of these requests |
+//! | `conditional` | writes these with a condition |
 //! | `recent` | the blocks that an ingester names to queries |
 //! | [`poll`] | reads the store and updates the catalog |
 //! | `removal` | marks and deletes blocks |
@@ -20,9 +23,13 @@
 //! | `metrics` | counters and gauges |
 
 pub mod blocklist;
+mod conditional;
+pub mod deletions;
 mod edits;
 pub mod examples;
+pub mod hidden;
 pub mod index;
+pub mod kept;
 mod listing;
 pub mod markers;
 pub mod meta;

@@ -5,9 +5,9 @@
 //! tenant's folder.
 //!
 //! The **urge**, `@catalog/new/<tenant>/now`, asks the scheduler to settle the tenant's blocks at
-//! once.
+//! once. `@catalog/new/<tenant>/deletion-<id>` names an open [deletion](crate::deletions).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload, path::Path};
@@ -25,6 +25,7 @@ use super::{
 
 const FOLDER: &str = "new";
 const URGE_NAME: &str = "now";
+const DELETION_PREFIX: &str = "deletion-";
 
 /// The markers of one tenant.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -33,6 +34,8 @@ pub struct Markers {
     pub blocks: BTreeMap<BlockId, u64>,
     /// True if the urge exists.
     pub is_urgent: bool,
+    /// The open deletions.
+    pub deletions: BTreeSet<BlockId>,
 }
 
 /// Returns the path of a block's marker.
@@ -42,6 +45,10 @@ pub fn marker_path(tenant: &TenantId, block: BlockId) -> Path {
 
 fn urge_path(tenant: &TenantId) -> Path {
     catalog_path(FOLDER, tenant).join(URGE_NAME)
+}
+
+fn deletion_marker_path(tenant: &TenantId, deletion: BlockId) -> Path {
+    catalog_path(FOLDER, tenant).join(format!("{DELETION_PREFIX}{deletion}"))
 }
 
 /// Writes the marker of a block. Cost: one request. Errors: those of the store.
@@ -72,6 +79,24 @@ pub async fn delete_urge(store: &dyn ObjectStore, tenant: &TenantId) -> Result<(
     delete(store, &urge_path(tenant)).await
 }
 
+/// Writes the marker of a deletion. Cost: one request. Errors: those of the store.
+pub async fn write_deletion_marker(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+    deletion: BlockId,
+) -> Result<()> {
+    write(store, &deletion_marker_path(tenant, deletion)).await
+}
+
+/// Deletes the marker of a deletion, if it exists. Cost: one request. Errors: those of the store.
+pub async fn delete_deletion_marker(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+    deletion: BlockId,
+) -> Result<()> {
+    delete(store, &deletion_marker_path(tenant, deletion)).await
+}
+
 /// Lists the markers of a tenant. Cost: one request per thousand. Errors: those of the store.
 pub async fn list_markers(store: &dyn ObjectStore, tenant: &TenantId) -> Result<Markers> {
     let mut all = list(store, &catalog_path(FOLDER, tenant)).await?;
@@ -99,30 +124,36 @@ async fn list(store: &dyn ObjectStore, folder: &Path) -> Result<BTreeMap<TenantI
     let mut all: BTreeMap<TenantId, Markers> = BTreeMap::new();
     let mut objects = store.list(Some(folder));
     while let Some(object) = objects.try_next().await.map_err(failed)? {
-        match parse(&object) {
-            Some((tenant, Some(block))) => {
-                all.entry(tenant).or_default().blocks.insert(block, written_unix_nano(&object));
-            }
-            Some((tenant, None)) => all.entry(tenant).or_default().is_urgent = true,
-            None => {}
+        let Some((tenant, marker)) = parse(&object) else { continue };
+        let own = all.entry(tenant).or_default();
+        match marker {
+            Marker::Block(block) => drop(own.blocks.insert(block, written_unix_nano(&object))),
+            Marker::Urge => own.is_urgent = true,
+            Marker::Deletion(deletion) => drop(own.deletions.insert(deletion)),
         }
     }
     Ok(all)
 }
 
-/// Returns the tenant and the block of a marker, or only the tenant of an urge. Returns None for
-/// other objects.
-fn parse(object: &ObjectMeta) -> Option<(TenantId, Option<BlockId>)> {
+enum Marker {
+    Block(BlockId),
+    Urge,
+    Deletion(BlockId),
+}
+
+/// Returns None for an object that is no marker.
+fn parse(object: &ObjectMeta) -> Option<(TenantId, Marker)> {
     let mut parts = object.location.parts().skip(2);
     let (Some(tenant), Some(name), None) = (parts.next(), parts.next(), parts.next()) else {
         return None;
     };
-    let tenant = TenantId::parse(tenant.as_ref()).ok()?;
-    if name.as_ref() == URGE_NAME {
-        return Some((tenant, None));
-    }
-    let block = BlockId::parse(name.as_ref()).ok().filter(|id| id.to_string() == name.as_ref())?;
-    Some((tenant, Some(block)))
+    let id = |text: &str| BlockId::parse(text).ok().filter(|id| id.to_string() == text);
+    let marker = match name.as_ref().strip_prefix(DELETION_PREFIX) {
+        Some(deletion) => Marker::Deletion(id(deletion)?),
+        None if name.as_ref() == URGE_NAME => Marker::Urge,
+        None => Marker::Block(id(name.as_ref())?),
+    };
+    Some((TenantId::parse(tenant.as_ref()).ok()?, marker))
 }
 
 #[cfg(test)]

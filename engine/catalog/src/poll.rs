@@ -16,12 +16,14 @@
 //! | `refresh` | chooses the way |
 //! | `quick` | makes a view from markers |
 //! | `audit` | compares the folder with the root |
+//! | `deletions` | finds the open deletions |
 //! | `folders` | turns listed folders into a [`Blocklist`](crate::Blocklist) |
 //! | `settled` | finds blocks in periods |
 //! | `learn` | finds the blocks that ingesters name, or have to name |
 
 mod age;
 mod audit;
+mod deletions;
 mod folders;
 mod learn;
 mod quick;
@@ -88,6 +90,7 @@ pub struct Poller {
     /// True for a local disk, where listing is cheap and an index would save no time.
     is_local: bool,
     is_in_cluster: bool,
+    lacks_scheduler: bool,
     tenants: Arc<Mutex<Tenants>>,
 }
 
@@ -108,6 +111,7 @@ impl Poller {
             tenants_at_once: settings.poll_tenant_concurrency(),
             is_local: settings.backend == Backend::Local,
             is_in_cluster: false,
+            lacks_scheduler: false,
             tenants: Arc::default(),
         }
     }
@@ -115,6 +119,13 @@ impl Poller {
     /// Sets whether other processes write the blocks, see [`refresh_if_old`](Self::refresh_if_old).
     pub fn in_cluster(self, is_in_cluster: bool) -> Self {
         Self { is_in_cluster, ..self }
+    }
+
+    /// Sets whether a single process runs without a scheduler, which would tell it of the deletions
+    /// of other processes. Then its queries look for these, see
+    /// [`refresh_if_old`](Self::refresh_if_old).
+    pub fn without_scheduler(self, lacks_scheduler: bool) -> Self {
+        Self { lacks_scheduler, ..self }
     }
 
     /// Returns the folders of the store that have the name of a tenant, sorted. Cost: one request

@@ -7,7 +7,7 @@ use std::{
 
 use skein_spans::BlockId;
 
-use super::{BlockMeta, Blocklist, root::Root};
+use super::{BlockMeta, Blocklist, deletions::Deletion, root::Root};
 
 /// The blocks of one tenant at one moment.
 #[derive(Debug, Default, Clone)]
@@ -23,6 +23,10 @@ pub struct TenantBlocks {
     pub named: HashSet<BlockId>,
     /// The [`BlockMeta::revision`] of the blocks whose objects have changed.
     pub revisions: HashMap<BlockId, u32>,
+    /// The open deletions, by ascending ids. Their receipts may be old.
+    pub deletions: Vec<Arc<Deletion>>,
+    /// The open deletions that cannot be read. Queries fail, since they could show deleted traces.
+    pub damaged_deletions: Vec<BlockId>,
 }
 
 impl TenantBlocks {
@@ -59,6 +63,13 @@ impl TenantBlocks {
 
     pub(super) fn epoch(&self) -> Option<BlockId> {
         self.root.as_ref().map(|root| root.epoch)
+    }
+
+    /// Returns true if the views agree in all that does not change their [`version`](Self::version).
+    pub(super) fn has_same_notes(&self, other: &Self) -> bool {
+        self.named == other.named
+            && self.deletions == other.deletions
+            && self.damaged_deletions == other.damaged_deletions
     }
 
     pub(super) fn has_same_blocks(&self, other: &Self) -> bool {

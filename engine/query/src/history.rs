@@ -25,6 +25,10 @@ const TEXT_BYTES_MAX: usize = 4096;
 /// [`QueryLog`].
 const SLOW: Duration = Duration::from_secs(10);
 
+/// A statement that begins with this comment is recorded without its text and its error, because they
+/// name a secret. The search of a deletion is such a statement.
+pub const PRIVATE: &str = "/* private */";
+
 /// The language of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)]
@@ -111,7 +115,7 @@ impl QueryLog {
         let query = EndedQuery {
             began_unix_nano: SystemClock.now_unix_nano(),
             language,
-            text: cut(text),
+            text: cut(if text.starts_with(PRIVATE) { PRIVATE } else { text }),
             duration_nanos: 0,
             rows: 0,
             error: Some("the client left before the end, or read nothing for too long".to_owned()),
@@ -123,6 +127,13 @@ impl QueryLog {
             watch: Stopwatch::start(),
             query,
             forgotten: false,
+        }
+    }
+
+    /// Forgets the finished queries of `tenant`.
+    pub fn forget(&self, tenant: &TenantId) {
+        if let Some((queries, _)) = self.tenants.remove(tenant) {
+            queries.lock().clear();
         }
     }
 
@@ -164,7 +175,11 @@ impl RunningQuery {
 
     /// Records the end of the query, with its error if it failed.
     pub fn end(mut self, error: Option<&Error>) {
-        self.query.error = error.map(|error| cut(&error.to_string()));
+        let is_private = self.query.text == PRIVATE;
+        let text = |error: &Error| {
+            if is_private { format!("{:?}", error.kind()) } else { cut(&error.to_string()) }
+        };
+        self.query.error = error.map(text);
     }
 
     /// Records the end of a query. `counts_of` returns the number of rows and the statistics of a

@@ -62,6 +62,10 @@ pub struct ScanStats {
     /// Row groups that a sample left out. If there are any, the answer is an estimate.
     #[serde(default)]
     pub row_groups_out_of_sample: u64,
+    /// Scans of metrics queries whose window has thinned traces that no other trace and no rollup
+    /// stands for. If there are any, the totals of the answer are too low.
+    #[serde(default)]
+    pub scans_with_gaps: u64,
 }
 
 impl ScanStats {
@@ -80,6 +84,7 @@ impl ScanStats {
             row_groups_in_sample: self.row_groups_in_sample + other.row_groups_in_sample,
             row_groups_out_of_sample: self.row_groups_out_of_sample
                 + other.row_groups_out_of_sample,
+            scans_with_gaps: self.scans_with_gaps + other.scans_with_gaps,
         }
     }
 

@@ -14,6 +14,7 @@
 //! | `block`, `memory` | blocks and spans in memory as sources |
 //! | [`live`] | live spans of this and of other processes, as traits |
 //! | [`set`] | the sources of one query and their names in a plan |
+//! | [`hidden`] | the rows of traces that are deleted or masked, but still stored |
 //! | [`outline`] | the facts about these sources that planning needs, without their spans |
 //! | [`settled`] | the settled blocks of a query, which are opened when their turn comes |
 //! | [`packed_ids`] | long lists of trace ids in a plan |
@@ -28,6 +29,7 @@
 
 mod block;
 pub mod changes;
+pub mod hidden;
 pub mod live;
 mod memory;
 pub mod merged;

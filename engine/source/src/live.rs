@@ -9,7 +9,6 @@ use std::{collections::HashSet, sync::Arc};
 use async_trait::async_trait;
 use skein_base::{error::Result, tenant::TenantId};
 use skein_catalog::TenantBlocks;
-use skein_query::{TagNames, TagNamesRequest, TagValues, TagValuesRequest};
 use skein_spans::{BlockId, TraceId, set::SpanSet};
 
 use super::{SourceRef, set::LiveAt};
@@ -178,20 +177,6 @@ pub trait RemoteLive: std::fmt::Debug + Send + Sync + 'static {
         tenant: &TenantId,
         looked_at: &[(BlockId, u64)],
     ) -> Result<ArrivalListing>;
-    /// Returns the attribute names of live spans, one answer per process, and the newest blocks as
-    /// in [`LiveListing`]. Errors: `Unavailable`.
-    async fn tag_names(
-        &self,
-        tenant: &TenantId,
-        request: &TagNamesRequest,
-    ) -> Result<(Vec<TagNames>, Vec<BlockId>)>;
-    /// Returns the values of an attribute of live spans, one answer per process, and the newest
-    /// blocks as in [`LiveListing`]. Errors: `Unavailable`.
-    async fn tag_values(
-        &self,
-        tenant: &TenantId,
-        request: &TagValuesRequest,
-    ) -> Result<(Vec<TagValues>, Vec<BlockId>)>;
 }
 
 #[cfg(test)]

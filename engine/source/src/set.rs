@@ -1,7 +1,7 @@
 //! The sources of one query: their list, their names in a plan, and how another process opens them.
 //!
 //! The set also knows which traces each source must leave out, because a merged source or another
-//! process reads them whole.
+//! process reads them whole, or because they are deleted.
 
 use std::{
     any::Any,
@@ -20,6 +20,8 @@ use skein_base::{
 use skein_blocks::native::index::RowGroup;
 use skein_catalog::{
     BlockMeta,
+    hidden::HiddenTraces,
+    meta::Thinned,
     period::{Periods, SettledColumn},
     root::Period,
 };
@@ -29,6 +31,7 @@ use tokio::sync::OnceCell;
 
 use super::{
     SourceRef,
+    hidden::with_hidden_rows,
     outline::{Outline, hull, size_of_sources, times_of},
     packed_ids,
     scattered::WantedTraces,
@@ -117,6 +120,11 @@ pub trait SourceResolver: std::fmt::Debug + Send + Sync {
         Err(no_settled())
     }
 
+    /// Returns the traces of the deletions that a plan names. Errors: `Data`, `Unavailable`.
+    async fn hidden_by(&self, _tenant: &TenantId, _deletions: &[BlockId]) -> Result<HiddenTraces> {
+        Err(Error::internal("this process reads no deletions"))
+    }
+
     /// A scan keeps its blocks in the cache until they have this many traces. A longer scan would
     /// only push out the newest blocks, which most queries need.
     fn kept_traces_max(&self) -> u64 {
@@ -138,6 +146,10 @@ pub struct SourceSet {
     left_out: Arc<[TraceId]>,
     /// `left_out` and the merged traces. All [parts](Self::part) share this list.
     left_out_of_parts: OnceLock<Arc<[TraceId]>>,
+    /// The deletions whose traces all sources leave out. A plan carries only these ids.
+    deletions: Vec<BlockId>,
+    /// Their traces. They are there as soon as the sources are open.
+    hidden: OnceCell<HiddenTraces>,
     /// The sources that the merged ones are made of. Empty if these are the other ones of `names`.
     merged_from: Vec<SourceName>,
     resolver: Arc<dyn SourceResolver>,
@@ -174,6 +186,8 @@ impl SourceSet {
             names,
             left_out: Arc::default(),
             left_out_of_parts: OnceLock::new(),
+            deletions: Vec::new(),
+            hidden: OnceCell::new_with(Some(HiddenTraces::default())),
             merged_from: Vec::new(),
             resolver,
             opened: OnceCell::new(),
@@ -201,6 +215,32 @@ impl SourceSet {
     /// Leaves out `traces`, because another process reads them whole.
     pub fn leaving_out(self, traces: Arc<[TraceId]>) -> Self {
         Self { left_out: traces, ..self }
+    }
+
+    /// Leaves out the `hidden` traces in all sources.
+    pub fn hiding(self, hidden: HiddenTraces) -> Self {
+        Self { deletions: hidden.names(), hidden: OnceCell::new_with(Some(hidden)), ..self }
+    }
+
+    /// Leaves out the traces of `deletions` in all sources. They are read when the sources are opened.
+    pub fn hiding_named(self, deletions: Vec<BlockId>) -> Self {
+        let hidden = OnceCell::new_with(deletions.is_empty().then(HiddenTraces::default));
+        Self { deletions, hidden, ..self }
+    }
+
+    /// Returns the deletions whose traces this set leaves out.
+    pub fn deletions(&self) -> &[BlockId] {
+        &self.deletions
+    }
+
+    async fn hidden(&self) -> Result<&HiddenTraces> {
+        self.hidden.get_or_try_init(|| self.resolver.hidden_by(&self.tenant, &self.deletions)).await
+    }
+
+    /// Returns a set over other sources that hides the same traces.
+    fn over(&self, names: Vec<SourceName>) -> Self {
+        let set = Self::new(self.tenant.clone(), names, self.resolver.clone());
+        Self { deletions: self.deletions.clone(), hidden: self.hidden.clone(), ..set }
     }
 
     /// Makes the merged sources of `names` instead of the set's own blocks and live spans.
@@ -285,6 +325,46 @@ impl SourceSet {
             || self.outline.iter().flat_map(|it| &it.live).any(|live| live.has_links)
     }
 
+    /// Returns true if spans of the query may have weights. Opens nothing.
+    pub fn has_weights(&self) -> bool {
+        self.thinned_blocks().next().is_some() || self.any_period(|period| period.has_weights)
+    }
+
+    /// Returns true if traces of the query's times were thinned away for which no weight stands.
+    /// Opens nothing.
+    pub fn has_gaps(&self) -> bool {
+        self.thinned_blocks().any(|(_, thinned)| thinned.has_gaps)
+            || self.any_period(|period| period.has_gaps)
+    }
+
+    /// Returns the last of `seconds` in which traces may have been thinned away. Opens nothing.
+    pub fn last_thinned_second(&self, seconds: &Range<u64>) -> Option<u64> {
+        // A span from a wrong clock must not make the days after its arrival look thinned.
+        let last = |times: &Ranges, arrival_unix_nano: u64| {
+            let until = Ranges::seconds(0, arrival_unix_nano).end;
+            times.last_in(&(seconds.start..seconds.end.min(until)))
+        };
+        let blocks = self.thinned_blocks().filter(|(_, thinned)| thinned.stage_nanos > 0);
+        let of_blocks = blocks.filter_map(|(meta, _)| {
+            let times = Ranges::seconds(meta.min_start_unix_nano, meta.max_end_unix_nano);
+            last(&std::iter::once(times).collect(), meta.created_unix_nano)
+        });
+        let periods = self.settled.iter().flat_map(|part| &part.periods);
+        let periods = periods.filter(|it| it.stage_nanos > 0 || !it.thinned.is_empty());
+        periods.filter_map(|it| last(&it.times, it.last_arrival_unix_nano)).chain(of_blocks).max()
+    }
+
+    fn any_period(&self, is_meant: impl Fn(&Period) -> bool) -> bool {
+        self.settled.iter().flat_map(|part| &part.periods).any(|period| is_meant(period))
+    }
+
+    /// Returns the thinned blocks among the outline or the open sources.
+    fn thinned_blocks(&self) -> impl Iterator<Item = (&BlockMeta, Thinned)> {
+        let known = self.outline.as_ref().map(|it| &it.blocks).or(self.opened.get());
+        let metas = known.into_iter().flatten().filter_map(|it| Some(&**it.block()?.meta()));
+        metas.filter_map(|meta| Some((meta, meta.thinned?)))
+    }
+
     /// Returns about how many spans and row groups are not settled. Errors: those of opening the
     /// sources.
     pub async fn unsettled_size(&self) -> Result<(u64, u64)> {
@@ -298,14 +378,18 @@ impl SourceSet {
     pub async fn wave(&self, blocks: Vec<ChosenBlock>, traces_before: u64) -> Result<Arc<Self>> {
         let metas: Vec<Arc<BlockMeta>> = blocks.iter().map(|block| block.meta().clone()).collect();
         let keep = traces_before < self.resolver.kept_traces_max();
-        let sources = self.resolver.open_settled(&metas, keep).await?;
+        let (sources, hidden) =
+            futures::try_join!(self.resolver.open_settled(&metas, keep), self.hidden())?;
         let skipped = |(block, source): (&ChosenBlock, &SourceRef)| {
-            OnceLock::from(block.skipped_rows(source.row_groups()))
+            OnceLock::from(with_hidden_rows(
+                block.skipped_rows(source.row_groups()),
+                hidden,
+                source,
+            ))
         };
         let skipped_rows = blocks.iter().zip(&sources).map(skipped).collect();
         let names = metas.iter().map(|meta| SourceName::Block { id: meta.id });
-        let set =
-            Self::opened(self.tenant.clone(), names.zip(sources).collect(), self.resolver.clone());
+        let set = Self { opened: OnceCell::new_with(Some(sources)), ..self.over(names.collect()) };
         let mut numbered = self.numbered.lock();
         let first = self.names.len() + numbered.len();
         numbered.extend(metas);
@@ -338,13 +422,13 @@ impl SourceSet {
         let merged = self.merged_names().iter().filter_map(SourceName::merged_traces).flatten();
         let all = || merged.chain(&*self.left_out).copied().collect();
         let left_out = self.left_out_of_parts.get_or_init(all).clone();
-        Self::new(self.tenant.clone(), names, self.resolver.clone()).leaving_out(left_out)
+        self.over(names).leaving_out(left_out)
     }
 
     /// Returns a set that reads the blocks and live spans `names`, and all merged traces.
     pub fn part_with_merged(&self, mut names: Vec<SourceName>) -> Self {
         names.extend_from_slice(self.merged_names());
-        Self::new(self.tenant.clone(), names, self.resolver.clone())
+        self.over(names)
             .leaving_out(self.left_out.clone())
             .merging_from(self.merged_from().to_vec())
     }
@@ -398,7 +482,8 @@ impl SourceSet {
     /// Returns the sources, in order. Opens them if necessary. Errors: those of
     /// [`SourceResolver::resolve`].
     pub async fn sources(&self) -> Result<&[SourceRef]> {
-        Ok(self.opened.get_or_try_init(|| self.resolver.resolve(self)).await?)
+        let opening = self.opened.get_or_try_init(|| self.resolver.resolve(self));
+        Ok(futures::future::try_join(opening, self.hidden()).await?.0)
     }
 
     /// Returns the unsettled blocks of the store. Errors: those of opening the sources.
@@ -417,25 +502,28 @@ impl SourceSet {
         Ok(self.sources().await?.iter().cloned().partition(is_stored))
     }
 
-    /// Returns the rows that source number `at` leaves out, ascending, because a later merged
-    /// source or another process reads their traces whole. `source` is the opened source. Computed
-    /// once per query.
+    /// Returns the rows that source number `at` leaves out, ascending: those of deleted traces, and
+    /// those that a later merged source or another process reads. `source` is the opened source.
+    /// Computed once per query.
     pub fn excluded_rows(&self, at: usize, source: &SourceRef) -> &[Range<usize>] {
         self.skipped_rows[at].get_or_init(|| {
-            if self.names[at].merged_traces().is_some() {
-                // `left_out` is only about blocks and live spans, so do not look for it in a merged
-                // source.
-                return traces_of(&self.names[self.first_overlapping(at)..], &[]).rows_in(source);
-            }
-            if let Some(rows) = self.rows_known_from_merging(source) {
-                return rows;
-            }
-            // All merged sources stand after the blocks and live spans. So every block and live
-            // source leaves out the same traces, and their list is made only once.
-            let elsewhere =
-                self.skipped_traces.get_or_init(|| traces_of(&self.names, &self.left_out));
-            elsewhere.rows_in(source)
+            let hidden = self.hidden.get().expect("deletions are read when sources are opened");
+            with_hidden_rows(self.rows_read_elsewhere(at, source), hidden, source)
         })
+    }
+
+    fn rows_read_elsewhere(&self, at: usize, source: &SourceRef) -> Vec<Range<usize>> {
+        if self.names[at].merged_traces().is_some() {
+            // `left_out` is only about blocks and live spans, so do not look for it in a merged
+            // source.
+            return traces_of(&self.names[self.first_overlapping(at)..], &[]).rows_in(source);
+        }
+        if let Some(rows) = self.rows_known_from_merging(source) {
+            return rows;
+        }
+        // All merged sources stand after the blocks and live spans. So every block and live source
+        // leaves out the same traces, and their list is made only once.
+        self.skipped_traces.get_or_init(|| traces_of(&self.names, &self.left_out)).rows_in(source)
     }
 
     /// Returns the position of the first later source that may have traces of merged source `at`.
@@ -486,6 +574,9 @@ impl std::fmt::Display for SourceSet {
             count(|name| matches!(name, SourceName::Live { .. })),
         );
         write!(f, "blocks={blocks}, live={live}, traces in several={scattered}")?;
+        if !self.deletions.is_empty() {
+            write!(f, ", deletions={}", self.deletions.len())?;
+        }
         self.settled.iter().try_for_each(|part| write!(f, ", periods={}", part.periods.len()))
     }
 }

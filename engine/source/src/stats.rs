@@ -53,6 +53,7 @@ pub struct ScanMetrics {
     row_groups_cached: AtomicU64,
     in_sample: AtomicU64,
     out_of_sample: AtomicU64,
+    scans_with_gaps: AtomicU64,
     pruned: [AtomicU64; PRUNED.len()],
     busy_nanos: AtomicU64,
 }
@@ -92,6 +93,11 @@ impl ScanMetrics {
         self.out_of_sample.fetch_add(left_out, Relaxed);
     }
 
+    /// Counts a scan that misses traces which thinning has dropped.
+    pub fn met_gaps(&self) {
+        self.scans_with_gaps.fetch_add(1, Relaxed);
+    }
+
     /// Counts traces with a match.
     pub fn traces(&self, traces: u64) {
         self.traces.fetch_add(traces, Relaxed);
@@ -120,6 +126,7 @@ impl ScanMetrics {
             (&self.row_groups_cached, stats.row_groups_cached),
             (&self.in_sample, stats.row_groups_in_sample),
             (&self.out_of_sample, stats.row_groups_out_of_sample),
+            (&self.scans_with_gaps, stats.scans_with_gaps),
             (&self.pruned[Pruned::Window as usize], stats.row_groups_skipped),
         ];
         for (counter, count) in counters {
@@ -146,6 +153,7 @@ impl ScanMetrics {
             ("row_groups_cached", &self.row_groups_cached),
             ("row_groups_in_sample", &self.in_sample),
             ("row_groups_out_of_sample", &self.out_of_sample),
+            ("scans_with_gaps", &self.scans_with_gaps),
             ("spans_scanned", &self.spans),
             ("traces_matched", &self.traces),
             ("bytes_read", &self.bytes),
@@ -177,6 +185,7 @@ pub fn stats_of_counters(count: impl Fn(&str) -> u64) -> ScanStats {
         row_groups_cached: count("row_groups_cached"),
         row_groups_in_sample: count("row_groups_in_sample"),
         row_groups_out_of_sample: count("row_groups_out_of_sample"),
+        scans_with_gaps: count("scans_with_gaps"),
         row_groups_skipped: PRUNED.into_iter().map(count).sum(),
     }
 }

@@ -5,6 +5,9 @@
 //! are of the same spans. Routes and SQL functions, in one process and on a cluster, all run
 //! [`Analysis`].
 //!
+//! Thinned times are left out. Their traces were chosen by their errors and durations, so the end of
+//! the thinning would look like an incident.
+//!
 //! | file | owns |
 //! |---|---|
 //! | `counts` | spans per step of time, from TraceQL metrics that rollups answer |
@@ -25,6 +28,7 @@ use async_trait::async_trait;
 use datafusion::execution::TaskContext;
 use futures::future::BoxFuture;
 use skein_base::{error::Result, memory::Reservation, stop, time::Window};
+use skein_catalog::ranges::Ranges;
 use skein_changes::{
     Changes, CountSeries, Differences, SPANS_MAX, Selection, Source, Spans, Steps,
 };
@@ -114,8 +118,18 @@ impl Analysis {
     /// the sources, `Exhausted`.
     pub(crate) fn changes(self, window: Window) -> BoxFuture<'static, Result<Changes>> {
         Box::pin(async move {
-            let source = WithinReach { analysis: self, reach: reach_of_changes(window) };
-            skein_changes::changes(&source, window, SPANS_MAX).await
+            let Window { start_seconds: start, end_seconds: end } = window;
+            let thinned_until = self.thinned_until(window);
+            let window = Window { start_seconds: thinned_until.unwrap_or(start), ..window };
+            if thinned_until.is_some_and(|until| until >= end) {
+                return Ok(Changes { start, end, thinned_until, ..Changes::default() });
+            }
+            let mut reach = reach_of_changes(window);
+            let earlier = Window { end_seconds: window.start_seconds, ..reach };
+            reach.start_seconds = self.thinned_until(earlier).unwrap_or(reach.start_seconds);
+            let source = WithinReach { analysis: self, reach };
+            let found = skein_changes::changes(&source, window, SPANS_MAX).await?;
+            Ok(Changes { start, thinned_until, ..found })
         })
     }
 
@@ -125,8 +139,17 @@ impl Analysis {
         request: &DifferencesRequest,
     ) -> BoxFuture<'_, Result<Differences>> {
         Box::pin(async move {
-            let selection =
-                (search(&request.query)?, request.selected_window.unwrap_or(request.window));
+            let thinned_until = self.thinned_until(request.window);
+            let unthinned = |window: Window| Window {
+                start_seconds: window.start_seconds.max(thinned_until.unwrap_or(0)),
+                ..window
+            };
+            let chosen = request.selected_window.unwrap_or(request.window);
+            let (window, selection) =
+                (unthinned(request.window), (search(&request.query)?, unthinned(chosen)));
+            if thinned_until.is_some_and(|until| until >= chosen.end_seconds) {
+                return Ok(Differences { thinned_until, ..Differences::default() });
+            }
             let marked = |search, window| Wanted {
                 marks_matches: true,
                 ..Wanted::matching(search, Timing::Overlap(window))
@@ -139,17 +162,24 @@ impl Analysis {
             };
             let against = request.against.clone().or_else(|| skein_changes::comparable(&selected));
             let mut others = match &against {
-                Some(against) => others_of(marked(search(against)?, request.window)).await?,
+                Some(against) => others_of(marked(search(against)?, window)).await?,
                 None => Spans::default(),
             };
             // A query such as `{ name = "pay" }` leaves no other trace with the same operation.
             if others.is_empty() && request.against.is_none() && !selected.is_empty() {
-                others = others_of(Wanted::all(Timing::Overlap(request.window))?).await?;
+                others = others_of(Wanted::all(Timing::Overlap(window))?).await?;
             }
             stop::check()?;
             let query = skein_traceql::parse(&request.query)?;
-            Ok(skein_changes::differences(&query, selected, &others, request.limit))
+            let found = skein_changes::differences(&query, selected, &others, request.limit);
+            Ok(Differences { thinned_until, ..found })
         })
+    }
+
+    /// Returns the end of the thinned part of `window`, in Unix seconds. None if it has no such part.
+    fn thinned_until(&self, window: Window) -> Option<u32> {
+        let last = self.sources.last_thinned_second(&Ranges::seconds_of(window))?;
+        Some((last + 1).min(window.end_seconds.into()) as u32)
     }
 
     async fn sample(&self, wanted: Wanted, spans_max: usize) -> Result<Spans> {

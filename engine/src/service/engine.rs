@@ -16,6 +16,7 @@
 //! | [`block_cache`], [`live_cache`] | the caches of open blocks and of ordered live spans |
 //! | [`columns`] | tells whether a query needs only the fixed columns of small blocks |
 //! | [`copies`] | finds the settled spans of traces that also have unsettled ones |
+//! | [`erasure`] | reads the deletions that a plan names, and empties the caches after one |
 //! | [`merged_traces`] | merges traces that are scattered over several sources |
 //! | [`merged_portions`] | merges the traces that are scattered over blocks, in portions |
 //! | [`names`] | attribute names and values over some sources |
@@ -34,6 +35,7 @@ mod block_cache;
 mod caches;
 mod columns;
 mod copies;
+mod erasure;
 mod live_cache;
 mod merged_names;
 mod merged_portions;
@@ -426,7 +428,7 @@ impl QueryService for Engine {
         request: TagNamesRequest,
         progress: Option<&Progress<TagNames>>,
     ) -> Result<TagNames> {
-        let sources = self.core.plain_sources(tenant, request.window);
+        let sources = self.core.plain_sources(tenant, request.window)?;
         self.names_over(tenant, sources, &request, progress).await
     }
 
@@ -437,7 +439,7 @@ impl QueryService for Engine {
         progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
         skein_traceql::parse_identifier(&request.tag)?;
-        let sources = self.core.plain_sources(tenant, request.window);
+        let sources = self.core.plain_sources(tenant, request.window)?;
         self.values_over(tenant, sources, &request, progress).await
     }
 }

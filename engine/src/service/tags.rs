@@ -2,12 +2,13 @@
 //!
 //! Without a filter, names come from the schema of each source and its tables of resources and
 //! scopes, which are in memory. So do the values of resource and scope attributes. Everything else
-//! reads the row groups in the window, newest first.
+//! reads the row groups in the window, newest first, or only their dictionaries. Tables and
+//! dictionaries are not used where they include hidden traces.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use arrow::{
-    array::{Array, AsArray},
+    array::{Array, AsArray, StringArray},
     buffer::BooleanBuffer,
 };
 use futures::{FutureExt, future::BoxFuture};
@@ -18,6 +19,8 @@ use skein_base::{
     stop,
     time::Window,
 };
+use skein_blocks::native::index::RowGroup;
+use skein_catalog::hidden::HiddenTraces;
 use skein_eval::{
     ColumnNeeds, Frame, active_rows,
     needs::{FieldLevel, level_of},
@@ -28,7 +31,8 @@ use skein_proto::tempo::TagValue;
 use skein_query::{ScanStats, ValueLimits};
 use skein_source::{
     SourceRef,
-    set::{ScanUnit, scan_units},
+    hidden::hidden_rows,
+    set::{ScanUnit, of_row_group, scan_units},
     stats::{Pruned, ScanMetrics},
 };
 use skein_spans::{
@@ -58,6 +62,8 @@ pub struct Lookup<'a> {
     pub filter: Option<&'a FieldExpr>,
     /// The time window.
     pub window: Option<Window>,
+    /// The traces that do not count.
+    pub hidden: &'a HiddenTraces,
     /// The counters of reading.
     pub metrics: &'a ScanMetrics,
     /// The memory for row groups.
@@ -76,11 +82,15 @@ impl Lookup<'_> {
     ) -> Result<()> {
         // A window without an end only selects blocks.
         let window = self.window.filter(|window| window.end_seconds < u32::MAX);
-        let unread: Vec<_> = sources
+        // Without a filter, a source counts for names as a whole, also if it must be read for them.
+        let window = window.filter(|_| self.field.is_some() || self.filter.is_some());
+        let (unread, hidden): (Vec<_>, Vec<_>) = sources
             .iter()
-            .filter(|it| !self.answer_without_rows(it, window, found))
-            .cloned()
-            .collect();
+            .map(|source| (source.clone(), hidden_rows(self.hidden, source)))
+            .filter(|(it, hidden)| {
+                !hidden.is_empty() || !self.answer_without_rows(it, window, found)
+            })
+            .unzip();
         found.reserve()?;
         let (units, outside) = scan_units(&unread, window);
         self.metrics.pruned(Pruned::Window, outside);
@@ -89,6 +99,7 @@ impl Lookup<'_> {
         let depth = depth_for(&unread, 1, || usize::MAX);
         let read = Arc::new(ReadGroup {
             sources: unread,
+            hidden,
             field: self.field.cloned(),
             filter: self.filter.map(filter_terms),
             window,
@@ -103,13 +114,15 @@ impl Lookup<'_> {
             && let Some((group, read)) = groups.next().await?
         {
             self.metrics.add(&read);
-            if let Some((frame, rows)) = group {
-                match self.field {
-                    Some(field) => note_values(found, field, &frame, &rows)?,
-                    None => note_names(found, &frame, &rows)?,
+            match (group, self.field) {
+                (Read::Rows(frame, rows), Some(field)) => note_values(found, field, &frame, &rows)?,
+                (Read::Rows(frame, rows), None) => note_names(found, &frame, &rows)?,
+                (Read::Texts(texts), _) => {
+                    texts.iter().flatten().for_each(|it| found.note_text(it))
                 }
-                found.reserve()?;
+                (Read::Nothing, _) => {}
             }
+            found.reserve()?;
             if let Some(taken) = report(found) {
                 taken.await;
             }
@@ -133,7 +146,7 @@ impl Lookup<'_> {
         };
         // If a source lies completely in the window, its tables of resources and scopes have all its
         // values.
-        let values = table_values(source, field).filter(|_| lies_in(source, window));
+        let values = table_values(source, field).filter(|_| lies_in(source.row_groups(), window));
         values.inspect(|values| values.iter().for_each(|value| found.note(value))).is_some()
     }
 }
@@ -141,34 +154,65 @@ impl Lookup<'_> {
 /// The settings with which row groups are read.
 struct ReadGroup {
     sources: Vec<SourceRef>,
+    /// The rows of hidden traces, by source.
+    hidden: Vec<Vec<Range<usize>>>,
     field: Option<FieldRef>,
     filter: Option<FilterTerms>,
     window: Option<Window>,
     pool: Pool,
 }
 
+/// The part of a row group that has its names or values.
+enum Read {
+    /// The columns, and the rows that count.
+    Rows(Box<Frame>, BooleanBuffer),
+    /// All values, from a dictionary.
+    Texts(StringArray),
+    Nothing,
+}
+
 impl ReadGroup {
-    /// Reads a row group. Returns its columns and the rows that pass the filter, or None if there
-    /// are no such rows, and the counters of reading.
-    async fn run(&self, unit: ScanUnit) -> Result<(Option<(Frame, BooleanBuffer)>, ScanStats)> {
+    /// Returns the column whose dictionary has just the wanted values of a row group, if there may be
+    /// one. That takes a field in one column, and all rows must count.
+    fn only_column(&self, unit: ScanUnit, needs: &ColumnNeeds) -> Option<Column> {
+        let group = &self.sources[unit.source].row_groups()[unit.group];
+        let is_whole = self.field.is_some()
+            && self.filter.is_none()
+            && lies_in(std::slice::from_ref(group), self.window)
+            && of_row_group(&self.hidden[unit.source], group).is_empty();
+        match (&needs.columns[..], &needs.events[..]) {
+            (&[column @ (Column::Attribute(_) | Column::Name)], []) if is_whole => Some(column),
+            _ => None,
+        }
+    }
+
+    /// Reads a row group. Also returns the counters of reading.
+    async fn run(&self, unit: ScanUnit) -> Result<(Read, ScanStats)> {
         stop::check()?;
         let (metrics, source) = (ScanMetrics::default(), self.sources[unit.source].clone());
         let needs = needs_of(self.field.as_ref(), &source);
+        if let Some(column) = self.only_column(unit, &needs)
+            && let Some(texts) = source.distinct_texts(unit.group, column, &metrics).await?
+        {
+            metrics.row_group(source.row_groups()[unit.group].rows.into());
+            return Ok((Read::Texts(texts), metrics.snapshot()));
+        }
         let mut expected = needs.clone();
         for term in self.filter.iter().flat_map(|filter| &filter.terms) {
             term.expr.visit_fields(&mut |field| expected.add_field(field, &source));
         }
         let mut frame = Frame::new(source, unit.group, None, &self.pool).expecting(expected);
-        let mut rows = active_rows(&mut frame, unit.group, self.window, &[], &metrics).await?;
+        let hidden = &self.hidden[unit.source];
+        let mut rows = active_rows(&mut frame, unit.group, self.window, hidden, &metrics).await?;
         metrics.row_group(frame.len() as u64);
         if let Some(filter) = &self.filter {
             rows = filter_rows(filter, &mut frame, unit.group, &rows, &metrics).await?;
         }
         if rows.count_set_bits() == 0 {
-            return Ok((None, metrics.snapshot()));
+            return Ok((Read::Nothing, metrics.snapshot()));
         }
         frame.load(&needs, &metrics).await?;
-        Ok((Some((frame, rows)), metrics.snapshot()))
+        Ok((Read::Rows(Box::new(frame), rows), metrics.snapshot()))
     }
 }
 
@@ -351,10 +395,10 @@ fn table_values(source: &SourceRef, field: &FieldRef) -> Option<Arc<[Value]>> {
     }
 }
 
-/// Returns true if all traces of `source` certainly overlap `window`.
-fn lies_in(source: &SourceRef, window: Option<Window>) -> bool {
+/// Returns true if all traces of `groups` certainly overlap `window`.
+fn lies_in(groups: &[RowGroup], window: Option<Window>) -> bool {
     window.is_none_or(|window| {
-        source.row_groups().iter().all(|group| {
+        groups.iter().all(|group| {
             group.trace_start_min >= window.start_unix_nano()
                 && group.trace_start_max <= window.end_unix_nano()
         })

@@ -38,7 +38,7 @@ use object_store::{
 };
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge, Registry};
-use queue::{Append, POSTPONED_FOR, Queue, Write};
+use queue::{Append, NameTest, POSTPONED_FOR, Queue, Write};
 use skein_base::{
     clock::{Clock, SystemClock},
     error,
@@ -422,6 +422,7 @@ impl Files {
                     drop(fs::remove_file(self.folder.join(name)));
                 }
                 Write::RemoveFolder(folder) => self.remove_folder(&folder),
+                Write::Erase(is_meant, done) => drop(done.send(self.erase(&*is_meant.0))),
                 Write::Settle(done) => drop(done.send(())),
             }
         }
@@ -437,6 +438,17 @@ impl Files {
                 drop(fs::remove_file(entry.path()));
             }
         }
+    }
+
+    /// Removes the files whose names `is_meant` accepts. Errors: a file could not be removed.
+    fn erase(&self, is_meant: &dyn Fn(&str) -> bool) -> io::Result<()> {
+        for file in self.list_files()?.into_iter().filter(|file| is_meant(&file.name)) {
+            match fs::remove_file(self.folder.join(file.name)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        self.list_files().map(drop)
     }
 
     fn append(
@@ -616,14 +628,52 @@ impl CachedStore {
         }
         let mut parts = location.as_ref().rsplit('/');
         let (name, folder) = (parts.next()?, parts.next().unwrap_or_default());
-        let mut hasher = crc32fast::Hasher::new();
-        hasher.update(self.bucket.as_bytes());
-        hasher.update(b"\0");
-        hasher.update(location.as_ref().as_bytes());
-        let file = format!("{folder}.{name}.{:08x}", hasher.finalize());
+        let file = format!("{folder}.{name}.{}", hash_of(&self.bucket, location.as_ref()));
         // A file with another name would never be evicted.
         is_cached_object(&file).then_some(file)
     }
+
+    /// Returns true if the cache has no object, also of other buckets.
+    pub fn is_empty(&self) -> bool {
+        self.cache.files.bytes.load(Ordering::Relaxed) == 0
+    }
+
+    /// Returns the path of a file beside the cached objects, in which the caller may note something
+    /// about this bucket.
+    pub fn note_path(&self, name: &str) -> PathBuf {
+        self.cache.files.folder.join(format!("{name}-{}", hash_of(&self.bucket, name)))
+    }
+
+    /// Removes the cached objects at most two levels below the folders `prefixes` of the store, also
+    /// those that wait to be written. Errors: `Unavailable` if a file stays.
+    pub async fn erase(&self, prefixes: Vec<String>) -> error::Result<()> {
+        let bucket = self.bucket.clone();
+        // A file's name has only the last two parts of the path. Its hash shows the others.
+        let is_meant = move |file: &str| {
+            let Some((object, hash)) = file.rsplit_once('.') else { return false };
+            let Some((folder, name)) = object.split_once('.') else { return false };
+            let is_at = |path: String| hash == hash_of(&bucket, &path);
+            prefixes.iter().any(|prefix| {
+                is_at(format!("{prefix}/{folder}/{name}")) || is_at(format!("{prefix}/{name}"))
+            })
+        };
+        let ((done, erased), writes) = (oneshot::channel(), self.cache.writes.clone());
+        let erase = Write::Erase(NameTest(Box::new(is_meant)), done);
+        // The queue may be full, and then this call blocks.
+        drop(tokio::task::spawn_blocking(move || writes.send(erase).is_ok()).await);
+        let erased = erased.await.unwrap_or_else(|stopped| Err(io::Error::other(stopped)));
+        let folder = self.cache.files.folder.display();
+        erased.map_err(|e| error::Error::unavailable(format!("emptying {folder}")).with_source(e))
+    }
+}
+
+/// Returns the end of a file's name, which tells objects with the same last two parts apart.
+fn hash_of(bucket: &str, path: &str) -> String {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(bucket.as_bytes());
+    hasher.update(b"\0");
+    hasher.update(path.as_bytes());
+    format!("{:08x}", hasher.finalize())
 }
 
 impl fmt::Debug for CachedStore {

@@ -56,7 +56,16 @@ impl DurableLocal {
     /// finished. Other programs may use such names too. So `is_own` gets the path of the object
     /// within `folder`, and says whether Skein writes it. This blocks.
     pub fn remove_unfinished_files(folder: &FilePath, is_own: &dyn Fn(&str) -> bool) {
-        remove_stale(folder, "", STALE_AFTER, is_own);
+        Self::remove_unfinished_files_older(folder, STALE_AFTER, is_own);
+    }
+
+    /// Works like [`remove_unfinished_files`](Self::remove_unfinished_files) with another age.
+    pub fn remove_unfinished_files_older(
+        folder: &FilePath,
+        age: Duration,
+        is_own: &dyn Fn(&str) -> bool,
+    ) {
+        remove_stale(folder, "", age, is_own);
     }
 
     /// Runs file operations on a thread that may block.
@@ -222,6 +231,10 @@ impl ObjectStore for DurableLocal {
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
+        let path = self.inner.path_to_filesystem(location)?;
+        if let Some(found) = crate::page_cache::read_ranges(&path, ranges).await {
+            return Ok(found);
+        }
         self.inner.get_ranges(location, ranges).await
     }
 

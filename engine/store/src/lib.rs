@@ -14,6 +14,7 @@
 //! | `retries` | how often a failed request is repeated |
 //! | `s3_deletes` | deleting in stores that lack `DeleteObjects` |
 //! | `upload`, `metered`, `durable`, `cache` | the stores that wrap others |
+//! | `page_cache` | reading a local file without another thread, if the kernel has it in memory |
 //! | [`sigv4`] | signs requests to Amazon's other services |
 //! | [`swap`] | small objects that several processes change |
 
@@ -26,6 +27,7 @@ mod external_account;
 mod gcs;
 mod http;
 mod metered;
+mod page_cache;
 mod renewal;
 mod requests;
 mod retries;

@@ -1,6 +1,9 @@
 //! The Arrow Flight service on the port of a worker. A port can have only one, so this service
-//! receives all actions of other processes and routes them: spans go to [`PushService`], and
-//! questions about live spans go to [`LiveService`].
+//! receives all actions of other processes and routes them: spans go to [`PushService`],
+//! questions about live spans go to [`LiveService`], and requests to erase copies to a
+//! [`CopyHolder`].
+
+use std::sync::Arc;
 
 use arrow_flight::{
     Action, ActionType, Criteria, Empty, FlightData, FlightDescriptor, FlightInfo,
@@ -19,10 +22,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     cluster::{
+        erasure::{self, CopyHolder},
         live_service::{LiveService, Pieces},
         messages::{
-            ANALYSIS, ARRIVALS, COLUMNS, LIVE, LOGS, MESSAGE_BYTES_MAX, OUTLINE, STORED_TAGS,
-            TAG_NAMES, TAG_VALUES, TRACE, TRACES, name_logs,
+            ANALYSIS, ARRIVALS, CLEAR_LOGS, COLUMNS, FORGET, LIVE, LOGS, MESSAGE_BYTES_MAX,
+            OUTLINE, STORED_TAGS, TAG_NAMES, TAG_VALUES, TRACE, TRACES, name_logs,
         },
         push_service::PushService,
         threads::QueryThreads,
@@ -37,6 +41,7 @@ type Answer<T> = BoxStream<'static, StatusResult<T>>;
 pub(super) struct ActionService {
     pub(super) pushes: PushService,
     pub(super) live: LiveService,
+    pub(super) copies: Option<Arc<dyn CopyHolder>>,
     pub(super) metrics: WorkerMetrics,
     /// The threads on which questions are answered.
     pub(super) threads: QueryThreads,
@@ -55,6 +60,10 @@ impl ActionService {
             // Stay on the threads of the port, so that a heavy query cannot delay the answer.
             let stored = self.pushes.store(body).await;
             (PUSH, stored.map(|answer| Box::new(std::iter::once(answer)) as Pieces))
+        } else if let Some((name, done)) =
+            erasure::answer(self.copies.as_deref(), &action, &body).await
+        {
+            (name, done.map(|()| Box::new(std::iter::empty()) as Pieces))
         } else {
             let live = self.live.clone();
             let answering = async move {
@@ -70,7 +79,7 @@ impl ActionService {
 
 /// Returns the tenant of a question about live spans. Each question begins like a [`LiveRequest`].
 fn asked_tenant(action: &Action) -> Option<TenantId> {
-    if [PUSH, LOGS, STORED_TAGS, ANALYSIS].contains(&action.r#type.as_str()) {
+    if [PUSH, LOGS, STORED_TAGS, ANALYSIS, CLEAR_LOGS].contains(&action.r#type.as_str()) {
         return None;
     }
     TenantId::parse(&decode::<LiveRequest>(action.body.clone()).ok()?.tenant).ok()
@@ -135,6 +144,8 @@ impl FlightService for ActionService {
                     OUTLINE,
                     STORED_TAGS,
                     ANALYSIS,
+                    CLEAR_LOGS,
+                    FORGET,
                 ]
                 .map(action),
             )

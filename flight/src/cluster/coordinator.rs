@@ -305,7 +305,8 @@ impl Coordinator {
             } else {
                 self.sources(tenant, own.names.clone()).leaving_out(survey.scattered.clone())
             };
-            share(&own.worker, sources.with_settled(own.settled.clone()))
+            let sources = sources.with_settled(own.settled.clone());
+            share(&own.worker, sources.hiding(survey.hidden.clone()))
         };
         let missing =
             (shares.len()..TASKS_MIN).map(|_| share(worker, self.sources(tenant, Vec::new())));

@@ -524,13 +524,18 @@ impl RemoteLive for LiveClient {
         self.workers.refresh_blocks(tenant, &all.recent_blocks).await?;
         Ok(all)
     }
+}
 
-    async fn tag_names(
+impl LiveClient {
+    /// Returns the attribute names of live spans without the traces of `deletions`, one answer per
+    /// process, and the newest blocks as in [`LiveListing`]. Errors: `Unavailable`.
+    pub(super) async fn tag_names(
         &self,
         tenant: &TenantId,
         request: &TagNamesRequest,
+        deletions: &[BlockId],
     ) -> Result<(Vec<TagNames>, Vec<BlockId>)> {
-        let request = names_message(tenant.as_str(), request);
+        let request = names_message(tenant.as_str(), request, deletions);
         let read = |mut pieces: Pieces| async move {
             let (mut names, mut recent_blocks) = (TagNames::default(), Vec::new());
             while let Some(piece) = pieces.next::<NamesPiece>().await? {
@@ -544,12 +549,14 @@ impl RemoteLive for LiveClient {
         Ok((answers, named))
     }
 
-    async fn tag_values(
+    /// Works like [`tag_names`](Self::tag_names) for the values of an attribute.
+    pub(super) async fn tag_values(
         &self,
         tenant: &TenantId,
         request: &TagValuesRequest,
+        deletions: &[BlockId],
     ) -> Result<(Vec<TagValues>, Vec<BlockId>)> {
-        let request = values_message(tenant.as_str(), request);
+        let request = values_message(tenant.as_str(), request, deletions);
         let read = |mut pieces: Pieces| async move {
             let (mut values, mut recent_blocks) = (TagValues::default(), Vec::new());
             while let Some(piece) = pieces.next::<ValuesPiece>().await? {

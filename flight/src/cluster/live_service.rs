@@ -164,9 +164,14 @@ impl LiveService {
     }
 
     async fn tag_names(&self, request: NamesRequest) -> Result<Pieces> {
+        let deletions = block_ids_from_bytes(&request.deletions)?;
         let (names, recent_blocks) = self
             .engine
-            .live_tag_names(&TenantId::parse(&request.tenant)?, &names_request(&request)?)
+            .live_tag_names(
+                &TenantId::parse(&request.tenant)?,
+                &names_request(&request)?,
+                &deletions,
+            )
             .await?;
         let last = NamesPiece {
             recent_blocks: block_ids_to_bytes(&recent_blocks),
@@ -184,9 +189,14 @@ impl LiveService {
     }
 
     async fn tag_values(&self, request: ValuesRequest) -> Result<Pieces> {
+        let deletions = block_ids_from_bytes(&request.deletions)?;
         let (values, recent_blocks) = self
             .engine
-            .live_tag_values(&TenantId::parse(&request.tenant)?, &values_request(&request))
+            .live_tag_values(
+                &TenantId::parse(&request.tenant)?,
+                &values_request(&request),
+                &deletions,
+            )
             .await?;
         let last = ValuesPiece {
             recent_blocks: block_ids_to_bytes(&recent_blocks),

@@ -36,6 +36,10 @@ pub const ANALYSIS: &str = "skein.analysis";
 /// The action that returns the ids of the logs that the process serves. They are in the header of
 /// the answer. The answer itself is empty.
 pub const LOGS: &str = "skein.logs";
+/// The action that writes all live spans as blocks, and removes their records from the logs.
+pub const CLEAR_LOGS: &str = "skein.clear_logs";
+/// The action that empties the caches of a tenant.
+pub const FORGET: &str = "skein.forget";
 
 /// The approximate size of a message. Large enough that the overhead per message does not matter,
 /// and small enough that it is never refused.
@@ -106,13 +110,18 @@ pub fn scope_of(number: u32) -> Result<TagScope> {
         .ok_or_else(|| Error::invalid(format!("there is no attribute scope {number}")))
 }
 
-/// Converts a request for names to a message.
-pub fn names_message(tenant: &str, request: &TagNamesRequest) -> NamesRequest {
+/// Converts a request for names to a message. The traces of `deletions` do not count.
+pub fn names_message(
+    tenant: &str,
+    request: &TagNamesRequest,
+    deletions: &[BlockId],
+) -> NamesRequest {
     NamesRequest {
         tenant: tenant.into(),
         scope: request.scope.map(scope_number),
         filter: request.filter.clone(),
         window: request.window.map(seconds_of),
+        deletions: block_ids_to_bytes(deletions),
     }
 }
 
@@ -125,13 +134,18 @@ pub fn names_request(message: &NamesRequest) -> Result<TagNamesRequest> {
     })
 }
 
-/// Converts a request for values to a message.
-pub fn values_message(tenant: &str, request: &TagValuesRequest) -> ValuesRequest {
+/// Converts a request for values to a message. The traces of `deletions` do not count.
+pub fn values_message(
+    tenant: &str,
+    request: &TagValuesRequest,
+    deletions: &[BlockId],
+) -> ValuesRequest {
     ValuesRequest {
         tenant: tenant.into(),
         tag: request.tag.clone(),
         filter: request.filter.clone(),
         window: request.window.map(seconds_of),
+        deletions: block_ids_to_bytes(deletions),
     }
 }
 
@@ -251,7 +265,7 @@ mod tests {
         let window = Some(Window { start_seconds: 1, end_seconds: u32::MAX });
         for scope in [None, Some(TagScope::Link)] {
             let request = TagNamesRequest { scope, filter: Some("{ }".into()), window };
-            let sent = names_message("t", &request).encode_to_vec();
+            let sent = names_message("t", &request, &[]).encode_to_vec();
             let back = names_request(&decode(sent.into()).unwrap()).unwrap();
             assert_eq!(
                 (back.scope, back.filter, back.window),
@@ -267,7 +281,7 @@ mod tests {
             window: None,
             ..Default::default()
         };
-        let sent = values_message("t", &request).encode_to_vec();
+        let sent = values_message("t", &request, &[]).encode_to_vec();
         let back = values_request(&decode(sent.into()).unwrap());
         assert_eq!((back.tag, back.filter, back.window), (request.tag, None, None));
     }

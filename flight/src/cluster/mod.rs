@@ -23,6 +23,7 @@
 //! | `live_service`, [`live_client`] | answer and ask these questions |
 //! | `stored_tags` | has queriers read the names and values in blocks |
 //! | `analyses` | has a querier find incidents and differences |
+//! | [`erasure`] | has processes clear their logs and caches after a deletion |
 //! | `push_service` | stores the spans that distributors send |
 //! | `action_service` | routes the Flight actions on the port to these two services |
 //! | `plan_channels` | the connections that carry plans and their batches |
@@ -35,6 +36,7 @@ mod analyses;
 pub mod codec;
 pub mod compaction;
 pub mod coordinator;
+pub mod erasure;
 mod explain;
 pub mod live_client;
 mod live_service;

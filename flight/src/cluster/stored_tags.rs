@@ -19,7 +19,6 @@ use skein_query::{
     ScanStats, TagNames, TagNamesRequest, TagValues, TagValuesRequest, ValueLimits,
     progress::{PartialAnswer, Progress},
 };
-use skein_source::live::RemoteLive;
 use skein_spans::BlockId;
 
 use crate::cluster::{
@@ -124,7 +123,10 @@ impl TagLister<'_> {
         request: &TagNamesRequest,
         progress: Option<&Progress<TagNames>>,
     ) -> Result<TagNames> {
-        let (live, recent) = self.remote.tag_names(tenant, request).await?;
+        let ask = |deletions: Vec<BlockId>| async move {
+            self.remote.tag_names(tenant, request, &deletions).await
+        };
+        let (live, recent) = self.without_hidden(tenant, ask).await?;
         let scope = request.scope.map(scope_number);
         let asked = Asked { scope, ..Asked::new(tenant, &request.filter, request.window) };
         let stored = self.stored(tenant, &asked, &recent, Listed::into_names, progress).await?;
@@ -138,7 +140,10 @@ impl TagLister<'_> {
         request: &TagValuesRequest,
         progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
-        let (live, recent) = self.remote.tag_values(tenant, request).await?;
+        let ask = |deletions: Vec<BlockId>| async move {
+            self.remote.tag_values(tenant, request, &deletions).await
+        };
+        let (live, recent) = self.without_hidden(tenant, ask).await?;
         let asked = Asked {
             tag: Some(request.tag.clone()),
             count_max: request.limits.count_max,
@@ -147,6 +152,20 @@ impl TagLister<'_> {
         };
         let stored = self.stored(tenant, &asked, &recent, Listed::into_values, progress).await?;
         Ok(live.into_iter().chain(stored).fold(TagValues::default(), united_values))
+    }
+
+    /// Asks the ingesters, and names the deletions that hide traces. The view is refreshed only after
+    /// their answers. If it has other deletions then, they are asked again.
+    async fn without_hidden<T, F: Future<Output = Result<T>>>(
+        &self,
+        tenant: &TenantId,
+        ask: impl Fn(Vec<BlockId>) -> F,
+    ) -> Result<T> {
+        // A damaged deletion may have been repaired, which only the refresh shows.
+        let before = self.engine.hiding_deletions(tenant).unwrap_or_default();
+        let answer = ask(before.clone()).await?;
+        let after = self.engine.hiding_deletions(tenant)?;
+        if after == before { Ok(answer) } else { ask(after).await }
     }
 
     /// Returns the answers of the shares, each without the entries of those before it. All but the

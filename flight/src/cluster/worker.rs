@@ -32,6 +32,7 @@ use crate::{
         action_service::ActionService,
         analyses::Analyst,
         codec::PlanCodec,
+        erasure::CopyHolder,
         live_client::LiveClient,
         live_service::LiveService,
         peer_errors::keep_kinds,
@@ -47,6 +48,7 @@ pub struct WorkerNode {
     analyst: Analyst,
     worker: Worker,
     holder: Option<Arc<dyn LogHolder>>,
+    copies: Option<Arc<dyn CopyHolder>>,
     metrics: WorkerMetrics,
     threads: QueryThreads,
 }
@@ -77,13 +79,25 @@ impl WorkerNode {
             }))
         });
         let analyst = Analyst { engine, remote, resolver };
-        Ok(Self { analyst, worker, holder: None, metrics, threads: QueryThreads::default() })
+        Ok(Self {
+            analyst,
+            worker,
+            holder: None,
+            copies: None,
+            metrics,
+            threads: QueryThreads::default(),
+        })
     }
 
     /// Adds the ingester of this process, which stores the spans that distributors send.
     pub fn with_holder(mut self, holder: Arc<dyn LogHolder>) -> Self {
         self.holder = Some(holder);
         self
+    }
+
+    /// Adds the logs and caches of this process, which the scheduler has cleared after a deletion.
+    pub fn with_copies(self, copies: Arc<dyn CopyHolder>) -> Self {
+        Self { copies: Some(copies), ..self }
     }
 
     /// Runs queries on these threads instead of those that serve the port.
@@ -97,6 +111,7 @@ impl WorkerNode {
         let actions = ActionService {
             pushes: PushService::new(self.holder),
             live: LiveService::new(self.analyst),
+            copies: self.copies,
             metrics: self.metrics,
             threads: threads.clone(),
         };

@@ -58,6 +58,7 @@ use tokio::net::TcpListener;
 use super::{
     OpenRoles, ProcessContext,
     admission::JobsForMembers,
+    erasure::{ClusterCopies, OwnCopies},
     members::{Joined, QueryWorkers, is_here, join},
     neighbours::Ingesters,
     not_here::NotHere,
@@ -124,6 +125,12 @@ pub(super) async fn open(
         None => Arc::new(NoLiveSpans),
     };
     let engine = querier::engine(shared, &storage, live)?;
+    let lifecycle: Arc<dyn Lifecycle> = match &ingester {
+        Some(own) => Arc::new(ClusterLifecycle(own.ingester.clone())),
+        None => Arc::new(NothingLive),
+    };
+    let files = storage.files.clone();
+    let copies = OwnCopies { ingester: lifecycle.clone(), engine: engine.clone(), files };
     let worker_metrics = WorkerMetrics::new(&shared.registry)?;
     let mut worker = WorkerNode::new(
         engine.clone(),
@@ -132,13 +139,17 @@ pub(super) async fn open(
         peers.clone(),
         worker_metrics,
     )?
+    .with_copies(Arc::new(copies))
     .with_query_threads(shared.query.clone());
     if let Some(own) = &ingester {
         let sink = generator::with_generator(&generator, own.ingester.clone());
         worker =
             worker.with_holder(Arc::new(CountedIngester { sink, ingester: own.ingester.clone() }));
     }
-    let compactor = compactor::spawn_in_cluster(shared, &storage, &joined, roles, peers.clone())?;
+    let (members, store) = (joined.members.clone(), storage.store.clone());
+    let processes = Arc::new(ClusterCopies { members, peers: peers.clone(), store });
+    let compactor =
+        compactor::spawn_in_cluster(shared, &storage, &joined, roles, peers.clone(), processes)?;
     let mut routes = worker.routes();
     if let Some(scheduler) = &compactor.scheduler {
         let queue = JobsForMembers { queue: scheduler.queue(), members: joined.members.clone() };
@@ -168,12 +179,9 @@ pub(super) async fn open(
     // senders.
     let receivers = if roles.distributor { receivers } else { no_receivers() };
     let (receivers, tables) = distributor::open(shared, receivers, sink, metrics).await?;
-    let lifecycle: Arc<dyn Lifecycle> = match &ingester {
-        Some(own) => Arc::new(ClusterLifecycle(own.ingester.clone())),
-        None => Arc::new(NothingLive),
-    };
-    let (catalog, urger) = (storage.catalog.clone(), Some(compactor.urger(&storage)));
-    let process = Arc::new(Process::new(shared.clone(), catalog, lifecycle, urger, stop.clone()));
+    let urger = Some(compactor.urger(&storage));
+    let process = Process::new(shared.clone(), &storage, lifecycle, urger, stop.clone());
+    let process = Arc::new(process.among(joined.members.clone()));
     let name = joined.own.instance;
     let member = Member { members: joined.members, name, roles, ingester, cluster_port };
     Ok(OpenRoles {
@@ -385,6 +393,10 @@ struct NothingLive;
 #[async_trait]
 impl Lifecycle for NothingLive {
     async fn flush(&self, _: Option<TenantId>) -> Result<()> {
+        Ok(())
+    }
+
+    async fn clear_logs(&self) -> Result<()> {
         Ok(())
     }
 

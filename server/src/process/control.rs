@@ -18,19 +18,20 @@ use skein_base::{
     metrics::Register,
     tenant::TenantId,
 };
-use skein_catalog::Catalog;
+use skein_catalog::{Catalog, poll::Poller};
 use skein_compact::Urger;
 use skein_config::{LimitsSection, Settings};
 use skein_frontend::{
     operations::{ConfigMode, Operations},
     settings::QueryLimits,
 };
+use skein_ring::Membership;
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
 };
 
-use super::ProcessContext;
+use super::{ProcessContext, members::has_old_members, storage::Storage};
 use crate::roles::ingester::Lifecycle;
 
 /// The states of the process. The numbers are stored in [`Process::state`].
@@ -150,18 +151,21 @@ pub fn register_metrics(registry: &Registry, target: &str) -> Result<()> {
 pub struct Process {
     shared: Arc<ProcessContext>,
     catalog: Arc<Catalog>,
+    poller: Arc<Poller>,
     ingester: Arc<dyn Lifecycle>,
     /// None in a single process with `compactor.disabled`.
     urger: Option<Urger>,
     stop: StopHandle,
     state: AtomicU8,
+    /// None in a single process.
+    members: Option<Arc<Membership>>,
 }
 
 impl Process {
     /// Creates a process that is starting.
     pub fn new(
         shared: Arc<ProcessContext>,
-        catalog: Arc<Catalog>,
+        storage: &Storage,
         ingester: Arc<dyn Lifecycle>,
         urger: Option<Urger>,
         stop: StopHandle,
@@ -171,7 +175,22 @@ impl Process {
             now_unix_nano = shared.clock.now_unix_nano(),
             "starting"
         );
-        Self { shared, catalog, ingester, urger, stop, state: AtomicU8::new(STARTING) }
+        let (catalog, poller) = (storage.catalog.clone(), storage.poller.clone());
+        Self {
+            shared,
+            catalog,
+            poller,
+            ingester,
+            urger,
+            stop,
+            state: AtomicU8::new(STARTING),
+            members: None,
+        }
+    }
+
+    /// Makes this a process of the cluster of `members`.
+    pub(super) fn among(self, members: Arc<Membership>) -> Self {
+        Self { members: Some(members), ..self }
     }
 
     /// Makes `/ready` succeed from now on.
@@ -205,6 +224,22 @@ impl Operations for Process {
         tokio::select! {
             result = urger.settle(tenant) => result,
             () = stop.asked() => Err(Error::unavailable("the process stops before all blocks are settled")),
+        }
+    }
+
+    async fn prepare_deletion(&self, tenant: &TenantId) -> Result<()> {
+        if self.members.as_deref().is_some_and(has_old_members) {
+            return Err(Error::unavailable(
+                "a process of the cluster runs another version of Skein, which would show the traces \
+                 and keep copies of them; finish the upgrade, then ask again",
+            ));
+        }
+        self.poller.refresh(tenant).await
+    }
+
+    fn deletion_stored(&self) {
+        if let Some(scheduler) = self.urger.as_ref().and_then(|urger| urger.scheduler.as_ref()) {
+            scheduler.wake();
         }
     }
 

@@ -11,6 +11,8 @@
 //! | `admission` | which of these processes share the store of this one |
 //! | [`memory`] | how much memory each part may take |
 //! | [`control`] | readiness, signals, `/flush` and `/shutdown` |
+//! | `erasure` | clears the logs and caches of all processes after a deletion |
+//! | `local_files` | the files on this machine that may have copies of deleted traces |
 //! | `tempo_log` | a warning about spans that a Tempo has left in its log |
 //! | `misplaced` | a warning about blocks that lie one folder away from where the settings look |
 //! | [`tasks`] | background tasks, and those that every process runs |
@@ -34,6 +36,8 @@ pub mod access;
 mod admission;
 pub mod cluster;
 pub mod control;
+mod erasure;
+mod local_files;
 pub mod members;
 pub mod memory;
 mod misplaced;
@@ -219,7 +223,7 @@ async fn serve(
     let ruler =
         ruler::open(&shared, &storage, &mut querier, &generator, member.as_ref(), &listeners)
             .await?;
-    let api = query_frontend::open(&shared, querier, tables, process.clone())?;
+    let api = query_frontend::open(&shared, &storage, querier, tables, process.clone())?;
     let mut pages = generator::pages(&generator, &shared.settings).merge(ruler.pages.clone());
     if let Some(member) = &member {
         pages = pages.merge(ring_pages::pages(&member.members, &shared.registry)?);

@@ -8,6 +8,7 @@ use skein_ingest::{metrics::Metrics, receivers::all::ReceiverSettings};
 use super::{
     OpenRoles, ProcessContext,
     control::{Process, StopHandle},
+    erasure::OwnCopies,
     storage, user_overrides,
 };
 use crate::roles::{compactor, distributor, generator, ingester, querier};
@@ -24,12 +25,14 @@ pub(super) async fn open(
     let generator = generator::open(shared).await?;
     let user_overrides = user_overrides::open(shared).await?;
     let sink = generator::with_generator(&generator, ingester.sink.clone());
-    let querier = querier::open(shared, &storage, ingester.live.clone())?;
-    let (catalog, lifecycle) = (storage.catalog.clone(), ingester.lifecycle.clone());
+    let engine = querier::engine(shared, &storage, ingester.live.clone())?;
+    let querier = querier::open(shared, &storage, engine.clone());
+    let lifecycle = ingester.lifecycle.clone();
     let (receivers, tables) = distributor::open(shared, receivers, sink, metrics).await?;
-    let compactor = compactor::spawn(shared, &storage)?;
+    let copies = OwnCopies { ingester: lifecycle.clone(), engine, files: storage.files.clone() };
+    let compactor = compactor::spawn(shared, &storage, Arc::new(copies))?;
     let urger = compactor.scheduler.is_some().then(|| compactor.urger(&storage));
-    let process = Arc::new(Process::new(shared.clone(), catalog, lifecycle, urger, stop.clone()));
+    let process = Arc::new(Process::new(shared.clone(), &storage, lifecycle, urger, stop.clone()));
     Ok(OpenRoles {
         storage,
         generator,

@@ -1,7 +1,8 @@
 //! The object store, the catalog of its blocks, and the loop that keeps the catalog small.
 
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
+use futures::future::try_join;
 use object_store::ObjectStore;
 use skein_base::{
     error::Result,
@@ -9,18 +10,15 @@ use skein_base::{
 };
 use skein_catalog::{
     Catalog, CatalogMetrics,
-    meta::{is_own_object, tenant_path},
+    meta::{never_changes, tenant_path},
     poll::Poller,
-    root::CATALOG_FOLDER,
 };
 use skein_config::cluster::Mode;
-use skein_ingest::log::owner::CLUSTER_FOLDER;
-use skein_store::{
-    Access, Backend, CacheMetrics, CachedStore, DiskCache, DurableLocal, StoreMetrics,
-};
+use skein_store::{Access, Backend, CacheMetrics, CachedStore, DiskCache, StoreMetrics};
 
 use super::{
     ProcessContext, Task,
+    local_files::LocalFiles,
     memory::MemoryShares,
     misplaced::{has_blocks, warn_of_misplaced_blocks},
 };
@@ -36,6 +34,8 @@ pub struct Storage {
     pub catalog: Arc<Catalog>,
     /// Reads the blocks of a tenant into the catalog.
     pub poller: Arc<Poller>,
+    /// The disk cache, or the folder of a local store.
+    pub(super) files: LocalFiles,
     /// True if the process has a scheduler, which needs the views of all tenants.
     keeps_views: bool,
 }
@@ -48,15 +48,10 @@ pub async fn open(shared: &ProcessContext) -> Result<Storage> {
         skein_store::open(settings, &Access::default(), StoreMetrics::new(&shared.registry)?)
             .await?;
     let disk_cache = disk_cache(shared)?;
-    let store = match &disk_cache {
-        Some(cache) => Arc::new(CachedStore::new(
-            store,
-            cache.clone(),
-            settings.store_name(),
-            skein_catalog::meta::never_changes,
-        )),
-        None => store,
-    };
+    let cached = disk_cache.clone().map(|cache| {
+        Arc::new(CachedStore::new(store.clone(), cache, settings.store_name(), never_changes))
+    });
+    let store = cached.clone().map_or(store, |cached| cached as Arc<dyn ObjectStore>);
     let catalog = Catalog::new(CatalogMetrics::new(&shared.registry)?).with_disk_cache(disk_cache);
     let only_tenant = (!shared.settings.multitenancy_enabled).then(TenantId::single);
     let period_cache_bytes = MemoryShares::of(&shared.settings).caches_bytes / 32 * 4;
@@ -66,19 +61,20 @@ pub async fn open(shared: &ProcessContext) -> Result<Storage> {
         Mode::Single => (false, true),
         Mode::Cluster(roles) => (true, roles.scheduler),
     };
-    let poller = Poller::new(store.clone(), catalog.clone(), settings).in_cluster(is_in_cluster);
-    let tenants = poller.list_tenants().await?;
+    let poller = Poller::new(store.clone(), catalog.clone(), settings)
+        .in_cluster(is_in_cluster)
+        .without_scheduler(shared.settings.compactor.disabled);
     // A relative path leads to another folder if the server is started elsewhere.
     let folder = std::path::absolute(&settings.local.path).ok();
     let folder = folder.filter(|_| settings.backend == Backend::Local);
+    let files = LocalFiles::new(cached, folder.clone());
+    let (tenants, ()) = try_join(poller.list_tenants(), files.catch_up()).await?;
     tracing::info!(
         folder = folder.as_ref().map(|folder| tracing::field::display(folder.display())),
         tenants = tenants.len(),
         "storage opened"
     );
-    if let Some(folder) = &folder {
-        remove_unfinished_files(folder, tenants.iter().filter(|tenant| catalog.serves(tenant)));
-    }
+    files.remove_unfinished(tenants.iter().filter(|tenant| catalog.serves(tenant)));
     let is_multitenant = shared.settings.multitenancy_enabled;
     // Not awaited, since the folders of a large bucket take some seconds to list.
     tokio::spawn({
@@ -90,18 +86,7 @@ pub async fn open(shared: &ProcessContext) -> Result<Storage> {
             warn_of_misplaced_blocks(&*store).await;
         }
     });
-    Ok(Storage { store, catalog, poller: Arc::new(poller), keeps_views })
-}
-
-/// Removes the files that crashed processes were writing into a local store.
-fn remove_unfinished_files<'a>(folder: &Path, tenants: impl Iterator<Item = &'a TenantId>) {
-    for tenant in tenants {
-        let is_own = |path: &str| is_own_object(tenant, path);
-        DurableLocal::remove_unfinished_files(&folder.join(tenant.as_str()), &is_own);
-    }
-    for own in [CLUSTER_FOLDER, CATALOG_FOLDER] {
-        DurableLocal::remove_unfinished_files(&folder.join(own), &|_| true);
-    }
+    Ok(Storage { store, catalog, poller: Arc::new(poller), files, keeps_views })
 }
 
 /// Warns about tenants whose blocks no query reaches. Without `multitenancy_enabled`, queries read

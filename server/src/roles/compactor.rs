@@ -5,7 +5,8 @@ use std::sync::Arc;
 use prometheus::Registry;
 use skein_base::error::Result;
 use skein_compact::{
-    CompactionMetrics, CompactionSettings, JobQueue, Scheduler, SchedulerParts, Urger, Worker,
+    CompactionMetrics, CompactionSettings, JobQueue, Processes, Scheduler, SchedulerParts, Urger,
+    Worker,
     cluster::{ClusterParts, SchedulerMetrics, WorkerMetrics},
 };
 use skein_config::cluster::Roles;
@@ -69,12 +70,16 @@ impl Compactor {
 
 /// Starts the scheduler and the worker of a single process on the query threads. With
 /// `compactor.disabled` it starts neither.
-pub(crate) fn spawn(shared: &ProcessContext, storage: &Storage) -> Result<Compactor> {
+pub(crate) fn spawn(
+    shared: &ProcessContext,
+    storage: &Storage,
+    processes: Arc<dyn Processes>,
+) -> Result<Compactor> {
     let mut compactor = Compactor::default();
     if shared.settings.compactor.disabled {
         return Ok(compactor);
     }
-    let parts = parts(shared, storage)?;
+    let parts = parts(shared, storage, processes)?;
     let queue = compactor.spawn_scheduler(shared, parts.clone()).queue();
     compactor.spawn_worker(shared, &parts, "own", queue, WorkerMetrics::new(&Registry::new())?);
     Ok(compactor)
@@ -88,12 +93,13 @@ pub(crate) fn spawn_in_cluster(
     joined: &Joined,
     roles: Roles,
     peers: Peers,
+    processes: Arc<dyn Processes>,
 ) -> Result<Compactor> {
     let mut compactor = Compactor::default();
     if shared.settings.compactor.disabled || !(roles.scheduler || roles.worker) {
         return Ok(compactor);
     }
-    let parts = parts(shared, storage)?;
+    let parts = parts(shared, storage, processes)?;
     if roles.scheduler {
         let members = joined.members.clone();
         let cluster = Some(ClusterParts {
@@ -114,7 +120,11 @@ pub(crate) fn spawn_in_cluster(
 }
 
 /// Returns the parts of a single process. It does not show the metrics of a cluster's scheduler.
-fn parts(shared: &ProcessContext, storage: &Storage) -> Result<SchedulerParts> {
+fn parts(
+    shared: &ProcessContext,
+    storage: &Storage,
+    processes: Arc<dyn Processes>,
+) -> Result<SchedulerParts> {
     let memory_bytes = MemoryShares::of(&shared.settings).compaction_bytes;
     Ok(SchedulerParts {
         store: storage.store.clone(),
@@ -130,5 +140,6 @@ fn parts(shared: &ProcessContext, storage: &Storage) -> Result<SchedulerParts> {
         metrics: Arc::new(CompactionMetrics::new(&shared.registry)?),
         job_metrics: SchedulerMetrics::new(&Registry::new())?,
         cluster: None,
+        processes,
     })
 }

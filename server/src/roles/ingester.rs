@@ -49,6 +49,10 @@ pub trait Lifecycle: Send + Sync + 'static {
     /// and queryable. Errors: `NotFound` for an unknown tenant.
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()>;
 
+    /// Writes the live spans of all tenants to blocks. Returns when no log of this process has
+    /// anything from before the call. Waits while the store fails. Errors: `Unavailable`.
+    async fn clear_logs(&self) -> Result<()>;
+
     /// Stops accepting spans and ends. With `flush_all`, all live spans are written to blocks
     /// first. Otherwise they stay in the log.
     async fn stop(&self, flush_all: bool) -> Result<()>;
@@ -240,6 +244,10 @@ impl Lifecycle for ClusterLifecycle {
         self.0.flush(tenant.as_ref()).await
     }
 
+    async fn clear_logs(&self) -> Result<()> {
+        self.0.flush_and_clear_logs().await
+    }
+
     async fn stop(&self, _: bool) -> Result<()> {
         self.0.leave().await
     }
@@ -266,6 +274,10 @@ impl Lifecycle for IngesterLifecycle {
             }
         }
         self.ingester.flush(tenant.as_ref()).await
+    }
+
+    async fn clear_logs(&self) -> Result<()> {
+        self.ingester.flush_and_clear_log().await
     }
 
     async fn stop(&self, flush_all: bool) -> Result<()> {

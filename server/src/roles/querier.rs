@@ -48,15 +48,9 @@ pub(crate) struct Querier {
     pub for_rules: Option<Box<Querier>>,
 }
 
-/// Creates an engine over the blocks of `storage` and the `live` spans of this process. Errors:
-/// `Internal`.
-pub(crate) fn open(
-    shared: &ProcessContext,
-    storage: &Storage,
-    live: Arc<dyn LiveSpans>,
-) -> Result<Querier> {
-    let engine = engine(shared, storage, live)?;
-    Ok(services(shared, engine, Some(storage.poller.clone())))
+/// Returns the services of the API in a single process.
+pub(crate) fn open(shared: &ProcessContext, storage: &Storage, engine: Arc<Engine>) -> Querier {
+    services(shared, engine, Some(storage.poller.clone()))
 }
 
 /// Returns the services of the API in a cluster, which run `service` on the query threads.
@@ -84,7 +78,8 @@ fn services(
     on(&shared.query, shared.rules.as_ref().map(|threads| Box::new(on(threads, None))))
 }
 
-/// Creates an engine, see [`open`].
+/// Creates an engine over the blocks of `storage` and the `live` spans of this process. Errors:
+/// `Internal`.
 pub(crate) fn engine(
     shared: &ProcessContext,
     storage: &Storage,

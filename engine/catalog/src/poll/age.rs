@@ -24,7 +24,7 @@ const CLUSTER_AGE: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// Queries that may use the old view wait for a refresh until it has run for this long. Otherwise
 /// a store that hangs would also hold up the queries that need only live spans.
-const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 /// Failed queries cause an audit only after this many times the duration of the last one. Otherwise
 /// one damaged block would have a large folder listed without a break.
 const AUDIT_PAUSE_FACTOR: u32 = 10;
@@ -44,7 +44,7 @@ pub(super) struct Tenants {
 pub(super) struct TenantState {
     /// Held during a refresh.
     pub(super) turn: tokio::sync::Mutex<Remembered>,
-    /// Held while named blocks are looked up.
+    /// Held while named blocks or deletions are looked up.
     pub(super) learning: tokio::sync::Mutex<()>,
     pub(super) facts: Mutex<Facts>,
 }
@@ -56,6 +56,8 @@ pub(super) struct Facts {
     pub(super) refreshed: Option<Stopwatch>,
     /// The time since the last successful check or audit began.
     pub(super) checked: Option<Stopwatch>,
+    /// The time since the last refresh or the last look for deletions began.
+    pub(super) looked: Option<Stopwatch>,
     /// The time since the last audit ended, and its duration.
     pub(super) audited: Option<(Stopwatch, Duration)>,
     /// The epoch of the root that the last refresh has put into the view.
@@ -95,12 +97,33 @@ impl Poller {
 
     /// Makes sure that a query may use the view of a tenant. A view is due after `blocklist_poll`,
     /// and in a cluster after 10 s if it has a root. Until it is twice as old, it is refreshed in
-    /// the background. Queries of a tenant share one refresh.
+    /// the background. Queries of a tenant share one refresh. In a cluster, and without a scheduler,
+    /// a view that is not due is refreshed too if another process has stored a deletion.
     ///
     /// Errors: `Unavailable` if the refresh fails and the tenant was never read. In a cluster also
     /// if its view is older than two `blocklist_poll`, since ingesters may no longer name all blocks
     /// that it lacks.
     pub async fn refresh_if_old(&self, tenant: &TenantId) -> Result<()> {
+        self.refresh_if_due(tenant).await?;
+        if self.is_in_cluster || self.lacks_scheduler {
+            self.look_for_deletions(tenant).await;
+        }
+        Ok(())
+    }
+
+    /// Waits for a refresh that begins after this call, and goes on if the caller is dropped.
+    pub(super) async fn refresh_apart(&self, tenant: &TenantId, state: &TenantState) {
+        let asked = Stopwatch::start();
+        for _ in 0..2 {
+            let Some((began, mut ended)) = self.start_refresh(tenant, state) else { return };
+            drop(ended.changed().await);
+            if began.elapsed() <= asked.elapsed() {
+                return;
+            }
+        }
+    }
+
+    async fn refresh_if_due(&self, tenant: &TenantId) -> Result<()> {
         let (state, asked) = (self.tenant(tenant), Stopwatch::start());
         let age = || state.facts.lock().refreshed.map(|since| since.elapsed());
         let may_keep = || {

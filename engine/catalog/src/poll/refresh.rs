@@ -75,10 +75,15 @@ impl Poller {
         let state = self.tenant(tenant);
         let mut remembered = state.turn.lock().await;
         let (watch, mut attempts) = (Stopwatch::start(), 0);
+        let mut ended = HashSet::new();
         let result = loop {
             attempts += 1;
-            match self.attempt(tenant, &state, &mut remembered, depth).await {
-                Ok(Some(audit)) => break Ok(audit),
+            match self.attempt(tenant, &state, &mut remembered, depth, &ended).await {
+                // Deletions have stopped hiding. The view shows that after one more reading.
+                Ok(Some((_, ending))) if ended.is_empty() && !ending.is_empty() => {
+                    (ended, attempts) = (ending, 0);
+                }
+                Ok(Some((audit, _))) => break Ok(audit),
                 Err(error) if error.kind() != ErrorKind::NotFound => break Err(error),
                 _ if attempts < ATTEMPTS_MAX => {}
                 Err(error) => break Err(error),
@@ -97,15 +102,17 @@ impl Poller {
         result
     }
 
-    /// Returns None if the view could not be stored. Errors: those of the store, and `NotFound` if
-    /// a block disappeared after the listing.
+    /// Returns None if the view could not be stored. Of the deletions that have stopped hiding, the
+    /// view lets go only of the `ended` ones, and the result names the others. Errors: those of the
+    /// store, and `NotFound` if a block disappeared after the listing.
     async fn attempt(
         &self,
         tenant: &TenantId,
         state: &TenantState,
         remembered: &mut Remembered,
         depth: Depth,
-    ) -> Result<Option<Audit>> {
+        ended: &HashSet<BlockId>,
+    ) -> Result<Option<(Audit, HashSet<BlockId>)>> {
         let (began, doubts) = (Stopwatch::start(), state.facts.lock().doubts);
         let session = self.catalog.begin_refresh(tenant);
         let before = session.before.clone();
@@ -124,27 +131,32 @@ impl Poller {
         let is_suspicious = |root: &Root, (listing, has_old_index): &(Listing<'_>, bool)| {
             listing.is_whole() || *has_old_index || root.needs_listing || self.is_local
         };
-        let quick_root = stored.root().filter(|root| {
+        let quick_root = stored.root().cloned().filter(|root| {
             depth < Depth::Audit
                 && !is_new_epoch
                 && self.damaged(tenant, root).is_none()
                 && !checked.as_ref().is_some_and(|checked| is_suspicious(root, checked))
         });
-        let quick = match quick_root {
-            Some(root) => refresh.quick(&markers, root).await?,
-            None => None,
-        };
-        let (view, audit) = if let Some(view) = quick {
-            (view, Audit::default())
-        } else {
+        // If the catalog was deleted, the markers of deletions have gone with the root.
+        let lists = stored.root().is_none() || is_new_epoch;
+        let deletions =
+            self.read_deletions(tenant, &before, markers.deletions.clone(), lists, ended);
+        let blocks = async {
+            if let Some(root) = &quick_root
+                && let Some(view) = refresh.quick(&markers, root).await?
+            {
+                return Ok((view, Audit::default()));
+            }
             depth = depth.max(Depth::Audit);
             let (listing, has_old_index) = match checked {
                 Some(checked) => checked,
                 None => self.check(tenant).await?,
             };
             let (view, audit) = refresh.audit(markers, stored, listing, depth).await?;
-            (view, Audit { has_old_index, ..audit })
+            Ok::<_, Error>((view, Audit { has_old_index, ..audit }))
         };
+        let ((mut view, audit), deletions) = try_join(blocks, deletions).await?;
+        (view.deletions, view.damaged_deletions) = (deletions.open, deletions.damaged);
 
         let epoch = view.epoch();
         if !session.apply(view) {
@@ -152,7 +164,7 @@ impl Poller {
         }
         let mut facts = state.facts.lock();
         (facts.unmarked, facts.unreadable) = (refresh.unmarked, refresh.unreadable);
-        (facts.refreshed, facts.epoch) = (Some(began), epoch);
+        (facts.refreshed, facts.looked, facts.epoch) = (Some(began), Some(began), epoch);
         if depth >= Depth::Check {
             facts.checked = Some(began);
         }
@@ -161,7 +173,7 @@ impl Poller {
             facts.doubts_cleared = doubts;
             refresh.remembered.accept_listing();
         }
-        Ok(Some(audit))
+        Ok(Some((audit, deletions.ending)))
     }
 
     /// Returns the depth that the state of the view asks for, whatever the store shows.

@@ -96,11 +96,11 @@ async fn a_second_poll_reads_only_new_metas() {
     let poller = poller(store.clone());
     poller.poll_once().await.unwrap();
     let version = poller.catalog.snapshot(&tenant()).version;
-    // Each poll asks for the root, and lists tenants, markers and the folder.
-    assert_eq!((metrics.requests("GET"), metrics.requests("LIST")), (5, 3));
+    // Each poll asks for the root, and lists tenants, markers, the folder and the deletions.
+    assert_eq!((metrics.requests("GET"), metrics.requests("LIST")), (5, 4));
 
     poller.poll_once().await.unwrap();
-    assert_eq!((metrics.requests("GET"), metrics.requests("LIST")), (6, 6));
+    assert_eq!((metrics.requests("GET"), metrics.requests("LIST")), (6, 8));
     assert_eq!(
         poller.catalog.snapshot(&tenant()).version,
         version,

@@ -16,7 +16,7 @@ use std::{
 };
 
 use skein_base::{error::Result, tenant::TenantId, time::Window};
-use skein_catalog::TenantBlocks;
+use skein_catalog::{TenantBlocks, hidden::HiddenTraces};
 use skein_source::{
     changes::{Backlog, Marks, Round, Seen},
     live::{ArrivalListing, Arrivals, GenerationSize, LiveTraces, RemoteLive},
@@ -141,6 +141,7 @@ impl Watch {
         // traces removes the copies.
         let blocks = self.core.blocks_beside(&self.tenant, &round, &view, &[], &sources).await?;
         let sources = self.core.with_scattered(&self.tenant, &round, sources, &blocks).await?;
+        let sources = sources.hiding(HiddenTraces::of(&self.tenant, &view)?);
         let Round { ids, window, .. } = round;
         // If this pass took its traces from an old backlog, it has not asked for new spans. So
         // there may be some.

@@ -14,6 +14,7 @@ use skein_base::{
     cache::{CacheUsage, CountedCache},
     error::Result,
     memory::{Pool, Reservation},
+    tenant::TenantId,
 };
 use skein_blocks::open_block::OpenBlock;
 use skein_spans::BlockId;
@@ -130,6 +131,16 @@ impl BlockCache {
     pub(super) fn invalidate(&self, id: &BlockId) {
         self.entries.invalidate(id);
         self.moved.lock().by_id.remove(id);
+    }
+
+    /// Drops the blocks of a tenant. Those in use go when their queries end.
+    pub(super) fn forget(&self, tenant: &TenantId) {
+        for (id, entry) in self.entries.iter() {
+            if entry.block().is_some_and(|block| block.meta().tenant == *tenant) {
+                self.invalidate(&id);
+            }
+        }
+        self.entries.run_pending_tasks();
     }
 
     /// Counts a request.

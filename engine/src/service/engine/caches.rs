@@ -24,7 +24,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_blocks::{column_cache::ColumnCache, open_block::Bloom};
-use skein_catalog::period::Periods;
+use skein_catalog::{deletions::Deletion, period::Periods};
 use skein_series::cache::PartialCache;
 use skein_source::MemorySource;
 use skein_spans::BlockId;
@@ -41,6 +41,9 @@ use crate::memory::Pools;
 /// Merged traces are kept even if they are larger than their cache, because every query would have to
 /// merge them again. They may then take the memory of queries divided by this number.
 const OVERSIZE_DIVISOR: usize = 8;
+
+/// The memory for the deletions that plans name: two million trace ids.
+const DELETIONS_BYTES: u64 = 32 << 20;
 
 /// The caches of an engine. The name of a field is the value of the label `cache`.
 #[derive(Debug)]
@@ -65,6 +68,8 @@ pub(super) struct Caches {
     pub(super) settled_copies: CountedCache<(BlockId, bool), Arc<LookedUp>>,
     periods: Arc<Periods>,
     pub(super) partial_series: PartialCache,
+    /// The deletions that plans of other processes have named. This cache has no metrics.
+    pub(super) deletions: CountedCache<(TenantId, BlockId), Arc<Deletion>>,
 }
 
 impl Caches {
@@ -99,7 +104,24 @@ impl Caches {
             ),
             periods,
             partial_series: PartialCache::new(settings.partial_cache_bytes),
+            deletions: keeping_the_newest(DELETIONS_BYTES, |_, deletion: &Arc<Deletion>| {
+                size_of::<Deletion>() + size_of_val(&*deletion.traces)
+            }),
         }
+    }
+
+    /// Drops the entries of `tenant`, except its live spans. Empties the caches that know no tenants.
+    pub(super) fn forget(&self, tenant: &TenantId) {
+        self.blocks.forget(tenant);
+        remove_if(&self.merged_traces, |key| key.tenant() == tenant);
+        remove_if(&self.scattered_traces, |(own, _)| own == tenant);
+        remove_if(&self.deletions, |(own, _)| own == tenant);
+        remove_if(&self.blooms, |_| true);
+        remove_if(&self.block_parts, |_| true);
+        remove_if(&self.settled_copies, |_| true);
+        self.columns.clear();
+        self.periods.clear();
+        self.partial_series.clear();
     }
 
     /// Brings every cache within its limit. By itself, a cache evicts only while it is used.
@@ -184,6 +206,14 @@ impl Caches {
             .set(series.bytes as i64);
         Ok(())
     }
+}
+
+fn remove_if<K: Hash + Eq + Send + Sync + 'static, V: Clone + Send + Sync + 'static>(
+    cache: &CountedCache<K, V>,
+    is_meant: impl Fn(&K) -> bool,
+) {
+    cache.iter().filter(|(key, _)| is_meant(key)).for_each(|(key, _)| cache.invalidate(&*key));
+    cache.run_pending_tasks();
 }
 
 /// Returns a cache for `bytes_max` that evicts the least recently used entry. It refuses a new one

@@ -209,6 +209,14 @@ impl LiveCache {
         self.trim(state);
     }
 
+    /// Drops the versions of a tenant's generations that are no longer `live`, also listed ones.
+    pub(super) fn forget_flushed(&self, tenant: &TenantId, live: &dyn LiveSpans) {
+        let left: Vec<BlockId> = live.sizes(tenant).iter().map(|size| size.block).collect();
+        let is_flushed = |it: &mut Entry| it.tenant == *tenant && !left.contains(&it.block);
+        let gone: Vec<Entry> = self.state.lock().entries.extract_if(.., is_flushed).collect();
+        drop(gone);
+    }
+
     fn trim(&self, mut state: MutexGuard<'_, State>) {
         let bytes_max = self.bytes_max;
         let gone = [

@@ -65,6 +65,10 @@ impl MergedKey {
         Self { tenant: tenant.clone(), blocks, live, copies: digest }
     }
 
+    pub(super) fn tenant(&self) -> &TenantId {
+        &self.tenant
+    }
+
     /// Estimates the memory.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>() + size_of_val(&*self.blocks) + size_of_val(&*self.live)

@@ -11,7 +11,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use skein_base::{error::Result, memory::Pool, tenant::TenantId, time::Window};
-use skein_catalog::meta::BlockMeta;
+use skein_catalog::{hidden::HiddenTraces, meta::BlockMeta};
 use skein_proto::tempo::TagValue;
 use skein_query::{
     ScanStats, TagNames, TagNamesRequest, TagScope, TagValues, TagValuesRequest, ValueLimits,
@@ -47,7 +47,7 @@ impl Engine {
         progress: Option<&Progress<TagNames>>,
     ) -> Result<TagNames> {
         let asked = Asked::names(request);
-        let mut reading = Reading::new(&asked, self.core.pools.new_pool());
+        let mut reading = Reading::new(&asked, sources.hidden.clone(), self.core.pools.new_pool());
         reading.reporter = progress.map(|progress| {
             let scope = request.scope;
             Reporter::new(progress, move |new, stats| listed_names(new, scope, stats))
@@ -72,7 +72,7 @@ impl Engine {
             let stats = totals(&sources.blocks).plus(&settled.totals().await?);
             return Ok(TagValues { values, stats });
         }
-        let mut reading = Reading::new(&asked, self.core.pools.new_pool());
+        let mut reading = Reading::new(&asked, sources.hidden.clone(), self.core.pools.new_pool());
         reading.reporter = progress.map(|progress| Reporter::new(progress, listed_values));
         self.read_all(tenant, sources, &mut reading).await?;
         Ok(reading.into_values())
@@ -82,10 +82,11 @@ impl Engine {
     pub(super) async fn names_in(
         &self,
         sources: &[SourceRef],
+        hidden: HiddenTraces,
         request: &TagNamesRequest,
     ) -> Result<TagNames> {
         let asked = Asked::names(request);
-        let mut reading = Reading::new(&asked, self.core.pools.new_pool());
+        let mut reading = Reading::new(&asked, hidden, self.core.pools.new_pool());
         reading.count(sources);
         reading.read(sources).await?;
         Ok(reading.into_names(request.scope))
@@ -96,10 +97,11 @@ impl Engine {
     pub(super) async fn values_in(
         &self,
         sources: &[SourceRef],
+        hidden: HiddenTraces,
         request: &TagValuesRequest,
     ) -> Result<TagValues> {
         let asked = Asked::values(request)?;
-        let mut reading = Reading::new(&asked, self.core.pools.new_pool());
+        let mut reading = Reading::new(&asked, hidden, self.core.pools.new_pool());
         reading.count(sources);
         if let Some(values) = asked.fixed_values() {
             return Ok(TagValues { values, stats: reading.blocks });
@@ -197,6 +199,7 @@ impl Asked {
 /// The state of one request over all its waves of sources.
 struct Reading<'a> {
     asked: &'a Asked,
+    hidden: HiddenTraces,
     pool: Pool,
     found: Found,
     metrics: ScanMetrics,
@@ -209,9 +212,10 @@ struct Reading<'a> {
 }
 
 impl<'a> Reading<'a> {
-    fn new(asked: &'a Asked, pool: Pool) -> Self {
+    fn new(asked: &'a Asked, hidden: HiddenTraces, pool: Pool) -> Self {
         Self {
             asked,
+            hidden,
             found: Found::new(asked.limits, &pool),
             pool,
             metrics: ScanMetrics::default(),
@@ -230,12 +234,12 @@ impl<'a> Reading<'a> {
     }
 
     async fn read(&mut self, sources: &[SourceRef]) -> Result<()> {
-        let Self { asked, pool, found, metrics, blocks, row_groups, reporter, .. } = self;
+        let Self { asked, hidden, pool, found, metrics, blocks, row_groups, reporter, .. } = self;
         let (field, filter, metrics) = (asked.field.as_ref(), asked.filter.as_ref(), &*metrics);
         let mut report = |found: &Found| {
             reporter.as_mut()?.report(found, metrics.snapshot().plus(blocks), *row_groups)
         };
-        let lookup = Lookup { field, filter, window: asked.window, metrics, pool };
+        let lookup = Lookup { field, filter, window: asked.window, hidden, metrics, pool };
         lookup.read(sources, found, &mut report).await
     }
 

@@ -21,6 +21,7 @@ use skein_blocks::{
 };
 use skein_catalog::{
     Change, TenantBlocks,
+    hidden::HiddenTraces,
     meta::{BlockMeta, read_compacted_meta, read_meta},
 };
 use skein_query::{
@@ -74,6 +75,8 @@ pub struct Survey {
     pub merged: Vec<SourceName>,
     /// The settled blocks.
     pub settled: Option<SettledPart>,
+    /// The traces that all sources leave out.
+    pub hidden: HiddenTraces,
     /// The counters of opening the blocks in this process.
     pub read: ScanStats,
 }
@@ -100,6 +103,7 @@ impl Survey {
         SourceSet::new(tenant.clone(), names, resolver)
             .merging_from(self.merged_from())
             .with_settled(self.settled.clone())
+            .hiding(self.hidden.clone())
     }
 
     /// Returns the live spans and blocks that the merged sources are made of.
@@ -194,28 +198,33 @@ impl Engine {
         Ok(Some(objects))
     }
 
-    /// Returns the attribute names of the live spans of this process, and the newest blocks.
-    /// Errors: `Internal`.
+    /// Returns the attribute names of the live spans of this process, and the newest blocks. The
+    /// traces of `deletions` do not count. Errors: those of reading the deletions.
     pub fn live_tag_names<'a>(
         &'a self,
         tenant: &'a TenantId,
         request: &'a TagNamesRequest,
+        deletions: &'a [BlockId],
     ) -> BoxFuture<'a, Result<(TagNames, Vec<BlockId>)>> {
         Box::pin(async move {
-            let names = self.names_in(&self.live_sources(tenant), request).await?;
+            let hidden = self.core.hidden_by(tenant, deletions).await?;
+            let names = self.names_in(&self.live_sources(tenant), hidden, request).await?;
             Ok((names, self.recent_blocks(tenant)))
         })
     }
 
     /// Returns the values of an attribute of the live spans of this process, and the newest blocks.
-    /// Errors: those of [`tag_values`](skein_query::QueryService).
+    /// The traces of `deletions` do not count. Errors: those of
+    /// [`tag_values`](skein_query::QueryService).
     pub fn live_tag_values<'a>(
         &'a self,
         tenant: &'a TenantId,
         request: &'a TagValuesRequest,
+        deletions: &'a [BlockId],
     ) -> BoxFuture<'a, Result<(TagValues, Vec<BlockId>)>> {
         Box::pin(async move {
-            let values = self.values_in(&self.live_sources(tenant), request).await?;
+            let hidden = self.core.hidden_by(tenant, deletions).await?;
+            let values = self.values_in(&self.live_sources(tenant), hidden, request).await?;
             Ok((values, self.recent_blocks(tenant)))
         })
     }
@@ -258,6 +267,8 @@ impl Engine {
         Box::pin(async move {
             let LiveListing { generations: mut live, recent_blocks } = remote.list(tenant).await?;
             let view = self.core.view_with(tenant, &recent_blocks).await?;
+            let hidden = HiddenTraces::of(tenant, &view)?;
+            let root = hidden.root_of(&view);
             let forms = live.iter().map(|generation| (generation.block, &*generation.replaces));
             let outdated = outdated(forms, &view);
             live.retain(|generation| !outdated.contains(&generation.block));
@@ -267,13 +278,12 @@ impl Engine {
             let lists: Vec<&[u128]> = live.iter().map(|own| own.trace_ids.as_slice()).collect();
             let ids: Vec<_> =
                 live.iter().map(|own| (own.block, own.trace_ids.as_slice())).collect();
-            let copies =
-                self.core.copies(tenant, view.root.as_deref(), needs, &ids, &blocks).await?;
+            let copies = self.core.copies(tenant, root.as_deref(), needs, &ids, &blocks).await?;
             let merged = self.core.merged_names(tenant, &lists, &blocks, &copies);
             let scattered: BTreeSet<TraceId> =
                 merged.iter().filter_map(SourceName::merged_traces).flatten().copied().collect();
             let (scattered, read) = (scattered.into_iter().collect(), metrics.snapshot());
-            Ok(Survey { live, blocks, scattered, merged, settled: copies.settled, read })
+            Ok(Survey { live, blocks, scattered, merged, settled: copies.settled, hidden, read })
         })
     }
 
@@ -291,7 +301,11 @@ impl Engine {
                 remote.whole_traces(tenant, &[request.id]).await?;
             let view = self.core.view_with(tenant, &recent_blocks).await?;
             let TraceRequest { id, window, .. } = *request;
-            sources.extend(self.core.blocks_with(tenant, &view, id, window, &metrics).await?);
+            if HiddenTraces::of(tenant, &view)?.has(u128::from_be_bytes(id.0)) {
+                sources.clear();
+            } else {
+                sources.extend(self.core.blocks_with(tenant, &view, id, window, &metrics).await?);
+            }
             trace_in(&sources, request, &metrics, &self.core.pools.new_pool()).await
         })
     }

@@ -13,7 +13,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_blocks::open_block::OpenBlock;
-use skein_catalog::{BlockMeta, period::Periods};
+use skein_catalog::{BlockMeta, hidden::HiddenTraces, period::Periods};
 use skein_source::{
     SourceRef,
     live::RemoteLive,
@@ -89,6 +89,10 @@ impl SourceResolver for Resolver {
     async fn open_settled(&self, metas: &[Arc<BlockMeta>], keep: bool) -> Result<Vec<SourceRef>> {
         let blocks = self.core.open_settled(metas, keep).await?;
         Ok(blocks.into_iter().map(|block| block as SourceRef).collect())
+    }
+
+    async fn hidden_by(&self, tenant: &TenantId, deletions: &[BlockId]) -> Result<HiddenTraces> {
+        self.core.hidden_by(tenant, deletions).await
     }
 
     fn kept_traces_max(&self) -> u64 {

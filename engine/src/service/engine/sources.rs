@@ -26,6 +26,7 @@ use skein_blocks::{
 };
 use skein_catalog::{
     Attempt, Blocklist, Catalog, TenantBlocks,
+    hidden::HiddenTraces,
     meta::{BlockMeta, bloom_name},
     period::Periods,
     root::Root,
@@ -108,6 +109,8 @@ pub(super) struct PlainSources {
     pub(super) root: Option<Arc<Root>>,
     /// The share of the settled blocks: its number, and the number of shares.
     pub(super) share: (u32, u32),
+    /// The traces that do not count.
+    pub(super) hidden: HiddenTraces,
 }
 
 /// Returns the estimated memory of a block in the cache. `bytes_per_wait` is that of the store.
@@ -455,13 +458,15 @@ impl Core {
         columns: ColumnSet,
     ) -> Result<SourceSet> {
         let ((live, view), metrics) = (self.snapshot(tenant), &ScanMetrics::default());
+        let hidden = HiddenTraces::of(tenant, &view)?;
+        let root = hidden.root_of(&view);
         let metas = self.needed_blocks(&view.blocklist, needs, metrics).await?;
         let blocks = self.open_all(&metas, columns).await?;
         let versions = live.iter().map(|own| (own.block, own.set.version)).collect();
         let live: Vec<(BlockId, SourceRef)> =
             live.iter().map(|own| (own.block, self.order(tenant, own) as SourceRef)).collect();
         let ids: Vec<_> = live.iter().map(|(id, source)| (*id, source.traces().ids())).collect();
-        let copies = self.copies(tenant, view.root.as_deref(), needs, &ids, &blocks).await?;
+        let copies = self.copies(tenant, root.as_deref(), needs, &ids, &blocks).await?;
         let lists: Vec<&[u128]> = ids.iter().map(|(_, ids)| *ids).collect();
         let parts = |_| std::future::ready(Ok(live.iter().map(|(_, it)| it.clone()).collect()));
         let merged = self
@@ -475,15 +480,22 @@ impl Core {
         let sources = of_live.chain(of_blocks).chain(merged).collect();
         let set = SourceSet::opened(tenant.clone(), sources, self.resolver());
         set.metrics.add(&metrics.snapshot());
-        Ok(set.with_settled(copies.settled))
+        Ok(set.with_settled(copies.settled).hiding(hidden))
     }
 
-    /// Returns the sources for a question about single spans, such as attribute names.
-    pub(super) fn plain_sources(&self, tenant: &TenantId, window: Option<Window>) -> PlainSources {
+    /// Returns the sources for a question about single spans, such as attribute names. Errors: those
+    /// of [`HiddenTraces::of`].
+    pub(super) fn plain_sources(
+        &self,
+        tenant: &TenantId,
+        window: Option<Window>,
+    ) -> Result<PlainSources> {
         let (live, view) = self.snapshot(tenant);
+        let hidden = HiddenTraces::of(tenant, &view)?;
         let blocks = view.blocklist.overlapping(window).cloned().collect();
         let live = live.iter().map(|generation| self.order(tenant, generation) as SourceRef);
-        PlainSources { live: live.collect(), blocks, root: view.root.clone(), share: (0, 1) }
+        let root = hidden.root_of(&view);
+        Ok(PlainSources { live: live.collect(), blocks, root, share: (0, 1), hidden })
     }
 
     /// Opens the unsettled blocks of `sources`, and returns them after the live spans. Errors: those of
@@ -495,7 +507,8 @@ impl Core {
         Ok(live)
     }
 
-    /// Returns the sources that contain spans of a trace. Errors: those of the store, `Exhausted`.
+    /// Returns the sources that contain spans of a trace, and none if it is hidden. Errors: those of
+    /// the store, `Exhausted`.
     pub(super) async fn sources_of_trace(
         &self,
         tenant: &TenantId,
@@ -505,6 +518,9 @@ impl Core {
     ) -> Result<Vec<SourceRef>> {
         let (live, view) = self.snapshot(tenant);
         let mut sources: Vec<SourceRef> = Vec::new();
+        if HiddenTraces::of(tenant, &view)?.has(u128::from_be_bytes(id.0)) {
+            return Ok(sources);
+        }
         let (ids, pool) = ([u128::from_be_bytes(id.0)].into(), self.pools.new_pool());
         for generation in &live {
             sources.extend(live_traces(&generation.set, &ids, &pool)?);

@@ -89,7 +89,7 @@ impl Engine {
         tenant: &TenantId,
         wanted: &[SqlColumn],
     ) -> Result<Vec<SqlColumn>> {
-        let sources = self.core.plain_sources(tenant, None);
+        let sources = self.core.plain_sources(tenant, None)?;
         let found = attributes_of(&sources.live);
         let found = self.find_attributes(wanted, found, &sources.blocks).await?;
         self.find_settled_attributes(tenant, wanted, found, sources.root.as_deref()).await

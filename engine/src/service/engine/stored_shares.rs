@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use skein_base::{error::Result, tenant::TenantId, time::Window};
-use skein_catalog::root::Root;
+use skein_catalog::{hidden::HiddenTraces, root::Root};
 use skein_query::{TagNames, TagNamesRequest, TagValues, TagValuesRequest};
 use skein_source::{set::SourceName, shares::deal};
 use skein_spans::BlockId;
@@ -25,6 +25,9 @@ pub struct StoredShare {
     root: Option<Arc<Root>>,
     /// The number of this share, and the number of shares. They choose its settled blocks.
     share: (u32, u32),
+    /// The deletions whose traces do not count.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    deletions: Vec<BlockId>,
 }
 
 /// A share, and the name of the process that reads it.
@@ -44,14 +47,16 @@ impl Engine {
             let view = self.core.view_with(tenant, recent).await?;
             let sizes = view.blocklist.overlapping(window).map(|meta| (meta.id, meta.data_bytes));
             let dealt = deal(readers, &[], &sizes.collect::<Vec<_>>())?;
-            let root = view.root.clone().filter(|root| !root.periods.is_empty());
+            let hidden = HiddenTraces::of(tenant, &view)?;
+            let root = hidden.root_of(&view).filter(|root| !root.periods.is_empty());
             let mut shares = Vec::new();
             for (number, reader) in (0..).zip(readers) {
                 let names = dealt.iter().filter(|it| it.worker == *reader).flat_map(|it| &it.names);
                 let blocks: Vec<BlockId> = names.filter_map(SourceName::block).collect();
                 if root.is_some() || !blocks.is_empty() {
                     let (root, share) = (root.clone(), (number, readers.len() as u32));
-                    shares.push((reader.clone(), StoredShare { blocks, root, share }));
+                    let deletions = hidden.names();
+                    shares.push((reader.clone(), StoredShare { blocks, root, share, deletions }));
                 }
             }
             Ok(shares)
@@ -87,6 +92,8 @@ impl Engine {
 
     async fn sources_of_share(&self, tenant: &TenantId, own: &StoredShare) -> Result<PlainSources> {
         let blocks = self.core.metas_of(tenant, &own.blocks).await?;
-        Ok(PlainSources { live: Vec::new(), blocks, root: own.root.clone(), share: own.share })
+        let hidden = self.core.hidden_by(tenant, &own.deletions).await?;
+        let (root, share) = (own.root.clone(), own.share);
+        Ok(PlainSources { live: Vec::new(), blocks, root, share, hidden })
     }
 }

@@ -599,7 +599,7 @@ async fn a_damaged_block_of_tempo_costs_one_attempt_until_it_is_restored() {
     // Returns the number of blocks that a query reads, and that of its requests.
     let ask = async || {
         let asking = async {
-            let sources = engine.core.plain_sources(&tenant, None);
+            let sources = engine.core.plain_sources(&tenant, None).unwrap();
             let blocks = engine.core.open_plain(sources).await.unwrap().len();
             let (id, metrics) = (TraceId([7; 16]), ScanMetrics::default());
             engine.core.sources_of_trace(&tenant, id, None, &metrics).await.unwrap();

@@ -15,7 +15,7 @@ use skein_base::{
     time::Window,
 };
 use skein_blocks::{native::index::TraceIndex, open_block::OpenBlock};
-use skein_catalog::{BlockMeta, TenantBlocks};
+use skein_catalog::{BlockMeta, TenantBlocks, hidden::HiddenTraces};
 use skein_source::{
     SourceRef,
     changes::{Backlog, Marks, Round, Seen, Unread},
@@ -245,7 +245,8 @@ impl Core {
         }
         let live: Vec<BlockId> = seen.live.iter().map(|live| live.block).collect();
         let blocks = self.blocks_beside(tenant, round, &seen.blocks, &live, &sources).await?;
-        self.with_scattered(tenant, round, sources, &blocks).await
+        let hidden = HiddenTraces::of(tenant, &seen.blocks)?;
+        Ok(self.with_scattered(tenant, round, sources, &blocks).await?.hiding(hidden))
     }
 
     /// Returns the `live` spans of the traces of `round` together with their spans in `blocks`.

@@ -28,7 +28,6 @@ use skein_compact::{
     jobs::{Job, JobLimits, JobRunner, Outcome, Work},
 };
 use skein_proto::otlp::common::v1::{AnyValue, KeyValue, any_value::Value as Otlp};
-use skein_query::{TagNames, TagNamesRequest, TagValues, TagValuesRequest};
 use skein_source::{
     SourceRef,
     live::{
@@ -172,22 +171,6 @@ impl RemoteLive for Peer {
         let looked_at = looked_at.iter().map(|&(block, spans)| (block, spans as usize)).collect();
         Ok(self.0.arrivals(tenant, &looked_at))
     }
-
-    async fn tag_names(
-        &self,
-        _: &TenantId,
-        _: &TagNamesRequest,
-    ) -> Result<(Vec<TagNames>, Vec<BlockId>)> {
-        not_asked()
-    }
-
-    async fn tag_values(
-        &self,
-        _: &TenantId,
-        _: &TagValuesRequest,
-    ) -> Result<(Vec<TagValues>, Vec<BlockId>)> {
-        not_asked()
-    }
 }
 
 /// Spans that arrive, and an engine over them.
@@ -305,7 +288,8 @@ impl World {
             Arc::new(CompactionMetrics::new(&Registry::new()).unwrap()),
         );
         let blocks = view.blocklist.live().iter().map(|meta| meta.id).collect();
-        let work = Work::Settle { blocks, window_nanos: u64::MAX, merges_small };
+        let work =
+            Work::Settle { blocks, window_nanos: u64::MAX, merges_small, deletions: Vec::new() };
         let job = Job { tenant: tenant.clone(), id: BlockId::random(), work };
         runner.run(&job).await.unwrap();
         let applied = Outcome::read(&*self.store, &job).await.unwrap().apply(&root, 0).unwrap();

@@ -6,6 +6,7 @@
 
 use std::{
     collections::VecDeque,
+    fmt, io,
     sync::{
         atomic::{AtomicUsize, Ordering::Relaxed},
         mpsc::Receiver,
@@ -32,8 +33,19 @@ pub(super) enum Write {
     Remove(String),
     /// Removes the objects of a folder of the store.
     RemoveFolder(String),
+    /// Removes the files with some names, and answers whether all are gone.
+    Erase(NameTest, oneshot::Sender<io::Result<()>>),
     /// Answers after all earlier tasks are done.
     Settle(oneshot::Sender<()>),
+}
+
+/// Returns true for the names of some files.
+pub(super) struct NameTest(pub(super) Box<dyn Fn(&str) -> bool + Send>);
+
+impl fmt::Debug for NameTest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("NameTest")
+    }
 }
 
 /// A part of an object, for the file `name`.

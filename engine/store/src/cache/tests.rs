@@ -54,6 +54,20 @@ fn folder_bytes(folder: &FilePath) -> u64 {
 }
 
 #[tokio::test]
+async fn erasing_a_tenant_leaves_the_objects_of_others() {
+    let (bucket, folder) = (Bucket::new(), tempfile::tempdir().unwrap());
+    let store = bucket.cached(folder.path(), 1 << 20);
+    let other = Path::from(format!("other/{}/data", uuid::Uuid::from_u128(0)));
+    for path in [&path(0), &path(1), &other] {
+        store.put(path, "text".into()).await.unwrap();
+    }
+    store.erase(vec!["tenant".into()]).await.unwrap();
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    store.get(&other).await.unwrap();
+    assert_eq!(bucket.reads(), 0);
+}
+
+#[tokio::test]
 async fn repeated_reads_come_from_the_disk_also_after_a_restart() {
     let (bucket, folder) = (Bucket::with_objects(1, 10_000).await, tempfile::tempdir().unwrap());
     let ranges = [100..200, 5000..7000, 8000..8001];

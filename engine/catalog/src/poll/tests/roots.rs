@@ -49,6 +49,7 @@ impl Bucket {
             longest_trace_nanos: 0,
             is_patch: false,
             in_rollup: false,
+            counted_in: None,
         };
         let blocks: Vec<_> = (first..).zip(numbers).map(entry).map(Arc::new).collect();
         let totals = blocks.iter().map(|it| Totals::of(&it.meta));

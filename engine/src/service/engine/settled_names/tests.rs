@@ -125,11 +125,18 @@ impl World {
         world.add_blocks(BLOCKS).await;
         let ids: Vec<BlockId> = world.blocks.iter().map(|block| block.id).collect();
         for blocks in ids.chunks(BLOCKS_PER_SETTLE).map(<[_]>::to_vec) {
-            world.run(Work::Settle { blocks, window_nanos: SECOND, merges_small: false }).await;
+            world
+                .run(Work::Settle {
+                    blocks,
+                    window_nanos: SECOND,
+                    merges_small: false,
+                    deletions: Vec::new(),
+                })
+                .await;
         }
         let mut periods: Vec<BlockId> = world.root.periods.iter().map(|period| period.id).collect();
         periods.pop();
-        world.run(Work::Join { periods }).await;
+        world.run(Work::Join { periods, deletions: Vec::new() }).await;
         world
     }
 

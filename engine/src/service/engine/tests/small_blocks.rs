@@ -222,7 +222,7 @@ async fn traces_with_late_spans_in_all_blocks_stay_one_portion() {
             world.add(block, spans_at(places, |at| at == block)).await;
         }
         let engine = world.limited(1 << 30);
-        let sources = engine.core.plain_sources(&TenantId::single(), None);
+        let sources = engine.core.plain_sources(&TenantId::single(), None).unwrap();
         let blocks = engine.core.open_plain(sources).await.unwrap();
         let has = |id, at: &usize| blocks[*at].traces().rows_of(id).is_some();
         let trace = |id| ScatteredTrace {

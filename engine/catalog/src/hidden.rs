@@ -1,0 +1,101 @@
+//! The traces that queries must skip, because open [deletions](crate::deletions) list them.
+
+use std::sync::Arc;
+
+use skein_base::{error::Result, tenant::TenantId};
+use skein_spans::BlockId;
+
+use super::{
+    TenantBlocks,
+    deletions::{Deletion, damaged, open_path},
+    root::{Period, Root},
+};
+
+/// The deletions whose traces a query skips. Most tenants have none.
+#[derive(Debug, Clone, Default)]
+pub struct HiddenTraces(Arc<[Arc<Deletion>]>);
+
+impl HiddenTraces {
+    /// Returns the traces that queries of `view` skip. Errors: `Data` if an open deletion of the
+    /// tenant is damaged, since any trace may be one of its traces.
+    pub fn of(tenant: &TenantId, view: &TenantBlocks) -> Result<Self> {
+        if let Some(&id) = view.damaged_deletions.first() {
+            return Err(damaged(&open_path(tenant, id)));
+        }
+        Ok(view.deletions.iter().filter(|deletion| deletion.hides()).cloned().collect())
+    }
+
+    /// Returns true if no trace is hidden.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the ids of the deletions. Other processes get these instead of the traces.
+    pub fn names(&self) -> Vec<BlockId> {
+        self.0.iter().map(|deletion| deletion.id).collect()
+    }
+
+    /// Returns the traces of each deletion, ascending.
+    pub fn lists(&self) -> impl Iterator<Item = &[u128]> {
+        self.0.iter().map(|deletion| &deletion.traces[..])
+    }
+
+    /// Returns true if the trace is hidden.
+    pub fn has(&self, trace: u128) -> bool {
+        self.0.iter().any(|deletion| deletion.has(trace))
+    }
+
+    /// Returns the root of `view` as queries use it. A period whose names and rollup may include
+    /// hidden traces counts as [cut](Period::is_cut), so that queries read its blocks instead.
+    pub fn root_of(&self, view: &TenantBlocks) -> Option<Arc<Root>> {
+        let mut root = view.root.clone()?;
+        for deletion in self.0.iter() {
+            // Jobs may have met spans of the traces outside of the times that the request knew.
+            let met = root.purges.iter().filter(|purge| purge.deletion == deletion.id);
+            let times = met.fold(deletion.times.clone(), |all, purge| all.with(&purge.times));
+            let is_doubtful = |period: &Period| {
+                !period.is_cut
+                    && !period.clean_of.contains(&deletion.id)
+                    && period.times.meets(&times)
+            };
+            if root.periods.iter().any(|period| is_doubtful(period)) {
+                let periods = Arc::make_mut(&mut root).periods.iter_mut();
+                periods.filter(|it| is_doubtful(it)).for_each(|it| Arc::make_mut(it).is_cut = true);
+            }
+        }
+        Some(root)
+    }
+}
+
+/// Hides the traces of these deletions, whatever their state.
+impl FromIterator<Arc<Deletion>> for HiddenTraces {
+    fn from_iter<I: IntoIterator<Item = Arc<Deletion>>>(deletions: I) -> Self {
+        Self(deletions.into_iter().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::{
+        deletions::tests::mask,
+        examples::{id, tenant},
+        ranges::Ranges,
+    };
+
+    #[test]
+    fn only_periods_that_may_have_hidden_traces_count_as_cut() {
+        let period = |second, clean_of| {
+            Arc::new(Period { times: Ranges::of([second]), clean_of, ..Period::default() })
+        };
+        let periods = vec![period(5, vec![]), period(5, vec![id(1)]), period(6, vec![])];
+        let (root, deletions) = (Root { periods, ..Root::empty() }, vec![Arc::new(mask(1, &[7]))]);
+        let view = TenantBlocks { root: Some(Arc::new(root)), deletions, ..Default::default() };
+        let hidden = HiddenTraces::of(&tenant(), &view).unwrap();
+        assert!(hidden.has(7) && !hidden.has(8));
+        let cut: Vec<bool> =
+            hidden.root_of(&view).unwrap().periods.iter().map(|it| it.is_cut).collect();
+        assert_eq!(cut, [true, false, false]);
+    }
+}
