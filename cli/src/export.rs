@@ -15,8 +15,8 @@ use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
-use skein_catalog::{Catalog, CatalogMetrics, period::VisibleBlock, poll::Poller};
-use skein_compact::export::{export_block, export_spans, export_visible};
+use skein_catalog::{Catalog, CatalogMetrics, period::VisibleBlock, poll::Poller, ranges::Ranges};
+use skein_compact::export::Export;
 use skein_config::{
     LogBackend, Settings,
     cluster::Mode,
@@ -129,18 +129,19 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     let replication_factor = arguments.replication_factor;
     for tenant in &tenants {
         let (mut written, mut thinned) = (Vec::new(), 0);
-        for block in catalog.snapshot(tenant).blocklist.live() {
+        let view = catalog.snapshot(tenant);
+        let export = Export::new(&view, &*target, replication_factor)?;
+        for block in view.blocklist.live() {
             thinned += u64::from(block.thinned.is_some());
-            written.push(export_block(&store, block, &*target, replication_factor).await?);
+            written.extend(export.block(&store, block, &Ranges::default()).await?);
         }
         for VisibleBlock { block, hidden, .. } in settled_blocks(&store, &catalog, tenant).await? {
             thinned += u64::from(block.meta.thinned.is_some());
-            let export = export_visible(&store, &block.meta, hidden, &*target, replication_factor);
-            written.push(export.await?);
+            written.extend(export.block(&store, &block.meta, &hidden).await?);
         }
         for generation in unwritten.iter().filter(|generation| generation.tenant == *tenant) {
             let (set, id) = (generation.set.clone(), generation.block);
-            written.push(export_spans(set, tenant, id, &*target, replication_factor).await?);
+            written.extend(export.spans(set, tenant, id).await?);
         }
         output::print(&format!(
             "{tenant}: {} blocks, {} traces, {}\n",

@@ -30,6 +30,16 @@ pub trait Operations: Send + Sync + 'static {
     /// reason why a block stays unsettled.
     async fn settle(&self, tenant: Option<TenantId>) -> Result<()>;
 
+    /// Reads the view of `tenant` anew, so that the search of a deletion misses no block and knows the
+    /// state of other deletions. Errors: `Unavailable` while a process of another version is in the
+    /// cluster, and those of the store.
+    async fn prepare_deletion(&self, _tenant: &TenantId) -> Result<()> {
+        Ok(())
+    }
+
+    /// Tells the scheduler, if this process has one, that there is a new deletion.
+    fn deletion_stored(&self) {}
+
     /// Starts to flush and stop the process. Returns at once.
     fn shutdown(&self);
 

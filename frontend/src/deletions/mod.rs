@@ -52,21 +52,16 @@ impl Frontend {
         request: &Request,
         key_name: Option<String>,
     ) -> Result<Outcome> {
+        self.operations.prepare_deletion(tenant).await?;
         let (found, query) = match &request.traces {
             Traces::Listed(ids) => (Matches::of_ids(ids), None),
             Traces::Matching { query, window } => {
                 let _turn = self.queue.admit(tenant.as_str()).await?;
-                let began_unix_nano = self.clock.now_unix_nano();
-                // The view of this process may be old, and still hide the traces of these masks.
-                for mask in self.open_masks(tenant).await?.into_iter().filter(|it| !it.hides()) {
-                    self.catalog.set_deletion(tenant, Arc::new(mask));
-                }
+                let before = self.catalog.snapshot(tenant).deletions.clone();
                 let found =
                     Matches::search(self, tenant, query, *window, request.traces_max).await?;
-                // Look afterwards: a mask may have begun, or a block have failed, during the search.
-                if !request.allows_partial
-                    && let Some(reason) = self.unsearched(tenant, *window, began_unix_nano).await?
-                {
+                let unsearched = self.unsearched(tenant, *window, &before);
+                if let Some(reason) = unsearched.filter(|_| !request.allows_partial) {
                     return Ok(Outcome::Partial(reason));
                 }
                 (found, Some(query.clone()))
@@ -93,6 +88,7 @@ impl Frontend {
         });
         deletions::create(&*self.store, tenant, &deletion).await?;
         self.catalog.set_deletion(tenant, deletion.clone());
+        self.operations.deletion_stored();
         tracing::info!(
             %tenant,
             deletion = %deletion.id,
@@ -115,38 +111,29 @@ impl Frontend {
         deletions::list(&*self.store, tenant).await
     }
 
-    /// Returns the masks that are not erased yet.
-    async fn open_masks(&self, tenant: &TenantId) -> Result<Vec<Deletion>> {
-        let mut masks = Vec::new();
-        for id in deletions::list_open_of(&*self.store, tenant).await? {
-            let open = deletions::read_open(&*self.store, tenant, id).await?;
-            masks.extend(open.filter(|deletion| deletion.action != Action::Delete));
-        }
-        Ok(masks)
-    }
-
-    /// Returns the reason why a search of `window` may have missed traces that will be visible
-    /// later. None if it has seen all.
-    async fn unsearched(
+    /// Returns the reason why the search of `window` that has just ended may have missed traces
+    /// that will be visible later. `before` has the open deletions at its start.
+    fn unsearched(
         &self,
         tenant: &TenantId,
         window: Option<Window>,
-        began_unix_nano: u64,
-    ) -> Result<Option<String>> {
-        let hid_traces = |mask: &&Deletion| {
-            let rewritten = mask.receipt.rewritten_unix_nano;
-            (mask.hides() || rewritten.is_some_and(|time| time >= began_unix_nano))
-                && window.is_none_or(|it| mask.times.overlaps(&Ranges::seconds_of(it)))
+        before: &[Arc<Deletion>],
+    ) -> Option<String> {
+        let view = self.catalog.snapshot(tenant);
+        let begun = view.deletions.iter().filter(|new| before.iter().all(|old| old.id != new.id));
+        let mut hiding = before.iter().filter(|deletion| deletion.hides()).chain(begun);
+        let is_mask_in_window = |deletion: &&Arc<Deletion>| {
+            deletion.action != Action::Delete
+                && window.is_none_or(|it| deletion.times.overlaps(&Ranges::seconds_of(it)))
         };
-        if let Some(mask) = self.open_masks(tenant).await?.iter().find(hid_traces) {
-            return Ok(Some(format!(
-                "the search cannot see the traces that the mask {} hides: ask again when this is rewritten",
+        if let Some(mask) = hiding.find(is_mask_in_window) {
+            return Some(format!(
+                "the search cannot see the traces that the mask {} hides: ask again when it is rewritten",
                 mask.id
-            )));
+            ));
         }
-        let unreadable = self.catalog.unreadable().into_iter().find(|(of, ..)| of == tenant);
-        Ok(unreadable.map(|(_, block, reason)| {
-            format!("the block {block} cannot be searched ({reason}): restore or remove it")
-        }))
+        let (_, block, reason) =
+            self.catalog.unreadable().into_iter().find(|it| it.0 == *tenant)?;
+        Some(format!("the block {block} cannot be searched ({reason}): restore or remove it"))
     }
 }

@@ -6,11 +6,12 @@ use skein_catalog::deletions::{Action, Deletion, State};
 use skein_spans::BlockId;
 
 /// The places that may still have copies of erased spans.
-const NOT_REACHED: [&str; 5] = [
+const NOT_REACHED: [&str; 6] = [
     "old versions of objects in a bucket with versioning",
     "backups and replicas of the store",
     "exports, and answers that clients have saved",
-    "labels and exemplars that were sent to Prometheus or Alertmanager",
+    "labels and exemplars that were sent to Prometheus, and the labels and annotations of alerts",
+    "trace ids in the links of other traces, and names of spans that thinning has left only in rollups",
     "logs of senders, proxies and Skein that quote a span or a query",
 ];
 

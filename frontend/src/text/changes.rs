@@ -49,6 +49,7 @@ pub fn render(changes: &Changes, style: &Style<'_>) -> String {
     for line in in_lines(&heading, screen, 0) {
         let _ = writeln!(out, "{line}");
     }
+    out.extend(changes.thinned_until.map(thinned_note));
     let shown = changes.incidents.len().min(style.shown_max);
     for (incident, number) in changes.incidents[..shown].iter().zip(1..) {
         out.push('\n');
@@ -62,6 +63,14 @@ pub fn render(changes: &Changes, style: &Style<'_>) -> String {
         let _ = writeln!(out, "\n{left_out} left out: {}", style.more);
     }
     out
+}
+
+/// Returns the line for an analysis that begins only at this time.
+pub(super) fn thinned_note(until_seconds: u32) -> String {
+    format!(
+        "traces before {} UTC are thinned, and left out\n",
+        table::seconds(nanos(until_seconds))
+    )
 }
 
 fn nanos(seconds: u32) -> u64 {

@@ -16,8 +16,15 @@ const CONDITION_LINES_MAX: usize = 3;
 const SAME_MAX: usize = 3;
 
 /// Returns a table for each group. `more` says how to see the differences that the answer leaves
-/// out. If a side has no traces, the text is a single line.
+/// out.
 pub fn render(answer: &Differences, screen: Screen, more: &str) -> String {
+    let mut text = tables(answer, screen, more);
+    text.extend(answer.thinned_until.map(super::changes::thinned_note));
+    text
+}
+
+/// If a side has no traces, the text is a single line.
+fn tables(answer: &Differences, screen: Screen, more: &str) -> String {
     let (selected, others) =
         (table::count(answer.selected, "trace"), table::grouped(answer.others));
     if answer.selected == 0 {
@@ -102,8 +109,14 @@ mod tests {
             Difference { same, ..difference(Group::Common, "resource.version = 2") },
             difference(Group::Failure, "span.code = 500"),
         ];
-        let answer =
-            Differences { selected: 12, others: 1_200, sampled: true, differences, omitted: 3 };
+        let answer = Differences {
+            selected: 12,
+            others: 1_200,
+            sampled: true,
+            differences,
+            omitted: 3,
+            thinned_until: None,
+        };
         let text = render(&answer, Screen { width: Some(80), colour: false }, "ask for more");
         assert_eq!(
             text.lines().collect::<Vec<_>>(),

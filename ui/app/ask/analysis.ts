@@ -52,6 +52,8 @@ export interface Changes {
   /** The number of further incidents, which the server has left out. */
   omitted: number;
   sampled: boolean;
+  /** Earlier traces are thinned, and were left out. Unix seconds. */
+  thinned_until?: number;
 }
 
 export interface Differences {
@@ -61,6 +63,8 @@ export interface Differences {
   sampled: boolean;
   differences: Difference[];
   omitted: number;
+  /** Earlier traces are thinned, and were left out. Unix seconds. */
+  thinned_until?: number;
 }
 
 export interface Advice {

@@ -6,7 +6,7 @@ import type { Changes as Answer, Difference, Incident } from "../ask/analysis.ts
 import { Line } from "../parts/line.tsx";
 import { Name } from "../parts/name.tsx";
 import { usePlace } from "../place.ts";
-import { count, percent } from "../time.ts";
+import { clock, count, percent } from "../time.ts";
 import { go, print } from "../url.ts";
 import { markedOf, type Table } from "./data.ts";
 import { differenceText, figuresText, stateOf, toneOf, whyOf } from "./incident.ts";
@@ -34,7 +34,7 @@ export function Changes({ answer, problem, table, utc, children }: ChangesProps)
       </section>
     );
   }
-  const { incidents, omitted, sampled } = answer;
+  const { incidents, omitted, sampled, thinned_until } = answer;
   const all = incidents.length + omitted;
   const ended = incidents.filter(({ end }) => end !== null).length;
   const notes = [
@@ -43,6 +43,7 @@ export function Changes({ answer, problem, table, utc, children }: ChangesProps)
     ended > 0 && `${ended} ended`,
     omitted > 0 && `${count(omitted)} are left out: choose a shorter time`,
     sampled && "explained with a sample of the traces",
+    thinned_until && `traces before ${clock(thinned_until * 1000, utc)} are thinned, and left out`,
   ];
   return (
     <section class="card changes" aria-label="Changes">

@@ -5,7 +5,8 @@ import { type Difference, type Differences, differences } from "../ask/analysis.
 import { problemText, sql } from "../ask/api.ts";
 import { text, within } from "../ask/sql.ts";
 import { quote, withTerm } from "../ask/traceql.ts";
-import { count, type Range } from "../time.ts";
+import { place } from "../place.ts";
+import { clock, count, type Range } from "../time.ts";
 import { serviceOf } from "./columns.ts";
 import { type Box, comparisonOf } from "./data.ts";
 import { Group } from "./differences.tsx";
@@ -67,6 +68,11 @@ export function Comparison({ query, range, box, run, found }: ComparisonProps) {
       </header>
       {!state && <p class="empty quiet">Comparing all attributes…</p>}
       {state?.problem && <p class="notice bad">{state.problem}</p>}
+      {answer?.thinned_until && (
+        <p class="notice quiet">
+          Traces before {clock(answer.thinned_until * 1000, place().params.tz === "utc")} are thinned, and left out.
+        </p>
+      )}
       {answer && Math.min(answer.selected, answer.others) === 0 && (
         <p class="empty">There must be traces both in the selection and outside of it.</p>
       )}
