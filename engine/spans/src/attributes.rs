@@ -17,8 +17,8 @@ use super::{
         ATTRIBUTE_TYPES, AttributeColumn, AttributeType, BytesColumn, SparseColumn, Values,
         take_leaving_room,
     },
-    otlp::wire::{AnyValue, KeyValue, WireError, write_bytes_field},
-    pool::Pool,
+    otlp::wire::{AnyValue, KeyValue, WireError, usual_attribute, write_bytes_field},
+    pool::{Pool, is_same, is_utf8},
     read::{Texts, Typed},
 };
 
@@ -107,27 +107,29 @@ impl AttributeTable {
     /// column always holds the first value of a key. Errors: every [`WireError`] but `Nesting`.
     #[inline]
     pub fn push(&mut self, row: u32, message: &[u8]) -> Result<(), WireError> {
-        let pair = KeyValue::parse(message)?;
-        let value = match pair.value {
-            Some(value) => AnyValue::parse(value)?,
-            None => AnyValue::Empty,
+        let (key, value) = match usual_attribute(message) {
+            Some(pair) => pair,
+            None => {
+                let pair = KeyValue::parse(message)?;
+                (pair.key, AnyValue::parse(pair.value.unwrap_or_default())?)
+            }
         };
         let kind = match value {
-            AnyValue::String(text) if std::str::from_utf8(text).is_ok() => AttributeType::String,
+            AnyValue::String(text) if is_utf8(text) => AttributeType::String,
             AnyValue::Int(_) => AttributeType::Int,
             AnyValue::Double(_) => AttributeType::Double,
             AnyValue::Bool(_) => AttributeType::Bool,
             _ => {
                 // Mark the key as used, so that a later value of it in this row does not pass for
                 // the first.
-                if let Some(at) = self.find_key(pair.key) {
+                if let Some(at) = self.find_key(key) {
                     self.keys[at as usize].last_row = row;
                 }
                 self.push_rest(row, message);
                 return Ok(());
             }
         };
-        let Some(column) = self.column_for(row, pair.key, kind) else {
+        let Some(column) = self.column_for(row, key, kind) else {
             self.push_rest(row, message);
             return Ok(());
         };
@@ -159,7 +161,7 @@ impl AttributeTable {
     #[inline]
     fn column_for(&mut self, row: u32, name: &[u8], kind: AttributeType) -> Option<u32> {
         let at = match self.keys.get(self.expected as usize) {
-            Some(key) if key.name.as_bytes() == name => self.expected,
+            Some(key) if is_same(key.name.as_bytes(), name) => self.expected,
             _ => self.find_key(name)?,
         };
         self.note_order(at);

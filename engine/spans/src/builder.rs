@@ -20,8 +20,9 @@ use super::{
     attributes::AttributeTable,
     columns::BytesColumn,
     otlp::wire::WireError,
-    pool::{Pool, utf8},
+    pool::{Pool, is_utf8, utf8},
     set::{Rare, RareColumn, SpanChunk, SpanSet},
+    share::Share,
     shared::{SharedKind, SharedTable},
 };
 
@@ -107,6 +108,8 @@ pub struct SpanBuilder {
     frozen_columns: usize,
     /// How many spans the caller has announced.
     announced: usize,
+    /// See [`SpanBuilder::set_share`].
+    share: Share,
     pub(super) spans: usize,
     pub(super) wire_bytes: u64,
     pub(super) head_bytes: usize,
@@ -127,6 +130,7 @@ impl Default for SpanBuilder {
             frozen: Vec::new(),
             frozen_columns: 0,
             announced: 0,
+            share: Share::ALL,
             spans: 0,
             wire_bytes: 0,
             head_bytes: 0,
@@ -150,6 +154,12 @@ impl SpanBuilder {
     /// by step.
     pub fn announce(&mut self, spans: usize) {
         self.announced = spans;
+    }
+
+    /// Sets the share of the spans that are added one by one from now on. OTLP has no field for it,
+    /// so spans of a thinned block would lose it on their way through a request.
+    pub fn set_share(&mut self, share: Share) {
+        self.share = share;
     }
 
     /// Returns the number of distinct traces so far.
@@ -267,6 +277,7 @@ impl SpanBuilder {
         head.scope.push(scope);
         head.wire_bytes.push(u32::try_from(span.wire_bytes).unwrap_or(u32::MAX));
         head.push_rare(row, span);
+        head.rare[Rare::Share as usize].push_nonzero(row, self.share.stored());
         head.span_id.push(i64::from_be_bytes(span.span_id));
         self.spans += 1;
         self.version += 1;
@@ -338,10 +349,7 @@ impl SpanBuilder {
 }
 
 fn intern_utf8(pool: &mut Pool, text: &[u8]) -> u32 {
-    match std::str::from_utf8(text) {
-        Ok(_) => pool.intern(text),
-        Err(_) => pool.intern(utf8(text).as_bytes()),
-    }
+    if is_utf8(text) { pool.intern(text) } else { pool.intern(utf8(text).as_bytes()) }
 }
 
 impl SpanChunk {

@@ -17,7 +17,8 @@ use super::{
     columns::{AttributeColumn, BytesColumn},
     gather::any_value,
     otlp::wire::{Fields, KeyValue},
-    set::{RARE_FIELDS, RareColumn, SpanChunk, SpanSet, entries_of},
+    set::{Rare, RareColumn, SpanChunk, SpanSet, entries_of},
+    share::Share,
     shared::split,
 };
 
@@ -40,7 +41,9 @@ pub struct SpanContent {
     events: Vec<EventContent>,
     links: Vec<LinkContent>,
     trace_state: Option<Vec<u8>>,
-    rare: [Option<i64>; RARE_FIELDS],
+    /// The rare fields before the share, which is the last of them.
+    rare: [Option<i64>; Rare::Share as usize],
+    share: Share,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,11 +100,13 @@ impl SpanContent {
 
     /// Returns the amount of detail that the essence leaves out: the number of rare fields, and the
     /// length of the resource, the scope, the links and the trace state. Compare it only between
-    /// copies.
-    pub fn details(&self) -> (usize, usize) {
+    /// copies. The share comes first: a span that was sent again after thinning is there for
+    /// certain, and must not count for other spans too.
+    pub fn details(&self) -> (Share, usize, usize) {
         let links = self.links.iter().map(|link| link.other.len()).sum::<usize>();
         let state = self.trace_state.as_ref().map_or(0, Vec::len);
-        (self.rare.iter().flatten().count(), self.resource.len() + self.scope.len() + links + state)
+        let bytes = self.resource.len() + self.scope.len() + links + state;
+        (self.share, self.rare.iter().flatten().count(), bytes)
     }
 }
 
@@ -126,6 +131,7 @@ impl SpanSet {
             links: entries_of(&chunk.links.spans, row).map(|at| link_content(chunk, at)).collect(),
             trace_state: bytes_at(&chunk.trace_state, row),
             rare: std::array::from_fn(|field| rare_at(&chunk.rare[field], row)),
+            share: Share::of_stored(rare_at(&chunk.rare[Rare::Share as usize], row).unwrap_or(0)),
         }
     }
 

@@ -21,11 +21,11 @@ use arrow::{
     datatypes::{Field, Int32Type, Schema},
     record_batch::RecordBatch,
 };
-use skein_base::error::Result;
+use skein_base::error::{Error, Result};
 
 use super::{
     columns::{AttributeColumn, AttributeType, BytesColumn, SparseColumn, Values},
-    otlp::wire::{Fields, KeyValue, write_bytes_field, write_varint},
+    otlp::wire::{key_values, write_bytes_field, write_varint},
     schema::{
         AttributeField, Column, ColumnPolicy, EventColumn, RARE, RestScope, SpanSchema, TextForm,
         link_fields,
@@ -153,6 +153,17 @@ impl OrderedSpans {
         keys
     }
 
+    /// Returns the span attributes for which the set has no column, in order of arrival, each with
+    /// the row of its span.
+    pub(super) fn rests(&self) -> impl Iterator<Item = (u32, &[u8])> {
+        let chunks = self.set.chunks.iter().zip(&self.positions.of_rows);
+        let all = chunks.flat_map(|(chunk, positions)| {
+            let rest = &chunk.attributes.rest;
+            rest.rows.iter().enumerate().map(|(at, &row)| (positions[row as usize], rest.get(at)))
+        });
+        all.filter(|&(position, _)| position != ABSENT)
+    }
+
     /// Returns one column of rows `range`.
     pub fn column(
         &self,
@@ -234,6 +245,7 @@ impl OrderedSpans {
             }
             Column::Events => self.events(range, events)?,
             Column::Links => self.links(range)?,
+            Column::List(_) => return Err(Error::internal("only blocks have list columns")),
         })
     }
 
@@ -566,20 +578,23 @@ impl Rows<'_> {
     #[inline]
     fn for_each(&self, chunk: usize, rows: &[u32], mut take: impl FnMut(usize, usize)) {
         let positions = &self.positions.of_rows[chunk];
-        let mut from = 0;
+        let mut at = 0;
         for (run, reach) in self.positions.of_runs[chunk].iter().enumerate() {
-            let next_run = ((run + 1) * RUN_ROWS) as u32;
-            let to = from + rows[from..].partition_point(|&row| row < next_run);
-            if (reach.start as usize) < self.range.end && (reach.end as usize) > self.range.start {
-                for at in from..to {
-                    let position =
-                        (positions[rows[at] as usize] as usize).wrapping_sub(self.range.start);
-                    if position < self.range.len() {
-                        take(position, at);
-                    }
-                }
+            if reach.start as usize >= self.range.end || reach.end as usize <= self.range.start {
+                continue;
             }
-            from = to;
+            let (first, end) = ((run * RUN_ROWS) as u32, ((run + 1) * RUN_ROWS) as u32);
+            // A search misses the processor's cache at every step, so it is only for skipping runs.
+            if rows.get(at).is_some_and(|&row| row < first) {
+                at += rows[at..].partition_point(|&row| row < first);
+            }
+            while let Some(&row) = rows.get(at).filter(|&&row| row < end) {
+                let position = (positions[row as usize] as usize).wrapping_sub(self.range.start);
+                if position < self.range.len() {
+                    take(position, at);
+                }
+                at += 1;
+            }
         }
     }
 }
@@ -749,15 +764,10 @@ pub(super) fn any_value(column: &SparseColumn, at: usize, strings: &StringArray)
 
 /// Adds the keys of all `KeyValue` messages in field `number` of `bytes` to `keys`.
 pub fn note_keys(keys: &mut BTreeSet<Box<str>>, bytes: &[u8], number: u32) {
-    let mut fields = Fields::new(bytes);
-    while let Ok(Some((at, field))) = fields.next_field() {
-        if at == number
-            && let Ok(pair) = field.bytes().and_then(KeyValue::parse)
-        {
-            let key = String::from_utf8_lossy(pair.key);
-            if !keys.contains(&*key) {
-                keys.insert(key.into());
-            }
+    for pair in key_values(bytes, number) {
+        let key = String::from_utf8_lossy(pair.key);
+        if !keys.contains(&*key) {
+            keys.insert(key.into());
         }
     }
 }

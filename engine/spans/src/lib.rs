@@ -14,10 +14,12 @@
 //! | [`content`] | compares spans, to find copies |
 //! | [`tree`] | sorts spans into block order, links parents and children, drops copies |
 //! | [`schema`], [`gather`] | the columns of the span table; a set as record batches |
+//! | [`lists`], [`rest_filter`] | for blocks: columns of lists; which row groups have a rare attribute |
 //! | [`append`], [`read`] | record batches back into a builder; typed access to their columns |
 //! | [`arrow`] | record batches that clients send, into a builder |
 //! | [`otlp`] | OTLP requests into a builder, and record batches back to OTLP |
 //! | [`payload`], [`sink`] | the spans of one push, and the trait that stores them |
+//! | [`share`] | the chance with which a trace has survived thinning |
 //! | [`times`] | the times of spans and traces if a start or an end is missing |
 //! | [`value`] | attribute values for TraceQL |
 //! | [`weight`] | estimates the memory of spans as OTLP messages |
@@ -30,13 +32,16 @@ pub mod columns;
 pub mod content;
 pub mod gather;
 mod ids;
+pub mod lists;
 pub mod otlp;
 pub mod payload;
 pub mod pool;
 pub mod read;
+pub mod rest_filter;
 pub mod schema;
 pub mod set;
 mod set_bytes;
+pub mod share;
 pub mod shared;
 pub mod sink;
 pub mod times;

@@ -64,7 +64,7 @@ impl Pool {
     /// so that one is compared first, without hashing.
     #[inline]
     pub fn intern(&mut self, value: &[u8]) -> u32 {
-        if !self.is_empty() && self.get(self.last) == value {
+        if !self.is_empty() && is_same(self.get(self.last), value) {
             return self.last;
         }
         self.last = self.intern_hashed(value);
@@ -74,7 +74,7 @@ impl Pool {
     /// Returns the number of `value` if the pool has it.
     #[inline]
     pub fn find(&self, value: &[u8]) -> Option<u32> {
-        if !self.is_empty() && self.get(self.last) == value {
+        if !self.is_empty() && is_same(self.get(self.last), value) {
             return Some(self.last);
         }
         let hash = self.hasher.hash_one(value);
@@ -86,7 +86,7 @@ impl Pool {
         let (offsets, bytes) = (&self.offsets, &self.bytes);
         let text =
             |id: u32| &bytes[offsets[id as usize] as usize..offsets[id as usize + 1] as usize];
-        if let Some(&id) = self.table.find(hash, |&id| text(id) == value) {
+        if let Some(&id) = self.table.find(hash, |&id| is_same(text(id), value)) {
             return id;
         }
         let id = self.len() as u32;
@@ -118,6 +118,30 @@ impl Pool {
     }
 }
 
+/// Returns true if the bytes are equal. Most keys and values are so short that a call of `memcmp`
+/// would take longer than the comparison.
+#[inline(always)]
+pub(super) fn is_same(a: &[u8], b: &[u8]) -> bool {
+    /// The two ends overlap, so they cover `N` to `2 * N` bytes.
+    #[inline(always)]
+    fn have_same_ends<const N: usize>(a: &[u8], b: &[u8]) -> bool {
+        a.first_chunk::<N>() == b.first_chunk::<N>() && a.last_chunk::<N>() == b.last_chunk::<N>()
+    }
+    a.len() == b.len()
+        && match a.len() {
+            4..8 => have_same_ends::<4>(a, b),
+            8..16 => have_same_ends::<8>(a, b),
+            16..=32 => have_same_ends::<16>(a, b),
+            _ => a == b,
+        }
+}
+
+/// Returns true if `bytes` are UTF-8. Short ASCII is recognised faster than by the full check.
+#[inline]
+pub(super) fn is_utf8(bytes: &[u8]) -> bool {
+    bytes.is_ascii() || std::str::from_utf8(bytes).is_ok()
+}
+
 /// Returns `bytes` as text, with the usual replacement character for invalid UTF-8. Valid text is
 /// checked but not copied.
 #[inline]
@@ -128,6 +152,19 @@ pub fn utf8(bytes: &[u8]) -> std::borrow::Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_difference_in_any_byte_is_found() {
+        for length in 0..40 {
+            let bytes = vec![7; length];
+            assert!(is_same(&bytes, &bytes) && !is_same(&bytes, &vec![7; length + 1]));
+            for at in 0..length {
+                let mut other = bytes.clone();
+                other[at] = 8;
+                assert!(!is_same(&bytes, &other), "byte {at} of {length}");
+            }
+        }
+    }
 
     #[test]
     fn numbers_are_dense_and_stable() {

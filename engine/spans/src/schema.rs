@@ -16,7 +16,7 @@ use skein_base::error::{Error, Result};
 
 use super::{
     columns::{AttributeColumn, AttributeType, Values},
-    set::{Rare, SpanChunk, SpanSet},
+    set::{RARE_FIELDS, Rare, SpanChunk, SpanSet},
 };
 
 /// A column of the span table.
@@ -56,6 +56,8 @@ pub enum Column {
     Rest,
     Events,
     Links,
+    /// The [list column](super::lists) with this number among the schema's lists.
+    List(u32),
 }
 
 impl Column {
@@ -84,15 +86,18 @@ pub enum RareField {
     DroppedEvents,
     DroppedLinks,
     Oddities,
+    /// See [`Share::stored`](super::share::Share::stored). Only thinned blocks have it.
+    Share,
 }
 
 /// All rare fields with their column names.
-pub const RARE: [(RareField, Rare, &str); 5] = [
+pub const RARE: [(RareField, Rare, &str); RARE_FIELDS] = [
     (RareField::Flags, Rare::Flags, "flags"),
     (RareField::DroppedAttributes, Rare::DroppedAttributes, "dropped_attributes_count"),
     (RareField::DroppedEvents, Rare::DroppedEvents, "dropped_events_count"),
     (RareField::DroppedLinks, Rare::DroppedLinks, "dropped_links_count"),
     (RareField::Oddities, Rare::Oddities, "oddities"),
+    (RareField::Share, Rare::Share, "share"),
 ];
 
 /// A column inside the events column.
@@ -130,6 +135,21 @@ pub struct AttributeField {
     pub(super) source: u32,
 }
 
+/// A span attribute that has a [list column](super::lists).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListField {
+    /// The key of the attribute.
+    pub key: Arc<str>,
+}
+
+impl ListField {
+    /// Returns the Arrow field of the column.
+    pub fn field(&self) -> Field {
+        let kind = DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
+        Field::new(format!("{LIST_PREFIX}{}", self.key), kind, true)
+    }
+}
+
 /// The columns of a span set or block. Optional columns and attribute columns are left out if they
 /// have no value.
 #[derive(Debug, Clone, Default)]
@@ -138,6 +158,9 @@ pub struct SpanSchema {
     pub attributes: Vec<AttributeField>,
     /// The event attributes that have columns, sorted by key.
     pub event_attributes: Vec<AttributeField>,
+    /// The span attributes that have list columns, sorted by key. Only blocks have any. They repeat
+    /// values of the rest, so [`SpanSchema::columns`] leaves them out.
+    pub lists: Vec<ListField>,
     /// The columns of this table that other tables may lack, without the attribute columns.
     pub optional: Vec<Column>,
     /// True if an event has dropped attributes.
@@ -194,6 +217,9 @@ const FIXED: [Column; 19] = [
 
 /// The metadata key that marks a field as an attribute column. Its value is `<type>:<key>`.
 const ATTRIBUTE_METADATA: &str = "skein.attribute";
+
+/// The name of a list column is this and its key. No other column has such a name.
+const LIST_PREFIX: &str = "list.";
 
 impl SpanSchema {
     /// Chooses the columns that `set` needs under `policy`.
@@ -285,7 +311,7 @@ impl SpanSchema {
         Self { attributes, event_attributes, demoted, event_demoted, ..Self::default() }
     }
 
-    /// Returns all columns in file order.
+    /// Returns the columns of whole spans in file order: all but the list columns.
     pub fn columns(&self) -> Vec<Column> {
         let attributes = (0..self.attributes.len() as u32).map(Column::Attribute);
         FIXED.into_iter().chain(attributes).chain(self.optional.iter().copied()).collect()
@@ -295,6 +321,7 @@ impl SpanSchema {
     pub fn has(&self, column: Column) -> bool {
         match column {
             Column::Attribute(at) | Column::Presence(at) => (at as usize) < self.attributes.len(),
+            Column::List(at) => (at as usize) < self.lists.len(),
             column => FIXED.contains(&column) || self.optional.contains(&column),
         }
     }
@@ -342,6 +369,7 @@ impl SpanSchema {
             Column::Links => return Field::new("links", link_list(), false),
             Column::Events => return Field::new("events", self.event_list(events), false),
             Column::Attribute(at) => return self.attributes[at as usize].field(),
+            Column::List(at) => return self.lists[at as usize].field(),
             // This name is never taken: the names of attribute columns begin with their scope.
             Column::Presence(at) => {
                 return Field::new(
@@ -382,7 +410,7 @@ impl SpanSchema {
         )))
     }
 
-    /// Returns the Arrow schema of all columns.
+    /// Returns the Arrow schema of all [`columns`](Self::columns).
     pub fn arrow(&self) -> SchemaRef {
         let events = self.event_columns();
         Arc::new(Schema::new(
@@ -404,6 +432,8 @@ impl SpanSchema {
                 RARE.iter().find(|(_, _, name)| name == field.name())
             {
                 schema.optional.push(Column::Rare(rare));
+            } else if let Some(key) = field.name().strip_prefix(LIST_PREFIX) {
+                schema.lists.push(ListField { key: key.into() });
             } else {
                 schema.note_optional(field);
             }
@@ -453,6 +483,13 @@ impl SpanSchema {
         key: &'a str,
     ) -> impl Iterator<Item = (u32, AttributeType)> + 'a {
         columns_of(&self.attributes, key)
+    }
+
+    /// Returns the list column of the span attribute `key`. If there is one, it has all values of the
+    /// key: the key has no other column, and the rest need not be read.
+    pub fn list_column(&self, key: &str) -> Option<Column> {
+        let at = self.lists.binary_search_by(|list| (*list.key).cmp(key)).ok()?;
+        Some(Column::List(at as u32))
     }
 
     /// Returns the columns for event attribute `key`, one per type, with their numbers.

@@ -25,10 +25,12 @@ pub enum Rare {
     /// Bits for peculiar ways to send a span, such as
     /// [`ODD_PARENT_IS_ZERO`](super::builder::ODD_PARENT_IS_ZERO).
     Oddities,
+    /// See [`Share::stored`](super::share::Share::stored). No client can send it.
+    Share,
 }
 
 /// The number of [`Rare`] fields.
-pub const RARE_FIELDS: usize = 5;
+pub const RARE_FIELDS: usize = 6;
 
 /// The values of a [`Rare`] field that are not zero. Rows ascend.
 #[derive(Debug, Default)]

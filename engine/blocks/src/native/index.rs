@@ -1,6 +1,6 @@
 //! The `index` object of a block. It has everything a query needs before it reads columns: the
-//! resources and scopes, the rows of each trace, the times of each row group, and the attribute
-//! keys that have no column.
+//! resources and scopes, the rows of each trace, the times of each row group, and the attributes
+//! that have no column.
 //!
 //! The object is a table of compressed sections, each with a checksum. See "index" in
 //! `engine/FORMAT.md`.
@@ -15,11 +15,12 @@ use bytes::Bytes;
 use skein_base::error::{Error, Result};
 use skein_spans::{
     otlp::wire::{read_varint, write_varint},
+    rest_filter::RestFilter,
     shared::{SharedKind, SharedSnapshot},
     tree::TraceRows,
 };
 
-use super::{entries, pages::decompressed};
+use super::{entries, page_places::PagePlaces, pages::decompressed};
 
 /// The first bytes of the object.
 const MAGIC: &[u8; 4] = b"SKIX";
@@ -43,6 +44,8 @@ const LINK_KEYS: u32 = 7;
 const TRACE_STARTS: u32 = 8;
 const RESOURCE_DIGESTS: u32 = 9;
 const TEXT_SERVICES: u32 = 10;
+const REST_FILTER: u32 = 11;
+const PAGE_PLACES: u32 = 12;
 
 /// The rows and times of one row group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -267,6 +270,10 @@ pub struct BlockIndex {
     pub event_rest_keys: BTreeSet<Box<str>>,
     /// The keys of link attributes.
     pub link_keys: BTreeSet<Box<str>>,
+    /// The row groups that have each of these keys of spans and events, and each of their values.
+    pub rest_filter: RestFilter,
+    /// The pages of the chunks that have several.
+    pub pages: PagePlaces,
 }
 
 impl BlockIndex {
@@ -278,6 +285,8 @@ impl BlockIndex {
             + self.resources.memory_bytes()
             + self.scopes.memory_bytes()
             + keys * KEY_BYTES
+            + self.rest_filter.memory_bytes()
+            + self.pages.memory_bytes()
     }
 
     /// Encodes the index as the object `index` of a block. Errors: `Internal`.
@@ -309,6 +318,12 @@ impl BlockIndex {
         ];
         let digests = entries::digests(self.resources.entries());
         sections.extend(digests.map(|digests| (RESOURCE_DIGESTS, digests)));
+        if !self.span_rest_keys.is_empty() || !self.event_rest_keys.is_empty() {
+            sections.push((REST_FILTER, self.rest_filter.to_bytes()));
+        }
+        if !self.pages.is_empty() {
+            sections.push((PAGE_PLACES, self.pages.to_bytes()));
+        }
         write_sections(&sections)
     }
 
@@ -332,6 +347,14 @@ impl BlockIndex {
             span_rest_keys: keys(SPAN_REST_KEYS)?,
             event_rest_keys: keys(EVENT_REST_KEYS)?,
             link_keys: keys(LINK_KEYS)?,
+            rest_filter: match sections.find(REST_FILTER)? {
+                Some(section) => RestFilter::parse(&section.unpack()?)?,
+                None => RestFilter::default(),
+            },
+            pages: match sections.find(PAGE_PLACES)? {
+                Some(section) => PagePlaces::parse(&section.unpack()?)?,
+                None => PagePlaces::default(),
+            },
         })
     }
 }
@@ -600,6 +623,8 @@ mod tests {
             span_rest_keys: ["b", "a"].map(Box::from).into(),
             event_rest_keys: BTreeSet::new(),
             link_keys: ["é"].map(Box::from).into(),
+            rest_filter: RestFilter::parse(&[1, 0, 0, 0, 9, 9, 9, 9]).unwrap(),
+            pages: PagePlaces::default(),
         }
     }
 
@@ -614,6 +639,7 @@ mod tests {
         assert_eq!(read.row_groups, written.row_groups);
         assert_eq!(read.span_rest_keys, written.span_rest_keys);
         assert_eq!(read.link_keys, written.link_keys);
+        assert_eq!(read.rest_filter, written.rest_filter);
     }
 
     #[test]

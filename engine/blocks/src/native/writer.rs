@@ -3,7 +3,10 @@
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
-use arrow::array::{Array, AsArray};
+use arrow::{
+    array::{Array, ArrayRef, AsArray},
+    datatypes::{FieldRef, Int32Type, Schema},
+};
 use bytes::Bytes;
 use parquet::{
     arrow::{
@@ -22,8 +25,10 @@ use skein_spans::{
     TraceId,
     columns::AttributeType,
     gather::{OrderedSpans, note_keys},
+    lists::ListColumn,
     read::list_items,
-    schema::{AttributeField, Column, TextForm},
+    rest_filter::{GroupValues, RestFilter},
+    schema::{AttributeField, Column, RestScope, TextForm},
     shared::{SharedKind, SharedSnapshot},
     tree::TraceRows,
 };
@@ -31,6 +36,7 @@ use skein_spans::{
 use super::{
     bloom,
     index::{BlockIndex, RowGroup, TraceIndex},
+    page_places::PagePlaces,
 };
 
 /// The usual number of rows in a row group, which always ends at the end of a trace. Twice as many
@@ -41,9 +47,14 @@ pub const ROW_GROUP_ROWS: usize = 65_536;
 /// values fits 32-bit offsets.
 const ROW_GROUP_WIRE_BYTES: u64 = 512 << 20;
 
-/// The largest page: in effect one page per column and row group. No query skips single pages, and
-/// larger pages compress 6 % better.
+/// The largest page: in effect one page per column and row group. Larger pages compress texts 6 %
+/// better.
 const PAGE_BYTES: usize = 1 << 20;
+
+/// Span ids and times have pages of 2,000 to 3,000 rows, so that a query fetches only those with a
+/// match. They are not compressed, so a page costs only its header.
+const SPAN_ID_PAGE_BYTES: usize = 16 << 10;
+const TIME_PAGE_BYTES: usize = 8 << 10;
 
 /// A string column gets bloom filters if it has more distinct values than this in the whole block.
 /// In a full block, a column with this many has some 1,000 distinct values per row group. If there
@@ -73,7 +84,11 @@ pub struct BlockObjects {
 /// compressed block and the columns of one row group. Errors: `Internal`.
 pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
     let groups = row_groups(&spans.order.traces);
-    let schema = spans.schema.arrow();
+    let (columns, events) = (spans.schema.columns(), spans.schema.event_columns());
+    let lists = ListColumn::all_of(spans);
+    let fields = columns.iter().map(|&column| spans.schema.field(column, &events));
+    let fields = fields.chain(lists.iter().map(|list| list.field.field()));
+    let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
     let mut properties =
         properties(spans, groups.iter().map(|group| group.rows as usize).max().unwrap_or(1));
     add_encoded_arrow_schema_to_metadata(&schema, &mut properties);
@@ -82,21 +97,33 @@ pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
     let mut file =
         SerializedFileWriter::new(Vec::new(), parquet_schema.root_schema_ptr(), properties)?;
     let factory = ArrowRowGroupWriterFactory::new(&file, schema.clone());
-    let mut keys = RestKeys::default();
+    let (mut found, mut pages) = (Found::new(spans), PagePlaces::default());
     for (number, group) in groups.iter().enumerate() {
         let range = rows_of(group);
-        let mut writers = factory.create_column_writers(number)?.into_iter();
+        let mut writers = factory.create_column_writers(number)?.into_iter().enumerate();
         let mut out = file.next_row_group()?;
-        for (column, field) in spans.schema.columns().into_iter().zip(schema.fields()) {
-            let array = spans.column(range.clone(), column, &spans.schema.event_columns())?;
-            keys.note(column, &array)?;
-            for leaf in compute_leaves(field, &array)? {
-                let mut writer =
+        let mut write = |field: &FieldRef, array: &ArrayRef| -> Result<()> {
+            for leaf in compute_leaves(field, array)? {
+                let (at, mut writer) =
                     writers.next().ok_or_else(|| Error::internal("a leaf column has no writer"))?;
                 writer.write(&leaf)?;
-                writer.close()?.append_to_row_group(&mut out)?;
+                let mut chunk = writer.close()?;
+                // The index of the block lists the pages, so the file needs no page index.
+                pages.add(number, at, chunk.close_mut().offset_index.take());
+                chunk.append_to_row_group(&mut out)?;
             }
+            Ok(())
+        };
+        let mut values = GroupValues::default();
+        for (&column, field) in columns.iter().zip(schema.fields()) {
+            let array = spans.column(range.clone(), column, &events)?;
+            found.note(column, &array, &mut values)?;
+            write(field, &array)?;
         }
+        for (list, field) in lists.iter().zip(&schema.fields()[columns.len()..]) {
+            write(field, &list.array(range.clone()))?;
+        }
+        found.rest_filter.add_group(values, range.len());
         out.close()?;
     }
     let data = file.into_inner()?;
@@ -105,13 +132,14 @@ pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
         .checked_sub(8)
         .and_then(|at| data.get(at..at + 4))
         .map_or(0, |n| u32::from_le_bytes([n[0], n[1], n[2], n[3]]));
-    finish(spans, groups, keys, data.into(), footer_bytes as usize)
+    finish(spans, groups, found, pages, data.into(), footer_bytes as usize)
 }
 
 fn finish(
     spans: &OrderedSpans,
     groups: Vec<RowGroup>,
-    keys: RestKeys,
+    found: Found,
+    pages: PagePlaces,
     data: Bytes,
     footer_bytes: usize,
 ) -> Result<BlockObjects> {
@@ -120,16 +148,15 @@ fn finish(
     let start_unix_nano = groups.iter().map(|group| group.trace_start_min).min().unwrap_or(0);
     let end_unix_nano = groups.iter().map(|group| group.trace_end_max).max().unwrap_or(0);
     let index = BlockIndex {
-        resources: SharedSnapshot::new(
-            SharedKind::Resource,
-            spans.set.resources.entries().to_vec(),
-        ),
-        scopes: SharedSnapshot::new(SharedKind::Scope, spans.set.scopes.entries().to_vec()),
+        resources: only_used(SharedKind::Resource, &spans.set.resources, &found.resources),
+        scopes: only_used(SharedKind::Scope, &spans.set.scopes, &found.scopes),
         traces: TraceIndex::of(traces),
         row_groups: groups,
-        span_rest_keys: keys.span,
-        event_rest_keys: keys.event,
-        link_keys: keys.link,
+        span_rest_keys: found.span_keys,
+        event_rest_keys: found.event_keys,
+        link_keys: found.link_keys,
+        rest_filter: found.rest_filter,
+        pages,
     };
     let ids: Vec<TraceId> = traces.iter().map(TraceRows::id).collect();
     Ok(BlockObjects {
@@ -143,6 +170,15 @@ fn finish(
         start_unix_nano,
         end_unix_nano,
     })
+}
+
+/// Returns `table` with an empty entry in place of each that no span has. Deleting finds a block by
+/// its traces, so it would never find a text that belongs to none of them.
+fn only_used(kind: SharedKind, table: &SharedSnapshot, is_used: &[bool]) -> SharedSnapshot {
+    let entries = table.entries().iter().zip(is_used);
+    let entries =
+        entries.map(|(entry, &is_used)| if is_used { entry.clone() } else { Arc::default() });
+    SharedSnapshot::new(kind, entries.collect())
 }
 
 /// Splits the traces into row groups of about equal size. A trace is never split, because queries
@@ -183,29 +219,33 @@ fn row_group(traces: &[TraceRows], rows: usize) -> RowGroup {
     }
 }
 
-fn zstd() -> Compression {
-    Compression::ZSTD(ZstdLevel::try_new(1).expect("1 is a zstd level"))
+fn zstd(level: i32) -> Compression {
+    Compression::ZSTD(ZstdLevel::try_new(level).expect("zstd has this level"))
 }
 
 /// Chooses the encoding of each column. "Encodings" in `engine/FORMAT.md` has the measurements
 /// behind these choices.
 fn properties(spans: &OrderedSpans, group_rows: usize) -> WriterProperties {
     let mut builder = WriterProperties::builder()
-        .set_compression(zstd())
+        .set_compression(zstd(1))
         .set_max_row_group_row_count(None)
         .set_data_page_size_limit(PAGE_BYTES)
         .set_data_page_row_count_limit(usize::MAX)
         .set_write_batch_size(8192)
         .set_statistics_enabled(EnabledStatistics::Chunk)
-        .set_offset_index_disabled(true)
         .set_created_by("skein".to_owned());
     for name in ["trace_id_high", "trace_id_low", "trace_start_unix_nano", "trace_duration_nanos"] {
         builder = builder.set_column_dictionary_enabled(name.into(), false);
     }
+    for name in ["name", "resource_id", "scope_id", "resource.service.name"] {
+        builder = builder.set_column_compression(name.into(), zstd(3));
+    }
     builder = without_compression(builder, "span_id", Encoding::PLAIN)
+        .set_column_data_page_size_limit("span_id".into(), SPAN_ID_PAGE_BYTES)
         .set_column_statistics_enabled("span_id".into(), EnabledStatistics::None);
     for name in ["start_offset_nanos", "duration_nanos"] {
-        builder = without_compression(builder, name, Encoding::DELTA_BINARY_PACKED);
+        builder = without_compression(builder, name, Encoding::DELTA_BINARY_PACKED)
+            .set_column_data_page_size_limit(name.into(), TIME_PAGE_BYTES);
     }
     for name in ["parent_distance", "descendants"] {
         builder = builder
@@ -228,7 +268,8 @@ fn properties(spans: &OrderedSpans, group_rows: usize) -> WriterProperties {
         .set_column_encoding(event("time_offset_nanos"), Encoding::BYTE_STREAM_SPLIT);
     for field in &spans.schema.event_attributes {
         if field.column.kind == AttributeType::String && field.form == TextForm::View {
-            builder = plain_text(builder, event(&field.name));
+            let path = event(&field.name);
+            builder = plain_text(builder, path.clone()).set_column_compression(path, zstd(2));
         }
     }
     for path in [ColumnPath::from("span_attributes_rest"), event("attributes_rest")] {
@@ -281,28 +322,57 @@ fn attribute_properties(
     builder
 }
 
-/// The attribute keys that have no column.
+/// The facts for the index that are collected while the columns are written.
 #[derive(Default)]
-struct RestKeys {
-    span: BTreeSet<Box<str>>,
-    event: BTreeSet<Box<str>>,
-    link: BTreeSet<Box<str>>,
+struct Found {
+    /// The attribute keys that have no column.
+    span_keys: BTreeSet<Box<str>>,
+    event_keys: BTreeSet<Box<str>>,
+    link_keys: BTreeSet<Box<str>>,
+    rest_filter: RestFilter,
+    /// For each resource and each scope, true if a span has it.
+    resources: Vec<bool>,
+    scopes: Vec<bool>,
 }
 
-impl RestKeys {
-    fn note(&mut self, column: Column, array: &dyn Array) -> Result<()> {
+impl Found {
+    fn new(spans: &OrderedSpans) -> Self {
+        Self {
+            resources: vec![false; spans.set.resources.len()],
+            scopes: vec![false; spans.set.scopes.len()],
+            ..Self::default()
+        }
+    }
+
+    /// Takes note of a column of a row group. `values` gets the values in its rests.
+    fn note(&mut self, column: Column, array: &dyn Array, values: &mut GroupValues) -> Result<()> {
+        let mut note_rests = |keys: &mut BTreeSet<Box<str>>, scope, rests: &dyn Array| {
+            for rest in rests.as_binary::<i32>().iter().flatten() {
+                note_keys(keys, rest, 1);
+                values.add(scope, rest);
+            }
+        };
+        let note_used = |is_used: &mut [bool]| {
+            for &id in array.as_primitive::<Int32Type>().values() {
+                is_used[id as usize] = true;
+            }
+        };
         match column {
-            Column::Rest => note_binary(&mut self.span, array, 1),
+            Column::Resource => note_used(&mut self.resources),
+            Column::Scope => note_used(&mut self.scopes),
+            Column::Rest => note_rests(&mut self.span_keys, RestScope::Span, array),
             Column::Events => {
                 let items = list_items(array.as_list::<i32>())?;
-                if let Some(rest) = items.column_by_name("attributes_rest") {
-                    note_binary(&mut self.event, rest, 1);
+                if let Some(rests) = items.column_by_name("attributes_rest") {
+                    note_rests(&mut self.event_keys, RestScope::Event, rests.as_ref());
                 }
             }
             Column::Links => {
                 let items = list_items(array.as_list::<i32>())?;
-                if let Some(other) = items.column_by_name("other") {
-                    note_binary(&mut self.link, other, 4);
+                if let Some(others) = items.column_by_name("other") {
+                    for other in others.as_binary::<i32>().iter().flatten() {
+                        note_keys(&mut self.link_keys, other, 4);
+                    }
                 }
             }
             _ => {}
@@ -311,15 +381,10 @@ impl RestKeys {
     }
 }
 
-/// Adds the attribute keys of every value to `keys`. Field `number` of each value has the
-/// attributes, see [`note_keys`].
-fn note_binary(keys: &mut BTreeSet<Box<str>>, array: &dyn Array, number: u32) {
-    for value in array.as_binary::<i32>().iter().flatten() {
-        note_keys(keys, value, number);
-    }
-}
-
 /// Returns the rows of `group` within its block.
 pub fn rows_of(group: &RowGroup) -> Range<usize> {
     group.first_row as usize..(group.first_row + group.rows) as usize
 }
+
+#[cfg(test)]
+mod tests;

@@ -193,7 +193,10 @@ impl Rows<'_> {
                 let name = match field {
                     RareField::DroppedEvents => "DroppedEventsCount",
                     RareField::DroppedLinks => "DroppedLinksCount",
-                    RareField::DroppedAttributes | RareField::Flags | RareField::Oddities => {
+                    RareField::DroppedAttributes
+                    | RareField::Flags
+                    | RareField::Oddities
+                    | RareField::Share => {
                         let name = RARE[field as usize].2;
                         return Err(Error::internal(format!("Tempo does not store {name}")));
                     }
@@ -209,6 +212,7 @@ impl Rows<'_> {
             }
             Column::Events => self.events(needed(spans)?, events)?,
             Column::Links => self.links(needed(spans)?)?,
+            Column::List(_) => return Err(Error::internal("Tempo's blocks have no list columns")),
             Column::Attribute(_) | Column::Presence(_) => {
                 return Err(Error::internal("attributes are read together"));
             }

@@ -145,6 +145,8 @@ impl TempoBlock {
             span_rest_keys: Default::default(),
             event_rest_keys: Default::default(),
             link_keys: Default::default(),
+            rest_filter: Default::default(),
+            pages: Default::default(),
         };
         let summary = Summary {
             index,

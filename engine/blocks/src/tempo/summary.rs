@@ -447,6 +447,8 @@ impl<'a> Collector<'a> {
             span_rest_keys: self.spans.rest,
             event_rest_keys: self.events.rest,
             link_keys: self.link_keys,
+            rest_filter: Default::default(),
+            pages: Default::default(),
         };
         let listed = self.spans.values.into_iter().collect();
         Summary { index, schema, groups: self.groups, listed }

@@ -72,7 +72,7 @@ pub const TEXT_BYTES_MAX: usize = 64 << 20;
 
 /// Columns of `SELECT *` that are computed from other columns. They are accepted and ignored, so
 /// that a query result can be sent back unchanged.
-pub const DERIVED: [&str; 9] = [
+pub const DERIVED: [&str; 10] = [
     "trace_start_time",
     "trace_duration_nanos",
     "root_service_name",
@@ -82,6 +82,7 @@ pub const DERIVED: [&str; 9] = [
     "is_entry",
     "spanset",
     "critical_path_nanos",
+    "weight",
 ];
 
 /// The accepted columns, for error messages.

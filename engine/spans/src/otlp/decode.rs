@@ -15,7 +15,8 @@ use std::fmt;
 use crate::{
     builder::{SpanBuilder, SpanFields},
     otlp::wire::{
-        Field, Fields, KeyValue, WireError, check_any_value, write_bytes_field, write_varint,
+        Field, Fields, KeyValue, WireError, check_any_value, usual_attribute, write_bytes_field,
+        write_varint,
     },
 };
 
@@ -363,7 +364,12 @@ impl Default for Checker {
     }
 }
 
+#[inline]
 fn check_key_value(message: &[u8]) -> Result<(), WireError> {
+    if usual_attribute(message).is_some() { Ok(()) } else { check_unusual_key_value(message) }
+}
+
+fn check_unusual_key_value(message: &[u8]) -> Result<(), WireError> {
     match KeyValue::parse(message)?.value {
         Some(value) => check_any_value(value, 0),
         None => Ok(()),

@@ -120,7 +120,7 @@ impl<'a> Fields<'a> {
     #[inline(always)]
     pub fn next_field(&mut self) -> Result<Option<(u32, Field<'a>)>, WireError> {
         // Nearly all fields have a number below 16 and are times, small numbers, or texts, ids and
-        // messages of less than 128 bytes. They are read here, without a further function call.
+        // messages of less than 16 KiB. They are read here, without a further function call.
         // With such a call for each field, reading a request takes 50 % longer.
         match self.rest {
             [] => return Ok(None),
@@ -129,6 +129,14 @@ impl<'a> Fields<'a> {
                 match (tag & 7, rest) {
                     (2, [length @ ..=0x7f, rest @ ..]) => {
                         if let Some((bytes, rest)) = rest.split_at_checked(usize::from(*length)) {
+                            self.rest = rest;
+                            return Ok(Some((number, Field::Bytes(bytes))));
+                        }
+                    }
+                    // Most spans and resources have 128 to 16,383 bytes.
+                    (2, [low, high @ ..=0x7f, rest @ ..]) => {
+                        let length = usize::from(low & 0x7f) | usize::from(*high) << 7;
+                        if let Some((bytes, rest)) = rest.split_at_checked(length) {
                             self.rest = rest;
                             return Ok(Some((number, Field::Bytes(bytes))));
                         }
@@ -326,6 +334,40 @@ impl<'a> KeyValue<'a> {
     }
 }
 
+/// Returns the key and the value of a `KeyValue` message that has the form which nearly all have: a
+/// short key, then a short text or a number, and nothing else. Returns None for all other messages,
+/// valid or not. This takes a few comparisons, where [`KeyValue::parse`] and [`AnyValue::parse`]
+/// loop over fields.
+#[inline(always)]
+pub fn usual_attribute(message: &[u8]) -> Option<(&[u8], AnyValue<'_>)> {
+    let [0x0a, key_length @ ..=0x7f, rest @ ..] = message else { return None };
+    let (key, rest) = rest.split_at_checked(usize::from(*key_length))?;
+    let [0x12, length @ ..=0x7f, value @ ..] = rest else { return None };
+    if value.len() != usize::from(*length) {
+        return None;
+    }
+    let value = match value {
+        [0x0a, length, text @ ..] if text.len() == usize::from(*length) => AnyValue::String(text),
+        [0x10, flag @ ..=0x7f] => AnyValue::Bool(*flag != 0),
+        [0x18, number @ ..] => match read_varint(number) {
+            Ok((value, length)) if length == number.len() => AnyValue::Int(value as i64),
+            _ => return None,
+        },
+        [0x21, number @ ..] => AnyValue::Double(f64::from_le_bytes(number.try_into().ok()?)),
+        _ => return None,
+    };
+    Some((key, value))
+}
+
+/// Returns the `KeyValue` messages in field `number` of a stored message. Skips those that cannot
+/// be read.
+pub fn key_values(message: &[u8], number: u32) -> impl Iterator<Item = KeyValue<'_>> {
+    let mut fields = Fields::new(message);
+    std::iter::from_fn(move || fields.next_field().ok()?)
+        .filter(move |(at, _)| *at == number)
+        .filter_map(|(_, field)| field.bytes().and_then(KeyValue::parse).ok())
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -364,6 +406,33 @@ mod tests {
         check(&[0x02, 0], WireError::Tag);
         check(&[0x0b], WireError::Tag);
         check(&[0xff; 11], WireError::Varint);
+    }
+
+    #[test]
+    fn the_short_way_reads_an_attribute_as_the_long_way_does() {
+        let values: [&[u8]; 5] = [
+            b"\x0a\x02hi",
+            b"\x0a\x00",
+            b"\x10\x01",
+            b"\x18\xff\xff\x01",
+            b"\x21\0\0\0\0\0\0\0\x40",
+        ];
+        for value in values {
+            let mut whole = b"\x0a\x01k".to_vec();
+            write_bytes_field(&mut whole, 2, value);
+            assert!(usual_attribute(&whole).is_some(), "{whole:?}");
+            let changed = (0..whole.len() * 256).map(|change| {
+                let mut message = whole.clone();
+                message[change / 256] = change as u8;
+                message
+            });
+            for message in changed.chain((0..whole.len()).map(|end| whole[..end].to_vec())) {
+                if let Some(short) = usual_attribute(&message) {
+                    let pair = KeyValue::parse(&message).unwrap();
+                    assert_eq!(short, (pair.key, AnyValue::parse(pair.value.unwrap()).unwrap()));
+                }
+            }
+        }
     }
 
     #[test]

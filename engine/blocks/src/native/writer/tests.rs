@@ -1,0 +1,162 @@
+#![allow(clippy::unwrap_used)]
+
+use arrow::{array::Int64Array, record_batch::RecordBatch};
+use object_store::memory::InMemory;
+use prost::Message;
+use skein_base::tenant::TenantId;
+use skein_spans::{
+    BlockId,
+    builder::{SpanBuilder, SpanFields},
+    lists,
+    otlp::wire::write_bytes_field,
+    schema::{ColumnPolicy, RareField},
+    share::Share,
+    value::{Value, key_value},
+};
+
+use super::*;
+use crate::native::{put::put_block, reader::BlockReader};
+
+/// Adds a trace of one span that has `text` in every place for texts. Traces with higher numbers
+/// come first in a block.
+fn add_trace(builder: &mut SpanBuilder, number: u64, text: &str) {
+    let pair = |key: &str, value: Value| key_value(key, &value).encode_to_vec();
+    let field = |number, body: &[u8]| {
+        let mut message = Vec::new();
+        write_bytes_field(&mut message, number, body);
+        message
+    };
+    let bytes = text.as_bytes();
+    let resource = builder.resource(Some(&field(1, &pair("service.name", text.into()))), bytes);
+    let scope = builder.scope(Some(&field(1, bytes)), bytes);
+    let list = Value::Array(vec![text.into(), "b".into()].into());
+    builder.begin_span();
+    builder.begin_event();
+    for attribute in [pair("a", text.into()), pair("list", list.clone()), pair(text, list)] {
+        builder.attribute(&attribute).unwrap();
+        builder.event_attribute(&attribute).unwrap();
+    }
+    builder.attribute(&pair(&format!("{text}.number"), Value::Int(1))).unwrap();
+    builder.finish_event(number, bytes, 0);
+    builder.link([1; 16], [1; 8], |other| other.extend(field(4, &pair(text, text.into()))));
+    let fields = SpanFields {
+        trace_id: u128::from(number).to_be_bytes(),
+        span_id: number.to_be_bytes(),
+        start_unix_nano: number,
+        end_unix_nano: number + 1,
+        name: bytes,
+        trace_state: bytes,
+        status_message: bytes,
+        ..SpanFields::default()
+    };
+    builder.finish_span(resource, scope, &fields);
+}
+
+fn written(mut builder: SpanBuilder) -> BlockObjects {
+    write_block(&OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK)).unwrap()
+}
+
+async fn opened(builder: SpanBuilder) -> BlockReader {
+    let store = Arc::new(InMemory::new());
+    let meta = put_block(&*store, &TenantId::single(), BlockId::random(), written(builder)).await;
+    BlockReader::open(store, Arc::new(meta.unwrap())).await.unwrap()
+}
+
+async fn whole(block: &BlockReader, rows: Option<&[Range<usize>]>) -> RecordBatch {
+    let (columns, events) = (block.schema().columns(), block.schema().event_columns());
+    block.read(0, &columns, &events, rows).await.unwrap().0
+}
+
+fn append(builder: &mut SpanBuilder, block: &BlockReader, batch: &RecordBatch) {
+    let BlockIndex { resources, scopes, .. } = block.index();
+    builder.append_batch(batch, block.schema(), resources, scopes).unwrap();
+}
+
+/// If two blocks differ only in the rows that are left out, and give the same bytes, then these
+/// bytes tell nothing about those rows.
+#[tokio::test]
+async fn a_block_of_some_rows_has_nothing_of_the_others() {
+    let mut results = Vec::new();
+    for secret in ["first secret", "another secret"] {
+        let mut builder = SpanBuilder::default();
+        (1..=30).for_each(|number| {
+            add_trace(
+                &mut builder,
+                number,
+                if (11..=20).contains(&number) { "kept" } else { secret },
+            )
+        });
+        let (block, kept) = (opened(builder).await, 10..20);
+        let selected = whole(&block, Some(std::slice::from_ref(&kept))).await;
+        for batch in [selected, whole(&block, None).await.slice(kept.start, kept.len())] {
+            let mut builder = SpanBuilder::default();
+            append(&mut builder, &block, &batch);
+            let BlockObjects { data, index, blooms, spans, .. } = written(builder);
+            assert_eq!(spans, kept.len());
+            results.push((data, index, blooms));
+        }
+    }
+    assert!(results.iter().all(|result| *result == results[0]));
+}
+
+#[tokio::test]
+async fn a_resource_or_scope_without_spans_is_not_stored() {
+    let mut builder = SpanBuilder::default();
+    builder.resource(None, b"secret");
+    builder.scope(None, b"secret");
+    add_trace(&mut builder, 1, "kept");
+    let block = opened(builder).await;
+    for table in [&block.index().resources, &block.index().scopes] {
+        assert_eq!([0, 1].map(|id| table.schema_url(id)), [&b""[..], &b"kept"[..]]);
+    }
+}
+
+#[tokio::test]
+async fn a_span_keeps_its_share_and_of_two_copies_the_larger_share_stays() {
+    let [small, large] = [0.05, 0.2].map(|number| Share::of_number(number).unwrap());
+    let mut merged = SpanBuilder::default();
+    for shares in [[small, large, small, small], [large, small, Share::ALL, small]] {
+        let mut builder = SpanBuilder::default();
+        for (share, number) in shares.into_iter().zip(1..) {
+            builder.set_share(share);
+            add_trace(&mut builder, number, "same");
+        }
+        let block = opened(builder).await;
+        append(&mut merged, &block, &whole(&block, None).await);
+    }
+    let batch = whole(&opened(merged).await, None).await;
+    let shares = [Some(small.stored()), None, Some(large.stored()), Some(large.stored())];
+    assert_eq!(batch["share"].as_primitive(), &Int64Array::from(shares.to_vec()));
+
+    let mut unthinned = SpanBuilder::default();
+    add_trace(&mut unthinned, 1, "same");
+    assert!(!opened(unthinned).await.schema().has(Column::Rare(RareField::Share)));
+}
+
+#[tokio::test]
+async fn a_list_is_read_from_its_column_and_stays_in_the_rest() {
+    let mut builder = SpanBuilder::default();
+    (1..=10)
+        .for_each(|number| add_trace(&mut builder, number, if number == 9 { "x" } else { "y" }));
+    let block = opened(builder).await;
+    assert_eq!(block.schema().list_column("x"), None, "only one span has it");
+    let column = block.schema().list_column("list").unwrap();
+    let (batch, _) = block.read(0, &[column], &[], None).await.unwrap();
+    let (keys, values) = lists::values_of(batch.column(0)).unwrap();
+    let lists = keys.values()[..3].iter().map(|&key| values[key as usize].to_string());
+    assert_eq!(lists.collect::<Vec<_>>(), ["[y, b]", "[x, b]", "[y, b]"]);
+    assert!(block.index().span_rest_keys.contains("list"));
+}
+
+#[test]
+fn the_index_names_the_row_group_of_a_rare_key() {
+    let mut builder = SpanBuilder::default();
+    (1..=4).for_each(|number| add_trace(&mut builder, number, &format!("key{number}")));
+    let mut spans = OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK);
+    spans.order.traces.iter_mut().for_each(|trace| trace.wire_bytes = ROW_GROUP_WIRE_BYTES);
+    let filter = BlockIndex::parse(&write_block(&spans).unwrap().index).unwrap().rest_filter;
+    for scope in [RestScope::Span, RestScope::Event] {
+        let groups = [0, 1, 2, 3].map(|group| filter.may_have(group, scope, "key3"));
+        assert_eq!(groups, [false, true, false, false]);
+    }
+}

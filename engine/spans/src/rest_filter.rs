@@ -1,0 +1,246 @@
+//! [`RestFilter`]: which row groups of a block have a rare attribute, or a certain value of it.
+//!
+//! Attributes without a column share one column, the rest, which has neither statistics nor a
+//! dictionary. Without this filter, a search for such an attribute would read the rest of every row
+//! group. The hashes are stored, and must never change. See "index" in `engine/FORMAT.md`.
+
+use skein_base::error::{Error, Result};
+use skein_traceql::Static;
+use twox_hash::XxHash64;
+
+use super::{
+    otlp::wire::{AnyValue, Fields, KeyValue, key_values},
+    pool::utf8,
+    schema::RestScope,
+};
+
+/// A row group has the hashes of at most this many values, and one more for every
+/// [`ROWS_PER_VALUE`] rows. So the filter of a large block takes at most a quarter of a byte per
+/// span, in the store and in memory.
+const VALUES_MIN: usize = 256;
+const ROWS_PER_VALUE: usize = 16;
+
+/// The hashes of the keys and values in the rests of spans and events. The default knows nothing,
+/// and so rules out nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RestFilter {
+    /// By row group, ascending.
+    groups: Vec<Box<[u32]>>,
+}
+
+/// The hash of a key, which is the seed for the hashes of its values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Key(u64);
+
+impl Key {
+    fn of(scope: RestScope, key: &str) -> Self {
+        Self(XxHash64::oneshot(u64::from(scope == RestScope::Event), key.as_bytes()))
+    }
+
+    /// Returns the hash that says that the key occurs.
+    fn present(self) -> u32 {
+        self.0 as u32
+    }
+
+    /// Returns the hash that says that the values of the key were left out.
+    fn unlisted(self) -> u32 {
+        (self.0 >> 32) as u32
+    }
+
+    fn text(self, text: &str) -> u32 {
+        XxHash64::oneshot(self.0, text.as_bytes()) as u32
+    }
+
+    fn number(self, number: f64) -> u32 {
+        // TraceQL compares an integer with a float as floats. Adding zero turns -0.0 into 0.0.
+        XxHash64::oneshot(!self.0, &(number + 0.0).to_le_bytes()) as u32
+    }
+
+    fn scalar(self, value: AnyValue<'_>) -> Option<u32> {
+        match value {
+            AnyValue::String(text) => Some(self.text(&utf8(text))),
+            AnyValue::Int(number) => Some(self.number(number as f64)),
+            AnyValue::Double(number) => Some(self.number(number)),
+            _ => None,
+        }
+    }
+}
+
+/// The keys and values of one row group, while it is written.
+#[derive(Debug, Default)]
+pub struct GroupValues {
+    /// Each key with the hash of each of its values, and with its own hash.
+    hashes: hashbrown::HashSet<(Key, u32), foldhash::fast::FixedState>,
+}
+
+impl GroupValues {
+    /// Adds the attributes in the rest of one span or event.
+    pub fn add(&mut self, scope: RestScope, rest: &[u8]) {
+        for KeyValue { key, value } in key_values(rest, 1) {
+            let key = Key::of(scope, &utf8(key));
+            self.hashes.insert((key, key.present()));
+            match AnyValue::parse(value.unwrap_or_default()) {
+                Ok(AnyValue::Array(elements)) => {
+                    let mut elements = Fields::new(elements);
+                    while let Ok(Some((_, element))) = elements.next_field() {
+                        if let Ok(element) = element.bytes().and_then(AnyValue::parse) {
+                            self.add_scalar(key, element);
+                        }
+                    }
+                }
+                Ok(value) => self.add_scalar(key, value),
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn add_scalar(&mut self, key: Key, value: AnyValue<'_>) {
+        if let Some(hash) = key.scalar(value) {
+            self.hashes.insert((key, hash));
+        }
+    }
+}
+
+impl RestFilter {
+    /// Adds the next row group, which has `rows` rows. If it has too many values, leaves out those
+    /// of the keys with the most values.
+    pub fn add_group(&mut self, values: GroupValues, rows: usize) {
+        let mut all: Vec<(Key, u32)> = values.hashes.into_iter().collect();
+        all.sort_unstable();
+        let mut keys: Vec<&[(Key, u32)]> = all.chunk_by(|a, b| a.0 == b.0).collect();
+        keys.sort_by_key(|values| values.len());
+        let (mut hashes, mut room) = (Vec::new(), VALUES_MIN + rows / ROWS_PER_VALUE);
+        for values in keys {
+            let key = values[0].0;
+            // One of the hashes is that of the key.
+            if let Some(left) = room.checked_sub(values.len() - 1) {
+                room = left;
+                hashes.extend(values.iter().map(|&(_, hash)| hash));
+            } else {
+                hashes.extend([key.present(), key.unlisted()]);
+            }
+        }
+        hashes.sort_unstable();
+        hashes.dedup();
+        self.groups.push(hashes.into());
+    }
+
+    /// Returns false if no span or event of the row group has `key` among its attributes without a
+    /// column.
+    pub fn may_have(&self, group: usize, scope: RestScope, key: &str) -> bool {
+        self.has(group, scope, Key::of(scope, key).present())
+    }
+
+    /// Returns false if `key = literal` holds for none of the attributes without a column in the
+    /// row group. Each element of a list and each value of a repeated key counts.
+    pub fn may_equal(&self, group: usize, scope: RestScope, key: &str, literal: &Static) -> bool {
+        let key = Key::of(scope, key);
+        let value = match literal {
+            Static::String(text) => key.text(text),
+            Static::Int(number) | Static::Duration(number) => key.number(*number as f64),
+            Static::Float(number) => key.number(*number),
+            Static::Nil | Static::Bool(_) | Static::Status(_) | Static::Kind(_) => key.present(),
+        };
+        let has = |hash| self.has(group, scope, hash);
+        has(key.present()) && (has(value) || has(key.unlisted()))
+    }
+
+    fn has(&self, group: usize, scope: RestScope, hash: u32) -> bool {
+        scope == RestScope::Link
+            || self.groups.get(group).is_none_or(|hashes| hashes.binary_search(&hash).is_ok())
+    }
+
+    /// Returns the memory that the filter takes.
+    pub fn memory_bytes(&self) -> usize {
+        self.groups.iter().map(|hashes| size_of::<Box<[u32]>>() + size_of_val(&**hashes)).sum()
+    }
+
+    /// Returns the filter as a section of the index: for each row group the number of its hashes,
+    /// and the hashes.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for hashes in &self.groups {
+            bytes.extend((hashes.len() as u32).to_le_bytes());
+            bytes.extend(hashes.iter().flat_map(|hash| hash.to_le_bytes()));
+        }
+        bytes
+    }
+
+    /// Reads the result of [`to_bytes`](Self::to_bytes). Errors: `Data`.
+    pub fn parse(mut bytes: &[u8]) -> Result<Self> {
+        let short = || Error::data("the filter of rare attributes ends early");
+        let mut groups = Vec::new();
+        while !bytes.is_empty() {
+            let (count, rest) = bytes.split_first_chunk().ok_or_else(short)?;
+            let length = (u32::from_le_bytes(*count) as usize).saturating_mul(size_of::<u32>());
+            let (hashes, rest) = rest.split_at_checked(length).ok_or_else(short)?;
+            groups
+                .push(hashes.as_chunks().0.iter().map(|hash| u32::from_le_bytes(*hash)).collect());
+            bytes = rest;
+        }
+        Ok(Self { groups })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use prost::Message;
+
+    use super::*;
+    use crate::{
+        otlp::wire::write_bytes_field,
+        schema::RestScope::{Event, Link, Span},
+        value::{Value, key_value},
+    };
+
+    /// Returns the filter of row groups with these span attributes, as it is read from a block.
+    fn filter(groups: &[Vec<(&str, Value)>]) -> RestFilter {
+        let mut filter = RestFilter::default();
+        for attributes in groups {
+            let (mut values, mut rest) = (GroupValues::default(), Vec::new());
+            for (key, value) in attributes {
+                write_bytes_field(&mut rest, 1, &key_value(key, value).encode_to_vec());
+            }
+            values.add(Span, &rest);
+            filter.add_group(values, 1);
+        }
+        RestFilter::parse(&filter.to_bytes()).unwrap()
+    }
+
+    #[test]
+    fn only_row_groups_with_the_value_may_match() {
+        let list = Value::Array(vec!["x".into(), "y".into()].into());
+        let filter = filter(&[
+            vec![("a", "x".into()), ("a", Value::Int(0))],
+            vec![],
+            vec![("a", list), ("b", "z".into())],
+            vec![("a", Value::Bool(true))],
+        ]);
+        let groups = |scope, literal: Static| -> Vec<usize> {
+            (0..4).filter(|&group| filter.may_equal(group, scope, "a", &literal)).collect()
+        };
+        let text = |text: &str| Static::String(text.into());
+        assert_eq!(groups(Span, text("x")), [0, 2]);
+        assert_eq!(groups(Span, text("y")), [2]);
+        assert_eq!(groups(Span, text("z")), [0usize; 0]);
+        for zero in [Static::Int(0), Static::Float(-0.0), Static::Duration(0)] {
+            assert_eq!(groups(Span, zero), [0]);
+        }
+        assert_eq!(groups(Span, Static::Bool(true)), [0, 2, 3]);
+        assert_eq!(groups(Event, text("x")), [0usize; 0]);
+        assert_eq!(groups(Link, text("x")), [0, 1, 2, 3]);
+        assert_eq!([0, 2].map(|group| filter.may_have(group, Span, "b")), [false, true]);
+        assert!(RestFilter::default().may_equal(0, Span, "a", &text("z")), "an older block");
+        assert!(RestFilter::parse(&filter.to_bytes()[..9]).is_err());
+    }
+
+    #[test]
+    fn a_key_with_too_many_values_may_have_any_and_leaves_room_for_the_others() {
+        let many = (0..10_000).map(|number| ("many", Value::Int(number)));
+        let filter = filter(&[many.chain([("few", Value::Int(1))]).collect()]);
+        assert!(filter.memory_bytes() < 100);
+        let may = |key, number| filter.may_equal(0, Span, key, &Static::Int(number));
+        assert_eq!([may("many", 9_999), may("few", 1), may("few", 2)], [true, true, false]);
+    }
+}
