@@ -37,7 +37,7 @@ use crate::{
         Log,
         folder::{remove_all, segments, sweep},
         objects::{ObjectLog, ObjectLogSettings},
-        owner::{self, EndedBlock, Holder, Record},
+        owner::{self, EndedBlock, Holder, Owner, Record},
     },
     replay::covered::has_spans_of,
 };
@@ -509,6 +509,40 @@ impl ClusterIngester {
             Some(held) => held.ingester.flush(tenant).await,
             None => Ok(()),
         }
+    }
+
+    /// Writes the live spans of all tenants as blocks, and removes every record that the logs of this
+    /// process had before the call, and those of logs that have ended. The logs of other running
+    /// ingesters are left to the same call there. Waits while the store fails, and may be cancelled.
+    /// Cost: a few requests per log of the cluster. Errors: `Unavailable` if such a record may be
+    /// left, for example in the log of a dead ingester that is still to be taken over.
+    pub async fn flush_and_clear_logs(&self) -> Result<()> {
+        let own = self.own.read().clone();
+        if let Some(held) = &own {
+            held.ingester.clear_known_log().await?;
+        }
+        let store = &*self.store;
+        for Record { log, owner, .. } in owner::list(store).await? {
+            let is_own = own.as_ref().is_some_and(|held| held.log.id() == log);
+            let has_writer = is_own && owner.epoch == 0 || self.is_written_by_another(&log, &owner);
+            if owner.ended.is_some() {
+                remove_all(store, &log).await?;
+            } else if !has_writer && !segments(store, &log).await?.is_empty() {
+                return Err(Error::unavailable(format!(
+                    "log {log} of ingester {} is still to be taken over and written as blocks; retry",
+                    owner.holder.instance
+                )));
+            }
+        }
+        // Segments without an owner record must not wait until they are old.
+        sweep(store, u64::MAX).await.map(drop)
+    }
+
+    /// Returns true if another process began the log, and seems to write it still.
+    fn is_written_by_another(&self, log: &str, owner: &Owner) -> bool {
+        owner.epoch == 0
+            && owner.holder.instance != self.settings.own.instance
+            && self.neighbours.holds(&owner.holder, log)
     }
 
     /// Stores no more spans, writes all live ones as blocks and ends the logs. Call it after

@@ -124,6 +124,8 @@ pub struct Ingester {
     /// Wakes waiting tasks when a generation was cut and when the block of one was written.
     pub(crate) generations_changed: Notify,
     tenants: RwLock<HashMap<TenantId, Arc<TenantLive>>>,
+    /// True when [`Ingester::replay`] has read the segments of earlier runs.
+    pub(crate) is_replayed: AtomicBool,
     stopping: AtomicBool,
 }
 
@@ -161,6 +163,7 @@ impl Ingester {
             encodings: Semaphore::new((processors / 2).max(1)),
             generations_changed: Notify::new(),
             tenants: RwLock::default(),
+            is_replayed: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
         }
     }
@@ -284,6 +287,40 @@ impl Ingester {
                 .await;
         }
         Ok(())
+    }
+
+    /// Writes the live spans of all tenants as blocks, and removes every record that the log had
+    /// before the call. Pushes go on meanwhile. Waits like [`flush`](Self::flush) while the store
+    /// fails, and may be cancelled. Errors: `Unavailable` if such a record may be left.
+    pub async fn flush_and_clear_log(self: &Arc<Self>) -> Result<()> {
+        if !self.is_replayed.load(SeqCst) {
+            return Err(Error::unavailable("the log of the last run has not been read yet; retry"));
+        }
+        self.clear_known_log().await
+    }
+
+    /// Does the work of [`flush_and_clear_log`](Self::flush_and_clear_log). This ingester must have
+    /// written or replayed all segments of the log.
+    pub(crate) async fn clear_known_log(self: &Arc<Self>) -> Result<()> {
+        // Close the segment first. Then the generations of all its records exist already, and the
+        // flush finds them.
+        let last = self.log.rotate().await?;
+        self.segments.note_closed(last);
+        // In a task of its own: a flush that is cancelled halfway leaves a generation closed that
+        // nobody seals.
+        let this = self.clone();
+        let flushed = tokio::spawn(async move { this.flush(None).await }).await;
+        flushed.map_err(|e| Error::internal("flushing all tenants").with_source(e))??;
+        if self.segments.is_needed_up_to(last) {
+            return Err(Error::unavailable(format!(
+                "log {} still has spans that are in no block; retry",
+                self.log.id()
+            )));
+        }
+        // Ask the log itself: the removal after a flush may still be under way, or have failed.
+        let mut old = self.log.list().await?;
+        old.retain(|segment| *segment <= last);
+        self.log.remove(&old).await
     }
 
     /// Waits until `done` returns true. Calls it whenever a generation was cut or a block was

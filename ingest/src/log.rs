@@ -103,6 +103,9 @@ pub trait Log: fmt::Debug + Send + Sync + 'static {
         Ok(true)
     }
 
+    /// Returns the numbers of all segments that exist, ascending. Errors: `Unavailable`.
+    async fn list(&self) -> Result<Vec<u64>>;
+
     /// Removes closed segments, many at the same time. They need not exist. Errors: `Unavailable`;
     /// then any of them may be left.
     async fn remove(&self, segments: &[u64]) -> Result<()>;

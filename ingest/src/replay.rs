@@ -9,7 +9,10 @@
 pub mod covered;
 mod reader;
 
-use std::{cmp::Reverse, sync::Arc};
+use std::{
+    cmp::Reverse,
+    sync::{Arc, atomic::Ordering::SeqCst},
+};
 
 use skein_base::{
     error::{Error, Result},
@@ -68,6 +71,7 @@ impl Ingester {
         let summary = self.read_log(segments, poller).await?;
         self.tenants().iter().for_each(|(_, live)| live.reopen_newest());
         self.write_restored(&[]).await;
+        self.is_replayed.store(true, SeqCst);
         Ok(summary)
     }
 

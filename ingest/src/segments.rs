@@ -127,6 +127,14 @@ impl SegmentUse {
         beyond.flat_map(|contents| contents.needed_by.iter().cloned()).collect()
     }
 
+    /// Returns true if a segment up to `last` has spans that are in no block, or may have some.
+    pub fn is_needed_up_to(&self, last: u64) -> bool {
+        let state = self.state.lock();
+        state.is_replaying
+            || state.under_way.range(..=last).next().is_some()
+            || state.segments.range(..=last).any(|(_, contents)| !contents.needed_by.is_empty())
+    }
+
     /// Returns the segments that can be removed now, and forgets them.
     pub fn take_unneeded(&self) -> Vec<u64> {
         let mut state = self.state.lock();

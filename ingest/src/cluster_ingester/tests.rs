@@ -518,3 +518,28 @@ async fn blocks_that_cannot_be_written_hold_up_no_start_and_no_takeover() {
     taker.suspicion.0.lock().insert("b".into());
     until("the spans of both logs", || async { taker.spans_without_poll(&[]) == 2 }).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logs_count_as_cleared_only_when_those_of_dead_ingesters_are_gone_too() {
+    let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
+    let (dying, other) = (Node::start("dying", &store).await, Node::start("other", &store).await);
+    dying.push(0).await.unwrap();
+    other.push(1).await.unwrap();
+    let [dead, own] = [&dying, &other].map(|node| node.ingester.logs(None).remove(0));
+    let is_empty = async |log: &str| segments(&*store, log).await.unwrap().is_empty();
+    crate::log::folder::put(&*store, "without-record", 1, Default::default()).await.unwrap();
+    other.ingester.flush_and_clear_logs().await.unwrap();
+    assert!(is_empty(&own).await && is_empty("without-record").await);
+    assert!(!is_empty(&dead).await, "a running ingester clears its own log");
+
+    // As long as it answers, it is thought dead but keeps its log.
+    other.suspicion.1.lock().insert("dying".into());
+    other.suspicion.0.lock().insert("dying".into());
+    let error = other.ingester.flush_and_clear_logs().await.unwrap_err();
+    assert!(error.to_string().contains(&dead), "{error}");
+    dying.kill();
+    other.suspicion.1.lock().clear();
+    until("cleared logs", || async { other.ingester.flush_and_clear_logs().await.is_ok() }).await;
+    assert!(is_empty(&dead).await);
+    assert_eq!(other.spans(&[]).await, 2);
+}

@@ -340,3 +340,41 @@ async fn a_quiet_tenant_does_not_keep_a_long_log() {
     process.until("only the open segment to be left", || segments() == 1).await;
     assert_eq!(process.spans(&quiet).0, 4);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cleared_log_has_no_earlier_record_of_any_tenant_and_loses_no_later_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
+    let start = || Process::start(folder.path(), store.clone(), IngesterSettings::default());
+    let is_logged = |number: u64| {
+        let request = request(number);
+        let has = |file: Vec<u8>| file.windows(request.len()).any(|bytes| *bytes == *request);
+        let mut files = std::fs::read_dir(folder.path()).unwrap();
+        files.any(|file| std::fs::read(file.unwrap().path()).is_ok_and(has))
+    };
+    let [quiet, busy] = ["quiet", "busy"].map(|tenant| TenantId::parse(tenant).unwrap());
+    let earlier = start().await;
+    earlier.push(&quiet, 0).await.unwrap();
+    earlier.ingester.stop(false).await.unwrap();
+    drop(earlier);
+
+    let process = start().await;
+    process.push(&quiet, 1).await.unwrap();
+    assert!(is_logged(0) && is_logged(1));
+    for round in 1..=10 {
+        let first = round * 10;
+        process.push(&busy, first).await.unwrap();
+        let pushing = async {
+            for number in first + 1..first + 5 {
+                process.push(&busy, number).await.unwrap();
+            }
+        };
+        let (cleared, ()) = tokio::join!(process.ingester.flush_and_clear_log(), pushing);
+        cleared.unwrap();
+        assert!(![0, 1, first].into_iter().any(is_logged), "round {round}");
+        let (in_blocks, live) = process.spans(&busy);
+        assert_eq!(in_blocks + live, round * 5);
+        assert!((first + 5 - live..first + 5).all(is_logged), "live spans stay in the log");
+    }
+    assert_eq!(process.spans(&quiet), (2, 0));
+}

@@ -74,6 +74,10 @@ impl Log for DiskLog {
         self.blocking(|wal| Ok(wal.rotate()?.get())).await
     }
 
+    async fn list(&self) -> Result<Vec<u64>> {
+        self.blocking(|wal| Ok(wal.segments()?.into_iter().map(SegmentId::get).collect())).await
+    }
+
     async fn remove(&self, segments: &[u64]) -> Result<()> {
         let segments: Vec<SegmentId> = segments.iter().copied().map(SegmentId::new).collect();
         self.blocking(move |wal| {

@@ -265,6 +265,11 @@ impl Log for ObjectLog {
         self.shared.is_own().await
     }
 
+    async fn list(&self) -> Result<Vec<u64>> {
+        let segments = folder::segments(&*self.shared.store, &self.shared.id).await?;
+        Ok(segments.into_iter().map(|segment| segment.number).collect())
+    }
+
     async fn remove(&self, segments: &[u64]) -> Result<()> {
         folder::remove(&*self.shared.store, &self.shared.id, segments).await
     }

@@ -291,6 +291,12 @@ impl Wal {
         self.shared.active.lock().id
     }
 
+    /// Returns all segments in the folder, oldest first. Errors: `Unavailable`.
+    pub fn segments(&self) -> Result<Vec<SegmentId>> {
+        let dir = &self.shared.settings.dir;
+        segments_in(dir).map_err(|error| unavailable(format!("listing {}", dir.display()), error))
+    }
+
     /// Calls `visit` for each good record of `segment`, in the order of the appends. Stops at
     /// damage, which is counted, logged and reported. Errors: only those of `visit`, which end the
     /// replay.
