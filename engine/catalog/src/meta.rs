@@ -30,6 +30,9 @@ pub const FORMAT: &str = "skein1";
 /// The value of `format` for the folder that lists the parts of a rewritten block, see
 /// [`BlockMeta::parts`]. It has no other objects than its meta.
 pub const PARTS_FORMAT: &str = "skein1-parts";
+/// The value of `format` for blocks with [`BlockMeta::thinned`]. Earlier versions skip such blocks.
+/// They would delete them as expired, and count their spans without weights.
+pub const THINNED_FORMAT: &str = "skein1-thinned";
 /// The name of a block's Parquet file.
 pub const DATA_NAME: &str = "data.parquet";
 /// The name of a block's index.
@@ -156,6 +159,19 @@ pub struct HeadSizes {
     pub fixed_bytes: u32,
 }
 
+/// The facts about a block that a thinning has written, or that has rows of such a block.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Thinned {
+    /// The age at which the block was last thinned. 0 for a patch with a late span.
+    pub stage_nanos: u64,
+    /// True if no rule `{ }` was in force. Then weights cannot stand for all traces that are gone.
+    pub has_gaps: bool,
+    /// The earliest end among the single kept traces in the block.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_until_unix_nano: Option<u64>,
+}
+
 /// The facts about a block that are known without opening it. A written meta never changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "MetaJson", into = "MetaJson")]
@@ -211,6 +227,8 @@ pub struct BlockMeta {
     /// The block that lists this one among its [`parts`](Self::parts). As long as that list is not
     /// known, this block does not count. None for a block that is not a part.
     pub part_of: Option<BlockId>,
+    /// None unless a thinning wrote the block, or its spans may have weights.
+    pub thinned: Option<Thinned>,
     /// The format of the data file if Grafana Tempo wrote the block, or None for our own format.
     /// Tempo's `meta.json` lacks the number of spans. So `total_spans` of a Tempo block is 0 in the
     /// catalog, and only the meta of the opened block has the number.
@@ -249,6 +267,7 @@ impl BlockMeta {
             wal: Vec::new(),
             parts: Vec::new(),
             part_of: None,
+            thinned: None,
             tempo: None,
             no_compaction: false,
             revision: 0,
@@ -259,6 +278,11 @@ impl BlockMeta {
     /// which it is a part.
     pub fn names(&self) -> impl Iterator<Item = BlockId> {
         std::iter::once(self.id).chain(self.part_of)
+    }
+
+    /// Returns the age at which the block was last thinned, or 0.
+    pub fn stage_nanos(&self) -> u64 {
+        self.thinned.map_or(0, |thinned| thinned.stage_nanos)
     }
 
     /// Returns the path of one of the block's objects.
@@ -311,11 +335,17 @@ struct MetaJson {
     parts: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     part_of: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    thinned: Option<Thinned>,
 }
 
 impl From<BlockMeta> for MetaJson {
     fn from(meta: BlockMeta) -> Self {
-        let format = if meta.parts.is_empty() { FORMAT } else { PARTS_FORMAT };
+        let format = match meta.thinned {
+            _ if !meta.parts.is_empty() => PARTS_FORMAT,
+            Some(_) => THINNED_FORMAT,
+            None => FORMAT,
+        };
         Self {
             tempo: TempoMetaJson::of(&meta, format),
             created_at: format_rfc3339(meta.created_unix_nano),
@@ -330,6 +360,7 @@ impl From<BlockMeta> for MetaJson {
             wal: meta.wal,
             parts: meta.parts.iter().map(BlockId::to_string).collect(),
             part_of: meta.part_of.map(|list| list.to_string()),
+            thinned: meta.thinned,
         }
     }
 }
@@ -357,6 +388,7 @@ impl TryFrom<MetaJson> for BlockMeta {
             wal: json.wal,
             parts: ids(&json.parts)?,
             part_of: json.part_of.as_deref().map(BlockId::parse).transpose()?,
+            thinned: json.thinned,
             ..json.tempo.to_meta()?
         };
         meta.validate()?;
@@ -366,7 +398,7 @@ impl TryFrom<MetaJson> for BlockMeta {
 
 /// Returns true for the formats of this program.
 pub(super) fn is_own(format: &str) -> bool {
-    matches!(format, FORMAT | PARTS_FORMAT)
+    matches!(format, FORMAT | PARTS_FORMAT | THINNED_FORMAT)
 }
 
 /// Only the key that tells the block format. A meta is parsed only if its format is known.
@@ -523,7 +555,9 @@ mod tests {
 
         let list = BlockMeta { parts: vec![id(3), id(4)], ..block(2, 5, 6) };
         let part = BlockMeta { part_of: Some(id(2)), ..block(3, 5, 6) };
-        for (meta, format) in [(list, PARTS_FORMAT), (part, FORMAT)] {
+        let thinned = Thinned { stage_nanos: 9, has_gaps: true, kept_until_unix_nano: Some(7) };
+        let thinned = BlockMeta { thinned: Some(thinned), ..block(4, 5, 6) };
+        for (meta, format) in [(list, PARTS_FORMAT), (part, FORMAT), (thinned, THINNED_FORMAT)] {
             let text = String::from_utf8(to_json(&meta).unwrap().to_vec()).unwrap();
             assert!(text.contains(&format!("\"format\": \"{format}\"")), "{text}");
             write_meta(&store, &meta).await.unwrap();

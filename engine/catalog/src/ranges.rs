@@ -71,6 +71,21 @@ impl Ranges {
         self.0.iter().chain(&other.0).cloned().collect()
     }
 
+    /// Returns the numbers that `other` lacks.
+    pub fn without(&self, other: &Self) -> Self {
+        let mut left = Vec::new();
+        for own in &self.0 {
+            let mut start = own.start;
+            let later = &other.0[other.0.partition_point(|it| it.end <= own.start)..];
+            for hole in later.iter().take_while(|it| it.start < own.end) {
+                left.push(start..hole.start);
+                start = hole.end;
+            }
+            left.push(start..own.end);
+        }
+        left.into_iter().collect()
+    }
+
     /// Returns a superset with at most `most` ranges, by closing the smallest gaps.
     pub fn coarsened(self, most: usize) -> Self {
         let most = most.max(1);
@@ -126,6 +141,13 @@ mod tests {
             [0..1, 0..6, 4..7, 2..8].map(|it| set.last_in(&it)),
             [None, Some(3), None, Some(7)]
         );
+    }
+
+    #[test]
+    fn numbers_are_taken_out_of_the_middle_and_off_the_ends() {
+        let (set, other) = (Ranges::of([1, 2, 3, 4, 7, 8, 12]), Ranges::of([0, 1, 3, 8, 9, 10]));
+        assert_eq!(set.without(&other), Ranges::of([2, 4, 7, 12]));
+        assert!(set.without(&set).is_empty());
     }
 
     #[test]

@@ -26,8 +26,9 @@ use super::{
 
 /// The folder of all roots, periods and markers. It cannot be the name of a tenant.
 pub const CATALOG_FOLDER: &str = "@catalog";
-/// The version of roots and periods that this program reads and writes.
-pub const VERSION: u32 = 1;
+/// The version of roots and periods that this program writes. It also reads version 1, which knows
+/// neither thinning nor deletions.
+pub const VERSION: u32 = 2;
 
 /// Returns `@catalog/<kind>/<tenant>`. Neither name is escaped.
 pub fn catalog_path(kind: &str, tenant: &TenantId) -> Path {
@@ -64,6 +65,25 @@ pub struct Root {
     pub unpublished: Ranges,
     /// The traces that are too large to be patched now. Queries merge them themselves.
     pub scattered: Vec<ScatteredTrace>,
+    /// The open deletions on which jobs have worked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub purges: Vec<Purge>,
+}
+
+/// The traces of a deletion that jobs have met so far.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Purge {
+    /// The id of the deletion.
+    pub deletion: BlockId,
+    /// The time at which a job last deleted or masked one of its traces. 0 if none has.
+    pub changed_unix_nano: u64,
+    /// The number of spans that were deleted, or that belong to traces that were masked.
+    pub spans: u64,
+    /// A superset of the Unix seconds that these traces touch.
+    pub times: Ranges,
+    /// Serials of blocks that need no change, in periods that were purged only in part.
+    pub examined: Ranges,
 }
 
 /// A block whose marker readers ignore.
@@ -89,7 +109,8 @@ pub struct ScatteredTrace {
     pub arrived_unix_nano: u64,
 }
 
-/// The description of a period in the root. Only `dropped`, `is_cut` and `totals` ever change.
+/// The description of a period in the root. Its sections never change, but jobs record here which
+/// parts of them no longer hold.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Period {
@@ -105,7 +126,8 @@ pub struct Period {
     pub serials: Ranges,
     /// A superset of the Unix seconds that its spans touch.
     pub times: Ranges,
-    /// A superset of the serials of all blocks, also its own, in which it hides rows.
+    /// A superset of the serials of all blocks, also its own, in which it hides rows or for which
+    /// it has corrections.
     pub hides: Ranges,
     /// The serials of its blocks that no longer exist. Queries skip them.
     pub dropped: Ranges,
@@ -134,6 +156,59 @@ pub struct Period {
     pub corrections: Option<Section>,
     /// Hashes of traces that it may share with periods beyond reach, for the next settle.
     pub suspects: Option<Section>,
+    /// The age at which its blocks were last thinned, or 0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stage_nanos: u64,
+    /// True if spans of its blocks may have weights.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_weights: bool,
+    /// True if traces of its times were thinned away for which no weight stands.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_gaps: bool,
+    /// The earliest end among the single kept traces in its thinned blocks.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub kept_until_unix_nano: Option<u64>,
+    /// The serials among `dropped` that a thinning has dropped. Its `rollup` still counts their
+    /// rows, but its `names` say too much about them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub thinned: Ranges,
+    /// The serials that have lost their counts, because a join has left out their rollup.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub uncounted: Ranges,
+    /// The serials for which its `corrections` are void, because a cleaning has subtracted them from
+    /// the rollup itself. Queries must not subtract them again.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub void_corrections: Ranges,
+    /// The open deletions that need no change to any of its blocks.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub purged_of: Vec<BlockId>,
+    /// Those among `purged_of` that need no change to its sections, except to `corrections`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub swept_of: Vec<BlockId>,
+    /// Those among `swept_of` that need no change to it at all.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub clean_of: Vec<BlockId>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl Period {
+    /// Returns true if it has no block left, but still has postings or names. A join sheds these.
+    pub fn is_spent(&self) -> bool {
+        self.totals.blocks == 0
+            && (!self.traces.is_empty() || self.values.is_some() || self.names.is_some())
+    }
+
+    /// Returns true if `serial` is one of its own, and if queries still use the counts that its
+    /// rollup had for that block.
+    pub fn still_counts(&self, serial: u64) -> bool {
+        self.serials.contains(serial)
+            && self.rollup.is_some()
+            && !self.is_cut
+            && !self.uncounted.contains(serial)
+    }
 }
 
 /// Some of the traces of a period.
@@ -211,6 +286,7 @@ impl Root {
             recent: Vec::new(),
             unpublished: Ranges::default(),
             scattered: Vec::new(),
+            purges: Vec::new(),
         }
     }
 
@@ -227,6 +303,31 @@ impl Root {
     /// Returns true if readers ignore the marker of this block.
     pub fn is_recent(&self, block: BlockId) -> bool {
         self.recent.iter().any(|recent| recent.id == block)
+    }
+
+    /// Removes all that the root says about deletions other than the `open` ones.
+    pub fn forget_deletions(&mut self, open: &[BlockId]) {
+        self.purges.retain(|purge| open.contains(&purge.deletion));
+        self.retain_cleanings(|id| open.contains(id));
+    }
+
+    /// Makes jobs look at all periods again for the traces of `deletion`.
+    pub fn begin_cleaning_again(&mut self, deletion: BlockId) {
+        self.retain_cleanings(|id| *id != deletion);
+        for purge in self.purges.iter_mut().filter(|purge| purge.deletion == deletion) {
+            purge.examined = Ranges::default();
+        }
+    }
+
+    fn retain_cleanings(&mut self, keep: impl Fn(&BlockId) -> bool) {
+        for period in &mut self.periods {
+            if !period.purged_of.iter().chain(&period.swept_of).chain(&period.clean_of).all(&keep) {
+                let Period { purged_of, swept_of, clean_of, .. } = Arc::make_mut(period);
+                for ids in [purged_of, swept_of, clean_of] {
+                    ids.retain(&keep);
+                }
+            }
+        }
     }
 
     /// Returns the text of the object. Errors: `Internal`.
@@ -246,13 +347,13 @@ impl Root {
         let Some(found) = swap::read(store, &path).await? else { return Ok(None) };
         let root: Self = serde_json::from_slice(&found.bytes)
             .map_err(|e| Error::data(format!("{path} is damaged")).with_source(e))?;
-        if root.version != VERSION {
+        if !(1..=VERSION).contains(&root.version) {
             let version = root.version;
             return Err(Error::data(format!(
-                "{path} has version {version}, and this program reads version {VERSION}"
+                "{path} has version {version}, and this program reads versions 1 to {VERSION}"
             )));
         }
-        Ok(Some((root, found.version)))
+        Ok(Some((Self { version: VERSION, ..root }, found.version)))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Writes blocks for a Grafana Tempo, so that traces can go back to one.
 
-use std::sync::Arc;
+use std::{collections::HashSet, ops::Range, sync::Arc};
 
 use arrow::record_batch::RecordBatch;
 use futures::TryStreamExt;
@@ -12,13 +12,13 @@ use skein_base::{
 use skein_blocks::{
     native::{
         put::put_objects,
-        reader::BlockReader,
         writer::{rows_of, write_block},
     },
+    open_block::OpenBlock,
     tempo::writer::{TempoObjects, TempoWriter},
 };
 use skein_catalog::{
-    BlockMeta,
+    BlockMeta, TenantBlocks,
     meta::{
         COMPACTED_META_NAME, DATA_NAME, INDEX_NAME, META_NAME, block_path, bloom_name, write_meta,
     },
@@ -29,92 +29,121 @@ use skein_spans::{
     set::SpanSet,
 };
 
-/// Writes the spans of a block to `target` in the format vParquet4, under the same id. A block that
-/// a Tempo wrote is copied as it is. Returns the meta of the written block. `replication_factor` is
-/// that of the new meta. Cost: the block is in memory as columns, and then as a file. Errors: those
-/// of the stores, and `Data`.
-pub async fn export_block(
-    store: &Arc<dyn ObjectStore>,
-    block: &Arc<BlockMeta>,
-    target: &dyn ObjectStore,
+/// Writes the spans of one tenant to a store, in the format vParquet4. This format has no weights, so
+/// each span of a thinned block counts once there.
+#[derive(Debug)]
+pub struct Export<'a> {
+    target: &'a dyn ObjectStore,
     replication_factor: u32,
-) -> Result<BlockMeta> {
-    export_visible(store, block, Ranges::default(), target, replication_factor).await
+    /// The traces that open deletions hide.
+    left_out: HashSet<u128>,
 }
 
-/// Works like [`export_block`] for a settled block, and leaves out the traces in its `hidden` rows,
-/// which patches have. At least one row must be visible.
-pub async fn export_visible(
-    store: &Arc<dyn ObjectStore>,
-    block: &Arc<BlockMeta>,
-    hidden: Ranges,
-    target: &dyn ObjectStore,
-    replication_factor: u32,
-) -> Result<BlockMeta> {
-    if block.tempo.is_some() {
-        copy_objects(&**store, block, target).await?;
-        write_meta(target, block).await?;
-        return Ok((**block).clone());
-    }
-    let reader = BlockReader::open(store.clone(), block.clone()).await?;
-    let (columns, events) = (reader.schema().columns(), reader.schema().event_columns());
-    let mut groups = Vec::new();
-    for group in 0..reader.index().row_groups.len() {
-        groups.push(reader.read(group, &columns, &events, None).await?.0);
-    }
-    let (traces, mut visible) = (&reader.index().traces, (**block).clone());
-    for rows in traces.ids().iter().filter_map(|&id| traces.rows_of(id)) {
-        if hidden.contains(rows.start as u64) {
-            visible.total_traces = visible.total_traces.saturating_sub(1);
-            visible.total_spans = visible.total_spans.saturating_sub(rows.len() as u64);
+impl<'a> Export<'a> {
+    /// Makes an export for the tenant of `view`. `replication_factor` is that of the new metas.
+    /// Errors: `Data` if a deletion is damaged, since its traces could not be left out.
+    pub fn new(
+        view: &TenantBlocks,
+        target: &'a dyn ObjectStore,
+        replication_factor: u32,
+    ) -> Result<Self> {
+        if let Some(id) = view.damaged_deletions.first() {
+            return Err(Error::data(format!(
+                "the request of deletion {id} is damaged, so an export could bring its traces back; restore or remove it in @deletions/"
+            )));
         }
+        let hiding = view.deletions.iter().filter(|deletion| deletion.hides());
+        let left_out = hiding.flat_map(|deletion| deletion.traces.iter().copied()).collect();
+        Ok(Self { target, replication_factor, left_out })
     }
-    let objects = tokio::task::spawn_blocking(move || rewrite(&reader, &groups, &hidden))
-        .await
-        .map_err(|e| Error::internal("exporting a block").with_source(e))??;
-    let meta = objects.meta(&visible, replication_factor);
-    let blooms = objects.blooms.into_iter().enumerate();
-    let blooms = blooms.map(|(shard, bytes)| (bloom_name(shard as u32), bytes));
-    let all = [(DATA_NAME.to_owned(), objects.data), (INDEX_NAME.to_owned(), objects.index)];
-    for (name, bytes) in all.into_iter().chain(blooms) {
-        let path = meta.object_path(&name);
-        let written = target.put(&path, bytes.into()).await;
-        written.map_err(|e| Error::from(e).context(format!("writing {path}")))?;
+
+    /// Writes the spans of a block under the same id, without the traces in its `hidden` rows, which
+    /// patches have. A block that a Tempo wrote is copied as it is, unless it has a trace that a
+    /// deletion hides. Returns the meta of the written block, or None if no span is left. Cost: the
+    /// block is in memory as columns, and then as a file. Errors: those of the stores, and `Data`.
+    pub async fn block(
+        &self,
+        store: &Arc<dyn ObjectStore>,
+        block: &Arc<BlockMeta>,
+        hidden: &Ranges,
+    ) -> Result<Option<BlockMeta>> {
+        if block.tempo.is_some() && self.left_out.is_empty() {
+            return self.copy(&**store, block).await;
+        }
+        let open = OpenBlock::open(store.clone(), block.clone()).await?;
+        let traces = &open.index().traces;
+        let mut visible: Vec<(u128, Range<usize>)> = traces.all().collect();
+        visible.retain(|(id, rows)| {
+            !self.left_out.contains(id) && !hidden.contains(rows.start as u64)
+        });
+        if block.tempo.is_some() && visible.len() == traces.ids().len() {
+            return self.copy(&**store, block).await;
+        }
+        if visible.is_empty() {
+            return Ok(None);
+        }
+        let meta = BlockMeta {
+            total_traces: visible.len() as u64,
+            total_spans: visible.iter().map(|(_, rows)| rows.len() as u64).sum(),
+            thinned: None,
+            ..(**block).clone()
+        };
+        let (columns, events) = (open.schema().columns(), open.schema().event_columns());
+        let mut groups = Vec::new();
+        for group in 0..open.index().row_groups.len() {
+            groups.push(open.read(group, &columns, &events, None).await?.0);
+        }
+        let objects = tokio::task::spawn_blocking(move || rewrite(&open, &groups, visible))
+            .await
+            .map_err(|e| Error::internal("exporting a block").with_source(e))??;
+        let meta = objects.meta(&meta, self.replication_factor);
+        let blooms = objects.blooms.into_iter().enumerate();
+        let blooms = blooms.map(|(shard, bytes)| (bloom_name(shard as u32), bytes));
+        let all = [(DATA_NAME.to_owned(), objects.data), (INDEX_NAME.to_owned(), objects.index)];
+        for (name, bytes) in all.into_iter().chain(blooms) {
+            let path = meta.object_path(&name);
+            let written = self.target.put(&path, bytes.into()).await;
+            written.map_err(|e| Error::from(e).context(format!("writing {path}")))?;
+        }
+        write_meta(self.target, &meta).await?;
+        Ok(Some(meta))
     }
-    write_meta(target, &meta).await?;
-    Ok(meta)
+
+    async fn copy(&self, store: &dyn ObjectStore, block: &BlockMeta) -> Result<Option<BlockMeta>> {
+        copy_objects(store, block, self.target).await?;
+        write_meta(self.target, block).await?;
+        Ok(Some(block.clone()))
+    }
+
+    /// Writes spans that are in no block yet as the block `id`. Result, cost and errors: see
+    /// [`block`](Self::block).
+    pub async fn spans(
+        &self,
+        set: SpanSet,
+        tenant: &TenantId,
+        id: BlockId,
+    ) -> Result<Option<BlockMeta>> {
+        let encode = move || write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK));
+        let objects = tokio::task::spawn_blocking(encode)
+            .await
+            .map_err(|e| Error::internal("exporting spans").with_source(e))??;
+        // First write a block in Skein's own format to memory, because only such blocks can be
+        // converted.
+        let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
+        let block = put_objects(&*store, tenant, id, objects).await?;
+        self.block(&store, &Arc::new(block), &Ranges::default()).await
+    }
 }
 
-/// Writes spans that are in no block yet to `target` as the block `id`, in the format vParquet4.
-/// There must be at least one span. Returns the meta of the written block. Cost and errors: see
-/// [`export_block`].
-pub async fn export_spans(
-    set: SpanSet,
-    tenant: &TenantId,
-    id: BlockId,
-    target: &dyn ObjectStore,
-    replication_factor: u32,
-) -> Result<BlockMeta> {
-    let encode = move || write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK));
-    let objects = tokio::task::spawn_blocking(encode)
-        .await
-        .map_err(|e| Error::internal("exporting spans").with_source(e))??;
-    // First write a block in Skein's own format to memory, because only such blocks can be
-    // converted.
-    let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let block = put_objects(&*store, tenant, id, objects).await?;
-    export_block(&store, &Arc::new(block), target, replication_factor).await
-}
-
-/// Encodes the visible spans of `block` in the format vParquet4. `groups` has all its row groups.
-fn rewrite(block: &BlockReader, groups: &[RecordBatch], hidden: &Ranges) -> Result<TempoObjects> {
+/// Encodes `traces` of `block`, which ascend by id. `groups` has all row groups of the block.
+fn rewrite(
+    block: &OpenBlock,
+    groups: &[RecordBatch],
+    traces: Vec<(u128, Range<usize>)>,
+) -> Result<TempoObjects> {
     let index = block.index();
     let mut writer = TempoWriter::new()?;
-    for &id in index.traces.ids() {
-        let rows = index.traces.rows_of(id).unwrap_or_default();
-        if hidden.contains(rows.start as u64) {
-            continue;
-        }
+    for (id, rows) in traces {
         let group = index.row_groups.partition_point(|group| rows_of(group).end <= rows.start);
         let first = rows_of(&index.row_groups[group]).start;
         let mut trace = TraceAssembler::default();

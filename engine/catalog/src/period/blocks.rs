@@ -36,6 +36,10 @@ pub struct SettledBlock {
     pub is_patch: bool,
     /// True if the rollup of its period counts all its rows that the period does not hide.
     pub in_rollup: bool,
+    /// For a thinned block, the serial of the dropped block as whose rows a rollup counts its rows.
+    /// None if no rollup does, or if it is `in_rollup` itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counted_in: Option<u64>,
 }
 
 /// An attribute of some blocks of a period.
@@ -138,7 +142,8 @@ pub struct VisibleBlock {
     pub block: Arc<SettledBlock>,
     /// The rows that any period hides.
     pub hidden: Ranges,
-    /// True if the block is in the rollup of its period, and that period is not cut.
+    /// True if a rollup that queries use counts its visible rows, each once: the rollup of its
+    /// period, or the one that [`SettledBlock::counted_in`] names.
     pub in_rollup: bool,
 }
 

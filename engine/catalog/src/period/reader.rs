@@ -129,6 +129,12 @@ impl Periods {
         self.cache.usage()
     }
 
+    /// Drops all cached sections.
+    pub fn clear(&self) {
+        self.cache.invalidate_all();
+        self.cache.run_pending_tasks();
+    }
+
     /// Returns the periods of a tenant that were found missing or damaged.
     pub fn damaged(&self, tenant: &TenantId) -> Vec<BlockId> {
         self.damaged.lock().iter().filter(|(own, _)| own == tenant).map(|(_, id)| *id).collect()
@@ -210,7 +216,7 @@ impl Periods {
     }
 
     /// Returns the blocks of `chosen` that are not dropped and pass `keep`, with the rows that any of
-    /// `all` hides. Cost: one round of requests. Errors: those of [`section`](Self::section).
+    /// `all` hides. Only the rollups of `all` count a thinned block. Cost: one round of requests. Errors: those of [`section`](Self::section).
     pub async fn visible(
         &self,
         tenant: &TenantId,
@@ -229,10 +235,12 @@ impl Periods {
                     continue;
                 }
                 let rows = hidden.iter().filter_map(|rows| rows.0.get(&block.serial));
+                let is_counted = |serial| all.iter().any(|it| it.still_counts(serial));
                 visible.push(VisibleBlock {
                     block: block.clone(),
                     hidden: rows.flat_map(Ranges::ranges).cloned().collect(),
-                    in_rollup: block.in_rollup && !period.is_cut,
+                    in_rollup: block.in_rollup && !period.is_cut
+                        || block.counted_in.is_some_and(is_counted),
                 });
             }
         }

@@ -1,4 +1,4 @@
-//! The jobs of a worker: settle new blocks, join periods, and rewrite blocks of Grafana Tempo.
+//! The jobs of a worker: settle, thin and purge blocks, join periods, and rewrite blocks of Grafana Tempo.
 //!
 //! A settle or a join changes nothing that a query sees. It writes new objects, and ends its period
 //! with a report, the [`Outcome`]. The scheduler applies the report to the root. So a job may fail,
@@ -6,13 +6,19 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `settle` | makes a period of new blocks, and patches scattered traces |
-//! | `join` | makes one period of several |
+//! | `settle` | makes a period of new blocks, and patches scattered traces; also thins and purges |
+//! | `join` | makes one period of several, and cleans it of deletions |
+//! | `deletions` | the deletions of a job, and the order of the jobs that carry one out |
+//! | `reading` | opens and reads blocks, and records damage |
+//! | `loading` | reads the columns of a row group |
 //! | `outcome` | the report of a job, and its effect on the root |
 //! | `suspects` | the section with traces that may have parts beyond reach |
 
+mod deletions;
 mod join;
+mod loading;
 mod outcome;
+mod reading;
 mod settle;
 mod suspects;
 #[cfg(test)]
@@ -28,7 +34,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_catalog::{
-    Catalog,
+    BlockMeta, Catalog,
     meta::{is_disk_full, read_meta, write_meta},
     period::Periods,
     reach::REACH_BYTES,
@@ -36,9 +42,14 @@ use skein_catalog::{
 };
 use skein_spans::BlockId;
 
-pub use self::outcome::{Applied, Outcome};
+use self::{deletions::Deletions, reading::BlockReads};
+pub use self::{
+    deletions::{blocks_with_traces, next_cleaning},
+    outcome::{Applied, Outcome},
+};
 use crate::{
     BlockMerger, CompactionMetrics, CompactionSettings,
+    keep::KeepRule,
     merger::{complete_meta, discard},
 };
 
@@ -73,18 +84,46 @@ pub struct Job {
 pub enum Work {
     /// Makes a period of new blocks.
     Settle {
-        /// The new blocks, the most urgent first. The job takes as many as fit its memory. The list
-        /// may be empty, see [`has_work_without_blocks`].
+        /// The new blocks, the most urgent first. The job takes as many as fit its memory and
+        /// have the stage of the first. The list may be empty, see [`has_work_without_blocks`].
         blocks: Vec<BlockId>,
         /// Only blocks that arrived in the same window of this length are merged.
         window_nanos: u64,
         /// If false, only scattered traces are copied to patches.
         merges_small: bool,
+        /// The open deletions. A block with a trace that they must change is replaced.
+        deletions: Vec<BlockId>,
+    },
+    /// Replaces the oldest blocks of a period by patches with the traces that stay. This is a settle
+    /// too: a tenant may have only one at a time.
+    Thin {
+        /// The period.
+        period: BlockId,
+        /// The most blocks that are replaced.
+        blocks_max: usize,
+        /// The stage of the patches. If the period has this stage already, blocks with a kept trace
+        /// that has run out are taken before all others.
+        stage_nanos: u64,
+        /// The rules that are still in force. The job reads the single kept traces itself.
+        rules: Vec<KeepRule>,
+        /// Small blocks of the new stage that arrived in the same window of this length are merged.
+        window_nanos: u64,
+        /// The open deletions.
+        deletions: Vec<BlockId>,
+    },
+    /// Replaces blocks that have a deleted trace, or text that a mask changes. This is a settle too.
+    Purge {
+        /// The period that is examined first. If it has no such block, the job goes on to others.
+        period: BlockId,
+        /// The open deletions.
+        deletions: Vec<BlockId>,
     },
     /// Makes one period of several, and compares it with the periods that were beyond reach.
     Join {
-        /// One or more periods.
+        /// One or more periods. Their blocks must have one stage.
         periods: Vec<BlockId>,
+        /// The deletions of which the sections are cleaned, see [`next_cleaning`]. Usually none.
+        deletions: Vec<BlockId>,
     },
     /// Rewrites a block of Grafana Tempo in our own format. This job writes its metas itself, and
     /// has no [`Outcome`].
@@ -167,6 +206,11 @@ fn was_beyond_reach(other: &Period, period: &Period) -> bool {
     other.id != period.id && other.serials.overlaps(&(0..period.compared_from))
 }
 
+/// Returns the earliest end among the single kept traces in these blocks.
+fn earliest_kept_end<'a>(blocks: impl Iterator<Item = &'a BlockMeta>) -> Option<u64> {
+    blocks.filter_map(|meta| meta.thinned?.kept_until_unix_nano).min()
+}
+
 fn is_quiet(trace: &ScatteredTrace, now_unix_nano: u64) -> bool {
     now_unix_nano.saturating_sub(trace.arrived_unix_nano) >= HOUR_NANOS
 }
@@ -219,15 +263,21 @@ impl JobRunner {
 
     /// Runs a job with the root that the store has now. After a settle or a join,
     /// [`Outcome::read`] returns its report. Dropping the future stops the job. Errors: those of the
-    /// store; `NotFound` if the root or an input of a join or a rewrite is missing; `Data` for a
-    /// damaged root or period, and for a damaged block of Tempo.
+    /// store; `NotFound` if the root or an input of a join, a thinning or a rewrite is missing;
+    /// `Data` for a damaged root, period, deletion or list of kept traces, and for a damaged block of
+    /// Tempo.
     pub async fn run(&self, job: &Job) -> Result<()> {
         match &job.work {
-            Work::Settle { blocks, window_nanos, merges_small } => {
-                let merged_window_nanos = merges_small.then_some((*window_nanos).max(1));
-                settle::run(self, job, &self.root(job).await?, blocks, merged_window_nanos).await
+            Work::Settle { deletions, .. }
+            | Work::Thin { deletions, .. }
+            | Work::Purge { deletions, .. } => {
+                let deletions = Deletions::read(&*self.store, &job.tenant, deletions).await?;
+                settle::run(self, job, &self.root(job).await?, deletions).await
             }
-            Work::Join { periods } => join::run(self, job, &self.root(job).await?, periods).await,
+            Work::Join { periods, deletions } => {
+                let deletions = Deletions::read(&*self.store, &job.tenant, deletions).await?;
+                join::run(self, job, &self.root(job).await?, periods, &deletions).await
+            }
             Work::Rewrite { block } => self.rewrite(job, *block).await,
         }
     }
@@ -236,6 +286,12 @@ impl JobRunner {
         let found = Root::read(&*self.store, &job.tenant).await?;
         let missing = || Error::not_found(format!("tenant {} has no root", job.tenant));
         found.map(|(root, _)| root).ok_or_else(missing)
+    }
+
+    /// Returns the access of one job to blocks.
+    fn block_reads(&self) -> Arc<BlockReads> {
+        let room_bytes = self.limits.job_bytes() / 10;
+        Arc::new(BlockReads::new(self.store.clone(), self.catalog.clone(), room_bytes))
     }
 
     fn periods(&self) -> Arc<Periods> {

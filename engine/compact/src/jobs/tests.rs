@@ -2,6 +2,10 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod deleting;
+mod inspection;
+mod thinning;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
@@ -59,6 +63,8 @@ struct World {
     clock: Arc<TestClock>,
     limits: JobLimits,
     merges_small: bool,
+    /// The deletions that settles and thinnings apply.
+    deletions: Vec<BlockId>,
     root: Root,
     sent: BTreeSet<Sent>,
     generation: u64,
@@ -83,6 +89,7 @@ impl World {
             clock: Arc::new(TestClock::new(START)),
             limits: JobLimits { rollup_share: 1.0, ..limits },
             merges_small: false,
+            deletions: Vec::new(),
             root: Root::empty(),
             sent: BTreeSet::new(),
             generation: 0,
@@ -125,7 +132,12 @@ impl World {
         };
         let scope = ScopeSpans { spans: sent.iter().map(span).collect(), ..Default::default() };
         let resource = ResourceSpans { scope_spans: vec![scope], ..Default::default() };
-        let request = ExportTraceServiceRequest { resource_spans: vec![resource] };
+        self.sent.extend(sent);
+        self.block_of(vec![resource]).await
+    }
+
+    async fn block_of(&mut self, resource_spans: Vec<ResourceSpans>) -> BlockMeta {
+        let request = ExportTraceServiceRequest { resource_spans };
         let mut builder = SpanBuilder::default();
         decode(&request.encode_to_vec(), &mut builder).unwrap();
         let objects = write_block(&OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK));
@@ -135,17 +147,18 @@ impl World {
         let wal = vec![WalRange { log: "log".into(), first, last }];
         let meta = BlockMeta { created_unix_nano: self.now(), wal, ..meta.unwrap() };
         write_meta(&*self.store, &meta).await.unwrap();
-        self.sent.extend(sent);
         meta
     }
 
     fn settling(&self, blocks: &[BlockId]) -> Work {
         let (window_nanos, merges_small) = (24 * HOUR_NANOS, self.merges_small);
-        Work::Settle { blocks: blocks.to_vec(), window_nanos, merges_small }
+        let deletions = self.deletions.clone();
+        Work::Settle { blocks: blocks.to_vec(), window_nanos, merges_small, deletions }
     }
 
     fn joining(&self, periods: Range<usize>) -> Work {
-        Work::Join { periods: self.root.periods[periods].iter().map(|it| it.id).collect() }
+        let periods = self.root.periods[periods].iter().map(|it| it.id).collect();
+        Work::Join { periods, deletions: Vec::new() }
     }
 
     fn runner(&self, store: Arc<dyn ObjectStore>) -> JobRunner {

@@ -117,7 +117,12 @@ impl NamesBuilder {
     /// Appends the section, and returns its place. Returns None if no block was added. Errors:
     /// `Internal`.
     pub fn finish(self, out: &mut PeriodWriter) -> Result<Option<Section>> {
-        let Some(mut slot) = self.slot else { return Ok(None) };
+        self.into_names().map(|names| names.write(out)).transpose()
+    }
+
+    /// Returns the section, or None if no block was added.
+    pub(super) fn into_names(self) -> Option<Names> {
+        let mut slot = self.slot?;
         slot.lacks_names = self.lacks_names;
         slot.has_unused_resources =
             self.has_unused_resources || self.used_resources.contains(&false);
@@ -131,7 +136,7 @@ impl NamesBuilder {
                 names.fields.insert(key, values.into_field());
             }
         }
-        names.write(out).map(Some)
+        Some(names)
     }
 }
 

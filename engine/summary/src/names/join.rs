@@ -1,42 +1,29 @@
 //! Joins the sections `names` of several periods.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use futures::future::try_join_all;
 use skein_base::{error::Result, tenant::TenantId};
 use skein_catalog::{
     period::{PeriodWriter, Periods, Section, SectionContent, period_path},
+    ranges::Ranges,
     root::Period,
 };
 
 use super::{
+    NamesBuilder,
     section::{FIELD_VALUES_MAX, Field, NAMES_BYTES_MAX, Names, SLOTS_MAX, entry_bytes},
     slots,
 };
 
-/// Appends the section of the period that is joined from `inputs`, which ascend by serial. Returns
-/// None if an input is cut, or has blocks but no section. Cost: one request per section and chunk.
-/// Errors: those of the store, `Data`.
-pub async fn join_names(
-    periods: &Periods,
-    tenant: &TenantId,
-    inputs: &[Arc<Period>],
-    out: &mut PeriodWriter,
-) -> Result<Option<Section>> {
-    if inputs.iter().any(|it| it.is_cut || it.names.is_none() && it.totals.blocks > 0) {
-        return Ok(None);
-    }
-    let mut joined = Joined::default();
-    // The newest come first, so that they keep their names and values if a limit is reached.
-    for period in inputs.iter().rev() {
-        if let Some(section) = period.names {
-            joined.add(read_whole(periods, tenant, period, section).await?);
-        }
-    }
-    if joined.names.slots.is_empty() {
-        return Ok(None);
-    }
-    joined.finish().write(out).map(Some)
+/// Says of a slot, given by its period, its serials and its Unix seconds, whether it is left out.
+pub type IsStale<'a> = &'a (dyn Fn(&Period, &Ranges, &Range<u64>) -> bool + Sync);
+
+/// The section of a joined period while others are added to it.
+#[derive(Debug, Default)]
+pub struct JoinedNames {
+    names: Names,
+    names_bytes: usize,
 }
 
 /// Reads a section with the values of all its fields.
@@ -60,14 +47,51 @@ async fn read_whole(
     Ok(names)
 }
 
-/// A section while others are added to it.
-#[derive(Default)]
-pub(super) struct Joined {
-    names: Names,
-    names_bytes: usize,
-}
+impl JoinedNames {
+    /// Joins the sections of `inputs`, which ascend by serial, without the slots whose blocks are all
+    /// dropped. It also leaves out the stale slots, and returns the serials of their remaining blocks
+    /// for [`add_slot`](Self::add_slot). Returns None if an input is cut, or has spans but no section.
+    /// Cost: one request per section and chunk. Errors: those of the store, `Data`.
+    pub async fn read(
+        periods: &Periods,
+        tenant: &TenantId,
+        inputs: &[Arc<Period>],
+        is_stale: IsStale<'_>,
+    ) -> Result<Option<(Self, Vec<Ranges>)>> {
+        let with_spans: Vec<_> = inputs.iter().filter(|input| input.totals.spans > 0).collect();
+        if with_spans.iter().any(|input| input.is_cut || input.names.is_none()) {
+            return Ok(None);
+        }
+        let (mut joined, mut stale) = (Self::default(), Vec::new());
+        // The newest come first, so that they keep their names and values if a limit is reached.
+        for period in with_spans.into_iter().rev() {
+            let Some(section) = period.names else { continue };
+            let mut names = read_whole(periods, tenant, period, section).await?;
+            let mut staying = Vec::new();
+            for (at, slot) in names.slots.iter().enumerate() {
+                let seconds = Ranges::seconds(slot.first_start_unix_nano, slot.last_end_unix_nano);
+                match slot.serials().without(&period.dropped) {
+                    left if left.is_empty() => {}
+                    left if is_stale(period, &slot.serials(), &seconds) => stale.push(left),
+                    _ => staying.push(at),
+                }
+            }
+            keep_slots(&mut names, &staying);
+            joined.add(names);
+        }
+        Ok(Some((joined, stale)))
+    }
 
-impl Joined {
+    /// Adds the blocks of `builder` as one slot.
+    pub fn add_slot(&mut self, builder: NamesBuilder) {
+        builder.into_names().into_iter().for_each(|names| self.add(names));
+    }
+
+    /// Appends the section. Returns None if it has no slot. Errors: `Internal`.
+    pub fn write(self, out: &mut PeriodWriter) -> Result<Option<Section>> {
+        (!self.names.slots.is_empty()).then(|| self.finish().write(out)).transpose()
+    }
+
     /// Adds the slots of an older section, whose fields must have their values. Slots are numbered
     /// from the newest to the oldest.
     pub(super) fn add(&mut self, mut input: Names) {
@@ -127,6 +151,24 @@ fn add_field(field: &mut Field, more: Field) {
             slots::add_all(&mut field.unlisted, &owners);
         }
     }
+}
+
+/// Removes all slots but those at the ascending positions `staying`, with the fields and values that
+/// only they had.
+fn keep_slots(names: &mut Names, staying: &[usize]) {
+    if staying.len() == names.slots.len() {
+        return;
+    }
+    names.slots = staying.iter().map(|&at| names.slots[at].clone()).collect();
+    let has_slots = |set: &mut Vec<u8>| {
+        *set = slots::of(slots::each(set).filter_map(|slot| staying.binary_search(&slot).ok()));
+        !set.is_empty()
+    };
+    names.fields.retain(|_, field| {
+        field.values.retain(|_, owners| has_slots(owners));
+        has_slots(&mut field.unlisted);
+        has_slots(&mut field.slots)
+    });
 }
 
 /// Changes the numbers in all sets of slots.

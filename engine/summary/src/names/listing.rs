@@ -99,11 +99,18 @@ impl Listing {
         let names = periods.section::<Names>(tenant, period, section).await?;
         let mut listing =
             Self { serials: names.slots.iter().map(Slot::serials).collect(), ..Self::default() };
+        let has_blocks = |slot: &Slot| !slot.serials().without(&period.dropped).is_empty();
         let reached = names.slots_where(|slot| {
             question.reaches(slot.first_start_unix_nano, slot.last_end_unix_nano)
+                && has_blocks(slot)
         });
-        // The section of a cut period also has the entries of blocks that are gone.
-        let mut covered = names.slots_where(|slot| !period.is_cut && question.covers(slot));
+        // The section of a cut or thinned period also has the entries of spans that are gone.
+        let mut covered = names.slots_where(|slot| {
+            !period.is_cut
+                && question.covers(slot)
+                && has_blocks(slot)
+                && !slot.serials().meets(&period.thinned)
+        });
         let lacking = names.slots_where(|slot| slot.lacks_names);
         let Some(keys) = keys else {
             for (key, field) in &names.fields {

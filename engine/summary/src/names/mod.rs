@@ -27,7 +27,7 @@ use skein_traceql::{AttributeScope, Intrinsic};
 
 pub use self::{
     builder::NamesBuilder,
-    join::join_names,
+    join::{IsStale, JoinedNames},
     listing::{Listing, Question},
     section::FIELD_VALUES_MAX,
 };

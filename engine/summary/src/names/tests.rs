@@ -47,7 +47,7 @@ impl World {
 
     async fn settle(&mut self, blocks: Vec<SourceRef>) -> Arc<Period> {
         let (mut builder, first) = (NamesBuilder::default(), self.blocks.len() as u64);
-        let totals = Totals { blocks: blocks.len() as u64, ..Totals::default() };
+        let totals = Totals { blocks: blocks.len() as u64, spans: 1, ..Totals::default() };
         for block in blocks {
             builder.add_block(self.blocks.len() as u64, &block);
             frames_of(&block).await.iter().for_each(|frame| builder.add(frame).unwrap());
@@ -73,7 +73,9 @@ impl World {
 
     async fn join(&self, inputs: &[Arc<Period>]) -> Arc<Period> {
         let (id, mut out) = self.writer();
-        let names = join_names(&self.periods, &TenantId::single(), inputs, &mut out).await.unwrap();
+        let tenant = TenantId::single();
+        let read = JoinedNames::read(&self.periods, &tenant, inputs, &|_, _, _| false).await;
+        let names = read.unwrap().and_then(|(names, _)| names.write(&mut out).unwrap());
         out.finish(b"").await.unwrap();
         let serials = inputs.iter().fold(Ranges::default(), |all, it| all.with(&it.serials));
         let totals = inputs.iter().fold(Totals::default(), |all, it| all.plus(it.totals));

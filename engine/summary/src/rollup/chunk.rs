@@ -70,6 +70,13 @@ impl Chunk {
         self.rows.first().map_or(0, |row| hour_of(row.minute))
     }
 
+    /// Returns the minute, the serial, the key and the number of spans of each row.
+    pub fn counts(&self) -> impl Iterator<Item = (u32, u64, &Key, u64)> {
+        self.rows
+            .iter()
+            .map(|row| (row.minute, row.serial, &self.keys[row.key as usize], row.count))
+    }
+
     /// Estimates the memory of the chunk.
     pub fn memory_bytes(&self) -> usize {
         size_of_val(&*self.rows) + self.keys.iter().map(Key::memory_bytes).sum::<usize>()

@@ -1,6 +1,9 @@
 //! Merges the rollups and corrections of several periods, minute by minute.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    sync::Arc,
+};
 
 use skein_base::{
     error::{Error, Result},
@@ -16,37 +19,62 @@ use super::{
     RollupSections,
     builder::EXEMPLAR_MINUTES,
     chunk::{Chunk, Row},
-    directory::{Directory, SectionWriter},
-    key::Key,
+    directory::{ChunkPlace, Directory, SectionWriter},
+    key::{Key, KeyText},
+    minutes::first_minute_of,
 };
 
 const HOUR_NANOS: u64 = 3_600_000_000_000;
 
-/// Writes the sections of the period that replaces `inputs`. The rollups of cut inputs are left out.
+/// The changes that a join makes besides adding up its inputs.
+#[derive(Debug, Default)]
+pub struct RollupCleaning {
+    /// The serials that no rollup counts. Corrections for them are dropped.
+    pub uncounted: Ranges,
+    /// Further periods whose corrections for the inputs are subtracted.
+    pub correcting: Vec<Arc<Period>>,
+    /// The traces that must not stay as exemplars.
+    pub gone: HashSet<u128>,
+    /// The texts of keys that are replaced. No stored span that the inputs count may have one.
+    pub replaced: HashMap<(KeyText, String), String>,
+}
+
+/// Writes the sections of the period that replaces `inputs`, and returns them with the serials for
+/// which it has corrections. The rollups of cut inputs are left out.
 ///
 /// `folded` has the serials of the inputs' blocks that stay in the rollup, also of dropped ones.
 /// Their corrections are subtracted. Corrections for other blocks of the inputs are dropped, and
-/// those for blocks of other periods are kept. Memory: two chunks per input, and one minute.
+/// those for blocks of other periods are kept. Memory: one minute, and up to two chunks for each
+/// period that has rows in its hour.
 /// Errors: `Data`, and those of the store.
 pub async fn join_rollups(
     periods: &Periods,
     tenant: &TenantId,
     inputs: &[Arc<Period>],
     folded: &Ranges,
+    cleaning: &RollupCleaning,
     out: &mut PeriodWriter,
-) -> Result<RollupSections> {
+) -> Result<(RollupSections, Ranges)> {
     let (mut rollups, mut corrections) = (Vec::new(), Vec::new());
     for period in inputs {
         if let Some(section) = period.rollup.filter(|_| !period.is_cut) {
-            rollups.push(Cursor::open(periods, tenant, period, section).await?);
+            rollups.push(Cursor::open(periods, tenant, period, section, Ranges::default()).await?);
         }
         if let Some(section) = period.corrections {
-            corrections.push(Cursor::open(periods, tenant, period, section).await?);
+            let skipped = period.void_corrections.with(&cleaning.uncounted);
+            corrections.push(Cursor::open(periods, tenant, period, section, skipped).await?);
+        }
+    }
+    let unfolded = std::iter::once(0..u64::MAX).collect::<Ranges>().without(folded);
+    for period in &cleaning.correcting {
+        if let Some(section) = period.corrections {
+            let skipped = period.void_corrections.with(&unfolded);
+            corrections.push(Cursor::open(periods, tenant, period, section, skipped).await?);
         }
     }
     let owner = |serial: u64| inputs.iter().find(|period| period.serials.contains(serial));
     let mut rollup = SectionWriter::new(exemplar_minutes(inputs));
-    let mut kept: Option<SectionWriter> = None;
+    let (mut kept, mut corrected) = (None, BTreeSet::new());
     while let Some(minute) = rollups.iter().chain(&corrections).filter_map(Cursor::minute).min() {
         let mut counted = take_minute(&mut rollups, minute).await?;
         for (key, row) in take_minute(&mut corrections, minute).await? {
@@ -57,19 +85,86 @@ pub async fn join_rollups(
                 Some(_) => {}
                 None => {
                     let kept = kept.get_or_insert_with(|| SectionWriter::new(EXEMPLAR_MINUTES));
+                    corrected.insert(row.serial);
                     kept.push(&key, row, out)?;
                 }
             }
         }
-        for (key, row) in counted.into_iter().filter(|(_, row)| row.count > 0) {
+        counted.retain(|(_, row)| row.count > 0);
+        cleaning.apply(&mut counted)?;
+        for (key, row) in counted {
             rollup.push(&key, row, out)?;
         }
         out.drain().await?;
     }
-    Ok(RollupSections {
+    let sections = RollupSections {
         rollup: (!rollups.is_empty()).then(|| rollup.finish(out)).transpose()?,
         corrections: kept.map(|kept| kept.finish(out)).transpose()?,
-    })
+    };
+    Ok((sections, Ranges::of(corrected)))
+}
+
+impl RollupCleaning {
+    /// Changes the rows of one minute. Errors: `Data`.
+    fn apply(&self, rows: &mut Vec<(Key, Row)>) -> Result<()> {
+        for (_, row) in rows.iter_mut().filter(|_| !self.gone.is_empty()) {
+            row.exemplar.take_if(|span| self.gone.contains(&u128::from_be_bytes(span.trace.0)));
+        }
+        if self.replaced.is_empty() {
+            return Ok(());
+        }
+        for (key, _) in rows.iter_mut() {
+            let replace =
+                |field, text: &str| Some(self.replaced.get(&(field, text.to_owned()))?.as_str());
+            *key = key.with_texts(replace)?;
+        }
+        add_up(rows);
+        Ok(())
+    }
+}
+
+/// Visits the texts in the keys of a period's rollup, some of them more than once. Cost: one request
+/// per chunk. Errors: `Data`, and those of the store.
+pub async fn visit_key_texts(
+    periods: &Periods,
+    tenant: &TenantId,
+    period: &Period,
+    visit: &mut (dyn FnMut(KeyText, &str) + Send),
+) -> Result<()> {
+    for place in places_of(periods, tenant, period).await? {
+        for key in place.read(periods, tenant, period).await?.keys {
+            key.with_texts(|field, text| {
+                visit(field, text);
+                None
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Visits the trace of each exemplar in a period's rollup. Cost and errors: see [`visit_key_texts`].
+pub async fn visit_exemplars(
+    periods: &Periods,
+    tenant: &TenantId,
+    period: &Period,
+    visit: &mut (dyn FnMut(u128) + Send),
+) -> Result<()> {
+    for place in places_of(periods, tenant, period).await? {
+        let rows = place.read(periods, tenant, period).await?.rows;
+        let exemplars = rows.iter().filter_map(|row| row.exemplar);
+        exemplars.for_each(|span| visit(u128::from_be_bytes(span.trace.0)));
+    }
+    Ok(())
+}
+
+/// Returns the chunks of a period's rollup, unless it is cut.
+async fn places_of(
+    periods: &Periods,
+    tenant: &TenantId,
+    period: &Period,
+) -> Result<Vec<ChunkPlace>> {
+    let Some(section) = period.rollup.filter(|_| !period.is_cut) else { return Ok(Vec::new()) };
+    Ok(periods.section::<Directory>(tenant, period, section).await?.0.clone())
 }
 
 /// Returns in how many minutes the joined rollup keeps one exemplar per key and class.
@@ -83,13 +178,25 @@ fn exemplar_minutes(inputs: &[Arc<Period>]) -> u32 {
 async fn take_minute(cursors: &mut [Cursor<'_>], minute: u32) -> Result<Vec<(Key, Row)>> {
     let mut rows = Vec::new();
     for cursor in cursors {
-        while cursor.minute() == Some(minute) {
-            let row = cursor.chunk.rows[cursor.next_row];
-            rows.push((cursor.chunk.keys[row.key as usize].clone(), row));
-            cursor.next_row += 1;
-            cursor.fill().await?;
+        while cursor.minute().is_some_and(|own| own <= minute) {
+            match cursor.chunk.rows.get(cursor.next_row) {
+                Some(&row) => {
+                    rows.push((cursor.chunk.keys[row.key as usize].clone(), row));
+                    cursor.next_row += 1;
+                }
+                None => cursor.read_next().await?,
+            }
+        }
+        if cursor.next_row == cursor.chunk.rows.len() {
+            (cursor.chunk, cursor.next_row) = (Chunk::default(), 0);
         }
     }
+    add_up(&mut rows);
+    Ok(rows)
+}
+
+/// Sorts the rows of one minute by serial, key and class, and makes one of those that agree.
+fn add_up(rows: &mut Vec<(Key, Row)>) {
     // The rows of each cursor are in this order already. The stable sort makes use of that.
     rows.sort_by(|(a, x), (b, y)| (x.serial, a, x.class).cmp(&(y.serial, b, y.class)));
     rows.dedup_by(|(key, row), (sum_key, sum)| {
@@ -101,7 +208,6 @@ async fn take_minute(cursors: &mut [Cursor<'_>], minute: u32) -> Result<Vec<(Key
         }
         is_same
     });
-    Ok(rows)
 }
 
 /// Takes a correction off the rows of its minute. Errors: `Data` if they lack its spans.
@@ -120,12 +226,15 @@ fn subtract(counted: &mut [(Key, Row)], key: &Key, correction: &Row) -> Result<(
     Ok(())
 }
 
-/// The rows of a section that are left.
+/// The rows of a section that are left. It reads a chunk only when its hour has come, since a day may
+/// have a hundred periods with corrections.
 struct Cursor<'a> {
     periods: &'a Periods,
     tenant: &'a TenantId,
     period: &'a Period,
     directory: Arc<Directory>,
+    /// The serials whose rows are left out.
+    skipped: Ranges,
     next_chunk: usize,
     chunk: Chunk,
     next_row: usize,
@@ -137,28 +246,28 @@ impl<'a> Cursor<'a> {
         tenant: &'a TenantId,
         period: &'a Period,
         section: Section,
+        skipped: Ranges,
     ) -> Result<Self> {
         let (directory, chunk) =
             (periods.section(tenant, period, section).await?, Chunk::default());
-        let mut cursor =
-            Self { periods, tenant, period, directory, next_chunk: 0, chunk, next_row: 0 };
-        cursor.fill().await?;
-        Ok(cursor)
+        Ok(Self { periods, tenant, period, directory, skipped, next_chunk: 0, chunk, next_row: 0 })
     }
 
-    /// Returns the minute of the next row, or None at the end.
+    /// Returns the minute of the next row, or the first minute of the hour of the next chunk. Returns
+    /// None at the end.
     fn minute(&self) -> Option<u32> {
-        self.chunk.rows.get(self.next_row).map(|row| row.minute)
+        match self.chunk.rows.get(self.next_row) {
+            Some(row) => Some(row.minute),
+            None => Some(first_minute_of(self.directory.0.get(self.next_chunk)?.hour)),
+        }
     }
 
-    /// Reads the next chunk if the current one has no rows left.
-    async fn fill(&mut self) -> Result<()> {
-        while self.minute().is_none()
-            && let Some(place) = self.directory.0.get(self.next_chunk)
-        {
-            self.chunk = place.read(self.periods, self.tenant, self.period).await?;
-            (self.next_chunk, self.next_row) = (self.next_chunk + 1, 0);
-        }
+    /// Reads the next chunk, which must exist.
+    async fn read_next(&mut self) -> Result<()> {
+        let place = self.directory.0[self.next_chunk];
+        self.chunk = place.read(self.periods, self.tenant, self.period).await?;
+        self.chunk.rows.retain(|row| !self.skipped.contains(row.serial));
+        (self.next_chunk, self.next_row) = (self.next_chunk + 1, 0);
         Ok(())
     }
 }

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use skein_base::error::Result;
 use skein_eval::vector::{kind_of, status_of};
 use skein_spans::value::Value;
-use skein_traceql::{AttributeScope, FieldRef, Intrinsic};
+use skein_traceql::{AttributeScope, FieldRef, Intrinsic, Static};
 
 use super::bytes::{Reader, damaged, write_bytes, write_signed, write_varint};
+use crate::values::term_hash;
 
 const SERVICE_NAME: &str = "service.name";
 
@@ -56,6 +57,26 @@ pub(super) fn service_field() -> FieldRef {
     FieldRef::Attribute { scope: AttributeScope::Resource, name: SERVICE_NAME.to_owned() }
 }
 
+/// A field of keys that has texts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum KeyText {
+    /// `resource.service.name`.
+    Service,
+    /// The name of a span.
+    Name,
+}
+
+impl KeyText {
+    /// Returns the hash that the section `values` has for spans with this text in the field.
+    pub fn hash(self, text: &str) -> Option<u64> {
+        let field = match self {
+            Self::Service => service_field(),
+            Self::Name => FieldRef::Intrinsic(Intrinsic::Name),
+        };
+        term_hash(&field, &Static::String(text.into()))
+    }
+}
+
 /// The service, name, kind and status of spans, and whether they are roots, in the stored form.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(pub(super) Arc<[u8]>);
@@ -76,6 +97,17 @@ impl Key {
         let (service, name) = (read_value(&mut reader, 0)?, read_value(&mut reader, 0)?);
         let [kind, status, root] = reader.array()?;
         Ok(KeyValues { service, name, kind, status, is_root: root == 1 })
+    }
+
+    /// Returns the key with those texts replaced for which `replace` returns another. Errors: `Data`.
+    pub(super) fn with_texts<'a>(
+        &self,
+        mut replace: impl FnMut(KeyText, &str) -> Option<&'a str>,
+    ) -> Result<Self> {
+        let KeyValues { service, name, kind, status, is_root } = self.values()?;
+        let service = with_texts(&service, &mut |text| replace(KeyText::Service, text));
+        let name = with_texts(&name, &mut |text| replace(KeyText::Name, text));
+        Ok(Self::new(&service, &name, [kind, status, is_root.into()]))
     }
 
     /// Estimates the memory of the key, with its entry in a table.
@@ -107,6 +139,17 @@ impl KeyValues {
             Some(KeyField::Parent) => Value::Int(-i64::from(self.is_root)),
             _ => Value::Nil,
         }
+    }
+}
+
+fn with_texts<'a>(value: &Value, replace: &mut dyn FnMut(&str) -> Option<&'a str>) -> Value {
+    match value {
+        Value::String(text) => replace(text).map_or_else(|| value.clone(), Value::from),
+        Value::Array(values) => {
+            let new: Vec<Value> = values.iter().map(|value| with_texts(value, replace)).collect();
+            if values.are_of_repeated_key() { Value::of_key(new) } else { Value::Array(new.into()) }
+        }
+        _ => value.clone(),
     }
 }
 

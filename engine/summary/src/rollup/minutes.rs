@@ -34,6 +34,11 @@ pub(super) fn hour_of(minute: u32) -> u32 {
     minute.saturating_sub(1) / 60
 }
 
+/// Returns the first minute of an hour.
+pub(super) fn first_minute_of(hour: u32) -> u32 {
+    hour.saturating_mul(60).saturating_add(1)
+}
+
 /// The minutes that a query touches. A minute is **whole** if it lies in one interval, and **cut**
 /// if an interval begins or ends inside it. Whole minutes come from rollups, cut ones from blocks.
 #[derive(Debug, Clone)]

@@ -3,7 +3,9 @@
 //!
 //! Invariant RO-1: the section `rollup` of a period counts the rows of its `in_rollup` blocks that
 //! the period itself does not hide. If a period hides rows of such a block of another period, its
-//! section `corrections` counts them, and queries subtract these counts.
+//! section `corrections` counts them, and queries subtract these counts, unless they are
+//! [void](skein_catalog::root::Period::void_corrections). Thinning changes no rollup: it goes on
+//! counting the rows that are gone, and each row that stays once, without its weight.
 //!
 //! Both sections are a [`Directory`] of [`Chunk`]s. A chunk has rows of one hour only.
 //!
@@ -32,8 +34,8 @@ pub use self::{
     builder::{RollupBuilder, chunks_of, rollup_needs},
     chunk::Chunk,
     directory::{ChunkPlace, Directory},
-    join::join_rollups,
-    key::Key,
+    join::{RollupCleaning, join_rollups, visit_exemplars, visit_key_texts},
+    key::{Key, KeyText},
     minutes::QueriedMinutes,
     query::{RollupQuery, Tally},
 };

@@ -160,7 +160,8 @@ impl Store {
         let serials = inputs.iter().fold(Ranges::default(), |all, it| all.with(&it.serials));
         let folded = Ranges::of(folded.iter().copied());
         self.period(serials, async |out| {
-            join_rollups(&self.periods, &self.tenant, inputs, &folded, out).await.unwrap()
+            let none = RollupCleaning::default();
+            join_rollups(&self.periods, &self.tenant, inputs, &folded, &none, out).await.unwrap().0
         })
         .await
     }
@@ -214,9 +215,9 @@ impl Store {
                     };
                     mask(filter, frame, &rows).unwrap()
                 });
-                scanned.observe(frame, &matching).unwrap();
+                scanned.observe(frame, 0, &matching).unwrap();
                 rolled
-                    .observe(frame, &(&matching & &query.minutes().cut_rows(frame).unwrap()))
+                    .observe(frame, 0, &(&matching & &query.minutes().cut_rows(frame).unwrap()))
                     .unwrap();
             }
             let (scanned, rolled) = (scanned.take_partial(), rolled.take_partial());

@@ -1,16 +1,21 @@
-//! A join: makes one period of several. It reads only their sections, and writes no block. So it may
-//! run beside a settle.
+//! A join: makes one period of several. It writes no block, so it may run beside a settle. It reads
+//! only sections, unless it cleans them of a deletion.
 //!
 //! | module | job |
 //! |---|---|
 //! | `postings` | merges `traces` and `values` as sorted streams |
 //! | `comparison` | finds the traces that the inputs may share with periods beyond reach |
+//! | `cleaning` | removes all that the sections say about purged rows |
+//! | `exemplars` | finds the exemplars whose traces were thinned away |
 
+mod cleaning;
 mod comparison;
+mod exemplars;
 mod postings;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
 };
 
@@ -20,19 +25,22 @@ use skein_base::{
 };
 use skein_catalog::{
     period::{
-        Blocks, HiddenRows, PeriodWriter, Periods, Postings, SettledBlock, SettledColumn,
+        Blocks, HiddenRows, PeriodWriter, Periods, Postings, Section, SettledBlock, SettledColumn,
         TRACE_HASH_BITS, VALUE_HASH_BITS,
     },
     ranges::Ranges,
     root::{Period, Root, TracePart},
 };
 use skein_spans::BlockId;
-use skein_summary::{columns::join_columns, names::join_names, rollup::join_rollups};
+use skein_summary::{columns::join_columns, names::JoinedNames, rollup::join_rollups};
 
-use self::postings::MergedPostings;
+use self::{cleaning::Cleaning, postings::MergedPostings};
 use super::{
     HIDES_MAX, Job, JobRunner, Outcome, PERIOD_TIMES_MAX,
-    outcome::{Change, Joined},
+    deletions::Deletions,
+    earliest_kept_end,
+    outcome::{Change, Input, Joined},
+    reading::BlockReads,
     suspects,
 };
 
@@ -46,31 +54,55 @@ struct Join<'a> {
 }
 
 /// Joins the periods `ids`. Errors: those of the store; `NotFound` if the root lacks one of them;
-/// `Data` for a damaged period.
-pub(super) async fn run(runner: &JobRunner, job: &Job, root: &Root, ids: &[BlockId]) -> Result<()> {
+/// `Invalid` if their blocks have different stages; `Data` for a damaged period.
+pub(super) async fn run(
+    runner: &JobRunner,
+    job: &Job,
+    root: &Root,
+    ids: &[BlockId],
+    deletions: &Deletions,
+) -> Result<()> {
     let (tenant, periods) = (&job.tenant, runner.periods());
     let inputs: Vec<Arc<Period>> =
         root.periods.iter().filter(|period| ids.contains(&period.id)).cloned().collect();
     if inputs.is_empty() || inputs.len() != ids.iter().collect::<BTreeSet<_>>().len() {
         return Err(Error::not_found(format!("tenant {tenant} lacks one of the periods {ids:?}")));
     }
+    let stage_nanos = common_stage(&inputs)?;
+    let cleaning = Cleaning::new(root, deletions);
+    let mut out = PeriodWriter::new(runner.store.clone(), tenant, job.id);
+    if let [input] = &inputs[..]
+        && !deletions.is_empty()
+        && !cleaning.concerns(input)
+    {
+        let joined = Joined { cleaned: cleaning.results(&Ranges::default()), ..Joined::default() };
+        let change = Change::Joined(joined.into());
+        return Outcome { id: job.id, epoch: root.epoch, change }.write(out).await;
+    }
     let mut join = Join { tenant, root, periods: periods.clone(), inputs: Vec::new() };
     for input in &inputs {
         join.inputs.push((input.clone(), periods.blocks(tenant, input).await?));
     }
-    let mut out = PeriodWriter::new(runner.store.clone(), tenant, job.id);
-    let folded = join.folded();
-    let counts = join_rollups(&periods, tenant, &inputs, &folded, &mut out).await?;
-    let in_rollup = if counts.rollup.is_some() { folded } else { Ranges::default() };
-    let names = if inputs.iter().any(|input| input.is_cut) {
-        None
-    } else {
-        join_names(&periods, tenant, &inputs, &mut out).await?
+    let (mut changes, drops_rollups) = cleaning.of_rollups(&join).await?;
+    changes.uncounted = uncounted(root);
+    changes.gone.extend(exemplars::gone(&join, runner.limits.job_bytes()).await?);
+    let as_counted = |input: &Arc<Period>| {
+        Arc::new(Period { is_cut: input.is_cut || drops_rollups, ..Period::clone(input) })
     };
+    let counting: Vec<Arc<Period>> = inputs.iter().map(as_counted).collect();
+    let folded = if drops_rollups { Ranges::default() } else { join.folded() };
+    let (counts, corrected) =
+        join_rollups(&periods, tenant, &counting, &folded, &changes, &mut out).await?;
+    let in_rollup = if counts.rollup.is_some() { folded } else { Ranges::default() };
+    let reads = runner.block_reads();
+    let names = join.write_names(&cleaning, &reads, &mut out).await?;
 
-    let serials = union(&inputs, |input| &input.serials);
+    let (serials, dropped) = (union(&inputs, |it| &it.serials), union(&inputs, |it| &it.dropped));
     let mut hidden = join.hidden_rows().await?;
-    let blocks = join.blocks(&in_rollup, &hidden);
+    let mut blocks = join.blocks(&in_rollup, &hidden, &serials.without(&dropped));
+    if !cleaning.is_empty() {
+        cleaning::confirm_columns(&reads, &mut blocks, &dropped).await?;
+    }
     // The rows of a dropped block of another period stay too. They tell a later join that this
     // block is wholly hidden, and queries that the period has corrections for it.
     hidden.0.retain(|&serial, _| {
@@ -86,6 +118,8 @@ pub(super) async fn run(runner: &JobRunner, job: &Job, root: &Root, ids: &[Block
 
     let first_arrival = inputs.iter().map(|input| input.first_arrival_unix_nano).min();
     let last_arrival = inputs.iter().map(|input| input.last_arrival_unix_nano).max();
+    let stored = blocks.blocks.iter().filter(|block| !dropped.contains(block.serial));
+    let metas = || stored.clone().map(|block| &*block.meta);
     let period = Period {
         id: job.id,
         first_arrival_unix_nano: first_arrival.unwrap_or_default(),
@@ -93,7 +127,7 @@ pub(super) async fn run(runner: &JobRunner, job: &Job, root: &Root, ids: &[Block
         joins: inputs.iter().map(|input| input.joins).max().unwrap_or_default().saturating_add(1),
         serials,
         times: union(&inputs, |input| &input.times).coarsened(PERIOD_TIMES_MAX),
-        hides: Ranges::of(hidden.0.keys().copied()).coarsened(HIDES_MAX),
+        hides: Ranges::of(hidden.0.keys().copied()).with(&corrected).coarsened(HIDES_MAX),
         blocks: out.append(&blocks.encode()?),
         hidden: if hidden.0.is_empty() { None } else { Some(out.append(&hidden.encode()?)) },
         traces,
@@ -102,11 +136,35 @@ pub(super) async fn run(runner: &JobRunner, job: &Job, root: &Root, ids: &[Block
         rollup: counts.rollup,
         corrections: counts.corrections,
         suspects: suspects::write(&found, &mut out),
+        stage_nanos,
+        has_weights: metas().any(|meta| meta.thinned.is_some()),
+        kept_until_unix_nano: earliest_kept_end(metas()),
+        uncounted: union(&counting, |it| if it.is_cut { &it.serials } else { &it.uncounted }),
         ..Period::default()
     };
-    let inputs = inputs.iter().map(|input| (input.id, input.is_cut)).collect();
-    let change = Change::Joined(Joined { inputs, period });
+    let change = Change::Joined(Box::new(Joined {
+        inputs: inputs.iter().map(|input| Input::of(input)).collect(),
+        period: Some(period),
+        correcting: changes.correcting.iter().map(|period| period.id).collect(),
+        cleaned: cleaning.results(&corrected),
+    }));
     Outcome { id: job.id, epoch: root.epoch, change }.write(out).await
+}
+
+/// Returns the stage of the blocks of `inputs`. Errors: `Invalid` if they have several.
+fn common_stage(inputs: &[Arc<Period>]) -> Result<u64> {
+    let mut stages = inputs.iter().filter(|it| it.totals.blocks > 0).map(|it| it.stage_nanos);
+    let of_spent = || inputs.iter().map(|input| input.stage_nanos).max().unwrap_or_default();
+    let first = stages.next().unwrap_or_else(of_spent);
+    let mixed = || Error::invalid("periods whose blocks have different stages cannot be joined");
+    stages.all(|stage| stage == first).then_some(first).ok_or_else(mixed)
+}
+
+/// Returns the serials that no rollup counts, nor ever will.
+fn uncounted(root: &Root) -> Ranges {
+    let counting = root.periods.iter().filter(|period| period.rollup.is_some() && !period.is_cut);
+    let counted = counting.flat_map(|it| it.serials.without(&it.uncounted).ranges().to_vec());
+    std::iter::once(0..root.next_serial).collect::<Ranges>().without(&counted.collect())
 }
 
 fn union(periods: &[Arc<Period>], ranges: fn(&Period) -> &Ranges) -> Ranges {
@@ -119,6 +177,28 @@ impl Join<'_> {
         let whole = self.inputs.iter().filter(|(period, _)| !period.is_cut);
         let blocks = whole.flat_map(|(_, blocks)| &blocks.blocks);
         Ranges::of(blocks.filter(|block| block.in_rollup).map(|block| block.serial))
+    }
+
+    /// Appends the section `names`. There is none if a block that must be read is damaged.
+    async fn write_names(
+        &self,
+        cleaning: &Cleaning<'_>,
+        reads: &Arc<BlockReads>,
+        out: &mut PeriodWriter,
+    ) -> Result<Option<Section>> {
+        let inputs: Vec<Arc<Period>> = self.inputs.iter().map(|(it, _)| it.clone()).collect();
+        let is_stale = |period: &Period, serials: &Ranges, seconds: &Range<u64>| {
+            cleaning.is_stale(period, serials, seconds)
+        };
+        let read = JoinedNames::read(&self.periods, self.tenant, &inputs, &is_stale).await?;
+        let Some((mut names, stale)) = read else { return Ok(None) };
+        for serials in stale {
+            let all = self.inputs.iter().flat_map(|(_, blocks)| &blocks.blocks);
+            let own: Vec<_> = all.filter(|it| serials.contains(it.serial)).cloned().collect();
+            let Some(slot) = cleaning::names_of(reads, &own).await? else { return Ok(None) };
+            names.add_slot(slot);
+        }
+        names.write(out)
     }
 
     /// Returns all rows that the inputs hide.
@@ -134,8 +214,9 @@ impl Join<'_> {
     }
 
     /// Returns the section `blocks` of the joined period. A dropped block keeps its entry as long as
-    /// the rollup counts some of its rows, because queries must subtract its corrections.
-    fn blocks(&self, in_rollup: &Ranges, hidden: &HiddenRows) -> Blocks {
+    /// the rollup counts some of its rows, because queries must subtract its corrections. `stored`
+    /// has the serials that are not dropped.
+    fn blocks(&self, in_rollup: &Ranges, hidden: &HiddenRows, stored: &Ranges) -> Blocks {
         let mut kept: Vec<&SettledBlock> = Vec::new();
         for (period, blocks) in &self.inputs {
             for block in &blocks.blocks {
@@ -157,7 +238,9 @@ impl Join<'_> {
         }
         let columns: Vec<&[SettledColumn]> =
             self.inputs.iter().map(|(_, blocks)| blocks.columns.as_slice()).collect();
-        Blocks { blocks, columns: join_columns(&columns) }
+        let mut columns = join_columns(&columns);
+        columns.retain(|column| column.serials.meets(stored));
+        Blocks { blocks, columns }
     }
 
     async fn write_traces(
@@ -188,6 +271,9 @@ impl Join<'_> {
         joined: &Blocks,
         out: &mut PeriodWriter,
     ) -> Result<Option<Postings>> {
+        if self.inputs.iter().all(|(period, _)| period.totals.blocks == 0) {
+            return Ok(None);
+        }
         let mut merged = MergedPostings::default();
         for (period, blocks) in &self.inputs {
             match &period.values {

@@ -2,12 +2,13 @@
 
 use std::{
     collections::HashMap,
-    ops::{Deref, Range},
+    ops::{Deref, DerefMut, Range},
     sync::Arc,
 };
 
 use skein_catalog::{BlockMeta, period::VisibleBlock, ranges::Ranges};
 use skein_source::SourceRef;
+use skein_spans::share::Share;
 
 use crate::memory;
 
@@ -19,11 +20,30 @@ pub(super) struct Holder {
     pub(super) serial: Option<u64>,
     /// The rows that earlier settles have hidden.
     pub(super) hidden: Ranges,
-    /// True if a rollup counts its visible rows.
-    pub(super) in_rollup: bool,
+    /// The serial as whose rows a rollup counts its visible rows: its own, or that of the block from
+    /// which they were thinned. None if no rollup counts them.
+    pub(super) counted_in: Option<u64>,
+    /// The Unix seconds of a settled block.
+    pub(super) times: Ranges,
+    /// True for an input of a thinning.
+    pub(super) is_thinned_now: bool,
+    /// The traces that deletions have yet to change, each after the position of its deletion, by
+    /// ascending id. None before the block was examined.
+    pub(super) findings: Option<Vec<(usize, Piece)>>,
 }
 
 impl Holder {
+    /// Returns true if its rows may have weights in a patch.
+    pub(super) fn has_weights(&self) -> bool {
+        self.is_thinned_now || self.meta.thinned.is_some()
+    }
+
+    /// Returns true if a deletion has yet to change `trace` in this block.
+    pub(super) fn has_finding(&self, trace: u128) -> bool {
+        let findings = self.findings.as_deref().unwrap_or_default();
+        findings.binary_search_by_key(&trace, |(_, piece)| piece.trace).is_ok()
+    }
+
     /// Returns the number of rows that are visible if `newly_hidden` are hidden too.
     pub(super) fn visible_spans(&self, newly_hidden: Option<&Ranges>) -> u64 {
         let hidden =
@@ -57,7 +77,10 @@ impl Holders {
             meta: meta.clone(),
             serial: None,
             hidden: Ranges::default(),
-            in_rollup: false,
+            counted_in: None,
+            times: Ranges::default(),
+            is_thinned_now: false,
+            findings: None,
         };
         let all = new.iter().map(holder).collect();
         Self { all, new_count: new.len(), by_serial: HashMap::new() }
@@ -73,12 +96,24 @@ impl Holders {
         self.new_blocks().iter().map(|holder| holder.meta.created_unix_nano).max()
     }
 
+    /// Returns the stage of the new blocks.
+    pub(super) fn new_stage_nanos(&self) -> u64 {
+        self.new_blocks().first().map_or(0, |holder| holder.meta.stage_nanos())
+    }
+
     /// Adds a settled block unless it is a holder already, and returns its position.
     pub(super) fn add(&mut self, visible: VisibleBlock) -> usize {
         let VisibleBlock { block, hidden, in_rollup } = visible;
         *self.by_serial.entry(block.serial).or_insert_with(|| {
-            let (meta, serial) = (block.meta.clone(), Some(block.serial));
-            self.all.push(Holder { meta, serial, hidden, in_rollup });
+            self.all.push(Holder {
+                meta: block.meta.clone(),
+                serial: Some(block.serial),
+                hidden,
+                counted_in: in_rollup.then(|| block.counted_in.unwrap_or(block.serial)),
+                times: block.times.clone(),
+                is_thinned_now: false,
+                findings: None,
+            });
             self.all.len() - 1
         })
     }
@@ -100,12 +135,21 @@ impl Deref for Holders {
     }
 }
 
+impl DerefMut for Holders {
+    fn deref_mut(&mut self) -> &mut [Holder] {
+        &mut self.all
+    }
+}
+
 /// The spans of one trace in one block.
 #[derive(Debug, Clone)]
 pub(super) struct Piece {
     /// The position of the holder.
     pub(super) holder: usize,
+    pub(super) trace: u128,
     pub(super) rows: Range<u64>,
+    /// In a patch, no row has a larger share than this, nor than it had before.
+    pub(super) share: Share,
     /// The Unix seconds from its start to the latest end in its row group.
     pub(super) seconds: Range<u64>,
     /// True if it may have spans without a start.
@@ -114,7 +158,7 @@ pub(super) struct Piece {
 
 impl Piece {
     /// Describes the trace that has the rows `rows` of `source`, from the index alone.
-    pub(super) fn new(holder: usize, source: &SourceRef, rows: Range<usize>) -> Self {
+    pub(super) fn new(holder: usize, source: &SourceRef, trace: u128, rows: Range<usize>) -> Self {
         let groups = source.row_groups();
         let before = groups.partition_point(|group| group.first_row as usize <= rows.start);
         let group = groups[..before].last();
@@ -123,10 +167,18 @@ impl Piece {
         let start = starts.and_then(<[i64]>::first).map_or(first, |&start| start as u64);
         Self {
             holder,
+            trace,
             rows: rows.start as u64..rows.end as u64,
+            share: Share::ALL,
             seconds: Ranges::seconds(start, last),
             may_lack_starts: source.may_lack_starts(),
         }
+    }
+
+    /// Describes all traces of `source` that are not `hidden`.
+    pub(super) fn visible(holder: usize, source: &SourceRef, hidden: &Ranges) -> Vec<Self> {
+        let all = source.traces().all().map(|(id, rows)| Self::new(holder, source, id, rows));
+        all.filter(|piece| !hidden.overlaps(&piece.rows)).collect()
     }
 
     pub(super) fn spans(&self) -> u64 {

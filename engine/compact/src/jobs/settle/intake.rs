@@ -7,7 +7,8 @@ use skein_base::error::{ErrorKind, Result};
 use skein_catalog::{BlockMeta, meta::read_meta, root::Root};
 use skein_spans::BlockId;
 
-use super::{Settle, reading::OPENS_AT_ONCE};
+use super::Settle;
+use crate::jobs::reading::OPENS_AT_ONCE;
 
 /// The number of metas that are read at the same time.
 const METAS_AT_ONCE: usize = 16;
@@ -15,7 +16,47 @@ const METAS_AT_ONCE: usize = 16;
 /// The memory per trace: its place in the index, its times for the search, and its posting.
 const TRACE_BYTES: u64 = 120;
 
-/// Returns the blocks that the settle takes. They are open. A block without a meta is skipped, and a
+/// The further memory per trace that is copied: its piece, and its place in the list of a patch.
+const COPIED_TRACE_BYTES: u64 = 120;
+
+/// The memory that the inputs of a settle may take: half of that of the job.
+pub(super) struct Budget {
+    span_bytes: u64,
+    trace_bytes: u64,
+    left_bytes: u64,
+    is_untouched: bool,
+}
+
+impl Budget {
+    fn new(settle: &Settle<'_>, trace_bytes: u64) -> Self {
+        let (span_bytes, left_bytes) =
+            (value_bytes_per_span(settle.root), settle.limits.job_bytes() / 2);
+        Self { span_bytes, trace_bytes, left_bytes, is_untouched: true }
+    }
+
+    /// Returns the budget for blocks whose traces may all be copied.
+    pub(super) fn for_copying(settle: &Settle<'_>) -> Self {
+        Self::new(settle, TRACE_BYTES + COPIED_TRACE_BYTES)
+    }
+
+    fn bytes_of(&self, meta: &BlockMeta) -> u64 {
+        let spans = meta.total_spans.saturating_mul(self.span_bytes);
+        let traces = meta.total_traces.saturating_mul(self.trace_bytes);
+        spans.saturating_add(traces).saturating_add(meta.footer_bytes.into())
+    }
+
+    /// Returns true if the block fits. The first one always does.
+    pub(super) fn has_room_for(&self, meta: &BlockMeta) -> bool {
+        self.is_untouched || self.bytes_of(meta) <= self.left_bytes
+    }
+
+    pub(super) fn take(&mut self, meta: &BlockMeta) {
+        self.left_bytes = self.left_bytes.saturating_sub(self.bytes_of(meta));
+        self.is_untouched = false;
+    }
+}
+
+/// Returns the blocks that the settle takes. They are open, and have one stage. A block without a meta is skipped, and a
 /// damaged one is recorded. Errors: those of the store.
 pub(super) async fn take(settle: &Settle<'_>, blocks: &[BlockId]) -> Result<Vec<Arc<BlockMeta>>> {
     let mut seen = HashSet::new();
@@ -25,8 +66,8 @@ pub(super) async fn take(settle: &Settle<'_>, blocks: &[BlockId]) -> Result<Vec<
         reading.push(meta.map(move |meta| (id, meta)).boxed());
     }
     let mut metas = stream::iter(reading).buffered(METAS_AT_ONCE);
-    let span_bytes = value_bytes_per_span(settle.root);
-    let (mut taken, mut bytes) = (Vec::new(), 0u64);
+    let mut taken: Vec<Arc<BlockMeta>> = Vec::new();
+    let mut budget = Budget::new(settle, TRACE_BYTES);
     while let Some((id, meta)) = metas.next().await {
         let meta = match meta {
             // Blocks of Tempo must be rewritten first, and a list of parts has no spans itself.
@@ -39,20 +80,20 @@ pub(super) async fn take(settle: &Settle<'_>, blocks: &[BlockId]) -> Result<Vec<
             }
             Err(error) => return Err(error),
         };
-        bytes = bytes
-            .saturating_add(meta.total_spans.saturating_mul(span_bytes))
-            .saturating_add(meta.total_traces.saturating_mul(TRACE_BYTES))
-            .saturating_add(meta.footer_bytes.into());
-        if bytes > settle.limits.job_bytes() / 2 && !taken.is_empty() {
+        if taken.first().is_some_and(|first| first.stage_nanos() != meta.stage_nanos()) {
+            continue;
+        }
+        if !budget.has_room_for(&meta) {
             break;
         }
+        budget.take(&meta);
         taken.push(Arc::new(BlockMeta { bloom_copy: None, ..meta }));
     }
     drop(metas);
     let mut opening = Vec::new();
     for meta in &taken {
         let id = meta.id;
-        opening.push(settle.reads.clone().open_new(meta.clone()).map(move |it| (id, it)).boxed());
+        opening.push(settle.reads.clone().open_input(meta.clone()).map(move |it| (id, it)).boxed());
     }
     let mut opened = stream::iter(opening).buffer_unordered(OPENS_AT_ONCE);
     while let Some((id, source)) = opened.next().await {

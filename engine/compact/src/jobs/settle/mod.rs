@@ -1,28 +1,35 @@
-//! A settle: looks at each new block once, and writes a period that describes them.
+//! A settle: looks at each new block once, and writes a period that describes them. A thinning and a
+//! purge are settles too. Their inputs are settled blocks, of which they copy only some traces.
 //!
 //! | step | module | job |
 //! |---|---|---|
 //! | 1 | `intake` | reads and opens as many new blocks as fit the memory |
 //! | 2 | `scattered` | finds the traces that lie in several blocks, from indexes alone |
-//! | 3 | `small` | chooses the blocks that are merged |
-//! | 4 | `patches` | copies the traces of steps 2 and 3 to patches; their old rows become hidden |
-//! | 5 | `survey` | reads all blocks of the period, and writes its sections |
+//! | 3 | `purge`, `thinning` | choose the blocks that are replaced, and their traces that stay |
+//! | 4 | `small` | chooses the blocks that are merged |
+//! | 5 | `patches` | copies the traces of steps 2 to 4 to patches; their old rows become hidden |
+//! | 6 | `survey` | reads all blocks of the period, and writes its sections |
 //! | | `holders` | the blocks that a settle looks at, and pieces of traces in them |
-//! | | `reading` | opens and reads blocks, and records damage |
+//! | | `copying` | lowers the shares of copied rows, and masks them |
 //! | | `entries` | collects and sorts postings |
 //!
 //! If a step finds a damaged block, the settle deletes its patches and begins again without it.
 
+mod copying;
 mod entries;
 mod holders;
 mod intake;
 mod patches;
-mod reading;
+mod purge;
 mod scattered;
 mod small;
 mod survey;
+mod thinning;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use skein_base::{
     error::{Error, Result},
@@ -38,18 +45,24 @@ use skein_catalog::{
 use skein_spans::BlockId;
 
 use self::{
-    holders::{Holders, Piece},
-    patches::Patches,
-    reading::BlockReads,
-    scattered::Search,
+    holders::{Holder, Holders, Piece},
+    patches::{Counting, Patches},
+    scattered::{Found, Search},
     survey::{Correction, Member},
+    thinning::Thinning,
 };
 use super::{
-    HIDES_MAX, Job, JobLimits, JobRunner, Outcome, PERIOD_TIMES_MAX,
-    outcome::{Change, Settled},
+    HIDES_MAX, Job, JobLimits, JobRunner, Outcome, PERIOD_TIMES_MAX, Work,
+    deletions::Deletions,
+    earliest_kept_end,
+    outcome::{Change, Met, Settled, Thinned},
+    reading::BlockReads,
 };
 
-/// How often a settle begins again, besides once per new block.
+/// The most blocks that a purge replaces.
+const PURGED_BLOCKS_MAX: usize = 64;
+
+/// How often a settle begins again, besides once per input.
 const FURTHER_ATTEMPTS_MAX: usize = 32;
 
 /// The facts that all steps of a settle need.
@@ -63,6 +76,24 @@ struct Settle<'a> {
     reads: Arc<BlockReads>,
     /// The length of the arrival windows in which small blocks are merged. None if they are not.
     merged_window_nanos: Option<u64>,
+    deletions: Arc<Deletions>,
+    thinning: Option<Thinning>,
+}
+
+/// The blocks that a thinning or a deletion replaces.
+#[derive(Default)]
+struct Plan {
+    /// The stage of the new period.
+    stage_nanos: u64,
+    /// The positions of the blocks.
+    holders: BTreeSet<usize>,
+    /// Their visible traces, except scattered ones and those that are thinned away.
+    pieces: Vec<Piece>,
+    thinned: Option<Thinned>,
+    /// The periods in which no further block needs a change.
+    purged_periods: Vec<BlockId>,
+    /// The blocks of other periods that need no further change.
+    purged_serials: Ranges,
 }
 
 /// The end of one attempt.
@@ -71,35 +102,53 @@ enum Ending {
     Prepared(Box<(Settled, PeriodWriter)>),
     /// These blocks are not new.
     SettledBefore(Vec<BlockId>),
-    /// The postings of the blocks need too much memory.
-    TooLarge,
+    /// The postings of this many inputs need too much memory.
+    TooLarge(usize),
 }
 
-/// Settles `blocks`, or the first of them. Errors: those of the store; `Data` for a damaged period.
+/// Runs a settle, a thinning or a purge. Errors: those of the store; `Data` for a damaged period,
+/// deletion or list of kept traces; `NotFound` if the period to be thinned is gone.
 pub(super) async fn run(
     runner: &JobRunner,
     job: &Job,
     root: &Root,
-    blocks: &[BlockId],
-    merged_window_nanos: Option<u64>,
+    deletions: Arc<Deletions>,
 ) -> Result<()> {
-    let settle = Settle {
+    let mut settle = Settle {
         runner,
         job,
         tenant: &job.tenant,
         root,
         limits: runner.limits,
         periods: runner.periods(),
-        reads: Arc::new(BlockReads::new(runner)),
-        merged_window_nanos,
+        reads: runner.block_reads(),
+        merged_window_nanos: None,
+        deletions,
+        thinning: None,
     };
-    let mut new = intake::take(&settle, blocks).await?;
+    let (mut offered, mut inputs_max) = (&[][..], PURGED_BLOCKS_MAX);
+    match &job.work {
+        Work::Settle { blocks, window_nanos, merges_small, .. } => {
+            settle.merged_window_nanos = merges_small.then_some((*window_nanos).max(1));
+            (offered, inputs_max) = (blocks.as_slice(), blocks.len());
+        }
+        Work::Thin { period, blocks_max, stage_nanos, rules, window_nanos, .. } => {
+            let thinning = Thinning::new(&settle, *period, *stage_nanos, rules).await?;
+            // A block of the same stage would escape the repeated thinning by being merged.
+            settle.merged_window_nanos =
+                (!thinning.is_repeated()).then_some((*window_nanos).max(1));
+            (settle.thinning, inputs_max) = (Some(thinning), (*blocks_max).max(1));
+        }
+        _ => {}
+    }
+    let mut new = intake::take(&settle, offered).await?;
     let mut settled_before = Vec::new();
-    for _ in 0..blocks.len() + FURTHER_ATTEMPTS_MAX {
+    let attempts_max = inputs_max.saturating_add(FURTHER_ATTEMPTS_MAX);
+    for _ in 0..attempts_max {
         new.retain(|meta| !settle.reads.is_damaged(meta.id) && !settled_before.contains(&meta.id));
         let damaged_before = settle.reads.damaged_count();
         let mut patches = Patches::new(&settle);
-        let ending = settle.attempt(&new, &mut patches).await;
+        let ending = settle.attempt(&new, inputs_max, &mut patches).await;
         if !matches!(ending, Ok(Ending::Prepared(_))) {
             settle.reads.forget(&patches.ids());
             patches.discard().await;
@@ -108,15 +157,21 @@ pub(super) async fn run(
             Ok(Ending::Prepared(prepared)) => {
                 let (mut settled, out) = *prepared;
                 settled.blocks.extend(settled_before);
-                settled.unreadable = settle.reads.damage_among(blocks);
+                settled.unreadable = match job.work {
+                    Work::Settle { .. } => settle.reads.damage_among(offered),
+                    _ => settle.reads.damage(),
+                };
+                let emptied: Vec<_> = settled.emptied.iter().map(|(_, it)| it.clone()).collect();
                 settle.reads.close(&settled.blocks);
-                runner.release_after(spans_of(&new)).await;
+                settle.reads.close(&emptied.iter().map(|meta| meta.id).collect::<Vec<_>>());
+                runner.release_after(spans_of(&new).max(spans_of(&emptied))).await;
                 return settle.report(settled, out, patches).await;
             }
             Ok(Ending::SettledBefore(ids)) => settled_before.extend(ids),
-            Ok(Ending::TooLarge) => {
-                let later: Vec<BlockId> = new.drain(new.len() / 2..).map(|meta| meta.id).collect();
-                settle.reads.close(&later);
+            Ok(Ending::TooLarge(inputs)) => {
+                inputs_max = inputs / 2;
+                let later = new.drain(inputs_max.min(new.len())..);
+                settle.reads.close(&later.map(|meta| meta.id).collect::<Vec<_>>());
             }
             Err(_) if settle.reads.damaged_count() > damaged_before => {}
             Err(error) => return Err(error),
@@ -126,61 +181,91 @@ pub(super) async fn run(
 }
 
 impl Settle<'_> {
-    async fn attempt(&self, new: &[Arc<BlockMeta>], patches: &mut Patches) -> Result<Ending> {
+    /// Returns the period whose rollup counts the visible rows of `holder`.
+    fn counter_of(&self, holder: &Holder) -> Option<BlockId> {
+        Some(self.root.period_of(holder.counted_in?)?.id)
+    }
+
+    async fn attempt(
+        &self,
+        new: &[Arc<BlockMeta>],
+        inputs_max: usize,
+        patches: &mut Patches,
+    ) -> Result<Ending> {
         let mut holders = Holders::of_new(new);
-        let mut found = match scattered::find(self, &mut holders).await? {
-            Search::Found(found) => found,
-            Search::SettledBefore(ids) => return Ok(Ending::SettledBefore(ids)),
+        let mut found = Found { listed: self.root.scattered.clone(), ..Found::default() };
+        let mut plan = if let Some(thinning) = &self.thinning {
+            thinning.plan(self, &mut holders, inputs_max).await?
+        } else if let Work::Purge { period, .. } = self.job.work {
+            purge::plan_settled(self, &mut holders, period, inputs_max).await?
+        } else {
+            found = match scattered::find(self, &mut holders).await? {
+                Search::Found(found) => found,
+                Search::SettledBefore(ids) => return Ok(Ending::SettledBefore(ids)),
+            };
+            self.runner.release_after(spans_of(new)).await;
+            found.traces.retain(|pieces| !self.deletions.deletes(pieces[0].trace));
+            purge::plan_new(self, &mut holders, &hidden_by(found.traces.iter().flatten())).await?
         };
-        self.runner.release_after(spans_of(new)).await;
+        found.listed.retain(|trace| !self.deletions.deletes(trace.id));
         let mut moved = std::mem::take(&mut found.traces);
-        let merged = small::choose(self, &mut holders, &hidden_by(&moved)).await?;
+        let scattered_rows = hidden_by(moved.iter().flatten());
+        let merged = small::choose(self, &mut holders, &plan, &scattered_rows).await?;
         // Two periods that have not been compared yet may share a trace. If its part moves out of
         // one of them, only the new period can still find the other part.
         let is_uncompared = self.root.periods.iter().any(|period| period.compared_from > 0);
-        if is_uncompared && merged.holders.iter().any(|&at| holders[at].serial.is_some()) {
+        let mut leaving = merged.holders.union(&plan.holders);
+        if is_uncompared && leaving.any(|&at| holders[at].serial.is_some()) {
             found.compared_from = self.root.next_serial;
         }
-        moved.extend(merged.pieces.into_iter().map(|piece| vec![piece]));
-        let hidden = hidden_by(&moved);
-        let mut written = patches.write(self, &holders, moved).await?;
+        moved.extend(plan.pieces.drain(..).chain(merged.pieces).map(|piece| vec![piece]));
+        let taken = hidden_by(moved.iter().flatten());
+        for at in taken.keys().chain(&merged.holders).copied().collect::<BTreeSet<_>>() {
+            purge::examine(self, &mut holders, at).await?;
+        }
+        let removed: Vec<_> =
+            moved.extract_if(.., |it| self.deletions.deletes(it[0].trace)).collect();
+        let sorted = patches::sort(self, &holders, moved);
+        // The other rows stay in their rollup, like those that are thinned away.
+        let recounted = sorted.iter().filter(|(it, _)| !matches!(it.counting, Counting::Before(_)));
+        let mut hidden = hidden_by(recounted.flat_map(|(_, own)| own).chain(&removed).flatten());
+        hidden.retain(|&at, _| !holders[at].is_thinned_now || holders[at].counted_in.is_some());
+        let mut written = patches.write(self, &holders, &plan, sorted).await?;
 
         // Only a patch can take over the `wal` of a block, even of one without spans.
         let is_emptied = |at: usize| {
-            let is_touched = hidden.contains_key(&at) || merged.holders.contains(&at);
-            is_touched && !written.is_empty() && holders[at].visible_spans(hidden.get(&at)) == 0
+            let is_touched = taken.contains_key(&at) || merged.holders.contains(&at);
+            let is_hidden = is_touched && holders[at].visible_spans(taken.get(&at)) == 0;
+            !written.is_empty() && (is_hidden || plan.holders.contains(&at))
         };
         let (emptied, staying): (Vec<usize>, Vec<usize>) =
             (0..holders.len()).partition(|&at| is_emptied(at));
-        if let Some(last) = written.last_mut() {
+        if let Some((last, _)) = written.last_mut() {
             let metas = || emptied.iter().map(|&at| &holders[at].meta);
             last.replaces = metas().map(|meta| meta.id).collect();
             last.wal = WalRange::merge(metas().flat_map(|meta| meta.wal.clone()).collect());
         }
+        let met = purge::met(self, &holders, &taken, &emptied);
 
         let (mut members, mut corrections) = (Vec::new(), Vec::new());
         let mut hidden_rows = HiddenRows::default();
         for at in staying.into_iter().filter(|&at| holders[at].serial.is_none()) {
             let serial = self.root.next_serial + members.len() as u64;
-            let hidden = hidden.get(&at).cloned().unwrap_or_default();
-            if !hidden.is_empty() {
-                hidden_rows.0.insert(serial, hidden.clone());
-            }
-            members.push(Member {
-                serial,
-                meta: holders[at].meta.clone(),
-                hidden,
-                is_patch: false,
-            });
+            let (meta, hidden) = (holders[at].meta.clone(), taken.get(&at).cloned());
+            hidden_rows.0.extend(hidden.clone().map(|rows| (serial, rows)));
+            let counting = if meta.thinned.is_some() { Counting::Never } else { Counting::Here };
+            let hidden = hidden.unwrap_or_default();
+            members.push(Member { serial, meta, hidden, is_patch: false, counting });
         }
-        for meta in written {
+        for (meta, counting) in written {
             let (serial, meta) = (self.root.next_serial + members.len() as u64, Arc::new(meta));
-            members.push(Member { serial, meta, hidden: Ranges::default(), is_patch: true });
+            let hidden = Ranges::default();
+            members.push(Member { serial, meta, hidden, is_patch: true, counting });
         }
         for (at, rows) in hidden {
             let Some(serial) = holders[at].serial else { continue };
             hidden_rows.0.insert(serial, rows.clone());
-            if holders[at].in_rollup {
+            if let Some(serial) = holders[at].counted_in {
                 corrections.push(Correction { serial, meta: holders[at].meta.clone(), rows });
             }
         }
@@ -188,11 +273,16 @@ impl Settle<'_> {
         let mut out = PeriodWriter::new(self.runner.store.clone(), self.tenant, self.job.id);
         let mut period = None;
         if !members.is_empty() {
-            let surveyed = survey::read(self, &members, &corrections, new.len() > 1).await?;
-            let Some(surveyed) = surveyed else { return Ok(Ending::TooLarge) };
+            let inputs = new.len().max(plan.holders.len());
+            let surveyed = survey::read(self, &members, &corrections, inputs > 1).await?;
+            let Some(surveyed) = surveyed else { return Ok(Ending::TooLarge(inputs)) };
             let (sections, blocks);
             (sections, blocks, out) = surveyed.write(self, &members, out).await?;
-            let sections = Period { compared_from: found.compared_from, ..sections };
+            let sections = Period {
+                compared_from: found.compared_from,
+                hides: Ranges::of(corrections.iter().map(|correction| correction.serial)),
+                ..self.with_inputs(sections, &holders, &plan, &met)
+            };
             period = Some(self.describe(sections, &blocks, &hidden_rows, &mut out)?);
         }
         let of_patch = |member: &Member| member.is_patch.then_some((member.serial, member.meta.id));
@@ -206,8 +296,33 @@ impl Settle<'_> {
             scattered: found.listed,
             examined: found.examined,
             unreadable: Vec::new(),
+            inputs: Ranges::of(plan.holders.iter().filter_map(|&at| holders[at].serial)),
+            thinned: plan.thinned,
+            deletions: self.deletions.ids(),
+            met,
+            purged_periods: plan.purged_periods,
+            purged_serials: plan.purged_serials,
         };
         Ok(Ending::Prepared(Box::new((settled, out))))
+    }
+
+    /// Adds the facts that follow from the replaced blocks to `period`.
+    fn with_inputs(&self, period: Period, holders: &Holders, plan: &Plan, met: &[Met]) -> Period {
+        let inputs = || plan.holders.iter().map(|&at| &holders[at]);
+        let mut clean_of = self.deletions.ids();
+        // The corrections for settled rows have the names of their spans.
+        clean_of.retain(|&id| !met.iter().any(|met| met.deletion == id && met.was_settled));
+        // Its corrections and its gaps concern the times of spans that no patch has.
+        let times = inputs().map(|it| &it.times).chain(met.iter().map(|met| &met.times));
+        Period {
+            last_arrival_unix_nano: inputs().map(|it| it.meta.created_unix_nano).max().unwrap_or(0),
+            times: times.flat_map(|times| times.ranges().to_vec()).collect(),
+            stage_nanos: plan.stage_nanos,
+            purged_of: self.deletions.ids(),
+            swept_of: clean_of.clone(),
+            clean_of,
+            ..period
+        }
     }
 
     /// Appends the sections `blocks` and `hidden`, and adds them and their sums to `period`.
@@ -219,19 +334,22 @@ impl Settle<'_> {
         out: &mut PeriodWriter,
     ) -> Result<Period> {
         let all: &[Arc<SettledBlock>] = &blocks.blocks;
-        let arrivals = || all.iter().map(|block| block.meta.created_unix_nano);
+        let metas = || all.iter().map(|block| &*block.meta);
+        let arrivals = || metas().map(|meta| meta.created_unix_nano);
         let times: Ranges = all.iter().flat_map(|block| block.times.ranges().to_vec()).collect();
-        let totals = all.iter().map(|block| Totals::of(&block.meta));
         Ok(Period {
             id: self.job.id,
             first_arrival_unix_nano: arrivals().min().unwrap_or_default(),
-            last_arrival_unix_nano: arrivals().max().unwrap_or_default(),
+            last_arrival_unix_nano: arrivals().fold(period.last_arrival_unix_nano, u64::max),
             serials: Ranges::of(all.iter().map(|block| block.serial)),
-            times: times.coarsened(PERIOD_TIMES_MAX),
-            hides: Ranges::of(hidden.0.keys().copied()).coarsened(HIDES_MAX),
-            totals: totals.fold(Totals::default(), Totals::plus),
+            times: times.with(&period.times).coarsened(PERIOD_TIMES_MAX),
+            hides: Ranges::of(hidden.0.keys().copied()).with(&period.hides).coarsened(HIDES_MAX),
+            totals: metas().map(Totals::of).fold(Totals::default(), Totals::plus),
             blocks: out.append(&blocks.encode()?),
             hidden: if hidden.0.is_empty() { None } else { Some(out.append(&hidden.encode()?)) },
+            has_weights: metas().any(|meta| meta.thinned.is_some()),
+            has_gaps: metas().any(|meta| meta.thinned.is_some_and(|thinned| thinned.has_gaps)),
+            kept_until_unix_nano: earliest_kept_end(metas()),
             ..period
         })
     }
@@ -243,8 +361,11 @@ impl Settle<'_> {
         mut patches: Patches,
     ) -> Result<()> {
         let emptied: Vec<_> = settled.emptied.iter().map(|(_, meta)| meta.clone()).collect();
-        let outcome =
-            Outcome { id: self.job.id, epoch: self.root.epoch, change: Change::Settled(settled) };
+        let outcome = Outcome {
+            id: self.job.id,
+            epoch: self.root.epoch,
+            change: Change::Settled(settled.into()),
+        };
         // From here on the report may reach the store, whatever this process hears of the request.
         patches.keep();
         if let Err(error) = outcome.write(out).await {
@@ -264,10 +385,10 @@ fn spans_of(blocks: &[Arc<BlockMeta>]) -> u64 {
     blocks.iter().map(|meta| meta.total_spans).sum()
 }
 
-/// Returns the rows of these traces, by the position of their holder.
-fn hidden_by(traces: &[Vec<Piece>]) -> BTreeMap<usize, Ranges> {
+/// Returns the rows of these pieces, by the position of their holder.
+fn hidden_by<'a>(pieces: impl Iterator<Item = &'a Piece>) -> BTreeMap<usize, Ranges> {
     let mut rows: BTreeMap<usize, Vec<_>> = BTreeMap::new();
-    for piece in traces.iter().flatten() {
+    for piece in pieces {
         rows.entry(piece.holder).or_default().push(piece.rows.clone());
     }
     rows.into_iter().map(|(holder, rows)| (holder, rows.into_iter().collect())).collect()

@@ -1,32 +1,80 @@
 //! Copies traces to patches. A patch is an ordinary block, but it gets its `meta.json` only after
 //! the root names it.
+//!
+//! A rollup counts each span once and without its weight, and a scan must skip just the counted
+//! spans. So traces that are [counted](Counting) differently never share a patch. Nor do traces with
+//! weights share one with others, which earlier versions must still be able to read.
 
-use std::{cmp::Reverse, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-use arrow::record_batch::RecordBatch;
 use futures::TryStreamExt;
 use object_store::ObjectStore;
 use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
-use skein_catalog::BlockMeta;
-use skein_source::stats::ScanMetrics;
+use skein_catalog::{BlockMeta, meta::Thinned};
 use skein_spans::{BlockId, builder::SpanBuilder};
 
 use super::{
-    Settle, hidden_by,
-    holders::{Holders, Piece},
-    reading::GroupRows,
+    Plan, Settle,
+    copying::{self, Copied},
+    hidden_by,
+    holders::{Holder, Holders, Piece},
 };
 use crate::{
-    jobs::computed,
+    jobs::{computed, earliest_kept_end, loading::read_rows, reading::GroupRows},
     merger::{discard, span_bytes, write_spans},
 };
 
 /// The number of row groups that are read at the same time. Each takes its compressed size in
 /// memory, however few of its rows are wanted.
 const READS_AT_ONCE: usize = 4;
+
+/// The rollup that counts the rows of a block of the new period.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Counting {
+    /// The rollup of an older period goes on counting them as rows of the block with this serial.
+    Before(u64),
+    /// None does, because they may stand for spans that no rollup has counted.
+    Never,
+    /// That of the new period, if it gets one.
+    Here,
+}
+
+/// The properties that all traces of a patch share. Ordinary patches sort last, so that earlier
+/// versions can read the patch that replaces the inputs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Kind {
+    is_ordinary: bool,
+    pub(super) counting: Counting,
+}
+
+/// The traces that go to patches, by their kind.
+pub(super) type Sorted = BTreeMap<Kind, Vec<Vec<Piece>>>;
+
+/// Sorts traces by the kind of their patch.
+pub(super) fn sort(settle: &Settle<'_>, holders: &Holders, traces: Vec<Vec<Piece>>) -> Sorted {
+    let counters: Vec<_> = holders.iter().map(|holder| settle.counter_of(holder)).collect();
+    // The blocks that one rollup counts share its fate, so one serial can stand for all of them.
+    let mut serials: BTreeMap<BlockId, u64> = BTreeMap::new();
+    let mut sorted = Sorted::new();
+    for pieces in traces {
+        let weighted = || pieces.iter().map(|it| &holders[it.holder]).filter(|it| it.has_weights());
+        let (first, holder) = (&pieces[0], &holders[pieces[0].holder]);
+        let is_ordinary = weighted().next().is_none();
+        let is_unchanged = pieces.len() == 1 && !holder.has_finding(first.trace);
+        let counting = match counters[first.holder].zip(holder.counted_in) {
+            _ if weighted().any(|holder| holder.counted_in.is_none()) => Counting::Never,
+            Some((period, serial)) if is_unchanged && !is_ordinary => {
+                Counting::Before(*serials.entry(period).or_insert(serial))
+            }
+            _ => Counting::Here,
+        };
+        sorted.entry(Kind { is_ordinary, counting }).or_default().push(pieces);
+    }
+    sorted
+}
 
 /// The patches of one attempt. If it is dropped before [`Self::keep`], they are deleted.
 pub(super) struct Patches {
@@ -45,49 +93,77 @@ impl Patches {
         Self { store, tenant, ids: Vec::new(), traces: 0, bytes: 0, is_kept: false }
     }
 
-    /// Writes `traces` to as many patches as they need, and returns the metas without `replaces` and
+    /// Writes traces to as many patches as they need, and returns the metas without `replaces` and
     /// `wal`. Errors: those of the store, `Data`.
     pub(super) async fn write(
         &mut self,
         settle: &Settle<'_>,
         holders: &Holders,
-        mut traces: Vec<Vec<Piece>>,
-    ) -> Result<Vec<BlockMeta>> {
-        // Row groups are sorted by time too, so few of them are needed for more than one patch.
-        traces.sort_by_cached_key(|pieces| {
-            let first = pieces.iter().min_by_key(|piece| piece.seconds.start);
-            first.map(|piece| (Reverse(piece.seconds.start), piece.holder, piece.rows.start))
-        });
-        let (mut metas, mut rest) = (Vec::new(), traces.as_slice());
-        while !rest.is_empty() {
-            let (own, later) = rest.split_at(fitting(settle, holders, rest));
-            metas.push(self.write_one(settle, holders, own).await?);
-            rest = later;
+        plan: &Plan,
+        sorted: Sorted,
+    ) -> Result<Vec<(BlockMeta, Counting)>> {
+        let mut written = Vec::new();
+        for (kind, mut traces) in sorted {
+            // Row groups are sorted by time too, so few of them are needed for more than one patch.
+            traces.sort_by_cached_key(|pieces| {
+                let first = pieces.iter().min_by_key(|piece| piece.seconds.start);
+                first.map(|piece| (Reverse(piece.seconds.start), piece.holder, piece.rows.start))
+            });
+            let mut rest = traces.as_slice();
+            while !rest.is_empty() {
+                let (own, later) = rest.split_at(fitting(settle, holders, rest));
+                let (meta, sources) = self.write_one(settle, holders, own).await?;
+                let sources: Vec<&Holder> = sources.into_iter().map(|at| &holders[at]).collect();
+                let thinned = (!kind.is_ordinary).then(|| thinned(settle, plan, &sources, own));
+                written.push((completed(meta, holders, &sources, thinned), kind.counting));
+                rest = later;
+            }
         }
-        Ok(metas)
+        // Only a block that replaces the inputs keeps them from counting again after a crash.
+        if written.is_empty() && !plan.holders.is_empty() {
+            let (meta, _) = self.write_one(settle, holders, &[]).await?;
+            let sources: Vec<&Holder> = plan.holders.iter().map(|&at| &holders[at]).collect();
+            let thinned = (plan.stage_nanos > 0).then(|| Thinned {
+                kept_until_unix_nano: None,
+                ..thinned(settle, plan, &sources, &[])
+            });
+            written.push((completed(meta, holders, &sources, thinned), Counting::Never));
+        }
+        Ok(written)
     }
 
+    /// Writes one patch, and returns the positions of the holders that it has rows of.
     async fn write_one(
         &mut self,
         settle: &Settle<'_>,
         holders: &Holders,
         traces: &[Vec<Piece>],
-    ) -> Result<BlockMeta> {
-        let rows = hidden_by(traces);
+    ) -> Result<(BlockMeta, Vec<usize>)> {
+        let rows = hidden_by(traces.iter().flatten());
         let sources: Vec<usize> = rows.keys().copied().collect();
         let wanted = rows.into_iter().map(|(at, rows)| (holders[at].meta.clone(), rows)).collect();
         let mut batches = settle.reads.row_groups(wanted, READS_AT_ONCE, read_rows);
-        let (mut builder, mut unpacked) = (SpanBuilder::default(), 0);
-        while let Some((GroupRows { block, source, .. }, batch)) = batches.try_next().await? {
-            let holder = &holders[sources[block]];
+        let mut in_order: Vec<&Piece> = traces.iter().flatten().collect();
+        in_order.sort_unstable_by_key(|piece| (piece.holder, piece.rows.start));
+        let (mut builder, mut unpacked, mut left) = (SpanBuilder::default(), 0, &in_order[..]);
+        while let Some((GroupRows { block, source, group, .. }, batch)) = batches.try_next().await?
+        {
+            let (holder, group) = (&holders[sources[block]], &source.row_groups()[group]);
+            let end = (sources[block], u64::from(group.first_row) + u64::from(group.rows));
+            let own;
+            (own, left) =
+                left.split_at(left.partition_point(|it| (it.holder, it.rows.start) < end));
+            let copied = |piece: &&Piece| Copied {
+                trace: piece.trace,
+                rows: piece.spans() as usize,
+                share: piece.share,
+                is_masked: holder.has_finding(piece.trace),
+            };
+            let copied: Vec<Copied> = own.iter().map(copied).collect();
             unpacked += holder.share(source.block().map_or(0, span_bytes), batch.num_rows() as u64);
+            let deletions = settle.deletions.clone();
             let appended = computed(move || {
-                builder.append_batch(
-                    &batch,
-                    source.schema(),
-                    source.resources(),
-                    source.scopes(),
-                )?;
+                copying::append(&mut builder, batch, &source, &copied, &deletions)?;
                 Ok(builder)
             });
             builder = settle.reads.checked(&holder.meta, appended.await).await?;
@@ -105,16 +181,7 @@ impl Patches {
         settle.runner.release_after(expected).await;
         self.traces += meta.total_traces;
         self.bytes += meta.data_bytes;
-        let metas = || sources.iter().map(|&at| &holders[at].meta);
-        let created = metas().map(|meta| meta.created_unix_nano).max();
-        let level = metas().map(|meta| meta.compaction_level).max().unwrap_or_default();
-        Ok(BlockMeta {
-            created_unix_nano: created.max(holders.last_arrival_unix_nano()).unwrap_or_default(),
-            compaction_level: level.saturating_add(1),
-            replication_factor: 1,
-            bloom_copy: None,
-            ..meta
-        })
+        Ok((meta, sources))
     }
 
     pub(super) fn ids(&self) -> Vec<BlockId> {
@@ -158,6 +225,50 @@ impl Drop for Patches {
     }
 }
 
+/// Fills in the fields of a patch's meta that follow from the blocks whose rows it has.
+fn completed(
+    meta: BlockMeta,
+    holders: &Holders,
+    sources: &[&Holder],
+    thinned: Option<Thinned>,
+) -> BlockMeta {
+    let created = sources.iter().map(|holder| holder.meta.created_unix_nano).max();
+    let level = sources.iter().map(|holder| holder.meta.compaction_level).max();
+    BlockMeta {
+        created_unix_nano: created.max(holders.last_arrival_unix_nano()).unwrap_or_default(),
+        compaction_level: level.unwrap_or_default().saturating_add(1),
+        replication_factor: 1,
+        bloom_copy: None,
+        thinned,
+        ..meta
+    }
+}
+
+/// Describes a patch with weights.
+fn thinned(
+    settle: &Settle<'_>,
+    plan: &Plan,
+    sources: &[&Holder],
+    traces: &[Vec<Piece>],
+) -> Thinned {
+    // The patch of a late span lies in a period of today, which has no gaps and is thinned anyway.
+    if plan.stage_nanos == 0 {
+        return Thinned::default();
+    }
+    let copied = sources.iter().filter(|holder| !holder.is_thinned_now);
+    let mut ends = Vec::from_iter(earliest_kept_end(copied.map(|holder| &*holder.meta)));
+    let mut has_gaps = sources.iter().any(|it| it.meta.thinned.is_some_and(|it| it.has_gaps));
+    if let Some(thinning) = &settle.thinning {
+        ends.extend(traces.iter().filter_map(|pieces| thinning.kept_until.get(&pieces[0].trace)));
+        has_gaps |= thinning.has_gaps;
+    }
+    Thinned {
+        stage_nanos: plan.stage_nanos,
+        has_gaps,
+        kept_until_unix_nano: ends.into_iter().min(),
+    }
+}
+
 /// Returns how many of the first traces fit into one patch, at least one.
 fn fitting(settle: &Settle<'_>, holders: &Holders, traces: &[Vec<Piece>]) -> usize {
     let (mut spans, mut bytes) = (0, 0u64);
@@ -167,13 +278,4 @@ fn fitting(settle: &Settle<'_>, holders: &Holders, traces: &[Vec<Piece>]) -> usi
         spans <= settle.limits.patch_spans && bytes <= settle.limits.patch_bytes()
     };
     traces.iter().take_while(fits).count().max(1)
-}
-
-/// Reads all columns of some rows.
-async fn read_rows(wanted: GroupRows) -> Result<RecordBatch> {
-    let GroupRows { source, group, rows, .. } = wanted;
-    let (columns, events) = (source.schema().columns(), source.schema().event_columns());
-    let is_whole = rows[0].len() == source.row_groups()[group].rows as usize;
-    let rows = (!is_whole).then_some(rows.as_slice());
-    source.read(group, &columns, &events, rows, &ScanMetrics::default()).await
 }

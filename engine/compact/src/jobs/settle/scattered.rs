@@ -28,10 +28,10 @@ use skein_spans::BlockId;
 use super::{
     Settle,
     holders::{Holders, Piece},
-    reading::OPENS_AT_ONCE,
 };
 use crate::jobs::{
     computed, is_quiet,
+    reading::OPENS_AT_ONCE,
     suspects::{self, SUSPECTS_MAX},
 };
 
@@ -82,7 +82,7 @@ struct Confirmed {
 pub(super) async fn find(settle: &Settle<'_>, holders: &mut Holders) -> Result<Search> {
     let mut new: Vec<SourceRef> = Vec::new();
     for holder in holders.new_blocks() {
-        new.push(settle.reads.clone().open_new(holder.meta.clone()).await?);
+        new.push(settle.reads.clone().open_input(holder.meta.clone()).await?);
     }
     let sources = new.clone();
     let (mut ids, timed) = computed(move || Ok(compare_new(&sources))).await?;
@@ -103,14 +103,19 @@ pub(super) async fn find(settle: &Settle<'_>, holders: &mut Holders) -> Result<S
     drop(timed);
 
     let now = settle.runner.clock.now_unix_nano();
+    // A period of thinned blocks is no place for the patches of unthinned ones.
+    let looks_anywhere = holders.new_stage_nanos() == 0;
     let (mut due, mut waiting) = (HashSet::new(), HashSet::new());
     for trace in &settle.root.scattered {
         let has_grown = new.iter().any(|source| source.traces().rows_of(trace.id).is_some());
-        if is_quiet(trace, now) && !has_grown { &mut due } else { &mut waiting }.insert(trace.id);
+        let is_due = looks_anywhere && is_quiet(trace, now) && !has_grown;
+        if is_due { &mut due } else { &mut waiting }.insert(trace.id);
         ids.insert(trace.id);
     }
-    let hashes = due.iter().map(|&id| trace_hash(id)).collect();
-    found.examined = add_hits_anywhere(settle, hashes, &mut hits).await?;
+    if looks_anywhere {
+        let hashes = due.iter().map(|&id| trace_hash(id)).collect();
+        found.examined = add_hits_anywhere(settle, hashes, &mut hits).await?;
+    }
 
     let blocks = blocks_of(settle, &hits).await?;
     let settled: HashSet<BlockId> = blocks.iter().map(|visible| visible.block.meta.id).collect();
@@ -138,7 +143,7 @@ fn compare_new(new: &[SourceRef]) -> (BTreeSet<u128>, Vec<TimedTrace>) {
     let mut timed = Vec::with_capacity(lists.iter().map(|ids| ids.len()).sum());
     for (at, source) in new.iter().enumerate() {
         let of_trace =
-            |(id, rows)| TimedTrace { id, seconds: Piece::new(at, source, rows).seconds };
+            |(id, rows)| TimedTrace { id, seconds: Piece::new(at, source, id, rows).seconds };
         timed.extend(source.traces().all().map(of_trace));
     }
     (ids_in_several(&lists), timed)
@@ -235,7 +240,7 @@ fn pieces_in(holder: usize, source: &SourceRef, hits: &Hits) -> Vec<(u128, Piece
         let is_hit = |id: &&u128| hits.hashes.binary_search(&trace_hash(**id)).is_ok();
         ids.extend(traces.ids().iter().filter(is_hit));
     }
-    let piece = |id| Some((id, Piece::new(holder, source, traces.rows_of(id)?)));
+    let piece = |id| Some((id, Piece::new(holder, source, id, traces.rows_of(id)?)));
     ids.into_iter().filter_map(piece).collect()
 }
 

@@ -1,6 +1,7 @@
 //! Chooses the blocks whose visible traces all go to patches: small blocks, and blocks that are a
 //! quarter hidden. Only blocks that arrived in the same window as the newest new block are chosen.
-//! So merging prolongs the life of a span by at most one window.
+//! So merging prolongs the life of a span by at most one window. Thinned blocks are merged only with
+//! those of their stage, and only if the same rollup counts them, or none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +11,10 @@ use skein_base::{error::Result, stop::spawned};
 use skein_catalog::{meta::NO_COMPACTION_NAME, period::SettledBlock, ranges::Ranges};
 
 use super::{
-    Settle,
-    holders::{Holders, Piece},
-    reading::OPENS_AT_ONCE,
+    Plan, Settle,
+    holders::{Holder, Holders, Piece},
 };
-use crate::jobs::JobLimits;
+use crate::jobs::{JobLimits, reading::OPENS_AT_ONCE};
 
 /// A block with this many spans is not small. Writing a span again costs as much as ingesting it,
 /// and larger blocks would save queries few requests.
@@ -33,6 +33,9 @@ const SIZE_RATIO_MAX: u64 = 8;
 /// would be rewritten each time to grow by only an eighth.
 const COSTLY_SIZE_RATIO_MAX: u64 = 2;
 const CHEAP_BYTES_MAX: u64 = 1 << 20;
+
+/// Stands for the traces that a thinning keeps, as if they were a new block.
+const KEPT_TRACES: usize = usize::MAX;
 
 /// The blocks that are merged.
 #[derive(Default)]
@@ -90,20 +93,31 @@ impl Room {
 pub(super) async fn choose(
     settle: &Settle<'_>,
     holders: &mut Holders,
+    plan: &Plan,
     newly_hidden: &BTreeMap<usize, Ranges>,
 ) -> Result<Merged> {
-    let (Some(window_nanos), Some(arrival)) =
-        (settle.merged_window_nanos, holders.last_arrival_unix_nano())
-    else {
+    let inputs = holders.new_blocks().iter().chain(plan.holders.iter().map(|&at| &holders[at]));
+    let newest = inputs.max_by_key(|holder| holder.meta.created_unix_nano);
+    let (Some(window_nanos), Some(newest)) = (settle.merged_window_nanos, newest) else {
         return Ok(Merged::default());
     };
+    let (arrival, counter) = (newest.meta.created_unix_nano, settle.counter_of(newest));
+    let is_alike = |holder: &Holder| match holder.meta.thinned {
+        None => plan.stage_nanos == 0,
+        Some(thinned) => {
+            plan.stage_nanos > 0
+                && thinned.stage_nanos == plan.stage_nanos
+                && settle.counter_of(holder) == counter
+        }
+    };
     let window = arrival / window_nanos;
-    add_settled(settle, holders, window, window_nanos).await?;
+    add_settled(settle, holders, plan.stage_nanos, window, window_nanos).await?;
     let limits = &settle.limits;
-    let mut candidates = Vec::new();
-    for (at, holder) in holders.iter().enumerate() {
+    let mut candidates =
+        Vec::from_iter(plan.thinned.is_some().then(|| kept(holders, plan, limits)));
+    for (at, holder) in holders.iter().enumerate().filter(|(_, holder)| is_alike(holder)) {
         let (meta, spans) = (&holder.meta, holder.visible_spans(newly_hidden.get(&at)));
-        let leaves_anyway = spans == 0 && meta.total_spans > 0;
+        let leaves_anyway = spans == 0 && meta.total_spans > 0 || plan.holders.contains(&at);
         let is_of_window = meta.created_unix_nano / window_nanos == window;
         let is_finished = limits.merged_level > 0 && meta.compaction_level >= limits.merged_level;
         if is_of_window && !leaves_anyway && !is_finished && !settle.reads.is_damaged(meta.id) {
@@ -113,9 +127,7 @@ pub(super) async fn choose(
                 traces: holder.share(meta.total_traces, spans),
                 bytes: holder.share(meta.data_bytes, spans),
                 is_settled: holder.serial.is_some(),
-                is_small: spans < SMALL_SPANS_BELOW
-                    && spans <= limits.patch_spans / 2
-                    && holder.patch_bytes(spans) <= limits.patch_bytes() / 2,
+                is_small: is_small(spans, holder.patch_bytes(spans), limits),
                 is_quarter_hidden: spans > 0 && spans * 4 <= meta.total_spans * 3,
             });
         }
@@ -125,7 +137,8 @@ pub(super) async fn choose(
     // A block may turn out to be unfit, and then the others may no longer be worth merging. Each
     // round that does not return removes a candidate.
     loop {
-        let chosen = select(&candidates, Room::of(limits));
+        let mut chosen = select(&candidates, Room::of(limits));
+        chosen.remove(&KEPT_TRACES);
         let pieces = visible_pieces(settle, holders, &chosen, newly_hidden).await?;
         let unfit: BTreeSet<usize> = chosen
             .iter()
@@ -141,11 +154,36 @@ pub(super) async fn choose(
     }
 }
 
+/// Describes the traces that a thinning keeps.
+fn kept(holders: &Holders, plan: &Plan, limits: &JobLimits) -> Candidate {
+    let (spans, patch_bytes) = holders.size_of(&plan.pieces);
+    let bytes_of = |piece: &Piece| {
+        let holder = &holders[piece.holder];
+        holder.share(holder.meta.data_bytes, piece.spans())
+    };
+    Candidate {
+        holder: KEPT_TRACES,
+        spans,
+        traces: plan.pieces.len() as u64,
+        bytes: plan.pieces.iter().map(bytes_of).sum(),
+        is_settled: false,
+        is_small: is_small(spans, patch_bytes, limits),
+        is_quarter_hidden: false,
+    }
+}
+
+fn is_small(spans: u64, patch_bytes: u64, limits: &JobLimits) -> bool {
+    spans < SMALL_SPANS_BELOW
+        && spans <= limits.patch_spans / 2
+        && patch_bytes <= limits.patch_bytes() / 2
+}
+
 /// Adds the settled blocks of an arrival window that may be small. A large block can only become a
 /// quarter hidden if it has scattered traces, and then it is a holder already.
 async fn add_settled(
     settle: &Settle<'_>,
     holders: &mut Holders,
+    stage_nanos: u64,
     window: u64,
     window_nanos: u64,
 ) -> Result<()> {
@@ -153,7 +191,9 @@ async fn add_settled(
     let mut chosen = all.clone();
     chosen.retain(|period| {
         let (first, last) = (period.first_arrival_unix_nano, period.last_arrival_unix_nano);
-        period.totals.blocks > 0 && (first / window_nanos..=last / window_nanos).contains(&window)
+        period.totals.blocks > 0
+            && period.stage_nanos == stage_nanos
+            && (first / window_nanos..=last / window_nanos).contains(&window)
     });
     let keep = |block: &SettledBlock| {
         block.meta.created_unix_nano / window_nanos == window
@@ -212,9 +252,7 @@ async fn visible_pieces(
                 Err(object_store::Error::NotFound { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
-            let source = reads.open(meta).await?;
-            let all = source.traces().all().map(|(_, rows)| Piece::new(at, &source, rows));
-            Ok(Some(all.filter(|piece| !hidden.overlaps(&piece.rows)).collect::<Vec<_>>()))
+            Ok(Some(Piece::visible(at, &reads.open(meta).await?, &hidden)))
         });
         listing.push(pieces.boxed());
     }

@@ -5,32 +5,25 @@ use std::{ops::Range, sync::Arc};
 
 use arrow::{array::BooleanBufferBuilder, buffer::BooleanBuffer};
 use futures::TryStreamExt;
-use skein_base::{
-    error::Result,
-    memory::{Account, MemoryPool, Pool},
-};
+use skein_base::error::Result;
 use skein_catalog::{
     BlockMeta,
     period::{Blocks, PeriodWriter, SettledBlock, TRACE_HASH_BITS, VALUE_HASH_BITS, trace_hash},
     ranges::Ranges,
     root::{Period, TracePart},
 };
-use skein_eval::{ColumnNeeds, Frame};
-use skein_source::stats::ScanMetrics;
+use skein_eval::Frame;
 use skein_spans::{TraceId, schema::Column};
 use skein_summary::{
-    columns::ColumnsBuilder,
-    names::NamesBuilder,
-    rollup::{RollupBuilder, rollup_needs},
-    values::add_value_hashes,
+    columns::ColumnsBuilder, names::NamesBuilder, rollup::RollupBuilder, values::add_value_hashes,
 };
 
-use super::{
-    Settle,
-    entries::Entries,
+use super::{Settle, entries::Entries, patches::Counting};
+use crate::jobs::{
+    HOUR_NANOS, PERIOD_TIMES_MAX, computed,
+    loading::{load_all, load_for_rollup},
     reading::{GroupRows, rows_in_group},
 };
-use crate::jobs::{HOUR_NANOS, PERIOD_TIMES_MAX, computed};
 
 /// The most ranges in the times of a block.
 const BLOCK_TIMES_MAX: usize = 4;
@@ -48,11 +41,13 @@ pub(super) struct Member {
     pub(super) meta: Arc<BlockMeta>,
     pub(super) hidden: Ranges,
     pub(super) is_patch: bool,
+    pub(super) counting: Counting,
 }
 
 /// Rows that the new period hides, and that the rollup of an older one counts.
 #[derive(Debug)]
 pub(super) struct Correction {
+    /// The serial as whose rows the rollup counts them.
     pub(super) serial: u64,
     pub(super) meta: Arc<BlockMeta>,
     pub(super) rows: Ranges,
@@ -75,6 +70,7 @@ struct BlockFacts {
     serial: u64,
     first_group: u32,
     created_unix_nano: u64,
+    is_counted: bool,
     times: Ranges,
     longest_trace_nanos: u64,
 }
@@ -128,6 +124,7 @@ impl Survey {
                 serial: member.serial,
                 first_group: groups,
                 created_unix_nano: member.meta.created_unix_nano,
+                is_counted: member.counting == Counting::Here,
                 times: Ranges::default(),
                 longest_trace_nanos: 0,
             });
@@ -159,7 +156,9 @@ impl Survey {
             self.columns.add(serial, frame.source());
         }
         self.names.add(frame)?;
-        self.rollup.add(frame, visible)?;
+        if self.blocks[block].is_counted {
+            self.rollup.add(frame, visible)?;
+        }
         if let Some(values) = &mut self.values {
             let mut hashes = Vec::new();
             add_value_hashes(frame, &mut hashes)?;
@@ -211,7 +210,11 @@ impl Survey {
         mut out: PeriodWriter,
     ) -> Result<(Period, Blocks, PeriodWriter)> {
         let Self { blocks, groups, mut traces, mut values, names, columns, rollup } = *self;
-        let share_max = settle.limits.rollup_share;
+        let counted = || members.iter().filter(|member| member.counting == Counting::Here);
+        // Corrections take each of these rows off a rollup once. A scan would add it with its weight.
+        let needs_rollup = counted().any(|member| member.meta.thinned.is_some());
+        let share_max = if needs_rollup { 1.0 } else { settle.limits.rollup_share };
+        let has_rollup = counted().next().is_some();
         let (mut period, traces, values, mut out) = computed(move || {
             traces
                 .iter_mut()
@@ -220,7 +223,7 @@ impl Survey {
                 .for_each(Entries::sort);
             let names = names.finish(&mut out)?;
             let counts = rollup.finish(share_max, &mut out)?;
-            let (rollup, corrections) = (counts.rollup, counts.corrections);
+            let (rollup, corrections) = (counts.rollup.filter(|_| has_rollup), counts.corrections);
             Ok((Period { names, rollup, corrections, ..Period::default() }, traces, values, out))
         })
         .await?;
@@ -241,7 +244,11 @@ impl Survey {
                 times: facts.times,
                 longest_trace_nanos: facts.longest_trace_nanos,
                 is_patch: member.is_patch,
-                in_rollup: period.rollup.is_some(),
+                in_rollup: period.rollup.is_some() && facts.is_counted,
+                counted_in: match member.counting {
+                    Counting::Before(serial) => Some(serial),
+                    Counting::Never | Counting::Here => None,
+                },
             })
         };
         let blocks = blocks.into_iter().zip(members).map(entry).collect();
@@ -258,63 +265,4 @@ fn bits_of(rows: &[Range<usize>], length: usize) -> BooleanBuffer {
     }
     bits.append_n(length - bits.len(), false);
     bits.finish()
-}
-
-async fn load_all(wanted: GroupRows) -> Result<Frame> {
-    let schema = wanted.source.schema();
-    let (mut columns, mut events) = (schema.columns(), Vec::new());
-    // A frame loads the events by their parts.
-    if schema.has(Column::Events) {
-        columns.retain(|&column| column != Column::Events);
-        events = schema.event_columns();
-    }
-    load(wanted, ColumnNeeds { columns, events }).await
-}
-
-async fn load_for_rollup(wanted: GroupRows) -> Result<Frame> {
-    let needs = rollup_needs(&wanted.source);
-    load(wanted, needs).await
-}
-
-async fn load(wanted: GroupRows, needs: ColumnNeeds) -> Result<Frame> {
-    let pool: Pool = Arc::new(Uncounted);
-    let mut frame = Frame::new(wanted.source, wanted.group, None, &pool);
-    frame.load(&needs, &ScanMetrics::default()).await?;
-    Ok(frame)
-}
-
-/// A pool that counts nothing. Jobs do not share the memory of queries, and hold few frames.
-#[derive(Debug)]
-struct Uncounted;
-
-impl MemoryPool for Uncounted {
-    fn account(&self, _holder: &str) -> Box<dyn Account> {
-        Box::new(Self)
-    }
-
-    fn reserved(&self) -> usize {
-        0
-    }
-
-    fn limit(&self) -> Option<usize> {
-        None
-    }
-}
-
-impl Account for Uncounted {
-    fn another(&self) -> Box<dyn Account> {
-        Box::new(Self)
-    }
-
-    fn bytes(&self) -> usize {
-        0
-    }
-
-    fn try_grow(&self, _bytes: usize) -> Result<()> {
-        Ok(())
-    }
-
-    fn grow(&self, _bytes: usize) {}
-
-    fn shrink(&self, _bytes: usize) {}
 }

@@ -1,4 +1,4 @@
-//! Opens and reads the blocks of a settle, and records which of them are damaged.
+//! Opens and reads the blocks of a job, and records which of them are damaged.
 
 use std::{collections::HashMap, ops::Range, sync::Arc};
 
@@ -18,13 +18,11 @@ use skein_catalog::{Attempt, BlockMeta, Catalog, meta::DATA_NAME, ranges::Ranges
 use skein_source::SourceRef;
 use skein_spans::BlockId;
 
-use crate::jobs::JobRunner;
-
 /// The number of blocks that are opened at the same time.
 pub(super) const OPENS_AT_ONCE: usize = 8;
 
-/// The access of one settle to blocks. New blocks stay open. Of the others, only the first stay
-/// open, up to a tenth of the job's memory: a settle may need thousands.
+/// The access of one job to blocks. Its inputs stay open. Of the others, only the first stay open:
+/// a settle may need thousands.
 pub(super) struct BlockReads {
     store: Arc<dyn ObjectStore>,
     catalog: Arc<Catalog>,
@@ -34,7 +32,7 @@ pub(super) struct BlockReads {
 #[derive(Default)]
 struct State {
     open: HashMap<BlockId, SourceRef>,
-    /// The memory that is left for open blocks that are not new.
+    /// The memory that is left for open blocks that are no inputs.
     room_bytes: u64,
     damaged: HashMap<BlockId, String>,
 }
@@ -51,13 +49,13 @@ pub(super) struct GroupRows {
 }
 
 impl BlockReads {
-    pub(super) fn new(runner: &JobRunner) -> Self {
-        let state = State { room_bytes: runner.limits.job_bytes() / 10, ..State::default() };
-        Self { store: runner.store.clone(), catalog: runner.catalog.clone(), state: state.into() }
+    /// `room_bytes` is the memory for open blocks that are no inputs.
+    pub(super) fn new(store: Arc<dyn ObjectStore>, catalog: Arc<Catalog>, room_bytes: u64) -> Self {
+        Self { store, catalog, state: State { room_bytes, ..State::default() }.into() }
     }
 
-    /// Opens a new block. Errors: see [`Self::open`].
-    pub(super) async fn open_new(self: Arc<Self>, meta: Arc<BlockMeta>) -> Result<SourceRef> {
+    /// Opens an input, whose memory the caller has planned for. Errors: see [`Self::open`].
+    pub(super) async fn open_input(self: Arc<Self>, meta: Arc<BlockMeta>) -> Result<SourceRef> {
         self.open_as(meta, true).await
     }
 
@@ -66,13 +64,13 @@ impl BlockReads {
         self.open_as(meta, false).await
     }
 
-    async fn open_as(&self, meta: Arc<BlockMeta>, is_new: bool) -> Result<SourceRef> {
+    async fn open_as(&self, meta: Arc<BlockMeta>, is_input: bool) -> Result<SourceRef> {
         if let Some(source) = self.state.lock().open.get(&meta.id) {
             return Ok(source.clone());
         }
         let opened = spawned(OpenBlock::open(self.store.clone(), meta.clone())).await;
         let block = self.checked(&meta, opened.and_then(agreeing_with_meta)).await?;
-        let bytes = if is_new { 0 } else { block.memory_bytes() as u64 };
+        let bytes = if is_input { 0 } else { block.memory_bytes() as u64 };
         let source: SourceRef = Arc::new(block);
         let mut state = self.state.lock();
         if bytes <= state.room_bytes {
@@ -124,6 +122,13 @@ impl BlockReads {
         blocks.iter().filter_map(|id| Some((*id, state.damaged.get(id)?.clone()))).collect()
     }
 
+    /// Returns all damaged blocks, each with the reason.
+    pub(super) fn damage(&self) -> Vec<(BlockId, String)> {
+        let mut all: Vec<_> = self.state.lock().damaged.clone().into_iter().collect();
+        all.sort();
+        all
+    }
+
     pub(super) fn close(&self, blocks: &[BlockId]) {
         let mut state = self.state.lock();
         for id in blocks {
@@ -143,7 +148,7 @@ impl BlockReads {
         self: &Arc<Self>,
         wanted: Vec<(Arc<BlockMeta>, Ranges)>,
         at_once: usize,
-        read: fn(GroupRows) -> F,
+        read: impl Fn(GroupRows) -> F + Send + 'static,
     ) -> BoxStream<'static, Result<(GroupRows, T)>>
     where
         T: Send + 'static,
@@ -161,11 +166,8 @@ impl BlockReads {
             })
         };
         let of_group = move |(meta, group): (Arc<BlockMeta>, GroupRows)| {
-            let reads = reading.clone();
-            spawned(async move {
-                let result = read(group.clone()).await;
-                Ok((group, reads.checked(&meta, result).await?))
-            })
+            let (reads, result) = (reading.clone(), read(group.clone()));
+            spawned(async move { Ok((group, reads.checked(&meta, result.await).await?)) })
         };
         let blocks = stream::iter(wanted.into_iter().enumerate()).map(of_block);
         blocks.buffered(OPENS_AT_ONCE).try_flatten().map_ok(of_group).try_buffered(at_once).boxed()
@@ -190,7 +192,7 @@ fn agreeing_with_meta(block: OpenBlock) -> Result<OpenBlock> {
 }
 
 /// Divides `rows` of a block by its row groups.
-fn groups_with(block: usize, source: &SourceRef, rows: &Ranges) -> Vec<GroupRows> {
+pub(super) fn groups_with(block: usize, source: &SourceRef, rows: &Ranges) -> Vec<GroupRows> {
     let of_group = |group: usize| {
         let rows = rows_in_group(source, group, rows);
         (!rows.is_empty()).then(|| GroupRows { block, source: source.clone(), group, rows })

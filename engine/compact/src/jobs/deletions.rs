@@ -1,0 +1,250 @@
+//! The open deletions that a job applies, and the order of the jobs that carry a deletion out.
+//!
+//! | state of a period | reached by | meaning |
+//! |---|---|---|
+//! | purged | a purge | no block has a deleted trace, or text that a mask would change |
+//! | swept | a cleaning join, after all periods are purged | only `corrections` may tell of the old rows |
+//! | clean | the same join, or a second one after all periods are swept | no section tells of them |
+//!
+//! A period that a job with these deletions has written is purged from the start. It is clean too,
+//! unless the job has met a listed trace in a settled block.
+
+use std::{
+    collections::BTreeSet,
+    ops::{Deref, Range},
+    sync::Arc,
+};
+
+use arrow::record_batch::RecordBatch;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use object_store::ObjectStore;
+use skein_base::{error::Result, tenant::TenantId};
+use skein_catalog::{
+    Catalog,
+    deletions::{self, Action, Deletion},
+    period::{SettledBlock, trace_hash},
+    ranges::Ranges,
+    reach::holders_of_hashes,
+    root::{Period, Root},
+};
+use skein_proto::otlp::trace::v1::ResourceSpans;
+use skein_source::{SourceRef, scattered::add_common};
+use skein_spans::{BlockId, otlp::assemble::TraceAssembler};
+
+use super::{
+    Work, computed,
+    loading::read_rows,
+    reading::{BlockReads, OPENS_AT_ONCE, groups_with},
+};
+use crate::redaction::Redaction;
+
+/// How often all masks of a trace are applied. The replacement of one may complete a match of another.
+const MASK_ROUNDS_MAX: usize = 8;
+
+/// A deletion as a job needs it.
+pub(super) struct OpenDeletion {
+    pub(super) id: BlockId,
+    /// The listed traces, ascending.
+    pub(super) traces: Vec<u128>,
+    /// See [`Deletion::times`].
+    pub(super) times: Ranges,
+    /// None if the traces are deleted.
+    pub(super) mask: Option<Redaction>,
+    pub(super) has_pattern: bool,
+}
+
+impl OpenDeletion {
+    fn has(&self, trace: u128) -> bool {
+        self.traces.binary_search(&trace).is_ok()
+    }
+}
+
+/// The deletions of a job.
+pub(super) struct Deletions(Vec<OpenDeletion>);
+
+/// A trace in a block, hidden or not, that a deletion has yet to remove or change.
+#[derive(Debug, Clone)]
+pub(super) struct Finding {
+    /// The position among the [`Deletions`].
+    pub(super) deletion: usize,
+    pub(super) trace: u128,
+    pub(super) rows: Range<usize>,
+}
+
+impl Deletions {
+    /// Reads those of the deletions `ids` that are still open. Errors: those of the store, `Data`.
+    pub(super) async fn read(
+        store: &dyn ObjectStore,
+        tenant: &TenantId,
+        ids: &[BlockId],
+    ) -> Result<Arc<Self>> {
+        let mut open = Vec::new();
+        for &id in ids {
+            open.extend(deletions::read_open(store, tenant, id).await?);
+        }
+        Self::of(&open)
+    }
+
+    fn of(deletions: &[Deletion]) -> Result<Arc<Self>> {
+        let mut all = Vec::new();
+        for Deletion { id, action, traces, times, .. } in deletions {
+            let (mask, has_pattern) = match action {
+                Action::Delete => (None, false),
+                Action::Mask { attributes, pattern } => {
+                    (Some(Redaction::new(attributes, pattern.as_deref())?), pattern.is_some())
+                }
+            };
+            let (traces, times) = (traces.clone(), times.clone());
+            all.push(OpenDeletion { id: *id, traces, times, mask, has_pattern });
+        }
+        Ok(Arc::new(Self(all)))
+    }
+
+    pub(super) fn ids(&self) -> Vec<BlockId> {
+        self.iter().map(|deletion| deletion.id).collect()
+    }
+
+    /// Returns the hashes of all listed traces.
+    pub(super) fn hashes(&self) -> Vec<u64> {
+        self.iter().flat_map(|deletion| &deletion.traces).map(|&id| trace_hash(id)).collect()
+    }
+
+    /// Returns true if the trace is to be removed.
+    pub(super) fn deletes(&self, trace: u128) -> bool {
+        self.iter().any(|deletion| deletion.mask.is_none() && deletion.has(trace))
+    }
+
+    /// Returns true if no block of `period` needs a change.
+    pub(super) fn have_purged(&self, period: &Period) -> bool {
+        self.iter().all(|deletion| period.purged_of.contains(&deletion.id))
+    }
+
+    /// Applies the masks that list `trace` to its spans.
+    pub(super) fn mask(&self, trace: u128, spans: &mut [ResourceSpans]) {
+        for _ in 0..MASK_ROUNDS_MAX {
+            let masks = self.iter().filter(|it| it.has(trace)).filter_map(|it| it.mask.as_ref());
+            if masks.filter(|mask| mask.apply(spans)).count() == 0 {
+                return;
+            }
+        }
+    }
+
+    /// Returns the findings in a block. Cost: reads the rows of the masked traces. Errors: those of
+    /// the store, `Data`.
+    pub(super) async fn findings(self: &Arc<Self>, source: &SourceRef) -> Result<Vec<Finding>> {
+        let (mut found, mut masked) = (Vec::new(), Vec::new());
+        for (at, deletion) in self.iter().enumerate() {
+            let mut ids = BTreeSet::new();
+            add_common(&deletion.traces, source.traces().ids(), &mut ids);
+            let finding = |trace| {
+                Some(Finding { deletion: at, trace, rows: source.traces().rows_of(trace)? })
+            };
+            let list = if deletion.mask.is_some() { &mut masked } else { &mut found };
+            list.extend(ids.into_iter().filter_map(finding));
+        }
+        masked.sort_by_key(|finding| finding.rows.start);
+        let rows = masked.iter().map(|it| it.rows.start as u64..it.rows.end as u64).collect();
+        for wanted in groups_with(0, source, &rows) {
+            let group = &source.row_groups()[wanted.group];
+            let end = group.first_row as usize + group.rows as usize;
+            let own: Vec<Finding> =
+                masked.drain(..masked.partition_point(|it| it.rows.start < end)).collect();
+            let (batch, source, all) = (read_rows(wanted).await?, source.clone(), self.clone());
+            found.extend(computed(move || all.unmasked(&own, &batch, &source)).await?);
+        }
+        Ok(found)
+    }
+
+    /// Returns those of `listed` that their mask would change. `batch` has just their rows.
+    fn unmasked(
+        &self,
+        listed: &[Finding],
+        batch: &RecordBatch,
+        source: &SourceRef,
+    ) -> Result<Vec<Finding>> {
+        let (mut found, mut first) = (Vec::new(), 0);
+        for same in listed.chunk_by(|a, b| a.trace == b.trace) {
+            let rows = first..first + same[0].rows.len();
+            first = rows.end;
+            for finding in same {
+                let mut spans = assembled(batch, rows.clone(), source)?;
+                if self[finding.deletion].mask.as_ref().is_some_and(|it| it.apply(&mut spans)) {
+                    found.push(finding.clone());
+                }
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl Deref for Deletions {
+    type Target = [OpenDeletion];
+
+    fn deref(&self) -> &[OpenDeletion] {
+        &self.0
+    }
+}
+
+/// Returns `rows` of a batch of `source` as OTLP. Errors: `Data`.
+pub(super) fn assembled(
+    batch: &RecordBatch,
+    rows: impl Iterator<Item = usize>,
+    source: &SourceRef,
+) -> Result<Vec<ResourceSpans>> {
+    let mut assembler = TraceAssembler::default();
+    assembler.add(batch, rows, source.schema(), source.resources(), source.scopes())?;
+    Ok(assembler.finish())
+}
+
+/// Returns the next job that `deletions` need, or None if all periods are clean of them.
+pub fn next_cleaning(root: &Root, deletions: &[BlockId]) -> Option<Work> {
+    let first_without = |state: fn(&Period) -> &[BlockId]| {
+        let lacks_one = |period: &Period| deletions.iter().any(|id| !state(period).contains(id));
+        root.periods.iter().find(|period| lacks_one(period)).map(|period| period.id)
+    };
+    if let Some(period) = first_without(|period| &period.purged_of) {
+        return Some(Work::Purge { period, deletions: deletions.to_vec() });
+    }
+    let period = first_without(|it| &it.swept_of).or_else(|| first_without(|it| &it.clean_of))?;
+    Some(Work::Join { periods: vec![period], deletions: deletions.to_vec() })
+}
+
+/// Returns the settled blocks that still have a trace that `deletion` deletes, or text that it masks.
+/// A damaged block is among them if its postings name a listed trace. Cost: a look-up in each period,
+/// and the listed rows of masked traces. Errors: those of the store; `Data` for a damaged period.
+pub async fn blocks_with_traces(
+    store: &Arc<dyn ObjectStore>,
+    catalog: &Arc<Catalog>,
+    tenant: &TenantId,
+    root: &Root,
+    deletion: &Deletion,
+) -> Result<Vec<BlockId>> {
+    let deletions = Deletions::of(std::slice::from_ref(deletion))?;
+    let (periods, hashes) = (catalog.periods(store), deletions.hashes());
+    let reads = Arc::new(BlockReads::new(store.clone(), catalog.clone(), 0));
+    let mut asking = Vec::new();
+    for period in root.periods.iter().filter(|period| period.totals.blocks > 0) {
+        let hits = holders_of_hashes(&periods, tenant, std::slice::from_ref(period), &hashes);
+        let serials = Ranges::of(hits.await?.into_iter().map(|(_, serial)| serial));
+        if serials.is_empty() {
+            continue;
+        }
+        let is_hit = |block: &&Arc<SettledBlock>| serials.contains(block.serial);
+        for block in periods.blocks(tenant, period).await?.blocks.iter().filter(is_hit) {
+            let (meta, reads, deletions) = (block.meta.clone(), reads.clone(), deletions.clone());
+            let answer = async move {
+                let findings = async {
+                    let source = reads.clone().open(meta.clone()).await?;
+                    reads.checked(&meta, deletions.findings(&source).await).await
+                };
+                match findings.await {
+                    Err(_) if reads.is_damaged(meta.id) => Ok(Some(meta.id)),
+                    findings => findings.map(|found| (!found.is_empty()).then_some(meta.id)),
+                }
+            };
+            asking.push(answer.boxed());
+        }
+    }
+    let found: Vec<_> = stream::iter(asking).buffered(OPENS_AT_ONCE).try_collect().await?;
+    Ok(found.into_iter().flatten().collect())
+}

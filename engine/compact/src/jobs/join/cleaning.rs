@@ -1,0 +1,254 @@
+//! The step by which a join removes all that sections say about the rows that purges have replaced.
+//!
+//! | section | how it loses the old rows |
+//! |---|---|
+//! | `traces`, `values` | every join leaves out the postings of dropped blocks |
+//! | `names` | the slots that may have had the traces are collected again from their blocks |
+//! | `blocks` | a column that a dropped block may have had stays only if another block has it |
+//! | `rollup` | the corrections of all periods are subtracted, and exemplars of deleted traces go. Names of spans that were thinned away are masked |
+//! | `corrections` | they become void when the corrected period is cleaned, and the next join drops them |
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    ops::Range,
+    sync::Arc,
+};
+
+use futures::TryStreamExt;
+use skein_base::error::Result;
+use skein_catalog::{
+    period::{Blocks, ColumnKind, ColumnScope, SettledBlock, SettledColumn},
+    ranges::Ranges,
+    root::{Period, Root},
+};
+use skein_summary::{
+    columns::ColumnsBuilder,
+    names::NamesBuilder,
+    rollup::{KeyText, RollupCleaning, visit_key_texts},
+};
+
+use super::{Join, union};
+use crate::jobs::{
+    computed,
+    deletions::{Deletions, OpenDeletion},
+    loading::load_all,
+    outcome::Cleaned,
+    reading::{BlockReads, GroupRows},
+};
+
+/// The most bytes of names that a join masks in a rollup. Beyond this, it drops the rollup.
+const MASKED_BYTES_MAX: usize = 32 << 20;
+
+/// With two, the next row group is read while the present one is worked on.
+const READS_AT_ONCE: usize = 2;
+
+/// The deletions of which a join cleans its inputs.
+pub(super) struct Cleaning<'a> {
+    root: &'a Root,
+    /// Each with the Unix seconds of those of its traces that jobs have met.
+    deletions: Vec<(&'a OpenDeletion, Ranges)>,
+}
+
+impl<'a> Cleaning<'a> {
+    /// Takes the deletions of which all periods are purged. For the others, further corrections and
+    /// times may still come.
+    pub(super) fn new(root: &'a Root, deletions: &'a Deletions) -> Self {
+        let is_ready = |it: &&OpenDeletion| {
+            root.periods.iter().all(|period| period.purged_of.contains(&it.id))
+        };
+        let with_times = |deletion: &'a OpenDeletion| {
+            let purge = root.purges.iter().find(|purge| purge.deletion == deletion.id);
+            (deletion, purge.map(|purge| purge.times.clone()).unwrap_or_default())
+        };
+        Self { root, deletions: deletions.iter().filter(is_ready).map(with_times).collect() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.deletions.is_empty()
+    }
+
+    /// Returns true if some deletion needs `period` written again.
+    pub(super) fn concerns(&self, period: &Period) -> bool {
+        self.deletions.iter().any(|(deletion, met)| concerns(deletion, met, period))
+    }
+
+    /// Returns the result for each deletion. The joined period has corrections for `corrected`.
+    pub(super) fn results(&self, corrected: &Ranges) -> Vec<Cleaned> {
+        let result = |(deletion, met): &(&OpenDeletion, Ranges)| {
+            let unclean = self.root.periods.iter().filter(|it| !it.clean_of.contains(&deletion.id));
+            let (concerned, others): (Vec<_>, Vec<_>) =
+                unclean.partition(|period| concerns(deletion, met, period));
+            let awaits = |period: &&Arc<Period>| {
+                !period.swept_of.contains(&deletion.id) && period.serials.meets(corrected)
+            };
+            Cleaned {
+                deletion: deletion.id,
+                unconcerned: others.iter().map(|period| period.id).collect(),
+                is_clean: !concerned.iter().any(awaits),
+            }
+        };
+        self.deletions.iter().map(result).collect()
+    }
+
+    /// Returns true if a slot of `names` with these serials and times may have the old rows. Only a
+    /// dropped block can have had them.
+    pub(super) fn is_stale(&self, period: &Period, serials: &Ranges, seconds: &Range<u64>) -> bool {
+        !self.is_empty()
+            && serials.meets(&period.dropped)
+            && (serials.meets(&period.thinned)
+                || self.deletions.iter().any(|(_, met)| met.overlaps(seconds)))
+    }
+
+    /// Returns the changes to the rollups of the inputs, and true if these must be dropped instead.
+    /// Errors: those of the store, `Data`.
+    pub(super) async fn of_rollups(&self, join: &Join<'_>) -> Result<(RollupCleaning, bool)> {
+        let mut changes = RollupCleaning::default();
+        if self.is_empty() {
+            return Ok((changes, false));
+        }
+        let inputs: Vec<Arc<Period>> = join.inputs.iter().map(|(it, _)| it.clone()).collect();
+        let serials = union(&inputs, |input| &input.serials);
+        let corrects = |period: &&Arc<Period>| {
+            period.corrections.is_some()
+                && period.hides.meets(&serials)
+                && !inputs.iter().any(|input| input.id == period.id)
+        };
+        changes.correcting = self.root.periods.iter().filter(corrects).cloned().collect();
+        let deleting = self.deletions.iter().filter(|(deletion, _)| deletion.mask.is_none());
+        changes.gone = deleting.flat_map(|(deletion, _)| deletion.traces.clone()).collect();
+        let is_masked = self.mask_keys(join, &inputs, &mut changes).await?;
+        if !is_masked {
+            tracing::warn!(tenant = %join.tenant, "a rollup of thinned spans has names that cannot be masked, so it is dropped; its numbers become estimates");
+        }
+        Ok((changes, !is_masked))
+    }
+
+    /// Masks the names that only spans which were thinned away have. A name that a stored span has
+    /// must stay, or a later correction for that span would find no row. Returns false if the two
+    /// cannot be told apart.
+    async fn mask_keys(
+        &self,
+        join: &Join<'_>,
+        inputs: &[Arc<Period>],
+        changes: &mut RollupCleaning,
+    ) -> Result<bool> {
+        let masks: Vec<_> = self.deletions.iter().filter_map(|(it, _)| it.mask.as_ref()).collect();
+        let mut bytes = 0;
+        for input in inputs.iter().filter(|it| !it.thinned.is_empty() && !masks.is_empty()) {
+            let mut visit = |field: KeyText, text: &str| {
+                let mut masked = text.to_owned();
+                for mask in &masks {
+                    match field {
+                        KeyText::Service => mask.attribute_text("service.name", &mut masked),
+                        KeyText::Name => mask.name(&mut masked),
+                    };
+                }
+                if masked != text && bytes <= MASKED_BYTES_MAX {
+                    let size = text.len() + masked.len() + 128;
+                    let before = changes.replaced.insert((field, text.to_owned()), masked);
+                    bytes += if before.is_none() { size } else { 0 };
+                }
+            };
+            visit_key_texts(&join.periods, join.tenant, input, &mut visit).await?;
+        }
+        if changes.replaced.is_empty() || bytes > MASKED_BYTES_MAX {
+            return Ok(bytes <= MASKED_BYTES_MAX);
+        }
+        let hashes = changes.replaced.keys().filter_map(|(field, text)| field.hash(text));
+        let hashes = Vec::from_iter(hashes.collect::<BTreeSet<u64>>());
+        let (times, mut stored) = (union(inputs, |input| &input.times), HashSet::new());
+        for period in self.root.periods.iter().filter(|period| period.totals.spans > 0) {
+            let is_input = inputs.iter().any(|input| input.id == period.id);
+            if !(is_input || period.has_weights && period.times.meets(&times)) {
+                continue;
+            }
+            let Some(values) = &period.values else { return Ok(false) };
+            let blocks = join.periods.blocks(join.tenant, period).await?;
+            for posting in join.periods.find(join.tenant, period, values, &hashes).await? {
+                let block = blocks.by_group(posting.group);
+                if block.is_some_and(|(block, _)| !period.dropped.contains(block.serial)) {
+                    stored.insert(posting.hash);
+                }
+            }
+        }
+        changes
+            .replaced
+            .retain(|(field, text), _| field.hash(text).is_some_and(|it| !stored.contains(&it)));
+        Ok(true)
+    }
+}
+
+/// Returns true if sections of `period` may tell of the traces of `deletion`, which jobs have met at
+/// the times `met`.
+fn concerns(deletion: &OpenDeletion, met: &Ranges, period: &Period) -> bool {
+    // No job can meet a trace that has expired or was thinned away.
+    let has_lost_spans = period.is_cut || !period.thinned.is_empty();
+    !period.clean_of.contains(&deletion.id)
+        && (period.times.meets(met)
+            || has_lost_spans && (deletion.has_pattern || period.times.meets(&deletion.times)))
+}
+
+/// Collects the names and values of `blocks`. Returns None if one is damaged. Errors: those of the
+/// store.
+pub(super) async fn names_of(
+    reads: &Arc<BlockReads>,
+    blocks: &[Arc<SettledBlock>],
+) -> Result<Option<NamesBuilder>> {
+    let whole = |it: &Arc<SettledBlock>| {
+        (it.meta.clone(), std::iter::once(0..it.meta.total_spans).collect())
+    };
+    let mut frames = reads.row_groups(blocks.iter().map(whole).collect(), READS_AT_ONCE, load_all);
+    let collect = async move {
+        let mut names = NamesBuilder::default();
+        while let Some((GroupRows { block, source, group, .. }, frame)) = frames.try_next().await? {
+            let serial = blocks[block].serial;
+            let added = computed(move || {
+                if group == 0 {
+                    names.add_block(serial, &source);
+                }
+                names.add(&frame)?;
+                Ok(names)
+            });
+            names = reads.checked(&blocks[block].meta, added.await).await?;
+        }
+        Result::Ok(names)
+    };
+    match collect.await {
+        Err(_) if blocks.iter().any(|block| reads.is_damaged(block.meta.id)) => Ok(None),
+        names => names.map(Some),
+    }
+}
+
+/// Removes the columns that only `dropped` blocks had. The serials of a column are a superset, so a
+/// block must be opened to be sure. Usually the first one confirms nearly all. Errors: those of the
+/// store.
+pub(super) async fn confirm_columns(
+    reads: &Arc<BlockReads>,
+    joined: &mut Blocks,
+    dropped: &Ranges,
+) -> Result<()> {
+    let is_doubtful = |column: &mut SettledColumn| column.serials.meets(dropped);
+    let mut doubtful: Vec<SettledColumn> = joined.columns.extract_if(.., is_doubtful).collect();
+    for block in joined.blocks.iter().filter(|block| !dropped.contains(block.serial)) {
+        if !doubtful.iter().any(|column| column.serials.contains(block.serial)) {
+            continue;
+        }
+        let source = match reads.clone().open(block.meta.clone()).await {
+            Err(_) if reads.is_damaged(block.meta.id) => continue,
+            source => source?,
+        };
+        let mut own = ColumnsBuilder::default();
+        own.add(block.serial, &source);
+        let own = own.finish();
+        let is_own = |column: &mut SettledColumn| {
+            own.binary_search_by(|it| order_of(it).cmp(&order_of(column))).is_ok()
+        };
+        joined.columns.extend(doubtful.extract_if(.., is_own));
+    }
+    joined.columns.sort_by(|a, b| order_of(a).cmp(&order_of(b)));
+    Ok(())
+}
+
+fn order_of(column: &SettledColumn) -> (ColumnScope, &str, ColumnKind) {
+    (column.scope, &column.key, column.kind)
+}

@@ -1,0 +1,39 @@
+//! Finds the exemplars whose traces were thinned away. A chart would link to traces that nobody can
+//! open.
+
+use std::{collections::HashSet, sync::Arc};
+
+use skein_base::error::Result;
+use skein_catalog::{period::trace_hash, reach::holders_of_hashes, root::Period};
+use skein_summary::rollup::visit_exemplars;
+
+use super::Join;
+
+/// The memory of an exemplar while it is looked for, with room for the rest of the join.
+const MEMORY_PER_TRACE: u64 = 512;
+
+/// Returns the traces that no block has, among the exemplars of the inputs that thinning has left
+/// without blocks. Those beyond `memory_bytes` stay until the next join. Errors: those of the store,
+/// `Data`.
+pub(super) async fn gone(join: &Join<'_>, memory_bytes: u64) -> Result<HashSet<u128>> {
+    let (mut traces, traces_max) = (HashSet::new(), (memory_bytes / MEMORY_PER_TRACE) as usize);
+    let inputs = join.inputs.iter().map(|(period, _)| period);
+    let spent: Vec<_> =
+        inputs.filter(|it| it.totals.blocks == 0 && !it.thinned.is_empty()).collect();
+    for period in &spent {
+        let mut visit = |trace| traces.extend((traces.len() < traces_max).then_some(trace));
+        visit_exemplars(&join.periods, join.tenant, period, &mut visit).await?;
+    }
+    if traces.is_empty() {
+        return Ok(traces);
+    }
+    let may_have = |period: &&Arc<Period>| {
+        period.totals.blocks > 0 && spent.iter().any(|it| it.times.meets(&period.times))
+    };
+    let asked: Vec<Arc<Period>> = join.root.periods.iter().filter(may_have).cloned().collect();
+    let hashes: Vec<u64> = traces.iter().map(|&trace| trace_hash(trace)).collect();
+    let found = holders_of_hashes(&join.periods, join.tenant, &asked, &hashes).await?;
+    let stored: HashSet<u64> = found.into_iter().map(|(hash, _)| hash).collect();
+    traces.retain(|&trace| !stored.contains(&trace_hash(trace)));
+    Ok(traces)
+}

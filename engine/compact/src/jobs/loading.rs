@@ -1,0 +1,47 @@
+//! Reads the columns of a row group for a job.
+
+use std::sync::Arc;
+
+use arrow::record_batch::RecordBatch;
+use skein_base::{error::Result, memory::Pool};
+use skein_eval::{ColumnNeeds, Frame};
+use skein_source::stats::ScanMetrics;
+use skein_spans::schema::Column;
+use skein_summary::rollup::rollup_needs;
+
+use super::reading::GroupRows;
+use crate::uncounted::Uncounted;
+
+/// Reads all columns of some rows.
+pub(super) async fn read_rows(wanted: GroupRows) -> Result<RecordBatch> {
+    let GroupRows { source, group, rows, .. } = wanted;
+    let (columns, events) = (source.schema().columns(), source.schema().event_columns());
+    let is_whole = rows[0].len() == source.row_groups()[group].rows as usize;
+    let rows = (!is_whole).then_some(rows.as_slice());
+    source.read(group, &columns, &events, rows, &ScanMetrics::default()).await
+}
+
+/// Loads all columns of a whole row group.
+pub(super) async fn load_all(wanted: GroupRows) -> Result<Frame> {
+    let schema = wanted.source.schema();
+    let (mut columns, mut events) = (schema.columns(), Vec::new());
+    // A frame loads the events by their parts.
+    if schema.has(Column::Events) {
+        columns.retain(|&column| column != Column::Events);
+        events = schema.event_columns();
+    }
+    load(wanted, ColumnNeeds { columns, events }).await
+}
+
+/// Loads those columns of a whole row group that a rollup needs.
+pub(super) async fn load_for_rollup(wanted: GroupRows) -> Result<Frame> {
+    let needs = rollup_needs(&wanted.source);
+    load(wanted, needs).await
+}
+
+async fn load(wanted: GroupRows, needs: ColumnNeeds) -> Result<Frame> {
+    let pool: Pool = Arc::new(Uncounted);
+    let mut frame = Frame::new(wanted.source, wanted.group, None, &pool);
+    frame.load(&needs, &ScanMetrics::default()).await?;
+    Ok(frame)
+}

@@ -1,0 +1,448 @@
+//! Deletes and masks traces with a planted text, and searches for it afterwards.
+
+use skein_catalog::{
+    TenantBlocks,
+    deletions::{self, Action, Deletion},
+};
+use skein_proto::otlp::{
+    common::v1::InstrumentationScope,
+    resource::v1::Resource,
+    trace::v1::{
+        Status,
+        span::{Event, Link},
+    },
+};
+
+use super::{
+    thinning::{DAY, rules},
+    *,
+};
+use crate::export::Export;
+
+/// Ids whose bytes no object has by chance.
+const FIRST: u128 = 0x5ec2_e75e_c2e7_5ec2_e75e_c2e7_0000_0000;
+const SECOND_TRACE: u128 = FIRST + 1;
+
+fn secret(trace: u128) -> String {
+    format!("leak{:08x}z", trace as u32)
+}
+
+fn mask() -> Action {
+    Action::Mask { attributes: Vec::new(), pattern: Some("leak[0-9a-f]+z".into()) }
+}
+
+/// Returns a span with the secret of its trace in every text, and in a key if `in_key`.
+fn leaking(&(trace, id, start): &Sent, in_key: bool) -> ResourceSpans {
+    let text = |place: &str| format!("{place} {}", secret(trace));
+    let pair = |key: &str| KeyValue {
+        key: key.into(),
+        value: Some(AnyValue { value: Some(Value::StringValue(text("value"))) }),
+        ..Default::default()
+    };
+    let pairs =
+        |key: &str| [pair(key)].into_iter().chain(in_key.then(|| pair(&text(key)))).collect();
+    let span = Span {
+        trace_id: trace.to_be_bytes().to_vec(),
+        span_id: id.to_be_bytes().to_vec(),
+        name: text("name"),
+        start_time_unix_nano: start,
+        end_time_unix_nano: start + SECOND,
+        attributes: pairs("url"),
+        events: vec![Event { name: text("event"), attributes: pairs("e"), ..Default::default() }],
+        links: vec![Link { attributes: pairs("l"), ..Default::default() }],
+        status: Some(Status { message: text("status"), code: 2 }),
+        ..Default::default()
+    };
+    let scope =
+        InstrumentationScope { name: text("scope"), attributes: pairs("i"), ..Default::default() };
+    ResourceSpans {
+        resource: Some(Resource { attributes: pairs("service.name"), ..Default::default() }),
+        scope_spans: vec![ScopeSpans {
+            scope: Some(scope),
+            spans: vec![span],
+            ..Default::default()
+        }],
+        ..Default::default()
+    }
+}
+
+impl World {
+    /// Writes a block in which all spans have the secrets of their traces.
+    async fn leaking_block(&mut self, sent: &[Sent], in_key: bool) -> BlockMeta {
+        self.sent.extend(sent);
+        self.block_of(sent.iter().map(|span| leaking(span, in_key)).collect()).await
+    }
+
+    /// Settles a block with the span `id` of `trace`, and with span 1 of `others`.
+    async fn add_leak(
+        &mut self,
+        trace: u128,
+        id: u64,
+        others: Range<u128>,
+        in_key: bool,
+    ) -> Outcome {
+        let sent = [vec![(trace, id, START + SECOND)], spans(others, 1, START + SECOND)].concat();
+        let block = self.leaking_block(&sent, in_key).await;
+        let outcome = self.run(self.settling(&[block.id])).await;
+        self.apply(&outcome).await;
+        outcome
+    }
+
+    async fn request(&mut self, action: Action, traces: &[u128]) -> Deletion {
+        let deletion = Deletion {
+            id: BlockId::random(),
+            action,
+            query: None,
+            traces: traces.to_vec(),
+            times: std::iter::once(0..u64::MAX).collect(),
+            receipt: Default::default(),
+        };
+        deletions::create(&*self.store, &tenant(), &deletion).await.unwrap();
+        self.deletions.push(deletion.id);
+        deletion
+    }
+
+    /// Runs the jobs of the deletions until all periods are clean, and returns their outcomes.
+    async fn clean(&mut self) -> Vec<Outcome> {
+        let mut outcomes = Vec::new();
+        while let Some(work) = next_cleaning(&self.root, &self.deletions) {
+            let outcome = self.run(work).await;
+            assert!(!outcome.is_idle() && outcomes.len() < 200);
+            self.apply(&outcome).await;
+            outcomes.push(outcome);
+        }
+        outcomes
+    }
+
+    async fn blocks_with(&self, deletion: &Deletion) -> Vec<BlockId> {
+        let (store, catalog) = (&self.store, &self.catalog);
+        blocks_with_traces(store, catalog, &tenant(), &self.root, deletion).await.unwrap()
+    }
+
+    /// Checks that nothing tells of the traces of `deletion` that it should have removed.
+    async fn assert_gone(&mut self, deletion: &Deletion) {
+        assert_eq!(self.blocks_with(deletion).await, []);
+        for &trace in &deletion.traces {
+            assert_eq!(self.objects_with(secret(trace).as_bytes()).await, [], "{trace:x}");
+            if deletion.action == Action::Delete {
+                assert_eq!(self.objects_with(&trace.to_be_bytes()).await, [], "{trace:x}");
+                self.sent.retain(|span| span.0 != trace);
+            }
+        }
+    }
+
+    /// Leaves `FIRST` in hidden rows, in a dropped block, in corrections and in a patch.
+    async fn with_leak(in_key: bool) -> Self {
+        let mut world = Self::new().await;
+        world.add_leak(FIRST, 1, 1..20, in_key).await;
+        world.add_leak(FIRST, 2, 20..40, in_key).await;
+        world.add_leak(FIRST, 3, 40..40, in_key).await;
+        world.pass_hours(5);
+        world.add(&spans(100..120, 1, world.now())).await;
+        world
+    }
+}
+
+#[tokio::test]
+async fn a_deleted_trace_is_in_no_block_and_no_section() {
+    for joined in [0..1, 0..2, 1..3, 0..4] {
+        let mut world = World::with_leak(true).await;
+        world.join(joined.clone()).await;
+        let found = world.objects_with(secret(FIRST).as_bytes()).await;
+        assert!(found.iter().any(|path| path.filename() == Some(DATA_NAME)));
+        assert!(found.iter().any(|path| path.as_ref().contains("periods")));
+        let exemplars = world.objects_with(&FIRST.to_be_bytes()).await;
+        assert!(exemplars.iter().any(|path| path.as_ref().contains("periods")));
+
+        let far = world.root.periods.last().unwrap().id;
+        let deletion = world.request(Action::Delete, &[FIRST]).await;
+        let holders = world.blocks_with(&deletion).await;
+        assert_eq!(holders.len(), 3);
+        let outcomes = world.clean().await;
+        world.assert_gone(&deletion).await;
+        assert_eq!(world.visible_spans().await, Vec::from_iter(world.sent.clone()));
+        world.assert_exact().await;
+        assert!(world.rows().await.iter().all(|row| row.in_rollup));
+        assert!(world.root.periods.iter().all(|it| it.totals.spans == 0 || it.names.is_some()));
+        assert!(!world.objects_with(secret(1).as_bytes()).await.is_empty());
+        let replaced = outcomes.iter().flat_map(Outcome::rewritten).flat_map(|(_, old, _)| old);
+        assert_eq!(replaced.collect::<BTreeSet<_>>(), holders.into_iter().collect());
+        assert_eq!(world.root.purges[0].spans, 3);
+        let is_untouched = world.root.periods.iter().any(|period| period.id == far);
+        assert_eq!(is_untouched, joined.end < 4, "a period of other times is not written again");
+
+        world.join_stages().await;
+        world.assert_exact().await;
+        assert_eq!(next_cleaning(&world.root, &world.deletions), None);
+        world.root.forget_deletions(&[]);
+        assert!(world.root.purges.is_empty() && world.root.periods[0].clean_of.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_masked_trace_keeps_its_spans_and_a_late_copy_counts_once() {
+    let mut world = World::with_leak(false).await;
+    let deletion = world.request(mask(), &[FIRST]).await;
+    world.clean().await;
+    world.assert_gone(&deletion).await;
+    assert_eq!(world.root.purges[0].spans, 3);
+    assert!(!world.objects_with(b"name [redacted]").await.is_empty());
+    assert!(!world.objects_with(secret(1).as_bytes()).await.is_empty(), "it is not listed");
+
+    for id in [1, 9] {
+        let outcome = world.add_leak(FIRST, id, 50..50 + u128::from(id), false).await;
+        assert_eq!(outcome.rewritten().len(), 1);
+        assert_eq!(next_cleaning(&world.root, &world.deletions), None);
+        world.assert_gone(&deletion).await;
+        assert_eq!(world.visible_spans().await, Vec::from_iter(world.sent.clone()));
+        world.assert_exact().await;
+    }
+    // Merging a trace that is masked already is no change.
+    (world.merges_small, world.root.purges[0].changed_unix_nano) = (true, 0);
+    assert_eq!(world.add_leak(70, 1, 71..99, false).await.rewritten(), []);
+    assert_eq!(world.root.purges[0].changed_unix_nano, 0);
+}
+
+#[tokio::test]
+async fn a_job_that_began_earlier_brings_no_trace_back() {
+    let mut world = World::with_leak(true).await;
+    let late = world.leaking_block(&[(FIRST, 4, START + SECOND)], true).await;
+    let settle = world.run(world.settling(&[late.id])).await;
+    let join = world.run(world.joining(0..3)).await;
+    let deletion = world.request(Action::Delete, &[FIRST]).await;
+    world.apply(&settle).await;
+    let purge = world.run(next_cleaning(&world.root, &world.deletions).unwrap()).await;
+    world.apply(&join).await;
+    world.apply(&purge).await;
+    while let Some(work @ Work::Purge { .. }) = next_cleaning(&world.root, &world.deletions) {
+        world.apply(&world.run(work).await).await;
+    }
+    // This join would subtract the corrections that the cleaning subtracts too.
+    let correcting = world.run(world.joining(1..world.root.periods.len())).await;
+    world.apply(&world.run(next_cleaning(&world.root, &world.deletions).unwrap()).await).await;
+    assert!(correcting.apply(&world.root, START).is_none());
+    world.clean().await;
+    world.assert_gone(&deletion).await;
+    world.assert_exact().await;
+}
+
+#[tokio::test]
+async fn thinned_traces_are_deleted_and_masked_with_their_shares_and_counts() {
+    let mut world = World::new().await;
+    let block = world.leaking_block(&spans(FIRST..FIRST + 40, 1, START + SECOND), false).await;
+    world.settle(&[block.id]).await;
+    world.thin(DAY, &rules(0.5)).await;
+    let mut before = world.rows().await;
+    let (deleted, masked, unlisted) = (before[0].span.0, before[1].span.0, before[2].span.0);
+    let gone: Vec<u128> =
+        (FIRST..FIRST + 40).filter(|id| before.iter().all(|row| row.span.0 != *id)).collect();
+    let requests =
+        [world.request(Action::Delete, &[deleted]).await, world.request(mask(), &[masked]).await];
+    world.request(Action::Delete, &gone[..1]).await;
+    world.clean().await;
+    for deletion in &requests {
+        world.assert_gone(deletion).await;
+    }
+    before.remove(0);
+    assert_eq!(world.rows().await, before);
+    world.assert_exact().await;
+    assert_eq!(world.objects_with(&gone[0].to_be_bytes()).await, [], "its exemplar");
+    assert_eq!(world.objects_with(secret(gone[1]).as_bytes()).await, [], "its key in the rollup");
+
+    // The rollup must still have the row that this patch corrects.
+    world.add_leak(unlisted, 2, 0..0, false).await;
+    world.join_stages().await;
+    world.assert_exact().await;
+}
+
+#[tokio::test]
+async fn a_rollup_whose_names_cannot_be_masked_is_dropped() {
+    let mut world = World::new().await;
+    let block = world.leaking_block(&spans(FIRST..FIRST + 20, 1, START + SECOND), false).await;
+    world.settle(&[block.id]).await;
+    world.thin(DAY, &rules(0.5)).await;
+    let mut root = world.root.clone();
+    Arc::make_mut(&mut root.periods[1]).values = None;
+    world.set_root(root).await;
+    world.request(mask(), &[7]).await;
+    world.clean().await;
+    assert_eq!(world.root.periods[0].rollup, None);
+    assert!(world.rows().await.iter().all(|row| !row.in_rollup));
+}
+
+#[tokio::test]
+async fn a_key_in_many_blocks_leaves_the_columns() {
+    let mut world = World::new().await;
+    let listed: Vec<u128> = (0..6).map(|at| FIRST + (at << 32)).collect();
+    for (&trace, other) in listed.iter().zip(1..) {
+        world.add_leak(trace, 1, 0..0, true).await;
+        world.add(&spans(other..other + 1, 1, START)).await;
+    }
+    world.join_stages().await;
+    let deletion = world.request(Action::Delete, &listed).await;
+    world.clean().await;
+    world.assert_gone(&deletion).await;
+    let blocks = world.periods().blocks(&tenant(), &world.root.periods[0]).await.unwrap();
+    assert_eq!(blocks.columns.iter().map(|it| &*it.key).collect::<Vec<_>>(), ["order"]);
+    world.assert_exact().await;
+}
+
+#[tokio::test]
+async fn a_damaged_block_is_reported_and_the_others_are_purged() {
+    let mut world = World::new().await;
+    world.add_leak(FIRST, 1, 1..9, false).await;
+    world.add_leak(SECOND_TRACE, 1, 9..19, false).await;
+    let damaged = world.visible().await[0].block.meta.clone();
+    let path = damaged.object_path(DATA_NAME);
+    let backup = world.store.get(&path).await.unwrap().bytes().await.unwrap();
+    world.damage(&damaged, DATA_NAME, 16 + damaged.head.unwrap().head_bytes as usize).await;
+    let deletion = world.request(Action::Delete, &[FIRST, SECOND_TRACE]).await;
+    for is_idle in [false, true] {
+        let outcome = world.run(next_cleaning(&world.root, &world.deletions).unwrap()).await;
+        assert_eq!((outcome.unreadable()[0].0, outcome.is_idle()), (damaged.id, is_idle));
+        world.apply(&outcome).await;
+    }
+    assert_eq!(world.blocks_with(&deletion).await, [damaged.id]);
+
+    world.store.put(&path, backup.into()).await.unwrap();
+    world.clean().await;
+    world.assert_gone(&deletion).await;
+    world.assert_exact().await;
+}
+
+#[tokio::test]
+async fn a_purge_takes_what_fits_and_examines_no_block_twice() {
+    let mut world = World::new().await;
+    world.add(&spans(FIRST..FIRST + 1, 1, START)).await;
+    for trace in FIRST + 1..FIRST + 4 {
+        world.add_leak(trace, 1, 0..0, false).await;
+    }
+    world.join_stages().await;
+    world.limits.memory_bytes = 1;
+    let deletion = world.request(mask(), &Vec::from_iter(FIRST..FIRST + 4)).await;
+    let outcome = world.run(next_cleaning(&world.root, &world.deletions).unwrap()).await;
+    assert_eq!(world.apply(&outcome).await.retired.len(), 1);
+    assert_eq!(world.root.purges[0].examined, Ranges::of([1, 2]));
+    world.limits.memory_bytes = u64::MAX;
+    world.clean().await;
+    world.assert_gone(&deletion).await;
+    world.assert_exact().await;
+}
+
+#[tokio::test]
+async fn a_crash_at_any_write_and_a_lost_root_bring_no_trace_back() {
+    for action in [Action::Delete, mask()] {
+        for writes in 0.. {
+            let mut world = World::new().await;
+            world.limits.patch_spans = 5;
+            world.add_leak(FIRST, 1, 1..9, false).await;
+            let deletion = world.request(action.clone(), &[FIRST]).await;
+            let outcome = world.run(next_cleaning(&world.root, &world.deletions).unwrap()).await;
+            let applied = world.apply(&outcome).await;
+            let is_last = world.publish(&outcome, &applied, writes).await;
+            world.lose_root().await;
+            world.clean().await;
+            world.assert_gone(&deletion).await;
+            assert_eq!(world.visible_spans().await, Vec::from_iter(world.sent.clone()));
+            world.assert_exact().await;
+            if is_last {
+                break;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_export_leaves_out_the_traces_that_a_deletion_hides() {
+    let mut world = World::new().await;
+    let mixed = Arc::new(world.block(&spans(1..5, 1, START)).await);
+    let hidden = Arc::new(world.block(&spans(2..3, 2, START)).await);
+    let deletions = vec![Arc::new(world.request(Action::Delete, &[2]).await)];
+    let (view, target) =
+        (TenantBlocks { deletions, ..TenantBlocks::default() }, Arc::new(InMemory::new()));
+    let (export, none) = (Export::new(&view, &*target, 0).unwrap(), Ranges::default());
+    assert_eq!(export.block(&world.store, &hidden, &none).await.unwrap(), None);
+    let written = Arc::new(export.block(&world.store, &mixed, &none).await.unwrap().unwrap());
+    let open = OpenBlock::open(target.clone(), written.clone()).await.unwrap();
+    assert_eq!(open.index().traces.ids(), [1, 3, 4]);
+
+    // A block of Tempo is written anew if it has such a trace.
+    let deletions = vec![Arc::new(world.request(mask(), &[3]).await)];
+    let (view, second) = (TenantBlocks { deletions, ..view }, Arc::new(InMemory::new()));
+    let (export, store): (_, Arc<dyn ObjectStore>) =
+        (Export::new(&view, &*second, 0).unwrap(), target.clone());
+    let written = export.block(&store, &written, &none).await.unwrap().unwrap();
+    let open = OpenBlock::open(second.clone(), Arc::new(written)).await.unwrap();
+    assert_eq!(open.index().traces.ids(), [1, 4]);
+}
+
+/// Returns new traces, and late and repeated spans of the `visible` ones.
+fn random_leaks(visible: &[Sent], now: u64, random: &mut Random) -> Vec<Sent> {
+    let mut span = |_| {
+        let (id, start) = (1 + random.below(1 << 40), now - random.below(100 * SECOND));
+        match random.below(6) {
+            0 if !visible.is_empty() => random.pick(visible),
+            1 if !visible.is_empty() => (random.pick(visible).0, id, start),
+            _ => (FIRST + u128::from(random.bits() as u32), id, start),
+        }
+    };
+    (0..6).map(&mut span).collect()
+}
+
+#[tokio::test]
+async fn counts_stay_exact_and_texts_go_through_any_order_of_jobs() {
+    let mut random = Random::new(seed("thinning and deleting"));
+    for _ in fuzz_rounds(3) {
+        let mut world = World::new().await;
+        let mut requests: Vec<Deletion> = Vec::new();
+        for _ in 0..30 {
+            world.clock.advance(Duration::from_secs(random.pick(&[1, 300, 30_000])));
+            world.merges_small = random.one_in(2);
+            let (visible, periods) = (world.visible_spans().await, world.root.periods.clone());
+            let chosen =
+                (!periods.is_empty()).then(|| periods[random.index(periods.len())].clone());
+            let work = match (random.below(7), &chosen) {
+                (0, Some(period)) if period.totals.blocks > 0 => {
+                    Some(world.thinning(period.id, period.stage_nanos + DAY, &rules(0.7)))
+                }
+                (1, _) if !visible.is_empty() => {
+                    let action = if random.one_in(2) { mask() } else { Action::Delete };
+                    let trace = random.pick(&visible).0;
+                    if requests.iter().all(|deletion| !deletion.has(trace)) {
+                        requests.push(world.request(action, &[trace]).await);
+                    }
+                    None
+                }
+                (2..=4, _) if !requests.is_empty() => next_cleaning(&world.root, &world.deletions),
+                _ => {
+                    let spans = random_leaks(&visible, world.now(), &mut random);
+                    let block = world.leaking_block(&spans, false).await;
+                    Some(world.settling(&[block.id]))
+                }
+            };
+            let Some(work) = work else { continue };
+            let is_settle = !matches!(work, Work::Join { .. });
+            let mut outcomes = vec![(world.run(work).await, is_settle)];
+            if let Some(chosen) = chosen.filter(|_| random.one_in(3)) {
+                // Both jobs have read the same root, and either may end first.
+                let same = periods.iter().filter(|it| it.stage_nanos == chosen.stage_nanos);
+                let some = same.filter(|it| it.id == chosen.id || random.one_in(2));
+                let work =
+                    Work::Join { periods: some.map(|it| it.id).collect(), deletions: Vec::new() };
+                outcomes.insert(random.index(2), (world.run(work).await, false));
+            }
+            for (outcome, is_settle) in outcomes {
+                if is_settle || outcome.apply(&world.root, START).is_some() {
+                    world.apply(&outcome).await;
+                }
+            }
+        }
+        world.clean().await;
+        for deletion in &requests {
+            world.assert_gone(deletion).await;
+        }
+        world.assert_exact().await;
+        world.join_stages().await;
+        world.assert_exact().await;
+    }
+}

@@ -1,0 +1,185 @@
+//! Reads a world as queries would, and searches its unpacked objects.
+
+use std::io::Read;
+
+use object_store::path::Path;
+use skein_catalog::{
+    meta::{block_path, mark_compacted},
+    period::{Section, period_path},
+};
+use skein_spans::{schema::RareField, share::Share};
+use skein_summary::rollup::{Chunk, Directory, Key};
+
+use super::*;
+
+const MINUTE: u64 = 60 * SECOND;
+
+/// A visible span.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Row {
+    pub(super) span: Sent,
+    pub(super) share: Share,
+    pub(super) in_rollup: bool,
+}
+
+/// Returns the number of spans per minute.
+pub(super) fn per_minute(spans: impl IntoIterator<Item = Sent>) -> BTreeMap<u64, f64> {
+    let mut counts = BTreeMap::new();
+    spans.into_iter().for_each(|span| *counts.entry(span.2.div_ceil(MINUTE)).or_default() += 1.0);
+    counts
+}
+
+/// Returns `bytes`, followed by the content of each zstd frame in them.
+fn unpacked(bytes: &[u8]) -> Vec<u8> {
+    let mut all = bytes.to_vec();
+    for at in (0..bytes.len()).filter(|&at| bytes[at..].starts_with(&[0x28, 0xb5, 0x2f, 0xfd])) {
+        let mut frame = zstd::Decoder::with_buffer(&bytes[at..]).unwrap().single_frame();
+        // Other bytes may look like the start of a frame.
+        frame.read_to_end(&mut all).ok();
+    }
+    all
+}
+
+impl World {
+    /// Returns the visible spans, ascending. Checks that their periods describe them.
+    pub(super) async fn rows(&self) -> Vec<Row> {
+        const SHARE: Column = Column::Rare(RareField::Share);
+        let (mut rows, mut totals) = (Vec::new(), Totals::default());
+        for visible in self.visible().await {
+            let meta = &visible.block.meta;
+            assert_eq!(
+                meta.stage_nanos(),
+                self.root.period_of(visible.block.serial).unwrap().stage_nanos
+            );
+            totals = totals.plus(Totals::of(meta));
+            let open = OpenBlock::open(self.store.clone(), meta.clone()).await.unwrap();
+            let mut shares = vec![Share::ALL; meta.total_spans as usize];
+            if open.schema().has(SHARE) {
+                assert!(meta.thinned.is_some() && meta.row_groups == 1);
+                let (batch, _) = open.read(0, &[SHARE], &[], None).await.unwrap();
+                let stored = skein_spans::read::ints(&batch, "share").unwrap().iter();
+                shares = stored.map(|it| Share::of_stored(it.unwrap_or(0))).collect();
+            }
+            let shares = (0..).zip(shares).filter(|(row, _)| !visible.hidden.contains(*row));
+            let row = |(span, (_, share))| Row { span, share, in_rollup: visible.in_rollup };
+            rows.extend(self.spans_of(&visible).await.into_iter().zip(shares).map(row));
+        }
+        assert_eq!(totals, self.root.totals());
+        rows.sort();
+        rows
+    }
+
+    pub(super) async fn visible_spans(&self) -> Vec<Sent> {
+        self.rows().await.into_iter().map(|row| row.span).collect()
+    }
+
+    async fn chunks(&self, period: &Period, section: Option<Section>) -> Vec<Chunk> {
+        let (periods, tenant, mut chunks) = (self.periods(), tenant(), Vec::new());
+        let Some(section) = section else { return chunks };
+        let directory: Arc<Directory> = periods.section(&tenant, period, section).await.unwrap();
+        for place in directory.in_hours(&(0..=u32::MAX)) {
+            let bytes = periods.bytes(&tenant, period, place.section).await.unwrap();
+            chunks.push(place.decode(&tenant, period, &bytes).unwrap());
+        }
+        chunks
+    }
+
+    /// Counts the spans per minute as a metrics query does: from rollups and corrections, and with
+    /// their weights from the blocks that no rollup counts.
+    pub(super) async fn counts(&self) -> BTreeMap<u64, f64> {
+        let mut nets: BTreeMap<(u32, Key), i64> = BTreeMap::new();
+        let mut counted = BTreeSet::new();
+        for period in self.root.periods.iter().filter(|period| !period.is_cut) {
+            let blocks = self.periods().blocks(&tenant(), period).await.unwrap();
+            counted.extend(blocks.blocks.iter().filter(|it| it.in_rollup).map(|it| it.serial));
+            for chunk in self.chunks(period, period.rollup).await {
+                for (minute, _, key, count) in chunk.counts() {
+                    *nets.entry((minute, key.clone())).or_default() += count as i64;
+                }
+            }
+        }
+        for period in &self.root.periods {
+            for chunk in self.chunks(period, period.corrections).await {
+                for (minute, serial, key, count) in chunk.counts() {
+                    assert!(period.hides.contains(serial));
+                    if counted.contains(&serial) && !period.void_corrections.contains(serial) {
+                        *nets.entry((minute, key.clone())).or_default() -= count as i64;
+                    }
+                }
+            }
+        }
+        let mut counts: BTreeMap<u64, f64> = BTreeMap::new();
+        for ((minute, _), net) in nets.into_iter().filter(|(_, net)| *net != 0) {
+            assert!(net > 0, "a correction has spans that its rollup lacks");
+            *counts.entry(minute.into()).or_default() += net as f64;
+        }
+        for row in self.rows().await.into_iter().filter(|row| !row.in_rollup) {
+            *counts.entry(row.span.2.div_ceil(MINUTE)).or_default() += row.share.weight();
+        }
+        counts
+    }
+
+    /// Checks that a metrics query counts each span that was sent, once.
+    pub(super) async fn assert_exact(&self) {
+        assert_eq!(self.counts().await, per_minute(self.sent.iter().copied()));
+    }
+
+    /// Returns the objects of the root, its periods and their blocks that have `wanted`, unpacked.
+    pub(super) async fn objects_with(&self, wanted: &[u8]) -> Vec<Path> {
+        let mut paths = vec![root_path(&tenant())];
+        paths.extend(self.root.periods.iter().map(|period| period_path(&tenant(), period.id)));
+        for visible in self.visible().await {
+            let listing = self.store.list(Some(&block_path(&tenant(), visible.block.meta.id)));
+            paths.extend(listing.map_ok(|it| it.location).try_collect::<Vec<_>>().await.unwrap());
+        }
+        let mut found = Vec::new();
+        for path in paths {
+            let bytes = self.store.get(&path).await.unwrap().bytes().await.unwrap();
+            if unpacked(&bytes).windows(wanted.len()).any(|window| window == wanted) {
+                found.push(path);
+            }
+        }
+        found
+    }
+
+    /// Takes the first `writes` steps by which the scheduler publishes a job: the metas of the
+    /// patches, then the marks. Returns true if there are no more.
+    pub(super) async fn publish(
+        &self,
+        outcome: &Outcome,
+        applied: &Applied,
+        writes: usize,
+    ) -> bool {
+        let mut patches = self.visible().await;
+        patches.retain(|visible| outcome.patches().contains(&visible.block.meta.id));
+        for patch in patches.iter().take(writes) {
+            write_meta(&*self.store, &patch.block.meta).await.unwrap();
+        }
+        for meta in applied.retired.iter().take(writes.saturating_sub(patches.len())) {
+            mark_compacted(&*self.store, meta).await.unwrap();
+        }
+        writes >= patches.len() + applied.retired.len()
+    }
+
+    /// Begins with an empty root, and settles the blocks that a listing shows as live.
+    pub(super) async fn lose_root(&mut self) {
+        let listing = self.store.list(Some(&tenant_path(&tenant())));
+        let mut metas = Vec::new();
+        for object in listing.try_collect::<Vec<_>>().await.unwrap() {
+            if object.location.filename().is_some_and(|name| name.starts_with("meta.")) {
+                let bytes = self.store.get(&object.location).await.unwrap().bytes().await.unwrap();
+                let meta: BlockMeta = serde_json::from_slice(&bytes).unwrap();
+                metas.push((meta, object.location.filename() == Some("meta.json")));
+            }
+        }
+        let replaced: Vec<BlockId> = metas.iter().flat_map(|it| it.0.replaces.clone()).collect();
+        metas.retain(|(meta, is_live)| *is_live && !replaced.contains(&meta.id));
+        let mut left: Vec<BlockId> = metas.iter().map(|(meta, _)| meta.id).collect();
+        self.set_root(Root::empty()).await;
+        while !left.is_empty() {
+            let settled = self.settle(&left).await.settled;
+            assert!(!settled.is_empty());
+            left.retain(|id| !settled.contains(id));
+        }
+    }
+}

@@ -1,0 +1,351 @@
+//! Thins real small blocks.
+
+use skein_catalog::{kept, meta::THINNED_FORMAT};
+use skein_spans::share::Share;
+use skein_summary::{
+    names::{Listing, Question},
+    rollup::visit_exemplars,
+};
+use skein_traceql::{AttributeScope, FieldRef};
+
+use super::{inspection::per_minute, *};
+
+pub(super) const DAY: u64 = 24 * HOUR_NANOS;
+
+fn rule(query: &str, share: f64) -> KeepRule {
+    KeepRule::new("rule", query, Duration::from_nanos(30 * DAY), share).unwrap()
+}
+
+/// Keeps the traces with span 3, and a share of the others.
+pub(super) fn rules(share: f64) -> Vec<KeepRule> {
+    vec![rule(r#"{ name = "name 0" }"#, 1.0), rule("{ }", share)]
+}
+
+fn share(number: f64) -> Share {
+    Share::of_number(number).unwrap()
+}
+
+/// Returns traces of two spans in different minutes. Every tenth also has span 3.
+fn traces(ids: Range<u128>) -> Vec<Sent> {
+    let mut all =
+        [spans(ids.clone(), 1, START + SECOND), spans(ids, 2, START + 70 * SECOND)].concat();
+    let tenth = all.iter().filter(|span| span.0 % 10 == 0 && span.1 == 1);
+    all.extend(tenth.map(|span| (span.0, 3, span.2)).collect::<Vec<_>>());
+    all
+}
+
+impl World {
+    pub(super) fn thinning(&self, period: BlockId, stage_nanos: u64, rules: &[KeepRule]) -> Work {
+        let (rules, deletions) = (rules.to_vec(), self.deletions.clone());
+        Work::Thin { period, blocks_max: 2, stage_nanos, rules, window_nanos: DAY, deletions }
+    }
+
+    /// Thins all blocks of earlier stages.
+    pub(super) async fn thin(&mut self, stage_nanos: u64, rules: &[KeepRule]) {
+        let is_due = |it: &&Arc<Period>| it.stage_nanos < stage_nanos && it.totals.blocks > 0;
+        while let Some(period) = self.root.periods.iter().find(is_due) {
+            let outcome = self.run(self.thinning(period.id, stage_nanos, rules)).await;
+            assert!(!self.apply(&outcome).await.retired.is_empty());
+        }
+    }
+
+    /// Joins the periods of each stage.
+    pub(super) async fn join_stages(&mut self) {
+        for stage in self.root.periods.iter().map(|it| it.stage_nanos).collect::<BTreeSet<_>>() {
+            let same = self.root.periods.iter().filter(|period| period.stage_nanos == stage);
+            let periods = same.map(|period| period.id).collect();
+            let outcome = self.run(Work::Join { periods, deletions: Vec::new() }).await;
+            self.apply(&outcome).await;
+        }
+    }
+
+    /// Settles three blocks in one period, with a trace that a second period has patched.
+    async fn with_traces() -> Self {
+        let mut world = Self::new().await;
+        let mut blocks = Vec::new();
+        for first in [1, 101, 201] {
+            blocks.push(world.block(&traces(first..first + 100)).await.id);
+            world.clock.advance(Duration::from_secs(1));
+        }
+        world.settle(&blocks).await;
+        world.add(&spans(20..22, 4, START + SECOND)).await;
+        world
+    }
+
+    /// Returns the spans that `rules(number)` keep, each with its share.
+    fn expected(&self, number: f64) -> Vec<(Sent, Share)> {
+        let share_of =
+            |trace: u128| if trace.is_multiple_of(10) { Share::ALL } else { share(number) };
+        let all = self.sent.iter().map(|&span| (span, share_of(span.0)));
+        all.filter(|(span, share)| share.keeps(span.0)).collect()
+    }
+
+    async fn shares(&self) -> Vec<(Sent, Share)> {
+        self.rows().await.into_iter().map(|row| (row.span, row.share)).collect()
+    }
+
+    /// Returns the values of `span.order` that the periods list without reading a block.
+    async fn listed_orders(&self) -> BTreeSet<String> {
+        let field = FieldRef::Attribute { scope: AttributeScope::Span, name: "order".into() };
+        let question =
+            Question { field: Some(&field), scope: None, window: None, is_filtered: false };
+        let mut values = BTreeSet::new();
+        for period in &self.root.periods {
+            let listing = Listing::read(&self.periods(), &tenant(), period, question).await;
+            values.extend(listing.unwrap().certain.into_iter().map(|(_, value)| value));
+        }
+        values
+    }
+}
+
+#[tokio::test]
+async fn thinning_in_two_stages_equals_thinning_once_and_counts_stay_exact() {
+    for stages in [&[0.2, 0.05][..], &[0.05]] {
+        let mut world = World::with_traces().await;
+        for (stage, &number) in (1..).zip(stages) {
+            world.thin(stage * DAY, &rules(number)).await;
+            assert_eq!(world.shares().await, world.expected(number));
+            world.assert_exact().await;
+            world.join_stages().await;
+            assert_eq!(world.shares().await, world.expected(number));
+            world.assert_exact().await;
+        }
+        assert!(world.root.periods.iter().all(|it| !it.is_spent() && !it.is_cut && !it.has_gaps));
+        assert_eq!(world.root.totals().spans, world.expected(0.05).len() as u64, "no hidden row");
+        for visible in world.visible().await {
+            let meta = &visible.block.meta;
+            assert_eq!(serde_json::to_value(meta).unwrap()["format"], THINNED_FORMAT);
+            assert!(meta.created_unix_nano <= START + 3 * SECOND && visible.in_rollup);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_later_stage_raises_no_share() {
+    let mut world = World::with_traces().await;
+    world.thin(DAY, &rules(0.05)).await;
+    world.thin(2 * DAY, &rules(0.5)).await;
+    assert_eq!(world.shares().await, world.expected(0.05));
+}
+
+#[tokio::test]
+async fn without_its_rollup_a_thinned_block_is_read_with_weights() {
+    let mut world = World::with_traces().await;
+    world.join_stages().await;
+    world.thin(DAY, &rules(0.5)).await;
+    let estimate: f64 = world.expected(0.5).iter().map(|(_, share)| share.weight()).sum();
+    let mut root = world.root.clone();
+    Arc::make_mut(&mut root.periods[0]).is_cut = true;
+    world.set_root(root).await;
+    assert_eq!(world.counts().await.values().sum::<f64>(), estimate);
+
+    // The joined period has a rollup again, but not of the thinned spans.
+    world.add(&spans(900..901, 1, START + SECOND)).await;
+    world.join_stages().await;
+    assert_eq!(world.counts().await.values().sum::<f64>(), estimate + 1.0);
+}
+
+#[tokio::test]
+async fn names_of_thinned_blocks_are_not_listed_and_a_spent_period_sheds_them() {
+    let mut world = World::with_traces().await;
+    world.join_stages().await;
+    let outcome = world.run(world.thinning(world.root.periods[0].id, DAY, &rules(0.05))).await;
+    let retired = world.apply(&outcome).await.retired;
+    let arrivals: Vec<u64> = retired.iter().map(|meta| meta.created_unix_nano).collect();
+    assert_eq!(arrivals, [START, START + SECOND], "the oldest blocks come first");
+    let orders = |spans: Vec<Sent>| -> BTreeSet<String> {
+        spans.iter().map(|(trace, id, _)| format!("{trace}/{id}")).collect()
+    };
+    assert!(world.listed_orders().await.is_subset(&orders(world.visible_spans().await)));
+
+    world.thin(DAY, &rules(0.05)).await;
+    assert_eq!(world.listed_orders().await, orders(world.visible_spans().await));
+    assert!(world.root.periods[0].is_spent());
+    world.join(0..1).await;
+    let spent = &world.root.periods[0];
+    assert!(!spent.is_spent() && spent.rollup.is_some());
+    assert!(world.periods().blocks(&tenant(), spent).await.unwrap().columns.is_empty());
+}
+
+#[tokio::test]
+async fn a_spent_period_keeps_only_the_exemplars_of_stored_traces() {
+    let mut world = World::new().await;
+    // Each trace is the only one of its ten minutes, so each is an exemplar.
+    let sent = (1..40).map(|trace| (u128::from(trace), 1, START - trace * 600 * SECOND));
+    world.add(&sent.collect::<Vec<_>>()).await;
+    world.thin(DAY, &rules(0.5)).await;
+    world.join(0..1).await;
+    let mut exemplars = BTreeSet::new();
+    let mut visit = |trace| assert!(exemplars.insert(trace));
+    visit_exemplars(&world.periods(), &tenant(), &world.root.periods[0], &mut visit).await.unwrap();
+    assert_eq!(exemplars, world.visible_spans().await.iter().map(|span| span.0).collect());
+    assert!((5..35).contains(&exemplars.len()));
+    world.assert_exact().await;
+}
+
+#[tokio::test]
+async fn a_late_span_of_a_thinned_trace_gets_a_patch_of_its_own_and_counts_once() {
+    let mut world = World::with_traces().await;
+    world.thin(DAY, &rules(0.2)).await;
+    let mut expected = world.expected(0.2);
+    let trace = expected.iter().find(|(_, own)| *own < Share::ALL).unwrap().0.0;
+    (world.merges_small, world.limits.rollup_share) = (true, 0.0);
+    world.pass_hours(100);
+    let late = [(trace, 7, START + SECOND), (trace, 1, START + SECOND), (900, 1, world.now())];
+    let blocks = [world.block(&late).await.id, world.block(&spans(901..903, 1, START)).await.id];
+    world.settle(&blocks).await;
+    expected.retain(|(span, _)| !late.contains(span));
+    expected.extend(late.into_iter().chain(spans(901..903, 1, START)).map(|it| (it, Share::ALL)));
+    expected.sort();
+    assert_eq!(world.shares().await, expected);
+    world.assert_exact().await;
+    let patches = world.visible().await.split_off(world.root.totals().blocks as usize - 2);
+    let formats = patches.iter().map(|it| (it.block.meta.thinned, it.block.meta.total_traces));
+    assert_eq!(formats.collect::<Vec<_>>(), [(Some(Default::default()), 1), (None, 3)]);
+
+    world.join_stages().await;
+    world.thin(DAY, &rules(0.2)).await;
+    world.assert_exact().await;
+}
+
+#[tokio::test]
+async fn single_kept_traces_stay_until_they_run_out() {
+    let mut world = World::with_traces().await;
+    let (store, now) = (world.store.clone(), world.now());
+    for (trace, until) in [(7, now + DAY), (250, now + 9 * DAY)] {
+        kept::add(&*store, &tenant(), trace, until, now).await.unwrap();
+    }
+    let unread = world.visible().await[1].block.meta.clone();
+    world.damage(&unread, DATA_NAME, 0).await;
+    world.thin(DAY, &[]).await;
+    world.join_stages().await;
+    let traces = async |world: &World| -> BTreeSet<u128> {
+        world.visible_spans().await.iter().map(|span| span.0).collect()
+    };
+    assert_eq!(traces(&world).await, [7, 250].into());
+    world.assert_exact().await;
+    assert!(world.root.periods.iter().all(|period| period.has_gaps));
+    let thinned = world.root.periods[1].clone();
+    assert_eq!(thinned.kept_until_unix_nano, Some(now + DAY));
+
+    world.pass_hours(25);
+    let outcome = world.run(world.thinning(thinned.id, DAY, &[])).await;
+    assert_eq!(outcome.kept_version(), Some(kept::read(&*store, &tenant()).await.unwrap().version));
+    world.apply(&outcome).await;
+    assert_eq!(traces(&world).await, [250].into());
+    let ends = world.root.periods.iter().filter_map(|period| period.kept_until_unix_nano);
+    assert_eq!(ends.collect::<Vec<_>>(), [now + 9 * DAY]);
+}
+
+#[tokio::test]
+async fn a_scattered_trace_stays_whole() {
+    let mut world = World::new().await;
+    world.limits.scattered_spans = 1;
+    world.add(&[(7, 1, START), (8, 1, START)]).await;
+    world.add(&[(7, 2, START)]).await;
+    world.thin(DAY, &[rule("{ status = error }", 1.0)]).await;
+    assert_eq!(world.visible_spans().await, [(7, 1, START), (7, 2, START)]);
+    world.pass_hours(2);
+    world.settle(&[]).await;
+    assert!(world.root.scattered.is_empty());
+    world.assert_exact().await;
+}
+
+#[tokio::test]
+async fn a_damaged_block_stays_and_the_others_are_thinned() {
+    let mut world = World::with_traces().await;
+    let (period, damaged) = (world.root.periods[0].id, world.visible().await[0].block.meta.clone());
+    world.damage(&damaged, DATA_NAME, 16 + damaged.head.unwrap().head_bytes as usize).await;
+    for (retired, is_idle) in [(2, false), (0, true)] {
+        let outcome = world.run(world.thinning(period, DAY, &rules(0.5))).await;
+        let unreadable: Vec<BlockId> = outcome.unreadable().iter().map(|(id, _)| *id).collect();
+        assert_eq!((unreadable, outcome.is_idle()), (vec![damaged.id], is_idle));
+        assert_eq!(world.apply(&outcome).await.retired.len(), retired);
+    }
+    assert_eq!(world.visible().await[0].block.meta.id, damaged.id);
+}
+
+#[tokio::test]
+async fn a_thinning_fails_without_the_kept_traces_and_is_refused_without_an_input() {
+    let mut world = World::with_traces().await;
+    let work = world.thinning(world.root.periods[0].id, DAY, &rules(0.5));
+    let outcome = world.run(work.clone()).await;
+    let mut expired = world.root.clone();
+    Arc::make_mut(&mut expired.periods[0]).dropped = Ranges::of([1]);
+    assert!(outcome.apply(&expired, START).is_none());
+
+    world.store.put(&kept::kept_path(&tenant()), "{".into()).await.unwrap();
+    let job = Job { tenant: tenant(), id: BlockId::random(), work };
+    assert!(world.runner(world.store.clone()).run(&job).await.is_err());
+    world.apply(&outcome).await;
+    let periods = world.root.periods.iter().map(|period| period.id).collect();
+    let job = Job { work: Work::Join { periods, deletions: Vec::new() }, ..job };
+    assert!(world.runner(world.store.clone()).run(&job).await.is_err(), "stages are not mixed");
+}
+
+#[tokio::test]
+async fn with_little_memory_a_thinning_takes_one_block() {
+    let mut world = World::with_traces().await;
+    world.limits.memory_bytes = 100_000;
+    let outcome = world.run(world.thinning(world.root.periods[0].id, DAY, &rules(0.5))).await;
+    assert_eq!(world.apply(&outcome).await.retired.len(), 1);
+    world.assert_exact().await;
+}
+
+#[tokio::test]
+async fn small_thinned_blocks_are_merged_and_no_span_is_copied_often() {
+    let mut world = World::new().await;
+    for first in (0..32).map(|block| 1 + 10 * block) {
+        world.add(&traces(first..first + 10)).await;
+    }
+    world.join_stages().await;
+    world.thin(DAY, &rules(0.5)).await;
+    assert_eq!(world.shares().await, world.expected(0.5));
+    assert!(world.root.totals().blocks <= 3, "{:?}", world.root.totals());
+    world.assert_exact().await;
+}
+
+#[tokio::test]
+async fn a_crash_at_any_write_and_a_lost_root_leave_all_spans_or_the_thinned_ones() {
+    // With the second rule nothing stays, and only a patch without spans replaces the inputs.
+    for (rules, kept) in [(rules(0.5), Some(0.5)), (vec![rule("{ status = error }", 1.0)], None)] {
+        for writes in 0.. {
+            let mut world = World::new().await;
+            world.limits.patch_spans = 25;
+            let blocks = [world.block(&traces(1..21)).await, world.block(&traces(21..41)).await];
+            world.settle(&blocks.map(|meta| meta.id)).await;
+            let outcome = world.run(world.thinning(world.root.periods[0].id, DAY, &rules)).await;
+            let applied = world.apply(&outcome).await;
+            let is_last = world.publish(&outcome, &applied, writes).await;
+            world.lose_root().await;
+            if writes < outcome.patches().len() {
+                assert_eq!(world.visible_spans().await, Vec::from_iter(world.sent.clone()));
+                assert_eq!(world.counts().await, per_minute(world.sent.clone()));
+            } else {
+                assert_eq!(world.shares().await, kept.map_or(Vec::new(), |it| world.expected(it)));
+                assert!(world.rows().await.iter().all(|row| !row.in_rollup));
+            }
+            if is_last {
+                break;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_failure_of_the_store_fails_the_thinning_and_blames_no_block() {
+    let mut world = World::with_traces().await;
+    for changes in 0.. {
+        let store = Arc::new(FailingStore::new(world.store.clone(), changes, LastChange::Lost));
+        let work = world.thinning(world.root.periods[0].id, DAY, &rules(0.5));
+        let job = Job { tenant: tenant(), id: BlockId::random(), work };
+        let result = world.runner(store.clone()).run(&job).await;
+        assert_eq!(result.is_err(), store.has_failed());
+        assert!(world.catalog.unreadable().is_empty());
+        if result.is_ok() {
+            world.apply(&Outcome::read(&*world.store, &job).await.unwrap()).await;
+            break;
+        }
+    }
+    world.assert_exact().await;
+}
