@@ -25,6 +25,7 @@ use skein_proto::otlp::common::v1::{KeyValue, KeyValueList};
 use skein_spans::TraceId;
 
 use super::{
+    bucket_counts::BucketCounts,
     cells::{Cells, NumberCell, cells_of, in_order},
     estimate::{Sum, Weight},
     exemplars::{Candidate, Slot},
@@ -64,20 +65,22 @@ const EXEMPLAR: Range<usize> = 10..16;
 const VALUE_COUNTS: usize = 16;
 
 /// The size of a row without labels, exemplar and counts of values, in bytes.
-pub const ROW_BYTES: usize = 4 + 4 + 4 + 8 + 4 * 8 + 16 + 4 + 14 * 8 + 8;
+pub const ROW_BYTES: usize = 4 + 4 + 4 + 8 + 4 * 8 + 16 + 4 + 18 * 8 + 8;
 
 /// Returns the schema of partial series.
 ///
 /// A row is a cell of a series, or one bucket of a cell. `labels` is an OTLP `KeyValueList`, and no
 /// two series of a batch have the same labels. `sum_lost` is the rounding error of `sum`. If spans
-/// are extrapolated from a sample, cells use `weight` (a [`Weight`]) and `estimate` (the other
+/// have weights, all cells use `weight` (a [`Weight`]) and `estimate` (the other
 /// sums, such as the variance).
 ///
 /// For `compare()`, one row has all [counts of an attribute](super::value_counts) in `value_counts`.
-/// Their intervals are counted from the row's `interval`.
+/// Their intervals are counted from the row's `interval`, and its `count` is 0. For exact quantiles
+/// without weights, `value_counts` has all [buckets of the cell](super::bucket_counts).
 ///
 /// A row with an `exemplar_trace` is not a cell but an exemplar of the series. Its `interval` is
-/// that of the example span, and its `bucket` is the class of the exemplar's [`Slot`].
+/// that of the example span, and its `bucket` is the class of the exemplar's [`Slot`]. If the
+/// series [take turns](super::turns), its `count` is the number of exemplars in the answer.
 pub fn schema() -> SchemaRef {
     SCHEMA.clone()
 }
@@ -110,7 +113,7 @@ pub fn moved(batch: &RecordBatch, offset: i64, count: usize) -> Result<RecordBat
         |&interval: &u32| usize::try_from(place(interval)).is_ok_and(|place| place < count);
     let batch = if intervals.values().iter().all(is_kept) {
         batch.clone()
-    } else if Columns::of(batch)?.value_counts.values().is_empty() {
+    } else if !Columns::of(batch)?.has_attributes() {
         let kept: Vec<bool> = intervals.values().iter().map(is_kept).collect();
         filter_record_batch(batch, &BooleanArray::from(kept))?
     } else {
@@ -196,10 +199,11 @@ impl<'a> Rows<'a> {
                 }
             }
             Cells::Sketches(cells) => {
-                for (at, cell) in cells_of(cells, intervals) {
-                    in_order(cell)
-                        .into_iter()
-                        .for_each(|(bucket, count)| self.push(series, at, bucket, count));
+                for (at, cell) in cells_of(cells, intervals).filter(|(_, cell)| !cell.is_empty()) {
+                    let before = self.value_counts.len();
+                    let count = cell.encode(&mut self.value_counts);
+                    self.value_lengths.push(self.value_counts.len() - before);
+                    self.push(series, at, 0, count);
                 }
             }
             Cells::WeightedCounts(cells) => {
@@ -226,6 +230,13 @@ impl<'a> Rows<'a> {
         }
     }
 
+    /// Adds the sketches of a series that are in `intervals`, with one row per bucket.
+    pub fn push_buckets(&mut self, series: i32, cells: &[BucketCounts], intervals: &Range<usize>) {
+        for (at, cell) in cells_of(cells, intervals) {
+            cell.in_order().for_each(|(bucket, count)| self.push(series, at, bucket, count));
+        }
+    }
+
     fn push(&mut self, series: i32, interval: usize, bucket: i32, count: u64) {
         self.series.push(series);
         self.intervals.push(interval as u32);
@@ -247,9 +258,14 @@ impl<'a> Rows<'a> {
         self.sums_each = 2 * sums.len();
     }
 
-    /// Adds an exemplar.
-    pub fn push_exemplar(&mut self, (series, stretch, class): Slot, candidate: &'a Candidate) {
-        self.push(series as i32, candidate.interval as usize, class, 0);
+    /// Adds an exemplar. `by_turns` is the number of exemplars that the series share by turns, or 0.
+    pub fn push_exemplar(
+        &mut self,
+        (series, stretch, class): Slot,
+        candidate: &'a Candidate,
+        by_turns: u32,
+    ) {
+        self.push(series as i32, candidate.interval as usize, class, by_turns.into());
         self.exemplars.push((stretch, candidate));
     }
 
@@ -406,6 +422,16 @@ impl<'a> Columns<'a> {
         self.value_counts.value(row)
     }
 
+    /// Returns true if the rows are counts of attributes. Cells come first, and are of one kind.
+    fn has_attributes(&self) -> bool {
+        !self.value_counts.values().is_empty() && self.counts.first() == Some(&0)
+    }
+
+    /// Returns true if the cells have weights.
+    pub fn has_weights(&self) -> bool {
+        self.weights.null_count() < self.weights.len()
+    }
+
     /// Returns the numbers in a row's cell.
     pub fn numbers(&self, row: usize) -> NumberCell {
         let [sum, lost, min, max] = self.numbers.map(|column| column[row]);
@@ -424,6 +450,13 @@ impl<'a> Columns<'a> {
     /// Returns the number of rows that are exemplars.
     pub fn exemplar_count(&self) -> usize {
         self.traces.len() - self.traces.null_count()
+    }
+
+    /// If the batch has exemplars, and its series share those of the answer by turns, returns the
+    /// number of these.
+    pub fn exemplars_by_turns(&self) -> Option<u32> {
+        let last = self.counts.len().checked_sub(1).filter(|&row| self.is_exemplar(row))?;
+        u32::try_from(self.counts[last]).ok().filter(|&most| most > 0)
     }
 
     /// Returns true if a row is an exemplar.

@@ -204,6 +204,12 @@ impl PartialCache {
         registry.add(self.row_groups.clone()).map(drop)
     }
 
+    /// Drops all entries. Their labels and exemplars may come from traces that were deleted.
+    pub fn clear(&self) {
+        self.entries.invalidate_all();
+        self.entries.run_pending_tasks();
+    }
+
     /// Returns the counters and the size.
     pub fn usage(&self) -> CacheUsage {
         self.entries.usage()

@@ -7,6 +7,7 @@ use hashbrown::HashMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    bucket_counts::BucketCounts,
     estimate::{Estimate, NumberEstimate, Sum, Weight},
     value_counts::ValueCounts,
 };
@@ -27,13 +28,30 @@ pub enum CellKind {
     /// The number of values by power of two.
     Buckets,
     /// The number of values by bucket of a [`sketch`](super::sketch).
+    #[serde(rename = "PackedSketches")]
     Sketches,
+    /// The same cells, but a batch has one row per bucket instead of one per cell. Only
+    /// query-frontends of protocol 1 ask for these.
+    #[serde(rename = "Sketches")]
+    SketchRows,
     /// The number of spans that the sampled ones stand for.
     WeightedCounts,
     /// The number of spans that the sampled ones stand for, and the sum of their values.
     WeightedNumbers,
     /// The numbers of spans that the sampled ones stand for, by power of two or bucket of a sketch.
     WeightedBuckets,
+}
+
+impl CellKind {
+    /// Returns the kind that has the same numbers for spans with weights.
+    pub fn weighted(self) -> Self {
+        match self {
+            Self::Counts => Self::WeightedCounts,
+            Self::Numbers => Self::WeightedNumbers,
+            Self::Buckets | Self::Sketches | Self::SketchRows => Self::WeightedBuckets,
+            _ => self,
+        }
+    }
 }
 
 /// The number of values in an interval, their sum, minimum and maximum.
@@ -97,7 +115,7 @@ pub enum Cells {
     /// See [`CellKind::Buckets`]. None for intervals without values.
     Buckets(Vec<Option<Box<[u64; BUCKETS]>>>),
     /// See [`CellKind::Sketches`].
-    Sketches(Vec<Sparse<u64>>),
+    Sketches(Vec<BucketCounts>),
     /// See [`CellKind::WeightedCounts`].
     WeightedCounts(Vec<Estimate>),
     /// See [`CellKind::WeightedNumbers`].
@@ -114,7 +132,9 @@ impl Cells {
             CellKind::Values => Self::Values(Box::new(ValueCounts::new(intervals))),
             CellKind::Numbers => Self::Numbers(vec![NumberCell::default(); intervals]),
             CellKind::Buckets => Self::Buckets(vec![None; intervals]),
-            CellKind::Sketches => Self::Sketches(vec![Sparse::new(); intervals]),
+            CellKind::Sketches | CellKind::SketchRows => {
+                Self::Sketches(vec![BucketCounts::default(); intervals])
+            }
             CellKind::WeightedCounts => Self::WeightedCounts(vec![Estimate::default(); intervals]),
             CellKind::WeightedNumbers => {
                 Self::WeightedNumbers(vec![NumberEstimate::default(); intervals])
@@ -123,10 +143,37 @@ impl Cells {
         }
     }
 
+    /// Returns the same spans in cells of the [weighted](CellKind::weighted) kind. Returns None if
+    /// the cells are of that kind already.
+    pub fn weighted(&self) -> Option<Self> {
+        fn estimates(counts: impl IntoIterator<Item = (i32, u64)>) -> Sparse<Estimate> {
+            let filled = counts.into_iter().filter(|(_, count)| *count > 0);
+            filled.map(|(bucket, count)| (bucket, Estimate::of_count(count))).collect()
+        }
+        Some(match self {
+            Self::Counts(cells) => {
+                Self::WeightedCounts(cells.iter().copied().map(Estimate::of_count).collect())
+            }
+            Self::Numbers(cells) => {
+                Self::WeightedNumbers(cells.iter().map(NumberEstimate::of_cell).collect())
+            }
+            Self::Buckets(cells) => Self::WeightedBuckets(
+                cells
+                    .iter()
+                    .map(|cell| estimates((0..).zip(cell.iter().flat_map(|it| **it))))
+                    .collect(),
+            ),
+            Self::Sketches(cells) => {
+                Self::WeightedBuckets(cells.iter().map(|cell| estimates(cell.in_order())).collect())
+            }
+            _ => return None,
+        })
+    }
+
     /// Multiplies counts and sums by `factor`. Minima, maxima and variances stay as they are.
     pub fn scale(&mut self, factor: u64) {
         let count = |count: &mut u64| *count = count.saturating_mul(factor);
-        let weight = |estimate: &mut Estimate| estimate.weight = estimate.weight.times(factor);
+        let weight = |estimate: &mut Estimate| estimate.scale(factor);
         match self {
             Self::Counts(cells) => cells.iter_mut().for_each(count),
             Self::Values(counts) => counts.scale(factor),
@@ -137,13 +184,9 @@ impl Cells {
             Self::Buckets(cells) => {
                 cells.iter_mut().flatten().flat_map(|cell| cell.iter_mut()).for_each(count)
             }
-            Self::Sketches(cells) => cells.iter_mut().flat_map(Sparse::values_mut).for_each(count),
+            Self::Sketches(cells) => cells.iter_mut().for_each(|cell| cell.scale(factor)),
             Self::WeightedCounts(cells) => cells.iter_mut().for_each(weight),
-            Self::WeightedNumbers(cells) => cells.iter_mut().for_each(|cell| {
-                weight(&mut cell.spans);
-                cell.sum.scale(factor);
-                cell.negative.scale(factor);
-            }),
+            Self::WeightedNumbers(cells) => cells.iter_mut().for_each(|cell| cell.scale(factor)),
             Self::WeightedBuckets(cells) => {
                 cells.iter_mut().flat_map(Sparse::values_mut).for_each(weight)
             }
@@ -151,7 +194,7 @@ impl Cells {
     }
 
     /// Counts the rows that the cells of `intervals` take in a batch: the counts or numbers that
-    /// are not empty. All counts of an attribute share one row.
+    /// are not empty. All counts of an attribute share one row, and so do those of a sketch.
     pub fn filled(&self, intervals: &Range<usize>) -> usize {
         match self {
             Self::Counts(cells) => {
@@ -165,7 +208,9 @@ impl Cells {
                 let filled = cells_of(cells, intervals).filter_map(|(_, buckets)| buckets.as_ref());
                 filled.flat_map(|buckets| buckets.iter()).filter(|count| **count > 0).count()
             }
-            Self::Sketches(cells) => cells_of(cells, intervals).map(|(_, cell)| cell.len()).sum(),
+            Self::Sketches(cells) => {
+                cells_of(cells, intervals).filter(|(_, cell)| !cell.is_empty()).count()
+            }
             Self::WeightedCounts(cells) => cells_of(cells, intervals)
                 .filter(|(_, cell)| cell.weight > Weight::default())
                 .count(),
@@ -175,6 +220,17 @@ impl Cells {
             Self::WeightedBuckets(cells) => {
                 cells_of(cells, intervals).map(|(_, cell)| cell.len()).sum()
             }
+        }
+    }
+
+    /// Returns a size that the encoded counts of `intervals` do not exceed in a batch.
+    pub fn encoded_bytes_max(&self, intervals: &Range<usize>) -> usize {
+        match self {
+            Self::Values(counts) if counts.has_spans_in(intervals) => counts.encoded_bytes_max(),
+            Self::Sketches(cells) => {
+                cells_of(cells, intervals).map(|(_, cell)| cell.encoded_bytes()).sum()
+            }
+            _ => 0,
         }
     }
 
@@ -188,8 +244,7 @@ impl Cells {
                 cells.len() * 8 + cells.iter().flatten().count() * BUCKETS_BYTES
             }
             Self::Sketches(cells) => {
-                size_of_val(&**cells)
-                    + cells.iter().map(|cell| cell.len() * sparse_bytes::<u64>()).sum::<usize>()
+                size_of_val(&**cells) + cells.iter().map(BucketCounts::memory_bytes).sum::<usize>()
             }
             Self::WeightedCounts(cells) => size_of_val(&**cells),
             Self::WeightedNumbers(cells) => size_of_val(&**cells),

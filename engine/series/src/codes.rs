@@ -116,7 +116,7 @@ impl Codes {
 /// all are looked up in advance, even unused ones. The argument `null` is the value of rows with a
 /// null key.
 fn by_text(keys: &Int32Array, texts: &StringArray, table: &mut Table, null: Value) -> Vec<u32> {
-    const FEW: usize = 64;
+    const FEW: usize = 16;
     if keys.null_count() > 0 || texts.len() * FEW > keys.len() {
         return by_key(
             keys,
@@ -127,6 +127,10 @@ fn by_text(keys: &Int32Array, texts: &StringArray, table: &mut Table, null: Valu
     }
     let codes: Vec<u32> =
         (0..texts.len()).map(|key| table.code(Value::from(texts.value(key)))).collect();
+    // Texts mostly differ, and then a copy of the keys spares one look-up per row.
+    if codes.iter().zip(0..).all(|(&code, key)| code == key) {
+        return keys.values().iter().map(|&key| key as u32).collect();
+    }
     keys.values().iter().map(|&key| codes[key as usize]).collect()
 }
 

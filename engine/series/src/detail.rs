@@ -16,10 +16,18 @@ use super::{cells::CellKind, sample::Sample};
 pub struct Detail {
     /// The most exemplars in the answer. 0 keeps none.
     pub exemplars: u32,
+    /// True if all series share the exemplars [by turns](super::turns). False if a later stage may
+    /// remove series, because the others then get more.
+    #[serde(default)]
+    pub takes_turns: bool,
     /// True if quantiles come from sketches instead of powers of two: `with(exact=true)`.
     pub exact: bool,
-    /// How sampled spans are weighted: `with(extrapolate=true)`. None counts each span once.
+    /// Where the weights of a sampler are found: `with(extrapolate=true)`. None ignores the sampler.
+    /// The weights of thinning count in any case.
     pub extrapolation: Option<Extrapolation>,
+    /// True if 95 % intervals are wanted as well: `with(confidence=true)`.
+    #[serde(default)]
+    pub confidence: bool,
     /// How few row groups may be read: `with(sample=true)`. None reads all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sample: Option<Sample>,
@@ -31,8 +39,6 @@ pub struct Extrapolation {
     /// The attribute with the sampling probability or weight, for spans whose tracestate has none.
     /// None if there is no such attribute.
     pub attribute: Option<String>,
-    /// True if 95 % intervals are wanted as well: `with(confidence=true)`.
-    pub confidence: bool,
 }
 
 impl Extrapolation {
@@ -70,7 +76,7 @@ pub fn exemplars_of(hints: &[Hint], asked: u32, most: u32) -> u32 {
 
 impl Detail {
     /// Reads the details that `hints` ask for. Errors: `Invalid` if they ask for 95 % intervals
-    /// without extrapolation, or if such intervals cannot be computed for `query`.
+    /// that cannot be computed for `query`.
     pub fn of(
         query: &MetricsExpr,
         hints: &[Hint],
@@ -79,43 +85,48 @@ impl Detail {
     ) -> Result<Self> {
         let (extrapolate, confidence) = (flag(hints, "extrapolate"), flag(hints, "confidence"));
         if confidence {
-            if !extrapolate {
-                return Err(Error::invalid(
-                    "confidence=true tells how sure an extrapolation is: it needs extrapolate=true beside it",
-                ));
-            }
             check_confidence(query)?;
         }
-        let extrapolation = extrapolate.then(|| Extrapolation {
-            attribute: sampling_attribute.map(str::to_owned),
-            confidence,
-        });
+        let extrapolation =
+            extrapolate.then(|| Extrapolation { attribute: sampling_attribute.map(str::to_owned) });
         // The 95 % intervals know nothing of the error that a sample of row groups adds.
         let sample = Sample::of(hints).filter(|_| !confidence);
-        Ok(Self { exemplars, exact: flag(hints, "exact"), extrapolation, sample })
+        let takes_turns = matches!(query, MetricsExpr::Pipeline { function, .. } if !matches!(function, MetricsFunction::Compare { .. }));
+        Ok(Self {
+            exemplars,
+            takes_turns,
+            exact: flag(hints, "exact"),
+            extrapolation,
+            confidence,
+            sample,
+        })
     }
 
     /// Returns the details that matter to `function`. Only quantiles can be more exact, and a
     /// minimum or maximum has neither weights nor a sample.
     pub fn for_function(&self, function: &MetricsFunction) -> Self {
-        let weighted = !matches!(
-            function,
-            MetricsFunction::OverTime { function: OverTime::Min | OverTime::Max, .. }
-        );
+        let weighted = takes_weights(function);
         Self {
             exemplars: self.exemplars,
+            takes_turns: self.takes_turns,
             exact: self.exact && matches!(function, MetricsFunction::QuantileOverTime { .. }),
             extrapolation: self.extrapolation.clone().filter(|_| weighted),
+            confidence: self.confidence,
             sample: self.sample.filter(|_| weighted),
         }
     }
 
-    /// Returns true if 95 % intervals are wanted.
-    pub fn confidence(&self) -> bool {
-        self.extrapolation.as_ref().is_some_and(|extrapolation| extrapolation.confidence)
+    /// Returns the number of exemplars that the series share by turns, or 0.
+    pub fn exemplars_by_turns(&self) -> u32 {
+        if self.takes_turns { self.exemplars } else { 0 }
     }
 
-    /// Returns the kind of cells that `function` needs.
+    /// Returns true if 95 % intervals are wanted.
+    pub fn confidence(&self) -> bool {
+        self.confidence
+    }
+
+    /// Returns the kind of cells that `function` needs for spans that were not thinned.
     pub fn cell_kind(&self, function: &MetricsFunction) -> CellKind {
         let own = self.for_function(function);
         match (function, own.extrapolation.is_some()) {
@@ -141,6 +152,11 @@ impl Detail {
             (MetricsFunction::OverTime { .. }, true) => CellKind::WeightedNumbers,
         }
     }
+}
+
+/// Returns false for a minimum or maximum, which weights do not change.
+pub fn takes_weights(function: &MetricsFunction) -> bool {
+    !matches!(function, MetricsFunction::OverTime { function: OverTime::Min | OverTime::Max, .. })
 }
 
 fn check_confidence(query: &MetricsExpr) -> Result<()> {
@@ -178,10 +194,12 @@ impl Display for Detail {
         if self.exact {
             write!(f, ", exact")?;
         }
-        if let Some(Extrapolation { attribute, confidence }) = &self.extrapolation {
+        if let Some(Extrapolation { attribute }) = &self.extrapolation {
             write!(f, ", extrapolated by tracestate")?;
             attribute.iter().try_for_each(|attribute| write!(f, " or {attribute}"))?;
-            write!(f, "{}", if *confidence { " with confidence intervals" } else { "" })?;
+        }
+        if self.confidence {
+            write!(f, " with confidence intervals")?;
         }
         self.sample.iter().try_for_each(|sample| write!(f, ", {sample}"))?;
         if self.exemplars > 0 {
@@ -207,7 +225,7 @@ mod tests {
 
     #[test]
     fn hints_of_a_wrong_type_and_unknown_ones_mean_nothing() {
-        let plain = Detail { exemplars: 7, ..Detail::default() };
+        let plain = Detail { exemplars: 7, takes_turns: true, ..Detail::default() };
         for hints in [
             "",
             " with (exact=1, extrapolate=`true`, exemplars=`x`, confidence=2)",
@@ -216,13 +234,22 @@ mod tests {
         ] {
             assert_eq!(detail(&format!("{{ }} | rate(){hints}")).unwrap(), plain, "{hints}");
         }
-        let extrapolation =
-            Some(Extrapolation { attribute: Some("rate".into()), confidence: true });
+        let extrapolation = Some(Extrapolation { attribute: Some("rate".into()) });
         let all = detail(
             "{ } | rate() with (extrapolate=true, confidence=true, exact=true, exemplars=3)",
         )
         .unwrap();
-        assert_eq!(all, Detail { exemplars: 3, exact: true, extrapolation, sample: None });
+        assert_eq!(
+            all,
+            Detail {
+                exemplars: 3,
+                takes_turns: true,
+                exact: true,
+                extrapolation,
+                confidence: true,
+                sample: None
+            }
+        );
     }
 
     #[test]
@@ -252,7 +279,6 @@ mod tests {
                 "{query}: {error}"
             );
         };
-        refused("{ } | rate() with (confidence=true)", "it needs extrapolate=true");
         refused(
             "{ } | max_over_time(duration) with (extrapolate=true, confidence=true)",
             "max_over_time",
@@ -271,9 +297,7 @@ mod tests {
             "{ } | sum_over_time(duration) > 3",
         ] {
             assert!(
-                detail(&format!("{query} with (extrapolate=true, confidence=true)"))
-                    .unwrap()
-                    .confidence(),
+                detail(&format!("{query} with (confidence=true)")).unwrap().confidence(),
                 "{query}"
             );
         }

@@ -1,6 +1,8 @@
 //! Estimates from sampled spans: weights, variances and 95 % intervals.
 //!
-//! **Weights.** A span that was kept with probability `p` stands for `1/p` spans.
+//! **Weights.** A span that was kept with probability `p` stands for `1/p` spans. A sampler and
+//! thinning choose independently, so their probabilities are multiplied. A span of weight 1 is
+//! **certain**: it adds nothing to the variance, and no interval reaches below the certain spans.
 //!
 //! **Variance.** Traces are sampled whole and independently of each other, so the variance of a sum
 //! is the sum over traces. For one trace with spans of values `y` and weights `w`, the unbiased
@@ -9,9 +11,12 @@
 //! both kept with the smaller of their probabilities. If all spans have the same weight `w = 1/p`,
 //! the estimate is `w·(w−1)·(Σ y)²`, or `(1−p)/p²·(Σ y)²`.
 //!
-//! **95 % intervals.** See [`confidence_of_totals`].
+//! **95 % intervals.** See `confidence_of_totals`.
 
 use serde::{Deserialize, Serialize};
+use skein_spans::share::Share;
+
+use super::cells::NumberCell;
 
 /// The number of binary digits of a weight after the point.
 const FRACTION_BITS: u32 = 32;
@@ -43,6 +48,12 @@ impl Weight {
         let most = (1u64 << THRESHOLD_BITS) as f64;
         (number > 0.0 && weight <= most)
             .then(|| Self((weight * Self::ONE.0 as f64).round() as u128))
+    }
+
+    /// Returns the weight of such a span after thinning has kept `share` of them.
+    pub fn thinned_to(self, share: Share) -> Self {
+        let [all, kept] = [Share::ALL, share].map(|share| u128::from(share.billionths()));
+        Self(((self.0 * all + kept / 2) / kept).min(Self::ONE.0 << THRESHOLD_BITS))
     }
 
     /// Returns the weight as a number.
@@ -135,6 +146,10 @@ impl Variance {
         self.squares.merge(&other.squares);
     }
 
+    fn read(numbers: &mut &[f64]) -> Option<Self> {
+        Some(Self { sum: Sum::read(numbers)?, squares: Sum::read(numbers)? })
+    }
+
     /// Returns the degrees of freedom by Satterthwaite's formula. They are few if few traces make
     /// up most of the variance, and infinite without any variance.
     fn freedom(&self) -> f64 {
@@ -149,33 +164,51 @@ impl Variance {
 pub struct Estimate {
     pub weight: Weight,
     pub variance: Variance,
+    /// The number of certain spans. They are part of `weight`.
+    pub certain: Sum,
 }
 
 impl Estimate {
+    /// Returns the estimate of `count` certain spans.
+    pub fn of_count(count: u64) -> Self {
+        let certain = Sum { sum: count as f64, lost: 0.0 };
+        Self { weight: Weight::ONE.times(count), variance: Variance::default(), certain }
+    }
+
+    /// Multiplies the numbers of spans by `factor`. The variance stays as it is.
+    pub fn scale(&mut self, factor: u64) {
+        self.weight = self.weight.times(factor);
+        self.certain.scale(factor);
+    }
+
+    /// Returns the part of the estimate that is not certain.
+    fn uncertain(&self) -> f64 {
+        (self.weight.as_f64() - self.certain.total()).max(0.0)
+    }
+
     /// Adds another estimate.
     pub fn merge(&mut self, other: &Self) {
         self.weight += other.weight;
         self.variance.merge(&other.variance);
+        self.certain.merge(&other.certain);
     }
 
     /// Adds the spans of a trace.
     pub fn add(&mut self, trace: &TraceSpans) {
         self.weight += trace.weight();
         self.variance.add(trace.covariance(EqualWeightSpans::spans, EqualWeightSpans::spans));
+        trace.certain().for_each(|part| self.certain.add(part.spans()));
     }
 
     /// Returns the sums that batches of partial series have besides the weight.
-    pub fn sums(&self) -> [Sum; 2] {
-        [self.variance.sum, self.variance.squares]
+    pub fn sums(&self) -> [Sum; 3] {
+        [self.variance.sum, self.variance.squares, self.certain]
     }
 
     /// Reads an estimate whose sums stand at the front of `numbers`, two numbers each, and takes
     /// them off. Returns None if there are too few numbers.
     pub fn read(weight: Weight, numbers: &mut &[f64]) -> Option<Self> {
-        Some(Self {
-            weight,
-            variance: Variance { sum: Sum::read(numbers)?, squares: Sum::read(numbers)? },
-        })
+        Some(Self { weight, variance: Variance::read(numbers)?, certain: Sum::read(numbers)? })
     }
 }
 
@@ -188,11 +221,32 @@ pub struct NumberEstimate {
     pub sum_variance: Variance,
     /// The covariance of the sum and the number of spans.
     pub covariance: Sum,
-    /// The part of the sum that comes from negative values.
+    /// Below zero if any value is.
     pub negative: Sum,
+    /// The part of `sum` that comes from certain spans.
+    pub certain_sum: Sum,
 }
 
 impl NumberEstimate {
+    /// Returns the estimate of the certain spans in `cell`.
+    pub fn of_cell(cell: &NumberCell) -> Self {
+        Self {
+            spans: Estimate::of_count(cell.count),
+            sum: cell.sum,
+            negative: Sum { sum: cell.min.min(0.0), lost: 0.0 },
+            certain_sum: cell.sum,
+            ..Self::default()
+        }
+    }
+
+    /// Multiplies the numbers of spans and the sums by `factor`. The variances stay as they are.
+    pub fn scale(&mut self, factor: u64) {
+        self.spans.scale(factor);
+        [&mut self.sum, &mut self.negative, &mut self.certain_sum]
+            .into_iter()
+            .for_each(|sum| sum.scale(factor));
+    }
+
     /// Adds another estimate.
     pub fn merge(&mut self, other: &Self) {
         self.spans.merge(&other.spans);
@@ -200,6 +254,7 @@ impl NumberEstimate {
         self.sum_variance.merge(&other.sum_variance);
         self.covariance.merge(&other.covariance);
         self.negative.merge(&other.negative);
+        self.certain_sum.merge(&other.certain_sum);
     }
 
     /// Adds the spans of a trace.
@@ -207,13 +262,15 @@ impl NumberEstimate {
         self.spans.add(trace);
         trace.parts().for_each(|part| self.sum.add(part.weight.as_f64() * part.sum));
         trace.parts().for_each(|part| self.negative.add(part.weight.as_f64() * part.negative));
+        trace.certain().for_each(|part| self.certain_sum.add(part.sum));
         self.sum_variance.add(trace.covariance(EqualWeightSpans::sum, EqualWeightSpans::sum));
         self.covariance.add(trace.covariance(EqualWeightSpans::sum, EqualWeightSpans::spans));
     }
 
     /// Returns the sums that batches of partial series have besides the weight.
-    pub fn sums(&self) -> [Sum; 7] {
-        let [variance, squares] = self.spans.sums();
+    pub fn sums(&self) -> [Sum; 9] {
+        let [variance, squares, certain] = self.spans.sums();
+        // A query-frontend of protocol 1 reads only the first seven, so new sums come last.
         [
             variance,
             squares,
@@ -222,17 +279,21 @@ impl NumberEstimate {
             self.sum_variance.squares,
             self.covariance,
             self.negative,
+            certain,
+            self.certain_sum,
         ]
     }
 
     /// Reads an estimate like [`Estimate::read`].
     pub fn read(weight: Weight, numbers: &mut &[f64]) -> Option<Self> {
+        let variance = Variance::read(numbers)?;
         Some(Self {
-            spans: Estimate::read(weight, numbers)?,
             sum: Sum::read(numbers)?,
-            sum_variance: Variance { sum: Sum::read(numbers)?, squares: Sum::read(numbers)? },
+            sum_variance: Variance::read(numbers)?,
             covariance: Sum::read(numbers)?,
             negative: Sum::read(numbers)?,
+            spans: Estimate { weight, variance, certain: Sum::read(numbers)? },
+            certain_sum: Sum::read(numbers)?,
         })
     }
 }
@@ -287,6 +348,10 @@ impl TraceSpans {
 
     fn parts(&self) -> impl Iterator<Item = &EqualWeightSpans> {
         std::iter::once(&self.first).chain(&self.others)
+    }
+
+    fn certain(&self) -> impl Iterator<Item = &EqualWeightSpans> {
+        self.parts().filter(|part| part.weight == Weight::ONE)
     }
 
     fn weight(&self) -> Weight {
@@ -363,7 +428,7 @@ fn student(freedom: f64) -> f64 {
 /// That the root is right was measured, not proven. With it, 94 to 97 % of the confidence intervals
 /// contain the true value, for traces of equal and of very different sizes, for one time step or
 /// sixty, from three sampled traces on.
-pub fn confidence_of_totals(totals: &[f64], variances: &[Variance]) -> Bounds {
+fn confidence_of_totals(totals: &[f64], variances: &[Variance]) -> Bounds {
     let mut variance = Variance::default();
     variances.iter().for_each(|own| variance.merge(own));
     let total: f64 = totals.iter().sum();
@@ -378,9 +443,31 @@ pub fn confidence_of_totals(totals: &[f64], variances: &[Variance]) -> Bounds {
     [0, 1].map(|end| totals.iter().map(|&total| ends(total)[end]).collect())
 }
 
-/// Returns the 95 % intervals of sums of positive and negative values: `sum ± q·σ`, with `q` as in
-/// [`confidence_of_totals`].
+/// Returns the 95 % intervals of totals, each given with its certain part and its variance. Only the
+/// rest of a total is left to chance. Otherwise the exact days of a series would make the intervals
+/// of its thinned days too narrow.
+fn confidence_above_certain(cells: impl Iterator<Item = (f64, f64, Variance)>) -> Bounds {
+    let (certain, (rests, variances)): (Vec<f64>, (Vec<f64>, Vec<Variance>)) = cells
+        .map(|(total, certain, variance)| (certain, ((total - certain).max(0.0), variance)))
+        .unzip();
+    confidence_of_totals(&rests, &variances)
+        .map(|ends| ends.iter().zip(&certain).map(|(end, certain)| certain + end).collect())
+}
+
+/// Returns the 95 % intervals of numbers of spans, one per time step.
+pub fn confidence_of_counts(cells: &[Estimate]) -> Bounds {
+    let parts = |cell: &Estimate| (cell.weight.as_f64(), cell.certain.total(), cell.variance);
+    confidence_above_certain(cells.iter().map(parts))
+}
+
+/// Returns the 95 % intervals of sums, one per time step. If there are negative values, these are
+/// `sum ± q·σ`, with Student's `q`.
 pub fn confidence_of_sums(cells: &[NumberEstimate]) -> Bounds {
+    if cells.iter().all(|cell| cell.negative.total() >= 0.0) {
+        let parts =
+            |cell: &NumberEstimate| (cell.sum.total(), cell.certain_sum.total(), cell.sum_variance);
+        return confidence_above_certain(cells.iter().map(parts));
+    }
     let mut variance = Variance::default();
     cells.iter().for_each(|cell| variance.merge(&cell.sum_variance));
     let q = student(variance.freedom());
@@ -391,9 +478,9 @@ pub fn confidence_of_sums(cells: &[NumberEstimate]) -> Bounds {
 }
 
 /// Returns the 95 % confidence intervals of means, one per time step: `mean ± q·σ` for the
-/// linearised ratio of the sum and the number of spans, with `q` as in [`confidence_of_totals`].
+/// linearised ratio of the sum and the number of spans, with Student's `q`.
 ///
-/// The variance per span is estimated from all time steps together, by the distance of the traces
+/// The variance per uncertain span is estimated from all time steps together, by the distance of the traces
 /// from the mean of the whole series. If each time step used its own mean, its few traces would
 /// seem closer to the mean than they are. If the means differ between time steps, the confidence
 /// intervals are a little too wide.
@@ -404,11 +491,12 @@ pub fn confidence_of_means(cells: &[NumberEstimate]) -> Bounds {
     let mean = all.sum.total() / spans;
     let residual = all.sum_variance.sum.total() - 2.0 * mean * all.covariance.total()
         + mean * mean * all.spans.variance.sum.total();
-    let per_span = residual.max(0.0) / spans;
+    let uncertain = all.spans.uncertain();
+    let per_span = if uncertain > 0.0 { residual.max(0.0) / uncertain } else { 0.0 };
     let q = student(all.spans.variance.freedom().min(all.sum_variance.freedom()));
     let end = |cell: &NumberEstimate, sign: f64| {
         let weight = cell.spans.weight.as_f64();
-        cell.sum.total() / weight + sign * q * (per_span / weight).sqrt()
+        (cell.sum.total() + sign * q * (per_span * cell.spans.uncertain()).sqrt()) / weight
     };
     [-1.0, 1.0].map(|sign| cells.iter().map(|cell| end(cell, sign)).collect())
 }
@@ -534,6 +622,28 @@ mod tests {
             [vec![7.0, 0.0], vec![7.0, 0.0]]
         );
         assert_eq!(confidence_of_totals(&[0.0], &[Variance::default()]), [vec![0.0], vec![0.0]]);
+    }
+
+    #[test]
+    fn thinning_multiplies_the_weight_of_the_sampler() {
+        let share = |number| Share::of_number(number).unwrap();
+        assert_eq!(Weight::ONE.thinned_to(share(0.05)), Weight::ONE.times(20));
+        assert_eq!(Weight::ONE.times(10).thinned_to(share(0.25)), Weight::ONE.times(40));
+        let largest = Weight::of_threshold(u64::MAX);
+        assert_eq!([1.0, 1e-9].map(|number| largest.thinned_to(share(number))), [largest; 2]);
+    }
+
+    #[test]
+    fn certain_spans_move_an_interval_but_do_not_change_its_width() {
+        let mut sampled = Estimate::default();
+        (0..30).for_each(|_| sampled.add(&trace(&[(20.0, 0.0)])));
+        let mut mixed = Estimate::of_count(4_999);
+        mixed.add(&trace(&[(1.0, 0.0)]));
+        mixed.merge(&sampled);
+        let alone = confidence_of_counts(&[sampled]);
+        let [lower, upper] = confidence_of_counts(&[mixed, Estimate::of_count(1_000_000)]);
+        assert_eq!([lower[0], upper[0]], alone.map(|ends| 5_000.0 + ends[0]));
+        assert_eq!(lower[1], 1_000_000.0);
     }
 
     #[test]

@@ -76,7 +76,7 @@ pub fn functions(query: &MetricsExpr) -> impl Iterator<Item = &MetricsFunction> 
 /// - Confidence intervals use all points of a series to learn how much its traces vary.
 pub fn is_by_interval(query: &MetricsExpr, detail: &Detail) -> bool {
     let by_interval = |query| is_by_interval(query, detail);
-    !detail.extrapolation.as_ref().is_some_and(|extrapolation| extrapolation.confidence)
+    !detail.confidence
         && match query {
             MetricsExpr::Pipeline { function, .. } => {
                 !matches!(function, MetricsFunction::Compare { .. })

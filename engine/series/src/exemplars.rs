@@ -6,7 +6,8 @@
 //! hash stays. So the choice looks random but is always the same, and slots of partitions,
 //! processes and blocks merge in any order. If there are too many slots, spans with hashes above a
 //! **ceiling** are dropped. The ceiling only falls, so the result still does not depend on the
-//! order.
+//! order. If the series [take turns](super::turns), there is no ceiling: only the slots that the
+//! answer can show are kept.
 //!
 //! At the end [`spread`] orders the spans of a series so that the first `n` of them are well
 //! spread, for any `n`.
@@ -17,6 +18,8 @@ use hashbrown::{DefaultHashBuilder, HashTable, hash_table::Entry};
 use skein_base::{error::Result, time::intervals::Intervals};
 use skein_proto::otlp::common::v1::KeyValue;
 use skein_spans::TraceId;
+
+use super::turns::Turns;
 
 /// The most slots in one set of partial series, such as that of a partition or of the whole query.
 /// Answers have about a hundred exemplars, and a slot takes about 100 bytes.
@@ -181,6 +184,10 @@ pub struct Exemplars {
     hasher: DefaultHashBuilder,
     ceiling: u64,
     slots_max: usize,
+    /// The number of exemplars that the series share by turns, or 0.
+    by_turns: u32,
+    /// None if no slots are dropped for the sake of turns.
+    turns: Option<Turns>,
 }
 
 impl Default for Exemplars {
@@ -193,11 +200,60 @@ impl Default for Exemplars {
             hasher,
             ceiling: u64::MAX,
             slots_max: SLOTS_MAX,
+            by_turns: 0,
+            turns: None,
         }
     }
 }
 
 impl Exemplars {
+    /// Lets the series share `most` exemplars by turns, from before the first span on. Further calls
+    /// change nothing.
+    pub fn take_turns(&mut self, most: u32) {
+        if self.by_turns == 0 && most > 0 {
+            (self.by_turns, self.slots_max) = (most, usize::MAX);
+            self.turns = Some(Turns::new(most as usize));
+        }
+    }
+
+    /// Works like [`take_turns`](Self::take_turns), but leaves it to a later merge to drop slots.
+    /// This is for series with spans outside the window, which must not push back those inside.
+    pub fn take_turns_later(&mut self, most: u32) {
+        self.by_turns = most;
+    }
+
+    /// Returns the number of exemplars that the series share by turns, or 0.
+    pub fn by_turns(&self) -> u32 {
+        self.by_turns
+    }
+
+    /// Returns a set without spans that has the same rules.
+    pub fn emptied(&self) -> Self {
+        let turns = self.turns.as_ref().map(|_| Turns::new(self.by_turns as usize));
+        Self { slots_max: self.slots_max, by_turns: self.by_turns, turns, ..Self::default() }
+    }
+
+    /// See [`Turns::admit`]. Returns true if no slots are dropped for the sake of turns.
+    #[inline]
+    pub fn admit(&mut self, place: u32, stretch: u64, labels: &[u8]) -> bool {
+        if self.turns.as_ref().is_some_and(Turns::is_crowded) {
+            self.tighten();
+        }
+        self.turns.as_mut().is_none_or(|turns| turns.admit(place, stretch, labels))
+    }
+
+    /// If the series take turns, drops the slots that the answer cannot show.
+    pub fn tighten(&mut self) {
+        let Some(turns) = &mut self.turns else { return };
+        turns.tighten();
+        self.slots.retain(|(key, _)| {
+            let (place, stretch, _) = slot_of(*key);
+            turns.has(place, stretch)
+        });
+        self.places.clear();
+        self.indexed = 0;
+    }
+
     /// Returns the largest hash that can still be kept. Spans above it need not be offered.
     #[inline]
     pub fn ceiling(&self) -> u64 {
@@ -206,7 +262,9 @@ impl Exemplars {
 
     /// Makes room for `count` more slots, up to the limit.
     pub fn reserve(&mut self, count: usize) {
-        self.slots.reserve(count.min(self.slots_max.saturating_sub(self.slots.len())));
+        if self.turns.is_none() {
+            self.slots.reserve(count.min(self.slots_max.saturating_sub(self.slots.len())));
+        }
     }
 
     /// Offers a span to its slot. `candidate` builds the exemplar. It runs only if `hash` is

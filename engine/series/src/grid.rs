@@ -1,105 +1,96 @@
-//! Counts the chosen spans of a frame by group and interval.
+//! Counts the chosen spans of a frame by group, interval and bucket.
 
 use super::chosen::Chosen;
 
-/// The most cells of a grid, which has one per group and interval. If there would be more, spans
-/// are added one by one.
-pub const CELLS_MAX: usize = 1 << 18;
+/// The most counters of a grid. If there would be more, spans are added one by one.
+pub const COUNTERS_MAX: usize = 1 << 18;
 
-/// The number of counters per cell. Neighbouring spans are mostly in the same cell, and an
-/// increment must wait for the one before it on the same counter. Several counters avoid this wait.
-const LANES: usize = 4;
-
-/// The memory that counting takes per cell.
-pub const CELL_BYTES: usize = LANES * size_of::<u32>() + size_of::<u64>() + size_of::<bool>();
-
-/// The cell of each chosen span, and the number of spans per cell. All spans of a group belong to
-/// the same series.
+/// The number of spans per group, interval and bucket. All spans of a group belong to the same
+/// series.
 #[derive(Debug)]
 pub struct Grid {
-    cells: Vec<u32>,
     first: u32,
-    width: usize,
-    counts: Vec<u64>,
+    groups: usize,
+    depth: usize,
+    /// By interval, then by group, then by bucket.
+    counts: Vec<u32>,
 }
+
+/// The copies of the counters of one interval, if spans have no buckets. Neighbouring spans are often
+/// in the same group, and an increment must wait for the one before it on the same counter.
+const LANES: usize = 4;
 
 impl Grid {
     /// Counts the chosen spans by group and interval. `groups_of_spans` has the group of each
     /// chosen span, a number below `groups`. Returns None if the grid would have more than
-    /// [`CELLS_MAX`] cells. Cost: one to two nanoseconds per span.
+    /// [`COUNTERS_MAX`] counters. Cost: one step per span, or per run if there is only one group.
     pub fn of(chosen: &Chosen, groups_of_spans: &[u32], groups: usize) -> Option<Self> {
-        // The rows of a frame are close in time, so only the few intervals that have rows need
-        // cells.
-        let (first, width) = chosen.range();
-        let count = groups.checked_mul(width).filter(|&count| count <= CELLS_MAX)?;
-        let cell = |(&group, &at): (&u32, &u32)| group * width as u32 + (at - first);
-        let cells: Vec<u32> = groups_of_spans.iter().zip(&chosen.intervals).map(cell).collect();
-        let counts = counts(&cells, count);
-        Some(Self { cells, first, width, counts })
-    }
-
-    /// Returns the first interval that has cells. It is the same for all groups.
-    pub fn first(&self) -> usize {
-        self.first as usize
-    }
-
-    /// Returns the number of intervals that have cells. The cells of group 0 come first, then those
-    /// of group 1.
-    pub fn width(&self) -> usize {
-        self.width
-    }
-
-    /// Returns the number of spans per cell.
-    pub fn counts(&self) -> &[u64] {
-        &self.counts
-    }
-
-    /// Returns the spans whose cells are `wanted`, ascending, as positions among the chosen spans.
-    /// `wanted` has one entry per cell. Cost: one step per cell, and one per span up to the last
-    /// wanted one.
-    pub fn spans_in(&self, wanted: &[bool]) -> Vec<u32> {
-        let count: u64 = self
-            .counts
-            .iter()
-            .zip(wanted)
-            .filter(|(_, wanted)| **wanted)
-            .map(|(count, _)| count)
-            .sum();
-        // Make room for one span more, because the loop writes each span before it knows whether
-        // the span is wanted.
-        let (mut spans, mut found) = (vec![0; count as usize + 1], 0);
-        for (chunk, cells) in self.cells.chunks(CHUNK).enumerate() {
-            if found == count as usize {
-                break;
+        let mut grid = Self::empty(chosen, groups, LANES)?;
+        for (spans, interval) in chosen.runs() {
+            let (counters, _) = grid.of_interval(interval).as_chunks_mut::<LANES>();
+            if groups == 1 {
+                counters[0][0] += spans.len() as u32;
+                continue;
             }
-            // No branch here: the processor could not predict it.
-            for (at, &cell) in cells.iter().enumerate() {
-                spans[found] = (chunk * CHUNK + at) as u32;
-                found += usize::from(wanted[cell as usize]);
+            let (fours, rest) = groups_of_spans[spans].as_chunks::<LANES>();
+            for four in fours {
+                (0..LANES).for_each(|lane| counters[four[lane] as usize][lane] += 1);
+            }
+            rest.iter().for_each(|&group| counters[group as usize][0] += 1);
+        }
+        let counts = grid.counts.chunks_exact(LANES).map(|lanes| lanes.iter().sum()).collect();
+        Some(Self { depth: 1, counts, ..grid })
+    }
+
+    /// Works like [`Grid::of`], and also counts by `buckets`, which has a number below `depth` for
+    /// each chosen span.
+    pub fn by_bucket(
+        chosen: &Chosen,
+        groups_of_spans: &[u32],
+        groups: usize,
+        buckets: &[u8],
+        depth: usize,
+    ) -> Option<Self> {
+        let mut grid = Self::empty(chosen, groups, depth)?;
+        for (spans, interval) in chosen.runs() {
+            let counters = grid.of_interval(interval);
+            for (&group, &bucket) in groups_of_spans[spans.clone()].iter().zip(&buckets[spans]) {
+                counters[group as usize * depth + usize::from(bucket)] += 1;
             }
         }
-        spans.truncate(found);
-        spans
+        Some(grid)
     }
-}
 
-/// How many spans are looked at before checking whether all wanted ones were found.
-const CHUNK: usize = 1024;
+    fn empty(chosen: &Chosen, groups: usize, depth: usize) -> Option<Self> {
+        // The rows of a frame are close in time, so only the few intervals that have rows need
+        // counters.
+        let (first, width) = chosen.range();
+        let count = groups.checked_mul(width * depth).filter(|&count| count <= COUNTERS_MAX)?;
+        Some(Self { first, groups, depth, counts: vec![0; count] })
+    }
 
-/// Counts how often each of the numbers below `count` occurs in `cells`.
-fn counts(cells: &[u32], count: usize) -> Vec<u64> {
-    let mut counters = vec![[0_u32; LANES]; count];
-    let (fours, rest) = cells.as_chunks::<LANES>();
-    fours.iter().for_each(|cells| {
-        cells.iter().enumerate().for_each(|(lane, &cell)| counters[cell as usize][lane] += 1)
-    });
-    rest.iter().for_each(|&cell| counters[cell as usize][0] += 1);
-    counters.iter().map(|lanes| lanes.iter().copied().map(u64::from).sum()).collect()
+    #[inline]
+    fn of_interval(&mut self, interval: u32) -> &mut [u32] {
+        let length = self.groups * self.depth;
+        &mut self.counts[(interval - self.first) as usize * length..][..length]
+    }
+
+    /// Returns the group, the interval and the counts by bucket of each cell that has spans.
+    pub fn cells(&self) -> impl Iterator<Item = (u32, u32, &[u32])> {
+        let cells = self.counts.chunks_exact(self.depth).enumerate();
+        cells.filter(|(_, counts)| counts.iter().fold(0, |all, count| all | count) > 0).map(
+            |(at, counts)| {
+                ((at % self.groups) as u32, self.first + (at / self.groups) as u32, counts)
+            },
+        )
+    }
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+
+    use std::collections::BTreeMap;
 
     use proptest::prelude::*;
 
@@ -107,28 +98,29 @@ mod tests {
 
     proptest! {
         #[test]
-        fn spans_are_counted_and_found(spans in proptest::collection::vec((0..5_u32, 7..12_u32), 0..2500), wanted in proptest::collection::vec(any::<bool>(), 25)) {
-            let (groups, intervals): (Vec<u32>, Vec<u32>) = spans.iter().copied().unzip();
-            let grid = Grid::of(&Chosen::all_in(intervals), &groups, 5).unwrap();
-            let cell = |group: u32, at: u32| group as usize * grid.width() + at as usize - grid.first();
-            let counts = grid.counts();
-            prop_assert_eq!(counts.len(), 5 * grid.width());
-            for (group, at) in (0..5).flat_map(|group| (grid.first()..grid.first() + grid.width()).map(move |at| (group, at as u32))) {
-                let expected = spans.iter().filter(|span| **span == (group, at)).count();
-                prop_assert_eq!(counts[cell(group, at)], expected as u64);
+        fn spans_are_counted(runs in proptest::collection::vec((7..12_u32, 1..20_usize), 0..50), count in 1..5_u32) {
+            let intervals: Vec<u32> = runs.iter().flat_map(|&(at, spans)| vec![at; spans]).collect();
+            let groups: Vec<u32> = (0..intervals.len() as u32).map(|at| at * at % 11 % count).collect();
+            let buckets: Vec<u8> = (0..intervals.len()).map(|at| (at % 3) as u8).collect();
+            let mut expected: BTreeMap<(u32, u32), Vec<u32>> = BTreeMap::new();
+            for at in 0..intervals.len() {
+                expected.entry((groups[at], intervals[at])).or_insert(vec![0; 3])[at % 3] += 1;
             }
-            let expected: Vec<u32> = (0..spans.len() as u32).filter(|&at| wanted[cell(groups[at as usize], spans[at as usize].1)]).collect();
-            prop_assert_eq!(grid.spans_in(&wanted), expected);
+            let cells = |grid: Option<Grid>| -> BTreeMap<_, _> {
+                grid.unwrap().cells().map(|(group, at, counts)| ((group, at), counts.to_vec())).collect()
+            };
+            let chosen = Chosen::all_in(&intervals);
+            prop_assert_eq!(&cells(Grid::by_bucket(&chosen, &groups, count as usize, &buckets, 3)), &expected);
+            expected.values_mut().for_each(|counts| *counts = vec![counts.iter().sum()]);
+            prop_assert_eq!(cells(Grid::of(&chosen, &groups, count as usize)), expected);
         }
     }
 
     #[test]
     fn too_many_cells_are_none() {
-        let chosen = Chosen::all_in(vec![0, 9]);
-        assert!(
-            Grid::of(&chosen, &[0, 1], CELLS_MAX / 10).is_some()
-                && Grid::of(&chosen, &[0, 1], CELLS_MAX / 10 + 1).is_none()
-        );
+        let (chosen, most) = (Chosen::all_in(&[0, 9]), COUNTERS_MAX / LANES / 10);
+        assert!(Grid::of(&chosen, &[0, 1], most).is_some());
+        assert!(Grid::of(&chosen, &[0, 1], most + 1).is_none());
         assert!(Grid::of(&chosen, &[0, 1], usize::MAX).is_none());
     }
 }

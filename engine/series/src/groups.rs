@@ -37,7 +37,7 @@ impl Groups {
             return Ok(Self { rows: vec![0; chosen.rows.len()], count: 1, values: Vec::new() });
         };
         let codes = |field: &FieldRef| -> Result<Codes> {
-            let mut codes = chosen.codes(&grouping_vector(frame, field)?)?;
+            let mut codes = Codes::of(&grouping_vector(frame, chosen, field)?);
             // Arrays count as missing, as in Tempo. Groups whose labels are equal then share one
             // series.
             let arrays = codes.values.iter_mut().filter(|value| matches!(value, Value::Array(_)));
@@ -106,12 +106,12 @@ impl KnownSeries {
 
 /// Returns the vector that `by (field)` groups by. For a span without events or links, the name or
 /// id is empty instead of missing.
-fn grouping_vector(frame: &Frame, field: &FieldRef) -> Result<Vector> {
-    let vector = frame.vector_of_spans(field)?;
+fn grouping_vector(frame: &Frame, chosen: &Chosen, field: &FieldRef) -> Result<Vector> {
+    let vector = chosen.vector(frame, field)?;
     Ok(match field {
         FieldRef::Intrinsic(
             Intrinsic::EventName | Intrinsic::LinkTraceId | Intrinsic::LinkSpanId,
-        ) => Vector::First(vec![vector, Vector::Const(Value::from(""), frame.len())]),
+        ) => Vector::First(vec![vector, Vector::Const(Value::from(""), chosen.rows.len())]),
         _ => vector,
     })
 }

@@ -18,7 +18,7 @@
 //! | [`numbers`] | the numbers that functions take from spans |
 //! | [`observe`] | adding the spans of a frame to series |
 //! | [`compare`] | adding the spans of a frame to the series of `compare()` |
-//! | [`weighted`] | adding sampled spans to series, trace by trace |
+//! | [`weighted`] | adding spans with weights to series, trace by trace |
 //! | [`traces`] | the traces of a frame |
 //! | [`codes`] | the distinct values of a field in a frame, as small numbers |
 //! | `groups` | the groups of `by (…)` in a frame, and the series of each |
@@ -26,9 +26,9 @@
 //! | [`cells`] | the numbers that are kept per series and interval |
 //! | [`value_counts`] | the cells of `compare()`: the numbers of spans with each value of an attribute |
 //! | [`estimate`] | weights of sampled spans, variances and 95 % intervals |
-//! | [`weights`] | reading the weight of a span from its tracestate or an attribute |
-//! | [`sketch`] | quantiles with a limited relative error |
-//! | [`exemplars`], [`slots`], [`pick`] | example spans of a series: choosing and merging |
+//! | [`weights`] | reading the weight of a span from its share, its tracestate or an attribute |
+//! | [`sketch`], [`bucket_counts`] | quantiles with a limited relative error; their cells |
+//! | [`exemplars`], [`slots`], [`pick`], [`turns`] | example spans of a series: choosing and merging |
 //! | [`detail`] | options of a query: exemplars, exact quantiles, extrapolation |
 //! | [`sample`] | reading only some row groups |
 //! | [`partial`] | partial series: adding and merging |
@@ -40,6 +40,7 @@
 //! | [`progress`] | samples that are sent while the query still runs |
 
 pub mod batch;
+pub mod bucket_counts;
 pub mod cache;
 pub mod cells;
 pub mod chosen;
@@ -63,6 +64,7 @@ pub mod sketch;
 pub mod slots;
 pub mod stages;
 pub mod traces;
+pub mod turns;
 pub mod value_counts;
 pub mod weighted;
 pub mod weights;

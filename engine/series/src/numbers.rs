@@ -3,7 +3,9 @@
 use arrow::array::Array;
 use skein_eval::vector::Vector;
 use skein_spans::{read::Typed, value::Value};
-use skein_traceql::{FieldRef, MetricsFunction};
+use skein_traceql::{FieldRef, MetricsFunction, OverTime};
+
+use super::{cells::bucket_of, sketch};
 
 /// Returns the field whose value a function takes from each span, or None if it only counts spans.
 pub fn value_field(function: &MetricsFunction) -> Option<&FieldRef> {
@@ -33,6 +35,46 @@ impl Number {
     }
 }
 
+/// The buckets in which a function counts values.
+#[derive(Debug, Clone, Copy)]
+pub enum Bucketing {
+    /// Powers of two, for whole numbers from 2 on.
+    Powers,
+    /// The buckets of a [`sketch`].
+    Sketch,
+}
+
+impl Bucketing {
+    /// Returns the buckets of `function`, or None if it counts by none.
+    pub fn of(function: &MetricsFunction, exact: bool) -> Option<Self> {
+        match function {
+            MetricsFunction::QuantileOverTime { .. } if exact => Some(Self::Sketch),
+            MetricsFunction::QuantileOverTime { .. }
+            | MetricsFunction::OverTime { function: OverTime::Histogram, .. } => Some(Self::Powers),
+            _ => None,
+        }
+    }
+
+    /// Returns the bucket of a value, or None for a value that does not count.
+    #[inline]
+    pub fn bucket(self, number: Number) -> Option<i32> {
+        match (self, number) {
+            (Self::Powers, Number::Int(value)) => bucket_of(value).map(|bucket| bucket as i32),
+            (Self::Powers, Number::Float(_)) => None,
+            (Self::Sketch, number) => sketch::key_of(number.as_f64()),
+        }
+    }
+
+    /// Returns true if a value has a bucket.
+    #[inline]
+    pub fn counts(self, number: Number) -> bool {
+        match self {
+            Self::Powers => matches!(number, Number::Int(2..)),
+            Self::Sketch => !number.as_f64().is_nan(),
+        }
+    }
+}
+
 /// The numbers of a field. All other values count as missing.
 #[derive(Debug)]
 pub struct Numbers(Vector);
@@ -41,6 +83,19 @@ impl Numbers {
     /// Reads the numbers of `vector`.
     pub fn of(vector: Vector) -> Self {
         Self(vector)
+    }
+
+    /// Returns `convert` of the number in each row. Its argument is None as in [`get`](Self::get).
+    #[inline]
+    pub fn map<T>(&self, convert: impl Fn(Option<Number>) -> T) -> Vec<T> {
+        match &self.0 {
+            Vector::Duration(values) | Vector::Typed(Typed::Int(values))
+                if values.null_count() == 0 =>
+            {
+                values.values().iter().map(|&value| convert(Some(Number::Int(value)))).collect()
+            }
+            other => (0..other.len()).map(|row| convert(self.get(row))).collect(),
+        }
     }
 
     /// Returns the number in `row`, or None if the value is missing or not a number.

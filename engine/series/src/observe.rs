@@ -17,29 +17,31 @@ use skein_traceql::{MetricsFunction, Pipeline};
 pub use self::counted::{CountedSpans, ExampleSpan};
 use super::{
     batch::Columns,
-    cells::{BUCKETS, BUCKETS_BYTES, Cells, bucket_of, sparse_bytes},
-    chosen::{Chosen, ChosenTrace},
+    cells::{BUCKETS, BUCKETS_BYTES, Cells},
+    chosen::Chosen,
     compare::{self, Compared},
-    detail::{Detail, Extrapolation},
+    detail::{Detail, takes_weights},
     estimate::Weight,
     exemplars::Stretches,
-    grid::{CELL_BYTES, CELLS_MAX, Grid},
+    grid::{COUNTERS_MAX, Grid},
     groups::{Groups, KnownSeries},
-    numbers::{Number, Numbers, value_field},
+    numbers::{Bucketing, Number, Numbers, value_field},
     partial::{Partial, too_many_series},
     pick::Picker,
-    sketch,
     slots::Grouped,
     traces::FrameTraces,
-    weighted::{TraceCells, bucket_by},
+    weighted::TraceCells,
     weights,
 };
 
-/// Memory per chosen row: its position, interval, group, cell, and the code of a value.
-const CHOSEN_BYTES: usize = 5 * size_of::<u32>();
+/// Memory per chosen row: its number, its group, a value, and the bucket or class of the value.
+const CHOSEN_BYTES: usize = 3 * size_of::<u32>() + size_of::<i64>();
 
 /// The estimated size of the values and labels of one group.
 const GROUP_BYTES: usize = 200;
+
+/// If the groups of a frame have fewer spans per interval, these are not counted in a grid of buckets.
+const SPANS_PER_CELL_MIN: usize = 16;
 
 /// The most rows of a small batch of partial series. Hundreds of small blocks have nearly the same
 /// rows, so each partition can add them up before it sends them.
@@ -80,9 +82,11 @@ impl Observer {
         detail: &Detail,
         memory: Reservation,
     ) -> Self {
-        let partial = Partial::new(detail.cell_kind(&function), intervals.count(), memory);
-        // The series of a row group are the same with and without a sample, also in the cache.
-        let detail = Detail { sample: None, ..detail.for_function(&function) };
+        let mut partial = Partial::new(detail.cell_kind(&function), intervals.count(), memory);
+        partial.exemplars_mut().take_turns(detail.exemplars_by_turns());
+        // A sample and intervals do not change the series of a row group, so these queries share
+        // their entries in the cache.
+        let detail = Detail { sample: None, confidence: false, ..detail.for_function(&function) };
         let picker =
             (detail.exemplars > 0).then(|| Picker::new(pipeline, &function, &intervals, &detail));
         Self { function, intervals, detail, picker, partial, known: KnownSeries::default() }
@@ -91,8 +95,9 @@ impl Observer {
     /// Creates an observer for the same spans in other intervals. `memory` reserves the memory of
     /// its series. Exemplars are chosen from the same stretches of time as before.
     pub fn in_intervals(&self, intervals: Intervals, memory: Reservation) -> Self {
-        let partial =
+        let mut partial =
             Partial::new(self.detail.cell_kind(&self.function), intervals.count(), memory);
+        partial.exemplars_mut().take_turns_later(self.detail.exemplars_by_turns());
         let picker = self.picker.as_ref().map(|picker| picker.in_intervals(&intervals));
         Self {
             function: self.function.clone(),
@@ -155,22 +160,34 @@ impl Observer {
         self.partial.merge_batch(series)
     }
 
-    /// Returns the columns to read: start times, grouping, values, and the fields for weights and
-    /// exemplars. For `compare()` these are only the columns that select its spans.
-    pub fn needs(&self, source: &SourceRef) -> ColumnNeeds {
+    /// If all spans of `group` start in one interval, and no exemplar needs their starts, returns
+    /// this interval. That is common for instant queries and long steps.
+    fn only_interval(&self, source: &SourceRef, group: usize) -> Option<u32> {
+        let (rows, mut finder) = (&source.row_groups()[group], self.intervals.finder());
+        let first = finder.find(rows.trace_start_min)?;
+        let is_known = self.picker.is_none() && !source.may_lack_starts();
+        (is_known && finder.find(rows.trace_end_max) == Some(first)).then_some(first)
+    }
+
+    /// Returns the columns to read from row group `group`: start times, grouping, values, and the
+    /// fields for weights and exemplars. For `compare()` these are only the columns that select its
+    /// spans.
+    pub fn needs(&self, source: &SourceRef, group: usize) -> ColumnNeeds {
         let mut needs = match &self.function {
             MetricsFunction::Compare { selection, .. } => compare::needs(selection, source),
             _ => ColumnNeeds::default(),
         };
         FrameTraces::add_needs(&mut needs, source);
-        needs.add(Column::StartOffset);
+        if self.only_interval(source, group).is_none() {
+            needs.add(Column::StartOffset);
+        }
         self.function
             .by()
             .iter()
             .chain(value_field(&self.function))
             .for_each(|field| needs.add_field(field, source));
-        if let Some(extrapolation) = &self.detail.extrapolation {
-            weights::add_needs(&mut needs, extrapolation, source);
+        if takes_weights(&self.function) {
+            weights::add_needs(&mut needs, self.detail.extrapolation.as_ref(), source);
         }
         if let Some(picker) = &self.picker {
             picker.add_needs(&mut needs, source);
@@ -192,52 +209,54 @@ impl Observer {
         }
     }
 
-    /// Adds the spans of `frame` in `rows`. `frame` must be a whole row group with the columns of
-    /// [`Observer::needs`]. Errors: `Exhausted` for too many series, `Data`.
-    pub fn observe(&mut self, frame: &Frame, rows: &BooleanBuffer) -> Result<()> {
+    /// Adds the spans of `frame` in `rows`. `frame` must be the whole row group `group`, with the
+    /// columns of [`Observer::needs`] in these rows. Errors: `Exhausted` for too many series, `Data`.
+    pub fn observe(&mut self, frame: &Frame, group: usize, rows: &BooleanBuffer) -> Result<()> {
         debug_assert!(
             !matches!(self.function, MetricsFunction::Compare { .. }),
             "spans that are to be compared"
         );
         let traces = FrameTraces::of(frame)?;
-        let chosen = Chosen::of(frame, &traces, rows, &self.intervals)?;
+        let chosen = match self.only_interval(frame.source(), group) {
+            Some(interval) => Chosen::in_interval(rows, interval),
+            None => Chosen::of(frame, &traces, rows, &self.intervals)?,
+        };
         if chosen.rows.is_empty() {
             return Ok(());
         }
         frame.hold(chosen.rows.len() * CHOSEN_BYTES)?;
         let groups = Groups::of(frame, &chosen, self.function.by())?;
         let count = groups.count;
-        let table = (count * self.intervals.count()).min(CELLS_MAX) * CELL_BYTES;
+        let table = (count * chosen.range().1 * BUCKETS).min(COUNTERS_MAX) * size_of::<u32>();
         frame.hold(count * GROUP_BYTES + table).map_err(|error| too_many_series(error, count))?;
         let numbers = match value_field(&self.function) {
-            Some(field) => Some(Numbers::of(frame.vector_of_spans(field)?)),
+            Some(field) => Some(Numbers::of(chosen.vector(frame, field)?)),
             None => None,
         };
         let grid = if numbers.is_none() { Grid::of(&chosen, &groups.rows, count) } else { None };
-        let places = match (&self.detail.extrapolation, &numbers) {
-            (Some(extrapolation), numbers) => self.add_weighted(
-                frame,
-                &traces,
-                &chosen,
-                &groups,
-                numbers.as_ref(),
-                &extrapolation.clone(),
-            )?,
-            (None, None) => self.count(&chosen, &groups, grid.as_ref())?,
-            (None, Some(numbers)) => self.add_values(&chosen, &groups, numbers)?,
-        };
-        match &self.picker {
-            Some(picker) => {
-                let grouped = Grouped { chosen: &chosen, groups: &groups.rows, count, grid };
-                let place = |_: &mut Partial, group: usize| Ok(places[group]);
-                picker.pick(&mut self.partial, place, frame, &traces, &grouped, numbers.as_ref())
+        let mut places = Places { groups: &groups, known: vec![None; count] };
+        let certain = || self.partial.has_weights().then(|| vec![Weight::ONE; chosen.rows.len()]);
+        let bucketing = Bucketing::of(&self.function, self.detail.exact);
+        match (self.weights_of(frame, &chosen)?.or_else(certain), &numbers, bucketing) {
+            (Some(weights), numbers, _) => {
+                self.add_weighted(&traces, &chosen, &mut places, numbers.as_ref(), &weights)?
             }
-            None => Ok(()),
+            (None, None, _) => self.count(&chosen, &mut places, grid.as_ref())?,
+            (None, Some(numbers), None) => self.add_numbers(&chosen, &mut places, numbers)?,
+            (None, Some(numbers), Some(Bucketing::Powers)) => {
+                self.add_powers(&chosen, &mut places, numbers)?
+            }
+            (None, Some(numbers), Some(Bucketing::Sketch)) => {
+                self.add_to_sketches(&chosen, &mut places, numbers)?
+            }
         }
+        let Some(picker) = &self.picker else { return Ok(()) };
+        let grouped = Grouped { chosen: &chosen, groups: &groups.rows, count, grid };
+        picker.pick(&mut self.partial, &places.known, frame, &traces, &grouped, numbers.as_ref())
     }
 
-    /// Adds spans for `compare()` whose attributes are loaded. If spans were sampled, those with
-    /// the same weight are added together. Mostly all spans have the same weight. Errors: those of
+    /// Adds spans for `compare()` whose attributes are loaded. If spans have weights, those with
+    /// the same weight are added together. Mostly there are only one or two weights. Errors: those of
     /// [`observe`](Self::observe).
     pub fn compare(&mut self, frame: &Frame, compared: &Compared) -> Result<()> {
         if compared.chosen.rows.is_empty() {
@@ -245,18 +264,18 @@ impl Observer {
         }
         let (spans, chosen) = compared.spans(frame);
         spans.hold(spans.len() * compare::SLOT_BYTES)?;
-        match &self.detail.extrapolation {
+        match self.weights_of(frame, &compared.chosen)? {
             None => {
                 compare::observe(&mut self.partial, spans, chosen, &compared.selected, Weight::ONE)?
             }
-            Some(extrapolation) => {
-                let weights = weights::weights_of(frame, &compared.chosen.rows, extrapolation)?;
+            Some(weights) => {
                 let mut distinct = weights.clone();
                 distinct.sort_unstable();
                 distinct.dedup();
                 for weight in distinct {
-                    let (chosen, selected) =
-                        chosen.having(|at| weights[at] == weight, &compared.selected);
+                    let own = || (0..weights.len()).filter(|&at| weights[at] == weight);
+                    let selected: Vec<bool> = own().map(|at| compared.selected[at]).collect();
+                    let chosen = chosen.only(own());
                     compare::observe(&mut self.partial, spans, &chosen, &selected, weight)?;
                 }
             }
@@ -267,113 +286,180 @@ impl Observer {
         }
     }
 
-    /// Counts spans. If there is a `grid`, its cells are added instead of single spans.
-    fn count(&mut self, chosen: &Chosen, groups: &Groups, grid: Option<&Grid>) -> Result<Places> {
-        let mut places = vec![None; groups.count];
-        let Some(grid) = grid else {
-            for (&group, &at) in groups.rows.iter().zip(&chosen.intervals) {
-                let place = self.place(&mut places, groups, group)?;
-                if let Cells::Counts(cells) = self.partial.cells(place) {
-                    cells[at as usize] += 1;
-                }
-            }
-            return Ok(places);
-        };
-        for (group, counts) in grid.counts().chunks_exact(grid.width()).enumerate() {
-            if counts.iter().any(|&count| count > 0) {
-                let place = self.place(&mut places, groups, group as u32)?;
-                if let Cells::Counts(cells) = self.partial.cells(place) {
-                    cells[grid.first()..]
-                        .iter_mut()
-                        .zip(counts)
-                        .for_each(|(cell, count)| *cell += count);
-                }
-            }
+    /// Returns the weight of each chosen span, or None if all count once.
+    fn weights_of(&self, frame: &Frame, chosen: &Chosen) -> Result<Option<Vec<Weight>>> {
+        if !takes_weights(&self.function) {
+            return Ok(None);
         }
-        Ok(places)
+        let weights = weights::weights_of(frame, &chosen.rows, self.detail.extrapolation.as_ref())?;
+        frame.hold(weights.as_deref().map_or(0, size_of_val))?;
+        Ok(weights)
     }
 
-    fn add_values(
+    /// Calls `add` with the cells and the interval of each chosen span whose item is not None.
+    #[inline(always)]
+    fn for_spans<T>(
         &mut self,
         chosen: &Chosen,
-        groups: &Groups,
-        numbers: &Numbers,
-    ) -> Result<Places> {
-        let mut places = vec![None; groups.count];
-        let mut grown = 0;
-        for ((&group, &at), &row) in groups.rows.iter().zip(&chosen.intervals).zip(&chosen.rows) {
-            let Some(number) = numbers.get(row as usize) else { continue };
-            let place = self.place(&mut places, groups, group)?;
-            match (self.partial.cells(place), number) {
-                (Cells::Numbers(cells), number) => cells[at as usize].add(number.as_f64()),
-                (Cells::Buckets(cells), Number::Int(value)) => {
-                    if let Some(bucket) = bucket_of(value) {
-                        let cell = cells[at as usize].get_or_insert_with(|| {
-                            grown += BUCKETS_BYTES;
-                            Box::new([0; BUCKETS])
-                        });
-                        cell[bucket] += 1;
-                    }
+        places: &mut Places<'_>,
+        item: impl Fn(usize) -> Option<T>,
+        mut add: impl FnMut(&mut Cells, usize, T),
+    ) -> Result<()> {
+        let groups = &places.groups.rows;
+        for (spans, interval) in chosen.runs() {
+            for (&group, at) in groups[spans.clone()].iter().zip(spans) {
+                if let Some(item) = item(at) {
+                    let place = self.place(places, group)?;
+                    add(self.partial.cells(place), interval as usize, item);
                 }
-                (Cells::Sketches(cells), number) => {
-                    if let Some(bucket) = sketch::key_of(number.as_f64()) {
-                        let count = cells[at as usize].entry(bucket).or_default();
-                        grown += if *count == 0 { sparse_bytes::<u64>() } else { 0 };
-                        *count += 1;
-                    }
-                }
-                _ => {}
             }
         }
-        self.partial.hold(grown)?;
-        Ok(places)
+        Ok(())
+    }
+
+    /// Counts spans. If there is a `grid`, its cells are added instead of single spans.
+    fn count(
+        &mut self,
+        chosen: &Chosen,
+        places: &mut Places<'_>,
+        grid: Option<&Grid>,
+    ) -> Result<()> {
+        let add = |cells: &mut Cells, at: usize, count: u32| {
+            if let Cells::Counts(cells) = cells {
+                cells[at] += u64::from(count);
+            }
+        };
+        let Some(grid) = grid else { return self.for_spans(chosen, places, |_| Some(1), add) };
+        for (group, interval, counts) in grid.cells() {
+            let place = self.place(places, group)?;
+            add(self.partial.cells(place), interval as usize, counts[0]);
+        }
+        Ok(())
+    }
+
+    fn add_numbers(
+        &mut self,
+        chosen: &Chosen,
+        places: &mut Places<'_>,
+        numbers: &Numbers,
+    ) -> Result<()> {
+        let add = |cells: &mut Cells, at: usize, number: Number| {
+            if let Cells::Numbers(cells) = cells {
+                cells[at].add(number.as_f64());
+            }
+        };
+        self.for_spans(chosen, places, |at| numbers.get(at), add)
+    }
+
+    /// Counts numbers by their powers of two.
+    fn add_powers(
+        &mut self,
+        chosen: &Chosen,
+        places: &mut Places<'_>,
+        numbers: &Numbers,
+    ) -> Result<()> {
+        // No value that counts has the bucket 0.
+        let buckets =
+            numbers.map(|it| it.and_then(|it| Bucketing::Powers.bucket(it)).unwrap_or(0) as u8);
+        let mut grown = 0;
+        let mut add = |cells: &mut Cells, at: usize, first: usize, counts: &[u32]| {
+            if let Cells::Buckets(cells) = cells {
+                let cell = cells[at].get_or_insert_with(|| {
+                    grown += BUCKETS_BYTES;
+                    Box::new([0; BUCKETS])
+                });
+                cell[first..]
+                    .iter_mut()
+                    .zip(counts)
+                    .for_each(|(sum, &count)| *sum += u64::from(count));
+            }
+        };
+        let Groups { rows, count, .. } = places.groups;
+        // A grid has a counter for each bucket, so it pays only if its cells have several spans.
+        let is_dense = count * chosen.range().1 * SPANS_PER_CELL_MIN <= buckets.len();
+        match is_dense.then(|| Grid::by_bucket(chosen, rows, *count, &buckets, BUCKETS)).flatten() {
+            Some(grid) => {
+                for (group, interval, counts) in grid.cells() {
+                    if counts[1..].iter().any(|&count| count > 0) {
+                        let place = self.place(places, group)?;
+                        add(self.partial.cells(place), interval as usize, 1, &counts[1..]);
+                    }
+                }
+            }
+            None => {
+                let bucket = |at: usize| (buckets[at] > 0).then_some(usize::from(buckets[at]));
+                self.for_spans(chosen, places, bucket, |cells, at, bucket| {
+                    add(cells, at, bucket, &[1])
+                })?
+            }
+        }
+        self.partial.hold(grown)
+    }
+
+    fn add_to_sketches(
+        &mut self,
+        chosen: &Chosen,
+        places: &mut Places<'_>,
+        numbers: &Numbers,
+    ) -> Result<()> {
+        const NO_KEY: i32 = i32::MIN;
+        let keys =
+            numbers.map(|it| it.and_then(|it| Bucketing::Sketch.bucket(it)).unwrap_or(NO_KEY));
+        let mut grown = 0;
+        let add = |cells: &mut Cells, at: usize, key: i32| {
+            if let Cells::Sketches(cells) = cells {
+                grown += cells[at].add(key, 1);
+            }
+        };
+        self.for_spans(chosen, places, |at| (keys[at] != NO_KEY).then_some(keys[at]), add)?;
+        self.partial.hold(grown)
     }
 
     fn add_weighted(
         &mut self,
-        frame: &Frame,
         traces: &FrameTraces<'_>,
         chosen: &Chosen,
-        groups: &Groups,
+        places: &mut Places<'_>,
         numbers: Option<&Numbers>,
-        extrapolation: &Extrapolation,
-    ) -> Result<Places> {
-        let mut places = vec![None; groups.count];
-        let weights = weights::weights_of(frame, &chosen.rows, extrapolation)?;
-        let by_bucket = bucket_by(&self.detail, &self.function);
-        let mut trace = TraceCells::default();
-        for ChosenTrace { spans, .. } in chosen.traces(traces) {
+        weights: &[Weight],
+    ) -> Result<()> {
+        self.partial.allow_weights()?;
+        let bucketing = Bucketing::of(&self.function, self.detail.exact);
+        let (mut trace, mut runs) = (TraceCells::default(), chosen.cursor());
+        for (_, spans) in chosen.traces(traces) {
             for (at, &weight) in spans.clone().zip(&weights[spans]) {
-                let number = match numbers.map(|numbers| numbers.get(chosen.rows[at] as usize)) {
-                    None => Number::Int(0),
-                    Some(Some(number)) => number,
-                    Some(None) => continue,
+                let Some(number) = numbers.map_or(Some(Number::Int(0)), |it| it.get(at)) else {
+                    continue;
                 };
-                if let Some(bucket) = by_bucket.map_or(Some(0), |bucket_of| bucket_of(number)) {
-                    let place = self.place(&mut places, groups, groups.rows[at])?;
-                    trace.add((place, chosen.intervals[at], bucket), weight, number.as_f64());
+                if let Some(bucket) = bucketing.map_or(Some(0), |it| it.bucket(number)) {
+                    let place = self.place(places, places.groups.rows[at])?;
+                    trace.add((place, runs.run_at(at).1, bucket), weight, number.as_f64());
                 }
             }
             trace.flush(&mut self.partial)?;
         }
-        Ok(places)
+        Ok(())
     }
 
     /// Returns the position of the series of a group. Creates the series if necessary.
-    fn place(
-        &mut self,
-        places: &mut [Option<usize>],
-        groups: &Groups,
-        group: u32,
-    ) -> Result<usize> {
-        if let Some(place) = places[group as usize] {
-            return Ok(place);
+    #[inline(always)]
+    fn place(&mut self, places: &mut Places<'_>, group: u32) -> Result<usize> {
+        match places.known[group as usize] {
+            Some(place) => Ok(place),
+            None => self.first_place(places, group),
         }
-        let place = self.known.place(&mut self.partial, &self.function, groups, group)?;
-        places[group as usize] = Some(place);
-        Ok(place)
+    }
+
+    #[cold]
+    fn first_place(&mut self, places: &mut Places<'_>, group: u32) -> Result<usize> {
+        let place = self.known.place(&mut self.partial, &self.function, places.groups, group)?;
+        Ok(*places.known[group as usize].insert(place))
     }
 }
 
-/// The position of each group's series. None for groups without spans.
-type Places = Vec<Option<usize>>;
+/// The groups of a frame, with their series.
+struct Places<'a> {
+    groups: &'a Groups,
+    /// The position of each group's series. None for groups without counted spans.
+    known: Vec<Option<usize>>,
+}

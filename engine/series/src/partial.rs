@@ -1,5 +1,10 @@
 //! Partial series: the series of one partition, one process or the whole query, before their cells
 //! are turned into values.
+//!
+//! Series begin with the cells that their query asks for. They change to the
+//! [weighted](CellKind::weighted) kind when the first thinned span arrives, or the first batch with
+//! weights. So no plan must know whether there are thinned spans, and all other spans are counted
+//! and cached as whole numbers.
 
 use std::{hash::BuildHasher, ops::Range, sync::Arc};
 
@@ -17,6 +22,7 @@ use skein_proto::otlp::common::v1::{KeyValue, KeyValueList};
 
 use super::{
     batch::{Columns, ROW_BYTES, Rows},
+    bucket_counts::{self, ENTRY_BYTES},
     cells::{BUCKETS, BUCKETS_BYTES, CellKind, Cells, sparse_bytes},
     estimate::{Estimate, NumberEstimate},
     exemplars::{Candidate, Exemplars, SLOT_BYTES, Slot},
@@ -25,8 +31,8 @@ use super::{
 /// The labels of a series: names and typed values, in the order of the grouping.
 pub type Labels = Vec<KeyValue>;
 
-/// How many bytes are reserved for exemplars at a time, so that not each of them needs a
-/// reservation.
+/// How many bytes are reserved at a time for exemplars and growing cells, so that not each of them
+/// needs a reservation.
 const SPARE_BYTES: usize = 8 << 10;
 
 /// Estimates the size of an exemplar's labels in bytes.
@@ -71,15 +77,15 @@ fn hold(memory: &Reservation, bytes: usize, count: usize) -> Result<()> {
     memory.grow(bytes).map_err(|error| too_many_series(error, count))
 }
 
-/// Reserves memory for one more exemplar. Takes it from `spare`, the bytes that were reserved in
-/// advance, if they are enough. Errors: `Exhausted`.
-fn hold_candidate(
+/// Reserves `bytes`. Takes them from `spare`, the bytes that were reserved in advance, if they are
+/// enough. Errors: `Exhausted`.
+#[inline]
+fn hold_in_advance(
     memory: &Reservation,
     spare: &mut usize,
-    candidate: &Candidate,
+    bytes: usize,
     series: usize,
 ) -> Result<()> {
-    let bytes = SLOT_BYTES + candidate_bytes(candidate);
     if *spare < bytes {
         hold(memory, bytes + SPARE_BYTES, series)?;
         *spare += bytes + SPARE_BYTES;
@@ -98,6 +104,8 @@ pub fn too_many_series(error: Error, count: usize) -> Error {
 /// Series with their cells, and the reservation of their memory.
 #[derive(Debug)]
 pub struct Partial {
+    /// The kind of the cells without thinned spans.
+    plain_kind: CellKind,
     kind: CellKind,
     intervals: usize,
     /// The labels as an encoded `KeyValueList`, and the cells.
@@ -108,7 +116,7 @@ pub struct Partial {
     indexed: usize,
     hasher: DefaultHashBuilder,
     memory: Reservation,
-    /// Bytes that are reserved for exemplars in advance.
+    /// Bytes that are reserved in advance.
     spare: usize,
     exemplars: Exemplars,
 }
@@ -118,6 +126,7 @@ impl Partial {
     pub fn new(kind: CellKind, intervals: usize, memory: Reservation) -> Self {
         let (places, hasher) = (HashTable::new(), DefaultHashBuilder::default());
         Self {
+            plain_kind: kind,
             kind,
             intervals,
             series: Vec::new(),
@@ -176,6 +185,29 @@ impl Partial {
         self.indexed = series.len();
     }
 
+    /// Returns true if the cells take spans with weights.
+    pub fn has_weights(&self) -> bool {
+        self.kind == self.kind.weighted()
+    }
+
+    /// Changes to cells that take spans with weights. Minima and maxima are lost. Errors:
+    /// `Exhausted`.
+    pub fn allow_weights(&mut self) -> Result<()> {
+        if self.has_weights() {
+            return Ok(());
+        }
+        self.kind = self.kind.weighted();
+        let count = self.series.len();
+        for (_, cells) in &mut self.series {
+            if let Some(weighted) = cells.weighted() {
+                let grown = weighted.memory_bytes().saturating_sub(cells.memory_bytes());
+                hold(&self.memory, grown, count)?;
+                *cells = weighted;
+            }
+        }
+        Ok(())
+    }
+
     /// Makes the counts of attributes as small as possible, before they are cached.
     pub fn compacted(mut self) -> Self {
         for (_, cells) in &mut self.series {
@@ -196,7 +228,9 @@ impl Partial {
 
     /// Takes the series that were added since the last call.
     pub fn take(&mut self) -> Self {
-        let empty = Self::new(self.kind, self.intervals, self.memory.another());
+        let mut empty = Self::new(self.plain_kind, self.intervals, self.memory.another());
+        empty.exemplars = self.exemplars.emptied();
+        self.exemplars.tighten();
         std::mem::replace(self, empty)
     }
 
@@ -232,6 +266,7 @@ impl Partial {
     }
 
     /// Returns the cells of a series.
+    #[inline]
     pub fn cells(&mut self, place: usize) -> &mut Cells {
         &mut self.series[place].1
     }
@@ -246,6 +281,18 @@ impl Partial {
         &self.exemplars
     }
 
+    /// Returns the spans that may become exemplars, for a change of their rules.
+    pub fn exemplars_mut(&mut self) -> &mut Exemplars {
+        &mut self.exemplars
+    }
+
+    /// Returns false if the answer cannot show an exemplar of the series at `place` from `stretch`.
+    /// Otherwise one must be offered.
+    #[inline]
+    pub fn admits(&mut self, place: u32, stretch: u64) -> bool {
+        self.exemplars.admit(place, stretch, &self.series[place as usize].0)
+    }
+
     /// Offers a span as the exemplar of `slot`. `candidate` builds the exemplar. It only runs if
     /// `hash` is small enough for the slot. Errors: `Exhausted`, and those of `candidate`.
     pub fn offer(
@@ -254,11 +301,19 @@ impl Partial {
         hash: u64,
         candidate: impl FnOnce() -> Result<Candidate>,
     ) -> Result<()> {
+        if !self.admits(slot.0, slot.1) {
+            return Ok(());
+        }
         let Self { exemplars, spare, memory, series, .. } = self;
         exemplars.offer(slot, hash, |is_new| {
             let candidate = candidate()?;
             if is_new {
-                hold_candidate(memory, spare, &candidate, series.len())?;
+                hold_in_advance(
+                    memory,
+                    spare,
+                    SLOT_BYTES + candidate_bytes(&candidate),
+                    series.len(),
+                )?;
             }
             Ok(candidate)
         })
@@ -266,7 +321,8 @@ impl Partial {
 
     /// Adds an exemplar to its slot, which must be empty. Errors: `Exhausted`.
     fn add_exemplar(&mut self, slot: Slot, candidate: Candidate) -> Result<()> {
-        hold_candidate(&self.memory, &mut self.spare, &candidate, self.series.len())?;
+        let bytes = SLOT_BYTES + candidate_bytes(&candidate);
+        hold_in_advance(&self.memory, &mut self.spare, bytes, self.series.len())?;
         self.exemplars.add(slot, candidate);
         Ok(())
     }
@@ -284,7 +340,11 @@ impl Partial {
             // The labels of a batch are distinct, and so are its slots. So an empty set can take
             // the rows without any look-up.
             self.merge_rows(batch, Self::push, |partial, slot, _, candidate| {
-                partial.add_exemplar(slot, candidate()?)
+                if partial.admits(slot.0, slot.1) {
+                    partial.add_exemplar(slot, candidate()?)
+                } else {
+                    Ok(())
+                }
             })
         } else {
             self.merge_rows(batch, Self::place_of_key, |partial, slot, hash, candidate| {
@@ -303,8 +363,15 @@ impl Partial {
         mut take: impl FnMut(&mut Self, Slot, u64, &mut dyn FnMut() -> Result<Candidate>) -> Result<()>,
     ) -> Result<()> {
         let columns = Columns::of(batch)?;
+        let has_weights = columns.has_weights();
+        if has_weights {
+            self.allow_weights()?;
+        }
         let mut places: Vec<Option<usize>> = vec![None; columns.labels.len()];
         let mut labels = LabelsRead::new();
+        if let Some(most) = columns.exemplars_by_turns() {
+            self.exemplars.take_turns(most);
+        }
         self.exemplars.reserve(columns.exemplar_count());
         for (row, &series) in columns.series.iter().enumerate() {
             // Some series of `compare()` have only exemplars. Do not create one for an exemplar
@@ -326,7 +393,7 @@ impl Partial {
                 ));
             }
             if !columns.is_exemplar(row) {
-                self.merge_cell(&columns, row, place)?;
+                self.merge_cell(&columns, has_weights, row, place)?;
                 continue;
             }
             let mut candidate = || columns.exemplar(row, labels.of(columns.exemplar_labels(row))?);
@@ -335,7 +402,13 @@ impl Partial {
         Ok(())
     }
 
-    fn merge_cell(&mut self, columns: &Columns<'_>, row: usize, place: usize) -> Result<()> {
+    fn merge_cell(
+        &mut self,
+        columns: &Columns<'_>,
+        has_weights: bool,
+        row: usize,
+        place: usize,
+    ) -> Result<()> {
         let (at, bucket, count) =
             (columns.intervals[row] as usize, columns.bucket(row), columns.count(row));
         let damaged =
@@ -359,9 +432,26 @@ impl Partial {
                     .ok_or_else(damaged)? += count;
             }
             Cells::Sketches(cells) => {
-                let known = cells[at].len();
-                *cells[at].entry(bucket).or_default() += count;
-                grown = (cells[at].len() - known) * sparse_bytes::<u64>();
+                grown = match columns.value_counts(row) {
+                    [] => cells[at].add(bucket, count),
+                    encoded => cells[at].merge(encoded).ok_or_else(damaged)?,
+                };
+            }
+            Cells::WeightedCounts(cells) if !has_weights => {
+                cells[at].merge(&Estimate::of_count(count))
+            }
+            Cells::WeightedNumbers(cells) if !has_weights => {
+                cells[at].merge(&NumberEstimate::of_cell(&columns.numbers(row)))
+            }
+            Cells::WeightedBuckets(cells) if !has_weights => {
+                let (known, cell) = (cells[at].len(), &mut cells[at]);
+                let mut add =
+                    |(key, count)| cell.entry(key).or_default().merge(&Estimate::of_count(count));
+                match columns.value_counts(row) {
+                    [] => add((bucket, count)),
+                    encoded => bucket_counts::decode(encoded).ok_or_else(damaged)?.for_each(add),
+                }
+                grown = (cell.len() - known) * sparse_bytes::<Estimate>();
             }
             Cells::WeightedCounts(cells) => {
                 let (weight, mut sums) = columns.estimate(row);
@@ -381,7 +471,7 @@ impl Partial {
                 grown = (cells[at].len() - known) * sparse_bytes::<Estimate>();
             }
         }
-        if grown > 0 { self.hold(grown) } else { Ok(()) }
+        hold_in_advance(&self.memory, &mut self.spare, grown, self.series.len())
     }
 
     /// Returns the series as a batch with the [`schema`](super::batch::schema) of partial series.
@@ -399,11 +489,10 @@ impl Partial {
         let label_bytes: usize = self.series.iter().map(|(key, _)| key.len()).sum();
         check_label_bytes(label_bytes)?;
         let rows: usize = self.series.iter().map(|(_, cells)| cells.filled(&intervals)).sum();
-        let value_bytes = |(_, cells): &(_, Cells)| match cells {
-            Cells::Values(counts) if counts.has_spans_in(&intervals) => counts.encoded_bytes_max(),
-            _ => 0,
-        };
+        let value_bytes = |(_, cells): &(_, Cells)| cells.encoded_bytes_max(&intervals);
         let value_bytes: usize = self.series.iter().map(value_bytes).sum();
+        let is_by_bucket = self.kind == CellKind::SketchRows;
+        let rows = if is_by_bucket { value_bytes / ENTRY_BYTES } else { rows };
         held.grow(label_bytes + rows * ROW_BYTES + value_bytes)
             .map_err(|error| error.context("handing on the series of the query"))?;
         let within = |(_, candidate): &(Slot, &Candidate)| {
@@ -415,9 +504,17 @@ impl Partial {
         held.grow(exemplar_bytes).map_err(|error| error.context("handing on exemplars"))?;
         let mut rows = Rows::with_capacity(rows + exemplars.len(), value_bytes);
         for (place, (_, cells)) in self.series.iter().enumerate() {
-            rows.push_cells(place as i32, cells, &intervals);
+            match cells {
+                Cells::Sketches(cells) if is_by_bucket => {
+                    rows.push_buckets(place as i32, cells, &intervals)
+                }
+                cells => rows.push_cells(place as i32, cells, &intervals),
+            }
         }
-        exemplars.iter().for_each(|&(slot, candidate)| rows.push_exemplar(slot, candidate));
+        let by_turns = self.exemplars.by_turns();
+        exemplars
+            .iter()
+            .for_each(|&(slot, candidate)| rows.push_exemplar(slot, candidate, by_turns));
         let labels = BinaryArray::from_iter_values(self.series.iter().map(|(key, _)| key));
         held.attach(rows.finish(labels)?)
     }

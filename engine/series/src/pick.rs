@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use skein_base::{error::Result, time::intervals::Intervals};
-use skein_eval::{ColumnNeeds, Frame, attributes::shown_fields};
+use skein_eval::{ColumnNeeds, Frame, attributes::shown_fields, vector::Vector};
 use skein_proto::otlp::common::v1::KeyValue;
 use skein_source::SourceRef;
 use skein_spans::{
@@ -13,15 +13,16 @@ use skein_spans::{
 use skein_traceql::{FieldRef, Intrinsic, MetricsFunction, Pipeline};
 
 use super::{
+    chosen::Chosen,
+    codes::Codes,
     compare::{Compared, labels_of_value},
     detail::Detail,
     exemplars::{Candidate, Stretches},
     grid::Grid,
-    numbers::{Numbers, value_field},
+    numbers::{Bucketing, Numbers, value_field},
     partial::Partial,
     slots::{self, Grouped, Winner},
     traces::FrameTraces,
-    weighted::{BucketOf, bucket_by},
 };
 
 /// Chooses exemplars for one query.
@@ -30,9 +31,8 @@ pub struct Picker {
     stretches: Stretches,
     /// The fields that become labels of exemplars, besides the labels of their series.
     fields: Vec<FieldRef>,
-    /// Returns the bucket of a value, for functions that count by buckets. Values without a bucket
-    /// do not count.
-    bucket_of: Option<BucketOf>,
+    /// The buckets of the function, if it has any. Values without a bucket do not count.
+    bucketing: Option<Bucketing>,
 }
 
 impl Picker {
@@ -54,7 +54,7 @@ impl Picker {
         Self {
             stretches: Stretches::of(intervals, detail.exemplars),
             fields,
-            bucket_of: bucket_by(detail, function),
+            bucketing: Bucketing::of(function, detail.exact),
         }
     }
 
@@ -63,7 +63,7 @@ impl Picker {
         Self {
             stretches: self.stretches.in_intervals(intervals),
             fields: self.fields.clone(),
-            bucket_of: self.bucket_of,
+            bucketing: self.bucketing,
         }
     }
 
@@ -82,32 +82,64 @@ impl Picker {
         self.fields.iter().for_each(|field| needs.add_field(field, source));
     }
 
-    /// Offers the winner of each exemplar slot to `partial`. `place_of` returns the position of a
+    /// Offers the winner of each exemplar slot to `partial`. `places` has the position of each
     /// group's series, or None if no span of the group was counted. `traces` are the traces of the
-    /// frame, and `values` the values that the function takes. Cost: about 3 ns per span with a
-    /// value; for spans without values 1 ns if there are many spans per slot.
+    /// frame, and `values` the values that the function takes from the chosen spans. Labels are
+    /// read only for the winners.
     pub fn pick(
         &self,
         partial: &mut Partial,
-        mut place_of: impl FnMut(&mut Partial, usize) -> Result<Option<usize>>,
+        places: &[Option<usize>],
         frame: &Frame,
         traces: &FrameTraces<'_>,
         grouped: &Grouped<'_>,
         values: Option<&Numbers>,
     ) -> Result<()> {
-        let winners = slots::winners(
-            &self.stretches,
-            grouped,
-            traces,
-            values.map(|values| (values, self.bucket_of)),
-            partial.exemplars().ceiling(),
-        );
-        let mut spans =
-            Spans { grouped, frame, traces, values, labels: OwnLabels::of(&self.fields, frame) };
-        for Winner { group, stretch, class, hash, at } in winners {
+        let (bucketed, ceiling) =
+            (values.map(|values| (values, self.bucketing)), partial.exemplars().ceiling());
+        let mut admits = |group: usize, stretch: u64| {
+            places[group].is_some_and(|place| partial.admits(place as u32, stretch))
+        };
+        let winners =
+            slots::winners(&self.stretches, grouped, traces, bucketed, ceiling, &mut admits);
+        let place_of = |_: &mut Partial, group: usize| Ok(places[group]);
+        self.offer(partial, place_of, frame, grouped.chosen, &winners, values)
+    }
+
+    /// Offers `winners`, which are among `chosen`. `place_of` returns the position of a group's
+    /// series.
+    fn offer(
+        &self,
+        partial: &mut Partial,
+        mut place_of: impl FnMut(&mut Partial, usize) -> Result<Option<usize>>,
+        frame: &Frame,
+        chosen: &Chosen,
+        winners: &[Winner],
+        values: Option<&Numbers>,
+    ) -> Result<()> {
+        if winners.is_empty() {
+            return Ok(());
+        }
+        let spans = chosen.only(winners.iter().map(|winner| winner.at));
+        let (traces, offsets) =
+            (FrameTraces::of(frame)?, frame.ints(Column::StartOffset)?.values());
+        let mut labels = OwnLabels::of(&self.fields, frame, &spans)?;
+        for ((number, winner), interval) in winners.iter().enumerate().zip(spans.intervals()) {
+            let &Winner { group, stretch, class, hash, at } = winner;
             let Some(place) = place_of(partial, group)? else { continue };
-            let slot = (place as u32, stretch, class);
-            partial.offer(slot, hash, || spans.candidate(at, hash))?;
+            partial.offer((place as u32, stretch, class), hash, || {
+                let row = spans.rows[number] as usize;
+                let (trace, start) = traces.of_row(row);
+                let value = values.and_then(|values| values.get(at));
+                Ok(Candidate {
+                    hash,
+                    interval,
+                    trace,
+                    start_unix_nano: (start as u64).wrapping_add(offsets[row] as u64),
+                    value: value.map_or(f64::NAN, |number| number.as_f64()),
+                    labels: labels.of_span(number),
+                })
+            })?;
         }
         Ok(())
     }
@@ -123,7 +155,7 @@ impl Picker {
     ) -> Result<()> {
         let name = FieldRef::Intrinsic(Intrinsic::Name);
         let (spans, within) = compared.spans(frame);
-        let codes = within.codes(&spans.vector_of_spans(&name)?)?;
+        let codes = Codes::of(&within.vector(spans, &name)?);
         let groups: Vec<u32> = codes
             .rows
             .iter()
@@ -142,63 +174,43 @@ impl Picker {
         };
         let grid = Grid::of(&compared.chosen, &groups, count);
         let grouped = Grouped { chosen: &compared.chosen, groups: &groups, count, grid };
-        self.pick(partial, place, frame, &FrameTraces::of(frame)?, &grouped, None)
-    }
-}
-
-/// Builds exemplars from the chosen spans of a frame.
-struct Spans<'a> {
-    grouped: &'a Grouped<'a>,
-    frame: &'a Frame,
-    traces: &'a FrameTraces<'a>,
-    values: Option<&'a Numbers>,
-    labels: OwnLabels<'a>,
-}
-
-impl Spans<'_> {
-    fn candidate(&mut self, at: usize, hash: u64) -> Result<Candidate> {
-        let row = self.grouped.chosen.rows[at] as usize;
-        let (trace, start) = self.traces.of_row(row);
-        let value = self.values.and_then(|values| values.get(row));
-        Ok(Candidate {
-            hash,
-            interval: self.grouped.chosen.intervals[at],
-            trace,
-            start_unix_nano: (start as u64)
-                .wrapping_add(self.frame.ints(Column::StartOffset)?.value(row) as u64),
-            value: value.map_or(f64::NAN, |number| number.as_f64()),
-            labels: self.labels.of_row(row)?,
-        })
+        let (traces, ceiling) = (FrameTraces::of(frame)?, partial.exemplars().ceiling());
+        let winners =
+            slots::winners(&self.stretches, &grouped, &traces, None, ceiling, &mut |_, _| true);
+        self.offer(partial, place, frame, &compared.chosen, &winners, None)
     }
 }
 
 /// Builds the labels that exemplars have besides those of their series.
 struct OwnLabels<'a> {
     fields: &'a [FieldRef],
-    frame: &'a Frame,
+    /// The values of each field.
+    vectors: Vec<Vector>,
     /// The values and labels of the previous exemplar. Mostly the next exemplar has the same
     /// values, and then it reuses the labels.
     last: (Vec<Value>, Arc<[KeyValue]>),
 }
 
 impl<'a> OwnLabels<'a> {
-    fn of(fields: &'a [FieldRef], frame: &'a Frame) -> Self {
-        Self { fields, frame, last: (Vec::new(), Arc::from([])) }
+    fn of(fields: &'a [FieldRef], frame: &Frame, spans: &Chosen) -> Result<Self> {
+        let vectors =
+            fields.iter().map(|field| spans.vector(frame, field)).collect::<Result<_>>()?;
+        Ok(Self { fields, vectors, last: (vec![Value::Nil; fields.len()], Arc::from([])) })
     }
 
-    fn of_row(&mut self, row: usize) -> Result<Arc<[KeyValue]>> {
-        let values = self
-            .fields
-            .iter()
-            .map(|field| Ok(self.frame.vector_of_spans(field)?.single(row)))
-            .collect::<Result<Vec<_>>>()?;
-        if values != self.last.0 {
-            let present =
-                self.fields.iter().zip(&values).filter(|(_, value)| **value != Value::Nil);
-            let labels =
-                present.map(|(field, value)| key_value(&field.to_string(), value)).collect();
-            self.last = (values, labels);
+    fn of_span(&mut self, at: usize) -> Arc<[KeyValue]> {
+        let (values, labels) = &mut self.last;
+        let mut differs = false;
+        for (vector, known) in self.vectors.iter().zip(&mut *values) {
+            let value = vector.single(at);
+            differs |= value != *known;
+            *known = value;
         }
-        Ok(self.last.1.clone())
+        if differs {
+            let present =
+                self.fields.iter().zip(&*values).filter(|(_, value)| **value != Value::Nil);
+            *labels = present.map(|(field, value)| key_value(&field.to_string(), value)).collect();
+        }
+        labels.clone()
     }
 }

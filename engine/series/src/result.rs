@@ -21,7 +21,7 @@ use super::{
     cells::{BUCKETS, Cells, NumberCell, Sparse, bucket_of, in_order},
     compare::answer,
     detail::Detail,
-    estimate::{self, Bounds, Estimate, NumberEstimate, Variance, Weight},
+    estimate::{self, Bounds, Estimate, NumberEstimate, Weight},
     exemplars::{Candidate, Stretches, spread},
     numbers::value_field,
     partial::{Labels, Partial, too_many_series},
@@ -86,15 +86,12 @@ pub fn finish(
     function: &MetricsFunction,
     intervals: &Intervals,
     detail: &Detail,
-    partial: Partial,
+    mut partial: Partial,
     in_turn: bool,
     memory: &Reservation,
 ) -> Result<Vec<Series>> {
-    // Exemplars with values go to the series of their quantile or bucket, and some to none. So it
-    // is not known how many each series needs.
-    let in_turn = in_turn
-        && value_field(function).is_none()
-        && !matches!(function, MetricsFunction::Compare { .. });
+    let in_turn = in_turn && !matches!(function, MetricsFunction::Compare { .. });
+    partial.exemplars_mut().tighten();
     let mut of_places = exemplars_by_place(&partial, intervals, detail.exemplars, in_turn)?;
     if let MetricsFunction::Compare { top_n, .. } = function {
         let top_n = usize::try_from(*top_n).unwrap_or(usize::MAX);
@@ -104,7 +101,7 @@ pub fn finish(
         function,
         seconds: intervals.step() as f64 / NANOS,
         exact: detail.exact,
-        confidence: detail.confidence(),
+        confidence: detail.confidence,
     };
     let mut all = partial.into_series()?;
     if all.is_empty()
@@ -124,6 +121,8 @@ pub fn finish(
             memory.settle(before + bytes).map_err(|error| too_many_series(error, series.len()))
         };
         hold(shape.quantiles().len() * answer_bytes(intervals.count(), 0))?;
+        // Without weights all spans are certain, but the query still gets its intervals.
+        let cells = detail.confidence.then(|| cells.weighted()).flatten().unwrap_or(cells);
         let mut own = shape.of_cells(labels, cells);
         shape.attach(&mut own, of_places.remove(&place).unwrap_or_default());
         own.retain(|series| series.values.iter().any(|value| !value.is_nan()));
@@ -244,10 +243,9 @@ impl Shape<'_> {
                     .collect()
             }),
             Cells::Sketches(cells) => {
-                let weighted: Vec<Vec<(i32, Weight)>> = cells
-                    .iter()
-                    .map(|cell| weights_of(cell, |&count| Weight::ONE.times(count)))
-                    .collect();
+                let weight = |(key, count)| (key, Weight::ONE.times(count));
+                let weighted: Vec<Vec<(i32, Weight)>> =
+                    cells.iter().map(|cell| cell.in_order().map(weight).collect()).collect();
                 self.quantile_series(&labels, |q| {
                     weighted.iter().map(|buckets| sketch::quantile_of(q, buckets)).collect()
                 })
@@ -256,8 +254,7 @@ impl Shape<'_> {
                 self.estimated_buckets(&labels, &cells)
             }
             Cells::WeightedBuckets(cells) => {
-                let weighted: Vec<Vec<(i32, Weight)>> =
-                    cells.iter().map(|cell| weights_of(cell, |estimate| estimate.weight)).collect();
+                let weighted: Vec<Vec<(i32, Weight)>> = cells.iter().map(weights_of).collect();
                 self.quantile_series(&labels, |q| {
                     let quantile = |buckets: &Vec<(i32, Weight)>| {
                         if self.exact {
@@ -341,8 +338,7 @@ impl Shape<'_> {
     fn totals(&self, cells: &[Estimate]) -> (Vec<f64>, Option<Bounds>) {
         let totals: Vec<f64> = cells.iter().map(|cell| cell.weight.as_f64()).collect();
         let bounds = self.confidence.then(|| {
-            let variances: Vec<Variance> = cells.iter().map(|cell| cell.variance).collect();
-            estimate::confidence_of_totals(&totals, &variances)
+            estimate::confidence_of_counts(cells)
                 .map(|ends| ends.into_iter().map(|end| self.count(end)).collect())
         });
         (totals.into_iter().map(|total| self.count(total)).collect(), bounds)
@@ -357,15 +353,10 @@ impl Shape<'_> {
             spans => cell.sum.total() / spans / scale,
         };
         let bounds = self.confidence.then(|| {
-            let ends = match (is_sum, cells.iter().any(|cell| cell.negative.total() < 0.0)) {
-                (false, _) => estimate::confidence_of_means(cells),
-                (true, true) => estimate::confidence_of_sums(cells),
-                (true, false) => {
-                    let totals: Vec<f64> = cells.iter().map(|cell| cell.sum.total()).collect();
-                    let variances: Vec<Variance> =
-                        cells.iter().map(|cell| cell.sum_variance).collect();
-                    estimate::confidence_of_totals(&totals, &variances)
-                }
+            let ends = if is_sum {
+                estimate::confidence_of_sums(cells)
+            } else {
+                estimate::confidence_of_means(cells)
             };
             ends.map(|ends| ends.into_iter().map(|end| end / scale).collect())
         });
@@ -434,8 +425,8 @@ fn single_series(
     vec![Series { labels, values: values.collect(), bounds, exemplars: Vec::new() }]
 }
 
-fn weights_of<T: Copy>(cell: &Sparse<T>, weight: impl Fn(&T) -> Weight) -> Vec<(i32, Weight)> {
-    in_order(cell).into_iter().map(|(bucket, content)| (bucket, weight(&content))).collect()
+fn weights_of(cell: &Sparse<Estimate>) -> Vec<(i32, Weight)> {
+    in_order(cell).into_iter().map(|(bucket, estimate)| (bucket, estimate.weight)).collect()
 }
 
 fn number(function: OverTime, cell: &NumberCell) -> f64 {

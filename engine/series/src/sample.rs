@@ -141,7 +141,7 @@ mod tests {
                 Cells::Values(counts) => counts.add(b"", true, [(1, Weight::ONE)]),
                 Cells::Numbers(cells) => cells[1].add(2.5),
                 Cells::Buckets(cells) => cells[1] = Some(Box::new([2; BUCKETS])),
-                Cells::Sketches(cells) => cells[1].extend([(-4, 5)]),
+                Cells::Sketches(cells) => _ = cells[1].add(-4, 5),
                 Cells::WeightedCounts(cells) => cells[1].add(&trace),
                 Cells::WeightedNumbers(cells) => cells[1].add(&trace),
                 Cells::WeightedBuckets(cells) => cells[1].entry(4).or_default().add(&trace),

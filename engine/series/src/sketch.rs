@@ -5,6 +5,8 @@
 //! from each of them by at most [`RELATIVE_ERROR`]. Counts are integers, so sketches add up exactly
 //! and in any order. Negative values have their own buckets, and so has zero.
 
+use std::sync::LazyLock;
+
 use super::estimate::Weight;
 
 /// The largest relative difference between a quantile and the true value of that rank.
@@ -22,8 +24,40 @@ const INFINITE: i32 = i32::MAX;
 /// Returns the key of the bucket that contains `value`, or None for NaN. The key of a positive
 /// value is the number of its bucket plus `OFFSET`. The key of zero is 0, and a negative value has
 /// the negative key of its size. So keys have the same order as values.
+/// Cost: one look-up in a table for values from 2⁻³² to 2⁶⁴, otherwise a logarithm.
 #[inline]
 pub fn key_of(value: f64) -> Option<i32> {
+    let bits = value.to_bits();
+    match KEYS.get((bits >> LOW_BITS).wrapping_sub(FIRST_SLICE) as usize) {
+        Some(entry) => Some(((entry + (bits & LOW_MASK)) >> LOW_BITS) as i32),
+        None => key_by_logarithm(value),
+    }
+}
+
+/// Doubles that differ only in this many of their lowest bits are a **slice**. A slice is at most
+/// 1/128 of its values wide, which is less than a bucket. So it has at most two keys.
+const LOW_BITS: u32 = 45;
+const LOW_MASK: u64 = (1 << LOW_BITS) - 1;
+/// The slice that begins at 2⁻³².
+const FIRST_SLICE: u64 = (1023 - 32) << (52 - LOW_BITS);
+/// The number of slices up to 2⁶⁴.
+const SLICES: u64 = (32 + 64) << (52 - LOW_BITS);
+
+/// For each slice, the key of its first value in the high bits. If the low bits of a value are added
+/// to the entry, they carry into the key exactly if the value lies in the next bucket.
+static KEYS: LazyLock<Box<[u64]>> = LazyLock::new(|| {
+    let entry = |slice: u64| {
+        let first = slice << LOW_BITS;
+        let key = key_by_logarithm(f64::from_bits(first)).unwrap_or_default();
+        let bound = (f64::from(key - OFFSET) * GAMMA.ln()).exp();
+        let last_of_bucket = bound.to_bits().saturating_sub(first).min(LOW_MASK);
+        (key as u64) << LOW_BITS | (LOW_MASK - last_of_bucket)
+    };
+    (FIRST_SLICE..FIRST_SLICE + SLICES).map(entry).collect()
+});
+
+#[cold]
+fn key_by_logarithm(value: f64) -> Option<i32> {
     let key = |size: f64| {
         if size.is_finite() { (size.ln() / GAMMA.ln()).ceil() as i32 + OFFSET } else { INFINITE }
     };
@@ -110,6 +144,16 @@ mod tests {
         assert_eq!(quantile_of(1.0, &sketch(&[1.0, f64::INFINITY])), f64::INFINITY);
         assert_eq!(quantile_of(0.0, &sketch(&[1.0, f64::NEG_INFINITY])), f64::NEG_INFINITY);
         assert_eq!(key_of(f64::NAN), None);
+    }
+
+    #[test]
+    fn the_table_has_the_keys_of_the_logarithm() {
+        for slice in FIRST_SLICE - 2..FIRST_SLICE + SLICES + 2 {
+            for low in [0, 1 << 20, LOW_MASK / 3, LOW_MASK / 2, LOW_MASK] {
+                let value = f64::from_bits(slice << LOW_BITS | low);
+                assert_eq!(key_of(value), key_by_logarithm(value), "{value}");
+            }
+        }
     }
 
     #[test]

@@ -6,12 +6,11 @@ use std::ops::Range;
 use hashbrown::HashMap;
 
 use super::{
-    chosen::{Chosen, ChosenTrace},
+    chosen::{Chosen, RunCursor},
     exemplars::{Stretches, class_of, hash_in, hash_of_start},
     grid::Grid,
-    numbers::{Number, Numbers},
+    numbers::{Bucketing, Number, Numbers},
     traces::FrameTraces,
-    weighted::BucketOf,
 };
 
 /// If a frame has more slots than this, the spans with the smallest hashes are kept in a hash map.
@@ -45,31 +44,37 @@ pub struct Winner {
     pub at: usize,
 }
 
-/// Returns the winner of each slot, in the order of the spans. Spans with a hash above `ceiling`
-/// are left out. `traces` are the traces of the frame. `values` has the values that the function
-/// takes from spans, or is None if it takes none. For functions that count by buckets, it also says
-/// how to find the bucket of a value. Values without a bucket do not count.
+/// Returns the winner of each slot, in the order of the spans. `traces` are the traces of the frame.
+/// `values` has the values that the function takes from the chosen spans, or is None if it takes
+/// none. For functions that count by buckets, values without a bucket do not count.
+///
+/// Spans with a hash above `ceiling` are left out, and so are the stretches of a group that `admits`
+/// refuses. It is asked only about stretches in which the group has spans.
 pub fn winners(
     stretches: &Stretches,
     grouped: &Grouped<'_>,
     traces: &FrameTraces<'_>,
-    values: Option<(&Numbers, Option<BucketOf>)>,
+    values: Option<(&Numbers, Option<Bucketing>)>,
     ceiling: u64,
+    admits: &mut dyn FnMut(usize, u64) -> bool,
 ) -> Vec<Winner> {
-    let classes = values.map(|(values, bucket_of)| Classes::of(grouped.chosen, values, bucket_of));
+    let classes = values.map(|(values, bucketing)| Classes::of(values, bucketing));
     let slots = Slots::of(stretches, grouped.chosen, classes.as_ref());
     let of_group = slots.salts.len();
     let mut best = Best::new(grouped.count * of_group);
     let offers = Offers { slots: &slots, grouped, traces };
     match &classes {
-        Some(classes) => offers.by_class(&mut best, classes, ceiling),
-        None => offers.by_trace(&mut best, ceiling),
+        Some(classes) => offers.by_class(&mut best, classes),
+        None => offers.by_trace(&mut best, ceiling, admits),
     }
     let winner = |(slot, hash, at): (usize, u64, u32)| {
-        let (stretch, class) = slots.meaning(slot % of_group);
-        Winner { group: slot / of_group, stretch, class, hash, at: at as usize }
+        let (group, (stretch, class)) = (slot / of_group, slots.meaning(slot % of_group));
+        let winner = Winner { group, stretch, class, hash, at: at as usize };
+        (hash <= ceiling && admits(group, stretch)).then_some(winner)
     };
-    best.by_row().into_iter().map(winner).collect()
+    let mut winners: Vec<Winner> = best.filled().into_iter().filter_map(winner).collect();
+    winners.sort_unstable_by_key(|winner| winner.at);
+    winners
 }
 
 /// The slots that the chosen spans of a frame can fall in: one per stretch and class. They are the
@@ -145,28 +150,55 @@ const SPANS_FIRST: usize = 12;
 const TRACES_FIRST: usize = 8;
 
 impl Offers<'_> {
-    /// Returns the hash of each trace, its spans, and the interval that contains all of them if it
-    /// is known.
-    fn traces(&self) -> impl Iterator<Item = (u64, Range<usize>, Option<u32>)> {
+    /// Returns the hash of each trace, and the positions of its spans.
+    fn traces(&self) -> impl Iterator<Item = (u64, Range<usize>)> {
         let traces = self.grouped.chosen.traces(self.traces);
-        traces.map(|ChosenTrace { start, spans, interval }| (hash_of_start(start), spans, interval))
+        traces.map(|(start, spans)| (hash_of_start(start), spans))
+    }
+
+    /// Calls `visit` with each part of `spans` that lies in one run, and the first slot of its
+    /// stretch.
+    #[inline(always)]
+    fn for_parts(
+        &self,
+        runs: &mut RunCursor<'_>,
+        mut spans: Range<usize>,
+        mut visit: impl FnMut(Range<usize>, usize),
+    ) {
+        while !spans.is_empty() {
+            let (end, interval) = runs.run_at(spans.start);
+            visit(spans.start..end.min(spans.end), self.slots.of_interval(interval));
+            spans.start = end;
+        }
     }
 
     /// Offers spans with values, each in its class.
-    fn by_class(&self, best: &mut Best, classes: &Classes, ceiling: u64) {
-        for (trace, spans, _) in self.traces() {
-            for at in spans {
-                if let Some(class) = classes.class(at) {
-                    self.offer(best, at, trace, class, ceiling);
+    fn by_class(&self, best: &mut Best, classes: &Classes) {
+        let (mut runs, of_group) = (self.grouped.chosen.cursor(), self.slots.salts.len());
+        for (trace, spans) in self.traces() {
+            self.for_parts(&mut runs, spans, |spans, first| {
+                let salts = &self.slots.salts[first..first + classes.count];
+                let groups = &self.grouped.groups[spans.clone()];
+                for ((&class, &group), at) in
+                    classes.rows[spans.clone()].iter().zip(groups).zip(spans)
+                {
+                    let class = (i32::from(class) - classes.least) as usize;
+                    // A span without a value lies beyond all classes.
+                    if let Some(salt) = salts.get(class) {
+                        best.keep(
+                            group as usize * of_group + first + class,
+                            trace ^ salt,
+                            at as u32,
+                        );
+                    }
                 }
-            }
+            });
         }
     }
 
     /// Offers spans without values. Their class depends on the hash of their trace. Traces with
-    /// small hashes come first; the other traces are only looked at if slots are still empty, which
-    /// is rare.
-    fn by_trace(&self, best: &mut Best, ceiling: u64) {
+    /// small hashes come first; the other traces are only looked at for slots that are still empty.
+    fn by_trace(&self, best: &mut Best, ceiling: u64, admits: &mut dyn FnMut(usize, u64) -> bool) {
         let spans = self.grouped.groups.len() / (best.slots() * SPANS_FIRST).max(1);
         let traces = self.traces.count() / (self.slots.salts.len() * TRACES_FIRST);
         // Only one of this many traces is looked at first.
@@ -177,66 +209,70 @@ impl Offers<'_> {
         let bound = u64::MAX / one_in;
         self.by_trace_below(best, ceiling.min(bound));
         if bound < ceiling {
-            self.by_open_cell(best, grid, ceiling);
+            self.by_open_slot(best, grid, admits);
         }
     }
 
     fn by_trace_below(&self, best: &mut Best, bound: u64) {
-        let intervals = &self.grouped.chosen.intervals;
-        for (trace, spans, interval) in self.traces() {
-            let class = trace as usize % PARITIES;
-            let is_below = |interval: u32| {
-                trace ^ self.slots.salts[self.slots.of_interval(interval) + class] <= bound
-            };
-            // Mostly all spans of a trace are in one interval, and then one comparison is enough.
-            let may_win = match interval {
-                Some(interval) => is_below(interval),
-                None => intervals[spans.clone()].iter().any(|&interval| is_below(interval)),
-            };
-            if may_win {
-                spans.for_each(|at| self.offer(best, at, trace, class, bound));
-            }
+        let (mut runs, of_group) = (self.grouped.chosen.cursor(), self.slots.salts.len());
+        for (trace, spans) in self.traces() {
+            self.for_parts(&mut runs, spans, |spans, first| {
+                let slot = first + trace as usize % PARITIES;
+                let hash = trace ^ self.slots.salts[slot];
+                if hash <= bound {
+                    for (&group, at) in self.grouped.groups[spans.clone()].iter().zip(spans) {
+                        best.keep(group as usize * of_group + slot, hash, at as u32);
+                    }
+                }
+            });
         }
     }
 
-    /// Offers the spans in those cells of `grid` (one per group and interval) whose slots are not
-    /// all filled.
-    fn by_open_cell(&self, best: &mut Best, grid: &Grid, ceiling: u64) {
-        let of_group = self.slots.salts.len();
-        let is_open = |group: usize, slot: u32| {
-            (0..PARITIES).any(|class| !best.has(group * of_group + slot as usize + class))
-        };
-        let by_interval = &self.slots.by_interval;
-        let groups = 0..self.grouped.count;
-        let open: Vec<bool> = groups
-            .flat_map(|group| by_interval.iter().map(move |&slot| is_open(group, slot)))
-            .collect();
-        if !open.contains(&true) {
-            return;
-        }
-        let (mut traces, mut trace, mut until) = (self.traces(), 0, 0);
-        for at in grid.spans_in(&open) {
-            let at = at as usize;
-            while until <= at {
-                let Some((next, spans, _)) = traces.next() else { return };
-                (trace, until) = (next, spans.end);
+    /// Offers the spans of each group in the stretches whose slots are not all filled.
+    fn by_open_slot(
+        &self,
+        best: &mut Best,
+        grid: &Grid,
+        admits: &mut dyn FnMut(usize, u64) -> bool,
+    ) {
+        let (groups, of_group) = (self.grouped.count, self.slots.salts.len());
+        // For each interval: the number of spans to offer, and which groups they belong to.
+        let mut open = vec![(0, Vec::new()); self.slots.by_interval.len()];
+        for (group, interval, counts) in grid.cells() {
+            let (group, first) = (group as usize, self.slots.of_interval(interval));
+            if (first..first + PARITIES).any(|slot| !best.has(group * of_group + slot))
+                && admits(group, self.slots.meaning(first).0)
+            {
+                let (left, is_open) = &mut open[(interval - self.slots.first_interval) as usize];
+                is_open.resize(groups, false);
+                (*left, is_open[group]) = (*left + counts[0], true);
             }
-            self.offer(best, at, trace, trace as usize % PARITIES, ceiling);
+        }
+        let (mut trace, mut trace_end) = (0, 0);
+        for (mut spans, interval) in self.grouped.chosen.runs() {
+            let (left, is_open) = &mut open[(interval - self.slots.first_interval) as usize];
+            while *left > 0
+                && let Some(found) = first_open(&self.grouped.groups[spans.clone()], is_open)
+            {
+                let at = spans.start + found;
+                let row = self.grouped.chosen.rows[at] as usize;
+                if row >= trace_end {
+                    let (start, end) = self.traces.around(row);
+                    (trace, trace_end) = (hash_of_start(start), end);
+                }
+                let slot = self.slots.of_interval(interval) + trace as usize % PARITIES;
+                let group = self.grouped.groups[at] as usize;
+                best.keep(group * of_group + slot, trace ^ self.slots.salts[slot], at as u32);
+                (*left, spans.start) = (*left - 1, at + 1);
+            }
         }
     }
+}
 
-    #[inline]
-    fn offer(&self, best: &mut Best, at: usize, trace: u64, class: usize, bound: u64) {
-        let slot = self.slots.of_interval(self.grouped.chosen.intervals[at]) + class;
-        let hash = trace ^ self.slots.salts[slot];
-        if hash <= bound {
-            best.keep(
-                self.grouped.groups[at] as usize * self.slots.salts.len() + slot,
-                hash,
-                at as u32,
-            );
-        }
-    }
+/// Returns the position of the first of `groups` that is open.
+#[inline]
+fn first_open(groups: &[u32], is_open: &[bool]) -> Option<usize> {
+    groups.iter().position(|&group| is_open[group as usize])
 }
 
 /// The classes of the chosen spans' values.
@@ -250,27 +286,23 @@ struct Classes {
 const NO_CLASS: i16 = i16::MAX;
 
 impl Classes {
-    fn of(chosen: &Chosen, values: &Numbers, bucket_of: Option<BucketOf>) -> Self {
-        let counts =
-            |number: &Number| bucket_of.is_none_or(|bucket_of| bucket_of(*number).is_some());
-        let class = |row: &u32| {
-            values
-                .get(*row as usize)
-                .filter(counts)
-                .map_or(NO_CLASS, |number| class_of(number.as_f64()) as i16)
+    fn of(values: &Numbers, bucketing: Option<Bucketing>) -> Self {
+        let class =
+            |number: Option<Number>| number.map_or(NO_CLASS, |it| class_of(it.as_f64()) as i16);
+        let rows = match bucketing {
+            Some(Bucketing::Powers) => {
+                values.map(|it| class(it.filter(|it| Bucketing::Powers.counts(*it))))
+            }
+            Some(Bucketing::Sketch) => {
+                values.map(|it| class(it.filter(|it| Bucketing::Sketch.counts(*it))))
+            }
+            None => values.map(class),
         };
-        let rows: Vec<i16> = chosen.rows.iter().map(class).collect();
-        let present = || rows.iter().copied().filter(|&class| class != NO_CLASS);
-        let (least, greatest) = (present().min().unwrap_or(0), present().max().unwrap_or(0));
-        Self { rows, least: least.into(), count: (greatest - least) as usize + 1 }
-    }
-
-    /// Returns the class of a span, counted from the smallest one, or None if the span has no
-    /// value.
-    #[inline]
-    fn class(&self, at: usize) -> Option<usize> {
-        let class = self.rows[at];
-        (class != NO_CLASS).then(|| (i32::from(class) - self.least) as usize)
+        let least = rows.iter().fold(NO_CLASS, |least, &class| least.min(class));
+        // Adding 1 turns `NO_CLASS` into the least number.
+        let after = rows.iter().fold(i16::MIN, |after, &class| after.max(class.wrapping_add(1)));
+        let (least, count) = if least == NO_CLASS { (0, 1) } else { (least, after - least) };
+        Self { rows, least: least.into(), count: count as usize }
     }
 }
 
@@ -308,28 +340,30 @@ impl Best {
     }
 
     /// Keeps a span if its hash is the smallest of its slot.
-    #[inline]
+    #[inline(always)]
     fn keep(&mut self, slot: usize, hash: u64, at: u32) {
+        #[inline(never)]
+        fn entry(found: &mut HashMap<usize, (u64, u32)>, slot: usize) -> &mut (u64, u32) {
+            found.entry(slot).or_insert(NOTHING)
+        }
         let known = match self {
             Self::Table(slots) => &mut slots[slot],
-            Self::Map { found, .. } => found.entry(slot).or_insert(NOTHING),
+            Self::Map { found, .. } => entry(found, slot),
         };
         if hash < known.0 {
             *known = (hash, at);
         }
     }
 
-    /// Returns the slots that have a span, in the order of the spans.
-    fn by_row(self) -> Vec<(usize, u64, u32)> {
+    /// Returns the slots that have a span, with its hash and position.
+    fn filled(self) -> Vec<(usize, u64, u32)> {
         let list = |(slot, (hash, at)): (usize, (u64, u32))| {
             (hash < NOTHING.0).then_some((slot, hash, at))
         };
-        let mut all: Vec<_> = match self {
+        match self {
             Self::Table(slots) => slots.into_iter().enumerate().filter_map(list).collect(),
             Self::Map { found, .. } => found.into_iter().filter_map(list).collect(),
-        };
-        all.sort_unstable_by_key(|&(slot, _, at)| (at, slot));
-        all
+        }
     }
 }
 
@@ -390,14 +424,13 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
         #[test]
-        fn of_each_slot_the_smallest_hash_wins(spans in spans(), exemplars in select(vec![2, 6]), ceiling in select(vec![u64::MAX, u64::MAX / 3, u64::MAX / 500]), cells: bool, known: bool) {
+        fn of_each_slot_the_smallest_hash_wins(spans in spans(), exemplars in select(vec![2, 6]), ceiling in select(vec![u64::MAX, u64::MAX / 3, u64::MAX / 500]), cells: bool, refused in 0..4_usize) {
             let stretches = Stretches::of(&Intervals::of_range(20, 100, 10).unwrap(), exemplars);
             let index = TraceIndex::of(&spans.traces);
-            let chosen = Chosen::all_in(spans.intervals.clone());
-            let chosen = if known { chosen.with_traces(&FrameTraces::all(&index)) } else { chosen };
+            let chosen = Chosen::all_in(&spans.intervals);
             let grid = if cells { Grid::of(&chosen, &spans.groups, GROUPS) } else { None };
             let grouped = Grouped { chosen: &chosen, groups: &spans.groups, count: GROUPS, grid };
-            let found = winners(&stretches, &grouped, &FrameTraces::all(&index), None, ceiling);
+            let found = winners(&stretches, &grouped, &FrameTraces::all(&index), None, ceiling, &mut |group, _| group != refused);
             let mut expected = BTreeMap::new();
             for trace in &spans.traces {
                 for at in trace.first as usize..(trace.first + trace.rows) as usize {
@@ -408,7 +441,7 @@ mod tests {
                     *least = own.min(*least);
                 }
             }
-            expected.retain(|_, (hash, _)| *hash <= ceiling);
+            expected.retain(|(group, ..), (hash, _)| *hash <= ceiling && *group != refused);
             prop_assert!(found.is_sorted_by_key(|winner| winner.at));
             let found: BTreeMap<_, _> = found.iter().map(|winner| ((winner.group, winner.stretch, winner.class), (winner.hash, winner.at))).collect();
             prop_assert_eq!(found, expected);

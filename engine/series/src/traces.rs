@@ -70,9 +70,47 @@ impl<'a> FrameTraces<'a> {
         })
     }
 
+    /// Returns the number of the frame's first row in its source, the number of the row after each
+    /// trace, and the start of each trace.
+    pub(super) fn parts(&self) -> (u32, &[u32], &[i64]) {
+        (self.first_row as u32, self.traces.ends, &self.starts)
+    }
+
     /// Returns the id of a row's trace, and its start in Unix nanoseconds.
     pub fn of_row(&self, row: usize) -> (TraceId, i64) {
-        let at = self.traces.ends.partition_point(|&end| end as usize <= self.first_row + row);
+        let at = self.number_of(row);
         (TraceId(self.traces.id(at).to_be_bytes()), self.starts[at])
     }
+
+    /// Returns the start of a row's trace in Unix nanoseconds, and the row after the trace.
+    pub fn around(&self, row: usize) -> (i64, usize) {
+        let at = self.number_of(row);
+        (self.starts[at], self.traces.ends[at] as usize - self.first_row)
+    }
+
+    fn number_of(&self, row: usize) -> usize {
+        self.traces.ends.partition_point(|&end| end as usize <= self.first_row + row)
+    }
+}
+
+/// Returns the index of traces with these starts and numbers of spans.
+#[cfg(test)]
+pub fn index_of(
+    traces: impl Iterator<Item = (i64, usize)>,
+) -> skein_blocks::native::index::TraceIndex {
+    let mut next = 0;
+    let trace = |(id_low, (start_unix_nano, rows)): (i64, (i64, usize))| {
+        next += rows as u32;
+        skein_spans::tree::TraceRows {
+            id_high: 0,
+            id_low,
+            first: next - rows as u32,
+            rows: rows as u32,
+            start_unix_nano,
+            duration_nanos: 0,
+            root: None,
+            wire_bytes: 0,
+        }
+    };
+    skein_blocks::native::index::TraceIndex::of(&(0..).zip(traces).map(trace).collect::<Vec<_>>())
 }

@@ -1,17 +1,13 @@
-//! Adds sampled spans to series. Sampling keeps or drops whole traces, so the spans that a trace
+//! Adds spans with weights to series. Samplers and thinning keep or drop whole traces, so the spans that a trace
 //! has in a cell are added up first. The variance of an estimate needs these sums per trace.
 
 use hashbrown::HashMap;
 use skein_base::error::Result;
-use skein_traceql::MetricsFunction;
 
 use super::{
-    cells::{CellKind, Cells, Sparse, bucket_of, sparse_bytes},
-    detail::Detail,
+    cells::{Cells, Sparse, sparse_bytes},
     estimate::{Estimate, TraceSpans, Weight},
-    numbers::Number,
     partial::Partial,
-    sketch,
 };
 
 /// A cell that a trace has spans in: position of the series, interval, and bucket. The bucket is 0
@@ -22,30 +18,6 @@ type CellOf = (usize, u32, i32);
 #[derive(Debug, Default)]
 pub struct TraceCells {
     cells: HashMap<CellOf, TraceSpans>,
-}
-
-/// Returns the bucket of a value, or None for a value that does not count.
-pub type BucketOf = fn(Number) -> Option<i32>;
-
-/// Returns how `function` puts values in buckets, or None for functions that do not.
-pub fn bucket_by(detail: &Detail, function: &MetricsFunction) -> Option<BucketOf> {
-    match detail.cell_kind(function) {
-        CellKind::Buckets | CellKind::Sketches | CellKind::WeightedBuckets => {
-            Some(if detail.for_function(function).exact {
-                |number| sketch::key_of(number.as_f64())
-            } else {
-                |number| match number {
-                    Number::Int(value) => bucket_of(value).map(|bucket| bucket as i32),
-                    Number::Float(_) => None,
-                }
-            })
-        }
-        CellKind::Counts
-        | CellKind::Values
-        | CellKind::Numbers
-        | CellKind::WeightedCounts
-        | CellKind::WeightedNumbers => None,
-    }
 }
 
 impl TraceCells {

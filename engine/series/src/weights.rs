@@ -1,9 +1,15 @@
-//! Reads how many spans a sampled span stands for, from its tracestate or an attribute.
+//! Reads how many spans a span stands for: from its share after thinning, and from the tracestate or
+//! an attribute that a sampler has left.
 
+use arrow::array::Array;
 use skein_base::error::Result;
 use skein_eval::{ColumnNeeds, Frame};
 use skein_source::SourceRef;
-use skein_spans::{schema::Column, value::Value};
+use skein_spans::{
+    schema::{Column, RareField},
+    share::Share,
+    value::Value,
+};
 
 use super::{detail::Extrapolation, estimate::Weight};
 
@@ -11,18 +17,58 @@ use super::{detail::Extrapolation, estimate::Weight};
 /// zeros may be left out.
 const THRESHOLD_DIGITS: usize = 14;
 
+const SHARE: Column = Column::Rare(RareField::Share);
+
 /// Adds the columns that [`weights_of`] reads.
-pub fn add_needs(needs: &mut ColumnNeeds, extrapolation: &Extrapolation, source: &SourceRef) {
-    needs.add(Column::TraceState);
-    if let Some(field) = extrapolation.field() {
-        needs.add_field(&field, source);
+pub fn add_needs(
+    needs: &mut ColumnNeeds,
+    extrapolation: Option<&Extrapolation>,
+    source: &SourceRef,
+) {
+    if source.schema().has(SHARE) {
+        needs.add(SHARE);
+    }
+    if let Some(extrapolation) = extrapolation {
+        needs.add(Column::TraceState);
+        extrapolation.field().iter().for_each(|field| needs.add_field(field, source));
     }
 }
 
-/// Returns the weights of `rows`. The weight of a span comes from the `ot=th` of its tracestate. If
-/// there is none, it comes from the attribute that `extrapolation` names. If this is missing too,
-/// the weight is 1. Errors: `Data`, and `Internal` for columns that are not loaded.
+/// Returns the weights of `rows`: one over their share, times the weight of the sampler if there is
+/// an `extrapolation`. Returns None without an extrapolation if no row was left to chance. Errors:
+/// `Data`, and `Internal` for columns that are not loaded.
 pub fn weights_of(
+    frame: &Frame,
+    rows: &[u32],
+    extrapolation: Option<&Extrapolation>,
+) -> Result<Option<Vec<Weight>>> {
+    let sampled = extrapolation.map(|it| weights_of_sampler(frame, rows, it)).transpose()?;
+    if !frame.source().schema().has(SHARE) {
+        return Ok(sampled);
+    }
+    let shares = frame.ints(SHARE)?;
+    let share = |&row: &u32| {
+        let row = row as usize;
+        if shares.is_valid(row) { Share::of_stored(shares.value(row)) } else { Share::ALL }
+    };
+    if rows.iter().all(|row| share(row) == Share::ALL) {
+        return Ok(sampled);
+    }
+    let mut weights = sampled.unwrap_or_else(|| vec![Weight::ONE; rows.len()]);
+    let mut last = ((Weight::ONE, Share::ALL), Weight::ONE);
+    for (weight, share) in weights.iter_mut().zip(rows.iter().map(share)) {
+        // The spans of a trace mostly have the same weight, and dividing 128 bits is slow.
+        if (*weight, share) != last.0 {
+            last = ((*weight, share), weight.thinned_to(share));
+        }
+        *weight = last.1;
+    }
+    Ok(Some(weights))
+}
+
+/// The weight of a span comes from the `ot=th` of its tracestate. If there is none, it comes from
+/// the attribute that `extrapolation` names. If this is missing too, the weight is 1.
+fn weights_of_sampler(
     frame: &Frame,
     rows: &[u32],
     extrapolation: &Extrapolation,

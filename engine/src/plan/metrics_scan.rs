@@ -14,6 +14,8 @@
 //! Two things spare settled blocks. If [rollups](super::rollup_scan) can answer the query, their
 //! blocks are read only for the minutes that a step cuts. Otherwise the query may ask for a
 //! [sample](super::sampled_blocks) of the row groups.
+//!
+//! The scan also reports [gaps](super::metrics_gaps) that thinning has left.
 
 use std::{fmt, sync::Arc};
 
@@ -46,12 +48,14 @@ use skein_source::{
     settled::{ChosenBlock, Required},
     stats::{Pruned, ScanMetrics},
 };
+use skein_spans::schema::Column;
 use skein_summary::rollup::{QueriedMinutes, RollupQuery};
 use skein_traceql::MetricsFunction;
 use tokio::sync::OnceCell;
 
 use super::{
     bundles::Bundle,
+    metrics_gaps::has_gaps,
     read_ahead::ReadAhead,
     required::required_by,
     rollup_scan::RollupScan,
@@ -143,6 +147,16 @@ impl MetricsWork {
     /// If the whole minutes of `block` come from a rollup, returns the minutes of the query.
     fn rolled_up(&self, block: &ChosenBlock) -> Option<&QueriedMinutes> {
         self.rollup.as_ref().filter(|_| block.visible.in_rollup).map(|query| query.minutes())
+    }
+
+    /// Reports gaps, once per scan.
+    async fn check_gaps(&self, partition: &Partition) -> Result<()> {
+        let is_first = partition.place().0 == 0 && self.sources.chosen(0).is_none();
+        let (rollup, window) = (self.rollup.as_deref(), self.intervals.window());
+        if is_first && has_gaps(&self.sources, rollup, window).await? {
+            partition.metrics.met_gaps();
+        }
+        Ok(())
     }
 
     /// Returns the series of a partition's hours in the rollups. None if there are none.
@@ -253,7 +267,12 @@ impl ScanWork for MetricsWork {
         // up side by side and send them once.
         let whole_only = matches!(self.function, MetricsFunction::Compare { .. });
         let timer = timer_of(&partition.context);
-        let of_rollups = stream::once(self.clone().rollup_series(partition.clone()).boxed());
+        let (work, own) = (self.clone(), partition.clone());
+        let of_rollups = async move {
+            work.check_gaps(&own).await?;
+            work.rollup_series(own).await
+        };
+        let of_rollups = stream::once(of_rollups.boxed());
         let of_rollups = of_rollups.try_filter_map(|batch| async { Ok(batch) });
         let scan = Arc::new(Scan { work: self, reuse, partition });
         let running =
@@ -540,8 +559,12 @@ impl Scan {
         }
         let excluded = self.work.sources.excluded_rows(unit.source, source);
         let (metrics, pipeline) = (self.metrics(), &self.work.pipeline);
-        let mut expected = pipeline.needs(source);
-        expected.add_all(&observer.needs(source));
+        let (mut expected, mut needs) =
+            (pipeline.needs(source), observer.needs(source, unit.group));
+        if minutes.is_some() {
+            needs.add(Column::StartOffset);
+        }
+        expected.add_all(&needs);
         let mut frame =
             Frame::new(source.clone(), unit.group, None, self.partition.pool()).expecting(expected);
         let active = active_rows(&mut frame, unit.group, None, excluded, metrics).await?;
@@ -551,7 +574,12 @@ impl Scan {
         }
         let mut rows = pipeline.rows(&mut frame, unit.group, &active, metrics).await?;
         if rows.count_set_bits() > 0 {
-            frame.load(&observer.needs(frame.source()), metrics).await?;
+            if matches!(self.work.function, MetricsFunction::Compare { .. }) {
+                // Most of these columns are compared too, and would then be read a second time.
+                frame.load(&needs, metrics).await?;
+            } else {
+                frame.load_rows(&needs, &rows, metrics).await?;
+            }
             if let Some(minutes) = minutes {
                 rows = &rows & &minutes.cut_rows(&frame)?;
             }
@@ -560,7 +588,7 @@ impl Scan {
                     compared.load(&mut frame, metrics).await?;
                     observer.compare(&frame, &compared)?;
                 }
-                None => observer.observe(&frame, &rows)?,
+                None => observer.observe(&frame, unit.group, &rows)?,
             }
         }
         Ok(frame.pruned())

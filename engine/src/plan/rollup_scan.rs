@@ -3,6 +3,8 @@
 //! A rollup also counts rows that the query reads elsewhere: those that later periods hide, and those
 //! that a merged source has taken. Both are subtracted. Shares and their partitions divide the work by
 //! hour, so each of them subtracts only spans that it has added.
+//!
+//! A rollup counts each span once, also after its blocks were thinned. So its numbers stay exact.
 
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
@@ -95,7 +97,11 @@ impl RollupScan {
             used.iter().map(|it| planning.chunks(it, it.rollup, false).boxed()).collect();
         let corrections: Vec<_> =
             correcting.map(|it| planning.chunks(it, it.corrections, true).boxed()).collect();
-        let lists: Vec<_> = used.iter().map(|it| reader.blocks(tenant, it).boxed()).collect();
+        // A thinned block is counted by the rollup of another period.
+        let has_taken = |it: &Period| part.taken.keys().any(|&serial| it.serials.contains(serial));
+        let thinned = part.periods.iter().filter(|it| it.stage_nanos > 0 && has_taken(it));
+        let listed = used.iter().copied().chain(thinned.filter(|it| !used.contains(it)));
+        let lists: Vec<_> = listed.map(|it| reader.blocks(tenant, it).boxed()).collect();
         let (rollups, corrections, lists) =
             try_join3(try_join_all(rollups), try_join_all(corrections), try_join_all(lists))
                 .await?;
@@ -104,8 +110,16 @@ impl RollupScan {
         for chunk in rollups.into_iter().chain(corrections).flatten() {
             hours.entry(chunk.place.hour).or_default().stored.push(chunk);
         }
-        let blocks = lists.iter().flat_map(|list| &list.blocks).filter(|block| block.in_rollup);
+        let is_counted = |block: &&Arc<SettledBlock>| {
+            let still_counts = |serial| used.iter().any(|it| it.still_counts(serial));
+            block.in_rollup && serials.contains(block.serial)
+                || block.counted_in.is_some_and(still_counts)
+        };
+        let blocks = lists.iter().flat_map(|list| &list.blocks).filter(is_counted);
+        // Corrections name a thinned block by the serial that it came from, which no list need have.
         let counted = Ranges::of(blocks.clone().map(|block| block.serial));
+        let counted =
+            used.iter().fold(counted, |all, it| all.with(&it.thinned.without(&it.uncounted)));
         let is_holder = |it: &&Arc<SettledBlock>| {
             part.taken.contains_key(&it.serial) && it.times.overlaps(&seconds)
         };
@@ -151,9 +165,15 @@ impl RollupScan {
                 held.grow(place.decoded_bytes())?;
                 let chunk = place.decode(tenant, period, &bytes)?;
                 if *is_correction {
-                    tally.subtract(&chunk, |serial| self.counted.contains(serial))?;
-                } else {
+                    let is_void = |serial| period.void_corrections.contains(serial);
+                    tally.subtract(&chunk, |serial| {
+                        self.counted.contains(serial) && !is_void(serial)
+                    })?;
+                } else if period.thinned.is_empty() {
                     tally.add(&chunk)?;
+                } else {
+                    // Most traces of its exemplars are gone.
+                    tally.add_without_exemplars(&chunk)?;
                 }
             }
             hour.taken.iter().try_for_each(|chunk| tally.subtract(chunk, |_| true))?;

@@ -24,6 +24,12 @@ use crate::{
 
 const SECOND: u64 = 1_000_000_000;
 
+/// The message for an answer that misses thinned traces.
+const GAPS: &str = "Thinned: for part of this time, only the traces that match a keep rule are left, so \
+    totals can be too low. Choose a later window, or ask for rates or durations by service, name, kind \
+    or status in whole minutes. To keep a sample from now on, add a rule with query '{ }' and a share \
+    to compaction.keep.";
+
 /// The parameters of a metrics query, not checked yet. Times are in Unix nanoseconds.
 #[derive(Debug, Clone)]
 pub(crate) struct MetricsInput {
@@ -67,12 +73,13 @@ impl Frontend {
         let client = client.map(|client| self.client_progress(tenants, client, part));
         let (result, message) =
             self.ask_engine(tenants, input, intervals, exemplars, client).await?;
+        let status = partial_status(&result);
         let metrics = Some(merge::stats::search_metrics(&result.stats));
         Ok((
             QueryRangeResponse {
                 series: with_plain_labels(result.series),
                 metrics,
-                status: partial_status(result.truncated),
+                status,
                 message,
             },
             result.stats,
@@ -105,7 +112,7 @@ impl Frontend {
         let (result, message) =
             self.ask_engine(tenants, MetricsInput { end, ..input }, intervals, 0, client).await?;
         let metrics = Some(merge::stats::search_metrics(&result.stats));
-        let status = partial_status(result.truncated);
+        let status = partial_status(&result);
         Ok((
             QueryInstantResponse {
                 series: instant_series(with_plain_labels(result.series)),
@@ -167,8 +174,8 @@ impl Frontend {
         }
     }
 
-    /// Runs the query. Returns the series, and a message if a limit has removed some of them or if
-    /// they come from a sample. Otherwise the message is empty.
+    /// Runs the query. Returns the series, and a message if a limit has removed some of them, if
+    /// they miss thinned traces, or if they come from a sample. Otherwise the message is empty.
     async fn ask_engine(
         &self,
         tenants: &Tenants,
@@ -202,7 +209,9 @@ impl Frontend {
                  value is not guaranteed."
             )
         });
-        let messages: Vec<String> = of_limit.into_iter().chain(of_sample(&result.stats)).collect();
+        let of_gaps = (result.stats.scans_with_gaps > 0).then(|| GAPS.to_owned());
+        let messages: Vec<String> =
+            [of_limit, of_gaps, of_sample(&result.stats)].into_iter().flatten().collect();
         Ok((result, messages.join(" ")))
     }
 }
@@ -256,8 +265,12 @@ fn of_sample(stats: &ScanStats) -> Option<String> {
 }
 
 /// A sample does not make an answer partial: it has all series, and the client has asked for it.
-fn partial_status(is_truncated: bool) -> i32 {
-    if is_truncated { PartialStatus::Partial as i32 } else { PartialStatus::Complete as i32 }
+fn partial_status(result: &MetricsResult) -> i32 {
+    if result.truncated || result.stats.scans_with_gaps > 0 {
+        PartialStatus::Partial as i32
+    } else {
+        PartialStatus::Complete as i32
+    }
 }
 
 /// Returns the step for a request without one: a round number that gives 240 samples or more.

@@ -9,6 +9,7 @@ use skein_query::MetricsResult;
 use skein_traceql::MetricsExpr;
 
 use super::{
+    Copies,
     functions::Choice,
     series::Series,
     stages::{Open, answer},
@@ -51,8 +52,8 @@ pub enum Expected {
 }
 
 impl Expected {
-    pub fn new(query: &MetricsExpr, traces: &[Trace<'_>], grid: &Grid) -> Self {
-        match answer(query, traces, grid) {
+    pub fn new(query: &MetricsExpr, traces: &[Trace<'_>], copies: Copies, grid: &Grid) -> Self {
+        match answer(query, traces, copies, grid) {
             Ok((series, choices)) => Self::Series {
                 series,
                 choices,

@@ -3,7 +3,7 @@
 
 use skein_traceql::{QueryBody, parse};
 
-use super::{MetricsCase, answer::Outcome, ask, times::Times};
+use super::{MetricsCase, answer::Outcome, ask, once, times::Times};
 use crate::{
     harness::wait,
     naive::{
@@ -24,8 +24,14 @@ fn check(spans: &[(Span, u8)], query: &str, values: &[f64]) {
     };
     let world = World { spans: spans.to_vec() };
     let times = Times::Instant { start: START - 500_000_000, end: START + 500_000_000 };
-    let case =
-        MetricsCase { world: world.clone(), query: tree, refused: false, spelling: 0, times };
+    let case = MetricsCase {
+        world: world.clone(),
+        query: tree,
+        refused: false,
+        spelling: 0,
+        times,
+        copies: once,
+    };
     let engines = wait(engines(&world));
     assert!(!case.disagrees(&engines), "{}", case.report(&engines));
     let Outcome::Series(series) = ask(&engines[0].1, case.request()) else {

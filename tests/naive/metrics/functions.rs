@@ -8,7 +8,7 @@ use skein_traceql::{
 };
 
 use super::{
-    compared,
+    Copies, compared,
     series::{Labels, NAME, Point, Series, identity, label_value, labels_of},
     times::Grid,
 };
@@ -39,8 +39,13 @@ pub struct Choice {
 }
 
 /// Returns the spans in the result of `pipeline` that start within the grid. A span in several
-/// spansets is returned once.
-pub fn counted<'a>(pipeline: &Pipeline, traces: &'a [Trace<'a>], grid: &Grid) -> Vec<Counted<'a>> {
+/// spansets is returned no more often than others: as often as `copies` says.
+pub fn counted<'a>(
+    pipeline: &Pipeline,
+    traces: &'a [Trace<'a>],
+    copies: Copies,
+    grid: &Grid,
+) -> Vec<Counted<'a>> {
     let mut counted = Vec::new();
     for trace in traces {
         let interval = |at: usize| grid.interval(trace.nodes[at].span.start);
@@ -55,9 +60,9 @@ pub fn counted<'a>(pipeline: &Pipeline, traces: &'a [Trace<'a>], grid: &Grid) ->
             .into_iter()
             .flat_map(|spanset| spanset.spans)
             .collect();
-        counted.extend(
-            spans.into_iter().filter_map(|at| Some(Counted { trace, at, interval: interval(at)? })),
-        );
+        let spans =
+            spans.into_iter().filter_map(|at| Some(Counted { trace, at, interval: interval(at)? }));
+        counted.extend(spans.flat_map(|span| std::iter::repeat_n(span, copies(trace.id))));
     }
     counted
 }

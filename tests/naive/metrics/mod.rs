@@ -9,6 +9,7 @@
 //! | `shrink` | making a disagreement smaller |
 //! | `invariants` | windows and their parts, spans that move while they are counted |
 //! | `rollups` | queries that the counts per minute of settled blocks can answer |
+//! | `thinned` | spans with weights, and their 95 % intervals |
 //! | `found` | cases that were answered wrong once |
 
 mod answer;
@@ -22,9 +23,10 @@ mod series;
 mod shrink;
 mod stages;
 mod text;
+mod thinned;
 mod times;
 
-use std::{panic::AssertUnwindSafe, sync::Arc};
+use std::{marker::PhantomData, panic::AssertUnwindSafe, sync::Arc};
 
 use answer::{Expected, Outcome};
 use futures::FutureExt;
@@ -57,6 +59,14 @@ pub struct MetricsCase {
     /// Selects one of several texts with the same meaning.
     spelling: u64,
     pub times: Times,
+    copies: Copies,
+}
+
+/// Returns how often the spans of the trace with an id count.
+type Copies = fn(u128) -> usize;
+
+fn once(_: u128) -> usize {
+    1
 }
 
 impl MetricsCase {
@@ -72,7 +82,8 @@ impl MetricsCase {
         if self.refused {
             Expected::Refusal
         } else {
-            Expected::new(&self.query, &structure::traces(self.world.all()), &self.times.grid())
+            let traces = structure::traces(self.world.all());
+            Expected::new(&self.query, &traces, self.copies, &self.times.grid())
         }
     }
 }
@@ -83,7 +94,14 @@ impl Question for MetricsCase {
         let mut queries = MetricsQueries { random, world };
         let query = if refused { queries.refused() } else { queries.query() };
         let times = Times::random(random, world);
-        Self { world: world.clone(), query, refused, spelling: random.random(), times }
+        Self {
+            world: world.clone(),
+            query,
+            refused,
+            spelling: random.random(),
+            times,
+            copies: once,
+        }
     }
 
     fn world(&self) -> &World {
@@ -137,6 +155,45 @@ impl Question for MetricsCase {
             Expected::Open(_) => seen.open += 1,
             expected => seen.selective += usize::from(expected.is_selective()),
         }
+    }
+}
+
+/// Another way to choose metrics questions.
+pub trait Variant: Clone {
+    fn case(random: &mut StdRng, world: &World) -> MetricsCase;
+}
+
+/// A question that `V` has chosen.
+#[derive(Clone)]
+pub struct VariantCase<V>(MetricsCase, PhantomData<V>);
+
+impl<V: Variant> Question for VariantCase<V> {
+    fn random(random: &mut StdRng, world: &World) -> Self {
+        Self(V::case(random, world), PhantomData)
+    }
+
+    fn world(&self) -> &World {
+        self.0.world()
+    }
+
+    fn misread(&self) -> Option<String> {
+        self.0.misread()
+    }
+
+    fn disagrees(&self, engines: &Engines) -> bool {
+        self.0.disagrees(engines)
+    }
+
+    fn smaller(&self) -> Vec<Self> {
+        self.0.smaller().into_iter().map(|case| Self(case, PhantomData)).collect()
+    }
+
+    fn report(&self, engines: &Engines) -> String {
+        self.0.report(engines)
+    }
+
+    fn count(&self, seen: &mut Seen) {
+        self.0.count(seen);
     }
 }
 

@@ -7,11 +7,10 @@ use rand::{Rng, rngs::StdRng};
 use skein_query::QueryService;
 use skein_traceql::{QueryBody, parse};
 
-use super::{MetricsCase, times::Times};
+use super::{MetricsCase, Variant, VariantCase, once, times::Times};
 use crate::{
     harness::{self, wait},
     naive::{
-        Question, Seen,
         engines::{Engines, settled_cluster, settled_engines},
         number_of, run,
         traces::{BASE_SECONDS, NAMES, SERVICES, World, once_in, one},
@@ -38,8 +37,10 @@ const FUNCTIONS: [&str; 9] = [
 ];
 
 /// One such question.
+pub type RollupCase = VariantCase<OfRollups>;
+
 #[derive(Clone)]
-pub struct RollupCase(MetricsCase);
+pub struct OfRollups;
 
 fn condition(random: &mut StdRng) -> String {
     let op = one(random, &["=", "=", "!="]);
@@ -82,36 +83,12 @@ fn times(random: &mut StdRng) -> Times {
     Times::Range { start, end, step: one(random, &[60, 60, 120, 300, 3600, 150]) * SECOND }
 }
 
-impl Question for RollupCase {
-    fn random(random: &mut StdRng, world: &World) -> Self {
+impl Variant for OfRollups {
+    fn case(random: &mut StdRng, world: &World) -> MetricsCase {
         let text = query(random);
         let QueryBody::Metrics(query) = parse(&text).unwrap().body else { panic!("{text}") };
         let (spelling, times) = (random.random(), times(random));
-        Self(MetricsCase { world: world.clone(), query, refused: false, spelling, times })
-    }
-
-    fn world(&self) -> &World {
-        self.0.world()
-    }
-
-    fn misread(&self) -> Option<String> {
-        self.0.misread()
-    }
-
-    fn disagrees(&self, engines: &Engines) -> bool {
-        self.0.disagrees(engines)
-    }
-
-    fn smaller(&self) -> Vec<Self> {
-        self.0.smaller().into_iter().map(Self).collect()
-    }
-
-    fn report(&self, engines: &Engines) -> String {
-        self.0.report(engines)
-    }
-
-    fn count(&self, seen: &mut Seen) {
-        self.0.count(seen);
+        MetricsCase { world: world.clone(), query, refused: false, spelling, times, copies: once }
     }
 }
 

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use skein_traceql::{ArithOp, CompareOp, MetricsExpr, MetricsFunction, SecondStage, Static};
 
 use super::{
+    Copies,
     functions::{Choice, apply, counted},
     series::{Labels, NAME, Point, Series},
     times::Grid,
@@ -22,6 +23,7 @@ type Evaluated = Result<Vec<Series>, Open>;
 pub fn answer(
     query: &MetricsExpr,
     traces: &[Trace<'_>],
+    copies: Copies,
     grid: &Grid,
 ) -> Result<(Vec<Series>, Vec<Choice>), Open> {
     if let MetricsExpr::Pipeline {
@@ -29,25 +31,25 @@ pub fn answer(
         function: function @ MetricsFunction::Compare { .. },
     } = query
     {
-        let result = apply(function, &counted(pipeline, traces, grid), grid);
+        let result = apply(function, &counted(pipeline, traces, copies, grid), grid);
         return Ok((result.series, result.choices));
     }
-    let mut series = evaluate(query, traces, grid)?;
+    let mut series = evaluate(query, traces, copies, grid)?;
     series.retain(|series| !series.is_empty());
     Ok((series, Vec::new()))
 }
 
-fn evaluate(query: &MetricsExpr, traces: &[Trace<'_>], grid: &Grid) -> Evaluated {
+fn evaluate(query: &MetricsExpr, traces: &[Trace<'_>], copies: Copies, grid: &Grid) -> Evaluated {
     match query {
         MetricsExpr::Pipeline { pipeline, function } => {
-            Ok(apply(function, &counted(pipeline, traces, grid), grid).series)
+            Ok(apply(function, &counted(pipeline, traces, copies, grid), grid).series)
         }
         MetricsExpr::SecondStages { input, stages } => {
-            let input = evaluate(input, traces, grid);
+            let input = evaluate(input, traces, copies, grid);
             stages.iter().fold(input, |series, stage| second_stage(stage, without_empty(series?)))
         }
         MetricsExpr::Binary { op, lhs, rhs } => {
-            let side = |side: &MetricsExpr| evaluate(side, traces, grid).map(without_empty);
+            let side = |side: &MetricsExpr| evaluate(side, traces, copies, grid).map(without_empty);
             match (&**lhs, &**rhs) {
                 (MetricsExpr::Scalar(scalar), series) => {
                     Ok(with_scalar(side(series)?, |point| calculate(*op, of_scalar(scalar), point)))

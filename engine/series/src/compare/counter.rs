@@ -150,7 +150,7 @@ impl<'a> Counter<'a> {
     ) -> Self {
         let (first, width) = chosen.range();
         let mut slots = vec![0; frame.len()];
-        for ((&row, &at), &selected) in chosen.rows.iter().zip(&chosen.intervals).zip(selected) {
+        for ((&row, at), &selected) in chosen.rows.iter().zip(chosen.intervals()).zip(selected) {
             slots[row as usize] = u32::from(selected) * width as u32 + at - first;
         }
         Self {

@@ -169,15 +169,26 @@ impl<'a> Tally<'a> {
 
     /// Adds the matching rows of whole minutes. Errors: `Data`, `Exhausted`.
     pub fn add(&mut self, chunk: &Chunk) -> Result<()> {
-        self.count(chunk, 1, |_| true)
+        self.count(chunk, 1, true, |_| true)
+    }
+
+    /// Works like [`add`](Self::add), but ignores the exemplars.
+    pub fn add_without_exemplars(&mut self, chunk: &Chunk) -> Result<()> {
+        self.count(chunk, 1, false, |_| true)
     }
 
     /// Subtracts such rows if their serial passes `applies`. Errors: `Data`, `Exhausted`.
     pub fn subtract(&mut self, chunk: &Chunk, applies: impl Fn(u64) -> bool) -> Result<()> {
-        self.count(chunk, -1, applies)
+        self.count(chunk, -1, false, applies)
     }
 
-    fn count(&mut self, chunk: &Chunk, sign: i64, applies: impl Fn(u64) -> bool) -> Result<()> {
+    fn count(
+        &mut self,
+        chunk: &Chunk,
+        sign: i64,
+        with_exemplars: bool,
+        applies: impl Fn(u64) -> bool,
+    ) -> Result<()> {
         let takes_durations = self.query.takes_durations;
         // The series of each key that was looked up, or None if the key does not match.
         let mut places: Vec<Option<Option<u32>>> = vec![None; chunk.keys.len()];
@@ -196,7 +207,7 @@ impl<'a> Tally<'a> {
                 net.count += sign * row.count as i64;
                 net.sum_nanos += i128::from(sign) * row.sum_nanos as i128;
                 let hash = |span: &ExampleSpan| hash_of_start(span.trace_start_unix_nano);
-                if let Some(span) = row.exemplar.filter(|_| sign > 0)
+                if let Some(span) = row.exemplar.filter(|_| with_exemplars)
                     && net.exemplar.as_ref().is_none_or(|(known, _)| hash(&span) < hash(known))
                 {
                     net.exemplar = Some((span, key.clone()));

@@ -1,0 +1,61 @@
+//! Finds out whether a metrics query misses traces that thinning has dropped.
+//!
+//! Weights stand for dropped traces only if every trace had a chance to stay. Otherwise there are
+//! **gaps**, and only the rollups know the totals. The check does not depend on the row groups that
+//! a scan reads: a dropped trace may have matched although no kept one does.
+
+use std::sync::Arc;
+
+use skein_base::{error::Result, time::Window};
+use skein_catalog::{BlockMeta, period::SettledBlock, ranges::Ranges, root::Period};
+use skein_source::{set::SourceSet, settled::seconds_of};
+use skein_summary::rollup::RollupQuery;
+
+/// Returns true if `sources` have gaps in `window` that rollups do not fill. `rollup` is None if
+/// rollups cannot answer the query. Of several shares, the first one looks at the settled blocks.
+/// Cost: no request if no period has gaps. Errors: those of opening sources and reading periods.
+pub(super) async fn has_gaps(
+    sources: &SourceSet,
+    rollup: Option<&RollupQuery>,
+    window: Window,
+) -> Result<bool> {
+    let seconds = seconds_of(Some(window));
+    let mut unsettled = sources.sources().await?.iter().filter_map(|it| Some(it.block()?.meta()));
+    if unsettled.any(|meta| {
+        let times = Ranges::seconds(meta.min_start_unix_nano, meta.max_end_unix_nano);
+        is_thinned_with_gaps(meta) && times.start < seconds.end && seconds.start < times.end
+    }) {
+        return Ok(true);
+    }
+    let Some(part) = sources.settled().filter(|part| part.share.0 == 0) else { return Ok(false) };
+    let within = part.periods.iter().filter(|it| it.has_gaps && it.times.overlaps(&seconds));
+    let thinned: Vec<Arc<Period>> = within.cloned().collect();
+    let Some(rollup) = rollup.filter(|_| !thinned.is_empty()) else {
+        return Ok(!thinned.is_empty());
+    };
+    let is_open = |period: &Arc<Period>| {
+        period.times.meets(rollup.minutes().cut_seconds()) || !is_counted(period, &part.periods)
+    };
+    if thinned.iter().any(is_open) {
+        return Ok(true);
+    }
+    let is_within =
+        |block: &SettledBlock| is_thinned_with_gaps(&block.meta) && block.times.overlaps(&seconds);
+    let all = part.all_periods();
+    let blocks = sources.periods()?.visible(sources.tenant(), &all, &thinned, &is_within).await?;
+    Ok(blocks.iter().any(|block| !block.in_rollup))
+}
+
+fn is_thinned_with_gaps(meta: &BlockMeta) -> bool {
+    meta.thinned.is_some_and(|thinned| thinned.has_gaps)
+}
+
+/// Returns false if the spans that `period` has lost are certainly in no rollup of `all`.
+fn is_counted(period: &Period, all: &[Arc<Period>]) -> bool {
+    let is_whole = |it: &Period| it.rollup.is_some() && !it.is_cut && it.uncounted.is_empty();
+    if period.stage_nanos == 0 {
+        return is_whole(period);
+    }
+    // Thinned blocks were counted by the period that they came from.
+    all.iter().any(|other| is_whole(other) && other.times.meets(&period.times))
+}
