@@ -5,11 +5,12 @@ use std::{borrow::Cow, sync::Arc};
 use arrow::{
     array::{
         Array, ArrayRef, AsArray, BooleanArray, DictionaryArray, Float64Array, Int32Array,
-        Int64Array, StringArray, StringViewBuilder, new_null_array,
+        Int64Array, ListBuilder, NullArray, StringArray, StringBuilder, StringViewArray,
+        StringViewBuilder, new_null_array,
     },
     buffer::{NullBuffer, OffsetBuffer},
-    compute::cast,
-    datatypes::Int32Type,
+    compute::{cast, kernels::zip::zip},
+    datatypes::{DataType, Field, Int32Type},
 };
 use skein_base::error::Result;
 use skein_eval::vector::{Vector, kind_of, status_of};
@@ -25,8 +26,24 @@ use super::columns::SqlType;
 /// type, become null. Cost: nothing if the vector has this type already, one conversion per
 /// distinct value if it has a table of values, otherwise one per row.
 pub fn of_vector(vector: &Vector, kind: SqlType) -> Result<ArrayRef> {
-    let array: ArrayRef = match vector {
-        Vector::Const(Value::Nil, length) => return Ok(new_null_array(&kind.data_type(), *length)),
+    as_type(uncast(vector, kind)?, kind)
+}
+
+/// Converts the result of [`uncast`] to the type `kind`.
+pub(super) fn as_type(array: ArrayRef, kind: SqlType) -> Result<ArrayRef> {
+    let wanted = kind.data_type();
+    Ok(match array.data_type() {
+        own if *own == wanted => array,
+        DataType::Null => new_null_array(&wanted, array.len()),
+        _ => cast(&array, &wanted)?,
+    })
+}
+
+/// Works like [`of_vector`], but the array may have a cheaper type with the same values: texts keep
+/// their form, and a vector without any value has the type `Null`.
+pub(super) fn uncast(vector: &Vector, kind: SqlType) -> Result<ArrayRef> {
+    Ok(match vector {
+        Vector::Const(Value::Nil, length) => Arc::new(NullArray::new(*length)),
         Vector::Const(value, length) => {
             by_key(&Int32Array::from(vec![0; *length]), std::slice::from_ref(value), kind)?
         }
@@ -46,13 +63,29 @@ pub fn of_vector(vector: &Vector, kind: SqlType) -> Result<ArrayRef> {
             of_codes(codes, 6, |code| Static::Kind(kind_of(code)))?
         }
         Vector::Indexed(keys, values) => by_key(keys, values, kind)?,
+        Vector::First(vectors) => first_of(vectors, kind)?,
         other => by_value(other, kind),
-    };
-    if *array.data_type() == kind.data_type() {
-        Ok(array)
-    } else {
-        Ok(cast(&array, &kind.data_type())?)
+    })
+}
+
+/// Returns for each row the value of the first of `vectors` that has one.
+fn first_of(vectors: &[Vector], kind: SqlType) -> Result<ArrayRef> {
+    let mut later: Option<ArrayRef> = None;
+    for vector in vectors.iter().rev() {
+        let own = uncast(vector, kind)?;
+        later = Some(match later {
+            None => own,
+            Some(later) => {
+                let has_value = BooleanArray::from(vector.exists());
+                if own.data_type() == later.data_type() && *own.data_type() != DataType::Null {
+                    zip(&has_value, &own, &later)?
+                } else {
+                    zip(&has_value, &as_type(own, kind)?, &as_type(later, kind)?)?
+                }
+            }
+        });
     }
+    Ok(later.unwrap_or_else(|| Arc::new(NullArray::new(0))))
 }
 
 fn is_text(kind: SqlType) -> bool {
@@ -89,6 +122,16 @@ pub fn only_used(array: &ArrayRef) -> Result<ArrayRef> {
     let values =
         arrow::compute::take(dictionary.values(), &arrow::array::UInt32Array::from(used), None)?;
     Ok(Arc::new(DictionaryArray::try_new(keys, values)?))
+}
+
+/// Returns `array` without any text that no row has. Dictionaries and views otherwise keep the texts
+/// of the whole row group, and Arrow sends them along.
+pub(super) fn only_own_texts(array: &ArrayRef) -> Result<ArrayRef> {
+    match array.as_string_view_opt() {
+        // A null may still point to a text, so the texts are copied one by one.
+        Some(views) => Ok(Arc::new(views.iter().collect::<StringViewArray>())),
+        None => only_used(array),
+    }
 }
 
 /// Converts codes below `count` to the names of their meanings. All other codes get the meaning of
@@ -179,7 +222,21 @@ fn by_value(vector: &Vector, kind: SqlType) -> ArrayRef {
             values.for_each(|value| texts.append_option(text_of(&value)));
             Arc::new(texts.finish())
         }
-        SqlType::TextList | SqlType::Unknown => new_null_array(&kind.data_type(), vector.len()),
+        SqlType::TextList => {
+            let item = Arc::new(Field::new("item", DataType::Utf8, false));
+            let mut lists = ListBuilder::new(StringBuilder::new()).with_field(item);
+            for value in values {
+                let elements = match &value {
+                    Value::Nil => &[][..],
+                    Value::Array(elements) => &elements[..],
+                    single => std::slice::from_ref(single),
+                };
+                lists.values().extend(elements.iter().map(text_of));
+                lists.append(value != Value::Nil);
+            }
+            Arc::new(lists.finish())
+        }
+        SqlType::Unknown => new_null_array(&kind.data_type(), vector.len()),
     }
 }
 
@@ -224,8 +281,6 @@ pub fn hex_array<const N: usize>(
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use arrow::array::StringViewArray;
-
     use super::*;
 
     fn strings(array: &ArrayRef) -> Result<StringViewArray> {

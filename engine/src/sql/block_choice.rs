@@ -10,14 +10,15 @@ use std::{
     sync::Arc,
 };
 
-use arrow::temporal_conversions::timestamp_ns_to_datetime;
 use datafusion::{
     catalog::information_schema::INFORMATION_SCHEMA,
-    common::tree_node::TreeNodeRecursion,
+    common::tree_node::{TreeNode, TreeNodeRecursion},
     datasource::source_as_provider,
     execution::SessionState,
-    logical_expr::{LogicalPlan, TableScan},
-    prelude::SessionContext,
+    logical_expr::{
+        Expr, LogicalPlan, TableScan, simplify::SimplifyContext, utils::split_conjunction,
+    },
+    optimizer::simplify_expressions::ExprSimplifier,
     sql::sqlparser::tokenizer::Token,
 };
 use skein_base::{error::Result, time::Window};
@@ -29,9 +30,11 @@ use skein_spans::TraceId;
 use super::{
     analysis_scan::AnalysisTable,
     columns::{SqlColumn, SqlType, event_columns, link_columns, span_columns_with},
+    error::sql_error,
     llm_prices::Price,
     metrics_scan::SqlMetrics,
     placeholders::tokens,
+    spelling::spell_constants,
     system::SystemTable,
     table::SqlTable,
 };
@@ -60,7 +63,7 @@ pub struct Premises {
     /// Attributes that are columns even if the sources lack them.
     pub attributes: Vec<SqlColumn>,
     /// The value of `now()`, so that a statement runs with the bounds that chose its blocks. None
-    /// takes the time at which it runs.
+    /// takes the time at which it is planned.
     pub now_unix_nano: Option<u64>,
     /// The prices of language models.
     pub prices: Arc<[Price]>,
@@ -78,15 +81,6 @@ impl Premises {
             columns.extend(lacking(own, &columns));
         }
         columns
-    }
-
-    /// Returns the state in which `session` plans.
-    pub(super) fn state_of(&self, session: &SessionContext) -> SessionState {
-        let mut state = session.state();
-        if let Some(now) = self.now_unix_nano.and_then(|now| timestamp_ns_to_datetime(now as i64)) {
-            state.execution_props_mut().query_execution_start_time = Some(now.and_utc());
-        }
-        state
     }
 }
 
@@ -137,12 +131,67 @@ pub(crate) fn attributes_named_in(text: &str) -> Vec<SqlColumn> {
     names.iter().filter_map(|name| SqlColumn::of_name(name, SqlType::Unknown)).collect()
 }
 
-/// Returns the needs of a statement, from its plan before and after optimising. Errors: those of
-/// DataFusion.
-pub(super) fn needs_of(plan: &LogicalPlan, optimized: &LogicalPlan) -> Result<Vec<BlockNeed>> {
-    let needs = needs_of_scans(optimized)?;
+/// Returns the needs of a statement, whose `plan` was made in `state`. Errors: `Invalid`.
+pub(super) fn needs_of(plan: &LogicalPlan, state: &SessionState) -> Result<Vec<BlockNeed>> {
+    let spelled = spell_constants(plan.clone()).map_err(sql_error)?;
+    if let Some(need) = need_of_one_table(&spelled, state) {
+        return Ok(vec![need]);
+    }
+    let needs = needs_of_scans(&state.optimize(&spelled).map_err(sql_error)?)?;
     // Tools ask for the columns of a table with `LIMIT 0` or `WHERE 1 = 0`, which leave no scan.
     if needs.is_empty() { needs_of_scans(plan) } else { Ok(needs) }
+}
+
+/// Returns the need of a plan that reads one table, and has its only filter right above it. Most
+/// statements are like this. They need no optimiser, which takes longer than reading a row group.
+fn need_of_one_table(plan: &LogicalPlan, state: &SessionState) -> Option<BlockNeed> {
+    use LogicalPlan::{Aggregate, Limit, Projection, Sort};
+    let (mut node, mut named, mut takes_all) = (plan, HashSet::new(), true);
+    let filter = loop {
+        let mut has_subquery = false;
+        let found = node.apply_subqueries(|_| {
+            has_subquery = true;
+            Ok(TreeNodeRecursion::Stop)
+        });
+        found.ok().filter(|_| !has_subquery)?;
+        let noted = node.apply_expressions(|expr| {
+            named.extend(expr.column_refs().into_iter().map(|column| column.name.clone()));
+            Ok(TreeNodeRecursion::Continue)
+        });
+        noted.ok()?;
+        match node {
+            LogicalPlan::Filter(filter) => break filter,
+            Projection(_) | Aggregate(_) => takes_all = false,
+            Sort(_) | Limit(_) => {}
+            _ => return None,
+        }
+        node = node.inputs().first().copied()?;
+    };
+    let scan = match &*filter.input {
+        LogicalPlan::SubqueryAlias(alias) => &*alias.input,
+        input => input,
+    };
+    let LogicalPlan::TableScan(scan) = scan else { return None };
+    let provider = source_as_provider(&scan.source).ok()?;
+    let table = provider.downcast_ref::<SqlTable>()?;
+    let schema = filter.input.schema();
+    let context = SimplifyContext::builder()
+        .with_schema(schema.clone())
+        .with_config_options(state.config_options().clone())
+        .with_query_execution_start_time(state.execution_props().query_execution_start_time);
+    let simplifier = ExprSimplifier::new(context.build());
+    let is_bounding = |part: &Expr| {
+        let names = ["start_time", "trace_start_time", "trace_id"];
+        Ok(part.try_as_col().is_some_and(|column| names.contains(&column.name.as_str())))
+    };
+    let terms = split_conjunction(&filter.predicate).into_iter();
+    let terms = terms.filter(|term| term.exists(is_bounding).unwrap_or(true));
+    let simplified = |term: &Expr| simplifier.simplify(simplifier.coerce(term.clone(), schema)?);
+    let bounds: Vec<Expr> = terms.map(|term| simplified(term).ok()).collect::<Option<_>>()?;
+    let fields = schema.fields().iter().enumerate();
+    let read: Vec<usize> =
+        fields.filter(|(_, it)| named.contains(it.name())).map(|(at, _)| at).collect();
+    Some(table.block_need((!takes_all).then_some(&read[..]), &bounds))
 }
 
 fn needs_of_scans(plan: &LogicalPlan) -> Result<Vec<BlockNeed>> {

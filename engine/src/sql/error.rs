@@ -9,7 +9,7 @@ use skein_base::{
     text::printable,
 };
 
-use super::{advice::advice, planning::RULE_NAME};
+use super::{advice::advice, planning::RULE_NAME, schemas::TABLES};
 
 /// Converts an error of planning or running a user's statement.
 pub fn sql_error(error: DataFusionError) -> Error {
@@ -37,9 +37,6 @@ pub fn sql_error(error: DataFusionError) -> Error {
         },
     }
 }
-
-/// The tables that each tenant has.
-const TABLES: [&str; 6] = ["spans", "traces", "events", "links", "services", "llm_calls"];
 
 /// Makes a message of DataFusion easier to read. Removes prefixes such as `Error during planning:`,
 /// and adds advice for unknown tables and syntax errors.

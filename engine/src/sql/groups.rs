@@ -65,6 +65,13 @@ impl<'a> Traces<'a> {
         }
         (ids, places)
     }
+
+    /// Works like [`ids_of`](Self::ids_of) for all rows.
+    pub fn all_ids(&self) -> (Vec<u128>, Vec<i32>) {
+        let mut places = Vec::new();
+        self.rows().zip(0..).for_each(|(rows, at)| places.resize(rows.end, at));
+        ((0..self.traces.ends.len()).map(|at| self.traces.id(at)).collect(), places)
+    }
 }
 
 /// For each row, the first row of its group.

@@ -18,7 +18,7 @@ use datafusion::{
         plan_err,
         tree_node::{Transformed, TreeNode},
     },
-    execution::SessionStateBuilder,
+    execution::{FunctionRegistry, SessionState, SessionStateBuilder},
     logical_expr::{
         ColumnarValue, Documentation, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
         ScalarUDFImpl, Signature, Volatility,
@@ -151,6 +151,24 @@ pub(super) fn make_harmless(
         planners.insert(0, Arc::new(ShortOperands));
     }
     builder.with_physical_optimizer_rule(Arc::new(Yielding))
+}
+
+/// Lets `memory` reserve the results of the functions in `state`, a clone of a harmless session.
+/// Errors: those of DataFusion.
+pub(super) fn reserve_in(state: &mut SessionState, memory: &FunctionMemory) -> Result<()> {
+    for (name, _) in GROWING {
+        let function = state.scalar_functions().get(name);
+        let known = function.and_then(|function| function.inner().downcast_ref::<Bounded>());
+        let Some(Bounded { inner, growth, .. }) = known else { continue };
+        let own = Bounded { inner: inner.clone(), growth: *growth, memory: memory.clone() };
+        state.register_udf(Arc::new(ScalarUDF::new_from_impl(own)))?;
+    }
+    Ok(())
+}
+
+/// Returns true if the function `name` can make large values of small ones.
+pub(super) fn may_grow(name: &str) -> bool {
+    GROWING.iter().any(|(growing, _)| *growing == name)
 }
 
 /// Makes nodes that can produce many rows from few input rows pause regularly, so that other tasks

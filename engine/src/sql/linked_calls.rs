@@ -8,9 +8,9 @@
 use std::{ops::Range, sync::Arc, task::Poll};
 
 use arrow::{
-    array::{Array, ArrayRef, AsArray, BooleanArray, DictionaryArray, Int64Array},
+    array::{Array, ArrayRef, AsArray, BooleanArray, DictionaryArray, Float64Array, Int64Array},
     buffer::BooleanBuffer,
-    datatypes::{Int32Type, Int64Type, TimestampNanosecondType},
+    datatypes::{Float64Type, Int32Type, Int64Type, TimestampNanosecondType},
     record_batch::{RecordBatch, RecordBatchOptions},
 };
 use datafusion::physical_plan::ExecutionPlan;
@@ -42,7 +42,7 @@ use skein_traceql::{FieldRef, Intrinsic, Status};
 
 use super::{
     calls::{CALLS, Calls, MESSAGING, SPAN_TIMES, SpanTimes, wait_nanos},
-    columns::{Content, linked_span_columns},
+    columns::{Content, SHARE, linked_span_columns, weight_of},
     groups::Traces,
     pushdown::ScanBounds,
     scan::{SpanRows, SqlScan},
@@ -97,6 +97,16 @@ struct Link {
     start_unix_nano: Option<i64>,
     duration_nanos: Option<i64>,
     failed: bool,
+    weight: f64,
+    is_within_trace: bool,
+}
+
+impl Link {
+    /// Returns how many calls this one stands for. It is found only if thinning has kept both traces,
+    /// and thinning chooses each trace by itself.
+    fn weight_with(&self, target: &Target) -> f64 {
+        if self.is_within_trace { self.weight } else { self.weight * target.weight }
+    }
 }
 
 /// A linked span.
@@ -105,6 +115,7 @@ struct Target {
     service: Option<Arc<str>>,
     end_unix_nano: Option<i64>,
     failed: bool,
+    weight: f64,
 }
 
 /// Returns true if a span of `source` has a link. Nothing is read.
@@ -212,6 +223,7 @@ async fn links_in(
     let mut needs = ColumnNeeds::default();
     let own = [Column::Links, Column::SpanId, Column::StatusCode];
     own.into_iter().chain(CALLS).chain(SPAN_TIMES).for_each(|column| needs.add(column));
+    needs.add(SHARE);
     let mut links = Vec::new();
     if let Some((mut frame, active)) =
         scan.frame_of(source, unit, needs.clone(), &metrics, partition.pool()).await?
@@ -244,6 +256,7 @@ fn links_of(frame: &Frame, group: usize, chosen: &BooleanBuffer) -> Result<Vec<L
     let (calls, times, traces) =
         (Calls::of(frame)?, SpanTimes::of(frame)?, Traces::of(frame, group)?);
     let statuses = frame.small_ints(Column::StatusCode)?;
+    let shares = frame.has(SHARE).then(|| frame.ints(SHARE)).transpose()?;
     let names: Vec<Arc<str>> = calls.services.names.iter().map(|it| it.as_str().into()).collect();
     let is_wanted = |rows: &Range<usize>| {
         let offsets = list.value_offsets();
@@ -277,6 +290,8 @@ fn links_of(frame: &Frame, group: usize, chosen: &BooleanBuffer) -> Result<Vec<L
                     start_unix_nano: times.start(row),
                     duration_nanos: times.duration(row),
                     failed: status_of(statuses.value(row)) == Status::Error,
+                    weight: weight_of(shares, row),
+                    is_within_trace: target.0 == trace,
                 });
             }
         }
@@ -303,6 +318,8 @@ async fn look_up(
         pipeline: None,
         window: window.map(reach_of),
         bounds: ScanBounds { traces: Some(traces), ..ScanBounds::default() },
+        conditions: Vec::new(),
+        best: None,
         limit: None,
         linked: None,
     };
@@ -323,7 +340,7 @@ fn note_targets(
     targets: &mut HashMap<SpanKey, Option<Target>>,
     names: &mut HashSet<Arc<str>>,
 ) -> Result<()> {
-    let [high, low, ids, services, statuses, starts, durations] = batch.columns() else {
+    let [high, low, ids, services, statuses, starts, durations, weights] = batch.columns() else {
         return Err(Error::internal("linked spans have other columns than expected"));
     };
     let [high, low, ids, durations] =
@@ -339,6 +356,7 @@ fn note_targets(
             service: services.get(row).map(shared),
             end_unix_nano: has_end.then(|| starts.value(row).wrapping_add(durations.value(row))),
             failed: statuses.get(row) == Some("error"),
+            weight: weights.as_primitive::<Float64Type>().value(row),
         });
     }
     Ok(())
@@ -372,6 +390,9 @@ fn calls_of(
             )),
             Content::CallWait => Arc::new(Int64Array::from_iter(
                 calls.map(|(_, to, link)| wait_nanos(to.end_unix_nano, link.start_unix_nano)),
+            )),
+            Content::Weight => Arc::new(Float64Array::from_iter_values(
+                calls.map(|(_, target, link)| link.weight_with(target)),
             )),
             Content::Field(FieldRef::Intrinsic(Intrinsic::Duration)) => {
                 Arc::new(Int64Array::from_iter(calls.map(|(.., link)| link.duration_nanos)))

@@ -14,13 +14,15 @@
 //! | file | owns |
 //! |---|---|
 //! | `session` | a statement from its text to its rows |
+//! | `state`, `schemas` | the functions and rules of a session; its tables by name |
 //! | `block_choice` | which blocks a statement needs, and the types of attributes that they lack |
 //! | `columns` | the columns of spans, events and links, and their values in a frame |
 //! | `arrays` | TraceQL values as Arrow arrays |
 //! | `tree`, `groups`, `calls` | columns about whole traces: self time, paths, services, calls |
 //! | `linked_calls` | calls between services that links make |
+//! | `counting` | the counts of views, with and without weights |
 //! | `llm_calls`, `llm_prices` | calls of language models, and their costs |
-//! | `table`, `scan` | the tables that DataFusion sees, and the leaf that reads them |
+//! | `table`, `scan` | the tables that DataFusion sees, and the leaf that reads them, with its conditions and its best rows |
 //! | `metrics_scan` | the samples of a TraceQL metrics query as rows |
 //! | `analysis_scan` | incidents and differences as rows |
 //! | `pushdown` | SQL filters as time windows, trace ids and TraceQL filters |
@@ -57,6 +59,7 @@ pub mod arrays;
 pub mod block_choice;
 pub mod calls;
 pub mod columns;
+mod counting;
 pub mod distinct;
 mod distinct_counts;
 pub mod error;
@@ -80,10 +83,12 @@ mod planning;
 pub mod pushdown;
 mod running;
 pub mod scan;
+mod schemas;
 pub mod session;
 mod sizes;
 mod sketch;
 mod spelling;
+mod state;
 mod statements;
 pub mod system;
 pub mod table;

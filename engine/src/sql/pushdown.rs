@@ -1,10 +1,12 @@
 //! Converts filters of SQL to bounds of a scan: a time window, trace ids, and a TraceQL filter.
 //!
-//! A bound lets through at least the rows that SQL keeps. DataFusion therefore applies the filter
-//! again, except if the bound lets through exactly these rows.
+//! Bounds let the periods, indexes and statistics rule out blocks and row groups, as they do for
+//! TraceQL. A bound lets through at least the rows that SQL keeps. The filter is therefore applied
+//! too, except if the bound lets through exactly these rows.
 
 use std::sync::Arc;
 
+use arrow::datatypes::DataType;
 use datafusion::{
     common::ScalarValue,
     logical_expr::{
@@ -49,9 +51,15 @@ impl ScanBounds {
     }
 
     /// Returns true if a scan of all spans with the bounds of `filter` returns exactly the rows
-    /// that SQL keeps. This is the case for `IS NOT NULL` of an attribute, if its column can show
-    /// values of every type.
+    /// that SQL keeps. This is the case for one kind or status, and for `IS NOT NULL` of an attribute
+    /// whose column can show values of every type.
     pub fn replace(filter: &Expr, columns: &[SqlColumn]) -> bool {
+        if let Some((column, op, literal)) = comparison(filter, columns)
+            && let Content::Field(FieldRef::Intrinsic(Intrinsic::Kind | Intrinsic::Status)) =
+                column.content
+        {
+            return compare_term(column, op, literal).is_some();
+        }
         let Expr::IsNotNull(expr) = filter else { return false };
         let column =
             if matches!(**expr, Expr::Column(_)) { column_of(expr, columns) } else { None };
@@ -196,23 +204,64 @@ fn term_of(filter: &Expr, columns: &[SqlColumn]) -> Option<FieldExpr> {
             }
             _ => None,
         },
-        Expr::InList(InList { expr, list, negated: false }) => {
+        Expr::InList(InList { expr, list, negated }) => {
             let column = column_of(expr, columns)?;
-            let terms: Option<Vec<FieldExpr>> = list
-                .iter()
-                .map(|value| compare_term(column, CompareOp::Eq, literal_of(value)?))
-                .collect();
-            joined(terms?, FieldExpr::Or)
+            let term = |value| compare_term(column, CompareOp::Eq, literal_of(value)?);
+            let terms = if *negated { None } else { list.iter().map(term).collect() };
+            terms.and_then(|terms| joined(terms, FieldExpr::Or)).or_else(|| has_value(column))
         }
+        Expr::ScalarFunction(call) => {
+            let [list, wanted] = &call.args[..] else { return None };
+            let join = match call.name() {
+                "array_has" | "array_has_any" => FieldExpr::Or,
+                "array_has_all" => FieldExpr::And,
+                _ => return None,
+            };
+            // In TraceQL, a list equals each of its elements.
+            let column = column_of(list, columns)?;
+            let term = |value: &ScalarValue| compare_term(column, CompareOp::Eq, value);
+            joined(elements_of(literal_of(wanted)?)?.iter().map(term).collect::<Option<_>>()?, join)
+        }
+        // TraceQL's patterns match only texts, but those of SQL also match the digits of a number.
+        Expr::Like(like) | Expr::SimilarTo(like) => has_value(column_of(&like.expr, columns)?),
+        Expr::BinaryExpr(BinaryExpr {
+            left,
+            op:
+                Operator::RegexMatch
+                | Operator::RegexIMatch
+                | Operator::RegexNotMatch
+                | Operator::RegexNotIMatch,
+            ..
+        }) => has_value(column_of(left, columns)?),
         _ => {
             let (column, op, literal) = comparison(filter, columns)?;
-            compare_term(column, op, literal)
+            compare_term(column, op, literal).or_else(|| has_value(column))
         }
     }
 }
 
+/// Returns the condition that `column` has a value, if it is an attribute that most spans may lack.
+fn has_value(column: &SqlColumn) -> Option<FieldExpr> {
+    use AttributeScope::{Any, Span};
+    let Content::Field(field @ FieldRef::Attribute { scope: Any | Span, .. }) = &column.content
+    else {
+        return None;
+    };
+    Some(FieldExpr::Exists(Box::new(FieldExpr::Field(field.clone()))))
+}
+
 fn compare_term(column: &SqlColumn, op: CompareOp, literal: &ScalarValue) -> Option<FieldExpr> {
-    let Content::Field(field) = &column.content else { return None };
+    let field = match &column.content {
+        Content::Field(field) => field,
+        Content::SpanId => &FieldRef::Intrinsic(Intrinsic::SpanId),
+        _ => return None,
+    };
+    let term = |value| FieldExpr::Compare {
+        op,
+        lhs: Box::new(FieldExpr::Field(field.clone())),
+        rhs: Box::new(FieldExpr::Literal(value)),
+    };
+    let is_equal = op == CompareOp::Eq;
     let value = match (field, column.kind) {
         (FieldRef::Intrinsic(Intrinsic::Status), _) => {
             Static::Status(status_named(&text_of(literal)?, op)?)
@@ -224,31 +273,49 @@ fn compare_term(column: &SqlColumn, op: CompareOp, literal: &ScalarValue) -> Opt
             Static::Duration(int_of(literal)?)
         }
         (FieldRef::Intrinsic(Intrinsic::Name), _) => Static::String(text_of(literal)?),
-        (FieldRef::Attribute { scope, .. }, SqlType::Dictionary) => {
-            Static::String(text_of(literal).filter(|text| {
-                let is_text_everywhere =
-                    matches!(scope, AttributeScope::Resource | AttributeScope::Instrumentation);
-                is_text_everywhere || op == CompareOp::Eq && !may_be_no_text(text)
-            })?)
+        (FieldRef::Intrinsic(Intrinsic::SpanId), _) if is_equal => {
+            Static::String(text_of(literal)?)
         }
+        (FieldRef::Attribute { .. }, SqlType::Dictionary | SqlType::Text | SqlType::TextList)
+            if is_equal =>
+        {
+            let values = values_shown_as(text_of(literal)?)?;
+            return joined(values.into_iter().map(term).collect(), FieldExpr::Or);
+        }
+        // All values of such a column are texts. Other text columns may show numbers, which SQL
+        // orders as texts.
+        (
+            FieldRef::Attribute {
+                scope: AttributeScope::Resource | AttributeScope::Instrumentation,
+                ..
+            },
+            SqlType::Dictionary,
+        ) => Static::String(text_of(literal)?),
         (FieldRef::Attribute { .. }, SqlType::Int) => Static::Int(int_of(literal)?),
-        // A text column may contain values of several types as text. SQL and TraceQL order NaN and
-        // the two zeros of doubles differently. So comparisons with text columns and doubles cannot
-        // be converted.
+        // SQL and TraceQL order NaN differently, so only `=` is converted.
+        (FieldRef::Attribute { .. }, SqlType::Float) if is_equal => match literal {
+            ScalarValue::Float64(Some(number)) if number.is_finite() => Static::Float(*number),
+            _ => return None,
+        },
         _ => return None,
     };
-    Some(FieldExpr::Compare {
-        op,
-        lhs: Box::new(FieldExpr::Field(field.clone())),
-        rhs: Box::new(FieldExpr::Literal(value)),
-    })
+    Some(term(value))
 }
 
-/// Returns true if `text` may be the text form of a number, a boolean or a list. A text column of a
-/// span attribute can also show such values, which some spans have under the same key. SQL compares
-/// them as text, but TraceQL compares them by type and would not find them.
-fn may_be_no_text(text: &str) -> bool {
-    text.parse::<f64>().is_ok() || matches!(text, "true" | "false") || text.starts_with('[')
+/// Returns the values that a text column shows as `text`: the text itself, and perhaps a number or a
+/// boolean. TraceQL compares by type, so it must be asked for each. Returns None if one of them has
+/// no literal, such as a list.
+fn values_shown_as(text: Arc<str>) -> Option<Vec<Static>> {
+    let other = match (text.parse::<i64>(), text.parse::<f64>()) {
+        (Ok(number), _) => Some(Static::Int(number)),
+        // A double is shown without an exponent, so an id such as `12e4` is only a text.
+        (_, Ok(number)) if number.to_string() != *text => None,
+        (_, Ok(number)) if number.is_finite() => Some(Static::Float(number)),
+        (_, Ok(_)) => return None,
+        _ if text.starts_with('[') => return None,
+        _ => text.parse().ok().map(Static::Bool),
+    };
+    Some(std::iter::once(Static::String(text)).chain(other).collect())
 }
 
 /// Returns the status with this name. SQL compares the names as text, also with `<` and similar
@@ -304,12 +371,22 @@ fn comparison<'a>(
 /// Returns the column that `expr` is. Casts between string types are ignored.
 fn column_of<'a>(expr: &Expr, columns: &'a [SqlColumn]) -> Option<&'a SqlColumn> {
     let (inner, cast) = match expr {
-        Expr::Cast(cast) => (&*cast.expr, true),
-        other => (other, false),
+        Expr::Cast(cast) => (&*cast.expr, Some(cast.field.data_type())),
+        other => (other, None),
     };
     let Expr::Column(column) = inner else { return None };
     let found = columns.iter().find(|known| known.name == column.name)?;
-    (!cast || matches!(found.kind, SqlType::Dictionary | SqlType::Text)).then_some(found)
+    let is_text = |kind: &DataType| match kind {
+        DataType::Dictionary(_, values) => values.is_string(),
+        kind => kind.is_string(),
+    };
+    let keeps_values = match (found.kind, cast) {
+        (_, None) => true,
+        (SqlType::Dictionary | SqlType::Text | SqlType::Hex, Some(kind)) => is_text(kind),
+        (SqlType::TextList, Some(DataType::List(item))) => is_text(item.data_type()),
+        _ => false,
+    };
+    keeps_values.then_some(found)
 }
 
 fn without_casts(expr: &Expr) -> &Expr {
@@ -324,6 +401,13 @@ fn literal_of(expr: &Expr) -> Option<&ScalarValue> {
         Expr::Literal(literal, _) => Some(literal),
         _ => None,
     }
+}
+
+/// Returns the elements of a list, or else the value itself.
+fn elements_of(literal: &ScalarValue) -> Option<Vec<ScalarValue>> {
+    let ScalarValue::List(list) = literal else { return Some(vec![literal.clone()]) };
+    let elements = list.iter().next()??;
+    (0..elements.len()).map(|at| ScalarValue::try_from_array(&elements, at).ok()).collect()
 }
 
 fn text_of(literal: &ScalarValue) -> Option<Arc<str>> {
@@ -368,23 +452,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_filters_are_pushed_down_only_if_no_other_type_looks_equal() {
+    fn a_text_is_looked_for_in_each_type_that_sql_shows_as_this_text() {
         let columns = |scope| [SqlColumn::attribute(scope, "key", SqlType::Dictionary)];
         let (span, resource) = (columns(AttributeScope::Span), columns(AttributeScope::Resource));
         let bounds = |columns: &[SqlColumn], compare: fn(Expr, Expr) -> Expr, text: &str| {
             let column = Expr::Column(Column::from_name(columns[0].name.as_str()));
-            ScanBounds::of(&[compare(column, lit(text))], columns)
-                .filter
-                .map(|filter| filter.to_string())
+            ScanBounds::of(&[compare(column, lit(text))], columns).filter.map(|it| it.to_string())
         };
-        assert_eq!(bounds(&span, Expr::eq, "x").as_deref(), Some("span.key = `x`"));
-        for text in ["5", "-0.5", "1e9", "NaN", "true", "false", "[a, b]"] {
-            assert_eq!(bounds(&span, Expr::eq, text), None, "{text}");
-            assert!(bounds(&resource, Expr::eq, text).is_some(), "{text}");
+        for (text, expected) in [
+            ("x", "span.key = `x`"),
+            ("1e9", "span.key = `1e9`"),
+            ("5", "(span.key = `5`) || (span.key = 5)"),
+            ("0.5", "(span.key = `0.5`) || (span.key = 0.5)"),
+            ("true", "(span.key = `true`) || (span.key = true)"),
+            ("NaN", "span.key != nil"),
+            ("[a, b]", "span.key != nil"),
+        ] {
+            assert_eq!(bounds(&span, Expr::eq, text).as_deref(), Some(expected));
         }
-        for compare in [Expr::not_eq, Expr::lt, Expr::gt_eq] {
-            assert_eq!(bounds(&span, compare, "x"), None);
-            assert!(bounds(&resource, compare, "x").is_some());
+        for compare in [Expr::not_eq, Expr::lt, Expr::gt_eq, Expr::like] {
+            assert_eq!(bounds(&span, compare, "x").as_deref(), Some("span.key != nil"));
         }
+        assert_eq!(bounds(&resource, Expr::lt, "x").as_deref(), Some("resource.key < `x`"));
     }
 }

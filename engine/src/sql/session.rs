@@ -4,32 +4,25 @@
 //! snapshot of its spans, and plans the statement. [`SqlStatement::run`] executes the plan within
 //! the statement's limits.
 
-use std::{
-    collections::HashSet,
-    fmt,
-    sync::{Arc, OnceLock},
-};
+use std::{collections::HashMap, fmt, sync::Arc};
 
 use arrow::{
     datatypes::{DataType, Schema, SchemaRef},
     record_batch::RecordBatch,
 };
 use datafusion::{
-    catalog::{
-        CatalogProvider, MemoryCatalogProvider, MemorySchemaProvider, SchemaProvider,
-        information_schema::INFORMATION_SCHEMA, view::ViewTable,
-    },
+    catalog::information_schema::INFORMATION_SCHEMA,
     common::{
         ParamValues, Result as DataFusionResult,
         tree_node::{TreeNode, TreeNodeRecursion},
     },
     datasource::provider_as_source,
-    execution::{SessionStateBuilder, TaskContext, context::SQLOptions, runtime_env::RuntimeEnv},
-    functions_aggregate::expr_fn::{count, max, min, sum},
-    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, col, lit},
+    execution::{
+        SessionState, SessionStateBuilder, TaskContext, context::SQLOptions,
+        runtime_env::RuntimeEnv,
+    },
+    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder},
     physical_plan::{ExecutionPlan, ExecutionPlanProperties, execute_stream},
-    prelude::{SessionConfig, SessionContext},
-    sql::{parser::Statement, sqlparser::ast},
 };
 use futures::{
     StreamExt,
@@ -38,11 +31,10 @@ use futures::{
 };
 use skein_base::{
     error::{Error, Result},
-    memory::{Pool, Reservation},
+    memory::Reservation,
     stop,
     tenant::TenantId,
 };
-use skein_eval::needs::FieldLevel;
 use skein_query::{
     ScanStats,
     history::{Language, QueryLog, RunningQuery},
@@ -50,26 +42,25 @@ use skein_query::{
 use skein_source::set::{SourceSet, set_block_totals};
 use tokio::runtime::Handle;
 
+pub use super::state::with_statement_functions;
 use super::{
     block_choice::{self, BlockNeed, Premises},
-    columns::{self, SqlColumn, rare_name},
-    distinct_counts::DistinctCounts,
+    columns::SqlColumn,
     error::{missing_field, sql_error},
-    functions,
-    grouping::GroupByCodes,
-    guards::{FewBestGroups, guarded},
-    harmless::{FunctionMemory, make_harmless, short_operand},
+    functions::calls_as_columns,
+    guards::guarded,
+    harmless::FunctionMemory,
     limits::{SentTotals, SqlLimits, reserve_large_rows},
     names,
     parameters::with_values,
     parts::parts_of,
-    percentiles, planning, running,
-    scan::SpanRows,
+    planning, running,
+    schemas::add_tables,
     spelling::spell_constants,
+    state::new_state,
     statements, system,
     table::SqlTable,
     undivided::needs_one_process,
-    utc, walk,
     warning::warning_of,
     wildcard,
     worker_memory::RunOptions,
@@ -117,12 +108,12 @@ pub struct SqlStatement {
 /// This trait hides their types. Otherwise, for each future that holds a statement, the compiler
 /// would prove `Send` for the whole syntax tree of SQL and generate the code that copies and drops it.
 trait Planned: Send + Sync {
-    fn session(&self) -> &SessionContext;
+    fn state(&self) -> &SessionState;
     fn plan(&self) -> &LogicalPlan;
 }
 
-impl Planned for (SessionContext, LogicalPlan) {
-    fn session(&self) -> &SessionContext {
+impl Planned for (SessionState, LogicalPlan) {
+    fn state(&self) -> &SessionState {
         &self.0
     }
 
@@ -242,8 +233,7 @@ impl SqlStatement {
         }
         statements::check_text(text)?;
         let memory = FunctionMemory::default();
-        let context = empty_context(tenant, &parts, &memory);
-        let state = context.state();
+        let mut state = new_state(tenant, &parts, &memory)?;
         let dialect = state.config_options().sql_parser.dialect;
         let depth_max = state.config_options().sql_parser.recursion_limit.get();
         planning::check_parsing(text, depth_max).map_err(sql_error)?;
@@ -253,21 +243,21 @@ impl SqlStatement {
             return Err(Error::invalid(READ_ONLY));
         }
         let stars = planning::check_syntax(&statement).map_err(sql_error)?;
-        let rare = name_rare_attributes(&mut statement);
-        let columns = add_tables(&context, tenant, &parts, rare).await?;
+        let calls = calls_as_columns(&mut statement);
+        let columns = add_tables(&mut state, tenant, &parts, text, &calls).await?;
         planning::check_stars(stars, columns.len()).map_err(sql_error)?;
         names::quote(&mut statement, &columns);
         let hides_star = wildcard::hide(&mut statement);
-        let plan = match parts.premises.state_of(&context).statement_to_plan(statement).await {
+        let plan = match state.statement_to_plan(statement).await {
             Err(error) if error.strip_backtrace().contains(UNNAMED_IN_ORDER_BY) => {
                 // `ORDER BY` refers to a computed column without a name. Give such columns names
                 // and plan again. For this, parse the text again: otherwise a copy of every
                 // statement would be needed.
                 let mut statement = state.sql_to_statement(text, &dialect).map_err(sql_error)?;
                 names::name_sorted_columns(&mut statement);
-                name_rare_attributes(&mut statement);
+                calls_as_columns(&mut statement);
                 names::quote(&mut statement, &columns);
-                parts.premises.state_of(&context).statement_to_plan(statement).await
+                state.statement_to_plan(statement).await
             }
             plan => plan,
         };
@@ -301,7 +291,7 @@ impl SqlStatement {
         }
         let (tenant, text) = (tenant.clone(), text.to_owned());
         Ok(Self {
-            planned: Arc::new((context, plan)),
+            planned: Arc::new((state, plan)),
             tenant,
             parts,
             language: Language::Sql,
@@ -322,13 +312,13 @@ impl SqlStatement {
         table: SqlTable,
     ) -> Result<Self> {
         let memory = FunctionMemory::default();
-        let context = empty_context(tenant, &parts, &memory);
+        let state = new_state(tenant, &parts, &memory)?;
         let plan = LogicalPlanBuilder::scan("traceql", provider_as_source(Arc::new(table)), None)
             .and_then(LogicalPlanBuilder::build);
         let plan = plan.map_err(|error| Error::internal("planning a search").with_source(error))?;
         let (tenant, text) = (tenant.clone(), query.to_owned());
         Ok(Self {
-            planned: Arc::new((context, plan)),
+            planned: Arc::new((state, plan)),
             tenant,
             parts,
             language: Language::Traceql,
@@ -379,10 +369,7 @@ impl SqlStatement {
 
     /// Returns the blocks that the scans of the statement need. Errors: `Invalid`.
     pub(crate) fn block_needs(&self) -> Result<Vec<BlockNeed>> {
-        let (plan, state) =
-            (self.planned.plan(), self.parts.premises.state_of(self.planned.session()));
-        let optimized = spell_constants(plan.clone()).and_then(|plan| state.optimize(&plan));
-        block_choice::needs_of(plan, &optimized.map_err(sql_error)?)
+        block_choice::needs_of(self.planned.plan(), self.planned.state())
     }
 
     /// Returns the attribute columns of all tables. Errors: those of the sources.
@@ -396,7 +383,7 @@ impl SqlStatement {
     /// Returns a warning for the user if the statement probably computes something else than was
     /// meant.
     pub fn warning(&self) -> Option<&'static str> {
-        warning_of(self.planned.plan())
+        warning_of(self.planned.plan(), &self.parts.sources)
     }
 
     /// Returns the columns of the rows.
@@ -455,15 +442,13 @@ impl SqlStatement {
 
     async fn started(self, parameters: Option<ParamValues>) -> Result<SqlRows> {
         let Self { part, limits, parts: SessionParts { sources, .. }, memory, .. } = self.clone();
-        let mut state = self.parts.premises.state_of(self.planned.session());
-        state.config_mut().options_mut().extensions.insert(RunOptions::new(&limits));
         let plan = guarded(self.physical(parameters).await?).map_err(sql_error)?;
-        let runtime = limits.runtime(state.runtime_env())?;
+        let runtime = limits.runtime(&self.parts.runtime)?;
         let pool = pool_over(runtime.memory_pool.clone());
         let large_rows = Reservation::new("writing a large row", &pool);
         // If a clone of the statement runs already, its pool also counts the functions of this run.
         let _ = memory.set(pool);
-        let task = Arc::new(TaskContext::from(&state).with_runtime(runtime));
+        let task = Arc::new(self.task_context(runtime));
         let stream = match part {
             Some(part) if part >= plan.output_partitioning().partition_count() => {
                 return Err(Error::invalid(format!("the rows have no part {part}")));
@@ -484,6 +469,27 @@ impl SqlStatement {
         Ok(SqlRows { schema, batches, cost: SqlCost { plan, sources } })
     }
 
+    fn task_context(&self, runtime: Arc<RuntimeEnv>) -> TaskContext {
+        let state = self.planned.state();
+        let mut config = state.config().clone();
+        if self.parts.distribution.is_some() {
+            config.options_mut().extensions.insert(RunOptions::new(&self.limits));
+            return TaskContext::from(state).with_session_config(config).with_runtime(runtime);
+        }
+        // Functions are looked up only to decode a plan, and copying their tables takes time.
+        let id = state.session_id().to_owned();
+        TaskContext::new(
+            None,
+            id,
+            config,
+            HashMap::new(),
+            HashMap::new(),
+            HashMap::new(),
+            HashMap::new(),
+            runtime,
+        )
+    }
+
     async fn physical(&self, parameters: Option<ParamValues>) -> Result<Arc<dyn ExecutionPlan>> {
         let plan = self.planned.plan().clone();
         let plan = match parameters {
@@ -491,12 +497,12 @@ impl SqlStatement {
             None => plan,
         };
         check_given(&plan)?;
-        let state = self.parts.premises.state_of(self.planned.session());
+        let state = self.planned.state();
         let plan =
             spell_constants(plan).and_then(|plan| state.optimize(&plan)).map_err(sql_error)?;
         statements::check_constants(&plan)?;
         stop::check()?;
-        state.query_planner().create_physical_plan(&plan, &state).await.map_err(sql_error)
+        state.query_planner().create_physical_plan(&plan, state).await.map_err(sql_error)
     }
 }
 
@@ -541,151 +547,4 @@ fn noted(
         batch.map(|batch| (batch, (batches, noted)))
     };
     stream::unfold((batches, noted), next).boxed()
-}
-
-fn empty_context(
-    tenant: &TenantId,
-    parts: &SessionParts,
-    memory: &FunctionMemory,
-) -> SessionContext {
-    let config = SessionConfig::new()
-        .with_target_partitions(parts.partitions)
-        .with_information_schema(true)
-        .with_create_default_catalog_and_schema(false)
-        .with_default_catalog_and_schema(CATALOG, schema_name(tenant));
-    let builder = SessionStateBuilder::new()
-        .with_config(config)
-        .with_runtime_env(parts.runtime.clone())
-        .with_default_features();
-    let builder = builder
-        .with_optimizer_rules(planning::optimizer_rules())
-        .with_optimizer_rule(Arc::new(DistinctCounts))
-        .with_physical_optimizer_rule(Arc::new(FewBestGroups))
-        .with_physical_optimizer_rule(Arc::new(GroupByCodes));
-    let builder = make_harmless(with_own_functions(builder), memory);
-    let builder = match &parts.distribution {
-        Some(Distribution(distributed)) => distributed(builder),
-        None => builder,
-    };
-    SessionContext::new_with_state(builder.build())
-}
-
-/// Adds the functions of sketches, and replaces functions of DataFusion by faster ones. The
-/// replacements return the same values, or estimates that are as good.
-fn with_own_functions(builder: SessionStateBuilder) -> SessionStateBuilder {
-    functions::with_sketches(percentiles::estimate_fast(utc::truncate_fast(builder)))
-}
-
-/// Adds the functions that statements may call to the session of a worker, which runs parts of the
-/// plans of statements. The functions have the same limits there. `pool` reserves the memory of
-/// their results.
-pub fn with_statement_functions(builder: SessionStateBuilder, pool: Pool) -> SessionStateBuilder {
-    let memory = Arc::new(OnceLock::from(pool));
-    let mut builder = make_harmless(with_own_functions(builder), &memory);
-    builder
-        .scalar_functions()
-        .get_or_insert_default()
-        .extend([short_operand(), functions::attr()].map(Arc::new));
-    builder
-}
-
-/// Adds the tables and functions to `context`. Returns the names of all columns of `spans`,
-/// `events` and `links`.
-async fn add_tables(
-    context: &SessionContext,
-    tenant: &TenantId,
-    parts: &SessionParts,
-    rare: Vec<String>,
-) -> Result<HashSet<String>> {
-    let sources = parts.sources.known_sources().await?;
-    let settled = &parts.sources.settled_columns().await?;
-    let spans = columns::span_columns_with(sources, settled);
-    let mut spans = parts.premises.completed(FieldLevel::Span, spans);
-    spans.extend(rare.iter().map(|key| SqlColumn::rare(key, sources, settled)));
-    let table = |level, columns| Arc::new(SqlTable::new(parts.sources.clone(), level, columns));
-    let schema = Arc::new(MemorySchemaProvider::new());
-    let add = |name: &str, table| {
-        schema.register_table(name.to_owned(), table).map(drop).map_err(sql_error)
-    };
-    add("spans", table(FieldLevel::Span, spans.clone()))?;
-    let (events, links) = (
-        parts.premises.completed(FieldLevel::Event, columns::event_columns(sources, settled)),
-        parts.premises.completed(FieldLevel::Link, columns::link_columns(sources, settled)),
-    );
-    let names = [&spans, &events, &links].into_iter().flatten().map(|column| column.name.clone());
-    let names = names.collect();
-    add("events", table(FieldLevel::Event, events))?;
-    add("links", table(FieldLevel::Link, links))?;
-    let traces = SqlTable::new(parts.sources.clone(), FieldLevel::Span, columns::trace_columns())
-        .rows(SpanRows::Traces);
-    add("traces", Arc::new(traces))?;
-    let calls = columns::llm_call_columns(&parts.premises.prices);
-    let calls = SqlTable::new(parts.sources.clone(), FieldLevel::Span, calls);
-    add("llm_calls", Arc::new(calls.rows(SpanRows::LlmCalls)))?;
-    schema
-        .register_table(
-            "services".to_owned(),
-            Arc::new(services(&parts.sources).map_err(sql_error)?),
-        )
-        .map_err(sql_error)?;
-    let catalog = Arc::new(MemoryCatalogProvider::new());
-    let own = Arc::new(MemorySchemaProvider::new());
-    system::add_tables(&own, tenant, &parts.sources, &parts.log).map_err(sql_error)?;
-    catalog.register_schema(system::SCHEMA, own).map_err(sql_error)?;
-    catalog.register_schema(&schema_name(tenant), schema).map_err(sql_error)?;
-    context.register_catalog(CATALOG, catalog);
-    functions::register(context, parts, parts.sources.times().await?, &spans);
-    Ok(names)
-}
-
-/// Returns the view `services`, which adds up the services of all traces. A service has one row per
-/// trace, so counting rows counts traces.
-fn services(sources: &Arc<SourceSet>) -> datafusion::common::Result<ViewTable> {
-    let parts = SqlTable::new(sources.clone(), FieldLevel::Span, columns::service_columns())
-        .rows(SpanRows::Services);
-    let totals = [
-        sum(col("spans")).alias("spans"),
-        sum(col("errors")).alias("errors"),
-        count(lit(1_i64)).alias("traces"),
-        min(col("first_seen")).alias("first_seen"),
-        max(col("last_seen")).alias("last_seen"),
-    ];
-    let plan =
-        LogicalPlanBuilder::scan("services_of_traces", provider_as_source(Arc::new(parts)), None)?
-            .aggregate([col("service")], totals)?;
-    Ok(ViewTable::new(plan.build()?, None))
-}
-
-/// Replaces each `attr('key')` by a column of that name and returns the keys. The scan can then
-/// read these attributes and use filters on them, as for any other column.
-fn name_rare_attributes(statement: &mut Statement) -> Vec<String> {
-    let mut keys = Vec::new();
-    if let Statement::Explain(explained) = statement {
-        return name_rare_attributes(&mut explained.statement);
-    }
-    if let Statement::Statement(statement) = statement {
-        walk::change_expressions(statement, &mut |expr| {
-            if let Some(key) = rare_key(expr) {
-                *expr = ast::Expr::Identifier(ast::Ident::with_quote('"', rare_name(&key)));
-                if !keys.contains(&key) {
-                    keys.push(key);
-                }
-            }
-        });
-    }
-    keys
-}
-
-fn rare_key(expr: &ast::Expr) -> Option<String> {
-    let ast::Expr::Function(function) = expr else { return None };
-    if !function.name.to_string().eq_ignore_ascii_case("attr") {
-        return None;
-    }
-    let ast::FunctionArguments::List(arguments) = &function.args else { return None };
-    match arguments.args.as_slice() {
-        [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(ast::Expr::Value(value)))] => {
-            value.value.clone().into_string()
-        }
-        _ => None,
-    }
 }

@@ -5,7 +5,7 @@
 //!
 //! | bytes | content |
 //! |---|---|
-//! | 1 | [`VERSION`] |
+//! | 1 | [`VERSION`], or [`VERSION_WITH_FRACTIONS`] |
 //! | 8 + 8 | the least and the greatest number, as little-endian doubles |
 //! | the rest | two varints per bucket, ascending: the distance from the key before, and the count |
 
@@ -17,6 +17,10 @@ use skein_spans::otlp::wire::{read_varint, write_varint};
 
 /// The first byte of an encoded sketch.
 const VERSION: u8 = 1;
+/// The first byte if some count is not whole. Then all counts are in [parts](PARTS).
+const VERSION_WITH_FRACTIONS: u8 = 2;
+/// A number of weight 1 counts as this many parts.
+const PARTS: u64 = 1 << 12;
 /// The key from which the distance of the first bucket counts. No bucket has this key.
 const BEFORE_ALL_KEYS: i32 = i32::MIN;
 /// New buckets are joined with equal ones only when there are at least this many.
@@ -30,7 +34,7 @@ const KEYS_PER_BUCKET_MAX: usize = 16;
 pub(super) struct Sketch {
     least: f64,
     greatest: f64,
-    /// Keys with their counts. The first `joined` ascend. Later ones may repeat a key.
+    /// Keys with their counts in parts. The first `joined` ascend. Later ones may repeat a key.
     buckets: Vec<(i32, u64)>,
     joined: usize,
 }
@@ -42,18 +46,23 @@ impl Default for Sketch {
 }
 
 impl Sketch {
-    /// Counts a number. NaN is left out.
-    pub(super) fn add(&mut self, number: f64) {
-        let Some(key) = key_of(number) else { return };
+    /// Counts a number `weight` times. NaN, and a weight that is not positive, count nothing.
+    pub(super) fn add(&mut self, number: f64, weight: f64) {
+        let Some(key) = key_of(number).filter(|_| weight > 0.0) else { return };
         (self.least, self.greatest) = (self.least.min(number), self.greatest.max(number));
-        self.buckets.push((key, 1));
+        self.buckets.push((key, ((weight * PARTS as f64 + 0.5) as u64).max(1)));
         self.join_if_many();
     }
 
     /// Counts all numbers of an encoded sketch. Returns None if `bytes` are no sketch. Then some of
     /// them may have been counted.
     pub(super) fn add_encoded(&mut self, bytes: &[u8]) -> Option<()> {
-        let (least, rest) = bytes.strip_prefix(&[VERSION])?.split_first_chunk()?;
+        let (unit, rest) = match bytes.split_first()? {
+            (&VERSION, rest) => (PARTS, rest),
+            (&VERSION_WITH_FRACTIONS, rest) => (1, rest),
+            _ => return None,
+        };
+        let (least, rest) = rest.split_first_chunk()?;
         let (greatest, mut rest) = rest.split_first_chunk()?;
         self.least = self.least.min(f64::from_le_bytes(*least));
         self.greatest = self.greatest.max(f64::from_le_bytes(*greatest));
@@ -62,7 +71,7 @@ impl Sketch {
         while !rest.is_empty() {
             let distance = u32::try_from(take_varint(&mut rest)?).ok()?;
             key = key.checked_add_unsigned(distance).filter(|_| distance > 0)?;
-            self.buckets.push((key, take_varint(&mut rest)?));
+            self.buckets.push((key, take_varint(&mut rest)?.saturating_mul(unit)));
         }
         if was_empty {
             self.joined = self.buckets.len();
@@ -75,12 +84,14 @@ impl Sketch {
     pub(super) fn encode(&mut self) -> Option<Vec<u8>> {
         self.join();
         self.buckets.first()?;
+        let is_whole = self.buckets.iter().all(|(_, count)| count % PARTS == 0);
+        let (version, unit) = if is_whole { (VERSION, PARTS) } else { (VERSION_WITH_FRACTIONS, 1) };
         let mut bytes =
-            [&[VERSION][..], &self.least.to_le_bytes(), &self.greatest.to_le_bytes()].concat();
+            [&[version][..], &self.least.to_le_bytes(), &self.greatest.to_le_bytes()].concat();
         let mut before = BEFORE_ALL_KEYS;
         for &(key, count) in &self.buckets {
             write_varint(&mut bytes, key.abs_diff(before).into());
-            write_varint(&mut bytes, count);
+            write_varint(&mut bytes, count / unit);
             before = key;
         }
         Some(bytes)
@@ -90,7 +101,8 @@ impl Sketch {
     /// none.
     pub(super) fn percentile(&mut self, share: f64) -> Option<f64> {
         self.join();
-        let weighted = |&(key, count): &(i32, u64)| (key, Weight::ONE.times(count));
+        let part = Weight(Weight::ONE.0 / u128::from(PARTS));
+        let weighted = |&(key, count): &(i32, u64)| (key, part.times(count));
         let found = quantile_of(share, &self.buckets.iter().map(weighted).collect::<Vec<_>>());
         // The middle of a bucket may lie beyond all numbers, for example if they are all the same.
         (!found.is_nan()).then(|| found.max(self.least).min(self.greatest))
@@ -151,7 +163,7 @@ mod tests {
 
     fn sketch_of(numbers: &[f64]) -> Sketch {
         let mut sketch = Sketch::default();
-        numbers.iter().for_each(|&number| sketch.add(number));
+        numbers.iter().for_each(|&number| sketch.add(number, 1.0));
         sketch
     }
 
@@ -194,6 +206,19 @@ mod tests {
         assert_eq!(sketch_of(&[1e8, f64::NAN, 1e8]).percentile(0.5), Some(1e8));
         let mut empty = sketch_of(&[f64::NAN]);
         assert_eq!((empty.percentile(0.5), empty.encode()), (None, None));
+    }
+
+    #[test]
+    fn fractions_of_weights_survive_a_merge() {
+        let mut part = Sketch::default();
+        [(1.0, 1.5), (9.0, 1.25), (5.0, 0.0)]
+            .into_iter()
+            .for_each(|(x, weight)| part.add(x, weight));
+        let mut merged = sketch_of(&[9.0]);
+        (0..100).for_each(|_| merged.add_encoded(&part.encode().unwrap()).unwrap());
+        // The ones weigh 150 and the nines 126, so the ones are 54.3 %.
+        let found = [0.54, 0.55].map(|share| merged.percentile(share).unwrap().round());
+        assert_eq!(found, [1.0, 9.0]);
     }
 
     #[test]

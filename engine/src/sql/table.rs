@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{Schema, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::{
     catalog::{Session, TableProvider},
-    common::Result,
-    logical_expr::{Expr, TableProviderFilterPushDown, TableType},
+    common::{DFSchema, Result},
+    logical_expr::{Expr, TableProviderFilterPushDown, TableType, expr_rewriter::unnormalize_col},
     physical_plan::ExecutionPlan,
 };
 use skein_base::time::Window;
@@ -19,12 +19,15 @@ use skein_traceql::Pipeline;
 
 use super::{
     block_choice::BlockNeed,
-    columns::SqlColumn,
+    columns::{SqlColumn, schema_of},
     linked_calls::{Linked, reach_of},
     pushdown::ScanBounds,
-    scan::{SpanRows, SqlScan},
+    scan::{Condition, RowExpression, SpanRows, SqlScan, is_fit},
 };
 use crate::plan::scan::SourceScanExec;
+
+/// The most parts of a condition that a scan checks itself.
+const CONDITION_PARTS_MAX: usize = 64;
 
 /// A table over the sources of one query.
 #[derive(Debug)]
@@ -42,8 +45,7 @@ pub struct SqlTable {
 impl SqlTable {
     /// Creates a table of all spans, events or links (by `level`), with `columns`.
     pub fn new(sources: Arc<SourceSet>, level: FieldLevel, columns: Vec<SqlColumn>) -> Self {
-        let schema =
-            Arc::new(Schema::new(columns.iter().map(SqlColumn::field).collect::<Vec<_>>()));
+        let schema = schema_of(&columns);
         Self {
             sources,
             level,
@@ -79,11 +81,11 @@ impl SqlTable {
     /// Returns the blocks that a scan with this projection and these filters needs.
     pub(super) fn block_need(&self, projection: Option<&[usize]>, filters: &[Expr]) -> BlockNeed {
         let bounds = ScanBounds::of(filters, &self.columns);
-        // The projection has the columns of all filters too, except those that only test whether
-        // an attribute exists.
+        let is_of_one_span = |filter| self.columns_in(filter).all(SqlColumn::is_of_one_span);
         let of_single_spans = self.rows == SpanRows::Matches
             && self.pipeline.is_none()
             && self.window.is_none()
+            && filters.iter().all(is_of_one_span)
             && projection
                 .is_some_and(|all| all.iter().all(|&at| self.columns[at].is_of_one_span()));
         // A function that names a trace sees all its spans, whichever of them the filters keep.
@@ -93,6 +95,46 @@ impl SqlTable {
             traces: self.traces.clone().or(bounds.traces),
             whole_traces: !of_single_spans,
         }
+    }
+
+    /// Returns true if the rows are those of traces that the statement names by id.
+    pub(super) fn names_traces(&self) -> bool {
+        self.traces.is_some()
+    }
+
+    /// Returns the columns that `expr` reads.
+    fn columns_in<'a>(&'a self, expr: &'a Expr) -> impl Iterator<Item = &'a SqlColumn> {
+        let named = expr.column_refs();
+        self.columns.iter().filter(move |own| named.iter().any(|it| it.name == own.name))
+    }
+
+    /// Returns true if the bounds of `filter` let through exactly the rows that it keeps.
+    fn is_replaced_by_bounds(&self, filter: &Expr) -> bool {
+        let rows_are_spans = self.level == FieldLevel::Span
+            && self.rows == SpanRows::Matches
+            && self.pipeline.is_none();
+        rows_are_spans && ScanBounds::replace(filter, &self.columns)
+    }
+
+    /// Returns true if a scan can check `filter`. The calls that links make pass no conditions.
+    fn can_check(&self, filter: &Expr, parts_max: usize) -> bool {
+        self.rows != SpanRows::Calls && is_fit(filter, parts_max)
+    }
+
+    /// Returns the conditions that a scan with `filters` checks. Errors: those of DataFusion.
+    fn conditions(&self, state: &dyn Session, filters: &[Expr]) -> Result<Vec<Condition>> {
+        // DataFusion may have rewritten a filter since it was accepted. No such filter may be lost,
+        // and checking one too many does no harm.
+        let is_checked = |filter: &&Expr| {
+            self.can_check(filter, 8 * CONDITION_PARTS_MAX) && !self.is_replaced_by_bounds(filter)
+        };
+        let condition = |filter: &Expr| {
+            let columns: Vec<SqlColumn> = self.columns_in(filter).cloned().collect();
+            let schema = DFSchema::try_from(schema_of(&columns))?;
+            let expr = state.create_physical_expr(unnormalize_col(filter.clone()), &schema)?;
+            Ok(RowExpression::new(columns, expr).into())
+        };
+        filters.iter().filter(is_checked).map(condition).collect()
     }
 
     /// Returns the further blocks in which a scan looks for linked spans.
@@ -149,8 +191,19 @@ impl TableProvider for SqlTable {
             (self.sources.clone(), self.level, self.rows, self.pipeline.clone());
         let linked = || Linked { sources: sources.clone(), reads_all_links: false };
         let (window, linked) = (self.window, (rows == SpanRows::Calls).then(linked));
-        let scan =
-            SqlScan { sources, level, columns, rows, pipeline, window, bounds, limit, linked };
+        let scan = SqlScan {
+            sources,
+            level,
+            columns,
+            rows,
+            pipeline,
+            window,
+            bounds,
+            conditions: self.conditions(state, filters)?,
+            best: None,
+            limit,
+            linked,
+        };
         let partitions = state.config().target_partitions();
         Ok(Arc::new(SourceScanExec::new(scan, partitions)))
     }
@@ -159,13 +212,8 @@ impl TableProvider for SqlTable {
         &self,
         filters: &[&Expr],
     ) -> Result<Vec<TableProviderFilterPushDown>> {
-        let rows_are_spans = self.level == FieldLevel::Span
-            && self.rows == SpanRows::Matches
-            && self.pipeline.is_none();
         let support = |filter: &&Expr| match () {
-            () if rows_are_spans && ScanBounds::replace(filter, &self.columns) => {
-                TableProviderFilterPushDown::Exact
-            }
+            () if self.can_check(filter, CONDITION_PARTS_MAX) => TableProviderFilterPushDown::Exact,
             () if ScanBounds::uses(filter, &self.columns) => TableProviderFilterPushDown::Inexact,
             () => TableProviderFilterPushDown::Unsupported,
         };

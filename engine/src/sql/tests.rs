@@ -266,6 +266,7 @@ async fn attributes_are_columns_with_their_types() {
         &["[a, b] 500"],
     )
     .await;
+    check("SELECT attr_list('list')[2], attr_list('code') FROM spans WHERE 'a' = ANY(attr_list('list'))", &["b [500]"]).await;
     check("SELECT count(*) FROM spans WHERE attr('service.name') = 'cart'", &["2"]).await;
     check("SELECT count(*) FROM spans WHERE attr('resource.service.name') = 'cart'", &["2"]).await;
     check("SELECT count(attr('span.list')), count(attr('resource.list')) FROM spans", &["1 0"])
@@ -302,8 +303,8 @@ async fn traces_and_services_are_tables() {
     check(
         "SELECT * FROM traces ORDER BY trace_id",
         &[
-            "00000000000000000000000000000001 shop GET / 1970-01-01T00:00:01.000001Z 2300 3 1 [cart, shop]",
-            "00000000000000000000000000000002 cart add 1970-01-01T00:00:02.000001Z 100 1 1 [cart]",
+            "00000000000000000000000000000001 shop GET / 1970-01-01T00:00:01.000001Z 2300 3 1 [cart, shop] 1.0",
+            "00000000000000000000000000000002 cart add 1970-01-01T00:00:02.000001Z 100 1 1 [cart] 1.0",
         ],
     )
     .await;

@@ -5,10 +5,14 @@ use datafusion::{
         DFSchema, Result,
         tree_node::{TreeNode, TreeNodeRecursion},
     },
+    datasource::source_as_provider,
     logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, utils::merge_schema},
 };
+use skein_source::set::SourceSet;
 
-use super::spelling::is_unknown_word;
+use super::{
+    columns::WEIGHT, metrics_scan::SqlMetrics, spelling::is_unknown_word, table::SqlTable,
+};
 
 /// The header of an HTTP answer that has a warning. Over Arrow Flight, this is a key in the metadata
 /// of the schema.
@@ -21,8 +25,72 @@ const WHOLE_DIVISION: &str = "dividing whole numbers drops the fraction, so 1 / 
 const UNKNOWN_WORD: &str = "no span has this status or kind: a status is 'error', 'ok' or 'unset', \
      and a kind is 'server', 'client', 'internal', 'producer', 'consumer' or 'unspecified'";
 
-/// Returns the warning for `plan`, if it has one. The text is ASCII, so that it fits into a header.
-pub(super) fn warning_of(plan: &LogicalPlan) -> Option<&'static str> {
+const GAPS: &str = "thinning has dropped traces of this time that no weight stands for, so totals are too low: \
+     ask for a later time, or add a rule with the query { } to compaction.keep";
+
+const WITHOUT_WEIGHT: &str = "the statement reads thinned blocks, in which a row stands for several: \
+     write sum(weight) for count(*), and percentile_sketch(duration_nanos, weight) for percentiles";
+
+/// The aggregates whose result is one of their values. Weights cannot improve them.
+const CHOOSING: [&str; 7] =
+    ["min", "max", "first_value", "last_value", "any_value", "bool_and", "bool_or"];
+
+/// Returns the warning for `plan` over `sources`, if it has one. The text is ASCII, so that it fits
+/// into a header.
+pub(super) fn warning_of(plan: &LogicalPlan, sources: &SourceSet) -> Option<&'static str> {
+    mistake_in(plan).or_else(|| thinning_warning(plan, sources))
+}
+
+fn thinning_warning(plan: &LogicalPlan, sources: &SourceSet) -> Option<&'static str> {
+    if sources.has_gaps() && has_node(plan, |node| is_total(node) || is_metrics(node)) {
+        return Some(GAPS);
+    }
+    (sources.has_weights() && has_node(plan, is_total) && !has_node(plan, uses_weight))
+        .then_some(WITHOUT_WEIGHT)
+}
+
+fn has_node(plan: &LogicalPlan, is_wanted: impl Fn(&LogicalPlan) -> bool) -> bool {
+    let visited = plan.apply_with_subqueries(|node| {
+        Ok(if is_wanted(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    });
+    visited.is_ok_and(|visited| visited == TreeNodeRecursion::Stop)
+}
+
+/// Returns true if `node` counts or averages over many traces. Thinning keeps traces whole, so the
+/// totals within one trace are right.
+fn is_total(node: &LogicalPlan) -> bool {
+    let LogicalPlan::Aggregate(aggregate) = node else { return false };
+    let counts = |part: &Expr| {
+        Ok(matches!(part, Expr::AggregateFunction(call) if !CHOOSING.contains(&call.func.name())))
+    };
+    let is_trace = |key: &Expr| key.try_as_col().is_some_and(|column| column.name == "trace_id");
+    let reads_spans = |node: &LogicalPlan| {
+        let LogicalPlan::TableScan(scan) = node else { return false };
+        let table = source_as_provider(&scan.source);
+        table.is_ok_and(|it| it.downcast_ref::<SqlTable>().is_some_and(|it| !it.names_traces()))
+    };
+    aggregate.aggr_expr.iter().any(|expr| expr.exists(counts).unwrap_or(false))
+        && !aggregate.group_expr.iter().any(is_trace)
+        && has_node(&aggregate.input, reads_spans)
+}
+
+fn is_metrics(node: &LogicalPlan) -> bool {
+    let LogicalPlan::TableScan(scan) = node else { return false };
+    source_as_provider(&scan.source).is_ok_and(|it| it.downcast_ref::<SqlMetrics>().is_some())
+}
+
+/// Returns true if `node` does more with the column of weights than pass it on, as `*` does.
+fn uses_weight(node: &LogicalPlan) -> bool {
+    let passes_on = matches!(node, LogicalPlan::Projection(_));
+    let uses = |expr: &Expr| {
+        !(passes_on && expr.try_as_col().is_some())
+            && expr.column_refs().iter().any(|column| column.name == WEIGHT)
+    };
+    node.expressions().iter().any(uses)
+}
+
+/// Returns the warning for a mistake in the expressions of `plan`.
+fn mistake_in(plan: &LogicalPlan) -> Option<&'static str> {
     let mut warning = None;
     let search = plan.apply_with_subqueries(|node| {
         node.apply_expressions(|expr| {

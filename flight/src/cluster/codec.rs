@@ -3,6 +3,8 @@
 //! Nodes are written as JSON. Queries are sent as TraceQL text, and sources by name: the receiving
 //! process opens them itself.
 
+mod expressions;
+
 use std::{sync::Arc, time::Duration};
 
 use datafusion::{
@@ -34,7 +36,7 @@ use skein_engine::{
         linked_calls::Linked,
         metrics_scan::{MetricsColumn, SqlMetrics, SqlMetricsExec},
         pushdown::ScanBounds,
-        scan::{SpanRows, SqlScan},
+        scan::{BestOrder, BestRows, SpanRows, SqlScan},
     },
 };
 use skein_eval::{
@@ -49,10 +51,12 @@ use skein_source::{
     set::{SourceName, SourceResolver, SourceSet},
     settled::SettledPart,
 };
-use skein_spans::TraceId;
+use skein_spans::{BlockId, TraceId};
 use skein_traceql::{
     FieldExpr, MetricsExpr, MetricsFunction, Pipeline, QueryBody, SpansetExpr, Stage,
 };
+
+use self::expressions::{Expression, ExpressionCodec};
 
 /// A plan node without its inputs. Unknown fields are refused: a worker that ignored a field of a
 /// later version could give a wrong answer.
@@ -119,6 +123,11 @@ enum Node {
         times: (Option<i64>, Option<i64>),
         traces: Option<Vec<TraceId>>,
         filter: Option<String>,
+        /// Plans of earlier versions have a filter and a sort in place of these two.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        conditions: Vec<Expression>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        best: Option<Box<(Expression, BestOrder)>>,
         limit: Option<usize>,
         /// The fields of [`Linked`]. Plans of earlier versions follow no links.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -175,6 +184,9 @@ struct Sources {
     merged_from: Vec<SourceName>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     settled: Option<Arc<SettledPart>>,
+    /// The deletions whose traces are left out. The worker reads these from the store.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    deletions: Vec<BlockId>,
 }
 
 impl From<&SourceSet> for Sources {
@@ -189,6 +201,7 @@ impl From<&SourceSet> for Sources {
                 set.merged_from().to_vec()
             },
             settled: set.settled().cloned(),
+            deletions: set.deletions().to_vec(),
         }
     }
 }
@@ -212,6 +225,7 @@ impl PlanCodec {
         let set =
             SourceSet::new(TenantId::parse(&sources.tenant)?, sources.names, self.resolver.clone());
         let set = set.with_settled(sources.settled.map(Arc::unwrap_or_clone));
+        let set = set.hiding_named(sources.deletions);
         Ok(Arc::new(set.leaving_out(sources.left_out.into()).merging_from(sources.merged_from)))
     }
 }
@@ -265,7 +279,7 @@ fn operand(query: &str) -> Result<(Pipeline, MetricsFunction)> {
 }
 
 /// Returns the form in which a scan is encoded. Errors: `Internal` for an unknown kind of scan.
-fn scan_node(node: &SourceScanExec) -> Result<Node> {
+fn scan_node(node: &SourceScanExec, expressions: ExpressionCodec<'_>) -> Result<Node> {
     let (sources, partitions) = (Sources::from(&**node.sources()), node.partitions());
     if let Some(work) = node.work::<SpansetWork>() {
         let limits = work.limits();
@@ -293,6 +307,11 @@ fn scan_node(node: &SourceScanExec) -> Result<Node> {
     let Some(scan) = node.work::<SqlScan>() else {
         return Err(internal_datafusion_err!("{} has no written form", node.name()));
     };
+    let conditions = scan.conditions.iter().map(|it| expressions.encode(it.expression()));
+    let best = match &scan.best {
+        Some(best) => Some(Box::new((expressions.encode(best.key())?, best.order()))),
+        None => None,
+    };
     Ok(Node::SqlScan {
         sources,
         level: scan.level,
@@ -303,6 +322,8 @@ fn scan_node(node: &SourceScanExec) -> Result<Node> {
         times: scan.bounds.times,
         traces: scan.bounds.traces.clone(),
         filter: scan.bounds.filter.as_ref().map(FieldExpr::to_string),
+        conditions: conditions.collect::<Result<_>>()?,
+        best,
         limit: scan.limit,
         linked: scan
             .linked
@@ -336,8 +357,8 @@ impl PhysicalExtensionCodec for PlanCodec {
         &self,
         buf: &[u8],
         inputs: &[Arc<dyn ExecutionPlan>],
-        _ctx: &TaskContext,
-        _converter: &dyn PhysicalProtoConverterExtension,
+        context: &TaskContext,
+        converter: &dyn PhysicalProtoConverterExtension,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         Ok(match serde_json::from_slice(buf).map_err(unreadable)? {
             Node::SpansetScan {
@@ -393,6 +414,8 @@ impl PhysicalExtensionCodec for PlanCodec {
                 times,
                 traces,
                 filter: kept,
+                conditions,
+                best,
                 limit,
                 linked,
                 partitions,
@@ -401,6 +424,11 @@ impl PhysicalExtensionCodec for PlanCodec {
                     ScanBounds { times, traces, filter: kept.as_deref().map(filter).transpose()? };
                 let pipeline = query.as_deref().map(pipeline).transpose()?;
                 let sources = self.sources(sources)?;
+                let decode = |it| ExpressionCodec { codec: self, converter }.decode(it, context);
+                let conditions = conditions.into_iter().map(|it| decode(it).map(Into::into));
+                let best = best.map(|best| *best);
+                let best =
+                    best.map(|(key, order)| decode(key).map(|key| BestRows::new(key, order)));
                 let scan = SqlScan {
                     sources,
                     level,
@@ -409,6 +437,8 @@ impl PhysicalExtensionCodec for PlanCodec {
                     pipeline,
                     window: window.map(window_of),
                     bounds,
+                    conditions: conditions.collect::<Result<_>>()?,
+                    best: best.transpose()?,
                     limit,
                     linked: match linked {
                         Some((all, reads_all_links)) => {
@@ -439,10 +469,10 @@ impl PhysicalExtensionCodec for PlanCodec {
         &self,
         node: Arc<dyn ExecutionPlan>,
         buf: &mut Vec<u8>,
-        _converter: &dyn PhysicalProtoConverterExtension,
+        converter: &dyn PhysicalProtoConverterExtension,
     ) -> Result<()> {
         let described = if let Some(scan) = node.downcast_ref::<SourceScanExec>() {
-            scan_node(scan)?
+            scan_node(scan, ExpressionCodec { codec: self, converter })?
         } else if let Some(newest) = node.downcast_ref::<NewestTracesExec>() {
             Node::NewestTraces {
                 limit: newest.limit(),

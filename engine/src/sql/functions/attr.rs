@@ -1,39 +1,94 @@
-//! `attr('key')`: any attribute. A call with a constant key is replaced by a column before the
-//! statement is planned. This function only reports an error for other calls, and appears in lists
-//! of functions.
+//! `attr('key')` and `attr_list('key')`: any attribute, as a text or as a list of texts. A call with a
+//! constant key is replaced by a column before the statement is planned. The functions only report an
+//! error for other calls, and appear in lists of functions.
 
 use arrow::datatypes::DataType;
 use datafusion::{
     common::{Result, plan_err},
     logical_expr::{
-        ColumnarValue, Documentation, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility,
+        ColumnarValue, Documentation, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+        Volatility,
     },
+    sql::{parser::Statement, sqlparser::ast},
 };
 
-use crate::sql::{columns::SqlType, system::documentation};
+use crate::sql::{columns::SqlType, system::documentation, walk};
 
-const NAME: &str = "attr";
+/// The names of the functions, with the types of their results.
+const FUNCTIONS: [(&str, SqlType); 2] = [("attr", SqlType::Text), ("attr_list", SqlType::TextList)];
 
-/// The function.
+/// A call with a constant key.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::sql) struct AttrCall {
+    function: &'static str,
+    pub(in crate::sql) kind: SqlType,
+    pub(in crate::sql) key: String,
+}
+
+impl AttrCall {
+    fn of(expr: &ast::Expr) -> Option<Self> {
+        let ast::Expr::Function(call) = expr else { return None };
+        let name = call.name.to_string();
+        let (function, kind) =
+            FUNCTIONS.into_iter().find(|(function, _)| name.eq_ignore_ascii_case(function))?;
+        let ast::FunctionArguments::List(arguments) = &call.args else { return None };
+        match arguments.args.as_slice() {
+            [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(ast::Expr::Value(value)))] => {
+                Some(Self { function, kind, key: value.value.clone().into_string()? })
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the name of the column that stands for the call.
+    pub(in crate::sql) fn column_name(&self) -> String {
+        format!("{}({})", self.function, self.key)
+    }
+}
+
+/// Replaces each call with a constant key by a column, and returns the distinct calls. The scan can
+/// then read these attributes and use filters on them, as for any other column.
+pub(in crate::sql) fn calls_as_columns(statement: &mut Statement) -> Vec<AttrCall> {
+    let mut calls = Vec::new();
+    if let Statement::Explain(explained) = statement {
+        return calls_as_columns(&mut explained.statement);
+    }
+    if let Statement::Statement(statement) = statement {
+        walk::change_expressions(statement, &mut |expr| {
+            if let Some(call) = AttrCall::of(expr) {
+                *expr = ast::Expr::Identifier(ast::Ident::with_quote('"', call.column_name()));
+                if !calls.contains(&call) {
+                    calls.push(call);
+                }
+            }
+        });
+    }
+    calls
+}
+
+/// Returns the functions.
+pub(super) fn functions() -> [ScalarUDF; 2] {
+    FUNCTIONS.map(|(name, kind)| {
+        ScalarUDF::new_from_impl(AttrFunction {
+            name,
+            result: kind.data_type(),
+            signature: Signature::exact(vec![DataType::Utf8], Volatility::Immutable),
+            documentation: documentation(name),
+        })
+    })
+}
+
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct AttrFunction {
+struct AttrFunction {
+    name: &'static str,
+    result: DataType,
     signature: Signature,
     documentation: Option<Documentation>,
 }
 
-impl AttrFunction {
-    /// Creates the function.
-    pub(crate) fn new() -> Self {
-        Self {
-            signature: Signature::exact(vec![DataType::Utf8], Volatility::Immutable),
-            documentation: documentation(NAME),
-        }
-    }
-}
-
 impl ScalarUDFImpl for AttrFunction {
     fn name(&self) -> &str {
-        NAME
+        self.name
     }
 
     fn signature(&self) -> &Signature {
@@ -41,12 +96,13 @@ impl ScalarUDFImpl for AttrFunction {
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(SqlType::Text.data_type())
+        Ok(self.result.clone())
     }
 
     fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let name = self.name;
         plan_err!(
-            "attr() takes one key as text in single quotes, of the spans of the query's table"
+            "{name}() takes one key as text in single quotes, of the spans of the query's table"
         )
     }
 

@@ -14,11 +14,12 @@ mod traces;
 use std::sync::Arc;
 
 use datafusion::{
-    execution::SessionStateBuilder,
+    catalog::TableFunctionImpl,
+    execution::{SessionState, SessionStateBuilder},
     logical_expr::{AggregateUDF, ScalarUDF},
-    prelude::SessionContext,
 };
 
+pub(super) use self::attr::{AttrCall, calls_as_columns};
 use super::{columns::SqlColumn, session::SessionParts};
 
 /// The names of the table functions.
@@ -33,53 +34,41 @@ pub(crate) const TABLE_FUNCTIONS: [&str; 8] = [
     "differences",
 ];
 
-/// Returns `attr()`.
-pub(super) fn attr() -> ScalarUDF {
-    ScalarUDF::new_from_impl(attr::AttrFunction::new())
+/// Returns `percentile_sketch()`.
+fn sketch_function() -> AggregateUDF {
+    AggregateUDF::new_from_impl(percentile_sketch::PercentileSketch::new())
 }
 
-/// Adds the functions that make and read sketches to a session.
-pub(super) fn with_sketches(mut builder: SessionStateBuilder) -> SessionStateBuilder {
-    let make = AggregateUDF::new_from_impl(percentile_sketch::PercentileSketch::new());
-    let read = ScalarUDF::new_from_impl(sketch_percentile::SketchPercentile::new());
-    builder.aggregate_functions().get_or_insert_default().push(Arc::new(make));
-    builder.scalar_functions().get_or_insert_default().push(Arc::new(read));
+/// Returns `sketch_percentile()`.
+fn percentile_function() -> ScalarUDF {
+    ScalarUDF::new_from_impl(sketch_percentile::SketchPercentile::new())
+}
+
+/// Adds `attr()` and the functions that make and read sketches to a session.
+pub(super) fn with_scalars_and_aggregates(mut builder: SessionStateBuilder) -> SessionStateBuilder {
+    builder.aggregate_functions().get_or_insert_default().push(Arc::new(sketch_function()));
+    let scalars = attr::functions().into_iter().chain([percentile_function()]);
+    builder.scalar_functions().get_or_insert_default().extend(scalars.map(Arc::new));
     builder
 }
 
-/// Registers `attr()` and the table functions in `context`. They read the sources of `parts`, whose traces lie in
+/// Registers the table functions in `state`. They read the sources of `parts`, whose traces lie in
 /// `times` and whose spans have the columns `spans`.
 pub(crate) fn register(
-    context: &SessionContext,
+    state: &mut SessionState,
     parts: &SessionParts,
     times: Option<(u64, u64)>,
-    spans: &[SqlColumn],
+    spans: &Arc<[SqlColumn]>,
 ) {
-    let sources = &parts.sources;
-    context.register_udf(attr());
-    context.register_udtf(
-        "traceql",
-        Arc::new(traceql::TraceqlFunction::new(sources.clone(), spans.to_vec())),
-    );
-    let metrics =
-        traceql_metrics::TraceqlMetricsFunction::new(sources.clone(), times, parts.partitions);
-    context.register_udtf("traceql_metrics", Arc::new(metrics));
-    let changes = analysis::AnalysisFunction::changes(sources.clone(), parts.partitions);
-    context.register_udtf("changes", Arc::new(changes));
-    let differences = analysis::AnalysisFunction::differences(sources.clone(), parts.partitions);
-    context.register_udtf("differences", Arc::new(differences));
-    context.register_udtf(
-        "trace",
-        Arc::new(trace::TraceFunction::new(sources.clone(), spans.to_vec())),
-    );
-    context.register_udtf(
-        "critical_path",
-        Arc::new(traces::TracesFunction::critical_path(sources.clone(), spans.to_vec())),
-    );
-    context
-        .register_udtf("span_tree", Arc::new(traces::TracesFunction::span_tree(sources.clone())));
-    context.register_udtf(
-        "service_graph",
-        Arc::new(service_graph::ServiceGraphFunction::new(sources.clone())),
-    );
+    let (sources, partitions) = (|| parts.sources.clone(), parts.partitions);
+    let mut add = |name, function: Arc<dyn TableFunctionImpl>| state.register_udtf(name, function);
+    add("traceql", Arc::new(traceql::TraceqlFunction::new(sources(), spans.clone())));
+    let metrics = traceql_metrics::TraceqlMetricsFunction::new(sources(), times, partitions);
+    add("traceql_metrics", Arc::new(metrics));
+    add("changes", Arc::new(analysis::AnalysisFunction::changes(sources(), partitions)));
+    add("differences", Arc::new(analysis::AnalysisFunction::differences(sources(), partitions)));
+    add("trace", Arc::new(trace::TraceFunction::new(sources(), spans.clone())));
+    add("critical_path", Arc::new(traces::TracesFunction::critical_path(sources(), spans.clone())));
+    add("span_tree", Arc::new(traces::TracesFunction::span_tree(sources())));
+    add("service_graph", Arc::new(service_graph::ServiceGraphFunction::new(sources())));
 }

@@ -1,4 +1,5 @@
-//! `percentile_sketch(x)`: an aggregate that makes a [`Sketch`] of numbers, or merges sketches.
+//! `percentile_sketch(x [, weight])`: an aggregate that makes a [`Sketch`] of numbers, or merges
+//! sketches.
 //!
 //! Percentiles of small groups cannot be combined to those of larger groups, but sketches can. So
 //! one pass over the spans gives the percentiles of each minute and those of the whole hour.
@@ -57,10 +58,15 @@ impl AggregateUDFImpl for PercentileSketch {
     }
 
     fn coerce_types(&self, arguments: &[DataType]) -> Result<Vec<DataType>> {
+        let is_number = |kind: &DataType| kind.is_numeric() || kind.is_null();
         match arguments {
-            [kind] if kind.is_numeric() || kind.is_null() => Ok(vec![DataType::Float64]),
+            [_] | [_, _] if arguments.iter().all(is_number) => {
+                Ok(vec![DataType::Float64; arguments.len()])
+            }
             [DataType::Binary | DataType::LargeBinary | DataType::BinaryView] => Ok(vec![SKETCH]),
-            _ => plan_err!("{NAME}() takes one number or sketch, as in {NAME}(duration_nanos)"),
+            _ => plan_err!(
+                "{NAME}() takes one number or sketch, or a number and its weight, as in {NAME}(duration_nanos, weight)"
+            ),
         }
     }
 
@@ -117,15 +123,19 @@ impl GroupsAccumulator for Sketches {
     ) -> Result<()> {
         self.groups.resize_with(total_num_groups, Sketch::default);
         let (numbers, nulls) = (values[0].as_primitive_opt::<Float64Type>(), values[0].nulls());
+        let weights = values.get(1).map(|weights| weights.as_primitive::<Float64Type>());
         let is_wanted = |row: usize| {
             nulls.is_none_or(|nulls| nulls.is_valid(row))
+                && weights.is_none_or(|weights| weights.is_valid(row))
                 && filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row))
         };
         for (row, &group) in group_indices.iter().enumerate().filter(|(row, _)| is_wanted(*row)) {
             let sketch = &mut self.groups[group];
             let before = sketch.memory_bytes();
             match numbers {
-                Some(numbers) => sketch.add(numbers.value(row)),
+                Some(numbers) => {
+                    sketch.add(numbers.value(row), weights.map_or(1.0, |it| it.value(row)))
+                }
                 None => merge(sketch, values[0].as_binary::<i64>().value(row))?,
             }
             self.bucket_bytes += sketch.memory_bytes() - before;

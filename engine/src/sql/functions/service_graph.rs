@@ -8,15 +8,17 @@ use datafusion::{
     catalog::{TableFunctionArgs, TableFunctionImpl, TableProvider, view::ViewTable},
     common::Result,
     datasource::provider_as_source,
-    functions_aggregate::expr_fn::{count, percentile_cont, sum},
+    functions::expr_fn::round,
+    functions_aggregate::expr_fn::percentile_cont,
     logical_expr::{Expr, LogicalPlanBuilder, SortExpr, cast, col, lit, when},
 };
 use skein_source::set::SourceSet;
 
-use super::traces::TracesFunction;
+use super::{percentile_function, sketch_function, traces::TracesFunction};
+use crate::sql::{columns::WEIGHT, counting::Counting};
 
 /// The columns with quantiles, each with the column of a call that it is made of. They are exact and
-/// interpolated between neighbouring values.
+/// interpolated between neighbouring values, unless calls have weights.
 const QUANTILES: [(&str, &str, f64); 5] = [
     ("p50_nanos", "duration_nanos", 0.5),
     ("p95_nanos", "duration_nanos", 0.95),
@@ -29,12 +31,13 @@ const QUANTILES: [(&str, &str, f64); 5] = [
 #[derive(Debug)]
 pub(crate) struct ServiceGraphFunction {
     calls: TracesFunction,
+    counting: Counting,
 }
 
 impl ServiceGraphFunction {
     /// Creates the function over `sources`.
     pub(crate) fn new(sources: Arc<SourceSet>) -> Self {
-        Self { calls: TracesFunction::calls(sources) }
+        Self { counting: Counting::of(&sources), calls: TracesFunction::calls(sources) }
     }
 }
 
@@ -46,21 +49,31 @@ impl TableFunctionImpl for ServiceGraphFunction {
     ///     TableScan    one row per call
     /// ```
     fn call_with_args(&self, args: TableFunctionArgs) -> Result<Arc<dyn TableProvider>> {
-        let calls = provider_as_source(Arc::new(self.calls.table(&args)?));
+        let calls = self.calls.table(&args)?;
+        // One trace that was asked for by its id stands only for itself.
+        let counting = if calls.names_traces() { Counting::Rows } else { self.counting };
+        let calls = provider_as_source(Arc::new(calls));
         let edge = [col("client"), col("server"), col("connection_type")];
         let failed = when(col("failed"), lit(1_i64)).otherwise(lit(0_i64))?;
         let quantile = |(name, of_call, q): (&str, &str, f64)| {
             let nanos = cast(col(of_call), DataType::Float64);
-            percentile_cont(SortExpr::new(nanos, true, false), lit(q)).alias(name)
+            match counting {
+                Counting::Rows => percentile_cont(SortExpr::new(nanos, true, false), lit(q)),
+                Counting::Weights => sketch_function().call(vec![nanos, col(WEIGHT)]),
+            }
+            .alias(name)
         };
-        let mut totals = vec![count(lit(1_i64)).alias("calls"), sum(failed).alias("errors")];
+        let mut totals = vec![counting.rows().alias("calls"), counting.sum(failed).alias("errors")];
         totals.extend(QUANTILES.map(quantile));
-        let whole = |(name, ..): (&str, &str, f64)| {
-            cast(datafusion::functions::expr_fn::round(vec![col(name)]), DataType::Int64)
-                .alias(name)
+        let whole = |(name, _, q): (&str, &str, f64)| {
+            let nanos = match counting {
+                Counting::Rows => col(name),
+                Counting::Weights => percentile_function().call(vec![col(name), lit(q)]),
+            };
+            cast(round(vec![nanos]), DataType::Int64).alias(name)
         };
-        let mut columns: Vec<Expr> =
-            edge.iter().cloned().chain([col("calls"), col("errors")]).collect();
+        let counts = ["calls", "errors"].map(|name| counting.whole(name));
+        let mut columns: Vec<Expr> = edge.iter().cloned().chain(counts).collect();
         columns.extend(QUANTILES.map(whole));
         let plan = LogicalPlanBuilder::scan("calls", calls, None)?
             .aggregate(edge, totals)?

@@ -19,12 +19,12 @@ const NAME: &str = "trace";
 #[derive(Debug)]
 pub(crate) struct TraceFunction {
     sources: Arc<SourceSet>,
-    columns: Vec<SqlColumn>,
+    columns: Arc<[SqlColumn]>,
 }
 
 impl TraceFunction {
     /// Creates the function over `sources`, whose spans have `columns`.
-    pub(crate) fn new(sources: Arc<SourceSet>, columns: Vec<SqlColumn>) -> Self {
+    pub(crate) fn new(sources: Arc<SourceSet>, columns: Arc<[SqlColumn]>) -> Self {
         Self { sources, columns }
     }
 }
@@ -38,7 +38,7 @@ impl TableFunctionImpl for TraceFunction {
         }
         let id = TraceId::parse_hex(&text)?;
         Ok(Arc::new(
-            SqlTable::new(self.sources.clone(), FieldLevel::Span, self.columns.clone())
+            SqlTable::new(self.sources.clone(), FieldLevel::Span, self.columns.to_vec())
                 .only(vec![id]),
         ))
     }

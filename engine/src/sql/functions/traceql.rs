@@ -19,13 +19,12 @@ const NAME: &str = "traceql";
 #[derive(Debug)]
 pub(crate) struct TraceqlFunction {
     sources: Arc<SourceSet>,
-    columns: Vec<SqlColumn>,
+    columns: Arc<[SqlColumn]>,
 }
 
 impl TraceqlFunction {
     /// Creates the function over `sources`, whose spans have `columns`.
-    pub(crate) fn new(sources: Arc<SourceSet>, mut columns: Vec<SqlColumn>) -> Self {
-        columns.push(SqlColumn::spanset());
+    pub(crate) fn new(sources: Arc<SourceSet>, columns: Arc<[SqlColumn]>) -> Self {
         Self { sources, columns }
     }
 }
@@ -35,7 +34,8 @@ impl TableFunctionImpl for TraceqlFunction {
         let given = arguments::constants(NAME, &args, 1, 3)?;
         let pipeline = arguments::search(NAME, &arguments::text(NAME, "the query", &given[0])?)?;
         let window = arguments::optional_window(NAME, &given[1..])?;
-        let table = SqlTable::new(self.sources.clone(), FieldLevel::Span, self.columns.clone());
+        let columns = self.columns.iter().cloned().chain([SqlColumn::spanset()]).collect();
+        let table = SqlTable::new(self.sources.clone(), FieldLevel::Span, columns);
         Ok(Arc::new(table.found_by(pipeline).within(window)))
     }
 }

@@ -19,16 +19,24 @@ use crate::sql::{columns, columns::SqlColumn, scan::SpanRows, table::SqlTable};
 pub(crate) struct TracesFunction {
     name: &'static str,
     sources: Arc<SourceSet>,
-    columns: Vec<SqlColumn>,
+    /// The columns of `spans`, or none if the function does not return them.
+    of_spans: Arc<[SqlColumn]>,
+    /// Makes the further columns. Most statements do not call the function.
+    own_columns: fn() -> Vec<SqlColumn>,
     rows: SpanRows,
 }
 
 impl TracesFunction {
     /// Creates `critical_path([query or id [, start, end]])` over `sources`, whose spans have
     /// `columns`.
-    pub(crate) fn critical_path(sources: Arc<SourceSet>, mut columns: Vec<SqlColumn>) -> Self {
-        columns.push(SqlColumn::critical_path());
-        Self { name: "critical_path", sources, columns, rows: SpanRows::WholeTraces }
+    pub(crate) fn critical_path(sources: Arc<SourceSet>, columns: Arc<[SqlColumn]>) -> Self {
+        Self {
+            name: "critical_path",
+            sources,
+            of_spans: columns,
+            own_columns: || vec![SqlColumn::critical_path()],
+            rows: SpanRows::WholeTraces,
+        }
     }
 
     /// Creates `span_tree([query or id [, start, end]])`.
@@ -36,7 +44,8 @@ impl TracesFunction {
         Self {
             name: "span_tree",
             sources,
-            columns: columns::tree_columns(),
+            of_spans: Arc::default(),
+            own_columns: columns::tree_columns,
             rows: SpanRows::WholeTraces,
         }
     }
@@ -47,7 +56,8 @@ impl TracesFunction {
         Self {
             name: "service_graph",
             sources,
-            columns: columns::call_columns(),
+            of_spans: Arc::default(),
+            own_columns: columns::call_columns,
             rows: SpanRows::Calls,
         }
     }
@@ -55,8 +65,8 @@ impl TracesFunction {
     /// Returns the table for a call with `args`. Errors: `Plan`.
     pub(crate) fn table(&self, args: &TableFunctionArgs<'_, '_>) -> Result<SqlTable> {
         let given = arguments::constants(self.name, args, 0, 3)?;
-        let table = SqlTable::new(self.sources.clone(), FieldLevel::Span, self.columns.clone())
-            .rows(self.rows);
+        let columns = self.of_spans.iter().cloned().chain((self.own_columns)()).collect();
+        let table = SqlTable::new(self.sources.clone(), FieldLevel::Span, columns).rows(self.rows);
         let Some((chosen, times)) = given.split_first() else { return Ok(table) };
         let table = table.within(arguments::optional_window(self.name, times)?);
         if *chosen == ScalarValue::Null {

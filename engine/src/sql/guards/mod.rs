@@ -27,10 +27,20 @@ mod windows;
 use std::sync::Arc;
 
 pub(super) use aggregates::FewBestGroups;
-use datafusion::{common::Result, physical_plan::ExecutionPlan};
+use arrow::{datatypes::Schema, record_batch::RecordBatch};
+use datafusion::{common::Result, physical_expr::PhysicalExpr, physical_plan::ExecutionPlan};
 use expressions::Copies;
 
 type Plan = Arc<dyn ExecutionPlan>;
+
+/// Returns a function that estimates the bytes which `expression` copies of a batch of `schema`.
+pub(super) fn copied_bytes(
+    expression: &Arc<dyn PhysicalExpr>,
+    schema: &Schema,
+) -> impl Fn(&RecordBatch) -> usize + use<> {
+    let copies = Copies::of(std::slice::from_ref(expression), schema);
+    move |batch| copies.bytes(batch)
+}
 
 /// Works like `guarded` for the plan of a worker, and also guards the rows that it sends.
 pub fn guarded_task(plan: Plan) -> Result<Plan> {

@@ -25,6 +25,7 @@ pub(super) fn fields() -> Vec<Field> {
     .into_iter()
     .chain(counts)
     .chain([Field::new("settled", DataType::Boolean, false), count_field("hidden_spans", false)])
+    .chain([Field::new("thinned", DataType::Boolean, false)])
     .collect()
 }
 
@@ -58,5 +59,6 @@ pub(super) async fn arrays(sources: &SourceSet) -> Result<Vec<ArrayRef>> {
         count(|meta| u64::from(meta.compaction_level)),
         Arc::new(BooleanArray::from_iter(hidden.iter().map(|spans| Some(spans.is_some())))),
         counts(hidden.iter().map(|spans| spans.unwrap_or(0))),
+        Arc::new(BooleanArray::from_iter(blocks.iter().map(|meta| Some(meta.thinned.is_some())))),
     ])
 }

@@ -15,13 +15,20 @@ struct Described {
     example: &'static str,
 }
 
-const FUNCTIONS: [Described; 11] = [
+const FUNCTIONS: [Described; 12] = [
     Described {
         name: "attr",
         kind: "scalar",
         arguments: "key",
         description: "The attribute of the span, or else of its resource, as text, whether or not it has a column; null where there is none.",
         example: "SELECT attr('http.route'), count(*) FROM spans GROUP BY 1",
+    },
+    Described {
+        name: "attr_list",
+        kind: "scalar",
+        arguments: "key",
+        description: "The same attribute as attr() finds, as a list of texts. A value that is no list is a list of one element.",
+        example: "SELECT count(*) FROM spans WHERE array_has(attr_list('app.flags'), 'dark-mode')",
     },
     Described {
         name: "changes",
@@ -48,8 +55,8 @@ const FUNCTIONS: [Described; 11] = [
     Described {
         name: "percentile_sketch",
         kind: "aggregate",
-        arguments: "number or sketch",
-        description: "A sketch of the numbers, or of the numbers of all sketches. sketch_percentile() reads percentiles from it.",
+        arguments: "number [, weight] or sketch",
+        description: "A sketch of the numbers, each as often as its weight says, or of the numbers of all sketches. sketch_percentile() reads percentiles from it.",
         example: "SELECT sketch_percentile(percentile_sketch(sketch), 0.95) FROM (SELECT percentile_sketch(duration_nanos) AS sketch FROM spans GROUP BY name)",
     },
     Described {

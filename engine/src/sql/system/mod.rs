@@ -15,7 +15,7 @@ use arrow::{
 };
 use async_trait::async_trait;
 use datafusion::{
-    catalog::{MemorySchemaProvider, SchemaProvider, Session, TableProvider},
+    catalog::{Session, TableProvider},
     common::Result as DataFusionResult,
     datasource::memory::MemorySourceConfig,
     logical_expr::{Expr, TableType},
@@ -74,24 +74,24 @@ impl SystemTable {
     }
 }
 
-/// Adds the tables for `tenant` to `schema`. Errors: those of DataFusion.
-pub(crate) fn add_tables(
-    schema: &MemorySchemaProvider,
+/// The names of the tables.
+pub(super) const TABLES: [&str; 4] = ["blocks", "columns", "queries", "functions"];
+
+/// Returns the table `name` for `tenant`, if there is one.
+pub(super) fn table(
+    name: &str,
     tenant: &TenantId,
     sources: &Arc<SourceSet>,
     log: &Arc<QueryLog>,
-) -> DataFusionResult<()> {
-    let tables = [
-        ("blocks", Content::Blocks(sources.clone())),
-        ("columns", Content::Columns(sources.clone())),
-        ("queries", Content::Queries(log.clone(), tenant.clone())),
-        ("functions", Content::Functions),
-    ];
-    for (name, content) in tables {
-        let table = SystemTable { schema: Arc::new(Schema::new(content.fields())), content };
-        schema.register_table(name.to_owned(), Arc::new(table))?;
-    }
-    Ok(())
+) -> Option<Arc<dyn TableProvider>> {
+    let content = match name {
+        "blocks" => Content::Blocks(sources.clone()),
+        "columns" => Content::Columns(sources.clone()),
+        "queries" => Content::Queries(log.clone(), tenant.clone()),
+        "functions" => Content::Functions,
+        _ => return None,
+    };
+    Some(Arc::new(SystemTable { schema: Arc::new(Schema::new(content.fields())), content }))
 }
 
 #[async_trait]

@@ -64,11 +64,7 @@ async fn times_and_limits_keep_row_groups_from_being_read() {
     for table in ["spans", "traces", "critical_path()", "span_tree()"] {
         let (rows, stats) =
             read_of(&format!("SELECT trace_id FROM {table} WHERE start_time >= to_timestamp(3) AND start_time < to_timestamp(5)")).await;
-        assert_eq!(
-            (rows, stats.row_groups, stats.row_groups_skipped),
-            (2, 3, 5),
-            "{table}: the window is of whole seconds, both ends included"
-        );
+        assert_eq!((rows, stats.row_groups, stats.row_groups_skipped), (2, 2, 6), "{table}");
         let (rows, stats) = read_of(&format!(
             "SELECT trace_id FROM {table} WHERE trace_id = '00000000000000000000000000000004'"
         ))
@@ -114,7 +110,7 @@ async fn plan(query: &str) -> String {
 }
 
 #[tokio::test]
-async fn scans_decide_themselves_whether_a_text_is_there() {
+async fn scans_check_conditions_themselves() {
     let engine = engine(1).await;
     let columns =
         rows(&engine, "SELECT column_name FROM information_schema.columns WHERE table_name = 'spans' AND column_name LIKE '%.%'").await.unwrap();
@@ -131,16 +127,18 @@ async fn scans_decide_themselves_whether_a_text_is_there() {
         );
     }
     let is_filtered = async |query: &str| plan(query).await.contains("FilterExec");
-    assert!(!is_filtered("SELECT name FROM spans WHERE \"span.mixed\" IS NOT NULL").await);
-    assert!(
-        is_filtered("SELECT name FROM spans WHERE \"span.code\" IS NOT NULL").await,
-        "a number may be a text in another block"
-    );
-    // A scan can only replace the filter if its rows are exactly the spans that pass it. The rows
-    // of `traceql()` are spans of spansets, and those of `events` are events, so the filter must
-    // stay.
-    assert!(is_filtered("SELECT name FROM traceql('{ }') WHERE \"span.mixed\" IS NOT NULL").await);
-    assert!(is_filtered("SELECT event_name FROM events WHERE \"event.why\" IS NOT NULL").await);
+    for checked_by_scan in [
+        "SELECT name FROM spans WHERE \"span.mixed\" IS NOT NULL AND \"span.code\" IS NOT NULL",
+        "SELECT name FROM traceql('{ }') WHERE attr('list') LIKE '%a%' OR lower(name) ~ 'x+'",
+        "SELECT event_name FROM events WHERE \"event.why\" IN ('a', 'b', 'c', 'd')",
+        "SELECT trace_id FROM traces WHERE array_has(services, 'cart')",
+    ] {
+        assert!(!is_filtered(checked_by_scan).await, "{checked_by_scan}");
+    }
+    // These need the guards of a filter, or have another value each time.
+    for condition in ["repeat(name, 9) = 'x'", "name ~ root_name", "random() < 0.5"] {
+        assert!(is_filtered(&format!("SELECT name FROM spans WHERE {condition}")).await);
+    }
 }
 
 #[tokio::test]

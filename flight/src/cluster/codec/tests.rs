@@ -170,7 +170,9 @@ fn sampled() -> Detail {
     Detail {
         exemplars: 7,
         exact: true,
-        extrapolation: Some(Extrapolation { attribute: Some("rate".into()), confidence: true }),
+        extrapolation: Some(Extrapolation { attribute: Some("rate".into()) }),
+        confidence: true,
+        takes_turns: true,
         sample: None,
     }
 }

@@ -1,11 +1,25 @@
 //! The leaf of a SQL query over spans, events or links, shown as `SqlScanExec`.
+//!
+//! A row group passes these steps. Each step reads only its own columns, for the rows that are left.
+//!
+//! 1. Statistics may rule it out, for a condition or for the best rows so far.
+//! 2. The [bounds](super::pushdown) drop spans, as a filter of TraceQL does.
+//! 3. Spans become rows: events, links, traces, calls.
+//! 4. The `conditions` drop rows. They are expressions of SQL, so no filter need follow the scan.
+//! 5. For `ORDER BY … LIMIT`, only the `best_rows` stay.
+//! 6. The columns of the result are made.
 
-use std::{fmt, ops::Range, sync::Arc};
+mod best_rows;
+mod conditions;
+mod expression;
+mod like;
+
+use std::{cmp::Reverse, fmt, ops::Range, sync::Arc};
 
 use arrow::{
     array::{Int64Array, UInt32Array},
     buffer::BooleanBuffer,
-    datatypes::{Schema, SchemaRef},
+    datatypes::SchemaRef,
     record_batch::{RecordBatch, RecordBatchOptions},
 };
 use datafusion::physical_plan::{DisplayFormatType, execution_plan::EmissionType};
@@ -21,6 +35,7 @@ use skein_base::{
     stop,
     time::Window,
 };
+use skein_catalog::ranges::Ranges;
 use skein_eval::{
     ColumnNeeds, Frame, active_rows,
     needs::FieldLevel,
@@ -29,15 +44,22 @@ use skein_eval::{
 use skein_source::{
     SourceRef,
     set::{ScanUnit, SourceSet},
-    settled::Required,
+    settled::{Required, seconds_of},
     stats::{Pruned, ScanMetrics},
 };
 use skein_spans::schema::Column;
 use skein_traceql::{FieldRef, Intrinsic, Pipeline};
 
+pub(super) use self::{best_rows::KeepBestRows, conditions::is_fit};
+pub use self::{
+    best_rows::{BestOrder, BestRows},
+    conditions::Condition,
+    expression::RowExpression,
+};
 use super::{
+    arrays::only_own_texts,
     calls::{CALLS, Calls},
-    columns::{Selection, SqlColumn},
+    columns::{Selection, SqlColumn, schema_of},
     groups::{Groups, Traces},
     linked_calls::{Linked, linked_calls},
     llm_calls::{LlmCalls, candidate_keys, may_have_calls},
@@ -89,6 +111,10 @@ pub struct SqlScan {
     /// The times, traces and values to which the filters of the statement restrict the scan.
     /// Everything outside of these bounds need not be read.
     pub bounds: ScanBounds,
+    /// The conditions that every row fulfils. They are checked in this order.
+    pub conditions: Vec<Condition>,
+    /// If the statement needs only the first rows of an order: this order.
+    pub best: Option<BestRows>,
     /// The most rows that the statement needs. None means all.
     pub limit: Option<usize>,
     /// If rows are calls between services: how links are followed. None follows no link.
@@ -102,61 +128,103 @@ impl SqlScan {
         Self { sources: part, linked, ..self.clone() }
     }
 
-    /// Returns the rows of a row group, or None if there are none. If there are many, the batch has
-    /// only the first of them, and [`LaterRows`] can compute the others.
+    /// Returns the rows of a row group, or None if there are none.
     async fn rows_of(
         &self,
         unit: ScanUnit,
         schema: &SchemaRef,
         metrics: &ScanMetrics,
         pool: &Pool,
-    ) -> Result<Option<(RecordBatch, Option<LaterRows>)>> {
+    ) -> Result<Option<FoundRows>> {
         stop::check()?;
-        let source = self.sources.sources().await?[unit.source].clone();
-        let opened = if self.rows == SpanRows::LlmCalls && !may_have_calls(&source) {
-            None
-        } else {
-            let expected = self.needs(&source);
-            self.frame_of(source, unit, expected, metrics, pool).await?
-        };
+        let (source, group) = (self.sources.sources().await?[unit.source].clone(), unit.group);
+        if let Some(why) = self.ruled_out(&source, group) {
+            metrics.pruned(why, 1);
+            return Ok(None);
+        }
+        let expected = self.needs(&source, group);
+        let opened = self.frame_of(source, unit, expected, metrics, pool).await?;
         let Some((mut frame, active)) = opened else {
             metrics.pruned(Pruned::Columns, 1);
             return Ok(None);
         };
-        let mut kept = active.clone();
-        if let Some(filter) = &self.bounds.filter {
-            kept = filter_rows(&filter_terms(filter), &mut frame, unit.group, &active, metrics)
-                .await?;
-        }
-        let selected = match kept.count_set_bits() {
-            0 => None,
-            _ => Some(self.selected(&mut frame, unit.group, &active, kept, metrics).await?),
-        };
         let spans = frame.len();
+        let mut selected = self.passing(&mut frame, group, &active, metrics).await?;
+        let mut ranks = Vec::new();
+        if let Some((best, selected)) = self.best.as_ref().zip(selected.as_mut()) {
+            load(&mut frame, best.key().columns(), selected, metrics).await?;
+            ranks = best.narrow(&frame, group, selected)?;
+        }
         let mut selected = selected.filter(|selected| selected.len(spans) > 0);
         if let Some(selected) = &mut selected {
             if let Some(limit) = self.limit.filter(|&limit| limit < selected.len(spans)) {
                 selected.truncate(limit, spans);
-                frame = first_traces(frame, unit.group, selected, pool)?;
+                frame = first_traces(frame, group, selected, pool)?;
             }
-            let mut needs = ColumnNeeds::default();
-            self.columns.iter().for_each(|column| column.add_needs(&mut needs, frame.source()));
-            frame.load(&needs, metrics).await?;
+            load(&mut frame, &self.columns, selected, metrics).await?;
         }
         match frame.pruned() {
             Some(why) if selected.is_none() => metrics.pruned(why, 1),
             _ => metrics.row_group(spans as u64),
         }
         let Some(selected) = selected else { return Ok(None) };
-        let rows = selected.len(frame.len());
-        if rows >= DIVIDED_ROWS
+        if selected.len(frame.len()) >= DIVIDED_ROWS
             && let Some(first) = selected.first(FIRST_ROWS, frame.len())
         {
-            let batch = self.batch(&frame, unit.group, &first, schema, pool)?;
-            let later = LaterRows { frame, group: unit.group, selected, first: FIRST_ROWS };
-            return Ok(Some((batch, Some(later))));
+            let batch = self.batch(&frame, group, &first, schema, pool)?;
+            let later = Some(LaterRows { frame, group, selected, first: FIRST_ROWS });
+            return Ok(Some(FoundRows { batch, later, ranks }));
         }
-        Ok(Some((self.batch(&frame, unit.group, &selected, schema, pool)?, None)))
+        let batch = self.batch(&frame, group, &selected, schema, pool)?;
+        Ok(Some(FoundRows { batch, later: None, ranks }))
+    }
+
+    /// Returns why a row group has no row for the statement, if that is known without reading it.
+    fn ruled_out(&self, source: &SourceRef, group: usize) -> Option<Pruned> {
+        let fails = |condition: &Condition| condition.verdict(source, group) == Some(false);
+        if self.rows == SpanRows::LlmCalls && !may_have_calls(source)
+            || self.conditions.iter().any(fails)
+        {
+            return Some(Pruned::Columns);
+        }
+        self.best.as_ref().filter(|best| best.rules_out(source, group)).map(|_| Pruned::Limit)
+    }
+
+    /// Returns the conditions that the statistics of a row group do not prove.
+    fn open_conditions(&self, source: &SourceRef, group: usize) -> Vec<&Condition> {
+        let is_open = |condition: &&Condition| condition.verdict(source, group) != Some(true);
+        self.conditions.iter().filter(is_open).collect()
+    }
+
+    /// Returns the rows of the `active` traces that pass the bounds and all conditions, or None if
+    /// there are none.
+    async fn passing(
+        &self,
+        frame: &mut Frame,
+        group: usize,
+        active: &BooleanBuffer,
+        metrics: &ScanMetrics,
+    ) -> Result<Option<Selection>> {
+        let kept = match &self.bounds.filter {
+            Some(filter) => {
+                filter_rows(&filter_terms(filter), frame, group, active, metrics).await?
+            }
+            None => active.clone(),
+        };
+        if kept.count_set_bits() == 0 {
+            return Ok(None);
+        }
+        let mut selected = self.selected(frame, group, active, kept, metrics).await?;
+        for condition in self.open_conditions(frame.source(), group) {
+            if selected.len(frame.len()) == 0 {
+                break;
+            }
+            load(frame, condition.expression().columns(), &selected, metrics).await?;
+            if let Some(rows) = rows_of(&condition.holds(frame, group, &selected)?) {
+                selected.keep(rows)?;
+            }
+        }
+        Ok((selected.len(frame.len()) > 0).then_some(selected))
     }
 
     /// Returns the frame of a row group of `source`, and the spans of the traces to look at. Returns
@@ -198,8 +266,8 @@ impl SqlScan {
         Ok(bits_of(&found.iter().map(rows).collect::<Vec<_>>(), frame.len()))
     }
 
-    /// Returns all columns that the scan may have to read from a row group of `source`.
-    fn needs(&self, source: &SourceRef) -> ColumnNeeds {
+    /// Returns all columns that the scan may have to read from row group `group` of `source`.
+    fn needs(&self, source: &SourceRef, group: usize) -> ColumnNeeds {
         let mut needs = ColumnNeeds::default();
         if let Some(filter) = &self.bounds.filter {
             filter.visit_fields(&mut |field| needs.add_field(field, source));
@@ -210,7 +278,9 @@ impl SqlScan {
         if self.rows == SpanRows::LlmCalls {
             needs.add_all(&LlmCalls::needs(source));
         }
-        self.columns.iter().for_each(|column| column.add_needs(&mut needs, source));
+        let tested = self.open_conditions(source, group).into_iter();
+        let tested = tested.flat_map(|condition| condition.expression().columns());
+        tested.chain(&self.columns).for_each(|column| column.add_needs(&mut needs, source));
         needs
     }
 
@@ -307,11 +377,12 @@ impl SqlScan {
         schema: &SchemaRef,
         pool: &Pool,
     ) -> Result<RecordBatch> {
-        let arrays = self
-            .columns
-            .iter()
-            .map(|column| column.values(frame, group, selected))
-            .collect::<Result<Vec<_>>>()?;
+        let values = |column: &SqlColumn| {
+            let values = column.values(frame, group, selected)?;
+            // Arrow would send the texts of deleted traces along.
+            if self.sources.deletions().is_empty() { Ok(values) } else { only_own_texts(&values) }
+        };
+        let arrays = self.columns.iter().map(values).collect::<Result<Vec<_>>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(selected.len(frame.len())));
         let batch = RecordBatch::try_new_with_options(schema.clone(), arrays, &options)?;
         Reservation::new("rows of a SQL scan", pool).attach(batch)
@@ -324,6 +395,36 @@ impl SqlScan {
 const DIVIDED_ROWS: usize = 1 << 17;
 /// The number of rows in the first of two batches.
 const FIRST_ROWS: usize = 1 << 12;
+
+/// The rows of one row group.
+struct FoundRows {
+    /// All rows, or only the first ones if there are many.
+    batch: RecordBatch,
+    later: Option<LaterRows>,
+    /// The ranks of all rows in the order of [`SqlScan::best`].
+    ranks: Vec<i128>,
+}
+
+/// Loads the stored columns that `columns` need for the `selected` rows.
+async fn load(
+    frame: &mut Frame,
+    columns: &[SqlColumn],
+    selected: &Selection,
+    metrics: &ScanMetrics,
+) -> Result<()> {
+    let [mut whole, mut partly] = [ColumnNeeds::default(), ColumnNeeds::default()];
+    for column in columns {
+        // Events and links are selected by their positions among those of all rows.
+        let is_partly = selected.level == FieldLevel::Span && column.reads_only_its_rows();
+        column.add_needs(if is_partly { &mut partly } else { &mut whole }, frame.source());
+    }
+    if selected.spans.is_none() {
+        whole.add_all(&partly);
+        return frame.load(&whole, metrics).await;
+    }
+    frame.load(&whole, metrics).await?;
+    frame.load_rows(&partly, &selected.bits(frame.len()), metrics).await
+}
 
 /// The rows of a large row group after the first ones. Their columns are loaded.
 struct LaterRows {
@@ -376,7 +477,12 @@ fn bits_of(ranges: &[Range<usize>], length: usize) -> BooleanBuffer {
 
 /// Returns the kept rows, or None if all rows are kept.
 fn rows_of(kept: &BooleanBuffer) -> Option<UInt32Array> {
-    (kept.count_set_bits() < kept.len()).then(|| chosen(kept, |_| true))
+    let count = kept.count_set_bits();
+    (count < kept.len()).then(|| {
+        let mut rows = Vec::with_capacity(count);
+        rows.extend(kept.set_indices_u32());
+        rows.into()
+    })
 }
 
 fn chosen(kept: &BooleanBuffer, choose: impl Fn(usize) -> bool) -> UInt32Array {
@@ -425,15 +531,15 @@ async fn entry_rows(
 }
 
 /// **Shape**: batches with the columns of the scan. A batch has rows of one row group, and at most
-/// `batch_size` rows. Row groups come newest first. Rows are in block order: traces are whole, and
-/// their spans in pre-order. The calls that links make come in batches of their own.
+/// `batch_size` rows. Row groups come newest first, or best first. Rows are in block order: traces
+/// are whole, and their spans in pre-order. The calls that links make come in batches of their own.
 impl ScanWork for SqlScan {
     fn name(&self) -> &'static str {
         "SqlScanExec"
     }
 
     fn schema(&self) -> SchemaRef {
-        Arc::new(Schema::new(self.columns.iter().map(SqlColumn::field).collect::<Vec<_>>()))
+        schema_of(&self.columns)
     }
 
     fn emission(&self) -> EmissionType {
@@ -468,7 +574,25 @@ impl ScanWork for SqlScan {
     }
 
     fn ends_early(&self) -> bool {
-        self.limit.is_some()
+        self.limit.is_some() || self.best.as_ref().is_some_and(BestRows::skips_blocks)
+    }
+
+    fn sort_key_max(&self, times: &Ranges, longest_nanos: u64) -> u64 {
+        let of_order = self.best.as_ref().and_then(|best| best.key_max(times, longest_nanos));
+        // Without such an order, the newest blocks come first.
+        let end = seconds_of(ScanWork::window(self)).end;
+        of_order.unwrap_or_else(|| times.last_in(&(0..end)).unwrap_or(0))
+    }
+
+    fn sort_key_min(&self) -> u64 {
+        self.best.as_ref().map_or(0, BestRows::key_min)
+    }
+
+    fn sort(&self, sources: &[SourceRef], units: &mut [ScanUnit]) {
+        if let Some(best) = &self.best {
+            let rank = |unit: &ScanUnit| best.rank_max(&sources[unit.source], unit.group);
+            units.sort_by_cached_key(|unit| Reverse(rank(unit)));
+        }
     }
 
     fn window(&self) -> Option<Window> {
@@ -482,8 +606,10 @@ impl ScanWork for SqlScan {
     }
 
     fn wasted_bytes(&self, source: &SourceRef, group: usize) -> Option<usize> {
-        self.limit?;
-        let needs = self.needs(source);
+        if self.limit.is_none() && self.best.is_none() {
+            return None;
+        }
+        let needs = self.needs(source, group);
         Some(source.read_bytes(group, &needs.columns, &needs.events, None))
     }
 
@@ -500,6 +626,13 @@ impl ScanWork for SqlScan {
         }
         if let Some(filter) = &self.bounds.filter {
             write!(f, ", filter=[{filter}]")?;
+        }
+        if !self.conditions.is_empty() {
+            let texts = self.conditions.iter().map(|it| it.expression().to_string());
+            write!(f, ", conditions=[{}]", texts.collect::<Vec<_>>().join(", "))?;
+        }
+        if let Some(best) = &self.best {
+            write!(f, ", best=[{best}]")?;
         }
         if let Some(traces) = &self.bounds.traces {
             write!(f, ", traces={}", traces.len())?;
@@ -529,7 +662,7 @@ impl ScanWork for SqlScan {
                     let metrics = &*partition.metrics;
                     let found = scan.rows_of(unit, &schema, metrics, partition.pool()).await?;
                     metrics.busy(watch.elapsed());
-                    metrics.output(found.as_ref().map_or(0, |(batch, _)| batch.num_rows()));
+                    metrics.output(found.as_ref().map_or(0, |found| found.batch.num_rows()));
                     Ok(found)
                 }
                 .boxed()
@@ -552,9 +685,9 @@ fn batches(
     scan: Arc<SqlScan>,
     schema: SchemaRef,
     partition: Partition,
-    row_groups: ReadAhead<ScanUnit, Option<(RecordBatch, Option<LaterRows>)>>,
+    row_groups: ReadAhead<ScanUnit, Option<FoundRows>>,
 ) -> BoxStream<'static, Result<RecordBatch>> {
-    let left = scan.limit.unwrap_or(usize::MAX);
+    let (left, best) = (scan.limit.unwrap_or(usize::MAX), scan.best.clone());
     let compute = move |LaterRows { frame, group, selected, first }: &LaterRows| {
         let watch = Stopwatch::start();
         let pool = partition.pool();
@@ -564,8 +697,8 @@ fn batches(
         partition.metrics.output(later.num_rows());
         Ok::<_, Error>(later)
     };
-    let state = (left, row_groups, None::<LaterRows>, compute);
-    stream::try_unfold(state, |(mut left, mut row_groups, mut later, compute)| async move {
+    let state = (left, row_groups, None::<LaterRows>, (compute, best));
+    stream::try_unfold(state, |(mut left, mut row_groups, mut later, (compute, best))| async move {
         while left > 0 {
             let batch = if let Some(rows) = later.take() {
                 match compute(&rows) {
@@ -579,16 +712,19 @@ fn batches(
                 }
             } else {
                 match row_groups.next().await? {
-                    Some(Some((batch, rest))) => {
-                        later = rest;
-                        batch
+                    Some(Some(found)) => {
+                        // Count the ranks only now. A row group that was read ahead may be dropped
+                        // and read again.
+                        best.iter().for_each(|best| best.note(&found.ranks));
+                        later = found.later;
+                        found.batch
                     }
                     Some(None) => continue,
                     None => break,
                 }
             };
             left = left.saturating_sub(batch.num_rows());
-            return Ok(Some((batch, (left, row_groups, later, compute))));
+            return Ok(Some((batch, (left, row_groups, later, (compute, best)))));
         }
         Ok(None)
     })

@@ -1,0 +1,87 @@
+//! Makes the state of DataFusion in which a statement is planned: its functions, rules and settings.
+
+use std::sync::{Arc, LazyLock, OnceLock};
+
+use arrow::temporal_conversions::timestamp_ns_to_datetime;
+use datafusion::{
+    catalog::MemoryCatalogProviderList,
+    execution::{SessionState, SessionStateBuilder},
+    prelude::SessionConfig,
+};
+use skein_base::{error::Result, memory::Pool, tenant::TenantId};
+
+use super::{
+    distinct_counts::DistinctCounts,
+    error::sql_error,
+    functions,
+    grouping::GroupByCodes,
+    guards::FewBestGroups,
+    harmless::{FunctionMemory, make_harmless, reserve_in, short_operand},
+    percentiles, planning,
+    scan::KeepBestRows,
+    session::{CATALOG, Distribution, SessionParts, schema_name},
+    utc,
+};
+
+/// The state that statements in one process begin with. A clone is ten times cheaper than a new one.
+static PATTERN: LazyLock<SessionState> = LazyLock::new(|| builder(1).build());
+
+/// Returns a state without tables. `memory` reserves the results of its functions. Its runtime must
+/// not be used: that of `parts` has the memory pool. Errors: those of DataFusion.
+pub(super) fn new_state(
+    tenant: &TenantId,
+    parts: &SessionParts,
+    memory: &FunctionMemory,
+) -> Result<SessionState> {
+    let mut state = match &parts.distribution {
+        Some(Distribution(distributed)) => {
+            distributed(builder(parts.partitions).with_runtime_env(parts.runtime.clone())).build()
+        }
+        None => PATTERN.clone(),
+    };
+    // Clones share their list of catalogs, so tenants would see each other's tables.
+    state.register_catalog_list(Arc::new(MemoryCatalogProviderList::new()));
+    reserve_in(&mut state, memory).map_err(sql_error)?;
+    let options = state.config_mut().options_mut();
+    options.execution.target_partitions = parts.partitions.max(1);
+    options.catalog.default_schema = schema_name(tenant);
+    state.mark_start_execution();
+    let now = parts.premises.now_unix_nano.and_then(|now| timestamp_ns_to_datetime(now as i64));
+    if let Some(now) = now {
+        state.execution_props_mut().query_execution_start_time = Some(now.and_utc());
+    }
+    Ok(state)
+}
+
+fn builder(partitions: usize) -> SessionStateBuilder {
+    let config = SessionConfig::new()
+        .with_target_partitions(partitions)
+        .with_information_schema(true)
+        .with_create_default_catalog_and_schema(false)
+        .with_default_catalog_and_schema(CATALOG, "");
+    let builder = SessionStateBuilder::new()
+        .with_config(config)
+        .with_default_features()
+        .with_optimizer_rules(planning::optimizer_rules())
+        .with_optimizer_rule(Arc::new(DistinctCounts))
+        .with_physical_optimizer_rule(Arc::new(KeepBestRows))
+        .with_physical_optimizer_rule(Arc::new(FewBestGroups))
+        .with_physical_optimizer_rule(Arc::new(GroupByCodes));
+    make_harmless(with_own_functions(builder), &FunctionMemory::default())
+}
+
+/// Adds our own functions, and replaces functions of DataFusion by faster ones. The
+/// replacements return the same values, or estimates that are as good.
+fn with_own_functions(builder: SessionStateBuilder) -> SessionStateBuilder {
+    functions::with_scalars_and_aggregates(percentiles::estimate_fast(utc::truncate_fast(builder)))
+}
+
+/// Adds the functions that statements may call to the session of a worker, which runs parts of the
+/// plans of statements. The functions have the same limits there. `pool` reserves the memory of
+/// their results.
+pub fn with_statement_functions(builder: SessionStateBuilder, pool: Pool) -> SessionStateBuilder {
+    let memory = Arc::new(OnceLock::from(pool));
+    let mut builder = make_harmless(with_own_functions(builder), &memory);
+    builder.scalar_functions().get_or_insert_default().push(Arc::new(short_operand()));
+    builder
+}
