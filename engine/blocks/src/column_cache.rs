@@ -51,6 +51,12 @@ impl ColumnCache {
         self.0.insert(key, column);
     }
 
+    /// Drops all columns.
+    pub fn clear(&self) {
+        self.0.invalidate_all();
+        self.0.run_pending_tasks();
+    }
+
     /// Returns the counters and the size.
     pub fn usage(&self) -> CacheUsage {
         self.0.usage()

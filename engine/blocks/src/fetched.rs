@@ -26,7 +26,9 @@ impl ChunkReader for FetchedRanges {
 
     fn get_read(&self, start: u64) -> Result<Self::T, ParquetError> {
         let (range, bytes) = self.find(start)?;
-        Ok(bytes::Buf::reader(bytes.slice((start - range.start) as usize..)))
+        // The store sends fewer bytes than were asked for if the file is too short.
+        let from = ((start - range.start) as usize).min(bytes.len());
+        Ok(bytes::Buf::reader(bytes.slice(from..)))
     }
 
     fn get_bytes(&self, start: u64, length: usize) -> Result<Bytes, ParquetError> {

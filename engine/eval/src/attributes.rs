@@ -18,6 +18,7 @@ use super::{
     mask::{bound_truth, mask},
     needs::{FieldLevel, level_of},
     value::compare,
+    vector::bits_at,
 };
 
 /// A field to show, and when to show it.
@@ -151,9 +152,7 @@ struct Chosen {
 impl ShownField {
     /// Returns the value to show on each of `rows`, or None for nothing. Errors: those of [`mask`].
     pub fn values(&self, frame: &Frame, rows: &[u32]) -> Result<Vec<Option<Value>>> {
-        let mut bits = vec![false; frame.len()];
-        rows.iter().for_each(|&row| bits[row as usize] = true);
-        let wanted: BooleanBuffer = bits.into();
+        let wanted = bits_at(rows.iter().map(|&row| row as usize), frame.len());
         let mut shown: Vec<Option<Value>> = vec![None; frame.len()];
         let mut from: Vec<Chosen> = vec![Chosen::default(); frame.len()];
         for term in &self.terms {

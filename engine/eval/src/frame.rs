@@ -1,11 +1,16 @@
 //! Frames: the loaded columns of spans from one row group.
 //!
-//! A filter loads columns into the frame when it needs them. A frame has whole traces, because
+//! A filter reads columns when it needs them, and only for the rows that are left. So whoever reads
+//! a column afterwards must load it first. A frame has whole traces, because
 //! fields such as `childCount` depend on the other spans of a trace. The only exception is a frame
 //! made by [`Frame::of_rows`]. It copies one such field from a frame with whole traces.
 
 mod fields;
+mod loading;
 mod nested;
+mod terms;
+#[cfg(test)]
+mod tests;
 
 use std::{cell::RefCell, collections::HashMap, ops::Range, sync::Arc};
 
@@ -19,13 +24,10 @@ use skein_base::{
     error::{Error, Result},
     memory::{Pool, Reservation, array_bytes},
 };
-use skein_source::{
-    SourceRef,
-    read::read_reserved,
-    stats::{Pruned, ScanMetrics},
-};
+use skein_blocks::native::reader::HeldChunks;
+use skein_source::{SourceRef, stats::Pruned};
 use skein_spans::{
-    read::{ColumnFinder, Texts, list_items},
+    read::Texts,
     schema::{Column, EventColumn},
 };
 use skein_traceql::{FieldExpr, FieldRef, Intrinsic};
@@ -56,6 +58,12 @@ pub struct Frame {
     columns: HashMap<Column, ArrayRef>,
     events: HashMap<EventColumn, ArrayRef>,
     event_list: Option<ListArray>,
+    /// The columns that were loaded for only some rows, with these rows.
+    loaded_rows: HashMap<Column, BooleanBuffer>,
+    /// The fetched bytes of a block in a slow store.
+    held: HeldChunks,
+    /// True if a column was loaded or tested.
+    is_read: bool,
     vectors: RefCell<HashMap<FieldRef, Vector>>,
     /// The field that [`Frame::of_rows`] copied from the larger frame, because it may depend on
     /// rows that this frame does not have. None in all other frames.
@@ -90,7 +98,7 @@ impl Frame {
     }
 
     /// Announces the columns that will probably be needed. If the store is slow to answer, the
-    /// first request loads all of them, unless they are so large that sending them takes longer
+    /// first request fetches all of them, unless they are so large that sending them takes longer
     /// than waiting for the answer. Without this, a filter would wait for the store once per term.
     pub fn expecting(self, expected: ColumnNeeds) -> Self {
         Self { expected, ..self }
@@ -113,6 +121,9 @@ impl Frame {
             columns,
             events,
             event_list: None,
+            loaded_rows: HashMap::new(),
+            held: HeldChunks::default(),
+            is_read: false,
             vectors,
             taken_over: None,
             matchers,
@@ -138,7 +149,12 @@ impl Frame {
         memory.grow(rows.len() * MADE_BYTES)?;
         let frame =
             Self::unloaded(self.source.clone(), self.group, Some(selection), rows.len(), memory);
-        let loaded = columns.iter().filter_map(|column| Some((*column, self.columns.get(column)?)));
+        let has_rows = |column: &&Column| {
+            let own = self.loaded_rows.get(column);
+            own.is_none_or(|own| rows.iter().all(|&row| own.value(row as usize)))
+        };
+        let loaded = columns.iter().filter(has_rows);
+        let loaded = loaded.filter_map(|column| Some((*column, self.columns.get(column)?)));
         let columns = loaded
             .map(|(column, array)| Ok((column, take(array, &indices, None)?)))
             .collect::<Result<HashMap<_, _>>>()?;
@@ -146,7 +162,7 @@ impl Frame {
             rows.len() * WORKING_BYTES
                 + columns.values().map(|array| array_bytes(array)).sum::<usize>(),
         )?;
-        Ok(Self { taken_over: Some((field.clone(), vector)), columns, ..frame })
+        Ok(Self { taken_over: Some((field.clone(), vector)), columns, is_read: true, ..frame })
     }
 
     /// Returns `pattern`, compiled for the values of `matched`. For ids, see [`Matcher::of_ids`].
@@ -205,90 +221,6 @@ impl Frame {
         compute().or_else(|error| self.memory.settle(before).and(Err(error)))
     }
 
-    /// Returns the columns of `needs` that the source has and the frame has not loaded.
-    fn missing(&self, needs: &ColumnNeeds) -> (Vec<Column>, Vec<EventColumn>) {
-        let is_missing = |column: &Column| {
-            !self.columns.contains_key(column) && self.source.schema().has(*column)
-        };
-        let mut columns: Vec<Column> = needs.columns.iter().copied().filter(is_missing).collect();
-        let events: Vec<EventColumn> =
-            needs.events.iter().copied().filter(|part| !self.events.contains_key(part)).collect();
-        if !events.is_empty() {
-            columns.push(Column::Events);
-        }
-        (columns, events)
-    }
-
-    /// Loads the missing columns of `needs` in one request. Errors: those of the source,
-    /// `Exhausted`.
-    pub async fn load(&mut self, needs: &ColumnNeeds, metrics: &ScanMetrics) -> Result<()> {
-        let (mut columns, mut events) = self.missing(needs);
-        if columns.is_empty() {
-            return Ok(());
-        }
-        let mut expected = std::mem::take(&mut self.expected);
-        let bytes_max = self.source.bytes_per_wait();
-        if bytes_max > 0 && !expected.columns.is_empty() {
-            expected.add_all(needs);
-            let more = self.missing(&expected);
-            let selection = self.selection.as_deref();
-            if self.source.read_bytes(self.group, &more.0, &more.1, selection) <= bytes_max {
-                (columns, events) = more;
-            }
-        }
-        if self.columns.is_empty() && self.events.is_empty() {
-            self.hold(self.rows * WORKING_BYTES)?;
-        }
-        let batch = read_reserved(
-            &self.memory,
-            &self.source,
-            self.group,
-            &columns,
-            &events,
-            self.selection.as_deref(),
-            metrics,
-        )
-        .await?;
-        if batch.num_rows() != self.rows {
-            return Err(Error::data(format!(
-                "a row group has {} rows where its index says {}",
-                batch.num_rows(),
-                self.rows
-            )));
-        }
-        let finder = ColumnFinder::new(&batch);
-        for column in columns {
-            let name = self.source.schema().field(column, &events).name().clone();
-            let array = finder
-                .find(&name)
-                .ok_or_else(|| Error::data(format!("column {name} was not read")))?;
-            if column == Column::Events {
-                self.keep_events(array, &events)?
-            } else {
-                drop(self.columns.insert(column, array.clone()))
-            }
-        }
-        // Drop the vectors that were computed so far: they lack the values in the new columns, for
-        // example those of another type of the same attribute.
-        self.vectors.borrow_mut().clear();
-        Ok(())
-    }
-
-    fn keep_events(&mut self, array: &ArrayRef, parts: &[EventColumn]) -> Result<()> {
-        let list =
-            array.as_list_opt::<i32>().ok_or_else(|| Error::data("events are not a list"))?;
-        let items = list_items(list)?;
-        let finder = ColumnFinder::new(&items);
-        for (&part, field) in parts.iter().zip(self.source.schema().event_fields(parts).iter()) {
-            let values = finder
-                .find(field.name())
-                .ok_or_else(|| Error::data("a part of the events was not read"))?;
-            self.events.insert(part, values.clone());
-        }
-        self.event_list = Some(list.clone());
-        Ok(())
-    }
-
     /// Records why the row group cannot match.
     pub fn rule_out(&mut self, why: Pruned) {
         self.ruled_out.get_or_insert(why);
@@ -296,13 +228,12 @@ impl Frame {
 
     /// Returns why the row group was skipped, or None if some column was read.
     pub fn pruned(&self) -> Option<Pruned> {
-        (self.columns.is_empty() && self.events.is_empty())
-            .then(|| self.ruled_out.unwrap_or(Pruned::Columns))
+        (!self.is_read).then(|| self.ruled_out.unwrap_or(Pruned::Columns))
     }
 
-    /// Returns true if a column is loaded.
+    /// Returns true if a column is loaded for all rows.
     pub fn has(&self, column: Column) -> bool {
-        self.columns.contains_key(&column)
+        self.columns.contains_key(&column) && !self.loaded_rows.contains_key(&column)
     }
 
     /// Returns a loaded column. Errors: `Internal` if it is not loaded.

@@ -14,6 +14,7 @@
 //! |---|---|
 //! | [`value`] | comparison and arithmetic of single values |
 //! | [`matcher`] | compiled patterns |
+//! | `literals` | the plain texts in a pattern |
 //! | [`vector`] | a field of all rows at once, in the form of its columns |
 //! | [`needs`] | the columns that fields are read from |
 //! | [`frame`] | loading columns, fields as vectors, combinations of spans with events and links |
@@ -27,6 +28,7 @@
 pub mod active;
 pub mod attributes;
 pub mod frame;
+mod literals;
 pub mod mask;
 pub mod matcher;
 pub mod needs;

@@ -3,11 +3,11 @@
 use std::{cell::RefCell, collections::HashMap, sync::Arc};
 
 use arrow::{
-    array::Array,
+    array::{Array, ListArray, UInt32Array},
     buffer::{BooleanBuffer, MutableBuffer},
 };
 use skein_base::{error::Result, stop};
-use skein_spans::{SpanId, TraceId, schema::Column, value::Value};
+use skein_spans::{SpanId, TraceId, otlp::assemble::entries, schema::Column, value::Value};
 use skein_traceql::{CompareOp, FieldExpr, FieldRef, Intrinsic, Static};
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
     needs::{FieldLevel, level_of},
     scalar::evaluate,
     value::is_true,
-    vector::Vector,
+    vector::{Vector, bits_at},
 };
 
 /// The rows for which an expression is evaluated: the spans of a frame, or spans that are combined
@@ -98,13 +98,88 @@ impl Env for BoundEnv<'_> {
 }
 
 impl BoundEnv<'_> {
-    fn chosen(&self, level: FieldLevel) -> &arrow::array::UInt32Array {
+    fn chosen(&self, level: FieldLevel) -> &UInt32Array {
         match level {
             FieldLevel::Span => &self.bindings.spans,
             FieldLevel::Event => &self.bindings.events,
             FieldLevel::Link => &self.bindings.links,
         }
     }
+}
+
+/// The events of a frame, or its links. Their columns are used as they are.
+struct EntryEnv<'a> {
+    frame: &'a Frame,
+    list: ListArray,
+    /// The fields of spans, repeated for each of their entries.
+    vectors: RefCell<HashMap<FieldRef, Vector>>,
+}
+
+impl Env for EntryEnv<'_> {
+    fn len(&self) -> usize {
+        self.list.values().len()
+    }
+
+    fn vector(&self, field: &FieldRef) -> Result<Vector> {
+        if level_of(field) != FieldLevel::Span {
+            return self.frame.vector(field);
+        }
+        if let Some(vector) = self.vectors.borrow().get(field) {
+            return Ok(vector.clone());
+        }
+        let mut rows = vec![0; self.len()];
+        (0..self.list.len()).for_each(|row| rows[entries(&self.list, row)].fill(row as u32));
+        let vector = self.frame.vector(field)?.take(&rows.into())?;
+        self.vectors.borrow_mut().insert(field.clone(), vector.clone());
+        Ok(vector)
+    }
+
+    fn frame(&self) -> Option<&Frame> {
+        None
+    }
+
+    fn is_bound(&self, _expr: &FieldExpr, _row: usize) -> bool {
+        true
+    }
+
+    fn matcher(&self, matched: &FieldExpr, pattern: &str) -> Result<Arc<Matcher>> {
+        self.frame.matcher(matched, pattern)
+    }
+}
+
+/// Returns true if `expr` is certainly false unless a field of `level` has a value.
+pub(crate) fn needs_entry(expr: &FieldExpr, level: FieldLevel) -> bool {
+    let is_own = |expr: &FieldExpr| matches!(expr, FieldExpr::Field(it) if level_of(it) == level);
+    match expr {
+        FieldExpr::And(lhs, rhs) => needs_entry(lhs, level) || needs_entry(rhs, level),
+        FieldExpr::Or(lhs, rhs) => needs_entry(lhs, level) && needs_entry(rhs, level),
+        FieldExpr::Compare { lhs, rhs, .. } => is_own(lhs) || is_own(rhs),
+        FieldExpr::Match { lhs: inner, .. } | FieldExpr::Exists(inner) => is_own(inner),
+        _ => is_own(expr),
+    }
+}
+
+/// Returns the spans among `active` that have an event or link, by `level`, for which `expr` is
+/// true. Spans without one cost nothing.
+fn mask_of_entries(
+    expr: &FieldExpr,
+    frame: &Frame,
+    level: FieldLevel,
+    active: &BooleanBuffer,
+) -> Result<BooleanBuffer> {
+    let Some(list) = frame.list_of(level)?.filter(|list| !list.values().is_empty()) else {
+        return Ok(BooleanBuffer::new_unset(frame.len()));
+    };
+    let env = EntryEnv { frame, list, vectors: RefCell::default() };
+    let offsets = env.list.value_offsets();
+    let own =
+        active.set_slices().flat_map(|(from, to)| offsets[from] as usize..offsets[to] as usize);
+    let (passed, mut row) = (truth(expr, &env, &bits_at(own, env.len()))?, 0);
+    let row_of = |entry: usize| {
+        row += offsets[row + 1..].iter().take_while(|&&end| end as usize <= entry).count();
+        row
+    };
+    Ok(bits_at(passed.set_indices().map(row_of), frame.len()))
 }
 
 /// Returns whether an expression reads events and whether it reads links.
@@ -126,13 +201,13 @@ pub fn mask(expr: &FieldExpr, frame: &Frame, active: &BooleanBuffer) -> Result<B
     if !events && !links {
         return truth(expr, frame, active);
     }
+    let level = if events { FieldLevel::Event } else { FieldLevel::Link };
+    if events != links && needs_entry(expr, level) {
+        return mask_of_entries(expr, frame, level, active);
+    }
     let bindings = frame.bindings(active, events, links)?;
     let bits = bound_truth(expr, frame, &bindings)?;
-    let mut out = vec![false; frame.len()];
-    for at in bits.set_indices() {
-        out[bindings.spans.value(at) as usize] = true;
-    }
-    Ok(out.into())
+    Ok(bits_at(bits.set_indices().map(|at| bindings.spans.value(at) as usize), frame.len()))
 }
 
 /// Returns which of `bindings` make `expr` true. Errors: those of [`mask`].
@@ -154,9 +229,8 @@ pub fn values(expr: &FieldExpr, frame: &Frame, rows: &[u32]) -> Result<Vec<Value
     if !events && !links {
         return rows.iter().map(|&row| evaluate(expr, frame, row as usize)).collect();
     }
-    let mut wanted = vec![false; frame.len()];
-    rows.iter().for_each(|&row| wanted[row as usize] = true);
-    let bindings = frame.bindings(&wanted.into(), events, links)?;
+    let wanted = bits_at(rows.iter().map(|&row| row as usize), frame.len());
+    let bindings = frame.bindings(&wanted, events, links)?;
     let env = BoundEnv { frame, bindings: &bindings, vectors: RefCell::default() };
     let mut out = vec![Value::Nil; rows.len()];
     let mut at = 0;

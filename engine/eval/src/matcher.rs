@@ -2,11 +2,14 @@
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
+use memchr::memmem::Finder;
 use moka::{policy::EvictionPolicy, sync::Cache};
 use regex::Regex;
 use skein_base::error::Result;
 use skein_spans::value::Value;
 use skein_traceql::{SPAN_ID_DIGITS, alternatives, compile_and_measure};
+
+use super::literals::{longest_required, pieces};
 
 /// The memory for recent patterns.
 static RECENT_BYTES: OnceLock<u64> = OnceLock::new();
@@ -19,10 +22,16 @@ pub fn keep_patterns_within(bytes: u64) {
     RECENT_BYTES.get_or_init(|| bytes);
 }
 
+/// Drops the recent patterns of this process. The search of a deletion may name a secret.
+pub fn forget_patterns() {
+    RECENT.invalidate_all();
+    RECENT.run_pending_tasks();
+}
+
 /// Returns the most memory that a compiled pattern may take.
 fn weight(pattern: &str, matcher: &Matcher) -> u32 {
     const ENTRY_BYTES: usize = 1 << 10;
-    (ENTRY_BYTES + 2 * pattern.len() + matcher.bytes()).try_into().unwrap_or(u32::MAX)
+    (ENTRY_BYTES + 3 * pattern.len() + matcher.bytes()).try_into().unwrap_or(u32::MAX)
 }
 
 /// The most recently used patterns. Each row group asks for the patterns of its query, and compiling
@@ -41,16 +50,26 @@ static RECENT: LazyLock<Cache<String, Arc<Matcher>>> = LazyLock::new(|| {
 pub enum Matcher {
     /// No special characters: equality.
     Exact(String),
-    /// `text.*`
-    Prefix(String),
-    /// `.*text`
-    Suffix(String),
-    /// `.*text.*`
-    Contains(Box<memchr::memmem::Finder<'static>>),
-    /// `.*`
-    Anything,
-    /// Any other pattern, with its memory in bytes.
-    Regex(Regex, usize),
+    /// Plain texts with `.*` between them.
+    Wildcards {
+        /// The text before the first `.*`.
+        prefix: String,
+        /// The texts that must follow in this order.
+        between: Vec<Finder<'static>>,
+        /// The text after the last `.*`.
+        suffix: String,
+        /// See [`required_part`](Self::required_part).
+        required: String,
+    },
+    /// Any other pattern.
+    Regex {
+        /// The compiled pattern.
+        regex: Regex,
+        /// Its memory.
+        bytes: usize,
+        /// See [`required_part`](Self::required_part).
+        required: String,
+    },
     /// A pattern for ids with up to this many digits. An id matches if the pattern matches it with
     /// any number of leading zeros.
     Id(Box<Self>, usize),
@@ -70,21 +89,16 @@ impl Matcher {
 
     fn new(pattern: &str) -> Result<Self> {
         let (regex, bytes) = compile_and_measure(pattern)?;
-        let (head, core) = pattern.strip_prefix(".*").map_or((false, pattern), |core| (true, core));
-        let (tail, core) = core.strip_suffix(".*").map_or((false, core), |core| (true, core));
-        if regex::escape(core) != core {
-            return Ok(Self::Regex(regex, bytes));
-        }
-        let core = core.to_owned();
-        Ok(match (head, tail) {
-            (false, false) => Self::Exact(core),
-            (false, true) => Self::Prefix(core),
-            (true, false) if core.is_empty() => Self::Anything,
-            (true, false) => Self::Suffix(core),
-            (true, true) if core.is_empty() => Self::Anything,
-            (true, true) => {
-                Self::Contains(Box::new(memchr::memmem::Finder::new(core.as_bytes()).into_owned()))
-            }
+        let required = longest_required(pattern);
+        Ok(match pieces(pattern).as_deref() {
+            Some([exact]) => Self::Exact(exact.clone()),
+            Some([prefix, between @ .., suffix]) => Self::Wildcards {
+                prefix: prefix.clone(),
+                between: between.iter().map(|text| Finder::new(text).into_owned()).collect(),
+                suffix: suffix.clone(),
+                required,
+            },
+            _ => Self::Regex { regex, bytes, required },
         })
     }
 
@@ -101,10 +115,21 @@ impl Matcher {
         Ok(if is_lenient { Self::Id(Box::new(matcher), digits) } else { matcher })
     }
 
-    /// Returns the memory of the regular expression, or 0 if the pattern needs none.
+    /// Returns a text that every match contains. It is empty if none is known.
+    pub fn required_part(&self) -> &str {
+        match self {
+            Self::Exact(required)
+            | Self::Wildcards { required, .. }
+            | Self::Regex { required, .. } => required,
+            Self::Id(..) => "",
+        }
+    }
+
+    /// Returns the memory of the compiled pattern, without its texts.
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Regex(_, bytes) => *bytes,
+            Self::Regex { bytes, .. } => *bytes,
+            Self::Wildcards { between, .. } => size_of_val(&**between),
             Self::Id(pattern, _) => pattern.bytes(),
             _ => 0,
         }
@@ -115,11 +140,11 @@ impl Matcher {
     pub fn is_match(&self, text: &str) -> bool {
         match self {
             Self::Exact(exact) => text == exact,
-            Self::Prefix(prefix) => text.starts_with(prefix.as_str()),
-            Self::Suffix(suffix) => text.ends_with(suffix.as_str()),
-            Self::Contains(finder) => finder.find(text.as_bytes()).is_some(),
-            Self::Anything => true,
-            Self::Regex(regex, _) => regex.is_match(text),
+            Self::Wildcards { prefix, between, suffix, .. } => {
+                let inner = text.strip_prefix(&**prefix).and_then(|it| it.strip_suffix(&**suffix));
+                inner.is_some_and(|inner| has_in_order(inner.as_bytes(), between))
+            }
+            Self::Regex { regex, .. } => regex.is_match(text),
             Self::Id(pattern, digits) => {
                 let padded = format!("{text:0>digits$}");
                 let leading_zeros = padded.len() - padded.trim_start_matches('0').len();
@@ -143,10 +168,21 @@ impl Matcher {
     }
 }
 
+/// Returns true if `left` has the texts of `finders` one after another.
+#[inline]
+fn has_in_order(mut left: &[u8], finders: &[Finder]) -> bool {
+    finders.iter().all(|finder| {
+        let Some(at) = finder.find(left) else { return false };
+        left = &left[at + finder.needle().len()..];
+        true
+    })
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use skein_testkit::random::{Random, seed};
     use skein_traceql::compile_pattern;
 
     use super::*;
@@ -159,6 +195,32 @@ mod tests {
             let regex = compile_pattern(pattern).unwrap();
             for text in texts {
                 assert_eq!(matcher.is_match(text), regex.is_match(text), "{pattern:?} on {text:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn random_patterns_equal_their_regular_expressions_and_matches_have_the_required_part() {
+        const PARTS: [&str; 22] = [
+            "a", "a", "b", "ä", "1", ".*", ".*", ".", "*", "+", "?", "|", "(", ")", "(a|b)",
+            "[a)]", "{", "{0,1}", "}", r"\.", r"\d", "$",
+        ];
+        let mut random = Random::new(seed("random_patterns_equal_their_regular_expressions"));
+        let mut text_of = |parts: &[&str], most: u64| -> String {
+            let count = random.bits() % (most + 1);
+            (0..count).map(|_| parts[random.bits() as usize % parts.len()]).collect()
+        };
+        let texts: Vec<String> = (0..500).map(|_| text_of(&["a", "b", "ä", "1", "."], 5)).collect();
+        for pattern in (0..1000).map(|_| text_of(&PARTS, 5)) {
+            let Ok(regex) = compile_pattern(&pattern) else { continue };
+            let matcher = Matcher::new(&pattern).unwrap();
+            for text in &texts {
+                let expected = regex.is_match(text);
+                assert_eq!(matcher.is_match(text), expected, "{pattern:?} on {text:?}");
+                assert!(
+                    !expected || text.contains(matcher.required_part()),
+                    "{pattern:?} on {text:?}"
+                );
             }
         }
     }

@@ -47,7 +47,9 @@ impl ColumnNeeds {
         let (schema, scope) = (source.schema(), scope.of_own_span());
         if matches!(scope, AttributeScope::Any | AttributeScope::Span) {
             schema.attribute_columns(key).for_each(|(at, _)| self.add(Column::Attribute(at)));
-            if schema.has(Column::Rest) && source.rest_may_have(RestScope::Span, key) {
+            if let Some(list) = schema.list_column(key) {
+                self.add(list);
+            } else if schema.has(Column::Rest) && source.rest_may_have(RestScope::Span, key) {
                 self.add(Column::Rest);
             }
         }

@@ -1,6 +1,6 @@
 //! Finds row groups in which no span can satisfy a term of a filter, without reading their spans.
 //! It uses the resources of the block, the statistics and types of its columns, their dictionaries,
-//! and bloom filters.
+//! bloom filters, and the filter of the attributes without a column.
 
 use std::{cell::LazyCell, fmt, ops::RangeInclusive};
 
@@ -83,9 +83,27 @@ fn pattern(term: &FieldExpr) -> Option<(&str, &str)> {
     }
 }
 
+/// Returns the scope and the key of `term` if it is `span.key != nil` or `event.key != nil`.
+fn existence(term: &FieldExpr) -> Option<(RestScope, &str)> {
+    let FieldExpr::Exists(inner) = term else { return None };
+    let FieldExpr::Field(FieldRef::Attribute { scope, name }) = &**inner else { return None };
+    match scope {
+        AttributeScope::Span => Some((RestScope::Span, name)),
+        AttributeScope::Event => Some((RestScope::Event, name)),
+        _ => None,
+    }
+}
+
 /// Returns the data that can rule out row groups for `term`, or None if there is none.
 pub fn evidence(term: &FieldExpr) -> Option<Evidence> {
     let of_pattern = || pattern(term).map(|_| Evidence::Attribute);
+    if let Some((scope, _)) = existence(term) {
+        return Some(if scope == RestScope::Span {
+            Evidence::Attribute
+        } else {
+            Evidence::EventKeys
+        });
+    }
     prunable_comparison(term).map(|(evidence, ..)| evidence).or_else(of_pattern)
 }
 
@@ -110,22 +128,29 @@ pub async fn ruled_out(
 
 /// Does the part of [`ruled_out`] that needs no request: it reads no dictionary and no bloom filter.
 pub fn ruled_out_by_index(term: &FieldExpr, source: &SourceRef, group: usize) -> Option<Pruned> {
+    if let Some((scope, key)) = existence(term) {
+        return (!may_have(scope, key, None, source, group)).then_some(Pruned::Columns);
+    }
     if let Some((key, _)) = pattern(term) {
         let mut columns = source.schema().attribute_columns(key);
-        let may =
-            columns.any(|(_, kind)| kind == AttributeType::String) || may_be_in_rest(key, source);
+        let may = columns.any(|(_, kind)| kind == AttributeType::String)
+            || may_be_in_rest(RestScope::Span, key, None, source, group);
         return (!may).then_some(Pruned::Columns);
     }
     let (_, field, op, literal) = prunable_comparison(term)?;
+    let equal_to = (op == CompareOp::Eq).then_some(literal);
     let may = match field {
         FieldRef::Attribute { scope: AttributeScope::Resource, name } => {
             return (!resources_may_match(name, literal, source, group))
                 .then_some(Pruned::Resources);
         }
-        FieldRef::Attribute { scope: AttributeScope::Event, name } => events_may_have(name, source),
+        FieldRef::Attribute { scope: AttributeScope::Event, name } => {
+            may_have(RestScope::Event, name, equal_to, source, group)
+        }
         FieldRef::Attribute { name, .. } => {
             let may_match = |column| column_may_match(column, op, literal, source, group);
-            source.schema().attribute_columns(name).any(may_match) || may_be_in_rest(name, source)
+            source.schema().attribute_columns(name).any(may_match)
+                || may_be_in_rest(RestScope::Span, name, equal_to, source, group)
         }
         FieldRef::Intrinsic(intrinsic) => {
             intrinsic_may_match(*intrinsic, op, literal, source, group)
@@ -134,9 +159,40 @@ pub fn ruled_out_by_index(term: &FieldExpr, source: &SourceRef, group: usize) ->
     (!may).then_some(Pruned::Columns)
 }
 
-/// Returns true if a span may have the attribute `key` among those without a column.
-fn may_be_in_rest(key: &str, source: &SourceRef) -> bool {
-    source.schema().has(Column::Rest) && source.rest_may_have(RestScope::Span, key)
+/// Returns true if a span or event of the row group may have `key` among its attributes without a
+/// column, with the value `equal_to` or with any.
+pub(crate) fn may_be_in_rest(
+    scope: RestScope,
+    key: &str,
+    equal_to: Option<&Static>,
+    source: &SourceRef,
+    group: usize,
+) -> bool {
+    let schema = source.schema();
+    let has_rest =
+        if scope == RestScope::Span { schema.has(Column::Rest) } else { schema.event_rest };
+    let filter = source.block().map(|block| &block.index().rest_filter);
+    has_rest
+        && source.rest_may_have(scope, key)
+        && filter.is_none_or(|filter| match equal_to {
+            Some(literal) => filter.may_equal(group, scope, key, literal),
+            None => filter.may_have(group, scope, key),
+        })
+}
+
+/// Works like [`may_be_in_rest`], but also returns true if the key has a column.
+fn may_have(
+    scope: RestScope,
+    key: &str,
+    equal_to: Option<&Static>,
+    source: &SourceRef,
+    group: usize,
+) -> bool {
+    let has_column = match scope {
+        RestScope::Span => source.schema().attribute_columns(key).next().is_some(),
+        _ => source.schema().event_attribute_columns(key).next().is_some(),
+    };
+    has_column || may_be_in_rest(scope, key, equal_to, source, group)
 }
 
 /// Returns true if the type and the statistics of an attribute's column allow `op literal`.
@@ -168,12 +224,6 @@ fn resources_may_match(key: &str, literal: &Static, source: &SourceRef, group: u
         .any(|(value, number)| compare(CompareOp::Eq, value, &literal) && here(number))
 }
 
-fn events_may_have(key: &str, source: &SourceRef) -> bool {
-    let schema = source.schema();
-    schema.event_attribute_columns(key).next().is_some()
-        || (schema.event_rest && source.rest_may_have(RestScope::Event, key))
-}
-
 async fn attribute_rules_out(
     key: &str,
     op: CompareOp,
@@ -182,7 +232,8 @@ async fn attribute_rules_out(
     group: usize,
     metrics: &ScanMetrics,
 ) -> Result<Option<Pruned>> {
-    if may_be_in_rest(key, source) {
+    let equal_to = (op == CompareOp::Eq).then_some(literal);
+    if may_be_in_rest(RestScope::Span, key, equal_to, source, group) {
         return Ok(None);
     }
     let mut why = Pruned::Columns;
@@ -211,7 +262,7 @@ async fn pattern_rules_out(
     group: usize,
     metrics: &ScanMetrics,
 ) -> Result<Option<Pruned>> {
-    if may_be_in_rest(key, source) {
+    if may_be_in_rest(RestScope::Span, key, None, source, group) {
         return Ok(None);
     }
     let columns = source.schema().attribute_columns(key);

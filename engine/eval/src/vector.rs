@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use arrow::{
     array::{Array, AsArray, Int32Array, Int64Array, UInt32Array},
-    buffer::BooleanBuffer,
+    buffer::{BooleanBuffer, Buffer},
     compute::take,
 };
 use skein_base::error::Result;
@@ -89,12 +89,30 @@ fn validity(array: &dyn Array) -> BooleanBuffer {
     }
 }
 
-/// Evaluates `test` for each row. Null rows are false.
+/// Returns `length` bits. Those at `positions` are set.
+pub(crate) fn bits_at(positions: impl Iterator<Item = usize>, length: usize) -> BooleanBuffer {
+    let mut words = vec![0_u64; length.div_ceil(64)];
+    positions.for_each(|at| words[at / 64] |= 1 << (at % 64));
+    BooleanBuffer::new(Buffer::from_vec(words), 0, length)
+}
+
+/// Evaluates the cheap `test` for each row. Null rows are false.
 fn bits(array: &dyn Array, test: impl FnMut(usize) -> bool) -> BooleanBuffer {
-    let bits = BooleanBuffer::collect_bool(array.len(), test);
     match array.nulls() {
-        Some(nulls) => &bits & nulls.inner(),
-        None => bits,
+        None => BooleanBuffer::collect_bool(array.len(), test),
+        // Testing a null too is faster than skipping it, unless most rows are null.
+        Some(nulls) if nulls.null_count() < array.len() / 4 * 3 => {
+            &BooleanBuffer::collect_bool(array.len(), test) & nulls.inner()
+        }
+        Some(_) => valid_bits(array, test),
+    }
+}
+
+/// Evaluates `test` for each row that is not null. Null rows are false.
+fn valid_bits(array: &dyn Array, mut test: impl FnMut(usize) -> bool) -> BooleanBuffer {
+    match array.nulls() {
+        None => BooleanBuffer::collect_bool(array.len(), test),
+        Some(nulls) => bits_at(nulls.valid_indices().filter(|&row| test(row)), array.len()),
     }
 }
 
@@ -315,6 +333,9 @@ impl Vector {
                     BooleanBuffer::new_unset(*length)
                 }
             }
+            Self::Indexed(keys, values) if keys.len() < values.len() => {
+                valid_bits(keys, |row| values.get(keys.value(row) as usize).is_some_and(test))
+            }
             Self::Indexed(keys, values) => {
                 by_key(keys, &values.iter().map(test).collect::<Vec<_>>())
             }
@@ -433,11 +454,11 @@ fn test_texts(texts: &Texts, test: impl Fn(&str) -> bool) -> BooleanBuffer {
             dictionary.keys(),
             &values.iter().map(|value| test(value.unwrap_or_default())).collect::<Vec<_>>(),
         ),
-        Texts::Dictionary(dictionary, values) => bits(dictionary.keys(), |row| {
-            dictionary.is_valid(row) && test(values.value(dictionary.keys().value(row) as usize))
+        Texts::Dictionary(dictionary, values) => valid_bits(dictionary.keys(), |row| {
+            test(values.value(dictionary.keys().value(row) as usize))
         }),
-        Texts::Plain(values) => bits(values, |row| test(values.value(row))),
-        Texts::View(values) => bits(values, |row| test(values.value(row))),
+        Texts::Plain(values) => valid_bits(values, |row| test(values.value(row))),
+        Texts::View(values) => valid_bits(values, |row| test(values.value(row))),
     }
 }
 

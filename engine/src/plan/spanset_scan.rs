@@ -316,8 +316,10 @@ impl SpansetWork {
             return Ok(Vec::new());
         }
         metrics.traces(found.len() as u64);
-        let needs = ColumnNeeds { columns: vec![Column::TraceStart], events: Vec::new() };
-        frame.load(&needs, metrics).await?;
+        if !frame.source().traces().has_starts() {
+            let needs = ColumnNeeds { columns: vec![Column::TraceStart], events: Vec::new() };
+            frame.load(&needs, metrics).await?;
+        }
         // The bound may have risen while this row group was read. Matches below the bound cannot be
         // in the answer any more.
         let bound = self.bound.get();
@@ -351,7 +353,12 @@ impl SpansetWork {
                 .map(|(key, value)| key_value(key, value))
                 .collect(),
         };
-        let start_unix_nano = frame.ints(Column::TraceStart)?.value(first) as u64;
+        let rows = frame.first_row() + first..frame.first_row() + found.rows.end as usize;
+        let in_index = frame.source().traces().traces_in(rows).and_then(|it| it.starts?.first());
+        let start_unix_nano = match in_index {
+            Some(&start) => start as u64,
+            None => frame.ints(Column::TraceStart)?.value(first) as u64,
+        };
         let sort_key = match self.limits.order {
             TraceOrder::Newest => start_unix_nano,
             TraceOrder::Longest => frame.ints(Column::TraceDuration)?.value(first).max(0) as u64,

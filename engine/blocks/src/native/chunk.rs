@@ -138,17 +138,21 @@ impl Chunk {
         }
     }
 
-    /// Describes the chunk to the library's page reader as if its pages were not compressed.
-    /// Errors: sizes that no file has.
-    pub(super) fn as_uncompressed(&self, column: ColumnDescPtr) -> Result<ColumnChunkMetaData> {
-        let (start, bytes) = (i64::try_from(self.start)?, i64::try_from(self.bytes)?);
+    /// Describes the pages in `range`, a part of the chunk, to the library's page reader as if they
+    /// were not compressed. Errors: sizes that no file has.
+    pub(super) fn as_uncompressed(
+        &self,
+        column: ColumnDescPtr,
+        range: &Range<u64>,
+    ) -> Result<ColumnChunkMetaData> {
+        let (start, bytes) = (i64::try_from(range.start)?, i64::try_from(range.end - range.start)?);
+        // The reader knows a dictionary page by its header.
         ColumnChunkMetaData::builder(column)
             .set_compression(Compression::UNCOMPRESSED)
             .set_num_values(self.entries.try_into()?)
             .set_total_compressed_size(bytes)
             .set_total_uncompressed_size(bytes)
-            .set_data_page_offset(self.start.saturating_add(self.dictionary_bytes).try_into()?)
-            .set_dictionary_page_offset((self.dictionary_bytes > 0).then_some(start))
+            .set_data_page_offset(start)
             .build()
     }
 }

@@ -100,6 +100,13 @@ impl DataFile {
         }
     }
 
+    /// Works like [`range`](Self::range), for a range that queries read again and again. A local
+    /// folder answers this kind of request without another thread.
+    pub(super) async fn small_range(&self, range: Range<u64>) -> Result<Bytes> {
+        let mut found = self.ranges(std::slice::from_ref(&range)).await?;
+        found.pop().ok_or_else(|| Error::internal("the store has left out a range"))
+    }
+
     async fn held_range(&self, held: &HeldBytes, range: &Range<u64>) -> Result<Bytes> {
         let (part, first) = match held.start.len() as u64 {
             length if range.start < length => (&held.start, 0),

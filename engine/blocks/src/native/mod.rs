@@ -13,6 +13,7 @@
 //! | `head` | the start of a small block's data file, which readers take instead of footer and index |
 //! | `data_file` | the bytes of the data file, in the store or in memory |
 //! | [`index`] | the `index` object: resources, scopes, rows of traces, row groups |
+//! | [`page_places`] | the rows and sizes of pages, so that a read of few rows skips the others |
 //! | `entries` | shares resources and scopes between open blocks |
 //! | [`bloom`] | the `bloom-N` objects: which traces a block may have |
 //! | `row_group` | the columns of a fetched row group as one batch |
@@ -27,6 +28,7 @@ mod entries;
 mod footer;
 mod head;
 pub mod index;
+pub mod page_places;
 mod pages;
 pub mod put;
 pub mod reader;

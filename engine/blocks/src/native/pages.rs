@@ -5,7 +5,7 @@
 //! with few values. So the library's page reader is told that the pages are not compressed, and
 //! this module decompresses them with one decompressor per thread.
 
-use std::{cell::RefCell, iter, sync::Arc};
+use std::{cell::RefCell, collections::VecDeque, iter, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use parquet::{
@@ -20,7 +20,7 @@ use parquet::{
 };
 use zstd::zstd_safe::{self, DCtx, DParameter, InBuffer, OutBuffer, ResetDirective};
 
-use super::chunk::Chunk;
+use super::{chunk::Chunk, page_places::ChosenPages};
 
 /// The size of the length field in front of levels.
 const LENGTH_BYTES: usize = 4;
@@ -53,18 +53,30 @@ pub(super) struct FetchedRowGroup<'a, R> {
 }
 
 impl<R: ChunkReader + 'static> FetchedRowGroup<'_, R> {
-    /// Returns the pages of a column, or the beginning of each page.
-    pub(super) fn pages(&self, column: usize, part: PagePart) -> Result<Box<dyn PageReader>> {
+    /// Returns the `chosen` pages of a column, or all of them. Each is unpacked as far as `part`
+    /// says.
+    pub(super) fn pages(
+        &self,
+        column: usize,
+        part: PagePart,
+        chosen: Option<&ChosenPages>,
+    ) -> Result<Box<dyn PageReader>> {
         let chunk = &self.chunks[column];
         let column = self.metadata.file_metadata().schema_descr().column(column);
         let levels = [column.max_rep_level(), column.max_def_level()];
-        let described = chunk.as_uncompressed(column)?;
-        let pages = SerializedPageReader::new(self.input.clone(), &described, self.rows, None)?;
-        if !chunk.is_compressed {
-            return Ok(Box::new(pages));
-        }
-        let kinds = levels.into_iter().filter(|&level| level > 0).count();
-        Ok(Box::new(ZstdPages { pages, part, kinds, bytes_left: chunk.unpacked_bytes.try_into()? }))
+        let reader = |range: &Range<u64>| {
+            let described = chunk.as_uncompressed(column.clone(), range)?;
+            SerializedPageReader::new(self.input.clone(), &described, self.rows, None)
+        };
+        let whole = [chunk.range()];
+        let ranges = chosen.map_or(&whole[..], |chosen| &chosen.bytes);
+        Ok(Box::new(UnpackedPages {
+            readers: ranges.iter().map(reader).collect::<Result<_>>()?,
+            is_compressed: chunk.is_compressed,
+            part,
+            kinds: levels.into_iter().filter(|&level| level > 0).count(),
+            bytes_left: chunk.unpacked_bytes.try_into()?,
+        }))
     }
 }
 
@@ -74,7 +86,7 @@ impl<R: ChunkReader + 'static> RowGroups for FetchedRowGroup<'_, R> {
     }
 
     fn column_chunks(&self, column: usize) -> Result<Box<dyn PageIterator>> {
-        Ok(Box::new(OneChunk(iter::once(Ok(self.pages(column, PagePart::All)?)))))
+        Ok(Box::new(OneChunk(iter::once(Ok(self.pages(column, PagePart::All, None)?)))))
     }
 
     /// The library needs these only for virtual columns, such as row numbers. Blocks have none.
@@ -102,8 +114,10 @@ impl PageIterator for OneChunk {}
 
 /// Decompresses the pages of a column. Levels and values are compressed together, as in data pages
 /// of version 1.
-struct ZstdPages<R: ChunkReader> {
-    pages: SerializedPageReader<R>,
+struct UnpackedPages<R: ChunkReader> {
+    /// A reader for each range of consecutive pages that has not ended yet.
+    readers: VecDeque<SerializedPageReader<R>>,
+    is_compressed: bool,
     part: PagePart,
     /// How many kinds of levels (repetition, definition) the column has.
     kinds: usize,
@@ -112,7 +126,7 @@ struct ZstdPages<R: ChunkReader> {
     bytes_left: usize,
 }
 
-impl<R: ChunkReader> Iterator for ZstdPages<R> {
+impl<R: ChunkReader> Iterator for UnpackedPages<R> {
     type Item = Result<Page>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -120,9 +134,18 @@ impl<R: ChunkReader> Iterator for ZstdPages<R> {
     }
 }
 
-impl<R: ChunkReader> PageReader for ZstdPages<R> {
+impl<R: ChunkReader> PageReader for UnpackedPages<R> {
     fn get_next_page(&mut self) -> Result<Option<Page>> {
-        let Some(mut page) = self.pages.get_next_page()? else { return Ok(None) };
+        let mut page = loop {
+            let Some(reader) = self.readers.front_mut() else { return Ok(None) };
+            match reader.get_next_page()? {
+                Some(page) => break page,
+                None => self.readers.pop_front(),
+            };
+        };
+        if !self.is_compressed {
+            return Ok(Some(page));
+        }
         let (buf, entries) = match &mut page {
             Page::DataPage { buf, num_values, .. } => (buf, Some(*num_values as usize)),
             Page::DictionaryPage { buf, .. } => (buf, None),
@@ -140,12 +163,13 @@ impl<R: ChunkReader> PageReader for ZstdPages<R> {
         Ok(Some(page))
     }
 
+    /// Only the library peeks and skips, and it gets whole chunks, which have one reader.
     fn peek_next_page(&mut self) -> Result<Option<PageMetadata>> {
-        self.pages.peek_next_page()
+        self.readers.front_mut().map_or(Ok(None), PageReader::peek_next_page)
     }
 
     fn skip_next_page(&mut self) -> Result<()> {
-        self.pages.skip_next_page()
+        self.readers.front_mut().map_or(Ok(()), PageReader::skip_next_page)
     }
 }
 

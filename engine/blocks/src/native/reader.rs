@@ -1,5 +1,8 @@
 //! Reads blocks. An open block has its footer and index in memory. Queries then fetch only the
-//! columns and row groups that they need, one ranged request per row group.
+//! columns and row groups that they need, one ranged request per row group. `partial` has the reads
+//! for a filter, which asks for a row group several times.
+
+mod partial;
 
 use std::{
     ops::{Range, RangeInclusive},
@@ -23,6 +26,8 @@ use skein_base::{
 use skein_catalog::meta::{BlockMeta, INDEX_NAME};
 use skein_spans::schema::{Column, ColumnSet, EventColumn, SpanSchema};
 
+pub use self::partial::{HeldChunks, StoredColumn};
+pub use super::row_group::Rows;
 use super::{
     data_file::DataFile, footer::Footer, head, index::BlockIndex, row_group::FetchedColumns,
     writer::rows_of,
@@ -187,8 +192,9 @@ impl BlockReader {
     /// Reads `columns` of row group `group`, and returns them with the number of bytes fetched.
     /// `events` lists the columns to include in the events column. `rows` limits the result to
     /// ranges that ascend and do not overlap; None means all rows. Cost: one ranged request, in
-    /// which the store merges ranges that lie close together. Trace starts cost nothing, since the
-    /// index has them. Errors: `Data`, or those of the store.
+    /// which the store merges ranges that lie close together. Pages without wanted rows are not
+    /// unpacked, and only fetched from a slow store. Trace starts cost nothing, since the index has
+    /// them. Errors: `Data`, or those of the store.
     pub async fn read(
         &self,
         group: usize,
@@ -196,44 +202,59 @@ impl BlockReader {
         events: &[EventColumn],
         rows: Option<&[Range<usize>]>,
     ) -> Result<(RecordBatch, u64)> {
-        let (leaves, presences) =
-            (self.leaves_of(&self.in_file(columns), events), self.presences_of(columns));
-        let starts = self.starts_of(columns, group, rows);
-        let total = self.index.row_groups[group].rows as usize;
-        let chunks = self.footer.chunks(group);
-        let looked_at = presences
-            .iter()
-            .map(|(_, leaf)| leaf)
-            .filter(|&&leaf| chunks[leaf].known_presence(total).is_none());
-        let ranges: Vec<Range<u64>> =
-            leaves.iter().chain(looked_at).map(|&leaf| chunks[leaf].range()).collect();
-        let fetched = self.file.ranges(&ranges).await.map_err(|e| e.context(self.reading()))?;
-        let bytes = fetched.iter().map(|bytes| bytes.len() as u64).sum();
-        let input = FetchedRanges {
-            ranges: ranges.into_iter().zip(fetched).collect(),
-            length: self.meta.data_bytes,
-        };
-        let columns = self.fetched_columns(group, input);
-        let decoded = || -> Result<RecordBatch> {
-            let batch = columns.decode(&leaves, rows)?;
-            let presence = |(field, leaf): &(Field, usize)| -> Result<(FieldRef, ArrayRef)> {
-                Ok((Arc::new(field.clone()), Arc::new(columns.presence(*leaf, rows)?)))
-            };
-            with_columns(
-                batch,
-                presences.iter().map(presence).chain(starts.map(Ok)).collect::<Result<_>>()?,
-            )
-        };
-        Ok((decoded().map_err(|e| e.context(self.reading()))?, bytes))
+        let rows = rows.map_or(Rows::All, Rows::Only);
+        self.read_rows(group, columns, events, rows, &HeldChunks::default()).await
     }
 
-    fn fetched_columns(
+    /// Works like [`read`](Self::read), but does not fetch the chunks that are `held`.
+    pub async fn read_rows(
         &self,
         group: usize,
-        input: FetchedRanges,
-    ) -> FetchedColumns<'_, FetchedRanges> {
+        columns: &[Column],
+        events: &[EventColumn],
+        mut rows: Rows<'_>,
+        held: &HeldChunks,
+    ) -> Result<(RecordBatch, u64)> {
+        let (leaves, presences) =
+            (self.leaves_of(&self.in_file(columns), events), self.presences_of(columns));
+        let mut stored = self.columns_of(group);
+        // The library cannot leave rows out in place.
+        if matches!(rows, Rows::InPlace(_)) && !leaves.iter().all(|&it| stored.is_decoded_here(it))
+        {
+            rows = Rows::All;
+        }
+        let only = if let Rows::Only(ranges) = rows { Some(ranges) } else { None };
+        let looked_at = self.looked_at(group, &presences);
+        let reading = async {
+            // Presence is read from all pages, and its column may be among the leaves too.
+            let wanted = rows.bits(self.index.row_groups[group].rows as usize);
+            if let Some(wanted) = wanted.filter(|_| looked_at.is_empty()) {
+                stored.choose_pages((&self.index.pages, group), &leaves, &wanted)?;
+            }
+            let all = [&leaves[..], &looked_at].concat();
+            let (stored, bytes) = self.fetch_pages(group, stored, &all, held).await?;
+            let presence = |(field, leaf): &(Field, usize)| -> Result<(FieldRef, ArrayRef)> {
+                Ok((Arc::new(field.clone()), Arc::new(stored.presence(*leaf, only)?)))
+            };
+            let starts = self.starts_of(columns, group, only).map(Ok);
+            let further = presences.iter().map(presence).chain(starts).collect::<Result<_>>()?;
+            Ok((with_columns(stored.decode(&leaves, rows)?, further)?, bytes))
+        };
+        reading.await.map_err(|e: Error| e.context(self.reading()))
+    }
+
+    /// Returns the leaf columns of `presences` for which the statistics are not enough.
+    fn looked_at(&self, group: usize, presences: &[(Field, usize)]) -> Vec<usize> {
+        let (chunks, rows) = (self.footer.chunks(group), self.index.row_groups[group].rows);
+        let leaves = presences.iter().map(|&(_, leaf)| leaf);
+        leaves.filter(|&leaf| chunks[leaf].known_presence(rows as usize).is_none()).collect()
+    }
+
+    /// Returns the columns of a row group, none of which is fetched yet.
+    fn columns_of(&self, group: usize) -> FetchedColumns<'_, FetchedRanges> {
         let rows = self.index.row_groups[group].rows as usize;
         let (metadata, schema) = (self.footer.parquet(), self.footer.arrow_schema().as_ref());
+        let input = FetchedRanges { ranges: Vec::new(), length: self.meta.data_bytes };
         FetchedColumns::new(metadata, schema, self.footer.chunks(group), rows, input)
     }
 
@@ -411,7 +432,7 @@ impl BlockReader {
         if self.bytes_per_wait > 0 && chunk.bytes <= SMALL_COLUMN_BYTES {
             return Ok((true, 0));
         }
-        let bytes = self.file.range(range).await?;
+        let bytes = self.file.small_range(range).await?;
         Ok((Sbbf::from_bytes(&bytes).map_or(true, |filter| filter.check(text)), bytes.len() as u64))
     }
 
@@ -450,9 +471,10 @@ impl BlockReader {
         let Some(range) = chunk.dictionary_range().filter(|_| has_only_codes && is_small) else {
             return Ok(None);
         };
-        let bytes = self.file.range(range.clone()).await.map_err(|e| e.context(self.reading()))?;
+        let bytes =
+            self.file.small_range(range.clone()).await.map_err(|e| e.context(self.reading()))?;
         let input = FetchedRanges { ranges: vec![(range, bytes)], length: self.meta.data_bytes };
-        Ok(Some((self.fetched_columns(group, input), chunk.dictionary_bytes)))
+        Ok(Some((self.columns_of(group).with_input(input), chunk.dictionary_bytes)))
     }
 }
 

@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use arrow::{
     array::{
-        ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, ListArray, StringArray, StructArray,
+        Array, ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, ListArray, StringArray,
+        StructArray,
     },
     buffer::{BooleanBuffer, OffsetBuffer},
     compute::filter,
@@ -25,48 +26,61 @@ use skein_base::error::{Error, Result};
 
 use super::{
     chunk::Chunk,
-    decode::{LeafPages, Shape, dictionary, dictionary_may_have, presence},
+    decode::{KeptRows, LeafPages, Shape, ValueTest, dictionary, dictionary_may_have, presence},
+    page_places::{ChosenPages, PagePlaces},
     pages::{FetchedRowGroup, PagePart},
 };
 
 /// From this size on, it pays to decompress only the levels of a column first. If no wanted row has
-/// a value, the rest is skipped.
+/// a value, the rest is skipped. The size is that of the pages which are read.
 const LONG_BYTES: u64 = 256 << 10;
 
-/// The fetched columns of a row group.
+/// If more rows than one in this many are wanted, one of them nearly always has a value.
+const FEW_ROWS_ONE_IN: usize = 16;
+
+/// The rows of a row group that a read returns.
+#[derive(Debug, Clone, Copy)]
+pub enum Rows<'a> {
+    /// All rows.
+    All,
+    /// Only the rows in these ranges, which must ascend and not overlap.
+    Only(&'a [Range<usize>]),
+    /// All rows, but only those with a bit are certain to have their values. The others may be
+    /// null, or have an empty list.
+    InPlace(&'a BooleanBuffer),
+}
+
+impl Rows<'_> {
+    /// Returns a bit for each of the `count` rows of the row group, or None if all are wanted.
+    pub(super) fn bits(self, count: usize) -> Option<BooleanBuffer> {
+        match self {
+            Self::All => None,
+            Self::Only(ranges) => Some(bits_of(ranges.iter().cloned(), count)),
+            Self::InPlace(bits) => Some(bits.clone()),
+        }
+    }
+}
+
+/// The columns of a row group. [`choose_pages`](Self::choose_pages) and [`ranges`](Self::ranges)
+/// tell which bytes to fetch, and the other methods need these bytes.
 pub(super) struct FetchedColumns<'a, R> {
     arrow_schema: &'a Schema,
     row_group: FetchedRowGroup<'a, R>,
     rows: usize,
     long_bytes: u64,
+    /// The leaf columns of which only some pages are read.
+    chosen: BTreeMap<usize, ChosenPages>,
 }
 
-/// A column of the table while its leaf columns are decoded. For a column of lists, it also has the
-/// offsets of the lists in all rows, and the entries that belong to wanted rows.
+/// A column of the table while its leaf columns are decoded.
 #[derive(Default)]
 struct Root {
     leaves: BTreeMap<usize, ArrayRef>,
+    /// For a column of lists, their offsets in the result.
     lists: Option<OffsetBuffer<i32>>,
-    kept_entries: Option<BooleanBuffer>,
     /// The column as decoded by the Parquet library. If some leaf columns were decoded here, only
     /// its list offsets (of the wanted rows) and its missing leaf columns are used.
     by_library: Option<ArrayRef>,
-}
-
-impl Root {
-    /// Stores the offsets of the lists, if `pages` has them.
-    fn note_lists(&mut self, pages: &LeafPages, keep: Option<&BooleanBuffer>) {
-        if let Some(lists) = pages.lists() {
-            self.kept_entries = keep.map(|keep| kept_entries(&lists, keep));
-            self.lists = Some(lists);
-        }
-    }
-
-    /// Returns which entries of the leaf columns are wanted, or None if all are. In a column of
-    /// lists these are list entries, otherwise rows. `keep` has the wanted rows.
-    fn kept<'a>(&'a self, keep: Option<&'a BooleanBuffer>) -> Option<&'a BooleanBuffer> {
-        if self.lists.is_some() { self.kept_entries.as_ref() } else { keep }
-    }
 }
 
 impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
@@ -84,47 +98,90 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
             row_group: FetchedRowGroup { metadata, chunks, rows, input: Arc::new(input) },
             rows,
             long_bytes: LONG_BYTES,
+            chosen: BTreeMap::new(),
         }
     }
 
-    /// Decodes the columns `leaves` for all rows or for the ranges `chosen`, which must ascend and
-    /// not overlap. Errors: `Data`.
-    pub(super) fn decode(
-        &self,
+    /// Returns the same columns with their fetched bytes.
+    pub(super) fn with_input(mut self, input: R) -> Self {
+        self.row_group.input = Arc::new(input);
+        self
+    }
+
+    /// From now on reads only those pages of `leaves` that have a row of `wanted`. No other rows
+    /// may be asked for. `places` lists the pages, and `group` is the number of the row group.
+    /// Errors: `Data`.
+    pub(super) fn choose_pages(
+        &mut self,
+        (places, group): (&PagePlaces, usize),
         leaves: &[usize],
-        chosen: Option<&[Range<usize>]>,
-    ) -> Result<RecordBatch> {
+        wanted: &BooleanBuffer,
+    ) -> Result<()> {
+        for &leaf in leaves {
+            let chosen = places.choose((group, leaf), self.chunk(leaf), wanted)?;
+            // The library reads whole chunks.
+            let chosen = chosen.filter(|_| self.is_decoded_here(leaf));
+            self.chosen.extend(chosen.map(|chosen| (leaf, chosen)));
+        }
+        Ok(())
+    }
+
+    /// Returns the places in the file of the pages of `leaves` that are read.
+    pub(super) fn ranges(&self, leaves: &[usize]) -> Vec<Range<u64>> {
+        let mut ranges = Vec::with_capacity(leaves.len());
+        for &leaf in leaves {
+            match self.chosen.get(&leaf) {
+                Some(chosen) => ranges.extend_from_slice(&chosen.bytes),
+                None => ranges.push(self.chunk(leaf).range()),
+            }
+        }
+        ranges
+    }
+
+    /// Returns true if the footer shows that [`decode`](super::decode) can handle column `leaf`.
+    pub(super) fn is_decoded_here(&self, leaf: usize) -> bool {
+        self.chunk(leaf).page_encodings().is_some() && matches!(self.shape(leaf), Ok(Some(_)))
+    }
+
+    /// Decodes the columns `leaves` for `rows`. Errors: `Data`.
+    pub(super) fn decode(&self, leaves: &[usize], rows: Rows) -> Result<RecordBatch> {
+        let (only, places) = match rows {
+            Rows::All => (None, None),
+            Rows::Only(ranges) => (Some(ranges), None),
+            Rows::InPlace(wanted) => (None, Some(wanted)),
+        };
         if leaves.is_empty() {
             // The library would convert the whole schema only to count the rows.
-            let rows = chosen.map_or(self.rows, |chosen| chosen.iter().map(Range::len).sum());
+            let rows = only.map_or(self.rows, |only| only.iter().map(Range::len).sum());
             let schema = Schema::empty().with_metadata(self.arrow_schema.metadata().clone());
             let options = RecordBatchOptions::new().with_row_count(Some(rows));
             return Ok(RecordBatch::try_new_with_options(Arc::new(schema), Vec::new(), &options)?);
         }
-        let keep = chosen.map(|chosen| bits_of(chosen.iter().cloned(), self.rows));
+        let wanted = rows.bits(self.rows);
         let (mut roots, mut others) = (BTreeMap::<usize, Root>::new(), Vec::new());
         for &leaf in leaves {
             let root = roots.entry(self.schema().get_column_root_idx(leaf)).or_default();
-            let found = match keep
-                .as_ref()
-                .filter(|_| self.chunk(leaf).unpacked_bytes >= self.long_bytes)
-            {
-                Some(keep) => self.read_long_leaf(leaf, root, keep)?,
-                None => self.read_leaf(leaf, root.lists.is_none(), PagePart::All)?,
-            };
-            let Some(pages) = found else {
+            let own = wanted.as_ref().map(|wanted| self.rows_in_pages(leaf, wanted));
+            let Some(pages) = self.read_leaf_for(leaf, own.as_ref())? else {
                 others.push(leaf);
                 continue;
             };
-            root.note_lists(&pages, keep.as_ref());
-            root.leaves.insert(leaf, pages.decode(root.kept(keep.as_ref()))?);
+            let kept = own.as_ref().map(|rows| KeptRows { rows, places });
+            root.leaves.insert(leaf, pages.decode(kept)?);
+            if root.lists.is_none() {
+                root.lists = pages.lists(kept);
+            }
         }
         if !others.is_empty() {
-            self.add_others(&mut roots, &others, &self.by_library(&others, chosen)?)?;
+            // The caller has checked that this module decodes such columns.
+            if places.is_some() || others.iter().any(|leaf| self.chosen.contains_key(leaf)) {
+                return Err(other_encodings());
+            }
+            self.add_others(&mut roots, &others, &self.by_library(&others, only)?)?;
         }
         let columns = roots
             .into_iter()
-            .map(|(at, root)| self.column(at, root, keep.as_ref()))
+            .map(|(at, root)| self.column(at, root))
             .collect::<Result<Vec<_>>>()?;
         let (fields, arrays): (Vec<_>, Vec<_>) = columns.into_iter().unzip();
         Ok(RecordBatch::try_new(
@@ -133,23 +190,55 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
         )?)
     }
 
-    /// Does the same as [`read_leaf`](Self::read_leaf) for a long column of which only some rows
-    /// are wanted. If none of these rows has a value, most of the pages is not decompressed.
-    fn read_long_leaf(
+    /// Returns the rows among `wanted` that have a value in column `leaf` that passes `test`. The
+    /// column must be [decoded here](Self::is_decoded_here). Errors: those of the test, and `Data`.
+    pub(super) fn test(
         &self,
         leaf: usize,
-        root: &mut Root,
-        keep: &BooleanBuffer,
-    ) -> Result<Option<LeafPages>> {
-        let Some(levels) = self.read_leaf(leaf, root.lists.is_none(), PagePart::Levels)? else {
-            return Ok(None);
+        wanted: &BooleanBuffer,
+        test: ValueTest,
+    ) -> Result<BooleanBuffer> {
+        let own = self.rows_in_pages(leaf, wanted);
+        let pages = match test {
+            ValueTest::Present => self.read_leaf(leaf, PagePart::Levels)?,
+            ValueTest::Values { .. } => self.read_leaf_for(leaf, Some(&own))?,
         };
-        root.note_lists(&levels, Some(keep));
-        if levels.any(root.kept(Some(keep))) {
-            self.read_leaf(leaf, false, PagePart::All)
-        } else {
-            Ok(Some(levels))
+        let passed = pages.ok_or_else(other_encodings)?.test(&own, test)?;
+        Ok(match self.chosen.get(&leaf) {
+            Some(chosen) => chosen.widen(&passed, self.rows),
+            None => passed,
+        })
+    }
+
+    /// Returns the bits of `wanted` for the rows in the pages of `leaf` that are read.
+    fn rows_in_pages(&self, leaf: usize, wanted: &BooleanBuffer) -> BooleanBuffer {
+        self.chosen.get(&leaf).map_or_else(|| wanted.clone(), |chosen| chosen.narrow(wanted))
+    }
+
+    /// Reads the pages of a column for `wanted`, which has a bit for each row in them, or for all
+    /// rows. If the pages are long and few rows are wanted, reads their levels first. If then none
+    /// of the rows has a value, most of the pages is not decompressed.
+    fn read_leaf_for(
+        &self,
+        leaf: usize,
+        wanted: Option<&BooleanBuffer>,
+    ) -> Result<Option<LeafPages>> {
+        let chunk = self.chunk(leaf);
+        let share = |rows: usize| {
+            chunk.unpacked_bytes.saturating_mul(rows as u64) / self.rows.max(1) as u64
+        };
+        let may_save = |wanted: &&BooleanBuffer| {
+            chunk.nulls != Some(0)
+                && share(wanted.len()) >= self.long_bytes
+                && wanted.count_set_bits() <= wanted.len() / FEW_ROWS_ONE_IN
+        };
+        if let Some(wanted) = wanted.filter(may_save) {
+            let Some(levels) = self.read_leaf(leaf, PagePart::Levels)? else { return Ok(None) };
+            if !levels.any(wanted)? {
+                return Ok(Some(levels));
+            }
         }
+        self.read_leaf(leaf, PagePart::All)
     }
 
     /// Returns which rows have a value in column `leaf`, for all rows or those of `chosen`. The
@@ -166,7 +255,7 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
             Some(true) => BooleanBuffer::new_set(self.rows),
             Some(false) => BooleanBuffer::new_unset(self.rows),
             None if (described.max_rep_level(), described.max_def_level()) == (0, 1) => {
-                presence(&mut *self.row_group.pages(leaf, PagePart::Levels)?, self.rows)?
+                presence(&mut *self.row_group.pages(leaf, PagePart::Levels, None)?, self.rows)?
             }
             None => {
                 return Err(Error::data(format!(
@@ -189,13 +278,13 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
     /// Returns the texts in the dictionary of column `leaf`, or None if it has none. It is enough
     /// if the dictionary page was fetched. Errors: `Data`.
     pub(super) fn dictionary(&self, leaf: usize) -> Result<Option<StringArray>> {
-        Ok(dictionary(&mut *self.row_group.pages(leaf, PagePart::All)?)?)
+        Ok(dictionary(&mut *self.row_group.pages(leaf, PagePart::All, None)?)?)
     }
 
     /// Returns false if the dictionary of column `leaf` certainly lacks `text`. It is enough if the
     /// dictionary page was fetched. Errors: `Data`.
     pub(super) fn dictionary_may_have(&self, leaf: usize, text: &str) -> Result<bool> {
-        Ok(dictionary_may_have(&mut *self.row_group.pages(leaf, PagePart::All)?, text)?)
+        Ok(dictionary_may_have(&mut *self.row_group.pages(leaf, PagePart::All, None)?, text)?)
     }
 
     fn chunk(&self, leaf: usize) -> &Chunk {
@@ -206,30 +295,32 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
         self.row_group.metadata.file_metadata().schema_descr()
     }
 
-    /// Reads the pages of a column, or only the part that is needed. If `lists` is true, the starts
-    /// of lists are collected. Returns None if [`decode`](super::decode) cannot handle the pages.
-    fn read_leaf(&self, leaf: usize, lists: bool, part: PagePart) -> Result<Option<LeafPages>> {
-        let described = self.schema().column(leaf);
-        let field = self.field(leaf)?;
+    /// Returns the shape of a column, or None if [`decode`](super::decode) cannot handle its levels
+    /// or the encodings that the footer names.
+    fn shape(&self, leaf: usize) -> Result<Option<Shape>> {
+        let (described, field) = (self.schema().column(leaf), self.field(leaf)?);
         let shape = Shape { nullable: field.is_nullable(), listed: described.max_rep_level() > 0 };
-        if (described.max_rep_level(), described.max_def_level())
-            != (i16::from(shape.listed), i16::from(shape.listed) + i16::from(shape.nullable))
-        {
-            return Ok(None);
-        }
-        let chunk = self.chunk(leaf);
+        let has_usual_levels = (described.max_rep_level(), described.max_def_level())
+            == (i16::from(shape.listed), i16::from(shape.listed) + i16::from(shape.nullable));
         let known = |encoding| LeafPages::knows(field.data_type(), encoding);
         // If data pages have several encodings, the dictionary grew too large.
-        let may_be_known = chunk
+        let may_be_known = self
+            .chunk(leaf)
             .page_encodings()
             .is_none_or(|mut all| all.next().is_none_or(known) && all.next().is_none());
-        if !may_be_known {
-            return Ok(None);
-        }
-        let count = usize::try_from(chunk.entries)
+        Ok((has_usual_levels && may_be_known).then_some(shape))
+    }
+
+    /// Reads the pages of a column, or only the part that is needed. Returns None if
+    /// [`decode`](super::decode) cannot handle the pages.
+    fn read_leaf(&self, leaf: usize, part: PagePart) -> Result<Option<LeafPages>> {
+        let Some(shape) = self.shape(leaf)? else { return Ok(None) };
+        let entries = usize::try_from(self.chunk(leaf).entries)
             .map_err(|_| Error::data("a column has too many values"))?;
-        let mut pages = self.row_group.pages(leaf, part)?;
-        Ok(LeafPages::read(&mut *pages, field.data_type(), shape, self.rows, count, lists)?)
+        let chosen = self.chosen.get(&leaf);
+        let rows = chosen.map_or(self.rows, ChosenPages::row_count);
+        let mut pages = self.row_group.pages(leaf, part, chosen)?;
+        Ok(LeafPages::read(&mut *pages, self.field(leaf)?.data_type(), shape, rows, entries)?)
     }
 
     /// Returns the Arrow field of a leaf column. Within lists this is a field of their structs.
@@ -281,41 +372,38 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
     }
 
     /// Builds column `at` of the resulting batch.
-    fn column(
-        &self,
-        at: usize,
-        root: Root,
-        keep: Option<&BooleanBuffer>,
-    ) -> Result<(FieldRef, ArrayRef)> {
+    fn column(&self, at: usize, root: Root) -> Result<(FieldRef, ArrayRef)> {
         let field = &self.arrow_schema.fields()[at];
         let (Some(lists), DataType::List(item)) = (root.lists, field.data_type()) else {
             let array = root
                 .by_library
                 .or_else(|| root.leaves.into_values().next())
                 .ok_or_else(|| Error::internal("a column without a leaf"))?;
-            if field.data_type() == array.data_type() {
+            let is_nullable = field.is_nullable() || array.null_count() > 0;
+            if (field.data_type(), field.is_nullable()) == (array.data_type(), is_nullable) {
                 return Ok((field.clone(), array));
             }
-            return Ok((
-                Arc::new(field.as_ref().clone().with_data_type(array.data_type().clone())),
-                array,
-            ));
+            let field = field.as_ref().clone().with_data_type(array.data_type().clone());
+            return Ok((Arc::new(field.with_nullable(is_nullable)), array));
         };
         // `try_new` fails if the lists of the leaf columns differ in length.
         let lists = root
             .by_library
             .as_ref()
             .and_then(|list| Some(list.as_list_opt::<i32>()?.offsets().clone()))
-            .unwrap_or_else(|| kept_lists(lists, keep));
+            .unwrap_or(lists);
         let fields = root
             .leaves
             .keys()
             .map(|&leaf| self.field(leaf).cloned())
             .collect::<Result<Fields>>()?;
-        let items =
-            StructArray::try_new(fields.clone(), root.leaves.into_values().collect(), None)?;
+        let uneven =
+            |error| Error::data("the columns of a list do not fit each other").with_source(error);
+        let items = StructArray::try_new(fields.clone(), root.leaves.into_values().collect(), None)
+            .map_err(uneven)?;
         let item = Arc::new(item.as_ref().clone().with_data_type(DataType::Struct(fields)));
-        let array = ListArray::try_new(item.clone(), lists, Arc::new(items), None)?;
+        let array =
+            ListArray::try_new(item.clone(), lists, Arc::new(items), None).map_err(uneven)?;
         Ok((Arc::new(field.as_ref().clone().with_data_type(DataType::List(item))), Arc::new(array)))
     }
 
@@ -353,20 +441,8 @@ fn bits_of(ranges: impl IntoIterator<Item = Range<usize>>, rows: usize) -> Boole
     bits.finish()
 }
 
-/// Returns a bit for each list entry. The entries of rows in `keep` are set.
-fn kept_entries(lists: &OffsetBuffer<i32>, keep: &BooleanBuffer) -> BooleanBuffer {
-    let length = lists.last().map_or(0, |&end| end as usize);
-    bits_of(keep.set_slices().map(|(from, to)| lists[from] as usize..lists[to] as usize), length)
-}
-
-/// Returns the list offsets of the rows in `keep`, or of all rows without it.
-fn kept_lists(lists: OffsetBuffer<i32>, keep: Option<&BooleanBuffer>) -> OffsetBuffer<i32> {
-    match keep {
-        None => lists,
-        Some(keep) => OffsetBuffer::from_lengths(
-            keep.set_indices().map(|row| (lists[row + 1] - lists[row]) as usize),
-        ),
-    }
+fn other_encodings() -> Error {
+    Error::data("a column has other encodings than the footer says")
 }
 
 /// Returns the fields of the structs in a column of lists, or None for any other column.

@@ -15,6 +15,7 @@ use skein_base::error::{Error, Result};
 use skein_spans::{
     SpanId, TraceId,
     gather::note_keys,
+    lists,
     otlp::{
         assemble::entries,
         wire::{Fields, KeyValue},
@@ -162,13 +163,10 @@ impl Frame {
         rows: &BooleanBuffer,
     ) -> Result<Vec<(u32, Value)>> {
         let vector = self.vector(field)?;
-        let list = match level_of(field) {
-            FieldLevel::Span => {
-                return Err(Error::internal(format!("{field} is not a field of events or links")));
-            }
-            FieldLevel::Event => self.event_list.clone(),
-            FieldLevel::Link => self.links()?.map(|(list, _)| list),
-        };
+        if level_of(field) == FieldLevel::Span {
+            return Err(Error::internal(format!("{field} is not a field of events or links")));
+        }
+        let list = self.list_of(level_of(field))?;
         let Some(list) = list.filter(|list| {
             !list.values().is_empty() && !matches!(vector, Vector::Const(Value::Nil, _))
         }) else {
@@ -199,6 +197,11 @@ impl Frame {
     }
 
     fn span_attribute(&self, key: &str) -> Result<Vector> {
+        // The rest has the lists too. A frame that loads whole spans has only the rest.
+        let lists = self.source.schema().list_column(key).and_then(|it| self.columns.get(&it));
+        if let Some((keys, values)) = lists.map(lists::values_of).transpose()? {
+            return Ok(Vector::Indexed(keys, values.into()));
+        }
         let columns = self.source.schema().attribute_columns(key);
         let columns = columns
             .map(|(at, _)| Ok(Vector::Typed(Typed::of(self.column(Column::Attribute(at))?)?)))
@@ -345,7 +348,9 @@ impl Frame {
     /// ends before it starts, such as one without an end. Cost: nothing if the statistics exclude
     /// such spans.
     fn durations(&self) -> Result<Int64Array> {
-        let (durations, has_start) = (self.ints(Column::Duration)?, self.has_start()?);
+        let durations = self.ints(Column::Duration)?;
+        // Rows that were not loaded are null, which lets comparisons skip them.
+        let has_start = NullBuffer::union(self.has_start()?.as_ref(), durations.nulls());
         let least = self.source.int_range(self.group, Column::Duration).map(|range| *range.start());
         // The sign bit of all numbers combined is set if one of them is negative.
         if least.is_some_and(|least| least >= 0)
@@ -444,6 +449,15 @@ impl Frame {
                 .zip(low.values())
                 .map(|(&high, &low)| TraceId::from_halves(high, low).to_short_hex()),
         ))
+    }
+
+    /// Returns the loaded lists of events or of links, by `level`. None if the source has none.
+    pub(crate) fn list_of(&self, level: FieldLevel) -> Result<Option<ListArray>> {
+        Ok(match level {
+            FieldLevel::Span => None,
+            FieldLevel::Event => self.event_list.clone(),
+            FieldLevel::Link => self.links()?.map(|(list, _)| list),
+        })
     }
 
     /// Returns all combinations of an event and a link for each span in `active`. None is always

@@ -1,5 +1,4 @@
-//! Evaluates filters over the rows of a frame in the order of the plan: term by term, and only
-//! while rows are left.
+//! Evaluates filters over the rows of a frame: term by term, and only for the rows that are left.
 
 use std::fmt;
 
@@ -12,13 +11,12 @@ use skein_source::{
 use skein_traceql::FieldExpr;
 
 use crate::{
-    ColumnNeeds, Frame,
-    mask::mask,
+    Frame,
     prune::{Evidence, ruled_out, ruled_out_by_index},
 };
 
 /// A filter in the form in which it is evaluated. A span passes if all terms hold. They are
-/// evaluated in the order of the list.
+/// evaluated in the order of the list, unless a block has much smaller columns for a later one.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FilterTerms {
     /// The terms. There is at least one.
@@ -68,7 +66,8 @@ impl fmt::Display for FilterTerms {
 }
 
 /// Returns the rows of `frame` among `active` that pass `filter`. First it checks whether a term
-/// rules out the row group. If not, it loads columns term by term, and only while rows are left.
+/// rules out the row group. If not, it reads columns term by term, and only while rows are left.
+/// The frame may lack these columns afterwards.
 /// Errors: those of [`mask`] and of the source.
 pub async fn filter_rows(
     filter: &FilterTerms,
@@ -84,14 +83,14 @@ pub async fn filter_rows(
         }
     }
     let mut left = active.clone();
-    for FilterTerm { expr, .. } in &filter.terms {
+    let mut terms: Vec<&FieldExpr> = filter.terms.iter().map(|term| &term.expr).collect();
+    // A small column is quick to read, and mostly has few values, so it leaves few rows.
+    terms.sort_by_cached_key(|expr| frame.cost_of(expr));
+    for expr in terms {
         if left.count_set_bits() == 0 {
             break;
         }
-        let mut needs = ColumnNeeds::default();
-        expr.visit_fields(&mut |field| needs.add_field(field, frame.source()));
-        frame.load(&needs, metrics).await?;
-        left = mask(expr, frame, &left)?;
+        left = frame.rows_passing(expr, &left, metrics).await?;
     }
     Ok(left)
 }

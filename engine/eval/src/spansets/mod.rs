@@ -1,8 +1,8 @@
 //! Runs spanset pipelines over the traces of one row group.
 //!
 //! Filters are evaluated once, to bits over all rows. The other stages work trace by trace on
-//! ascending lists of rows. If the pipeline begins with filters, these stages skip the traces in
-//! which none of those filters matched a span.
+//! ascending lists of rows. They skip the traces that cannot match: those without a span for a
+//! filter that every result needs, and those without a span for any filter of the first stage.
 //!
 //! | module | owns |
 //! |---|---|

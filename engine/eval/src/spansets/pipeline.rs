@@ -16,14 +16,17 @@ use skein_source::{
     stats::{Pruned, ScanMetrics},
 };
 use skein_spans::value::Value;
-use skein_traceql::{FieldExpr, Pipeline, SpansetExpr, SpansetOp, Stage};
+use skein_traceql::{FieldExpr, Form, Pipeline, SpansetExpr, SpansetOp, Stage};
 
 use super::{
     aggregates::{apply_aggregate, argument, group_by},
     filters::{FilterTerms, filter_rows},
     structure::{Tree, TreeNeeds, union},
 };
-use crate::{ColumnNeeds, Frame};
+use crate::{ColumnNeeds, Frame, vector::bits_at};
+
+/// If more rows than one in this many pass a filter, nearly all traces have one of them.
+const FEW_ROWS_ONE_IN: usize = 16;
 
 /// Some spans of one trace, with the values that `by` and aggregates computed for them.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -66,11 +69,16 @@ impl<'a> Parts<'a> {
         }
     }
 
-    /// Returns the positions of the [`leading_filters`] among all filters of `pipeline`.
-    fn leading_positions(&self, pipeline: &Pipeline) -> Vec<usize> {
-        let leading: HashSet<usize> =
-            leading_filters(pipeline).into_iter().flatten().map(key_of).collect();
-        (0..self.filters.len()).filter(|&at| leading.contains(&key_of(self.filters[at]))).collect()
+    /// Returns the positions among all filters of `pipeline` of its [`leading_filters`], and those
+    /// of its [required](collect_required) ones.
+    fn positions(&self, pipeline: &Pipeline) -> (Vec<usize>, Vec<usize>) {
+        let positions = |filters: Vec<&FieldExpr>| {
+            let keys: HashSet<usize> = filters.into_iter().map(key_of).collect();
+            (0..self.filters.len()).filter(|&at| keys.contains(&key_of(self.filters[at]))).collect()
+        };
+        let mut required = Vec::new();
+        collect_required(pipeline, &mut required);
+        (positions(leading_filters(pipeline).unwrap_or_default()), positions(required))
     }
 
     fn spansets(&mut self, expr: &'a SpansetExpr) {
@@ -116,6 +124,52 @@ fn collect_leading<'a>(expr: &'a SpansetExpr, parts: &mut Parts<'a>, all_have_fi
     }
 }
 
+/// Adds the filters of `pipeline` that must each match a span of a trace if it is to have a result.
+fn collect_required<'a>(pipeline: &'a Pipeline, required: &mut Vec<&'a FieldExpr>) {
+    fn of_spansets<'a>(expr: &'a SpansetExpr, required: &mut Vec<&'a FieldExpr>) {
+        match expr {
+            SpansetExpr::Filter(filter) => required.push(filter),
+            SpansetExpr::Pipeline(pipeline) => collect_required(pipeline, required),
+            SpansetExpr::Binary { op: SpansetOp::Or, .. } => {}
+            SpansetExpr::Binary { op, lhs, rhs } => {
+                if !matches!(op, SpansetOp::Structural { form: Form::Negated, .. }) {
+                    of_spansets(lhs, required);
+                }
+                of_spansets(rhs, required);
+            }
+        }
+    }
+    for stage in &pipeline.stages {
+        if let Stage::Spansets(expr) = stage {
+            of_spansets(expr, required);
+        }
+    }
+}
+
+/// Returns the id and the rows of each trace that has one of `rows`, which are bits for row group
+/// `group`. Errors: `Data` if the index does not fit the row group.
+fn traces_of<'a>(
+    source: &'a SourceRef,
+    group: usize,
+    rows: &'a BooleanBuffer,
+) -> impl Iterator<Item = Result<(u128, Range<usize>)>> + 'a {
+    let base = source.row_groups()[group].first_row as usize;
+    let (mut traces, mut left, mut done_to) = (source.traces().cursor(), rows.set_indices(), 0);
+    std::iter::from_fn(move || {
+        let row = left.find(|&row| row >= done_to)?;
+        Some(match traces.trace_at(base + row) {
+            None => Err(Error::data("the index names no trace for a row")),
+            Some((_, own)) if own.start < base || own.end - base > rows.len() => {
+                Err(Error::data("a trace reaches beyond its row group"))
+            }
+            Some((id, own)) => {
+                done_to = own.end - base;
+                Ok((id, own.start - base..done_to))
+            }
+        })
+    })
+}
+
 /// A pipeline that is ready to run on frames, with the form in which its filters are evaluated.
 /// Optimiser rules choose that form.
 #[derive(Debug, Clone, PartialEq)]
@@ -124,6 +178,8 @@ pub struct SpansetPipeline {
     filters: Vec<FilterTerms>,
     /// The positions in `filters` of the [`leading_filters`]. Empty if there are none.
     leading: Vec<usize>,
+    /// The positions of the filters that every result needs, see [`collect_required`].
+    required: Vec<usize>,
     by_rows: bool,
 }
 
@@ -134,8 +190,8 @@ impl From<Pipeline> for SpansetPipeline {
         let mut parts = Parts::default();
         parts.pipeline(&pipeline);
         let filters = parts.filters.iter().copied().cloned().map(FilterTerms::as_written).collect();
-        let leading = parts.leading_positions(&pipeline);
-        Self { pipeline, filters, leading, by_rows: false }
+        let (leading, required) = parts.positions(&pipeline);
+        Self { pipeline, filters, leading, required, by_rows: false }
     }
 }
 
@@ -187,8 +243,8 @@ impl SpansetPipeline {
         if by_rows && !is_one_filter(&pipeline) {
             return Err(Error::internal(format!("a pipeline needs whole traces: {pipeline}")));
         }
-        let leading = parts.leading_positions(&pipeline);
-        Ok(Self { pipeline, filters, leading, by_rows })
+        let (leading, required) = parts.positions(&pipeline);
+        Ok(Self { pipeline, filters, leading, required, by_rows })
     }
 
     /// Returns the pipeline.
@@ -237,8 +293,11 @@ impl SpansetPipeline {
     /// Returns why a row group has no spanset, if this is known without a request. This costs far
     /// less than [`run`](Self::run), which would find the same.
     pub fn ruled_out_by_index(&self, source: &SourceRef, group: usize) -> Option<Pruned> {
-        let mut reasons =
-            self.leading.iter().map(|&at| self.filters[at].ruled_out_by_index(source, group));
+        let reason = |&at: &usize| self.filters[at].ruled_out_by_index(source, group);
+        if !self.required.is_empty() {
+            return self.required.iter().find_map(reason);
+        }
+        let mut reasons = self.leading.iter().map(reason);
         reasons.next()?.filter(|_| reasons.all(|reason| reason.is_some()))
     }
 
@@ -256,33 +315,58 @@ impl SpansetPipeline {
         parts.pipeline(&self.pipeline);
         let filters: Vec<(usize, &FilterTerms)> =
             parts.filters.iter().map(|filter| key_of(filter)).zip(&self.filters).collect();
-        let mut masks = HashMap::new();
-        let mut touched: Option<BooleanBuffer> = None;
-        for (key, filter) in self.leading.iter().map(|&at| filters[at]) {
-            let bits = filter_rows(filter, frame, group, active, metrics).await?;
-            touched = Some(match touched {
-                Some(touched) => &touched | &bits,
-                None => bits.clone(),
-            });
-            masks.insert(key, bits);
-        }
-        let touched = touched.unwrap_or_else(|| active.clone());
-        // If no span passes a filter of the first stage, no trace can match. So the columns of the
-        // other filters need not be read.
-        if touched.count_set_bits() == 0 {
+        // A single filter finds this out itself.
+        let ruled_out = (filters.len() > 1).then(|| self.ruled_out_by_index(frame.source(), group));
+        if let Some(why) = ruled_out.flatten() {
+            frame.rule_out(why);
             return Ok(Vec::new());
         }
-        for (key, filter) in filters {
+        let (mut masks, mut open) = (HashMap::new(), active.clone());
+        for (key, filter) in self.required.iter().map(|&at| filters[at]) {
+            let bits = filter_rows(filter, frame, group, &open, metrics).await?;
+            match bits.count_set_bits() {
+                0 => return Ok(Vec::new()),
+                // The other filters matter only in these traces.
+                few if few <= frame.len() / FEW_ROWS_ONE_IN && masks.len() + 1 < filters.len() => {
+                    let traces = traces_of(frame.source(), group, &bits).map(|it| Ok(it?.1));
+                    let traces = traces.collect::<Result<Vec<_>>>()?;
+                    open = &open & &bits_at(traces.into_iter().flatten(), frame.len());
+                }
+                _ => {}
+            }
+            masks.insert(key, bits);
+        }
+        // Every span of a result passes a filter of the first stage. So if none does, the columns
+        // of the other filters need not be read.
+        let mut first_stage: Option<BooleanBuffer> = None;
+        for (key, filter) in self.leading.iter().map(|&at| filters[at]) {
+            let bits = match masks.entry(key) {
+                Entry::Occupied(entry) => entry.get().clone(),
+                Entry::Vacant(entry) => {
+                    entry.insert(filter_rows(filter, frame, group, &open, metrics).await?).clone()
+                }
+            };
+            first_stage = Some(first_stage.map(|others| &others | &bits).unwrap_or(bits));
+        }
+        let candidates = first_stage.map_or_else(|| open.clone(), |rows| &rows & &open);
+        if candidates.count_set_bits() == 0 {
+            return Ok(Vec::new());
+        }
+        for &(key, filter) in &filters {
             if let Entry::Vacant(entry) = masks.entry(key) {
-                entry.insert(filter_rows(filter, frame, group, active, metrics).await?);
+                entry.insert(filter_rows(filter, frame, group, &open, metrics).await?);
             }
         }
+        let required = self.required.iter().map(|&at| &masks[&filters[at].0] & &open);
+        let touched =
+            required.chain([candidates.clone()]).min_by_key(BooleanBuffer::count_set_bits);
+        let touched = touched.unwrap_or(open);
         let working_bytes = working_bytes(masks.len(), parts.values.len(), parts.tree);
         let mut needs = parts.tree.columns();
         for value in parts.values {
             value.visit_fields(&mut |field| needs.add_field(field, frame.source()));
         }
-        frame.load(&needs, metrics).await?;
+        frame.load_rows(&needs, &candidates, metrics).await?;
         frame.hold(frame.len() * working_bytes)?;
         let inputs = PipelineInputs { frame, masks, tree: Tree::of(frame, parts.tree)? };
         self.run_traces(&inputs, group, &touched, active, limit)
@@ -302,15 +386,9 @@ impl SpansetPipeline {
         if let (true, [filter]) = (self.by_rows, self.filters.as_slice()) {
             return filter_rows(filter, frame, group, active, metrics).await;
         }
-        let mut bits = vec![false; frame.len()];
-        for found in self.run(frame, group, active, usize::MAX, metrics).await? {
-            found
-                .spansets
-                .iter()
-                .flat_map(|spanset| &spanset.rows)
-                .for_each(|&row| bits[row as usize] = true);
-        }
-        Ok(bits.into())
+        let found = self.run(frame, group, active, usize::MAX, metrics).await?;
+        let rows = found.iter().flat_map(|found| &found.spansets).flat_map(|spanset| &spanset.rows);
+        Ok(bits_at(rows.map(|&row| row as usize), frame.len()))
     }
 
     fn run_traces(
@@ -321,27 +399,14 @@ impl SpansetPipeline {
         active: &BooleanBuffer,
         limit: usize,
     ) -> Result<Vec<TraceMatch>> {
-        let source = inputs.frame.source();
-        let base = source.row_groups()[group].first_row as usize;
-        let mut traces = source.traces().cursor();
         let mut matches = Vec::new();
-        let mut done_to = 0;
-        for row in touched.set_indices() {
-            if row < done_to {
-                continue;
-            }
+        for found in traces_of(inputs.frame.source(), group, touched) {
             if matches.len() == limit {
                 break;
             }
             stop::check()?;
-            let (id, rows) = traces
-                .trace_at(base + row)
-                .ok_or_else(|| Error::data("the index names no trace for a row"))?;
-            if rows.start < base || rows.end - base > touched.len() {
-                return Err(Error::data("a trace reaches beyond its row group"));
-            }
-            done_to = rows.end - base;
-            let trace = (rows.start - base) as u32..done_to as u32;
+            let (id, rows) = found?;
+            let trace = rows.start as u32..rows.end as u32;
             let all = Spanset {
                 rows: trace.clone().filter(|&row| active.value(row as usize)).collect(),
                 attributes: Vec::new(),

@@ -18,6 +18,11 @@ impl Bits {
         Self { words: Vec::with_capacity(len.div_ceil(64)), len: 0 }
     }
 
+    /// Returns `len` bits, none of which is set.
+    pub(super) fn unset(len: usize) -> Self {
+        Self { words: vec![0; len.div_ceil(64)], len }
+    }
+
     /// Copies `bits`.
     pub(super) fn of(bits: &BooleanBuffer) -> Self {
         let chunks = bits.bit_chunks();
@@ -32,6 +37,33 @@ impl Bits {
 
     pub(super) fn words(&self) -> &[u64] {
         &self.words
+    }
+
+    #[inline]
+    pub(super) fn get(&self, at: usize) -> bool {
+        self.words[at / 64] >> (at % 64) & 1 == 1
+    }
+
+    /// Returns the up to 64 bits from position `at` on, padded with zeros.
+    #[inline]
+    fn word_at(&self, at: usize) -> u64 {
+        let word = |number: usize| u128::from(self.words.get(number).copied().unwrap_or(0));
+        ((word(at / 64) | word(at / 64 + 1) << 64) >> (at % 64)) as u64
+    }
+
+    /// Sets the bits of `word` from position `at` on. They must lie within the length.
+    #[inline(always)]
+    pub(super) fn set_word(&mut self, at: usize, word: u64) {
+        self.words[at / 64] |= word << (at % 64);
+        if let Some(next) = self.words.get_mut(at / 64 + 1) {
+            *next |= word >> 1 >> (63 - at % 64);
+        }
+    }
+
+    /// Sets `count` bits from position `at` on. They must lie within the length.
+    #[inline(always)]
+    pub(super) fn set_range(&mut self, at: usize, count: usize) {
+        (0..count).step_by(64).for_each(|from| self.set_word(at + from, lowest(count - from)));
     }
 
     /// Appends the lowest `count` bits of `word`. `count` is at most 64, and the other bits must be
@@ -55,55 +87,91 @@ impl Bits {
     /// Appends `count` copies of `bit`.
     #[inline]
     pub(super) fn push_run(&mut self, bit: bool, count: usize) {
-        if !bit {
-            self.len += count;
-            self.words.resize(self.len.div_ceil(64), 0);
-            return;
-        }
-        let first = count.min(64);
-        self.push(lowest(first), first);
-        let mut left = count - first;
-        while left > 0 {
-            let some = left.min(64);
-            self.push(lowest(some), some);
-            left -= some;
+        self.len += count;
+        self.words.resize(self.len.div_ceil(64), 0);
+        if bit {
+            self.set_range(self.len - count, count);
         }
     }
 
-    /// Appends the first `count` bits of `bytes`, the lowest bit of each byte first. Returns how
-    /// many of them are set.
-    pub(super) fn push_bytes(&mut self, bytes: &[u8], count: usize) -> usize {
-        let (mut set, mut left) = (0, count);
+    /// Appends the first `count` bits of `bytes`, the lowest bit of each byte first.
+    pub(super) fn push_bytes(&mut self, bytes: &[u8], count: usize) {
+        let mut left = count;
         for chunk in bytes.chunks(8) {
             let some = left.min(chunk.len() * 8);
-            let word = word_of(chunk) & lowest(some);
-            set += word.count_ones() as usize;
-            self.push(word, some);
+            self.push(word_of(chunk) & lowest(some), some);
             left -= some;
         }
-        set
     }
 
     /// Returns the number of bits that are set.
     pub(super) fn count_ones(&self) -> usize {
-        self.words.iter().map(|word| word.count_ones() as usize).sum()
+        self.count_ones_from(0)
     }
 
-    /// Calls `visit` with the position of each bit that is set, in ascending order. Stops at the
-    /// first error.
-    #[inline]
-    pub(super) fn try_for_each<E>(
-        &self,
-        mut visit: impl FnMut(usize) -> Result<(), E>,
-    ) -> Result<(), E> {
-        for (at, &word) in self.words.iter().enumerate() {
+    /// Returns the number of bits that are set from position `at` on.
+    pub(super) fn count_ones_from(&self, at: usize) -> usize {
+        let Some((first, rest)) = self.words[at / 64..].split_first() else { return 0 };
+        let count = |word: &u64| word.count_ones() as usize;
+        count(&(first >> (at % 64))) + rest.iter().map(count).sum::<usize>()
+    }
+
+    /// Returns the positions of the bits that are set, ascending.
+    pub(super) fn ones(&self) -> impl Iterator<Item = usize> + '_ {
+        self.words.iter().enumerate().flat_map(|(at, &word)| {
             let mut left = word;
-            while left != 0 {
-                visit(at * 64 + left.trailing_zeros() as usize)?;
-                left &= left - 1;
+            std::iter::from_fn(move || {
+                let bit = (left != 0).then(|| at * 64 + left.trailing_zeros() as usize);
+                left &= left.wrapping_sub(1);
+                bit
+            })
+        })
+    }
+
+    /// Returns the bits that are set in both. The lengths must be equal.
+    pub(super) fn and(&self, other: &Self) -> Self {
+        let words = self.words.iter().zip(&other.words).map(|(a, b)| a & b).collect();
+        Self { words, len: self.len }
+    }
+
+    /// Returns the bits that are set in either. The lengths must be equal.
+    pub(super) fn or(&self, other: &Self) -> Self {
+        let words = self.words.iter().zip(&other.words).map(|(a, b)| a | b).collect();
+        Self { words, len: self.len }
+    }
+
+    /// Returns the bits at the positions that are set in `places`, without gaps.
+    pub(super) fn at(&self, places: &Self) -> Self {
+        let mut found = Self::with_capacity(places.count_ones());
+        for (&word, &places) in self.words.iter().zip(&places.words).filter(|(_, it)| **it != 0) {
+            let (both, count) = (word & places, places.count_ones() as usize);
+            match both {
+                0 => found.push(0, count),
+                _ if both == places => found.push(lowest(count), count),
+                _ => found.push(compressed(both, places), count),
             }
         }
-        Ok(())
+        found
+    }
+
+    /// Undoes [`at`](Self::at): puts one bit at each position that is set in `places`.
+    pub(super) fn spread_over(&self, places: &Self) -> Self {
+        let mut taken = 0;
+        let word = |&places: &u64| {
+            let count = places.count_ones() as usize;
+            let mut own = self.word_at(taken) & lowest(count);
+            taken += count;
+            if own == lowest(count) {
+                return places;
+            }
+            let (mut left, mut word) = (places, 0);
+            while own != 0 {
+                word |= left & left.wrapping_neg() & (own & 1).wrapping_neg();
+                (own, left) = (own >> 1, left & (left - 1));
+            }
+            word
+        };
+        Self { words: places.words.iter().map(word).collect(), len: places.len }
     }
 
     pub(super) fn finish(self) -> BooleanBuffer {
@@ -111,34 +179,26 @@ impl Bits {
     }
 }
 
-/// Returns a word whose lowest `count` bits are set. `count` is at most 64.
-#[inline]
-fn lowest(count: usize) -> u64 {
+impl FromIterator<bool> for Bits {
+    fn from_iter<T: IntoIterator<Item = bool>>(bits: T) -> Self {
+        let mut all = Self::default();
+        bits.into_iter().for_each(|bit| all.push(bit.into(), 1));
+        all
+    }
+}
+
+/// Returns a word whose lowest `count` bits are set. From 64 on, all are.
+#[inline(always)]
+pub(super) fn lowest(count: usize) -> u64 {
     if count >= 64 { u64::MAX } else { (1 << count) - 1 }
 }
 
-/// Returns the positions of the bits that are set in `keep`, ascending.
-pub(super) fn positions(keep: &BooleanBuffer) -> Vec<u32> {
-    let mut places = Vec::with_capacity(keep.count_set_bits());
-    keep.set_slices().for_each(|(from, to)| places.extend(from as u32..to as u32));
-    places
-}
-
-/// Selects the wanted entries. Returns the positions of their values among all stored values, and a
-/// bit per wanted entry that tells whether it has a value. Parquet stores no values for nulls, so
-/// entry numbers and value positions differ.
-pub(super) fn pick(present: &Bits, keep: &Bits) -> (Vec<u32>, Bits) {
-    let (mut places, mut kept) = (Vec::new(), Bits::with_capacity(keep.count_ones()));
-    let mut before = 0;
+/// Returns the positions of the values of the entries `keep` among all stored values. Parquet stores
+/// no values for entries that are not `present`, so entry numbers and value positions differ.
+pub(super) fn value_places(present: &Bits, keep: &Bits) -> Vec<u32> {
+    let (mut places, mut before) = (Vec::new(), 0);
     for (&present, &keep) in present.words().iter().zip(keep.words()) {
-        let here = keep.count_ones() as usize;
-        let both = present & keep;
-        match both {
-            0 => kept.push_run(false, here),
-            _ if both == keep => kept.push(lowest(here), here),
-            _ => kept.push(compressed(both, keep), here),
-        }
-        let mut left = both;
+        let mut left = present & keep;
         while left != 0 {
             let below = (left & left.wrapping_neg()) - 1;
             places.push(before + (present & below).count_ones());
@@ -146,7 +206,7 @@ pub(super) fn pick(present: &Bits, keep: &Bits) -> (Vec<u32>, Bits) {
         }
         before += present.count_ones();
     }
-    (places, kept)
+    places
 }
 
 /// Returns the bits of `bits` at the positions that are set in `keep`, without gaps.

@@ -10,31 +10,40 @@ use parquet::errors::Result;
 
 use super::{
     bits::spread,
-    runs::{damaged, mask, varint, word_of},
+    runs::{Damage, eight, varint},
     values::{PageValues, Wanted},
 };
 
 /// The most numbers in one block of differences. A damaged page must not claim more.
 const BLOCK_MAX: u64 = 1 << 16;
 
-/// Decodes a column of 64-bit integers. Cost: one to two nanoseconds per number of each page that
-/// has a wanted value, since a number depends on all those before it. Errors: damaged pages.
+const SHORT: Damage = Damage("numbers that end too early");
+
+/// Calls `$function::<WIDTH>` for the `$width` of a part, so that the compiler can use fixed shifts.
+macro_rules! by_width {
+    ($width:expr, $function:ident $arguments:tt) => {
+        by_width!($width, $function $arguments,
+            1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31 32
+            33 34 35 36 37 38 39 40 41 42 43 44 45 46 47 48 49 50 51 52 53 54 55 56 57 58 59 60 61
+            62 63 64)
+    };
+    ($width:expr, $function:ident $arguments:tt, $($known:literal)*) => {
+        match $width {
+            $($known => $function::<$known> $arguments,)*
+            _ => $function::<0> $arguments,
+        }
+    };
+}
+
+/// Decodes a column of 64-bit integers. Cost: in each page, under a nanosecond per number up to the
+/// last wanted one, since a number depends on all those before it. Errors: damaged pages.
 pub(super) fn integers(pages: &[PageValues], wanted: &Wanted) -> Result<Int64Array> {
-    let count =
-        wanted.places.as_ref().map_or_else(|| pages.iter().map(|page| page.count).sum(), Vec::len);
-    // Packed differences are unpacked eight at a time, so there may be up to seven too many for a
-    // moment.
-    let mut found = Vec::with_capacity(count + 7);
-    let mut all = Vec::new();
+    // Differences are unpacked eight at a time, so there may be up to seven too many for a moment.
+    let mut found = Vec::with_capacity(wanted.value_count(pages) + 7);
     for (page, places) in wanted.by_page(pages) {
         match places {
             None => add_numbers(&mut &page.bytes[..], page.count, u64::BITS, &mut found)?,
-            Some((places, first)) => {
-                all.clear();
-                all.reserve(page.count + 7);
-                add_numbers(&mut &page.bytes[..], page.count, u64::BITS, &mut all)?;
-                found.extend(places.iter().map(|&place| all[(place - first) as usize]));
-            }
+            Some(places) => add_some_numbers(page, places, &mut found)?,
         }
     }
     Ok(PrimitiveArray::<Int64Type>::try_new(
@@ -51,101 +60,134 @@ pub(super) fn add_numbers(
     count: usize,
     bits: u32,
     out: &mut Vec<i64>,
-) -> Result<()> {
-    let short = || damaged("numbers that end too early");
-    let number = |page: &mut &[u8]| varint(page, short);
-    let signed = |number: u64| (number >> 1) as i64 ^ -((number & 1) as i64);
-    let (block, parts, total) = (number(page)?, number(page)?, number(page)?);
-    if !(1..=BLOCK_MAX).contains(&block)
-        || !(1..=block).contains(&parts)
-        || block % (parts * 8) > 0
-        || total != count as u64
-    {
-        return Err(damaged("numbers in a form that is not read"));
+) -> Result<(), Damage> {
+    let (mut last, mut parts) = Parts::open(page, count, bits)?;
+    out.extend((count > 0).then_some(last));
+    while let Some(part) = parts.next_part()? {
+        last = by_width!(part.width, add_part(&part, last, out));
     }
-    let of_part = (block / parts) as usize;
-    let mut last = signed(number(page)?);
-    let mut left = count;
-    if left > 0 {
-        out.push(last);
-        left -= 1;
-    }
-    while left > 0 {
-        let least = signed(number(page)?);
-        let (widths, rest) = page.split_at_checked(parts as usize).ok_or_else(short)?;
-        *page = rest;
-        for &width in widths {
-            // The writer leaves out the parts after the last number.
-            if left == 0 {
-                break;
-            }
-            if u32::from(width) > bits {
-                return Err(damaged("differences of more bits than its numbers"));
-            }
-            let (packed, rest) =
-                page.split_at_checked(of_part / 8 * usize::from(width)).ok_or_else(short)?;
-            *page = rest;
-            let here = of_part.min(left);
-            add_differences(packed, u32::from(width), here, last, least, out);
-            last = out.last().copied().unwrap_or(last);
-            left -= here;
+    *page = parts.bytes;
+    Ok(())
+}
+
+/// Appends the numbers of `page` at `places`. These positions are counted over all pages of the
+/// column, and `first` is that of the page's first number. Other parts are only added up.
+fn add_some_numbers(
+    page: &PageValues,
+    (places, first): (&[u32], u32),
+    out: &mut Vec<i64>,
+) -> Result<(), Damage> {
+    let (mut last, mut parts) = Parts::open(&page.bytes, page.count, u64::BITS)?;
+    // `numbers` has the numbers from position `start` on, and `last` is the one before `end`.
+    let (mut numbers, mut start, mut end) = (vec![last], first, first + 1);
+    for &place in places {
+        while place >= end {
+            let part = parts.next_part()?.ok_or(SHORT)?;
+            (start, end) = (end, end + part.count as u32);
+            last = if place < end {
+                numbers.clear();
+                by_width!(part.width, add_part(&part, last, &mut numbers))
+            } else {
+                last.wrapping_add(by_width!(part.width, sum_of(&part)))
+            };
         }
+        out.push(numbers[(place - start) as usize]);
     }
     Ok(())
 }
 
-/// Appends `count` numbers. Each is the number before it, plus `least`, plus the next difference in
-/// `packed`. A difference has `width` bits, at most 64.
-fn add_differences(
-    packed: &[u8],
-    width: u32,
+/// Differences of the same width.
+struct Part<'a> {
+    /// The packed differences, and the rest of the page.
+    bytes: &'a [u8],
+    width: u8,
     count: usize,
-    last: i64,
+    /// The number to add to each difference.
     least: i64,
-    out: &mut Vec<i64>,
-) {
-    macro_rules! by_width {
-        ($($known:literal)*) => {
-            match width {
-                $($known => add_known::<$known>(packed, count, last, least, out),)*
-                _ => out.extend((1..=count as i64).map(|at| last.wrapping_add(least.wrapping_mul(at)))),
-            }
-        };
-    }
-    by_width!(
-        1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31 32 33 34 35 36 37 38 39 40 41 42 43 44 45 46 47 48 49
-        50 51 52 53 54 55 56 57 58 59 60 61 62 63 64
-    );
 }
 
-/// Works like [`add_differences`], for a width that the compiler knows. Eight differences take
-/// `WIDTH` bytes.
-fn add_known<const WIDTH: usize>(
-    packed: &[u8],
-    count: usize,
-    mut last: i64,
+/// Reads the parts of a page one after another.
+struct Parts<'a> {
+    bytes: &'a [u8],
+    /// The widths of the remaining parts of the current block.
+    widths: &'a [u8],
     least: i64,
-    out: &mut Vec<i64>,
-) {
-    let known = out.len();
-    out.resize(known + count.next_multiple_of(8), 0);
-    for (eight, numbers) in out[known..].as_chunks_mut::<8>().0.iter_mut().enumerate() {
-        let bytes = &packed[eight * WIDTH..];
-        for (at, number) in numbers.iter_mut().enumerate() {
-            last = last.wrapping_add(least).wrapping_add(difference::<WIDTH>(bytes, at));
-            *number = last;
+    per_block: usize,
+    part_length: usize,
+    bits: u32,
+    /// The number of remaining differences.
+    left: usize,
+}
+
+impl<'a> Parts<'a> {
+    /// Returns the first of `count` numbers of `bits` bits, and the parts that follow it.
+    fn open(mut bytes: &'a [u8], count: usize, bits: u32) -> Result<(i64, Self), Damage> {
+        let mut number = || varint(&mut bytes, SHORT);
+        let (block, parts, total, first) = (number()?, number()?, number()?, number()?);
+        if !(1..=BLOCK_MAX).contains(&block)
+            || !(1..=block).contains(&parts)
+            || block % (parts * 8) > 0
+            || total != count as u64
+        {
+            return Err(Damage("numbers in a form that is not read"));
         }
+        let (per_block, part_length) = (parts as usize, (block / parts) as usize);
+        let left = count.saturating_sub(1);
+        Ok((
+            signed(first),
+            Self { bytes, widths: &[], least: 0, per_block, part_length, bits, left },
+        ))
     }
-    out.truncate(known + count);
+
+    #[inline(always)]
+    fn next_part(&mut self) -> Result<Option<Part<'a>>, Damage> {
+        // The writer leaves out the parts after the last number.
+        if self.left == 0 {
+            return Ok(None);
+        }
+        if self.widths.is_empty() {
+            self.least = signed(varint(&mut self.bytes, SHORT)?);
+            (self.widths, self.bytes) = self.bytes.split_at_checked(self.per_block).ok_or(SHORT)?;
+        }
+        let (&width, widths) = self.widths.split_first().ok_or(SHORT)?;
+        if u32::from(width) > self.bits {
+            return Err(Damage("differences of more bits than its numbers"));
+        }
+        let (bytes, count) = (self.bytes, self.part_length.min(self.left));
+        self.bytes = bytes.get(self.part_length / 8 * usize::from(width)..).ok_or(SHORT)?;
+        (self.widths, self.left) = (widths, self.left - count);
+        Ok(Some(Part { bytes, width, count, least: self.least }))
+    }
 }
 
-/// Returns difference number `at` of `bytes`.
-#[inline]
-fn difference<const WIDTH: usize>(bytes: &[u8], at: usize) -> i64 {
-    let (byte, shift) = (at * WIDTH / 8, at * WIDTH % 8);
-    let low = word_of(&bytes[byte..]) >> shift;
-    // One word holds up to 57 bits from the first byte on. Longer differences need the next byte
-    // too.
-    let high = if WIDTH + shift > 64 { u64::from(bytes[byte + 8]) << (64 - shift) } else { 0 };
-    ((low | high) & if WIDTH == 64 { u64::MAX } else { mask(WIDTH) }) as i64
+fn signed(zigzag: u64) -> i64 {
+    (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64)
+}
+
+/// Appends the numbers of `part`, which follow the number `last`. Returns the new last number, if
+/// the part is full.
+fn add_part<const WIDTH: usize>(part: &Part, mut last: i64, out: &mut Vec<i64>) -> i64 {
+    let known = out.len();
+    for number in 0..part.count.div_ceil(8) {
+        let mut numbers = [0; 8];
+        for (sum, difference) in
+            numbers.iter_mut().zip(eight::<WIDTH>(&part.bytes[number * WIDTH..]))
+        {
+            last = last.wrapping_add(part.least.wrapping_add(difference as i64));
+            *sum = last;
+        }
+        out.extend_from_slice(&numbers);
+    }
+    out.truncate(known + part.count);
+    last
+}
+
+/// Returns the sum of the differences of a full part. Only the last part of a page is not full.
+fn sum_of<const WIDTH: usize>(part: &Part) -> i64 {
+    let mut sum = part.least.wrapping_mul(part.count as i64) as u64;
+    for number in 0..part.count / 8 {
+        sum =
+            eight::<WIDTH>(&part.bytes[number * WIDTH..]).into_iter().fold(sum, u64::wrapping_add);
+    }
+    sum as i64
 }

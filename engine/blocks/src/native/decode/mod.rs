@@ -7,8 +7,8 @@
 //! attributes are on few spans, so most columns are long runs of nulls. The library handles levels
 //! one by one, pads the values, checks every key again, and skips rows range by range. This module
 //! handles levels run by run, copies bit-packed levels into Arrow's validity bits, and unpacks only
-//! wanted values. The library still reads all other encodings, such as dictionaries that grew too
-//! large.
+//! wanted values. A filter needs no array at all, see [`ValueTest`]. The library still reads all
+//! other encodings, such as dictionaries that grew too large.
 //!
 //! | module | job |
 //! |---|---|
@@ -19,6 +19,7 @@
 //! | `numbers` | integers stored with all their bytes |
 //! | `deltas` | integers stored as differences |
 //! | `texts` | texts stored with their lengths |
+//! | `value_test` | tests values in their pages, without an array for all rows |
 
 mod bits;
 mod deltas;
@@ -26,6 +27,7 @@ mod levels;
 mod numbers;
 mod runs;
 mod texts;
+mod value_test;
 mod values;
 
 #[cfg(test)]
@@ -35,7 +37,7 @@ use std::sync::Arc;
 
 use arrow::{
     array::{ArrayRef, StringArray},
-    buffer::{BooleanBuffer, OffsetBuffer, ScalarBuffer},
+    buffer::{BooleanBuffer, OffsetBuffer},
     datatypes::DataType,
 };
 pub use levels::Shape;
@@ -46,8 +48,9 @@ use parquet::{
     errors::{ParquetError, Result},
 };
 
+pub use self::value_test::ValueTest;
 use self::{
-    bits::{Bits, pick, positions},
+    bits::{Bits, value_places},
     deltas::integers,
     levels::{Entries, Levels},
     numbers::{Order, whole},
@@ -66,6 +69,16 @@ enum Form {
     Whole(Order),
 }
 
+/// The rows of a column that the caller wants.
+#[derive(Debug, Clone, Copy)]
+pub struct KeptRows<'a> {
+    /// A bit for each row of the pages.
+    pub rows: &'a BooleanBuffer,
+    /// The rows of the result to which the kept ones go, in their order. All others are null, or
+    /// have an empty list. None for a result with only the kept rows.
+    pub places: Option<&'a BooleanBuffer>,
+}
+
 /// The pages of a leaf column. Its levels are decoded, its values are not.
 pub struct LeafPages {
     kind: DataType,
@@ -81,8 +94,8 @@ impl LeafPages {
         form_of(kind, encoding).is_some()
     }
 
-    /// Reads the pages of a leaf column of type `kind`. The column has `count` entries (empty lists
-    /// included) in `rows` rows. If `lists` is true, the starts of lists are collected. Returns
+    /// Reads the pages of a leaf column of type `kind`. The pages have `rows` rows with at most
+    /// `entries_max` entries, empty lists included. Returns
     /// None if this module cannot decode the type or encoding. Cost: some nanoseconds per run of
     /// levels. Errors: damaged pages; the message names the fault. Damaged values are only found by
     /// [`decode`](Self::decode).
@@ -91,16 +104,13 @@ impl LeafPages {
         kind: &DataType,
         shape: Shape,
         rows: usize,
-        count: usize,
-        lists: bool,
+        entries_max: usize,
     ) -> Result<Option<Self>> {
         // Refuse more entries than 32-bit offsets and positions can count.
-        i32::try_from(count)?;
-        if !shape.listed && count != rows {
-            return Err(other_rows());
-        }
-        let mut levels = Levels::new(shape, rows, lists);
-        let (mut form, mut dictionary, mut read, mut left) = (None, None, Vec::new(), count);
+        i32::try_from(entries_max)?;
+        let mut left = if shape.listed { entries_max } else { rows };
+        let mut levels = Levels::new(shape);
+        let (mut form, mut dictionary, mut read) = (None, None, Vec::new());
         while let Some(page) = pages.get_next_page()? {
             match page {
                 Page::DictionaryPage {
@@ -139,71 +149,101 @@ impl LeafPages {
             }
         }
         let Some(form) = form.flatten() else { return Ok(None) };
-        if left > 0 {
-            return Err(damaged("fewer values than its column"));
-        }
         let entries = levels.finish()?;
-        let found = match (&entries.lists, shape.listed) {
-            (Some(starts), _) => starts.len() - 1,
-            (None, true) => rows,
-            (None, false) => entries.count,
-        };
-        if found != rows {
+        if entries.rows != rows {
             return Err(other_rows());
         }
         Ok(Some(Self { kind: kind.clone(), form, entries, dictionary, pages: read }))
     }
 
-    /// Returns the offsets of the lists that hold the entries. Returns None if the column has no
-    /// lists, or if [`read`](Self::read) was not asked for them.
-    pub fn lists(&self) -> Option<OffsetBuffer<i32>> {
-        self.entries.lists.clone().map(|starts| OffsetBuffer::new(ScalarBuffer::from(starts)))
-    }
-
-    /// Returns true if at least one entry has a value. If `keep` is given, only the entries that it
-    /// selects count. If the result is false, [`decode`](Self::decode) does not read any values.
-    pub fn any(&self, keep: Option<&BooleanBuffer>) -> bool {
-        match (&self.entries.present, keep) {
-            (None, None) => self.entries.count > 0,
-            (Some(present), None) => present.count_ones() > 0,
-            (None, Some(keep)) => keep.count_set_bits() > 0,
-            (Some(present), Some(keep)) => present
-                .words()
-                .iter()
-                .zip(Bits::of(keep).words())
-                .any(|(present, keep)| present & keep != 0),
-        }
-    }
-
-    /// Decodes all entries, or those that `keep` selects, into an array. `keep` must have one bit
-    /// per entry. Cost: some nanoseconds per selected value, the dictionary if there is one, and 4
-    /// to 16 bytes per entry. Errors: damaged pages, and a wrong length of `keep`.
-    pub fn decode(self, keep: Option<&BooleanBuffer>) -> Result<ArrayRef> {
-        let Entries { count, present, .. } = self.entries;
-        let wanted = match keep {
-            None => Wanted { places: None, entries: count, present },
-            Some(keep) if keep.len() != count => {
-                return Err(damaged("other entries than the other columns of its lists"));
-            }
-            Some(keep) => match present {
-                None => {
-                    let places = positions(keep);
-                    Wanted { entries: places.len(), places: Some(places), present: None }
-                }
-                Some(present) => {
-                    let (places, present) = pick(&present, &Bits::of(keep));
-                    Wanted { places: Some(places), entries: present.len(), present: Some(present) }
-                }
-            },
+    /// Returns the offsets of the lists that hold the entries which [`decode`](Self::decode)
+    /// returns for the same argument. Returns None if the column has no lists.
+    pub fn lists(&self, kept: Option<KeptRows>) -> Option<OffsetBuffer<i32>> {
+        let lists = self.entries.lists.as_ref()?.rows().chunk_by(|a, b| a == b);
+        let lists = lists.map(|own| (own[0] as usize, own.len()));
+        let Some(KeptRows { rows, places }) = kept else {
+            return Some(offsets(lists, self.entries.rows));
         };
-        match self.form {
-            Form::Codes => coded(&self.kind, self.dictionary.as_ref(), &self.pages, &wanted),
-            Form::Bits => Ok(Arc::new(booleans(&self.pages, &wanted)?)),
-            Form::Texts => texts(&self.kind, &self.pages, &wanted),
-            Form::Deltas => Ok(Arc::new(integers(&self.pages, &wanted)?)),
-            Form::Whole(order) => whole(&self.kind, order, &self.pages, &wanted),
+        let all = BooleanBuffer::new_set(rows.count_set_bits());
+        let places = places.unwrap_or(&all);
+        let mut moves = rows.set_indices().zip(places.set_indices()).peekable();
+        let lists = lists.filter_map(|(row, length)| {
+            while moves.next_if(|&(kept, _)| kept < row).is_some() {}
+            moves.next_if(|&(kept, _)| kept == row).map(|(_, place)| (place, length))
+        });
+        Some(offsets(lists, places.len()))
+    }
+
+    /// Returns true if at least one of `rows` has a value. If not, [`decode`](Self::decode) does
+    /// not read any values. Errors: a wrong length of `rows`.
+    pub fn any(&self, rows: &BooleanBuffer) -> Result<bool> {
+        let kept = self.kept_entries(rows)?;
+        let found = self.entries.present.as_ref().map(|present| present.and(&kept));
+        Ok(found.unwrap_or(kept).count_ones() > 0)
+    }
+
+    /// Decodes the entries of all rows, or of the `kept` ones, into an array. Cost: some
+    /// nanoseconds per kept value, the dictionary if there is one, and 4 to 16 bytes per entry of
+    /// the array. Errors: damaged pages, and bits that do not fit the rows.
+    pub fn decode(&self, kept: Option<KeptRows>) -> Result<ArrayRef> {
+        self.values(&self.wanted(kept)?)
+    }
+
+    fn wanted(&self, kept: Option<KeptRows>) -> Result<Wanted> {
+        let Entries { count, present, lists, .. } = &self.entries;
+        let Some(KeptRows { rows, places: target }) = kept else {
+            return Ok(Wanted { places: None, entries: *count, present: present.clone() });
+        };
+        let keep = self.kept_entries(rows)?;
+        let places = match present {
+            Some(present) => value_places(present, &keep),
+            None => keep.ones().map(|entry| entry as u32).collect(),
+        };
+        let mut present = present.as_ref().map(|present| present.at(&keep));
+        // The entries of lists stay together. Only their offsets tell their rows.
+        if let (Some(target), None) = (target.map(Bits::of), lists) {
+            if target.count_ones() != keep.count_ones() {
+                return Err(other_rows());
+            }
+            present = Some(present.map(|it| it.spread_over(&target)).unwrap_or(target));
+        }
+        let entries = present.as_ref().map_or(places.len(), Bits::len);
+        Ok(Wanted { places: Some(places), entries, present })
+    }
+
+    /// Returns a bit for each entry. Those of `rows` are set. Errors: a wrong length of `rows`.
+    fn kept_entries(&self, rows: &BooleanBuffer) -> Result<Bits> {
+        match &self.entries.lists {
+            _ if rows.len() != self.entries.rows => Err(other_rows()),
+            None => Ok(Bits::of(rows)),
+            Some(_) if rows.count_set_bits() == rows.len() => {
+                Ok(Bits::of(&BooleanBuffer::new_set(self.entries.count)))
+            }
+            Some(lists) => Ok(lists.rows().iter().map(|&row| rows.value(row as usize)).collect()),
         }
     }
+
+    fn values(&self, wanted: &Wanted) -> Result<ArrayRef> {
+        match self.form {
+            Form::Codes => coded(&self.kind, self.dictionary.as_ref(), &self.pages, wanted),
+            Form::Bits => Ok(Arc::new(booleans(&self.pages, wanted)?)),
+            Form::Texts => texts(&self.kind, &self.pages, wanted),
+            Form::Deltas => Ok(Arc::new(integers(&self.pages, wanted)?)),
+            Form::Whole(order) => whole(&self.kind, order, &self.pages, wanted),
+        }
+    }
+}
+
+/// Returns the offsets of `rows` lists. `lists` has the row and the length of those that are not
+/// empty, ascending.
+fn offsets(lists: impl Iterator<Item = (usize, usize)>, rows: usize) -> OffsetBuffer<i32> {
+    let (mut offsets, mut end) = (Vec::with_capacity(rows + 1), 0);
+    for (row, length) in lists {
+        offsets.resize(row + 1, end);
+        end += length as i32;
+    }
+    offsets.resize(rows + 1, end);
+    OffsetBuffer::new(offsets.into())
 }
 
 /// If a column begins with a dictionary, returns the texts in it, otherwise None. Only this page is
@@ -230,8 +270,7 @@ pub fn dictionary_may_have(pages: &mut dyn PageReader, text: &str) -> Result<boo
 /// levels are read, so the pages may end after them. Errors: damaged levels, and pages that do not
 /// begin with levels.
 pub fn presence(pages: &mut dyn PageReader, rows: usize) -> Result<BooleanBuffer> {
-    let (mut levels, mut left) =
-        (Levels::new(Shape { nullable: true, listed: false }, rows, false), rows);
+    let (mut levels, mut left) = (Levels::new(Shape { nullable: true, listed: false }), rows);
     while let Some(page) = pages.get_next_page()? {
         match page {
             Page::DictionaryPage { .. } => {}

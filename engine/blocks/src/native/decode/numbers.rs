@@ -48,9 +48,7 @@ fn array<T: ArrowPrimitiveType, const N: usize>(
     if wanted.by_page(pages).any(|(page, _)| page.bytes.len() != page.count * N) {
         return Err(damaged("a length that does not fit its numbers"));
     }
-    let count =
-        wanted.places.as_ref().map_or_else(|| pages.iter().map(|page| page.count).sum(), Vec::len);
-    let mut found = Vec::with_capacity(count);
+    let mut found = Vec::with_capacity(wanted.value_count(pages));
     for (page, places) in wanted.by_page(pages) {
         let (numbers, _) = page.bytes.as_chunks::<N>();
         let streams: [&[u8]; N] =

@@ -3,16 +3,31 @@
 
 use parquet::errors::{ParquetError, Result};
 
+use super::bits::{Bits, lowest};
+
+/// The fault of a page. Loops over runs return this, since the library's error is large enough to
+/// slow them down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Damage(pub(super) &'static str);
+
+impl From<Damage> for ParquetError {
+    fn from(Damage(what): Damage) -> Self {
+        damaged(what)
+    }
+}
+
 /// Consecutive values that are encoded together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Run<'a> {
     /// One value, repeated.
     Repeated { value: u32, count: usize },
-    /// Bit-packed values, the lowest bits first.
+    /// Bit-packed values, the lowest bits first. `bytes` goes on to the end of the page, so that
+    /// even a short run can be read in whole words.
     Packed { bytes: &'a [u8], count: usize },
 }
 
 impl Run<'_> {
+    #[inline]
     pub(super) fn count(&self) -> usize {
         match *self {
             Self::Repeated { count, .. } | Self::Packed { count, .. } => count,
@@ -24,46 +39,78 @@ impl Run<'_> {
 /// Bytes after the last value are ignored.
 pub(super) struct Runs<'a> {
     bytes: &'a [u8],
-    width: u32,
+    width: usize,
     left: usize,
 }
 
+/// Calls `$function::<WIDTH>` for the `$width` of runs, so that the compiler can use fixed shifts.
+macro_rules! by_width {
+    ($width:expr, $function:ident $arguments:tt) => {
+        by_width!($width, $function $arguments,
+            1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31 32)
+    };
+    ($width:expr, $function:ident $arguments:tt, $($known:literal)*) => {
+        match $width {
+            $($known => $function::<$known> $arguments,)*
+            _ => $function::<0> $arguments,
+        }
+    };
+}
+
 impl<'a> Runs<'a> {
-    pub(super) fn new(bytes: &'a [u8], width: u32, left: usize) -> Self {
+    pub(super) fn new(bytes: &'a [u8], width: usize, left: usize) -> Self {
         Self { bytes, width, left }
     }
 
-    #[inline]
-    fn next_run(&mut self) -> Result<Run<'a>> {
-        let header = varint(&mut self.bytes, || damaged("fewer values than it says"))?;
-        let (number, packed) = (usize::try_from(header >> 1)?, header & 1 == 1);
+    #[inline(always)]
+    fn next_run(&mut self) -> Result<Run<'a>, Damage> {
+        let header = varint(&mut self.bytes, Damage("fewer values than it says"))?;
+        let (number, packed) = (usize::try_from(header >> 1).unwrap_or(0), header & 1 == 1);
         if number == 0 {
-            return Err(damaged("a run without values"));
+            return Err(Damage("a run without values"));
         }
+        let bytes = self.bytes;
         if packed {
             // Eight values take `width` bytes. The last group of eight may have padding or be cut
             // off.
             let count = number.saturating_mul(8).min(self.left);
-            let needed = count.saturating_mul(self.width as usize).div_ceil(8);
-            let written = number.saturating_mul(self.width as usize).min(self.bytes.len());
-            let (bytes, rest) = self.bytes.split_at(written);
-            let bytes = bytes.get(..needed).ok_or_else(|| damaged("a run that ends too early"))?;
-            self.bytes = rest;
+            let length = count.saturating_mul(self.width).div_ceil(8);
+            self.bytes = bytes.get(length..).ok_or(Damage("a run that ends too early"))?;
             return Ok(Run::Packed { bytes, count });
         }
-        let width = self.width.div_ceil(8) as usize;
-        let (value, rest) =
-            self.bytes.split_at_checked(width).ok_or_else(|| damaged("a run without its value"))?;
-        self.bytes = rest;
-        let value = value.iter().rev().fold(0, |value, &byte| value << 8 | u32::from(byte));
+        let length = self.width.div_ceil(8);
+        self.bytes = bytes.get(length..).ok_or(Damage("a run without its value"))?;
+        let value = (word_of(bytes) & mask(length * 8)) as u32;
         Ok(Run::Repeated { value, count: number.min(self.left) })
+    }
+
+    /// Appends all values to `out`. Errors: damaged runs.
+    pub(super) fn unpack(self, out: &mut Vec<i32>) -> Result<(), Damage> {
+        let (known, count) = (out.len(), self.left);
+        // Packed values are unpacked eight at a time, so there may be up to seven too many.
+        out.resize(known + count + 7, 0);
+        let result = by_width!(self.width, unpack_known(self, &mut out[known..]));
+        out.truncate(known + count);
+        result
+    }
+
+    /// Appends a bit for each value to `out`: the entry of `passes` with this number. Cost: values
+    /// are not stored, and a repeated one is looked up once. Errors: damaged runs, and `unknown` if
+    /// `passes` lacks an entry.
+    pub(super) fn test(
+        self,
+        passes: &[bool],
+        unknown: Damage,
+        out: &mut Bits,
+    ) -> Result<(), Damage> {
+        by_width!(self.width, test_known(self, passes, unknown, out))
     }
 }
 
 impl<'a> Iterator for Runs<'a> {
-    type Item = Result<Run<'a>>;
+    type Item = Result<Run<'a>, Damage>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.left == 0 {
             return None;
@@ -76,64 +123,131 @@ impl<'a> Iterator for Runs<'a> {
 
 /// Takes a varint (base 128, lowest digits first) from the start of `bytes`. Errors: `short` if the
 /// bytes end, and numbers of more than 64 bits.
-#[inline]
-pub(super) fn varint(bytes: &mut &[u8], short: impl Fn() -> ParquetError) -> Result<u64> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let (&byte, rest) = bytes.split_first().ok_or_else(&short)?;
+#[inline(always)]
+pub(super) fn varint(bytes: &mut &[u8], short: Damage) -> Result<u64, Damage> {
+    let (mut number, mut shift) = (0, 0);
+    loop {
+        let (&byte, rest) = bytes.split_first().ok_or(short)?;
         *bytes = rest;
         if shift == 63 && byte > 1 {
-            break;
+            return Err(Damage("a number that is too large"));
         }
         number |= u64::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
             return Ok(number);
         }
+        shift += 7;
     }
-    Err(damaged("a number that is too large"))
 }
 
-/// Appends the values of all runs to `out`. Errors: damaged runs.
-pub(super) fn unpack_all(runs: Runs, out: &mut Vec<i32>) -> Result<()> {
-    let width = runs.width;
-    for run in runs {
-        match run? {
-            Run::Repeated { value, count } => out.resize(out.len() + count, value as i32),
-            Run::Packed { bytes, count } => unpack(bytes, width, count, out),
+fn unpack_known<const WIDTH: usize>(runs: Runs, out: &mut [i32]) -> Result<(), Damage> {
+    let mut at = 0;
+    for run in (Runs { width: WIDTH, ..runs }) {
+        let run = run?;
+        match run {
+            Run::Repeated { value, count } => out[at..at + count].fill(value as i32),
+            Run::Packed { bytes, count } => {
+                let (eights, _) = out[at..at + count.next_multiple_of(8)].as_chunks_mut::<8>();
+                for (number, values) in eights.iter_mut().enumerate() {
+                    *values = eight::<WIDTH>(&bytes[number * WIDTH..]).map(|value| value as i32);
+                }
+            }
         }
+        at += run.count();
     }
     Ok(())
 }
 
-/// Appends `count` values of `width` bits, at most 32, to `out`. `packed` must hold all their bits.
-pub(super) fn unpack(packed: &[u8], width: u32, count: usize, out: &mut Vec<i32>) {
-    macro_rules! by_width {
-        ($($known:literal)*) => {
-            match width {
-                $($known => unpack_known::<$known>(packed, count, out),)*
-                _ => out.resize(out.len() + count, 0),
+fn test_known<const WIDTH: usize>(
+    runs: Runs,
+    passes: &[bool],
+    unknown: Damage,
+    out: &mut Bits,
+) -> Result<(), Damage> {
+    let mut at = out.len();
+    out.push_run(false, runs.left);
+    for run in (Runs { width: WIDTH, ..runs }) {
+        let run = run?;
+        match (run, passes) {
+            (Run::Repeated { value, count }, _) => {
+                if *passes.get(value as usize).ok_or(unknown)? {
+                    out.set_range(at, count);
+                }
             }
-        };
+            // The values are the wanted bits already, or their opposites.
+            (Run::Packed { bytes, count }, &[zero, one, ..]) if WIDTH == 1 => {
+                let [zero, one] = [zero, one].map(|passes| u64::from(passes).wrapping_neg());
+                for from in (0..count).step_by(64) {
+                    let word = word_of(&bytes[from / 8..]);
+                    out.set_word(at + from, (word & one | !word & zero) & lowest(count - from));
+                }
+            }
+            (Run::Packed { bytes, count }, _) => {
+                for from in (0..count).step_by(8) {
+                    let (mut passed, mut lacking) = (0, 0);
+                    for (bit, value) in
+                        eight::<WIDTH>(&bytes[from / 8 * WIDTH..]).iter().enumerate()
+                    {
+                        match passes.get(*value as usize) {
+                            Some(&passes) => passed |= u64::from(passes) << bit,
+                            None => lacking |= 1 << bit,
+                        }
+                    }
+                    // The last eight of a run may end with padding.
+                    let real = lowest(count - from);
+                    if lacking & real != 0 {
+                        return Err(unknown);
+                    }
+                    out.set_word(at + from, passed & real);
+                }
+            }
+        }
+        at += run.count();
     }
-    by_width!(1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31 32);
+    Ok(())
 }
 
-/// Works like [`unpack`], for a width that the compiler knows, so that it can use fixed shifts.
-/// Eight values take `WIDTH` bytes.
-fn unpack_known<const WIDTH: usize>(packed: &[u8], count: usize, out: &mut Vec<i32>) {
-    let known = out.len();
-    out.resize(known + count.next_multiple_of(8), 0);
-    for (at, values) in out[known..].as_chunks_mut::<8>().0.iter_mut().enumerate() {
-        let bytes = &packed[(at * WIDTH).min(packed.len())..];
-        if WIDTH <= 8 {
-            // All eight values fit into one word.
-            let word = word_of(bytes);
-            *values = std::array::from_fn(|at| (word >> (at * WIDTH) & mask(WIDTH)) as i32);
-        } else {
-            *values = std::array::from_fn(|at| value_at(bytes, WIDTH, at) as i32);
+/// Returns the eight values of `WIDTH` bits, at most 64, at the start of `packed`. Missing bytes
+/// count as zeros.
+#[inline(always)]
+pub(super) fn eight<const WIDTH: usize>(packed: &[u8]) -> [u64; 8] {
+    // With this many bytes behind the values, the compiler needs no further check of bounds.
+    const ROOM: usize = 9;
+    let padded;
+    let bytes = match packed.get(..WIDTH + ROOM) {
+        Some(bytes) => bytes,
+        None => {
+            padded = with_zeros::<{ 64 + ROOM }>(packed);
+            &padded[..WIDTH + ROOM]
         }
-    }
-    out.truncate(known + count);
+    };
+    [
+        one_of_eight::<WIDTH>(bytes, 0),
+        one_of_eight::<WIDTH>(bytes, 1),
+        one_of_eight::<WIDTH>(bytes, 2),
+        one_of_eight::<WIDTH>(bytes, 3),
+        one_of_eight::<WIDTH>(bytes, 4),
+        one_of_eight::<WIDTH>(bytes, 5),
+        one_of_eight::<WIDTH>(bytes, 6),
+        one_of_eight::<WIDTH>(bytes, 7),
+    ]
+}
+
+#[inline(always)]
+fn one_of_eight<const WIDTH: usize>(bytes: &[u8], at: usize) -> u64 {
+    let (byte, shift) = (at * WIDTH / 8, at * WIDTH % 8);
+    let low = word_of(&bytes[byte..byte + 8]) >> shift;
+    // One word holds at least 57 bits from the first byte on. Longer values need the next byte too.
+    let high = if WIDTH + shift > 64 { u64::from(bytes[byte + 8]) << (64 - shift) } else { 0 };
+    (low | high) & lowest(WIDTH)
+}
+
+/// Returns the first `N` bytes, padded with zeros.
+#[cold]
+fn with_zeros<const N: usize>(bytes: &[u8]) -> [u8; N] {
+    let (mut padded, length) = ([0; N], bytes.len().min(N));
+    padded[..length].copy_from_slice(&bytes[..length]);
+    padded
 }
 
 /// Returns value number `at` of `packed`. Values have `width` bits, at most 32.
@@ -144,17 +258,17 @@ pub(super) fn value_at(packed: &[u8], width: usize, at: usize) -> u32 {
 }
 
 #[inline]
-pub(super) fn mask(width: usize) -> u64 {
+fn mask(width: usize) -> u64 {
     (1 << width) - 1
 }
 
 /// Returns the first eight bytes as a word, padded with zeros.
-#[inline]
+#[inline(always)]
 pub(super) fn word_of(bytes: &[u8]) -> u64 {
-    match bytes.first_chunk() {
-        Some(eight) => u64::from_le_bytes(*eight),
-        None => bytes.iter().rev().fold(0, |word, &byte| word << 8 | u64::from(byte)),
-    }
+    u64::from_le_bytes(match bytes.first_chunk() {
+        Some(eight) => *eight,
+        None => with_zeros(bytes),
+    })
 }
 
 pub(super) fn damaged(what: &str) -> ParquetError {

@@ -5,7 +5,10 @@
 
 use proptest::prelude::*;
 
-use super::runs::{Run, Runs, unpack, value_at};
+use super::{
+    bits::Bits,
+    runs::{Damage, Run, Runs, value_at},
+};
 
 #[test]
 fn runs_are_taken_one_by_one() {
@@ -18,15 +21,19 @@ fn runs_are_taken_one_by_one() {
         [Run::Repeated { value: 5, count: 4 }, Run::Packed { bytes: &bytes[3..6], count: 6 }]
     );
     let mut values = Vec::new();
-    unpack(&bytes[3..], 3, 6, &mut values);
-    assert_eq!(values, [0, 1, 2, 3, 4, 5]);
+    Runs::new(&bytes, 3, 10).unpack(&mut values).unwrap();
+    assert_eq!(values, [5, 5, 5, 5, 0, 1, 2, 3, 4, 5]);
+    let (passes, unknown) = ([false, true, false, false, false, true], Damage("no such value"));
+    let mut passed = Bits::default();
+    Runs::new(&bytes, 3, 10).test(&passes, unknown, &mut passed).unwrap();
+    assert_eq!(passed.ones().collect::<Vec<_>>(), [0, 1, 2, 3, 5, 9]);
+    assert_eq!(Runs::new(&bytes, 3, 11).test(&passes, unknown, &mut passed), Err(unknown));
 }
 
 #[test]
 fn damaged_runs_are_refused() {
-    let error = |bytes: &[u8], width, left| {
-        Runs::new(bytes, width, left).find_map(Result::err).unwrap().to_string()
-    };
+    let error =
+        |bytes: &[u8], width, left| Runs::new(bytes, width, left).find_map(Result::err).unwrap().0;
     assert!(error(&[], 3, 1).contains("fewer values than it says"));
     assert!(error(&[0], 3, 1).contains("a run without values"));
     assert!(error(&[2], 3, 1).contains("a run without its value"));
@@ -45,7 +52,8 @@ proptest! {
             packed[bit / 8] |= ((value >> at & 1) as u8) << (bit % 8);
         }
         let mut found = vec![7];
-        unpack(&packed, width, values.len(), &mut found);
+        let run = [&[(values.len().div_ceil(8) << 1 | 1) as u8], &packed[..]].concat();
+        Runs::new(&run, width as usize, values.len()).unpack(&mut found).unwrap();
         for (at, &value) in values.iter().enumerate() {
             prop_assert_eq!(value_at(&packed, width as usize, at), value);
         }

@@ -9,10 +9,11 @@ use arrow::{
     datatypes::{BinaryType, DataType, Utf8Type},
 };
 use bytes::Bytes;
+use memchr::memmem::Finder;
 use parquet::errors::Result;
 
 use super::{
-    bits::spread,
+    bits::{Bits, spread},
     deltas::add_numbers,
     runs::damaged,
     values::{PageValues, Places, Wanted, concatenated},
@@ -71,6 +72,28 @@ pub(super) fn texts(kind: &DataType, pages: &[PageValues], wanted: &Wanted) -> R
         DataType::Utf8 => Arc::new(concatenated::<Utf8Type>(values, wanted)?),
         _ => Arc::new(concatenated::<BinaryType>(values, wanted)?),
     })
+}
+
+/// Returns a bit for each text of `pages`. It is set at least for those that contain `part`, which
+/// must not be empty. Cost: one search over the bytes of each page. Errors: damaged pages.
+pub(super) fn containing(pages: &[PageValues], part: &str) -> Result<Bits> {
+    let (finder, mut found) = (Finder::new(part), Bits::default());
+    for page in pages.iter().filter(|page| page.count > 0) {
+        let first = found.len();
+        found.push_run(false, page.count);
+        // Most pages lack the text, so their lengths need not be read.
+        if finder.find(&page.bytes).is_none() {
+            continue;
+        }
+        let PageTexts { ends, bytes } = PageTexts::read(page)?;
+        let (all, mut next) = (&bytes[..ends[page.count] as usize], 0);
+        while let Some(distance) = finder.find(&all[ends[next] as usize..]) {
+            let start = ends[next] + distance as u32;
+            next += ends[next..].iter().take_while(|&&end| end <= start).count();
+            found.set_word(first + next - 1, 1);
+        }
+    }
+    Ok(found)
 }
 
 /// Returns string views of the wanted texts. If all texts of a page are wanted, the views refer to

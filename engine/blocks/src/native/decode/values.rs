@@ -13,12 +13,14 @@ use arrow::{
     },
 };
 use bytes::Bytes;
-use parquet::errors::{ParquetError, Result};
+use parquet::errors::Result;
 
 use super::{
     bits::{Bits, spread},
-    runs::{Run, Runs, damaged, unpack_all, value_at},
+    runs::{Damage, Run, Runs, damaged, value_at},
 };
+
+const UNKNOWN_CODE: Damage = Damage("a code that its dictionary lacks");
 
 /// The encoded values of a page, without its levels.
 pub(super) struct PageValues {
@@ -59,6 +61,11 @@ impl Wanted {
         })
     }
 
+    /// Returns the number of wanted values in `pages`.
+    pub(super) fn value_count(&self, pages: &[PageValues]) -> usize {
+        self.places.as_ref().map_or_else(|| pages.iter().map(|page| page.count).sum(), Vec::len)
+    }
+
     /// Returns true if no value is wanted.
     pub(super) fn is_empty(&self) -> bool {
         self.places.as_ref().is_some_and(Vec::is_empty)
@@ -83,7 +90,27 @@ pub(super) fn coded(
 ) -> Result<ArrayRef> {
     let nothing = PageValues { bytes: Bytes::new(), count: 0 };
     let dictionary = dictionary.filter(|_| !wanted.is_empty()).unwrap_or(&nothing);
-    let codes = codes(pages, dictionary.count, wanted)?;
+    decoded(kind, dictionary, codes(pages, dictionary.count, wanted)?, wanted)
+}
+
+/// Returns the values of `dictionary` as an array of type `kind`. Errors: those of [`coded`].
+pub(super) fn dictionary_values(kind: &DataType, dictionary: &PageValues) -> Result<ArrayRef> {
+    let codes = (0..i32::try_from(dictionary.count)?).collect();
+    decoded(
+        kind,
+        dictionary,
+        codes,
+        &Wanted { places: None, entries: dictionary.count, present: None },
+    )
+}
+
+/// Returns the values of `codes`, which must all be in `dictionary`.
+fn decoded(
+    kind: &DataType,
+    dictionary: &PageValues,
+    codes: Vec<i32>,
+    wanted: &Wanted,
+) -> Result<ArrayRef> {
     Ok(match kind {
         DataType::Int64 => {
             Arc::new(numbers::<Int64Type, 8>(dictionary, i64::from_le_bytes, &codes, wanted)?)
@@ -100,30 +127,45 @@ pub(super) fn coded(
     })
 }
 
+/// Returns the width and the runs of the codes in `page`.
+fn code_runs(page: &PageValues) -> Result<(usize, Runs<'_>), Damage> {
+    match page.bytes.split_first() {
+        Some((&width, runs)) if width <= 32 => {
+            Ok((width.into(), Runs::new(runs, width.into(), page.count)))
+        }
+        Some(_) => Err(Damage("codes of more than 32 bits")),
+        None => Err(Damage("no codes")),
+    }
+}
+
+/// Returns a bit for each code in `pages`: its entry of `passes`. Errors: damaged pages.
+pub(super) fn passing_codes(pages: &[PageValues], passes: &[bool]) -> Result<Bits> {
+    let mut found = Bits::default();
+    for page in pages.iter().filter(|page| page.count > 0) {
+        code_runs(page)?.1.test(passes, UNKNOWN_CODE, &mut found)?;
+    }
+    Ok(found)
+}
+
 /// Returns the wanted codes. All are below `known`, the size of the dictionary.
 fn codes(pages: &[PageValues], known: usize, wanted: &Wanted) -> Result<Vec<i32>> {
-    let count =
-        wanted.places.as_ref().map_or_else(|| pages.iter().map(|page| page.count).sum(), Vec::len);
+    let count = wanted.value_count(pages);
     // Packed codes are unpacked eight at a time, so there may be up to seven too many for a moment.
     let mut codes = Vec::with_capacity(count + 7);
     for (page, places) in wanted.by_page(pages) {
-        let (&width, runs) = page.bytes.split_first().ok_or_else(|| damaged("no codes"))?;
-        if width > 32 {
-            return Err(damaged("codes of more than 32 bits"));
-        }
-        let runs = Runs::new(runs, u32::from(width), page.count);
+        let (width, runs) = code_runs(page)?;
         match places {
-            None => unpack_all(runs, &mut codes)?,
-            Some(places) => some_codes(runs, usize::from(width), places, &mut codes)?,
+            None => runs.unpack(&mut codes)?,
+            Some(places) => some_codes(runs, width, places, &mut codes)?,
         }
     }
     if codes.len() != count {
         return Err(damaged("fewer codes than values"));
     }
-    let known = i32::try_from(known)?;
-    // Without a branch per code, so that the compiler can check several codes at once.
-    if codes.iter().fold(false, |any, &code| any | (code < 0) | (code >= known)) {
-        return Err(damaged("a code that its dictionary lacks"));
+    let last = i32::try_from(known)? - 1;
+    // A wrong code sets the sign bit. Without a branch, the compiler checks several codes at once.
+    if codes.iter().fold(0, |any, &code| any | code | last.wrapping_sub(code)) < 0 {
+        return Err(UNKNOWN_CODE.into());
     }
     Ok(codes)
 }
@@ -135,7 +177,7 @@ fn some_codes(
     width: usize,
     (places, first): (&[u32], u32),
     out: &mut Vec<i32>,
-) -> Result<()> {
+) -> Result<(), Damage> {
     let (mut left, mut start) = (places, first);
     for run in runs {
         let run = run?;
@@ -144,7 +186,7 @@ fn some_codes(
             start = end;
             continue;
         }
-        let here = left.partition_point(|&place| place < end);
+        let here = left.iter().take_while(|&&place| place < end).count();
         let (these, rest) = left.split_at(here);
         match run {
             Run::Repeated { value, .. } => out.resize(out.len() + here, value as i32),
@@ -188,8 +230,8 @@ fn keyed(
     // SAFETY: each key that is not null must be the number of a value. `codes` has one code per
     // wanted value, all below the size of the dictionary, and `byte_strings` has read that many
     // values. `spread` puts one code at each entry that is not null. There are as many codes as
-    // such entries: `Levels::finish` compares the two numbers if all values are wanted.
-    // Otherwise `pick` or `positions` returns a position per entry. Measured: `try_new`, which
+    // such entries: the values of a page are counted from its levels, and if only some are wanted,
+    // `LeafPages::wanted` lists a position per entry. Measured: `try_new`, which
     // checks every key again, takes 3 to 7 % of a `compare()` over all attributes.
     #[allow(unsafe_code)]
     Ok(unsafe { DictionaryArray::new_unchecked(keys, Arc::new(values)) })
@@ -255,12 +297,11 @@ pub(super) fn concatenated<'a, T: ByteArrayType<Offset = i32>>(
     match &wanted.present {
         None => values.try_for_each(|value| add(value).map(|end| offsets.push(end)))?,
         Some(present) => {
-            present.try_for_each(|entry| {
+            for entry in present.ones() {
                 offsets.resize(entry + 1, end);
                 end = add(values.next().ok_or_else(|| damaged("fewer values than it says"))?)?;
                 offsets.push(end);
-                Ok::<_, ParquetError>(())
-            })?;
+            }
             offsets.resize(wanted.entries + 1, end);
         }
     }
@@ -280,9 +321,7 @@ pub(super) fn booleans(pages: &[PageValues], wanted: &Wanted) -> Result<BooleanA
             return Err(damaged("too few bits"));
         }
         match places {
-            None => {
-                all.push_bytes(&page.bytes, page.count);
-            }
+            None => all.push_bytes(&page.bytes, page.count),
             Some((places, first)) => {
                 let bit = |place: u32| {
                     page.bytes[(place - first) as usize / 8] >> ((place - first) % 8) & 1
@@ -293,21 +332,7 @@ pub(super) fn booleans(pages: &[PageValues], wanted: &Wanted) -> Result<BooleanA
     }
     let values = match &wanted.present {
         None => all,
-        Some(present) => {
-            let mut left = 0;
-            let (words, mut spread_out) = (all.words(), Bits::with_capacity(present.len()));
-            for &word in present.words() {
-                let (mut bits, mut found) = (word, 0);
-                while bits != 0 {
-                    let bit = words[left / 64] >> (left % 64) & 1;
-                    found |= bit << bits.trailing_zeros();
-                    left += 1;
-                    bits &= bits - 1;
-                }
-                spread_out.push(found, 64.min(present.len() - spread_out.len()));
-            }
-            spread_out
-        }
+        Some(present) => all.spread_over(present),
     };
     Ok(BooleanArray::new(values.finish(), wanted.nulls()))
 }

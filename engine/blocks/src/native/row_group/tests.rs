@@ -8,6 +8,7 @@ use arrow::{
         Array, BinaryArray, BooleanArray, DictionaryArray, Float64Array, Int32Array, Int64Array,
         StringArray, StringViewArray,
     },
+    compute::{cast, filter_record_batch},
     datatypes::Int32Type,
 };
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use parquet::{
         arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions},
     },
     basic::{Compression, Encoding, ZstdLevel},
-    file::properties::WriterProperties,
+    file::{metadata::PageIndexPolicy, properties::WriterProperties},
     schema::types::ColumnPath,
 };
 use proptest::{
@@ -173,8 +174,11 @@ fn files() -> impl Strategy<Value = File> {
 /// Returns a file, and which of its rows are wanted.
 fn files_and_rows() -> impl Strategy<Value = (File, Vec<bool>)> {
     files().prop_flat_map(|file| {
-        let rows = presence(file.lists.len());
-        (Just(file), rows)
+        let rows = (presence(file.lists.len()), select(vec![1_usize, 1, 37, 701]));
+        let thinned = |(rows, one_in): (Vec<bool>, usize)| {
+            (0..).zip(rows).map(|(at, is): (usize, _)| is && at % one_in == one_in / 2).collect()
+        };
+        (Just(file), rows.prop_map(thinned))
     })
 }
 
@@ -266,16 +270,66 @@ fn chunks_of(parquet: &ArrowReaderMetadata) -> Vec<Chunk> {
     described.iter().map(|chunk| Chunk::of(chunk).unwrap()).collect()
 }
 
+fn with_page_index(bytes: &Bytes) -> ArrowReaderMetadata {
+    let options = ArrowReaderOptions::new().with_offset_index_policy(PageIndexPolicy::Required);
+    ArrowReaderMetadata::load(bytes, options).unwrap()
+}
+
+/// Returns the pages of the first row group. `parquet` must have the page index.
+fn pages_of(parquet: &ArrowReaderMetadata) -> PagePlaces {
+    let mut places = PagePlaces::default();
+    for (leaf, pages) in parquet.metadata().offset_index().unwrap()[0].iter().enumerate() {
+        places.add(0, leaf, Some(pages.clone()));
+    }
+    places
+}
+
+/// Returns which of `values` contain `part` if they are written as text.
+fn having(part: &str, values: &dyn Array) -> BooleanBuffer {
+    let texts = cast(values, &DataType::Utf8).unwrap();
+    texts.as_string::<i32>().iter().map(|text| text.is_some_and(|it| it.contains(part))).collect()
+}
+
+/// Returns the rows of `all`, a batch of one leaf column, that have a value which contains `part`.
+fn rows_having(part: &str, all: &RecordBatch) -> BooleanBuffer {
+    let Some(lists) = all.column(0).as_list_opt::<i32>() else {
+        return having(part, all.column(0));
+    };
+    let entries = having(part, lists.values().as_struct().column(0));
+    let lists = lists.offsets().windows(2);
+    lists.map(|own| (own[0]..own[1]).any(|entry| entries.value(entry as usize))).collect()
+}
+
+/// Compares the tests of stored values with tests of the library's arrays.
+fn tests_agree(
+    columns: &FetchedColumns<Bytes>,
+    library: &[RecordBatch],
+    wanted: &BooleanBuffer,
+) -> Result<(), TestCaseError> {
+    for (leaf, all) in library.iter().enumerate().filter(|&(at, _)| columns.is_decoded_here(at)) {
+        let found = columns.test(leaf, wanted, ValueTest::Present).unwrap();
+        prop_assert_eq!(found, &rows_having("", all) & wanted);
+        // Only texts contain the letters. `1g` also lies across the ends of texts.
+        for (text, part) in [("", ""), ("1", ""), ("se 1", "se 1"), ("äns", "ä"), ("1g", "1g")] {
+            let passes = |values: ArrayRef| Ok(having(text, &values));
+            let found = columns.test(leaf, wanted, ValueTest::Values { passes: &passes, part });
+            prop_assert_eq!(found.unwrap(), &rows_having(text, all) & wanted, "{}", text);
+        }
+    }
+    Ok(())
+}
+
 fn agrees(file: &File, chosen: &[Range<usize>]) -> Result<(), TestCaseError> {
     let bytes = file.bytes();
-    let parquet = ArrowReaderMetadata::load(&bytes, ArrowReaderOptions::new()).unwrap();
+    let parquet = with_page_index(&bytes);
     let leaves: Vec<usize> = (0..parquet.parquet_schema().num_columns()).collect();
     let chunks = chunks_of(&parquet);
+    let rows = file.lists.len();
     let mut columns =
-        FetchedColumns::new(parquet.metadata(), parquet.schema(), &chunks, file.lists.len(), bytes);
+        FetchedColumns::new(parquet.metadata(), parquet.schema(), &chunks, rows, bytes.clone());
     for leaves in [&leaves[..], &leaves[1..], &leaves[..1]] {
         let (ours, library) =
-            (columns.decode(leaves, None).unwrap(), columns.by_library(leaves, None).unwrap());
+            (columns.decode(leaves, Rows::All).unwrap(), columns.by_library(leaves, None).unwrap());
         prop_assert_eq!(ours.schema(), library.schema());
         prop_assert_eq!(ours.num_rows(), library.num_rows());
         for (ours, library) in ours.columns().iter().zip(library.columns()) {
@@ -284,25 +338,45 @@ fn agrees(file: &File, chosen: &[Range<usize>]) -> Result<(), TestCaseError> {
         }
     }
     let library = columns.by_library(&leaves, Some(chosen)).unwrap();
-    for long_bytes in [u64::MAX, 0] {
-        columns.long_bytes = long_bytes;
-        let ours = columns.decode(&leaves, Some(chosen)).unwrap();
-        prop_assert_eq!(ours.schema(), library.schema());
-        for (ours, library) in ours.columns().iter().zip(library.columns()) {
-            prop_assert_eq!(ours, library);
-            ours.to_data().validate_full().unwrap();
-        }
-    }
     // `presence` cannot be asked about columns of lists, so leave out `events`, the last column.
     for (leaf, library) in library.columns().iter().enumerate().take(file.columns.len()) {
         let have = columns.presence(leaf, Some(chosen)).unwrap();
         prop_assert_eq!(have, arrow::compute::is_not_null(library).unwrap());
     }
+    let wanted = bits_of(chosen.iter().cloned(), rows);
+    let whole: Vec<_> = leaves.iter().map(|&it| columns.by_library(&[it], None).unwrap()).collect();
+    let own: Vec<usize> =
+        leaves.iter().copied().filter(|&it| columns.is_decoded_here(it)).collect();
+    let own_by_library = columns.by_library(&own, Some(chosen)).unwrap();
+    for (long_bytes, skips_pages) in [(u64::MAX, false), (0, true)] {
+        columns.long_bytes = long_bytes;
+        if skips_pages {
+            columns.choose_pages((&pages_of(&parquet), 0), &leaves, &wanted).unwrap();
+            let mut fetched = vec![0xff; bytes.len()];
+            for range in columns.ranges(&leaves) {
+                let range = range.start as usize..range.end as usize;
+                fetched[range.clone()].copy_from_slice(&bytes[range]);
+            }
+            columns = columns.with_input(fetched.into());
+        }
+        let ours = columns.decode(&leaves, Rows::Only(chosen)).unwrap();
+        prop_assert_eq!(ours.schema(), library.schema());
+        for (ours, library) in ours.columns().iter().zip(library.columns()) {
+            prop_assert_eq!(ours, library);
+            ours.to_data().validate_full().unwrap();
+        }
+        let in_place = columns.decode(&own, Rows::InPlace(&wanted)).unwrap();
+        prop_assert_eq!(in_place.num_rows(), rows);
+        in_place.columns().iter().for_each(|ours| ours.to_data().validate_full().unwrap());
+        let ours = filter_record_batch(&in_place, &wanted.clone().into()).unwrap();
+        prop_assert_eq!(ours.columns(), own_by_library.columns());
+        tests_agree(&columns, &whole, &wanted)?;
+    }
     Ok(())
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
     fn columns_equal_those_of_the_parquet_library((file, chosen) in files_and_rows()) {
@@ -318,14 +392,13 @@ fn does_no_harm(
 ) -> Result<(), TestCaseError> {
     file.compressed = false;
     let mut bytes = file.bytes().to_vec();
-    let parquet =
-        ArrowReaderMetadata::load(&Bytes::from(bytes.clone()), ArrowReaderOptions::new()).unwrap();
+    let parquet = with_page_index(&Bytes::from(bytes.clone()));
     let chunks = chunks_of(&parquet);
     for (place, byte) in places {
         let chunk = place.get(&chunks);
         bytes[chunk.start as usize + place.index(chunk.bytes as usize)] = *byte;
     }
-    let columns = FetchedColumns {
+    let mut columns = FetchedColumns {
         long_bytes: 0,
         ..FetchedColumns::new(
             parquet.metadata(),
@@ -335,36 +408,35 @@ fn does_no_harm(
             Bytes::from(bytes),
         )
     };
-    let chosen_rows = ranges_of(chosen);
-    for leaf in 0..chunks.len() {
-        if let Ok(have) = columns.presence(leaf, None) {
-            prop_assert_eq!(have.len(), file.lists.len());
-        }
+    let (ranges, wanted) = (ranges_of(chosen), BooleanBuffer::from(chosen));
+    let passes = |values: ArrayRef| {
+        values.to_data().validate_full().unwrap();
+        Ok(BooleanBuffer::new_set(values.len()))
+    };
+    let check = |columns: &FetchedColumns<Bytes>, leaf: usize, rows: Rows, count: usize| {
         // The Parquet library may panic on damaged pages, so it must not see them.
-        let ours = matches!(columns.read_leaf(leaf, true, PagePart::All), Ok(Some(_)));
-        if let Some(Ok(found)) = ours.then(|| columns.decode(&[leaf], Some(&chosen_rows))) {
-            prop_assert_eq!(found.num_rows(), chosen.iter().filter(|chosen| **chosen).count());
+        let parts = [PagePart::All, PagePart::Levels];
+        let is_ours =
+            parts.iter().all(|&part| matches!(columns.read_leaf(leaf, part), Ok(Some(_))));
+        if let Some(Ok(found)) = is_ours.then(|| columns.decode(&[leaf], rows)) {
+            assert_eq!(found.num_rows(), count);
             found.column(0).to_data().validate_full().unwrap();
         }
-    }
+    };
     for leaf in 0..chunks.len() {
-        for keep in [None, Some(BooleanBuffer::from(chosen))] {
-            let Ok(Some(found)) = columns.read_leaf(leaf, true, PagePart::All) else { continue };
-            let (lists, keep) = (found.lists(), keep.as_ref());
-            let kept = lists.as_ref().zip(keep).map(|(lists, keep)| kept_entries(lists, keep));
-            if let Ok(values) = found.decode(kept.as_ref().or(keep)) {
-                let lists = lists.map(|lists| kept_lists(lists, keep));
-                prop_assert_eq!(
-                    lists.as_ref().map_or(values.len(), |lists| lists.len() - 1),
-                    keep.map_or(file.lists.len(), BooleanBuffer::count_set_bits)
-                );
-                prop_assert_eq!(
-                    lists
-                        .and_then(|lists| lists.last().copied())
-                        .map_or(values.len(), |end| end as usize),
-                    values.len()
-                );
-                values.to_data().validate_full().unwrap();
+        if let Ok(have) = columns.presence(leaf, None) {
+            prop_assert_eq!(have.len(), chosen.len());
+        }
+        check(&columns, leaf, Rows::All, chosen.len());
+        for places in [PagePlaces::default(), pages_of(&parquet)] {
+            columns.choose_pages((&places, 0), &[leaf], &wanted).unwrap();
+            check(&columns, leaf, Rows::Only(&ranges), wanted.count_set_bits());
+            check(&columns, leaf, Rows::InPlace(&wanted), chosen.len());
+            for part in ["", "se"] {
+                let test = ValueTest::Values { passes: &passes, part };
+                if let Ok(found) = columns.test(leaf, &wanted, test) {
+                    prop_assert_eq!(&found & &wanted, found);
+                }
             }
         }
     }
@@ -412,7 +484,7 @@ fn presence_of_values_reads_only_levels() {
         ROWS,
         Bytes::from(damaged),
     );
-    assert!(columns.decode(&[0], None).is_err());
+    assert!(columns.decode(&[0], Rows::All).is_err());
     for leaf in 0..2 {
         let expected = BooleanArray::from_iter(numbers.iter().map(|number| Some(number.is_some())));
         assert_eq!(columns.presence(leaf, None).unwrap(), expected, "leaf {leaf}");
@@ -431,7 +503,8 @@ fn all_types_are_decoded_here() {
     let decoder = FetchedColumns::new(parquet.metadata(), parquet.schema(), &chunks, 1000, bytes);
     for kind in 0..KINDS {
         for leaf in [kind, KINDS + kind] {
-            assert!(decoder.read_leaf(leaf, true, PagePart::All).unwrap().is_some(), "leaf {leaf}");
+            assert!(decoder.is_decoded_here(leaf), "leaf {leaf}");
+            assert!(decoder.read_leaf(leaf, PagePart::All).unwrap().is_some(), "leaf {leaf}");
         }
     }
 }

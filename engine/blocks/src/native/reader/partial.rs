@@ -1,0 +1,130 @@
+//! The reads of a filter, which decides term by term which rows it still needs. If the store is
+//! slow, all chunks are fetched at once and held packed, so that asking again costs no request.
+
+use std::ops::Range;
+
+use arrow::buffer::BooleanBuffer;
+use bytes::Bytes;
+use skein_base::error::Result;
+use skein_spans::schema::{Column, EventColumn};
+
+use super::BlockReader;
+use crate::{
+    fetched::FetchedRanges,
+    native::{decode::ValueTest, row_group::FetchedColumns},
+};
+
+/// Chunks of one block that were fetched for later reads, each with its place in the file.
+#[derive(Debug, Default)]
+pub struct HeldChunks(Vec<(Range<u64>, Bytes)>);
+
+impl HeldChunks {
+    /// Returns the chunk that has all of `range`.
+    fn find(&self, range: &Range<u64>) -> Option<&(Range<u64>, Bytes)> {
+        self.0.iter().find(|(held, _)| held.start <= range.start && range.end <= held.end)
+    }
+}
+
+/// The fetched pages of one leaf column, which can be tested without decoding them to an array.
+pub struct StoredColumn<'a> {
+    block: &'a BlockReader,
+    columns: FetchedColumns<'a, FetchedRanges>,
+    leaf: usize,
+    wanted: &'a BooleanBuffer,
+    /// The number of bytes that were fetched.
+    pub bytes: u64,
+}
+
+impl StoredColumn<'_> {
+    /// Returns the wanted rows that have a value that passes `test`. Of the events of a span, one
+    /// is enough. Errors: those of the test, and `Data`.
+    pub fn test(&self, test: ValueTest) -> Result<BooleanBuffer> {
+        self.columns.test(self.leaf, self.wanted, test).map_err(|e| e.context(self.block.reading()))
+    }
+}
+
+impl BlockReader {
+    /// Returns the size of `columns` in row group `group` after decompression. It is a measure of
+    /// the work of reading them. `events` lists the columns to include in the events column.
+    pub fn unpacked_bytes(&self, group: usize, columns: &[Column], events: &[EventColumn]) -> u64 {
+        let (chunks, leaves) = (self.footer.chunks(group), self.leaves_of(columns, events));
+        leaves.iter().fold(0, |sum, &leaf| sum.saturating_add(chunks[leaf].unpacked_bytes))
+    }
+
+    /// Returns the places of the chunks that a read of `columns` needs and `held` lacks.
+    pub fn chunks_to_hold(
+        &self,
+        group: usize,
+        columns: &[Column],
+        events: &[EventColumn],
+        held: &HeldChunks,
+    ) -> Vec<Range<u64>> {
+        let mut leaves = self.leaves_of(&self.in_file(columns), events);
+        leaves.extend(self.looked_at(group, &self.presences_of(columns)));
+        leaves.sort_unstable();
+        leaves.dedup();
+        let chunks = leaves.iter().map(|&leaf| self.footer.chunks(group)[leaf].range());
+        chunks.filter(|range| held.find(range).is_none()).collect()
+    }
+
+    /// Fetches `chunks`, a result of [`chunks_to_hold`](Self::chunks_to_hold), into `held`. Cost:
+    /// one ranged request. Errors: `Data`, or those of the store.
+    pub async fn hold_chunks(&self, chunks: Vec<Range<u64>>, held: &mut HeldChunks) -> Result<()> {
+        let fetched = self.file.ranges(&chunks).await.map_err(|e| e.context(self.reading()))?;
+        // A slice would keep the gaps between merged ranges in memory too.
+        let copies = fetched.iter().map(|bytes| Bytes::copy_from_slice(bytes));
+        held.0.extend(chunks.into_iter().zip(copies));
+        Ok(())
+    }
+
+    /// Fetches the pages of a column that have the `wanted` rows, unless they are `held`. For the
+    /// events column, `events` must name one part. Returns None if the column cannot be tested
+    /// where it lies. Cost: at most one request. Errors: `Data`, or those of the store.
+    pub async fn stored_column<'a>(
+        &'a self,
+        group: usize,
+        (column, events): (Column, &[EventColumn]),
+        wanted: &'a BooleanBuffer,
+        held: &HeldChunks,
+    ) -> Result<Option<StoredColumn<'a>>> {
+        let mut columns = self.columns_of(group);
+        let leaf = match self.leaves_of(&[column], events)[..] {
+            [leaf] if columns.is_decoded_here(leaf) => leaf,
+            _ => return Ok(None),
+        };
+        let fetching = async {
+            columns.choose_pages((&self.index.pages, group), &[leaf], wanted)?;
+            self.fetch_pages(group, columns, &[leaf], held).await
+        };
+        let (columns, bytes) = fetching.await.map_err(|e| e.context(self.reading()))?;
+        Ok(Some(StoredColumn { block: self, columns, leaf, wanted, bytes }))
+    }
+
+    /// Gives `columns` the pages of `leaves` that it will read. Also returns the number of bytes
+    /// that were fetched. Cost: one ranged request, or none if all are `held`.
+    pub(super) async fn fetch_pages<'a>(
+        &self,
+        group: usize,
+        columns: FetchedColumns<'a, FetchedRanges>,
+        leaves: &[usize],
+        held: &HeldChunks,
+    ) -> Result<(FetchedColumns<'a, FetchedRanges>, u64)> {
+        // A slow store sends whole chunks as soon as single pages, and gaps would split the request.
+        let needed = match self.bytes_per_wait {
+            0 => columns.ranges(leaves),
+            _ => leaves.iter().map(|&leaf| self.footer.chunks(group)[leaf].range()).collect(),
+        };
+        let (mut ranges, mut lacking) = (Vec::with_capacity(needed.len()), Vec::new());
+        for range in needed {
+            match held.find(&range) {
+                Some(chunk) => ranges.push(chunk.clone()),
+                None => lacking.push(range),
+            }
+        }
+        let fetched =
+            if lacking.is_empty() { Vec::new() } else { self.file.ranges(&lacking).await? };
+        let bytes = fetched.iter().map(|bytes| bytes.len() as u64).sum();
+        ranges.extend(lacking.into_iter().zip(fetched));
+        Ok((columns.with_input(FetchedRanges { ranges, length: self.meta.data_bytes }), bytes))
+    }
+}
