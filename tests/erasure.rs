@@ -177,7 +177,9 @@ fn a_cluster_erases_secrets_although_processes_are_killed() {
     let places =
         [Place::Log, Place::Data, Place::Index, Place::Period, Place::Request, Place::Cache];
     assert_found_in(&places, &leak, &dir, Some(&bucket));
-    assert!(queries_in_history(&readers[0]).contains(&leak.deleted));
+    // A user has searched for the one secret. The searches of the requests are not recorded.
+    let history = queries_in_history(&readers[0]);
+    assert!(history.contains(&leak.deleted) && !history.contains(&leak.masked), "{history}");
 
     // The one leaves its log behind, and the other its disk cache.
     fleet.members[dying_writer].kill();

@@ -23,6 +23,7 @@ use skein_catalog::{
     hidden::HiddenTraces,
     meta::Thinned,
     period::{Periods, SettledColumn},
+    ranges::Ranges,
     root::Period,
 };
 use skein_query::ScanStats;
