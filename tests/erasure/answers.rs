@@ -19,7 +19,7 @@ const STATEMENTS: [&str; 6] = [
     "SELECT count(*) FROM spans",
     "SELECT name, status_message, \"span.token\", count(*) FROM spans GROUP BY 1, 2, 3",
     "SELECT trace_id FROM traces",
-    "SELECT trace_id, span_id FROM spans ORDER BY duration DESC, span_id LIMIT 9",
+    "SELECT trace_id, span_id FROM spans ORDER BY start_time DESC LIMIT 9",
     "SELECT count(*) FROM events",
     "SELECT trace_id, span_id FROM traceql('{ event.token =~ \"key.*\" }')",
 ];
