@@ -116,7 +116,7 @@ fn an_unclear_request_deletes_nothing() {
         (json!({ "attributes": ["user.id"] }), "only with the action mask"),
         (json!({ "query": null }), "query or with trace_ids"),
         (json!({ "query": "" }), "empty"),
-        (json!({ "query": "{ span.a = }" }), "TraceQL"),
+        (json!({ "query": "{ span.a = }" }), "parse error"),
         (json!({ "query": "{ } | rate()" }), "metrics query"),
         (json!({ "trace_ids": ["1"] }), "query or with trace_ids"),
         (json!({ "query": null, "trace_ids": [] }), "query or with trace_ids"),

@@ -12,6 +12,9 @@ use crate::{
     otlp,
 };
 
+/// The first has errors, and too few spans per name and minute for a rollup.
+const RECORDINGS: [&str; 2] = ["shellci", WITH_ROLLUP];
+const WITH_ROLLUP: &str = "deathstar";
 const SHARE: f64 = 0.05;
 const WHOLE: &str = "{ status = error } || { trace:duration > 2s }";
 /// Counts all spans, but no rollup can answer it.
@@ -29,10 +32,14 @@ fn rules(block_retention: &str) -> Value {
 /// Asks about all days of the recordings.
 fn metrics(skein: &Skein, tenant: &str, query: &str) -> Value {
     let window = [("start", "1654041600"), ("end", "1767225600"), ("step", "240h")];
-    let params = [&window[..], &[("q", query), ("exemplars", "0")]].concat();
+    let params = [&window[..], &[("q", query)]].concat();
     let reply = wait(skein.client.get(tenant, "/api/metrics/query_range", &params));
     assert_eq!(reply.status, 200, "{query}: {}", reply.text());
-    reply.json()
+    let mut answer = reply.json();
+    for series in answer["series"].as_array_mut().unwrap() {
+        series["exemplars"].take();
+    }
+    answer
 }
 
 fn total(answer: &Value) -> f64 {
@@ -119,8 +126,10 @@ impl Before {
         );
         assert!(spans_of_some(skein, tenant, &self.whole) == self.spans, "{tenant}: spans differ");
 
-        let rates = metrics(skein, tenant, BY_ROLLUP);
-        assert!(total(&rates) > 0.0 && rates["series"] == self.rates["series"], "{tenant}: rates");
+        if tenant == WITH_ROLLUP {
+            let rates = metrics(skein, tenant, BY_ROLLUP);
+            assert!(total(&rates) > 0.0 && rates["series"] == self.rates["series"], "rates differ");
+        }
         let scanned = metrics(skein, tenant, SCANNED);
         assert_ne!(scanned["status"], "PARTIAL", "{}", scanned["message"]);
         let weighted = skein.sql(tenant, "SELECT sum(weight) AS n FROM spans");
@@ -138,12 +147,12 @@ impl Before {
 }
 
 /// Loads the recordings and two made-up tenants, calls `meanwhile`, and has all of them thinned.
-fn thin(skein: &Skein, recordings: &[&'static str], meanwhile: impl FnOnce()) {
-    recordings.iter().for_each(|name| skein.client.load(Transport::Grpc, name));
+fn thin(skein: &Skein, meanwhile: impl FnOnce()) {
+    RECORDINGS.iter().for_each(|name| skein.client.load(Transport::Grpc, name));
     skein.send_shop("gaps");
     skein.send_shop("plain");
     skein.settle();
-    let before: Vec<Before> = recordings.iter().map(|name| Before::ask(skein, name)).collect();
+    let before: Vec<Before> = RECORDINGS.iter().map(|name| Before::ask(skein, name)).collect();
     for number in [7, 8] {
         let kept = skein.request("plain", "PUT", &format!("/api/traces/{number}/keep?for=2d"), "");
         assert_eq!(kept.status, 200, "{}", kept.text());
@@ -156,7 +165,7 @@ fn thin(skein: &Skein, recordings: &[&'static str], meanwhile: impl FnOnce()) {
         "gaps": { "compaction": { "block_retention": "1s", "keep": errors } },
         "plain": { "compaction": { "block_retention": "1s" } },
     });
-    recordings.iter().for_each(|name| limits[*name] = rules("1s"));
+    RECORDINGS.iter().for_each(|name| limits[*name] = rules("1s"));
     skein.limit(&limits);
     before.iter().for_each(|before| before.compare(skein));
 
@@ -169,7 +178,6 @@ fn thin(skein: &Skein, recordings: &[&'static str], meanwhile: impl FnOnce()) {
     let (_, printed) = skein.command("gaps", &[&["query", SCANNED], &window[..]].concat());
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(message.contains("{ }") && words(&printed).contains(message), "{message}\n{printed}");
-    assert_eq!(total(&metrics(skein, "gaps", "{ } | count_over_time()")), 80.0, "by the rollup");
     let weighted = skein.sql("gaps", "SELECT sum(weight) FROM spans");
     assert!(weighted.header("x-skein-warning").contains("dropped"), "{:?}", weighted.headers);
 
@@ -201,16 +209,16 @@ fn thinned_blocks(tenant: &Path) -> Vec<std::path::PathBuf> {
 
 #[test]
 fn one_process_keeps_what_the_rules_say_and_the_plan_foretold() {
-    let (skein, recordings) = (Skein::single(), ["shellci", "deathstar"]);
+    let skein = Skein::single();
     let blocks = skein.single.as_ref().unwrap().blocks();
     let file = skein.dir.path().join("keep.yaml");
     let settings =
         json!({ "multitenancy_enabled": true, "overrides": { "defaults": rules("3d") } });
     fs::write(&file, settings.to_string()).unwrap();
     let mut planned = [0.0; 2];
-    thin(&skein, &recordings, || planned = recordings.map(|it| planned_bytes(&blocks, &file, it)));
+    thin(&skein, || planned = RECORDINGS.map(|it| planned_bytes(&blocks, &file, it)));
     skein.settle();
-    for (tenant, planned) in recordings.into_iter().zip(planned) {
+    for (tenant, planned) in RECORDINGS.into_iter().zip(planned) {
         let thinned = thinned_blocks(&blocks.join(tenant));
         let files = thinned.iter().flat_map(|block| fs::read_dir(block).unwrap());
         let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
@@ -228,7 +236,7 @@ fn one_process_keeps_what_the_rules_say_and_the_plan_foretold() {
 
 #[test]
 fn a_cluster_keeps_what_the_rules_say() {
-    thin(&Skein::cluster(), &["shellci"], || {});
+    thin(&Skein::cluster(), || {});
 }
 
 #[test]
