@@ -181,11 +181,12 @@ fn a_cluster_erases_secrets_although_processes_are_killed() {
     let history = queries_in_history(&readers[0]);
     assert!(history.contains(&leak.deleted) && !history.contains(&leak.masked), "{history}");
 
-    // The one leaves its log behind, and the other its disk cache.
+    // Both leave their disk cache behind, and the one also its log.
     fleet.members[dying_writer].kill();
     fleet.members[dying_reader].kill();
     fleet.start(backend);
     wait_for("erased", &readers[0], &receipts);
+    fleet.start(dying_writer);
     fleet.start(dying_reader);
     until("the processes", PATIENCE, || fleet.is_ready());
     assert_gone(&leak, &dir, Some(&bucket));
