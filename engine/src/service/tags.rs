@@ -36,6 +36,7 @@ use skein_source::{
     stats::{Pruned, ScanMetrics},
 };
 use skein_spans::{
+    columns::AttributeType,
     gather::note_keys,
     read::{Texts, Typed},
     schema::{Column, EventColumn},
@@ -173,15 +174,20 @@ enum Read {
 
 impl ReadGroup {
     /// Returns the column whose dictionary has just the wanted values of a row group, if there may be
-    /// one. That takes a field in one column, and all rows must count.
+    /// one. That takes a field in one column of texts, and all rows must count.
     fn only_column(&self, unit: ScanUnit, needs: &ColumnNeeds) -> Option<Column> {
         let group = &self.sources[unit.source].row_groups()[unit.group];
         let is_whole = self.field.is_some()
             && self.filter.is_none()
             && lies_in(std::slice::from_ref(group), self.window)
             && of_row_group(&self.hidden[unit.source], group).is_empty();
+        let attributes = &self.sources[unit.source].schema().attributes;
+        let has_texts = |column: &Column| match *column {
+            Column::Attribute(at) => attributes[at as usize].column.kind == AttributeType::String,
+            column => column == Column::Name,
+        };
         match (&needs.columns[..], &needs.events[..]) {
-            (&[column @ (Column::Attribute(_) | Column::Name)], []) if is_whole => Some(column),
+            ([column], []) if is_whole && has_texts(column) => Some(*column),
             _ => None,
         }
     }
