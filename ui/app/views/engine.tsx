@@ -121,7 +121,8 @@ function Blocks() {
   const sums = useRows(TOTALS);
   const totals = sums.rows?.[0];
   const isSmall = totals && numberOf(totals, "spans") <= COUNTED_MAX;
-  const live = useRows(isSmall ? "SELECT count(*) AS spans FROM spans" : "").rows?.[0];
+  // Rows are meant. With `count(*)`, the server would warn that the weights of thinned blocks are not used.
+  const live = useRows(isSmall ? "SELECT count(weight) AS spans FROM spans" : "").rows?.[0];
   if (!rows || !totals) return <Missing rows={null} problem={problem || sums.problem} />;
   if (rows.length === 0) {
     return (
