@@ -111,7 +111,7 @@ const TERMS: [&str; 24] = [
     "span.user =~ `.*-1.*`",
     "span.url =~ `.*ab.*page=1.*`",
     "span.url =~ `/orders/a[0-9]+.*`",
-    "span.url !~ `.*a.*`",
+    "span.url !~ `.*b.*`",
     "span.hit",
     "span.flags = 2",
     "span.rare = `goose 1`",
@@ -145,7 +145,9 @@ async fn filters_and_values_equal_those_of_whole_columns() {
         let passed = bound_truth(term, &whole, &bindings).unwrap();
         bits_at(passed.set_indices().map(|at| bindings.spans.value(at) as usize), whole.len())
     });
-    assert!(expected.iter().all(|rows| (1..whole.len()).contains(&rows.count_set_bits())));
+    for (term, rows) in TERMS.iter().zip(&expected) {
+        assert!((1..whole.len()).contains(&rows.count_set_bits()), "{term} tells no spans apart");
+    }
     for round in 0..6 * TERMS.len() {
         let chosen = [round % TERMS.len(), random.index(TERMS.len())];
         let chosen = &chosen[..=random.index(2)];
