@@ -10,6 +10,7 @@
 //! | `progress` | the gauges of unsettled blocks |
 //! | `cost` | requests and memory of queries, in a store that counts them |
 //! | `thinning` | rules, single kept traces and `max_bytes` keep just what they promise |
+//! | `rates` | metrics over thinned blocks are exact, weighted, or known to be partial |
 //! | `erasing` | deleted and masked text leaves all objects of the store |
 //!
 //! Shared by the tests: `orders` (spans and the answers about them), `shop` (a process on a
@@ -22,6 +23,7 @@ mod damage;
 mod erasing;
 mod orders;
 mod progress;
+mod rates;
 mod recorded;
 pub mod settler;
 mod sharing;

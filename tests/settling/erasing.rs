@@ -279,7 +279,7 @@ fn a_silent_process_and_a_damaged_block_are_named_until_they_are_back() {
         *others.silent.lock() =
             [vec!["ingester-1 is silent".into()], vec!["querier-2 is silent".into()]];
         for path in blocks {
-            world.store.put(&Path::from(&*path), whole[&path].clone()).await.unwrap();
+            world.store.put(&Path::from(&*path), whole[&path].clone().into()).await.unwrap();
         }
         assert_named("ingester-1").await;
         others.silent.lock()[0].clear();

@@ -4,9 +4,12 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use object_store::{ObjectStoreExt, path::Path};
 use prometheus::Registry;
-use serde_json::{Value, json};
 use skein_base::clock::nanos;
-use skein_catalog::{kept, meta::DATA_NAME, root::root_path};
+use skein_catalog::{
+    kept,
+    meta::{DATA_NAME, THINNED_FORMAT},
+    root::root_path,
+};
 use skein_compact::{TenantCompaction, keep::KeepRule};
 use skein_query::{QueryService, TraceRequest};
 use skein_spans::{TraceId, share::Share};
@@ -308,7 +311,7 @@ fn a_block_that_cannot_be_thinned_stays_and_holds_up_no_settle() {
         process.pass(HOUR).await;
         assert_eq!(process.metric("skein_catalog_unsettled_blocks"), 0.);
 
-        world.store.put(&Path::from(path), bytes).await.unwrap();
+        world.store.put(&Path::from(path), bytes.into()).await.unwrap();
         assert_eq!(process.pass(2 * HOUR).await, 0);
         let mut expected = of_three_blocks(|it| it.is_multiple_of(10));
         expected.insert(1001, 1);
@@ -341,11 +344,11 @@ fn a_thinning_with_wrong_rules_can_be_undone() {
             let live = Path::from(path.replace(".compacted", ""));
             world.store.rename(&Path::from(path), &live).await.unwrap();
         }
-        for (path, bytes) in world.objects("meta.json").await {
-            let mut meta: Value = serde_json::from_slice(&bytes).unwrap();
-            if meta["format"] == "skein1-thinned" {
-                meta["replaces"] = json!([]);
-                world.store.put(&Path::from(path), meta.to_string().into()).await.unwrap();
+        for (path, meta) in world.objects("meta.json").await {
+            if String::from_utf8_lossy(&meta).contains(THINNED_FORMAT) {
+                for path in world.objects(path.trim_end_matches("meta.json")).await.into_keys() {
+                    world.store.delete(&Path::from(path)).await.unwrap();
+                }
             }
         }
         world.store.delete(&root_path(&tenant())).await.unwrap();

@@ -3,16 +3,16 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use skein_base::error::Result;
+use skein_base::error::{ErrorKind, Result};
 use skein_catalog::{
     BlockMeta,
-    deletions::read_open,
+    deletions::{list_open_of, read_open},
     markers::{Markers, delete_deletion_marker, write_deletion_marker},
 };
 use skein_spans::BlockId;
 
 use super::{erasure::Erasure, roots::only_root, turn::Turn};
-use crate::jobs::Outcome;
+use crate::jobs::{Outcome, Work};
 
 /// The open deletions of a tenant.
 #[derive(Debug, Default)]
@@ -48,10 +48,16 @@ impl Deletions {
         self.erasures.values().any(|erasure| erasure.waits_for(block))
     }
 
-    /// Adds the blocks that a job has replaced to the receipts.
-    pub(super) fn note(&mut self, outcome: &Outcome) {
+    /// Records the blocks that a job has replaced, and those that a purge could not read.
+    pub(super) fn note(&mut self, work: &Work, outcome: &Outcome) {
+        if matches!(work, Work::Purge { .. }) {
+            for erasure in self.erasures.values_mut() {
+                erasure.damaged.extend(outcome.unreadable().iter().cloned());
+            }
+        }
         for (id, replaced, new) in outcome.rewritten() {
             if let Some(erasure) = self.erasures.get_mut(&id) {
+                erasure.damaged.retain(|block, _| !replaced.contains(block));
                 erasure.deletion.receipt.replaced_blocks.extend(replaced);
                 erasure.deletion.receipt.new_blocks.extend(new);
             }
@@ -65,9 +71,13 @@ impl Turn<'_> {
         let mut result = Ok(());
         let open = self.shared.open_deletions.lock().as_ref().map(|all| all.get(self.id).cloned());
         if let (Some(open), Some(markers)) = (open, markers) {
-            let open = open.unwrap_or_default();
+            let (open, before) = (open.unwrap_or_default(), self.state.deletions.ids());
             result = self.learn_deletions(&open).await;
             result = result.and(self.mend_deletion_markers(markers).await);
+            if self.state.deletions.ids() != before {
+                // The view must not be older than a receipt that another scheduler has written.
+                result = result.and(self.refresh().await);
+            }
             result = result.and(self.forget_finished().await);
         }
         for id in self.state.deletions.ids() {
@@ -120,6 +130,19 @@ impl Turn<'_> {
             if !open.contains(&id) && read_open(self.store, self.id, id).await?.is_none() {
                 delete_deletion_marker(self.store, self.id, id).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Writes the markers of all open deletions. Readers that find a root trust the markers, so this
+    /// must come before a new root.
+    pub(super) async fn write_deletion_markers(&self) -> Result<()> {
+        let open = match list_open_of(self.store, self.id).await {
+            Err(error) if error.kind() == ErrorKind::Denied => Vec::new(),
+            open => open?,
+        };
+        for id in open {
+            write_deletion_marker(self.store, self.id, id).await?;
         }
         Ok(())
     }

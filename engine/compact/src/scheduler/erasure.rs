@@ -11,7 +11,11 @@
 //! The phase lives only in memory. Each step can be repeated, so a new scheduler begins again with
 //! the first one.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use skein_base::error::{ErrorKind, Result};
 use skein_catalog::{
@@ -47,6 +51,8 @@ const OBSTACLES_MAX: usize = 1_000;
 #[derive(Debug)]
 pub(super) struct Erasure {
     pub(super) deletion: Deletion,
+    /// The settled blocks that a purge could not read, each with the reason.
+    pub(super) damaged: BTreeMap<BlockId, String>,
     /// The receipt that the store has.
     stored: Receipt,
     phase: Phase,
@@ -90,6 +96,7 @@ impl Erasure {
             stored: deletion.receipt.clone(),
             deletion,
             phase: Phase::Starting,
+            damaged: BTreeMap::new(),
             leftovers: None,
             late_obstacles: Vec::new(),
             retry: Retry::default(),
@@ -254,6 +261,9 @@ impl Turn<'_> {
             Some(root) => next_cleaning(root, &[erasure.deletion.id]).is_none(),
             None => !self.state.audits.has_root,
         };
+        if is_clean {
+            erasure.damaged.clear();
+        }
         let is_settled = !view.blocklist.live().iter().any(|block| erasure.waits_for(block));
         let in_the_way = self.obstacles(erasure, &view, is_clean, is_settled);
         let is_free = in_the_way.is_empty();
@@ -292,12 +302,13 @@ impl Turn<'_> {
             ));
         }
         for (tenant, id, reason) in self.parts.catalog.unreadable() {
-            // Settled blocks matter only if a job needs them, and then its error names them.
             let is_awaited = |block: &Arc<BlockMeta>| block.id == id && erasure.waits_for(block);
             if tenant == *self.id && list.live().iter().any(is_awaited) {
                 found.push(format!("block {id} cannot be read: {reason}"));
             }
         }
+        let damaged = erasure.damaged.iter();
+        found.extend(damaged.map(|(id, reason)| format!("block {id} cannot be read: {reason}")));
         let jobs = [(Kind::Purge, is_clean), (Kind::Clean, is_clean)].into_iter();
         for (kind, is_done) in jobs.chain([(Kind::Settle, is_settled), (Kind::Rewrite, is_settled)])
         {

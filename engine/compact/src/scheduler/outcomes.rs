@@ -78,6 +78,10 @@ impl Turn<'_> {
         metrics.add_job(kind.name(), result, seconds);
         if let Ending::Failed(error) = ending? {
             tracing::error!(tenant = %self.id, job = kind.name(), inputs = ?inputs(&job.work), %error, "merging blocks failed");
+            if matches!(kind, Kind::Thin | Kind::Purge) {
+                // An operator may have removed a damaged block, which only an audit can show.
+                self.state.audits.want();
+            }
             let now = self.now();
             self.state.attempts.fail(&job.work, error, now, self.settings.compaction_cycle);
         }
@@ -120,7 +124,7 @@ impl Turn<'_> {
                 return Err(error);
             }
         }
-        self.state.deletions.note(&outcome);
+        self.state.deletions.note(&job.work, &outcome);
         let damage = outcome.unreadable().first();
         let damage =
             damage.map(|(block, reason)| format!("block {block} cannot be read: {reason}"));
@@ -137,8 +141,8 @@ impl Turn<'_> {
             }
             Work::Thin { rules, .. } => {
                 let rules: Vec<&str> = rules.iter().map(|rule| rule.name.as_str()).collect();
-                let blocks: Vec<BlockId> = retired.iter().map(|block| block.id).collect();
-                tracing::info!(tenant = %self.id, ?rules, ?blocks, "blocks were thinned");
+                let old: Vec<BlockId> = retired.iter().map(|block| block.id).collect();
+                tracing::info!(tenant = %self.id, ?rules, ?old, new = ?outcome.patches(), "blocks were thinned");
             }
             work if matches!(Kind::of(work), Kind::Purge | Kind::Clean) && outcome.is_idle() => {
                 return Ok(Ending::Failed(damage.unwrap_or_else(|| "nothing was changed".into())));

@@ -98,6 +98,7 @@ impl Turn<'_> {
 
     /// Makes a root without periods, unless another scheduler was faster.
     pub(super) async fn make_root(&mut self) -> Result<()> {
+        self.write_deletion_markers().await?;
         let needs_listing = !self.state.audits.unmarked.is_empty();
         let mut root = Root { needs_listing, ..Root::empty() };
         if self.write_root(&mut root, None).await? {
