@@ -56,6 +56,9 @@ const PAGE_BYTES: usize = 1 << 20;
 const SPAN_ID_PAGE_BYTES: usize = 16 << 10;
 const TIME_PAGE_BYTES: usize = 8 << 10;
 
+/// A search reads the duration of each trace that it returns, and unpacks only its page.
+const TRACE_DURATION_PAGE_BYTES: usize = 64 << 10;
+
 /// A string column gets bloom filters if it has more distinct values than this in the whole block.
 /// In a full block, a column with this many has some 1,000 distinct values per row group. If there
 /// are fewer, reading the dictionary costs no more than reading a filter.
@@ -233,6 +236,7 @@ fn properties(spans: &OrderedSpans, group_rows: usize) -> WriterProperties {
         .set_data_page_row_count_limit(usize::MAX)
         .set_write_batch_size(8192)
         .set_statistics_enabled(EnabledStatistics::Chunk)
+        .set_column_data_page_size_limit("trace_duration_nanos".into(), TRACE_DURATION_PAGE_BYTES)
         .set_created_by("skein".to_owned());
     for name in ["trace_id_high", "trace_id_low", "trace_start_unix_nano", "trace_duration_nanos"] {
         builder = builder.set_column_dictionary_enabled(name.into(), false);
