@@ -9,10 +9,11 @@ use std::{
 };
 
 use serde_json::Value;
+use skein_proto::otlp::common::v1::{ArrayValue, any_value::Value as Sent};
 
 use crate::{
-    harness::{Findings, Server, Transport, merge, nothing_is_cut, tests_dir, wait},
-    tools,
+    harness::{Compression, Findings, Server, Transport, merge, nothing_is_cut, tests_dir, wait},
+    otlp, tools,
 };
 
 /// Prints `{service: spans}` over all files, once by each reader.
@@ -132,6 +133,62 @@ fn a_block_is_a_folder_with_its_objects() {
             assert!(block.join(object).is_file(), "{object} is missing in {}", block.display());
         }
     }
+}
+
+/// Live spans have their lists in the rest, and no filter of rare keys.
+#[test]
+fn list_columns_and_the_filter_of_rare_keys_change_no_answer() {
+    const START: u64 = 1_700_000_000;
+    let list = |values: Vec<Sent>| {
+        Sent::ArrayValue(ArrayValue { values: values.into_iter().map(otlp::of_value).collect() })
+    };
+    let span = |number: u64| {
+        let (trace, start) = (u128::from(number).to_be_bytes(), (START + number) * 1_000_000_000);
+        let mut span = otlp::span(trace, number, 0, "x", start, 1);
+        let length = number as usize % 5;
+        let lists = [
+            ("texts", ["a", "b", "\"c,"].map(otlp::text)),
+            ("ints", [1, 2, i64::MAX].map(Sent::IntValue)),
+            ("floats", [1.0, 0.1, 1e30].map(Sent::DoubleValue)),
+        ];
+        for (key, values) in lists.into_iter().filter(|_| length < 4) {
+            span.attributes.push(otlp::attribute(key, list(values[..length].to_vec())));
+        }
+        span.attributes.extend((number == 7).then(|| otlp::attribute("rare", Sent::IntValue(3))));
+        span
+    };
+    let server = Server::start(nothing_is_cut());
+    let (client, request) = (server.client(), otlp::request("shop", (1..=400).map(span).collect()));
+    wait(client.send(Transport::Grpc, Compression::None, "t", &request)).unwrap();
+    let filters = [
+        ("span.texts = `b`", 160),
+        (".texts =~ `.*c,`", 80),
+        ("span.texts != nil", 320),
+        ("span.ints > 1", 160),
+        ("span.floats = 1", 240),
+        ("span.rare = 3.0", 1),
+        ("span.rare = 4", 0),
+    ];
+    let answers = || {
+        let search = |(filter, count): (&str, usize)| {
+            let query = format!("{{ {filter} }} | select(span.texts, span.ints, span.floats)");
+            let traces = wait(client.search("t", &query, (START, START + 500), 1)).json();
+            assert_eq!(traces["traces"].as_array().map_or(0, Vec::len), count, "{filter}");
+            traces["traces"].clone()
+        };
+        let statement = "SELECT attr('span.texts'), attr('span.ints'), attr('span.floats'), \
+            count(*) FROM spans WHERE start_time > to_timestamp(0) GROUP BY 1, 2, 3 ORDER BY 1, 2, 3";
+        let reply = wait(client.get("t", "/api/sql", &[("query", statement)]));
+        assert_eq!(reply.status, 200, "{}", reply.text());
+        (filters.map(search), reply.json())
+    };
+    let live = answers();
+    client.flush();
+    let data = std::fs::read(&block_files(&server.blocks(), "data.parquet")[0]).unwrap();
+    for name in ["list.texts", "list.ints", "list.floats"] {
+        assert!(data.windows(name.len()).any(|bytes| bytes == name.as_bytes()), "{name}");
+    }
+    assert_eq!(answers(), live);
 }
 
 /// Returns all files of this name below a folder.
