@@ -55,8 +55,9 @@ use crate::{
 
 const HOUR_NANOS: u64 = 3_600 * 1_000_000_000;
 
-/// The most memory that a settle or a join plans with, however much the process has.
-const JOB_BYTES_MAX: u64 = 1_000_000_000;
+/// The most memory that a settle or a join plans with, however much the process has. Estimates can be
+/// a tenth too low, and the process needs memory of its own, so a job stays below 1 GB.
+const JOB_BYTES_MAX: u64 = 800_000_000;
 
 /// The most ranges in the `times` of a period. Every query reads them with the root.
 const PERIOD_TIMES_MAX: usize = 16;

@@ -27,13 +27,12 @@ use skein_catalog::{
     ranges::Ranges,
     root::{Totals, root_path},
 };
-use skein_eval::{ColumnNeeds, Frame};
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
     common::v1::{AnyValue, KeyValue, any_value::Value},
     trace::v1::{ResourceSpans, ScopeSpans, Span},
 };
-use skein_source::{SourceRef, stats::ScanMetrics};
+use skein_source::SourceRef;
 use skein_spans::{
     TraceId,
     builder::SpanBuilder,
@@ -44,11 +43,10 @@ use skein_spans::{
 use skein_summary::values::add_value_hashes;
 use skein_testkit::{
     faults::{FailingStore, LastChange},
-    memory::unlimited_pool,
     random::{Random, fuzz_rounds, seed},
 };
 
-use super::*;
+use super::{loading::load_all, reading::GroupRows, *};
 
 const SECOND: u64 = 1_000_000_000;
 /// The start of a day.
@@ -231,9 +229,9 @@ impl World {
         let mut found = Vec::new();
         for at in 0..source.row_groups().len() {
             let group = block.first_group + at as u32;
-            let needs = ColumnNeeds { columns: source.schema().columns(), events: Vec::new() };
-            let mut frame = Frame::new(source.clone(), at, None, &unlimited_pool());
-            frame.load(&needs, &ScanMetrics::default()).await.unwrap();
+            let wanted =
+                GroupRows { block: 0, source: source.clone(), group: at, rows: Vec::new() };
+            let frame = load_all(wanted).await.unwrap();
             let (mut traces, mut values) = (Vec::new(), Vec::new());
             for part in &period.traces {
                 traces.push(periods.loaded(&tenant, period, &part.postings).await.unwrap());

@@ -21,7 +21,7 @@ use crate::export::Export;
 
 /// Ids whose bytes no object has by chance.
 const FIRST: u128 = 0x5ec2_e75e_c2e7_5ec2_e75e_c2e7_0000_0000;
-const SECOND_TRACE: u128 = FIRST + 1;
+const SECOND_TRACE: u128 = FIRST + 1_000;
 
 fn secret(trace: u128) -> String {
     format!("leak{:08x}z", trace as u32)
