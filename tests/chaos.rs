@@ -53,10 +53,14 @@ const WRITERS: u64 = 4;
 const READERS: u64 = 2;
 const WINDOW_SECONDS: u64 = 60;
 const REQUESTS_PER_WINDOW: u64 = 4;
+/// A query may have 10,000 steps, and a long run has more windows.
+const WINDOWS_PER_QUERY: u64 = 9_000;
 /// The number of spans that each request has of each of its traces.
 const SPANS_PER_REQUEST: u64 = 5;
 /// The most processes that have a fault at the same time.
 const FAULTS_AT_ONCE: usize = 3;
+/// Killed ingesters start again, so without a bound a long run would fill the machine with them.
+const INGESTERS_MAX: usize = 6;
 /// Collectors give up a request after this time and send it again.
 const SENDING_MAX: Duration = Duration::from_secs(5);
 /// A query that takes longer counts as not answered.
@@ -146,8 +150,23 @@ impl Ledger {
     /// Counts a tenant's spans in each window. Returns None if the cluster does not answer.
     async fn count(&self, client: &Client, tenant: &str) -> Option<BTreeMap<u64, u64>> {
         let last = self.closed().keys().next_back().copied().unwrap_or_default();
-        let end = (self.start + (last + 1) * WINDOW_SECONDS).to_string();
-        let (start, step) = (self.start.to_string(), format!("{WINDOW_SECONDS}s"));
+        let mut counts = BTreeMap::new();
+        for first in (0..=last).step_by(WINDOWS_PER_QUERY as usize) {
+            let end = (first + WINDOWS_PER_QUERY).min(last + 1);
+            counts.extend(self.count_within(client, tenant, first..end).await?);
+        }
+        Some(counts)
+    }
+
+    async fn count_within(
+        &self,
+        client: &Client,
+        tenant: &str,
+        windows: std::ops::Range<u64>,
+    ) -> Option<BTreeMap<u64, u64>> {
+        let time = |window: u64| (self.start + window * WINDOW_SECONDS).to_string();
+        let (start, end) = (time(windows.start), time(windows.end));
+        let step = format!("{WINDOW_SECONDS}s");
         let params = [
             ("q", "{ } | count_over_time()"),
             ("start", &*start),
@@ -163,7 +182,9 @@ impl Ledger {
             // A sample has the spans of the interval before it.
             let after = (millis / 1000 - self.start) / WINDOW_SECONDS;
             let spans = sample["value"].as_f64().unwrap_or_default() as u64;
-            if let Some(window) = after.checked_sub(1).filter(|_| spans > 0) {
+            if let Some(window) =
+                after.checked_sub(1).filter(|it| spans > 0 && windows.contains(it))
+            {
                 counts.insert(window, spans);
             }
         }
@@ -455,7 +476,7 @@ impl Chaos<'_> {
     /// Adds an ingester, or lets one leave.
     fn scale(&mut self) {
         let ingesters = self.fleet.running("ingester");
-        if ingesters.len() < 3 || self.random.random_bool(0.5) {
+        if ingesters.len() < 3 || ingesters.len() < INGESTERS_MAX && self.random.random_bool(0.5) {
             let name = format!("ingester-{}", self.next_name);
             self.next_name += 1;
             self.tell("added", &name);

@@ -14,15 +14,19 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use futures::future::{join, join_all};
+use futures::{
+    FutureExt, StreamExt,
+    future::{join, join_all},
+    stream,
+};
 use object_store::ObjectStore;
 use parking_lot::RwLock;
 use skein_base::{
     clock::{Clock, Stopwatch, nanos},
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };
-use skein_catalog::{BlockMeta, poll::Poller};
+use skein_catalog::{BlockMeta, meta::read_meta, poll::Poller};
 use skein_source::live::{GenerationSize, LiveGeneration, LiveSpans};
 use skein_spans::{
     payload::Payload,
@@ -51,6 +55,8 @@ const FAILURES_BEFORE_START: usize = 16;
 /// The longest time that the blocks of a taken log hold up the next takeover, for which all queries
 /// wait, or the start of this process. The store may refuse the folder of one tenant for days.
 const ENDING_WAIT: Duration = Duration::from_secs(5);
+/// The tenants of a taken log whose blocks are asked for at the same time.
+const TENANTS_AT_ONCE: usize = 64;
 /// How often segments without an owner record are looked for.
 const SWEEP_PERIOD: Duration = Duration::from_secs(3600);
 /// How often this process checks whether another one has died.
@@ -405,11 +411,14 @@ impl ClusterIngester {
         // The log may have no record left of a tenant whose last block queries do not know yet.
         let (newest, mut unlisted) = newest?;
         self.note_recent(&held, &newest);
-        for (tenant, blocks) in tenants.into_iter().zip(known) {
-            match blocks {
-                Ok(blocks) => self.learn_blocks(&held, &tenant, &blocks),
-                Err(_) if unlisted.contains(&tenant) => {}
-                Err(_) => unlisted.push(tenant),
+        let mut learning = Vec::new();
+        for (tenant, blocks) in tenants.iter().zip(known) {
+            learning.push(self.learn_blocks(&held, tenant, blocks).boxed());
+        }
+        let learnt: Vec<_> = stream::iter(learning).buffered(TENANTS_AT_ONCE).collect().await;
+        for (tenant, result) in tenants.into_iter().zip(learnt) {
+            if result.is_err() && !unlisted.contains(&tenant) {
+                unlisted.push(tenant);
             }
         }
         *held.unlisted.write() = unlisted;
@@ -418,10 +427,29 @@ impl ClusterIngester {
         Ok(Some(held))
     }
 
-    /// Takes note of all `blocks` of a tenant, which were read after the taken log.
-    fn learn_blocks(&self, held: &Held, tenant: &TenantId, blocks: &[Arc<BlockMeta>]) {
-        self.note_recent(held, blocks);
-        held.ingester.forget_covered(tenant, blocks);
+    /// Takes note of the `listed` blocks of a tenant, which were read after the taken log. Errors:
+    /// that of the listing, and those of the store.
+    async fn learn_blocks(
+        &self,
+        held: &Held,
+        tenant: &TenantId,
+        listed: Result<Vec<Arc<BlockMeta>>>,
+    ) -> Result<()> {
+        let mut blocks = listed?;
+        held.ingester.forget_covered(tenant, &blocks);
+        // A listing misses a block without a marker. So ask for each block that this process would
+        // replace: it may have more spans than are left in the log (T2).
+        for id in held.ingester.blocks_to_replace(tenant) {
+            match read_meta(&*self.store, tenant, id).await {
+                Ok(meta) => blocks.push(Arc::new(meta)),
+                // No query can read a block with a damaged meta.
+                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Data) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.note_recent(held, &blocks);
+        held.ingester.forget_covered(tenant, &blocks);
+        Ok(())
     }
 
     /// Names the recent blocks of a taken log to queries from now on, as its writer did.
@@ -457,11 +485,9 @@ impl ClusterIngester {
         loop {
             let unlisted = held.unlisted.read().clone();
             for tenant in unlisted {
-                match self.poller.known_blocks(&tenant).await {
-                    Ok(blocks) => {
-                        self.learn_blocks(held, &tenant, &blocks);
-                        held.unlisted.write().retain(|other| *other != tenant);
-                    }
+                let listed = self.poller.known_blocks(&tenant).await;
+                match self.learn_blocks(held, &tenant, listed).await {
+                    Ok(()) => held.unlisted.write().retain(|other| *other != tenant),
                     Err(error) => tracing::warn!(
                         log = held.log.id(), %tenant, %error,
                         "a taken log and the tenant's queries wait until its blocks can be listed"

@@ -4,17 +4,14 @@
 use std::{sync::Arc, time::Duration};
 
 use skein_base::{
-    error::{Error, ErrorKind, Result},
+    error::{Error, Result},
     tenant::TenantId,
 };
 use skein_blocks::native::{
     put::put_block,
     writer::{BlockObjects, write_block},
 };
-use skein_catalog::{
-    markers::write_marker,
-    meta::{BlockMeta, unpacked_bytes, write_meta},
-};
+use skein_catalog::meta::{BlockMeta, unpacked_bytes, write_meta};
 use skein_spans::{gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet};
 
 use crate::{
@@ -93,13 +90,7 @@ impl Ingester {
         let mut meta = put_block(&*self.store, tenant, sealed.block.id, objects).await?;
         // The marker goes before `meta.json`. Otherwise a crash between the two would leave a block
         // that a replay counts and that no query finds.
-        match write_marker(&*self.store, tenant, meta.id).await {
-            Err(error) if error.kind() == ErrorKind::Denied => tracing::warn!(
-                %tenant, block = %meta.id, %error,
-                "a block gets no marker, so other processes find it only by listing; allow writes below @catalog/"
-            ),
-            written => written?,
-        }
+        self.settings.marker_right.mark(&*self.store, tenant, meta.id).await?;
         self.complete_meta(&mut meta, sealed);
         // If this process was paused for long, another one may have taken over its log and written
         // the same spans as a block. That block may have been merged with others by now. A second

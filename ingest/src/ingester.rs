@@ -47,6 +47,7 @@ use crate::{
     live::{Closed, GenerationMemory, LiveSize, OpenSize, TenantLive, closing_time},
     live_memory::LiveMemory,
     log::{self, Log},
+    markers::MarkerRight,
     metrics::Metrics,
     segments::{LogLength, SegmentUse},
 };
@@ -87,6 +88,8 @@ pub struct IngesterSettings {
     pub memory: LiveMemory,
     /// If the log is longer, its oldest generations are cut.
     pub log_max: LogLength,
+    /// All ingesters of a process share it.
+    pub marker_right: MarkerRight,
 }
 
 impl Default for IngesterSettings {
@@ -103,6 +106,7 @@ impl Default for IngesterSettings {
             memory: LiveMemory::new(4 << 30),
             // A log in the store gets at most 9,000 small segments within `max_block_duration`.
             log_max: LogLength { segments: 10_000, bytes: 1 << 30 },
+            marker_right: MarkerRight::default(),
         }
     }
 }

@@ -13,6 +13,7 @@
 //! | | [`live`] | the live spans of a tenant |
 //! | | [`bounds`], [`live_memory`], [`budget`] | bound the memory of live spans and the length of the log |
 //! | 4 | [`flush`] | writes live spans as blocks |
+//! | | [`markers`] | decides whether a block may go without a marker |
 //! | at start | [`replay`] | reads the log back into live spans |
 //! | in a cluster | [`forward`] | between steps 2 and 3: sends spans to the ingesters that own their traces |
 //! | | [`shard_sizes`] | decides how many ingesters a tenant gets |
@@ -39,6 +40,7 @@ pub mod limits;
 pub mod live;
 pub mod live_memory;
 pub mod log;
+pub mod markers;
 pub mod metrics;
 pub mod otel_arrow;
 pub mod receivers;

@@ -19,7 +19,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_catalog::{BlockMeta, poll::Poller};
-use skein_spans::payload::Payload;
+use skein_spans::{BlockId, payload::Payload};
 
 use self::{
     covered::{Covered, Position},
@@ -137,6 +137,15 @@ impl Ingester {
                 self.segments.note_flushed(tenant, number);
             }
         }
+    }
+
+    /// Returns the blocks that the restored generations of a tenant will replace.
+    pub(crate) fn blocks_to_replace(&self, tenant: &TenantId) -> Vec<BlockId> {
+        if !self.knows(tenant) {
+            return Vec::new();
+        }
+        let restored = self.tenant(tenant).restored().into_iter();
+        restored.flat_map(|it| self.log.block_of(tenant, it.number()).replaces.to_vec()).collect()
     }
 
     /// Writes the restored generations as blocks, in the background. Those of the tenants in

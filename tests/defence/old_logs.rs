@@ -46,6 +46,10 @@ fn is_write_of_log(request: &str) -> bool {
     request.strip_prefix("PUT ").is_some_and(|key| key.starts_with(SEGMENTS))
 }
 
+fn is_write_of_marker(request: &str) -> bool {
+    request.starts_with("PUT @catalog/new/")
+}
+
 fn assert_chain(what: &str, rounds: &[Vec<String>], length_max: usize) {
     let requests: usize = rounds.iter().map(Vec::len).sum();
     println!("{what}: {requests} requests, {} in a row", rounds.len());
@@ -154,4 +158,62 @@ fn a_taken_log_writes_no_block_while_its_tenant_cannot_be_listed() {
     second.intercept(|_| async { None });
     until("the end of both logs", PATIENCE, || taker.log().matches(TAKEN_OVER).count() == 2);
     assert_eq!(["shop", "cart"].map(|tenant| count(taker.client(), tenant)), [2, 1]);
+}
+
+/// The same, but the listing works and misses the block, because it has no marker.
+#[test]
+fn a_taken_log_does_not_replace_a_block_without_a_marker() {
+    let [first, second] = [(); 2].map(|()| start_bucket(Rules::default()));
+    let settling = json!({ "ingester": { "log": { "linger": "0s" } } });
+    let mut writer = Server::start(on_bucket(&first, settling));
+    let copy = |key: &String| second.set_object(key, first.object(key));
+    send(writer.client(), "shop", [0]);
+    writer.client().settle();
+    send(writer.client(), "shop", [1]);
+    let early_segments = segments(&first);
+    send(writer.client(), "shop", [2]);
+    segments(&first).iter().filter(|key| !early_segments.contains(key)).for_each(copy);
+    first.objects().iter().filter(|key| key.starts_with("@catalog/")).for_each(copy);
+    writer.client().flush();
+    for folder in ["shop/", RECORDS] {
+        first.objects().iter().filter(|key| key.starts_with(folder)).for_each(copy);
+    }
+    // A folder that fits into one page of a listing would be compared with the root anyway.
+    for number in 0..1_000 {
+        second.set_object(&format!("shop/0-{number}"), Some("".into()));
+    }
+    writer.kill();
+    let taker = Server::start(settings(&second));
+    until("the takeover", PATIENCE, || taker.log().contains(TAKEN_OVER));
+    drop(taker);
+    second.set_object("@catalog/roots/shop", None);
+    assert_eq!(count(Server::start(settings(&second)).client(), "shop"), 3);
+}
+
+#[test]
+fn a_block_waits_for_a_marker_that_is_refused_for_a_while() {
+    let bucket = start_bucket(Rules::default());
+    let server = Server::start(settings(&bucket));
+    let metas = || bucket.objects().iter().filter(|key| key.ends_with("/meta.json")).count();
+    bucket.intercept(|request| async move { is_write_of_marker(&request).then_some(403) });
+    send(server.client(), "shop", [0]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| server.client().flush());
+        until("the refusal", PATIENCE, || server.log().contains("a block needs a marker"));
+        assert_eq!((metas(), count(server.client(), "shop")), (0, 1));
+        bucket.intercept(|_| async { None });
+    });
+    assert_eq!(metas(), 1);
+    assert!(bucket.objects().iter().any(|key| key.starts_with("@catalog/new/shop/")));
+}
+
+#[test]
+fn blocks_go_without_markers_if_the_policy_never_allows_them() {
+    let bucket = start_bucket(Rules::default());
+    bucket.intercept(|request| async move { is_write_of_marker(&request).then_some(403) });
+    let server = Server::start(settings(&bucket));
+    send(server.client(), "shop", [0]);
+    server.client().flush();
+    assert!(server.log().contains("a block gets no marker"));
+    assert!(bucket.objects().iter().any(|key| key.ends_with("/meta.json")));
 }

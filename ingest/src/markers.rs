@@ -1,0 +1,75 @@
+//! Writes the markers of new blocks, and decides whether a block may go without one.
+//!
+//! If the writer of a block without a marker dies, queries miss the block until the next audit. So a
+//! refused marker makes the flush fail, and the spans stay live. The exception is a policy that has
+//! never let this process write below `@catalog/`, such as one that was made for Grafana Tempo.
+
+use std::{sync::Arc, time::Duration};
+
+use object_store::ObjectStore;
+use parking_lot::Mutex;
+use skein_base::{
+    clock::Stopwatch,
+    error::{ErrorKind, Result},
+    tenant::TenantId,
+};
+use skein_catalog::{markers::write_marker, root::Root};
+use skein_spans::BlockId;
+
+/// Refusals from the start that last this long are taken for a policy. A stop can wait as long.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The same for a tenant with a root. Queries trust its markers, and some process has the right.
+const PATIENCE_WITH_ROOT: Duration = Duration::from_secs(300);
+
+/// The experience of a process with its right to write markers. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct MarkerRight(Arc<Mutex<Experience>>);
+
+#[derive(Debug, Default)]
+struct Experience {
+    was_granted: bool,
+    first_refusal: Option<Stopwatch>,
+}
+
+impl MarkerRight {
+    /// Writes the marker of a block, or finds that the block must go without one. Errors: those of
+    /// the store.
+    pub(crate) async fn mark(
+        &self,
+        store: &dyn ObjectStore,
+        tenant: &TenantId,
+        block: BlockId,
+    ) -> Result<()> {
+        let error = match write_marker(store, tenant, block).await {
+            Ok(()) => {
+                self.0.lock().was_granted = true;
+                return Ok(());
+            }
+            Err(error) if error.kind() == ErrorKind::Denied => error,
+            Err(error) => return Err(error),
+        };
+        let is_policy = match self.refused_for() {
+            Some(time) if time >= PATIENCE_WITH_ROOT => true,
+            Some(time) if time >= PATIENCE => match Root::read(store, tenant).await {
+                Ok(root) => root.is_none(),
+                Err(error) => error.kind() == ErrorKind::Denied,
+            },
+            _ => false,
+        };
+        if !is_policy {
+            return Err(error.context("a block needs a marker; allow writes below @catalog/new/"));
+        }
+        tracing::warn!(
+            %tenant, %block, %error,
+            "a block gets no marker, so other processes find it only by listing; allow writes below @catalog/"
+        );
+        Ok(())
+    }
+
+    /// Notes a refusal, and returns the time since the first one. None if a marker was ever written.
+    fn refused_for(&self) -> Option<Duration> {
+        let mut known = self.0.lock();
+        let time = known.first_refusal.get_or_insert_with(Stopwatch::start).elapsed();
+        (!known.was_granted).then_some(time)
+    }
+}
