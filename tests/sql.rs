@@ -271,6 +271,32 @@ fn a_tenant_sees_its_own_spans_only() {
     assert_eq!(nobody.status, 401);
 }
 
+/// Dictionaries and buffers of text come from whole row groups, and Arrow sends them as they are.
+#[test]
+fn an_arrow_answer_has_no_text_of_a_hidden_trace() {
+    let server = Server::start(json!({}));
+    let span = |trace: u128, name: &str| {
+        let mut span = otlp::span(trace.to_be_bytes(), 1, 0, name, START, 1_000);
+        span.attributes = vec![attribute("note", text(&format!("a long note on {name}")))];
+        span
+    };
+    let request = otlp::request("shop", vec![span(1, "public"), span(2, "secret")]);
+    wait(server.client().send(Transport::HttpProtobuf, Compression::None, TENANT, &request))
+        .unwrap();
+    server.client().flush();
+    let has = |word: &str| {
+        let statement = "SELECT *, attr('note') AS note FROM spans";
+        let reply = ask_as(&server, TENANT, statement, "application/vnd.apache.arrow.stream");
+        reply.body.windows(word.len()).any(|bytes| bytes == word.as_bytes())
+    };
+    assert!(has("secret"));
+    let deletion = json!({ "trace_ids": ["2"], "action": "delete", "dry_run": false });
+    let (headers, body) = ([("X-Scope-OrgID", TENANT)], deletion.to_string().into_bytes());
+    let reply = wait(server.client().request("POST", "/api/deletions", &[], &headers, body));
+    assert_eq!(reply.status, 202, "{}", reply.text());
+    assert!(has("public") && !has("secret"));
+}
+
 #[test]
 fn tenants_with_the_names_of_schemas_have_their_tables() {
     let server = Server::start(json!({}));

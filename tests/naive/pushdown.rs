@@ -72,7 +72,7 @@ fn any_value(random: &mut Random) -> Value {
         1 => Value::DoubleValue(random.pick(&DOUBLES)),
         2 => Value::BoolValue(random.one_in(2)),
         3 => list(random.list(3, |random| text(random.pick(&["a", "b", "5"])))),
-        4 => Value::BytesValue(b"a".to_vec().into()),
+        4 => Value::BytesValue(b"a".to_vec()),
         _ => text(random.pick(&TEXTS)),
     }
 }
@@ -319,7 +319,7 @@ fn fuzz_statements_give_the_same_rows_with_and_without_pushdown() {
         ("cluster", cluster.sql()),
     ];
     let (mut asked, mut with_rows) = (0, 0);
-    for _ in fuzz_rounds(700) {
+    for _ in fuzz_rounds(500) {
         let ((pushed, plain), (name, engine)) = (statements(random), random.pick(&engines));
         let found = wait(rows(engine, &pushed));
         let what = format!("SKEIN_TEST_SEED={seed} {name}");

@@ -5,10 +5,9 @@ use std::{hash::BuildHasher, hint::black_box, sync::Arc};
 
 use arrow::{
     array::{
-        Array, ArrayAccessor, ArrayBuilder, ArrayRef, AsArray, DictionaryArray, Int32Array,
-        StringArray, StringViewArray, StringViewBuilder,
+        Array, ArrayBuilder, ArrayRef, AsArray, DictionaryArray, Int32Array, StringArray,
+        StringViewArray, StringViewBuilder,
     },
-    buffer::NullBuffer,
     compute::cast,
     datatypes::{DataType, Int32Type},
 };
@@ -24,6 +23,10 @@ const SLOTS_MIN: usize = 1 << 10;
 /// The smallest factor by which a table grows.
 const GROWTH: usize = 4;
 
+/// The number of texts that are looked up together. Their slots and texts fit into the processor's
+/// nearest caches.
+const TEXTS_AT_ONCE: usize = 256;
+
 /// Texts with their codes. The code of a text is its row in `texts`.
 pub(super) struct Texts {
     kind: DataType,
@@ -36,9 +39,6 @@ pub(super) struct Texts {
     hasher: DefaultHashBuilder,
     /// The code of null. It has no slot.
     null: Option<u32>,
-    /// Buffers: the hashes of a batch, and the slots at their positions.
-    hashes: Vec<u32>,
-    found: Vec<u64>,
     /// The dictionary of the latest rows. If the next rows have the same one, the codes in
     /// `of_keys` are still valid. All slices of a row group share their dictionary.
     dictionary: Option<ArrayRef>,
@@ -51,17 +51,7 @@ impl Texts {
     pub(super) fn new(kind: DataType) -> Self {
         let (texts, slots, hasher) =
             (StringViewBuilder::new(), Vec::new(), DefaultHashBuilder::default());
-        Self {
-            kind,
-            texts,
-            slots,
-            hasher,
-            null: None,
-            hashes: Vec::new(),
-            found: Vec::new(),
-            dictionary: None,
-            of_keys: Vec::new(),
-        }
+        Self { kind, texts, slots, hasher, null: None, dictionary: None, of_keys: Vec::new() }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -69,16 +59,13 @@ impl Texts {
     }
 
     pub(super) fn size(&self) -> usize {
-        let numbers = self.of_keys.capacity() + self.hashes.capacity();
-        self.texts.allocated_size()
-            + 8 * (self.slots.capacity() + self.found.capacity())
-            + 4 * numbers
+        self.texts.allocated_size() + 8 * self.slots.capacity() + 4 * self.of_keys.capacity()
     }
 
     pub(super) fn of_rows(&mut self, values: &ArrayRef, found: &mut Vec<u32>) {
         match &self.kind {
-            DataType::Utf8 => self.of_texts(values.as_string::<i32>(), found),
-            DataType::Utf8View => self.of_texts(values.as_string_view(), found),
+            DataType::Utf8 => self.of_texts(values.as_string::<i32>().iter(), found),
+            DataType::Utf8View => self.of_texts(values.as_string_view().iter(), found),
             _ => self.of_dictionary(values.as_dictionary(), found),
         }
     }
@@ -91,6 +78,9 @@ impl Texts {
         }
         let entries = values.values().as_string::<i32>();
         let null_code = if values.keys().null_count() > 0 { self.code_of_null() } else { UNKNOWN };
+        if entries.len() > TEXTS_AT_ONCE {
+            self.add_entries(values.keys(), entries);
+        }
         let mut code_of = |key: i32| match self.of_keys[key as usize] {
             UNKNOWN => self.first_of_key(entries, key as usize),
             code => code,
@@ -121,42 +111,62 @@ impl Texts {
         code
     }
 
-    /// Returns the codes of texts. With many texts, each slot and each text is far away in memory.
-    /// So they are first read in loops in which no read waits for another, and compared after that,
-    /// when they are in the processor's cache.
-    fn of_texts<'a>(&mut self, values: impl ArrayAccessor<Item = &'a str>, codes: &mut Vec<u32>) {
-        let nulls = values.nulls().filter(|nulls| nulls.null_count() > 0);
-        let is_null = |row| nulls.is_some_and(|nulls: &NullBuffer| nulls.is_null(row));
-        self.reserve(values.len());
-        let null_code = if nulls.is_some() { self.code_of_null() } else { UNKNOWN };
-        let mut hashes = std::mem::take(&mut self.hashes);
-        hashes.clear();
-        hashes.extend(
-            (0..values.len())
-                .map(|row| if is_null(row) { 0 } else { self.hash(values.value(row)) }),
-        );
-        let mut found = std::mem::take(&mut self.found);
-        found.clear();
-        found.extend(hashes.iter().map(|&hash| self.slots[self.place(hash)]));
-        let first_byte = |slot: u64| {
-            if slot == 0 {
-                0
-            } else {
-                self.text(code_of(slot)).first().copied().unwrap_or_default()
+    /// Finds the codes of all entries that `keys` use for the first time.
+    fn add_entries(&mut self, keys: &Int32Array, entries: &StringArray) {
+        let mut new_keys = Vec::new();
+        for key in keys.iter().flatten().map(|key| key as usize) {
+            if self.of_keys[key] == UNKNOWN {
+                // Any other number keeps the key from being listed twice.
+                self.of_keys[key] = 0;
+                new_keys.push(key);
             }
-        };
-        black_box(found.iter().fold(0, |bytes, &slot| bytes ^ first_byte(slot)));
-        codes.extend(hashes.iter().zip(&found).enumerate().map(|(row, (&hash, &slot))| match () {
-            () if is_null(row) => null_code,
-            () if slot != 0
-                && hash_of(slot) == hash
-                && self.text(code_of(slot)) == values.value(row).as_bytes() =>
-            {
-                code_of(slot)
+        }
+        let text = |key: usize| entries.is_valid(key).then(|| entries.value(key));
+        let mut codes = Vec::with_capacity(new_keys.len());
+        self.of_texts(new_keys.iter().map(|&key| text(key)), &mut codes);
+        new_keys.into_iter().zip(codes).for_each(|(key, code)| self.of_keys[key] = code);
+    }
+
+    /// Adds the codes of `texts` to `codes`. With many texts, each slot and each text is far away in
+    /// memory. So they are first read in loops in which no read waits for another, and compared after
+    /// that, when they are in the processor's cache.
+    fn of_texts<'a>(
+        &mut self,
+        mut texts: impl Iterator<Item = Option<&'a str>>,
+        codes: &mut Vec<u32>,
+    ) {
+        let mut hashed = Vec::with_capacity(TEXTS_AT_ONCE);
+        let mut found = Vec::with_capacity(TEXTS_AT_ONCE);
+        loop {
+            hashed.clear();
+            let some = texts.by_ref().take(TEXTS_AT_ONCE);
+            hashed.extend(some.map(|text| (text, text.map_or(0, |text| self.hash(text)))));
+            if hashed.is_empty() {
+                return;
             }
-            () => self.code(values.value(row), hash),
-        }));
-        (self.hashes, self.found) = (hashes, found);
+            self.reserve(hashed.len());
+            black_box(hashed.iter().fold(0, |all, &(_, hash)| all ^ self.slots[self.place(hash)]));
+            found.clear();
+            found.extend(hashed.iter().filter_map(|&(_, hash)| self.likely_code(hash)));
+            let last_byte = |code: u32| self.text(code).last().copied().unwrap_or_default();
+            black_box(found.iter().fold(0, |bytes, &code| bytes ^ last_byte(code)));
+            codes.extend(hashed.iter().map(|&(text, hash)| match text {
+                Some(text) => self.code(text, hash),
+                None => self.code_of_null(),
+            }));
+        }
+    }
+
+    /// Returns the code of the first text with this hash.
+    fn likely_code(&self, hash: u32) -> Option<u32> {
+        let mut place = self.place(hash);
+        loop {
+            match self.slots[place] {
+                0 => return None,
+                slot if hash_of(slot) == hash => return Some(code_of(slot)),
+                _ => place = (place + 1) & (self.slots.len() - 1),
+            }
+        }
     }
 
     fn hash(&self, text: &str) -> u32 {

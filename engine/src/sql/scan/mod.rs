@@ -12,6 +12,7 @@
 mod best_rows;
 mod conditions;
 mod expression;
+mod filtering;
 mod like;
 
 use std::{cmp::Reverse, fmt, ops::Range, sync::Arc};
@@ -39,7 +40,7 @@ use skein_catalog::ranges::Ranges;
 use skein_eval::{
     ColumnNeeds, Frame, active_rows,
     needs::FieldLevel,
-    spansets::{SpansetPipeline, TraceMatch, filter_rows},
+    spansets::{SpansetPipeline, TraceMatch},
 };
 use skein_source::{
     SourceRef,
@@ -50,6 +51,7 @@ use skein_source::{
 use skein_spans::schema::Column;
 use skein_traceql::{FieldRef, Intrinsic, Pipeline};
 
+use self::filtering::{load, needs_of};
 pub(super) use self::{best_rows::KeepBestRows, conditions::is_fit};
 pub use self::{
     best_rows::{BestOrder, BestRows},
@@ -62,11 +64,10 @@ use super::{
     columns::{Selection, SqlColumn, schema_of},
     groups::{Groups, Traces},
     linked_calls::{Linked, linked_calls},
-    llm_calls::{LlmCalls, candidate_keys, may_have_calls},
+    llm_calls::{LlmCalls, candidate_keys},
     pushdown::ScanBounds,
 };
 use crate::plan::{
-    optimize::filter_terms,
     read_ahead::ReadAhead,
     required::required_by,
     scan::{Partition, ScanWork},
@@ -179,54 +180,6 @@ impl SqlScan {
         Ok(Some(FoundRows { batch, later: None, ranks }))
     }
 
-    /// Returns why a row group has no row for the statement, if that is known without reading it.
-    fn ruled_out(&self, source: &SourceRef, group: usize) -> Option<Pruned> {
-        let fails = |condition: &Condition| condition.verdict(source, group) == Some(false);
-        if self.rows == SpanRows::LlmCalls && !may_have_calls(source)
-            || self.conditions.iter().any(fails)
-        {
-            return Some(Pruned::Columns);
-        }
-        self.best.as_ref().filter(|best| best.rules_out(source, group)).map(|_| Pruned::Limit)
-    }
-
-    /// Returns the conditions that the statistics of a row group do not prove.
-    fn open_conditions(&self, source: &SourceRef, group: usize) -> Vec<&Condition> {
-        let is_open = |condition: &&Condition| condition.verdict(source, group) != Some(true);
-        self.conditions.iter().filter(is_open).collect()
-    }
-
-    /// Returns the rows of the `active` traces that pass the bounds and all conditions, or None if
-    /// there are none.
-    async fn passing(
-        &self,
-        frame: &mut Frame,
-        group: usize,
-        active: &BooleanBuffer,
-        metrics: &ScanMetrics,
-    ) -> Result<Option<Selection>> {
-        let kept = match &self.bounds.filter {
-            Some(filter) => {
-                filter_rows(&filter_terms(filter), frame, group, active, metrics).await?
-            }
-            None => active.clone(),
-        };
-        if kept.count_set_bits() == 0 {
-            return Ok(None);
-        }
-        let mut selected = self.selected(frame, group, active, kept, metrics).await?;
-        for condition in self.open_conditions(frame.source(), group) {
-            if selected.len(frame.len()) == 0 {
-                break;
-            }
-            load(frame, condition.expression().columns(), &selected, metrics).await?;
-            if let Some(rows) = rows_of(&condition.holds(frame, group, &selected)?) {
-                selected.keep(rows)?;
-            }
-        }
-        Ok((selected.len(frame.len()) > 0).then_some(selected))
-    }
-
     /// Returns the frame of a row group of `source`, and the spans of the traces to look at. Returns
     /// None if it has none of the wanted traces. Errors: those of the source.
     pub(super) async fn frame_of(
@@ -270,7 +223,7 @@ impl SqlScan {
     fn needs(&self, source: &SourceRef, group: usize) -> ColumnNeeds {
         let mut needs = ColumnNeeds::default();
         if let Some(filter) = &self.bounds.filter {
-            filter.visit_fields(&mut |field| needs.add_field(field, source));
+            needs = needs_of(filter, source);
         }
         if let Some(pipeline) = &self.pipeline {
             needs.add_all(&SpansetPipeline::from(pipeline.clone()).needs(source));
@@ -403,27 +356,6 @@ struct FoundRows {
     later: Option<LaterRows>,
     /// The ranks of all rows in the order of [`SqlScan::best`].
     ranks: Vec<i128>,
-}
-
-/// Loads the stored columns that `columns` need for the `selected` rows.
-async fn load(
-    frame: &mut Frame,
-    columns: &[SqlColumn],
-    selected: &Selection,
-    metrics: &ScanMetrics,
-) -> Result<()> {
-    let [mut whole, mut partly] = [ColumnNeeds::default(), ColumnNeeds::default()];
-    for column in columns {
-        // Events and links are selected by their positions among those of all rows.
-        let is_partly = selected.level == FieldLevel::Span && column.reads_only_its_rows();
-        column.add_needs(if is_partly { &mut partly } else { &mut whole }, frame.source());
-    }
-    if selected.spans.is_none() {
-        whole.add_all(&partly);
-        return frame.load(&whole, metrics).await;
-    }
-    frame.load(&whole, metrics).await?;
-    frame.load_rows(&partly, &selected.bits(frame.len()), metrics).await
 }
 
 /// The rows of a large row group after the first ones. Their columns are loaded.
