@@ -80,7 +80,7 @@ pub const ROW_BYTES: usize = 4 + 4 + 4 + 8 + 4 * 8 + 16 + 4 + 18 * 8 + 8;
 ///
 /// A row with an `exemplar_trace` is not a cell but an exemplar of the series. Its `interval` is
 /// that of the example span, and its `bucket` is the class of the exemplar's [`Slot`]. If the
-/// series [take turns](super::turns), its `count` is the number of exemplars in the answer.
+/// series [take turns](super::turns), its `max` is the number of exemplars in the answer.
 pub fn schema() -> SchemaRef {
     SCHEMA.clone()
 }
@@ -258,15 +258,17 @@ impl<'a> Rows<'a> {
         self.sums_each = 2 * sums.len();
     }
 
-    /// Adds an exemplar. `by_turns` is the number of exemplars that the series share by turns, or 0.
-    pub fn push_exemplar(
-        &mut self,
-        (series, stretch, class): Slot,
-        candidate: &'a Candidate,
-        by_turns: u32,
-    ) {
-        self.push(series as i32, candidate.interval as usize, class, by_turns.into());
+    /// Adds an exemplar.
+    pub fn push_exemplar(&mut self, (series, stretch, class): Slot, candidate: &'a Candidate) {
+        self.push(series as i32, candidate.interval as usize, class, 0);
         self.exemplars.push((stretch, candidate));
+    }
+
+    /// Notes that the series share `most` exemplars by turns. No row may be added afterwards.
+    pub fn note_turns(&mut self, most: u32) {
+        let ([.., max], rows) = (&mut self.numbers, self.series.len());
+        max.resize(rows - self.exemplars.len(), NumberCell::default().max);
+        max.resize(rows, most.into());
     }
 
     /// Returns the batch. `labels` has the labels of each series. Errors: `Internal`.
@@ -456,7 +458,7 @@ impl<'a> Columns<'a> {
     /// number of these.
     pub fn exemplars_by_turns(&self) -> Option<u32> {
         let last = self.counts.len().checked_sub(1).filter(|&row| self.is_exemplar(row))?;
-        u32::try_from(self.counts[last]).ok().filter(|&most| most > 0)
+        Some(self.numbers(last).max as u32).filter(|&most| most > 0)
     }
 
     /// Returns true if a row is an exemplar.

@@ -74,13 +74,24 @@ impl BucketCounts {
     /// Adds an encoded cell. Returns by how many bytes this one has grown, or None if `bytes` are no
     /// cell.
     pub fn merge(&mut self, bytes: &[u8]) -> Option<usize> {
-        let entries = entries_of(bytes)?;
+        Some(self.add_entries(entries_of(bytes)?))
+    }
+
+    /// Adds one value for each of `keys`. Returns by how many bytes the cell has grown.
+    pub fn add_all(&mut self, keys: &[i32]) -> usize {
+        if self.window.is_empty() && self.listed.len() + keys.len() <= LISTED_MIN {
+            return self.add_entries(keys.iter().map(|&key| Entry::new(key, 1)));
+        }
+        keys.iter().map(|&key| self.add(key, 1)).sum()
+    }
+
+    fn add_entries(&mut self, entries: impl ExactSizeIterator<Item = Entry>) -> usize {
         if !self.window.is_empty() || self.listed.len() + entries.len() > LISTED_MIN {
-            return Some(entries.map(|entry| self.add(entry.key(), entry.count())).sum());
+            return entries.map(|entry| self.add(entry.key(), entry.count())).sum();
         }
         let before = self.memory_bytes();
         self.listed.extend(entries);
-        Some(self.memory_bytes() - before)
+        self.memory_bytes() - before
     }
 
     /// Makes room for one more entry in the list. Returns by how many bytes the cell has grown.
@@ -234,7 +245,8 @@ mod tests {
             let (mut merged, mut grown) = (BucketCounts::default(), 0);
             for keys in keys.chunks(length) {
                 let (mut part, mut bytes) = (BucketCounts::default(), Vec::new());
-                keys.iter().for_each(|&key| _ = part.add(key, 3));
+                part.add_all(keys);
+                part.scale(3);
                 prop_assert_eq!(part.encode(&mut bytes), 3 * keys.len() as u64);
                 prop_assert_eq!(bytes.len(), part.encoded_bytes());
                 grown += merged.merge(&bytes).unwrap();

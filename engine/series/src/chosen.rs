@@ -235,7 +235,7 @@ impl RunCursor<'_> {
 /// Returns how many of `ascending` are below `limit`. Made for few: it compares several numbers at
 /// once, where a loop that ends at the first larger one would cost a wrong guess of the processor.
 #[inline]
-fn count_below(ascending: &[u32], limit: u32) -> usize {
+pub(super) fn count_below(ascending: &[u32], limit: u32) -> usize {
     const AT_ONCE: usize = 16;
     let (chunks, rest) = ascending.as_chunks::<AT_ONCE>();
     for (at, chunk) in chunks.iter().enumerate() {

@@ -123,11 +123,16 @@ pub fn hash_of_start(start: i64) -> u64 {
     mix(start as u64 ^ 0x9e37_79b9_7f4a_7c15)
 }
 
+/// This many of the highest bits of [`hash_in`] do not depend on the class. So they tell once per
+/// trace whether any of its spans is likely to win.
+pub const BITS_OF_STRETCH: u32 = 4;
+
 /// Returns the hash of a trace in a slot. The hash differs from slot to slot, so that the slots do
 /// not all choose the same traces.
 #[inline]
 pub fn hash_in(trace: u64, stretch: u64, class: i32) -> u64 {
-    trace ^ mix(stretch.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ class as u64)
+    let of_stretch = mix(stretch.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    trace ^ of_stretch ^ mix(of_stretch ^ class as u64) >> BITS_OF_STRETCH
 }
 
 /// Mixes the bits of a number (the last step of splitmix64).
@@ -240,6 +245,12 @@ impl Exemplars {
             self.tighten();
         }
         self.turns.as_mut().is_none_or(|turns| turns.admit(place, stretch, labels))
+    }
+
+    /// Returns false if [`admit`](Self::admit) would.
+    #[inline]
+    pub fn wants(&mut self, place: u32, stretch: u64, labels: &[u8]) -> bool {
+        self.turns.as_mut().is_none_or(|turns| turns.wants(place, stretch, labels))
     }
 
     /// If the series take turns, drops the slots that the answer cannot show.

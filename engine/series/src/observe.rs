@@ -34,8 +34,8 @@ use super::{
     weights,
 };
 
-/// Memory per chosen row: its number, its group, a value, and the bucket or class of the value.
-const CHOSEN_BYTES: usize = 3 * size_of::<u32>() + size_of::<i64>();
+/// Memory per chosen row: its number, its group, a value, and two copies of the value's bucket.
+const CHOSEN_BYTES: usize = 4 * size_of::<u32>() + size_of::<i64>();
 
 /// The estimated size of the values and labels of one group.
 const GROUP_BYTES: usize = 200;
@@ -189,9 +189,14 @@ impl Observer {
         if takes_weights(&self.function) {
             weights::add_needs(&mut needs, self.detail.extrapolation.as_ref(), source);
         }
-        if let Some(picker) = &self.picker {
-            picker.add_needs(&mut needs, source);
-        }
+        needs.add_all(&self.needs_of_exemplars(source));
+        needs
+    }
+
+    /// Returns the columns of [`needs`](Self::needs) that the labels of exemplars are read from.
+    pub fn needs_of_exemplars(&self, source: &SourceRef) -> ColumnNeeds {
+        let mut needs = ColumnNeeds::default();
+        self.picker.iter().for_each(|picker| picker.add_needs(&mut needs, source));
         needs
     }
 
@@ -233,7 +238,6 @@ impl Observer {
             Some(field) => Some(Numbers::of(chosen.vector(frame, field)?)),
             None => None,
         };
-        let grid = if numbers.is_none() { Grid::of(&chosen, &groups.rows, count) } else { None };
         let mut places = Places { groups: &groups, known: vec![None; count] };
         let certain = || self.partial.has_weights().then(|| vec![Weight::ONE; chosen.rows.len()]);
         let bucketing = Bucketing::of(&self.function, self.detail.exact);
@@ -241,7 +245,7 @@ impl Observer {
             (Some(weights), numbers, _) => {
                 self.add_weighted(&traces, &chosen, &mut places, numbers.as_ref(), &weights)?
             }
-            (None, None, _) => self.count(&chosen, &mut places, grid.as_ref())?,
+            (None, None, _) => self.count(&chosen, &mut places)?,
             (None, Some(numbers), None) => self.add_numbers(&chosen, &mut places, numbers)?,
             (None, Some(numbers), Some(Bucketing::Powers)) => {
                 self.add_powers(&chosen, &mut places, numbers)?
@@ -251,7 +255,7 @@ impl Observer {
             }
         }
         let Some(picker) = &self.picker else { return Ok(()) };
-        let grouped = Grouped { chosen: &chosen, groups: &groups.rows, count, grid };
+        let grouped = Grouped { chosen: &chosen, groups: &groups.rows, count };
         picker.pick(&mut self.partial, &places.known, frame, &traces, &grouped, numbers.as_ref())
     }
 
@@ -317,19 +321,15 @@ impl Observer {
         Ok(())
     }
 
-    /// Counts spans. If there is a `grid`, its cells are added instead of single spans.
-    fn count(
-        &mut self,
-        chosen: &Chosen,
-        places: &mut Places<'_>,
-        grid: Option<&Grid>,
-    ) -> Result<()> {
+    fn count(&mut self, chosen: &Chosen, places: &mut Places<'_>) -> Result<()> {
         let add = |cells: &mut Cells, at: usize, count: u32| {
             if let Cells::Counts(cells) = cells {
                 cells[at] += u64::from(count);
             }
         };
-        let Some(grid) = grid else { return self.for_spans(chosen, places, |_| Some(1), add) };
+        let Some(grid) = Grid::of(chosen, &places.groups.rows, places.groups.count) else {
+            return self.for_spans(chosen, places, |_| Some(1), add);
+        };
         for (group, interval, counts) in grid.cells() {
             let place = self.place(places, group)?;
             add(self.partial.cells(place), interval as usize, counts[0]);
@@ -406,12 +406,29 @@ impl Observer {
         let keys =
             numbers.map(|it| it.and_then(|it| Bucketing::Sketch.bucket(it)).unwrap_or(NO_KEY));
         let mut grown = 0;
-        let add = |cells: &mut Cells, at: usize, key: i32| {
+        let mut add = |cells: &mut Cells, at: usize, keys: &[i32]| {
             if let Cells::Sketches(cells) = cells {
-                grown += cells[at].add(key, 1);
+                grown += cells[at].add_all(keys);
             }
         };
-        self.for_spans(chosen, places, |at| (keys[at] != NO_KEY).then_some(keys[at]), add)?;
+        let groups = places.groups;
+        let grid = Grid::of(chosen, &groups.rows, groups.count);
+        match grid.filter(|_| !keys.contains(&NO_KEY)) {
+            Some(grid) => {
+                let sorted = grid.sorted(chosen, &groups.rows, &keys);
+                let mut left = &sorted[..];
+                for (group, interval, counts) in grid.cells() {
+                    let (own, rest) = left.split_at(counts[0] as usize);
+                    let place = self.place(places, group)?;
+                    add(self.partial.cells(place), interval as usize, own);
+                    left = rest;
+                }
+            }
+            None => {
+                let key = |at: usize| (keys[at] != NO_KEY).then_some([keys[at]]);
+                self.for_spans(chosen, places, key, |cells, at, key| add(cells, at, &key))?
+            }
+        }
         self.partial.hold(grown)
     }
 

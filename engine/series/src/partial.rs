@@ -287,9 +287,14 @@ impl Partial {
     }
 
     /// Returns false if the answer cannot show an exemplar of the series at `place` from `stretch`.
-    /// Otherwise one must be offered.
     #[inline]
-    pub fn admits(&mut self, place: u32, stretch: u64) -> bool {
+    pub fn wants_exemplar(&mut self, place: usize, stretch: u64) -> bool {
+        self.exemplars.wants(place as u32, stretch, &self.series[place].0)
+    }
+
+    /// Like [`wants_exemplar`](Self::wants_exemplar), for an exemplar that is then offered.
+    #[inline]
+    fn admits(&mut self, place: u32, stretch: u64) -> bool {
         self.exemplars.admit(place, stretch, &self.series[place as usize].0)
     }
 
@@ -511,10 +516,10 @@ impl Partial {
                 cells => rows.push_cells(place as i32, cells, &intervals),
             }
         }
-        let by_turns = self.exemplars.by_turns();
-        exemplars
-            .iter()
-            .for_each(|&(slot, candidate)| rows.push_exemplar(slot, candidate, by_turns));
+        exemplars.iter().for_each(|&(slot, candidate)| rows.push_exemplar(slot, candidate));
+        if let (most @ 1.., false) = (self.exemplars.by_turns(), exemplars.is_empty()) {
+            rows.note_turns(most);
+        }
         let labels = BinaryArray::from_iter_values(self.series.iter().map(|(key, _)| key));
         held.attach(rows.finish(labels)?)
     }

@@ -10,7 +10,10 @@ use skein_spans::{
     schema::Column,
     value::{Value, key_value},
 };
-use skein_traceql::{FieldRef, Intrinsic, MetricsFunction, Pipeline};
+use skein_traceql::{
+    CompareOp, FieldExpr, FieldRef, Form, Intrinsic, MetricsFunction, Pipeline, SpansetExpr,
+    SpansetOp, Stage, Static,
+};
 
 use super::{
     chosen::Chosen,
@@ -18,7 +21,6 @@ use super::{
     compare::{Compared, labels_of_value},
     detail::Detail,
     exemplars::{Candidate, Stretches},
-    grid::Grid,
     numbers::{Bucketing, Numbers, value_field},
     partial::Partial,
     slots::{self, Grouped, Winner},
@@ -31,6 +33,8 @@ pub struct Picker {
     stretches: Stretches,
     /// The fields that become labels of exemplars, besides the labels of their series.
     fields: Vec<FieldRef>,
+    /// For each of these, its value if the pipeline allows only one. Then it need not be read.
+    fixed: Vec<Option<Value>>,
     /// The buckets of the function, if it has any. Values without a bucket do not count.
     bucketing: Option<Bucketing>,
 }
@@ -46,13 +50,14 @@ impl Picker {
         let told = |field: &FieldRef| {
             function.by().contains(field) || value_field(function) == Some(field)
         };
-        let fields = shown_fields(pipeline)
+        let fields: Vec<FieldRef> = shown_fields(pipeline)
             .into_iter()
             .map(|shown| shown.field)
             .filter(|field| !told(field))
             .collect();
         Self {
             stretches: Stretches::of(intervals, detail.exemplars),
+            fixed: fields.iter().map(|field| fixed_by(pipeline, field)).collect(),
             fields,
             bucketing: Bucketing::of(function, detail.exact),
         }
@@ -63,6 +68,7 @@ impl Picker {
         Self {
             stretches: self.stretches.in_intervals(intervals),
             fields: self.fields.clone(),
+            fixed: self.fixed.clone(),
             bucketing: self.bucketing,
         }
     }
@@ -79,7 +85,8 @@ impl Picker {
 
     /// Adds the columns that [`Picker::pick`] reads besides those of the function.
     pub fn add_needs(&self, needs: &mut ColumnNeeds, source: &SourceRef) {
-        self.fields.iter().for_each(|field| needs.add_field(field, source));
+        let read = self.fields.iter().zip(&self.fixed).filter(|(_, fixed)| fixed.is_none());
+        read.for_each(|(field, _)| needs.add_field(field, source));
     }
 
     /// Offers the winner of each exemplar slot to `partial`. `places` has the position of each
@@ -97,11 +104,11 @@ impl Picker {
     ) -> Result<()> {
         let (bucketed, ceiling) =
             (values.map(|values| (values, self.bucketing)), partial.exemplars().ceiling());
-        let mut admits = |group: usize, stretch: u64| {
-            places[group].is_some_and(|place| partial.admits(place as u32, stretch))
+        let mut wants = |group: usize, stretch: u64| {
+            places[group].is_some_and(|place| partial.wants_exemplar(place, stretch))
         };
         let winners =
-            slots::winners(&self.stretches, grouped, traces, bucketed, ceiling, &mut admits);
+            slots::winners(&self.stretches, grouped, traces, bucketed, ceiling, &mut wants);
         let place_of = |_: &mut Partial, group: usize| Ok(places[group]);
         self.offer(partial, place_of, frame, grouped.chosen, &winners, values)
     }
@@ -123,7 +130,7 @@ impl Picker {
         let spans = chosen.only(winners.iter().map(|winner| winner.at));
         let (traces, offsets) =
             (FrameTraces::of(frame)?, frame.ints(Column::StartOffset)?.values());
-        let mut labels = OwnLabels::of(&self.fields, frame, &spans)?;
+        let mut labels = OwnLabels::of(self, frame, &spans)?;
         for ((number, winner), interval) in winners.iter().enumerate().zip(spans.intervals()) {
             let &Winner { group, stretch, class, hash, at } = winner;
             let Some(place) = place_of(partial, group)? else { continue };
@@ -172,13 +179,49 @@ impl Picker {
             }
             Ok(places[group])
         };
-        let grid = Grid::of(&compared.chosen, &groups, count);
-        let grouped = Grouped { chosen: &compared.chosen, groups: &groups, count, grid };
+        let grouped = Grouped { chosen: &compared.chosen, groups: &groups, count };
         let (traces, ceiling) = (FrameTraces::of(frame)?, partial.exemplars().ceiling());
         let winners =
             slots::winners(&self.stretches, &grouped, &traces, None, ceiling, &mut |_, _| true);
         self.offer(partial, place, frame, &compared.chosen, &winners, None)
     }
+}
+
+/// Returns the value that `field` has in each span that `pipeline` keeps, if a filter asks for exactly
+/// this one. Of a list, this is the element that matches.
+fn fixed_by(pipeline: &Pipeline, field: &FieldRef) -> Option<Value> {
+    fn by_spansets(expr: &SpansetExpr, field: &FieldRef) -> Option<Value> {
+        match expr {
+            SpansetExpr::Filter(filter) => by_filter(filter, field),
+            SpansetExpr::Binary {
+                op: SpansetOp::Structural { form: Form::Plain | Form::Negated, .. },
+                rhs,
+                ..
+            } => by_spansets(rhs, field),
+            _ => None,
+        }
+    }
+    fn by_filter(expr: &FieldExpr, field: &FieldRef) -> Option<Value> {
+        match expr {
+            FieldExpr::And(lhs, rhs) => by_filter(lhs, field).or_else(|| by_filter(rhs, field)),
+            FieldExpr::Compare { op: CompareOp::Eq, lhs, rhs } => match (&**lhs, &**rhs) {
+                (FieldExpr::Field(own), FieldExpr::Literal(literal)) if own == field => {
+                    // A number also equals numbers of other types, and an id has several spellings.
+                    let is_exact = matches!(
+                        literal,
+                        Static::String(_) | Static::Bool(_) | Static::Status(_) | Static::Kind(_)
+                    );
+                    (is_exact && lhs.id_field().is_none()).then(|| literal.into())
+                }
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+    pipeline.stages.iter().find_map(|stage| match stage {
+        Stage::Spansets(expr) => by_spansets(expr, field),
+        _ => None,
+    })
 }
 
 /// Builds the labels that exemplars have besides those of their series.
@@ -192,9 +235,13 @@ struct OwnLabels<'a> {
 }
 
 impl<'a> OwnLabels<'a> {
-    fn of(fields: &'a [FieldRef], frame: &Frame, spans: &Chosen) -> Result<Self> {
-        let vectors =
-            fields.iter().map(|field| spans.vector(frame, field)).collect::<Result<_>>()?;
+    fn of(picker: &'a Picker, frame: &Frame, spans: &Chosen) -> Result<Self> {
+        let vector = |(field, fixed): (&FieldRef, &Option<Value>)| match fixed {
+            Some(value) => Ok(Vector::Const(value.clone(), spans.rows.len())),
+            None => spans.vector(frame, field),
+        };
+        let fields = &picker.fields;
+        let vectors = fields.iter().zip(&picker.fixed).map(vector).collect::<Result<_>>()?;
         Ok(Self { fields, vectors, last: (vec![Value::Nil; fields.len()], Arc::from([])) })
     }
 
@@ -212,5 +259,34 @@ impl<'a> OwnLabels<'a> {
             *labels = present.map(|(field, value)| key_value(&field.to_string(), value)).collect();
         }
         labels.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use skein_traceql::QueryBody;
+
+    use super::*;
+
+    #[test]
+    fn only_a_condition_that_all_spans_fulfil_fixes_a_label() {
+        for (query, is_fixed) in [
+            ("{ name = `a` }", true),
+            ("{ status = error } | { kind = server && name = `a` } | count() > 1", true),
+            ("{ name = `b` } > { name = `a` }", true),
+            ("{ name = `a` } > { }", false),
+            ("{ } &> { name = `a` }", false),
+            ("{ name = `a` } && { }", false),
+            ("{ name = `a` || status = error }", false),
+            ("{ name != `a` }", false),
+        ] {
+            let QueryBody::Search(pipeline) = skein_traceql::parse(query).unwrap().body else {
+                panic!("{query}")
+            };
+            let found = fixed_by(&pipeline, &FieldRef::Intrinsic(Intrinsic::Name));
+            assert_eq!(found, is_fixed.then(|| Value::from("a")), "{query}");
+        }
     }
 }

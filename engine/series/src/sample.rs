@@ -147,8 +147,13 @@ mod tests {
                 Cells::WeightedBuckets(cells) => cells[1].entry(4).or_default().add(&trace),
             }
             (0..3).for_each(|_| copies.merge_batch(&one.to_batch().unwrap()).unwrap());
-            let series = |partial: Partial| partial.compacted().to_batch().unwrap();
-            assert_eq!(series(one.scaled(3)), series(copies), "{kind:?}");
+            let [scaled, copies] = [one.scaled(3), copies].map(Partial::compacted);
+            if kind == Sketches {
+                // Their batches may list a bucket several times.
+                assert_eq!(scaled.into_series().unwrap(), copies.into_series().unwrap());
+            } else {
+                assert_eq!(scaled.to_batch().unwrap(), copies.to_batch().unwrap(), "{kind:?}");
+            }
         }
     }
 }

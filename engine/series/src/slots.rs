@@ -7,8 +7,7 @@ use hashbrown::HashMap;
 
 use super::{
     chosen::{Chosen, RunCursor},
-    exemplars::{Stretches, class_of, hash_in, hash_of_start},
-    grid::Grid,
+    exemplars::{BITS_OF_STRETCH, Stretches, class_of, hash_in, hash_of_start},
     numbers::{Bucketing, Number, Numbers},
     traces::FrameTraces,
 };
@@ -25,9 +24,6 @@ pub struct Grouped<'a> {
     pub groups: &'a [u32],
     /// The number of groups.
     pub count: usize,
-    /// The number of spans by group and interval. None if the function takes values from spans, or
-    /// if there would be too many cells.
-    pub grid: Option<Grid>,
 }
 
 /// The span that wins a slot: of all spans in the slot, its trace has the smallest hash.
@@ -48,29 +44,26 @@ pub struct Winner {
 /// `values` has the values that the function takes from the chosen spans, or is None if it takes
 /// none. For functions that count by buckets, values without a bucket do not count.
 ///
-/// Spans with a hash above `ceiling` are left out, and so are the stretches of a group that `admits`
-/// refuses. It is asked only about stretches in which the group has spans.
+/// Spans with a hash above `ceiling` are left out, and so are the stretches of a group that `wants`
+/// refuses.
 pub fn winners(
     stretches: &Stretches,
     grouped: &Grouped<'_>,
     traces: &FrameTraces<'_>,
     values: Option<(&Numbers, Option<Bucketing>)>,
     ceiling: u64,
-    admits: &mut dyn FnMut(usize, u64) -> bool,
+    wants: &mut dyn FnMut(usize, u64) -> bool,
 ) -> Vec<Winner> {
     let classes = values.map(|(values, bucketing)| Classes::of(values, bucketing));
     let slots = Slots::of(stretches, grouped.chosen, classes.as_ref());
     let of_group = slots.salts.len();
     let mut best = Best::new(grouped.count * of_group);
-    let offers = Offers { slots: &slots, grouped, traces };
-    match &classes {
-        Some(classes) => offers.by_class(&mut best, classes),
-        None => offers.by_trace(&mut best, ceiling, admits),
-    }
+    let offers = Offers { slots: &slots, grouped, traces, classes: classes.as_ref() };
+    offers.fill(&mut best, ceiling, wants);
     let winner = |(slot, hash, at): (usize, u64, u32)| {
         let (group, (stretch, class)) = (slot / of_group, slots.meaning(slot % of_group));
         let winner = Winner { group, stretch, class, hash, at: at as usize };
-        (hash <= ceiling && admits(group, stretch)).then_some(winner)
+        (hash <= ceiling && wants(group, stretch)).then_some(winner)
     };
     let mut winners: Vec<Winner> = best.filled().into_iter().filter_map(winner).collect();
     winners.sort_unstable_by_key(|winner| winner.at);
@@ -141,19 +134,51 @@ struct Offers<'a> {
     grouped: &'a Grouped<'a>,
     /// The traces of the frame.
     traces: &'a FrameTraces<'a>,
+    /// None if the function takes no values. Then the hash of a trace gives its class.
+    classes: Option<&'a Classes>,
 }
 
-/// [`Offers::by_trace`] first looks only at the traces with the smallest hashes. It takes so many
-/// of them that there are on average at least `SPANS_FIRST` spans for each slot of each group, and
-/// at least `TRACES_FIRST` traces for each slot of one group.
-const SPANS_FIRST: usize = 12;
-const TRACES_FIRST: usize = 8;
+/// The first round looks at no fewer traces than this per stretch.
+const TRACES_FIRST: usize = 16;
+/// About how many classes the values of one group have in a stretch.
+const USUAL_CLASSES: usize = 6;
 
 impl Offers<'_> {
-    /// Returns the hash of each trace, and the positions of its spans.
-    fn traces(&self) -> impl Iterator<Item = (u64, Range<usize>)> {
-        let traces = self.grouped.chosen.traces(self.traces);
-        traces.map(|(start, spans)| (hash_of_start(start), spans))
+    /// Finds the winners of all slots that `wants` accepts, and perhaps of others. A first round looks
+    /// only at the traces with small hashes, which win most slots. The other spans are then offered
+    /// only to slots that are still empty.
+    fn fill(&self, best: &mut Best, ceiling: u64, wants: &mut dyn FnMut(usize, u64) -> bool) {
+        let (spans, classes) = (self.grouped.groups.len(), self.slots.classes);
+        if best.slots() > spans.min(TABLE_MAX) {
+            return self.offer_traces_below(best, ceiling);
+        }
+        let of_group = self.slots.salts.len();
+        let is_wanted =
+            |first: usize| wants(first / of_group, self.slots.meaning(first % of_group).0);
+        let wanted: Vec<bool> = (0..best.slots()).step_by(classes).map(is_wanted).collect();
+        let slots = wanted.iter().filter(|it| **it).count() * classes.min(USUAL_CLASSES);
+        if slots == 0 {
+            return;
+        }
+        // If the first round takes one trace in `n`, it costs `spans / n`, and about `n` traces are
+        // left for each slot. The root balances these two.
+        let traces = self.traces.count() / (of_group / classes * TRACES_FIRST);
+        let mut halvings = (spans / (2 * slots)).isqrt().min(traces).max(1).ilog2();
+        if self.classes.is_some() {
+            halvings = halvings.min(BITS_OF_STRETCH);
+        }
+        let bound = u64::MAX >> halvings;
+        self.offer_traces_below(best, ceiling.min(bound));
+        if bound >= ceiling {
+            return;
+        }
+        let mut open = vec![false; best.slots()];
+        for (at, open) in open.chunks_exact_mut(classes).enumerate().filter(|(at, _)| wanted[*at]) {
+            (at * classes..).zip(open).for_each(|(slot, open)| *open = !best.has(slot));
+        }
+        if open.contains(&true) {
+            self.offer_to_open(best, &open);
+        }
     }
 
     /// Calls `visit` with each part of `spans` that lies in one run, and the first slot of its
@@ -172,107 +197,77 @@ impl Offers<'_> {
         }
     }
 
-    /// Offers spans with values, each in its class.
-    fn by_class(&self, best: &mut Best, classes: &Classes) {
-        let (mut runs, of_group) = (self.grouped.chosen.cursor(), self.slots.salts.len());
-        for (trace, spans) in self.traces() {
+    /// Offers all spans whose hashes are at most `bound`, and perhaps some more.
+    fn offer_traces_below(&self, best: &mut Best, bound: u64) {
+        // Only the highest bits of a hash are the same for all classes.
+        let bound =
+            if self.classes.is_some() { bound | u64::MAX >> BITS_OF_STRETCH } else { bound };
+        let mut runs = self.grouped.chosen.cursor();
+        for (start, spans) in self.grouped.chosen.traces(self.traces) {
+            let trace = hash_of_start(start);
+            let class = if self.classes.is_some() { 0 } else { trace as usize % PARITIES };
             self.for_parts(&mut runs, spans, |spans, first| {
-                let salts = &self.slots.salts[first..first + classes.count];
-                let groups = &self.grouped.groups[spans.clone()];
-                for ((&class, &group), at) in
-                    classes.rows[spans.clone()].iter().zip(groups).zip(spans)
-                {
-                    let class = (i32::from(class) - classes.least) as usize;
-                    // A span without a value lies beyond all classes.
-                    if let Some(salt) = salts.get(class) {
-                        best.keep(
-                            group as usize * of_group + first + class,
-                            trace ^ salt,
-                            at as u32,
-                        );
-                    }
+                if trace ^ self.slots.salts[first + class] <= bound {
+                    spans.for_each(|at| self.offer(best, at, trace, first));
                 }
             });
         }
     }
 
-    /// Offers spans without values. Their class depends on the hash of their trace. Traces with
-    /// small hashes come first; the other traces are only looked at for slots that are still empty.
-    fn by_trace(&self, best: &mut Best, ceiling: u64, admits: &mut dyn FnMut(usize, u64) -> bool) {
-        let spans = self.grouped.groups.len() / (best.slots() * SPANS_FIRST).max(1);
-        let traces = self.traces.count() / (self.slots.salts.len() * TRACES_FIRST);
-        // Only one of this many traces is looked at first.
-        let one_in = spans.min(traces) as u64;
-        let Some(grid) = self.grouped.grid.as_ref().filter(|_| one_in >= 4) else {
-            return self.by_trace_below(best, ceiling);
+    /// Offers the spans whose slots may be `open`.
+    fn offer_to_open(&self, best: &mut Best, open: &[bool]) {
+        let (chosen, of_group) = (self.grouped.chosen, self.slots.salts.len());
+        let (mut traces, mut found) = (self.traces.starts_of_rows(), Vec::new());
+        for (spans, interval) in chosen.runs() {
+            let first = self.slots.of_interval(interval);
+            let (open, groups) = (&open[first..], &self.grouped.groups[spans.clone()]);
+            match self.classes {
+                Some(classes) => {
+                    let pairs = groups.iter().zip(&classes.rows[spans.clone()]);
+                    positions_where(&mut found, pairs, |(&group, &class)| {
+                        classes.index(class).is_some_and(|at| open[group as usize * of_group + at])
+                    })
+                }
+                None => positions_where(&mut found, groups.iter(), |&group| {
+                    let slots = &open[group as usize * of_group..][..PARITIES];
+                    slots[0] | slots[1]
+                }),
+            }
+            for at in found.iter().map(|at| spans.start + at) {
+                self.offer(best, at, hash_of_start(traces(chosen.rows[at])), first);
+            }
+        }
+    }
+
+    /// Offers the span at position `at`. `trace` is the hash of its trace, and `first` the first slot
+    /// of its stretch.
+    #[inline(always)]
+    fn offer(&self, best: &mut Best, at: usize, trace: u64, first: usize) {
+        let class = match self.classes {
+            Some(classes) => classes.index(classes.rows[at]),
+            None => Some(trace as usize % PARITIES),
         };
-        let bound = u64::MAX / one_in;
-        self.by_trace_below(best, ceiling.min(bound));
-        if bound < ceiling {
-            self.by_open_slot(best, grid, admits);
-        }
-    }
-
-    fn by_trace_below(&self, best: &mut Best, bound: u64) {
-        let (mut runs, of_group) = (self.grouped.chosen.cursor(), self.slots.salts.len());
-        for (trace, spans) in self.traces() {
-            self.for_parts(&mut runs, spans, |spans, first| {
-                let slot = first + trace as usize % PARITIES;
-                let hash = trace ^ self.slots.salts[slot];
-                if hash <= bound {
-                    for (&group, at) in self.grouped.groups[spans.clone()].iter().zip(spans) {
-                        best.keep(group as usize * of_group + slot, hash, at as u32);
-                    }
-                }
-            });
-        }
-    }
-
-    /// Offers the spans of each group in the stretches whose slots are not all filled.
-    fn by_open_slot(
-        &self,
-        best: &mut Best,
-        grid: &Grid,
-        admits: &mut dyn FnMut(usize, u64) -> bool,
-    ) {
-        let (groups, of_group) = (self.grouped.count, self.slots.salts.len());
-        // For each interval: the number of spans to offer, and which groups they belong to.
-        let mut open = vec![(0, Vec::new()); self.slots.by_interval.len()];
-        for (group, interval, counts) in grid.cells() {
-            let (group, first) = (group as usize, self.slots.of_interval(interval));
-            if (first..first + PARITIES).any(|slot| !best.has(group * of_group + slot))
-                && admits(group, self.slots.meaning(first).0)
-            {
-                let (left, is_open) = &mut open[(interval - self.slots.first_interval) as usize];
-                is_open.resize(groups, false);
-                (*left, is_open[group]) = (*left + counts[0], true);
-            }
-        }
-        let (mut trace, mut trace_end) = (0, 0);
-        for (mut spans, interval) in self.grouped.chosen.runs() {
-            let (left, is_open) = &mut open[(interval - self.slots.first_interval) as usize];
-            while *left > 0
-                && let Some(found) = first_open(&self.grouped.groups[spans.clone()], is_open)
-            {
-                let at = spans.start + found;
-                let row = self.grouped.chosen.rows[at] as usize;
-                if row >= trace_end {
-                    let (start, end) = self.traces.around(row);
-                    (trace, trace_end) = (hash_of_start(start), end);
-                }
-                let slot = self.slots.of_interval(interval) + trace as usize % PARITIES;
-                let group = self.grouped.groups[at] as usize;
-                best.keep(group * of_group + slot, trace ^ self.slots.salts[slot], at as u32);
-                (*left, spans.start) = (*left - 1, at + 1);
-            }
+        if let Some(slot) = class.map(|class| first + class) {
+            let of_groups = self.grouped.groups[at] as usize * self.slots.salts.len();
+            best.keep(of_groups + slot, trace ^ self.slots.salts[slot], at as u32);
         }
     }
 }
 
-/// Returns the position of the first of `groups` that is open.
-#[inline]
-fn first_open(groups: &[u32], is_open: &[bool]) -> Option<usize> {
-    groups.iter().position(|&group| is_open[group as usize])
+/// Replaces `found` with the positions of the few `items` that pass `test`. A function of its own
+/// keeps the variables of this loop in registers.
+#[inline(never)]
+fn positions_where<T>(
+    found: &mut Vec<usize>,
+    items: impl Iterator<Item = T>,
+    test: impl Fn(T) -> bool,
+) {
+    found.clear();
+    for (at, item) in items.enumerate() {
+        if test(item) {
+            found.push(at);
+        }
+    }
 }
 
 /// The classes of the chosen spans' values.
@@ -303,6 +298,12 @@ impl Classes {
         let after = rows.iter().fold(i16::MIN, |after, &class| after.max(class.wrapping_add(1)));
         let (least, count) = if least == NO_CLASS { (0, 1) } else { (least, after - least) };
         Self { rows, least: least.into(), count: count as usize }
+    }
+
+    /// Counts `class` from the smallest one. Returns None for a span without a value.
+    #[inline(always)]
+    fn index(&self, class: i16) -> Option<usize> {
+        Some((i32::from(class) - self.least) as usize).filter(|&at| at < self.count)
     }
 }
 
@@ -376,6 +377,7 @@ mod tests {
     use proptest::{prelude::*, sample::select};
     use skein_base::time::intervals::Intervals;
     use skein_blocks::native::index::TraceIndex;
+    use skein_eval::vector::Vector;
     use skein_spans::tree::TraceRows;
 
     use super::*;
@@ -424,18 +426,25 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
         #[test]
-        fn of_each_slot_the_smallest_hash_wins(spans in spans(), exemplars in select(vec![2, 6]), ceiling in select(vec![u64::MAX, u64::MAX / 3, u64::MAX / 500]), cells: bool, refused in 0..4_usize) {
+        fn of_each_slot_the_smallest_hash_wins(spans in spans(), exemplars in select(vec![2, 6]), ceiling in select(vec![u64::MAX, u64::MAX / 3, u64::MAX / 500]), has_values: bool, refused in 0..4_usize) {
             let stretches = Stretches::of(&Intervals::of_range(20, 100, 10).unwrap(), exemplars);
             let index = TraceIndex::of(&spans.traces);
             let chosen = Chosen::all_in(&spans.intervals);
-            let grid = if cells { Grid::of(&chosen, &spans.groups, GROUPS) } else { None };
-            let grouped = Grouped { chosen: &chosen, groups: &spans.groups, count: GROUPS, grid };
-            let found = winners(&stretches, &grouped, &FrameTraces::all(&index), None, ceiling, &mut |group, _| group != refused);
+            let grouped = Grouped { chosen: &chosen, groups: &spans.groups, count: GROUPS };
+            // Large values are rare, and 1 has no bucket.
+            let value = |at: usize| 1_i64 << (at * 7919 % 1009 + 1).trailing_zeros();
+            let numbers = Numbers::of(Vector::Duration((0..spans.groups.len()).map(value).collect()));
+            let values = has_values.then_some((&numbers, Some(Bucketing::Powers)));
+            let found = winners(&stretches, &grouped, &FrameTraces::all(&index), values, ceiling, &mut |group, _| group != refused);
             let mut expected = BTreeMap::new();
             for trace in &spans.traces {
                 for at in trace.first as usize..(trace.first + trace.rows) as usize {
                     let (hash, stretch) = (hash_of_start(trace.start_unix_nano), stretches.of_interval(spans.intervals[at]));
-                    let class = (hash & 1) as i32;
+                    let class = match has_values {
+                        true if value(at) == 1 => continue,
+                        true => class_of(value(at) as f64),
+                        false => (hash & 1) as i32,
+                    };
                     let own = (hash_in(hash, stretch, class), at);
                     let least = expected.entry((spans.groups[at] as usize, stretch, class)).or_insert(own);
                     *least = own.min(*least);

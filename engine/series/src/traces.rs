@@ -9,6 +9,8 @@ use skein_eval::{ColumnNeeds, Frame};
 use skein_source::SourceRef;
 use skein_spans::{TraceId, schema::Column};
 
+use super::chosen::count_below;
+
 /// The traces of a frame that is a whole row group, in the order of their rows.
 #[derive(Debug)]
 pub struct FrameTraces<'a> {
@@ -82,10 +84,13 @@ impl<'a> FrameTraces<'a> {
         (TraceId(self.traces.id(at).to_be_bytes()), self.starts[at])
     }
 
-    /// Returns the start of a row's trace in Unix nanoseconds, and the row after the trace.
-    pub fn around(&self, row: usize) -> (i64, usize) {
-        let at = self.number_of(row);
-        (self.starts[at], self.traces.ends[at] as usize - self.first_row)
+    /// Returns a function from rows to the starts of their traces. The rows must ascend.
+    pub fn starts_of_rows(&self) -> impl FnMut(u32) -> i64 {
+        let ((first_row, ends, starts), mut at) = (self.parts(), 0);
+        move |row| {
+            at += count_below(&ends[at..], first_row + row + 1);
+            starts[at]
+        }
     }
 
     fn number_of(&self, row: usize) -> usize {

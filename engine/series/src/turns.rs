@@ -57,24 +57,31 @@ impl Turns {
         Self { most, series: Vec::new(), holders: Vec::new(), pairs: 0, last: (usize::MAX, 0) }
     }
 
-    /// Records that the series at `place` has a candidate in `stretch`. Returns false if the answer
-    /// cannot show it. `labels` are the encoded labels of the series.
+    /// Returns false if the answer cannot show a candidate of the series at `place` from `stretch`.
+    /// `labels` are the encoded labels of the series.
     #[inline]
-    pub fn admit(&mut self, place: u32, stretch: u64, labels: &[u8]) -> bool {
+    pub fn wants(&mut self, place: u32, stretch: u64, labels: &[u8]) -> bool {
         if self.series.len() <= place as usize {
             self.series.resize(place as usize + 1, None);
         }
         let series = self.series[place as usize].get_or_insert_with(|| Ranked::new(labels));
         let priority = series.priority(stretch);
-        let found = series.stretches.binary_search(&priority);
-        let (Ok(rank) | Err(rank)) = found;
-        if (rank, series.hash) > self.last {
+        (series.stretches.partition_point(|&other| other < priority), series.hash) <= self.last
+    }
+
+    /// Works like [`wants`](Self::wants), and records that there is such a candidate.
+    #[inline]
+    pub fn admit(&mut self, place: u32, stretch: u64, labels: &[u8]) -> bool {
+        if !self.wants(place, stretch, labels) {
             return false;
         }
-        if found.is_err() {
+        if let Some(series) = &mut self.series[place as usize]
+            && let Err(rank) = series.stretches.binary_search(&series.priority(stretch))
+        {
             if series.stretches.is_empty() {
                 self.holders.push(place);
             }
+            let priority = series.priority(stretch);
             series.stretches.insert(rank, priority);
             self.pairs += 1;
         }

@@ -17,7 +17,13 @@
 //!
 //! The scan also reports [gaps](super::metrics_gaps) that thinning has left.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 
 use arrow::{datatypes::SchemaRef, record_batch::RecordBatch};
 use datafusion::physical_plan::{DisplayFormatType, execution_plan::EmissionType};
@@ -274,7 +280,7 @@ impl ScanWork for MetricsWork {
         };
         let of_rollups = stream::once(of_rollups.boxed());
         let of_rollups = of_rollups.try_filter_map(|batch| async { Ok(batch) });
-        let scan = Arc::new(Scan { work: self, reuse, partition });
+        let scan = Arc::new(Scan { work: self, reuse, partition, has_matched: false.into() });
         let running =
             Running { scan, units: None, observer, timer, whole_only, observed: 0, ended: false };
         let scanned = stream::try_unfold(running, |mut running| async move {
@@ -403,6 +409,8 @@ struct Scan {
     /// How other queries can reuse the series of a row group. None if they cannot.
     reuse: Option<Reuse>,
     partition: Partition,
+    /// True if the last row group that was read had a match.
+    has_matched: AtomicBool,
 }
 
 impl Scan {
@@ -572,7 +580,17 @@ impl Scan {
             // All rows belong to scattered traces, which are read from the merged source instead.
             frame.rule_out(Pruned::Scattered);
         }
+        let is_one_term = matches!(pipeline.filters(), [filter] if filter.terms.len() == 1);
+        if is_one_term && self.has_matched.load(Relaxed) && active.count_set_bits() > 0 {
+            // A filter does not keep the columns that it tests. If a match is likely, exemplars will
+            // show their values, and would unpack them a second time.
+            let (mut shown, tested) = (observer.needs_of_exemplars(source), pipeline.needs(source));
+            shown.columns.retain(|column| tested.columns.contains(column));
+            shown.events.retain(|part| tested.events.contains(part));
+            frame.load(&shown, metrics).await?;
+        }
         let mut rows = pipeline.rows(&mut frame, unit.group, &active, metrics).await?;
+        self.has_matched.store(rows.count_set_bits() > 0, Relaxed);
         if rows.count_set_bits() > 0 {
             if matches!(self.work.function, MetricsFunction::Compare { .. }) {
                 // Most of these columns are compared too, and would then be read a second time.
@@ -590,6 +608,8 @@ impl Scan {
                 }
                 None => observer.observe(&frame, unit.group, &rows)?,
             }
+            // The index alone may have been enough to count the spans. Then no column was read.
+            return Ok(None);
         }
         Ok(frame.pruned())
     }

@@ -169,10 +169,9 @@ impl RollupScan {
                     tally.subtract(&chunk, |serial| {
                         self.counted.contains(serial) && !is_void(serial)
                     })?;
-                } else if period.thinned.is_empty() {
+                } else if has_exemplars(period) {
                     tally.add(&chunk)?;
                 } else {
-                    // Most traces of its exemplars are gone.
                     tally.add_without_exemplars(&chunk)?;
                 }
             }
@@ -181,6 +180,12 @@ impl RollupScan {
         }
         Ok(())
     }
+}
+
+/// Returns false if the exemplars in the rollup of `period` name traces that thinning has dropped. A
+/// join removes these when no block is left.
+fn has_exemplars(period: &Period) -> bool {
+    period.thinned.is_empty() || period.totals.blocks == 0 && !period.is_spent()
 }
 
 /// The inputs of [`RollupScan::plan`].

@@ -224,3 +224,17 @@ fn batches_of_other_cells_are_refused() {
         assert!(merged.is_err(), "{kind:?} from {other:?}");
     }
 }
+
+#[test]
+fn a_merge_learns_from_its_batches_that_series_take_turns() {
+    for kind in [CellKind::Counts, CellKind::Numbers] {
+        let mut all = filled(kind);
+        all.exemplars_mut().take_turns_later(1);
+        let mut merged = Partial::new(kind, 3, Reservation::default());
+        merged.merge_batch(&all.to_batch().unwrap()).unwrap();
+        let merged = merged.take();
+        let places: Vec<u32> = merged.exemplars().iter().map(|((place, ..), _)| place).collect();
+        assert!(places == [0, 0] || places == [1], "only one series has a turn: {places:?}");
+        assert_eq!(merged.series, all.series);
+    }
+}
