@@ -205,6 +205,7 @@ impl Turn<'_> {
             blocks: plan::next_blocks(waiting, window_nanos, blocks_max),
             window_nanos,
             merges_small: self.may_merge,
+            needs_rollup: !self.settings.keep.is_empty(),
             deletions: self.state.deletions.ids(),
         })
     }

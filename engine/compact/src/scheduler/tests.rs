@@ -16,6 +16,7 @@ use skein_base::{
 use skein_blocks::native::{put::put_block, writer::write_block};
 use skein_catalog::{
     BlockMeta, CatalogMetrics,
+    deletions::{self, Action, Deletion, Receipt, State},
     examples::{SECOND, block, id, tenant},
     markers::write_marker,
     meta::{
@@ -149,6 +150,20 @@ impl World {
         let meta = self.restore(traces, span).await;
         write_marker(&*self.store, &tenant(), meta.id).await.unwrap();
         meta
+    }
+
+    /// Copies a block that a Grafana Tempo wrote into the store, and returns its id.
+    async fn copy_tempo_block(&self) -> BlockId {
+        const ID: &str = "0f6e6582-ef4c-49eb-be05-2d0cefb272b9";
+        let folder =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/tempo-blocks/vParquet4");
+        let read = |name| std::fs::read(format!("{folder}/nodedb/{ID}/{name}")).unwrap();
+        let meta = String::from_utf8(read(META_NAME)).unwrap().replace("nodedb", tenant().as_str());
+        let id = BlockId::parse(ID).unwrap();
+        for (name, bytes) in [(DATA_NAME, read(DATA_NAME)), (META_NAME, meta.into_bytes())] {
+            self.store.put(&object_path(&tenant(), id, name), bytes.into()).await.unwrap();
+        }
+        id
     }
 
     async fn root(&self) -> Option<Root> {
@@ -285,12 +300,7 @@ async fn a_crash_after_any_change_keeps_every_span_once() {
 
 /// Works like [`check_crashes`], while a block of Grafana Tempo is rewritten as several parts.
 async fn check_crashes_of_a_rewrite(last: LastChange) {
-    const ID: &str = "0f6e6582-ef4c-49eb-be05-2d0cefb272b9";
     const TRACES: u64 = 221;
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/tempo-blocks/vParquet4");
-    let read = |name| std::fs::read(format!("{folder}/nodedb/{ID}/{name}")).unwrap();
-    let meta = String::from_utf8(read(META_NAME)).unwrap().replace("nodedb", tenant().as_str());
-    let objects = [(DATA_NAME, read(DATA_NAME)), (META_NAME, meta.into_bytes())];
     for changes in 0.. {
         let mut world = World::new();
         world.settings = CompactionSettings {
@@ -301,10 +311,7 @@ async fn check_crashes_of_a_rewrite(last: LastChange) {
             max_compaction_level: 1,
             ..world.settings
         };
-        for (name, bytes) in &objects {
-            let path = object_path(&tenant(), BlockId::parse(ID).unwrap(), name);
-            world.store.put(&path, bytes.clone().into()).await.unwrap();
-        }
+        world.copy_tempo_block().await;
         let failing = Arc::new(FailingStore::new(world.store.clone(), changes, last));
         let dying = Process::new(world.parts_on(failing.clone()));
         for step in [Duration::ZERO, MINUTE, 2 * HOUR] {
@@ -544,6 +551,42 @@ async fn blocks_of_tempo_get_no_root_but_keep_one_listing() {
     world.ingest(0..10, 1).await;
     process.settle().await.unwrap();
     assert!(world.root().await.unwrap().needs_listing);
+}
+
+#[tokio::test]
+async fn a_deletion_waits_for_old_members_and_for_the_rewrite_of_tempos_blocks() {
+    let mut world = World::new();
+    world.settings.block_retention = Duration::ZERO;
+    let of_tempo = world.copy_tempo_block().await;
+    world.ingest(0..10, 1).await;
+    let deletion = Deletion {
+        id: id(1),
+        action: Action::Delete,
+        query: None,
+        traces: vec![3],
+        times: std::iter::once(0..u64::MAX).collect(),
+        receipt: Receipt::default(),
+    };
+    deletions::create(&*world.store, &tenant(), &deletion).await.unwrap();
+    let store = world.store.clone();
+    let receipt =
+        async || deletions::read(&*store, &tenant(), id(1)).await.unwrap().unwrap().receipt;
+    let has_old = Arc::new(AtomicBool::new(true));
+    let process = world.start_in_cluster(&has_old, &Arc::default());
+    for expected in [&["earlier version", &of_tempo.to_string()][..], &["rewrite_tempo_blocks"]] {
+        world.pass(&process, 2, HOUR).await;
+        let Receipt { state, obstacles, .. } = receipt().await;
+        assert_eq!((state, obstacles.len()), (State::Incomplete, expected.len()), "{obstacles:?}");
+        assert!(
+            obstacles.iter().zip(expected).all(|(it, part)| it.contains(part)),
+            "{obstacles:?}"
+        );
+        has_old.store(false, Ordering::SeqCst);
+    }
+    world.settings.rewrite_tempo_blocks = true;
+    world.pass(&world.start_without_merging(), 5, 2 * HOUR).await;
+    assert_eq!((receipt().await.state, world.traces().await), (State::Erased, 221 + 9));
+    assert_eq!(world.count(&of_tempo.to_string()).await, 0);
 }
 
 #[tokio::test]
