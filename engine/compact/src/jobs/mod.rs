@@ -92,6 +92,9 @@ pub enum Work {
         window_nanos: u64,
         /// If false, only scattered traces are copied to patches.
         merges_small: bool,
+        /// If true, the period gets a rollup however many rows this has, as long as they fit into
+        /// memory. Without one, the counts of thinned spans would be estimates.
+        needs_rollup: bool,
         /// The open deletions. A block with a trace that they must change is replaced.
         deletions: Vec<BlockId>,
     },

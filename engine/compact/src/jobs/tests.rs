@@ -61,6 +61,7 @@ struct World {
     clock: Arc<TestClock>,
     limits: JobLimits,
     merges_small: bool,
+    needs_rollup: bool,
     /// The deletions that settles and thinnings apply.
     deletions: Vec<BlockId>,
     root: Root,
@@ -87,6 +88,7 @@ impl World {
             clock: Arc::new(TestClock::new(START)),
             limits: JobLimits { rollup_share: 1.0, ..limits },
             merges_small: false,
+            needs_rollup: false,
             deletions: Vec::new(),
             root: Root::empty(),
             sent: BTreeSet::new(),
@@ -150,8 +152,14 @@ impl World {
 
     fn settling(&self, blocks: &[BlockId]) -> Work {
         let (window_nanos, merges_small) = (24 * HOUR_NANOS, self.merges_small);
-        let deletions = self.deletions.clone();
-        Work::Settle { blocks: blocks.to_vec(), window_nanos, merges_small, deletions }
+        let (needs_rollup, deletions) = (self.needs_rollup, self.deletions.clone());
+        Work::Settle {
+            blocks: blocks.to_vec(),
+            window_nanos,
+            merges_small,
+            needs_rollup,
+            deletions,
+        }
     }
 
     fn joining(&self, periods: Range<usize>) -> Work {

@@ -20,7 +20,7 @@ use skein_summary::{
 
 use super::{Settle, entries::Entries, patches::Counting};
 use crate::jobs::{
-    HOUR_NANOS, PERIOD_TIMES_MAX, computed,
+    HOUR_NANOS, PERIOD_TIMES_MAX, Work, computed,
     loading::{load_all, load_for_rollup},
     reading::{GroupRows, rows_in_group},
 };
@@ -64,6 +64,8 @@ pub(super) struct Survey {
     names: NamesBuilder,
     columns: ColumnsBuilder,
     rollup: RollupBuilder,
+    /// True if the patches have rows that a rollup has counted. A purge must not lose their counts.
+    has_corrections: bool,
 }
 
 struct BlockFacts {
@@ -83,7 +85,7 @@ pub(super) async fn read(
     corrections: &[Correction],
     may_give_up: bool,
 ) -> Result<Option<Box<Survey>>> {
-    let mut survey = Box::new(Survey::new(members));
+    let mut survey = Box::new(Survey::new(members, !corrections.is_empty()));
     let whole = |it: &Member| (it.meta.clone(), std::iter::once(0..it.meta.total_spans).collect());
     let wanted = members.iter().map(whole).collect();
     let mut frames = settle.reads.row_groups(wanted, READS_AT_ONCE, load_all);
@@ -117,7 +119,7 @@ pub(super) async fn read(
 }
 
 impl Survey {
-    fn new(members: &[Member]) -> Self {
+    fn new(members: &[Member], has_corrections: bool) -> Self {
         let (mut blocks, mut groups) = (Vec::new(), 0);
         for member in members {
             blocks.push(BlockFacts {
@@ -138,6 +140,7 @@ impl Survey {
             names: NamesBuilder::default(),
             columns: ColumnsBuilder::default(),
             rollup: RollupBuilder::default(),
+            has_corrections,
         }
     }
 
@@ -209,10 +212,24 @@ impl Survey {
         members: &[Member],
         mut out: PeriodWriter,
     ) -> Result<(Period, Blocks, PeriodWriter)> {
-        let Self { blocks, groups, mut traces, mut values, names, columns, rollup } = *self;
+        let Self {
+            blocks,
+            groups,
+            mut traces,
+            mut values,
+            names,
+            columns,
+            rollup,
+            has_corrections,
+        } = *self;
         let counted = || members.iter().filter(|member| member.counting == Counting::Here);
         // Corrections take each of these rows off a rollup once. A scan would add it with its weight.
-        let needs_rollup = counted().any(|member| member.meta.thinned.is_some());
+        let has_weights = counted().any(|member| member.meta.thinned.is_some());
+        let needs_rollup = has_weights
+            || match settle.job.work {
+                Work::Settle { needs_rollup, .. } => needs_rollup,
+                _ => has_corrections,
+            };
         let share_max = if needs_rollup { 1.0 } else { settle.limits.rollup_share };
         let has_rollup = counted().next().is_some();
         let (mut period, traces, values, mut out) = computed(move || {

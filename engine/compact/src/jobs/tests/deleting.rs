@@ -256,6 +256,23 @@ async fn thinned_traces_are_deleted_and_masked_with_their_shares_and_counts() {
 }
 
 #[tokio::test]
+async fn a_tenant_that_thins_has_a_rollup_of_few_spans_also_after_a_purge() {
+    for needs_rollup in [false, true] {
+        let mut world = World::new().await;
+        (world.needs_rollup, world.limits.rollup_share) = (needs_rollup, 0.05);
+        world.add_leak(FIRST, 1, 1..20, false).await;
+        let deletion = world.request(Action::Delete, &[FIRST]).await;
+        world.clean().await;
+        world.assert_gone(&deletion).await;
+        world.thin(DAY, &rules(0.5)).await;
+        assert!(world.rows().await.iter().all(|row| row.in_rollup == needs_rollup));
+        if needs_rollup {
+            world.assert_exact().await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_rollup_whose_names_cannot_be_masked_is_dropped() {
     let mut world = World::new().await;
     let block = world.leaking_block(&spans(FIRST..FIRST + 20, 1, START + SECOND), false).await;
