@@ -4,7 +4,7 @@
 //! snapshot of its spans, and plans the statement. [`SqlStatement::run`] executes the plan within
 //! the statement's limits.
 
-use std::{collections::HashMap, fmt, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use arrow::{
     datatypes::{DataType, Schema, SchemaRef},
@@ -472,22 +472,8 @@ impl SqlStatement {
     fn task_context(&self, runtime: Arc<RuntimeEnv>) -> TaskContext {
         let state = self.planned.state();
         let mut config = state.config().clone();
-        if self.parts.distribution.is_some() {
-            config.options_mut().extensions.insert(RunOptions::new(&self.limits));
-            return TaskContext::from(state).with_session_config(config).with_runtime(runtime);
-        }
-        // Functions are looked up only to decode a plan, and copying their tables takes time.
-        let id = state.session_id().to_owned();
-        TaskContext::new(
-            None,
-            id,
-            config,
-            HashMap::new(),
-            HashMap::new(),
-            HashMap::new(),
-            HashMap::new(),
-            runtime,
-        )
+        config.options_mut().extensions.insert(RunOptions::new(&self.limits));
+        TaskContext::from(state).with_session_config(config).with_runtime(runtime)
     }
 
     async fn physical(&self, parameters: Option<ParamValues>) -> Result<Arc<dyn ExecutionPlan>> {
