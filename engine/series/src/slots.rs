@@ -218,8 +218,17 @@ impl Offers<'_> {
     fn offer_to_open(&self, best: &mut Best, open: &[bool]) {
         let (chosen, of_group) = (self.grouped.chosen, self.slots.salts.len());
         let (mut traces, mut found) = (self.traces.starts_of_rows(), Vec::new());
+        let classes = self.slots.classes;
+        let open_groups = |first: usize| {
+            let of_groups =
+                open.chunks_exact(of_group).map(|it| it[first..][..classes].contains(&true));
+            Some(of_groups.collect::<Vec<bool>>()).filter(|groups| groups.contains(&true))
+        };
+        // Often only a stretch at the edge of the frame has open slots, and it has few spans.
+        let by_stretch: Vec<_> = (0..of_group).step_by(classes).map(open_groups).collect();
         for (spans, interval) in chosen.runs() {
             let first = self.slots.of_interval(interval);
+            let Some(is_open) = by_stretch[first / classes].as_deref() else { continue };
             let (open, groups) = (&open[first..], &self.grouped.groups[spans.clone()]);
             match self.classes {
                 Some(classes) => {
@@ -228,10 +237,9 @@ impl Offers<'_> {
                         classes.index(class).is_some_and(|at| open[group as usize * of_group + at])
                     })
                 }
-                None => positions_where(&mut found, groups.iter(), |&group| {
-                    let slots = &open[group as usize * of_group..][..PARITIES];
-                    slots[0] | slots[1]
-                }),
+                None => {
+                    positions_where(&mut found, groups.iter(), |&group| is_open[group as usize])
+                }
             }
             for at in found.iter().map(|at| spans.start + at) {
                 self.offer(best, at, hash_of_start(traces(chosen.rows[at])), first);
