@@ -13,6 +13,8 @@
 //! | `durability` | no acknowledged span is lost or doubled by SIGKILL, a torn log or a full disk |
 //! | `settling` | settling changes no answer, whatever fails; the cost of a query follows its answer and not the store |
 //! | `defence` | mistakes of operators, old logs, little memory and awkward clients delete nothing and stop nobody |
+//! | `retention` | rules keep what the manual and the plan say, with true rates; single traces are kept; the commands that delete and mask, and their errors |
+//! | `erasure` | deleted and masked traces leave all answers at once, and their text all objects, logs and caches, in one process and in a cluster |
 //! | `receive` | good and bad OTLP input; accepted spans come back as they were sent |
 //! | `api` | wrong parameters and special cases of the HTTP API |
 //! | `bounds` | limits of tenants, clients that leave, a large trace |
@@ -75,6 +77,7 @@ mod conformance;
 mod defence;
 mod deploy;
 mod durability;
+mod erasure;
 mod explanations;
 mod files;
 mod first_hour;
@@ -99,6 +102,7 @@ mod processes;
 mod receive;
 mod receivers_protocols;
 mod receivers_senders;
+mod retention;
 mod rules;
 mod senders;
 mod settling;

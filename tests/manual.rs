@@ -253,7 +253,7 @@ fn type_commands(page: &Page, url: &str) -> Vec<(String, String, Option<String>)
 
 /// Returns whether `output` has all lines of `excerpt`, in their order. `…` stands for any text, and
 /// the widths of columns do not matter.
-fn has_excerpt(output: &str, excerpt: &str) -> bool {
+pub fn has_excerpt(output: &str, excerpt: &str) -> bool {
     let squeezed = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
     let mut lines = output.lines().map(squeezed);
     let has_parts = |line: &str, wanted: &str| {

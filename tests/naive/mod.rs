@@ -11,6 +11,8 @@
 //! | `metrics` | the same for metrics queries |
 //! | `tables` | what SQL says of whole traces, against its definitions |
 //! | `examples`, `queues`, `llm_calls` | a few spans with their expected rows: links in the service graph; calls of language models |
+//! | `pushdown` | random statements with and without the conditions and orders that scans take over |
+//! | `weights` | SQL over thinned blocks |
 //! | `found` | cases that were answered wrong once |
 //! | `processes` | the same questions to a cluster of processes |
 //! | `parts` | answers in parts against whole ones |
@@ -33,6 +35,7 @@ mod moving;
 mod parts;
 mod pipeline;
 mod processes;
+mod pushdown;
 mod queries;
 mod queues;
 mod shown;
@@ -41,6 +44,7 @@ mod structure;
 mod tables;
 mod text;
 mod traces;
+mod weights;
 
 use std::{convert::identity, panic::AssertUnwindSafe, sync::Arc};
 

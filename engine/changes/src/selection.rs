@@ -65,6 +65,7 @@ pub fn differences(
         others: (forest.traces.len() - selected) as u64,
         sampled,
         omitted: all - common.len(),
+        thinned_until: None,
         differences: common,
     }
 }

@@ -3,14 +3,18 @@
 
 use std::collections::VecDeque;
 
-use arrow::{array::Array, buffer::BooleanBuffer, datatypes::DataType};
+use arrow::{
+    array::{Array, ArrayRef},
+    buffer::BooleanBuffer,
+    datatypes::DataType,
+};
 use libfuzzer_sys::fuzz_target;
 use parquet::{
     basic::Encoding,
     column::page::{Page, PageMetadata, PageReader},
     errors::Result,
 };
-use skein_blocks::native::decode::{LeafPages, Shape, presence};
+use skein_blocks::native::decode::{KeptRows, LeafPages, Shape, ValueTest, presence};
 
 /// Pages that lie in memory.
 struct Pages(VecDeque<Page>);
@@ -64,13 +68,13 @@ fn page(bytes: &[u8], count: u32) -> Page {
     }
 }
 
-/// The input of one run: the type of the column, its shape, and whether the offsets of lists are
-/// wanted; the number of rows; the entries to keep; and the pages, each with the number of values
+/// The input of one run: the type of the column, its shape, and whether kept rows stay in their
+/// places; the number of rows; the rows to keep; and the pages, each with the number of values
 /// that it claims to have.
 type Input = ((u8, [bool; 3]), u16, Option<Vec<bool>>, Vec<(u16, Vec<u8>)>);
 
 fuzz_target!(|input: Input| {
-    let ((kind, [nullable, listed, lists]), rows, keep, pages) = input;
+    let ((kind, [nullable, listed, in_place]), rows, keep, pages) = input;
     let kinds = [
         DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8)),
         DataType::Int64,
@@ -94,25 +98,22 @@ fuzz_target!(|input: Input| {
         .filter(|page| matches!(page, Page::DataPage { .. }))
         .map(|page| page.num_values() as usize)
         .sum();
-    let Ok(Some(leaf)) = LeafPages::read(
-        &mut pages,
-        kind,
-        Shape { nullable, listed },
-        usize::from(rows),
-        entries,
-        lists,
-    ) else {
-        return;
-    };
-    let ends = leaf.lists();
+    let (shape, rows) = (Shape { nullable, listed }, usize::from(rows));
+    let Ok(Some(leaf)) = LeafPages::read(&mut pages, kind, shape, rows, entries) else { return };
     let keep = keep.map(BooleanBuffer::from);
-    let Ok(found) = leaf.decode(keep.as_ref()) else { return };
+    if let Some(keep) = &keep {
+        let passes = |values: ArrayRef| Ok(BooleanBuffer::new_set(values.len()));
+        if let Ok(found) = leaf.test(keep, ValueTest::Values { passes: &passes, part: "a" }) {
+            assert_eq!(&found & keep, found);
+        }
+    }
+    let kept = keep.as_ref().map(|rows| KeptRows { rows, places: in_place.then_some(rows) });
+    let Ok(found) = leaf.decode(kept) else { return };
     assert_eq!(found.data_type(), kind);
     found.to_data().validate_full().expect("what is decoded is valid");
-    if let Some(keep) = keep {
-        assert_eq!(found.len(), keep.count_set_bits());
-    } else if let Some(ends) = ends {
-        assert_eq!(ends.len(), usize::from(rows) + 1);
-        assert_eq!(ends.last().copied(), i32::try_from(found.len()).ok());
+    let rows = keep.as_ref().filter(|_| !in_place).map_or(rows, BooleanBuffer::count_set_bits);
+    match leaf.lists(kept) {
+        None => assert_eq!(found.len(), rows),
+        Some(ends) => assert_eq!((ends.len(), ends[rows] as usize), (rows + 1, found.len())),
     }
 });

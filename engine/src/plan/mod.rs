@@ -54,6 +54,7 @@ mod key_holders;
 pub mod logical;
 pub mod lower;
 pub mod matches;
+mod metrics_gaps;
 pub mod metrics_merge;
 pub mod metrics_scan;
 pub mod newest_results;

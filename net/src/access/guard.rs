@@ -132,6 +132,11 @@ pub fn require_tenant(extensions: &Extensions, tenant: &TenantId) -> Result<()> 
     })
 }
 
+/// Returns the name of the key of a request. None if its port has no guard.
+pub fn key_name(extensions: &Extensions) -> Option<&str> {
+    extensions.get::<Admitted>().map(|admitted| admitted.key.name())
+}
+
 fn is_for(key: &Grant, tenant: &TenantId) -> std::result::Result<(), Refusal> {
     if key.scope().contains(tenant) {
         return Ok(());

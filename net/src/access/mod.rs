@@ -60,7 +60,7 @@ use skein_base::{
 pub use self::{
     credentials::{flight_token, named_tenant},
     grant::Right,
-    guard::{Guard, require, require_tenant},
+    guard::{Guard, key_name, require, require_tenant},
 };
 use self::{gateways::Network, grant::Grant, keys::KeyFile, provider::Provider, tokens::Tokens};
 

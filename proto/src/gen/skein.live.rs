@@ -160,6 +160,9 @@ pub struct NamesRequest {
     /// The time window in Unix seconds.
     #[prost(message, optional, tag = "4")]
     pub window: ::core::option::Option<Seconds>,
+    /// The ids of the deletions whose traces do not count.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub deletions: ::prost::bytes::Bytes,
 }
 /// Asks for the values that an attribute has on live spans.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -176,6 +179,9 @@ pub struct ValuesRequest {
     /// The time window in Unix seconds.
     #[prost(message, optional, tag = "4")]
     pub window: ::core::option::Option<Seconds>,
+    /// The ids of the deletions whose traces do not count.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub deletions: ::prost::bytes::Bytes,
 }
 /// The first and the last second of a window.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

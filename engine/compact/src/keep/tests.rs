@@ -130,10 +130,10 @@ async fn a_preview_scales_its_sample_to_all_blocks() {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
     let blocks = vec![(block(&store, Share::ALL).await, Ranges::default()); 6];
     let lists = [vec![rule("{ status = error }", 1.0)], Vec::new()];
-    let found = preview(&store, &blocks, &lists, 8_000).await.unwrap();
+    let found = preview(&store, &blocks, &lists, 4_000).await.unwrap();
     assert_eq!(
         (found.stored.traces, found.stored.spans, found.read_spans),
-        (12_000, 24_000, 8_000)
+        (12_000, 24_000, 4_000)
     );
     assert_eq!((found.kept[0].traces, found.kept[0].spans), (1_200, 2_400));
     assert!((1..found.stored.bytes).contains(&found.kept[0].bytes), "{found:?}");

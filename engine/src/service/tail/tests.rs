@@ -288,8 +288,13 @@ impl World {
             Arc::new(CompactionMetrics::new(&Registry::new()).unwrap()),
         );
         let blocks = view.blocklist.live().iter().map(|meta| meta.id).collect();
-        let work =
-            Work::Settle { blocks, window_nanos: u64::MAX, merges_small, deletions: Vec::new() };
+        let work = Work::Settle {
+            blocks,
+            needs_rollup: false,
+            window_nanos: u64::MAX,
+            merges_small,
+            deletions: Vec::new(),
+        };
         let job = Job { tenant: tenant.clone(), id: BlockId::random(), work };
         runner.run(&job).await.unwrap();
         let applied = Outcome::read(&*self.store, &job).await.unwrap().apply(&root, 0).unwrap();

@@ -68,7 +68,13 @@ fn client_of(urls: &[&Arc<str>]) -> SchedulerClient {
 
 fn job() -> Job {
     let blocks = [1, 2].map(BlockId::from_u128).to_vec();
-    let work = Work::Settle { blocks, window_nanos: 7, merges_small: true, deletions: Vec::new() };
+    let work = Work::Settle {
+        blocks,
+        needs_rollup: false,
+        window_nanos: 7,
+        merges_small: true,
+        deletions: Vec::new(),
+    };
     Job { tenant: TenantId::parse("acme").unwrap(), id: BlockId::from_u128(3), work }
 }
 

@@ -129,7 +129,7 @@ async fn unknown_paths_are_404_and_near_ones_are_named() {
     api.refused(
         "/api/trace/1",
         404,
-        "Similar paths: /api/traces/{traceID}, /api/v2/traces/{traceID}, ",
+        "Similar paths: /api/traces/{traceID}, /api/traces/{traceID}/keep, /api/v2/traces/{traceID}",
     )
     .await;
     api.refused("/api/metrics/summary", 404, "/api/metrics/query").await;

@@ -128,6 +128,7 @@ impl World {
             world
                 .run(Work::Settle {
                     blocks,
+                    needs_rollup: false,
                     window_nanos: SECOND,
                     merges_small: false,
                     deletions: Vec::new(),
