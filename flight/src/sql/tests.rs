@@ -507,6 +507,7 @@ async fn jdbc_tools_find_tables_as_tables() {
                     DataType::Utf8
                         | DataType::Boolean
                         | DataType::Int64
+                        | DataType::Float64
                         | DataType::Timestamp(TimeUnit::Nanosecond, None)
                 )
             };
