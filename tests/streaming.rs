@@ -362,7 +362,8 @@ fn a_client_that_leaves_in_the_middle_stops_the_query() {
             }),
         );
         let request = QueryInstantRequest {
-            query: "{ } | rate()".into(),
+            // Without a condition, the index alone would answer.
+            query: format!("{QUERY} | rate()"),
             start: nanos(SECONDS.0.into()),
             end: nanos(SECONDS.1.into()),
         };
