@@ -82,8 +82,10 @@ async fn metrics_costs_equal_those_of_one_process() {
         // merge them.
         let (cluster, one) =
             (TestCluster::start(live(), blocks()).await, one_process(live(), blocks()).await);
+        // The columns that exemplars read depend on the order in which row groups are finished.
+        let plain = format!("{query} with (exemplars=false)");
         let (ours, expected) =
-            (ask(&*cluster, query).await.unwrap().stats, ask(&one, query).await.unwrap().stats);
+            (ask(&*cluster, &plain).await.unwrap().stats, ask(&one, &plain).await.unwrap().stats);
         assert_eq!(ours, expected, "{query}");
         assert_eq!(ours.blocks, 2, "{query}");
     }
