@@ -82,11 +82,12 @@ async fn metrics_costs_equal_those_of_one_process() {
         // merge them.
         let (cluster, one) =
             (TestCluster::start(live(), blocks()).await, one_process(live(), blocks()).await);
-        // The columns that exemplars read depend on the order in which row groups are finished.
-        let plain = format!("{query} with (exemplars=false)");
         let (ours, expected) =
-            (ask(&*cluster, &plain).await.unwrap().stats, ask(&one, &plain).await.unwrap().stats);
-        assert_eq!(ours, expected, "{query}");
+            (ask(&*cluster, query).await.unwrap().stats, ask(&one, query).await.unwrap().stats);
+        // A scan reads ahead for exemplars after a match, so its bytes depend on the order in which
+        // row groups are finished.
+        assert!(ours.bytes.abs_diff(expected.bytes) <= expected.bytes / 20, "{query}: {ours:?}");
+        assert_eq!(ours, ScanStats { bytes: ours.bytes, ..expected }, "{query}");
         assert_eq!(ours.blocks, 2, "{query}");
     }
 }

@@ -123,9 +123,6 @@ impl Intervals {
     }
 }
 
-/// Stands for times outside of all intervals in the result of [`IntervalFinder::add_all`].
-pub const OUTSIDE: u32 = u32::MAX;
-
 /// Finds the interval of a time. It remembers the last interval, since the spans of a trace mostly
 /// share one.
 #[derive(Debug)]
@@ -154,27 +151,6 @@ impl IntervalFinder {
         (self.at, self.after) = (at as u32, start + at * step);
         self.until = self.after + step;
         Some(self.at)
-    }
-
-    /// Appends the interval of each time `start + offset` to `out`, or [`OUTSIDE`]. If all times
-    /// are in the same interval, returns it; this case is also the fastest.
-    pub fn add_all(&mut self, start: u64, offsets: &[i64], out: &mut Vec<u32>) -> Option<u32> {
-        let time = |offset: i64| start.wrapping_add(offset as u64);
-        let alone = self.find(time(*offsets.first()?)).filter(|_| {
-            let (first, length) = (self.after + 1, self.until - self.after);
-            // Look at all offsets without a branch in the loop. Mostly all times are in one
-            // interval, so leaving the loop early would save nothing.
-            !offsets
-                .iter()
-                .fold(false, |any, &offset| any | (time(offset).wrapping_sub(first) >= length))
-        });
-        match alone {
-            Some(at) => out.resize(out.len() + offsets.len(), at),
-            None => {
-                out.extend(offsets.iter().map(|&offset| self.find(time(offset)).unwrap_or(OUTSIDE)))
-            }
-        }
-        alone
     }
 }
 
@@ -245,30 +221,5 @@ mod tests {
             [0, 90, 91, 100, 101, 130, u64::MAX].map(|time| intervals.first_after(time)),
             [0, 0, 1, 1, 2, 4, 4]
         );
-    }
-
-    #[test]
-    fn all_times_are_found_as_each_one_is() {
-        let intervals = Intervals::of_range(20, 60, 10).unwrap();
-        let mut finder = intervals.finder();
-        let offsets = [0, 3, -3, 9, 10, 11, 40, i64::MAX, i64::MIN];
-        for (start, length) in (0..80_u64)
-            .chain([u64::MAX - 2])
-            .flat_map(|start| (0..=offsets.len()).map(move |length| (start, length)))
-        {
-            let mut found = vec![7];
-            let alone = finder.add_all(start, &offsets[..length], &mut found);
-            let one = |&offset: &i64| {
-                intervals.finder().find(start.wrapping_add(offset as u64)).unwrap_or(OUTSIDE)
-            };
-            assert_eq!(
-                found[1..],
-                offsets[..length].iter().map(one).collect::<Vec<_>>(),
-                "{length} times after {start}"
-            );
-            let is_alone =
-                length > 0 && found[1] != OUTSIDE && found[1..].iter().all(|&at| at == found[1]);
-            assert_eq!(alone, is_alone.then(|| found[1]), "{length} times after {start}");
-        }
     }
 }
