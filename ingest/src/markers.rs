@@ -16,9 +16,11 @@ use skein_base::{
 use skein_catalog::{markers::write_marker, root::Root};
 use skein_spans::BlockId;
 
-/// Refusals from the start that last this long are taken for a policy. A stop can wait as long.
+/// If markers were never allowed and are refused for this long, a policy is taken for the cause. The
+/// time is short enough for a stop of the process.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The same for a tenant with a root. Queries trust its markers, and some process has the right.
+/// The patience for a tenant with a root. It is longer, because queries trust the markers of such a
+/// tenant, and the root shows that some process may write below `@catalog/`.
 const PATIENCE_WITH_ROOT: Duration = Duration::from_secs(300);
 
 /// The experience of a process with its right to write markers. Clones share it.

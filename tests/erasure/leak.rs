@@ -19,7 +19,7 @@ use crate::{
 
 /// The tenant with the secrets.
 pub const SHOP: &str = "shop";
-/// The same tenant without the traces that have a secret.
+/// A tenant with the traces of [`SHOP`] that have no secret.
 pub const WITHOUT: &str = "without";
 /// The same tenant as it must be in the end: without the one secret's traces, and the other masked.
 pub const MASKED: &str = "masked";

@@ -182,10 +182,10 @@ pub struct Period {
     /// The open deletions that need no change to any of its blocks.
     #[serde(default, skip_serializing_if = "is_default")]
     pub purged_of: Vec<BlockId>,
-    /// Those among `purged_of` that need no change to its sections, except to `corrections`.
+    /// The deletions of `purged_of` whose traces are in no section, except perhaps `corrections`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub swept_of: Vec<BlockId>,
-    /// Those among `swept_of` that need no change to it at all.
+    /// The deletions of `swept_of` whose traces are not in `corrections` either.
     #[serde(default, skip_serializing_if = "is_default")]
     pub clean_of: Vec<BlockId>,
 }

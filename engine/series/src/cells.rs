@@ -30,7 +30,7 @@ pub enum CellKind {
     /// The number of values by bucket of a [`sketch`](super::sketch).
     #[serde(rename = "PackedSketches")]
     Sketches,
-    /// The same cells, but a batch has one row per bucket instead of one per cell. Only
+    /// Sketches in batches that have one row per bucket instead of one per cell. Only
     /// query-frontends of protocol 1 ask for these.
     #[serde(rename = "Sketches")]
     SketchRows,

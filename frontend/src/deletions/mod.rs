@@ -32,7 +32,7 @@ use skein_spans::BlockId;
 use self::request::Traces;
 use crate::Frontend;
 
-/// What has become of a request. Only [`Stored`](Outcome::Stored) has changed anything.
+/// The result of a request. Only [`Stored`](Outcome::Stored) has changed anything.
 pub(crate) enum Outcome {
     /// The request is a dry run, or no trace matches.
     Counted(Matches),

@@ -383,7 +383,7 @@ async fn an_export_leaves_out_the_traces_that_a_deletion_hides() {
     let open = OpenBlock::open(target.clone(), written.clone()).await.unwrap();
     assert_eq!(open.index().traces.ids(), [1, 3, 4]);
 
-    // A block of Tempo is written anew if it has such a trace.
+    // A block of Tempo with a hidden trace cannot be copied as it is.
     let deletions = vec![Arc::new(world.request(mask(), &[3]).await)];
     let (view, second) = (TenantBlocks { deletions, ..view }, Arc::new(InMemory::new()));
     let (export, store): (_, Arc<dyn ObjectStore>) =
