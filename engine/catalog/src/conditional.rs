@@ -1,4 +1,4 @@
-//! Conditional writes of kept lists and deletions.
+//! Conditional writes of kept lists, deletions and retention records.
 
 use bytes::Bytes;
 use object_store::{ObjectStore, UpdateVersion, path::Path};
@@ -8,7 +8,7 @@ use skein_store::swap::{ConditionalWriter, Swap};
 use super::manifest::CATALOG_FOLDER;
 
 /// How often a change is tried while other processes change the same object.
-pub(super) const TRIES_MAX: usize = 16;
+pub const TRIES_MAX: usize = 16;
 
 /// Returns a writer that probes the store below `@catalog/`.
 pub fn writer() -> ConditionalWriter {
@@ -27,6 +27,6 @@ pub(super) async fn write_if_unchanged(
 }
 
 /// Returns the error for an object that has changed during each of [`TRIES_MAX`] tries.
-pub(super) fn changes_too_often(path: &Path) -> Error {
+pub fn changes_too_often(path: &Path) -> Error {
     Error::unavailable(format!("failed to update {path}: too many concurrent writes; try again"))
 }

@@ -5,17 +5,29 @@
 //! |---|---|
 //! | `@catalog/retention/<tenant>` | the [`Record`]: the settings that a scheduler last applied, and the grace period |
 //! | `@catalog/checkpoints/<tenant>` | the manifest before the new settings first removed something |
+//!
+//! During a grace period, the scheduler, `skein restore` and `skein retention confirm` all change the
+//! record, so they use conditional writes. At other times only the scheduler writes it.
 
 use std::time::Duration;
 
-use object_store::{ObjectStore, path::Path};
+use object_store::{ObjectStore, UpdateVersion, path::Path};
 use serde::{Deserialize, Serialize};
 use skein_base::{
     clock::format_duration,
     error::{ErrorKind, Result},
     tenant::TenantId,
 };
-use skein_catalog::{checkpoint::Checkpoint, manifest::catalog_path, records};
+use skein_catalog::{
+    checkpoint::Checkpoint,
+    conditional::{self, TRIES_MAX, changes_too_often},
+    manifest::catalog_path,
+    records,
+};
+use skein_store::{
+    checksum,
+    swap::{self, ConditionalWriter, Swap},
+};
 
 use crate::{CompactionSettings, TenantCompaction, keep::KeepRule};
 
@@ -134,7 +146,31 @@ pub(crate) fn checkpoint_path(tenant: &TenantId) -> Path {
 
 /// Reads the record of a tenant. Returns None if it is missing or corrupt. Errors: those of the store.
 pub async fn read(store: &dyn ObjectStore, tenant: &TenantId) -> Result<Option<Record>> {
-    or_none(records::read(store, &record_path(tenant)).await)
+    Ok(read_versioned(store, tenant).await?.0)
+}
+
+/// Works like [`read`], and also returns the version of the object, even of a corrupt one.
+pub(crate) async fn read_versioned(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+) -> Result<(Option<Record>, Option<UpdateVersion>)> {
+    let path = record_path(tenant);
+    let Some(found) = swap::read(store, &path).await? else { return Ok((None, None)) };
+    let record = or_none(checksum::from_json::<Record>(&path, &found.bytes).map(Some))?;
+    Ok((record, Some(found.version)))
+}
+
+/// Writes the record if the object still has the version `seen`. Returns false if another process was
+/// faster. Errors: those of the store.
+pub(crate) async fn replace(
+    store: &dyn ObjectStore,
+    writer: &ConditionalWriter,
+    tenant: &TenantId,
+    record: &Record,
+    seen: Option<&UpdateVersion>,
+) -> Result<bool> {
+    let (path, bytes) = (record_path(tenant), checksum::to_json(record)?);
+    Ok(writer.write(store, &path, bytes, seen).await? == Swap::Done)
 }
 
 /// Reads the checkpoint of a grace period. Result and errors: see [`read`].
@@ -155,20 +191,32 @@ fn or_none<T>(read: Result<Option<T>>) -> Result<Option<T>> {
 /// Ends the grace period, so that the files are deleted. Returns false if there is none. Errors: those
 /// of the store.
 pub async fn confirm(store: &dyn ObjectStore, tenant: &TenantId) -> Result<bool> {
-    let Some(record) = read(store, tenant).await?.filter(|it| it.grace.is_some()) else {
-        return Ok(false);
-    };
-    records::delete(store, &checkpoint_path(tenant)).await?;
-    records::write(store, &record_path(tenant), &Record { grace: None, ..record }).await?;
-    Ok(true)
+    let writer = conditional::writer();
+    for _ in 0..TRIES_MAX {
+        let (record, seen) = read_versioned(store, tenant).await?;
+        let Some(mut record) = record.filter(Record::has_grace_period) else { return Ok(false) };
+        record.grace = None;
+        records::delete(store, &checkpoint_path(tenant)).await?;
+        if replace(store, &writer, tenant, &record, seen.as_ref()).await? {
+            return Ok(true);
+        }
+    }
+    Err(changes_too_often(&record_path(tenant)))
 }
 
 /// Tells the scheduler of a restore. If its settings are the old ones again, it ends the grace period.
 pub(crate) async fn note_restore(store: &dyn ObjectStore, tenant: &TenantId) -> Result<()> {
-    let Some(mut record) = read(store, tenant).await? else { return Ok(()) };
-    let Some(grace) = &mut record.grace else { return Ok(()) };
-    grace.is_restored = true;
-    records::write(store, &record_path(tenant), &record).await
+    let writer = conditional::writer();
+    for _ in 0..TRIES_MAX {
+        let (record, seen) = read_versioned(store, tenant).await?;
+        let Some(mut record) = record else { return Ok(()) };
+        let Some(grace) = &mut record.grace else { return Ok(()) };
+        grace.is_restored = true;
+        if replace(store, &writer, tenant, &record, seen.as_ref()).await? {
+            return Ok(());
+        }
+    }
+    Err(changes_too_often(&record_path(tenant)))
 }
 
 #[cfg(test)]

@@ -2,11 +2,18 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use skein_base::{
     clock::{format_rfc3339, nanos},
     error::{ErrorKind, Result},
 };
-use skein_catalog::{TenantBlocks, checkpoint::Checkpoint, meta::is_disk_full, records};
+use skein_catalog::{
+    TenantBlocks,
+    checkpoint::Checkpoint,
+    conditional::{TRIES_MAX, changes_too_often},
+    meta::is_disk_full,
+    records,
+};
 
 use super::{pass::Pass, stages::has_only_kept};
 use crate::{
@@ -59,7 +66,7 @@ impl GracePeriod {
 
     /// Compares the settings with the stored ones. Returns false if these are not known; then
     /// nothing may expire. Cost: one read per scheduler, one per cycle of a grace period, and one
-    /// write per change.
+    /// write per change. A change during a grace period also needs a read.
     pub(super) async fn follow_settings(
         &mut self,
         pass: &Pass<'_>,
@@ -71,7 +78,7 @@ impl GracePeriod {
         if self.stored.is_some() {
             self.update_record(pass, has_manifest);
             if may_ask {
-                result = result.and(self.store_record(pass).await);
+                result = result.and(self.store_record(pass, has_manifest).boxed().await);
             }
         }
         let (now, cycle) = (pass.now(), pass.settings.compaction_cycle);
@@ -196,7 +203,61 @@ impl GracePeriod {
         }
     }
 
-    async fn store_record(&mut self, pass: &Pass<'_>) -> Result<()> {
+    /// Stores the record in force. If a command has changed the stored one, the settings are applied
+    /// to that record instead, as if the command had run before this pass.
+    async fn store_record(&mut self, pass: &Pass<'_>, has_manifest: bool) -> Result<()> {
+        let (store, id) = (pass.store, pass.id);
+        for _ in 0..TRIES_MAX {
+            self.store_checkpoint(pass).await?;
+            let stored = self.stored.clone().flatten();
+            if stored == self.record {
+                return Ok(());
+            }
+            // Commands change the record only during a grace period.
+            let is_shared = stored.as_ref().is_some_and(Record::has_grace_period);
+            let (found, seen) =
+                if is_shared { grace::read_versioned(store, id).await? } else { (None, None) };
+            if found != stored
+                && let Some(found) = found
+            {
+                self.adopt_record(pass, found).await?;
+                self.update_record(pass, has_manifest);
+                continue;
+            }
+            // First, because it makes room on a full disk.
+            if is_shared && !self.keeps_files() {
+                records::delete(store, &checkpoint_path(id)).await?;
+            }
+            match &self.record {
+                Some(record) if is_shared => {
+                    let writer = &pass.shared.writer;
+                    if !grace::replace(store, writer, id, record, seen.as_ref()).await? {
+                        continue;
+                    }
+                }
+                Some(record) => records::write(store, &record_path(id), record).await?,
+                None => records::delete(store, &record_path(id)).await?,
+            }
+            self.stored = Some(self.record.clone());
+            return Ok(());
+        }
+        Err(changes_too_often(&record_path(id)))
+    }
+
+    /// Puts a record in force that another process has stored.
+    async fn adopt_record(&mut self, pass: &Pass<'_>, found: Record) -> Result<()> {
+        let mut record = found.clone();
+        match &mut record.grace {
+            // A second checkpoint would lack the blocks that have expired since the first.
+            Some(grace) => grace.has_checkpoint |= self.keeps_files(),
+            // The checkpoint may have been written after the confirmation deleted it.
+            None => records::delete(pass.store, &checkpoint_path(pass.id)).await?,
+        }
+        (self.stored, self.record) = (Some(Some(found)), Some(record));
+        Ok(())
+    }
+
+    async fn store_checkpoint(&mut self, pass: &Pass<'_>) -> Result<()> {
         let (store, id) = (pass.store, pass.id);
         if let Some(checkpoint) = &self.checkpoint {
             // The end of a stored grace period deletes the checkpoint, so a crash must leave one.
@@ -211,19 +272,6 @@ impl GracePeriod {
             records::write(store, &checkpoint_path(id), checkpoint).await?;
             self.checkpoint = None;
         }
-        let stored = self.stored.clone().flatten();
-        if stored == self.record {
-            return Ok(());
-        }
-        // First, because it makes room on a full disk.
-        if stored.is_some_and(|it| it.has_grace_period()) && !self.keeps_files() {
-            records::delete(store, &checkpoint_path(id)).await?;
-        }
-        match &self.record {
-            Some(record) => records::write(store, &record_path(id), record).await?,
-            None => records::delete(store, &record_path(id)).await?,
-        }
-        self.stored = Some(self.record.clone());
         Ok(())
     }
 }

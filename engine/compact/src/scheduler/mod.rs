@@ -237,7 +237,7 @@ struct Shared {
     /// The open deletions by tenant. None until they were listed.
     open_deletions: Mutex<Option<BTreeMap<TenantId, Vec<BlockId>>>>,
     broadcasts: Mutex<Vec<(TenantId, Broadcast, Answer)>>,
-    /// Writes the manifests.
+    /// Writes the manifests and the records of grace periods.
     writer: skein_store::swap::ConditionalWriter,
     /// The objects that were reported as corrupt, until the tenant's next pass.
     corrupt: Mutex<BTreeMap<TenantId, BTreeSet<Path>>>,

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod grace_races;
+
 use std::{
     ops::Range,
     sync::atomic::{AtomicBool, Ordering},
