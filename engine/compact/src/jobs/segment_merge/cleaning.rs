@@ -15,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use futures::TryStreamExt;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use skein_base::{error::Result, tenant::TenantId};
 use skein_catalog::{
     manifest::{IndexSegment, Manifest, Tables},
@@ -44,6 +44,9 @@ const MASKED_BYTES_MAX: usize = 32 << 20;
 
 /// With two, the next row group is read while the present one is worked on.
 const READS_AT_ONCE: usize = 2;
+
+/// The most chunks of a call table that are read concurrently.
+const CHUNKS_AT_ONCE: usize = 4;
 
 /// The deletions of which a segment merge cleans its inputs.
 pub(super) struct Cleaning<'a> {
@@ -95,8 +98,13 @@ impl<'a> Cleaning<'a> {
             return Ok(());
         };
         let directory = segments.section::<CallDirectory>(tenant, segment, table.directory).await?;
+        let mut reads = Vec::new();
         for (_, section) in &directory.0 {
-            let bytes = segments.bytes(tenant, segment, *section).await?;
+            reads.push(segments.bytes(tenant, segment, *section).boxed());
+        }
+        let mut chunks = stream::iter(reads).buffered(CHUNKS_AT_ONCE);
+        while let Some(bytes) = chunks.next().await {
+            let bytes = bytes?;
             let groups = computed(move || decode_chunk(&bytes)).await?;
             let links = groups.iter().flat_map(|group| &group.links);
             if links.filter_map(|it| it.target.as_ref()).any(|it| self.removed.contains(it.serial))
