@@ -30,6 +30,7 @@ mod tests;
 
 use std::{fmt, sync::Arc};
 
+use futures::future::BoxFuture;
 use object_store::ObjectStore;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use skein_base::{
@@ -317,7 +318,12 @@ impl JobRunner {
     /// store; `NotFound` if the manifest or an input of a segment merge, a downsampling job or a rewrite is missing;
     /// `Data` for a corrupt manifest, segment, deletion or list of kept traces, and for a corrupt block of
     /// Tempo.
-    pub async fn run(&self, job: &Job) -> Result<()> {
+    pub fn run<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<()>> {
+        // Without the box, each crate that awaits this future would compile all jobs again.
+        Box::pin(self.dispatch(job))
+    }
+
+    async fn dispatch(&self, job: &Job) -> Result<()> {
         match &job.work {
             Work::Index { deletions, .. }
             | Work::Downsample { deletions, .. }

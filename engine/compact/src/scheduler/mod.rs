@@ -73,7 +73,10 @@ use std::{
 };
 
 use async_trait::async_trait;
-use futures::{FutureExt, future::join_all};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, join_all},
+};
 use object_store::{ObjectStore, path::Path};
 use parking_lot::Mutex;
 use prometheus::Registry;
@@ -476,8 +479,9 @@ impl Shared {
         }
     }
 
-    async fn run_pass(&self, (id, mut tenant, markers): ReadyPass) -> Result<()> {
-        tenant.run(Pass::new(self, &id), markers).boxed().await
+    fn run_pass(&self, (id, mut tenant, markers): ReadyPass) -> BoxFuture<'_, Result<()>> {
+        // Without the box, each crate that runs a scheduler would compile the pass again.
+        Box::pin(async move { tenant.run(Pass::new(self, &id), markers).boxed().await })
     }
 
     /// Runs passes, broadcasts and jobs, until none is due. Returns the first error of a pass.
