@@ -515,8 +515,6 @@ impl Server {
     /// Waits until a grace period keeps the tenant's files, and ends it with
     /// `skein retention confirm`.
     pub fn confirm_retention(&self, tenant: &str) {
-        // The scheduler writes the record before and after the checkpoint. The second write would
-        // undo a confirmation that came between them.
         until("a grace period with a checkpoint", PATIENCE, || {
             self.stored_grace_period(tenant)["hasCheckpoint"] == true
         });

@@ -28,8 +28,8 @@ use skein_base::{
 /// died.
 const STALE_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// Deleting the last object of a directory removes it, and its empty parents. A concurrent write may
-/// just be creating these, and then fails. It is tried this often: against continuous deletions, a
-/// write can lose the race a thousand times in a row.
+/// just be creating these, and then fails and is retried. The limit is high because continuous
+/// deletions can cause more than 1,000 consecutive failures.
 const DIRECTORY_TRIES_MAX: usize = 100_000;
 
 /// A folder of objects. A write goes to a file beside the target (`name#1`, which listings do not

@@ -167,7 +167,7 @@ fn expired_blocks_come_back_although_one_trace_was_kept() {
 
     skein.limit(&json!({}));
     skein.restart();
-    // The first pass stores the new settings, and could overwrite the record of the restore.
+    // The first pass stores the new settings.
     until("the first pass", PATIENCE, || skein.grace_seconds() > 0.);
     let (status, printed) = skein.on_store(&["restore", "--yes"]);
     assert!(status == 0 && printed.contains("78 spans"), "{printed}");
