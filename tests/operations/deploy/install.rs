@@ -238,6 +238,6 @@ fn the_workflows_and_their_scripts_pass_the_linters() {
     let linters = tools::conda("test-actionlint", &["actionlint", "shellcheck"]);
     let Some(linters) = or_skip(name, linters) else { return };
     let lint = "export PATH=\"$0:$PATH\"; actionlint .github/workflows/*.yaml >&2; \
-                shellcheck --external-sources .ci/release .ci/upgrade deploy/image/files >&2";
+                shellcheck --external-sources .ci/clippy* .ci/release .ci/upgrade deploy/image/files >&2";
     run(&tests_dir().with_file_name(""), "sh", &["-ec", lint, linters.to_str().unwrap()]);
 }
