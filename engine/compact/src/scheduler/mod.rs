@@ -481,7 +481,7 @@ impl Shared {
 
     fn run_pass(&self, (id, mut tenant, markers): ReadyPass) -> BoxFuture<'_, Result<()>> {
         // Without the box, each crate that runs a scheduler would compile the pass again.
-        Box::pin(async move { tenant.run(Pass::new(self, &id), markers).boxed().await })
+        Box::pin(async move { tenant.run(Pass::new(self, &id), markers).await })
     }
 
     /// Runs passes, broadcasts and jobs, until none is due. Returns the first error of a pass.
