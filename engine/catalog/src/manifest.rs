@@ -239,6 +239,18 @@ pub struct CallTable {
     /// the service names of these targets, which can be in other segments.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub targets: Option<(u64, u64)>,
+    /// The sums of its chunks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub totals: Option<CallTotals>,
+}
+
+/// The sums of the chunks of a call table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallTotals {
+    /// Their place.
+    pub section: Section,
+    /// The spans of the chunks whose sums have all calls between services.
+    pub spans: u64,
 }
 
 impl Tables {

@@ -9,7 +9,7 @@ use prost::Message;
 use skein_base::clock::Clock;
 use skein_catalog::deletions::{self, Action, Deletion, Receipt};
 use skein_compact::jobs::TableLimits;
-use skein_engine::service::{SqlService, engine::Engine};
+use skein_engine::service::{SqlService, engine::EngineSettings};
 use skein_proto::otlp::trace::v1::{Span, Status, span::Link};
 use skein_spans::{BlockId, builder::SpanBuilder, otlp::decode::decode, schema::ColumnPolicy};
 use skein_testkit::random::{Random, seed};
@@ -19,7 +19,10 @@ use super::{
     tables::{engine, without_tables},
     world::{SECOND, tenant},
 };
-use crate::support::{harness::wait, otlp};
+use crate::{
+    distributed::cluster::TestCluster,
+    support::{harness::wait, otlp},
+};
 
 const HABITS: Habits = Habits { limits: |it| it.tables = TableLimits::ALWAYS, ..Habits::PLAIN };
 const CLIENT: i32 = 3;
@@ -131,7 +134,7 @@ impl Shop {
 }
 
 /// Returns the sorted rows, and the number of row groups that were scanned.
-async fn ask(engine: &Engine, text: &str) -> (Vec<String>, u64) {
+async fn ask(engine: &dyn SqlService, text: &str) -> (Vec<String>, u64) {
     let rows = engine.prepare(&tenant(), text).await.unwrap().run(None).await.unwrap();
     let batches: Vec<_> = rows.batches.try_collect().await.unwrap();
     let table = pretty_format_batches(&batches).unwrap().to_string().replace(' ', "");
@@ -210,5 +213,102 @@ fn a_row_group_with_too_many_links_is_scanned() {
         shop.indexer.run_indexing(&tenant()).await;
         // Its calls to peers are still in the table.
         assert_eq!(shop.compare("indexed").await, 1);
+    });
+}
+
+/// Returns a tenant with an hour of traces in one merged segment. Links lead to no later block.
+async fn with_totals(test: &str) -> Shop {
+    let mut shop = Shop::new(test);
+    shop.indexer = Indexer::new(shop.store.clone(), SMALL_CHUNKS);
+    shop.indexer.clock.advance(2 * HOUR);
+    for first in [1, 21, 41, 61, 81, 101] {
+        shop.write(first..first + 20, &[2, 3], first + 19).await;
+        shop.indexer.run_indexing(&tenant()).await;
+    }
+    let segments = shop.indexer.manifest(&tenant()).await.segments;
+    assert_eq!(segments.len(), 1);
+    assert_eq!(segments[0].call_table().unwrap().totals.unwrap().spans, 240);
+    shop
+}
+
+/// Compares the graphs of `tables` with a scan's, in windows that have all, some or no totals.
+async fn compare_totals(shop: &mut Shop, tables: &dyn SqlService, state: &str) {
+    let scans = engine(&without_tables(&shop.store, &shop.indexer).await).await;
+    let (start, end) = (shop.random.below(1_200), 1_900 + shop.random.below(1_500));
+    for (start, end) in [(0, 9_000), (0, end), (start, 9_000)] {
+        let (start, end) = (FIRST_SECOND + start, FIRST_SECOND + end);
+        let text = format!(
+            "SELECT client, server, connection_type, calls, errors FROM dependency_graph(NULL, {start}, {end})"
+        );
+        let expected = ask(&scans, &text).await.0;
+        assert!(expected.len() > 6, "{state}: {text}");
+        assert_eq!(ask(tables, &text).await.0, expected, "{state}: {text}");
+    }
+}
+
+/// Writes a chunk for about every two row groups.
+const SMALL_CHUNKS: Habits = Habits {
+    limits: |it| it.tables = TableLimits { call_chunk_bytes: 3_000, ..TableLimits::ALWAYS },
+    ..HABITS
+};
+
+#[test]
+fn totals_take_one_read_for_all_chunks() {
+    wait(async {
+        let shop = with_totals("reads of totals").await;
+        let (engine, text) = (engine(&shop.store).await, "SELECT sum(calls) FROM service_graph()");
+        let rows = engine.prepare(&tenant(), text).await.unwrap().run(None).await.unwrap();
+        let _: Vec<_> = rows.batches.try_collect().await.unwrap();
+        let stats = rows.cost.stats().await.unwrap();
+        assert_eq!((stats.row_groups, stats.reads), (0, 1));
+    });
+}
+
+#[test]
+fn totals_equal_a_scan_with_late_spans_and_deletions() {
+    wait(async {
+        let mut shop = with_totals("totals").await;
+        for state in ["merged", "late", "stale", "merged again", "open deletion", "purged"] {
+            match state {
+                "late" => {
+                    shop.indexer.clock.advance(HOUR);
+                    shop.write(70..76, &[1, 4], 130).await;
+                }
+                "stale" => shop.indexer.run_indexing(&tenant()).await,
+                "merged again" => shop.indexer.pass(2 * DAY).await,
+                "open deletion" => {
+                    let requested_unix_nano = shop.indexer.clock.now_unix_nano();
+                    let deletion = Deletion {
+                        id: BlockId::random(),
+                        action: Action::Delete,
+                        query: None,
+                        traces: (5..13).collect(),
+                        times: std::iter::once(0..u64::MAX).collect(),
+                        receipt: Receipt { requested_unix_nano, traces: 8, ..Receipt::default() },
+                    };
+                    deletions::create(&*shop.store, &tenant(), &deletion).await.unwrap();
+                }
+                "purged" => {
+                    for _ in 0..8 {
+                        shop.indexer.pass(HOUR).await;
+                    }
+                }
+                _ => {}
+            }
+            let tables = engine(&shop.store).await;
+            compare_totals(&mut shop, &tables, state).await;
+        }
+    });
+}
+
+#[test]
+fn workers_count_each_total_once() {
+    wait(async {
+        let mut shop = with_totals("totals in a cluster").await;
+        let settings = EngineSettings { partitions: 2, ..EngineSettings::default() };
+        let (store, live) = (shop.store.clone(), vec![Vec::new(), Vec::new()]);
+        let cluster = TestCluster::over(store.clone(), store, settings, live, Vec::new()).await;
+        cluster.refresh().await;
+        compare_totals(&mut shop, cluster.sql(), "cluster").await;
     });
 }

@@ -41,6 +41,7 @@ pub async fn verify_segment(
     if let Some(table) = segment.call_table() {
         let directory = segments.section::<CallDirectory>(tenant, segment, table.directory).await?;
         sections.extend(directory.0.iter().map(|(_, section)| *section));
+        sections.extend(table.totals.map(|totals| totals.section));
     }
     for section in sections {
         segments.bytes(tenant, segment, section).await?;

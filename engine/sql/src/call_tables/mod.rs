@@ -1,8 +1,9 @@
 //! Takes the counts of a service graph from [call tables](skein_summary::calls), and scans only the
 //! row groups that these do not cover.
 //!
-//! Each shard replaces only its own row groups, with rows whose weight is their number of calls. So
-//! shards need not agree on anything, and a worker without call tables can take part.
+//! Each shard replaces its own row groups, with rows whose weight is their number of calls. The total
+//! of a chunk has row groups of all shards, and the first shard counts it. So the choice of totals must
+//! not depend on the number of the shard. If a worker ignores call tables, no shard gets totals.
 
 mod cover;
 

@@ -237,12 +237,8 @@ impl GroupCalls {
         }
         edges.retain(|(edge, _)| missing & edge.connection.bit() == 0);
         edges.shrink_to_fit();
-        let widest = |a: TraceTimes, b: TraceTimes| TraceTimes {
-            start_seconds: a.start_seconds.max(b.start_seconds),
-            end_seconds: a.end_seconds.min(b.end_seconds),
-        };
-        let of_none = TraceTimes { start_seconds: 0, end_seconds: u64::MAX };
-        let times = visible.set_indices().map(|row| spans.times(row)).fold(of_none, widest);
+        let times = visible.set_indices().map(|row| spans.times(row));
+        let times = times.fold(TraceTimes::OF_NONE, TraceTimes::with);
         let (first, gone) = (frame.first_row() as u64, !visible);
         let hidden: Ranges =
             gone.set_slices().map(|(from, to)| first + from as u64..first + to as u64).collect();

@@ -52,7 +52,7 @@ impl SectionContent for CallDirectory {
     }
 }
 
-fn write_all(out: &mut Vec<u8>, numbers: &[u64]) {
+pub(super) fn write_all(out: &mut Vec<u8>, numbers: &[u64]) {
     numbers.iter().for_each(|&number| write_varint(out, number));
 }
 

@@ -13,12 +13,14 @@
 //! | `services`, `links`, `peers` | the definition of a call, which scans use too |
 //! | `counting` | counts the calls of a frame |
 //! | `format` | the stored form |
+//! | `totals` | the sum of each chunk, for long time ranges |
 
 mod counting;
 mod format;
 mod links;
 mod peers;
 mod services;
+mod totals;
 
 use std::{ops::Range, sync::Arc};
 
@@ -32,6 +34,7 @@ pub use self::{
     links::{FrameLinks, SpanLink},
     peers::{Peer, peer_needs, peers_of},
     services::ServiceCodes,
+    totals::{ChunkTotal, decode_totals, encode_totals},
 };
 
 /// How long before the window of a query a linked trace may have ended.
@@ -96,6 +99,16 @@ pub struct TraceTimes {
 }
 
 impl TraceTimes {
+    const OF_NONE: Self = Self { start_seconds: 0, end_seconds: u64::MAX };
+
+    /// Returns the times of both sets of traces.
+    fn with(self, other: Self) -> Self {
+        Self {
+            start_seconds: self.start_seconds.max(other.start_seconds),
+            end_seconds: self.end_seconds.min(other.end_seconds),
+        }
+    }
+
     /// Returns true if each of the traces overlaps `window`.
     pub fn all_overlap(self, window: Option<Window>) -> bool {
         window.is_none_or(|it| {
@@ -135,6 +148,16 @@ pub struct StoredLink {
     pub failed: bool,
     /// None if the linked span was not found.
     pub target: Option<LinkTarget>,
+}
+
+impl StoredLink {
+    /// Returns the edge of the link, if it has a target in another service.
+    pub fn edge(&self) -> Option<Edge> {
+        let target = self.target.as_ref()?;
+        let client = target.service.clone().filter(|client| *client != self.server)?;
+        let (server, failed) = (self.server.clone(), self.failed || target.failed);
+        Some(Edge { connection: Connection::Link, client, server, failed })
+    }
 }
 
 /// The calls of one row group.

@@ -66,6 +66,8 @@ pub struct TableLimits {
     /// A segment merge adds blocks with about this many spans to the tables, and leaves the rest to
     /// the next one.
     pub backfill_spans_max: u64,
+    /// A segment merge writes a chunk of the call table when its row groups take this much memory.
+    pub call_chunk_bytes: usize,
 }
 
 impl TableLimits {
@@ -75,6 +77,7 @@ impl TableLimits {
         rows_per_span_max: 0.08,
         service_keys_max: 4_096,
         backfill_spans_max: 500_000_000,
+        call_chunk_bytes: 8 << 20,
     };
 
     /// Builds all tables, however few spans there are.

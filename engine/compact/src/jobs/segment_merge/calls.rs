@@ -42,14 +42,16 @@ pub(super) async fn write(
     let has_no_weights = |block: &IndexedBlock| block.meta.downsampled.is_none();
     let mut blocks = segments.visible(tenant, &manifest.segments, &inputs, &has_no_weights).await?;
     blocks.sort_by_key(|it| it.block.serial);
-    let mut writer = CallsWriter::new(TargetSearch {
+    let blocks: Arc<[VisibleBlock]> = blocks.into();
+    let search = TargetSearch {
         tenant,
         manifest,
         segments: segments.clone(),
         reads: reads.clone(),
         new_blocks: Vec::new(),
         deletions: inputs.first().map(|input| input.swept_of.clone()).unwrap_or_default(),
-    });
+    };
+    let mut writer = CallsWriter::with_totals(search, blocks.clone(), limits.call_chunk_bytes);
 
     let mut counted: BTreeMap<u64, Vec<Range<u64>>> = BTreeMap::new();
     for input in &inputs {
@@ -67,7 +69,7 @@ pub(super) async fn write(
     }
 
     let (mut lacking, mut spans, mut is_partial) = (Vec::new(), 0_u64, false);
-    for block in blocks {
+    for block in &*blocks {
         let own: Ranges = counted.remove(&block.block.serial).into_iter().flatten().collect();
         let rows = once(0..block.block.meta.total_spans).collect::<Ranges>().without(&own);
         if rows.is_empty() || reads.is_corrupt(block.block.meta.id) {
@@ -78,7 +80,7 @@ pub(super) async fn write(
             break;
         }
         spans += rows.ranges().iter().map(|it| it.end - it.start).sum::<u64>();
-        lacking.push((block, rows));
+        lacking.push((block.clone(), rows));
     }
     match count_blocks(&lacking, reads, &mut writer, out).await? {
         Ok(()) => tables.is_partial |= is_partial,
