@@ -59,7 +59,7 @@ use super::{
     patterns, planning, rollups, running,
     sandbox::FunctionMemory,
     schemas::add_tables,
-    span_estimate::fraction_in_call_tables,
+    span_estimate::{call_cost_max, relative_call_cost},
     spelling::spell_constants,
     state::new_state,
     statements, system,
@@ -390,9 +390,15 @@ impl SqlStatement {
         warning_of(self.planned.plan(), &self.parts.sources)
     }
 
-    /// Estimates the fraction of the spans in `window` whose calls can be counted without a scan.
-    pub fn fraction_in_call_tables(&self, window: Window) -> f64 {
-        fraction_in_call_tables(&self.parts.sources, Some(window))
+    /// Estimates the cost of counting the calls in `window`, as a fraction of the cost of a scan.
+    pub fn relative_call_cost(&self, window: Window) -> f64 {
+        relative_call_cost(&self.parts.sources, Some(window))
+    }
+
+    /// Estimates the cost of counting the calls in `window`, in scanned spans, as if it contained
+    /// each source that it overlaps. Returns None if that would take a request.
+    pub fn call_cost_max(&self, window: Window) -> Option<f64> {
+        call_cost_max(&self.parts.sources, Some(window))
     }
 
     /// Returns the columns of the rows.

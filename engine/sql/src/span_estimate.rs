@@ -10,6 +10,11 @@ use skein_source::{
     set::{SourceSet, scan_units},
 };
 
+/// The cost of a span in a chunk of a call table, relative to one that is scanned.
+const CALL_CHUNK_COST: f64 = 0.01;
+/// The cost of a span in the total of such a chunk, relative to one that is scanned.
+const CALL_TOTAL_COST: f64 = 0.001;
+
 /// Returns about how many spans `sources` have in `window`. Live spans of other processes do not count.
 pub(crate) fn spans_in(sources: &SourceSet, window: Option<Window>) -> u64 {
     let mut spans = 0;
@@ -24,16 +29,37 @@ pub(crate) fn spans_in(sources: &SourceSet, window: Option<Window>) -> u64 {
     spans + segments.map(|segment| indexed_spans(segment, &seconds)).sum::<u64>()
 }
 
-/// Returns about which fraction of the spans in `window` call tables cover.
-pub(crate) fn fraction_in_call_tables(sources: &SourceSet, window: Option<Window>) -> f64 {
-    let (seconds, mut covered) = (seconds_of(window), 0.0_f64);
+/// Estimates the cost of counting the calls in `window`, as a fraction of the cost of a scan.
+pub(crate) fn relative_call_cost(sources: &SourceSet, window: Option<Window>) -> f64 {
+    let (seconds, mut saved) = (seconds_of(window), 0.0_f64);
     for segment in sources.indexed().into_iter().flat_map(|part| &part.segments) {
-        if let Some(table) = segment.call_table().filter(|_| !segment.is_cut) {
-            let fraction = table.spans as f64 / segment.totals.spans.max(1) as f64;
-            covered += fraction.min(1.0) * indexed_spans(segment, &seconds) as f64;
+        let relative = call_cost(segment) / segment.totals.spans.max(1) as f64;
+        saved += (1.0 - relative) * indexed_spans(segment, &seconds) as f64;
+    }
+    1.0 - saved / spans_in(sources, window).max(1) as f64
+}
+
+/// Returns the cost of counting the calls of all unindexed sources, and of the whole index segments
+/// that overlap `window`, in scanned spans. Returns None if the sources are not open.
+pub(crate) fn call_cost_max(sources: &SourceSet, window: Option<Window>) -> Option<f64> {
+    let (unindexed, _) = sources.unindexed_size().now_or_never()?.ok()?;
+    let (seconds, mut cost) = (seconds_of(window), unindexed as f64);
+    for segment in sources.indexed().into_iter().flat_map(|part| &part.segments) {
+        if segment.times.overlaps(&seconds) {
+            cost += call_cost(segment);
         }
     }
-    covered / spans_in(sources, window).max(1) as f64
+    Some(cost)
+}
+
+/// Returns the cost of counting all calls of `segment`, in scanned spans.
+fn call_cost(segment: &IndexSegment) -> f64 {
+    let (all, table) = (segment.totals.spans, segment.call_table().filter(|_| !segment.is_cut));
+    let in_table = table.map_or(0, |it| it.spans).min(all);
+    let in_totals = table.and_then(|it| it.totals).map_or(0, |it| it.spans).min(in_table);
+    (all - in_table) as f64
+        + (in_table - in_totals) as f64 * CALL_CHUNK_COST
+        + in_totals as f64 * CALL_TOTAL_COST
 }
 
 /// Assumes that the spans of `segment` are spread evenly over its times.

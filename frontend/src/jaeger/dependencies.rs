@@ -1,9 +1,9 @@
 //! Counts the calls between services with SQL's `service_graph()`.
 //!
-//! This function reads the spans that call tables do not cover, and a day can have billions. So the
-//! spans per minute are taken from the rollups first. If too many would be read, the window is divided
-//! into parts with equal numbers of spans. Only the first minutes of each part are read, and stand for
-//! the part.
+//! This function reads the spans that call tables do not cover, and a day can have billions. Unless
+//! the manifest shows that they are few, the spans per minute are taken from the rollups first. If too
+//! many would be read, the window is divided into parts with equal numbers of spans. Only the first
+//! minutes of each part are read, and stand for the part.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +25,6 @@ use crate::{Frontend, window::Times};
 const PARTS: f64 = 23.0;
 /// The most steps in which spans are counted: the minutes of a week.
 const STEPS_MAX: u32 = 7 * 24 * 60;
-/// The cost of a span in a call table, relative to one that is scanned.
-const CALL_TABLE_COST: f64 = 0.01;
 
 const ESTIMATED: &str = "the counts are estimated from a sample, which can miss rare calls, since the time range has \
      more spans than query_frontend.jaeger.max_dependency_spans: use a shorter time range";
@@ -107,6 +105,14 @@ async fn samples(frontend: &Frontend, tenant: &TenantId, window: Window) -> Resu
     if spans_max == 0.0 || seconds == 0 {
         return Ok(whole);
     }
+    let relative_cost = {
+        let statement = frontend.sql.prepare(tenant, &statement_for(window)).await?;
+        // The spans per minute can cost far more to read than the calls.
+        if statement.call_cost_max(window).is_some_and(|cost| cost <= spans_max) {
+            return Ok(whole);
+        }
+        statement.relative_call_cost(window)
+    };
     let step_seconds = 60 * seconds.div_ceil(60 * STEPS_MAX);
     let step_nanos = u64::from(step_seconds) * 1_000_000_000;
     let grid = Intervals::of_range(window.start_unix_nano(), window.end_unix_nano(), step_nanos)?;
@@ -123,11 +129,7 @@ async fn samples(frontend: &Frontend, tenant: &TenantId, window: Window) -> Resu
         }
     }
     let spans: f64 = steps.iter().map(|(_, spans)| spans).sum();
-    if spans <= spans_max {
-        return Ok(whole);
-    }
-    let statement = frontend.sql.prepare(tenant, &statement_for(window)).await?;
-    let cost = spans * (1.0 - statement.fraction_in_call_tables(window) * (1.0 - CALL_TABLE_COST));
+    let cost = spans * relative_cost;
     Ok(if cost <= spans_max { whole } else { of_parts(&steps, spans / PARTS, spans_max / PARTS) })
 }
 

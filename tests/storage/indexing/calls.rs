@@ -6,7 +6,7 @@ use datafusion::arrow::util::pretty::pretty_format_batches;
 use futures::TryStreamExt;
 use object_store::memory::InMemory;
 use prost::Message;
-use skein_base::clock::Clock;
+use skein_base::{clock::Clock, time::Window};
 use skein_catalog::deletions::{self, Action, Deletion, Receipt};
 use skein_compact::jobs::TableLimits;
 use skein_engine::service::{SqlService, engine::EngineSettings};
@@ -310,5 +310,23 @@ fn workers_count_each_total_once() {
         let cluster = TestCluster::over(store.clone(), store, settings, live, Vec::new()).await;
         cluster.refresh().await;
         compare_totals(&mut shop, cluster.sql(), "cluster").await;
+    });
+}
+
+#[test]
+fn the_estimated_cost_of_calls_discounts_only_spans_in_tables() {
+    wait(async {
+        let mut shop = with_totals("cost of calls").await;
+        shop.write(121..131, &[1], 130).await;
+        let scans = without_tables(&shop.store, &shop.indexer).await;
+        for (store, expected) in [(&shop.store, 10.24_f64), (&scans, 250.0)] {
+            let (engine, text) = (engine(store).await, "SELECT sum(calls) FROM service_graph()");
+            let statement = engine.prepare(&tenant(), text).await.unwrap();
+            let window = Window::since(1);
+            let cost = statement.call_cost_max(window).unwrap();
+            let relative = statement.relative_call_cost(window);
+            assert!((cost - expected).abs() < 1e-6, "{cost}");
+            assert!((250.0 * relative - expected).abs() < 1e-6, "{relative}");
+        }
     });
 }
