@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use datafusion::{
     catalog::{Session, TableProvider},
     common::{DFSchema, Result},
+    execution::memory_pool::MemoryLimit,
     logical_expr::{Expr, TableProviderFilterPushDown, TableType, expr_rewriter::unnormalize_col},
     physical_plan::ExecutionPlan,
 };
@@ -32,6 +33,17 @@ const CONDITION_PARTS_MAX: usize = 64;
 
 /// Exact percentiles keep every duration in memory. Above this many spans, sketches replace them.
 const EXACT_SPANS_MAX: u64 = 30_000_000;
+/// The query memory that [`EXACT_SPANS_MAX`] spans need.
+const EXACT_MEMORY_BYTES: u64 = 1 << 30;
+/// Percentiles over this many spans are exact with any memory limit.
+const EXACT_SPANS_MIN: u64 = 1_000_000;
+
+/// Returns the most spans whose calls get exact percentiles, given the memory of all queries.
+pub(super) fn exact_spans_max(memory: MemoryLimit) -> u64 {
+    let MemoryLimit::Finite(bytes) = memory else { return EXACT_SPANS_MAX };
+    let bytes = EXACT_MEMORY_BYTES.min(bytes as u64);
+    (EXACT_SPANS_MAX * bytes / EXACT_MEMORY_BYTES).max(EXACT_SPANS_MIN)
+}
 
 /// A table over the sources of one query.
 #[derive(Debug)]
@@ -44,6 +56,7 @@ pub struct SqlTable {
     pipeline: Option<Pipeline>,
     window: Option<Window>,
     traces: Option<Vec<TraceId>>,
+    exact_spans_max: u64,
 }
 
 impl SqlTable {
@@ -59,6 +72,7 @@ impl SqlTable {
             pipeline: None,
             window: None,
             traces: None,
+            exact_spans_max: EXACT_SPANS_MAX,
         }
     }
 
@@ -80,6 +94,11 @@ impl SqlTable {
     /// Keeps only the traces with these ids.
     pub fn only(self, traces: Vec<TraceId>) -> Self {
         Self { traces: Some(traces), ..self }
+    }
+
+    /// Sets the threshold of [`has_many_calls`](Self::has_many_calls).
+    pub(super) fn exact_up_to(self, exact_spans_max: u64) -> Self {
+        Self { exact_spans_max, ..self }
     }
 
     /// Returns the blocks that a scan with this projection and these filters needs.
@@ -112,7 +131,7 @@ impl SqlTable {
             && self.traces.is_none();
         self.rows == SpanRows::Calls
             && takes_all
-            && spans_in(&self.sources, self.window) > EXACT_SPANS_MAX
+            && spans_in(&self.sources, self.window) > self.exact_spans_max
     }
 
     /// Returns the sources, rows and columns, if the rows are all spans or their totals by service.
@@ -250,5 +269,17 @@ impl TableProvider for SqlTable {
             () => TableProviderFilterPushDown::Unsupported,
         };
         Ok(filters.iter().map(support).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn less_memory_means_sketches_for_fewer_spans() {
+        let limits = [0, 512 << 20, 1 << 30, usize::MAX].map(MemoryLimit::Finite);
+        assert_eq!(limits.map(exact_spans_max), [1_000_000, 15_000_000, 30_000_000, 30_000_000]);
+        assert_eq!(exact_spans_max(MemoryLimit::Infinite), 30_000_000);
     }
 }

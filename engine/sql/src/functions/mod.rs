@@ -20,7 +20,7 @@ use datafusion::{
 };
 
 pub(super) use self::attr::{AttrCall, calls_as_columns};
-use super::{columns::SqlColumn, session::SessionParts};
+use super::{columns::SqlColumn, session::SessionParts, table::exact_spans_max};
 
 /// The names of the table functions.
 pub(crate) const TABLE_FUNCTIONS: [&str; 9] = [
@@ -71,6 +71,10 @@ pub(crate) fn register(
     add("trace", Arc::new(trace::TraceFunction::new(sources(), spans.clone())));
     add("critical_path", Arc::new(traces::TracesFunction::critical_path(sources(), spans.clone())));
     add("span_tree", Arc::new(traces::TracesFunction::span_tree(sources())));
-    add("service_graph", Arc::new(service_graph::ServiceGraphFunction::new(sources())));
-    add("dependency_graph", Arc::new(service_graph::ServiceGraphFunction::with_peers(sources())));
+    let exact = exact_spans_max(parts.runtime.memory_pool.memory_limit());
+    add("service_graph", Arc::new(service_graph::ServiceGraphFunction::new(sources(), exact)));
+    add(
+        "dependency_graph",
+        Arc::new(service_graph::ServiceGraphFunction::with_peers(sources(), exact)),
+    );
 }

@@ -35,23 +35,26 @@ pub(crate) struct ServiceGraphFunction {
     counting: Counting,
     has_call_tables: bool,
     has_peers: bool,
+    /// Above this many spans, percentiles come from sketches.
+    exact_spans_max: u64,
 }
 
 impl ServiceGraphFunction {
     /// Creates `service_graph()` over `sources`.
-    pub(crate) fn new(sources: Arc<SourceSet>) -> Self {
+    pub(crate) fn new(sources: Arc<SourceSet>, exact_spans_max: u64) -> Self {
         Self {
             counting: Counting::of(&sources),
             has_call_tables: has_call_tables(&sources),
             has_peers: false,
+            exact_spans_max,
             calls: TracesFunction::calls("service_graph", sources),
         }
     }
 
     /// Creates `dependency_graph()` over `sources`.
-    pub(crate) fn with_peers(sources: Arc<SourceSet>) -> Self {
+    pub(crate) fn with_peers(sources: Arc<SourceSet>, exact_spans_max: u64) -> Self {
         let calls = TracesFunction::calls("dependency_graph", sources.clone());
-        Self { calls, has_peers: true, ..Self::new(sources) }
+        Self { calls, has_peers: true, ..Self::new(sources, exact_spans_max) }
     }
 }
 
@@ -63,7 +66,7 @@ impl TableFunctionImpl for ServiceGraphFunction {
     ///     TableScan    one row per call
     /// ```
     fn call_with_args(&self, args: TableFunctionArgs) -> Result<Arc<dyn TableProvider>> {
-        let calls = self.calls.table(&args)?;
+        let calls = self.calls.table(&args)?.exact_up_to(self.exact_spans_max);
         let counting = if calls.names_traces() {
             // One trace that was asked for by its id stands only for itself.
             Counting::Rows
