@@ -143,6 +143,13 @@ pub trait ScanWork: Any + fmt::Debug + Send + Sync {
 
     /// Returns the batches of one partition.
     fn run(self: Arc<Self>, partition: Partition) -> BoxStream<'static, Result<RecordBatch>>;
+
+    /// Returns the batches that follow the last scan batch of a partition. Called before the partition
+    /// reads anything, so the stream can keep state alive across scan batches. Not called for a scan
+    /// without indexed blocks.
+    fn finish(self: Arc<Self>, _partition: Partition) -> BoxStream<'static, Result<RecordBatch>> {
+        futures::stream::empty().boxed()
+    }
 }
 
 /// One partition of a running scan.
@@ -338,7 +345,8 @@ impl ExecutionPlan for SourceScanExec {
         let mut batches = self.running.clone().run(partition.clone());
         if self.sources().indexed().is_some() {
             batches = batches
-                .chain(self.scan_batches.clone().batches(self.running.clone(), partition))
+                .chain(self.scan_batches.clone().batches(self.running.clone(), partition.clone()))
+                .chain(self.running.clone().finish(partition))
                 .boxed();
         }
         let batches = batches.map_err(Into::into);

@@ -155,6 +155,39 @@ pub(super) fn linked_calls(
     }
 }
 
+/// Keeps links open until all partitions have read their last scan batch, and then returns their calls.
+/// A look-up after each scan batch would read row groups that the next one reads again.
+pub(super) fn remaining_calls(
+    scan: Arc<SqlScan>,
+    partition: Partition,
+) -> BoxStream<'static, Result<RecordBatch>> {
+    let Some(Linked { sources, hints, reads_all_links: false }) = scan.linked.clone() else {
+        return stream::empty().boxed();
+    };
+    let batch_size = partition.context.session_config().batch_size().max(1);
+    let resolver = hints.resolver.get(partition.pool());
+    let calls = async move {
+        let due = Arc::into_inner(resolver).map(|last| last.into_inner().open);
+        let batch = looked_up_calls(due, sources, &scan, &partition).await?;
+        partition.metrics.output(batch.as_ref().map_or(0, RecordBatch::num_rows));
+        Ok::<_, Error>(stream::iter(slices(batch, batch_size).map(Ok::<RecordBatch, Error>)))
+    };
+    stream::once(calls).try_flatten().boxed()
+}
+
+/// Returns the calls of the links `due`, if there are any. Linked spans are looked up in `all`.
+async fn looked_up_calls(
+    due: Option<Links>,
+    all: Arc<SourceSet>,
+    scan: &SqlScan,
+    partition: &Partition,
+) -> Result<Option<RecordBatch>> {
+    let Some(due) = due.filter(|due| !due.list.is_empty()) else { return Ok(None) };
+    let targets = look_up(&due.list, all, scan, partition).await?;
+    let batch = calls_of(scan, &due.list, &targets)?;
+    due.memory.attach(batch).map(Some)
+}
+
 /// Follows the links of `all`, in a scan of their own.
 fn of_all(
     scan: &SqlScan,
@@ -204,12 +237,7 @@ fn of_own(
                                 .and_then(Arc::into_inner)
                                 .map(|last| last.into_inner().open),
                         };
-                        if let Some(due) = due.filter(|due| !due.list.is_empty()) {
-                            let targets =
-                                look_up(&due.list, all.clone(), &scan, &partition).await?;
-                            let batch = calls_of(&scan, &due.list, &targets)?;
-                            calls.push(due.memory.attach(batch)?);
-                        }
+                        calls.extend(looked_up_calls(due, all.clone(), &scan, &partition).await?);
                     }
                 }
             });

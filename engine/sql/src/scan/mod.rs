@@ -69,7 +69,7 @@ use super::{
     calls::{CALLS, Calls},
     columns::{Selection, SqlColumn, schema_of},
     groups::{Groups, Traces},
-    linked_calls::{Linked, linked_calls},
+    linked_calls::{Linked, linked_calls, remaining_calls},
     llm_calls::{LlmCalls, candidate_keys},
     peer_calls::peer_calls,
     pushdown::ScanBounds,
@@ -604,6 +604,10 @@ impl ScanWork for SqlScan {
             Some(limit) => write!(f, ", limit={limit}"),
             None => Ok(()),
         }
+    }
+
+    fn finish(self: Arc<Self>, partition: Partition) -> BoxStream<'static, Result<RecordBatch>> {
+        remaining_calls(self, partition)
     }
 
     fn run(self: Arc<Self>, partition: Partition) -> BoxStream<'static, Result<RecordBatch>> {
