@@ -33,6 +33,7 @@ mod downsampling;
 mod erasing;
 mod flips;
 pub mod indexer;
+mod links;
 mod orders;
 mod progress;
 mod rates;

@@ -22,6 +22,7 @@
 //! | `arrays` | TraceQL values as Arrow arrays |
 //! | `tree`, `groups`, `calls` | columns about whole traces: self time, paths, services, calls |
 //! | `linked_calls` | calls between services that links make |
+//! | `link_forecast` | tells a scan which spans its links will name |
 //! | `link_targets` | resolves links with the row groups that a scan reads anyway |
 //! | `peer_calls` | calls to databases and external hosts |
 //! | `call_tables`, `call_rows` | counts of calls from rollups; calls as batches |
@@ -83,6 +84,7 @@ pub mod grouping;
 pub mod groups;
 pub mod guards;
 mod limits;
+mod link_forecast;
 mod link_targets;
 pub mod linked_calls;
 pub mod llm_calls;

@@ -3,6 +3,7 @@
 //!
 //! A linked span is mostly in the row group of its link, or in one close to it. Partitions read these
 //! in any order, so they share the spans of their latest row groups and the links that are still open.
+//! Of earlier row groups they keep the spans that the [forecast](super::link_forecast) expects.
 
 use std::{
     collections::VecDeque,
@@ -26,6 +27,7 @@ use super::{
     calls::{Calls, SpanTimes},
     columns::{SAMPLE_RATE, weight_of},
     groups::Traces,
+    link_forecast::ExpectedSpans,
     linked_calls::{LINK_BYTES, Link, Target},
 };
 
@@ -130,14 +132,33 @@ impl TargetTable {
             for row in self.traces[&trace].clone() {
                 let span = &self.rows[row];
                 if let Some(target @ None) = resolved.targets.get_mut(&(trace, span.id)) {
-                    *target = Some(Target {
-                        service: self.services.get(span.service as usize).cloned(),
-                        end_unix_nano: span.has_end.then_some(span.end_unix_nano),
-                        failed: span.failed,
-                        weight: weight_of(self.rates.as_ref(), row),
-                    });
+                    *target = Some(self.target(row));
                 }
             }
+        }
+    }
+
+    /// Copies the spans that are `expected` out of this table.
+    fn keep_in(&self, expected: &mut ExpectedSpans) {
+        for (&trace, rows) in &self.traces {
+            if !expected.has_trace(trace) {
+                continue;
+            }
+            for row in rows.clone() {
+                if let Some(target @ None) = expected.get_mut(&(trace, self.rows[row].id)) {
+                    *target = Some(self.target(row));
+                }
+            }
+        }
+    }
+
+    fn target(&self, row: usize) -> Target {
+        let span = &self.rows[row];
+        Target {
+            service: self.services.get(span.service as usize).cloned(),
+            end_unix_nano: span.has_end.then_some(span.end_unix_nano),
+            failed: span.failed,
+            weight: weight_of(self.rates.as_ref(), row),
         }
     }
 }
@@ -146,6 +167,7 @@ impl TargetTable {
 pub(super) struct LinkResolver {
     /// The latest table is the first.
     tables: VecDeque<TargetTable>,
+    pub(super) expected: ExpectedSpans,
     /// The links whose traces were in no table so far.
     pub(super) open: Links,
 }
@@ -163,7 +185,14 @@ impl LinkResolver {
         for earlier in &self.tables {
             earlier.resolve(&mut links.list, &mut resolved);
         }
-        self.open.list.extend(links.list);
+        for link in links.list {
+            if let Some(Some(target)) = self.expected.get_mut(&link.target) {
+                resolved.targets.insert(link.target, Some(target.clone()));
+                resolved.links.push(link);
+            } else {
+                self.open.list.push(link);
+            }
+        }
         self.open.memory.absorb(links.memory);
         self.open.settle()?;
         self.tables.push_front(table);
@@ -173,13 +202,15 @@ impl LinkResolver {
 
     /// Tables only save reads, so they make room when the statement needs its memory.
     fn evict(&mut self, pool: &Pool) {
-        self.tables.truncate(KEPT_ROW_GROUPS_MAX);
         let limit = pool.limit().unwrap_or(usize::MAX);
         let mut bytes: usize = self.tables.iter().map(|table| table.memory.bytes()).sum();
-        while (bytes > KEPT_BYTES_MAX.min(limit / 8) || pool.reserved() > limit / 4 * 3)
+        while (self.tables.len() > KEPT_ROW_GROUPS_MAX
+            || bytes > KEPT_BYTES_MAX.min(limit / 8)
+            || pool.reserved() > limit / 4 * 3)
             && let Some(oldest) = self.tables.pop_back()
         {
             bytes -= oldest.memory.bytes();
+            oldest.keep_in(&mut self.expected);
         }
     }
 }
@@ -193,7 +224,11 @@ impl SharedResolver {
     pub(super) fn get(&self, pool: &Pool) -> Arc<Mutex<LinkResolver>> {
         let mut shared = self.0.lock();
         let resolver = shared.upgrade().unwrap_or_else(|| {
-            Arc::new(Mutex::new(LinkResolver { tables: VecDeque::new(), open: Links::new(pool) }))
+            Arc::new(Mutex::new(LinkResolver {
+                tables: VecDeque::new(),
+                expected: ExpectedSpans::new(pool),
+                open: Links::new(pool),
+            }))
         });
         *shared = Arc::downgrade(&resolver);
         resolver

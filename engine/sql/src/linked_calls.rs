@@ -47,6 +47,7 @@ use super::{
     calls::{CALLS, Calls, SPAN_TIMES, SpanTimes, wait_nanos},
     columns::{SAMPLE_RATE, linked_span_columns, weight_of},
     groups::Traces,
+    link_forecast::LinkForecast,
     link_targets::{LinkResolver, Links, Resolved, SharedResolver, TargetTable},
     pushdown::ScanBounds,
     scan::{SpanRows, SqlScan, slices},
@@ -82,6 +83,7 @@ pub(super) struct LinkHints {
     /// The blocks to which other spans have most likely moved.
     pub(super) blocks: Vec<ChosenBlock>,
     pub(super) resolver: SharedResolver,
+    pub(super) forecast: LinkForecast,
 }
 
 impl Linked {
@@ -124,7 +126,7 @@ impl Link {
 }
 
 /// A linked span.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Target {
     pub(super) service: Option<Arc<str>>,
     pub(super) end_unix_nano: Option<i64>,
@@ -133,7 +135,7 @@ pub(super) struct Target {
 }
 
 /// Returns true if a span of `source` has a link. Nothing is read.
-fn has_links(source: &SourceRef) -> bool {
+pub(super) fn has_links(source: &SourceRef) -> bool {
     source.schema().has(Column::Links)
 }
 
@@ -151,7 +153,7 @@ pub(super) fn linked_calls(
     match scan.linked.clone() {
         None => stream::empty().boxed(),
         Some(Linked { sources, reads_all_links: true, .. }) => of_all(&scan, sources, partition),
-        Some(Linked { sources, hints, .. }) => of_own(scan, sources, &hints.resolver, partition),
+        Some(Linked { sources, hints, .. }) => of_own(scan, sources, hints, partition),
     }
 }
 
@@ -210,12 +212,16 @@ fn of_all(
 fn of_own(
     scan: Arc<SqlScan>,
     all: Arc<SourceSet>,
-    shared: &SharedResolver,
+    hints: Arc<LinkHints>,
     partition: Partition,
 ) -> BoxStream<'static, Result<RecordBatch>> {
     let batch_size = partition.context.session_config().batch_size().max(1);
-    let resolver = shared.get(partition.pool());
+    let resolver = hints.resolver.get(partition.pool());
     let start = async move {
+        // A scan with known targets has read its call tables already.
+        if hints.targets.is_empty() {
+            hints.forecast.read(&scan.sources, &all, &resolver, &partition).boxed().await?;
+        }
         let (of_scan, own) = (scan.clone(), partition.clone());
         let read = move |unit| calls_in(of_scan.clone(), unit, own.clone()).boxed();
         let row_groups = partition.row_groups(&*scan, read).await?;
