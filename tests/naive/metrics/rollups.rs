@@ -130,7 +130,10 @@ fn table_query(random: &mut StdRng) -> String {
 
 impl Variant for OfTables {
     fn case(random: &mut StdRng, world: &World) -> MetricsCase {
-        let text = table_query(random);
+        let mut text = table_query(random);
+        if once_in(random, 5) {
+            text = format!("{{ {} }} || {text}", condition(random));
+        }
         let QueryBody::Metrics(query) = parse(&text).unwrap().body else { panic!("{text}") };
         let (spelling, mut times) = (random.random(), times(random));
         if let Times::Range { step, .. } = &mut times {

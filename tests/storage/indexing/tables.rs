@@ -36,7 +36,8 @@ const HABITS: Habits = Habits {
 };
 const BY_POD: &str = "{ } | max_over_time(duration) by (resource.k8s.pod.name)";
 /// Queries that need no scan, each with its step in seconds.
-const COVERED: [(&str, u64); 10] = [
+const COVERED: [(&str, u64); 11] = [
+    ("{ span.http.status_code >= 500 } || { duration > 500ms } | rate()", 60),
     ("{ nestedSetParent < 0 || duration > 500ms } | rate()", 28),
     ("{ } | quantile_over_time(duration, 0.9) by (resource.service.name)", 56),
     ("{nestedSetParent<0} | histogram_over_time(duration) by (resource.service.name)", 28),

@@ -10,7 +10,9 @@ use skein_series::{
     observe::{CountedSpans, Observer},
 };
 use skein_spans::value::Value;
-use skein_traceql::{FieldRef, MetricsFunction, Pipeline, SpansetExpr, Stage};
+use skein_traceql::{
+    FieldExpr, FieldRef, MetricsFunction, Pipeline, SpansetExpr, SpansetOp, Stage,
+};
 
 use super::{
     SECOND_NANOS,
@@ -55,11 +57,13 @@ impl TableQuery {
         }
         let mut filters = Vec::new();
         for stage in &pipeline.stages {
-            match stage {
-                Stage::Spansets(SpansetExpr::Filter(filter)) => filters.push(filter),
-                _ => return Err(format!("{stage} is not a span filter")),
-            }
+            let filter = match stage {
+                Stage::Spansets(spansets) => as_span_filter(spansets),
+                _ => None,
+            };
+            filters.push(filter.ok_or_else(|| format!("{stage} is not a span filter"))?);
         }
+        let filters: Vec<&FieldExpr> = filters.iter().collect();
         let cells = detail.cell_kind(function);
         let mut filter = TableFilter::exact(&filters, function.by())?;
         filter.only_counts = cells != CellKind::Numbers;
@@ -199,4 +203,15 @@ impl TableQuery {
 /// Returns the finest resolution of the tables that can evaluate `filter`.
 fn finest_seconds(filter: &TableFilter) -> u64 {
     filter.tables().into_iter().map(|it| TABLES[it].slot_seconds).min().unwrap_or(0)
+}
+
+/// Returns a filter that keeps exactly the spans of `spansets`, or None if they depend on other spans.
+fn as_span_filter(spansets: &SpansetExpr) -> Option<FieldExpr> {
+    match spansets {
+        SpansetExpr::Filter(filter) => Some(filter.clone()),
+        SpansetExpr::Binary { op: SpansetOp::Or, lhs, rhs } => {
+            Some(FieldExpr::Or(Box::new(as_span_filter(lhs)?), Box::new(as_span_filter(rhs)?)))
+        }
+        _ => None,
+    }
 }
