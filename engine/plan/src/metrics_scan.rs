@@ -60,14 +60,14 @@ use skein_summary::{
     rollup::{QueriedMinutes, RollupQuery},
     tables::{TableQuery, rows_starting_in},
 };
-use skein_traceql::MetricsFunction;
+use skein_traceql::{FieldExpr, MetricsFunction};
 use tokio::sync::OnceCell;
 
 use super::{
     compare_hints::CompareHints,
     metrics_gaps::has_gaps,
     read_ahead::ReadAhead,
-    required::required_by,
+    required::{required_by, span_filters_of},
     rollup_scan::RollupScan,
     sampled_blocks::{keep_sample, stride_of},
     scan::{Partition, ScanWork, WASTED_BYTES_MAX},
@@ -279,6 +279,11 @@ impl ScanWork for MetricsWork {
 
     fn required(&self) -> Required {
         required_by(Some(self.pipeline.pipeline()), None)
+    }
+
+    fn span_filters(&self) -> Vec<FieldExpr> {
+        // Pruning the few seconds that tables leave would read their chunks a second time.
+        if self.tables().is_some() { Vec::new() } else { span_filters_of(self.pipeline.pipeline()) }
     }
 
     fn before_blocks<'a>(&'a self, metrics: &'a ScanMetrics) -> BoxFuture<'a, Result<()>> {

@@ -1,12 +1,15 @@
 //! Finds the conditions of a query that the index segments can look up: `key = value`, substrings
-//! and links.
+//! and links, and the span filters that rollup tables and trace durations can rule out.
 
 use skein_source::{indexed::Required, probes::Alternatives};
 use skein_summary::{
     substrings::{evenly_spaced, term_probes},
     values::term_hash,
 };
-use skein_traceql::{CompareOp, FieldExpr, Form, Pipeline, SpansetExpr, SpansetOp, Stage};
+use skein_traceql::{
+    CompareOp, FieldExpr, FieldRef, Form, Intrinsic, Pipeline, SpansetExpr, SpansetOp, Stage,
+    Static,
+};
 
 /// The most lists of values that are looked up. Each value costs two requests per index segment.
 const LISTS_MAX: usize = 4;
@@ -90,6 +93,54 @@ fn either<T: Clone>(one: Lists<T>, other: Lists<T>) -> Lists<T> {
     let shortest = |lists: Lists<T>| lists.into_iter().min_by_key(Vec::len);
     let both = shortest(one).zip(shortest(other)).map(|(one, other)| [one, other].concat());
     both.filter(|values| values.len() <= VALUES_MAX).into_iter().collect()
+}
+
+/// Returns filters that each have a matching span in every trace that `pipeline` finds.
+pub fn span_filters_of(pipeline: &Pipeline) -> Vec<FieldExpr> {
+    let of_stage = |stage: &Stage| match stage {
+        Stage::Spansets(expr) => span_filters_in(expr),
+        _ => Vec::new(),
+    };
+    pipeline.stages.iter().flat_map(of_stage).collect()
+}
+
+fn span_filters_in(expr: &SpansetExpr) -> Vec<FieldExpr> {
+    match expr {
+        SpansetExpr::Filter(filter) => vec![filter.clone()],
+        SpansetExpr::Pipeline(pipeline) => span_filters_of(pipeline),
+        SpansetExpr::Binary { op, lhs, rhs } => {
+            let (mut left, mut right) = (span_filters_in(lhs), span_filters_in(rhs));
+            match op {
+                SpansetOp::Or => match (left.pop(), right.pop()) {
+                    (Some(one), Some(other)) => vec![FieldExpr::Or(Box::new(one), Box::new(other))],
+                    _ => Vec::new(),
+                },
+                SpansetOp::Structural { form: Form::Negated, .. } => right,
+                SpansetOp::And | SpansetOp::Structural { .. } => {
+                    left.append(&mut right);
+                    left
+                }
+            }
+        }
+    }
+}
+
+/// Returns a lower bound for the duration of a trace with a span that passes `filter`.
+pub(super) fn shortest_trace_nanos(filter: &FieldExpr) -> u64 {
+    match filter {
+        FieldExpr::And(lhs, rhs) => shortest_trace_nanos(lhs).max(shortest_trace_nanos(rhs)),
+        FieldExpr::Or(lhs, rhs) => shortest_trace_nanos(lhs).min(shortest_trace_nanos(rhs)),
+        FieldExpr::Compare { op: CompareOp::Gt | CompareOp::Ge, lhs, rhs } => {
+            match (&**lhs, &**rhs) {
+                (
+                    FieldExpr::Field(FieldRef::Intrinsic(Intrinsic::TraceDuration)),
+                    FieldExpr::Literal(Static::Duration(nanos)),
+                ) => u64::try_from(*nanos).unwrap_or(0),
+                _ => 0,
+            }
+        }
+        _ => 0,
+    }
 }
 
 #[cfg(test)]

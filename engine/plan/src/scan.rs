@@ -28,7 +28,7 @@ use skein_source::{
     set::{ScanUnit, SourceKind, SourceSet, scan_units},
     stats::{Pruned, ScanMetrics},
 };
-use skein_summary::tables::TableFilter;
+use skein_traceql::FieldExpr;
 
 use super::{
     node::counted_node,
@@ -81,10 +81,10 @@ pub trait ScanWork: Any + fmt::Debug + Send + Sync {
         Vec::new()
     }
 
-    /// Returns a filter that a span of each trace in the answer passes. Rollup tables then rule out
-    /// row groups.
-    fn table_filter(&self) -> Option<TableFilter> {
-        None
+    /// Returns filters that each have a matching span in every trace of the answer. Rollup tables and
+    /// the longest trace of each block then rule out row groups.
+    fn span_filters(&self) -> Vec<FieldExpr> {
+        Vec::new()
     }
 
     /// Reads the facts that [`needs_block`](Self::needs_block) depends on. Called before it, and

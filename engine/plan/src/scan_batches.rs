@@ -34,8 +34,9 @@ use super::{
     deadline::{Forecast, ScanDeadline, Verdict, shuffled},
     key_holders::holders_of_keys,
     pace::timer_of,
+    required::shortest_trace_nanos,
     scan::{Partition, ScanWork},
-    table_pruning::Pruning,
+    table_pruning::{Pruning, table_filters_of},
 };
 
 /// The number of row groups in the first scan batch, if the scan may end early.
@@ -50,6 +51,8 @@ const FIRST_SEGMENTS: usize = 2;
 const GROWTH: u32 = 4;
 /// Most searches end within this many scan batches, so rollup tables would only delay them.
 const UNPRUNED_BATCHES: usize = 2;
+/// A full scan of at most this many row groups reads no rollup tables to skip some.
+const UNPRUNED_ROW_GROUPS: usize = 100;
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// A metadata key of a record batch. Its value is the largest sort key in its scan batch and all
@@ -155,9 +158,12 @@ impl Planning {
             // Change the lists only now. The partition that asks may be dropped while it waits.
             self.segments.truncate(from);
             self.segments_at_once = self.segments_at_once.saturating_mul(GROWTH as usize);
+            let shortest = work.span_filters().iter().map(shortest_trace_nanos).max().unwrap_or(0);
             for mut block in blocks {
                 metrics.block(block.meta().data_bytes);
-                if work.needs_block(&mut block) {
+                if block.visible.block.longest_trace_nanos < shortest {
+                    metrics.pruned(Pruned::Columns, block.meta().row_groups.into());
+                } else if work.needs_block(&mut block) {
                     let own = &block.visible.block;
                     self.blocks
                         .push((work.sort_key_max(&own.times, own.longest_trace_nanos), block));
@@ -167,10 +173,20 @@ impl Planning {
         }
     }
 
+    /// Returns true if the scan is long enough for rollup tables to pay off.
+    fn is_long(&self, work: &dyn ScanWork) -> bool {
+        let row_groups = self.blocks.iter().map(|(_, block)| {
+            block.groups.as_ref().map_or(block.meta().row_groups as usize, Vec::len)
+        });
+        self.scan_batches.len() >= UNPRUNED_BATCHES
+            || !work.ends_early() && row_groups.sum::<usize>() > UNPRUNED_ROW_GROUPS
+    }
+
     /// Removes the row groups from `blocks` that rollup tables rule out. Returns false if there were
     /// no further tables to read.
     async fn prune(&mut self, work: &dyn ScanWork, metrics: &ScanMetrics) -> Result<bool> {
-        let (Some(filter), Some(part)) = (work.table_filter(), work.sources().indexed()) else {
+        let filters = table_filters_of(work);
+        let Some(part) = work.sources().indexed().filter(|_| !filters.is_empty()) else {
             return Ok(false);
         };
         let needless = self.blocks.partition_point(|(key, _)| *key < work.sort_key_min());
@@ -181,11 +197,14 @@ impl Planning {
         if segments.is_empty() {
             return Ok(false);
         }
-        let pruning = Pruning::read(work.sources(), &segments, &serials, &filter).await?;
+        let mut prunings = Vec::new();
+        for filter in &filters {
+            prunings.push(Pruning::read(work.sources(), &segments, &serials, filter).await?);
+        }
         self.pruned = segments.iter().fold(self.pruned.clone(), |all, it| all.with(&it.serials));
         self.blocks.retain_mut(|(_, block)| {
-            let is_kept =
-                !serials.contains(block.visible.block.serial) || pruning.keep_matching(block);
+            let is_kept = !serials.contains(block.visible.block.serial)
+                || prunings.iter().all(|it| it.keep_matching(block));
             if !is_kept {
                 metrics.pruned(Pruned::Columns, block.meta().row_groups.into());
             }
@@ -220,7 +239,7 @@ impl Planning {
         metrics: &ScanMetrics,
     ) -> Result<()> {
         self.read_segments(work, metrics).await?;
-        while self.scan_batches.len() >= UNPRUNED_BATCHES && self.prune(work, metrics).await? {
+        while self.is_long(work) && self.prune(work, metrics).await? {
             self.read_segments(work, metrics).await?;
         }
         let needless = self.blocks.partition_point(|(key, _)| *key < work.sort_key_min());

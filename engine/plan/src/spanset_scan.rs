@@ -44,15 +44,14 @@ use skein_spans::{
     schema::Column,
     value::{key_value, key_value_bytes},
 };
-use skein_summary::tables::TableFilter;
+use skein_traceql::FieldExpr;
 
 use super::{
     matches::{self, MatchedSpanset, MatchedTrace},
     read_ahead::ReadAhead,
-    required::required_by,
+    required::{required_by, span_filters_of},
     scan::{Partition, ScanWork},
     scan_batches::latest_start,
-    table_pruning::table_filter_of,
 };
 use crate::pace::timer_of;
 
@@ -415,8 +414,8 @@ impl ScanWork for SpansetWork {
         required_by(Some(self.pipeline.pipeline()), None)
     }
 
-    fn table_filter(&self) -> Option<TableFilter> {
-        table_filter_of(self.pipeline.pipeline())
+    fn span_filters(&self) -> Vec<FieldExpr> {
+        span_filters_of(self.pipeline.pipeline())
     }
 
     fn ends_early(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Skips the row groups of a search in which [rollup tables](skein_summary::tables) count no match.
+//! Skips the row groups of a scan in which [rollup tables](skein_summary::tables) count no match.
 
 use std::sync::Arc;
 
@@ -7,19 +7,24 @@ use skein_base::error::Result;
 use skein_catalog::{manifest::IndexSegment, ranges::Ranges};
 use skein_source::{indexed::ChosenBlock, set::SourceSet};
 use skein_summary::tables::{TableDirectory, TableFilter, TableReader};
-use skein_traceql::{Pipeline, SpansetExpr, Stage};
 
-use super::table_scan::keep_groups_in;
+use super::{scan::ScanWork, table_scan::keep_groups_in};
 
 /// The segments whose tables are read at the same time.
 const SEGMENTS_AT_ONCE: usize = 4;
+/// The most filters of a scan for which tables are read.
+const FILTERS_MAX: usize = 3;
 
-/// Returns a filter that a span of each trace passes which `pipeline` finds.
-pub(super) fn table_filter_of(pipeline: &Pipeline) -> Option<TableFilter> {
-    match pipeline.stages.first()? {
-        Stage::Spansets(SpansetExpr::Filter(filter)) => TableFilter::superset_of(filter),
-        _ => None,
-    }
+/// Returns the filters of `work` that are worth reading tables for.
+pub(super) fn table_filters_of(work: &dyn ScanWork) -> Vec<TableFilter> {
+    let mut filters: Vec<TableFilter> =
+        work.span_filters().iter().filter_map(TableFilter::superset_of).collect();
+    // A search is pruned once its matches have proved rare. A full scan has no such evidence, and
+    // most of its filters without a duration match in every minute.
+    filters.retain(|it| work.ends_early() || it.tests_duration());
+    filters.sort_by_key(|it| !it.tests_duration());
+    filters.truncate(FILTERS_MAX);
+    filters
 }
 
 /// For some segments, the seconds in which a match may start.

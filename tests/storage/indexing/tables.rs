@@ -327,18 +327,22 @@ fn filtered_tag_values_need_no_block_unless_the_dimension_was_dropped() {
     });
 }
 
+/// Returns engines with and without tables over 110 blocks. Only the oldest has a span above 501 ms.
+pub async fn over_many_blocks() -> (Engine, Engine) {
+    let store = Arc::new(InMemory::new());
+    let indexer = Indexer::new(store.clone(), HABITS);
+    indexer.clock.advance(2 * HOUR);
+    for block in 0..110 {
+        write(&indexer, 1 + 12 * block..13 + 12 * block, 1).await;
+    }
+    indexer.run_indexing(&tenant()).await;
+    (engine(&store).await, engine(&without_tables(&store, &indexer).await).await)
+}
+
 #[test]
 fn a_long_search_skips_the_seconds_without_a_match() {
     wait(async {
-        let store = Arc::new(InMemory::new());
-        let indexer = Indexer::new(store.clone(), HABITS);
-        indexer.clock.advance(2 * HOUR);
-        for block in 0..110 {
-            write(&indexer, 1 + 12 * block..13 + 12 * block, 1).await;
-        }
-        indexer.run_indexing(&tenant()).await;
-        let (tables, scans) =
-            (engine(&store).await, engine(&without_tables(&store, &indexer).await).await);
+        let (tables, scans) = over_many_blocks().await;
         // No index can rule out a block for the first query.
         for (query, is_spared) in [
             (
@@ -423,5 +427,40 @@ fn a_busy_day_by_the_hour_takes_a_thirtieth_of_the_bytes_by_the_minute() {
             bytes.push(stats.bytes);
         }
         assert!(bytes[0] > 0 && 30 * bytes[0] <= bytes[1], "{bytes:?}");
+    });
+}
+
+#[test]
+fn spanset_operators_and_metrics_skip_the_seconds_without_a_match() {
+    // Only the longest span matches, and the statistics of a block cannot show this.
+    const RARE: &str = "{ span.http.status_code * 2 = 7 || duration > 17s }";
+    wait(async {
+        let (tables, scans) = over_many_blocks().await;
+        for (query, traces, is_spared) in [
+            ("@ || @", 1, true),
+            ("{ duration > 1ms } && @", 1, true),
+            ("{ duration > 1ms } | @", 1, true),
+            ("{ duration > 1h } !> @", 1, true),
+            ("@ !> { }", 1_320, false),
+            ("@ || { span.tier = 0 }", 661, false),
+            ("{ traceDuration >= 25s }", 1, false),
+            ("{ traceDuration > 1h || span.tier = 0 }", 660, false),
+        ] {
+            let request = || SearchRequest {
+                query: query.replace('@', RARE),
+                limit: 2_000,
+                spans_per_spanset: 1,
+                window: None,
+            };
+            let found = tables.search(&tenant(), request(), None).await.unwrap();
+            let expected = scans.search(&tenant(), request(), None).await.unwrap();
+            assert_eq!(found.traces.len(), traces, "{query}");
+            assert_eq!(found.traces, expected.traces, "{query}");
+            assert!(!is_spared || found.stats.row_groups < 90, "{query}");
+        }
+        let query = format!("{RARE} | rate() by (span.tier)");
+        let (found, expected) = (ask(&tables, &query, 60).await, ask(&scans, &query, 60).await);
+        assert_eq!(found.0, expected.0);
+        assert!(found.0.len() == 1 && found.1 < 5 && expected.1 > 100, "{found:?} {expected:?}");
     });
 }

@@ -76,7 +76,7 @@ use super::{
 };
 use skein_plan::{
     read_ahead::ReadAhead,
-    required::required_by,
+    required::{required_by, span_filters_of},
     scan::{Partition, ScanWork},
 };
 
@@ -531,6 +531,14 @@ impl ScanWork for SqlScan {
             return vec![name.as_str()];
         }
         if self.rows == SpanRows::LlmCalls { candidate_keys() } else { Vec::new() }
+    }
+
+    fn span_filters(&self) -> Vec<FieldExpr> {
+        // A link makes a call between two traces, of which only one has to match.
+        if matches!(self.rows, SpanRows::Calls | SpanRows::LinkedCalls | SpanRows::PeerCalls) {
+            return Vec::new();
+        }
+        self.pipeline.iter().flat_map(span_filters_of).chain(self.bounds.filter.clone()).collect()
     }
 
     fn ends_early(&self) -> bool {

@@ -81,15 +81,19 @@ impl TableFilter {
     pub fn superset_of(filter: &FieldExpr) -> Option<Self> {
         const CONDITIONS_MAX: usize = 16;
         let mut own = Self::without_conditions();
-        for condition in conditions_of(filter).into_iter().take(CONDITIONS_MAX) {
+        for condition in conditions_of(filter).into_iter().take(CONDITIONS_MAX).filter_map(relaxed)
+        {
             let mut stricter = own.clone();
-            if stricter.add_condition(&with_round_threshold(condition)).is_ok()
-                && stricter.needs_custom.is_none()
-            {
+            if stricter.add_condition(&condition).is_ok() && stricter.needs_custom.is_none() {
                 own = stricter;
             }
         }
-        (!own.fields.is_empty() || !own.by_duration.is_empty()).then_some(own)
+        (!own.fields.is_empty() || own.tests_duration()).then_some(own)
+    }
+
+    /// Returns true if a condition reads the duration.
+    pub fn tests_duration(&self) -> bool {
+        !self.by_duration.is_empty()
     }
 
     fn add_condition(&mut self, condition: &FieldExpr) -> OrScan<()> {
@@ -358,6 +362,23 @@ fn is_at_boundary(lhs: &FieldExpr, op: CompareOp, rhs: &FieldExpr) -> bool {
             *field == DURATION_FIELD && is_threshold(op, *it)
         }
         _ => false,
+    }
+}
+
+/// Returns a condition that holds wherever `condition` does, and whose terms each fit a fixed table.
+fn relaxed(condition: &FieldExpr) -> Option<FieldExpr> {
+    match condition {
+        FieldExpr::And(lhs, rhs) => match (relaxed(lhs), relaxed(rhs)) {
+            (Some(lhs), Some(rhs)) => Some(FieldExpr::And(Box::new(lhs), Box::new(rhs))),
+            (lhs, rhs) => lhs.or(rhs),
+        },
+        FieldExpr::Or(lhs, rhs) => {
+            Some(FieldExpr::Or(Box::new(relaxed(lhs)?), Box::new(relaxed(rhs)?)))
+        }
+        term => {
+            let (term, mut alone) = (with_round_threshold(term), TableFilter::without_conditions());
+            (alone.add_condition(&term).is_ok() && alone.needs_custom.is_none()).then_some(term)
+        }
     }
 }
 
