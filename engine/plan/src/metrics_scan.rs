@@ -58,7 +58,7 @@ use skein_source::{
 use skein_spans::schema::Column;
 use skein_summary::{
     rollup::{QueriedMinutes, RollupQuery},
-    tables::{TableQuery, rows_starting_in},
+    tables::{OrScan, ResourceKeys, TableQuery, rows_starting_in, unscoped_key},
 };
 use skein_traceql::{FieldExpr, MetricsFunction};
 use tokio::sync::OnceCell;
@@ -71,7 +71,7 @@ use super::{
     rollup_scan::RollupScan,
     sampled_blocks::{keep_sample, stride_of},
     scan::{Partition, ScanWork, WASTED_BYTES_MAX},
-    table_scan::{Alternative, TableScan, UNUSED_TABLES},
+    table_scan::{Alternative, TableScan, UNUSED_TABLES, resource_keys_in},
 };
 use crate::pace::timer_of;
 
@@ -96,8 +96,6 @@ pub struct MetricsWork {
     detail: Detail,
     /// None if rollups cannot answer the query.
     rollup: Option<Arc<RollupQuery>>,
-    /// The query for rollup tables, or the reason why they cannot answer it.
-    table_query: Arc<std::result::Result<TableQuery, String>>,
     indexed: Arc<IndexedPlan>,
     /// The number of row groups that each one of `sources` stands for. Above 1 only in a scan batch.
     factor: u64,
@@ -106,6 +104,8 @@ pub struct MetricsWork {
 /// The facts about indexed blocks that one partition finds out for all.
 #[derive(Debug, Default)]
 struct IndexedPlan {
+    /// The query for rollup tables, or the reason why they cannot answer it.
+    table_query: OnceCell<OrScan<TableQuery>>,
     /// If tables are used, neither rollups nor a sample are.
     tables: OnceCell<Option<TableScan>>,
     rollups: OnceCell<RollupScan>,
@@ -128,20 +128,8 @@ impl MetricsWork {
     ) -> Self {
         let pipeline: SpansetPipeline = pipeline.into();
         let rollup = RollupQuery::of(pipeline.pipeline(), &function, intervals, &detail);
-        let table_query =
-            Arc::new(TableQuery::of(pipeline.pipeline(), &function, intervals, &detail));
         let (rollup, indexed) = (rollup.map(Arc::new), Arc::default());
-        Self {
-            sources,
-            pipeline,
-            function,
-            intervals,
-            detail,
-            rollup,
-            table_query,
-            indexed,
-            factor: 1,
-        }
+        Self { sources, pipeline, function, intervals, detail, rollup, indexed, factor: 1 }
     }
 
     /// Returns the pipeline, with the order and method of its filters.
@@ -173,9 +161,32 @@ impl MetricsWork {
         self.indexed.stride.get().copied().unwrap_or(1)
     }
 
+    fn unscoped_keys(&self) -> ResourceKeys {
+        let mut keys: ResourceKeys = self.function.by().iter().filter_map(unscoped_key).collect();
+        self.pipeline.pipeline().visit_fields(&mut |it| keys.extend(unscoped_key(it)));
+        keys
+    }
+
+    fn table_query(&self, keys: ResourceKeys) -> OrScan<TableQuery> {
+        TableQuery::of(self.pipeline.pipeline(), &self.function, self.intervals, &self.detail, keys)
+    }
+
+    /// Returns the query for the tables of `part`, with its unscoped attributes resolved.
+    async fn resolve_table_query(&self, part: &IndexedPart) -> Result<OrScan<TableQuery>> {
+        let keys = self.unscoped_keys();
+        let at_best = self.table_query(keys.clone());
+        if keys.is_empty() || at_best.is_err() {
+            return Ok(at_best);
+        }
+        let keys = resource_keys_in(&self.sources, part, self.intervals.window(), keys).await?;
+        Ok(self.table_query(keys))
+    }
+
     /// Decides once whether rollup tables are used. Returns None in a scan batch.
     async fn plan_tables(&self) -> Result<Option<&TableScan>> {
-        let (Ok(query), Some(part)) = (&*self.table_query, self.sources.indexed()) else {
+        let Some(part) = self.sources.indexed() else { return Ok(None) };
+        let resolve = || self.resolve_table_query(part).boxed();
+        let Ok(query) = self.indexed.table_query.get_or_try_init(resolve).await? else {
             return Ok(None);
         };
         let alternative = match (&self.rollup, self.detail.for_function(&self.function).sample) {
@@ -200,7 +211,19 @@ impl MetricsWork {
 
     /// Says which rollup serves the query, or why none does.
     fn describe_rollups(&self, part: &IndexedPart) -> String {
-        match (self.indexed.tables.get(), &self.rollup, &*self.table_query) {
+        if let Some(query) = self.indexed.table_query.get() {
+            return self.describe_rollups_for(part, query);
+        }
+        let [at_best, at_worst] = [self.unscoped_keys(), ResourceKeys::new()]
+            .map(|keys| self.describe_rollups_for(part, &self.table_query(keys)));
+        if at_best == at_worst {
+            return at_best;
+        }
+        format!("{at_best}; if spans have the unscoped attributes, {at_worst}")
+    }
+
+    fn describe_rollups_for(&self, part: &IndexedPart, query: &OrScan<TableQuery>) -> String {
+        match (self.indexed.tables.get(), &self.rollup, query) {
             (Some(Some(tables)), ..) => tables.to_string(),
             (None, Some(_), Ok(_)) => "whole minutes from rollups, or tables if cheaper".to_owned(),
             (_, Some(_), _) => "whole minutes from rollups".to_owned(),
@@ -236,7 +259,7 @@ impl MetricsWork {
         let (watch, window) = (Stopwatch::start(), self.intervals.window());
         let mut observer = self.observer(Reservation::new(HELD, partition.pool()));
         let tables = self.plan_tables().await?;
-        if let (Some(tables), Ok(query)) = (tables, &*self.table_query) {
+        if let (Some(tables), Some(Ok(query))) = (tables, self.indexed.table_query.get()) {
             tables.read(&self.sources, part, query, &partition, &mut observer).await?;
         } else if let Some(query) = &self.rollup {
             let plan = || RollupScan::plan(&self.sources, part, query, window, &partition);

@@ -30,7 +30,8 @@ use skein_source::{
     set::SourceSet,
 };
 use skein_summary::tables::{
-    ChunkParts, Cover, Member, RowQuery, StoredChunk, TableDirectory, TableQuery, TableReader,
+    ChunkParts, Cover, Member, ResourceKeys, RowQuery, StoredChunk, TableDirectory, TableQuery,
+    TableReader, absent_from_spans,
 };
 
 use super::scan::Partition;
@@ -281,6 +282,32 @@ impl TableScan {
         let at_once = (FETCHED_BYTES_MAX / largest).clamp(1, CHUNKS_AT_ONCE);
         Ok(stream::iter(fetches).buffered(at_once).boxed())
     }
+}
+
+/// Returns the `keys` that no span has in the segments whose tables may serve `window`. Cost: one round
+/// of requests for sections that are not cached. Errors: those of index segments. A corrupt section is
+/// an error too, because another shard may have cached it and would choose a different plan.
+pub(super) async fn resource_keys_in(
+    sources: &SourceSet,
+    part: &IndexedPart,
+    window: Window,
+    mut keys: ResourceKeys,
+) -> Result<ResourceKeys> {
+    let (seconds, mut reading) = (seconds_of(Some(window)), Vec::new());
+    for segment in &part.segments {
+        if segment.times.overlaps(&seconds)
+            && is_usable(segment)
+            && segment.table_directory().is_some()
+        {
+            let reader =
+                TableReader { segments: sources.segments()?, tenant: sources.tenant(), segment };
+            reading.push(absent_from_spans(reader, keys.clone()).boxed());
+        }
+    }
+    for absent in try_join_all(reading).await? {
+        keys.retain(|key| absent.contains(key));
+    }
+    Ok(keys)
 }
 
 /// An open deletion hides rows that no deletion vector has yet. Its segments count as cut.

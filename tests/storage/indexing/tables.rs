@@ -464,3 +464,37 @@ fn spanset_operators_and_metrics_skip_the_seconds_without_a_match() {
         assert!(found.0.len() == 1 && found.1 < 5 && expected.1 > 100, "{found:?} {expected:?}");
     });
 }
+
+#[test]
+fn an_unscoped_attribute_needs_no_scan_until_a_span_has_its_key() {
+    wait(async {
+        let (store, indexer) = indexed().await;
+        for pods in [2, 3] {
+            if pods == 3 {
+                let mut span = otlp::span([9; 16], 1, 0, "get", (FIRST_SECOND + 9) * SECOND, MILLI);
+                span.attributes.push(key_value("k8s.pod.name", &Value::from("c")));
+                let set = {
+                    let mut builder = SpanBuilder::default();
+                    decode(&otlp::request("shop", vec![span]).encode_to_vec(), &mut builder)
+                        .unwrap();
+                    builder.snapshot()
+                };
+                indexer.write(&tenant(), BlockId::random(), set, ColumnPolicy::BLOCK).await;
+                indexer.run_indexing(&tenant()).await;
+            }
+            let (tables, scans) =
+                (engine(&store).await, engine(&without_tables(&store, &indexer).await).await);
+            let query = "{ .service.name = `shop` } | rate() by (.k8s.pod.name)";
+            let (series, row_groups) = ask(&tables, query, 60).await;
+            assert_eq!(series, ask(&scans, query, 60).await.0);
+            assert_eq!((series.len(), row_groups == 0), (pods, pods == 2));
+            let request = TagValuesRequest {
+                tag: ".k8s.pod.name".into(),
+                filter: Some("{ .service.name = `shop` }".into()),
+                ..Default::default()
+            };
+            let found = tables.tag_values(&tenant(), request, None).await.unwrap();
+            assert_eq!((found.values.len(), found.stats.row_groups == 0), (pods, pods == 2));
+        }
+    });
+}

@@ -160,6 +160,12 @@ impl Listing {
         }
     }
 
+    /// Returns false if no block of the question has an entry with this name or value.
+    pub fn may_have(&self, text: &str) -> bool {
+        let mut entries = self.certain.iter().chain(self.possible.iter().map(|(entry, _)| entry));
+        slots::each(&self.unknown).next().is_some() || entries.any(|(_, own)| own == text)
+    }
+
     /// Returns the serials of the blocks that may have an entry for which `is_found` is false. Once
     /// it was true for an entry, that entry counts as found in all later calls.
     pub fn serials_to_read(&mut self, is_found: impl Fn(&Entry) -> bool) -> Ranges {

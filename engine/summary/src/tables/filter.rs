@@ -23,6 +23,7 @@ use super::{
         COUNTS_TABLE, DimensionSet, KIND, NAME, PARENT, RESOURCE, ROOT_TABLE, SPAN, STATUS, TABLES,
     },
     rounded_out,
+    unscoped::ResourceKeys,
 };
 use crate::rollup::{key::service_field, query::asks_for_sign};
 
@@ -30,7 +31,7 @@ pub(super) const DURATION_FIELD: FieldRef = FieldRef::Intrinsic(Intrinsic::Durat
 pub(super) const PARENT_FIELD: FieldRef = FieldRef::Intrinsic(Intrinsic::NestedSetParent);
 
 /// A value, or the reason why a query needs a scan.
-pub(super) type OrScan<T> = std::result::Result<T, String>;
+pub type OrScan<T> = std::result::Result<T, String>;
 
 /// Conditions that have the same result for all spans of a row.
 #[derive(Debug, Clone)]
@@ -40,6 +41,7 @@ pub struct TableFilter {
     by_duration: Vec<FieldExpr>,
     /// The fields that are read from keys.
     fields: Vec<FieldRef>,
+    resource_keys: ResourceKeys,
     /// The sets that have all of `fields`. Never empty.
     pub(super) sets: Vec<DimensionSet>,
     /// The reason why no fixed set has all of `fields`. Then `sets` has only the custom one.
@@ -55,15 +57,21 @@ impl TableFilter {
             by_key,
             by_duration,
             fields,
+            resource_keys: ResourceKeys::new(),
             sets: DimensionSet::FIXED.to_vec(),
             needs_custom: None,
             only_counts: false,
         }
     }
 
-    /// Returns the filter for spans that pass all `filters`, and whose fields `shown` are needed.
-    pub(super) fn exact(filters: &[&FieldExpr], shown: &[FieldRef]) -> OrScan<Self> {
-        let mut own = Self::without_conditions();
+    /// Returns the filter for spans that pass all `filters`, and whose fields `shown` are needed. It is
+    /// valid only for segments in which no span has one of `resource_keys`.
+    pub(super) fn exact(
+        filters: &[&FieldExpr],
+        shown: &[FieldRef],
+        resource_keys: ResourceKeys,
+    ) -> OrScan<Self> {
+        let mut own = Self { resource_keys, ..Self::without_conditions() };
         for condition in filters.iter().flat_map(|&filter| conditions_of(filter)) {
             own.add_condition(condition)?;
         }
@@ -114,7 +122,7 @@ impl TableFilter {
     }
 
     pub(super) fn add_field(&mut self, field: &FieldRef) -> OrScan<()> {
-        let dimensions = dimensions_of(field);
+        let dimensions = dimensions_of(field, &self.resource_keys);
         let unknown = || format!("{field} is not a rollup dimension");
         if dimensions.is_empty() {
             return Err(unknown());
@@ -160,14 +168,17 @@ impl TableFilter {
         let (Some(tables), Some(_)) = (&segment.tables, segment.table_directory()) else {
             return false;
         };
-        let mut dimensions = self.fields.iter().flat_map(dimensions_of);
-        dimensions.all(|it| self.sets[0].has(&it, &tables.attributes))
+        self.dimensions().iter().all(|it| self.sets[0].has(it, &tables.attributes))
+    }
+
+    fn dimensions(&self) -> Vec<String> {
+        self.fields.iter().flat_map(|it| dimensions_of(it, &self.resource_keys)).collect()
     }
 
     /// Returns the slots in which a table cannot evaluate the filter: it lacks rows, or a service that
     /// may match has lost a dimension that is needed. Errors: `Data`.
     pub(super) fn gaps_in(&self, directory: &TableDirectory, table: usize) -> Result<Ranges> {
-        let needed: Vec<String> = self.fields.iter().flat_map(dimensions_of).collect();
+        let needed = self.dimensions();
         let mut gaps = directory.missing[table].clone();
         for ((own, service, dimension), seconds) in &directory.dropped {
             if *own == table
@@ -182,17 +193,24 @@ impl TableFilter {
 
     fn may_match_service(&self, stored_name: &[u8]) -> Result<bool> {
         let Some(name) = value_of(stored_name)? else { return Ok(true) };
-        let (fields, columns) = ([service_field()], [vec![name]]);
+        let service = dimensions_of(&service_field(), &self.resource_keys);
+        let mut fields = self.fields.clone();
+        fields.retain(|it| dimensions_of(it, &self.resource_keys) == service);
+        let columns = vec![vec![name]; fields.len()];
         let span = KeySpan { fields: &fields, columns: &columns, key: 0, duration_nanos: None };
         span.passes(
-            self.by_key.iter().filter(|it| fields_of(it).iter().all(|it| **it == fields[0])),
+            self.by_key.iter().filter(|it| fields_of(it).into_iter().all(|it| fields.contains(it))),
         )
     }
 
     /// Evaluates the filter for the keys of a chunk. The result holds outside of
     /// [gaps](Self::gaps_in). Errors: `Data`.
     pub(super) fn matches_in(&self, chunk: &StoredChunk) -> Result<Matches<'_>> {
-        let columns = self.fields.iter().map(|it| column_of(chunk, it)).collect::<Result<_>>()?;
+        let columns = self
+            .fields
+            .iter()
+            .map(|it| column_of(chunk, it, &self.resource_keys))
+            .collect::<Result<_>>()?;
         let mut matches = Matches { filter: self, columns, keys: Vec::new() };
         for key in 0..chunk.key_count() as u32 {
             let passes = matches.span(key, None).passes(self.by_key.iter())?;
@@ -279,10 +297,15 @@ impl Env for KeySpan<'_> {
 }
 
 /// Returns the dimensions of a field. The first one that a key has is its value.
-fn dimensions_of(field: &FieldRef) -> Vec<String> {
+fn dimensions_of(field: &FieldRef, resource_keys: &ResourceKeys) -> Vec<String> {
     let (prefixes, name): (Vec<&str>, &str) = match field {
         FieldRef::Attribute { scope: AttributeScope::Span, name } => (vec![SPAN], name.as_str()),
         FieldRef::Attribute { scope: AttributeScope::Resource, name } => {
+            (vec![RESOURCE], name.as_str())
+        }
+        FieldRef::Attribute { scope: AttributeScope::Any, name }
+            if resource_keys.contains(name) =>
+        {
             (vec![RESOURCE], name.as_str())
         }
         FieldRef::Attribute { scope: AttributeScope::Any, name } => {
@@ -298,9 +321,13 @@ fn dimensions_of(field: &FieldRef) -> Vec<String> {
 }
 
 /// Returns the value of a field in each key.
-fn column_of(chunk: &StoredChunk, field: &FieldRef) -> Result<Vec<Value>> {
+fn column_of(
+    chunk: &StoredChunk,
+    field: &FieldRef,
+    resource_keys: &ResourceKeys,
+) -> Result<Vec<Value>> {
     let mut column = vec![Value::Nil; chunk.key_count()];
-    for dimension in dimensions_of(field) {
+    for dimension in dimensions_of(field, resource_keys) {
         for (known, value) in column.iter_mut().zip(chunk.column(&dimension)?) {
             if matches!(known, Value::Nil) {
                 *known = match (dimension.as_str(), value) {

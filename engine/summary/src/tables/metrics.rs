@@ -23,6 +23,7 @@ use super::{
     filter::{DURATION_FIELD, Matches, OrScan, PARENT_FIELD, TableFilter},
     layout::TABLES,
     ranges_of, second_of,
+    unscoped::ResourceKeys,
 };
 
 /// A metrics query that tables can answer.
@@ -36,12 +37,14 @@ pub struct TableQuery {
 }
 
 impl TableQuery {
-    /// Returns the query, or the reason why it needs a scan.
+    /// Returns the query, or the reason why it needs a scan. The query is valid only for segments in
+    /// which no span has one of `resource_keys`.
     pub fn of(
         pipeline: &Pipeline,
         function: &MetricsFunction,
         intervals: Intervals,
         detail: &Detail,
+        resource_keys: ResourceKeys,
     ) -> OrScan<Self> {
         match function {
             MetricsFunction::Rate { .. } | MetricsFunction::CountOverTime { .. } => {}
@@ -65,7 +68,7 @@ impl TableQuery {
         }
         let filters: Vec<&FieldExpr> = filters.iter().collect();
         let cells = detail.cell_kind(function);
-        let mut filter = TableFilter::exact(&filters, function.by())?;
+        let mut filter = TableFilter::exact(&filters, function.by(), resource_keys)?;
         filter.only_counts = cells != CellKind::Numbers;
         let finest = finest_seconds(&filter);
         if intervals.step() < finest * SECOND_NANOS {

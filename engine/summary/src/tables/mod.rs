@@ -20,6 +20,7 @@
 //! | `accumulator` | adds up rows, within a cardinality budget per service |
 //! | `builder` | writes the tables of an index segment |
 //! | `filter` | decides which conditions tables can evaluate, and evaluates them |
+//! | `unscoped` | finds the unscoped attributes that only resources have |
 //! | `cover` | chooses the table for each second of a query |
 //! | `metrics` | turns rows into series |
 //! | `rows` | turns rows into weighted spans, for SQL |
@@ -39,6 +40,7 @@ mod reader;
 mod rows;
 #[cfg(test)]
 mod tests;
+mod unscoped;
 
 use std::ops::Range;
 
@@ -51,10 +53,11 @@ pub use self::{
     cover::Cover,
     directory::{Member, TableChunk, TableDirectory},
     extraction::{rows_starting_in, table_needs},
-    filter::TableFilter,
+    filter::{OrScan, TableFilter},
     metrics::TableQuery,
     reader::TableReader,
     rows::{ChunkRows, RowQuery, StartGrid, WeightedSpan},
+    unscoped::{ResourceKeys, absent_from_spans, unscoped_key},
 };
 pub(crate) use self::{
     chunk::{compressed, decompressed},

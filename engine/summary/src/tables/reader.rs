@@ -7,7 +7,12 @@ use futures::{
     future::try_join3,
     stream::{self, BoxStream},
 };
-use skein_base::{error::Result, stop, tenant::TenantId, time::Window};
+use skein_base::{
+    error::{ErrorKind, Result},
+    stop,
+    tenant::TenantId,
+    time::Window,
+};
 use skein_catalog::{
     manifest::IndexSegment,
     ranges::Ranges,
@@ -23,6 +28,7 @@ use super::{
     filter::TableFilter,
     layout::TABLES,
     ranges_of,
+    unscoped::{ResourceKeys, absent_from_spans, unscoped_key},
 };
 use crate::names::Entry;
 
@@ -131,7 +137,17 @@ impl<'a> TableReader<'a> {
         filter: &FieldExpr,
         window: Option<Window>,
     ) -> Result<(BTreeSet<Entry>, Ranges)> {
-        let filter = TableFilter::exact(&[filter], slice::from_ref(field)).ok();
+        if self.segment.table_directory().is_none() {
+            return Ok(Default::default());
+        }
+        let mut keys: ResourceKeys = unscoped_key(field).into_iter().collect();
+        filter.visit_fields(&mut |it| keys.extend(unscoped_key(it)));
+        let keys = match absent_from_spans(self, keys).await {
+            // Tag requests survive a corrupt tag index by scanning blocks.
+            Err(error) if error.kind() == ErrorKind::Data => ResourceKeys::new(),
+            keys => keys?,
+        };
+        let filter = TableFilter::exact(&[filter], slice::from_ref(field), keys).ok();
         let Some(filter) = filter.filter(|it| it.fits(self.segment) && !self.segment.is_cut) else {
             return Ok(Default::default());
         };

@@ -16,6 +16,7 @@ use super::{
     filter::TableFilter,
     layout::{BASE_SECONDS, TABLES},
     ranges_of, second_of,
+    unscoped::ResourceKeys,
 };
 
 /// Later seconds are always scanned. SQL shows the latest possible starts as negative times.
@@ -79,7 +80,7 @@ impl RowQuery {
         grid: StartGrid,
         durations: bool,
     ) -> Option<Self> {
-        let mut filter = TableFilter::exact(filter.as_slice(), &[]).ok()?;
+        let mut filter = TableFilter::exact(filter.as_slice(), &[], ResourceKeys::new()).ok()?;
         filter.only_counts = !durations;
         for field in &fields {
             filter.add_field(field).ok()?;

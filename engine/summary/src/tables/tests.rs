@@ -123,7 +123,8 @@ fn an_interval_is_covered_by_the_coarsest_valid_slots() {
     let mut directory = TableDirectory::default();
     directory.missing[0] = ranges_of(3_500..3_502);
     assert_eq!(TableDirectory::decode(&directory.encode().unwrap()).unwrap(), directory);
-    let (filter, stale) = (TableFilter::exact(&[], &[]).unwrap(), Ranges::of([7_300]));
+    let (filter, stale) =
+        (TableFilter::exact(&[], &[], Default::default()).unwrap(), Ranges::of([7_300]));
     let cover = Cover::of(&directory, &stale, &filter, vec![3_493..7_330, 7_330..7_380]).unwrap();
     assert_eq!(cover.by_table[2], ranges_of(3_600..7_200));
     assert_eq!(cover.by_table[1].ranges(), [3_540..3_600, 7_200..7_260]);
