@@ -118,6 +118,12 @@ pub trait ScanWork: Any + fmt::Debug + Send + Sync {
         latest_start(times, &seconds_of(self.window()))
     }
 
+    /// Returns true if spans without a duration come first. An indexed block that may have one then
+    /// gets a sort key above `i64::MAX`.
+    fn prefers_missing_durations(&self) -> bool {
+        false
+    }
+
     /// Returns the smallest sort key that can still be in the answer.
     fn sort_key_min(&self) -> u64 {
         0

@@ -36,7 +36,7 @@ use super::{
     pace::timer_of,
     required::shortest_trace_nanos,
     scan::{Partition, ScanWork},
-    table_pruning::{Pruning, table_filters_of},
+    table_pruning::{Pruning, holders_of_missing_durations, table_filters_of},
 };
 
 /// The number of row groups in the first scan batch, if the scan may end early.
@@ -53,6 +53,8 @@ const GROWTH: u32 = 4;
 const UNPRUNED_BATCHES: usize = 2;
 /// A full scan of at most this many row groups reads no rollup tables to skip some.
 const UNPRUNED_ROW_GROUPS: usize = 100;
+/// The bit that lifts a sort key above every duration.
+const PREFERRED: u64 = 1 << 63;
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// A metadata key of a record batch. Its value is the largest sort key in its scan batch and all
@@ -155,6 +157,11 @@ impl Planning {
                 let holders = holders_of_keys(work.sources(), &segments, &keys).await?;
                 blocks.retain(|block| holders.contains(block.visible.block.serial));
             }
+            let preferred = if work.prefers_missing_durations() {
+                holders_of_missing_durations(work.sources(), &segments, blocks.clone()).await?
+            } else {
+                Ranges::default()
+            };
             // Change the lists only now. The partition that asks may be dropped while it waits.
             self.segments.truncate(from);
             self.segments_at_once = self.segments_at_once.saturating_mul(GROWTH as usize);
@@ -165,8 +172,9 @@ impl Planning {
                     metrics.pruned(Pruned::Columns, block.meta().row_groups.into());
                 } else if work.needs_block(&mut block) {
                     let own = &block.visible.block;
-                    self.blocks
-                        .push((work.sort_key_max(&own.times, own.longest_trace_nanos), block));
+                    let key = work.sort_key_max(&own.times, own.longest_trace_nanos);
+                    let key = if preferred.contains(own.serial) { key | PREFERRED } else { key };
+                    self.blocks.push((key, block));
                 }
             }
             self.blocks.sort_by_key(|(key, block)| (*key, block.visible.block.serial));

@@ -7,6 +7,7 @@ use skein_base::error::Result;
 use skein_catalog::{manifest::IndexSegment, ranges::Ranges};
 use skein_source::{indexed::ChosenBlock, set::SourceSet};
 use skein_summary::tables::{TableDirectory, TableFilter, TableReader};
+use skein_traceql::{FieldExpr, FieldRef, Intrinsic};
 
 use super::{scan::ScanWork, table_scan::keep_groups_in};
 
@@ -59,6 +60,26 @@ impl Pruning {
             _ => true,
         }
     }
+}
+
+/// Returns the serials of the `blocks` that may have a span without a duration. Errors: those of index
+/// segments.
+pub(super) async fn holders_of_missing_durations(
+    sources: &SourceSet,
+    segments: &[Arc<IndexSegment>],
+    mut blocks: Vec<ChosenBlock>,
+) -> Result<Ranges> {
+    let duration = FieldExpr::Field(FieldRef::Intrinsic(Intrinsic::Duration));
+    let filter = TableFilter::superset_of(&FieldExpr::Missing(Box::new(duration)));
+    if let Some(filter) = filter.filter(|_| !blocks.is_empty()) {
+        let pruning = Pruning::read(sources, segments, &serials_of(&blocks), &filter).await?;
+        blocks.retain_mut(|block| pruning.keep_matching(block));
+    }
+    Ok(serials_of(&blocks))
+}
+
+fn serials_of(blocks: &[ChosenBlock]) -> Ranges {
+    Ranges::of(blocks.iter().map(|it| it.visible.block.serial))
 }
 
 async fn matches_in(

@@ -360,3 +360,45 @@ fn only_aggregates_that_need_individual_spans_scan() {
         }
     });
 }
+
+#[test]
+fn skipping_blocks_by_duration_loses_no_row() {
+    wait(async {
+        let store = Arc::new(InMemory::new());
+        let indexer = Indexer::new(store.clone(), HABITS);
+        indexer.clock.advance(3 * HOUR);
+        // The block with the shortest trace has the only span without a duration.
+        for block in 1..=110_u64 {
+            let start = (FIRST_SECOND + 60 * block + 1) * SECOND;
+            let span = |id: u64| {
+                let trace = u128::from(block).to_be_bytes();
+                let mut span = otlp::span(trace, id, id - 1, "get", start, block * MILLI / id);
+                if (block, id) == (1, 2) {
+                    span.end_time_unix_nano = start - 1;
+                }
+                span
+            };
+            let set = {
+                let request = otlp::request("shop", (1..=12).map(span).collect());
+                let mut builder = SpanBuilder::default();
+                decode(&request.encode_to_vec(), &mut builder).unwrap();
+                builder.snapshot()
+            };
+            indexer.write(&tenant(), BlockId::random(), set, ColumnPolicy::BLOCK).await;
+        }
+        indexer.run_indexing(&tenant()).await;
+        for store in [without_tables(&store, &indexer).await, store] {
+            let engine = engine(&store).await;
+            for (clause, millis) in [
+                ("ORDER BY duration_nanos DESC LIMIT 2", [None, Some(110_u64)]),
+                ("ORDER BY duration_nanos DESC NULLS LAST LIMIT 2", [Some(109), Some(110)]),
+                ("WHERE duration_nanos > 108000000", [Some(109), Some(110)]),
+            ] {
+                let found =
+                    ask(&engine, &format!("SELECT duration_nanos FROM spans {clause}")).await;
+                let expected = millis.map(|it| it.map(|millis| (millis * MILLI).to_string()));
+                assert_eq!(found.rows.concat(), expected, "{clause}");
+            }
+        }
+    });
+}

@@ -165,9 +165,19 @@ impl BestRows {
         }
     }
 
-    /// Returns true if indexed blocks can be left closed. Index segments do not tell which blocks have nulls.
+    /// Returns true if the order begins with the spans without a duration, and then the longest.
+    pub(super) fn prefers_missing_durations(&self) -> bool {
+        let duration = Content::Field(FieldRef::Intrinsic(Intrinsic::Duration));
+        self.order.nulls_first
+            && self.order.descending
+            && self.key.as_column().is_some_and(|it| it.content == duration)
+    }
+
+    /// Returns true if indexed blocks can be left closed. Index segments know about nulls only for
+    /// durations.
     pub(super) fn skips_blocks(&self) -> bool {
-        !self.order.nulls_first && self.key_max(&Ranges::default(), 0).is_some()
+        (!self.order.nulls_first || self.prefers_missing_durations())
+            && self.key_max(&Ranges::default(), 0).is_some()
     }
 
     /// Returns the least [`key_max`](Self::key_max) of a block that is still needed.

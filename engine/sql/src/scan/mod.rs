@@ -552,6 +552,10 @@ impl ScanWork for SqlScan {
         of_order.unwrap_or_else(|| times.last_in(&(0..end)).unwrap_or(0))
     }
 
+    fn prefers_missing_durations(&self) -> bool {
+        self.best.as_ref().is_some_and(BestRows::prefers_missing_durations)
+    }
+
     fn sort_key_min(&self) -> u64 {
         self.best.as_ref().map_or(0, BestRows::key_min)
     }
