@@ -544,3 +544,33 @@ fn with_corrupt_values(data: &Bytes, column: &str) -> Bytes {
     bytes[(start + length / 2) as usize..(start + length) as usize].fill(0xff);
     bytes.into()
 }
+
+#[test]
+fn totals_include_other_types_and_repeated_keys() {
+    let mut random = StdRng::seed_from_u64(harness::seed("compare"));
+    let mut all = numbered(0..10_601);
+    // The newer block is read first, and has too many values.
+    for known in &mut all[600..] {
+        known.span.start_time_unix_nano += SECOND;
+        known.span.end_time_unix_nano += SECOND;
+    }
+    for known in &mut all[..600] {
+        known.span.attributes.clear();
+        for _ in 0..random.random_range(0..3_u32) {
+            let value = match random.random_range(0..4_u32) {
+                0 => random_value(&mut random, "array"),
+                1 => Value::BytesValue(vec![1]),
+                _ => random_value(&mut random, "mixed"),
+            };
+            known.span.attributes.push(attribute("id", value));
+        }
+    }
+    let mut expected = expected(&all, 2);
+    expected.retain(|(_, name, value), _| name != "span.id" || value == "text nil");
+    let objects = |spans: &[Known]| objects_of(set_of(spans.iter()), ColumnPolicy::BLOCK);
+    let blocks = vec![objects(&all[..600]), objects(&all[600..])];
+    wait(async {
+        let settings = EngineSettings { partitions: 1, ..EngineSettings::default() };
+        assert_eq!(answer(&engine_over(settings, None, blocks).await, 2).await, expected);
+    });
+}

@@ -240,6 +240,12 @@ impl Frame {
         self.columns.get(&Column::Rest)?.as_binary_opt()
     }
 
+    /// Returns the rows that have a value of `key` in the [rest](Self::rest). Returns None if there
+    /// are none, or if the rest is not loaded.
+    pub fn presence_in_rest(&self, key: &str) -> Option<BooleanBuffer> {
+        Some(rest_values(self.columns.get(&Column::Rest)?, key, 1, &[])?.exists())
+    }
+
     fn event_attribute(&self, key: &str) -> Result<Vector> {
         let columns = self.source.schema().event_attribute_columns(key);
         let column =

@@ -190,16 +190,17 @@ impl<'a> Counter<'a> {
             }
         }
         for attribute in attributes {
+            if let Some(present) = attribute.presence(self.frame) {
+                self.count_present(&attribute.field, &present)?;
+                continue;
+            }
             match attribute.only_column() {
-                Some(column) => match self.frame.presence(column) {
-                    Some(present) => self.count_present(&attribute.field, present)?,
-                    None => {
-                        let array = self.frame.column(Column::Attribute(column))?;
-                        if array.null_count() < array.len() {
-                            self.count(&attribute.field, &Vector::Typed(Typed::of(array)?))?;
-                        }
+                Some(column) => {
+                    let array = self.frame.column(Column::Attribute(column))?;
+                    if array.null_count() < array.len() {
+                        self.count(&attribute.field, &Vector::Typed(Typed::of(array)?))?;
                     }
-                },
+                }
                 None => self.count(&attribute.field, &self.frame.vector(&attribute.field)?)?,
             }
         }

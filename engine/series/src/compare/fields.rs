@@ -1,5 +1,6 @@
 //! The fields whose values `compare()` counts, and the columns to read for them.
 
+use arrow::buffer::BooleanBuffer;
 use skein_eval::{ColumnNeeds, Frame};
 use skein_source::SourceRef;
 use skein_spans::schema::{Column, EventColumn, RestScope};
@@ -46,6 +47,23 @@ impl SpanAttribute {
             _ => None,
         }
     }
+
+    /// Returns the rows of `frame` that have the attribute, or None if its values were loaded
+    /// instead of its presence.
+    pub(super) fn presence(&self, frame: &Frame) -> Option<BooleanBuffer> {
+        let (&first, others) = self.columns.split_first()?;
+        let mut present = frame.presence(first)?.clone();
+        for &column in others {
+            present = &present | frame.presence(column)?;
+        }
+        if self.in_rest
+            && let FieldRef::Attribute { name, .. } = &self.field
+            && let Some(in_rest) = frame.presence_in_rest(name)
+        {
+            present = &present | &in_rest;
+        }
+        Some(present)
+    }
 }
 
 pub(super) fn span_attributes(source: &SourceRef) -> Vec<SpanAttribute> {
@@ -81,12 +99,11 @@ pub(super) fn needs_of_spans(frame: &Frame, counted: &mut Partial) -> ColumnNeed
     let (source, mut needs) = (frame.source(), ColumnNeeds::default());
     [Column::Resource, Column::Scope].into_iter().for_each(|column| needs.add(column));
     for attribute in span_attributes(source) {
-        let is_unread = |column: &u32| {
-            !frame.has(Column::Attribute(*column)) && has_too_many(counted, &attribute.field)
-        };
-        match attribute.only_column().filter(is_unread) {
-            Some(column) => needs.columns.push(Column::Presence(column)),
-            None => needs.columns.extend(attribute.columns.into_iter().map(Column::Attribute)),
+        let is_loaded = attribute.columns.iter().any(|&at| frame.has(Column::Attribute(at)));
+        if !is_loaded && has_too_many(counted, &attribute.field) {
+            needs.columns.extend(attribute.columns.into_iter().map(Column::Presence));
+        } else {
+            needs.columns.extend(attribute.columns.into_iter().map(Column::Attribute));
         }
     }
     let own = INTRINSICS.into_iter().map(FieldRef::Intrinsic).filter(|field| *field != CHILD_COUNT);
