@@ -42,14 +42,15 @@ impl CompareHints {
 
     /// Returns the compared columns of `frame` if most row groups so far needed theirs. Fetching
     /// them before the filter runs saves requests, which would overlap. And no row group waits for
-    /// the store with decoded columns, which are several times as large.
+    /// the store with decoded columns, which are several times as large. The first row groups are
+    /// assumed to need theirs: they are few, so a wrong guess costs little.
     pub(super) fn likely_needs(
         &self,
         frame: &Frame,
         observer: &mut Observer,
     ) -> Option<ColumnNeeds> {
         let seen = self.0.lock();
-        let is_usual = |count: usize| 2 * count > seen.row_groups;
+        let is_usual = |count: usize| seen.row_groups == 0 || 2 * count > seen.row_groups;
         is_usual(seen.with_spans)
             .then(|| observer.compared_needs(frame, is_usual(seen.with_events)))
     }

@@ -172,3 +172,25 @@ async fn a_failed_fetch_is_an_error_and_is_tried_again() {
     assert_eq!(bucket.ask(&engine, QUERIES[12]).await.0, expected);
     assert_eq!(bucket.catalog.unreadable(), []);
 }
+
+#[tokio::test]
+async fn compare_fetches_its_first_row_group_with_one_request() {
+    let mut bucket = Bucket::new().await;
+    // A single block has no split traces.
+    bucket.catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+    bucket.catalog.add_block(bucket.metas[0].clone());
+    let settings = EngineSettings {
+        bytes_per_wait: 4 << 20,
+        small_block_bytes: 0,
+        ..EngineSettings::default()
+    };
+    let live = TestLive::of([SpanBuilder::default().snapshot()]);
+    let engine = Engine::new(bucket.store.clone(), bucket.catalog.clone(), live, settings);
+    // The first query opens the block.
+    bucket.ask(&engine, QUERIES[0]).await;
+    for filter in ["{ }", "{ nestedSetParent < 0 }"] {
+        let query = format!("{filter} | compare({{ duration > 20ns }})");
+        let expected = bucket.ask(&bucket.engine(0), &query).await.0;
+        assert_eq!(bucket.ask(&engine, &query).await, (expected, (1, 1)), "{query}");
+    }
+}
