@@ -13,6 +13,7 @@ use skein_proto::otlp::{
     resource::v1::Resource,
     trace::v1::{ResourceSpans, ScopeSpans, Span, Status},
 };
+use skein_testkit::effort::usual_or_soak;
 
 use crate::support::harness;
 
@@ -24,7 +25,7 @@ pub const DATASETS: [&str; 6] =
 /// Returns the datasets for a test that repeats another one over a further transport or store. The
 /// three large ones take minutes, so only `.ci/soak` asks for them.
 pub fn repeated_datasets() -> &'static [&'static str] {
-    if std::env::var_os("SKEIN_ALL_DATASETS").is_some() { &DATASETS } else { &DATASETS[..3] }
+    &DATASETS[..usual_or_soak(3, DATASETS.len())]
 }
 
 pub fn hex(bytes: &[u8]) -> String {

@@ -2,6 +2,7 @@
 //!
 //! | module | has |
 //! |---|---|
+//! | [`effort`] | the number of cases in a usual run and in a soak run |
 //! | [`faults`] | an object store that fails |
 //! | [`held`] | an object store that holds requests back |
 //! | [`memory`] | a pool of memory without a limit |
@@ -14,6 +15,7 @@
 //!
 //! The tests of every crate build all dependencies of this one. Add none that needs DataFusion.
 
+pub mod effort;
 pub mod faults;
 pub mod held;
 pub mod memory;
