@@ -10,6 +10,7 @@ use std::{collections::BTreeSet, fs, process::Command, sync::Arc};
 
 use serde_json::{Value, json};
 use skein_testkit::{
+    effort::usual_or_soak,
     random::{Random, fuzz_rounds, seed},
     skip::or_skip,
 };
@@ -195,7 +196,7 @@ async fn the_same_alerts_are_pending_and_fire_at_the_same_times_as_in_prometheus
 async fn generated_templates_have_the_same_text_as_in_prometheus() {
     let test = "generated_templates_have_the_same_text_as_in_prometheus";
     let mut random = Random::new(seed(test));
-    for _ in fuzz_rounds(4).take_while(|_| has_promtool(test)) {
+    for _ in fuzz_rounds(usual_or_soak(1, 4)).take_while(|_| has_promtool(test)) {
         let inputs = inputs(&mut random, 1, 6);
         let rule = |number: usize| {
             // The brackets keep the text from being empty, for which the ruler has no annotation.

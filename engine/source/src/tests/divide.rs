@@ -166,17 +166,20 @@ fn parts_have_their_spans_with_resources_and_scopes_as_sent() {
 
 #[test]
 fn recorded_requests_are_divided() {
+    let stride: usize = skein_testkit::effort::usual_or_soak(5, 1);
     for name in ["cli/src/demo-data/trainticket", "tests/data/shellci", "tests/data/genai"] {
         let path =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(format!("{name}.otlp.zst"));
         let mut bytes = Vec::new();
         let file = std::fs::File::open(path).unwrap();
         zstd::Decoder::new(file).unwrap().read_to_end(&mut bytes).unwrap();
-        let (mut rest, mut number) = (&bytes[..], 0);
+        let (mut rest, mut number) = (&bytes[..], 0_usize);
         while let Some((length, messages)) = rest.split_first_chunk() {
             let (request, messages) = messages.split_at(u32::from_be_bytes(*length) as usize);
-            for parts in [2, 100] {
-                check_division(request.to_vec(), parts, &format!("{name}, request {number}"));
+            if number.is_multiple_of(stride) {
+                for parts in [2, 100] {
+                    check_division(request.to_vec(), parts, &format!("{name}, request {number}"));
+                }
             }
             (rest, number) = (messages, number + 1);
         }

@@ -43,7 +43,7 @@ use skein_spans::{
     schema::ColumnPolicy,
     set::SpanSet,
 };
-use skein_testkit::random::Random;
+use skein_testkit::{effort::usual_or_soak, random::Random};
 
 use super::*;
 use crate::service::{SqlService, engine::EngineSettings};
@@ -474,12 +474,16 @@ fn named_b(spans: &[Span], after: &BTreeSet<u64>) -> Vec<String> {
 
 #[tokio::test]
 async fn a_tail_finds_the_same_as_a_search_over_changed_traces() {
+    let (seeds_min, rows_min) = usual_or_soak((12, 500), (70, 3_000));
     for world in [World::new, World::of_two_processes] {
         let mut checked = 0;
         for seed in 0..70 {
+            if seed >= seeds_min && checked > rows_min {
+                break;
+            }
             checked += check_world(world(), seed).await;
         }
-        assert!(checked > 3_000, "{checked}");
+        assert!(checked > rows_min, "{checked}");
     }
 }
 

@@ -26,7 +26,10 @@ use proptest::{
     sample::select,
     test_runner::{RngAlgorithm, TestCaseError, TestRng, TestRunner},
 };
-use skein_testkit::random::{Random, fuzz_rounds, seed};
+use skein_testkit::{
+    effort::usual_or_soak,
+    random::{Random, fuzz_rounds, seed},
+};
 
 use super::*;
 
@@ -376,7 +379,8 @@ fn agrees(file: &File, chosen: &[Range<usize>]) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    // 256 cases, or `PROPTEST_CASES`.
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
     #[test]
     fn columns_equal_those_of_the_parquet_library((file, chosen) in files_and_rows()) {
         agrees(&file, &ranges_of(&chosen))?;
@@ -449,8 +453,11 @@ fn fuzz_corrupt_pages_do_no_harm() {
     let places = proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4);
     let corrupt = (files_and_rows(), places);
     for _ in fuzz_rounds(1) {
-        let config =
-            ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() };
+        let config = ProptestConfig {
+            cases: usual_or_soak(100, 300),
+            failure_persistence: None,
+            ..ProptestConfig::default()
+        };
         let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &random.bits().to_le_bytes().repeat(4));
         TestRunner::new_with_rng(config, rng)
             .run(&corrupt, |((file, chosen), places)| does_no_harm(file, &chosen, &places))

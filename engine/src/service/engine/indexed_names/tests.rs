@@ -31,7 +31,7 @@ use skein_spans::{
     gather::OrderedSpans,
     schema::ColumnPolicy,
 };
-use skein_testkit::random::seed;
+use skein_testkit::{effort::usual_or_soak, random::seed};
 
 use super::*;
 use crate::service::engine::{Engine, EngineSettings};
@@ -229,7 +229,7 @@ impl World {
         let (plain, indexed) = (self.engine(&self.plain), self.engine(&self.indexed));
         let last = self.blocks.len() as u32 * BLOCK_SECONDS;
         let mut windows = vec![None, Some(Window::since(last / 2))];
-        for _ in 0..4 {
+        for _ in 0..usual_or_soak(1, 4) {
             let start_seconds = self.random.random_range(0..last);
             let end_seconds = self.random.random_range(start_seconds..last + BLOCK_SECONDS);
             windows.push(Some(Window { start_seconds, end_seconds }));
