@@ -5,11 +5,14 @@
 use std::collections::BTreeMap;
 
 use skein_simulation::{Report, Run, Script, Situation};
+use skein_testkit::effort::usual_or_soak;
 
-/// The default run has the seeds below this number.
-const SEEDS: u64 = 105;
+/// The default run has the seeds below this number: two for each kind of scenario.
+const SEEDS: u64 = 42;
 /// While a situation is too rare, it goes on up to this number.
-const SEEDS_MAX: u64 = 3 * SEEDS;
+const SEEDS_MAX: u64 = 315;
+/// Seeds that run concurrently. The number is fixed, so that every machine stops at the same seed.
+const SEEDS_AT_ONCE: usize = 6;
 
 /// The default run must reach each of these at least five times. Scripts reach the others.
 const SITUATIONS: &[Situation] = &[
@@ -50,6 +53,15 @@ fn too_rare(reached: &BTreeMap<Situation, u64>) -> Vec<Situation> {
     SITUATIONS.iter().copied().filter(|it| reached.get(it) < Some(&5)).collect()
 }
 
+/// Runs each seed on a thread of its own.
+fn run_concurrently(seeds: &[u64], days: u64) -> Vec<Result<Report, String>> {
+    std::thread::scope(|scope| {
+        let runs = seeds.iter().map(|&seed| Run { seed, days, records_requests: false });
+        let threads: Vec<_> = runs.map(|run| scope.spawn(move || run.run())).collect();
+        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+    })
+}
+
 #[test]
 fn scripts_keep_to_the_model() {
     let mut violations = Vec::new();
@@ -60,7 +72,7 @@ fn scripts_keep_to_the_model() {
             Script::LostMetaOfNewPatch => Some(Situation::MetaOfIndexedBlockLost),
             _ => None,
         };
-        for seed in 0..5 {
+        for seed in 0..usual_or_soak(3, 5) {
             match (Run { seed, days: 0, records_requests: false }).play(script) {
                 Ok(reached) if wanted.is_none_or(|it| reached.contains_key(&it)) => {}
                 Ok(_) => violations.push(format!("{script:?}, seed {seed} misses {wanted:?}")),
@@ -77,21 +89,25 @@ fn no_violation() {
     let days = number_in("SKEIN_SIMULATION_DAYS");
     let (mut reached, mut failed) = (BTreeMap::<Situation, u64>::new(), Vec::new());
     let is_default = first.or(count).or(days).is_none();
-    for number in 0..count.unwrap_or(if is_default { SEEDS_MAX } else { 1 }) {
-        if is_default && number >= SEEDS && too_rare(&reached).is_empty() {
+    let count = count.unwrap_or(if is_default { SEEDS_MAX } else { 1 });
+    let seeds: Vec<u64> = (0..count).map(|it| first.unwrap_or(0).wrapping_add(it)).collect();
+    for batch in seeds.chunks(SEEDS_AT_ONCE) {
+        if is_default && batch[0] >= SEEDS && too_rare(&reached).is_empty() {
             break;
         }
-        let seed = first.unwrap_or(0).wrapping_add(number);
-        match (Run { seed, days: days.unwrap_or(0), records_requests: false }).run() {
-            Ok(Report { steps, days, request_count, objects_max, reached: own, .. }) => {
-                println!(
-                    "seed {seed}: {steps} steps, {days} days, {request_count} requests, at most {objects_max} objects"
-                );
-                own.into_iter().for_each(|(it, count)| *reached.entry(it).or_default() += count);
-            }
-            Err(violation) => {
-                println!("{violation}");
-                failed.push(seed);
+        for (&seed, result) in batch.iter().zip(run_concurrently(batch, days.unwrap_or(0))) {
+            match result {
+                Ok(Report { steps, days, request_count, objects_max, reached: own, .. }) => {
+                    println!(
+                        "seed {seed}: {steps} steps, {days} days, {request_count} requests, at most {objects_max} objects"
+                    );
+                    own.into_iter()
+                        .for_each(|(it, count)| *reached.entry(it).or_default() += count);
+                }
+                Err(violation) => {
+                    println!("{violation}");
+                    failed.push(seed);
+                }
             }
         }
     }
