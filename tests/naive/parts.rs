@@ -18,6 +18,7 @@ use skein_query::{
     TagValues, TagValuesRequest,
     progress::{Pace, PartialAnswer, Progress},
 };
+use skein_testkit::effort::usual_or_soak;
 
 use super::{
     Case,
@@ -91,16 +92,19 @@ fn partial_answers_repeat_nothing_and_agree_with_the_whole() {
         let seconds = SECONDS_OF_A_TURN * PLACES as u64;
         slow_metrics +=
             METRICS.iter().map(|query| metrics(&context, &*engine, query, seconds)).sum::<usize>();
+        if number + 1 >= usual_or_soak(12, WORLDS) && has_enough_parts(&all, slow_metrics) {
+            break;
+        }
     }
     println!("parts: {all:#?}, of metrics slowly {slow_metrics}");
-    let several = &all[LOCAL];
-    assert!(
-        [several.searches, several.names, several.values, slow_metrics]
-            .iter()
-            .all(|&parts| parts > 10),
-        "{several:?}, {slow_metrics}"
-    );
-    assert!(all[CLUSTER].searches > 10, "workers tell parts");
+    assert!(has_enough_parts(&all, slow_metrics), "too few partial answers");
+}
+
+fn has_enough_parts(all: &BTreeMap<&str, PartCounts>, slow_metrics: usize) -> bool {
+    let (local, cluster) = (&all[LOCAL], &all[CLUSTER]);
+    [local.searches, local.names, local.values, cluster.searches, slow_metrics]
+        .iter()
+        .all(|&parts| parts > 10)
 }
 
 fn search(context: &str, engine: &dyn QueryService, case: &Case) -> usize {

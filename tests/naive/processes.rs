@@ -28,6 +28,7 @@ use skein_query::{
 use skein_source::live::NoLiveSpans;
 use skein_spans::BlockId;
 use skein_store::{Access, StorageSettings, StoreMetrics};
+use skein_testkit::effort::usual_or_soak;
 use skein_wire::peers::{HeldLog, Logs, Peers, Workers};
 use tempfile::TempDir;
 
@@ -42,9 +43,6 @@ use crate::{
     distributed::chaos::fleet::{Fleet, can_relay},
     support::harness::{self, Compression, PATIENCE, Transport, until, wait},
 };
-
-/// The number of queries of each kind if the environment variables are not set.
-const QUERIES: usize = 200;
 
 /// The processes of the cluster, and the coordinator that queries them.
 struct Processes {
@@ -175,7 +173,7 @@ impl Processes {
     }
 
     fn agree<Q: Question>(&self, test: &str, variable: &str, tenants: u128) {
-        let count = number_of(variable, QUERIES);
+        let count = number_of(variable, usual_or_soak(60, 200));
         let (seed, change) = (harness::seed(test), World::with_valid_ids);
         let seen = run::<Q>(seed, count, 1, change, |world| self.engines(world, tenants));
         println!("{test}: {:?}", seen.unwrap_or_else(|report| panic!("{report}")));
