@@ -176,8 +176,7 @@ fn truth_files_hold_over_otel_arrow() {
     server.restart();
     for (name, _) in datasets {
         truth::check(&mut findings, server.client(), name, "OTel-Arrow", Depth::Figures);
-        let sent = otlp::digests(otlp::requests(name));
-        truth::check_traces(&mut findings, server.client(), name, &sent);
+        truth::check_recorded_traces(&mut findings, server.client(), name);
     }
     findings.finish();
 }

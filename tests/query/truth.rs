@@ -5,13 +5,17 @@
 //! shows that the requests of this folder hold it too, so that a difference elsewhere is the
 //! product's.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::OnceLock,
+};
 
 use futures::StreamExt;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use skein_proto::otlp::trace::v1::{ResourceSpans, Span};
+use skein_testkit::effort::usual_or_soak;
 
 use crate::support::{
     harness::{Client, Findings, Server, Transport, nothing_is_cut, tests_dir, wait},
@@ -34,6 +38,10 @@ const INTRINSIC_KINDS: [&str; 6] =
 const STATUSES: [&str; 3] = ["unset", "ok", "error"];
 /// Questions asked at the same time.
 const PARALLEL: usize = 3;
+/// Except in a soak run, a dataset with more traces than this is checked by samples.
+const TRACES_MAX: usize = 500;
+/// The searches of such a dataset are divided into this many samples.
+const SAMPLES: usize = 3;
 
 #[test]
 fn http_protobuf_live_flushed_and_restarted() {
@@ -41,24 +49,21 @@ fn http_protobuf_live_flushed_and_restarted() {
     let mut server = Server::start(nothing_is_cut());
     load_all(&server, &DATASETS, Transport::HttpProtobuf);
     let mut findings = Findings::new();
-    check_all(&mut findings, server.client(), &DATASETS, "HTTP protobuf, live", Depth::Everything);
+    // Each phase has another sample, so every search of every dataset is run.
+    let mut check_phase = |client: &Client, phase: &str, sample: usize| {
+        for dataset in DATASETS {
+            check_with_sample(&mut findings, client, dataset, phase, Depth::Everything, sample);
+        }
+    };
+    check_phase(server.client(), "HTTP protobuf, live", 0);
     server.client().flush();
-    check_all(
-        &mut findings,
-        server.client(),
-        &DATASETS,
-        "HTTP protobuf, flushed",
-        Depth::Everything,
-    );
+    check_phase(server.client(), "HTTP protobuf, flushed", 1);
     server.stop();
     server.restart();
+    check_phase(server.client(), "HTTP protobuf, restarted", 2);
     for dataset in DATASETS {
-        // The previous pass has asked the same blocks about everything.
-        let is_repeated = otlp::repeated_datasets().contains(&dataset);
-        let depth = if is_repeated { Depth::Everything } else { Depth::Figures };
-        check(&mut findings, server.client(), dataset, "HTTP protobuf, restarted", depth);
+        check_recorded_traces(&mut findings, server.client(), dataset);
     }
-    check_every_trace(&mut findings, server.client());
     findings.finish();
 }
 
@@ -130,12 +135,12 @@ fn check_all(
     }
 }
 
-/// Compares every span of every trace with what was sent.
-fn check_every_trace(findings: &mut Findings, client: &Client) {
-    for dataset in DATASETS {
-        findings.within(format!("{dataset}, every trace by id"));
-        check_traces(findings, client, dataset, &otlp::digests(otlp::requests(dataset)));
-    }
+/// Compares up to [`TRACES_MAX`] traces of a dataset with the recording, and all in a soak run.
+pub fn check_recorded_traces(findings: &mut Findings, client: &Client, dataset: &str) {
+    let sent: BTreeMap<_, _> = otlp::digests(otlp::requests(dataset)).into_iter().collect();
+    let stride = usual_or_soak(sent.len().div_ceil(TRACES_MAX), 1);
+    findings.within(format!("{dataset}, traces by id"));
+    check_traces(findings, client, dataset, &sent.into_iter().step_by(stride).collect());
 }
 
 /// Compares every span of the traces with the digests of what was sent.
@@ -359,11 +364,28 @@ fn text<'a>(of: &'a Value, key: &str) -> &'a str {
     of[key].as_str().unwrap_or_else(|| panic!("no text `{key}` in {of}"))
 }
 
-/// Asks all figures of one dataset, which lies in the tenant of its name.
+/// Asks the figures of one dataset, which lies in the tenant of its name. The name of the phase
+/// chooses the sample of searches.
 pub fn check(findings: &mut Findings, client: &Client, dataset: &str, phase: &str, depth: Depth) {
+    let sample = phase.bytes().map(usize::from).sum::<usize>() % SAMPLES;
+    check_with_sample(findings, client, dataset, phase, depth, sample);
+}
+
+fn check_with_sample(
+    findings: &mut Findings,
+    client: &Client,
+    dataset: &str,
+    phase: &str,
+    depth: Depth,
+    sample: usize,
+) {
     let truth = Truth::read(dataset);
+    let mut questions = truth.questions(depth);
+    if truth.number("traces") > usual_or_soak(TRACES_MAX as u64, u64::MAX) {
+        questions = questions.into_iter().skip(sample).step_by(SAMPLES).collect();
+    }
     findings.within(format!("{phase}, {dataset}"));
-    check_questions(findings, client, &truth, depth);
+    check_questions(findings, client, &truth, questions);
     check_overview(findings, client, &truth);
     check_durations(findings, client, &truth);
     check_samples(findings, client, &truth);
@@ -390,8 +412,13 @@ struct SpansetCount {
     matched: u64,
 }
 
-fn check_questions(findings: &mut Findings, client: &Client, truth: &Truth, depth: Depth) {
-    let asked = truth.questions(depth).into_iter().map(|question| async move {
+fn check_questions(
+    findings: &mut Findings,
+    client: &Client,
+    truth: &Truth,
+    questions: Vec<Question>,
+) {
+    let asked = questions.into_iter().map(|question| async move {
         let reply = client.search(&truth.dataset, &question.q, truth.seconds(), 1).await;
         (question, reply)
     });
@@ -630,7 +657,14 @@ fn check_attributes(findings: &mut Findings, client: &Client, truth: &Truth) {
 }
 
 /// Returns the attributes that are the empty text somewhere in the requests of a data set.
-fn attributes_with_empty_text(dataset: &str) -> BTreeSet<String> {
+fn attributes_with_empty_text(dataset: &str) -> &'static BTreeSet<String> {
+    static FOUND: [OnceLock<BTreeSet<String>>; DATASETS.len()] =
+        [const { OnceLock::new() }; DATASETS.len()];
+    let at = DATASETS.iter().position(|name| *name == dataset).unwrap();
+    FOUND[at].get_or_init(|| read_attributes_with_empty_text(dataset))
+}
+
+fn read_attributes_with_empty_text(dataset: &str) -> BTreeSet<String> {
     let (empty, mut found) = (Some(otlp::of_value(otlp::text(""))), BTreeSet::new());
     for spans in otlp::requests(dataset).flat_map(|request| request.resource_spans) {
         let of_resource = spans.resource.iter().map(|resource| ("resource", &resource.attributes));
