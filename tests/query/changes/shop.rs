@@ -190,7 +190,11 @@ fn storing_and_the_order_of_sending_change_no_answer() {
 fn a_cluster_gives_the_answers_of_one_process() {
     let cluster = Processes::start(&["--ingesters", "2", "--queriers", "2", "--distributors", "1"]);
     let (client, server) = (&cluster.client(), loaded());
-    send(client, "", requests());
+    // Few large requests, because each waits for a write of the WAL to the store.
+    let merged = |requests: &[ExportTraceServiceRequest]| ExportTraceServiceRequest {
+        resource_spans: requests.iter().flat_map(|it| it.resource_spans.clone()).collect(),
+    };
+    send(client, "", requests().chunks(16).map(merged));
     let (start, end) = WINDOW;
     let joined = format!(
         r#"SELECT c.service, count(*) AS spans FROM changes({start}, {end}) c
