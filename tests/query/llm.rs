@@ -163,7 +163,8 @@ fn a_wrong_price_is_named_at_the_start() {
 #[test]
 fn real_libraries_sum_to_the_tokens_that_the_model_has_reported() {
     let name = "real_libraries_sum_to_the_tokens_that_the_model_has_reported";
-    let Some(python) = tools::or_skip(name, tools::python_with("test-llm", &LIBRARIES)) else {
+    let python = tools::install_python("test-llm", &LIBRARIES, tools::Bytecode::None);
+    let Some(python) = tools::or_skip(name, python) else {
         return;
     };
     let server = Server::start(nothing_is_cut());

@@ -45,6 +45,11 @@ const PYTHON_PACKAGES: [&str; 21] = [
     "opentelemetry-exporter-otlp-proto-grpc==1.45.2",
     "opentelemetry-exporter-otlp-proto-http==1.45.2",
 ];
+/// The modules of these packages that several processes import.
+const PYTHON_MODULES: &str = "adbc_driver_flightsql.dbapi, duckdb, grpc, ipykernel.kernelapp, \
+    matplotlib.backends.backend_agg, matplotlib.pyplot, moto.s3.urls, moto.server, \
+    opentelemetry.proto.collector.trace.v1.trace_service_pb2, pandas, polars, pyarrow.dataset, \
+    pyarrow.flight, pyarrow.pandas_compat, pyarrow.parquet";
 const AZURITE: &str = "azurite@3.35.0";
 
 /// Azurite's account and its published key.
@@ -94,18 +99,44 @@ fn installed(
 /// `-m`: installed scripts name the folder they were installed in, and a target folder may move.
 pub fn python() -> Result<PathBuf, String> {
     static FOUND: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    FOUND.get_or_init(|| python_with("test-venv", &PYTHON_PACKAGES)).clone()
+    FOUND
+        .get_or_init(|| install_python("test-venv", &PYTHON_PACKAGES, Bytecode::Of(PYTHON_MODULES)))
+        .clone()
 }
 
 /// Returns the interpreter of a separate Python environment, for packages that conflict with
 /// others.
 pub fn python_with(folder: &str, packages: &[&str]) -> Result<PathBuf, String> {
+    install_python(folder, packages, Bytecode::All)
+}
+
+/// The modules that an installation compiles. Large packages have thousands that no test imports.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Bytecode {
+    All,
+    /// These comma-separated modules and their imports.
+    Of(&'static str),
+    None,
+}
+
+/// Works like [`python_with`], but compiles only the modules of `bytecode`.
+pub fn install_python(
+    folder: &str,
+    packages: &[&str],
+    bytecode: Bytecode,
+) -> Result<PathBuf, String> {
     let folder = target_dir().join(folder);
     let python = folder.join("bin/python");
     installed(&folder, &packages.join(" "), || {
         run(Command::new("python3").args(["-m", "venv"]).arg(&folder))?;
         let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"];
-        run(Command::new(&python).args(pip).args(packages)).map(drop)
+        let compile = if bytecode == Bytecode::All { "--compile" } else { "--no-compile" };
+        run(Command::new(&python).args(pip).arg(compile).args(packages))?;
+        if let Bytecode::Of(modules) = bytecode {
+            // Tests cannot cache bytecode themselves where PYTHONDONTWRITEBYTECODE is set. `-I` ignores it.
+            run(Command::new(&python).args(["-I", "-c"]).arg(format!("import {modules}")))?;
+        }
+        Ok(())
     })?;
     Ok(python)
 }
