@@ -84,9 +84,8 @@ def with_entries(tenant, spans):
     return spans
 
 
-def rows_of(tenant, table):
+def rows_of(found):
     """Returns the column names, and each row as JSON without its nulls. Most cells are null, and converting them would take minutes."""
-    found = ask(tenant, f"SELECT * FROM {table}")
     rows = [{} for _ in range(found.num_rows)]
     numbers = pa.array(range(found.num_rows), pa.int64())
     for name, column in zip(found.column_names, found.columns):
@@ -96,9 +95,19 @@ def rows_of(tenant, table):
     return sorted(found.column_names), sorted(json.dumps(row, default=str, sort_keys=True) for row in rows)
 
 
+def are_identical(*tables):
+    """Compares two tables of spans in Arrow, which is much faster than `rows_of`."""
+    order = [("trace_id", "ascending"), ("span_id", "ascending")]
+    one, other = (pa.table({name: plain(table[name]) for name in sorted(table.column_names)}).sort_by(order) for table in tables)
+    return one.equals(other)
+
+
 def same(tenant, again):
     for table in ("spans", "events", "links", "traces", "services"):
-        (names, rows), (other_names, other_rows) = rows_of(tenant, table), rows_of(again, table)
+        both = [ask(name, f"SELECT * FROM {table}") for name in (tenant, again)]
+        if table == "spans" and are_identical(*both):
+            continue
+        (names, rows), (other_names, other_rows) = map(rows_of, both)
         assert names == other_names, (tenant, table, set(names) ^ set(other_names))
         assert len(rows) == len(other_rows), (tenant, table, len(rows), len(other_rows))
         differing = [(one, other) for one, other in zip(rows, other_rows) if one != other]
