@@ -590,7 +590,17 @@ def send(messages, address, metadata=(), ahead=1):
         print(json.dumps([stream.code().value[0], stream.details() or ""]))
 
 
+class WithoutPandas:
+    """An import hook that hides pandas. pyarrow would import it, which takes longer than most streams."""
+
+    @staticmethod
+    def find_spec(name, *_):
+        if name == "pandas":
+            raise ModuleNotFoundError(name)
+
+
 def main():
+    sys.meta_path.insert(0, WithoutPandas)
     options = json.loads(sys.argv[1])
     requests = read_requests(options["requests"], options.get("take"))
     encoded = encode(EXPORTERS[options["exporter"]], requests, options.get("join", 1))
