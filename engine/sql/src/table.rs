@@ -134,14 +134,18 @@ impl SqlTable {
             && spans_in(&self.sources, self.window) > self.exact_spans_max
     }
 
-    /// Returns the sources, rows and columns, if the rows are all spans or their totals by service.
-    pub(super) fn over_all_spans(&self) -> Option<(&Arc<SourceSet>, SpanRows, &[SqlColumn])> {
-        let has_all = self.level == FieldLevel::Span
-            && matches!(self.rows, SpanRows::Matches | SpanRows::Services)
-            && self.pipeline.is_none()
-            && self.window.is_none()
+    /// Returns the sources, rows and columns, if the rows are spans or their totals by service.
+    pub(super) fn over_spans(&self) -> Option<(&Arc<SourceSet>, SpanRows, &[SqlColumn])> {
+        let has_search = self.pipeline.is_some() || self.window.is_some();
+        let has_spans = self.level == FieldLevel::Span
+            && (self.rows == SpanRows::Matches || self.rows == SpanRows::Services && !has_search)
             && self.traces.is_none();
-        has_all.then_some((&self.sources, self.rows, self.columns.as_slice()))
+        has_spans.then_some((&self.sources, self.rows, self.columns.as_slice()))
+    }
+
+    /// Returns the query that finds the rows, and the window that their traces must overlap.
+    pub(super) fn search(&self) -> (Option<&Pipeline>, Option<Window>) {
+        (self.pipeline.as_ref(), self.window)
     }
 
     /// Returns the column with the exact start time of each row's span, if the table has one.

@@ -402,3 +402,39 @@ fn skipping_blocks_by_duration_loses_no_row() {
         }
     });
 }
+
+#[test]
+fn aggregates_over_span_filters_equal_a_scan() {
+    wait(async {
+        let (store, indexer) = indexed(&mut Random::new(1)).await;
+        let (tables, scans) =
+            (engine(&store).await, engine(&without_tables(&store, &indexer).await).await);
+        // The spans of a trace start within four seconds, so the windows cut through traces.
+        let (start, end) = (FIRST_SECOND + 600, FIRST_SECOND + 7_200);
+        let ranges = [
+            ")".to_owned(),
+            format!(", {start}, {end})"),
+            format!(", {}, {}) WHERE kind = 'server'", start + 2, end + 21),
+            format!(") WHERE start_time > to_timestamp({})", start + 21),
+        ];
+        for (query, is_served) in [
+            ("{ }", true),
+            ("{ status = error && duration >= 500ms }", true),
+            ("{ nestedSetParent < 0 } | { resource.service.name =~ `sh.*` }", true),
+            ("{ status = error } || { .http.status_code >= 500 }", true),
+            ("{ status = error } && { status = ok }", false),
+            ("{ status = error } > { }", false),
+            ("{ status = error } | count() > 1", false),
+            ("{ duration > 3500us }", false),
+        ] {
+            for range in &ranges {
+                let text = format!(
+                    "SELECT name, count(*), sum(duration_nanos) FROM traceql('{query}'{range} GROUP BY 1"
+                );
+                let (found, expected) = (ask(&tables, &text).await, ask(&scans, &text).await);
+                assert_same(&text, &found, &expected);
+                assert!(!is_served || found.row_groups < expected.row_groups, "{text}");
+            }
+        }
+    });
+}

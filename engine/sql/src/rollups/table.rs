@@ -24,7 +24,7 @@ use crate::{
     table::SqlTable,
 };
 
-/// A scan of `spans`, or of the rows that `services` adds up.
+/// A scan of `spans`, of `traceql()`, or of the rows that `services` adds up.
 #[derive(Debug)]
 pub(super) struct Leaf {
     name: TableReference,
@@ -42,7 +42,7 @@ impl Leaf {
     /// Returns None for another scan, and for one without indexed blocks.
     pub(super) fn of(scan: &TableScan) -> Option<Self> {
         let table = source_as_provider(&scan.source).ok().filter(|_| scan.fetch.is_none())?;
-        let (sources, rows, columns) = table.downcast_ref::<SqlTable>()?.over_all_spans()?;
+        let (sources, rows, columns) = table.downcast_ref::<SqlTable>()?.over_spans()?;
         let (indexed, projection) = (sources.indexed()?.clone(), scan.projection.clone()?);
         let projected: Vec<SqlColumn> = projection.iter().map(|&at| columns[at].clone()).collect();
         let named: Vec<_> = scan.filters.iter().flat_map(Expr::column_refs).collect();
@@ -73,8 +73,9 @@ impl Leaf {
     /// Returns the scan with a span count, or None if no index segment has a table for it.
     pub(super) fn into_plan(self, granularity: Granularity) -> Option<LogicalPlan> {
         let bounds = ScanBounds::of(&self.filters, &self.filtered);
-        let query =
-            granularity.query(&[&self.projected[..], &self.filtered[..]].concat(), &bounds)?;
+        let (pipeline, window) = self.table.downcast_ref::<SqlTable>()?.search();
+        let columns = [&self.projected[..], &self.filtered[..]].concat();
+        let query = granularity.query(&columns, &bounds, pipeline, window)?;
         if !self.indexed.segments.iter().any(|segment| query.fits(segment)) {
             return None;
         }

@@ -37,6 +37,7 @@ use skein_source::{
 };
 use skein_spans::schema::Column;
 use skein_summary::tables::{ChunkParts, RowQuery, StartGrid, rows_starting_in};
+use skein_traceql::Pipeline;
 use tokio::sync::OnceCell;
 
 use super::{
@@ -85,10 +86,17 @@ impl Granularity {
     }
 
     /// Returns the query for `columns`, or None if no table can serve it.
-    pub(crate) fn query(&self, columns: &[SqlColumn], bounds: &ScanBounds) -> Option<RowQuery> {
+    pub(crate) fn query(
+        &self,
+        columns: &[SqlColumn],
+        bounds: &ScanBounds,
+        pipeline: Option<&Pipeline>,
+        trace_window: Option<Window>,
+    ) -> Option<RowQuery> {
         let (bucket_nanos, cuts) = (self.bucket_nanos, self.cuts.clone());
-        let grid = StartGrid { bounds: bounds.times, bucket_nanos, cuts };
+        let grid = StartGrid { bounds: bounds.times, trace_window, bucket_nanos, cuts };
         RowQuery::of(
+            pipeline,
             bounds.filter.as_ref(),
             columns.iter().filter_map(dimension_of).collect(),
             grid,
@@ -120,7 +128,9 @@ impl RollupScan {
                 columns.push(column.clone());
             }
         }
-        let query = granularity.query(&columns, &spans.bounds).map(Arc::new);
+        let query = granularity
+            .query(&columns, &spans.bounds, spans.pipeline.as_ref(), spans.window)
+            .map(Arc::new);
         let query = query.ok_or_else(|| Error::internal("no rollup table can serve the scan"))?;
         let schema = Self::schema_with(&spans.columns);
         Ok(Self { spans, granularity, columns, query, schema, tables: Arc::default() })

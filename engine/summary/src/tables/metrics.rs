@@ -58,14 +58,7 @@ impl TableQuery {
             let hint = if own.exact { "exact" } else { "extrapolate" };
             return Err(format!("{hint}=true needs individual spans"));
         }
-        let mut filters = Vec::new();
-        for stage in &pipeline.stages {
-            let filter = match stage {
-                Stage::Spansets(spansets) => as_span_filter(spansets),
-                _ => None,
-            };
-            filters.push(filter.ok_or_else(|| format!("{stage} is not a span filter"))?);
-        }
+        let filters = as_span_filters(pipeline)?;
         let filters: Vec<&FieldExpr> = filters.iter().collect();
         let cells = detail.cell_kind(function);
         let mut filter = TableFilter::exact(&filters, function.by(), resource_keys)?;
@@ -206,6 +199,19 @@ impl TableQuery {
 /// Returns the finest resolution of the tables that can evaluate `filter`.
 fn finest_seconds(filter: &TableFilter) -> u64 {
     filter.tables().into_iter().map(|it| TABLES[it].slot_seconds).min().unwrap_or(0)
+}
+
+/// Returns filters that together keep exactly the spans of `pipeline`.
+pub(super) fn as_span_filters(pipeline: &Pipeline) -> OrScan<Vec<FieldExpr>> {
+    let mut filters = Vec::new();
+    for stage in &pipeline.stages {
+        let filter = match stage {
+            Stage::Spansets(spansets) => as_span_filter(spansets),
+            _ => None,
+        };
+        filters.push(filter.ok_or_else(|| format!("{stage} is not a span filter"))?);
+    }
+    Ok(filters)
 }
 
 /// Returns a filter that keeps exactly the spans of `spansets`, or None if they depend on other spans.

@@ -2,10 +2,10 @@
 
 use std::{ops::Range, sync::Arc, vec};
 
-use skein_base::error::Result;
+use skein_base::{error::Result, time::Window};
 use skein_catalog::{manifest::IndexSegment, ranges::Ranges};
 use skein_spans::value::Value;
-use skein_traceql::{FieldExpr, FieldRef};
+use skein_traceql::{FieldExpr, FieldRef, Pipeline};
 
 use super::{
     SECOND_NANOS,
@@ -15,6 +15,7 @@ use super::{
     directory::TableDirectory,
     filter::TableFilter,
     layout::{BASE_SECONDS, TABLES},
+    metrics::as_span_filters,
     ranges_of, second_of,
     unscoped::ResourceKeys,
 };
@@ -27,6 +28,8 @@ const COVERED_SECONDS_MAX: u64 = 1 << 32;
 pub struct StartGrid {
     /// The earliest and the latest start that can match, in Unix nanoseconds.
     pub bounds: (Option<i64>, Option<i64>),
+    /// The window that traces must overlap. Tables can tell this only for spans that start in it.
+    pub trace_window: Option<Window>,
     /// Each time bucket begins at a multiple of this.
     pub bucket_nanos: u64,
     /// The Unix nanoseconds with which starts are compared.
@@ -48,7 +51,11 @@ impl StartGrid {
     fn intervals(&self) -> Vec<Range<u64>> {
         let seconds = self.seconds();
         let mut from = seconds.start / BASE_SECONDS * BASE_SECONDS;
-        let end = seconds.end.min(COVERED_SECONDS_MAX).next_multiple_of(BASE_SECONDS);
+        let mut end = seconds.end.min(COVERED_SECONDS_MAX).next_multiple_of(BASE_SECONDS);
+        if let Some(window) = self.trace_window {
+            from = from.max(u64::from(window.start_seconds));
+            end = end.min(u64::from(window.end_seconds));
+        }
         let mut cuts: Vec<u64> = self.cuts.iter().map(|&nanos| nanos.max(0) as u64).collect();
         cuts.sort_unstable();
         let mut intervals = Vec::new();
@@ -71,16 +78,19 @@ pub struct RowQuery {
 }
 
 impl RowQuery {
-    /// Returns the query for `fields` of the spans that pass `filter`, or None if no table can serve it.
-    /// `nestedSetParent` is -1 for a root span, and 0 for all others. `durations` says that their minima,
-    /// maxima or sums are needed.
+    /// Returns the query for `fields` of the spans that pass `pipeline` and `filter`, or None if no table
+    /// can serve it. `nestedSetParent` is -1 for a root span, and 0 for all others. `durations` says that
+    /// their minima, maxima or sums are needed.
     pub fn of(
+        pipeline: Option<&Pipeline>,
         filter: Option<&FieldExpr>,
         fields: Vec<FieldRef>,
         grid: StartGrid,
         durations: bool,
     ) -> Option<Self> {
-        let mut filter = TableFilter::exact(filter.as_slice(), &[], ResourceKeys::new()).ok()?;
+        let stages = pipeline.map(as_span_filters).transpose().ok()?;
+        let filters: Vec<&FieldExpr> = stages.iter().flatten().chain(filter).collect();
+        let mut filter = TableFilter::exact(&filters, &[], ResourceKeys::new()).ok()?;
         filter.only_counts = !durations;
         for field in &fields {
             filter.add_field(field).ok()?;
