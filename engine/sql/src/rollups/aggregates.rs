@@ -47,9 +47,10 @@ impl Weighting {
             expr = alias.expr.as_ref();
         }
         let Expr::AggregateFunction(call) = expr else { return None };
-        let ([argument], []) = (&call.params.args[..], &call.params.order_by[..]) else {
-            return None;
-        };
+        let (argument, others) = call.params.args.split_first()?;
+        for operand in others.iter().chain(call.params.order_by.iter().map(|key| &key.expr)) {
+            analysis.require_constant(operand).filter(|_| call.params.distinct)?;
+        }
         if let Some(filter) = &call.params.filter {
             analysis.require_constant(filter)?;
         }
