@@ -26,6 +26,14 @@ pub(super) fn times_of(filter: &Expr, columns: &[SqlColumn]) -> Times {
             let is_start = matches!(column.content, Content::Whole(WholeField::StartNanos));
             return Rounding { step: 1, loss: 0 }.times(op, nanos.filter(|_| is_start)?);
         }
+        if let (Expr::ScalarFunction(call), Some(&ScalarValue::Int64(Some(seconds @ 1..)))) =
+            (time, constant.as_literal())
+            && let ("to_unixtime", [start]) = (call.name(), &call.args[..])
+        {
+            Rounding::of(start, columns).filter(|inner| inner.loss == 0)?;
+            let rounding = Rounding { step: SECOND, loss: SECOND - 1 };
+            return rounding.times(op, seconds.checked_mul(SECOND)?);
+        }
         Rounding::of(time, columns)?.times(op, nanos_of(constant.as_literal()?)?)
     };
     let times = match filter {

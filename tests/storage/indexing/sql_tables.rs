@@ -342,7 +342,8 @@ fn only_aggregates_that_need_individual_spans_scan() {
             ("SELECT count(*) FROM @ AND duration_nanos > 3500000", false),
             ("SELECT count(*) FROM @ AND duration_nanos / 1000000 > 500", false),
             ("SELECT count(*) FROM @ AND random() < 2", false),
-            ("SELECT date_trunc('second', start_time), count(*) FROM @ GROUP BY 1", false),
+            ("SELECT date_trunc('second', start_time), count(*) FROM @ GROUP BY 1", true),
+            ("SELECT date_trunc('second', start_time), max(name) FROM @ GROUP BY 1", false),
             ("SELECT sum(duration_nanos / 1000) FROM @", false),
             ("SELECT count(DISTINCT duration_nanos) FROM @", false),
             ("SELECT count(DISTINCT trace_id) FROM @", false),
@@ -437,6 +438,44 @@ fn aggregates_over_span_filters_equal_a_scan() {
                 let (found, expected) = (ask(&tables, &text).await, ask(&scans, &text).await);
                 assert_same(&text, &found, &expected);
                 assert!(!is_served || found.row_groups < expected.row_groups, "{text}");
+            }
+        }
+    });
+}
+
+#[test]
+fn unix_times_equal_a_scan() {
+    wait(async {
+        let (store, indexer) = indexed(&mut Random::new(1)).await;
+        let (tables, scans) =
+            (engine(&store).await, engine(&without_tables(&store, &indexer).await).await);
+        for (key, is_served) in [
+            ("to_unixtime(start_time) / 60 * 60", true),
+            ("to_timestamp(floor(to_unixtime(start_time) / 300) * 300)", true),
+            ("floor(to_unixtime(start_time) / 420.0)", true),
+            ("to_unixtime(start_time) - to_unixtime(start_time) % 120", true),
+            ("epoch_ms(start_time) / 60000", true),
+            ("start_time::bigint / 3600000000000", true),
+            ("to_unixtime(start_time) / 60.0", false),
+            ("to_unixtime(start_time) % 60", false),
+            ("(to_unixtime(start_time) + 30) / 60", false),
+            ("floor(to_unixtime(start_time) / 60.5)", false),
+            ("floor(epoch_ns(start_time) / 6e10)", false),
+        ] {
+            // The tables with names have a resolution of one minute.
+            let text = format!("SELECT {key} AS k, name, count(*) FROM spans GROUP BY 1, 2");
+            let (found, expected) = (ask(&tables, &text).await, ask(&scans, &text).await);
+            assert_same(&text, &found, &expected);
+            assert!(!is_served || found.row_groups < expected.row_groups, "{text}");
+        }
+        for op in ["<", "<=", "=", "<>", ">=", ">"] {
+            for second in [FIRST_SECOND + 3_599, FIRST_SECOND + 3_600] {
+                // The time inside `abs` gives the scan no bounds.
+                let [text, unbounded] = ["to_unixtime(start_time)", "abs(to_unixtime(start_time))"]
+                    .map(|time| {
+                        format!("SELECT count(name) FROM spans WHERE {time} {op} {second}")
+                    });
+                assert_same(&text, &ask(&tables, &text).await, &ask(&scans, &unbounded).await);
             }
         }
     });

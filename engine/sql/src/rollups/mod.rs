@@ -12,6 +12,7 @@
 
 mod aggregates;
 mod table;
+mod unix_time;
 mod variation;
 
 use std::sync::Arc;
@@ -58,7 +59,7 @@ fn rewritten(aggregate: &Aggregate) -> Option<LogicalPlan> {
                 let mut analysis =
                     Analysis::new(projection.input.schema(), &columns, &mut granularity);
                 let projected: Option<Vec<Variation>> =
-                    projection.expr.iter().map(|expr| analysis.of(expr)).collect();
+                    projection.expr.iter().map(|expr| analysis.of_projected(expr)).collect();
                 columns = projected?;
             }
             _ => {}

@@ -11,16 +11,18 @@ use datafusion::{
 use skein_summary::tables::is_threshold;
 use skein_traceql::{CompareOp, FieldRef, Intrinsic};
 
+use super::unix_time::{bucket_of, cuts_of, unit_of};
 use crate::{
     columns::{Content, SqlColumn, UTC},
     scan::Granularity,
 };
 
-const MINUTE_NANOS: i64 = 60_000_000_000;
+pub(super) const SECOND_NANOS: i64 = 1_000_000_000;
+const MINUTE_NANOS: i64 = 60 * SECOND_NANOS;
 /// An expression that is nested more deeply needs a scan.
-const DEPTH_MAX: usize = 64;
+pub(super) const DEPTH_MAX: usize = 64;
 /// Durations up to this many nanoseconds stay distinct when they are divided as doubles.
-const EXACT_NANOS_MAX: f64 = 1e15;
+pub(super) const EXACT_NANOS_MAX: f64 = 1e15;
 
 /// In every case, either all spans of a row have a value or none has.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -28,6 +30,8 @@ pub(super) enum Variation {
     Constant,
     /// The start time, in UTC.
     Start,
+    /// A column with the start as a [Unix time](super::unix_time), in units of this many nanoseconds.
+    UnixTime(i64),
     /// The duration, in units of this many nanoseconds.
     Duration(f64),
     /// A constant multiple of the duration, or of a total.
@@ -100,11 +104,24 @@ impl<'a> Analysis<'a> {
         variation
     }
 
+    /// Analyses a column of a projection. A Unix time does not refine the granularity yet, because a
+    /// later node may divide it.
+    pub(super) fn of_projected(&mut self, expr: &Expr) -> Option<Variation> {
+        unit_of(expr, self).map(Variation::UnixTime).or_else(|| self.of(expr))
+    }
+
+    /// Returns None unless `expr` is a column.
+    pub(super) fn of_column(&self, expr: &Expr) -> Option<Variation> {
+        self.columns.get(self.schema.maybe_index_of_column(expr.try_as_col()?)?).copied()
+    }
+
     fn of_node(&mut self, expr: &Expr) -> Option<Variation> {
+        if let Some(nanos) = bucket_of(expr, self) {
+            self.granularity.align_to(nanos);
+            return Some(Variation::Constant);
+        }
         match expr {
-            Expr::Column(column) => {
-                self.columns.get(self.schema.maybe_index_of_column(column)?).copied()
-            }
+            Expr::Column(_) => self.of_column(expr),
             Expr::Alias(alias) => self.of(&alias.expr),
             Expr::IsNull(value) | Expr::IsNotNull(value) => {
                 self.of(value).and(Some(Variation::Constant))
@@ -142,6 +159,10 @@ impl<'a> Analysis<'a> {
 
     fn of_binary(&mut self, binary: &BinaryExpr) -> Option<Variation> {
         use Variation::{Constant, Duration, Linear};
+        if let Some(cuts) = cuts_of(binary, self) {
+            self.granularity.cuts.extend(cuts);
+            return Some(Constant);
+        }
         let BinaryExpr { left, op, right } = binary;
         match (self.of(left)?, *op, self.of(right)?) {
             (Constant, _, Constant) => Some(Constant),
@@ -212,6 +233,7 @@ impl<'a> Analysis<'a> {
             ("to_date", [Start]) => {}
             ("date_trunc" | "date_part", [Constant, Start]) => {
                 match call.args[0].as_literal()?.try_as_str()??.to_lowercase().as_str() {
+                    "second" => self.granularity.align_to(SECOND_NANOS),
                     "minute" => self.granularity.align_to(MINUTE_NANOS),
                     "hour" | "day" | "dow" | "isodow" | "doy" | "week" | "month" | "quarter"
                     | "year" => {}
