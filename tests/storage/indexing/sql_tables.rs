@@ -454,6 +454,7 @@ fn unix_times_equal_a_scan() {
             ("to_timestamp(floor(to_unixtime(start_time) / 300) * 300)", true),
             ("floor(to_unixtime(start_time) / 420.0)", true),
             ("to_unixtime(start_time) - to_unixtime(start_time) % 120", true),
+            ("floor(extract(epoch FROM start_time) / 60) * 60", true),
             ("epoch_ms(start_time) / 60000", true),
             ("start_time::bigint / 3600000000000", true),
             ("to_unixtime(start_time) / 60.0", false),

@@ -6,12 +6,15 @@
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::{
     common::{
-        DFSchema, Result,
+        DFSchema, Result, ScalarValue,
         config::ConfigOptions,
         plan_err,
         tree_node::{Transformed, TreeNode, TreeNodeRecursion},
     },
-    functions::{datetime::date_part, math::round},
+    functions::{
+        datetime::{date_part, date_trunc},
+        math::round,
+    },
     functions_nested::expr_fn::array_length,
     logical_expr::{
         BinaryExpr, Cast, Expr, ExprSchemable, LogicalPlan, Operator, TryCast, cast,
@@ -24,6 +27,7 @@ use datafusion::{
 };
 
 use super::overflow;
+use crate::columns::UTC;
 
 const SECOND_NANOS: i64 = 1_000_000_000;
 
@@ -149,6 +153,9 @@ fn scalar_replacement(call: &ScalarFunction, schema: &DFSchema) -> Result<Option
         {
             Some(part_of_duration(&part.to_string().to_lowercase(), duration.clone())?)
         }
+        ("floor", [Expr::BinaryExpr(quotient)]) if quotient.op == Operator::Divide => {
+            in_whole_seconds(quotient, schema).map(|quotient| call.func.call(vec![quotient]))
+        }
         // Coercion has turned the list into its text.
         ("character_length", [Expr::Cast(text)])
             if matches!(type_of(&text.expr, schema), DataType::List(_)) =>
@@ -163,6 +170,23 @@ fn scalar_replacement(call: &ScalarFunction, schema: &DFSchema) -> Result<Option
             _ => None,
         },
         _ => None,
+    })
+}
+
+/// Drops the fraction of the second from `extract(epoch FROM t) / n`, where `n` is an integer. The epoch
+/// is a double, which would round the last nanoseconds of a time bucket into the next one.
+fn in_whole_seconds(quotient: &BinaryExpr, schema: &DFSchema) -> Option<Expr> {
+    let (Expr::ScalarFunction(epoch), Expr::Cast(width)) = (&*quotient.left, &*quotient.right)
+    else {
+        return None;
+    };
+    let ("date_part", [part, time]) = (epoch.name(), &epoch.args[..]) else { return None };
+    let is_bucket = part.as_literal()?.try_as_str()??.eq_ignore_ascii_case("epoch")
+        && matches!(width.expr.as_literal(), Some(ScalarValue::Int64(Some(1..))))
+        && type_of(time, schema) == DataType::Timestamp(TimeUnit::Nanosecond, Some(UTC.into()));
+    is_bucket.then(|| {
+        let second = date_trunc().call(vec![lit("second"), time.clone()]);
+        epoch.func.call(vec![part.clone(), second]) / Expr::clone(&quotient.right)
     })
 }
 

@@ -67,6 +67,10 @@ fn unit_within(expr: &Expr, analysis: &Analysis<'_>, depth: usize) -> Option<i64
         Expr::ScalarFunction(call) => match (call.name(), &call.args[..]) {
             ("to_unixtime", [time]) => is_start(time).then_some(SECOND_NANOS),
             ("epoch_ns", [time]) => is_start(time).then_some(1),
+            ("date_part", _) => {
+                let time = time_in(time_in(expr, "date_part", "epoch")?, "date_trunc", "second")?;
+                is_start(time).then_some(SECOND_NANOS)
+            }
             ("floor", [Expr::BinaryExpr(binary)]) => of_quotient(binary),
             ("floor", [number]) => unit(number),
             _ => None,
@@ -87,4 +91,11 @@ fn whole_number(expr: &Expr) -> Option<i64> {
         }
         _ => None,
     }
+}
+
+/// Returns `t` if `expr` is `function('part', t)`.
+fn time_in<'a>(expr: &'a Expr, function: &str, part: &str) -> Option<&'a Expr> {
+    let Expr::ScalarFunction(call) = expr else { return None };
+    let [Expr::Literal(own, _), time] = &call.args[..] else { return None };
+    (call.name() == function && own.try_as_str()??.eq_ignore_ascii_case(part)).then_some(time)
 }
