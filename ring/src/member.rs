@@ -24,7 +24,7 @@ const FORGOTTEN_MAX: usize = 16;
 /// The facts that a process gossips about itself from its start.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Own {
-    /// The format version of the rollup tables that the process reads. 0 if it reads none.
+    /// The revision of the format and use of rollup tables. 0 if the process reads none.
     pub rollup_tables: u32,
     /// The jobs that the process does.
     pub roles: Vec<Role>,

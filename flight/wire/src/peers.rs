@@ -69,7 +69,7 @@ pub trait Workers: fmt::Debug + Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Returns true if the worker reads the same rollup tables as this process.
+    /// Returns true if the worker reads the same rollup tables as this process, for the same queries.
     fn reads_rollup_tables(&self, worker: &str) -> bool {
         let _ = worker;
         true

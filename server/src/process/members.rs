@@ -35,6 +35,11 @@ use super::{
     storage::Storage,
 };
 
+/// Identifies in gossip both the format of rollup tables and the rules for using them. Each query shard
+/// chooses between tables and a scan by itself, so shards with different rules would count spans twice
+/// or not at all. Raise the offset whenever these rules change.
+const ROLLUP_REVISION: u32 = Tables::VERSION + 1;
+
 /// The cluster as this process sees it.
 #[derive(Clone)]
 pub struct Joined {
@@ -89,7 +94,7 @@ pub async fn join(
         sql_revision: SQL_REVISION,
         formats: vec![FORMAT],
         protocol: PROTOCOL,
-        rollup_tables: Tables::VERSION,
+        rollup_tables: ROLLUP_REVISION,
         proof: admission.own_proof(),
     };
     tracing::info!(name = holder.instance, address = own.address, "joining the cluster");
@@ -315,7 +320,7 @@ impl Workers for QueryWorkers {
     fn reads_rollup_tables(&self, worker: &str) -> bool {
         let members = self.members.members();
         let own = || members.iter().filter(|it| is_here(it) && it.address == worker);
-        own().next().is_some() && own().all(|it| it.rollup_tables == Tables::VERSION)
+        own().next().is_some() && own().all(|it| it.rollup_tables == ROLLUP_REVISION)
     }
 
     fn understands_plans(&self, worker: &str) -> bool {
@@ -328,7 +333,7 @@ impl Workers for QueryWorkers {
             is_here(member)
                 && (member.has_role(Role::Querier) || member.has_role(Role::Ingester))
                 && member.protocol == PROTOCOL
-                && (member.sql_revision < SQL_REVISION || member.rollup_tables != Tables::VERSION)
+                && (member.sql_revision < SQL_REVISION || member.rollup_tables != ROLLUP_REVISION)
         })
     }
 
