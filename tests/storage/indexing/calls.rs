@@ -4,10 +4,13 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use datafusion::arrow::util::pretty::pretty_format_batches;
 use futures::TryStreamExt;
-use object_store::memory::InMemory;
+use object_store::{ObjectStoreExt, memory::InMemory};
 use prost::Message;
 use skein_base::{clock::Clock, time::Window};
-use skein_catalog::deletions::{self, Action, Deletion, Receipt};
+use skein_catalog::{
+    deletions::{self, Action, Deletion, Receipt},
+    segment::segment_path,
+};
 use skein_compact::jobs::TableLimits;
 use skein_engine::service::{SqlService, engine::EngineSettings};
 use skein_proto::otlp::trace::v1::{Span, Status, span::Link};
@@ -15,6 +18,7 @@ use skein_spans::{BlockId, builder::SpanBuilder, otlp::decode::decode, schema::C
 use skein_testkit::random::{Random, seed};
 
 use super::{
+    erasing::unpacked,
     indexer::{DAY, FIRST_SECOND, HOUR, Habits, Indexer},
     tables::{engine, without_tables},
     world::{SECOND, tenant},
@@ -328,5 +332,65 @@ fn the_estimated_cost_of_calls_discounts_only_spans_in_tables() {
             assert!((cost - expected).abs() < 1e-6, "{cost}");
             assert!((250.0 * relative - expected).abs() < 1e-6, "{relative}");
         }
+    });
+}
+
+/// Returns true if the stored totals of a call table contain `name`.
+async fn totals_contain(shop: &Shop, name: &str) -> bool {
+    let mut parts = Vec::new();
+    for segment in shop.indexer.manifest(&tenant()).await.segments {
+        if let Some(totals) = segment.call_table().and_then(|table| table.totals) {
+            let (path, section) = (segment_path(&tenant(), segment.id), totals.section);
+            let range = section.offset..section.offset + section.bytes;
+            parts.extend(unpacked(shop.store.get_range(&path, range).await.unwrap()));
+        }
+    }
+    parts.iter().any(|part| String::from_utf8_lossy(part).contains(name))
+}
+
+#[test]
+fn a_masked_service_leaves_the_totals_that_link_to_it() {
+    const SECRET: &str = "Zq81xKv0pW";
+    wait(async {
+        let mut shop = with_totals("masked totals").await;
+        let span = |trace: u128| {
+            otlp::span(trace.to_be_bytes(), 1, 0, "work", (FIRST_SECOND + 1_500) * SECOND, SECOND)
+        };
+        let Span { trace_id, span_id, .. } = span(500);
+        let links = vec![Link { trace_id, span_id, ..Link::default() }];
+        // The consumer has a block of its own, which masking does not rewrite.
+        for (service, span) in
+            [(SECRET, span(500)), ("mailer", Span { kind: 5, links, ..span(501) })]
+        {
+            let mut builder = SpanBuilder::default();
+            decode(&otlp::request(service, vec![span]).encode_to_vec(), &mut builder).unwrap();
+            let set = builder.snapshot();
+            shop.indexer.write(&tenant(), BlockId::random(), set, ColumnPolicy::BLOCK).await;
+            shop.indexer.run_indexing(&tenant()).await;
+        }
+        let text = "SELECT client, calls FROM service_graph() WHERE server = 'mailer'";
+        assert_eq!(ask(&engine(&shop.store).await, text).await.0, [format!("|{SECRET}|1|")]);
+        assert!(totals_contain(&shop, SECRET).await);
+
+        let requested_unix_nano = shop.indexer.clock.now_unix_nano();
+        let deletion = Deletion {
+            id: BlockId::random(),
+            action: Action::Mask { attributes: Vec::new(), pattern: Some(SECRET.to_owned()) },
+            query: None,
+            traces: vec![500],
+            times: std::iter::once(0..u64::MAX).collect(),
+            receipt: Receipt { requested_unix_nano, traces: 1, ..Receipt::default() },
+        };
+        deletions::create(&*shop.store, &tenant(), &deletion).await.unwrap();
+        assert_eq!(ask(&engine(&shop.store).await, text).await.0, Vec::<String>::new());
+
+        for _ in 0..8 {
+            shop.indexer.pass(HOUR).await;
+        }
+        let tables = engine(&shop.store).await;
+        assert_eq!(ask(&tables, text).await.0, ["|[redacted]|1|"]);
+        assert!(totals_contain(&shop, "mailer").await);
+        assert!(!totals_contain(&shop, SECRET).await);
+        compare_totals(&mut shop, &tables, "masked").await;
     });
 }

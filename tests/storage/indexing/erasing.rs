@@ -134,7 +134,7 @@ async fn pass_until_erased(world: &World, process: &Process, id: BlockId) -> Rec
 }
 
 /// Returns an object, its Parquet pages, and the content of all zstd frames in it.
-fn unpacked(bytes: Bytes) -> Vec<Bytes> {
+pub fn unpacked(bytes: Bytes) -> Vec<Bytes> {
     let frames = (0..bytes.len()).filter(|&at| bytes[at..].starts_with(b"\x28\xb5\x2f\xfd"));
     let unpack = |at: usize| {
         let (mut content, frame) = (Vec::new(), zstd::Decoder::new(&bytes[at..]).ok()?);
