@@ -21,6 +21,7 @@ use hyper::body::Frame;
 use skein_base::{
     clock::Stopwatch,
     error::{Error, Result},
+    memory::Reservation,
     tenant::TenantId,
 };
 use skein_flight::sql::LaterPart;
@@ -144,7 +145,7 @@ impl Frontend {
         let content_type = content_type.unwrap_or_default().to_owned();
         let (client, mut written) = mpsc::channel(1);
         let mut task = JoinSet::new();
-        task.spawn_on(write(body, client, reader), &self.threads);
+        task.spawn_on(write(body, client, reader, self.answer_memory()), &self.threads);
         let end = stream::once(async move {
             let error = match task.join_next().await {
                 Some(Ok(Err(error))) => error,
@@ -165,9 +166,9 @@ async fn write(
     mut body: Body,
     client: mpsc::Sender<Written>,
     reader: Option<Reader>,
+    memory: Reservation,
 ) -> Result<()> {
     let (begun, mut last_frame) = (Stopwatch::start(), Stopwatch::start());
-    let memory = reader.as_ref().map(|it| it.frontend.answer_memory()).unwrap_or_default();
     loop {
         match timeout(CHECK_INTERVAL, client.reserve()).await {
             Ok(Ok(room)) => {

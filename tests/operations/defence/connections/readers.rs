@@ -145,10 +145,12 @@ fn with_write_timeout(limit: &str) -> Value {
 #[test]
 fn an_unread_answer_counts_in_the_memory_of_queries() {
     let server = with_large_trace(with_write_timeout("1h"));
-    large_answers(&server, |name, answer| {
+    large_answers(&server, |name, mut answer| {
+        // Headers can arrive before the body is encoded. The encoded body must count too.
+        let first = wait(answer.chunk()).unwrap().unwrap();
         let reserved = server.client().metric(RESERVED).unwrap() as usize;
         assert!(reserved >= LARGE_SPANS as usize * TEXT_BYTES, "{name}: {reserved}");
-        let bytes = wait(answer.bytes()).unwrap().len();
+        let bytes = first.len() + wait(answer.bytes()).unwrap().len();
         println!("{name}: {reserved} bytes reserved for {bytes}");
         until_zero(&server, RESERVED);
     });
