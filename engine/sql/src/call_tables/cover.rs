@@ -117,7 +117,7 @@ impl CallCover {
             metrics.read(bytes.len() as u64);
             summed.extend(cover.add_totals(&bytes, &scope)?.into_iter().map(|chunk| (at, chunk)));
         }
-        // The other shards have added the totals only to run out of room at the same one.
+        // Only shard 0 reports totals. All shards add them, so that all apply the same size limit.
         if part.shard.0 > 0 {
             cover.counts.clear();
             cover.open_links.clear();

@@ -534,7 +534,7 @@ impl ScanWork for SqlScan {
     }
 
     fn span_filters(&self) -> Vec<FieldExpr> {
-        // A link makes a call between two traces, of which only one has to match.
+        // Service graph scans are not pruned: a linked trace need not match the filter.
         if matches!(self.rows, SpanRows::Calls | SpanRows::LinkedCalls | SpanRows::PeerCalls) {
             return Vec::new();
         }
