@@ -112,7 +112,7 @@ impl System {
         }
         let mut used = self.cpu_micros()?;
         loop {
-            otlp::pause(IDLE_PERIOD).await;
+            tokio::time::sleep(IDLE_PERIOD).await;
             let now = self.cpu_micros()?;
             let idle: Vec<u64> = now.iter().zip(&used).map(|(now, used)| now - used).collect();
             // An idle process also uses some CPU time.

@@ -368,7 +368,7 @@ async fn settle(
     loop {
         let began = watch.seconds();
         let before = (live_blocks(blocks)?, child::cpu_micros(server.pid())?);
-        otlp::pause(IDLE_PERIOD).await;
+        tokio::time::sleep(IDLE_PERIOD).await;
         let after = (live_blocks(blocks)?, child::cpu_micros(server.pid())?);
         let is_idle = before.0 == after.0 && after.1 - before.1 < IDLE_CPU_MICROS;
         // Repeated spans are stored once, so fewer spans than were sent may be in blocks. Then an

@@ -186,7 +186,7 @@ async fn measure(arguments: &Arguments, dir: &Path) -> Result<Value> {
         let (sender, traces) = (&sender, &traces);
         async move {
             let due = TICK.mul_f64(*tick as f64);
-            otlp::pause(due.saturating_sub(watch.elapsed())).await;
+            tokio::time::sleep(due.saturating_sub(watch.elapsed())).await;
             sender.send(&request(traces, parts)).await.map(drop)
         }
     });

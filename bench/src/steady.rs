@@ -155,7 +155,7 @@ async fn refresh(api: &Api, duration: Duration) -> Result<usize> {
     let (watch, mut queries) = (Stopwatch::start(), 0);
     let mut due = REFRESH.min(duration);
     while due <= duration {
-        otlp::pause(due.saturating_sub(watch.elapsed())).await;
+        tokio::time::sleep(due.saturating_sub(watch.elapsed())).await;
         let end = SystemClock.now_unix_nano() / SECOND;
         for (path, query) in PANELS {
             let start = end.saturating_sub(3600).to_string();
@@ -170,7 +170,7 @@ async fn refresh(api: &Api, duration: Duration) -> Result<usize> {
 }
 
 async fn delete(api: &Api, after: Duration) -> Result<()> {
-    otlp::pause(after).await;
+    tokio::time::sleep(after).await;
     let request = json!({ "action": "delete", "query": DELETED, "dry_run": false });
     api.post_json("/api/deletions", &request, "application/json").await?.whole().await.map(drop)
 }

@@ -269,7 +269,7 @@ async fn wait_for(api: &Api, id: &str, is_cancelled: bool) -> Result<Receipt> {
             eprintln!("skein: {}", table::clean(&report));
             reported = report;
         }
-        otlp::pause(pause).await;
+        tokio::time::sleep(pause).await;
         pause = PAUSE_MAX.min(pause.mul_f64(1.2));
     }
 }

@@ -485,7 +485,7 @@ async fn send_all(
         let sending = async move {
             let payload = payload?;
             if let Some(wait) = due.and_then(|due| due.checked_sub(watch.elapsed())) {
-                otlp::pause(wait).await;
+                tokio::time::sleep(wait).await;
             }
             let sent = match sender.send(&payload).await {
                 Ok(sent) => sent,

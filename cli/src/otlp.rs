@@ -389,7 +389,7 @@ impl Sender {
                 waiting(&error);
             }
             let jitter = rand::rng().random_range(0.5..1.0);
-            pause(backoff.mul_f64(jitter)).await;
+            tokio::time::sleep(backoff.mul_f64(jitter)).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
@@ -617,15 +617,6 @@ fn gzip(body: &[u8]) -> std::io::Result<Vec<u8>> {
     );
     encoder.write_all(body)?;
     encoder.finish()
-}
-
-/// Waits in real time, which tests cannot replace. Only for client commands.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "a client's back-off, not on a path that tests have to steer"
-)]
-pub async fn pause(duration: Duration) {
-    tokio::time::sleep(duration).await;
 }
 
 #[cfg(test)]

@@ -386,7 +386,7 @@ impl ClusterIngester {
             Ok(None) => tracing::info!(log, from, "another ingester has taken over the WAL"),
             Err(error) => {
                 tracing::warn!(log, from, %error, "failed to take over a WAL; retrying");
-                pause().await;
+                tokio::time::sleep(LOOK_PERIOD).await;
                 return false;
             }
         }
@@ -484,7 +484,7 @@ impl ClusterIngester {
         held.ingester.write_restored(&[]).await;
         while let Err(error) = self.end(held).await {
             tracing::warn!(log = held.log.id(), %error, "WAL takeover: failed to close the WAL; retrying");
-            pause().await;
+            tokio::time::sleep(LOOK_PERIOD).await;
         }
     }
 
@@ -507,7 +507,7 @@ impl ClusterIngester {
             if held.unlisted.read().is_empty() {
                 return;
             }
-            pause().await;
+            tokio::time::sleep(LOOK_PERIOD).await;
         }
     }
 
@@ -599,12 +599,6 @@ impl ClusterIngester {
         let own = self.own.read().clone().filter(|held| !held.is_lost());
         own.into_iter().chain(self.taken.read().iter().cloned()).collect()
     }
-}
-
-/// Waits after a log could not be taken over or ended, before the next attempt.
-#[allow(clippy::disallowed_methods, reason = "the object store needs real time to recover")]
-async fn pause() {
-    tokio::time::sleep(LOOK_PERIOD).await;
 }
 
 #[async_trait]

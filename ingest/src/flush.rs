@@ -124,10 +124,6 @@ impl Ingester {
 }
 
 /// Waits for `pause` and returns the next waiting time.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "the pause between two tries of a flush; nothing waits for it in tests"
-)]
 async fn retry_pause(pause: Duration) -> Duration {
     tokio::time::sleep(pause).await;
     (pause * 2).min(RETRY_MAX)

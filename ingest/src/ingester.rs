@@ -410,7 +410,7 @@ impl Ingester {
         }
         let (this, tenant, live) = (self.clone(), tenant.clone(), live.clone());
         tokio::spawn(async move {
-            closing_pause(wait).await;
+            tokio::time::sleep(wait).await;
             // `flush` may have sealed the head block in the meantime.
             if let Some(closed) = live.end_closing(Some(number)) {
                 this.seal_and_flush(&tenant, &live, closed).await;
@@ -558,15 +558,6 @@ fn refuse(
     };
     ingest_metrics.discarded_spans(reason, tenant).inc_by(spans);
     Error::new(ErrorKind::Invalid, error.to_string())
-}
-
-/// Waits while a head block is closing.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "spans of other processes arrive in real time; tests set closing_max to zero"
-)]
-async fn closing_pause(wait: Duration) {
-    tokio::time::sleep(wait).await;
 }
 
 /// Implements [`TraceSink`] and [`LiveSpans`] for the ingester. A push starts tasks that need an

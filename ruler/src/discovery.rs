@@ -159,7 +159,7 @@ impl Alertmanager {
                 }
             }
             is_failing = outcome.is_err();
-            time::pause(interval.max(INTERVAL_MIN)).await;
+            tokio::time::sleep(interval.max(INTERVAL_MIN)).await;
         }
     }
 

@@ -151,7 +151,7 @@ impl Evaluator {
                 Err(error)
                     if matches!(error.kind(), ErrorKind::Exhausted | ErrorKind::Unavailable) =>
                 {
-                    time::pause(pause).await;
+                    tokio::time::sleep(pause).await;
                 }
                 answer => return answer,
             }

@@ -232,7 +232,7 @@ impl Ruler {
             tokio::task::spawn_blocking(move || Directory::read(&root, has_tenants))
         };
         let first = read().await.ok().filter(|first| Some(first) != known)?;
-        time::pause(SETTLING).await;
+        tokio::time::sleep(SETTLING).await;
         read().await.ok().filter(|second| *second == first)
     }
 

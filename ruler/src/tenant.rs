@@ -109,7 +109,7 @@ impl Tenant {
     /// Waits for this time, for a change of the files, or for the stop.
     async fn wait(&mut self, pause: Duration) {
         tokio::select! {
-            () = time::pause(pause) => {}
+            () = tokio::time::sleep(pause) => {}
             Ok(()) = self.files.changed() => {}
             Ok(()) = self.stop.changed() => {}
         }

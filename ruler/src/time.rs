@@ -24,14 +24,9 @@ pub(crate) fn text(time: impl Into<Option<u32>>) -> String {
     time.into().map_or_else(|| NO_TIME.to_owned(), |time| format_rfc3339(u64::from(time) * SECOND))
 }
 
-/// Waits for this time. All callers are dropped when the ruler stops.
-pub(crate) async fn pause(time: Duration) {
-    let _ = tokio::time::timeout(time, std::future::pending::<()>()).await;
-}
-
 /// Waits until the next second begins.
 pub(crate) async fn next_second(clock: &dyn Clock) {
-    pause(Duration::from_nanos(SECOND - clock.now_unix_nano() % SECOND)).await;
+    tokio::time::sleep(Duration::from_nanos(SECOND - clock.now_unix_nano() % SECOND)).await;
 }
 
 /// The pauses between the attempts of an action that fails: 1 s, 2 s, 4 s and so on.
@@ -45,11 +40,6 @@ impl Backoff {
     /// Returns true if the last attempt has failed.
     pub(crate) fn is_failing(&self) -> bool {
         self.pause > 0
-    }
-
-    /// Returns the seconds between the last failure and the next attempt.
-    pub(crate) fn pause(&self) -> u32 {
-        self.pause
     }
 
     /// Returns true if the next attempt may begin.

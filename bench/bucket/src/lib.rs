@@ -13,11 +13,3 @@
 pub mod chain;
 pub mod s3;
 pub mod slow;
-
-use std::time::Duration;
-
-/// Lets time pass, as the network would.
-#[allow(clippy::disallowed_methods, reason = "the delay is what is simulated")]
-async fn wait(pause: Duration) {
-    tokio::time::sleep(pause).await;
-}

@@ -27,7 +27,6 @@ use serde_json::{Value, json};
 use skein_base::error::{Error, Result};
 
 use self::uploads::Uploads;
-use super::wait;
 
 /// The name of the bucket.
 pub const NAME: &str = "traces";
@@ -206,7 +205,7 @@ impl BucketState {
     async fn take_write_time(&self) {
         // Even a wait of no time lasts until the next tick of the timer.
         if !self.rules.write_time.is_zero() {
-            wait(self.rules.write_time).await;
+            tokio::time::sleep(self.rules.write_time).await;
         }
     }
 }
@@ -220,7 +219,7 @@ async fn answer_with_faults(
 ) -> Response<Body> {
     let faults = *shared.faults.lock();
     if !faults.delay.is_zero() {
-        wait(faults.delay.mul_f64(rand::random())).await;
+        tokio::time::sleep(faults.delay.mul_f64(rand::random())).await;
     }
     if rand::random_range(0..100) < faults.refused_percent {
         return slow_down();

@@ -22,10 +22,7 @@ use parking_lot::Mutex;
 use skein_base::clock::Stopwatch;
 use tokio::{runtime::Handle, sync::watch};
 
-use super::{
-    chain::{OpenRequest, RequestLog, Traffic},
-    wait,
-};
+use super::chain::{OpenRequest, RequestLog, Traffic};
 
 /// A round, see [`Delay::Rounds`], ends when no request has started for this long and no other
 /// thread is working.
@@ -123,11 +120,11 @@ impl Network {
         let faults = *self.faults.lock();
         let is_refused = self.chance() < faults.refused;
         if self.chance() < faults.hanging {
-            wait(faults.hang).await;
+            tokio::time::sleep(faults.hang).await;
         }
         match self.delay {
             Delay::Time { latency, jitter, .. } => {
-                wait(latency + jitter.mul_f64(self.chance())).await;
+                tokio::time::sleep(latency + jitter.mul_f64(self.chance())).await;
             }
             Delay::Rounds => self.rounds.next().await,
         }
@@ -279,8 +276,10 @@ impl ObjectStore for SlowStore {
             move |(mut body, mut request)| async move {
                 let Some(bytes) = body.try_next().await? else { return Ok(None) };
                 if bytes_per_second > 0 {
-                    wait(Duration::from_secs_f64(bytes.len() as f64 / bytes_per_second as f64))
-                        .await;
+                    tokio::time::sleep(Duration::from_secs_f64(
+                        bytes.len() as f64 / bytes_per_second as f64,
+                    ))
+                    .await;
                 }
                 request.read(bytes.len());
                 Ok(Some((bytes, (body, request))))

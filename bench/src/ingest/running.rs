@@ -120,7 +120,7 @@ impl Running {
         let first = self.read(watch)?;
         let (mut idle_since, mut last) = (first, first);
         while last.seconds - first.seconds < SETTLE_MAX.saturating_add(quiet).as_secs_f64() {
-            otlp::pause(quiet.clamp(Duration::from_millis(100), IDLE_PERIOD)).await;
+            tokio::time::sleep(quiet.clamp(Duration::from_millis(100), IDLE_PERIOD)).await;
             let now = self.read(watch)?;
             let used = now.cpu_micros.unwrap_or(0) - last.cpu_micros.unwrap_or(0);
             let is_idle = (used as f64) < IDLE_SHARE * (now.seconds - last.seconds) * 1e6

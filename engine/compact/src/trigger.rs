@@ -18,7 +18,7 @@ use skein_catalog::{
 use skein_spans::BlockId;
 use tokio::time::timeout;
 
-use crate::{Scheduler, worker::pause};
+use crate::Scheduler;
 
 /// The most tenants that are triggered at the same time.
 const TENANTS_AT_ONCE: usize = 64;
@@ -99,7 +99,7 @@ impl IndexingTrigger {
             }
             match &self.scheduler {
                 Some(scheduler) => drop(timeout(wait, scheduler.trigger_ended().notified()).await),
-                None => pause(wait).await,
+                None => tokio::time::sleep(wait).await,
             }
             if !list_markers(&*self.store, tenant).await?.is_urgent {
                 return Ok(());

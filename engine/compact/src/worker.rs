@@ -64,13 +64,15 @@ impl Worker {
                     match job {
                         Some(job) => self.work(&job).await,
                         // A queue waits before it answers this. If one does not, do not flood it.
-                        None => pause(PAUSE_FIRST.saturating_sub(asked.elapsed())).await,
+                        None => {
+                            tokio::time::sleep(PAUSE_FIRST.saturating_sub(asked.elapsed())).await
+                        }
                     }
                 }
                 Err(error) => {
                     self.metrics.add_failed_request(&error);
                     tracing::debug!(%error, "failed to get a job from the scheduler");
-                    pause(wait).await;
+                    tokio::time::sleep(wait).await;
                     wait = wait.saturating_mul(2).min(PAUSE_MAX);
                 }
             }
@@ -99,7 +101,7 @@ impl Worker {
                     tracing::debug!(%error, "failed to report a job's result to the scheduler")
                 }
             }
-            pause(wait).await;
+            tokio::time::sleep(wait).await;
             wait = wait.saturating_mul(2);
         }
     }
@@ -108,7 +110,7 @@ impl Worker {
     /// not have the job any more.
     async fn report_until_given_up(&self, job: &Job) {
         loop {
-            pause(REPORT_EVERY).await;
+            tokio::time::sleep(REPORT_EVERY).await;
             // An error means that the scheduler cannot be reached. It may be back in time.
             if let Ok(false) = self.queue.update(job.id, Progress::Running).await {
                 return;
@@ -126,9 +128,4 @@ pub(crate) async fn run_job(runner: &JobRunner, segments: &IndexSegments, job: &
             corrupt_segments: segments.corrupt(&job.tenant),
         },
     }
-}
-
-/// Waits for `time`. A stop is heard, because it drops the future of the caller.
-pub(crate) async fn pause(time: Duration) {
-    drop(timeout(time, std::future::pending::<()>()).await);
 }

@@ -221,7 +221,7 @@ impl Engine {
         Box::pin(async move {
             loop {
                 for _ in 0..PERIODS_PER_TRIM {
-                    pause(TIDY_PERIOD).await;
+                    tokio::time::sleep(TIDY_PERIOD).await;
                     self.core.caches.live_spans.tidy(&*self.core.live.spans, TIDY_PERIOD);
                 }
                 self.core.caches.trim();
@@ -393,15 +393,6 @@ impl Engine {
             found.into_result(&request.intervals)
         })
     }
-}
-
-/// Waits for this time.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "leaves the processors to others for a moment, which tests need not control"
-)]
-async fn pause(time: Duration) {
-    tokio::time::sleep(time).await;
 }
 
 #[async_trait]

@@ -10,7 +10,7 @@ use object_store::{
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use skein_base::error::{Error, ErrorKind, Result};
 
-use super::{retries::Retries, wait};
+use super::retries::Retries;
 
 /// How often a request is tried if the server does not answer or reports an error of its own.
 const TRIES: u32 = 3;
@@ -105,7 +105,7 @@ impl Http {
                     ));
                 }
                 Err(error) if is_last => return Err(error.context(without_query(url))),
-                _ => wait(pause).await,
+                _ => tokio::time::sleep(pause).await,
             }
             pause *= 2;
             tries += 1;
@@ -124,7 +124,7 @@ impl Http {
             if !may_pass(answer.status) {
                 return Ok(answer);
             }
-            wait(pause).await;
+            tokio::time::sleep(pause).await;
         }
         self.send(request).await
     }

@@ -146,12 +146,6 @@ fn client(allow_http: bool, skip_verify: bool) -> ClientOptions {
         .with_allow_invalid_certificates(skip_verify)
 }
 
-/// Waits between two tries of a request.
-#[allow(clippy::disallowed_methods, reason = "nothing tells when a store is well again")]
-async fn wait(pause: Duration) {
-    tokio::time::sleep(pause).await;
-}
-
 /// Returns an endpoint as a URL. Adds a scheme if there is none, and removes slashes at the end.
 fn endpoint_url(endpoint: &str, insecure: bool) -> String {
     let endpoint = endpoint.trim_end_matches('/');

@@ -19,7 +19,6 @@ use super::{
     retries::Retries,
     s3_deletes::DeletingS3,
     settings::S3Settings,
-    wait,
 };
 
 /// The region that most stores other than Amazon's accept.
@@ -300,7 +299,7 @@ impl RegionQuestion<'_> {
             if answer.is_some() {
                 break;
             }
-            wait(REGION_PAUSE).await;
+            tokio::time::sleep(REGION_PAUSE).await;
             answer = self.send(http, QUESTION).await;
         }
         let region = match answer {

@@ -17,7 +17,7 @@ use object_store::{
     path::Path,
 };
 
-use super::{MeteredStore, StoreMetrics, wait};
+use super::{MeteredStore, StoreMetrics};
 
 /// The size of a part. S3 and GCS accept no smaller ones, except for the last part. Small parts
 /// also arrive in time over slow links.
@@ -127,7 +127,7 @@ impl UploadingStore {
                     tracing::info!(%location, number, %error, "failed to upload a part; retrying")
                 }
             }
-            wait(pause).await;
+            tokio::time::sleep(pause).await;
             pause *= 2;
             tries += 1;
         }

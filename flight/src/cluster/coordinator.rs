@@ -100,7 +100,7 @@ use crate::{
         analyses::Question,
         codec::PlanCodec,
         explain::explained,
-        live_client::{LiveClient, pause},
+        live_client::LiveClient,
         messages::{ANALYSIS, to_json},
         plan_channels::PlanChannels,
         spread,
@@ -522,7 +522,7 @@ impl Coordinator {
             tracing::debug!(%tenant, %error, "replanning query");
             self.metrics.planned_again();
             if plans > 1 {
-                pause(PLANNING_PAUSE * (plans - 1)).await;
+                tokio::time::sleep(PLANNING_PAUSE * (plans - 1)).await;
             }
             plans += 1;
         }

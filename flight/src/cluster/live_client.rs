@@ -216,7 +216,7 @@ impl LiveClient {
                 );
                 has_warned = true;
             }
-            pause(ASK_AGAIN_AFTER).await;
+            tokio::time::sleep(ASK_AGAIN_AFTER).await;
             logs = self.workers.logs(true).await?.unwrap_or_default();
         }
     }
@@ -224,7 +224,7 @@ impl LiveClient {
     /// Returns the current list of logs as soon as one of `logs` has another holder or has ended.
     async fn moved(&self, logs: &Logs) -> Logs {
         loop {
-            pause(SLOW_ANSWER).await;
+            tokio::time::sleep(SLOW_ANSWER).await;
             match self.workers.logs(true).await {
                 Ok(Some(now)) if logs.held.iter().any(|held| !now.held.contains(held)) => {
                     return now;
@@ -585,10 +585,4 @@ fn split_answers<T>(
     let (answers, mut blocks): (Vec<T>, Vec<Vec<BlockId>>) = answers.into_iter().unzip();
     blocks.push(ended);
     (answers, blocks.concat())
-}
-
-/// Waits before something is asked again.
-#[allow(clippy::disallowed_methods, reason = "another process needs real time to take over a log")]
-pub(crate) async fn pause(time: Duration) {
-    tokio::time::sleep(time).await;
 }

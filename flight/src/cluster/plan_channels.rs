@@ -24,10 +24,7 @@ use skein_wire::peers::{Peers, worker_name};
 use tonic::codegen::http::HeaderMap;
 use url::Url;
 
-use crate::cluster::{
-    live_client::pause,
-    peer_errors::{from_peer, is_lost_connection},
-};
+use crate::cluster::peer_errors::{from_peer, is_lost_connection};
 
 /// The time between two checks whether a worker is still alive while it runs a part of a query.
 const ALIVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,7 +70,7 @@ impl NamedChannel {
         async move {
             let Some(workers) = peers.watched() else { return std::future::pending().await };
             while !workers.is_dead(&worker) {
-                pause(ALIVE_CHECK_INTERVAL).await;
+                tokio::time::sleep(ALIVE_CHECK_INTERVAL).await;
             }
             peers.avoid(&worker);
             Error::unavailable(format!("worker {worker} stopped responding")).into()

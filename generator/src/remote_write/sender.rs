@@ -125,7 +125,6 @@ impl TargetQueue {
             }
             // `Retry-After` may be zero, or a time in the past.
             let pause = after.unwrap_or(backoff).max(settings.queue_config.min_backoff);
-            #[allow(clippy::disallowed_methods, reason = "a stopping process goes on trying")]
             tokio::time::sleep(pause).await;
             backoff = (backoff * 2).min(settings.queue_config.max_backoff);
         }

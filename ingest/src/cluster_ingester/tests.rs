@@ -570,7 +570,7 @@ async fn an_idle_ingester_repeats_the_failed_removal_of_a_segment() {
     let failing = Arc::new(FailingStore::new(Arc::new(InMemory::new()), 100, LastChange::Lost));
     let store: Arc<dyn ObjectStore> = failing.clone();
     let node = Node::start("a", &store).await;
-    let wait = async || drop(tokio::time::timeout(PATIENCE, std::future::pending::<()>()).await);
+    let wait = || tokio::time::sleep(PATIENCE);
     node.push(0).await.unwrap();
     // The three objects of the block, its marker and its meta.
     failing.repair(5);

@@ -68,5 +68,5 @@ pub(super) async fn after(limit: Duration) {
     if limit.is_zero() {
         return pending().await;
     }
-    let _ = timeout(limit, pending::<()>()).await;
+    tokio::time::sleep(limit).await;
 }

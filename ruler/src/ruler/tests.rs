@@ -116,7 +116,7 @@ impl Process {
 async fn until(condition: impl AsyncFn() -> bool) {
     let waiting = async {
         while !condition().await {
-            time::pause(Duration::from_millis(2)).await;
+            tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(60), waiting).await.unwrap();

@@ -225,7 +225,7 @@ pub async fn spawn(shared: &Arc<ProcessContext>) -> Task {
         let Some(tokens) = tokens else { return Ok(()) };
         let refreshing = async {
             loop {
-                crate::process::control::pause(FETCH_PAUSE).await;
+                tokio::time::sleep(FETCH_PAUSE).await;
                 if complaint.is_none() {
                     tokens.wait(period - FETCH_PAUSE).await;
                 }

@@ -275,7 +275,7 @@ async fn wait_for(what: &str, is_known: impl Fn() -> bool) {
         if waited.elapsed() < OTHERS_LOOK {
             tracing::info!("waiting for {what}");
         }
-        control::pause(OTHERS_LOOK).await;
+        tokio::time::sleep(OTHERS_LOOK).await;
     }
 }
 

@@ -129,14 +129,6 @@ pub fn stop_on_signals(stop: StopHandle) -> Result<()> {
     Ok(())
 }
 
-/// Waits for `duration`. Returns at once for zero.
-#[allow(clippy::disallowed_methods, reason = "shutdown_delay is real time by definition")]
-pub async fn pause(duration: Duration) {
-    if !duration.is_zero() {
-        tokio::time::sleep(duration).await;
-    }
-}
-
 /// Registers the metrics of the process itself. Errors: `Internal` if the registry has them
 /// already.
 pub fn register_metrics(registry: &Registry, target: &str) -> Result<()> {

@@ -241,7 +241,7 @@ async fn serve(
     let flush_all = stop_asked.wait().await || shared.settings.ingester.flush_all_on_shutdown;
     process.set_stopping();
     tracing::info!("stopping");
-    control::pause(shared.settings.shutdown_delay).await;
+    tokio::time::sleep(shared.settings.shutdown_delay).await;
     // The order matters, see the module. Each role is stopped even if an earlier one failed, and
     // the first error is returned.
     let mut result = stop_all(ruler).await;

@@ -12,7 +12,6 @@ use skein_base::error::{Error, Result};
 use skein_store::{checksum, swap, swap::Swap};
 
 use super::SchedulerMetrics;
-use crate::worker::pause;
 
 /// The path of the object. `@cluster` cannot be the name of a tenant.
 const PATH: &str = "@cluster/scheduler";
@@ -64,14 +63,14 @@ impl Term {
                     tracing::warn!(%error, "failed to determine which process is the compaction scheduler")
                 }
             }
-            pause(BEAT_EVERY).await;
+            tokio::time::sleep(BEAT_EVERY).await;
         }
     }
 
     /// Writes beats until another process has become the scheduler.
     pub(crate) async fn hold(mut self, metrics: &SchedulerMetrics) {
         loop {
-            pause(BEAT_EVERY).await;
+            tokio::time::sleep(BEAT_EVERY).await;
             let written = self.write_beat().await;
             metrics.add_write(&written);
             match written {

@@ -36,7 +36,7 @@ use super::{
     erasures::{Listed, list_finished, open_again},
     planner::{Plan, plan},
 };
-use crate::{grace, worker::pause};
+use crate::grace;
 
 /// How often a restore plans again, because the store has changed.
 const ATTEMPTS_MAX: usize = 8;
@@ -161,7 +161,7 @@ async fn change_locked(context: &Context, copies: &mut Copies) -> Result<bool> {
     };
     let renewing = async {
         loop {
-            pause(LOCK_TIME / 4).await;
+            tokio::time::sleep(LOCK_TIME / 4).await;
             // If the lock is lost, the commit fails.
             if let Err(error) = restore_lock::renew(store, tenant, lock, context.now()).await {
                 tracing::warn!(%tenant, %error, "failed to renew the lock of a restore");

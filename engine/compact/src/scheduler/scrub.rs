@@ -20,10 +20,7 @@ use skein_catalog::manifest::CATALOG_FOLDER;
 use skein_store::{checksum, swap};
 
 use super::Shared;
-use crate::{
-    verify::{Depth, Finding, Item, Meter, ObjectKind, Problem, Verifier},
-    worker::pause,
-};
+use crate::verify::{Depth, Finding, Item, Meter, ObjectKind, Problem, Verifier};
 
 /// A new scheduler has more urgent work, and a process in a crash loop should not scrub at all.
 const START_DELAY: Duration = Duration::from_secs(600);
@@ -64,7 +61,7 @@ impl Meter for Budget {
         self.read_bytes.inc_by(bytes);
         let for_bytes = bytes as f64 / self.bytes_per_second.max(1) as f64;
         let for_request = 1. / self.requests_per_second.max(1) as f64;
-        pause(Duration::from_secs_f64(for_bytes.max(for_request))).await;
+        tokio::time::sleep(Duration::from_secs_f64(for_bytes.max(for_request))).await;
     }
 }
 
@@ -88,7 +85,7 @@ impl Shared {
         if interval.is_zero() {
             return;
         }
-        pause(START_DELAY.min(interval)).await;
+        tokio::time::sleep(START_DELAY.min(interval)).await;
         let budget = Budget {
             bytes_per_second: settings.scrub_bytes_per_second,
             requests_per_second: settings.scrub_requests_per_second,
@@ -111,7 +108,7 @@ impl Shared {
             let ended = Duration::from_nanos(scrubber.progress.ended_unix_nano);
             self.parts.metrics.scrub_ended.set(ended.as_secs() as i64);
             scrubber.recheck_if_due().await;
-            pause(RECHECK_EVERY.min(interval)).await;
+            tokio::time::sleep(RECHECK_EVERY.min(interval)).await;
         }
     }
 
@@ -123,7 +120,9 @@ impl Shared {
                 Ok(Some(found)) => {
                     break checksum::from_json(&path, &found.bytes).unwrap_or_default();
                 }
-                Err(error) if error.kind() == ErrorKind::Unavailable => pause(RETRY_WAIT).await,
+                Err(error) if error.kind() == ErrorKind::Unavailable => {
+                    tokio::time::sleep(RETRY_WAIT).await
+                }
                 Ok(None) | Err(_) => break Progress::default(),
             }
         };
@@ -195,7 +194,7 @@ impl Scrubber<'_> {
         let is_unreadable = |finding: &Finding| finding.problem == Problem::Unreadable;
         let mut findings = self.verifier.verify(item).await.findings;
         if findings.iter().any(is_unreadable) {
-            pause(RETRY_WAIT).await;
+            tokio::time::sleep(RETRY_WAIT).await;
             findings = self.verifier.verify(item).await.findings;
         }
         let unreadable = findings.iter().find(|finding| is_unreadable(finding)).cloned();

@@ -758,7 +758,7 @@ async fn the_scrubber_keeps_its_budget_and_continues_after_a_restart() {
         let process = world.start();
         let ticking = async {
             for _ in 0..time.as_secs() {
-                crate::worker::pause(Duration::from_secs(1)).await;
+                tokio::time::sleep(Duration::from_secs(1)).await;
                 world.clock.advance(Duration::from_secs(1));
             }
         };
