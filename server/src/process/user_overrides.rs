@@ -22,9 +22,7 @@ use axum::{
     routing::get,
 };
 use futures::{StreamExt, TryStreamExt, stream};
-use object_store::{
-    ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, UpdateVersion, path::Path,
-};
+use object_store::{ObjectStore, ObjectStoreExt, UpdateVersion, path::Path};
 use parking_lot::RwLock;
 use prometheus::Registry;
 use serde::Deserialize;
@@ -39,7 +37,10 @@ use skein_config::{
 };
 use skein_generator::{generator::OverridesSource, settings::GeneratorOverrides};
 use skein_net::{status, tenant};
-use skein_store::{Access, StoreMetrics};
+use skein_store::{
+    Access, StoreMetrics,
+    swap::{self, ConditionalWriter, Swap},
+};
 use tokio::sync::watch;
 
 use super::{ProcessContext, Task, overrides::Overrides};
@@ -117,10 +118,11 @@ impl UserOverrides {
 /// Reads and writes the limits in the store.
 pub struct UserOverridesStore {
     store: Arc<dyn ObjectStore>,
+    writer: ConditionalWriter,
     settings: UserOverridesSection,
     overrides: Arc<Overrides>,
     multitenancy_enabled: bool,
-    /// Held while limits are changed, because a local folder cannot compare versions itself. A poll
+    /// Held while limits are changed, because some stores lack conditional writes. A poll
     /// holds it too. Otherwise it could put limits back in force that were replaced meanwhile.
     changing: tokio::sync::Mutex<()>,
 }
@@ -246,13 +248,8 @@ impl UserOverridesStore {
     }
 
     async fn read(&self, tenant: &TenantId) -> Result<Option<(Bytes, UpdateVersion)>> {
-        let object = match self.store.get(&path(tenant)).await {
-            Err(object_store::Error::NotFound { .. }) => return Ok(None),
-            object => object?,
-        };
-        let (e_tag, version) = (object.meta.e_tag.clone(), object.meta.version.clone());
-        let version = UpdateVersion { e_tag, version };
-        Ok(Some((object.bytes().await?, version)))
+        let found = swap::read(&*self.store, &path(tenant)).await?;
+        Ok(found.map(|found| (found.bytes, found.version)))
     }
 
     async fn stored(&self, tenant: &TenantId) -> Result<Option<Stored>> {
@@ -273,22 +270,10 @@ impl UserOverridesStore {
         }
         let body = serde_json::to_vec(limits)
             .map_err(|error| Error::internal("writing overrides").with_source(error))?;
-        let put = |mode: PutMode| {
-            let options = PutOptions { mode, ..PutOptions::default() };
-            let payload = PutPayload::from(body.clone());
-            async move { self.store.put_opts(&path(tenant), payload, options).await }
-        };
-        let mode = current.map_or(PutMode::Create, PutMode::Update);
-        match put(mode).await {
-            Err(
-                object_store::Error::Precondition { .. }
-                | object_store::Error::AlreadyExists { .. },
-            ) => return Err(Refused::Version),
-            Err(
-                object_store::Error::NotImplemented { .. }
-                | object_store::Error::NotSupported { .. },
-            ) => drop(put(PutMode::Overwrite).await?),
-            put => drop(put?),
+        let written =
+            self.writer.write(&*self.store, &path(tenant), body.into(), current.as_ref()).await?;
+        if written == Swap::Lost {
+            return Err(Refused::Version);
         }
         self.overrides.of_users().set(tenant, Some(limits.clone()));
         let written = self.read(tenant).await?;
@@ -341,6 +326,7 @@ pub async fn open(shared: &ProcessContext) -> Result<Option<Arc<UserOverridesSto
         opened.map_err(|error| error.context("overrides.user_configurable_overrides.client"))?;
     let store = UserOverridesStore {
         store: opened,
+        writer: ConditionalWriter::new(Path::from(FOLDER)),
         settings: settings.clone(),
         overrides: shared.overrides.clone(),
         multitenancy_enabled: shared.settings.multitenancy_enabled,
