@@ -1,5 +1,5 @@
 //! Turns the listed folders of a tenant into a [`Blocklist`]. Cost: one request per meta that is
-//! neither in the view before, nor in a segment, nor in an index.
+//! neither in the view before, nor in a segment, nor in Tempo's tenant index.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -13,7 +13,6 @@ use skein_spans::BlockId;
 use super::{refresh::Refresh, try_all};
 use crate::{
     Attempt, BlockMeta, Blocklist, CompactedBlock, TenantBlocks, UnfinishedBlock,
-    index::{self, Entry},
     listing::Folder,
     meta::{is_own_and_corrupt, read_compacted_meta, read_meta},
     segment::IndexedBlock,
@@ -35,7 +34,7 @@ pub(super) struct Remembered {
     next_contents: HashMap<BlockId, u64>,
     /// The lists of parts, since the view leaves most of them out.
     lists: Vec<Arc<BlockMeta>>,
-    has_read_indexes: bool,
+    has_read_tempo_index: bool,
     /// For each unreadable meta, with the time at which it was written: is it ours and corrupt?
     verdicts: BTreeMap<(BlockId, u64), bool>,
     /// True if the last reconciliation could not use the manifest, and has logged this.
@@ -49,9 +48,9 @@ impl Remembered {
     }
 }
 
-/// The metas in the index of old versions, and in that of Grafana Tempo.
+/// The metas in Grafana Tempo's tenant index.
 #[derive(Default)]
-pub(super) struct Indexes(Option<(HashMap<BlockId, Entry>, Metas)>);
+pub(super) struct TempoIndex(Option<Metas>);
 
 /// The blocks of a tenant by their state in the store.
 #[derive(Default)]
@@ -64,13 +63,13 @@ struct ListedBlocks {
 }
 
 impl Refresh<'_> {
-    /// Reads the indexes, but only once: later reconciliations find the metas in the view.
-    pub(super) async fn read_indexes(&self) -> Indexes {
-        if self.poller.is_local || self.remembered.has_read_indexes {
-            return Indexes::default();
+    /// Reads Tempo's tenant index, but only once: later reconciliations find the metas in the view.
+    pub(super) async fn read_tempo_index(&self) -> TempoIndex {
+        if self.poller.is_local || self.remembered.has_read_tempo_index {
+            return TempoIndex::default();
         }
         let (store, tenant) = (&*self.poller.store, self.tenant);
-        Indexes(Some(futures::join!(index::read(store, tenant), tempo::read_index(store, tenant))))
+        TempoIndex(Some(tempo::read_index(store, tenant).await))
     }
 
     /// Returns a view without a manifest that has all `folders`. It also has the `indexed` blocks
@@ -80,13 +79,13 @@ impl Refresh<'_> {
     pub(super) async fn view_of(
         &mut self,
         folders: &Folders,
-        indexes: &Indexes,
+        tempo_index: &TempoIndex,
         indexed: &[Arc<IndexedBlock>],
         gone: &HashSet<BlockId>,
         is_skipped: &(dyn Fn(&BlockId, &Folder) -> bool + Sync),
     ) -> Result<TenantBlocks> {
         let (catalog, tenant) = (&self.poller.catalog, self.tenant);
-        let known = self.known_metas(folders, indexes, indexed);
+        let known = self.known_metas(tempo_index, indexed);
         let is_new = |id: &BlockId, folder: &Folder| {
             folder.has_meta()
                 && !known.contains_key(id)
@@ -116,7 +115,7 @@ impl Refresh<'_> {
         });
         let ListedBlocks { mut live, superseded, compacted, mut unfinished, unreadable } = listed;
         self.unreadable = unreadable;
-        self.remembered.has_read_indexes |= indexes.0.is_some();
+        self.remembered.has_read_tempo_index |= tempo_index.0.is_some();
         self.remembered.lists = live.iter().filter(|it| !it.parts.is_empty()).cloned().collect();
         let is_unlisted =
             |id: &BlockId| !folders.get(id).is_some_and(Folder::has_meta) && !gone.contains(id);
@@ -148,21 +147,9 @@ impl Refresh<'_> {
     }
 
     /// Returns the metas that need no request.
-    fn known_metas(
-        &self,
-        folders: &Folders,
-        indexes: &Indexes,
-        indexed: &[Arc<IndexedBlock>],
-    ) -> Metas {
-        let mut metas: Vec<&Arc<BlockMeta>> = Vec::new();
-        if let Some((own, of_tempo)) = &indexes.0 {
-            let is_current = |entry: &&Entry| {
-                let written = folders.get(&entry.meta.id).and_then(|it| it.live_unix_nano);
-                written.is_none_or(|written| written == entry.written_unix_nano)
-            };
-            metas.extend(of_tempo.values());
-            metas.extend(own.values().filter(is_current).map(|entry| &entry.meta));
-        }
+    fn known_metas(&self, tempo_index: &TempoIndex, indexed: &[Arc<IndexedBlock>]) -> Metas {
+        let mut metas: Vec<&Arc<BlockMeta>> =
+            tempo_index.0.iter().flat_map(Metas::values).collect();
         metas.extend(indexed.iter().map(|block| &block.meta));
         metas.extend(self.remembered.lists.iter().chain(self.before.blocklist.known()));
         metas.into_iter().map(|meta| (meta.id, meta.clone())).collect()

@@ -14,7 +14,7 @@ use skein_spans::BlockId;
 use super::{
     Reconciliation,
     fallback::sound_parts,
-    folders::Indexes,
+    folders::TempoIndex,
     refresh::{Depth, Refresh, StoredManifest},
     try_all,
 };
@@ -67,9 +67,10 @@ impl Refresh<'_> {
         let is_whole = listing.is_whole();
         let wants_indexes = stored.manifest().is_none_or(|manifest| manifest.needs_listing)
             && listing.may_have_indexes();
-        let indexes =
-            async { if wants_indexes { self.read_indexes().await } else { Indexes::default() } };
-        let (folders, indexes) = futures::join!(listing.complete(), indexes);
+        let tempo_index = async {
+            if wants_indexes { self.read_tempo_index().await } else { TempoIndex::default() }
+        };
+        let (folders, tempo_index) = futures::join!(listing.complete(), tempo_index);
         let folders = folders?;
 
         let mut plain = self.plainly_indexed(&folders, &markers, &stored);
@@ -103,7 +104,7 @@ impl Refresh<'_> {
         };
         let gone: HashSet<BlockId> = compared.gone.iter().map(|block| block.meta.id).collect();
         let mut view =
-            self.view_of(&folders, &indexes, &compared.blocks, &gone, &is_skipped).await?;
+            self.view_of(&folders, &tempo_index, &compared.blocks, &gone, &is_skipped).await?;
         let replaced = replaced_ids(&view.blocklist);
         // A backup leaves out the marks, so a replaced block may look as if it had lost its meta.
         let is_replaced = |block: &mut Arc<IndexedBlock>| replaced.contains(&block.meta.id);

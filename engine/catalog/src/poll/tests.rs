@@ -18,7 +18,7 @@ use super::*;
 use crate::{
     CatalogMetrics,
     examples::{block, id, tenant},
-    index::{self, Entry},
+    index,
     meta::{DATA_NAME, META_NAME, NO_COMPACTION_NAME, mark_compacted, object_path, write_meta},
 };
 
@@ -123,7 +123,7 @@ fn starting(store: Arc<dyn ObjectStore>) -> Poller {
 }
 
 #[tokio::test]
-async fn a_thousand_blocks_are_known_from_an_old_index_after_a_few_requests() {
+async fn a_thousand_blocks_beside_an_old_index_cost_one_request_each() {
     let inner = Arc::new(InMemory::new());
     let add = async |number: u128| {
         for name in [DATA_NAME, "index", "bloom-0"] {
@@ -134,13 +134,7 @@ async fn a_thousand_blocks_are_known_from_an_old_index_after_a_few_requests() {
     for number in 0..1000 {
         add(number).await;
     }
-    let objects: Vec<_> = inner.list(None).try_collect().await.unwrap();
-    let metas = objects.iter().filter(|object| object.location.filename() == Some(META_NAME));
-    let entry = |(number, object)| Entry {
-        written_unix_nano: crate::listing::written_unix_nano(object),
-        meta: Arc::new(block(number, 0, 10)),
-    };
-    index::tests::write(&*inner, &(0..).zip(metas).map(entry).collect::<Vec<_>>()).await;
+    index::tests::write(&*inner).await;
     // Now blocks are added, removed and replaced, and one meta is written again.
     for number in 1000..1020 {
         add(number).await;
@@ -156,7 +150,7 @@ async fn a_thousand_blocks_are_known_from_an_old_index_after_a_few_requests() {
     let second = starting(store.clone());
     let (report, traffic) = store.during(second.poll_once()).await;
     assert_eq!(report.unwrap().unreadable_blocks, 0);
-    assert!(traffic.requests < 45, "{traffic:?}");
+    assert!(traffic.requests < 1045, "{traffic:?}");
 
     // A process without an index must find the same blocks. Of the first 1000, four are not live
     // any more: block 1 was marked as compacted, block 2 has lost its meta, and blocks 3 and 4 were

@@ -215,7 +215,7 @@ async fn a_block_whose_marker_was_deleted_stays_until_it_is_indexed() {
 #[tokio::test]
 async fn blocks_that_an_old_version_wrote_or_merged_are_found() {
     let bucket = Bucket::new(true).await;
-    index::tests::write(&*bucket.store, &[]).await;
+    index::tests::write(&*bucket.store).await;
     write_meta(&*bucket.store, &block(4, 0, 10)).await.unwrap();
     check(&bucket.reader().await, Some(2), &[3, 4]);
 
