@@ -16,6 +16,9 @@ use super::tls::ClientTlsSection;
 /// (`cluster.join_wait`, rule W2 of `docs/scale.md`).
 pub const LOGS_AGE_MAX: Duration = Duration::from_secs(10);
 
+/// The largest `cluster.timer_speedup`.
+pub const TIMER_SPEEDUP_MAX: u32 = 20;
+
 /// The roles that a process can have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Roles {
@@ -125,6 +128,10 @@ pub struct ClusterSection {
     /// answer queries learn of its log.
     #[serde(with = "go_duration")]
     pub join_wait: Duration,
+    /// Divides `join_wait` and the periods of gossip, WAL discovery and the scheduler's election.
+    /// Timeouts stay, because they depend on the speed of the machine. Rule W2 needs the same value
+    /// in all processes, so only a cluster on one machine may change it.
+    pub timer_speedup: u32,
     /// How this process speaks TLS to others. Tempo's `ingester_client.grpc_client_config` and its
     /// like are read, too. The port of this process uses `server.grpc_tls_config`.
     pub client_tls: ClientTlsSection,
@@ -145,6 +152,7 @@ impl Default for ClusterSection {
             listen_port: 7947,
             live_wait: Duration::from_secs(30),
             join_wait: Duration::from_secs(15),
+            timer_speedup: 1,
             client_tls: ClientTlsSection::default(),
         }
     }

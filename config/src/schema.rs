@@ -575,6 +575,7 @@ pub const ROOT: Node = Section(&[
             ("listen_address", Key(Text)),
             ("listen_port", Key(Port)),
             ("live_wait join_wait", Key(Duration)),
+            ("timer_speedup", Key(Integer)),
             ("client_tls", CLIENT_TLS),
         ]),
     ),

@@ -5,7 +5,7 @@ use skein_store::Backend;
 
 use super::{
     Settings,
-    cluster::{LOGS_AGE_MAX, Mode},
+    cluster::{LOGS_AGE_MAX, Mode, TIMER_SPEEDUP_MAX},
     schema::ONE_PROCESS,
     settings::IngesterSection,
     walk::{self, Findings},
@@ -68,6 +68,16 @@ fn check_cluster(settings: &Settings, findings: &mut Findings) {
         findings.errors.push(format!(
             "cluster.join_wait: must be longer than {LOGS_AGE_MAX:?}, or queries could miss the first spans of a new ingester"
         ));
+    }
+    let speedup = settings.cluster.timer_speedup;
+    if !(1..=TIMER_SPEEDUP_MAX).contains(&speedup) {
+        findings
+            .errors
+            .push(format!("cluster.timer_speedup: must be from 1 to {TIMER_SPEEDUP_MAX}"));
+    } else if speedup > 1 && !settings.cluster.is_on_this_machine() {
+        findings.errors.push(
+            "cluster.timer_speedup: is only for test clusters on one machine; remove it, or set cluster.listen_address to a loopback address".to_owned(),
+        );
     }
     match settings.mode() {
         Ok(Mode::Single) if !walk::is_blank(&settings.memberlist["join_members"]) => {

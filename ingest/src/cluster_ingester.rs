@@ -116,6 +116,8 @@ pub struct HolderSettings {
     /// How long this process refuses spans after it has begun a new log. In this time, all
     /// processes that answer queries learn of the log.
     pub join_wait: Duration,
+    /// Divides `join_wait`, and the time between two checks for logs to take over.
+    pub timer_speedup: u32,
     /// How long the owner record of an ended log is kept. In this time, the catalogs of all
     /// processes find the blocks with the spans of the log.
     pub ended_stay: Duration,
@@ -205,6 +207,10 @@ impl ClusterIngester {
         drop(self.is_ready.subscribe().wait_for(|is_ready| *is_ready).await);
     }
 
+    fn scaled(&self, period: Duration) -> Duration {
+        period / self.settings.timer_speedup
+    }
+
     fn set_ready(&self, is_ready: bool) {
         let own = self.own.read().as_ref().map(|held| held.log.id().to_owned());
         self.is_ready.send_replace(is_ready);
@@ -254,7 +260,7 @@ impl ClusterIngester {
                             joined = Stopwatch::start();
                             is_told = false;
                             tracing::info!(
-                                wait = ?self.settings.join_wait,
+                                wait = ?self.scaled(self.settings.join_wait),
                                 "waiting for all processes to discover the new WAL before accepting spans"
                             );
                         }
@@ -262,7 +268,8 @@ impl ClusterIngester {
                     }
                 }
             }
-            let is_time = looked.as_ref().is_none_or(|looked| looked.elapsed() >= LOOK_PERIOD);
+            let is_time =
+                looked.as_ref().is_none_or(|looked| looked.elapsed() >= self.scaled(LOOK_PERIOD));
             if is_time || self.neighbours.has_died() {
                 looked = Some(Stopwatch::start());
                 if let Some(ended) = taking.take_if(|taking| taking.is_finished()) {
@@ -303,7 +310,7 @@ impl ClusterIngester {
             // if a log cannot be read, start without it after some attempts.
             let may_start =
                 self.own.read().is_some() && (is_settled || failures > FAILURES_BEFORE_START);
-            if !self.is_ready() && joined.elapsed() >= self.settings.join_wait {
+            if !self.is_ready() && joined.elapsed() >= self.scaled(self.settings.join_wait) {
                 if may_start {
                     tracing::info!("ingester is accepting spans");
                     self.set_ready(true);
@@ -314,7 +321,7 @@ impl ClusterIngester {
                     is_told = true;
                 }
             }
-            if tokio::time::timeout(TICK, stop.wait_for(|stop| *stop)).await.is_ok() {
+            if tokio::time::timeout(self.scaled(TICK), stop.wait_for(|stop| *stop)).await.is_ok() {
                 return;
             }
         }
@@ -386,7 +393,7 @@ impl ClusterIngester {
             Ok(None) => tracing::info!(log, from, "another ingester has taken over the WAL"),
             Err(error) => {
                 tracing::warn!(log, from, %error, "failed to take over a WAL; retrying");
-                tokio::time::sleep(LOOK_PERIOD).await;
+                tokio::time::sleep(self.scaled(LOOK_PERIOD)).await;
                 return false;
             }
         }
@@ -484,7 +491,7 @@ impl ClusterIngester {
         held.ingester.write_restored(&[]).await;
         while let Err(error) = self.end(held).await {
             tracing::warn!(log = held.log.id(), %error, "WAL takeover: failed to close the WAL; retrying");
-            tokio::time::sleep(LOOK_PERIOD).await;
+            tokio::time::sleep(self.scaled(LOOK_PERIOD)).await;
         }
     }
 
@@ -507,7 +514,7 @@ impl ClusterIngester {
             if held.unlisted.read().is_empty() {
                 return;
             }
-            tokio::time::sleep(LOOK_PERIOD).await;
+            tokio::time::sleep(self.scaled(LOOK_PERIOD)).await;
         }
     }
 

@@ -87,6 +87,11 @@ impl MembershipSettings {
         }
     }
 
+    /// Makes gossip `factor` times as frequent. A process is still dead only after the same silence.
+    pub fn sped_up(self, factor: u32) -> Self {
+        Self { interval: self.interval / factor, phi: self.phi * f64::from(factor), ..self }
+    }
+
     fn check(&self) -> Result<()> {
         let wrong = |what: &str| Err(Error::Settings(what.to_owned()));
         if self.instance_id.is_empty() || self.instance_id.len() > 255 {

@@ -545,7 +545,7 @@ impl Trial {
             "ingester": { "max_block_duration": "5s", "flush_check_period": "1s" },
             "compactor": { "compaction": { "compaction_cycle": "2s" } },
             "query_frontend": { "metrics": { "max_duration": "0s" } },
-            "cluster": { "join_wait": harness::JOIN_WAIT },
+            "cluster": { "timer_speedup": harness::TIMER_SPEEDUP },
             "overrides": { "defaults": { "ingestion": { "rate_limit_bytes": 0, "burst_size_bytes": 0 } } },
         });
         let mut fleet = Fleet::new(dir.path(), settings.clone());

@@ -49,7 +49,7 @@ impl Processes {
         let dir = TempDir::new().unwrap();
         // Tests send so little that each tenant would have only one ingester.
         let mut settings = json!({
-            "cluster": { "join_wait": harness::JOIN_WAIT },
+            "cluster": { "timer_speedup": harness::TIMER_SPEEDUP },
             "overrides": { "defaults": { "ingestion": { "tenant_shard_size": 100 } } },
         });
         // The command takes only one `--config`.
@@ -467,7 +467,7 @@ fn processes_speak_tls_and_ask_for_certificates() {
         json!({
             "server": { "grpc_tls_config": server },
             "ingester_client": { "grpc_client_config": to_others },
-            "cluster": { "join_wait": harness::JOIN_WAIT },
+            "cluster": { "timer_speedup": harness::TIMER_SPEEDUP },
             "storage": { "trace": { "backend": "local", "local": { "path": dir.path().join("blocks") } } },
         }),
     );

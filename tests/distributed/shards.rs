@@ -31,7 +31,7 @@ impl Cluster {
             "storage": { "trace": { "backend": "local", "local": { "path": dir.path().join("blocks") } } },
             // With a long linger, a slow ingester gets time before a stand-in takes its spans.
             "ingester": { "max_block_duration": "24h", "log": { "linger": "500ms" } },
-            "cluster": { "join_wait": harness::JOIN_WAIT },
+            "cluster": { "timer_speedup": harness::TIMER_SPEEDUP },
             "overrides": { "defaults": { "ingestion": { "tenant_shard_size": 0 } } },
         });
         let mut fleet = Fleet::new(dir.path(), settings);

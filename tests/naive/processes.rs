@@ -112,7 +112,7 @@ impl Processes {
                 "max_block_duration": "24h", "flush_check_period": "1h", "log": { "linger": "1ms" },
             },
             "compactor": { "compaction": { "compaction_cycle": "100ms" } },
-            "cluster": { "join_wait": harness::JOIN_WAIT },
+            "cluster": { "timer_speedup": harness::TIMER_SPEEDUP },
             "overrides": { "defaults": { "ingestion": { "rate_limit_bytes": 0, "burst_size_bytes": 0 } } },
         });
         let mut fleet = Fleet::new(dir.path(), settings);

@@ -358,7 +358,7 @@ fn the_list_of_metrics_is_that_of_the_process() {
             "bind_addr": ["127.0.0.1"], "bind_port": gossip, "advertise_addr": "127.0.0.1",
             "join_members": [format!("127.0.0.1:{gossip}")],
         },
-        "cluster": { "listen_address": "127.0.0.1", "listen_port": 0, "join_wait": harness::JOIN_WAIT },
+        "cluster": { "listen_address": "127.0.0.1", "listen_port": 0, "timer_speedup": harness::TIMER_SPEEDUP },
     });
     let single = Server::start(single);
     let client = single.client();

@@ -148,7 +148,7 @@ fn a_cluster_erases_secrets_although_processes_are_killed() {
     }
     let (dir, bucket) = (TempDir::new().unwrap(), start_bucket(Rules::default()));
     let (leak, mut all) = (Leak::new(test), settings(Some(&bucket)));
-    merge(&mut all, json!({ "cluster": { "join_wait": harness::JOIN_WAIT } }));
+    merge(&mut all, json!({ "cluster": { "timer_speedup": harness::TIMER_SPEEDUP } }));
     let mut fleet = Fleet::new(dir.path(), all);
     let targets = ["read", "write", "write", "read", "backend"].into_iter().enumerate();
     let added: Vec<usize> =

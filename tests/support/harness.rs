@@ -32,8 +32,8 @@ use crate::support::{
 /// The longest that anything may take on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
-/// The value of `cluster.join_wait` in tests. The process refuses ten seconds and less.
-pub const JOIN_WAIT: &str = "11s";
+/// The value of `cluster.timer_speedup` in tests.
+pub const TIMER_SPEEDUP: u32 = 10;
 
 /// Returns the binary under test.
 pub fn binary() -> &'static Path {

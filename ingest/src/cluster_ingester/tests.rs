@@ -102,6 +102,7 @@ impl Node {
         let settings = HolderSettings {
             own: Holder { instance: name.into(), address: format!("http://{name}") },
             join_wait,
+            timer_speedup: 1,
             ended_stay: Duration::from_secs(3600),
             recent_block_age: Duration::from_secs(3600),
             log: ObjectLogSettings { linger: Some(Duration::from_millis(1)) },

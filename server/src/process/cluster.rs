@@ -101,7 +101,9 @@ pub(super) async fn open(
     let port = ClusterPort::bind(shared, port_tls).await?;
     let storage = storage::open(shared).await?;
     swap::check(&*storage.store, &Path::from(CLUSTER_FOLDER)).await?;
-    let joined = join(&settings.members()?, storage.store.clone(), roles, port.number).await?;
+    let speedup = settings.cluster.timer_speedup;
+    let joined =
+        join(&settings.members()?, storage.store.clone(), roles, port.number, speedup).await?;
     has_joined(joined.members.gossip_address());
     share_limits(shared, &joined.members, roles);
     let client_tls = client_tls.map(ClientTls::open).transpose();
@@ -109,7 +111,7 @@ pub(super) async fn open(
         client_tls.map_err(|e| Error::invalid("cluster.client_tls").with_source(e))?,
     );
     let workers: Arc<dyn Workers> =
-        Arc::new(QueryWorkers::new(&joined, &storage, settings.cluster.live_wait));
+        Arc::new(QueryWorkers::new(&joined, &storage, &settings.cluster));
     let metrics = Arc::new(Metrics::new(&shared.registry)?);
     let generator = generator::open(shared).await?;
     let user_overrides = user_overrides::open(shared).await?;

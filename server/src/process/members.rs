@@ -18,7 +18,7 @@ use skein_base::{
 };
 use skein_catalog::{manifest::Tables, poll::Poller};
 use skein_compact::cluster::IngesterLogs;
-use skein_config::cluster::{LOGS_AGE_MAX, Memberlist, Roles};
+use skein_config::cluster::{ClusterSection, LOGS_AGE_MAX, Memberlist, Roles};
 use skein_flight::cluster::{PROTOCOL, SQL_REVISION};
 use skein_ingest::log::owner::{self, FORMAT, Holder};
 use skein_ring::{
@@ -57,6 +57,7 @@ pub async fn join(
     store: Arc<dyn ObjectStore>,
     roles: Roles,
     port: u16,
+    timer_speedup: u32,
 ) -> Result<Joined> {
     let name = match settings.node_name.as_str() {
         "" => host_name(),
@@ -98,7 +99,7 @@ pub async fn join(
         proof: admission.own_proof(),
     };
     tracing::info!(name = holder.instance, address = own.address, "joining the cluster");
-    let members = Membership::start(membership, own)
+    let members = Membership::start(membership.sped_up(timer_speedup), own)
         .await
         .map_err(|error| Error::unavailable("joining the cluster").with_source(error))?;
     let members = Arc::new(members);
@@ -216,6 +217,7 @@ pub struct QueryWorkers {
     store: Arc<dyn ObjectStore>,
     poller: Arc<Poller>,
     live_wait: Duration,
+    logs_age_max: Duration,
     logs: Arc<LogList>,
 }
 
@@ -236,11 +238,12 @@ impl fmt::Debug for QueryWorkers {
 
 impl QueryWorkers {
     /// Uses the members of a cluster, and the owner records in the store, which name the holder of
-    /// each log. For `live_wait` see [`ClusterSection`](skein_config::cluster::ClusterSection).
-    pub fn new(joined: &Joined, storage: &Storage, live_wait: Duration) -> Self {
+    /// each log.
+    pub fn new(joined: &Joined, storage: &Storage, settings: &ClusterSection) -> Self {
         let (store, poller) = (storage.store.clone(), storage.poller.clone());
         let (own, members) = (joined.own.address.as_str().into(), joined.members.clone());
-        Self { own, members, store, poller, live_wait, logs: Arc::default() }
+        let (live_wait, logs_age_max) = (settings.live_wait, LOGS_AGE_MAX / settings.timer_speedup);
+        Self { own, members, store, poller, live_wait, logs_age_max, logs: Arc::default() }
     }
 
     /// Returns the addresses of the living members with a role that understand the plans of this
@@ -346,15 +349,15 @@ impl Workers for QueryWorkers {
 
     async fn logs(&self, fresh: bool) -> Result<Option<Logs>> {
         let asked = Stopwatch::start();
-        if !fresh && let Some(logs) = self.logs.younger_than(LOGS_AGE_MAX) {
-            if self.logs.younger_than(LOGS_AGE_MAX / 2).is_none() {
+        if !fresh && let Some(logs) = self.logs.younger_than(self.logs_age_max) {
+            if self.logs.younger_than(self.logs_age_max / 2).is_none() {
                 self.logs.read_ahead(&self.store);
             }
             return Ok(Some(logs));
         }
         let _turn = self.logs.reading.lock().await;
         // Another query may have read the list while this one waited for its turn.
-        match self.logs.younger_than(if fresh { asked.elapsed() } else { LOGS_AGE_MAX }) {
+        match self.logs.younger_than(if fresh { asked.elapsed() } else { self.logs_age_max }) {
             Some(logs) => Ok(Some(logs)),
             None => self.logs.read(&*self.store).await.map(Some),
         }

@@ -106,6 +106,7 @@ pub(crate) fn spawn_in_cluster(
         let cluster = Some(ClusterParts {
             logs: Arc::new(StoredLogs::new(joined, storage.store.clone())),
             has_old_members: Arc::new(move || has_old_members(&members)),
+            timer_speedup: shared.settings.cluster.timer_speedup,
         });
         let job_metrics = SchedulerMetrics::new(&shared.registry)?;
         compactor.spawn_scheduler(shared, SchedulerParts { cluster, job_metrics, ..parts.clone() });

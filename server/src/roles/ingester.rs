@@ -160,6 +160,7 @@ pub(crate) fn in_cluster(
     let holder = HolderSettings {
         own,
         join_wait,
+        timer_speedup: settings.cluster.timer_speedup,
         ended_stay: settings.storage.trace.store.time_to_find_blocks(),
         recent_block_age: settings.storage.trace.store.recent_block_age(),
         log: ObjectLogSettings { linger: settings.ingester.log.linger },

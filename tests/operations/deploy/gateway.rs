@@ -16,7 +16,7 @@ use crate::{
         tls::Authority,
     },
     support::{
-        harness::{self, JOIN_WAIT, PATIENCE, until, wait},
+        harness::{self, PATIENCE, TIMER_SPEEDUP, until, wait},
         tools::{self, or_skip},
     },
 };
@@ -121,7 +121,7 @@ fn two_tenants_share_a_cluster_behind_a_gateway() {
     let folder = tempfile::tempdir().unwrap();
     let settings = json!({
         "storage": { "trace": { "backend": "local", "s3": null, "local": { "path": folder.path() } } },
-        "cluster": { "join_wait": JOIN_WAIT },
+        "cluster": { "timer_speedup": TIMER_SPEEDUP },
         "access": { "trusted_gateways": ["127.0.0.0/8"] },
     });
     let objects = objects(&helm);

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     operations::{access::clients, tls::Authority},
     support::{
-        harness::{self, JOIN_WAIT, PATIENCE, until, wait},
+        harness::{self, PATIENCE, TIMER_SPEEDUP, until, wait},
         ports::free_port,
         tools::{self, Helper, or_skip},
     },
@@ -257,7 +257,7 @@ fn the_pods_of_every_example_become_ready() {
         let folder = dir.path().join(&example);
         let settings = json!({
             "storage": { "trace": { "backend": "local", "s3": null, "azure": null, "local": { "path": folder } } },
-            "cluster": { "join_wait": JOIN_WAIT },
+            "cluster": { "timer_speedup": TIMER_SPEEDUP },
         });
         let pods = Pods::start(&objects, &rewrite::network(), &Secrets::new(), &settings, nginx);
         started.push((example, objects, pods));

@@ -25,8 +25,8 @@ use crate::{
     ingest::generator::prometheus::Prometheus,
     support::{
         harness::{
-            Client, Compression, Findings, JOIN_WAIT, PATIENCE, Server, Transport, merge, spawn,
-            until, wait,
+            Client, Compression, Findings, PATIENCE, Server, TIMER_SPEEDUP, Transport, merge,
+            spawn, until, wait,
         },
         otlp,
         tools::or_skip,
@@ -154,7 +154,7 @@ fn cluster(dir: &Path, storage: Value, targets: &[&'static str]) -> Fleet {
     let mut settings = ruler(dir, "1m");
     merge(
         &mut settings,
-        json!({ "cluster": { "join_wait": JOIN_WAIT }, "storage": { "trace": storage } }),
+        json!({ "cluster": { "timer_speedup": TIMER_SPEEDUP }, "storage": { "trace": storage } }),
     );
     let mut fleet = Fleet::new(dir, settings);
     for target in targets {

@@ -52,7 +52,7 @@ fn a_process_names_its_version_and_commit_everywhere() {
             "bind_addr": ["127.0.0.1"], "bind_port": gossip, "advertise_addr": "127.0.0.1",
             "join_members": [format!("127.0.0.1:{gossip}")],
         },
-        "cluster": { "listen_address": "127.0.0.1", "listen_port": 0, "join_wait": harness::JOIN_WAIT },
+        "cluster": { "listen_address": "127.0.0.1", "listen_port": 0, "timer_speedup": harness::TIMER_SPEEDUP },
     }));
     let page = |path: &str| wait(server.client().get("", path, &[]));
     for path in ["/memberlist", "/metrics", "/status/version"] {

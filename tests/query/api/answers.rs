@@ -234,7 +234,7 @@ fn a_cluster_gives_the_answers() {
     let mut settings = settings();
     let local = json!({ "backend": "local", "local": { "path": dir.path().join("blocks") } });
     settings["storage"] = json!({ "trace": local });
-    settings["cluster"] = json!({ "join_wait": harness::JOIN_WAIT });
+    settings["cluster"] = json!({ "timer_speedup": harness::TIMER_SPEEDUP });
     let mut fleet = Fleet::new(dir.path(), settings);
     for (number, target) in ["write", "write", "read"].into_iter().enumerate() {
         fleet.add(target, format!("{target}-{number}"));

@@ -182,6 +182,7 @@ fn ingester(
     let holder = HolderSettings {
         own: Holder { instance: "all".into(), address: String::new() },
         join_wait: Duration::ZERO,
+        timer_speedup: 1,
         ended_stay: storage_settings().time_to_find_blocks(),
         recent_block_age: storage_settings().recent_block_age(),
         log: ObjectLogSettings::default(),

@@ -121,8 +121,11 @@ impl World {
         let metrics = Arc::new(CompactionMetrics::new(&registry).unwrap());
         let runner =
             JobRunner::new(store.clone(), catalog.clone(), clock.clone(), limits, metrics.clone());
-        let cluster =
-            ClusterParts { logs: Arc::new(LogsOnDisk), has_old_members: Arc::new(|| false) };
+        let cluster = ClusterParts {
+            logs: Arc::new(LogsOnDisk),
+            has_old_members: Arc::new(|| false),
+            timer_speedup: 1,
+        };
         let is_disk_full = self.is_disk_full;
         let scheduler = Scheduler::new(SchedulerParts {
             is_disk_full: Arc::new(move || is_disk_full),

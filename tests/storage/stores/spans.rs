@@ -5,7 +5,9 @@ use skein_bucket::s3::Bucket;
 use skein_proto::otlp::trace::v1::Span;
 
 use crate::support::{
-    harness::{Client, Compression, JOIN_WAIT, PATIENCE, Refused, Transport, merge, until, wait},
+    harness::{
+        Client, Compression, PATIENCE, Refused, TIMER_SPEEDUP, Transport, merge, until, wait,
+    },
     otlp,
 };
 
@@ -27,7 +29,7 @@ pub fn on_s3(mut s3: Value, overlay: Value) -> Value {
         "multitenancy_enabled": true,
         "storage": { "trace": { "backend": "s3", "s3": s3 } },
         "ingester": { "log": { "backend": "store" } },
-        "cluster": { "join_wait": JOIN_WAIT },
+        "cluster": { "timer_speedup": TIMER_SPEEDUP },
     });
     merge(&mut settings, overlay);
     settings

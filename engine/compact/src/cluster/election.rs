@@ -53,7 +53,7 @@ pub(crate) struct Term {
 
 impl Term {
     /// Stands by until this process has become the scheduler.
-    pub(crate) async fn wait_for(store: &Arc<dyn ObjectStore>) -> Self {
+    pub(crate) async fn wait_for(store: &Arc<dyn ObjectStore>, timer_speedup: u32) -> Self {
         let mut standby = Standby::default();
         loop {
             match standby.look(store).await {
@@ -63,14 +63,14 @@ impl Term {
                     tracing::warn!(%error, "failed to determine which process is the compaction scheduler")
                 }
             }
-            tokio::time::sleep(BEAT_EVERY).await;
+            tokio::time::sleep(BEAT_EVERY / timer_speedup).await;
         }
     }
 
     /// Writes beats until another process has become the scheduler.
-    pub(crate) async fn hold(mut self, metrics: &SchedulerMetrics) {
+    pub(crate) async fn hold(mut self, metrics: &SchedulerMetrics, timer_speedup: u32) {
         loop {
-            tokio::time::sleep(BEAT_EVERY).await;
+            tokio::time::sleep(BEAT_EVERY / timer_speedup).await;
             let written = self.write_beat().await;
             metrics.add_write(&written);
             match written {

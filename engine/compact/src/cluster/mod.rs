@@ -32,6 +32,8 @@ pub struct ClusterParts {
     /// Returns true while a member runs a version that knows neither markers nor manifests. Meanwhile
     /// no manifest is made and no job is handed out.
     pub has_old_members: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Divides the period of the scheduler's heartbeat.
+    pub timer_speedup: u32,
 }
 
 /// The scheduler's knowledge of the logs of ingesters, which other ingesters take over after a

@@ -414,13 +414,14 @@ impl Shared {
     }
 
     async fn schedule_when_elected(&self) {
+        let speedup = self.parts.cluster.as_ref().map_or(1, |cluster| cluster.timer_speedup);
         loop {
-            let term = Term::wait_for(&self.parts.store).await;
+            let term = Term::wait_for(&self.parts.store, speedup).await;
             tracing::info!("this process is now the compaction scheduler");
             self.is_leading.send_replace(true);
             tokio::select! {
                 biased;
-                () = term.hold(&self.parts.job_metrics) => {}
+                () = term.hold(&self.parts.job_metrics, speedup) => {}
                 () = self.schedule() => {}
             }
             tracing::info!("this process is no longer the compaction scheduler");

@@ -122,7 +122,7 @@ impl World {
     fn start_in_cluster(&self, has_old: &Arc<AtomicBool>, logs: &Arc<Logs>) -> Process {
         let has_old = has_old.clone();
         let has_old_members = Arc::new(move || has_old.load(Ordering::SeqCst));
-        let cluster = Some(ClusterParts { logs: logs.clone(), has_old_members });
+        let cluster = Some(ClusterParts { logs: logs.clone(), has_old_members, timer_speedup: 1 });
         Process::new(SchedulerParts { cluster, ..self.parts() })
     }
 

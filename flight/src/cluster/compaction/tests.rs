@@ -159,7 +159,11 @@ async fn a_worker_of_another_process_indexes_blocks() {
     let poller = Arc::new(Poller::new(store.clone(), catalog.clone(), &StorageSettings::default()));
     let (clock, settings) = (Arc::new(SystemClock), CompactionSettings::default());
     let parts = SchedulerParts::single(store.clone(), catalog.clone(), poller, clock, settings);
-    let cluster = ClusterParts { logs: Arc::new(LogsOnDisk), has_old_members: Arc::new(|| false) };
+    let cluster = ClusterParts {
+        logs: Arc::new(LogsOnDisk),
+        has_old_members: Arc::new(|| false),
+        timer_speedup: 1,
+    };
     let parts = SchedulerParts { cluster: Some(cluster), ..parts.unwrap() };
     let (runner, scheduler) = (parts.runner(), Scheduler::new(parts));
     let client = Arc::new(client_of(&[&serve_queue(scheduler.queue()).await]));
