@@ -101,7 +101,12 @@ fn subcommand(args: &[String]) -> Result<ExitCode> {
     };
     match arguments.command {
         Command::Cli(command) => command.run(),
-        Command::Bench(arguments) => skein_bench::run(arguments),
+        Command::Bench(arguments) => {
+            if let Some(warning) = skein_server::version::UNOPTIMISED {
+                eprintln!("skein: warning: {warning}");
+            }
+            skein_bench::run(arguments)
+        }
         Command::Version => serve::run(&["-version".to_owned()], command_in),
         Command::Completions(asked) => manual::completions(Arguments::command(), &asked),
         Command::Man(asked) => manual::man(Arguments::command(), &asked),

@@ -5,6 +5,16 @@ use std::sync::OnceLock;
 /// The semantic version, from the workspace's `Cargo.toml`.
 pub const NUMBER: &str = env!("CARGO_PKG_VERSION");
 
+/// The warning that an unoptimised build prints, or None in an optimised one.
+pub const UNOPTIMISED: Option<&str> = if cfg!(debug_assertions) {
+    Some(
+        "this build is unoptimised and many times slower than a release; for real use and for \
+         measurements, run `cargo install --locked --path .`",
+    )
+} else {
+    None
+};
+
 static COMMIT: OnceLock<&str> = OnceLock::new();
 
 /// Records the commit of this binary. Empty means unknown. Only the first call counts.

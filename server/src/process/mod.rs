@@ -167,6 +167,9 @@ pub fn run(
     joined: impl FnOnce(SocketAddr),
     ready: impl FnOnce(Addresses, StopHandle),
 ) -> Result<()> {
+    if let Some(warning) = crate::version::UNOPTIMISED {
+        tracing::warn!("{warning}");
+    }
     allocator::keep_within(MemoryBudgets::of(&loaded.settings).total_bytes);
     let io = runtime::io()?;
     let query = runtime::query()?;
