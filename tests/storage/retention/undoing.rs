@@ -154,10 +154,7 @@ fn a_request_is_cancelled_with_its_live_spans() {
 
 #[test]
 fn expired_blocks_come_back_although_one_trace_was_kept() {
-    // The last restore would report an obsolete block that is deleted while it reads it.
-    let mut skein = Skein::shop(
-        json!({ "compactor": { "compaction": { "compacted_block_retention": "1h" } } }),
-    );
+    let mut skein = Skein::shop(json!({}));
     let keep = format!("/api/traces/{}/keep", otlp::hex(&id(7)));
     assert_eq!(skein.request("shop", "PUT", &keep, "").status, 200);
     skein.limit(&json!({ "shop": { "compaction": { "block_retention": "1ms" } } }));

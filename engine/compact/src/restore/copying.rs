@@ -79,6 +79,8 @@ pub(super) struct Copies {
     pub(super) has_checked_target: bool,
     /// The indexed blocks of the store whose `meta.json` is corrupt or missing.
     pub(super) corrupt_metas: BTreeSet<BlockId>,
+    /// The blocks of the source that a plan needed, and that were deleted before they were copied.
+    pub(super) deleted: BTreeSet<BlockId>,
 }
 
 fn verdict<T>(verified: Result<T>) -> Result<Option<String>> {
@@ -178,10 +180,25 @@ impl Copies {
                 let staged = self.staged.get(&addition.key()).cloned();
                 copying.push(stage_one(context, addition, staged).boxed());
             }
+            let mut failures = Vec::new();
             for (addition, copy) in batch.iter().zip(futures::future::join_all(copying).await) {
-                let copy = copy?;
-                self.staged.insert(addition.key(), copy.clone());
-                metas.push(copy);
+                match copy {
+                    Ok(copy) => {
+                        self.staged.insert(addition.key(), copy.clone());
+                        metas.push(copy);
+                    }
+                    Err(error) => failures.push((addition, error)),
+                }
+            }
+            for (Addition { side, meta, .. }, error) in &failures {
+                if *side == Side::Source && is_corruption(error) && context.is_deleted(meta).await?
+                {
+                    self.note_corrupt(Side::Source, meta.id, error);
+                    self.deleted.insert(meta.id);
+                }
+            }
+            if let Some((_, error)) = failures.into_iter().next() {
+                return Err(error);
             }
             (context.progress)("copying", (done + metas.len()) as u64, total as u64);
             rest = later;

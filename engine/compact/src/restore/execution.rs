@@ -67,12 +67,11 @@ async fn attempts(context: &Context, copies: &mut Copies) -> Result<Report> {
             }
             copies.corrupt_metas.remove(&repair.meta.id);
         }
-        let is_done = if first.changes.needs_lock {
-            let additions = additions_of(&first);
-            copies.stage(context, &additions, (0, additions.len())).await?;
-            change_locked(context, copies).await?
-        } else {
-            append(context, copies, &first).await?
+        let deleted = copies.deleted.len();
+        let is_done = match execute(context, copies, &first).await {
+            // The next plan does without the blocks that the scheduler has deleted meanwhile.
+            Err(_) if copies.deleted.len() > deleted => false,
+            result => result?,
         };
         if is_done {
             conclude(context, &first).await?;
@@ -82,6 +81,16 @@ async fn attempts(context: &Context, copies: &mut Copies) -> Result<Report> {
     Err(Error::unavailable(format!(
         "tenant {tenant} has changed during each of {ATTEMPTS_MAX} attempts; is another restore running, or a scheduler of an earlier version?"
     )))
+}
+
+/// Copies and commits the blocks of a plan. Returns false if the store has changed meanwhile.
+async fn execute(context: &Context, copies: &mut Copies, plan: &Plan) -> Result<bool> {
+    if !plan.changes.needs_lock {
+        return append(context, copies, plan).await;
+    }
+    let additions = additions_of(plan);
+    copies.stage(context, &additions, (0, additions.len())).await?;
+    change_locked(context, copies).await
 }
 
 fn additions_of(plan: &Plan) -> Vec<Addition> {

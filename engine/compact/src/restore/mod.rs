@@ -39,13 +39,15 @@ use std::{
 };
 
 use futures::{FutureExt, TryStreamExt, future::BoxFuture};
-use object_store::ObjectStore;
+use object_store::{ObjectStore, ObjectStoreExt};
 use skein_base::{
     clock::Clock,
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };
-use skein_catalog::{BlockMeta, checkpoint::Checkpoint, manifest::CATALOG_FOLDER, ranges::Ranges};
+use skein_catalog::{
+    BlockMeta, checkpoint::Checkpoint, manifest::CATALOG_FOLDER, meta::DATA_NAME, ranges::Ranges,
+};
 use skein_spans::BlockId;
 
 use self::{backup::Backup, copying::Copies};
@@ -164,6 +166,16 @@ impl Context {
     /// Returns true if the operator has asked for only a part of the tenant.
     fn is_partial(&self) -> bool {
         self.options.seconds.is_some() || !self.options.blocks.is_empty()
+    }
+
+    /// Returns true if the data of a source block is gone. The scheduler deletes it before the block's
+    /// other objects. Cost: one request. Errors: those of the store.
+    async fn is_deleted(&self, meta: &BlockMeta) -> Result<bool> {
+        match self.store_of(Side::Source).head(&meta.object_path(DATA_NAME)).await {
+            Ok(_) => Ok(false),
+            Err(object_store::Error::NotFound { .. }) => Ok(true),
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn is_in_window(&self, meta: &BlockMeta) -> bool {

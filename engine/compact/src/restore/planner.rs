@@ -104,6 +104,9 @@ pub(super) async fn plan(context: &Context, copies: &mut Copies) -> Result<Plan>
             "these settings would remove the blocks again at once; correct the retention first, and name the corrected configuration after --".to_owned(),
         );
     }
+    report.warnings.extend(copies.deleted.iter().map(|id| {
+        format!("block {id} of the source was deleted before it could be copied: spans that only this block had are not restored")
+    }));
     complete(context, &survey, &changes, &mut report);
     Ok(Plan { survey, changes, report })
 }
@@ -475,8 +478,10 @@ impl<'a> Planner<'a> {
         match self.try_restore(candidate).await {
             Err(error) if is_corruption(&error) => {
                 self.copies.note_corrupt(Side::Source, meta.id, &error);
-                // The scheduler deletes obsolete blocks, also while a backup is copied.
-                let is_needed = candidate.is_live || context.backup.is_none();
+                // The scheduler deletes obsolete blocks, also during a restore and while a backup is
+                // copied. A later listing would not have made such a block a candidate.
+                let is_needed = candidate.is_live
+                    || context.backup.is_none() && !context.is_deleted(meta).await?;
                 if is_needed && !self.survey.is_dispensable(context, meta) {
                     let reason = self.copies.corruption(Side::Source, meta.id).unwrap_or_default();
                     self.report.problems.push(skipped(meta.id, reason));
