@@ -99,7 +99,7 @@ use skein_spans::{
 };
 use skein_store::{MeteredStore, StoreMetrics};
 use skein_testkit::{
-    held::{HeldStore, Request},
+    faults::{FaultyStore, Request},
     sources::TestLive,
 };
 use skein_traceql::QueryBody;
@@ -771,8 +771,8 @@ async fn a_wrong_query_is_the_users_mistake() {
 }
 
 /// Returns a connection to `store` whose reads of data files never end.
-fn stuck_store(store: &Arc<dyn ObjectStore>) -> Arc<HeldStore> {
-    let stuck = HeldStore::new(store.clone());
+fn stuck_store(store: &Arc<dyn ObjectStore>) -> Arc<FaultyStore> {
+    let stuck = FaultyStore::new(store.clone());
     stuck.hold(|request, _| request == Request::GetRanges);
     Arc::new(stuck)
 }

@@ -19,7 +19,7 @@ use crate::support::{
         Client, Compression, PATIENCE, Reply, Server, Transport, merge, nothing_is_cut, until, wait,
     },
     otlp::{self, TraceId},
-    stalling_store::{self, StallingStore},
+    stalling_bucket::{self, StallingBucket},
 };
 
 const START: u64 = 1_700_000_000_000_000_000;
@@ -155,7 +155,7 @@ fn a_tenant_has_its_own_limits_and_they_change_while_the_process_runs() {
 /// A process whose blocks lie in a store that stalls.
 struct Stalled {
     server: Server,
-    store: StallingStore,
+    store: StallingBucket,
 }
 
 /// Sends a request over a connection of its own.
@@ -181,13 +181,13 @@ impl Stalled {
         send(
             server.client(),
             TENANT,
-            stalling_store::filled(
+            stalling_bucket::filled(
                 (1..=100).map(|id| otlp::span(TRACE, id, id - 1, "work", START + id, 10)).collect(),
             ),
         );
         server.client().flush();
         server.stop();
-        let store = StallingStore::start(&server.blocks());
+        let store = StallingBucket::start(&server.blocks());
         server.configure(store.settings());
         server.restart();
         let stalled = Self { server, store };

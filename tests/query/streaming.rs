@@ -25,7 +25,7 @@ use crate::support::{
         Compression, PATIENCE, Server, Transport, merge, nothing_is_cut, spawn, until, wait,
     },
     otlp,
-    stalling_store::{StallingStore, filled},
+    stalling_bucket::{StallingBucket, filled},
     tools::{or_skip, python, run_python},
 };
 
@@ -52,7 +52,7 @@ fn parts_at_once() -> Value {
 /// A process over a store with two blocks, of which the older one can be held back.
 struct Held {
     server: Server,
-    store: StallingStore,
+    store: StallingBucket,
     old_block: String,
 }
 
@@ -101,7 +101,7 @@ impl Held {
         server.client().flush();
         assert_eq!(block_names(&server).len(), 2);
         server.stop();
-        let store = StallingStore::start(&server.blocks());
+        let store = StallingBucket::start(&server.blocks());
         server.configure(store.settings());
         server.restart();
         let held = Self { server, store, old_block };

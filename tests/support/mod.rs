@@ -5,5 +5,5 @@ pub mod otlp;
 pub mod otlp_json;
 pub mod ports;
 pub mod sha256;
-pub mod stalling_store;
+pub mod stalling_bucket;
 pub mod tools;

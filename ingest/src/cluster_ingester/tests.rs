@@ -19,10 +19,7 @@ use skein_proto::otlp::{
 };
 use skein_spans::BlockId;
 use skein_store::StorageSettings;
-use skein_testkit::{
-    faults::{FailingStore, LastChange},
-    held::{HeldStore, Request},
-};
+use skein_testkit::faults::{FaultyStore, LastChange, Request};
 
 use super::*;
 use crate::{ingester::IngesterSettings, ingester_metrics::IngesterMetrics, metrics::Metrics};
@@ -315,9 +312,9 @@ async fn a_restarted_ingester_takes_its_own_old_log() {
 
 /// Returns a store that all processes share, and two views of it. A test can hold up the requests
 /// that go through a view.
-fn shared_store() -> (Arc<dyn ObjectStore>, [Arc<HeldStore>; 2]) {
+fn shared_store() -> (Arc<dyn ObjectStore>, [Arc<FaultyStore>; 2]) {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let views = [store.clone(), store.clone()].map(HeldStore::new).map(Arc::new);
+    let views = [store.clone(), store.clone()].map(FaultyStore::new).map(Arc::new);
     (store, views)
 }
 
@@ -568,16 +565,16 @@ async fn logs_count_as_cleared_only_when_those_of_dead_ingesters_are_gone_too() 
 /// Otherwise its spans would outlive their retention, and come back at the next takeover.
 #[tokio::test(start_paused = true)]
 async fn an_idle_ingester_repeats_the_failed_removal_of_a_segment() {
-    let failing = Arc::new(FailingStore::new(Arc::new(InMemory::new()), 100, LastChange::Lost));
+    let failing = Arc::new(FaultyStore::failing(Arc::new(InMemory::new()), 100, LastChange::Lost));
     let store: Arc<dyn ObjectStore> = failing.clone();
     let node = Node::start("a", &store).await;
     let wait = || tokio::time::sleep(PATIENCE);
     node.push(0).await.unwrap();
     // The three objects of the block, its marker and its meta.
-    failing.repair(5);
+    failing.fail_after(5);
     node.ingester.flush(None).await.unwrap();
     wait().await;
-    failing.repair(100);
+    failing.fail_after(100);
     let log = node.ingester.logs(None).remove(0);
     assert_eq!(segments(&*store, &log).await.unwrap().len(), 1);
     tokio::time::advance(Duration::from_secs(3600)).await;

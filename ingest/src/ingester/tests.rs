@@ -12,7 +12,7 @@ use skein_proto::otlp::{
     trace::v1::{ResourceSpans, ScopeSpans, Span},
 };
 use skein_store::StorageSettings;
-use skein_testkit::held::{HeldStore, Request};
+use skein_testkit::faults::{FaultyStore, Request};
 
 use super::*;
 use crate::{
@@ -26,8 +26,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const REQUEST_BYTES: usize = 200;
 
 /// Returns a store over `objects` that does not answer writes to paths that contain `stuck`.
-fn stuck_store(objects: InMemory, stuck: &'static str) -> Arc<HeldStore> {
-    let store = HeldStore::new(Arc::new(objects));
+fn stuck_store(objects: InMemory, stuck: &'static str) -> Arc<FaultyStore> {
+    let store = FaultyStore::new(Arc::new(objects));
     store.hold(move |request, path| request == Request::Put && path.contains(stuck));
     Arc::new(store)
 }

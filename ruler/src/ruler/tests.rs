@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use object_store::memory::InMemory;
 use skein_base::clock::TestClock;
-use skein_testkit::faults::{FailingStore, LastChange};
+use skein_testkit::faults::{FaultyStore, LastChange};
 use tempfile::TempDir;
 
 use super::*;
@@ -155,10 +155,10 @@ async fn a_tenant_that_is_removed_during_a_pause_leaves_nothing_behind() {
 async fn without_the_store_a_single_process_goes_on_and_a_member_stops_with_its_lease() {
     for name in [None, Some("a")] {
         let world = World::new();
-        let store = Arc::new(FailingStore::new(world.store.clone(), i64::MAX, LastChange::Lost));
+        let store = Arc::new(FaultyStore::new(world.store.clone()));
         let process = world.start(name, store.clone());
         process.evaluated(6000).await;
-        store.repair(-1);
+        store.fail_after(-1);
         world.set_time(6060);
         process.evaluated(6060).await;
         world.set_time(6180);
@@ -174,7 +174,7 @@ async fn without_the_store_a_single_process_goes_on_and_a_member_stops_with_its_
 async fn a_state_that_cannot_be_written_is_listed_as_an_error_until_it_can() {
     for name in [None, Some("a")] {
         let world = World::new();
-        let store = Arc::new(FailingStore::new(world.store.clone(), -1, LastChange::Lost));
+        let store = Arc::new(FaultyStore::failing(world.store.clone(), -1, LastChange::Lost));
         let process = world.start(name, store.clone());
         let listing = async || {
             let tenant = TenantId::single();
@@ -184,11 +184,11 @@ async fn a_state_that_cannot_be_written_is_listed_as_an_error_until_it_can() {
         let Listing { rules, broken } = listing().await;
         assert_eq!(broken[0].file, "@cluster/rules/single-tenant");
         assert_eq!((rules.len(), rules[0].error.is_some()), (2, true), "{broken:?}");
-        store.repair(i64::MAX);
+        store.fail_after(i64::MAX);
         world.set_time(6060);
         process.evaluated(6060).await;
         until(async || listing().await.broken.is_empty()).await;
-        store.repair(-1);
+        store.fail_after(-1);
         world.set_time(6150);
         let is_of_saving = |it: &BrokenFile| it.error.starts_with("failed to save");
         until(async || listing().await.broken.iter().any(is_of_saving)).await;

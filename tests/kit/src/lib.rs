@@ -17,7 +17,6 @@
 
 pub mod effort;
 pub mod faults;
-pub mod held;
 pub mod memory;
 pub mod random;
 pub mod skip;

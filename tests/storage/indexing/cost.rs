@@ -27,7 +27,7 @@ use skein_proto::otlp::trace::v1::span::{Event, Link};
 use skein_query::{MetricsRequest, QueryService, SearchRequest, TagValuesRequest, TraceRequest};
 use skein_source::live::NoLiveSpans;
 use skein_spans::{BlockId, TraceId, builder::SpanBuilder, schema::ColumnPolicy, set::SpanSet};
-use skein_testkit::held::HeldStore;
+use skein_testkit::faults::FaultyStore;
 
 use super::indexer::{FIRST_SECOND, HOUR, Habits, Indexer, new_catalog, poller};
 use crate::{
@@ -202,7 +202,7 @@ struct Cost {
 
 /// Runs on a runtime of its own, because a round of requests ends when the runtime is idle.
 fn cost(store: Arc<dyn ObjectStore>, query: Query<'_>, seconds: (u64, u64)) -> Cost {
-    let (recorded, folders) = (HeldStore::new(store), Arc::new(Mutex::new(BTreeSet::new())));
+    let (recorded, folders) = (FaultyStore::new(store), Arc::new(Mutex::new(BTreeSet::new())));
     recorded.hold({
         let folders = folders.clone();
         move |_, path| {

@@ -16,7 +16,7 @@ use skein_compact::{
     restore::{Report, Restore, RestoreOptions, Undo},
 };
 use skein_spans::BlockId;
-use skein_testkit::faults::{FailingStore, LastChange};
+use skein_testkit::faults::{FaultyStore, LastChange};
 
 use super::{
     indexer::{DAY, HOUR},
@@ -623,7 +623,7 @@ fn a_kill_at_each_write_of_a_restore() {
             for writes in 0.. {
                 let (world, when) = (first.fork(false), format!("killed after {writes} writes"));
                 let store =
-                    Arc::new(FailingStore::new(world.store.clone(), writes, LastChange::Lost));
+                    Arc::new(FaultyStore::failing(world.store.clone(), writes, LastChange::Lost));
                 drop(restorer(&world, store.clone(), backup, Default::default()).apply().await);
                 if writes % 2 == 0 {
                     world.start().pass(11 * MINUTE).await;

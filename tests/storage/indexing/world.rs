@@ -26,7 +26,7 @@ use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
 use skein_query::{MetricsRequest, QueryService, SearchRequest};
 use skein_source::live::NoLiveSpans;
 use skein_spans::{BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy};
-use skein_testkit::faults::{FailingStore, LastChange};
+use skein_testkit::faults::{FaultyStore, LastChange};
 
 use super::indexer::{FIRST_SECOND, HOUR, new_catalog, poller};
 use crate::support::otlp;
@@ -105,8 +105,8 @@ impl World {
     }
 
     /// Starts a process of which only the first `writes` changes to the store take place.
-    pub fn start_dying(&self, writes: i64) -> (Process, Arc<FailingStore>) {
-        let store = Arc::new(FailingStore::new(self.store.clone(), writes, LastChange::Lost));
+    pub fn start_dying(&self, writes: i64) -> (Process, Arc<FaultyStore>) {
+        let store = Arc::new(FaultyStore::failing(self.store.clone(), writes, LastChange::Lost));
         (self.start_on(store.clone()), store)
     }
 

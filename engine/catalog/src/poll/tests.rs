@@ -9,10 +9,7 @@ use object_store::{ObjectStoreExt, memory::InMemory, path::Path};
 use skein_bucket::slow::{Delay, SlowStore};
 use skein_spans::BlockId;
 use skein_store::{DurableLocal, MeteredStore, StoreMetrics};
-use skein_testkit::{
-    faults::{FailingStore, LastChange},
-    held::HeldStore,
-};
+use skein_testkit::faults::{FaultyStore, LastChange};
 
 use super::*;
 use crate::{
@@ -166,11 +163,11 @@ async fn a_thousand_blocks_beside_an_old_index_cost_one_request_each() {
 
 #[tokio::test]
 async fn a_failed_poll_changes_nothing() {
-    let store = Arc::new(FailingStore::new(Arc::new(InMemory::new()), i64::MAX, LastChange::Lost));
+    let store = Arc::new(FaultyStore::new(Arc::new(InMemory::new())));
     write_meta(&*store, &block(1, 0, 10)).await.unwrap();
     let poller = poller(store.clone());
     poller.poll_once().await.unwrap();
-    store.repair(-1);
+    store.fail_after(-1);
     poller.poll_once().await.unwrap_err();
     poller.poll_tenant(&tenant()).await.unwrap_err();
     assert_eq!(live(&poller), [id(1)]);
@@ -206,10 +203,10 @@ async fn a_process_that_keeps_no_views_forgets_them() {
 async fn only_a_single_process_keeps_an_old_view_when_the_store_fails() {
     for is_in_cluster in [false, true] {
         let inner = Arc::new(InMemory::new());
-        let store = Arc::new(FailingStore::new(inner, i64::MAX, LastChange::Lost));
+        let store = Arc::new(FaultyStore::new(inner));
         let poller = Poller { interval: Duration::ZERO, is_in_cluster, ..poller(store.clone()) };
         poller.refresh_if_old(&tenant()).await.unwrap();
-        store.repair(-1);
+        store.fail_after(-1);
         assert_eq!(poller.refresh_if_old(&tenant()).await.is_err(), is_in_cluster);
     }
 }
@@ -282,7 +279,7 @@ async fn a_tenant_that_cannot_be_listed_fails_only_its_own_queries() {
 
 #[tokio::test]
 async fn a_tenant_whose_listing_hangs_delays_only_its_own_queries() {
-    let store = Arc::new(HeldStore::new(Arc::new(InMemory::new())));
+    let store = Arc::new(FaultyStore::new(Arc::new(InMemory::new())));
     let slow = TenantId::parse("slow").unwrap();
     write_meta(&*store, &block(1, 0, 10)).await.unwrap();
     write_meta(&*store, &BlockMeta { tenant: slow.clone(), ..block(2, 0, 10) }).await.unwrap();

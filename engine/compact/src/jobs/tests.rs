@@ -43,7 +43,7 @@ use skein_spans::{
 };
 use skein_summary::values::add_value_hashes;
 use skein_testkit::{
-    faults::{FailingStore, LastChange},
+    faults::{FaultyStore, LastChange},
     random::{Random, fuzz_rounds, seed},
 };
 
@@ -644,7 +644,7 @@ async fn a_failure_of_the_store_fails_the_indexing_and_blames_no_block() {
     world.add(&spans(1..9, 1, START)).await;
     let late = world.block(&spans(8..12, 2, START)).await;
     for changes in 0.. {
-        let store = Arc::new(FailingStore::new(world.store.clone(), changes, LastChange::Lost));
+        let store = Arc::new(FaultyStore::failing(world.store.clone(), changes, LastChange::Lost));
         let job = Job { tenant: tenant(), id: BlockId::random(), work: world.indexing(&[late.id]) };
         let result = world.runner(store.clone()).run(&job).await;
         assert_eq!(result.is_err(), store.has_failed());

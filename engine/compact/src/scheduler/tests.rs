@@ -35,7 +35,7 @@ use skein_spans::{
     schema::ColumnPolicy,
 };
 use skein_store::{MeteredStore, StorageSettings, StoreMetrics};
-use skein_testkit::faults::{FailingStore, LastChange};
+use skein_testkit::faults::{FaultyStore, LastChange};
 
 use super::*;
 use crate::{
@@ -292,7 +292,7 @@ async fn check_crashes(last: LastChange) {
         for first in [0, 10, 20] {
             world.ingest(first..first + 10, 1).await;
         }
-        let failing = Arc::new(FailingStore::new(world.store.clone(), changes, last));
+        let failing = Arc::new(FaultyStore::failing(world.store.clone(), changes, last));
         let dying = Process::new(world.parts_on(failing.clone()));
         for step in [Duration::ZERO, MINUTE, 2 * HOUR] {
             world.pass(&dying, 1, step).await;
@@ -340,7 +340,7 @@ async fn check_crashes_of_a_rewrite(last: LastChange) {
             ..world.settings
         };
         world.copy_tempo_block().await;
-        let failing = Arc::new(FailingStore::new(world.store.clone(), changes, last));
+        let failing = Arc::new(FaultyStore::failing(world.store.clone(), changes, last));
         let dying = Process::new(world.parts_on(failing.clone()));
         for step in [Duration::ZERO, MINUTE, 2 * HOUR] {
             world.pass(&dying, 1, step).await;

@@ -126,7 +126,7 @@ async fn a_block_is_unindexed_or_indexed_at_each_step() {
 #[tokio::test]
 async fn the_manifest_is_read_again_after_a_slow_listing_of_markers() {
     let mut bucket = Bucket::new(true).await;
-    let store = Arc::new(HeldStore::new(bucket.store.clone()));
+    let store = Arc::new(FaultyStore::new(bucket.store.clone()));
     let (poller, tenant) =
         (Poller { together: Duration::ZERO, ..starting(store.clone()) }, tenant());
     poller.refresh(&tenant).await.unwrap();
@@ -145,7 +145,7 @@ async fn the_manifest_is_read_again_after_a_slow_listing_of_markers() {
 #[tokio::test]
 async fn the_manifest_is_read_again_if_a_new_block_was_merged_during_the_listing() {
     let mut bucket = Bucket::new(false).await;
-    let store = Arc::new(HeldStore::new(bucket.store.clone()));
+    let store = Arc::new(FaultyStore::new(bucket.store.clone()));
     let (poller, tenant) = (starting(store.clone()), tenant());
     let patch = id(9).to_string();
     store.cut(move |path| path.as_ref().starts_with('@') || path.as_ref().contains(&patch));

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::{FutureExt, future::LocalBoxFuture};
 use object_store::ObjectStore;
 use skein_catalog::examples::tenant;
-use skein_testkit::held::{HeldStore, Request};
+use skein_testkit::faults::{FaultyStore, Request};
 
 use super::{HOUR, MINUTE, Process, World};
 use crate::grace::{self, Record};
@@ -42,7 +42,7 @@ async fn stored(world: &World) -> Record {
 
 /// Runs `fast` while the first write of `slow` below `prefix` waits. Returns the final record.
 async fn race(world: &World, slow: Writer, prefix: &'static str, fast: Writer) -> Record {
-    let held = HeldStore::new(world.store.clone());
+    let held = FaultyStore::new(world.store.clone());
     held.hold(move |request, path| request == Request::Put && path.starts_with(prefix));
     let mut waiting = run(world, slow, Arc::new(held.clone()));
     tokio::select! {
