@@ -33,17 +33,17 @@ use skein_spans::{
     schema::ColumnPolicy,
     set::SpanSet,
 };
-use skein_testkit::sources::TestLive;
+use skein_testkit::{
+    otlp::attribute as pair,
+    sources::TestLive,
+    world::{new_catalog, put_spans},
+};
 
 use crate::service::{
     SqlService,
     engine::{Engine, EngineSettings},
 };
 use skein_sql::{SqlRows, advice::FUNCTIONS};
-
-fn pair(key: &str, value: Otlp) -> KeyValue {
-    KeyValue { key: key.into(), value: Some(AnyValue { value: Some(value) }), ..Default::default() }
-}
 
 fn text(value: &str) -> Otlp {
     Otlp::StringValue(value.into())
@@ -150,15 +150,12 @@ fn set_of(spans: &[Span]) -> SpanSet {
 /// Returns an engine with the first `stored` spans in a block and the others live.
 async fn engine(stored: usize) -> Engine {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+    let catalog = new_catalog();
     let all = spans();
     let (block, live) = all.split_at(stored);
     if !block.is_empty() {
         let set = set_of(block);
-        let objects = write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)).unwrap();
-        catalog.add_block(
-            put_block(&*store, &TenantId::single(), BlockId::random(), objects).await.unwrap(),
-        );
+        catalog.add_block(put_spans(&*store, &TenantId::single(), BlockId::random(), set).await);
     }
     engine_with(store, catalog, (!live.is_empty()).then(|| set_of(live)))
 }
@@ -241,7 +238,7 @@ async fn labels_of_different_types_have_different_texts() {
     let codes = [Otlp::IntValue(200), Otlp::DoubleValue(200.0), text("200"), text("404")];
     let spans: Vec<Span> = (1..).zip(codes).map(|(id, code)| span(id, code)).collect();
     let statement = "SELECT \"span.code\" FROM traceql_metrics('{ } | count_over_time() by (span.code)') ORDER BY 1";
-    let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+    let catalog = new_catalog();
     let engine = engine_with(Arc::new(InMemory::new()), catalog, Some(set_of(&spans)));
     let found = rows(&engine, statement).await.unwrap();
     assert_eq!(found, ["\"200\"", "200", "200.0", "404"]);
@@ -474,7 +471,7 @@ async fn the_rows_of_a_large_trace_come_in_two_parts_once_and_in_order() {
             },
         );
     }
-    let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+    let catalog = new_catalog();
     let engine = engine_with(Arc::new(InMemory::new()), catalog, Some(builder.snapshot()));
     let all = |query: &'static str| {
         let engine = &engine;

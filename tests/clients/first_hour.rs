@@ -7,6 +7,7 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::{Value, json};
 use skein_proto::otlp::common::v1::any_value;
+use skein_testkit::shop::Shop;
 use tonic::codegen::{Service, http};
 use tonic::transport::Channel;
 
@@ -19,43 +20,22 @@ const START: u64 = 1_700_000_000_000_000_000;
 const MILLI: u64 = 1_000_000;
 const TRACE: &str = "abababababababababababababababab";
 
-/// A server with one trace of two spans: a request that took 30 ms, and a payment within it that
+/// Starts a server with one trace of two spans: a request that took 30 ms, and a payment within it that
 /// was refused.
-struct Shop(Server);
-
-impl Shop {
-    fn start() -> Self {
-        let mut settings = nothing_is_cut();
-        harness::merge(&mut settings, json!({ "multitenancy_enabled": false }));
-        let server = Server::start(settings);
-        let mut request = otlp::span([0xab; 16], 1, 0, "GET /cart", START, 30 * MILLI);
-        request.attributes =
-            vec![otlp::attribute("http.status_code", any_value::Value::IntValue(200))];
-        let mut payment = otlp::span([0xab; 16], 2, 1, "pay", START + MILLI, 5 * MILLI);
-        payment.attributes =
-            vec![otlp::attribute("http.status_code", any_value::Value::IntValue(402))];
-        let request = otlp::request("shop", vec![request, payment]);
-        wait(server.client().send(Transport::Grpc, Compression::None, "", &request)).unwrap();
-        Self(server)
-    }
-
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(harness::binary());
-        command
-            .args(arguments)
-            .env("SKEIN_URL", format!("http://{}", self.0.client().addresses.http))
-            .stdin(Stdio::null());
-        command
-    }
-
-    fn run(&self, arguments: &[&str]) -> Output {
-        self.command(arguments).output().unwrap()
-    }
+fn start_shop() -> Shop {
+    let shop = Shop::start(json!({ "multitenancy_enabled": false }));
+    let mut request = otlp::span([0xab; 16], 1, 0, "GET /cart", START, 30 * MILLI);
+    request.attributes = vec![otlp::attribute("http.status_code", any_value::Value::IntValue(200))];
+    let mut payment = otlp::span([0xab; 16], 2, 1, "pay", START + MILLI, 5 * MILLI);
+    payment.attributes = vec![otlp::attribute("http.status_code", any_value::Value::IntValue(402))];
+    let request = otlp::request("shop", vec![request, payment]);
+    shop.send(&request);
+    shop
 }
 
 #[test]
 fn an_empty_answer_suggests_a_correction() {
-    let shop = Shop::start();
+    let shop = start_shop();
     for (query, expected) in [
         (
             "{ resource.service.name = \"Shop\" }",
@@ -126,7 +106,7 @@ fn an_empty_answer_suggests_a_correction() {
 
 #[test]
 fn doubtful_parts_of_a_query_are_named_beside_its_answer() {
-    let shop = Shop::start();
+    let shop = start_shop();
     let window = ["--start", "2023-11-14 22:00", "--end", "2023-11-14 23:00"];
     for (query, expected) in [
         (
@@ -158,7 +138,7 @@ fn doubtful_parts_of_a_query_are_named_beside_its_answer() {
 
 #[test]
 fn a_trace_is_found_by_the_first_digits_of_its_id() {
-    let shop = Shop::start();
+    let shop = start_shop();
     for form in ["abababab-abab-abab-abab-abababababab", "q6urq6urq6urq6urq6urqw=="] {
         let output = shop.run(&["trace", form]);
         assert!(stdout(&output).contains(&format!("trace {TRACE}")), "{form}: {}", stderr(&output));
@@ -174,7 +154,7 @@ fn a_trace_is_found_by_the_first_digits_of_its_id() {
 
 #[test]
 fn other_programs_words_are_put_right() {
-    let shop = Shop::start();
+    let shop = start_shop();
     let complaint = |arguments: &[&str]| {
         let output = shop.run(arguments);
         assert!(!output.status.success(), "{arguments:?}");
@@ -214,7 +194,7 @@ fn other_programs_words_are_put_right() {
         let output = shop.run(&[&["query", "{ }"][..], arguments].concat());
         assert!(stdout(&output).contains("1 trace with 2 matching spans"), "{}", stderr(&output));
     }
-    let receiver = format!("http://{}", shop.0.client().addresses.otlp_http);
+    let receiver = format!("http://{}", shop.client().addresses.otlp_http);
     let text = complaint(&["query", "{ }", "--url", &receiver]);
     assert!(
         text.ends_with("receives spans; queries go to another port, by default 3200\n"),
@@ -225,7 +205,7 @@ fn other_programs_words_are_put_right() {
 #[test]
 fn formats_for_programs_do_not_reach_a_terminal() {
     let test = "formats_for_programs_do_not_reach_a_terminal";
-    let shop = Shop::start();
+    let shop = start_shop();
     let dir = tempfile::tempdir().unwrap();
     let output = shop.command(&["query", "{ }", "-o", "json"]).current_dir(dir.path()).output();
     let said = stderr(&output.unwrap());
@@ -245,7 +225,7 @@ fn formats_for_programs_do_not_reach_a_terminal() {
                 &format!("{binary} {arguments}"),
                 "/dev/null",
             ])
-            .env("SKEIN_URL", format!("http://{}", shop.0.client().addresses.http))
+            .env("SKEIN_URL", format!("http://{}", shop.client().addresses.http))
             .stdin(Stdio::null())
             .output()
             .map_err(|error| format!("script, of util-linux, did not start: {error}"));
@@ -257,7 +237,7 @@ fn formats_for_programs_do_not_reach_a_terminal() {
 
 #[test]
 fn a_file_for_a_spreadsheet_is_csv() {
-    let shop = Shop::start();
+    let shop = start_shop();
     let dir = tempfile::tempdir().unwrap();
     let said = |file: &str| {
         let file = dir.path().join(file).display().to_string();
@@ -272,8 +252,8 @@ fn a_file_for_a_spreadsheet_is_csv() {
 
 #[test]
 fn a_folder_that_another_server_uses_is_named() {
-    let shop = Shop::start();
-    let wal = shop.0.wal().display().to_string();
+    let shop = start_shop();
+    let wal = shop.server.wal().display().to_string();
     let dir = tempfile::tempdir().unwrap();
     let blocks = format!("-storage.trace.local.path={}", dir.path().display());
     let output = crate::clients::cli::run(&[
@@ -353,8 +333,8 @@ fn senders_at_the_query_ports_learn_the_right_port() {
 
 #[test]
 fn curl_users_learn_that_curl_removes_braces() {
-    let shop = Shop::start();
-    let client = shop.0.client();
+    let shop = start_shop();
+    let client = shop.client();
     let ask = |path: &str, agent: &str| {
         let query = [("q", "status=error")];
         wait(client.request("GET", path, &query, &[("User-Agent", agent)], Vec::new())).text()
@@ -367,10 +347,10 @@ fn curl_users_learn_that_curl_removes_braces() {
 
 #[test]
 fn names_of_other_tools_are_known() {
-    let shop = Shop::start();
+    let shop = start_shop();
     let advice = |query: &str| {
         let reply =
-            wait(shop.0.client().request("GET", "/api/traceql", &[("q", query)], &[], Vec::new()));
+            wait(shop.client().request("GET", "/api/traceql", &[("q", query)], &[], Vec::new()));
         let answer: Value = reply.json();
         answer["error"]["advice"].as_str().unwrap_or_default().to_owned()
     };

@@ -6,13 +6,13 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::{Value, json};
 use skein_proto::otlp::{common::v1::any_value, trace::v1::Status};
+use skein_testkit::shop::{Shop, TENANT};
 
 use crate::clients::cli::{stderr, stdout};
 use crate::support::harness::{self, Compression, Server, Transport, nothing_is_cut, wait};
 use crate::support::otlp;
 use crate::support::ports::free_port;
 
-const TENANT: &str = "shop";
 /// 2023-11-14 22:13:20 UTC.
 const START: u64 = 1_700_000_000_000_000_000;
 const MILLI: u64 = 1_000_000;
@@ -47,48 +47,15 @@ fn an_empty_server_suggests_the_next_step() {
     assert_eq!(stderr(&output), "", "programs are not advised");
 }
 
-/// A server with two traces: one of a short span, and one of a long one that failed.
-struct Shop(Server);
-
-impl Shop {
-    fn start() -> Self {
-        Self::with(json!({}))
-    }
-
-    fn with(overlay: Value) -> Self {
-        let mut settings = nothing_is_cut();
-        harness::merge(&mut settings, overlay);
-        let server = Server::start(settings);
-        let mut slow =
-            otlp::span([2; 16], 2, 0, &long_name(), START + 60_000 * MILLI, 1_500 * MILLI);
-        slow.status = Some(Status { code: 2, message: "no money".to_owned() });
-        let spans = vec![otlp::span([1; 16], 1, 0, "GET /cart", START, 20 * MILLI), slow];
-        let request = otlp::request("till", spans);
-        let sent = server.client().send(Transport::Grpc, Compression::None, TENANT, &request);
-        wait(sent).unwrap();
-        Self(server)
-    }
-
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(harness::binary());
-        command
-            .args(arguments)
-            .env("SKEIN_URL", format!("http://{}", self.0.client().addresses.http))
-            .env("SKEIN_TENANT", TENANT)
-            .stdin(Stdio::null());
-        command
-    }
-
-    fn run(&self, arguments: &[&str]) -> Output {
-        self.command(arguments).output().unwrap()
-    }
-
-    #[track_caller]
-    fn succeed(&self, arguments: &[&str]) -> String {
-        let output = self.run(arguments);
-        assert!(output.status.success(), "{arguments:?}: {}", stderr(&output));
-        stdout(&output)
-    }
+/// Starts a server with two traces: one of a short span, and one of a long one that failed.
+fn start_shop(overlay: Value) -> Shop {
+    let shop = Shop::start(overlay);
+    let mut slow = otlp::span([2; 16], 2, 0, &long_name(), START + 60_000 * MILLI, 1_500 * MILLI);
+    slow.status = Some(Status { code: 2, message: "no money".to_owned() });
+    let spans = vec![otlp::span([1; 16], 1, 0, "GET /cart", START, 20 * MILLI), slow];
+    let request = otlp::request("till", spans);
+    shop.send(&request);
+    shop
 }
 
 /// Runs a command that must fail. Returns its error message, which must be a single line.
@@ -105,7 +72,7 @@ const WINDOW: [&str; 4] = ["--start", "2023-11-14 22:13", "--end", "170000010000
 
 #[test]
 fn nothing_is_cut_or_coloured_in_a_pipe() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     let long = long_name();
     for arguments in [
         &["query", "{ }"][..],
@@ -126,7 +93,7 @@ fn nothing_is_cut_or_coloured_in_a_pipe() {
 
 #[test]
 fn every_kind_of_query_has_every_format() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     let search = &["query", "{ duration > 1s }"][..];
     let series =
         &[&["query", "{ } | max_over_time(duration) by (name)", "--step=1m"][..], &WINDOW].concat();
@@ -156,8 +123,8 @@ fn every_kind_of_query_has_every_format() {
 
 #[test]
 fn a_tenant_that_the_server_ignores_is_named_once() {
-    let shop = Shop::with(json!({ "multitenancy_enabled": false }));
-    let addresses = shop.0.client().addresses;
+    let shop = start_shop(json!({ "multitenancy_enabled": false }));
+    let addresses = shop.client().addresses;
     let file = harness::tests_dir().join("data/nodedb.otlp.zst");
     let file = file.to_str().unwrap();
     for arguments in [
@@ -173,12 +140,12 @@ fn a_tenant_that_the_server_ignores_is_named_once() {
             "{said}"
         );
     }
-    assert_eq!(stderr(&Shop::start().run(&["query", "{ }"])), "");
+    assert_eq!(stderr(&start_shop(json!({})).run(&["query", "{ }"])), "");
 }
 
 #[test]
 fn a_negated_pattern_that_excludes_nothing_is_named() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     let said = stderr(&shop.run(&["query", r#"{ name !~ "cart" }"#]));
     assert!(said.contains(r#"did you mean name !~ ".*cart.*"?"#), "{said}");
     assert_eq!(stderr(&shop.run(&["query", r#"{ name !~ ".*cart" && name !~ "health" }"#])), "");
@@ -187,14 +154,15 @@ fn a_negated_pattern_that_excludes_nothing_is_named() {
 #[test]
 fn days_are_said_to_have_the_date_of_their_end() {
     let days = ["--start=2023-11-14", "--end=2023-11-15", "--step=1d", "--format=csv"];
-    let output = Shop::start().run(&[&["query", "{ } | count_over_time()"][..], &days].concat());
+    let output =
+        start_shop(json!({})).run(&[&["query", "{ } | count_over_time()"][..], &days].concat());
     assert!(stdout(&output).contains("2023-11-15T00:00:00Z,2"), "{}", stdout(&output));
     assert!(stderr(&output).contains("labelled with the next date"), "{}", stderr(&output));
 }
 
 #[test]
 fn counts_from_outside_the_window_are_named_and_instant_has_none() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     let count = |start: &str, how: &str| {
         let window = [start, "--end=2023-11-14 22:20", "--format=csv", how];
         shop.run(&[&["query", "{ } | count_over_time()"][..], &window].concat())
@@ -210,7 +178,7 @@ fn counts_from_outside_the_window_are_named_and_instant_has_none() {
 
 #[test]
 fn an_answer_without_times_says_that_it_is_of_one_hour() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     for query in
         [&["{ } | count_over_time()", "--instant"][..], &["{ } | compare({ status = error })"]]
     {
@@ -223,7 +191,7 @@ fn an_answer_without_times_says_that_it_is_of_one_hour() {
 #[test]
 fn a_pipe_gets_the_notes_of_a_metric_on_standard_error() {
     let query = ["query", "{ } | quantile_over_time(duration, .9)"];
-    let output = Shop::start().run(&[&query[..], &WINDOW].concat());
+    let output = start_shop(json!({})).run(&[&query[..], &WINDOW].concat());
     let (table, notes) = (stdout(&output), stderr(&output));
     assert!(notes.contains("approximate quantiles") && notes.contains("--instant"), "{notes}");
     assert!(!table.contains("approximate"), "{table}");
@@ -231,7 +199,7 @@ fn a_pipe_gets_the_notes_of_a_metric_on_standard_error() {
 
 #[test]
 fn matches_beyond_the_longest_search_are_named() {
-    let shop = Shop::with(json!({ "query_frontend": { "search": { "max_duration": "168h" } } }));
+    let shop = start_shop(json!({ "query_frontend": { "search": { "max_duration": "168h" } } }));
     let query = ["query", "{ name = \"GET /cart\" }"];
     let window = ["--start", "2023-11-14 21:14:00", "--end", "2023-11-14 22:14:00"];
     let expected = format!("search.max_duration): --start '{}' --end '{}'", window[1], window[3]);
@@ -242,20 +210,20 @@ fn matches_beyond_the_longest_search_are_named() {
 
 #[test]
 fn failed_requests_without_an_http_code_are_named() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     let mut spans = [3, 4].map(|id| otlp::span([id; 16], 1, 0, "GET /pay", START, MILLI));
     spans[0].attributes =
         vec![otlp::attribute("http.status_code", any_value::Value::IntValue(200))];
     (spans[1].kind, spans[1].status) = (2, Some(Status { code: 2, message: String::new() }));
     let request = otlp::request("till", spans.to_vec());
-    wait(shop.0.client().send(Transport::Grpc, Compression::None, TENANT, &request)).unwrap();
+    shop.send(&request);
     let said = stderr(&shop.run(&["query", "{ span.http.status_code = 500 }"]));
     assert!(said.contains("have no HTTP code: status = error finds them"), "{said}");
 }
 
 #[test]
 fn a_division_of_whole_numbers_has_a_warning() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     let output = shop.run(&["sql", "SELECT 1 / count(*) AS share FROM spans", "--format=csv"]);
     assert_eq!(stdout(&output), "share\n0\n");
     assert!(stderr(&output).contains("drops the fraction"), "{}", stderr(&output));
@@ -264,7 +232,7 @@ fn a_division_of_whole_numbers_has_a_warning() {
 
 #[test]
 fn intervals_without_spans_have_no_quantile() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     for hint in ["", " with (exact=true)"] {
         let query = format!("{{ }} | quantile_over_time(duration, .95){hint}");
         let csv =
@@ -275,10 +243,10 @@ fn intervals_without_spans_have_no_quantile() {
 
 #[test]
 fn data_formats_say_what_is_left_out() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     let spans = (3..8).map(|id| otlp::span([1; 16], id, 1, "SELECT", START, MILLI)).collect();
     let request = otlp::request("till", spans);
-    wait(shop.0.client().send(Transport::Grpc, Compression::None, TENANT, &request)).unwrap();
+    shop.send(&request);
     for format in ["csv", "json", "arrow"] {
         let said = |arguments: &[&str]| {
             stderr(&shop.run(&[&["query", "--format", format], arguments].concat()))
@@ -295,7 +263,7 @@ fn data_formats_say_what_is_left_out() {
 
 #[test]
 fn a_match_has_its_name_and_the_reason_of_its_failure() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     let text = shop.succeed(&["query", "{ status = error }"]);
     let line = text.lines().nth(1).unwrap();
     assert!(
@@ -308,7 +276,7 @@ fn a_match_has_its_name_and_the_reason_of_its_failure() {
 
 #[test]
 fn a_closed_pipe_is_no_error() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     for arguments in
         [&["-help"][..], &["--help"], &["query", "{ }"], &["sql", "SELECT * FROM spans"]]
     {
@@ -328,7 +296,7 @@ fn a_closed_pipe_is_no_error() {
 
 #[test]
 fn a_server_that_is_away_is_named() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     // Nobody listens at this port.
     let address = format!("127.0.0.1:{}", free_port());
     for arguments in [&["query", "{ }"][..], &["trace", "1"], &["sql", "SELECT 1"]] {
@@ -347,7 +315,7 @@ fn a_server_that_is_away_is_named() {
 
 #[test]
 fn mistakes_are_answered_with_their_fix() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     let text = complaint(&mut shop.command(&["trace", "ffffffffffffffffffffffffffffffff"]));
     assert!(text.starts_with("there is no trace ffffffffffffffffffffffffffffffff"), "{text}");
     let text = complaint(shop.command(&["query", "{ }"]).env_remove("SKEIN_TENANT"));
@@ -392,7 +360,7 @@ fn mistakes_are_answered_with_their_fix() {
 
 #[test]
 fn start_and_end_limit_a_search() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     let count = |arguments: &[&str]| {
         let text = shop.succeed(&[&["query", "{ }", "--format=json"], arguments].concat());
         serde_json::from_str::<Value>(&text).unwrap()["traces"].as_array().unwrap().len()
@@ -417,7 +385,7 @@ fn an_answer_that_a_limit_ends_names_the_limit() {
         "overrides": { "defaults": { "read": { "max_sql_rows": 1_000 } } },
         "query_frontend": { "metrics": { "max_duration": "3h" } },
     });
-    let shop = Shop::with(limits);
+    let shop = start_shop(limits);
     let statement = "SELECT * FROM generate_series(1, 100000)";
     let text = complaint(&mut shop.command(&["sql", statement, "--format=csv"]));
     assert!(text.contains("max_sql_rows"), "{text}");
@@ -433,7 +401,7 @@ fn an_answer_that_a_limit_ends_names_the_limit() {
 
 #[test]
 fn a_table_of_sql_is_bounded() {
-    let shop = Shop::start();
+    let shop = start_shop(json!({}));
     let output = shop.run(&["sql", "SELECT value FROM generate_series(1, 5000)"]);
     assert!(stderr(&output).contains("only the first rows"), "{}", stderr(&output));
     let text = stdout(&output);

@@ -100,7 +100,9 @@ use skein_spans::{
 use skein_store::{MeteredStore, StoreMetrics};
 use skein_testkit::{
     faults::{FaultyStore, Request},
+    otlp::attribute,
     sources::TestLive,
+    world::{new_catalog, put_spans},
 };
 use skein_traceql::QueryBody;
 use skein_wire::peers::Peers;
@@ -178,7 +180,7 @@ pub struct TestCluster {
 }
 
 fn catalog() -> Arc<Catalog> {
-    Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()))
+    new_catalog()
 }
 
 /// Returns `store` with a counter for the bytes that are read through it.
@@ -209,8 +211,7 @@ async fn add_block_for(
     replaces: Vec<BlockId>,
     catalogs: &[Arc<Catalog>],
 ) -> BlockMeta {
-    let objects = write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)).unwrap();
-    let mut meta = put_block(store, &TenantId::single(), id, objects).await.unwrap();
+    let mut meta = put_spans(store, &TenantId::single(), id, set).await;
     meta.replaces = replaces;
     write_meta(store, &meta).await.unwrap();
     catalogs.iter().for_each(|catalog| catalog.add_block(meta.clone()));
@@ -441,14 +442,6 @@ fn places(trace: u64, span: u64) -> Vec<Place> {
 fn is_split(trace: u64) -> bool {
     let places: Vec<Place> = (1..=SPANS).flat_map(|span| places(trace, span)).collect();
     places.iter().any(|place| *place != places[0])
-}
-
-fn attribute(key: &str, value: Value) -> KeyValue {
-    KeyValue {
-        key: key.into(),
-        value: Some(AnyValue { value: Some(value) }),
-        ..KeyValue::default()
-    }
 }
 
 /// Span 1 is the root, 2 and 3 its children, 4 and 5 the children of 3.

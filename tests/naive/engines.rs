@@ -17,15 +17,15 @@ use skein_query::QueryService;
 use skein_spans::{
     BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet,
 };
-use skein_testkit::sources::TestLive;
+use skein_testkit::{sources::TestLive, world::new_catalog};
 
 use super::{
     model::{Span, request},
-    traces::{PLACES, World},
+    traces::{Dataset, PLACES},
 };
 use crate::{
     distributed::cluster::TestCluster,
-    storage::indexing::indexer::{HOUR, Habits, Indexer, new_catalog},
+    storage::indexing::indexer::{HOUR, Habits, Indexer},
 };
 
 /// Engines that must answer the same, by name.
@@ -39,7 +39,7 @@ const FEW_COLUMNS: ColumnPolicy = ColumnPolicy { rows_per_mille_min: 150, column
 /// several head blocks. In others all are in one block, or some are live and the rest is in two
 /// blocks, with some traces split over these places. In further ones the blocks are
 /// indexed. The last ones are clusters.
-pub async fn engines(world: &World) -> Engines {
+pub async fn engines(world: &Dataset) -> Engines {
     let local = local_engines(world).await;
     let mut engines: Engines =
         local.into_iter().map(|(name, engine)| (name, engine as Arc<dyn QueryService>)).collect();
@@ -52,14 +52,14 @@ pub async fn engines(world: &World) -> Engines {
 }
 
 /// Returns a cluster of two workers over two blocks. One of the workers has live spans.
-pub async fn cluster_with_blocks(world: &World) -> Arc<TestCluster> {
+pub async fn cluster_with_blocks(world: &Dataset) -> Arc<TestCluster> {
     let live = vec![spans(world.at(0)), SpanBuilder::default().snapshot()];
     let blocks = [1, 2].into_iter().map(|place| spans(world.at(place)));
     TestCluster::start(live, blocks.filter(|set| !set.is_empty()).collect()).await
 }
 
 /// Returns the engines that run in a single process.
-pub async fn local_engines(world: &World) -> Vec<(&'static str, Arc<Engine>)> {
+pub async fn local_engines(world: &Dataset) -> Vec<(&'static str, Arc<Engine>)> {
     let divided = [(spans(world.at(1)), FEW_COLUMNS), (spans(world.at(2)), ColumnPolicy::BLOCK)];
     let (all, live) = (spans(world.all()), spans(world.at(0)));
     let head_blocks: Vec<SpanSet> = (0..PLACES).map(|place| spans(world.at(place))).collect();
@@ -75,7 +75,7 @@ pub async fn local_engines(world: &World) -> Vec<(&'static str, Arc<Engine>)> {
 
 /// Writes the spans of each of `places` to a block, and indexes it. `pause` lies between two blocks.
 /// Index segments are joined only if they share an hour.
-async fn indexed(world: &World, places: &[usize], pause: Duration, habits: Habits) -> Indexer {
+async fn indexed(world: &Dataset, places: &[usize], pause: Duration, habits: Habits) -> Indexer {
     let (indexer, tenant) = (Indexer::new(Arc::new(InMemory::new()), habits), TenantId::single());
     for &place in places {
         let (set, policy) = (spans(world.at(place)), policy_of(place));
@@ -94,7 +94,7 @@ pub fn policy_of(place: usize) -> ColumnPolicy {
 }
 
 /// Returns engines over indexed blocks. The first one has no other spans.
-pub async fn indexed_engines(world: &World) -> Vec<(&'static str, Arc<Engine>)> {
+pub async fn indexed_engines(world: &Dataset) -> Vec<(&'static str, Arc<Engine>)> {
     let merging = Habits { merges: true, ..Habits::TINY };
     let few_patches = Habits {
         limits: |limits| {
@@ -122,7 +122,7 @@ pub async fn indexed_engines(world: &World) -> Vec<(&'static str, Arc<Engine>)> 
 
 /// Returns a cluster of two workers over two index segments with patches. One of the workers has live
 /// spans.
-pub async fn indexed_cluster(world: &World) -> Arc<TestCluster> {
+pub async fn indexed_cluster(world: &Dataset) -> Arc<TestCluster> {
     let Indexer { store, .. } = indexed(world, &[2, 1], HOUR, Habits::TINY).await;
     let live = vec![vec![spans(world.at(0))], Vec::new()];
     let cluster = TestCluster::over(store.clone(), store, settings(), live, Vec::new()).await;
@@ -132,7 +132,7 @@ pub async fn indexed_cluster(world: &World) -> Arc<TestCluster> {
 
 /// Returns an engine with some live spans and two blocks in a slow store. It has read the live
 /// spans long before the blocks arrive.
-pub async fn slow_engine(world: &World) -> Arc<Engine> {
+pub async fn slow_engine(world: &Dataset) -> Arc<Engine> {
     let slowly =
         ThrottleConfig { wait_get_per_call: Duration::from_millis(2), ..ThrottleConfig::default() };
     let blocks = [1, 2].map(|place| (spans(world.at(place)), ColumnPolicy::BLOCK));

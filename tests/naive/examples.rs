@@ -9,7 +9,7 @@ use super::{
     engines::{cluster_with_blocks, indexed_cluster, local_engines},
     model::{Span, Value},
     tables::{assert_rows, rows},
-    traces::{BASE_SECONDS, World},
+    traces::{BASE_SECONDS, Dataset},
 };
 use crate::support::harness::wait;
 
@@ -38,7 +38,7 @@ pub fn span(service: &str, trace: u128, id: u64, parent: u64, second: u64) -> Sp
 
 /// Asks all engines and clusters over `world`. Each statement comes with its rows, in which `|`
 /// separates the values.
-pub fn check_everywhere(world: &World, cases: &[(&str, &[&str])]) {
+pub fn check_everywhere(world: &Dataset, cases: &[(&str, &[&str])]) {
     let local = wait(local_engines(world));
     let clusters = [wait(cluster_with_blocks(world)), wait(indexed_cluster(world))];
     let engines = local.iter().map(|(name, engine)| (*name, &**engine as &dyn SqlService));

@@ -7,7 +7,7 @@ use super::{
     Case, ask,
     engines::engines,
     model::{Attributes, Event, Link, Span, Value},
-    traces::{BASE_SECONDS, World},
+    traces::{BASE_SECONDS, Dataset},
 };
 use crate::support::harness::wait;
 
@@ -53,7 +53,7 @@ fn check(spans: &[(Span, u8)], query: &str, matched: &[u32]) {
     let QueryBody::Search(pipeline) = parse(query).unwrap().body else {
         panic!("no search: {query}")
     };
-    let world = World { spans: spans.to_vec() };
+    let world = Dataset { spans: spans.to_vec() };
     for spans_per_spanset in [1, 100] {
         let case = Case {
             longest_first: false,

@@ -15,10 +15,11 @@ use skein_engine::service::{
 };
 use skein_source::live::NoLiveSpans;
 use skein_spans::{BlockId, schema::ColumnPolicy};
+use skein_testkit::world::new_catalog;
 
 use super::{engines::spans, examples::span, model::Span, tables::rows};
 use crate::{
-    storage::indexing::indexer::{Habits, Indexer, new_catalog, poller},
+    storage::indexing::indexer::{Habits, Indexer, poller},
     support::harness::wait,
 };
 

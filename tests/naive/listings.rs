@@ -10,7 +10,7 @@ use skein_testkit::effort::usual_or_soak;
 
 use super::{
     engines::{engine_of, indexed_cluster, indexed_engines, spans},
-    traces::{BASE_SECONDS, World},
+    traces::{BASE_SECONDS, Dataset},
 };
 use crate::support::{
     harness::{self, wait},
@@ -21,7 +21,7 @@ const TAGS: &str = "name status kind resource.service.name .service.name span.fl
     span.f span.s span.list .a resource.b event.s link.a instrumentation.n event:name";
 
 /// Returns all answers of an engine as text, each with its question.
-async fn answers(engine: &dyn QueryService, world: &World) -> Vec<String> {
+async fn answers(engine: &dyn QueryService, world: &Dataset) -> Vec<String> {
     let (tenant, base, mut answers) = (TenantId::single(), BASE_SECONDS as u32, Vec::new());
     let days = Window { start_seconds: base - 86_400, end_seconds: base + 86_400 };
     let before = Window { start_seconds: base - 86_400, end_seconds: base - 7200 };
@@ -68,7 +68,7 @@ async fn answers(engine: &dyn QueryService, world: &World) -> Vec<String> {
 fn indexed_blocks_list_what_one_block_lists() {
     let seed = harness::seed("listings");
     for own_seed in (0..usual_or_soak(10_u64, 30)).map(|number| seed.wrapping_add(number)) {
-        let mut world = World::random(&mut StdRng::seed_from_u64(own_seed));
+        let mut world = Dataset::random(&mut StdRng::seed_from_u64(own_seed));
         // Whether a span without times lies in a window depends on the other spans of its block.
         world.spans.retain(|(span, _)| span.start != 0 && span.end != 0);
         wait(async {

@@ -16,7 +16,7 @@ use super::{
         Value::{self, Bool, Double, Int},
     },
     tables::rows,
-    traces::{BASE_SECONDS, World},
+    traces::{BASE_SECONDS, Dataset},
 };
 use crate::{
     storage::indexing::indexer::{HOUR, Habits, Indexer},
@@ -40,8 +40,8 @@ fn with(trace: u128, id: u64, parent: u64, attributes: &[(&str, Value)]) -> Span
 }
 
 /// Scatters the spans over the places.
-fn split(spans: Vec<Span>) -> World {
-    World { spans: spans.into_iter().zip([1, 2, 4].into_iter().cycle()).collect() }
+fn split(spans: Vec<Span>) -> Dataset {
+    Dataset { spans: spans.into_iter().zip([1, 2, 4].into_iter().cycle()).collect() }
 }
 
 #[test]

@@ -63,7 +63,7 @@ use skein_query::{
     TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult, progress::Progress,
 };
 use skein_traceql::{Pipeline, parse};
-use traces::{BASE_SECONDS, World, once_in};
+use traces::{BASE_SECONDS, Dataset, once_in};
 
 use crate::support::harness::{self, wait};
 
@@ -75,7 +75,7 @@ const QUERIES_PER_WORLD: usize = 20;
 /// One question.
 #[derive(Clone)]
 pub struct Case {
-    pub world: World,
+    pub world: Dataset,
     pub query: Pipeline,
     /// Selects one of several texts with the same meaning.
     spelling: u64,
@@ -87,7 +87,7 @@ pub struct Case {
 }
 
 impl Case {
-    fn random(random: &mut StdRng, world: &World) -> Self {
+    fn random(random: &mut StdRng, world: &Dataset) -> Self {
         let query = Queries { random, world }.query();
         let window = once_in(random, 3).then(|| {
             let start = BASE_SECONDS as u32 + random.random_range(0..=12) - 2;
@@ -129,8 +129,8 @@ impl Case {
 
 /// A query about a world, with the means to check the answers of engines.
 pub trait Question: Clone {
-    fn random(random: &mut StdRng, world: &World) -> Self;
-    fn world(&self) -> &World;
+    fn random(random: &mut StdRng, world: &Dataset) -> Self;
+    fn world(&self) -> &Dataset;
     /// Returns an error text if the parser reads the query as another one.
     fn misread(&self) -> Option<String>;
     /// Returns true if an engine answers wrong.
@@ -146,11 +146,11 @@ pub trait Question: Clone {
 }
 
 impl Question for Case {
-    fn random(random: &mut StdRng, world: &World) -> Self {
+    fn random(random: &mut StdRng, world: &Dataset) -> Self {
         Self::random(random, world)
     }
 
-    fn world(&self) -> &World {
+    fn world(&self) -> &Dataset {
         &self.world
     }
 
@@ -242,14 +242,14 @@ fn run<Q: Question>(
     seed: u64,
     count: usize,
     reported_max: usize,
-    change: impl Fn(World) -> World,
-    engines_of: impl Fn(&World) -> Engines,
+    change: impl Fn(Dataset) -> Dataset,
+    engines_of: impl Fn(&Dataset) -> Engines,
 ) -> std::result::Result<Seen, String> {
     let (mut seen, mut wrong) = (Seen::default(), Vec::new());
     for number in 0.. {
         let own_seed = seed.wrapping_add(number);
         let mut random = StdRng::seed_from_u64(own_seed);
-        let world = change(World::random(&mut random));
+        let world = change(Dataset::random(&mut random));
         let engines = engines_of(&world);
         for _ in 0..QUERIES_PER_WORLD {
             let question = Q::random(&mut random, &world);
@@ -328,7 +328,7 @@ fn every_construct_is_asked_for() {
     let mut random = StdRng::seed_from_u64(1);
     let queries: Vec<String> = (0..QUERIES)
         .map(|_| {
-            let world = World::random(&mut random);
+            let world = Dataset::random(&mut random);
             Case::random(&mut random, &world).query.to_string()
         })
         .collect();
@@ -407,7 +407,7 @@ impl QueryService for Forgetful {
 /// Checks that random questions find the fault of [`Forgetful`], and that the reported question is
 /// small.
 fn check_forgetful<Q: Question>(count: usize, text_max: usize) {
-    let forgetful = |world: &World| -> Engines {
+    let forgetful = |world: &Dataset| -> Engines {
         let engine = wait(engines::engine_of(&[engines::spans(world.all())], &[]));
         vec![("forgetful", Arc::new(Forgetful(engine)) as Arc<dyn QueryService>)]
     };

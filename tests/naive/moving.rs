@@ -19,7 +19,7 @@ use super::{
     Case, MetricsCase, Question, RollupCase,
     engines::{Engines, policy_of, settings, spans},
     stride, structure, tables,
-    traces::{PLACES, World},
+    traces::{Dataset, PLACES},
 };
 use crate::{
     distributed::cluster::TestCluster,
@@ -82,7 +82,7 @@ struct Examiner {
 }
 
 impl Examiner {
-    fn ask<Q: Question>(&mut self, when: &str, world: &World) {
+    fn ask<Q: Question>(&mut self, when: &str, world: &Dataset) {
         let Tenant { engine, cluster, .. } = &*self.tenant;
         let engines: Engines = vec![("one process", engine.clone()), ("cluster", cluster.clone())];
         let question = Q::random(&mut self.random, world);
@@ -91,7 +91,7 @@ impl Examiner {
     }
 
     /// Asks one question of each kind. Questions are made from the spans that are there.
-    fn ask_each(&mut self, when: &str, world: &World) {
+    fn ask_each(&mut self, when: &str, world: &Dataset) {
         if !world.spans.is_empty() {
             self.ask::<Case>(when, world);
             self.ask::<MetricsCase>(when, world);
@@ -100,7 +100,7 @@ impl Examiner {
     }
 
     /// Asks several questions of each kind, and compares the tables of SQL.
-    fn examine(&mut self, when: &str, world: &World) {
+    fn examine(&mut self, when: &str, world: &Dataset) {
         (0..3).for_each(|_| self.ask_each(when, world));
         let what = format!("SKEIN_TEST_SEED={}, {when}\n{world}", self.seed);
         let traces = structure::traces(world.all());
@@ -110,23 +110,23 @@ impl Examiner {
 }
 
 /// Returns the spans that have arrived when it was the turn of `place`.
-fn arrived(world: &World, place: usize) -> World {
+fn arrived(world: &Dataset, place: usize) -> Dataset {
     let spans = world.spans.iter().filter(|(_, places)| places.trailing_zeros() as usize <= place);
-    World { spans: spans.cloned().collect() }
+    Dataset { spans: spans.cloned().collect() }
 }
 
 /// Returns the spans that are left when the places before `first` have expired. A patch is as young
 /// as its youngest span, so each trace with a span at a later place is still whole.
-fn left(world: &World, first: usize) -> World {
+fn left(world: &Dataset, first: usize) -> Dataset {
     let traces: BTreeSet<u128> =
         (first..PLACES).flat_map(|place| world.at(place)).map(|span| span.trace).collect();
     let spans = world.spans.iter().filter(|(span, _)| traces.contains(&span.trace));
-    World { spans: spans.cloned().collect() }
+    Dataset { spans: spans.cloned().collect() }
 }
 
 /// The places of a world arrive `pause` after each other. Returns the number of questions that were
 /// asked while a block was written or indexed.
-fn arrive(examiner: &mut Examiner, world: &World, pause: Duration) -> u64 {
+fn arrive(examiner: &mut Examiner, world: &Dataset, pause: Duration) -> u64 {
     let (tenant, mut meanwhile) = (examiner.tenant.clone(), 0);
     for place in 0..PLACES {
         let (id, set, arrived) = (BlockId::random(), spans(world.at(place)), arrived(world, place));
@@ -159,11 +159,11 @@ fn worlds() -> u64 {
 }
 
 /// Runs `history` with random worlds. Half of them merge small blocks.
-fn in_random_worlds(test: &str, mut history: impl FnMut(&mut Examiner, &World)) {
+fn in_random_worlds(test: &str, mut history: impl FnMut(&mut Examiner, &Dataset)) {
     let first_seed = harness::seed(test);
     for seed in (0..worlds()).map(|number| first_seed.wrapping_add(number)) {
         let mut random = StdRng::seed_from_u64(seed);
-        let world = World::random(&mut random).over_minutes();
+        let world = Dataset::random(&mut random).over_minutes();
         let tenant = Arc::new(wait(Tenant::new(seed.is_multiple_of(2))));
         history(&mut Examiner { seed, random, tenant }, &world);
     }

@@ -24,7 +24,7 @@ use super::{
     Case,
     engines::{engines, slow_engine},
     stride,
-    traces::{BASE_SECONDS, PLACES, SECONDS_OF_A_TURN, World},
+    traces::{BASE_SECONDS, Dataset, PLACES, SECONDS_OF_A_TURN},
 };
 use crate::support::harness::{self, wait};
 
@@ -68,7 +68,7 @@ fn partial_answers_repeat_nothing_and_agree_with_the_whole() {
     let mut slow_metrics = 0;
     for number in 0..WORLDS {
         let mut random = StdRng::seed_from_u64(seed.wrapping_add(number));
-        let world = World::random(&mut random);
+        let world = Dataset::random(&mut random);
         for (at, (name, engine)) in wait(engines(&world)).into_iter().enumerate() {
             let cases = [(); SEARCHES_PER_WORLD].map(|()| Case::random(&mut random, &world));
             let has_turn = (number as usize + at).is_multiple_of(stride());

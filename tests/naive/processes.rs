@@ -37,7 +37,7 @@ use super::{
     engines::Engines,
     model::request,
     number_of, run,
-    traces::{PLACES, World},
+    traces::{Dataset, PLACES},
 };
 use crate::{
     distributed::chaos::fleet::{Fleet, can_relay},
@@ -139,7 +139,7 @@ impl Processes {
 
     /// Divides the traces of a world among `tenants` tenants of its own. The spans of the last place
     /// stay live, and those of each other place are in blocks. The first ones are indexed.
-    fn engines(&self, world: &World, tenants: u128) -> Engines {
+    fn engines(&self, world: &Dataset, tenants: u128) -> Engines {
         let number = self.worlds.fetch_add(1, SeqCst);
         let name = |part: u128| format!("world-{number}-{part}");
         let distributor = &self.fleet.clients("distributor")[0];
@@ -174,7 +174,7 @@ impl Processes {
 
     fn agree<Q: Question>(&self, test: &str, variable: &str, tenants: u128) {
         let count = number_of(variable, usual_or_soak(60, 200));
-        let (seed, change) = (harness::seed(test), World::with_valid_ids);
+        let (seed, change) = (harness::seed(test), Dataset::with_valid_ids);
         let seen = run::<Q>(seed, count, 1, change, |world| self.engines(world, tenants));
         println!("{test}: {:?}", seen.unwrap_or_else(|report| panic!("{report}")));
     }

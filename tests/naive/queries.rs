@@ -8,7 +8,9 @@ use skein_traceql::{
     Static, Status,
 };
 
-use super::traces::{DOUBLES, DURATIONS, INTS, KEYS, NAMES, SERVICES, TEXTS, World, once_in, one};
+use super::traces::{
+    DOUBLES, DURATIONS, Dataset, INTS, KEYS, NAMES, SERVICES, TEXTS, once_in, one,
+};
 
 const PATTERNS: [&str; 12] = [
     "a.*",
@@ -60,7 +62,7 @@ pub const STRINGS: [I; 12] = [
 /// Makes queries about the traces of a world.
 pub struct Queries<'a> {
     pub random: &'a mut StdRng,
-    pub world: &'a World,
+    pub world: &'a Dataset,
 }
 
 impl Queries<'_> {

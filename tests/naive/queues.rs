@@ -7,7 +7,7 @@ use super::{
     examples::{SECOND, check_everywhere, cost, span},
     model::{Link, Span},
     tables::rows,
-    traces::{BASE_SECONDS, World},
+    traces::{BASE_SECONDS, Dataset},
 };
 use crate::support::harness::wait;
 
@@ -28,7 +28,7 @@ fn graph(arguments: &str) -> String {
 #[test]
 fn a_link_is_a_call_of_the_trace_that_has_it() {
     let failed = Span { status: Some((2, String::new())), ..span("mailer", 2, 1, 0, 3_038) };
-    let world = World {
+    let world = Dataset {
         spans: vec![
             (span("orders", 1, 1, 0, 3_000), 0b100),
             (linked(failed, &[(1, 1), (1, 9), (9, 1)]), 0b001),
@@ -83,7 +83,7 @@ fn a_message_counts_once() {
         span("plain", 2, 2, 1, 4),
         linked(span("a", 4, 1, 0, 9), &[(2, 1)]),
     ];
-    let world = World { spans: spans.into_iter().zip([1, 2, 4].into_iter().cycle()).collect() };
+    let world = Dataset { spans: spans.into_iter().zip([1, 2, 4].into_iter().cycle()).collect() };
     let edges = [
         "a|child|messaging_system|1|5",
         "a|both|messaging_system|1|6",
@@ -98,7 +98,7 @@ fn a_message_counts_once() {
 /// Here only an indexed block has links, so the workers of a cluster look up the linked spans.
 #[test]
 fn workers_find_linked_spans_that_others_have() {
-    let world = World {
+    let world = Dataset {
         spans: vec![
             (span("live", 1, 1, 0, 0), 0b001),
             (span("stored", 2, 1, 0, 0), 0b100),

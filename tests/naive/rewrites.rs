@@ -11,7 +11,7 @@ use super::{
     examples::span,
     model::Span,
     tables::{assert_rows, rows},
-    traces::World,
+    traces::Dataset,
 };
 use crate::support::harness::wait;
 
@@ -50,7 +50,7 @@ fn on_trace_id(statement: &str) -> [String; 2] {
 /// Checks that only the first statement of each pair has `node`, and that both return the same rows.
 fn check_pairs(node: &str, pairs: &[[String; 2]]) {
     for seed in 0..3 {
-        let engines = wait(local_engines(&World::random(&mut StdRng::seed_from_u64(seed))));
+        let engines = wait(local_engines(&Dataset::random(&mut StdRng::seed_from_u64(seed))));
         let ask = |statement: &str| wait(rows(&*engines[0].1, statement));
         let has_node =
             |statement: &str| ask(&format!("EXPLAIN {statement}")).concat().concat().contains(node);

@@ -3,7 +3,7 @@
 
 use skein_traceql::{Aggregate, FieldExpr as E, FieldRef, Pipeline, SpansetExpr, Stage, Static};
 
-use super::{Case, Question, model::Span, traces::World};
+use super::{Case, Question, model::Span, traces::Dataset};
 
 /// Most cases tried.
 const TRIES_MAX: usize = 3000;
@@ -55,7 +55,7 @@ pub fn smaller_cases(case: &Case) -> Vec<Case> {
     cases
 }
 
-pub fn smaller_worlds(world: &World) -> Vec<World> {
+pub fn smaller_worlds(world: &Dataset) -> Vec<Dataset> {
     let mut worlds = Vec::new();
     let mut traces: Vec<u128> = world.all().map(|span| span.trace).collect();
     traces.sort_unstable();
@@ -67,7 +67,7 @@ pub fn smaller_worlds(world: &World) -> Vec<World> {
             .enumerate()
             .filter(|(at, (span, _))| keep(*at, span))
             .map(|(_, entry)| entry.clone());
-        World { spans: spans.collect() }
+        Dataset { spans: spans.collect() }
     };
     if traces.len() > 1 {
         worlds.extend(traces.iter().map(|trace| without(&|_, span| span.trace != *trace)));
@@ -77,7 +77,7 @@ pub fn smaller_worlds(world: &World) -> Vec<World> {
         let mut replace = |span: Span, places: u8| {
             let mut spans = world.spans.clone();
             spans[at] = (span, places);
-            worlds.push(World { spans });
+            worlds.push(Dataset { spans });
         };
         for place in
             (0..3).map(|place| 1 << place).filter(|place| places & place != 0 && places != place)

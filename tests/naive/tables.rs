@@ -24,7 +24,7 @@ use super::{
     model::{Link, Span, Value},
     stride,
     structure::{Node, Trace, traces},
-    traces::{World, once_in, one},
+    traces::{Dataset, once_in, one},
 };
 use crate::support::{
     harness::{self, wait},
@@ -324,7 +324,7 @@ fn edges(traces: &[Trace<'_>]) -> Edges {
 }
 
 /// Gives some spans further links: to their parents, or to any spans of `world`.
-fn with_links(mut world: World, random: &mut StdRng) -> World {
+fn with_links(mut world: Dataset, random: &mut StdRng) -> Dataset {
     let ids: Vec<(u128, u64)> = world.all().map(|span| (span.trace, span.id)).collect();
     for (own, _) in &mut world.spans {
         for _ in 0..random.random_range(0..5_usize).saturating_sub(2) {
@@ -409,7 +409,7 @@ fn tables_of_random_traces_are_as_defined() {
             break;
         }
         let random = &mut StdRng::seed_from_u64(own_seed);
-        let world = with_links(World::random(random), random);
+        let world = with_links(Dataset::random(random), random);
         let traces = traces(world.all());
         on_path += traces
             .iter()
@@ -549,7 +549,7 @@ fn a_critical_path_goes_through_the_children_that_end_last() {
     let nanos: BTreeMap<u64, u64> =
         trace.nodes.iter().map(|node| node.span.id).zip(critical_path(trace)).collect();
     assert_eq!(nanos, BTreeMap::from([(1, 30), (2, 0), (3, 40), (4, 20), (5, 10), (6, 7), (7, 0)]));
-    let world = World { spans: spans.into_iter().map(|span| (span, 1)).collect() };
+    let world = Dataset { spans: spans.into_iter().map(|span| (span, 1)).collect() };
     for (name, engine) in wait(local_engines(&world)) {
         let found =
             wait(rows(&*engine, "SELECT name, critical_path_nanos FROM critical_path('1')"));

@@ -52,11 +52,11 @@ pub const SECONDS_OF_A_TURN: u64 = 200;
 
 /// Spans of a few traces.
 #[derive(Clone)]
-pub struct World {
+pub struct Dataset {
     pub spans: Vec<(Span, Places)>,
 }
 
-impl World {
+impl Dataset {
     pub fn random(random: &mut StdRng) -> Self {
         let mut spans = Vec::new();
         for trace in 0..random.random_range(1..=6) {
@@ -125,7 +125,7 @@ impl World {
     }
 }
 
-impl fmt::Display for World {
+impl fmt::Display for Dataset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (span, places) in &self.spans {
             writeln!(

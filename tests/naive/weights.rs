@@ -13,13 +13,10 @@ use skein_spans::{
     BlockId, builder::SpanBuilder, gather::OrderedSpans, sample_rate::SampleRate,
     schema::ColumnPolicy,
 };
-use skein_testkit::sources::TestLive;
+use skein_testkit::{sources::TestLive, world::new_catalog};
 
 use super::{engines::settings, tables::rows};
-use crate::{
-    storage::indexing::indexer::new_catalog,
-    support::{harness::wait, otlp},
-};
+use crate::support::{harness::wait, otlp};
 
 const START: u64 = 1_700_000_000_000_000_000;
 

@@ -15,11 +15,11 @@ use std::sync::{Arc, Mutex, Weak};
 use serde_json::{Value, json};
 use skein_proto::otlp::common::v1::any_value;
 use skein_proto::otlp::trace::v1::Status;
+use skein_testkit::shop::{Shop, TENANT};
 
 use crate::support::harness::{Client, Compression, Reply, Server, Transport, wait};
 use crate::support::otlp::{self, TraceId, attribute, text};
 
-const TENANT: &str = "shop";
 /// The start of the first trace, in nanoseconds and in seconds.
 const START: u64 = 1_700_000_000_000_000_000;
 const START_SECONDS: u64 = 1_700_000_000;
@@ -48,55 +48,29 @@ const STRANGE_NAMES: [&str; 14] = [
     "emoji 🧵",
 ];
 
-/// A process with the spans of [`load`]. All tests that change nothing share it. It stops when the
+/// Returns a process with the spans of [`load`]. All tests that change nothing share it. It stops when the
 /// last of them drops it.
-struct Shop(Arc<Server>);
+fn shared_shop() -> Arc<Shop> {
+    static OPEN: Mutex<Weak<Shop>> = Mutex::new(Weak::new());
+    // The lock is poisoned if a test could not start the process. Then the others fail too.
+    let mut open = OPEN.lock().expect("another test could not start the process");
+    open.upgrade().unwrap_or_else(|| {
+        let shop = Arc::new(Shop::on(Server::start(json!({}))));
+        load(shop.client(), TENANT);
+        *open = Arc::downgrade(&shop);
+        shop
+    })
+}
 
-impl Shop {
-    fn open() -> Self {
-        static OPEN: Mutex<Weak<Server>> = Mutex::new(Weak::new());
-        // The lock is poisoned if a test could not start the process. Then the others fail too.
-        let mut open = OPEN.lock().expect("another test could not start the process");
-        if let Some(server) = open.upgrade() {
-            return Self(server);
-        }
-        let server = Arc::new(Server::start(json!({})));
-        load(server.client(), TENANT);
-        *open = Arc::downgrade(&server);
-        Self(server)
-    }
+fn search_in(shop: &Shop, params: &[(&str, &str)]) -> Value {
+    shop.json("/api/search", &with_window(params))
+}
 
-    fn client(&self) -> &Client {
-        self.0.client()
-    }
-
-    fn get(&self, path: &str, params: &[(&str, &str)]) -> Reply {
-        wait(self.client().get(TENANT, path, params))
-    }
-
-    /// Fails unless the answer has this status and contains `part`.
-    fn check(&self, path: &str, params: &[(&str, &str)], status: u16, part: &str) {
-        let reply = self.get(path, params);
-        assert_eq!(reply.status, status, "{path} {params:?}: {}", reply.text());
-        assert!(
-            reply.text().contains(part),
-            "{path} {params:?}: `{part}` is not in `{}`",
-            reply.text()
-        );
-    }
-
-    fn search(&self, params: &[(&str, &str)]) -> Value {
-        let reply = self.get("/api/search", &with_window(params));
-        assert_eq!(reply.status, 200, "{params:?}: {}", reply.text());
-        reply.json()
-    }
-
-    /// Returns the names of the root spans of the traces that a search finds.
-    fn found(&self, params: &[(&str, &str)]) -> Vec<String> {
-        let answer = self.search(params);
-        let traces = answer["traces"].as_array().unwrap().iter();
-        traces.map(|trace| trace["rootTraceName"].as_str().unwrap().to_owned()).collect()
-    }
+/// Returns the names of the root spans of the traces that a search finds.
+fn found_in(shop: &Shop, params: &[(&str, &str)]) -> Vec<String> {
+    let answer = search_in(shop, params);
+    let traces = answer["traces"].as_array().unwrap().iter();
+    traces.map(|trace| trace["rootTraceName"].as_str().unwrap().to_owned()).collect()
 }
 
 /// Stores two traces. The first has three spans of two services, and one of the spans fails. The

@@ -29,7 +29,7 @@ use skein_query::{MetricsRequest, QueryService};
 use skein_spans::{
     BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet,
 };
-use skein_testkit::sources::TestLive;
+use skein_testkit::{otlp::attribute, sources::TestLive, world::new_catalog};
 
 use crate::support::harness::{self, wait};
 
@@ -55,14 +55,6 @@ struct Known {
 
 fn text(text: &str) -> Value {
     Value::StringValue(text.to_owned())
-}
-
-fn attribute(key: &str, value: Value) -> KeyValue {
-    KeyValue {
-        key: key.into(),
-        value: Some(AnyValue { value: Some(value) }),
-        ..KeyValue::default()
-    }
 }
 
 /// Returns a random value for an attribute. The key decides its type, and whether there are few or
@@ -326,7 +318,7 @@ async fn engine_over(
     blocks: Vec<BlockObjects>,
 ) -> Engine {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+    let catalog = new_catalog();
     for objects in blocks {
         catalog.add_block(
             put_block(&*store, &TenantId::single(), BlockId::random(), objects).await.unwrap(),

@@ -17,7 +17,10 @@ use skein_proto::otlp::{
 };
 use skein_query::{MetricsRequest, MetricsResult, QueryService};
 use skein_spans::{BlockId, builder::SpanBuilder, schema::ColumnPolicy};
-use skein_testkit::sources::{TestLive, head_block};
+use skein_testkit::{
+    otlp::attribute,
+    sources::{TestLive, head_block},
+};
 
 use crate::{
     storage::indexing::indexer::{Habits, Indexer},
@@ -50,7 +53,7 @@ const QUERIES: [&str; 14] = [
 ];
 
 /// Two engines over the same spans, and the spans' way from memory into blocks.
-struct World {
+struct Engines {
     random: StdRng,
     indexer: Indexer,
     live: Arc<TestLive>,
@@ -65,7 +68,7 @@ struct World {
     plain: Engine,
 }
 
-impl World {
+impl Engines {
     fn new(seed: u64, split_in: u64) -> Self {
         // Half of the worlds keep their blocks apart, so that patches hide rows of cached row groups.
         let habits = Habits { merges: seed.is_multiple_of(2), ..Habits::PLAIN };
@@ -221,14 +224,6 @@ fn set_of(spans: &[ResourceSpans]) -> skein_spans::set::SpanSet {
     builder.snapshot()
 }
 
-fn attribute(key: &str, value: Value) -> KeyValue {
-    KeyValue {
-        key: key.into(),
-        value: Some(AnyValue { value: Some(value) }),
-        ..KeyValue::default()
-    }
-}
-
 /// Returns a span; some begin exactly on the edge of an interval.
 fn random_span(random: &mut StdRng, trace: u128) -> ResourceSpans {
     let id = random.random_range(1..6u64);
@@ -276,7 +271,7 @@ fn answers_with_and_without_the_cache_are_equal_while_spans_move() {
     let seed = harness::seed("partial_cache");
     let mut hits = 0;
     for number in 0..WORLDS {
-        let mut world = World::new(seed.wrapping_add(number), 8);
+        let mut world = Engines::new(seed.wrapping_add(number), 8);
         wait(async {
             for step in 0..6 {
                 world.write();
@@ -296,7 +291,7 @@ fn answers_with_and_without_the_cache_are_equal_while_spans_move() {
 
 #[test]
 fn a_moved_window_reads_only_new_row_groups() {
-    let (mut world, mut kept) = (World::new(1, u64::MAX), 0);
+    let (mut world, mut kept) = (Engines::new(1, u64::MAX), 0);
     wait(async {
         for _ in 0..3 {
             world.write();
@@ -333,7 +328,7 @@ fn a_moved_window_reads_only_new_row_groups() {
 
 #[test]
 fn split_traces_are_read_again_only_after_a_new_block() {
-    let mut world = World::new(4, 1);
+    let mut world = Engines::new(4, 1);
     let intervals = Intervals::of_range(990 * SECOND, 1_110 * SECOND, 10 * SECOND).unwrap();
     let request = request("{ } | rate() by (name)", intervals);
     wait(async {
@@ -355,7 +350,7 @@ fn split_traces_are_read_again_only_after_a_new_block() {
 
 #[test]
 fn other_hints_are_not_taken_for_the_same() {
-    let mut world = World::new(3, u64::MAX);
+    let mut world = Engines::new(3, u64::MAX);
     let intervals = Intervals::of_range(1_000 * SECOND, 1_100 * SECOND, SECOND).unwrap();
     let mut asked = 0;
     wait(async {
@@ -400,7 +395,7 @@ fn other_hints_are_not_taken_for_the_same() {
 
 #[test]
 fn another_phase_or_step_or_query_is_not_taken_for_the_same() {
-    let mut world = World::new(2, u64::MAX);
+    let mut world = Engines::new(2, u64::MAX);
     wait(async {
         world.write();
         world.flush().await;

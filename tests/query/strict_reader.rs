@@ -17,6 +17,7 @@ use skein_proto::tempo::streaming_querier_client::StreamingQuerierClient;
 use skein_proto::tempo::{
     QueryInstantRequest, QueryRangeRequest, SearchRequest, TraceByIdResponse,
 };
+use skein_testkit::shop::Shop;
 use tonic::Streaming;
 
 use crate::query::truth::path_segment;
@@ -162,18 +163,16 @@ const BARE: TraceId = [7; 16];
 const MILLI: u64 = 1_000_000;
 
 /// A process with one tenant, and the second in which its traces begin, ten minutes ago.
-struct Shop {
-    server: Server,
+struct DataSource {
+    shop: Shop,
     begin: u64,
 }
 
-impl Shop {
+impl DataSource {
     /// Makes a trace over two services whose last span failed, and a second later a span that came
     /// without resource, scope, status and attributes.
     fn start() -> Self {
-        let mut settings = nothing_is_cut();
-        settings["multitenancy_enabled"] = false.into();
-        let server = Server::start(settings);
+        let shop = Shop::start(json!({ "multitenancy_enabled": false }));
         let begin = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() - 600;
         let start = begin * 1000 * MILLI;
         let mut root = otlp::span(CART, 1, 0, "GET /cart", start, 300 * MILLI);
@@ -217,15 +216,14 @@ impl Shop {
             otlp::request("stock", vec![reserve]),
             bare,
         ] {
-            wait(server.client().send(Transport::HttpProtobuf, Compression::None, "", &request))
-                .unwrap();
+            shop.send(&request);
         }
-        Self { server, begin }
+        Self { shop, begin }
     }
 
     /// Asks as a data source whose URL ends in a slash.
     fn get(&self, path: &str, params: &[(&str, &str)], accept: &str) -> Reply {
-        wait(self.server.client().request(
+        wait(self.shop.client().request(
             "GET",
             &format!("/{path}"),
             params,
@@ -280,12 +278,12 @@ impl Shop {
 
     /// Checks the same live and in a block.
     fn live_and_flushed(check: impl Fn(&Self, &mut Findings)) {
-        let shop = Self::start();
+        let source = Self::start();
         let mut findings = Findings::new();
         for phase in ["live", "flushed"] {
             findings.within(phase);
-            check(&shop, &mut findings);
-            shop.server.client().flush();
+            check(&source, &mut findings);
+            source.shop.client().flush();
         }
         findings.finish();
     }
@@ -326,10 +324,10 @@ fn of<const N: usize>(expected: [(&str, f64); N]) -> BTreeMap<String, f64> {
 
 #[test]
 fn the_data_source_is_found_healthy_and_new_enough() {
-    let shop = Shop::start();
-    let echo = shop.get("/api/echo", &[], "*/*");
+    let source = DataSource::start();
+    let echo = source.get("/api/echo", &[], "*/*");
     assert_eq!((echo.status, echo.text().as_str()), (200, "echo\n"));
-    let build = shop.read("BuildInfo", "/api/status/buildinfo", &[]);
+    let build = source.read("BuildInfo", "/api/status/buildinfo", &[]);
     let version: Vec<u64> = build["version"]
         .as_str()
         .unwrap()
@@ -345,8 +343,8 @@ fn the_data_source_is_found_healthy_and_new_enough() {
 
 #[test]
 fn a_trace_has_every_message_that_grafana_reads() {
-    Shop::live_and_flushed(|shop, findings| {
-        let (start, end) = (shop.window().0.to_string(), shop.window().1.to_string());
+    DataSource::live_and_flushed(|source, findings| {
+        let (start, end) = (source.window().0.to_string(), source.window().1.to_string());
         let cart = [
             ("frontend", "GET /cart", 0, "tests"),
             ("frontend", "select", 0, "tests"),
@@ -357,7 +355,7 @@ fn a_trace_has_every_message_that_grafana_reads() {
         {
             for params in [&[][..], &[("start", start.as_str()), ("end", &end)]] {
                 let reply =
-                    shop.get(&format!("/api/v2/traces/{id}"), params, "application/protobuf");
+                    source.get(&format!("/api/v2/traces/{id}"), params, "application/protobuf");
                 assert_eq!(
                     (reply.status, reply.header("content-type")),
                     (200, "application/protobuf")
@@ -389,8 +387,8 @@ fn a_trace_has_every_message_that_grafana_reads() {
                     .collect();
                 findings.equal(id, expected, rows);
             }
-            let v2 = shop.read("TraceByIDResponse", &format!("/api/v2/traces/{id}"), &[]);
-            let v1 = shop.read("Batches", &format!("/api/traces/{id}/"), &[]);
+            let v2 = source.read("TraceByIDResponse", &format!("/api/v2/traces/{id}"), &[]);
+            let v1 = source.read("Batches", &format!("/api/traces/{id}/"), &[]);
             findings.equal("both versions", &v2["trace"]["resourceSpans"], &v1["batches"]);
         }
         // For an unknown trace id, version 2 of the API returns an empty trace, and version 1
@@ -399,28 +397,28 @@ fn a_trace_has_every_message_that_grafana_reads() {
         findings.equal(
             "unknown",
             json!({}),
-            shop.read("TraceByIDResponse", &format!("/api/v2/traces/{unknown}"), &[])["trace"]
+            source.read("TraceByIDResponse", &format!("/api/v2/traces/{unknown}"), &[])["trace"]
                 .clone(),
         );
         findings.equal(
             "unknown, v1",
             404,
-            shop.get(&format!("/api/traces/{unknown}"), &[], "application/protobuf").status,
+            source.get(&format!("/api/traces/{unknown}"), &[], "application/protobuf").status,
         );
     });
 }
 
 #[test]
 fn searches_become_tables() {
-    Shop::live_and_flushed(|shop, findings| {
-        let answer = shop.search("{}", "20", "3");
+    DataSource::live_and_flushed(|source, findings| {
+        let answer = source.search("{}", "20", "3");
         let names: Vec<&Value> =
             items(&answer, "traces").iter().map(|trace| &trace["rootTraceName"]).collect();
         findings.equal("the newest first", vec![&json!("bare"), &json!("GET /cart")], names);
 
         // A query as the form of the search editor writes it.
         let query = r#"{resource.service.name="frontend" && name="GET /cart" && span.http.response.status_code=500 && span.ratio=0.5}"#;
-        let answer = shop.search(query, "20", "3");
+        let answer = source.search(query, "20", "3");
         let spans = items(&answer["traces"][0]["spanSets"][0], "spans");
         let columns: BTreeMap<&str, String> = items(&spans[0], "attributes")
             .iter()
@@ -440,7 +438,7 @@ fn searches_become_tables() {
 
         // If an attribute is a list, the table shows the element that the query compares.
         let span =
-            shop.search("{ span.items = `bag` }", "20", "3")["traces"][0]["spanSets"][0]["spans"]
+            source.search("{ span.items = `bag` }", "20", "3")["traces"][0]["spanSets"][0]["spans"]
                 [0]
             .clone();
         findings.equal(
@@ -452,7 +450,7 @@ fn searches_become_tables() {
         // Drilldown: the structure of traces. It takes one set of spans a trace, with their places
         // in the tree.
         let query = "{nestedSetParent<0 && true } &>> { kind = server } | select(status, resource.service.name, name, nestedSetParent, nestedSetLeft, nestedSetRight)";
-        let answer = shop.search(query, "200", "20");
+        let answer = source.search(query, "200", "20");
         let traces = items(&answer, "traces");
         findings.equal(
             "one trace, one set",
@@ -487,7 +485,7 @@ fn searches_become_tables() {
         // Drilldown: exceptions.
         let query = "{nestedSetParent<0 && true || status = error} | select(resource.service.name, resource.service.namespace, event.exception.message, \
                      event.exception.stacktrace, event.exception.type) with(most_recent=true)";
-        let answer = shop.search(query, "400", "10");
+        let answer = source.search(query, "400", "10");
         findings.holds(
             "the message of the exception",
             answer
@@ -498,16 +496,16 @@ fn searches_become_tables() {
         findings.equal(
             "nothing found",
             &json!([]),
-            &shop.search("{ span.nothing = 1 }", "20", "3")["traces"],
+            &source.search("{ span.nothing = 1 }", "20", "3")["traces"],
         );
     });
 }
 
 #[test]
 fn metrics_become_series() {
-    Shop::live_and_flushed(|shop, findings| {
+    DataSource::live_and_flushed(|source, findings| {
         let check = |findings: &mut Findings, query: &str, expected: BTreeMap<String, f64>| {
-            findings.equal(query, expected, sums(&shop.range(query, "60s")))
+            findings.equal(query, expected, sums(&source.range(query, "60s")))
         };
         // Drilldown: rate, errors and duration, and what they are broken down by.
         check(
@@ -535,14 +533,14 @@ fn metrics_become_series() {
         check(findings, "{nestedSetParent<0} | histogram_over_time(duration) with(sample=true)", {
             of([("__bucket=0.536870912", 1.0), ("__bucket=1.073741824", 1.0)])
         });
-        let quantiles = shop
+        let quantiles = source
             .range("{true} | quantile_over_time(duration, 0.9) by(resource.service.name)", "60s");
         findings.holds(
             "a quantile is a label",
             labels(&quantiles["series"][0]).contains("p=0.9"),
             || quantiles.to_string(),
         );
-        let compared = shop.range("{true} | compare({status = error})", "180s");
+        let compared = source.range("{true} | compare({status = error})", "180s");
         let kinds: BTreeSet<String> = items(&compared, "series")
             .iter()
             .map(|series| labels(series).split(' ').next().unwrap().to_owned())
@@ -552,7 +550,7 @@ fn metrics_become_series() {
         findings.equal("compared", BTreeSet::from(expected), kinds);
 
         // Exemplars lead to their traces.
-        let answer = shop.range("{ name = `reserve` } | rate()", "60s");
+        let answer = source.range("{ name = `reserve` } | rate()", "60s");
         let exemplars: Vec<&Value> =
             items(&answer, "series").iter().flat_map(|series| items(series, "exemplars")).collect();
         findings.holds(
@@ -561,7 +559,7 @@ fn metrics_become_series() {
             || answer.to_string(),
         );
 
-        let instant = shop.read_in_window(
+        let instant = source.read_in_window(
             "QueryInstantResponse",
             "/api/metrics/query",
             &[("q", "{ } | count_over_time() by(kind)")],
@@ -588,11 +586,11 @@ fn values(answer: &Value) -> Vec<&str> {
 
 #[test]
 fn names_and_values_complete_a_query_being_typed() {
-    Shop::live_and_flushed(|shop, findings| {
+    DataSource::live_and_flushed(|source, findings| {
         // Grafana names no time, unless it is told to, and repeats the tag as a parameter.
         let ask = |tag: &str, query: &str| {
             let path = format!("/api/v2/search/tag/{}/values", path_segment(tag));
-            shop.read(
+            source.read(
                 "SearchTagValuesV2Response",
                 &path,
                 &[("limit", "5000"), ("q", query), ("tag", &path_segment(tag))],
@@ -642,7 +640,7 @@ fn names_and_values_complete_a_query_being_typed() {
             "{ kind = ",
             &["client", "consumer", "internal", "producer", "server", "unspecified"],
         );
-        let windowed = shop.read_in_window(
+        let windowed = source.read_in_window(
             "SearchTagValuesV2Response",
             "/api/v2/search/tag/resource.service.name/values",
             &[("limit", "5000")],
@@ -653,8 +651,9 @@ fn names_and_values_complete_a_query_being_typed() {
 
 #[test]
 fn every_name_that_is_listed_has_values() {
-    Shop::live_and_flushed(|shop, findings| {
-        let names = shop.read("SearchTagsV2Response", "/api/v2/search/tags", &[("limit", "5000")]);
+    DataSource::live_and_flushed(|source, findings| {
+        let names =
+            source.read("SearchTagsV2Response", "/api/v2/search/tags", &[("limit", "5000")]);
         let mut listed = 0;
         for scope in items(&names, "scopes").iter().filter(|scope| scope["name"] != "intrinsic") {
             for name in items(scope, "tags") {
@@ -663,7 +662,7 @@ fn every_name_that_is_listed_has_values() {
                 listed += 1;
                 // Some versions of Grafana escape the name twice.
                 for escaped in [path_segment(&name), path_segment(&path_segment(&name))] {
-                    let answer = shop.read(
+                    let answer = source.read(
                         "SearchTagValuesV2Response",
                         &format!("/api/v2/search/tag/{escaped}/values"),
                         &[("limit", "5000")],
@@ -673,11 +672,11 @@ fn every_name_that_is_listed_has_values() {
             }
         }
         findings.equal("names", 9, listed);
-        let flat = shop.read("SearchTagsResponse", "/api/search/tags", &[("limit", "5000")]);
+        let flat = source.read("SearchTagsResponse", "/api/search/tags", &[("limit", "5000")]);
         findings.equal("flat names", 9, items(&flat, "tagNames").len());
         for name in items(&flat, "tagNames") {
             let path = format!("/api/search/tag/{}/values", path_segment(name.as_str().unwrap()));
-            let answer = shop.read("SearchTagValuesResponse", &path, &[]);
+            let answer = source.read("SearchTagValuesResponse", &path, &[]);
             findings.holds(&path, !items(&answer, "tagValues").is_empty(), || answer.to_string());
         }
     });
@@ -695,8 +694,8 @@ async fn last<T>(stream: Result<tonic::Response<Streaming<T>>, tonic::Status>) -
 
 #[test]
 fn streams_end_with_the_answer_of_http() {
-    Shop::live_and_flushed(|shop, findings| {
-        let (start, end) = shop.window();
+    DataSource::live_and_flushed(|source, findings| {
+        let (start, end) = source.window();
         let search = |query: &str, limit, spans_per_span_set| SearchRequest {
             query: query.to_owned(),
             limit,
@@ -706,7 +705,7 @@ fn streams_end_with_the_answer_of_http() {
             ..Default::default()
         };
         // Grafana's data source dials the port of its URL.
-        let url = format!("http://{}", shop.server.client().addresses.http);
+        let url = format!("http://{}", source.shop.client().addresses.http);
         let mut client = wait(StreamingQuerierClient::connect(url)).unwrap();
 
         // The requests of the button "Save and test".

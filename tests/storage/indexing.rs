@@ -24,7 +24,9 @@
 //! can be killed), `seeded` (repeatable ids).
 
 mod aging;
+mod bucket_server;
 mod calls;
+mod compactors;
 mod cost;
 mod crashes;
 mod damage;
@@ -42,7 +44,5 @@ mod repair;
 mod restoring;
 mod seeded;
 mod sharing;
-mod shop;
 mod sql_tables;
 mod tables;
-mod world;

@@ -31,7 +31,7 @@ async fn filters_prune_and_change_nothing() {
 /// and its counters.
 async fn read_of(query: &str) -> (usize, ScanStats) {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+    let catalog = new_catalog();
     for trace in 1..=8 {
         let span = Span {
             trace,
@@ -43,10 +43,7 @@ async fn read_of(query: &str) -> (usize, ScanStats) {
             events: Vec::new(),
         };
         let set = set_of(&[span]);
-        let objects = write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)).unwrap();
-        catalog.add_block(
-            put_block(&*store, &TenantId::single(), BlockId::random(), objects).await.unwrap(),
-        );
+        catalog.add_block(put_spans(&*store, &TenantId::single(), BlockId::random(), set).await);
     }
     let engine = Engine::new(
         store,

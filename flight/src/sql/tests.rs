@@ -44,6 +44,7 @@ use skein_engine::{
 };
 use skein_query::writer::SpanWriter;
 use skein_source::live::NoLiveSpans;
+use skein_testkit::world::new_catalog;
 use tonic::transport::{Channel, Endpoint, Server, server::TcpIncoming};
 
 use super::{Call, FlightBackend, FlightState, server};
@@ -114,7 +115,7 @@ async fn connect() -> FlightSqlServiceClient<Channel> {
 
 /// Returns a client with the user agent `agent`.
 async fn connect_as(agent: &str) -> FlightSqlServiceClient<Channel> {
-    let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+    let catalog = new_catalog();
     let engine = Engine::new(
         Arc::new(InMemory::new()),
         catalog,

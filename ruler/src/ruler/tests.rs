@@ -4,7 +4,11 @@
 use async_trait::async_trait;
 use object_store::memory::InMemory;
 use skein_base::clock::TestClock;
-use skein_testkit::faults::{FaultyStore, LastChange};
+use skein_testkit::{
+    faults::{FaultyStore, LastChange},
+    world::World,
+};
+use std::ops::Deref;
 use tempfile::TempDir;
 
 use super::*;
@@ -29,10 +33,9 @@ impl Recorder for Recorded {
     }
 }
 
-struct World {
+struct Rulers {
+    world: World,
     dir: TempDir,
-    store: Arc<dyn ObjectStore>,
-    clock: Arc<TestClock>,
     recorded: Arc<Recorded>,
 }
 
@@ -42,10 +45,18 @@ struct Process {
     task: JoinHandle<()>,
 }
 
-impl World {
+impl Deref for Rulers {
+    type Target = World;
+
+    fn deref(&self) -> &World {
+        &self.world
+    }
+}
+
+impl Rulers {
     fn new() -> Self {
-        let (dir, store) = (TempDir::new().unwrap(), Arc::new(InMemory::new()));
-        let world = Self { dir, store, clock: Arc::default(), recorded: Arc::default() };
+        let dir = TempDir::new().unwrap();
+        let world = Self { world: World::default(), dir, recorded: Arc::default() };
         std::fs::write(world.file(), RULES).unwrap();
         world.set_time(6000);
         world
@@ -124,7 +135,7 @@ async fn until(condition: impl AsyncFn() -> bool) {
 
 #[tokio::test]
 async fn a_successor_catches_up_with_the_old_rules_if_the_file_is_broken() {
-    let world = World::new();
+    let world = Rulers::new();
     let first = world.start(Some("a"), world.store.clone());
     assert_eq!(first.evaluated(6000).await, (6000, None));
     first.stop().await;
@@ -139,7 +150,7 @@ async fn a_successor_catches_up_with_the_old_rules_if_the_file_is_broken() {
 
 #[tokio::test]
 async fn a_tenant_that_is_removed_during_a_pause_leaves_nothing_behind() {
-    let world = World::new();
+    let world = Rulers::new();
     let first = world.start(None, world.store.clone());
     first.evaluated(6000).await;
     first.stop().await;
@@ -154,7 +165,7 @@ async fn a_tenant_that_is_removed_during_a_pause_leaves_nothing_behind() {
 #[tokio::test]
 async fn without_the_store_a_single_process_goes_on_and_a_member_stops_with_its_lease() {
     for name in [None, Some("a")] {
-        let world = World::new();
+        let world = Rulers::new();
         let store = Arc::new(FaultyStore::new(world.store.clone()));
         let process = world.start(name, store.clone());
         process.evaluated(6000).await;
@@ -173,7 +184,7 @@ async fn without_the_store_a_single_process_goes_on_and_a_member_stops_with_its_
 #[tokio::test]
 async fn a_state_that_cannot_be_written_is_listed_as_an_error_until_it_can() {
     for name in [None, Some("a")] {
-        let world = World::new();
+        let world = Rulers::new();
         let store = Arc::new(FaultyStore::failing(world.store.clone(), -1, LastChange::Lost));
         let process = world.start(name, store.clone());
         let listing = async || {
@@ -198,7 +209,7 @@ async fn a_state_that_cannot_be_written_is_listed_as_an_error_until_it_can() {
 
 #[tokio::test]
 async fn a_pending_alert_does_not_fire_because_the_ruler_was_down() {
-    let world = World::new();
+    let world = Rulers::new();
     let first = world.start(None, world.store.clone());
     first.evaluated(6000).await;
     first.stop().await;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{SECOND, START, Shop, TENANT};
+use super::{SECOND, START, Shop, TENANT, start_shop};
 use crate::support::{harness::wait, otlp};
 
 const WINDOW: [(&str, &str); 2] =
@@ -10,14 +10,14 @@ const WINDOW: [(&str, &str); 2] =
 
 fn advice(shop: &Shop, tenant: &str, query: &str, window: &[(&str, &str)]) -> Vec<Value> {
     let params = [&[("q", query)][..], window].concat();
-    let answer = wait(shop.0.client().get(tenant, "/api/advice", &params)).json();
+    let answer = wait(shop.client().get(tenant, "/api/advice", &params)).json();
     assert_eq!(answer["complete"], true, "{query}: {answer}");
     answer["advice"].as_array().unwrap().clone()
 }
 
 #[test]
 fn a_corrected_query_has_matches() {
-    let shop = Shop::start();
+    let shop = start_shop();
     let cases = [
         (r#"{ resource.service.name = "Orders" }"#, "did you mean \"orders\"?"),
         (r#"{ span.service.name = "orders" }"#, "did you mean resource.service.name?"),
@@ -40,16 +40,16 @@ fn a_corrected_query_has_matches() {
             let better = found.and_then(|advice| advice["query"].as_str());
             let better = better.unwrap_or_else(|| panic!("{place}, {query}: {all:?}"));
             let params = [&[("q", better)][..], &WINDOW].concat();
-            let answer = wait(shop.0.client().get(TENANT, "/api/search", &params)).json();
+            let answer = wait(shop.client().get(TENANT, "/api/search", &params)).json();
             assert!(answer["traces"][0].is_object(), "{place}, {query}: {better} finds nothing");
         }
-        shop.0.client().flush();
+        shop.client().flush();
     }
 }
 
 #[test]
 fn each_reason_is_named_and_a_good_query_has_none() {
-    let shop = Shop::start();
+    let shop = start_shop();
     let yesterday = otlp::span([7; 16], 1, 0, "GET /old", START - 86_400 * SECOND, SECOND);
     shop.send(&otlp::request("legacy", vec![yesterday]));
     let texts = |query: &str, window: &[(&str, &str)]| -> Vec<String> {
@@ -114,7 +114,7 @@ fn each_reason_is_named_and_a_good_query_has_none() {
         (&[("q", "{ name = }")], "parse error"),
         (&[("q", "{ }"), ("start", "1h"), ("end", "2h")], "start must be before end"),
     ] {
-        let reply = wait(shop.0.client().get(TENANT, "/api/advice", params));
+        let reply = wait(shop.client().get(TENANT, "/api/advice", params));
         assert!(reply.status == 400 && reply.text().contains(expected), "{}", reply.text());
     }
 }

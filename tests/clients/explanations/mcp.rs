@@ -2,7 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::{CAUSE, FAILED_PAYMENTS, MILLI, START, Shop, TENANT, check_ranking, failed, trace_id};
+use super::{
+    CAUSE, FAILED_PAYMENTS, MILLI, START, Shop, TENANT, check_ranking, empty_shop, failed,
+    in_window, run, start_shop, trace_id,
+};
 use crate::{
     clients::cli::stdout,
     support::{harness::wait, otlp},
@@ -17,7 +20,7 @@ fn call(shop: &Shop, tenant: &str, tool: &str, arguments: Value) -> Result<Strin
     let message = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params });
     let headers = [("X-Scope-OrgID", tenant), ("Content-Type", "application/json")];
     let body = message.to_string().into_bytes();
-    let answer = wait(shop.0.client().request("POST", "/api/mcp", &[], &headers, body)).json();
+    let answer = wait(shop.client().request("POST", "/api/mcp", &[], &headers, body)).json();
     let result = &answer["result"];
     let text =
         result["content"][0]["text"].as_str().unwrap_or_else(|| panic!("{answer}")).to_owned();
@@ -33,7 +36,7 @@ fn in_window(mut arguments: Value) -> Value {
 
 #[test]
 fn three_tools_lead_from_an_incident_to_its_cause() {
-    let shop = Shop::start();
+    let shop = start_shop();
     let changes = call(&shop, TENANT, "get-changes", in_window(json!({}))).unwrap();
     assert!(changes.contains("1. payments · POST /charge: errors") && changes.contains(CAUSE));
     let lead = |words: &str| changes.split(words).nth(1).unwrap().lines().next().unwrap();
@@ -44,7 +47,7 @@ fn three_tools_lead_from_an_incident_to_its_cause() {
     let id = lead("trace_id for explain-trace: ");
     let trace = call(&shop, TENANT, "explain-trace", json!({ "trace_id": id })).unwrap();
     assert!(trace.contains("✗ payments · POST /charge") && trace.contains("HTTP 502"), "{trace}");
-    let of_command = stdout(&shop.run(&["trace", id]));
+    let of_command = stdout(&run(&shop, &["trace", id]));
     assert!(trace.lines().take(3).eq(of_command.lines().take(3)), "{trace}\n{of_command}");
 
     let of_orders = call(&shop, TENANT, "get-changes", in_window(json!({ "service": "orders" })));
@@ -75,7 +78,7 @@ fn three_tools_lead_from_an_incident_to_its_cause() {
 #[test]
 fn long_answers_are_short_and_say_what_is_cut() {
     let shop =
-        Shop::empty(json!({ "overrides": { "defaults": { "read": { "max_sql_rows": 50_000 } } } }));
+        empty_shop(json!({ "overrides": { "defaults": { "read": { "max_sql_rows": 50_000 } } } }));
     let step = |id: u64| {
         let name = format!("step {id} {}", "of many ".repeat(40));
         let span = otlp::span(trace_id(0), id, u64::from(id > 1), &name, START + id * MILLI, MILLI);

@@ -6,13 +6,11 @@ use skein_proto::otlp::trace::v1::{
     span::{Link, SpanKind},
 };
 
-use super::{MILLI, SECOND, START, Shop, failed, trace_id};
+use super::{MILLI, SECOND, START, Shop, empty_shop, failed, run, trace_id};
 use crate::{clients::cli::stdout, support::otlp};
 
-impl Shop {
-    fn trace(&self, id: &str) -> String {
-        stdout(&self.run(&["trace", id]))
-    }
+fn trace(shop: &Shop, id: &str) -> String {
+    stdout(&run(shop, &["trace", id]))
 }
 
 fn id(number: u64) -> String {
@@ -35,7 +33,7 @@ fn consumer(number: u64, senders: impl IntoIterator<Item = u64>) -> Span {
 
 #[test]
 fn both_sides_of_a_queue_name_each_other() {
-    let shop = Shop::empty(json!({}));
+    let shop = empty_shop(json!({}));
     let order = |number: u64| {
         let span =
             |id: u64, name: &str| otlp::span(trace_id(number), id, id - 1, name, START, SECOND);
@@ -47,32 +45,32 @@ fn both_sides_of_a_queue_name_each_other() {
     consumers.extend((200..207).map(|number| consumer(number, [9])));
     shop.send(&otlp::request("mailer", consumers));
     for _ in ["live", "in blocks"] {
-        let received = shop.trace(&id(100));
+        let received = trace(&shop, &id(100));
         let lines: Vec<&str> = received.lines().map(str::trim).collect();
         assert_eq!(lines[2], format!("← sent by orders, 37.0 s earlier: trace {}", id(0)));
         assert!(lines[5].ends_with("✗ ← mailer · process") && lines[6] == "HTTP 503", "{received}");
 
-        let sent = shop.trace(&id(0));
+        let sent = trace(&shop, &id(0));
         let line = format!("→ received by mailer, 37.0 s later: trace {}", id(100));
         assert_eq!(sent.lines().nth(2), Some(line.as_str()), "{sent}");
         assert!(sent.contains("→ orders · publish") && !sent.contains("→ orders · POST"), "{sent}");
 
-        let batch = shop.trace(&id(101));
+        let batch = trace(&shop, &id(101));
         assert_eq!(batch.matches("← sent by orders").count(), 5, "{batch}");
         assert!(batch.contains("← and 3 more links"), "{batch}");
-        assert!(shop.trace(&id(9)).contains("→ and by 2 more"));
+        assert!(trace(&shop, &id(9)).contains("→ and by 2 more"));
         let lost = format!("← linked to a span that is not stored: trace {}", id(99));
-        assert!(shop.trace(&id(102)).contains(&lost));
-        shop.0.client().flush();
+        assert!(trace(&shop, &id(102)).contains(&lost));
+        shop.client().flush();
     }
 }
 
 #[test]
 fn tokens_that_two_spans_repeat_count_once() {
     let prices = json!([{ "model": ".*", "input": 1000, "output": 0 }]);
-    let shop = Shop::empty(json!({ "llm": { "prices": prices } }));
+    let shop = empty_shop(json!({ "llm": { "prices": prices } }));
     otlp::requests("genai").for_each(|request| shop.send(&request));
-    let text = shop.trace("25f4bdeebaab60e6e1bee7e8469554bc");
+    let text = trace(&shop, "25f4bdeebaab60e6e1bee7e8469554bc");
     let total = text.lines().nth(2).unwrap();
     assert!(total.starts_with("1 call of a model: 31 tokens in"), "{text}");
     assert!(total.ends_with("cost 0.031"), "{text}");

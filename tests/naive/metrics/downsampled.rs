@@ -23,7 +23,7 @@ use crate::{
         engines::{Engines, engine_of},
         model::{Span, request},
         number_of, run,
-        traces::World,
+        traces::Dataset,
     },
     support::{
         harness::{self, wait},
@@ -46,7 +46,7 @@ fn copies(trace: u128) -> usize {
 struct Downsampled;
 
 impl Variant for Downsampled {
-    fn case(random: &mut StdRng, world: &World) -> MetricsCase {
+    fn case(random: &mut StdRng, world: &Dataset) -> MetricsCase {
         MetricsCase { copies, ..MetricsCase::random(random, world) }
     }
 }
@@ -62,7 +62,7 @@ fn with_sample_rates<'a>(spans: impl Iterator<Item = &'a Span>) -> SpanSet {
 
 #[test]
 fn weights_agree_with_the_naive_evaluator() {
-    let engines = |world: &World| -> Engines {
+    let engines = |world: &Dataset| -> Engines {
         let block = |set: SpanSet| (set, ColumnPolicy::BLOCK);
         let at = |place: usize| with_sample_rates(world.at(place));
         let by_weight = |is_one: bool| {

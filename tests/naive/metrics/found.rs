@@ -10,7 +10,7 @@ use crate::{
         engines::engines,
         found::{BLOCK, LIVE, OTHER_BLOCK, START, attribute, span},
         model::{Link, Span, Value},
-        traces::World,
+        traces::Dataset,
     },
     support::harness::wait,
 };
@@ -22,7 +22,7 @@ fn check(spans: &[(Span, u8)], query: &str, values: &[f64]) {
     let QueryBody::Metrics(tree) = parse(query).unwrap().body else {
         panic!("no metrics: {query}")
     };
-    let world = World { spans: spans.to_vec() };
+    let world = Dataset { spans: spans.to_vec() };
     let times = Times::Instant { start: START - 500_000_000, end: START + 500_000_000 };
     let case = MetricsCase {
         world: world.clone(),

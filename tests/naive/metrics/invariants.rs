@@ -23,7 +23,7 @@ use crate::{
     naive::{
         engines::{Engines, engines},
         model::{Span, Value},
-        traces::{BASE_SECONDS, World, once_in, one},
+        traces::{BASE_SECONDS, Dataset, once_in, one},
     },
     support::harness::{self, Client, Compression, Server, Transport, until, wait},
 };
@@ -48,7 +48,7 @@ fn on_random_functions(
     let mut seen = 0;
     for number in 0..WORLDS {
         let mut random = StdRng::seed_from_u64(seed.wrapping_add(number));
-        let world = World::random(&mut random);
+        let world = Dataset::random(&mut random);
         let engines: Engines = wait(engines(&world));
         for _ in 0..QUERIES_PER_WORLD {
             let MetricsExpr::Pipeline { pipeline, function } =
@@ -92,7 +92,7 @@ struct Grid {
 }
 
 impl Grid {
-    fn random(random: &mut StdRng, world: &World) -> Self {
+    fn random(random: &mut StdRng, world: &Dataset) -> Self {
         let (span, _) = &world.spans[random.random_range(0..world.spans.len())];
         let step = one(random, &[MILLI, 3 * MILLI, 250 * MILLI, SECOND, 60 * SECOND]);
         let time = if span.start == 0 { span.end } else { span.start };

@@ -42,7 +42,7 @@ use super::{
     Question, Seen, check_forgetful,
     engines::Engines,
     misread, run_with_environment, structure,
-    traces::{World, once_in},
+    traces::{Dataset, once_in},
 };
 use crate::support::harness::wait;
 
@@ -52,7 +52,7 @@ const QUERIES: usize = 1000;
 /// One metrics question.
 #[derive(Clone)]
 pub struct MetricsCase {
-    pub world: World,
+    pub world: Dataset,
     pub query: MetricsExpr,
     /// Whether the language refuses the query.
     pub refused: bool,
@@ -89,7 +89,7 @@ impl MetricsCase {
 }
 
 impl Question for MetricsCase {
-    fn random(random: &mut StdRng, world: &World) -> Self {
+    fn random(random: &mut StdRng, world: &Dataset) -> Self {
         let refused = once_in(random, 20);
         let mut queries = MetricsQueries { random, world };
         let query = if refused { queries.refused() } else { queries.query() };
@@ -104,7 +104,7 @@ impl Question for MetricsCase {
         }
     }
 
-    fn world(&self) -> &World {
+    fn world(&self) -> &Dataset {
         &self.world
     }
 
@@ -160,7 +160,7 @@ impl Question for MetricsCase {
 
 /// Another way to choose metrics questions.
 pub trait Variant: Clone {
-    fn case(random: &mut StdRng, world: &World) -> MetricsCase;
+    fn case(random: &mut StdRng, world: &Dataset) -> MetricsCase;
 }
 
 /// A question that `V` has chosen.
@@ -168,11 +168,11 @@ pub trait Variant: Clone {
 pub struct VariantCase<V>(MetricsCase, PhantomData<V>);
 
 impl<V: Variant> Question for VariantCase<V> {
-    fn random(random: &mut StdRng, world: &World) -> Self {
+    fn random(random: &mut StdRng, world: &Dataset) -> Self {
         Self(V::case(random, world), PhantomData)
     }
 
-    fn world(&self) -> &World {
+    fn world(&self) -> &Dataset {
         self.0.world()
     }
 
@@ -232,7 +232,7 @@ fn every_construct_is_asked_for() {
     let mut random = StdRng::seed_from_u64(1);
     let queries: Vec<String> = (0..2 * QUERIES)
         .map(|_| {
-            let world = World::random(&mut random);
+            let world = Dataset::random(&mut random);
             MetricsCase::random(&mut random, &world).query.to_string()
         })
         .collect();
@@ -272,7 +272,7 @@ const REFUSED: [&str; 24] = [
 
 #[test]
 fn invalid_metrics_queries_are_refused() {
-    let world = World::random(&mut StdRng::seed_from_u64(1));
+    let world = Dataset::random(&mut StdRng::seed_from_u64(1));
     let times = Times::random(&mut StdRng::seed_from_u64(1), &world);
     let engines = wait(super::engines::engines(&world));
     for query in REFUSED.into_iter().chain(["{ }", "", "rate()"]) {

@@ -10,7 +10,7 @@ use skein_traceql::{
 
 use crate::naive::{
     queries::{COMPARISONS, NUMBERS, Queries, SCOPES},
-    traces::{BASE_SECONDS, World, once_in, one},
+    traces::{BASE_SECONDS, Dataset, once_in, one},
 };
 
 const QUANTILES: [f64; 8] = [0.0, 0.1, 0.25, 0.5, 0.9, 0.95, 0.99, 1.0];
@@ -22,7 +22,7 @@ const PARENTS: [Scope; 3] = [Scope::Parent, Scope::ParentSpan, Scope::ParentReso
 /// Makes metrics queries about the traces of a world.
 pub struct MetricsQueries<'a> {
     pub random: &'a mut StdRng,
-    pub world: &'a World,
+    pub world: &'a Dataset,
 }
 
 impl MetricsQueries<'_> {

@@ -14,7 +14,7 @@ use crate::{
     naive::{
         engines::{Engines, indexed_cluster, indexed_engines},
         number_of, run,
-        traces::{BASE_SECONDS, NAMES, SERVICES, World, once_in, one},
+        traces::{BASE_SECONDS, Dataset, NAMES, SERVICES, once_in, one},
     },
     support::harness::{self, wait},
 };
@@ -86,7 +86,7 @@ fn times(random: &mut StdRng) -> Times {
 }
 
 impl Variant for OfRollups {
-    fn case(random: &mut StdRng, world: &World) -> MetricsCase {
+    fn case(random: &mut StdRng, world: &Dataset) -> MetricsCase {
         let text = query(random);
         let QueryBody::Metrics(query) = parse(&text).unwrap().body else { panic!("{text}") };
         let (spelling, times) = (random.random(), times(random));
@@ -129,7 +129,7 @@ fn table_query(random: &mut StdRng) -> String {
 }
 
 impl Variant for OfTables {
-    fn case(random: &mut StdRng, world: &World) -> MetricsCase {
+    fn case(random: &mut StdRng, world: &Dataset) -> MetricsCase {
         let mut text = table_query(random);
         if once_in(random, 5) {
             text = format!("{{ {} }} || {text}", condition(random));
@@ -144,7 +144,7 @@ impl Variant for OfTables {
 }
 
 /// Gives each trace one place. Otherwise nearly all seconds of the tables would be stale.
-fn with_whole_traces(mut world: World) -> World {
+fn with_whole_traces(mut world: Dataset) -> Dataset {
     world.spans.iter_mut().for_each(|(span, places)| *places = 1 << (span.trace % 3));
     world.over_minutes()
 }
@@ -152,7 +152,7 @@ fn with_whole_traces(mut world: World) -> World {
 #[test]
 fn rollup_tables_agree_with_the_naive_evaluator() {
     let (seed, count) = (harness::seed("tables"), number_of("SKEIN_RANDOM_METRICS", QUERIES) / 4);
-    for change in [World::over_minutes as fn(World) -> World, with_whole_traces] {
+    for change in [Dataset::over_minutes as fn(Dataset) -> Dataset, with_whole_traces] {
         let seen = run::<VariantCase<OfTables>>(seed, count, 1, change, engines)
             .unwrap_or_else(|report| panic!("{report}"));
         assert!(seen.selective * 4 > seen.queries, "too few queries have values: {seen:?}");
@@ -162,7 +162,7 @@ fn rollup_tables_agree_with_the_naive_evaluator() {
 #[test]
 fn most_random_table_queries_use_tables() {
     let (mut random, mut spared) = (StdRng::seed_from_u64(1), 0);
-    let world = with_whole_traces(World::random(&mut random));
+    let world = with_whole_traces(Dataset::random(&mut random));
     let (_, engine) = wait(indexed_engines(&world)).swap_remove(0);
     let start = BASE_SECONDS * SECOND;
     let intervals = Intervals::of_range(start, start + 10 * MINUTE, 60 * MINUTE).unwrap();
@@ -174,7 +174,7 @@ fn most_random_table_queries_use_tables() {
     assert!(spared > 20, "only {spared} of 40 queries used rollup tables");
 }
 
-fn engines(world: &World) -> Engines {
+fn engines(world: &Dataset) -> Engines {
     let local = wait(indexed_engines(world)).into_iter();
     let cluster: Arc<dyn QueryService> = wait(indexed_cluster(world));
     let local = local.map(|(name, engine)| (name, engine as Arc<dyn QueryService>));
@@ -184,7 +184,7 @@ fn engines(world: &World) -> Engines {
 #[test]
 fn rollups_agree_with_the_naive_evaluator() {
     let (seed, count) = (harness::seed("rollups"), number_of("SKEIN_RANDOM_METRICS", QUERIES));
-    let seen = run::<RollupCase>(seed, count, 1, World::over_minutes, engines)
+    let seen = run::<RollupCase>(seed, count, 1, Dataset::over_minutes, engines)
         .unwrap_or_else(|report| panic!("{report}"));
     println!("rollups: {seen:?}");
     assert!(seen.selective * 3 > seen.queries, "too few queries have values: {seen:?}");

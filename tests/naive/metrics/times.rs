@@ -5,7 +5,7 @@ use std::fmt;
 use rand::{Rng, rngs::StdRng};
 use skein_base::time::intervals::Intervals;
 
-use crate::naive::traces::{World, once_in, one};
+use crate::naive::traces::{Dataset, once_in, one};
 
 const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MILLI;
@@ -41,7 +41,7 @@ pub enum Times {
 
 impl Times {
     /// Returns random times near the spans of a world. Some are exactly the start of a span.
-    pub fn random(random: &mut StdRng, world: &World) -> Self {
+    pub fn random(random: &mut StdRng, world: &Dataset) -> Self {
         let (span, _) = &world.spans[random.random_range(0..world.spans.len())];
         let step = one(random, &STEPS);
         let mut before = step.saturating_mul(random.random_range(0..=INTERVALS_MAX / 2));

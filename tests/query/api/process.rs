@@ -5,7 +5,7 @@ use crate::support::harness::{PATIENCE, until};
 
 #[test]
 fn pages_of_state_answer() {
-    let shop = Shop::open();
+    let shop = shared_shop();
     shop.check("/ready", &[], 200, "ready");
     let echo = shop.get("/api/echo", &[]);
     assert_eq!((echo.status, echo.text().as_str()), (200, "echo\n"));

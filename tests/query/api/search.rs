@@ -7,8 +7,8 @@ use super::*;
 
 #[test]
 fn a_search_answers_in_tempos_json() {
-    let shop = Shop::open();
-    let answer = shop.search(&[("q", r#"{ resource.service.name = "frontend" }"#)]);
+    let shop = shared_shop();
+    let answer = search_in(&shop, &[("q", r#"{ resource.service.name = "frontend" }"#)]);
     let traces = answer["traces"].as_array().unwrap();
     assert_eq!(traces.len(), 2);
     assert_eq!(traces[0]["rootTraceName"], "later", "most recent first");
@@ -35,13 +35,13 @@ fn a_search_answers_in_tempos_json() {
         .map(|span| &span["spanID"])
         .collect();
     assert_eq!(ids, ["0000000000000001", "0000000000000002"]);
-    assert_eq!(shop.search(&[("q", "{ .nothing = 1 }")])["traces"], json!([]));
-    assert!(shop.search(&[("q", "{ .nothing = 1 }")])["metrics"].is_object());
+    assert_eq!(search_in(&shop, &[("q", "{ .nothing = 1 }")])["traces"], json!([]));
+    assert!(search_in(&shop, &[("q", "{ .nothing = 1 }")])["metrics"].is_object());
 }
 
 #[test]
 fn search_parameters_are_checked() {
-    let shop = Shop::open();
+    let shop = shared_shop();
     let check = |params: &[(&str, &str)], part: &str| {
         shop.check("/api/search", &with_window(params), 400, part)
     };
@@ -72,13 +72,16 @@ fn search_parameters_are_checked() {
     times("soon", "3", "invalid start");
     check(&[("q", "{}"), ("limt", "3")], "unknown parameter \"limt\": /api/search takes q, ");
     assert_eq!(
-        shop.search(&[("q", "{}"), ("spss", "0")])["traces"].as_array().unwrap().len(),
+        search_in(&shop, &[("q", "{}"), ("spss", "0")])["traces"].as_array().unwrap().len(),
         2,
         "zero spans a spanset is accepted"
     );
-    assert_eq!(shop.search(&[("q", "{}"), ("limit", "1")])["traces"].as_array().unwrap().len(), 1);
     assert_eq!(
-        shop.search(&[("q", "{}"), ("limit", "1")])["traces"][0]["rootTraceName"],
+        search_in(&shop, &[("q", "{}"), ("limit", "1")])["traces"].as_array().unwrap().len(),
+        1
+    );
+    assert_eq!(
+        search_in(&shop, &[("q", "{}"), ("limit", "1")])["traces"][0]["rootTraceName"],
         "later",
         "the limit keeps the most recent"
     );
@@ -86,19 +89,22 @@ fn search_parameters_are_checked() {
 
 #[test]
 fn a_filter_that_is_sent_in_another_way_is_obeyed_or_refused() {
-    let shop = Shop::open();
-    assert_eq!(shop.found(&[("query", "{ name = `later` }")]), ["later"]);
-    assert_eq!(shop.found(&[("service.name", "stock")]), ["GET /"]);
-    assert_eq!(shop.found(&[("service.name", "nothere")]), [""; 0]);
+    let shop = shared_shop();
+    assert_eq!(found_in(&shop, &[("query", "{ name = `later` }")]), ["later"]);
+    assert_eq!(found_in(&shop, &[("service.name", "stock")]), ["GET /"]);
+    assert_eq!(found_in(&shop, &[("service.name", "nothere")]), [""; 0]);
     assert_eq!(
-        shop.found(&[("q", "{ resource.service.name = `frontend` }"), ("minDuration", "4ms")]),
+        found_in(&shop, &[("q", "{ resource.service.name = `frontend` }"), ("minDuration", "4ms")]),
         ["later"]
     );
     assert_eq!(
-        shop.found(&[
-            ("q", "{ resource.service.name = `frontend` } | count() > 0"),
-            ("maxDuration", "4ms")
-        ]),
+        found_in(
+            &shop,
+            &[
+                ("q", "{ resource.service.name = `frontend` } | count() > 0"),
+                ("maxDuration", "4ms")
+            ]
+        ),
         ["GET /"]
     );
     let refused = [("service", "stock"), ("filter", "{ name = `later` }")];
@@ -143,7 +149,7 @@ fn a_filter_that_is_sent_in_another_way_is_obeyed_or_refused() {
 
 #[test]
 fn times_are_recognised_by_their_size() {
-    let shop = Shop::open();
+    let shop = shared_shop();
     let found = |start: &str, end: &str| {
         let reply = shop.get("/api/search", &[("q", "{}"), ("start", start), ("end", end)]);
         assert_eq!(reply.status, 200, "{start} to {end}: {}", reply.text());
@@ -163,25 +169,25 @@ fn times_are_recognised_by_their_size() {
 
 #[test]
 fn a_search_without_query_is_a_tag_search() {
-    let shop = Shop::open();
-    assert_eq!(shop.search(&[])["traces"].as_array().unwrap().len(), 2, "everything matches");
-    assert_eq!(shop.found(&[("tags", "service.name=stock")]), ["GET /"]);
-    assert_eq!(shop.found(&[("tags", "service.name=nobody")]), [""; 0]);
+    let shop = shared_shop();
+    assert_eq!(search_in(&shop, &[])["traces"].as_array().unwrap().len(), 2, "everything matches");
+    assert_eq!(found_in(&shop, &[("tags", "service.name=stock")]), ["GET /"]);
+    assert_eq!(found_in(&shop, &[("tags", "service.name=nobody")]), [""; 0]);
     assert_eq!(
-        shop.found(&[("tags", "service.name=stock name=GET")]),
+        found_in(&shop, &[("tags", "service.name=stock name=GET")]),
         ["GET /"],
         "all hold within the trace"
     );
-    assert_eq!(shop.found(&[("tags", "name=lat")]), ["later"], "part of a name");
-    assert_eq!(shop.found(&[("tags", "status.code=error")]), ["GET /"]);
-    assert_eq!(shop.found(&[("minDuration", "4ms")]), ["later"]);
-    assert_eq!(shop.found(&[("maxDuration", "4ms")]), ["GET /"]);
-    assert!(shop.search(&[])["traces"][0].get("spanSets").is_none(), "no spans are told");
+    assert_eq!(found_in(&shop, &[("tags", "name=lat")]), ["later"], "part of a name");
+    assert_eq!(found_in(&shop, &[("tags", "status.code=error")]), ["GET /"]);
+    assert_eq!(found_in(&shop, &[("minDuration", "4ms")]), ["later"]);
+    assert_eq!(found_in(&shop, &[("maxDuration", "4ms")]), ["GET /"]);
+    assert!(search_in(&shop, &[])["traces"][0].get("spanSets").is_none(), "no spans are told");
 }
 
 #[test]
 fn the_window_of_a_search_holds() {
-    let shop = Shop::open();
+    let shop = shared_shop();
     let traces = |start: u64, end: u64| {
         let reply = wait(shop.client().search(TENANT, "{}", (start, end), 1));
         reply.json()["traces"].as_array().unwrap().len()
@@ -222,7 +228,7 @@ fn limits_of_a_search_come_from_the_settings() {
 
 #[test]
 fn the_same_question_has_the_same_answer() {
-    let shop = Shop::open();
+    let shop = shared_shop();
     let ask = || {
         shop.get("/api/search", &with_window(&[("q", "{ kind = server || kind = client }")])).json()
             ["traces"]

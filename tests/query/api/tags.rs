@@ -49,7 +49,7 @@ fn names_and_values_need_no_time() {
 
 #[test]
 fn tag_names_are_listed_by_scope() {
-    let shop = Shop::open();
+    let shop = shared_shop();
     let v2 = shop.get("/api/v2/search/tags", &WINDOW).json();
     let scope = |answer: &Value, name: &str| -> Vec<String> {
         let scopes = answer["scopes"].as_array().unwrap();
@@ -89,7 +89,7 @@ fn tag_names_are_listed_by_scope() {
 
 #[test]
 fn the_filter_of_tag_names_is_lenient() {
-    let shop = Shop::open();
+    let shop = shared_shop();
     let spans = |q: &str| -> usize {
         let answer =
             shop.get("/api/v2/search/tags", &with_window(&[("scope", "span"), ("q", q)])).json();
@@ -168,7 +168,7 @@ fn a_filter_applies_to_the_names_of_events_and_links_too() {
 
 #[test]
 fn tag_values_have_types() {
-    let shop = Shop::open();
+    let shop = shared_shop();
     let values = |tag: &str, params: &[(&str, &str)]| -> Vec<(String, String)> {
         let reply = shop
             .get(&format!("/api/v2/search/tag/{}/values", path_segment(tag)), &with_window(params));
@@ -261,7 +261,7 @@ fn attributes_of_any_name_have_values_live_and_flushed() {
 
 #[test]
 fn a_slash_in_a_tag_needs_no_escape() {
-    let shop = Shop::open();
+    let shop = shared_shop();
     let reply = shop.get("/api/v2/search/tag/span.%22sl/ash%22/values", &WINDOW);
     assert_eq!(
         (reply.status, &reply.json()["tagValues"]),

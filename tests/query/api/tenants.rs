@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn tenants_are_checked_on_every_endpoint() {
-    let shop = Shop::open();
+    let shop = shared_shop();
     let (id, values) = (format!("/api/traces/{ODD}"), "/api/search/tag/service.name/values");
     let (id_v2, values_v2) =
         (format!("/api/v2/traces/{ODD}"), "/api/v2/search/tag/resource.service.name/values");

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn trace_ids_are_read_leniently_and_checked() {
-    let shop = Shop::open();
+    let shop = shared_shop();
     for version in ["/api/traces/", "/api/v2/traces/"] {
         for id in ["abc", "ABC", "0abc", "00000000000000000000000000000abc", ODD] {
             let reply = shop.get(&format!("{version}{id}"), &[]);
@@ -46,7 +46,7 @@ fn trace_ids_are_read_leniently_and_checked() {
 
 #[test]
 fn an_unknown_trace_is_404_in_v1_and_empty_in_v2() {
-    let shop = Shop::open();
+    let shop = shared_shop();
     let reply = shop.get(&format!("/api/traces/{UNKNOWN}"), &[]);
     assert_eq!((reply.status, reply.text().as_str()), (404, ""));
     let reply = shop.get(&format!("/api/v2/traces/{UNKNOWN}"), &[]);
@@ -55,7 +55,7 @@ fn an_unknown_trace_is_404_in_v1_and_empty_in_v2() {
 
 #[test]
 fn traces_are_returned_in_the_json_of_tempo() {
-    let shop = Shop::open();
+    let shop = shared_shop();
     let v2 = shop.get("/api/v2/traces/abc", &[]);
     assert_eq!(v2.header("content-type"), "application/json");
     let v2 = v2.json();
@@ -102,7 +102,7 @@ fn traces_are_returned_in_the_json_of_tempo() {
 
 #[test]
 fn traces_are_returned_in_protobuf_and_for_language_models() {
-    let shop = Shop::open();
+    let shop = shared_shop();
     let of = |path: &str, accept: &str| {
         wait(shop.client().request(
             "GET",

@@ -14,9 +14,10 @@ use skein_engine::service::{
 use skein_proto::otlp::trace::v1::Status;
 use skein_source::live::NoLiveSpans;
 use skein_spans::{BlockId, builder::SpanBuilder, schema::ColumnPolicy, set::SpanSet};
+use skein_testkit::world::new_catalog;
 
 use crate::{
-    storage::indexing::indexer::{FIRST_SECOND, HOUR, Habits, Indexer, new_catalog, poller},
+    storage::indexing::indexer::{FIRST_SECOND, HOUR, Habits, Indexer, poller},
     support::{
         harness::wait,
         otlp::{self, attribute, text},

@@ -21,7 +21,7 @@ use crate::{
     process::Reader,
     store::Tripwire,
     time::{MINUTE, SECOND},
-    world::World,
+    world::Simulation,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl Damage {
     }
 }
 
-impl World {
+impl Simulation {
     fn candidates(&self, target: Target, manifest: Option<&Manifest>) -> Vec<String> {
         let (tenant, objects) = (&self.tenant().id, self.objects());
         let below = |prefix: String| objects.keys().filter(move |path| path.starts_with(&prefix));

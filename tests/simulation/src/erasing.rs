@@ -19,7 +19,7 @@ use crate::{
     process::Node,
     spans::{USER, has_text},
     time::{DAY, HOUR, MINUTE, shown},
-    world::World,
+    world::Simulation,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct Erasure {
     pub is_of_subject: bool,
 }
 
-impl World {
+impl Simulation {
     pub fn keep(&mut self) {
         let is_there = |tenant: &Tenant, trace: &Trace| {
             let is_promised = |span| tenant.is_promised(trace, span);

@@ -53,7 +53,7 @@ use self::{
     scenarios::Kind,
     steps::Step,
     time::{DAY, START, Time, shown},
-    world::World,
+    world::Simulation,
 };
 
 /// The number of scenarios in a phase.
@@ -143,7 +143,7 @@ impl Run {
         })
     }
 
-    fn simulate<T>(self, steps: impl FnOnce(&mut World) -> T) -> Result<T, String> {
+    fn simulate<T>(self, steps: impl FnOnce(&mut Simulation) -> T) -> Result<T, String> {
         record_panics();
         // Neighbouring seeds must not begin with similar numbers.
         let mut random = Random::new(self.seed.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -154,7 +154,7 @@ impl Run {
             tracing::subscriber::set_default(log.finish())
         });
         simulate(random.bits(), time.clone(), || {
-            let mut world = World::new(random, time, self.records_requests);
+            let mut world = Simulation::new(random, time, self.records_requests);
             PANIC.set(Some(None));
             let result = panic::catch_unwind(AssertUnwindSafe(|| steps(&mut world)));
             let violation = PANIC.take().flatten();
@@ -162,9 +162,9 @@ impl Run {
         })
     }
 
-    fn take_steps(self, world: &mut World) -> Report {
+    fn take_steps(self, world: &mut Simulation) -> Report {
         let mut report = Report::default();
-        let mut take = |world: &mut World, step: Step| {
+        let mut take = |world: &mut Simulation, step: Step| {
             world.take(step);
             assert_no_panic();
             report.steps += 1;
@@ -207,7 +207,7 @@ impl Run {
         }
     }
 
-    fn describe(self, world: &World, violation: &str) -> String {
+    fn describe(self, world: &Simulation, violation: &str) -> String {
         let seed = self.seed;
         let mut text = format!("seed {seed}, last steps:\n");
         world.history.iter().for_each(|line| writeln!(text, "  {line}").unwrap());

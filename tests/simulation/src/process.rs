@@ -28,6 +28,7 @@ use skein_ingest::{
 };
 use skein_source::live::LiveSpans;
 use skein_store::{Backend, StorageSettings};
+use skein_testkit::world::new_catalog;
 use tokio::{
     runtime::{Builder, Runtime},
     sync::watch,
@@ -71,7 +72,7 @@ fn storage_settings() -> StorageSettings {
 }
 
 fn catalog_of(store: &Arc<dyn ObjectStore>) -> (Arc<Catalog>, Arc<Poller>) {
-    let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+    let catalog = new_catalog();
     (catalog.clone(), Arc::new(Poller::new(store.clone(), catalog, &storage_settings())))
 }
 

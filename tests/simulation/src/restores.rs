@@ -13,7 +13,7 @@ use crate::{
     process::Node,
     store::Objects,
     time::{HOUR, MINUTE},
-    world::World,
+    world::Simulation,
 };
 
 /// The marks of replaced blocks, which a backup by the manual leaves out.
@@ -35,7 +35,7 @@ pub struct Backup {
     tenants: Vec<Tenant>,
 }
 
-impl World {
+impl Simulation {
     pub fn back_up(&mut self) {
         self.repair();
         self.end_faults();

@@ -16,7 +16,7 @@ use crate::{
     checks::texts_of,
     process::Reader,
     time::{DAY, HOUR, MINUTE, SECOND},
-    world::World,
+    world::Simulation,
 };
 
 /// One in this many checks is followed by a comparison.
@@ -25,7 +25,7 @@ const RARITY: u64 = 8;
 /// The sorted rows or series of a result, and the number of row groups that it needed.
 type Answer = (Vec<String>, u64);
 
-impl World {
+impl Simulation {
     /// Sometimes compares one query of each kind.
     pub fn compare_rollups(&mut self) {
         // A separate generator leaves the random numbers of the steps alone.

@@ -20,7 +20,7 @@ use crate::{
     steps::{Nanos, Step},
     time::{DAY, HOUR, MINUTE},
     traffic::{Late, Traffic},
-    world::World,
+    world::Simulation,
 };
 
 const KEEPING_ERRORS: Policy =
@@ -87,7 +87,7 @@ impl Script {
         Self::LinkToExpiredSegment,
     ];
 
-    pub(crate) fn play(self, world: &mut World) {
+    pub(crate) fn play(self, world: &mut Simulation) {
         use Step::*;
         let send = Send(Traffic::Mixed);
         (world.merges, world.settings.block_spans) = (true, 100_000);
@@ -180,17 +180,17 @@ impl Script {
     }
 }
 
-fn take(world: &mut World, steps: &[Step]) {
+fn take(world: &mut Simulation, steps: &[Step]) {
     steps.iter().for_each(|&step| world.take(step));
 }
 
-fn abandon_block(world: &World) {
+fn abandon_block(world: &Simulation) {
     let path = format!("{}/{}/data.parquet", world.tenant().id, BlockId::random());
     world.bucket.set(&path, "spans".into());
 }
 
 /// Writes the journal of a restore without changes, kills it while it completes, and completes it again.
-fn kill_restore(world: &mut World, commits: bool, countdown: u64) {
+fn kill_restore(world: &mut Simulation, commits: bool, countdown: u64) {
     world.wait_until_quiet();
     let (store, tenant, now) = (world.bucket.reliable(), world.tenant().id.clone(), world.now());
     let is_committed = world.run(async |_| {
@@ -214,7 +214,7 @@ fn kill_restore(world: &mut World, commits: bool, countdown: u64) {
 }
 
 /// Changes the tenant's segments in the manifest while the process is down.
-fn edit_segments(world: &mut World, downtime: u64, edit: impl Fn(&mut IndexSegment)) {
+fn edit_segments(world: &mut Simulation, downtime: u64, edit: impl Fn(&mut IndexSegment)) {
     world.wait_until_quiet();
     world.kill(0);
     let mut manifest = world.manifest().unwrap();
@@ -224,7 +224,7 @@ fn edit_segments(world: &mut World, downtime: u64, edit: impl Fn(&mut IndexSegme
 }
 
 /// Sends traces until one has a new user, and makes it the subject.
-fn send_new_user(world: &mut World) {
+fn send_new_user(world: &mut Simulation) {
     let known: Vec<String> = world.tenant().traces.values().map(|it| it.user.clone()).collect();
     world.subject = None;
     while world.subject.is_none() {
@@ -234,7 +234,7 @@ fn send_new_user(world: &mut World) {
 }
 
 /// Removes the rules just after retention has dropped the last span, whose files are still there.
-fn undo_loss_of_counts(world: &mut World) {
+fn undo_loss_of_counts(world: &mut Simulation) {
     let deadline = world.now() + DAY;
     while world.manifest().unwrap().totals().spans > 0 {
         assert!(world.now() < deadline, "retention leaves spans");
@@ -248,7 +248,7 @@ fn undo_loss_of_counts(world: &mut World) {
     assert!(!world.reached.contains_key(&Situation::MistakeUndone), "the report claims spans");
 }
 
-fn cancel_after_late_spans(world: &mut World, has_mask: bool) {
+fn cancel_after_late_spans(world: &mut Simulation, has_mask: bool) {
     use Step::*;
     let erase = |is_mask| Erase(Erasure { is_mask, is_by_query: false, is_of_subject: true });
     world.merges = false;
@@ -271,7 +271,7 @@ fn cancel_after_late_spans(world: &mut World, has_mask: bool) {
     assert!(world.manifest().unwrap().counts_downsampled());
 }
 
-fn erase_hidden_rows(world: &mut World) {
+fn erase_hidden_rows(world: &mut Simulation) {
     use Step::*;
     let began = world.now();
     (0..8).for_each(|_| world.send(Traffic::NoErrors));
@@ -295,7 +295,7 @@ fn erase_hidden_rows(world: &mut World) {
 }
 
 /// The model knows neither links nor services, so this script checks only the stored bytes.
-fn erase_link_target(world: &mut World, has_expired: bool) {
+fn erase_link_target(world: &mut Simulation, has_expired: bool) {
     const SECRET: &str = "secret-producer";
     world.merges = false;
     world.take(Step::SetPolicy(Policy { errors: None, ..KEEPING_ERRORS }));
@@ -321,7 +321,7 @@ fn erase_link_target(world: &mut World, has_expired: bool) {
     } else {
         edit_segments(world, 0, |it| _ = it.tables.take_if(|_| it.id == segments[1].id));
     }
-    let holders = |world: &World| -> Vec<String> {
+    let holders = |world: &Simulation| -> Vec<String> {
         let objects = world.objects().into_iter();
         objects.filter(|(_, it)| has_text(&it.bytes, SECRET)).map(|(path, _)| path).collect()
     };

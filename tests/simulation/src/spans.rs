@@ -10,14 +10,11 @@ use skein_proto::otlp::{
     resource::v1::Resource,
     trace::v1::{self as otlp, ResourceSpans, ScopeSpans, Status},
 };
+use skein_testkit::otlp::attribute;
 
 use crate::model::Span;
 
 pub const USER: &str = "user";
-
-fn attribute(key: &str, value: Value) -> KeyValue {
-    KeyValue { key: key.into(), value: Some(AnyValue { value: Some(value) }), ..Default::default() }
-}
 
 pub fn name_of(span: &Span) -> &'static str {
     ["checkout", "pay", "ship"][span.id as usize % 3]

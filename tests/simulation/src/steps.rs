@@ -10,7 +10,7 @@ use crate::{
     restores::Recovery,
     time::{DAY, HOUR, shown},
     traffic::{Late, Traffic},
-    world::World,
+    world::Simulation,
 };
 
 /// The size of a jump of the clock.
@@ -82,7 +82,7 @@ pub enum Step {
     Drain,
 }
 
-impl World {
+impl Simulation {
     pub fn take(&mut self, step: Step) {
         self.note(format!("{}: {step:?}", self.tenant().id));
         self.catch_up();

@@ -15,7 +15,7 @@ use crate::{
     process::Node,
     spans::{otlp_span, request},
     time::{DAY, HOUR, MINUTE, SECOND, sleep},
-    world::World,
+    world::Simulation,
 };
 
 /// A trace gets late spans up to this size. It must fit into a patch.
@@ -43,7 +43,7 @@ pub enum Late {
     Downsampled,
 }
 
-impl World {
+impl Simulation {
     fn new_span(&mut self, trace_start: u64, parent: u64, is_error: bool) -> Span {
         self.last_span_id += 1;
         Span {

@@ -30,7 +30,7 @@ use crate::{
 /// The number of steps that the report of a failure shows.
 const HISTORY_MAX: usize = 300;
 
-pub struct World {
+pub struct Simulation {
     pub random: Random,
     pub time: Arc<Time>,
     pub bucket: Arc<Bucket>,
@@ -56,7 +56,7 @@ pub struct World {
     pub reached: BTreeMap<Situation, u64>,
 }
 
-impl World {
+impl Simulation {
     pub fn new(mut random: Random, time: Arc<Time>, is_recorded: bool) -> Self {
         let settings = Settings {
             compaction: CompactionSettings {

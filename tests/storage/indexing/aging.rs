@@ -17,9 +17,9 @@ use skein_query::{MetricsRequest, QueryService};
 use skein_spans::BlockId;
 
 use super::{
+    compactors::{Compactors, MINUTE, Process, SECOND, Traces, spans, tenant},
     indexer::{DAY, HOUR},
     seeded::wait,
-    world::{MINUTE, Process, SECOND, Traces, World, spans, tenant},
 };
 use crate::support::otlp;
 
@@ -35,14 +35,14 @@ pub fn keeping(rules: &[(&str, f64)]) -> TenantCompaction {
 }
 
 /// Removes the objects whose paths have `part`.
-pub async fn remove(world: &World, part: &str) {
+pub async fn remove(world: &Compactors, part: &str) {
     for path in world.objects(part).await.into_keys() {
         world.store.delete(&Path::parse(path).unwrap()).await.unwrap();
     }
 }
 
 /// Deletes traces, and waits until they are erased.
-pub async fn erase(world: &World, process: &Process, traces: &[u128]) {
+pub async fn erase(world: &Compactors, process: &Process, traces: &[u128]) {
     let deletion = Deletion {
         id: BlockId::random(),
         action: Action::Delete,
@@ -62,7 +62,7 @@ pub async fn erase(world: &World, process: &Process, traces: &[u128]) {
     panic!("the traces are not erased");
 }
 
-async fn total(world: &World) -> f64 {
+async fn total(world: &Compactors) -> f64 {
     world.counts().await.values().sum()
 }
 
@@ -75,7 +75,7 @@ fn an_error_in_an_unindexed_block_keeps_the_whole_trace() {
     // The second block is past the retention too, or has only just arrived.
     for delay in [12 * HOUR, 4 * DAY] {
         wait(async {
-            let world = World::new(keeping(&[ERRORS]));
+            let world = Compactors::new(keeping(&[ERRORS]));
             world.write(&[spans(1..=200, 2)]).await;
             world.clock.advance(delay);
             world.write(&[spans(1..=200, 1)]).await;
@@ -89,7 +89,7 @@ fn an_error_in_an_unindexed_block_keeps_the_whole_trace() {
 
 /// An ingester that may not answer.
 struct Ingester {
-    world: World,
+    world: Compactors,
     live: Mutex<Vec<ExportTraceServiceRequest>>,
     is_silent: Mutex<bool>,
 }
@@ -121,7 +121,7 @@ impl Processes for Ingester {
 #[test]
 fn an_error_that_is_still_live_keeps_the_whole_trace_above_max_bytes() {
     wait(async {
-        let mut world = World::new(keeping(&[ERRORS]));
+        let mut world = Compactors::new(keeping(&[ERRORS]));
         let live = vec![spans(errors_up_to(200), 1)].into();
         let ingester = Arc::new(Ingester { world: world.clone(), live, is_silent: true.into() });
         world.own.max_bytes = world.write(&[spans(1..=3000, 2)]).await.data_bytes - 1;
@@ -142,7 +142,7 @@ fn an_error_that_is_still_live_keeps_the_whole_trace_above_max_bytes() {
 #[test]
 fn a_corrupt_unindexed_block_holds_back_the_traces_of_its_time() {
     wait(async {
-        let world = World::new(keeping(&[ERRORS]));
+        let world = Compactors::new(keeping(&[ERRORS]));
         world.write(&[spans(1..=200, 2)]).await;
         world.start().run_indexing().await;
         let path = world.write(&[spans(1..=200, 1)]).await.object_path(DATA_NAME);
@@ -162,7 +162,7 @@ fn a_corrupt_unindexed_block_holds_back_the_traces_of_its_time() {
 #[test]
 fn the_copies_in_a_restored_patch_count_once() {
     wait(async {
-        let world = World::new(keeping(&[ERRORS]));
+        let world = Compactors::new(keeping(&[ERRORS]));
         let process = world.start();
         world.write(&[spans(1..=1000, 1)]).await;
         process.pass(8 * HOUR).await;
@@ -178,7 +178,7 @@ fn the_copies_in_a_restored_patch_count_once() {
 #[test]
 fn max_bytes_never_takes_more_than_a_small_part_of_the_spans() {
     wait(async {
-        let world = World::new(TenantCompaction { max_bytes: 100_000, ..Default::default() });
+        let world = Compactors::new(TenantCompaction { max_bytes: 100_000, ..Default::default() });
         let (process, mut most) = (world.start(), 0u64);
         for round in 0..20 {
             world.write(&[spans(round * 1000 + 1..=round * 1000 + 1000, 1)]).await;
@@ -200,7 +200,7 @@ fn downsampled_blocks_that_fill_max_bytes_go_before_the_newest_spans() {
     for pause in [4 * HOUR, Duration::from_secs(10)] {
         wait(async {
             let own = TenantCompaction { max_bytes: 50_000, ..keeping(&[("{ }", 0.9)]) };
-            let world = World::new(own);
+            let world = Compactors::new(own);
             let process = world.start();
             for round in 0..16 {
                 let newest = round * 400 + 1..=round * 400 + 400;
@@ -222,7 +222,7 @@ fn a_dropped_trace_leaves_no_hidden_copy_in_an_earlier_block() {
     // The second late span moves the trace on, and leaves the first patch's segment without blocks.
     for late_spans in [1, 2] {
         wait(async {
-            let mut world = World::new(keeping(&[ERRORS, ("{ span.user = `vip` }", 1.)]));
+            let mut world = Compactors::new(keeping(&[ERRORS, ("{ span.user = `vip` }", 1.)]));
             let mut vip = spans([7], 1);
             let attribute = otlp::attribute("user", otlp::text("vip"));
             vip.resource_spans[0].scope_spans[0].spans[0].attributes.push(attribute);
@@ -249,7 +249,7 @@ fn a_dropped_trace_leaves_no_hidden_copy_in_an_earlier_block() {
 #[test]
 fn a_span_that_ends_next_year_leaves_no_gaps_after_its_arrival() {
     wait(async {
-        let world = World::new(keeping(&[ERRORS]));
+        let world = Compactors::new(keeping(&[ERRORS]));
         let began = world.now();
         let span = |trace: u128, duration| {
             let mut span = otlp::span(trace.to_be_bytes(), 1, 0, "work", began - SECOND, duration);
@@ -279,7 +279,7 @@ fn a_span_that_ends_next_year_leaves_no_gaps_after_its_arrival() {
 #[test]
 fn late_spans_after_a_purge_of_downsampled_traces_count_once() {
     wait(async {
-        let world = World::new(keeping(&[ERRORS]));
+        let world = Compactors::new(keeping(&[ERRORS]));
         let process = world.start();
         world.write(&[spans(1..=1000, 1)]).await;
         process.pass(4 * DAY).await;

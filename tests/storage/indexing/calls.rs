@@ -18,10 +18,10 @@ use skein_spans::{BlockId, builder::SpanBuilder, otlp::decode::decode, schema::C
 use skein_testkit::random::{Random, seed};
 
 use super::{
+    compactors::{SECOND, tenant},
     erasing::unpacked,
     indexer::{DAY, FIRST_SECOND, HOUR, Habits, Indexer},
     tables::{engine, without_tables},
-    world::{SECOND, tenant},
 };
 use crate::{
     distributed::cluster::TestCluster,
@@ -41,7 +41,7 @@ const PEERS: [(&[(&str, &str)], &str); 6] = [
 ];
 
 /// A tenant whose traces are chains of spans. One starts every 30 seconds.
-struct Shop {
+struct Chains {
     store: Arc<InMemory>,
     indexer: Indexer,
     random: Random,
@@ -49,7 +49,7 @@ struct Shop {
     peers: BTreeMap<(u64, u64), Option<String>>,
 }
 
-impl Shop {
+impl Chains {
     fn new(test: &str) -> Self {
         let store = Arc::new(InMemory::new());
         let indexer = Indexer::new(store.clone(), HABITS);
@@ -151,7 +151,7 @@ async fn ask(engine: &dyn SqlService, text: &str) -> (Vec<String>, u64) {
 #[test]
 fn counts_equal_a_scan_with_late_spans_and_deletions() {
     wait(async {
-        let mut shop = Shop::new("calls");
+        let mut shop = Chains::new("calls");
         for first in [1, 41, 81, 121, 161] {
             // Some linked traces come in a later block, and some never.
             shop.write(first..first + 40, &[2, 3, 4], 210).await;
@@ -188,7 +188,7 @@ fn counts_equal_a_scan_with_late_spans_and_deletions() {
 #[test]
 fn links_to_indexed_spans_need_no_block_also_after_a_backfill() {
     wait(async {
-        let mut shop = Shop::new("linked calls");
+        let mut shop = Chains::new("linked calls");
         for first in [1, 41, 81] {
             if first == 81 {
                 shop.store = without_tables(&shop.store, &shop.indexer).await;
@@ -212,7 +212,7 @@ fn links_to_indexed_spans_need_no_block_also_after_a_backfill() {
 #[test]
 fn a_row_group_with_too_many_links_is_scanned() {
     wait(async {
-        let mut shop = Shop::new("many links");
+        let mut shop = Chains::new("many links");
         shop.write(1..200, &[1, 2, 3, 4, 5], 2_000).await;
         shop.indexer.run_indexing(&tenant()).await;
         // Its calls to peers are still in the table.
@@ -221,8 +221,8 @@ fn a_row_group_with_too_many_links_is_scanned() {
 }
 
 /// Returns a tenant with an hour of traces in one merged segment. Links lead to no later block.
-async fn with_totals(test: &str) -> Shop {
-    let mut shop = Shop::new(test);
+async fn with_totals(test: &str) -> Chains {
+    let mut shop = Chains::new(test);
     shop.indexer = Indexer::new(shop.store.clone(), SMALL_CHUNKS);
     shop.indexer.clock.advance(2 * HOUR);
     for first in [1, 21, 41, 61, 81, 101] {
@@ -236,7 +236,7 @@ async fn with_totals(test: &str) -> Shop {
 }
 
 /// Compares the graphs of `tables` with a scan's, in windows that have all, some or no totals.
-async fn compare_totals(shop: &mut Shop, tables: &dyn SqlService, state: &str) {
+async fn compare_totals(shop: &mut Chains, tables: &dyn SqlService, state: &str) {
     let scans = engine(&without_tables(&shop.store, &shop.indexer).await).await;
     let (start, end) = (shop.random.below(1_200), 1_900 + shop.random.below(1_500));
     for (start, end) in [(0, 9_000), (0, end), (start, 9_000)] {
@@ -336,7 +336,7 @@ fn the_estimated_cost_of_calls_discounts_only_spans_in_tables() {
 }
 
 /// Returns true if the stored totals of a call table contain `name`.
-async fn totals_contain(shop: &Shop, name: &str) -> bool {
+async fn totals_contain(shop: &Chains, name: &str) -> bool {
     let mut parts = Vec::new();
     for segment in shop.indexer.manifest(&tenant()).await.segments {
         if let Some(totals) = segment.call_table().and_then(|table| table.totals) {

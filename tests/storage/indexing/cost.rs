@@ -27,9 +27,9 @@ use skein_proto::otlp::trace::v1::span::{Event, Link};
 use skein_query::{MetricsRequest, QueryService, SearchRequest, TagValuesRequest, TraceRequest};
 use skein_source::live::NoLiveSpans;
 use skein_spans::{BlockId, TraceId, builder::SpanBuilder, schema::ColumnPolicy, set::SpanSet};
-use skein_testkit::faults::FaultyStore;
+use skein_testkit::{faults::FaultyStore, world::new_catalog};
 
-use super::indexer::{FIRST_SECOND, HOUR, Habits, Indexer, new_catalog, poller};
+use super::indexer::{FIRST_SECOND, HOUR, Habits, Indexer, poller};
 use crate::{
     distributed::cluster::TestCluster,
     support::{harness::wait, otlp},

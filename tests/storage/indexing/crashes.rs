@@ -11,7 +11,7 @@ use std::{
 use serde_json::json;
 use skein_spans::BlockId;
 
-use super::shop::{MARKERS, Shop, is_write, merging, without_compactor};
+use super::bucket_server::{BucketServer, MARKERS, is_write, merging, without_compactor};
 use crate::{
     storage::tempo_blocks::copy,
     support::harness::{self, PATIENCE, until},
@@ -20,7 +20,7 @@ use crate::{
 /// Asks for an indexing job, and kills the process at the first write that `is_fatal`. Neither this write
 /// nor a later one happens. Returns false if the indexing job has ended without such a write.
 fn index_until_killed(
-    shop: &mut Shop,
+    shop: &mut BucketServer,
     is_fatal: impl Fn(&str) -> bool + Send + Sync + 'static,
 ) -> bool {
     let held = Arc::new(AtomicUsize::new(0));
@@ -44,7 +44,7 @@ fn index_until_killed(
 
 #[test]
 fn a_marker_without_a_meta_is_skipped_and_the_log_has_the_spans() {
-    let mut shop = Shop::indexed(json!({}));
+    let mut shop = BucketServer::indexed(json!({}));
     let (markers, metas) = (shop.objects(MARKERS).len(), shop.metas());
     shop.send_round();
     assert!(index_until_killed(&mut shop, |request| request.ends_with("/meta.json")));
@@ -62,7 +62,7 @@ fn a_marker_without_a_meta_is_skipped_and_the_log_has_the_spans() {
 fn kill_at_each_write(merges: bool) {
     for fatal in 0..100 {
         let when = format!("killed at write {fatal}");
-        let mut shop = Shop::start(merging(merges));
+        let mut shop = BucketServer::start(merging(merges));
         shop.index_round();
         shop.flush_round();
         let writes = AtomicUsize::new(0);
@@ -101,7 +101,7 @@ fn a_kill_at_each_write_of_an_indexing_that_merges() {
 #[test]
 fn a_log_whose_blocks_are_indexed_is_not_stored_again() {
     for merges in [false, true] {
-        let mut shop = Shop::start(merging(merges));
+        let mut shop = BucketServer::start(merging(merges));
         shop.index_round();
         shop.send_round();
         let log = tempfile::tempdir().unwrap();
@@ -123,7 +123,7 @@ fn a_log_whose_blocks_are_indexed_is_not_stored_again() {
 
 #[test]
 fn answers_stay_exact_while_the_compactor_is_away() {
-    let mut shop = Shop::indexed(json!({}));
+    let mut shop = BucketServer::indexed(json!({}));
     shop.server.configure(without_compactor());
     shop.restart();
     let indexed = shop.manifest().totals();

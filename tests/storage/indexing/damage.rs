@@ -4,14 +4,16 @@
 use serde_json::json;
 
 use super::{
+    bucket_server::{
+        BucketServer, CATALOG, MANIFEST, MARKERS, SEGMENTS, watchful, without_compactor,
+    },
     orders::Fault,
-    shop::{CATALOG, MANIFEST, MARKERS, SEGMENTS, Shop, watchful, without_compactor},
 };
 use crate::support::harness::{PATIENCE, until};
 
 /// Makes the same change under a running process and under a stopped one.
-fn survives(what: &str, change: impl Fn(&Shop)) {
-    let mut shop = Shop::indexed(watchful());
+fn survives(what: &str, change: impl Fn(&BucketServer)) {
+    let mut shop = BucketServer::indexed(watchful());
     change(&shop);
     shop.orders.assert_never_wrong(&format!("{what}, running"), shop.client());
     shop.assert_recovers(&format!("{what}, running"));
@@ -34,7 +36,8 @@ fn a_deleted_catalog_is_built_again() {
 
 #[test]
 fn a_block_that_loses_its_marker_still_counts() {
-    let mut shop = Shop::indexed(json!({ "storage": { "trace": { "blocklist_poll": "100ms" } } }));
+    let mut shop =
+        BucketServer::indexed(json!({ "storage": { "trace": { "blocklist_poll": "100ms" } } }));
     shop.flush_round();
     shop.remove(MARKERS);
     shop.assert_exact("no markers");
@@ -45,8 +48,8 @@ fn a_block_that_loses_its_marker_still_counts() {
 
 /// Damages the catalog of a stopped process. Without a compactor, the next process must name an
 /// object that begins with `name` and answer from the blocks. With one, it must repair the catalog.
-fn is_named_and_built_again(name: &str, damage: impl Fn(&Shop)) {
-    let mut shop = Shop::indexed(watchful());
+fn is_named_and_built_again(name: &str, damage: impl Fn(&BucketServer)) {
+    let mut shop = BucketServer::indexed(watchful());
     shop.server.stop();
     damage(&shop);
     shop.server.configure(without_compactor());
@@ -98,8 +101,8 @@ fn a_removed_patch_loses_no_span() {
 }
 
 /// Returns a shop with three indexed blocks that share no trace, and the folder of the second one.
-fn three_blocks() -> (Shop, String) {
-    let mut shop = Shop::start(watchful());
+fn three_blocks() -> (BucketServer, String) {
+    let mut shop = BucketServer::start(watchful());
     let mut folders: Vec<String> = Vec::new();
     for _ in 0..3 {
         shop.orders.send_whole_traces(shop.server.client());
@@ -132,8 +135,8 @@ fn a_removed_block_leaves_all_answers_and_comes_back_when_it_is_restored() {
 
 #[test]
 fn blocks_without_markers_count_from_the_start_and_are_indexed() {
-    let other = Shop::indexed(json!({}));
-    let mut shop = Shop::start(json!({}));
+    let other = BucketServer::indexed(json!({}));
+    let mut shop = BucketServer::start(json!({}));
     // Both have the first round, in blocks of their own.
     shop.index_round();
     shop.server.stop();
@@ -147,14 +150,14 @@ fn blocks_without_markers_count_from_the_start_and_are_indexed() {
 /// A backup is not made in one moment. So its catalog may be older or newer than its blocks.
 #[test]
 fn a_backup_is_restored_with_a_catalog_of_any_age() {
-    let mut shop = Shop::start(json!({}));
+    let mut shop = BucketServer::start(json!({}));
     let backups = [(); 3].map(|()| {
         shop.index_round();
         (shop.objects("shop/"), shop.objects(CATALOG), shop.orders.clone())
     });
     let (blocks, _, orders) = &backups[1];
     for (age, (_, catalog, _)) in ["older", "as old", "newer"].iter().zip(&backups) {
-        let mut shop = Shop::start(json!({}));
+        let mut shop = BucketServer::start(json!({}));
         shop.server.stop();
         shop.put(blocks);
         shop.put(catalog);

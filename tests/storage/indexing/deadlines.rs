@@ -23,8 +23,8 @@ use skein_source::live::NoLiveSpans;
 use skein_spans::{BlockId, builder::SpanBuilder, schema::ColumnPolicy};
 
 use super::{
+    compactors::{SECOND, spans, tenant},
     indexer::{FIRST_SECOND, Habits, Indexer},
-    world::{SECOND, spans, tenant},
 };
 
 /// Seven scan batches. Each block has one span.

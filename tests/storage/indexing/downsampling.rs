@@ -12,8 +12,8 @@ use skein_spans::{TraceId, sample_rate::SampleRate};
 use skein_store::{MeteredStore, StoreMetrics};
 
 use super::{
+    compactors::{Compactors, MINUTE, Process, Traces, spans, tenant},
     indexer::{DAY, HOUR},
-    world::{MINUTE, Process, Traces, World, spans, tenant},
 };
 use crate::support::{harness::wait, otlp};
 
@@ -43,15 +43,15 @@ fn is_sampled(share: f64, trace: u128) -> bool {
     SampleRate::of_number(share).unwrap().keeps(trace)
 }
 
-async fn keep(world: &World, trace: u128, time: Duration) {
+async fn keep(world: &Compactors, trace: u128, time: Duration) {
     kept::add(&*world.store, &tenant(), trace, world.now() + nanos(time), world.now())
         .await
         .unwrap();
 }
 
 /// Returns a world with the traces 1 to 60 of two spans each, in two blocks and a patch.
-async fn shop(own: TenantCompaction) -> World {
-    let world = World::new(TenantCompaction { compaction_disabled: true, ..own });
+async fn shop(own: TenantCompaction) -> Compactors {
+    let world = Compactors::new(TenantCompaction { compaction_disabled: true, ..own });
     world.write(&[spans(1..=30, 1), spans(1..=28, 2)]).await;
     world.write(&[spans(31..=60, 1), spans(29..=60, 2)]).await;
     let process = world.start();
@@ -84,7 +84,7 @@ fn recorded_traces_are_downsampled_by_the_example_rules() {
     let sent = otlp::digests(requests.iter().cloned());
 
     wait(async {
-        let world = World::new(example());
+        let world = Compactors::new(example());
         let process = world.start();
         for part in requests.chunks(requests.len().div_ceil(6)) {
             world.write(part).await;
@@ -135,7 +135,11 @@ fn recorded_traces_are_downsampled_by_the_example_rules() {
 /// Lets each of `steps` pass, and kills the scheduler at its first write, then at its second one, and
 /// so on. No trace that must stay is ever missing or partial, and the next scheduler leaves just
 /// these. A step with `true` must keep the counts of the beginning.
-async fn kill_at_each_write(first: &World, steps: &[(Duration, Traces, bool)], is_cluster: bool) {
+async fn kill_at_each_write(
+    first: &Compactors,
+    steps: &[(Duration, Traces, bool)],
+    is_cluster: bool,
+) {
     let (all, counts) = (first.search("{ }").await, first.counts().await);
     for writes in 0.. {
         let world = first.fork(is_cluster);
@@ -194,9 +198,9 @@ fn a_kill_at_each_write_of_each_stage_in_a_cluster() {
 }
 
 /// Returns a world with three blocks of 300 traces that came a minute apart, and their sizes.
-async fn three_blocks(own: TenantCompaction) -> (World, Vec<u64>) {
+async fn three_blocks(own: TenantCompaction) -> (Compactors, Vec<u64>) {
     let (world, mut sizes) =
-        (World::new(TenantCompaction { compaction_disabled: true, ..own }), vec![]);
+        (Compactors::new(TenantCompaction { compaction_disabled: true, ..own }), vec![]);
     for first in [1, 301, 601] {
         sizes.push(world.write(&[spans(first..first + 300, 1)]).await.data_bytes);
         world.clock.advance(MINUTE);
@@ -335,7 +339,7 @@ fn a_downsampling_with_wrong_rules_can_be_undone() {
 }
 
 /// Writes a block every four hours for 36 days. Returns the most index segments that the manifest had.
-async fn run_for_weeks(world: &World, process: &Process) -> usize {
+async fn run_for_weeks(world: &Compactors, process: &Process) -> usize {
     let mut most = 0;
     for block in 0..36 * 6 {
         world.write(&[spans(block * 10 + 1..=block * 10 + 10, 1)]).await;
@@ -349,7 +353,7 @@ async fn run_for_weeks(world: &World, process: &Process) -> usize {
 fn a_month_of_rules_needs_few_jobs_and_an_idle_tenant_no_request() {
     wait(async {
         let (world, requests) =
-            (World::new(example()), StoreMetrics::new(&Registry::new()).unwrap());
+            (Compactors::new(example()), StoreMetrics::new(&Registry::new()).unwrap());
         let process =
             world.start_on(Arc::new(MeteredStore::remote(world.store.clone(), requests.clone())));
         keep(&world, 1, 365 * DAY).await;

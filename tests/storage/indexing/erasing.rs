@@ -20,10 +20,11 @@ use skein_catalog::{
 use skein_compact::{Processes, TenantCompaction, keep::KeepRule};
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
 use skein_spans::BlockId;
+use skein_testkit::world::decoded;
 
 use super::{
+    compactors::{Compactors, MINUTE, Process, Traces, spans, tenant},
     indexer::{DAY, HOUR},
-    world::{MINUTE, Process, Traces, World, spans, tenant},
 };
 use crate::support::{harness::wait, otlp};
 
@@ -45,7 +46,7 @@ fn leaky(traces: impl IntoIterator<Item = u128>, id: u64) -> ExportTraceServiceR
 
 /// An ingester, and the processes that do not answer.
 struct Others {
-    world: World,
+    world: Compactors,
     live: Mutex<Vec<ExportTraceServiceRequest>>,
     silent: Mutex<[Vec<String>; 2]>,
 }
@@ -71,15 +72,15 @@ impl Processes for Others {
     }
 }
 
-fn add_others(world: &mut World, live: Vec<ExportTraceServiceRequest>) -> Arc<Others> {
+fn add_others(world: &mut Compactors, live: Vec<ExportTraceServiceRequest>) -> Arc<Others> {
     let others =
         Arc::new(Others { world: world.clone(), live: live.into(), silent: Mutex::default() });
     world.processes = others.clone();
     others
 }
 
-fn empty_world(own: TenantCompaction) -> World {
-    let mut world = World::new(own);
+fn empty_world(own: TenantCompaction) -> Compactors {
+    let mut world = Compactors::new(own);
     // Unfinished folders must be young, or retention would delete them.
     world.clock.set(SystemClock.now_unix_nano());
     world.settings.compacted_block_retention = 10 * MINUTE;
@@ -88,14 +89,14 @@ fn empty_world(own: TenantCompaction) -> World {
 
 /// Returns a world with the traces 1 to 69. It has indexed blocks, a patch, an unindexed block, and the
 /// folder of a crashed ingester.
-async fn shop(own: TenantCompaction) -> World {
+async fn shop(own: TenantCompaction) -> Compactors {
     let world = empty_world(TenantCompaction { compaction_disabled: true, ..own });
     world.write(&[leaky(1..=30, 1), leaky(1..=28, 2)]).await;
     world.start().run_indexing().await;
     world.write(&[leaky(31..=60, 1), leaky(29..=60, 2)]).await;
     world.start().run_indexing().await;
     world.write(&[leaky(61..=69, 1), leaky(61..=69, 2)]).await;
-    world.write_unfinished(&[leaky([70], 1)]).await;
+    world.put_unfinished(decoded(&[leaky([70], 1)])).await;
     world
 }
 
@@ -103,7 +104,7 @@ fn mask() -> Action {
     Action::Mask { attributes: Vec::new(), pattern: Some(SECRET.to_owned()) }
 }
 
-async fn request(world: &World, action: Action, traces: &[u128]) -> BlockId {
+async fn request(world: &Compactors, action: Action, traces: &[u128]) -> BlockId {
     let (requested_unix_nano, count) = (world.now(), traces.len() as u64);
     let deletion = Deletion {
         id: BlockId::random(),
@@ -117,12 +118,12 @@ async fn request(world: &World, action: Action, traces: &[u128]) -> BlockId {
     deletion.id
 }
 
-async fn receipt(world: &World, id: BlockId) -> Receipt {
+async fn receipt(world: &Compactors, id: BlockId) -> Receipt {
     deletions::read(&*world.store, &tenant(), id).await.unwrap().unwrap().receipt
 }
 
 /// Lets at most four hours pass.
-async fn pass_until_erased(world: &World, process: &Process, id: BlockId) -> Receipt {
+async fn pass_until_erased(world: &Compactors, process: &Process, id: BlockId) -> Receipt {
     for _ in 0..15 {
         process.pass(16 * MINUTE).await;
         let receipt = receipt(world, id).await;
@@ -152,7 +153,7 @@ pub fn unpacked(bytes: Bytes) -> Vec<Bytes> {
     all
 }
 
-async fn objects_with_secret(world: &World) -> Vec<String> {
+async fn objects_with_secret(world: &Compactors) -> Vec<String> {
     let has = |part: &Bytes| part.windows(SECRET.len()).any(|it| it == SECRET.as_bytes());
     let objects = world.objects("").await.into_iter();
     objects.filter(|(_, bytes)| unpacked(bytes.clone()).iter().any(has)).map(|it| it.0).collect()
@@ -164,7 +165,7 @@ fn after(action: &Action) -> Traces {
     (1..=70).filter(stays).map(|trace| (trace, 2)).collect()
 }
 
-async fn assert_erased(world: &World, expected: &Traces, when: &str) {
+async fn assert_erased(world: &Compactors, expected: &Traces, when: &str) {
     assert_eq!(objects_with_secret(world).await, [""; 0], "{when}");
     assert_eq!(world.search("{ }").await, *expected, "{when}");
     let spans = f64::from(expected.values().sum::<u32>());

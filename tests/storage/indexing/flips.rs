@@ -42,12 +42,15 @@ use skein_source::live::NoLiveSpans;
 use skein_spans::{
     BlockId, TraceId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy,
 };
-use skein_testkit::random::Random;
+use skein_testkit::{
+    random::Random,
+    world::{decoded, new_catalog},
+};
 
 use super::{
-    indexer::{DAY, FIRST_SECOND, HOUR, new_catalog, poller},
+    compactors::{Compactors, SECOND, spans, tenant},
+    indexer::{DAY, FIRST_SECOND, HOUR, poller},
     seeded::{test_seed, wait},
-    world::{SECOND, World, spans, tenant},
 };
 use crate::support::otlp;
 
@@ -76,7 +79,7 @@ fn orders(traces: impl IntoIterator<Item = u128>, id: u64) -> ExportTraceService
 }
 
 /// Writes an unindexed block.
-async fn write_unindexed(world: &World, request: &ExportTraceServiceRequest) {
+async fn write_unindexed(world: &Compactors, request: &ExportTraceServiceRequest) {
     let objects = {
         let mut builder = SpanBuilder::default();
         skein_spans::otlp::decode::decode(&request.encode_to_vec(), &mut builder).unwrap();
@@ -87,7 +90,7 @@ async fn write_unindexed(world: &World, request: &ExportTraceServiceRequest) {
     write_meta(&*world.store, &BlockMeta { created_unix_nano: world.now(), ..meta }).await.unwrap();
 }
 
-fn deletion(world: &World, trace: u128) -> Deletion {
+fn deletion(world: &Compactors, trace: u128) -> Deletion {
     Deletion {
         id: BlockId::random(),
         action: Action::Delete,
@@ -100,9 +103,9 @@ fn deletion(world: &World, trace: u128) -> Deletion {
 
 /// Returns a store in everyday operation. The traces 1 to 10 expire in an hour, except [`KEPT`].
 /// The traces 11 to 30 have a patch block and hidden rows, and 31 to 50 are not indexed.
-async fn shop() -> World {
+async fn shop() -> Compactors {
     let mut world =
-        World::new(TenantCompaction { compaction_disabled: true, ..Default::default() });
+        Compactors::new(TenantCompaction { compaction_disabled: true, ..Default::default() });
     world.settings.block_retention = 10 * HOUR;
     world.write(&[orders(1..=10, 1)]).await;
     world.start().run_indexing().await;
@@ -112,7 +115,7 @@ async fn shop() -> World {
         world.start().run_indexing().await;
     }
     let (store, tenant) = (&*world.store, tenant());
-    mark_compacted(store, &world.write_unfinished(&[orders([99], 1)]).await).await.unwrap();
+    mark_compacted(store, &world.put_unfinished(decoded(&[orders([99], 1)])).await).await.unwrap();
     world.write(&[orders(31..=40, 1), orders([12], 2)]).await;
     write_unindexed(&world, &orders(41..=50, 1)).await;
     kept::add(store, &tenant, KEPT, world.now() + nanos(30 * DAY), world.now()).await.unwrap();
@@ -125,13 +128,13 @@ async fn shop() -> World {
 /// Returns a store in a grace period, whose last restore has died after its commit. Of the traces 1
 /// to 30, downsampling has left the three errors. Of 31 to 50, trace 33 is erased, and the deletion
 /// of trace 35 is cancelled but not yet rolled back.
-async fn recovering_shop() -> World {
+async fn recovering_shop() -> Compactors {
     let keeping_errors = |days: u32| TenantCompaction {
         block_retention: 20 * HOUR,
         keep: vec![KeepRule::new("errors", "{ status = error }", days * DAY, 1.).unwrap()],
         ..Default::default()
     };
-    let mut world = World::new(keeping_errors(90));
+    let mut world = Compactors::new(keeping_errors(90));
     let (store, tenant) = (world.store.clone(), tenant());
     world.write(&[orders(1..=30, 1)]).await;
     world.start().run_indexing().await;
@@ -157,7 +160,7 @@ async fn recovering_shop() -> World {
 }
 
 /// Runs queries of all kinds in a new process, and returns each result as sorted lines.
-async fn results(world: &World, is_slow_store: bool) -> Vec<Result<BTreeSet<String>>> {
+async fn results(world: &Compactors, is_slow_store: bool) -> Vec<Result<BTreeSet<String>>> {
     let (store, catalog) = (world.store.clone() as Arc<dyn ObjectStore>, new_catalog());
     let (tenant, mut results) = (tenant(), Vec::new());
     poller(&store, &catalog).refresh(&tenant).await.unwrap();
@@ -199,7 +202,7 @@ async fn results(world: &World, is_slow_store: bool) -> Vec<Result<BTreeSet<Stri
     results
 }
 
-async fn findings(world: &World) -> Vec<Finding> {
+async fn findings(world: &Compactors) -> Vec<Finding> {
     let verifier = Verifier::new(world.store.clone(), Depth::Full, Arc::new(()));
     let (_, mut items) = verifier.tenants_and_state().await.unwrap();
     items.extend(verifier.items_of(&tenant()).await.unwrap());
@@ -213,7 +216,7 @@ async fn findings(world: &World) -> Vec<Finding> {
 }
 
 /// Lets a new scheduler index, merge, purge, expire and delete.
-async fn run_scheduler(world: &World) {
+async fn run_scheduler(world: &Compactors) {
     let process = world.start();
     process.cycle().await;
     for _ in 0..2 {
@@ -255,15 +258,15 @@ fn kind_of(path: &str) -> String {
 
 /// An intact store, with the results of the queries before and after the scheduler has run twice.
 struct Fixture {
-    world: World,
+    world: Compactors,
     before: Vec<BTreeSet<String>>,
     after: Vec<BTreeSet<String>>,
     by_kind: BTreeMap<String, Vec<(String, Bytes)>>,
 }
 
 impl Fixture {
-    async fn of(world: World) -> Self {
-        let correct = async |world: &World| -> Vec<BTreeSet<String>> {
+    async fn of(world: Compactors) -> Self {
+        let correct = async |world: &Compactors| -> Vec<BTreeSet<String>> {
             assert_eq!(findings(world).await, []);
             results(world, false).await.into_iter().map(Result::unwrap).collect()
         };

@@ -19,6 +19,7 @@ use skein_compact::{
 };
 use skein_spans::{BlockId, gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet};
 use skein_store::{Backend, StorageSettings};
+use skein_testkit::world::new_catalog;
 
 pub const HOUR: Duration = Duration::from_secs(3600);
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -50,10 +51,6 @@ impl Habits {
         },
         ..Self::PLAIN
     };
-}
-
-pub fn new_catalog() -> Arc<Catalog> {
-    Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()))
 }
 
 /// Returns a poller that takes `store` for a bucket. It would list a local folder at each check.

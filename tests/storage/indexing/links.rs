@@ -14,11 +14,12 @@ use skein_engine::service::{
 use skein_proto::otlp::trace::v1::{Span, span::Link};
 use skein_source::live::NoLiveSpans;
 use skein_spans::{BlockId, builder::SpanBuilder, otlp::decode::decode, schema::ColumnPolicy};
+use skein_testkit::world::new_catalog;
 
 use super::{
-    indexer::{FIRST_SECOND, HOUR, Habits, Indexer, new_catalog, poller},
+    compactors::{SECOND, tenant},
+    indexer::{FIRST_SECOND, HOUR, Habits, Indexer, poller},
     tables::without_tables,
-    world::{SECOND, tenant},
 };
 use crate::support::{harness::wait, otlp};
 

@@ -1,8 +1,8 @@
 //! The gauges that show how much is not indexed yet.
 
 use super::{
+    bucket_server::{BucketServer, SEGMENTS, watchful},
     orders::TENANT,
-    shop::{SEGMENTS, Shop, watchful},
 };
 use crate::{
     storage::tempo_blocks::metric,
@@ -12,13 +12,13 @@ use crate::{
 const BLOCKS: &str = "skein_catalog_unsettled_blocks";
 const AGE: &str = "skein_catalog_unsettled_age_seconds";
 
-fn gauge(shop: &Shop, name: &str) -> Option<u64> {
+fn gauge(shop: &BucketServer, name: &str) -> Option<u64> {
     metric(&shop.server, name, TENANT).map(|text| text.parse().unwrap())
 }
 
 #[test]
 fn gauges_show_the_number_and_the_age_of_unindexed_blocks() {
-    let mut shop = Shop::start(watchful());
+    let mut shop = BucketServer::start(watchful());
     let segment = format!("PUT {SEGMENTS}");
     shop.bucket
         .intercept(move |request| std::future::ready(request.starts_with(&segment).then_some(403)));

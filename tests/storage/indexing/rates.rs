@@ -10,10 +10,11 @@ use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_query::{MetricsRequest, MetricsResult, QueryService};
 use skein_source::live::NoLiveSpans;
 use skein_spans::{BlockId, sample_rate::SampleRate};
+use skein_testkit::world::new_catalog;
 
 use super::{
-    indexer::{DAY, FIRST_SECOND, new_catalog, poller},
-    world::{SECOND, World, spans, tenant},
+    compactors::{Compactors, SECOND, spans, tenant},
+    indexer::{DAY, FIRST_SECOND, poller},
 };
 use crate::support::harness::wait;
 
@@ -33,11 +34,12 @@ fn hour() -> Intervals {
 }
 
 /// Returns a world with [`TRACES`] traces of one span, after `rules` have downsampled them.
-async fn downsampled(rules: &[(&str, f64)]) -> World {
+async fn downsampled(rules: &[(&str, f64)]) -> Compactors {
     let rule =
         |&(query, share): &(&str, f64)| KeepRule::new(query, query, 30 * DAY, share).unwrap();
     let keep = rules.iter().map(rule).collect();
-    let world = World::new(TenantCompaction { block_retention: DAY, keep, ..Default::default() });
+    let world =
+        Compactors::new(TenantCompaction { block_retention: DAY, keep, ..Default::default() });
     world.write(&[spans(1..=TRACES, 1)]).await;
     let process = world.start();
     process.run_indexing().await;

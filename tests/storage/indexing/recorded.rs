@@ -9,8 +9,8 @@ use skein_bucket::s3::Rules;
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
 
 use super::{
+    bucket_server::{merging, on_request},
     orders::{Orders, TENANT},
-    shop::{merging, on_request},
 };
 use crate::{
     distributed::chaos::fleet::{Fleet, can_relay},

@@ -15,13 +15,13 @@ use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_query::{MetricsRequest, QueryService};
 use skein_source::live::NoLiveSpans;
 use skein_spans::BlockId;
-use skein_testkit::random::Random;
+use skein_testkit::{random::Random, world::new_catalog};
 
 use super::{
     aging::{ERRORS, erase, keeping, remove},
-    indexer::{DAY, FIRST_SECOND, HOUR, new_catalog, poller},
+    compactors::{Compactors, MINUTE, SECOND, Traces, spans, tenant},
+    indexer::{DAY, FIRST_SECOND, HOUR, poller},
     seeded::{test_seed, wait},
-    world::{MINUTE, SECOND, Traces, World, spans, tenant},
 };
 
 const LOST: &str = "skein_catalog_lost_blocks";
@@ -37,7 +37,7 @@ enum Damage {
     Flip(u64),
 }
 
-async fn damage(world: &World, path: &Path, damage: Damage) {
+async fn damage(world: &Compactors, path: &Path, damage: Damage) {
     let mut bytes = world.store.get(path).await.unwrap().bytes().await.unwrap().to_vec();
     match damage {
         Damage::Remove => return world.store.delete(path).await.unwrap(),
@@ -49,7 +49,7 @@ async fn damage(world: &World, path: &Path, damage: Damage) {
 
 /// Returns the number of spans by the rollups, which must have no gaps. One attempt may fail with an
 /// error that names an index segment.
-async fn total(world: &World) -> f64 {
+async fn total(world: &Compactors) -> f64 {
     let (store, catalog) = (world.store.clone() as Arc<dyn ObjectStore>, new_catalog());
     let (poller, tenant) = (poller(&store, &catalog), tenant());
     let engine = Engine::new(store, catalog, Arc::new(NoLiveSpans), EngineSettings::default());
@@ -70,10 +70,10 @@ async fn total(world: &World) -> f64 {
 }
 
 /// Returns a world with a downsampled day, later days, late spans for all of them, and a deletion.
-async fn archive(merges: bool) -> World {
+async fn archive(merges: bool) -> Compactors {
     let own =
         TenantCompaction { compaction_disabled: !merges, ..keeping(&[ERRORS, ("{ }", 0.25)]) };
-    let world = World::new(own);
+    let world = Compactors::new(own);
     let process = world.start();
     for (requests, time) in [
         (vec![spans(1..=200, 1)], HOUR),
@@ -104,7 +104,7 @@ fn sections(segment: &IndexSegment) -> Vec<(u64, u64)> {
 }
 
 /// Lets the scheduler find and repair the damage. The new block makes it read all postings.
-async fn repair(world: &World) {
+async fn repair(world: &Compactors) {
     world.write(&[spans([900], 1)]).await;
     let process = world.start();
     for _ in 0..4 {
@@ -114,7 +114,7 @@ async fn repair(world: &World) {
 }
 
 /// Returns the traces that are left after the later days were downsampled too. Checks the counts.
-async fn traces_next_week(world: &World, when: &str) -> Traces {
+async fn traces_next_week(world: &Compactors, when: &str) -> Traces {
     assert_eq!(total(world).await, ARCHIVED + 1., "{when}, repaired");
     // Jobs may still come upon corruption that nothing has read so far.
     world.start().pass(7 * DAY).await;
@@ -156,7 +156,7 @@ fn any_one_segment_or_the_manifest_may_be_lost_or_corrupt() {
 #[test]
 fn the_other_segments_stay_when_one_is_corrupt() {
     wait(async {
-        let world = World::new(TenantCompaction::default());
+        let world = Compactors::new(TenantCompaction::default());
         let process = world.start();
         // Each day has a late span for the day before, so each segment hides rows of another.
         for day in 0..4u128 {
@@ -183,7 +183,7 @@ fn the_other_segments_stay_when_one_is_corrupt() {
 fn a_rollup_survives_a_corrupt_section_in_both_copies_of_its_segment() {
     wait(async {
         let world =
-            World::new(TenantCompaction { compaction_disabled: true, ..keeping(&[ERRORS]) });
+            Compactors::new(TenantCompaction { compaction_disabled: true, ..keeping(&[ERRORS]) });
         world.write(&[spans(1..=100, 1)]).await;
         world.start().pass(5 * DAY).await;
         remove(&world, REPLICAS).await;
@@ -200,7 +200,7 @@ fn a_rollup_survives_a_corrupt_section_in_both_copies_of_its_segment() {
 #[test]
 fn a_corrupt_rollup_is_found_before_its_blocks_are_downsampled() {
     wait(async {
-        let world = World::new(keeping(&[ERRORS]));
+        let world = Compactors::new(keeping(&[ERRORS]));
         world.write(&[spans(1..=100, 1)]).await;
         world.start().pass(DAY).await;
         let segment = world.manifest().await.segments[0].clone();
@@ -215,7 +215,7 @@ fn a_corrupt_rollup_is_found_before_its_blocks_are_downsampled() {
 fn a_replaced_block_of_an_old_backup_gets_no_meta_after_its_successor_is_downsampled() {
     for is_cluster in [false, true] {
         wait(async {
-            let world = World::new(keeping(&[ERRORS]));
+            let world = Compactors::new(keeping(&[ERRORS]));
             // The store dates the markers by the real time, as a restore would.
             let today = world.now();
             world.clock.set(today - 10 * DAY.as_nanos() as u64);
@@ -338,7 +338,7 @@ fn an_unindexed_block_gets_its_meta_back() {
                 continue;
             }
             wait(async {
-                let world = World::new(TenantCompaction::default());
+                let world = Compactors::new(TenantCompaction::default());
                 let process = world.start();
                 let meta = world.write(&[spans(1..=traces, 1)]).await;
                 if is_seen {
@@ -362,7 +362,7 @@ fn an_unindexed_block_gets_its_meta_back() {
 fn a_lost_block_is_counted_until_it_is_back_and_a_marked_one_is_not() {
     wait(async {
         let world =
-            World::new(TenantCompaction { compaction_disabled: true, ..Default::default() });
+            Compactors::new(TenantCompaction { compaction_disabled: true, ..Default::default() });
         let mut metas = Vec::new();
         for first in [1, 101, 201] {
             metas.push(world.write(&[spans(first..first + 100, 1)]).await);
@@ -397,7 +397,7 @@ fn a_lost_block_is_counted_until_it_is_back_and_a_marked_one_is_not() {
 fn a_lost_block_costs_only_its_own_counts() {
     wait(async {
         let world =
-            World::new(TenantCompaction { compaction_disabled: true, ..keeping(&[ERRORS]) });
+            Compactors::new(TenantCompaction { compaction_disabled: true, ..keeping(&[ERRORS]) });
         let lost = world.write(&[spans(1..=100, 1)]).await;
         world.write(&[spans(101..=200, 1)]).await;
         let process = world.start();

@@ -19,9 +19,9 @@ use skein_spans::BlockId;
 use skein_testkit::faults::{FaultyStore, LastChange};
 
 use super::{
+    compactors::{Compactors, MINUTE, Process, Traces, spans, tenant},
     indexer::{DAY, HOUR},
     seeded::wait,
-    world::{MINUTE, Process, Traces, World, spans, tenant},
 };
 
 const GRACE: &str = "skein_retention_grace_seconds";
@@ -37,7 +37,7 @@ struct Answers {
     counts: BTreeMap<(String, i64), f64>,
 }
 
-async fn answers(world: &World) -> Answers {
+async fn answers(world: &Compactors) -> Answers {
     let (traces, unmasked) = (world.search("{ }").await, world.search("{ name = `work` }").await);
     Answers { traces, unmasked, counts: world.counts().await }
 }
@@ -57,8 +57,8 @@ fn sampling() -> TenantCompaction {
 }
 
 /// Returns a world with the traces 1 to 60 of two spans each, two of them split.
-async fn shop(own: TenantCompaction) -> World {
-    let world = World::new(own);
+async fn shop(own: TenantCompaction) -> Compactors {
+    let world = Compactors::new(own);
     world.write(&[spans(1..=30, 1), spans(1..=28, 2)]).await;
     world.write(&[spans(31..=60, 1), spans(29..=60, 2)]).await;
     let process = world.start();
@@ -68,7 +68,7 @@ async fn shop(own: TenantCompaction) -> World {
 }
 
 /// Returns a world whose traces 1 to 60 are downsampled, and whose traces 61 to 80 are whole.
-async fn aged_shop() -> World {
+async fn aged_shop() -> Compactors {
     let world = shop(sampling()).await;
     let process = world.start();
     process.pass(11 * HOUR).await;
@@ -80,17 +80,17 @@ async fn aged_shop() -> World {
 }
 
 /// Adds traces of two spans, and merges them with the small blocks of the same time.
-async fn add(world: &World, traces: std::ops::RangeInclusive<u128>) {
+async fn add(world: &Compactors, traces: std::ops::RangeInclusive<u128>) {
     world.write(&[spans(traces.clone(), 1), spans(traces, 2)]).await;
     world.start().run_indexing().await;
 }
 
-fn backup_of(world: &World) -> Arc<InMemory> {
+fn backup_of(world: &Compactors) -> Arc<InMemory> {
     Arc::new(world.store.fork())
 }
 
 fn restorer(
-    world: &World,
+    world: &Compactors,
     store: Arc<dyn ObjectStore>,
     backup: Option<&Arc<InMemory>>,
     options: RestoreOptions,
@@ -101,7 +101,7 @@ fn restorer(
 }
 
 async fn restore_with(
-    world: &World,
+    world: &Compactors,
     backup: Option<&Arc<InMemory>>,
     options: RestoreOptions,
 ) -> Result<Report> {
@@ -109,7 +109,7 @@ async fn restore_with(
 }
 
 /// Restores, and checks that the plan has foretold it and that nothing is left for a second time.
-async fn restore(world: &World, backup: Option<&Arc<InMemory>>, undo: Undo) -> Report {
+async fn restore(world: &Compactors, backup: Option<&Arc<InMemory>>, undo: Undo) -> Report {
     let options = RestoreOptions { undo, ..Default::default() };
     let before = world.objects("").await;
     let plan = restorer(world, world.store.clone(), backup, options.clone()).plan().await.unwrap();
@@ -122,7 +122,7 @@ async fn restore(world: &World, backup: Option<&Arc<InMemory>>, undo: Undo) -> R
 }
 
 /// Checks the answers at once, after indexing, and after the old files are deleted.
-async fn assert_stays(world: &World, process: &Process, expected: &Answers) {
+async fn assert_stays(world: &Compactors, process: &Process, expected: &Answers) {
     assert_eq!(answers(world).await, *expected, "at once");
     assert_eq!(process.pass(MINUTE).await, 0);
     assert_eq!(answers(world).await, *expected, "indexed");
@@ -134,7 +134,7 @@ fn mask() -> Action {
     Action::Mask { attributes: Vec::new(), pattern: Some("work".to_owned()) }
 }
 
-async fn request(world: &World, action: Action, traces: &[u128]) -> BlockId {
+async fn request(world: &Compactors, action: Action, traces: &[u128]) -> BlockId {
     let deletion = Deletion {
         id: BlockId::random(),
         action,
@@ -147,11 +147,11 @@ async fn request(world: &World, action: Action, traces: &[u128]) -> BlockId {
     deletion.id
 }
 
-async fn receipt(world: &World, id: BlockId) -> Receipt {
+async fn receipt(world: &Compactors, id: BlockId) -> Receipt {
     deletions::read(&*world.store, &tenant(), id).await.unwrap().unwrap().receipt
 }
 
-async fn pass_until_erased(world: &World, process: &Process, id: BlockId) {
+async fn pass_until_erased(world: &Compactors, process: &Process, id: BlockId) {
     for _ in 0..8 {
         process.pass(31 * MINUTE).await;
         if receipt(world, id).await.state == State::Erased {
@@ -161,7 +161,7 @@ async fn pass_until_erased(world: &World, process: &Process, id: BlockId) {
     panic!("{:?}", receipt(world, id).await)
 }
 
-async fn cancel(world: &World, id: BlockId) -> Cancel {
+async fn cancel(world: &Compactors, id: BlockId) -> Cancel {
     cancellation::cancel(&*world.store, &tenant(), id, None, world.now()).await.unwrap()
 }
 
@@ -180,7 +180,7 @@ async fn flip(store: &InMemory, path: &str) {
 }
 
 /// Returns the directories of the live blocks, each with a slash at its end.
-async fn live_blocks(world: &World) -> Vec<String> {
+async fn live_blocks(world: &Compactors) -> Vec<String> {
     world.objects(META_NAME).await.into_keys().map(|path| path.replace(META_NAME, "")).collect()
 }
 
@@ -298,7 +298,7 @@ fn an_empty_store_gets_the_rollups_the_kept_traces_and_the_open_deletions() {
         let id = request(&world, Action::Delete, &[10, 66]).await;
         let backup = backup_of(&world);
         // Skein has run on the empty disk before the restore.
-        let new = World { store: Arc::new(InMemory::new()), ..world.fork(false) };
+        let new = world.fork(false).with_store(Arc::new(InMemory::new()));
         add(&new, 81..=90).await;
         add(&world, 81..=90).await;
         pass_until_erased(&world, &world.start(), id).await;
@@ -336,7 +336,7 @@ fn a_backup_that_was_copied_during_compaction_has_each_span_once() {
                     }
                 }
             }
-            let new = World { store: Arc::new(InMemory::new()), ..world.fork(false) };
+            let new = world.fork(false).with_store(Arc::new(InMemory::new()));
             let report = restore(&new, Some(&backup), Undo::None).await;
             assert_eq!(report.spans, 136, "{moments:03b}");
             new.start().run_indexing().await;
@@ -373,7 +373,7 @@ fn a_corrupt_or_lost_block_is_repaired_and_a_corrupt_copy_is_never_taken() {
             assert!(restore(&world, Some(&corrupt), Undo::None).await.is_empty());
             assert!(world.objects("").await == first.objects("").await);
 
-            let new = World { store: Arc::new(InMemory::new()), ..world };
+            let new = world.with_store(Arc::new(InMemory::new()));
             let report =
                 restore_with(&new, Some(&corrupt), RestoreOptions::default()).await.unwrap();
             assert!(report.problems.iter().any(|it| it.contains(&block)), "{report:?}");
@@ -387,7 +387,7 @@ fn a_corrupt_or_lost_block_is_repaired_and_a_corrupt_copy_is_never_taken() {
 #[test]
 fn a_corrupt_block_that_is_newer_than_the_backup_is_replaced_by_its_inputs() {
     wait(async {
-        let world = World::new(TenantCompaction::default());
+        let world = Compactors::new(TenantCompaction::default());
         world.write(&[spans(1..=30, 1)]).await;
         let half = backup_of(&world);
         world.write(&[spans(11..=40, 2)]).await;
@@ -429,7 +429,7 @@ fn blocks_that_retention_has_removed_rightly_stay_away() {
         assert_eq!(answers(&world).await, downsampled);
 
         let without_catalog = Arc::new(backup.fork());
-        let saved = World { store: without_catalog.clone(), ..world.clone() };
+        let saved = world.clone().with_store(without_catalog.clone());
         delete_all(&without_catalog, saved.objects("@catalog/").await.into_keys()).await;
         world.own.block_retention = 30 * DAY;
         for backup in [backup, without_catalog] {
@@ -520,7 +520,7 @@ fn a_full_disk_and_a_confirmation_end_the_grace_period() {
         assert!(receipt(&world, id).await.obstacles[0].contains("skein retention confirm"));
         assert!(!world.objects(DATA_NAME).await.is_empty());
 
-        let full = World { is_disk_full: true, ..world.fork(false) };
+        let full = Compactors { is_disk_full: true, ..world.fork(false) };
         full.start().cycle().await;
         assert!(full.objects(DATA_NAME).await.is_empty());
 
@@ -615,7 +615,7 @@ fn a_kill_at_each_write_of_a_restore() {
     wait(async {
         let mut first = aged_shop().await;
         let (backup, expected) = (backup_of(&first), answers(&first).await);
-        let empty = World { store: Arc::new(InMemory::new()), ..first.fork(false) };
+        let empty = first.fork(false).with_store(Arc::new(InMemory::new()));
         first.own.block_retention = MINUTE;
         first.start().pass(10 * MINUTE).await;
         first.own = sampling();

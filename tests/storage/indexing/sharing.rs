@@ -6,8 +6,11 @@ use serde_json::json;
 use skein_bucket::s3::{Bucket, Rules};
 
 use super::{
+    bucket_server::{
+        BucketServer, MANIFEST, is_write, merging, on_request, start_on, watchful,
+        without_compactor,
+    },
     orders::Orders,
-    shop::{MANIFEST, Shop, is_write, merging, on_request, start_on, watchful, without_compactor},
 };
 use crate::{
     distributed::chaos::fleet::other_binary,
@@ -25,7 +28,7 @@ fn two_single_processes_indexing_at_the_same_time() {
     for merges in [false, true] {
         let mut settings = watchful();
         merge(&mut settings, merging(merges));
-        let mut shop = Shop::start(settings.clone());
+        let mut shop = BucketServer::start(settings.clone());
         let mut other = start_on(&shop.bucket, settings);
         for round in 0..3 {
             let clients = [shop.server.client(), other.client()];
@@ -51,7 +54,7 @@ fn two_single_processes_indexing_at_the_same_time() {
 
 #[test]
 fn a_process_with_an_old_manifest_still_finds_its_blocks_and_segments() {
-    let mut shop = Shop::indexed(json!({}));
+    let mut shop = BucketServer::indexed(json!({}));
     let mut settings = without_compactor();
     let no_cache = json!({ "blocks_bytes": 1, "blooms_bytes": 1, "spans_bytes": 1 });
     let trace = json!({ "blocklist_poll": "1h", "memory_cache": no_cache });
@@ -70,7 +73,7 @@ fn a_process_with_an_old_manifest_still_finds_its_blocks_and_segments() {
 
 #[test]
 fn a_reader_that_ignores_the_catalog_takes_patches_for_spans_that_were_sent_twice() {
-    let mut shop = Shop::indexed(json!({}));
+    let mut shop = BucketServer::indexed(json!({}));
     shop.assert_exact_without_catalog("patched");
     shop.server.configure(merging(true));
     shop.restart();
@@ -81,7 +84,7 @@ fn a_reader_that_ignores_the_catalog_takes_patches_for_spans_that_were_sent_twic
 /// Its compactor runs, and all its writes are refused.
 #[test]
 fn a_process_that_may_only_read_answers_with_and_without_a_manifest() {
-    let mut shop = Shop::start(without_compactor());
+    let mut shop = BucketServer::start(without_compactor());
     let read_only = wait(Bucket::serve(shop.store.clone(), Rules::default())).unwrap();
     read_only.intercept(|request| async move { is_write(&request).then_some(403) });
     shop.flush_round();
@@ -144,7 +147,7 @@ fn blocks_of_tempo_stay_as_they_are_beside_indexed_ones() {
 #[ignore = "needs a released binary in SKEIN_OTHER_BINARY"]
 fn an_upgrade_the_way_back_and_another_upgrade_lose_nothing() {
     let released = other_binary().expect("SKEIN_OTHER_BINARY is set");
-    let mut shop = Shop::start(json!({}));
+    let mut shop = BucketServer::start(json!({}));
     for turn in 0..2 {
         shop.server.stop();
         shop.server.configure(merging(true));

@@ -20,9 +20,9 @@ use skein_spans::{
 use skein_testkit::random::{Random, seed};
 
 use super::{
+    compactors::{SECOND, tenant},
     indexer::{DAY, FIRST_SECOND, HOUR, Habits, Indexer},
     tables::{engine, without_tables},
-    world::{SECOND, tenant},
 };
 use crate::{
     distributed::cluster::TestCluster,

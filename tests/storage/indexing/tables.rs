@@ -20,12 +20,12 @@ use skein_spans::{
     schema::ColumnPolicy,
     value::{Value, key_value},
 };
-use skein_testkit::random::Random;
+use skein_testkit::{random::Random, world::new_catalog};
 use skein_wire::peers::{Logs, Peers, Workers};
 
 use super::{
-    indexer::{DAY, FIRST_SECOND, HOUR, Habits, Indexer, new_catalog, poller},
-    world::{SECOND, tenant},
+    compactors::{SECOND, tenant},
+    indexer::{DAY, FIRST_SECOND, HOUR, Habits, Indexer, poller},
 };
 use crate::support::{harness::wait, otlp};
 

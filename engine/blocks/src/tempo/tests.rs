@@ -21,6 +21,7 @@ use skein_proto::otlp::{
     trace::v1::{ResourceSpans, Span, Status, span},
 };
 use skein_spans::{BlockId, TraceId, otlp::assemble::TraceAssembler};
+use skein_testkit::otlp::attribute as pair;
 
 use super::writer::columns::{Columns, Place};
 use crate::open_block::OpenBlock;
@@ -72,14 +73,6 @@ const TAGS: &[u8] = br#"{"arrayValue":{"values":[{"stringValue":"new"}]}}"#;
 
 fn text(text: &str) -> AnyValue {
     AnyValue { value: Some(Value::StringValue(text.into())) }
-}
-
-fn pair(key: &str, value: Value) -> KeyValue {
-    KeyValue {
-        key: key.into(),
-        value: Some(AnyValue { value: Some(value) }),
-        ..KeyValue::default()
-    }
 }
 
 /// A message with all links of a span in field 1.

@@ -9,7 +9,7 @@ mod inspection;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Range,
+    ops::{Deref, Range},
     time::Duration,
 };
 
@@ -45,6 +45,7 @@ use skein_summary::values::add_value_hashes;
 use skein_testkit::{
     faults::{FaultyStore, LastChange},
     random::{Random, fuzz_rounds, seed},
+    world::{World, decoded},
 };
 
 use super::{loading::load_all, reading::GroupRows, *};
@@ -56,10 +57,9 @@ const START: u64 = 20_000 * 24 * HOUR_NANOS;
 /// A span as the tests know it: its trace, its id, and its start in Unix nanoseconds.
 type Sent = (u128, u64, u64);
 
-struct World {
-    store: Arc<dyn ObjectStore>,
-    catalog: Arc<Catalog>,
-    clock: Arc<TestClock>,
+/// Runs jobs one by one, and applies their outcomes.
+struct Jobs {
+    world: World,
     limits: JobLimits,
     merges_small: bool,
     needs_rollup: bool,
@@ -79,14 +79,19 @@ fn spans(traces: Range<u128>, id: u64, start: u64) -> Vec<Sent> {
     traces.map(|trace| (trace, id, start)).collect()
 }
 
-impl World {
+impl Deref for Jobs {
+    type Target = World;
+
+    fn deref(&self) -> &World {
+        &self.world
+    }
+}
+
+impl Jobs {
     async fn new() -> Self {
-        let metrics = CatalogMetrics::new(&prometheus::Registry::new()).unwrap();
         let limits = JobLimits::of(&CompactionSettings::default());
         let mut world = Self {
-            store: Arc::new(InMemory::new()),
-            catalog: Arc::new(Catalog::new(metrics)),
-            clock: Arc::new(TestClock::new(START)),
+            world: World::at(START),
             limits: JobLimits { rollup_fraction: 1.0, ..limits },
             merges_small: false,
             needs_rollup: false,
@@ -99,23 +104,16 @@ impl World {
         world
     }
 
-    fn now(&self) -> u64 {
-        self.clock.now_unix_nano()
-    }
-
     fn pass_hours(&self, hours: u64) {
         self.clock.advance(Duration::from_secs(hours * 3_600));
     }
 
     fn segments(&self) -> Arc<IndexSegments> {
-        self.catalog.segments(&self.store)
+        self.catalog.segments(&self.object_store())
     }
 
     async fn set_manifest(&mut self, manifest: Manifest) {
-        self.store
-            .put(&manifest_path(&tenant()), manifest.to_bytes().unwrap().into())
-            .await
-            .unwrap();
+        self.put_manifest(&manifest).await;
         self.manifest = manifest;
     }
 
@@ -142,14 +140,11 @@ impl World {
 
     async fn block_of(&mut self, resource_spans: Vec<ResourceSpans>) -> BlockMeta {
         let request = ExportTraceServiceRequest { resource_spans };
-        let mut builder = SpanBuilder::default();
-        decode(&request.encode_to_vec(), &mut builder).unwrap();
-        let objects = write_block(&OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK));
-        let meta = put_block(&*self.store, &tenant(), BlockId::random(), objects.unwrap()).await;
+        let meta = self.put_unfinished(decoded(&[request])).await;
         self.head_block += 1;
         let (first, last) = (self.head_block, self.head_block);
         let wal = vec![WalRange { log: "log".into(), first, last }];
-        let meta = BlockMeta { created_unix_nano: self.now(), wal, ..meta.unwrap() };
+        let meta = BlockMeta { wal, ..meta };
         write_meta(&*self.store, &meta).await.unwrap();
         meta
     }
@@ -221,9 +216,7 @@ impl World {
     }
 
     async fn folders(&self) -> usize {
-        let listing = self.store.list(Some(&tenant_path(&tenant())));
-        let objects: Vec<_> = listing.try_collect().await.unwrap();
-        objects.iter().filter(|object| object.location.filename() == Some(DATA_NAME)).count()
+        self.count(DATA_NAME).await
     }
 
     /// Overwrites an object of a block, except for its last `kept` bytes.
@@ -310,7 +303,7 @@ impl World {
 }
 
 /// Returns the spans of a block: new traces, late spans of old ones, and spans that were sent before.
-fn random_spans(world: &World, random: &mut Random) -> Vec<Sent> {
+fn random_spans(world: &Jobs, random: &mut Random) -> Vec<Sent> {
     let before: Vec<Sent> = world.sent.iter().copied().collect();
     let mut spans = Vec::new();
     for _ in 0..=random.below(8) {
@@ -336,7 +329,7 @@ fn random_spans(world: &World, random: &mut Random) -> Vec<Sent> {
 async fn late_and_repeated_spans_are_visible_once_through_indexes_and_merges() {
     let mut random = Random::new(seed("settles and joins"));
     for _ in fuzz_rounds(4) {
-        let mut world = World::new().await;
+        let mut world = Jobs::new().await;
         world.limits.patch_spans = random.pick(&[40, 1_000]);
         for _ in 0..25 {
             world.clock.advance(Duration::from_secs(random.pick(&[1, 300, 30_000])));
@@ -372,7 +365,7 @@ async fn late_and_repeated_spans_are_visible_once_through_indexes_and_merges() {
 
 #[tokio::test]
 async fn the_last_patch_takes_over_from_wholly_hidden_blocks() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     world.limits.patch_spans = 4;
     let first = world.add(&spans(1..5, 1, START)).await;
     world.pass_hours(1);
@@ -401,7 +394,7 @@ async fn the_last_patch_takes_over_from_wholly_hidden_blocks() {
 
 #[tokio::test]
 async fn jobs_that_began_with_another_manifest_are_refused() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     world.add(&spans(1..9, 1, START)).await;
     let late = world.block(&spans(1..2, 2, START)).await;
     let indexing = world.run(world.indexing(&[late.id])).await;
@@ -425,7 +418,7 @@ async fn jobs_that_began_with_another_manifest_are_refused() {
 
 #[tokio::test]
 async fn a_block_that_is_indexed_already_adds_no_segment() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     let block = world.add(&spans(1..9, 1, START)).await;
     let before = world.manifest.clone();
     let applied = world.run_indexing(&[block.id]).await;
@@ -435,7 +428,7 @@ async fn a_block_that_is_indexed_already_adds_no_segment() {
 
 #[tokio::test]
 async fn a_huge_trace_is_listed_until_it_is_quiet_and_fits_a_patch() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     (world.limits.split_spans, world.limits.patch_spans) = (5, 10);
     let part = |ids: Range<u64>, start| ids.map(|id| (7, id, start)).collect::<Vec<Sent>>();
     world.add(&part(1..5, START)).await;
@@ -467,7 +460,7 @@ async fn a_huge_trace_is_listed_until_it_is_quiet_and_fits_a_patch() {
 #[tokio::test]
 async fn parts_beyond_reach_become_one_trace_after_a_merge_and_an_indexing() {
     for merged in [1..2, 0..2] {
-        let mut world = World::new().await;
+        let mut world = Jobs::new().await;
         world.limits.lookback_bytes = 0;
         world.add(&spans(1..9, 1, START)).await;
         world.pass_hours(10);
@@ -495,7 +488,7 @@ async fn parts_beyond_reach_become_one_trace_after_a_merge_and_an_indexing() {
 
 #[tokio::test]
 async fn a_repeated_span_is_always_in_reach() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     world.limits.lookback_bytes = 0;
     world.add(&spans(1..9, 1, START)).await;
     world.pass_hours(100);
@@ -505,7 +498,7 @@ async fn a_repeated_span_is_always_in_reach() {
 
 #[tokio::test]
 async fn a_merge_keeps_the_hidden_rows_and_corrections_of_older_blocks() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     world.add(&spans(1..9, 1, START)).await;
     world.add(&spans(1..2, 2, START)).await;
     world.add(&spans(2..3, 2, START)).await;
@@ -517,7 +510,7 @@ async fn a_merge_keeps_the_hidden_rows_and_corrections_of_older_blocks() {
 
 #[tokio::test]
 async fn a_dropped_block_keeps_its_entry_while_the_rollup_counts_it() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     world.add(&spans(1..3, 1, START)).await;
     world.add(&spans(1..2, 2, START)).await;
     world.add(&spans(2..3, 2, START)).await;
@@ -532,7 +525,7 @@ async fn a_dropped_block_keeps_its_entry_while_the_rollup_counts_it() {
 
 #[tokio::test]
 async fn a_merge_with_a_cut_input_has_no_names_and_does_not_count_its_blocks() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     world.add(&spans(1..3, 1, START)).await;
     world.add(&spans(3..5, 1, START)).await;
     let mut manifest = world.manifest.clone();
@@ -546,7 +539,7 @@ async fn a_merge_with_a_cut_input_has_no_names_and_does_not_count_its_blocks() {
 
 #[tokio::test]
 async fn traces_of_a_wrong_clock_have_a_part_of_their_own() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     let future = START + 100 * HOUR_NANOS;
     world.add(&[(1, 1, START), (1, 2, 0), (2, 1, future)]).await;
     world.add(&[(3, 1, START)]).await;
@@ -560,7 +553,7 @@ async fn traces_of_a_wrong_clock_have_a_part_of_their_own() {
 
 #[tokio::test]
 async fn small_blocks_are_merged_within_their_arrival_window() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     world.merges_small = true;
     let flagged = world.block(&spans(1..3, 1, START)).await;
     world.store.put(&flagged.object_path(NO_COMPACTION_NAME), Vec::new().into()).await.unwrap();
@@ -577,7 +570,7 @@ async fn small_blocks_are_merged_within_their_arrival_window() {
 
 #[tokio::test]
 async fn a_block_that_is_a_quarter_hidden_is_rewritten() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     // With this limit, no block of the test is small, except the patches.
     (world.merges_small, world.limits.patch_spans) = (true, 8);
     let block = world.add(&spans(1..9, 1, START)).await;
@@ -590,7 +583,7 @@ async fn a_block_that_is_a_quarter_hidden_is_rewritten() {
 
 #[tokio::test]
 async fn corrupt_new_blocks_are_reported_and_the_others_are_indexed() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     let (unopened, unread) = (spans(10..15, 1, START), spans(20..25, 1, START));
     let (unopened, unread) = (world.block(&unopened).await, world.block(&unread).await);
     world.damage(&unopened, INDEX_NAME, 0).await;
@@ -610,7 +603,7 @@ async fn corrupt_new_blocks_are_reported_and_the_others_are_indexed() {
 
 #[tokio::test]
 async fn a_trace_in_a_corrupt_block_is_listed_until_the_block_is_restored() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     let holder = world.add(&spans(1..9, 1, START)).await;
     let path = holder.object_path(DATA_NAME);
     let backup = world.store.get(&path).await.unwrap().bytes().await.unwrap();
@@ -627,7 +620,7 @@ async fn a_trace_in_a_corrupt_block_is_listed_until_the_block_is_restored() {
 
 #[tokio::test]
 async fn with_little_memory_an_indexing_takes_one_block() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     world.limits.memory_bytes = 1;
     let (first, second) = (spans(1..5, 1, START), spans(5..9, 1, START));
     let (first, second) = (world.block(&first).await.id, world.block(&second).await.id);
@@ -640,7 +633,7 @@ async fn with_little_memory_an_indexing_takes_one_block() {
 
 #[tokio::test]
 async fn a_failure_of_the_store_fails_the_indexing_and_blames_no_block() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     world.add(&spans(1..9, 1, START)).await;
     let late = world.block(&spans(8..12, 2, START)).await;
     for changes in 0.. {

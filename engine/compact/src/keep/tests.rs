@@ -23,6 +23,7 @@ use skein_source::SourceRef;
 use skein_spans::{
     BlockId, builder::SpanBuilder, gather::OrderedSpans, otlp::decode::decode, schema::ColumnPolicy,
 };
+use skein_testkit::world::put_spans;
 
 use super::{preview::preview, *};
 
@@ -56,8 +57,7 @@ async fn block(store: &Arc<dyn ObjectStore>, stored: SampleRate) -> Arc<BlockMet
     let mut builder = SpanBuilder::default();
     builder.set_sample_rate(stored);
     decode(&ExportTraceServiceRequest { resource_spans }.encode_to_vec(), &mut builder).unwrap();
-    let objects = write_block(&OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK)).unwrap();
-    Arc::new(put_block(&**store, &TenantId::single(), BlockId::random(), objects).await.unwrap())
+    Arc::new(put_spans(&**store, &TenantId::single(), BlockId::random(), builder.snapshot()).await)
 }
 
 async fn source(stored: SampleRate) -> SourceRef {

@@ -5,7 +5,7 @@
 mod grace_races;
 
 use std::{
-    ops::Range,
+    ops::{Deref, Range},
     sync::atomic::{AtomicBool, Ordering},
 };
 
@@ -35,7 +35,10 @@ use skein_spans::{
     schema::ColumnPolicy,
 };
 use skein_store::{MeteredStore, StorageSettings, StoreMetrics};
-use skein_testkit::faults::{FaultyStore, LastChange};
+use skein_testkit::{
+    faults::{FaultyStore, LastChange},
+    world::{World, new_catalog},
+};
 
 use super::*;
 use crate::{
@@ -47,10 +50,9 @@ use crate::{
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// A store and the time, which all processes share.
-struct World {
-    store: Arc<dyn ObjectStore>,
-    clock: Arc<TestClock>,
+/// Starts schedulers that share a store and a clock.
+struct Schedulers {
+    world: World,
     settings: CompactionSettings,
 }
 
@@ -90,16 +92,22 @@ impl Process {
     }
 }
 
-impl World {
-    /// Begins at the next midnight: the store dates its objects by the real time.
+impl Deref for Schedulers {
+    type Target = World;
+
+    fn deref(&self) -> &World {
+        &self.world
+    }
+}
+
+impl Schedulers {
     fn new() -> Self {
-        let day = nanos(24 * HOUR);
-        let clock = Arc::new(TestClock::new((SystemClock.now_unix_nano() / day + 1) * day));
-        Self { store: Arc::new(InMemory::new()), clock, settings: CompactionSettings::default() }
+        let world = World { tenant: tenant(), ..World::default() };
+        Self { world, settings: CompactionSettings::default() }
     }
 
     fn parts_on(&self, store: Arc<dyn ObjectStore>) -> SchedulerParts {
-        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+        let catalog = new_catalog();
         let poller = Poller::new(store.clone(), catalog.clone(), &StorageSettings::default());
         let (clock, settings) = (self.clock.clone(), self.settings.clone());
         SchedulerParts::single(store, catalog, Arc::new(poller), clock, settings).unwrap()
@@ -141,9 +149,7 @@ impl World {
             };
             builder.finish_span(resource, scope, &fields);
         }
-        let objects = write_block(&OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK));
-        let meta = put_block(&*self.store, &tenant(), BlockId::random(), objects.unwrap()).await;
-        let meta = BlockMeta { created_unix_nano: now, ..meta.unwrap() };
+        let meta = self.put_unfinished(builder.snapshot()).await;
         write_meta(&*self.store, &meta).await.unwrap();
         meta
     }
@@ -168,16 +174,6 @@ impl World {
         id
     }
 
-    async fn manifest(&self) -> Option<Manifest> {
-        Manifest::read(&*self.store, &tenant()).await.unwrap().map(|(manifest, _)| manifest)
-    }
-
-    /// Returns the number of objects whose path has `part`.
-    async fn count(&self, part: &str) -> usize {
-        let objects: Vec<_> = self.store.list(None).try_collect().await.unwrap();
-        objects.iter().filter(|object| object.location.as_ref().contains(part)).count()
-    }
-
     /// Returns the visible rows of the indexed blocks, and the rows of the unindexed ones.
     async fn rows(&self) -> (u64, u64) {
         let SchedulerParts { catalog, poller, .. } = self.parts();
@@ -185,7 +181,7 @@ impl World {
         let (view, mut indexed) = (catalog.snapshot(&tenant()), 0);
         let all =
             view.manifest.as_ref().map(|manifest| manifest.segments.clone()).unwrap_or_default();
-        let segments = catalog.segments(&self.store);
+        let segments = catalog.segments(&self.object_store());
         for visible in segments.visible(&tenant(), &all, &all, &|_| true).await.unwrap() {
             self.store.head(&visible.block.meta.object_path(DATA_NAME)).await.unwrap();
             let hidden: u64 = visible.hidden.ranges().iter().map(|it| it.end - it.start).sum();
@@ -225,7 +221,7 @@ impl IngesterLogs for Logs {
 
 #[tokio::test]
 async fn small_blocks_are_merged_and_all_leftovers_are_deleted() {
-    let world = World::new();
+    let world = Schedulers::new();
     let process = world.start();
     world.ingest(0..10, 1).await;
     assert_eq!(process.cycle().await, CycleReport::default(), "one small block waits");
@@ -237,7 +233,7 @@ async fn small_blocks_are_merged_and_all_leftovers_are_deleted() {
     world.pass(&process, 1, MINUTE - Duration::from_secs(1)).await;
     assert_eq!(world.count("@catalog/new").await, 2);
     world.pass(&process, 1, Duration::from_secs(1)).await;
-    let manifest = world.manifest().await.unwrap();
+    let manifest = world.stored_manifest().await.unwrap();
     assert_eq!(world.count("@catalog/new").await, 0);
     assert!(
         manifest.recent.is_empty() && manifest.unpublished.is_empty() && !manifest.needs_listing
@@ -248,7 +244,7 @@ async fn small_blocks_are_merged_and_all_leftovers_are_deleted() {
 
 #[tokio::test]
 async fn the_spans_of_a_busy_tenant_are_written_once() {
-    let world = World::new();
+    let world = Schedulers::new();
     let process = world.start();
     // The second round could merge a new block with an indexed one.
     for first in [0, 100_000] {
@@ -271,7 +267,7 @@ async fn the_spans_of_a_busy_tenant_are_written_once() {
 
 #[tokio::test]
 async fn an_idle_cycle_costs_two_listings() {
-    let world = World::new();
+    let world = Schedulers::new();
     let metrics = StoreMetrics::new(&Registry::new()).unwrap();
     let store = Arc::new(MeteredStore::remote(world.store.clone(), metrics.clone()));
     let process = Process::new(world.parts_on(store));
@@ -288,7 +284,7 @@ async fn an_idle_cycle_costs_two_listings() {
 /// another process must see every span once and must reach the same final state.
 async fn check_crashes(last: LastChange) {
     for changes in 0.. {
-        let world = World::new();
+        let world = Schedulers::new();
         for first in [0, 10, 20] {
             world.ingest(first..first + 10, 1).await;
         }
@@ -330,7 +326,7 @@ async fn a_crash_after_any_change_keeps_every_span_once() {
 async fn check_crashes_of_a_rewrite(last: LastChange) {
     const TRACES: u64 = 221;
     for changes in 0.. {
-        let mut world = World::new();
+        let mut world = Schedulers::new();
         world.settings = CompactionSettings {
             rewrite_tempo_blocks: true,
             block_retention: Duration::ZERO,
@@ -352,7 +348,7 @@ async fn check_crashes_of_a_rewrite(last: LastChange) {
             world.pass(&next, 1, step).await;
             assert_eq!(world.traces().await, TRACES, "after {changes} changes and a restart");
         }
-        let indexed = world.manifest().await.unwrap().totals();
+        let indexed = world.stored_manifest().await.unwrap().totals();
         assert!(indexed.blocks > 1 && indexed.traces == TRACES, "{indexed:?} after {changes}");
         let (parts, left) = (indexed.blocks as usize, world.count(DATA_NAME).await);
         assert_eq!((left, world.count("meta.").await), (parts, parts + 1), "after {changes}");
@@ -384,7 +380,7 @@ async fn the_settings_limit_a_merge_by_traces_bytes_and_level() {
         (CompactionSettings { max_block_bytes: 1, ..usual() }, [3, 4]),
         (CompactionSettings { max_compaction_level: 1, ..usual() }, [1, 2]),
     ] {
-        let world = World { settings, ..World::new() };
+        let world = Schedulers { settings, ..Schedulers::new() };
         let process = world.start();
         for (firsts, blocks) in [&[0, 10, 20][..], &[30]].into_iter().zip(blocks) {
             for &first in firsts {
@@ -392,7 +388,7 @@ async fn the_settings_limit_a_merge_by_traces_bytes_and_level() {
             }
             process.run_indexing().await.unwrap();
             assert_eq!(
-                world.manifest().await.unwrap().totals().blocks,
+                world.stored_manifest().await.unwrap().totals().blocks,
                 blocks,
                 "{:?}",
                 world.settings
@@ -405,13 +401,13 @@ async fn the_settings_limit_a_merge_by_traces_bytes_and_level() {
 #[tokio::test]
 async fn a_patch_that_an_earlier_version_has_merged_is_not_published_again() {
     for is_deleted in [false, true] {
-        let world = World::new();
+        let world = Schedulers::new();
         world.ingest(0..10, 1).await;
         world.ingest(10..20, 1).await;
         let stopped = world.start();
         stopped.cycle().await;
         let (manifest, segments) =
-            (world.manifest().await.unwrap(), stopped.parts.catalog.segments(&world.store));
+            (world.stored_manifest().await.unwrap(), stopped.parts.catalog.segments(&world.store));
         assert!(!manifest.unpublished.is_empty());
         let patch =
             segments.blocks(&tenant(), &manifest.segments[0]).await.unwrap().blocks[0].meta.clone();
@@ -430,24 +426,24 @@ async fn a_patch_that_an_earlier_version_has_merged_is_not_published_again() {
 
 #[tokio::test]
 async fn a_marker_counts_until_readers_know_of_the_block_that_replaces_its_own() {
-    let world = World::new();
+    let world = Schedulers::new();
     world.ingest(0..10, 1).await;
     world.start().run_indexing().await.unwrap();
     let (epoch, replaced) =
-        (world.manifest().await.unwrap().epoch, world.ingest(10..20, 1).await.id);
+        (world.stored_manifest().await.unwrap().epoch, world.ingest(10..20, 1).await.id);
     let merged = BlockMeta { replaces: vec![replaced], ..world.restore(10..20, 1).await };
     write_meta(&*world.store, &merged).await.unwrap();
     let process = world.start();
     process.plan().await;
-    let manifest = world.manifest().await.unwrap();
+    let manifest = world.stored_manifest().await.unwrap();
     assert!(manifest.epoch != epoch && !manifest.is_recent(replaced));
     process.plan().await;
-    assert!(world.manifest().await.unwrap().is_recent(replaced));
+    assert!(world.stored_manifest().await.unwrap().is_recent(replaced));
 }
 
 #[tokio::test]
 async fn of_two_schedulers_with_the_same_indexing_one_discards_its_objects() {
-    let world = World::new();
+    let world = Schedulers::new();
     let processes = [world.start(), world.start()];
     world.ingest(0..10, 1).await;
     world.ingest(5..15, 2).await;
@@ -471,7 +467,7 @@ async fn of_two_schedulers_with_the_same_indexing_one_discards_its_objects() {
 
 #[tokio::test]
 async fn indexed_blocks_expire_and_can_be_brought_back() {
-    let mut world = World::new();
+    let mut world = Schedulers::new();
     world.settings.block_retention = 10 * HOUR;
     let process = world.start_without_merging();
     let old = world.ingest(0..10, 1).await;
@@ -498,7 +494,7 @@ async fn indexed_blocks_expire_and_can_be_brought_back() {
 
 #[tokio::test]
 async fn a_clock_that_jumps_ahead_expires_nothing() {
-    let world = World::new();
+    let world = Schedulers::new();
     let process = world.start_without_merging();
     world.ingest(0..10, 1).await;
     process.run_indexing().await.unwrap();
@@ -509,7 +505,7 @@ async fn a_clock_that_jumps_ahead_expires_nothing() {
 
 #[tokio::test]
 async fn only_markers_of_blocks_that_will_never_be_indexed_are_deleted() {
-    let world = World::new();
+    let world = Schedulers::new();
     let process = world.start();
     world.ingest(0..10, 1).await;
     process.run_indexing().await.unwrap();
@@ -523,10 +519,11 @@ async fn only_markers_of_blocks_that_will_never_be_indexed_are_deleted() {
 #[tokio::test]
 async fn a_corrupt_manifest_or_segment_is_built_again() {
     for damages_manifest in [true, false] {
-        let world = World::new();
+        let world = Schedulers::new();
         world.ingest(0..10, 1).await;
         world.start().run_indexing().await.unwrap();
-        let segment = segment_path(&tenant(), world.manifest().await.unwrap().segments[0].id);
+        let segment =
+            segment_path(&tenant(), world.stored_manifest().await.unwrap().segments[0].id);
         let path = if damages_manifest { manifest_path(&tenant()) } else { segment };
         world.store.put(&path, "{".into()).await.unwrap();
         // The new block makes the scheduler read the segment.
@@ -534,20 +531,23 @@ async fn a_corrupt_manifest_or_segment_is_built_again() {
         let process = world.start();
         world.pass(&process, 4, HOUR).await;
         assert_eq!(world.rows().await, (20, 0));
-        assert_eq!(world.count("/periods/").await, world.manifest().await.unwrap().segments.len());
+        assert_eq!(
+            world.count("/periods/").await,
+            world.stored_manifest().await.unwrap().segments.len()
+        );
     }
 }
 
 #[tokio::test]
 async fn objects_that_the_scrubber_reports_are_repaired() {
-    let world = World::new();
+    let world = Schedulers::new();
     let process = world.start();
     let meta = world.ingest(0..10, 1).await;
     process.run_indexing().await.unwrap();
     world.pass(&process, 2, MINUTE).await;
     let read = async |path: &Path| world.store.get(path).await.unwrap().bytes().await.unwrap();
     let (bloom, first) =
-        (meta.object_path("bloom-0"), world.manifest().await.unwrap().segments[0].id);
+        (meta.object_path("bloom-0"), world.stored_manifest().await.unwrap().segments[0].id);
     let sound_bloom = read(&bloom).await;
     for path in [meta.object_path(META_NAME), bloom.clone(), segment_path(&tenant(), first)] {
         let flipped: Vec<u8> = read(&path).await.iter().map(|byte| byte ^ 1).collect();
@@ -556,7 +556,7 @@ async fn objects_that_the_scrubber_reports_are_repaired() {
         world.pass(&process, 1, MINUTE).await;
     }
     assert_eq!(read(&bloom).await, sound_bloom);
-    assert_ne!(world.manifest().await.unwrap().segments[0].id, first);
+    assert_ne!(world.stored_manifest().await.unwrap().segments[0].id, first);
     assert_eq!(world.rows().await, (10, 0));
     world.store.delete(&manifest_path(&tenant())).await.unwrap();
     assert_eq!(world.rows().await, (0, 10), "by its meta alone");
@@ -564,11 +564,11 @@ async fn objects_that_the_scrubber_reports_are_repaired() {
 
 #[tokio::test]
 async fn if_a_patch_is_gone_the_rows_that_it_hid_count_again() {
-    let world = World::new();
+    let world = Schedulers::new();
     let process = world.start_without_merging();
     let own = [world.ingest(0..100, 1).await.id, world.ingest(99..200, 2).await.id];
     process.run_indexing().await.unwrap();
-    let manifest = world.manifest().await.unwrap();
+    let manifest = world.stored_manifest().await.unwrap();
     let segments = process.parts.catalog.segments(&world.store);
     let blocks = segments.blocks(&tenant(), &manifest.segments[0]).await.unwrap();
     let patch = blocks.blocks.iter().find(|block| !own.contains(&block.meta.id)).unwrap();
@@ -578,13 +578,13 @@ async fn if_a_patch_is_gone_the_rows_that_it_hid_count_again() {
     world.pass(&process, 1, MINUTE).await;
     process.run_indexing().await.unwrap();
     assert_eq!(world.rows().await, (201, 0));
-    let after = world.manifest().await.unwrap();
+    let after = world.stored_manifest().await.unwrap();
     assert!(after.epoch != manifest.epoch && !after.needs_listing);
 }
 
 #[tokio::test]
 async fn a_corrupt_block_does_not_stop_the_others() {
-    let world = World::new();
+    let world = Schedulers::new();
     let process = world.start();
     let corrupt = world.ingest(0..10, 1).await;
     world.store.put(&corrupt.object_path(DATA_NAME), "x".into()).await.unwrap();
@@ -597,7 +597,7 @@ async fn a_corrupt_block_does_not_stop_the_others() {
 
 #[tokio::test]
 async fn blocks_of_tempo_get_no_manifest_but_keep_one_listing() {
-    let world = World::new();
+    let world = Schedulers::new();
     let process = world.start();
     let seconds = world.clock.now_unix_nano() / SECOND;
     let format = TempoFormat { version: TempoVersion::V4, dedicated_columns: Vec::new() };
@@ -608,12 +608,12 @@ async fn blocks_of_tempo_get_no_manifest_but_keep_one_listing() {
     assert_eq!(world.count("@catalog").await, 0);
     world.ingest(0..10, 1).await;
     process.run_indexing().await.unwrap();
-    assert!(world.manifest().await.unwrap().needs_listing);
+    assert!(world.stored_manifest().await.unwrap().needs_listing);
 }
 
 #[tokio::test]
 async fn a_deletion_waits_for_old_members_and_for_the_rewrite_of_tempos_blocks() {
-    let mut world = World::new();
+    let mut world = Schedulers::new();
     world.settings.block_retention = Duration::ZERO;
     let of_tempo = world.copy_tempo_block().await;
     world.ingest(0..10, 1).await;
@@ -649,7 +649,7 @@ async fn a_deletion_waits_for_old_members_and_for_the_rewrite_of_tempos_blocks()
 
 #[tokio::test]
 async fn the_records_of_finished_deletions_are_removed_daily() {
-    let world = World::new();
+    let world = Schedulers::new();
     let process = world.start();
     let put = async |kind: &str, number| {
         let path = cancellation::prefix(kind, &tenant()).join(id(number).to_string());
@@ -674,12 +674,15 @@ async fn the_records_of_finished_deletions_are_removed_daily() {
 
 #[tokio::test]
 async fn a_cluster_waits_for_old_members_and_for_logs() {
-    let world = World::new();
+    let world = Schedulers::new();
     let (has_old, logs) = (Arc::new(AtomicBool::new(true)), Arc::new(Logs(AtomicBool::new(true))));
     let process = world.start_in_cluster(&has_old, &logs);
     world.ingest(0..10, 1).await;
     world.ingest(10..20, 1).await;
-    assert_eq!((process.cycle().await, world.manifest().await), (CycleReport::default(), None));
+    assert_eq!(
+        (process.cycle().await, world.stored_manifest().await),
+        (CycleReport::default(), None)
+    );
     has_old.store(false, Ordering::SeqCst);
     assert_eq!(process.cycle().await.indexed, 1);
     world.pass(&process, 2, 2 * HOUR).await;
@@ -690,7 +693,7 @@ async fn a_cluster_waits_for_old_members_and_for_logs() {
 
 #[tokio::test]
 async fn the_job_of_a_silent_worker_is_repeated_with_fewer_blocks() {
-    let world = World::new();
+    let world = Schedulers::new();
     let process = world.start_in_cluster(&Arc::default(), &Arc::default());
     for first in 0..8 {
         world.ingest(first..first + 1, 1).await;
@@ -719,7 +722,7 @@ async fn the_job_of_a_silent_worker_is_repeated_with_fewer_blocks() {
 /// Runs everything as a single process does.
 #[tokio::test]
 async fn a_trigger_is_answered_at_once_and_the_loops_stop() {
-    let mut world = World::new();
+    let mut world = Schedulers::new();
     world.settings.compaction_cycle = 24 * HOUR;
     let Process { parts, scheduler, runner } = world.start();
     let SchedulerParts { store, catalog, poller, .. } = parts;
@@ -733,7 +736,7 @@ async fn a_trigger_is_answered_at_once_and_the_loops_stop() {
         world.ingest(round * 10..round * 10 + 10, 1).await;
         timeout(MINUTE, indexing_trigger.run_indexing(None)).await.unwrap().unwrap();
         assert_eq!(world.rows().await, (10 * round as u64, 0));
-        assert_eq!(world.manifest().await.unwrap().segments.len(), 1);
+        assert_eq!(world.stored_manifest().await.unwrap().segments.len(), 1);
         assert_eq!(world.count("/now").await, 0);
     }
     stop.send(true).unwrap();
@@ -744,7 +747,7 @@ async fn a_trigger_is_answered_at_once_and_the_loops_stop() {
 
 #[tokio::test(start_paused = true)]
 async fn the_scrubber_keeps_its_budget_and_continues_after_a_restart() {
-    let mut world = World::new();
+    let mut world = Schedulers::new();
     world.settings.scrub_bytes_per_second = 100;
     let mut blocks = Vec::new();
     for trace in 0..20 {

@@ -21,6 +21,7 @@ use skein_spans::{
 use skein_testkit::{
     memory::unlimited_pool,
     random::{Random, seed},
+    world::put_spans,
 };
 use skein_traceql::parse_span_filter;
 
@@ -78,9 +79,8 @@ fn add_span(builder: &mut SpanBuilder, random: &mut Random, id: u64) {
 async fn blocks(random: &mut Random) -> [SourceRef; 2] {
     let mut builder = SpanBuilder::default();
     (0..SPANS).for_each(|id| add_span(&mut builder, random, id));
-    let objects = write_block(&OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK)).unwrap();
     let store = Arc::new(InMemory::new());
-    let meta = put_block(&*store, &TenantId::single(), BlockId::random(), objects).await.unwrap();
+    let meta = put_spans(&*store, &TenantId::single(), BlockId::random(), builder.snapshot()).await;
     let open = async |bytes_per_wait| {
         let block = OpenBlock::open(store.clone(), Arc::new(meta.clone())).await.unwrap();
         Arc::new(block.with_bytes_per_wait(bytes_per_wait)) as SourceRef

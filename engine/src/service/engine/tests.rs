@@ -11,6 +11,7 @@ mod small_blocks;
 
 use std::{
     collections::BTreeSet,
+    ops::Deref,
     sync::{
         Mutex,
         atomic::{AtomicUsize, Ordering::SeqCst},
@@ -48,7 +49,10 @@ use skein_spans::{
     set::SpanSet,
 };
 use skein_store::StorageSettings;
-use skein_testkit::sources::TestLive;
+use skein_testkit::{
+    sources::TestLive,
+    world::{World, new_catalog, put_spans},
+};
 
 use super::*;
 
@@ -145,25 +149,27 @@ impl MemoryPool for RefusesOnce {
     }
 }
 
-/// The stored spans, shared by many engines.
-struct World {
-    store: Arc<dyn ObjectStore>,
-    catalog: Arc<Catalog>,
+/// Starts engines over the same blocks and live spans.
+struct Engines {
+    world: World,
     live: Arc<TestLive>,
 }
 
-impl World {
+impl Deref for Engines {
+    type Target = World;
+
+    fn deref(&self) -> &World {
+        &self.world
+    }
+}
+
+impl Engines {
     async fn new() -> Self {
-        let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+        let world = World::default();
         for at in 0..2 {
-            let set = spans(at);
-            let objects = write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)).unwrap();
-            catalog.add_block(
-                put_block(&*store, &TenantId::single(), BlockId::random(), objects).await.unwrap(),
-            );
+            world.add_to_catalog(BlockId::random(), spans(at)).await;
         }
-        Self { store, catalog, live: TestLive::of([spans(2)]) }
+        Self { world, live: TestLive::of([spans(2)]) }
     }
 
     /// Returns an engine with empty caches, and its pool.
@@ -323,7 +329,7 @@ async fn nothing_is_held(pool: &dyn MemoryPool, what: &str) {
 
 #[tokio::test]
 async fn any_refused_reservation_ends_the_query_and_frees_all_memory() {
-    let world = World::new().await;
+    let world = Engines::new().await;
     let mut refused = BTreeSet::new();
     for ask in ASKS {
         for refuse in 0.. {
@@ -372,7 +378,7 @@ async fn any_refused_reservation_ends_the_query_and_frees_all_memory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_query_that_is_dropped_gives_its_memory_back() {
     const POLLS: usize = 4;
-    let world = World::new().await;
+    let world = Engines::new().await;
     let mut dropped_with_memory = 0;
     for ask in ASKS {
         for polls in 1..=POLLS {
@@ -402,7 +408,7 @@ async fn a_query_that_is_dropped_gives_its_memory_back() {
 
 #[tokio::test]
 async fn a_small_pool_refuses_large_queries_and_answers_small_ones() {
-    let world = World::new().await;
+    let world = Engines::new().await;
     let peak_of = async |ask: Ask| {
         let engine = world.limited(1 << 30);
         ask.of(&engine).await.unwrap();
@@ -426,7 +432,7 @@ async fn a_small_pool_refuses_large_queries_and_answers_small_ones() {
 
 #[tokio::test]
 async fn small_queries_of_each_kind_run_while_a_large_one_holds_all_it_can_get() {
-    let engine = World::new().await.limited(1 << 30);
+    let engine = Engines::new().await.limited(1 << 30);
     let large = engine.reservation("a large query");
     for bits in (0..=30).rev() {
         while large.grow(1 << bits).is_ok() {}
@@ -446,7 +452,7 @@ async fn small_queries_of_each_kind_run_while_a_large_one_holds_all_it_can_get()
 async fn many_small_blocks_take_few_rounds_and_stay_within_memory() {
     const BLOCKS: u64 = 160;
     let (store, tenant) = (Arc::new(InMemory::new()), TenantId::single());
-    let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+    let catalog = new_catalog();
     for block in 1..=BLOCKS {
         let mut builder = SpanBuilder::default();
         let (resource, scope) = (builder.resource(None, b""), builder.scope(None, b""));
@@ -463,8 +469,7 @@ async fn many_small_blocks_take_few_rounds_and_stay_within_memory() {
             builder.finish_span(resource, scope, &fields);
         }
         let set = builder.snapshot();
-        let objects = write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)).unwrap();
-        catalog.add_block(put_block(&*store, &tenant, BlockId::random(), objects).await.unwrap());
+        catalog.add_block(put_spans(&*store, &tenant, BlockId::random(), set).await);
     }
     let store = Arc::new(SlowStore::new(store, Delay::Rounds));
     let engine = |query_memory_bytes, small_block_bytes| {
@@ -514,11 +519,10 @@ async fn many_small_blocks_take_few_rounds_and_stay_within_memory() {
 #[tokio::test]
 async fn small_blocks_without_a_trace_are_skipped_by_their_bloom_filter() {
     let store = Arc::new(SlowStore::new(Arc::new(InMemory::new()), Delay::Rounds));
-    let objects = write_block(&OrderedSpans::of(spans(0), ColumnPolicy::BLOCK)).unwrap();
-    let meta = put_block(&*store, &TenantId::single(), BlockId::random(), objects).await.unwrap();
+    let meta = put_spans(&*store, &TenantId::single(), BlockId::random(), spans(0)).await;
     let json = serde_json::to_string(&meta).unwrap();
     let has = async |json: &str, trace: u64| {
-        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+        let catalog = new_catalog();
         let live = TestLive::of([spans(2)]);
         let engine = Engine::new(store.clone(), catalog, live, EngineSettings::default());
         let metas = [Arc::new(serde_json::from_str(json).unwrap())];
@@ -544,7 +548,7 @@ fn merged_count(engine: &Engine) -> u64 {
 /// to merge them again.
 #[tokio::test]
 async fn merged_traces_that_are_larger_than_their_cache_are_kept() {
-    let world = World::new().await;
+    let world = Engines::new().await;
     world.live.push(skein_testkit::sources::head_block(BlockId::random(), spans(0)));
     let settings = EngineSettings { memory_source_bytes: 30, ..EngineSettings::default() };
     let engine =

@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Deref,
     sync::Mutex,
 };
 
@@ -43,7 +44,7 @@ use skein_spans::{
     schema::ColumnPolicy,
     set::SpanSet,
 };
-use skein_testkit::{effort::usual_or_soak, random::Random};
+use skein_testkit::{effort::usual_or_soak, random::Random, world::World};
 
 use super::*;
 use crate::service::{SqlService, engine::EngineSettings};
@@ -174,16 +175,23 @@ impl RemoteLive for Peer {
 }
 
 /// Spans that arrive, and an engine over them.
-struct World {
-    store: Arc<dyn ObjectStore>,
-    catalog: Arc<Catalog>,
+struct Tails {
+    world: World,
     live: Arc<Live>,
     engine: Arc<Engine>,
     /// The engine of another process, if tails run there.
     other: Option<Engine>,
 }
 
-impl World {
+impl Deref for Tails {
+    type Target = World;
+
+    fn deref(&self) -> &World {
+        &self.world
+    }
+}
+
+impl Tails {
     /// Makes a world whose tails run in a process without live spans.
     fn of_two_processes() -> Self {
         let world = Self::new();
@@ -194,16 +202,16 @@ impl World {
     }
 
     fn new() -> Self {
-        let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+        let world = World::default();
         let live = Arc::new(Live(Mutex::new(State {
             block: BlockId::random(),
             head: SpanBuilder::default(),
             sealed: Vec::new(),
         })));
         let settings = EngineSettings { partitions: 2, ..EngineSettings::default() };
-        let engine = Engine::new(store.clone(), catalog.clone(), live.clone(), settings);
-        Self { store, catalog, live, engine: Arc::new(engine), other: None }
+        let engine =
+            Engine::new(world.store.clone(), world.catalog.clone(), live.clone(), settings);
+        Self { world, live, engine: Arc::new(engine), other: None }
     }
 
     fn push<'a>(&self, spans: impl IntoIterator<Item = &'a Span>) {
@@ -233,9 +241,7 @@ impl World {
         {
             return;
         }
-        let objects = write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)).unwrap();
-        self.catalog
-            .add_block(put_block(&*self.store, &TenantId::single(), block, objects).await.unwrap());
+        self.add_to_catalog(block, set).await;
     }
 
     /// Writes the oldest sealed head block as a block. The head block stays live as well.
@@ -280,7 +286,7 @@ impl World {
     async fn run_indexing(&self, merges_small: bool) {
         let (tenant, view) = (TenantId::single(), self.catalog.snapshot(&TenantId::single()));
         let manifest = view.manifest.as_deref().cloned().unwrap_or_else(Manifest::empty);
-        self.store.put(&manifest_path(&tenant), manifest.to_bytes().unwrap().into()).await.unwrap();
+        self.put_manifest(&manifest).await;
         let runner = JobRunner::new(
             self.store.clone(),
             self.catalog.clone(),
@@ -401,7 +407,7 @@ const GROWING: [&str; 7] = [
 
 const SHOWN: [&str; 4] = ["trace_id", "span_id", "name", "span.code"];
 
-async fn check_world(world: World, seed: u64) -> usize {
+async fn check_world(world: Tails, seed: u64) -> usize {
     let mut random = Random::new(seed);
     let spans = random_spans(&mut random);
     let (mut at, mut tails, mut after) = (0, Vec::new(), BTreeSet::new());
@@ -475,7 +481,7 @@ fn named_b(spans: &[Span], after: &BTreeSet<u64>) -> Vec<String> {
 #[tokio::test]
 async fn a_tail_finds_the_same_as_a_search_over_changed_traces() {
     let (seeds_min, rows_min) = usual_or_soak((12, 500), (70, 3_000));
-    for world in [World::new, World::of_two_processes] {
+    for world in [Tails::new, Tails::of_two_processes] {
         let mut checked = 0;
         for seed in 0..70 {
             if seed >= seeds_min && checked > rows_min {
@@ -491,7 +497,7 @@ async fn a_tail_finds_the_same_as_a_search_over_changed_traces() {
 /// and one that no pass has seen. The tail must send only this one.
 #[tokio::test]
 async fn a_tail_goes_on_where_another_process_has_taken_over_the_spans() {
-    let world = World::of_two_processes();
+    let world = Tails::of_two_processes();
     world.push(&[span(1, 1, 0, "before"), span(2, 2, 0, "untouched")]);
     let mut tail = Some(world.tail("{ }", &["name"], None).await.unwrap());
     world.push(&[span(3, 3, 0, "seen")]);
@@ -515,7 +521,7 @@ async fn a_tail_goes_on_where_another_process_has_taken_over_the_spans() {
     assert_eq!(told(&world, &mut tail).await, [""; 0]);
 }
 
-async fn told(world: &World, tail: &mut Option<Tail>) -> Vec<String> {
+async fn told(world: &Tails, tail: &mut Option<Tail>) -> Vec<String> {
     let mut lines = Vec::new();
     *tail = Some(world.pass(tail.take().unwrap(), &mut lines).await);
     lines.sort();
@@ -524,7 +530,7 @@ async fn told(world: &World, tail: &mut Option<Tail>) -> Vec<String> {
 
 #[tokio::test]
 async fn a_tail_begins_now_unless_its_window_begins_earlier() {
-    let world = World::new();
+    let world = Tails::new();
     world.push(&[span(1, 1, 0, "stored")]);
     world.seal();
     world.flush().await;
@@ -550,7 +556,7 @@ async fn a_tail_begins_now_unless_its_window_begins_earlier() {
 
 #[tokio::test]
 async fn spans_of_head_blocks_between_two_passes_are_sent() {
-    let world = World::new();
+    let world = Tails::new();
     world.push(&[span(1, 1, 0, "before"), span(2, 2, 0, "untouched")]);
     let mut tail = Some(world.tail("{ }", &["name"], None).await.unwrap());
     world.push(&[span(1, 3, 1, "within")]);
@@ -571,7 +577,7 @@ async fn spans_of_head_blocks_between_two_passes_are_sent() {
 #[tokio::test]
 async fn blocks_that_were_written_and_indexed_between_two_passes_are_sent() {
     for merges_small in [false, true] {
-        let world = World::new();
+        let world = Tails::new();
         let store = async |trace, name| {
             world.push(&[span(trace, trace, 0, name)]);
             world.seal();
@@ -590,7 +596,7 @@ async fn blocks_that_were_written_and_indexed_between_two_passes_are_sent() {
 
 #[tokio::test]
 async fn a_head_block_that_was_looked_at_is_not_looked_at_again_as_a_block() {
-    let world = World::new();
+    let world = Tails::new();
     let mut tail = Some(world.tail("{ }", &["name"], None).await.unwrap());
     world.push(&[span(1, 1, 0, "a")]);
     assert_eq!(told(&world, &mut tail).await, ["a"]);
@@ -603,7 +609,7 @@ async fn a_head_block_that_was_looked_at_is_not_looked_at_again_as_a_block() {
 
 #[tokio::test]
 async fn a_block_that_is_gone_before_it_was_looked_at_ends_the_tail() {
-    let world = World::new();
+    let world = Tails::new();
     world.push(&[span(1, 1, 0, "a")]);
     let tail = world.tail("{ }", &["name"], None).await.unwrap();
     world.push(&[span(1, 2, 0, "b")]);
@@ -621,7 +627,7 @@ async fn a_block_that_is_gone_before_it_was_looked_at_ends_the_tail() {
 
 #[tokio::test]
 async fn columns_keep_the_type_that_they_had_in_the_beginning() {
-    let world = World::new();
+    let world = Tails::new();
     world.push(&[span(1, 1, 0, "a")]);
     let columns = ["name", "span.code", "span.later", "resource.service.name", "spanset"];
     let mut tail = Some(world.tail("{ }", &columns, None).await.unwrap());
@@ -648,7 +654,7 @@ async fn columns_keep_the_type_that_they_had_in_the_beginning() {
 
 #[tokio::test]
 async fn queries_that_cannot_be_tailed_are_refused() {
-    let world = World::new();
+    let world = Tails::new();
     let refused =
         |query: &'static str, columns: &'static [&'static str]| world.tail(query, columns, None);
     for (query, columns, part) in [
@@ -669,7 +675,7 @@ async fn queries_that_cannot_be_tailed_are_refused() {
 
 #[tokio::test]
 async fn passes_are_in_the_log_and_give_their_memory_back() {
-    let world = World::new();
+    let world = Tails::new();
     let tail = world.tail(GROWING[0], &["name"], None).await.unwrap();
     world.push(&[span(1, 1, 0, "b"), span(1, 2, 1, "c")]);
     let (tail, pass) = world.engine.tail_pass(tail).await.unwrap();

@@ -18,7 +18,10 @@ use skein_eval::{
 use skein_proto::otlp::common::v1::any_value::Value::{IntValue, StringValue};
 use skein_source::stats::ScanMetrics;
 use skein_spans::{BlockId, value::Value};
-use skein_testkit::random::{Random, fuzz_rounds, seed};
+use skein_testkit::{
+    random::{Random, fuzz_rounds, seed},
+    world::World,
+};
 use skein_traceql::{FieldRef, parse_identifier};
 
 use super::{
@@ -28,21 +31,25 @@ use super::{
 use crate::random_blocks::{KEYS, TestSpan, block_of, frames_of, pair, random_block};
 
 /// A store with segments. The serial of a block is its position in `blocks`.
-struct World {
-    store: Arc<InMemory>,
+struct Sections {
+    world: World,
     segments: IndexSegments,
     blocks: Vec<SourceRef>,
 }
 
-impl World {
+impl Sections {
     fn new() -> Self {
-        let store = Arc::new(InMemory::new());
-        Self { segments: IndexSegments::new(store.clone(), 1 << 30), store, blocks: Vec::new() }
+        let world = World::default();
+        Self {
+            segments: IndexSegments::new(world.store.clone(), 1 << 30),
+            world,
+            blocks: Vec::new(),
+        }
     }
 
     fn writer(&self) -> (BlockId, SegmentWriter) {
         let id = BlockId::random();
-        (id, SegmentWriter::new(self.store.clone(), &TenantId::single(), id))
+        (id, SegmentWriter::new(self.world.store.clone(), &TenantId::single(), id))
     }
 
     async fn run_indexing(&mut self, blocks: Vec<SourceRef>) -> Arc<IndexSegment> {
@@ -163,7 +170,7 @@ async fn sections_and_the_blocks_that_they_leave_open_give_the_whole_answer() {
         tags.extend([KEYS[0], KEYS[5], "nowhere"].map(|key| format!("{scope}.{key}")));
     }
     for _ in fuzz_rounds(4) {
-        let (mut world, mut indexed) = (World::new(), Vec::new());
+        let (mut world, mut indexed) = (Sections::new(), Vec::new());
         for second in [100, 110, 120, 130] {
             let one = random_block(&mut random, second).await;
             let other = random_block(&mut random, second + 5).await;
@@ -187,7 +194,7 @@ async fn sections_and_the_blocks_that_they_leave_open_give_the_whole_answer() {
 
 #[tokio::test]
 async fn a_slot_that_the_window_cuts_is_read_only_for_a_lacking_value() {
-    let (mut world, mut indexed) = (World::new(), Vec::new());
+    let (mut world, mut indexed) = (Sections::new(), Vec::new());
     for (first, values) in [(10, [1, 2]), (20, [1, 2]), (30, [2, 3])] {
         let span = |(value, second)| TestSpan {
             second,
@@ -208,7 +215,7 @@ async fn a_slot_that_the_window_cuts_is_read_only_for_a_lacking_value() {
 
 #[tokio::test]
 async fn a_cut_segment_answers_nothing_and_is_merged_without_names() {
-    let mut world = World::new();
+    let mut world = Sections::new();
     let whole = world.settle_ints("n", 0..3).await;
     let cut = Arc::new(IndexSegment { is_cut: true, ..IndexSegment::clone(&whole) });
     assert_eq!(world.ask(&cut, Some("span.n"), None).await, (3, vec![0]));
@@ -218,7 +225,7 @@ async fn a_cut_segment_answers_nothing_and_is_merged_without_names() {
 
 #[tokio::test]
 async fn too_many_or_too_long_values_are_read_from_their_blocks() {
-    let (mut world, most) = (World::new(), FIELD_VALUES_MAX as i64);
+    let (mut world, most) = (Sections::new(), FIELD_VALUES_MAX as i64);
     let many = world.settle_ints("n", 0..most + 1).await;
     let older = world.settle_ints("n", most - 1..most + 1).await;
     let full = world.settle_ints("n", 0..most).await;
@@ -237,7 +244,7 @@ async fn too_many_or_too_long_values_are_read_from_their_blocks() {
 
 #[tokio::test]
 async fn large_fields_lie_in_chunks_and_the_largest_are_given_up() {
-    let (mut world, mut indexed) = (World::new(), Vec::new());
+    let (mut world, mut indexed) = (Sections::new(), Vec::new());
     for indexing in 0..3 {
         let span = |value: i64| {
             let text =
@@ -263,7 +270,7 @@ async fn large_fields_lie_in_chunks_and_the_largest_are_given_up() {
 
 #[tokio::test]
 async fn keys_that_are_ids_do_not_hide_the_values_of_other_fields() {
-    let (mut world, mut indexed) = (World::new(), Vec::new());
+    let (mut world, mut indexed) = (Sections::new(), Vec::new());
     let most = NAMES_BYTES_MAX / entry_bytes(1000);
     for (indexing, keys) in [most * 2 / 3, most * 2 / 3, most + 1].into_iter().enumerate() {
         let id = |key| pair(&format!("id{indexing}.{key:01000}"), IntValue(1));
@@ -282,7 +289,7 @@ async fn keys_that_are_ids_do_not_hide_the_values_of_other_fields() {
 
 #[tokio::test]
 async fn neighbours_share_a_slot_if_there_are_too_many() {
-    let (mut world, mut indexed) = (World::new(), Vec::new());
+    let (mut world, mut indexed) = (Sections::new(), Vec::new());
     for value in 0..SLOTS_MAX as i64 + 2 {
         indexed.push(world.settle_ints("n", value..value + 1).await);
     }

@@ -33,7 +33,10 @@ use skein_spans::{
     schema::ColumnPolicy,
     set::SpanSet,
 };
-use skein_testkit::sources::{NoSources, TestLive};
+use skein_testkit::{
+    sources::{NoSources, TestLive},
+    world::{new_catalog, put_spans},
+};
 
 use super::*;
 
@@ -71,12 +74,9 @@ fn spans(even: bool) -> SpanSet {
 
 async fn engine() -> Engine {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+    let catalog = new_catalog();
     let set = spans(true);
-    let objects = write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)).unwrap();
-    catalog.add_block(
-        put_block(&*store, &TenantId::single(), BlockId::random(), objects).await.unwrap(),
-    );
+    catalog.add_block(put_spans(&*store, &TenantId::single(), BlockId::random(), set).await);
     Engine::new(
         store,
         catalog,

@@ -21,6 +21,7 @@ use skein_spans::{
     schema::ColumnPolicy,
 };
 use skein_store::StorageSettings;
+use skein_testkit::world::put_spans;
 use tokio::{net::TcpListener, sync::watch};
 use tonic::transport::{Server, server::TcpIncoming};
 
@@ -142,9 +143,8 @@ async fn write_traces(store: &dyn ObjectStore, traces: std::ops::Range<u64>) {
         builder.finish_span(resource, scope, &fields);
     }
     let set = builder.snapshot();
-    let objects = write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)).unwrap();
     let tenant = TenantId::single();
-    let mut meta = put_block(store, &tenant, BlockId::random(), objects).await.unwrap();
+    let mut meta = put_spans(store, &tenant, BlockId::random(), set).await;
     meta.created_unix_nano = now;
     write_meta(store, &meta).await.unwrap();
 }

@@ -29,7 +29,10 @@ use skein_spans::{
     schema::ColumnPolicy,
     set::SpanSet,
 };
-use skein_testkit::sources::TestLive;
+use skein_testkit::{
+    sources::TestLive,
+    world::{new_catalog, put_spans},
+};
 
 use super::{SECOND, START};
 use crate::{
@@ -177,12 +180,10 @@ struct Bucket {
 impl Bucket {
     async fn of(blocks: u64) -> Self {
         let store = Arc::new(InMemory::new());
-        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+        let catalog = new_catalog();
         for age in 1..=blocks {
-            let objects =
-                write_block(&OrderedSpans::of(spans_of(age), ColumnPolicy::BLOCK)).unwrap();
             catalog.add_block(
-                put_block(&*store, &TenantId::single(), BlockId::random(), objects).await.unwrap(),
+                put_spans(&*store, &TenantId::single(), BlockId::random(), spans_of(age)).await,
             );
         }
         Self { store: Arc::new(SlowStore::new(store, Delay::Rounds)), catalog }

@@ -6,7 +6,7 @@ use skein_summary::substrings::add_substring_hashes;
 
 use super::*;
 
-async fn postings(world: &World) -> Vec<Posting> {
+async fn postings(world: &Jobs) -> Vec<Posting> {
     let (segment, mut all) = (&world.manifest.segments[0], Vec::new());
     let mut cursor = world.segments().cursor(&tenant(), segment, &segment.values.unwrap());
     while let Some(bucket) = cursor.next_bucket().await.unwrap() {
@@ -17,7 +17,7 @@ async fn postings(world: &World) -> Vec<Posting> {
 
 #[tokio::test]
 async fn merges_add_substrings_within_their_budget() {
-    let (mut world, mut blocks, mut substrings) = (World::new().await, Vec::new(), Vec::new());
+    let (mut world, mut blocks, mut substrings) = (Jobs::new().await, Vec::new(), Vec::new());
     for (trace, message) in [(1_u128, "deadlock detected"), (2, "connection refused")] {
         let span = Span {
             trace_id: trace.to_be_bytes().to_vec(),

@@ -66,7 +66,7 @@ fn leaking(&(trace, id, start): &Sent, in_key: bool) -> ResourceSpans {
     }
 }
 
-impl World {
+impl Jobs {
     /// Writes a block in which all spans have the secrets of their traces.
     async fn leaking_block(&mut self, sent: &[Sent], in_key: bool) -> BlockMeta {
         self.sent.extend(sent);
@@ -158,7 +158,7 @@ async fn the_service_of_an_erased_trace_is_in_no_call_table_that_links_to_it() {
     for (action, is_requested_first) in
         [(Action::Delete, false), (mask(), false), (Action::Delete, true), (mask(), true)]
     {
-        let mut world = World::new().await;
+        let mut world = Jobs::new().await;
         world.limits.tables = TableLimits::ALWAYS;
         world.add_leak(FIRST, 1, 1..20, false).await;
         if is_requested_first {
@@ -188,7 +188,7 @@ async fn the_service_of_an_erased_trace_is_in_no_call_table_that_links_to_it() {
 #[tokio::test]
 async fn a_deleted_trace_is_in_no_block_and_no_section() {
     for merged in [0..1, 0..2, 1..3, 0..4] {
-        let mut world = World::with_leak(true).await;
+        let mut world = Jobs::with_leak(true).await;
         world.merge_segments(merged.clone()).await;
         let found = world.objects_with(secret(FIRST).as_bytes()).await;
         assert!(found.iter().any(|path| path.filename() == Some(DATA_NAME)));
@@ -225,7 +225,7 @@ async fn a_deleted_trace_is_in_no_block_and_no_section() {
 
 #[tokio::test]
 async fn a_masked_trace_keeps_its_spans_and_a_late_copy_counts_once() {
-    let mut world = World::with_leak(false).await;
+    let mut world = Jobs::with_leak(false).await;
     let deletion = world.request(mask(), &[FIRST]).await;
     world.clean().await;
     world.assert_gone(&deletion).await;
@@ -249,7 +249,7 @@ async fn a_masked_trace_keeps_its_spans_and_a_late_copy_counts_once() {
 
 #[tokio::test]
 async fn a_job_that_began_earlier_brings_no_trace_back() {
-    let mut world = World::with_leak(true).await;
+    let mut world = Jobs::with_leak(true).await;
     let late = world.leaking_block(&[(FIRST, 4, START + SECOND)], true).await;
     let indexing = world.run(world.indexing(&[late.id])).await;
     let segment_merge = world.run(world.merging(0..3)).await;
@@ -272,7 +272,7 @@ async fn a_job_that_began_earlier_brings_no_trace_back() {
 
 #[tokio::test]
 async fn downsampled_traces_are_deleted_and_masked_with_their_sample_rates_and_counts() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     let block = world.leaking_block(&spans(FIRST..FIRST + 40, 1, START + SECOND), false).await;
     world.run_indexing(&[block.id]).await;
     world.downsample(DAY, &rules(0.5)).await;
@@ -312,7 +312,7 @@ async fn a_value_goes_although_an_older_trace_with_it_was_downsampled_away() {
     let of_url = Action::Mask { attributes: vec!["url".into()], pattern: None };
     for action in [Action::Delete, of_url, mask()] {
         for is_patched in [false, true] {
-            let mut world = World::new().await;
+            let mut world = Jobs::new().await;
             let old = (7, 1, START + SECOND);
             let first = world.block_of(vec![with_secret_url(old)]).await;
             world.clock.advance(Duration::from_secs(1));
@@ -345,7 +345,7 @@ async fn a_value_goes_although_an_older_trace_with_it_was_downsampled_away() {
 #[tokio::test]
 async fn a_tenant_that_downsamples_has_a_rollup_of_few_spans_also_after_a_purge() {
     for needs_rollup in [false, true] {
-        let mut world = World::new().await;
+        let mut world = Jobs::new().await;
         (world.needs_rollup, world.limits.rollup_fraction) = (needs_rollup, 0.05);
         world.add_leak(FIRST, 1, 1..20, false).await;
         let deletion = world.request(Action::Delete, &[FIRST]).await;
@@ -361,7 +361,7 @@ async fn a_tenant_that_downsamples_has_a_rollup_of_few_spans_also_after_a_purge(
 
 #[tokio::test]
 async fn a_rollup_whose_names_cannot_be_masked_is_dropped() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     let block = world.leaking_block(&spans(FIRST..FIRST + 20, 1, START + SECOND), false).await;
     world.run_indexing(&[block.id]).await;
     world.downsample(DAY, &rules(0.5)).await;
@@ -376,7 +376,7 @@ async fn a_rollup_whose_names_cannot_be_masked_is_dropped() {
 
 #[tokio::test]
 async fn a_key_in_many_blocks_leaves_the_columns() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     let listed: Vec<u128> = (0..6).map(|at| FIRST + (at << 32)).collect();
     for (&trace, other) in listed.iter().zip(1..) {
         world.add_leak(trace, 1, 0..0, true).await;
@@ -393,7 +393,7 @@ async fn a_key_in_many_blocks_leaves_the_columns() {
 
 #[tokio::test]
 async fn a_corrupt_block_is_reported_and_the_others_are_purged() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     world.add_leak(FIRST, 1, 1..9, false).await;
     world.add_leak(SECOND_TRACE, 1, 9..19, false).await;
     let corrupt = world.visible().await[0].block.meta.clone();
@@ -416,7 +416,7 @@ async fn a_corrupt_block_is_reported_and_the_others_are_purged() {
 
 #[tokio::test]
 async fn a_purge_takes_what_fits_and_examines_no_block_twice() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     world.add(&spans(FIRST..FIRST + 1, 1, START)).await;
     for trace in FIRST + 1..FIRST + 4 {
         world.add_leak(trace, 1, 0..0, false).await;
@@ -437,7 +437,7 @@ async fn a_purge_takes_what_fits_and_examines_no_block_twice() {
 async fn a_crash_at_any_write_and_a_lost_manifest_bring_no_trace_back() {
     for action in [Action::Delete, mask()] {
         for writes in 0.. {
-            let mut world = World::new().await;
+            let mut world = Jobs::new().await;
             world.limits.patch_spans = 5;
             world.add_leak(FIRST, 1, 1..9, false).await;
             let deletion = world.request(action.clone(), &[FIRST]).await;
@@ -459,7 +459,7 @@ async fn a_crash_at_any_write_and_a_lost_manifest_bring_no_trace_back() {
 
 #[tokio::test]
 async fn an_export_leaves_out_the_traces_that_a_deletion_hides() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     let mixed = Arc::new(world.block(&spans(1..5, 1, START)).await);
     let hidden = Arc::new(world.block(&spans(2..3, 2, START)).await);
     let deletions = vec![Arc::new(world.request(Action::Delete, &[2]).await)];
@@ -498,7 +498,7 @@ fn random_leaks(visible: &[Sent], now: u64, random: &mut Random) -> Vec<Sent> {
 async fn counts_stay_exact_and_texts_go_through_any_order_of_jobs() {
     let mut random = Random::new(seed("thinning and deleting"));
     for _ in fuzz_rounds(3) {
-        let mut world = World::new().await;
+        let mut world = Jobs::new().await;
         let mut requests: Vec<Deletion> = Vec::new();
         for _ in 0..30 {
             world.clock.advance(Duration::from_secs(random.pick(&[1, 300, 30_000])));

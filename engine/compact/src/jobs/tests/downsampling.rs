@@ -34,7 +34,7 @@ fn traces(ids: Range<u128>) -> Vec<Sent> {
     all
 }
 
-impl World {
+impl Jobs {
     pub(super) fn downsampling(
         &self,
         segment: BlockId,
@@ -116,7 +116,7 @@ impl World {
 #[tokio::test]
 async fn downsampling_in_two_stages_equals_downsampling_once_and_counts_stay_exact() {
     for stages in [&[0.2, 0.05][..], &[0.05]] {
-        let mut world = World::with_traces().await;
+        let mut world = Jobs::with_traces().await;
         for (stage, &number) in (1..).zip(stages) {
             world.downsample(stage * DAY, &rules(number)).await;
             assert_eq!(world.sample_rates().await, world.expected(number));
@@ -143,7 +143,7 @@ async fn downsampling_in_two_stages_equals_downsampling_once_and_counts_stay_exa
 
 #[tokio::test]
 async fn a_later_stage_raises_no_sample_rate() {
-    let mut world = World::with_traces().await;
+    let mut world = Jobs::with_traces().await;
     world.downsample(DAY, &rules(0.05)).await;
     world.downsample(2 * DAY, &rules(0.5)).await;
     assert_eq!(world.sample_rates().await, world.expected(0.05));
@@ -151,7 +151,7 @@ async fn a_later_stage_raises_no_sample_rate() {
 
 #[tokio::test]
 async fn without_its_rollup_a_downsampled_block_is_read_with_weights() {
-    let mut world = World::with_traces().await;
+    let mut world = Jobs::with_traces().await;
     world.merge_stages().await;
     world.downsample(DAY, &rules(0.5)).await;
     let estimate: f64 =
@@ -169,7 +169,7 @@ async fn without_its_rollup_a_downsampled_block_is_read_with_weights() {
 
 #[tokio::test]
 async fn names_of_downsampled_blocks_are_not_listed_and_a_spent_segment_sheds_them() {
-    let mut world = World::with_traces().await;
+    let mut world = Jobs::with_traces().await;
     world.merge_stages().await;
     let outcome =
         world.run(world.downsampling(world.manifest.segments[0].id, DAY, &rules(0.05))).await;
@@ -192,7 +192,7 @@ async fn names_of_downsampled_blocks_are_not_listed_and_a_spent_segment_sheds_th
 
 #[tokio::test]
 async fn a_spent_segment_keeps_only_the_exemplars_of_stored_traces() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     // Each trace is the only one of its ten minutes, so each is an exemplar.
     let sent = (1..40).map(|trace| (u128::from(trace), 1, START - trace * 600 * SECOND));
     world.add(&sent.collect::<Vec<_>>()).await;
@@ -210,7 +210,7 @@ async fn a_spent_segment_keeps_only_the_exemplars_of_stored_traces() {
 
 #[tokio::test]
 async fn a_late_span_of_a_downsampled_trace_gets_a_patch_of_its_own_and_counts_once() {
-    let mut world = World::with_traces().await;
+    let mut world = Jobs::with_traces().await;
     world.downsample(DAY, &rules(0.2)).await;
     let mut expected = world.expected(0.2);
     let trace = expected.iter().find(|(_, own)| *own < SampleRate::ALL).unwrap().0.0;
@@ -236,7 +236,7 @@ async fn a_late_span_of_a_downsampled_trace_gets_a_patch_of_its_own_and_counts_o
 
 #[tokio::test]
 async fn a_late_span_that_a_rule_keeps_does_not_inherit_the_weight_of_its_trace() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     world.add(&spans(1..60, 1, START + SECOND)).await;
     world.downsample(DAY, &rules(0.2)).await;
     let mut expected = world.sample_rates().await;
@@ -252,7 +252,7 @@ async fn a_late_span_that_a_rule_keeps_does_not_inherit_the_weight_of_its_trace(
 
 #[tokio::test]
 async fn single_kept_traces_stay_until_they_run_out() {
-    let mut world = World::with_traces().await;
+    let mut world = Jobs::with_traces().await;
     let (store, now) = (world.store.clone(), world.now());
     for (trace, until) in [(7, now + DAY), (250, now + 9 * DAY)] {
         kept::add(&*store, &tenant(), trace, until, now).await.unwrap();
@@ -261,7 +261,7 @@ async fn single_kept_traces_stay_until_they_run_out() {
     world.damage(&unread, DATA_NAME, 0).await;
     world.downsample(DAY, &[]).await;
     world.merge_stages().await;
-    let traces = async |world: &World| -> BTreeSet<u128> {
+    let traces = async |world: &Jobs| -> BTreeSet<u128> {
         world.visible_spans().await.iter().map(|span| span.0).collect()
     };
     assert_eq!(traces(&world).await, [7, 250].into());
@@ -281,7 +281,7 @@ async fn single_kept_traces_stay_until_they_run_out() {
 
 #[tokio::test]
 async fn a_split_trace_stays_whole() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     world.limits.split_spans = 1;
     world.add(&[(7, 1, START), (8, 1, START)]).await;
     world.add(&[(7, 2, START)]).await;
@@ -295,7 +295,7 @@ async fn a_split_trace_stays_whole() {
 
 #[tokio::test]
 async fn a_corrupt_block_stays_and_the_others_are_downsampled() {
-    let mut world = World::with_traces().await;
+    let mut world = Jobs::with_traces().await;
     let (segment, corrupt) =
         (world.manifest.segments[0].id, world.visible().await[0].block.meta.clone());
     world.damage(&corrupt, DATA_NAME, 8 + corrupt.footer_bytes as usize).await;
@@ -310,7 +310,7 @@ async fn a_corrupt_block_stays_and_the_others_are_downsampled() {
 
 #[tokio::test]
 async fn a_downsampling_fails_without_the_kept_traces_and_is_refused_without_an_input() {
-    let mut world = World::with_traces().await;
+    let mut world = Jobs::with_traces().await;
     let work = world.downsampling(world.manifest.segments[0].id, DAY, &rules(0.5));
     let outcome = world.run(work.clone()).await;
     let mut expired = world.manifest.clone();
@@ -328,7 +328,7 @@ async fn a_downsampling_fails_without_the_kept_traces_and_is_refused_without_an_
 
 #[tokio::test]
 async fn with_little_memory_a_downsampling_takes_one_block() {
-    let mut world = World::with_traces().await;
+    let mut world = Jobs::with_traces().await;
     world.limits.memory_bytes = 100_000;
     let outcome =
         world.run(world.downsampling(world.manifest.segments[0].id, DAY, &rules(0.5))).await;
@@ -338,7 +338,7 @@ async fn with_little_memory_a_downsampling_takes_one_block() {
 
 #[tokio::test]
 async fn small_downsampled_blocks_are_merged_and_no_span_is_copied_often() {
-    let mut world = World::new().await;
+    let mut world = Jobs::new().await;
     for first in (0..32).map(|block| 1 + 10 * block) {
         world.add(&traces(first..first + 10)).await;
     }
@@ -354,7 +354,7 @@ async fn a_crash_at_any_write_and_a_lost_manifest_leave_all_spans_or_the_downsam
     // With the second rule nothing stays, and only a patch without spans replaces the inputs.
     for (rules, kept) in [(rules(0.5), Some(0.5)), (vec![rule("{ status = error }", 1.0)], None)] {
         for writes in 0.. {
-            let mut world = World::new().await;
+            let mut world = Jobs::new().await;
             world.limits.patch_spans = 25;
             let blocks = [world.block(&traces(1..21)).await, world.block(&traces(21..41)).await];
             world.run_indexing(&blocks.map(|meta| meta.id)).await;
@@ -382,7 +382,7 @@ async fn a_crash_at_any_write_and_a_lost_manifest_leave_all_spans_or_the_downsam
 
 #[tokio::test]
 async fn a_failure_of_the_store_fails_the_downsampling_and_blames_no_block() {
-    let mut world = World::with_traces().await;
+    let mut world = Jobs::with_traces().await;
     for changes in 0.. {
         let store = Arc::new(FaultyStore::failing(world.store.clone(), changes, LastChange::Lost));
         let work = world.downsampling(world.manifest.segments[0].id, DAY, &rules(0.5));

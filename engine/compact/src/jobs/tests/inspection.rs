@@ -40,7 +40,7 @@ fn unpacked(bytes: &[u8]) -> Vec<u8> {
     all
 }
 
-impl World {
+impl Jobs {
     /// Returns the visible spans, ascending. Checks that their segments describe them.
     pub(super) async fn rows(&self) -> Vec<Row> {
         const SAMPLE_RATE: Column = Column::Rare(RareField::SampleRate);

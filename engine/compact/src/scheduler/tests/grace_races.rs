@@ -7,7 +7,7 @@ use object_store::ObjectStore;
 use skein_catalog::examples::tenant;
 use skein_testkit::faults::{FaultyStore, Request};
 
-use super::{HOUR, MINUTE, Process, World};
+use super::{HOUR, MINUTE, Process, Schedulers};
 use crate::grace::{self, Record};
 
 const RECORD: &str = "@catalog/retention/";
@@ -23,7 +23,7 @@ enum Writer {
     Restore,
 }
 
-fn run(world: &World, writer: Writer, store: Arc<dyn ObjectStore>) -> LocalBoxFuture<'_, ()> {
+fn run(world: &Schedulers, writer: Writer, store: Arc<dyn ObjectStore>) -> LocalBoxFuture<'_, ()> {
     let work = async move {
         match writer {
             Writer::Scheduler => {
@@ -36,12 +36,12 @@ fn run(world: &World, writer: Writer, store: Arc<dyn ObjectStore>) -> LocalBoxFu
     work.boxed_local()
 }
 
-async fn stored(world: &World) -> Record {
+async fn stored(world: &Schedulers) -> Record {
     grace::read(&*world.store, &tenant()).await.unwrap().unwrap()
 }
 
 /// Runs `fast` while the first write of `slow` below `prefix` waits. Returns the final record.
-async fn race(world: &World, slow: Writer, prefix: &'static str, fast: Writer) -> Record {
+async fn race(world: &Schedulers, slow: Writer, prefix: &'static str, fast: Writer) -> Record {
     let held = FaultyStore::new(world.store.clone());
     held.hold(move |request, path| request == Request::Put && path.starts_with(prefix));
     let mut waiting = run(world, slow, Arc::new(held.clone()));
@@ -57,8 +57,8 @@ async fn race(world: &World, slow: Writer, prefix: &'static str, fast: Writer) -
 }
 
 /// Returns a world whose next scheduler reduces the retention from an hour.
-async fn before_reduction() -> World {
-    let mut world = World::new();
+async fn before_reduction() -> Schedulers {
+    let mut world = Schedulers::new();
     world.settings.block_retention = HOUR;
     world.ingest(0..10, 1).await;
     run(&world, Writer::Scheduler, world.store.clone()).await;
@@ -68,7 +68,7 @@ async fn before_reduction() -> World {
 }
 
 /// Returns a world with a grace period and a checkpoint, whose next scheduler has `retention`.
-async fn after_reduction(retention: Duration) -> World {
+async fn after_reduction(retention: Duration) -> Schedulers {
     let mut world = before_reduction().await;
     run(&world, Writer::Scheduler, world.store.clone()).await;
     assert!(stored(&world).await.keeps_files());

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::time::Duration;
+use std::{ops::Deref, time::Duration};
 
 use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory};
 use parking_lot::Mutex;
@@ -31,7 +31,12 @@ use skein_spans::{
     gather::OrderedSpans,
     schema::ColumnPolicy,
 };
-use skein_testkit::{effort::usual_or_soak, random::seed};
+use skein_testkit::{
+    effort::usual_or_soak,
+    otlp::attribute as pair,
+    random::seed,
+    world::{World, new_catalog},
+};
 
 use super::*;
 use crate::service::engine::{Engine, EngineSettings};
@@ -68,14 +73,6 @@ const TAGS: [&str; 20] = [
     "status",
 ];
 
-fn pair(key: &str, value: Value) -> KeyValue {
-    KeyValue {
-        key: key.into(),
-        value: Some(AnyValue { value: Some(value) }),
-        ..KeyValue::default()
-    }
-}
-
 fn text(text: impl Into<String>) -> Value {
     Value::StringValue(text.into())
 }
@@ -100,24 +97,29 @@ fn attributes(number: u32, random: &mut StdRng) -> Vec<KeyValue> {
 }
 
 /// A store with small blocks, and two catalogs of it.
-struct World {
-    store: Arc<dyn ObjectStore>,
+struct Catalogs {
+    world: World,
     /// Has no manifest.
     plain: Arc<Catalog>,
-    indexed: Arc<Catalog>,
     manifest: Manifest,
     blocks: Vec<BlockMeta>,
     random: StdRng,
 }
 
-impl World {
+impl Deref for Catalogs {
+    type Target = World;
+
+    fn deref(&self) -> &World {
+        &self.world
+    }
+}
+
+impl Catalogs {
     /// Indexes all blocks, and merges all index segments but the last.
     async fn new() -> Self {
-        let catalog = || Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
         let mut world = Self {
-            store: Arc::new(InMemory::new()),
-            plain: catalog(),
-            indexed: catalog(),
+            world: World::default(),
+            plain: new_catalog(),
             manifest: Manifest::empty(),
             blocks: Vec::new(),
             random: StdRng::seed_from_u64(seed("settled names")),
@@ -144,11 +146,10 @@ impl World {
     }
 
     async fn run(&mut self, work: Work) {
-        let text = self.manifest.to_bytes().unwrap();
-        self.store.put(&manifest_path(&tenant()), text.into()).await.unwrap();
+        self.put_manifest(&self.manifest).await;
         let runner = JobRunner::new(
             self.store.clone(),
-            self.indexed.clone(),
+            self.catalog.clone(),
             Arc::new(SystemClock),
             JobLimits::of(&CompactionSettings::default()),
             Arc::new(CompactionMetrics::new(&Registry::new()).unwrap()),
@@ -159,7 +160,7 @@ impl World {
         let applied = outcome.apply(&self.manifest, self.blocks[0].created_unix_nano).unwrap();
         self.manifest = applied.manifest;
         let manifest = Some(Arc::new(self.manifest.clone()));
-        self.indexed.set_manifest(&tenant(), manifest, &applied.indexed, applied.retired);
+        self.catalog.set_manifest(&tenant(), manifest, &applied.indexed, applied.retired);
     }
 
     async fn add_blocks(&mut self, count: u32) {
@@ -203,13 +204,10 @@ impl World {
             };
             builder.finish_span(resource, scope, &fields);
         }
-        let objects = write_block(&OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK));
-        let meta = put_block(&*self.store, &tenant(), BlockId::random(), objects.unwrap()).await;
-        write_meta(&*self.store, meta.as_ref().unwrap()).await.unwrap();
-        self.blocks.push(meta.unwrap());
-        for catalog in [&self.plain, &self.indexed] {
-            catalog.add_block(self.blocks[self.blocks.len() - 1].clone());
-        }
+        let meta = self.add_to_catalog(BlockId::random(), builder.snapshot()).await;
+        write_meta(&*self.store, &meta).await.unwrap();
+        self.plain.add_block(meta.clone());
+        self.blocks.push(meta);
     }
 
     fn engine(&self, catalog: &Arc<Catalog>) -> Engine {
@@ -219,14 +217,14 @@ impl World {
 
     /// Returns the number of values, and that of the indexed blocks that were opened for them.
     async fn cost(&self, request: TagValuesRequest) -> (usize, u64) {
-        let engine = self.engine(&self.indexed);
+        let engine = self.engine(&self.catalog);
         let found = engine.tag_values(&tenant(), request, None).await.unwrap();
         (found.values.len(), found.stats.blocks - engine.core.names_metrics.hits.get())
     }
 
     /// Checks that the indexed blocks give the same answers as the same blocks without a manifest.
     async fn check_answers(&mut self) {
-        let (plain, indexed) = (self.engine(&self.plain), self.engine(&self.indexed));
+        let (plain, indexed) = (self.engine(&self.plain), self.engine(&self.catalog));
         let last = self.blocks.len() as u32 * BLOCK_SECONDS;
         let mut windows = vec![None, Some(Window::since(last / 2))];
         for _ in 0..usual_or_soak(1, 4) {
@@ -273,24 +271,24 @@ fn of(tag: &str) -> TagValuesRequest {
 
 #[tokio::test]
 async fn indexed_blocks_give_the_answers_of_unindexed_ones() {
-    let mut world = World::new().await;
+    let mut world = Catalogs::new().await;
     world.add_blocks(2).await;
     world.check_answers().await;
 
     // Retention drops the oldest block, which cuts its index segment.
     let oldest = Arc::make_mut(&mut world.manifest.segments[0]);
     (oldest.dropped, oldest.is_cut) = (Ranges::of([1]), true);
-    let blocks = world.indexed.segments(&world.store).blocks(&tenant(), oldest).await.unwrap();
+    let blocks = world.catalog.segments(&world.store).blocks(&tenant(), oldest).await.unwrap();
     let dropped = &blocks.by_serial(1).unwrap().meta;
     oldest.totals = oldest.totals.minus(skein_catalog::manifest::Totals::of(dropped));
     world.plain.remove(&tenant(), dropped.id);
-    world.indexed.set_manifest(&tenant(), Some(Arc::new(world.manifest.clone())), &[], Vec::new());
+    world.catalog.set_manifest(&tenant(), Some(Arc::new(world.manifest.clone())), &[], Vec::new());
     world.check_answers().await;
 }
 
 #[tokio::test]
 async fn only_blocks_that_may_add_to_the_answer_are_opened() {
-    let world = World::new().await;
+    let world = Catalogs::new().await;
     for tag in ["span.route", ".pod", ".route", "resource.pod", "event.level", "name", "span.no"] {
         assert_eq!(world.cost(of(tag)).await.1, 0, "{tag}");
     }
@@ -305,7 +303,7 @@ async fn only_blocks_that_may_add_to_the_answer_are_opened() {
 
 #[tokio::test]
 async fn reading_stops_when_the_caller_would_cut_the_values() {
-    let (world, all) = (World::new().await, (u64::from(BLOCKS) * SPANS) as usize);
+    let (world, all) = (Catalogs::new().await, (u64::from(BLOCKS) * SPANS) as usize);
     let (values, opened) = world.cost(of("span.id")).await;
     assert!(values == all && opened > 0, "{values} values of {opened} blocks");
     for limits in [
@@ -319,7 +317,7 @@ async fn reading_stops_when_the_caller_would_cut_the_values() {
 
 #[tokio::test]
 async fn progress_has_each_value_once_over_all_scan_batches() {
-    let (world, reported) = (World::new().await, Arc::new(Mutex::new(Vec::new())));
+    let (world, reported) = (Catalogs::new().await, Arc::new(Mutex::new(Vec::new())));
     let progress = Progress::new(Pace::start(Duration::ZERO, Duration::ZERO), {
         let reported = reported.clone();
         move |answer: PartialAnswer<TagValues>| {
@@ -328,7 +326,7 @@ async fn progress_has_each_value_once_over_all_scan_batches() {
         }
     });
     let request = TagValuesRequest { filter: Some("{ duration > 0 }".into()), ..of("span.route") };
-    let engine = world.engine(&world.indexed);
+    let engine = world.engine(&world.catalog);
     let found = engine.tag_values(&tenant(), request, Some(&progress)).await.unwrap();
     assert!(found.stats.row_groups > SCAN_BATCH_BLOCKS_MAX as u64);
     reported.lock().sort_by(|a, b| a.value.cmp(&b.value));

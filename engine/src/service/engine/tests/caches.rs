@@ -6,14 +6,14 @@ use super::*;
 
 const MIB: u64 = 1 << 20;
 
-/// An engine over the blocks of a [`World`], and its metrics.
+/// An engine over the blocks of a [`Engines`], and its metrics.
 struct Observed {
     engine: Engine,
     registry: Registry,
 }
 
 impl Observed {
-    fn new(world: &World, settings: EngineSettings) -> Self {
+    fn new(world: &Engines, settings: EngineSettings) -> Self {
         let engine =
             Engine::new(world.store.clone(), world.catalog.clone(), world.live.clone(), settings);
         let registry = Registry::new();
@@ -42,7 +42,7 @@ impl Observed {
     }
 }
 
-fn metas(world: &World) -> Vec<Arc<BlockMeta>> {
+fn metas(world: &Engines) -> Vec<Arc<BlockMeta>> {
     world.catalog.snapshot(&TenantId::single()).blocklist.live().to_vec()
 }
 
@@ -56,7 +56,7 @@ async fn every_cache_begins_empty_and_shows_its_limit() {
         split_cache_bytes: 5 * MIB,
         ..EngineSettings::default()
     };
-    let observed = Observed::new(&World::new().await, settings);
+    let observed = Observed::new(&Engines::new().await, settings);
     for (cache, limit) in [
         ("blocks", Some(MIB)),
         ("blooms", Some(2 * MIB)),
@@ -79,7 +79,7 @@ async fn every_cache_begins_empty_and_shows_its_limit() {
 
 #[tokio::test]
 async fn every_cache_of_queries_counts_hits_misses_and_bytes() {
-    let (world, tenant, scan) = (World::new().await, TenantId::single(), ScanMetrics::default());
+    let (world, tenant, scan) = (Engines::new().await, TenantId::single(), ScanMetrics::default());
     let observed = Observed::new(&world, EngineSettings::default());
     let (core, metas) = (&observed.engine.core, metas(&world));
 
@@ -142,7 +142,7 @@ async fn every_cache_of_queries_counts_hits_misses_and_bytes() {
 
 #[tokio::test]
 async fn blocks_without_room_are_counted_under_both_names() {
-    let world = World::new().await;
+    let world = Engines::new().await;
     let settings = EngineSettings { block_cache_bytes: 1, ..EngineSettings::default() };
     let observed = Observed::new(&world, settings);
     observed.engine.core.opener.open_all(&metas(&world)).await.unwrap();
@@ -153,7 +153,7 @@ async fn blocks_without_room_are_counted_under_both_names() {
 #[tokio::test]
 async fn the_limits_of_all_caches_add_up_to_the_given_memory() {
     let settings = EngineSettings::with_cache_bytes(96 * MIB);
-    let families = Observed::new(&World::new().await, settings).registry.gather();
+    let families = Observed::new(&Engines::new().await, settings).registry.gather();
     let limits = families.iter().find(|it| it.name() == "skein_engine_cache_limit_bytes").unwrap();
     let shown: f64 = limits.get_metric().iter().map(|it| it.get_gauge().get_value()).sum();
     // The cache of index segments belongs to the catalog. The server gives it the last eighth.
@@ -164,7 +164,7 @@ async fn the_limits_of_all_caches_add_up_to_the_given_memory() {
 
 #[tokio::test]
 async fn a_block_is_weighed_again_when_its_resources_were_parsed() {
-    let world = World::new().await;
+    let world = Engines::new().await;
     let observed = Observed::new(&world, EngineSettings::default());
     let core = &observed.engine.core;
     let block = core.opener.open(&metas(&world)[0]).await.unwrap();
@@ -183,7 +183,7 @@ async fn flushed_spans_stay_only_for_the_plans_of_other_processes() {
     for (is_listed, memory_source_bytes, expected) in
         [(false, MIB, 0), (true, 1, 1), (true, MIB, 299)]
     {
-        let world = World::new().await;
+        let world = Engines::new().await;
         let settings = EngineSettings { memory_source_bytes, ..EngineSettings::default() };
         let engine = Observed::new(&world, settings).engine;
         let chunk = Arc::downgrade(&world.live.live(&tenant)[0].set.chunks[0]);

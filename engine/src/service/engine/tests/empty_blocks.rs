@@ -7,13 +7,9 @@ use super::*;
 /// The values of `bytes_per_wait` for a local disk and for a bucket.
 const STORES: [usize; 2] = [0, 4 << 20];
 
-impl World {
+impl Engines {
     async fn add_empty_block(&self) -> Arc<BlockMeta> {
-        let spans = OrderedSpans::of(SpanBuilder::default().snapshot(), ColumnPolicy::BLOCK);
-        let (tenant, objects) = (TenantId::single(), write_block(&spans).unwrap());
-        let meta = put_block(&*self.store, &tenant, BlockId::random(), objects).await.unwrap();
-        self.catalog.add_block(meta.clone());
-        Arc::new(meta)
+        Arc::new(self.add_to_catalog(BlockId::random(), SpanBuilder::default().snapshot()).await)
     }
 
     /// Runs queries of every kind on a new engine, and then returns all traces.
@@ -37,7 +33,7 @@ impl World {
 #[tokio::test]
 async fn a_block_without_spans_fails_no_query() {
     for bytes_per_wait in STORES {
-        let world = World::new().await;
+        let world = Engines::new().await;
         let expected = world.traces_after_all_queries(bytes_per_wait).await;
         world.add_empty_block().await;
         assert_eq!(world.traces_after_all_queries(bytes_per_wait).await, expected);
@@ -47,7 +43,7 @@ async fn a_block_without_spans_fails_no_query() {
 
 #[tokio::test]
 async fn a_block_without_spans_is_merged_alone_and_with_others() {
-    let (world, tenant) = (World::new().await, TenantId::single());
+    let (world, tenant) = (Engines::new().await, TenantId::single());
     let full = world.catalog.snapshot(&tenant).blocklist.live()[0].clone();
     let (empty, merger) = (world.add_empty_block().await, BlockMerger::new(world.store.clone()));
     for (spans, inputs) in [(0, vec![empty.clone()]), (full.total_spans, vec![empty, full])] {

@@ -80,13 +80,10 @@ fn set_of(spans: &[Span]) -> SpanSet {
 /// Returns an engine with `live` spans and one block for each of `blocks`.
 async fn engine_of(live: &[Span], blocks: &[&[Span]], partitions: usize) -> Engine {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+    let catalog = new_catalog();
     for spans in blocks {
         let set = set_of(spans);
-        let objects = write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)).unwrap();
-        catalog.add_block(
-            put_block(&*store, &TenantId::single(), BlockId::random(), objects).await.unwrap(),
-        );
+        catalog.add_block(put_spans(&*store, &TenantId::single(), BlockId::random(), set).await);
     }
     Engine::new(
         store,

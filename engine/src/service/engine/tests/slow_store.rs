@@ -40,7 +40,7 @@ impl Bucket {
     /// Returns blocks in which `copies` spans of each split trace are in both of its blocks.
     async fn with_copies(copies: u64) -> Self {
         let (store, mut metas) = (Arc::new(InMemory::new()), Vec::new());
-        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+        let catalog = new_catalog();
         for block in 0..BLOCKS as u64 {
             let mut builder = SpanBuilder::default();
             for (trace, span) in (2..5).flat_map(|trace| (1..9).map(move |span| (trace, span))) {
@@ -177,7 +177,7 @@ async fn a_failed_fetch_is_an_error_and_is_tried_again() {
 async fn compare_fetches_its_first_row_group_with_one_request() {
     let mut bucket = Bucket::new().await;
     // A single block has no split traces.
-    bucket.catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
+    bucket.catalog = new_catalog();
     bucket.catalog.add_block(bucket.metas[0].clone());
     let settings = EngineSettings {
         bytes_per_wait: 4 << 20,

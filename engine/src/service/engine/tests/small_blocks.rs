@@ -52,11 +52,9 @@ fn spans_at(places: impl Fn(u64, u64) -> Vec<u64>, wanted: impl Fn(u64) -> bool)
     builder.snapshot()
 }
 
-impl World {
+impl Engines {
     fn with_live(live: SpanSet) -> Self {
-        let catalog = Arc::new(Catalog::new(CatalogMetrics::new(&Registry::new()).unwrap()));
-        let live = TestLive::of([live]);
-        Self { store: Arc::new(InMemory::new()), catalog, live }
+        Self { world: World::default(), live: TestLive::of([live]) }
     }
 
     /// Returns all small blocks before number `end`, and the live spans.
@@ -70,10 +68,7 @@ impl World {
 
     /// Adds a block. Its id is not random, because ids decide where portions end.
     async fn add(&self, number: u64, set: SpanSet) {
-        let objects = write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)).unwrap();
-        let id = BlockId(uuid::Uuid::from_u128(number.into()));
-        let meta = put_block(&*self.store, &TenantId::single(), id, objects).await.unwrap();
-        self.catalog.add_block(meta);
+        self.add_to_catalog(BlockId(uuid::Uuid::from_u128(number.into())), set).await;
     }
 }
 
@@ -105,9 +100,9 @@ async fn portions(engine: &Engine) -> BTreeSet<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_are_those_of_one_block() {
-    let whole = World::with_live(SpanBuilder::default().snapshot());
+    let whole = Engines::with_live(SpanBuilder::default().snapshot());
     whole.add(0, spans_at(places, |_| true)).await;
-    let (one, many) = (whole.limited(1 << 30), World::of_small_blocks(BLOCKS + 1).await);
+    let (one, many) = (whole.limited(1 << 30), Engines::of_small_blocks(BLOCKS + 1).await);
     let many = many.limited(1 << 30);
     assert!(portions(&many).await.len() > 2);
     let instant = |start, end| Intervals::of_instant(start * SECOND, end * SECOND).unwrap();
@@ -141,7 +136,7 @@ async fn answers_are_those_of_one_block() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_block_changes_only_the_newest_portion() {
-    let world = World::of_small_blocks(BLOCKS).await;
+    let world = Engines::of_small_blocks(BLOCKS).await;
     let engine = world.limited(1 << 30);
     let ask = async || series(&engine, "{ } | rate()", steps(2, 200)).await.stats;
     let (first, before) = (ask().await, portions(&engine).await);
@@ -169,7 +164,7 @@ async fn partial_answers_have_only_complete_samples_if_the_scan_runs_ahead() {
 
 /// Checks that partial answers agree with the whole answer. Returns the spans that they count.
 async fn check_partial_samples() -> u64 {
-    let engine = World::of_small_blocks(BLOCKS + 1).await.limited(1 << 30);
+    let engine = Engines::of_small_blocks(BLOCKS + 1).await.limited(1 << 30);
     let samples = |result: &MetricsResult| -> BTreeMap<i64, u64> {
         let all = result.series.iter().flat_map(|series| &series.samples);
         all.map(|sample| (sample.timestamp_ms, sample.value as u64)).collect()
@@ -191,7 +186,7 @@ async fn check_partial_samples() -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn skipped_blocks_hide_no_trace_and_hold_back_no_partial_answer() {
     // Each block has one trace. Only in every 89th does a span take more than 1,760 ns.
-    let world = World::with_live(SpanBuilder::default().snapshot());
+    let world = Engines::with_live(SpanBuilder::default().snapshot());
     for block in 0..270 {
         world.add(block, spans_at(|trace, _| vec![trace], |at| at == block)).await;
     }
@@ -224,7 +219,7 @@ async fn skipped_blocks_hide_no_trace_and_hold_back_no_partial_answer() {
 #[tokio::test]
 async fn traces_with_late_spans_in_all_blocks_stay_one_portion() {
     let count = async |places: fn(u64, u64) -> Vec<u64>| {
-        let world = World::with_live(SpanBuilder::default().snapshot());
+        let world = Engines::with_live(SpanBuilder::default().snapshot());
         for block in 0..=BLOCKS {
             world.add(block, spans_at(places, |at| at == block)).await;
         }

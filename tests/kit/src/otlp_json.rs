@@ -11,7 +11,7 @@ use skein_proto::otlp::resource::v1::Resource;
 use skein_proto::otlp::trace::v1::span::{Event, Link};
 use skein_proto::otlp::trace::v1::{ResourceSpans, ScopeSpans, Span, Status};
 
-use crate::support::otlp::hex;
+use crate::otlp::hex;
 
 /// Returns the request as JSON text. Fields that hold their default are left out, as encoders do.
 pub fn encode(request: &ExportTraceServiceRequest) -> String {
@@ -243,11 +243,11 @@ fn double(value: f64) -> String {
 
 #[test]
 fn the_encoder_follows_the_specification() {
-    let mut span = crate::support::otlp::span([0xAB; 16], 1, 0, "a \"name\"", 5, 7);
+    let mut span = crate::otlp::span([0xAB; 16], 1, 0, "a \"name\"", 5, 7);
     span.attributes = vec![
-        crate::support::otlp::attribute("i", Value::IntValue(-3)),
-        crate::support::otlp::attribute("b", Value::BytesValue(vec![0xFF])),
-        crate::support::otlp::attribute("d", Value::DoubleValue(f64::NAN)),
+        crate::otlp::attribute("i", Value::IntValue(-3)),
+        crate::otlp::attribute("b", Value::BytesValue(vec![0xFF])),
+        crate::otlp::attribute("d", Value::DoubleValue(f64::NAN)),
         KeyValue { key: "none".to_owned(), ..Default::default() },
     ];
     let expected = concat!(
@@ -256,5 +256,5 @@ fn the_encoder_follows_the_specification() {
         r#""name":"a \"name\"","kind":1,"startTimeUnixNano":"5","endTimeUnixNano":"12","attributes":[{"key":"i","value":{"intValue":"-3"}},"#,
         r#"{"key":"b","value":{"bytesValue":"/w=="}},{"key":"d","value":{"doubleValue":"NaN"}},{"key":"none"}]}]}]}]}"#,
     );
-    assert_eq!(encode(&crate::support::otlp::request("s", vec![span])), expected);
+    assert_eq!(encode(&crate::otlp::request("s", vec![span])), expected);
 }

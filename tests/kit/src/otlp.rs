@@ -6,6 +6,7 @@ use std::{
     io::{BufReader, Read},
 };
 
+use crate::effort::usual_or_soak;
 use prost::{Message, bytes::Bytes};
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
@@ -13,9 +14,8 @@ use skein_proto::otlp::{
     resource::v1::Resource,
     trace::v1::{ResourceSpans, ScopeSpans, Span, Status},
 };
-use skein_testkit::effort::usual_or_soak;
 
-use crate::support::harness;
+use crate::harness;
 
 pub type TraceId = [u8; 16];
 

@@ -1,7 +1,7 @@
 //! A store, a test clock and schedulers that can be killed at any write. Queries run in new engines,
 //! which know only the store.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::Deref, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -26,9 +26,12 @@ use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
 use skein_query::{MetricsRequest, QueryService, SearchRequest};
 use skein_source::live::NoLiveSpans;
 use skein_spans::{BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy};
-use skein_testkit::faults::{FaultyStore, LastChange};
+use skein_testkit::{
+    faults::{FaultyStore, LastChange},
+    world::{World, new_catalog},
+};
 
-use super::indexer::{FIRST_SECOND, HOUR, new_catalog, poller};
+use super::indexer::{FIRST_SECOND, HOUR, poller};
 use crate::support::otlp;
 
 pub const SECOND: u64 = 1_000_000_000;
@@ -57,9 +60,8 @@ pub fn spans(traces: impl IntoIterator<Item = u128>, id: u64) -> ExportTraceServ
 
 /// The things that outlive a process, and the settings of the next one.
 #[derive(Clone)]
-pub struct World {
-    pub store: Arc<InMemory>,
-    pub clock: Arc<TestClock>,
+pub struct Compactors {
+    pub world: World,
     pub settings: CompactionSettings,
     pub own: TenantCompaction,
     pub is_cluster: bool,
@@ -75,13 +77,18 @@ pub struct Process {
     registry: Registry,
 }
 
-impl World {
-    /// Begins at the next midnight, because the store dates its objects by the real time.
+impl Deref for Compactors {
+    type Target = World;
+
+    fn deref(&self) -> &World {
+        &self.world
+    }
+}
+
+impl Compactors {
     pub fn new(own: TenantCompaction) -> Self {
-        let midnight = (SystemClock.now_unix_nano() / DAY_NANOS + 1) * DAY_NANOS;
         Self {
-            store: Arc::new(InMemory::new()),
-            clock: Arc::new(TestClock::new(midnight)),
+            world: World::default(),
             settings: CompactionSettings::default(),
             own,
             is_cluster: false,
@@ -92,12 +99,12 @@ impl World {
 
     /// Returns a copy with a store and a clock of its own.
     pub fn fork(&self, is_cluster: bool) -> Self {
-        let (store, clock) = (Arc::new(self.store.fork()), Arc::new(TestClock::new(self.now())));
-        Self { store, clock, is_cluster, ..self.clone() }
+        Self { world: self.world.fork(), is_cluster, ..self.clone() }
     }
 
-    pub fn now(&self) -> u64 {
-        self.clock.now_unix_nano()
+    /// Returns the same settings and clock over another store.
+    pub fn with_store(self, store: Arc<InMemory>) -> Self {
+        Self { world: World { store, ..self.world }, ..self }
     }
 
     pub fn start(&self) -> Process {
@@ -138,42 +145,8 @@ impl World {
         Process { scheduler, runner, clock, registry }
     }
 
-    /// Writes a block as an ingester does.
-    pub async fn write(&self, requests: &[ExportTraceServiceRequest]) -> BlockMeta {
-        let meta = self.write_unfinished(requests).await;
-        write_marker(&*self.store, &tenant(), meta.id).await.unwrap();
-        write_meta(&*self.store, &meta).await.unwrap();
-        meta
-    }
-
-    /// Writes a block without its marker and its meta.
-    pub async fn write_unfinished(&self, requests: &[ExportTraceServiceRequest]) -> BlockMeta {
-        let objects = {
-            let mut builder = SpanBuilder::default();
-            for request in requests {
-                skein_spans::otlp::decode::decode(&request.encode_to_vec(), &mut builder).unwrap();
-            }
-            write_block(&OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK)).unwrap()
-        };
-        let meta = put_block(&*self.store, &tenant(), BlockId::random(), objects).await.unwrap();
-        BlockMeta { created_unix_nano: self.now(), ..meta }
-    }
-
     pub async fn manifest(&self) -> Manifest {
-        let found = Manifest::read(&*self.store, &tenant()).await.unwrap();
-        found.map_or_else(Manifest::empty, |(manifest, _)| manifest)
-    }
-
-    /// Returns the objects whose paths have `part`.
-    pub async fn objects(&self, part: &str) -> BTreeMap<String, Bytes> {
-        let mut found = BTreeMap::new();
-        for object in self.store.list(None).try_collect::<Vec<_>>().await.unwrap() {
-            if object.location.as_ref().contains(part) {
-                let bytes = self.store.get(&object.location).await.unwrap().bytes().await.unwrap();
-                found.insert(object.location.to_string(), bytes);
-            }
-        }
-        found
+        self.stored_manifest().await.unwrap_or_else(Manifest::empty)
     }
 
     pub async fn engine(&self) -> Engine {

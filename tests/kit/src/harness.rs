@@ -11,6 +11,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+pub use crate::random::seed;
+use crate::skip::or_skip_on_this_machine;
 use bytes::Bytes;
 use futures::StreamExt;
 use prost::Message;
@@ -20,11 +22,9 @@ use skein_proto::otlp::{
     collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse},
     trace::v1::ResourceSpans,
 };
-pub use skein_testkit::random::seed;
-use skein_testkit::skip::or_skip_on_this_machine;
 use tonic::{codec::CompressionEncoding, codegen::http::uri::PathAndQuery, transport::Channel};
 
-use crate::support::{
+use crate::{
     otlp::{self, TraceId},
     otlp_json,
 };
@@ -38,13 +38,14 @@ pub const TIMER_SPEEDUP: u32 = 10;
 /// Returns the binary under test.
 pub fn binary() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
-    let built = || env!("CARGO_BIN_EXE_skein").into();
-    PATH.get_or_init(|| std::env::var_os("SKEIN_TEST_BINARY").unwrap_or_else(built).into())
+    // Cargo puts test executables into `deps`, below the directory of the binary.
+    let built = || std::env::current_exe().unwrap().parent().unwrap().with_file_name("skein");
+    PATH.get_or_init(|| std::env::var_os("SKEIN_TEST_BINARY").map_or_else(built, PathBuf::from))
 }
 
-/// Returns the folder that holds this file.
+/// Returns the directory `tests` of the repository.
 pub fn tests_dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests")
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
 fn runtime() -> &'static tokio::runtime::Runtime {

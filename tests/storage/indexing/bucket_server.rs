@@ -63,14 +63,14 @@ pub fn start_on(bucket: &Bucket, overlay: Value) -> Server {
 }
 
 /// The process, its bucket and the spans that it must have.
-pub struct Shop {
+pub struct BucketServer {
     pub server: Server,
     pub bucket: Bucket,
     pub store: Arc<dyn ObjectStore>,
     pub orders: Orders,
 }
 
-impl Shop {
+impl BucketServer {
     /// Starts on an empty bucket, as [`start_on`] does.
     pub fn start(overlay: Value) -> Self {
         let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
