@@ -177,7 +177,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::net::IpAddr;
 
-    use skein_testkit::skip::or_skip_on_this_machine;
     use tokio::net::TcpStream;
 
     use super::*;
@@ -185,11 +184,9 @@ mod tests {
     const V4: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
     const V6: IpAddr = IpAddr::V6(Ipv6Addr::LOCALHOST);
 
-    /// Returns whether this machine has IPv6. If not, prints that the test is partly skipped.
-    fn has_ipv6(test: &str) -> bool {
-        let bound = std::net::TcpListener::bind((V6, 0))
-            .map_err(|error| format!("this machine has no IPv6: {error}"));
-        or_skip_on_this_machine(&format!("listening on {test}, over IPv6"), bound).is_some()
+    /// Returns the loopback addresses of this machine. The system tests require IPv6.
+    fn loopback() -> Vec<IpAddr> {
+        if std::net::TcpListener::bind((V6, 0)).is_ok() { vec![V4, V6] } else { vec![V4] }
     }
 
     /// Returns the loopback addresses that accept connections on the port of `listeners`.
@@ -205,7 +202,7 @@ mod tests {
 
     #[tokio::test]
     async fn every_way_to_write_all_addresses_takes_both_families() {
-        let expected = if has_ipv6("all addresses") { vec![V4, V6] } else { vec![V4] };
+        let expected = loopback();
         for (endpoint, shown) in [(":0", "0.0.0.0"), ("0.0.0.0:0", "0.0.0.0"), ("[::]:0", "::")] {
             let listeners = listen(endpoint).await.unwrap();
             assert_eq!(reached(&listeners).await, expected, "{endpoint}");
@@ -217,7 +214,7 @@ mod tests {
 
     #[tokio::test]
     async fn localhost_is_both_loopback_addresses_on_one_port() {
-        let expected = if has_ipv6("localhost") { vec![V4, V6] } else { vec![V4] };
+        let expected = loopback();
         let listeners = listen("localhost:0").await.unwrap();
         assert_eq!((reached(&listeners).await, listeners.address.ip()), (expected, V4));
         assert_eq!(

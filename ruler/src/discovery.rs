@@ -263,11 +263,7 @@ mod tests {
     async fn each_address_gets_requests_under_the_name_and_keeps_its_target() {
         let first = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = first.local_addr().unwrap().port();
-        let second = TcpListener::bind(("127.0.0.2", port)).await.map_err(|it| it.to_string());
-        let test = "each_address_gets_requests_under_the_name_and_keeps_its_target";
-        let Some(second) = skein_testkit::skip::or_skip_on_this_machine(test, second) else {
-            return;
-        };
+        let second = TcpListener::bind(("127.0.0.2", port)).await.unwrap();
         for (number, listener) in [(1, first), (2, second)] {
             let answer = move |request: Request| {
                 std::future::ready(format!("{number} {:?}", request.headers()["host"]))

@@ -34,8 +34,6 @@ mod advice;
 pub mod alerts;
 mod contents;
 mod delivery;
-#[cfg(test)]
-mod differential;
 mod directory;
 mod discovery;
 #[cfg(test)]
@@ -66,6 +64,8 @@ mod schedule;
 pub mod settings;
 mod srv;
 mod state;
+#[cfg(all(test, feature = "system"))]
+mod system;
 pub mod template;
 mod tenant;
 mod time;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::support::{
     harness::{Server, binary, tests_dir, wait},
     otlp,
-    tools::{or_skip, python},
+    tools::python,
 };
 
 fn bench(arguments: &[&str]) -> Output {
@@ -56,9 +56,7 @@ fn costs_are_told(costs: &Value) {
 
 #[test]
 fn duckdb_answers_the_same_over_the_same_blocks() {
-    let Some(python) = or_skip("duckdb_answers_the_same_over_the_same_blocks", python()) else {
-        return;
-    };
+    let python = python();
     let dir = ingested("onlineboutique");
     let data = dir.path().to_str().unwrap();
     let told = report(&[

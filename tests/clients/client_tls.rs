@@ -130,7 +130,7 @@ fn clients_speak_tls() {
     assert_eq!(succeed(&known, &[("SKEIN_CA", &ca), ("SKEIN_CERT", &me)]), "n\n47\n");
 
     // Python.
-    let Some(python) = tools::or_skip("clients_speak_tls", tools::python()) else { return };
+    let python = tools::python();
     let program = "
 import sys, skein
 url, flight, own, ca, me = sys.argv[1:]

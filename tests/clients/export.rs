@@ -14,7 +14,7 @@ use crate::{
     support::{
         harness::{Client, Compression, Server, Transport, nothing_is_cut, seed, wait},
         otlp,
-        tools::{or_skip, python, run_python},
+        tools::{python, run_python},
     },
 };
 
@@ -59,9 +59,7 @@ fn round_trip(python: &Path, requests: Vec<ExportTraceServiceRequest>) {
 
 #[test]
 fn every_recording_survives_export_and_import() {
-    let Some(python) = or_skip("every_recording_survives_export_and_import", python()) else {
-        return;
-    };
+    let python = python();
     let count: usize = std::env::var("SKEIN_EXPORT_REQUESTS").map_or(6, |it| it.parse().unwrap());
     let requests = otlp::DATASETS.into_iter().flat_map(|name| otlp::requests(name).take(count));
     round_trip(&python, requests.collect());
@@ -70,7 +68,7 @@ fn every_recording_survives_export_and_import() {
 #[test]
 fn arbitrary_otlp_survives_export_and_import() {
     let name = "arbitrary_otlp_survives_export_and_import";
-    let Some(python) = or_skip(name, python()) else { return };
+    let python = python();
     let mut bytes = [0u8; 32];
     bytes[..8].copy_from_slice(&seed(name).to_le_bytes());
     let random = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes);

@@ -204,7 +204,6 @@ fn other_programs_words_are_put_right() {
 
 #[test]
 fn formats_for_programs_do_not_reach_a_terminal() {
-    let test = "formats_for_programs_do_not_reach_a_terminal";
     let shop = start_shop();
     let dir = tempfile::tempdir().unwrap();
     let output = shop.command(&["query", "{ }", "-o", "json"]).current_dir(dir.path()).output();
@@ -229,7 +228,7 @@ fn formats_for_programs_do_not_reach_a_terminal() {
             .stdin(Stdio::null())
             .output()
             .map_err(|error| format!("script, of util-linux, did not start: {error}"));
-        let Some(output) = tools::or_skip(test, output) else { return };
+        let output = tools::required(output);
         let text = stdout(&output);
         assert!(!output.status.success() && text.contains(file), "{arguments}: {text}");
     }

@@ -5,7 +5,7 @@ use skein_proto::otlp::trace::v1::Span;
 
 use crate::support::harness::{Compression, Server, Transport, nothing_is_cut, seed, wait};
 use crate::support::otlp::{self, hex};
-use crate::support::tools::{or_skip, python, run_python};
+use crate::support::tools::{python, run_python};
 
 pub const TENANT: &str = "shop";
 const START: u64 = 1_700_000_000_000_000_000;
@@ -71,7 +71,7 @@ pub fn loaded() -> Server {
 
 #[test]
 fn clients_of_other_projects_read_spans() {
-    let Some(python) = or_skip("clients_of_other_projects_read_spans", python()) else { return };
+    let python = python();
     let server = loaded();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), expected().to_string()).unwrap();
@@ -91,7 +91,7 @@ const WRITTEN: [&str; 3] = ["genai", "nodedb", "shellci"];
 
 #[test]
 fn spans_that_are_read_can_be_written_back() {
-    let Some(python) = or_skip("spans_that_are_read_can_be_written_back", python()) else { return };
+    let python = python();
     let mut server = Server::start(nothing_is_cut());
     for dataset in WRITTEN {
         server.client().load(Transport::HttpProtobuf, dataset);
@@ -128,11 +128,7 @@ const MANY_SPANS: u64 = 272_144;
 
 #[test]
 fn a_large_export_has_several_endpoints_that_are_the_answer_together() {
-    let Some(python) =
-        or_skip("a_large_export_has_several_endpoints_that_are_the_answer_together", python())
-    else {
-        return;
-    };
+    let python = python();
     let server = Server::start(nothing_is_cut());
     let (spans, in_request, in_trace) = (MANY_SPANS, 5_000, 100);
     for first in (1..=spans).step_by(in_request) {
@@ -169,11 +165,9 @@ fn a_large_export_has_several_endpoints_that_are_the_answer_together() {
 
 #[test]
 fn hostile_messages_are_refused_and_cost_nothing() {
-    let Some(python) = or_skip("hostile_messages_are_refused_and_cost_nothing", python()) else {
-        return;
-    };
+    let python = python();
     let server = loaded();
-    let before = server.peak_bytes().unwrap();
+    let before = server.peak_bytes();
     let grpc = server.client().addresses.grpc.to_string();
     let told = run_python(
         &python,
@@ -182,7 +176,7 @@ fn hostile_messages_are_refused_and_cost_nothing() {
     );
     let refused: u64 = told.trim().parse().unwrap();
     assert!(refused > 200, "{refused} refused");
-    let grown = server.peak_bytes().unwrap() - before;
+    let grown = server.peak_bytes() - before;
     assert!(grown < GROWTH_MAX, "the process grew by {grown} bytes");
     assert_eq!(server.client().metric("skein_frontend_queries_running"), Some(0.0));
 }

@@ -9,15 +9,13 @@ use crate::{
     distributed::processes::Processes,
     support::{
         harness::{PATIENCE, Server, until, wait},
-        tools::{Helper, or_skip, python, run_python},
+        tools::{Helper, program, python, run_python},
     },
 };
 
 #[test]
 fn supersets_driver_reads_the_tenant_in_database() {
-    let Some(python) = or_skip("supersets_driver_reads_the_tenant_in_database", python()) else {
-        return;
-    };
+    let python = python();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("keys.yaml").display().to_string();
     let new = ["key", "new", "bi", "--right=read,write", "--tenant=shop,empty", "--file", &file];
@@ -44,9 +42,7 @@ http {
 
 #[test]
 fn any_frontend_serves_statements_and_parts() {
-    let name = "any_frontend_serves_statements_and_parts";
-    let nginx = Command::new("nginx").arg("-v").output().map_err(|error| format!("nginx: {error}"));
-    let Some(python) = or_skip(name, nginx.and_then(|_| python())) else { return };
+    let python = python();
     let cluster = Processes::start(&[
         "--frontends=2",
         "--ingesters=1",
@@ -74,7 +70,7 @@ fn any_frontend_serves_statements_and_parts() {
             .replace("PORT", &port.to_string())
             .replace("LOG", log.path().to_str().unwrap());
         std::fs::write(dir.join("nginx.conf"), config).unwrap();
-        let mut command = Command::new("nginx");
+        let mut command = Command::new(program("nginx"));
         command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(dir);
         command
     })

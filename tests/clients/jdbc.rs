@@ -1,7 +1,7 @@
 //! Proves that clients that cannot decode dictionaries get plain columns over Flight SQL.
 
 use crate::clients::flight::{TENANT, expected, loaded};
-use crate::support::tools::{or_skip, python, run_python};
+use crate::support::tools::{python, run_python};
 
 /// How Arrow's JDBC driver names itself since version 19, and before.
 const DRIVERS: [&str; 2] =
@@ -9,9 +9,7 @@ const DRIVERS: [&str; 2] =
 
 #[test]
 fn the_jdbc_driver_can_read_what_it_asks_for() {
-    let Some(python) = or_skip("the_jdbc_driver_can_read_what_it_asks_for", python()) else {
-        return;
-    };
+    let python = python();
     let server = loaded();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), expected().to_string()).unwrap();

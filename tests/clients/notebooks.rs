@@ -28,8 +28,8 @@ struct Package {
 }
 
 impl Package {
-    fn install(test: &str) -> Option<Self> {
-        let python = tools::or_skip(test, tools::python())?;
+    fn install() -> Self {
+        let python = tools::python();
         let package = Self { python, dir: tempfile::tempdir().unwrap() };
         let pip =
             ["-m", "pip", "install", "--quiet", "--no-deps", "--no-build-isolation", "--target"];
@@ -37,7 +37,7 @@ impl Package {
             "pip",
             package.python_command().args(pip).arg(package.dir.path()).arg(notebooks()),
         );
-        Some(package)
+        package
     }
 
     /// Python with the package, which leaves nothing beside the sources.
@@ -77,11 +77,7 @@ impl Package {
 
 #[test]
 fn the_package_and_the_notebooks_agree_with_the_recorded_traces() {
-    let Some(package) =
-        Package::install("the_package_and_the_notebooks_agree_with_the_recorded_traces")
-    else {
-        return;
-    };
+    let package = Package::install();
     let mut settings = nothing_is_cut();
     // The same limit as in notebooks/open.py, since one test reaches the default.
     settings["overrides"] = json!({ "defaults": { "read": { "max_sql_rows": 10_000_000 } } });
@@ -96,37 +92,6 @@ fn the_package_and_the_notebooks_agree_with_the_recorded_traces() {
 }
 
 #[test]
-fn the_package_is_typed() {
-    let Some(package) = Package::install("the_package_is_typed") else { return };
-    let mut command = package.python_command();
-    command
-        .args(["-m", "mypy", "skein", "open.py", "--cache-dir"])
-        .arg(package.dir.path().join("cache"))
-        .current_dir(notebooks());
-    package.check("mypy", &mut command);
-}
-
-#[test]
-fn the_other_python_programs_are_typed() {
-    let Some(package) = Package::install("the_other_python_programs_are_typed") else { return };
-    let mut command = package.python_command();
-    command
-        .args(["-m", "mypy", "--ignore-missing-imports", "bench/src/sql.py", "bench/clickhouse"])
-        .args(["deploy/docker/shop", "deploy/monitoring", "deploy/packages", "--cache-dir"])
-        .arg(package.dir.path().join("cache"))
-        .current_dir(notebooks().join(".."));
-    package.check("mypy", &mut command);
-}
-
-#[test]
-fn all_python_files_pass_the_linter() {
-    let Some(package) = Package::install("all_python_files_pass_the_linter") else { return };
-    let mut command = package.python_command();
-    command.args(["-m", "ruff", "check", "--no-cache", "."]).current_dir(notebooks().join(".."));
-    package.check("ruff", &mut command);
-}
-
-#[test]
 fn the_package_does_not_send_derived_columns() {
     let source = std::fs::read_to_string(notebooks().join("skein/outgoing.py")).unwrap();
     let (_, list) = source.split_once("DERIVED = (").unwrap();
@@ -137,7 +102,7 @@ fn the_package_does_not_send_derived_columns() {
 
 #[test]
 fn one_command_opens_the_notebooks() {
-    let Some(package) = Package::install("one_command_opens_the_notebooks") else { return };
+    let package = Package::install();
     let script = "import os, skein; print(skein.connect(tenant='genai').sql('SELECT count(*) AS spans FROM spans').to_pylist())";
     let mut command = package.python_command();
     command

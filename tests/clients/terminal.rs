@@ -59,7 +59,6 @@ fn picture(name: &str, columns: usize) -> PathBuf {
 
 #[test]
 fn answers_look_as_in_their_pictures() {
-    let test = "answers_look_as_in_their_pictures";
     let mut settings = nothing_is_cut();
     harness::merge(&mut settings, json!({ "multitenancy_enabled": false }));
     let server = Server::start(settings);
@@ -105,9 +104,7 @@ fn answers_look_as_in_their_pictures() {
     let mut wrong = Vec::new();
     for (name, arguments) in pictures {
         for columns in WIDTHS {
-            let Some(text) = tools::or_skip(test, printed(&url, &arguments, columns)) else {
-                return;
-            };
+            let text = tools::required(printed(&url, &arguments, columns));
             let widest = text.lines().map(|line| line.chars().count()).max().unwrap_or(0);
             assert!(widest <= columns, "{name} has {widest} of {columns} columns:\n{text}");
             let path = picture(name, columns);

@@ -57,13 +57,9 @@ fn files(folder: &Path) -> Vec<(String, Vec<u8>)> {
 
 #[test]
 fn the_page_is_what_its_sources_build() {
-    let name = "the_page_is_what_its_sources_build";
-    let Some(folder) = tools::or_skip(name, tools::node_project(&source(), &SOURCES)) else {
-        return;
-    };
-    npm(&folder, "check", &[]);
-    npm(&folder, "test", &[]);
-    npm(&folder, "build", &[]);
+    let folder = tools::node_project(&source(), &SOURCES);
+    npm(folder, "test", &[]);
+    npm(folder, "build", &[]);
     let (built, committed) = (files(&folder.join("dist")), files(&source().join("dist")));
     let names = |files: &[(String, Vec<u8>)]| -> Vec<String> {
         files.iter().map(|(name, _)| name.clone()).collect()
@@ -74,10 +70,8 @@ fn the_page_is_what_its_sources_build() {
 
 #[test]
 fn people_find_the_cause_with_the_page() {
-    let name = "people_find_the_cause_with_the_page";
-    let needed = tools::node_project(&source(), &SOURCES)
-        .and_then(|folder| tools::chromium().map(|chromium| (folder, chromium)));
-    let Some((folder, chromium)) = tools::or_skip(name, needed) else { return };
+    let folder = tools::node_project(&source(), &SOURCES);
+    let chromium = tools::required(tools::chromium());
     let server = Server::start(json!({ "multitenancy_enabled": false }));
     let addresses = server.client().addresses;
     let variables = [
@@ -88,5 +82,5 @@ fn people_find_the_cause_with_the_page() {
         ("SKEIN", binary().display().to_string()),
     ];
     let variables = variables.each_ref().map(|(name, value)| (*name, value.as_str()));
-    npm(&folder, "browse", &variables);
+    npm(folder, "browse", &variables);
 }

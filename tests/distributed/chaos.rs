@@ -38,7 +38,7 @@ use tempfile::TempDir;
 
 use self::{
     catalog::{CatalogFault, CatalogFaults, MANIFESTS, urge},
-    fleet::{Fleet, Link, can_relay, other_binary},
+    fleet::{Fleet, Link, other_binary},
     old_log::{RECORDS, SEGMENTS, SEGMENTS_OF_HALF_AN_HOUR, leave_log},
 };
 use crate::{
@@ -509,11 +509,8 @@ struct Trial {
 }
 
 impl Trial {
-    /// Starts the cluster and the clients. Returns None if this machine cannot run it.
-    fn start(test: &str, seed: u64, ingesters: usize) -> Option<Self> {
-        if !can_relay(test) {
-            return None;
-        }
+    /// Starts the cluster and the clients.
+    fn start(seed: u64, ingesters: usize) -> Self {
         let dir = tempfile::Builder::new()
             .prefix("skein-chaos-")
             .disable_cleanup(std::env::var_os("SKEIN_TEST_KEEP").is_some())
@@ -579,7 +576,7 @@ impl Trial {
         }));
         let (urging, urged) = (ledger.clone(), bucket.clone());
         clients.push(std::thread::spawn(move || urge_indexing(&urging, &urged)));
-        Some(Self { fleet, bucket, catalog, peak: None, ledger, clients, settings, _dir: dir })
+        Self { fleet, bucket, catalog, peak: None, ledger, clients, settings, _dir: dir }
     }
 
     /// Adds dead ingesters with old logs, and clients that do not read.
@@ -701,7 +698,7 @@ fn faults_lose_and_double_nothing() {
     let test = "faults_lose_and_double_nothing";
     let seed = harness::seed(test);
     let seconds = std::env::var("SKEIN_CHAOS_SECONDS").map_or(30, |text| text.parse().unwrap());
-    let Some(mut trial) = Trial::start(test, seed, 3) else { return };
+    let mut trial = Trial::start(seed, 3);
     trial.add_troubles();
     let mut chaos = Chaos {
         fleet: &mut trial.fleet,
@@ -753,7 +750,7 @@ fn faults_lose_and_double_nothing() {
 fn ingesters_come_and_go_under_load() {
     let test = "ingesters_come_and_go_under_load";
     let seed = harness::seed(test);
-    let Some(mut trial) = Trial::start(test, seed, 1) else { return };
+    let mut trial = Trial::start(seed, 1);
     for number in 1..5 {
         trial.fleet.add("ingester", format!("ingester-{number}"));
     }

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use crate::{
     clients::cli,
-    distributed::chaos::fleet::{Fleet, can_relay},
+    distributed::chaos::fleet::Fleet,
     operations::tls::Authority,
     query::{
         sql_truth,
@@ -409,7 +409,7 @@ fn truth_files_agree_over_every_protocol() {
         let file = format!("tests/data/{dataset}.otlp.zst");
         load_file(client.addresses.otlp_http, &file, &["--tenant", dataset]);
     }
-    let python = tools::or_skip("truth over Flight", tools::python());
+    let python = tools::python();
     let mut findings = Findings::new();
     for dataset in SMALL {
         truth::check(&mut findings, client, dataset, "a cluster", Depth::Figures);
@@ -447,9 +447,6 @@ fn truth_files_agree_over_every_protocol() {
 
 #[test]
 fn processes_speak_tls_and_ask_for_certificates() {
-    if !can_relay("processes_speak_tls_and_ask_for_certificates") {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     Authority::new().write_for(&["127.0.0.2".to_owned()], dir.path());
     let [authority, certificate, key] =

@@ -7,7 +7,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::{
-    distributed::chaos::fleet::{Fleet, can_relay},
+    distributed::chaos::fleet::Fleet,
     support::{
         harness::{self, Client, Compression, PATIENCE, Transport, until, wait},
         otlp,
@@ -21,10 +21,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start(test: &str) -> Option<Self> {
-        if !can_relay(test) {
-            return None;
-        }
+    fn start() -> Self {
         let dir = TempDir::new().unwrap();
         let settings = json!({
             "multitenancy_enabled": true,
@@ -47,7 +44,7 @@ impl Cluster {
                 active(&client, "/ingester/ring") == 3 && active(&client, "/distributor/ring") == 2
             });
         }
-        Some(Self { fleet, dir })
+        Self { fleet, dir }
     }
 
     /// Sends one span for each of the traces.
@@ -81,7 +78,7 @@ fn active(client: &Client, ring: &str) -> usize {
 
 #[test]
 fn twenty_quiet_tenants_on_three_ingesters_write_twenty_blocks() {
-    let Some(cluster) = Cluster::start("twenty_quiet_tenants") else { return };
+    let cluster = Cluster::start();
     let tenants: Vec<String> = (0..20).map(|number| format!("t{number}")).collect();
     std::thread::scope(|scope| {
         let cluster = &cluster;
@@ -100,7 +97,7 @@ fn twenty_quiet_tenants_on_three_ingesters_write_twenty_blocks() {
 
 #[test]
 fn a_busy_tenant_gets_more_ingesters_from_all_distributors() {
-    let Some(cluster) = Cluster::start("a_busy_tenant_gets_more_ingesters") else { return };
+    let cluster = Cluster::start();
     // With two distributors this counts as 320,000 spans. Two ingesters take 300,000 in 30 s.
     for request in 0..4 {
         cluster.send(0, "t", request * 40_000..(request + 1) * 40_000);

@@ -13,29 +13,6 @@ use crate::distributed::processes::Processes;
 use crate::support::harness::{Client, PATIENCE, Server, until, wait};
 use crate::support::{otlp, tools};
 
-/// Clients that are no longer developed, with the old versions of their dependencies that they
-/// need.
-const PYTHON_SENDERS: [&str; 15] = [
-    "py-zipkin[protobuf]==0.20.2",
-    "thriftpy2==0.7.1",
-    "jaeger-client==4.8.0",
-    "thrift==0.25.0",
-    "six==1.17.0",
-    "Deprecated==1.3.1",
-    "opentelemetry-sdk==1.21.0",
-    "opentelemetry-exporter-zipkin-json==1.21.0",
-    "opentelemetry-exporter-zipkin-proto-http==1.21.0",
-    "opentelemetry-exporter-jaeger-thrift==1.21.0",
-    "opentelemetry-exporter-jaeger-proto-grpc==1.21.0",
-    "opencensus-ext-ocagent==0.7.1",
-    "google-api-core==1.34.1",
-    "grpcio==1.86.1",
-    "protobuf==3.20.3",
-];
-
-const NODE_SENDERS: [&str; 4] =
-    ["zipkin@0.22.0", "zipkin-transport-http@0.22.0", "jaeger-client@3.19.0", "node-fetch@2.7.0"];
-
 /// Returns the settings of all receivers but OTLP.
 fn receivers() -> Value {
     let endpoint = json!({"endpoint": "127.0.0.1:0"});
@@ -185,37 +162,27 @@ fn check_node(packages: &Path, client: &Client, receivers: &BTreeMap<String, Soc
     assert_eq!(check(client, &printed), ["zipkin-js", "jaeger-js-udp", "jaeger-js-http"]);
 }
 
-fn python() -> Result<PathBuf, String> {
-    tools::python_with("test-senders-python", &PYTHON_SENDERS)
-}
-
-fn node() -> Result<PathBuf, String> {
-    tools::node_with("test-senders-node", &NODE_SENDERS)
+fn python() -> PathBuf {
+    tools::python_with("senders.pip")
 }
 
 #[test]
 fn spans_of_python_clients_come_back() {
-    let Some(python) = tools::or_skip("spans_of_python_clients_come_back", python()) else {
-        return;
-    };
+    let python = python();
     let server = receive_everything(json!({}));
     check_python(&python, server.client(), &addresses(&server));
 }
 
 #[test]
 fn spans_of_node_clients_come_back() {
-    let Some(packages) = tools::or_skip("spans_of_node_clients_come_back", node()) else {
-        return;
-    };
+    let packages = tools::node_packages();
     let server = receive_everything(json!({}));
     check_node(&packages, server.client(), &addresses(&server));
 }
 
 #[test]
 fn spans_of_all_clients_come_back_from_a_cluster() {
-    let name = "spans_of_all_clients_come_back_from_a_cluster";
-    let clients = python().and_then(|python| Ok((python, node()?)));
-    let Some((python, packages)) = tools::or_skip(name, clients) else { return };
+    let (python, packages) = (python(), tools::node_packages());
     let settings = json!({"distributor": {"receivers": receivers()}}).to_string();
     let cluster = Processes::start(&[
         "--ingesters",

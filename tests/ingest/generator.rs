@@ -14,13 +14,12 @@ use serde_json::{Value, json};
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
 use skein_proto::otlp::trace::v1::{Span, Status};
 
-use crate::distributed::processes::Processes;
 use crate::support::harness::{
     Client, Compression, Findings, PATIENCE, Server, Transport, merge, nothing_is_cut, tests_dir,
     until, wait,
 };
 use crate::support::otlp;
-use crate::support::tools::or_skip;
+use crate::{distributed::processes::Processes, support::tools};
 use prometheus::{Labels, Prometheus};
 use receiver::Receiver;
 
@@ -65,10 +64,7 @@ fn is_near(expected: f64, found: f64) -> bool {
 /// Every series that Grafana Tempo sent for the same spans comes with the same labels and value.
 #[test]
 fn prometheus_has_the_series_of_tempo() {
-    let Some(prometheus) = or_skip("prometheus_has_the_series_of_tempo", Prometheus::start())
-    else {
-        return;
-    };
+    let prometheus = tools::required(Prometheus::start());
     let server = Server::start(settings(json!([{ "url": prometheus.write_url() }]), json!({})));
     let file = std::fs::File::open(tests_dir().join("golden/generator/tempo.json.zst")).unwrap();
     let expected: BTreeMap<String, BTreeMap<String, Vec<Value>>> =
@@ -158,8 +154,7 @@ fn check_edges(
 /// The truth files were made from the sources of the data sets, without any tracing system.
 #[test]
 fn calls_and_edges_are_those_of_the_truth_files() {
-    let name = "calls_and_edges_are_those_of_the_truth_files";
-    let Some(prometheus) = or_skip(name, Prometheus::start()) else { return };
+    let prometheus = tools::required(Prometheus::start());
     // With this many buckets, no bucket has to become wider.
     let overrides = json!({
         "generate_native_histograms": "both",
@@ -215,8 +210,7 @@ fn calls_and_edges_are_those_of_the_truth_files() {
 
 #[test]
 fn exemplars_lead_to_traces_that_exist() {
-    let name = "exemplars_lead_to_traces_that_exist";
-    let Some(prometheus) = or_skip(name, Prometheus::start()) else { return };
+    let prometheus = tools::required(Prometheus::start());
     let server = Server::start(settings(json!([{ "url": prometheus.write_url() }]), json!({})));
     load(server.client(), &prometheus, "nodedb");
     let exemplars = prometheus.exemplars("traces_spanmetrics_latency_bucket");
@@ -254,8 +248,7 @@ fn call(service: &str, name: &str, id: u64) -> ExportTraceServiceRequest {
 /// of five minutes.
 #[test]
 fn grafanas_service_graph_and_its_table_are_right() {
-    let name = "grafanas_service_graph_and_its_table_are_right";
-    let Some(prometheus) = or_skip(name, Prometheus::start()) else { return };
+    let prometheus = tools::required(Prometheus::start());
     let server = Server::start(settings(json!([{ "url": prometheus.write_url() }]), json!({})));
     // The shop calls two services. Each entry has the number of calls, and how many of them fail. A
     // call takes 100 ms. All spans are in one request, so that all series begin at the same time.
@@ -349,8 +342,7 @@ fn grafanas_service_graph_and_its_table_are_right() {
 /// another one has taken over its spans.
 #[test]
 fn a_cluster_counts_every_span_once() {
-    let name = "a_cluster_counts_every_span_once";
-    let Some(prometheus) = or_skip(name, Prometheus::start()) else { return };
+    let prometheus = tools::required(Prometheus::start());
     let mut settings = settings(json!([{ "url": prometheus.write_url() }]), json!({}));
     merge(&mut settings, json!({ "multitenancy_enabled": true }));
     let settings = settings.to_string();
@@ -443,8 +435,7 @@ fn a_request_that_is_sent_again_counts_once() {
 /// back only to zero, which Prometheus takes for a restart.
 #[test]
 fn killed_processes_count_nothing_twice() {
-    let name = "killed_processes_count_nothing_twice";
-    let Some(mut prometheus) = or_skip(name, Prometheus::start()) else { return };
+    let mut prometheus = tools::required(Prometheus::start());
     let mut server = Server::start(settings(json!([{ "url": prometheus.write_url() }]), json!({})));
     let query = format!("sum({CALLS}{{service=\"shop\"}})");
     send(&server, 1..6);

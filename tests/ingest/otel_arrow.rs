@@ -144,7 +144,7 @@ fn odd_requests(seed: u64) -> Vec<ExportTraceServiceRequest> {
 #[test]
 fn the_sender_writes_what_pyarrow_reads() {
     let name = "the_sender_writes_what_pyarrow_reads";
-    let Some(python) = tools::or_skip(name, tools::python()) else { return };
+    let python = tools::python();
     let odd = file_of(&odd_requests(harness::seed(name)));
     for (file, take, join) in [
         (odd.path(), "100", "1"),
@@ -160,8 +160,7 @@ fn the_sender_writes_what_pyarrow_reads() {
 
 #[test]
 fn truth_files_hold_over_otel_arrow() {
-    let name = "truth_files_hold_over_otel_arrow";
-    let Some(python) = tools::or_skip(name, tools::python()) else { return };
+    let python = tools::python();
     let mut server = Server::start(json!({}));
     let mut findings = Findings::new();
     let datasets = [("genai", 1), ("shellci", 1), ("onlineboutique", 10)];
@@ -184,8 +183,7 @@ fn truth_files_hold_over_otel_arrow() {
 #[test]
 fn recorded_spans_come_back_from_every_exporter() {
     const TAKEN: usize = 8;
-    let name = "recorded_spans_come_back_from_every_exporter";
-    let Some(python) = tools::or_skip(name, tools::python()) else { return };
+    let python = tools::python();
     let server = Server::start(json!({}));
     let mut findings = Findings::new();
     // The first has links, errors, lists and very many names, the second events.
@@ -207,7 +205,7 @@ fn recorded_spans_come_back_from_every_exporter() {
 #[test]
 fn everything_comes_back_as_over_otlp() {
     let name = "everything_comes_back_as_over_otlp";
-    let Some(python) = tools::or_skip(name, tools::python()) else { return };
+    let python = tools::python();
     let server = Server::start(json!({}));
     let client = server.client();
     let requests = odd_requests(harness::seed(name));
@@ -240,8 +238,7 @@ fn everything_comes_back_as_over_otlp() {
 /// Exporters leave out values that are the default of their type.
 #[test]
 fn defaults_that_were_left_out_are_found() {
-    let name = "defaults_that_were_left_out_are_found";
-    let Some(python) = tools::or_skip(name, tools::python()) else { return };
+    let python = tools::python();
     let server = Server::start(json!({}));
     let attributes = vec![
         otlp::attribute("text", otlp::text("")),
@@ -283,8 +280,7 @@ struct BatchStatus {
 /// `grpc-encoding`, where gRPC's libraries know nothing of it.
 #[test]
 fn the_collectors_names_of_compression_are_known() {
-    let name = "the_collectors_names_of_compression_are_known";
-    let Some(python) = tools::or_skip(name, tools::python()) else { return };
+    let python = tools::python();
     let server = Server::start(json!({}));
     let client = server.client();
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -346,8 +342,7 @@ fn the_collectors_names_of_compression_are_known() {
 
 #[test]
 fn bad_batches_are_answered_and_harm_no_others() {
-    let name = "bad_batches_are_answered_and_harm_no_others";
-    let Some(python) = tools::or_skip(name, tools::python()) else { return };
+    let python = tools::python();
     let server = Server::start(json!({}));
     let client = server.client();
     let requests: Vec<_> = otlp::requests("genai").take(4).collect();
@@ -388,7 +383,7 @@ fn bad_batches_are_answered_and_harm_no_others() {
 
 #[test]
 fn strangers_are_refused() {
-    let Some(python) = tools::or_skip("strangers_are_refused", tools::python()) else { return };
+    let python = tools::python();
     let keys = Keys::new();
     let asks_for_keys = Server::start(json!({ "access": { "key_file": keys.file() } }));
     let has_tenants = Server::start(json!({}));
@@ -417,7 +412,7 @@ fn strangers_are_refused() {
 #[test]
 fn a_cluster_takes_otel_arrow() {
     let name = "a_cluster_takes_otel_arrow";
-    let Some(python) = tools::or_skip(name, tools::python()) else { return };
+    let python = tools::python();
     let cluster = Processes::start(&["--ingesters", "2", "--queriers", "1", "--distributors", "1"]);
     let client = cluster.client();
     let sent = otlp::digests(otlp::requests("shellci").take(10));

@@ -62,11 +62,7 @@ for name, exporter in exporters.items():
 
 #[test]
 fn the_python_exporters_arrive_with_every_compression() {
-    let Some(python) =
-        tools::or_skip("the_python_exporters_arrive_with_every_compression", tools::python())
-    else {
-        return;
-    };
+    let python = tools::python();
     let server = Server::start(json!({}));
     let client = server.client();
     let addresses =
@@ -167,11 +163,7 @@ fn snappy_over_grpc_arrives() {
 
 #[test]
 fn localhost_is_reached_over_ipv4_and_ipv6() {
-    let ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0))
-        .map_err(|error| format!("this machine has no IPv6: {error}"));
-    if tools::or_skip_on_this_machine("localhost_is_reached_over_ipv4_and_ipv6", ipv6).is_none() {
-        return;
-    }
+    TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).expect("this test needs IPv6");
     let server = Server::start(json!({
         "server": {"http_listen_address": "localhost", "grpc_listen_address": "localhost"},
         "distributor": {"receivers": {"otlp": {"protocols": {"grpc": {"endpoint": "localhost:0"}, "http": {"endpoint": ":0"}}}}},

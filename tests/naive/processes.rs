@@ -40,7 +40,7 @@ use super::{
     traces::{Dataset, PLACES},
 };
 use crate::{
-    distributed::chaos::fleet::{Fleet, can_relay},
+    distributed::chaos::fleet::Fleet,
     support::harness::{self, Compression, PATIENCE, Transport, until, wait},
 };
 
@@ -241,9 +241,6 @@ impl QueryService for OfTenant {
 
 #[test]
 fn processes_agree_with_the_naive_evaluator() {
-    if !can_relay("processes_agree_with_the_naive_evaluator") {
-        return;
-    }
     let processes = Processes::start();
     processes.agree::<Case>("processes", "SKEIN_RANDOM_PROCESS_QUERIES", 1);
     processes.agree::<MetricsCase>("processes, metrics", "SKEIN_RANDOM_PROCESS_METRICS", 1);

@@ -28,7 +28,7 @@ use crate::{
     support::{
         harness::{self, Client, PATIENCE, Reply, Server, until, wait},
         sha256,
-        tools::{or_skip, python, run_python},
+        tools::{python, run_python},
     },
 };
 
@@ -619,7 +619,7 @@ fn senders_and_grafana_need_no_header_for_their_tenant() {
 
 #[test]
 fn clients_of_other_projects_send_keys() {
-    let Some(python) = or_skip("clients_of_other_projects_send_keys", python()) else { return };
+    let python = python();
     let mut keys = Keys::new();
     keys.add(FOREIGN, "read", &[]);
     let server = start(&keys.file(), json!({}));

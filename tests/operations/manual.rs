@@ -277,12 +277,7 @@ fn an_excerpt_must_have_the_words_and_the_order_of_the_output() {
 
 #[test]
 fn the_commands_of_the_readme_and_the_tutorial_show_what_they_say() {
-    let test = "the_commands_of_the_readme_and_the_tutorial_show_what_they_say";
-    let curl = Command::new("curl").arg("--version").output();
-    if tools::or_skip(test, curl.map_err(|error| format!("curl does not start: {error}"))).is_none()
-    {
-        return;
-    }
+    tools::require(&["curl"]);
     let dir = tempfile::tempdir().unwrap();
     let mut demo = Demo::start(dir.path());
     let url = demo.url();

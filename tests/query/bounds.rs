@@ -11,7 +11,6 @@ use skein_proto::{
     otlp::trace::v1::Span,
     tempo::{QueryRangeRequest, SearchRequest, streaming_querier_client::StreamingQuerierClient},
 };
-use skein_testkit::skip::or_skip_on_this_machine;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 
 use crate::support::{
@@ -285,8 +284,7 @@ fn a_client_that_leaves_stops_a_long_computation() {
             (first..first + REQUEST_SPANS).map(|id| large_span(id, 100_000)).collect(),
         );
     }
-    let test = "a_client_that_leaves_stops_a_long_computation";
-    let Some(before) = server.processor_ticks_or_skip(test) else { return };
+    let before = server.processor_ticks();
     let conditions: Vec<String> = (1..=3500).map(|number| format!("duration*{number}=0")).collect();
     let asking = ask(
         server.client(),
@@ -297,7 +295,7 @@ fn a_client_that_leaves_stops_a_long_computation() {
             SECONDS.1
         ),
     );
-    let ticks = || server.processor_ticks().unwrap();
+    let ticks = || server.processor_ticks();
     until("the query to compute", PATIENCE, || ticks() > before + 50);
     drop(asking);
     let (left, at_leaving) = (Instant::now(), ticks());
@@ -428,7 +426,7 @@ fn check_large(server: &Server, spans: u64, phase: &str) {
         println!(
             "{phase}: {query}: {:?}, peak {:?} MiB",
             began.elapsed(),
-            server.peak_bytes().map(|bytes| bytes >> 20)
+            server.peak_bytes() >> 20
         );
         let found = reply.json()["traces"].clone();
         match matched {
@@ -455,7 +453,7 @@ fn check_large(server: &Server, spans: u64, phase: &str) {
     println!(
         "{phase}: the trace as protobuf: {:?}, peak {:?} MiB",
         began.elapsed(),
-        server.peak_bytes().map(|bytes| bytes >> 20)
+        server.peak_bytes() >> 20
     );
     let mut found: Vec<(Vec<u8>, Vec<u8>)> = trace
         .into_iter()
@@ -473,7 +471,7 @@ fn check_large(server: &Server, spans: u64, phase: &str) {
         println!(
             "{phase}: {version} as JSON: {:?}, peak {:?} MiB",
             began.elapsed(),
-            server.peak_bytes().map(|bytes| bytes >> 20)
+            server.peak_bytes() >> 20
         );
         assert_eq!(
             (reply.status, reply.text().matches("\"spanId\"").count() as u64),
@@ -490,11 +488,9 @@ fn check_large(server: &Server, spans: u64, phase: &str) {
     );
     // Measured: while the process answers with the trace, it needs about 800 bytes of memory per
     // span.
-    let peak = server.peak_bytes().ok_or("this system does not report the peak memory".to_owned());
-    if let Some(peak) = or_skip_on_this_machine("the memory for a large trace", peak) {
-        let bound = (192 << 20) + 1200 * spans;
-        assert!(peak < bound, "{phase}: {peak} bytes at the peak, more than {bound}");
-    }
+    let peak = server.peak_bytes();
+    let bound = (192 << 20) + 1200 * spans;
+    assert!(peak < bound, "{phase}: {peak} bytes at the peak, more than {bound}");
 }
 
 // Memory.

@@ -14,18 +14,6 @@ use crate::{
     },
 };
 
-const LIBRARIES: [&str; 8] = [
-    "openai==3.76.1",
-    "opentelemetry-instrumentation-openai-v2==2.4b0",
-    "opentelemetry-instrumentation-openai==0.62.4",
-    "openinference-instrumentation-openai==0.1.81",
-    "opentelemetry-sdk==1.46.2",
-    "opentelemetry-exporter-otlp-proto-http==1.46.2",
-    // The first of the libraries imports these, but does not ask for versions that work.
-    "opentelemetry-util-genai==0.4b0",
-    "httpx==0.29.0",
-];
-
 fn rows(server: &Server, tenant: &str, statement: &str) -> Value {
     let reply = wait(server.client().get(tenant, "/api/sql", &[("query", statement)]));
     assert_eq!(reply.status, 200, "{statement}: {}", reply.text());
@@ -162,11 +150,7 @@ fn a_wrong_price_is_named_at_the_start() {
 
 #[test]
 fn real_libraries_sum_to_the_tokens_that_the_model_has_reported() {
-    let name = "real_libraries_sum_to_the_tokens_that_the_model_has_reported";
-    let python = tools::install_python("test-llm", &LIBRARIES, tools::Bytecode::None);
-    let Some(python) = tools::or_skip(name, python) else {
-        return;
-    };
+    let python = tools::python_with("llm.pip");
     let server = Server::start(nothing_is_cut());
     let mut senders = Command::new(python);
     senders.arg(tests_dir().join("query/llm/senders.py"));

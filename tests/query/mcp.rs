@@ -208,11 +208,7 @@ fn check_offers(told: &Value) {
 
 #[test]
 fn an_mcp_client_lists_calls_and_reads_everything() {
-    let Some(python) =
-        tools::or_skip("an_mcp_client_lists_calls_and_reads_everything", tools::python())
-    else {
-        return;
-    };
+    let python = tools::python();
     let mut server = server(json!({}));
     let truth = truth();
     let (base, compare) = (truth["slowest_traces"][0].clone(), truth["slowest_traces"][1].clone());

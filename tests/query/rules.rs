@@ -32,9 +32,12 @@ use serde_json::{Value, json};
 use skein_proto::otlp::trace::v1::{Span, Status};
 use tempfile::TempDir;
 
-use crate::support::{
-    harness::{Client, Compression, PATIENCE, Server, merge, until, wait},
-    otlp,
+use crate::{
+    support::{harness::binary, tools},
+    support::{
+        harness::{Client, Compression, PATIENCE, Server, merge, until, wait},
+        otlp,
+    },
 };
 
 const TENANT: &str = "shop";
@@ -198,11 +201,16 @@ fn each_kind_of_rule_is_listed_with_its_alerts_or_its_error() {
 
 #[test]
 fn a_service_survives_the_reload_signal_of_prometheus() {
-    let detached = std::fs::File::open("/dev/tty").err().ok_or("it runs in a terminal".to_owned());
-    let test = "a_service_survives_the_reload_signal_of_prometheus";
-    let Some(_) = skein_testkit::skip::or_skip_on_this_machine(test, detached) else { return };
+    tools::require(&["setsid"]);
     let rules = Rules::new();
-    let server = rules.start(json!({}));
+    let mut server = rules.start(json!({}));
+    // A service has no terminal, although this test may run in one.
+    let detached = server.wal().with_file_name("detached");
+    let script = format!("#!/bin/sh\nexec setsid '{}' \"$@\"\n", binary().display());
+    let mut install = std::process::Command::new("install");
+    tools::run_with_input(install.arg("/dev/stdin").arg(&detached), script.as_bytes());
+    server.stop();
+    server.restart_with(&detached);
     let sent =
         std::process::Command::new("kill").arg("-HUP").arg(server.pid().to_string()).status();
     assert!(sent.unwrap().success());

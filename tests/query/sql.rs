@@ -537,11 +537,8 @@ fn a_client_that_leaves_ends_its_statement() {
         until("the statement has ended", PATIENCE, || running() == 0.0);
     }
     // All statements have stopped: the process uses less CPU time than a single one of them would.
-    let Some(mut before) = server.processor_ticks_or_skip("the CPU time after SQL clients left")
-    else {
-        return;
-    };
-    let ticks = || server.processor_ticks().unwrap();
+    let mut before = server.processor_ticks();
+    let ticks = || server.processor_ticks();
     until("the process is idle", PATIENCE, || {
         let now = ticks();
         std::mem::replace(&mut before, now) == now
@@ -615,7 +612,7 @@ fn statements_that_mean_harm_are_refused_or_bounded() {
         json!([{ "n": 1_000 }]),
         rows(&server, "SELECT count(*) AS n FROM spans"),
     );
-    let peak = server.peak_bytes().expect("the system tells the peak");
+    let peak = server.peak_bytes();
     // All queries together may reserve 300 MB. The rest is for the process itself, its caches, and
     // batches that are being written.
     findings.holds("memory", peak < 1_500_000_000, || format!("{peak} bytes"));

@@ -23,7 +23,7 @@ struct Outcome {
 #[test]
 fn generated_statements_agree_with_duckdb() {
     let name = "generated_statements_agree_with_duckdb";
-    let Some(python) = tools::or_skip(name, tools::python()) else { return };
+    let python = tools::python();
     let count: usize =
         std::env::var("SKEIN_RANDOM_STATEMENTS").map_or(200, |it| it.parse().unwrap());
     let (seed, server) = (seed(name), Server::start(nothing_is_cut()));

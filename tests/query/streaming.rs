@@ -26,7 +26,7 @@ use crate::support::{
     },
     otlp,
     stalling_bucket::{StallingBucket, filled},
-    tools::{or_skip, python, run_python},
+    tools::{python, run_python},
 };
 
 const TENANT: &str = "shop";
@@ -400,9 +400,6 @@ fn a_client_that_leaves_stops_a_computing_query() {
         };
         send(&server, (first..first + REQUEST_SPANS).map(span).collect());
     }
-    if server.processor_ticks_or_skip("a_client_that_leaves_stops_a_computing_query").is_none() {
-        return;
-    }
     let grpc = server.client().addresses.grpc;
     let conditions: Vec<String> = (1..=3500).map(|number| format!("duration*{number}=0")).collect();
     let query = format!("{{{}}}", conditions.join("||"));
@@ -431,7 +428,7 @@ fn check_computing(
     call: impl Future<Output = Result<(), Status>> + Send + 'static,
 ) {
     const LONGEST: Duration = Duration::from_secs(10);
-    let ticks = || server.processor_ticks().unwrap();
+    let ticks = || server.processor_ticks();
     let before = ticks();
     let task = spawn(call);
     until("the query to compute", PATIENCE, || ticks() > before + 50);
@@ -517,7 +514,7 @@ const DATASET: &str = "onlineboutique";
 
 #[test]
 fn a_python_client_streams_the_same_answer_as_http() {
-    let Some(python) = or_skip("streaming to Python", python()) else { return };
+    let python = python();
     let mut settings = nothing_is_cut();
     merge(&mut settings, parts_at_once());
     // The last message is the whole answer.

@@ -21,7 +21,6 @@ use arrow::{
 use futures::StreamExt;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::json;
-use skein_testkit::skip::or_skip_on_this_machine;
 
 use crate::support::{
     harness::{
@@ -463,9 +462,7 @@ fn a_full_disk_refuses_and_recovers() {
     const DISK: u64 = 8 << 20;
     let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());
     let disk = SmallDisk::mount(dir.path().join("small"), DISK);
-    let Some(disk) = or_skip_on_this_machine("a_full_disk_refuses_and_recovers", disk) else {
-        return;
-    };
+    let disk = disk.unwrap();
     let mut settings = nothing_is_cut();
     harness::merge(
         &mut settings,
@@ -513,7 +510,7 @@ fn a_full_disk_refuses_and_recovers() {
 fn retention_frees_a_full_disk() {
     let dir = Arc::new(tempfile::tempdir().unwrap());
     let disk = SmallDisk::mount(dir.path().join("small"), 2 << 20);
-    let Some(disk) = or_skip_on_this_machine("retention_frees_a_full_disk", disk) else { return };
+    let disk = disk.unwrap();
     let (blocks, wal) = (disk.0.join("blocks"), disk.0.join("wal"));
     let mut settings = nothing_is_cut();
     let own = json!({

@@ -22,7 +22,7 @@ use self::{
     leak::{Leak, MASKED, ROUNDS, SHOP, WITHOUT},
 };
 use crate::{
-    distributed::chaos::fleet::{Fleet, can_relay},
+    distributed::chaos::fleet::Fleet,
     storage::stores::start_bucket,
     support::harness::{self, Client, PATIENCE, Server, merge, nothing_is_cut, until, wait},
 };
@@ -143,9 +143,6 @@ fn one_process_erases_secrets_from_a_bucket_and_its_cache() {
 #[test]
 fn a_cluster_erases_secrets_although_processes_are_killed() {
     let test = "a_cluster_erases_secrets_although_processes_are_killed";
-    if !can_relay(test) {
-        return;
-    }
     let (dir, bucket) = (TempDir::new().unwrap(), start_bucket(Rules::default()));
     let (leak, mut all) = (Leak::new(test), settings(Some(&bucket)));
     merge(&mut all, json!({ "cluster": { "timer_speedup": harness::TIMER_SPEEDUP } }));

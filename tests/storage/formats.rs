@@ -30,10 +30,7 @@ print(json.dumps(dict(rows)))
 
 #[test]
 fn pyarrow_and_duckdb_count_by_service() {
-    let Some(python) = tools::or_skip("pyarrow_and_duckdb_count_by_service", tools::python())
-    else {
-        return;
-    };
+    let python = tools::python();
     let server = Server::start(nothing_is_cut());
     server.client().load(Transport::HttpProtobuf, "shellci");
     server.client().flush();

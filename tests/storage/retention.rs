@@ -141,12 +141,7 @@ fn id(number: u64) -> TraceId {
 
 #[test]
 fn the_first_example_of_the_manual_works_in_the_demo() {
-    let test = "the_first_example_of_the_manual_works_in_the_demo";
-    let curl = Command::new("curl").arg("--version").output();
-    if tools::or_skip(test, curl.map_err(|error| format!("curl does not start: {error}"))).is_none()
-    {
-        return;
-    }
+    tools::require(&["curl"]);
     let page = fs::read_to_string(tests_dir().with_file_name("docs/retention.md")).unwrap();
     let mut blocks = page.split("```").skip(1).step_by(2);
     let example = blocks.next().unwrap().strip_prefix("sh").unwrap();

@@ -41,9 +41,7 @@ const SMALL: [&str; 3] = ["shellci", "genai", "nodedb"];
 
 #[test]
 fn s3_holds_the_truth() {
-    let Some(store) = tools::or_skip("s3_holds_the_truth", tools::start_s3("traces")) else {
-        return;
-    };
+    let store = tools::required(tools::start_s3("traces"));
     let s3 = json!({
         "bucket": "traces", "endpoint": store.address.to_string(), "access_key": "test", "secret_key": "test",
         "insecure": true, "forcepathstyle": true, "region": "us-east-1",
@@ -53,9 +51,7 @@ fn s3_holds_the_truth() {
 
 #[test]
 fn azure_holds_the_truth() {
-    let Some(store) = tools::or_skip("azure_holds_the_truth", tools::start_azure("traces")) else {
-        return;
-    };
+    let store = tools::required(tools::start_azure("traces"));
     let azure = json!({
         "container_name": "traces", "storage_account_name": tools::AZURE_ACCOUNT, "storage_account_key": tools::AZURE_KEY,
         "endpoint_suffix": store.address.to_string(),
@@ -406,27 +402,24 @@ fn real_servers_take_parts_and_names_from_the_environment() {
             "the object is another one"
         );
     };
-    let test = "real_servers_take_parts_and_names_from_the_environment";
-    if let Some(server) = tools::or_skip(test, tools::start_s3("traces")) {
-        let sse = json!({ "type": "SSE-C", "encryption_key": "01234567890123456789012345678901" });
-        let settings = json!({ "bucket": "traces", "endpoint": server.address.to_string(), "insecure": true, "sse": sse });
-        check(open("s3", &settings, &MINIO).unwrap());
-    }
-    if let Some(server) = tools::or_skip(test, tools::start_azure("traces")) {
-        let settings =
-            json!({ "container_name": "traces", "endpoint_suffix": server.address.to_string() });
-        check(
-            open(
-                "azure",
-                &settings,
-                &[
-                    ("AZURE_STORAGE_ACCOUNT", tools::AZURE_ACCOUNT),
-                    ("AZURE_STORAGE_KEY", tools::AZURE_KEY),
-                ],
-            )
-            .unwrap(),
-        );
-    }
+    let server = tools::required(tools::start_s3("traces"));
+    let sse = json!({ "type": "SSE-C", "encryption_key": "01234567890123456789012345678901" });
+    let settings = json!({ "bucket": "traces", "endpoint": server.address.to_string(), "insecure": true, "sse": sse });
+    check(open("s3", &settings, &MINIO).unwrap());
+    let server = tools::required(tools::start_azure("traces"));
+    let settings =
+        json!({ "container_name": "traces", "endpoint_suffix": server.address.to_string() });
+    check(
+        open(
+            "azure",
+            &settings,
+            &[
+                ("AZURE_STORAGE_ACCOUNT", tools::AZURE_ACCOUNT),
+                ("AZURE_STORAGE_KEY", tools::AZURE_KEY),
+            ],
+        )
+        .unwrap(),
+    );
 }
 
 #[test]

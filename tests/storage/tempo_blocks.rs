@@ -391,21 +391,20 @@ fn exported_blocks_are_blocks_of_tempo() {
     let mut findings = Findings::new();
     check(&mut findings, &server, "exported", Depth::Figures);
 
-    if let Some(python) = tools::or_skip("exported_blocks_are_blocks_of_tempo", tools::python()) {
-        let data = |folder: &Path| {
-            let files = files(folder).into_iter().map(|(path, _)| path);
-            files.filter(|path| path.ends_with("data.parquet")).collect::<Vec<_>>()
-        };
-        let of_tempo = data(&tests_dir().join("data/tempo-blocks/vParquet4"));
-        let paths: Vec<PathBuf> = data(&target).into_iter().chain(of_tempo).collect();
-        let paths: Vec<&str> = paths.iter().map(|path| path.to_str().unwrap()).collect();
-        let printed = tools::run_python(&python, SCHEMAS, &paths);
-        let schemas: Vec<&str> = printed.lines().collect();
-        assert_eq!(schemas.len(), paths.len());
-        findings.within("schema");
-        for (path, schema) in paths.iter().zip(&schemas) {
-            findings.equal(path, schemas.last(), Some(schema));
-        }
+    let python = tools::python();
+    let data = |folder: &Path| {
+        let files = files(folder).into_iter().map(|(path, _)| path);
+        files.filter(|path| path.ends_with("data.parquet")).collect::<Vec<_>>()
+    };
+    let of_tempo = data(&tests_dir().join("data/tempo-blocks/vParquet4"));
+    let paths: Vec<PathBuf> = data(&target).into_iter().chain(of_tempo).collect();
+    let paths: Vec<&str> = paths.iter().map(|path| path.to_str().unwrap()).collect();
+    let printed = tools::run_python(&python, SCHEMAS, &paths);
+    let schemas: Vec<&str> = printed.lines().collect();
+    assert_eq!(schemas.len(), paths.len());
+    findings.within("schema");
+    for (path, schema) in paths.iter().zip(&schemas) {
+        findings.equal(path, schemas.last(), Some(schema));
     }
     findings.finish();
 }

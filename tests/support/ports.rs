@@ -9,6 +9,7 @@ use std::{
     fs::File,
     net::{Ipv4Addr, TcpListener, UdpSocket},
     ops::Range,
+    os::unix::fs::MetadataExt,
     sync::Mutex,
 };
 
@@ -29,7 +30,9 @@ pub fn free_port() -> u16 {
 /// Listens at a free port of `address`. Nobody else gets the port until the returned file is
 /// dropped, even after the listener is closed.
 pub fn locked_listener(address: Ipv4Addr) -> (TcpListener, File) {
-    let folder = std::env::temp_dir().join("skein-test-ports");
+    // The files of another user would not be writable.
+    let user = tempfile::tempfile().unwrap().metadata().unwrap().uid();
+    let folder = std::env::temp_dir().join(format!("skein-test-ports-{user}"));
     std::fs::create_dir_all(&folder).unwrap();
     loop {
         let port = rand::random_range(PORTS);

@@ -84,10 +84,9 @@ mod tests {
         let mut byte = [0];
         let into = &mut [std::io::IoSliceMut::new(&mut byte)];
         let probe = opened.and_then(|opened| preadv2(&opened, into, 0, ReadWriteFlags::NOWAIT));
-        let probe = probe.map_err(|error| format!("non-blocking file reads fail here: {error}"));
-        if skein_testkit::skip::or_skip_on_this_machine("page cache", probe).is_some() {
-            assert_eq!(read_ranges(file.path(), &[0..2, 7..10]).await.unwrap(), ["01", "789"]);
-        }
+        // Some file systems, such as tmpfs, never read without waiting.
+        let expected = probe.is_ok().then(|| vec![Bytes::from("01"), Bytes::from("789")]);
+        assert_eq!(read_ranges(file.path(), &[0..2, 7..10]).await, expected);
     }
 
     #[tokio::test]

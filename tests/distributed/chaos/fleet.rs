@@ -13,7 +13,6 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use skein_testkit::skip::or_skip_on_this_machine;
 use tokio::sync::watch;
 
 use crate::support::{
@@ -23,13 +22,6 @@ use crate::support::{
 
 /// The address at which the processes see each other. Relays listen there.
 const RELAYED: &str = "127.0.0.2";
-
-/// Returns true if this machine has the second address. If not, `test` is skipped.
-pub fn can_relay(test: &str) -> bool {
-    let bound = TcpListener::bind((RELAYED, 0))
-        .map_err(|error| format!("this machine has no address {RELAYED}: {error}"));
-    or_skip_on_this_machine(test, bound).is_some()
-}
 
 /// Returns the binary of another version, if the environment names one.
 pub fn other_binary() -> Option<PathBuf> {

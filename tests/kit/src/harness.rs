@@ -12,7 +12,6 @@ use std::{
 };
 
 pub use crate::random::seed;
-use crate::skip::or_skip_on_this_machine;
 use bytes::Bytes;
 use futures::StreamExt;
 use prost::Message;
@@ -630,30 +629,23 @@ impl Server {
         self.process.as_ref().expect("the process runs").child.id()
     }
 
-    /// Returns the peak memory of the process since its start, or None if the system does not
-    /// report it.
-    pub fn peak_bytes(&self) -> Option<u64> {
-        let pid = self.pid();
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let kibibytes = status
-            .lines()
-            .find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix("kB"))?;
-        Some(kibibytes.trim().parse::<u64>().ok()? << 10)
+    fn proc_file(&self, name: &str) -> String {
+        let path = format!("/proc/{}/{name}", self.pid());
+        std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"))
     }
 
-    /// Returns the CPU time of the process in hundredths of a second, or None if the system does
-    /// not report it.
-    pub fn processor_ticks(&self) -> Option<u64> {
-        let pid = self.pid();
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-        Some(fields.next()?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?)
+    /// Returns the peak memory of the process since its start.
+    pub fn peak_bytes(&self) -> u64 {
+        let status = self.proc_file("status");
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+        peak.expect("the process runs").trim().parse::<u64>().unwrap() << 10
     }
 
-    /// Returns the same as [`processor_ticks`](Self::processor_ticks). None skips `test`.
-    pub fn processor_ticks_or_skip(&self, test: &str) -> Option<u64> {
-        let missing = || "this system does not report the CPU time of a process".to_owned();
-        or_skip_on_this_machine(test, self.processor_ticks().ok_or_else(missing))
+    /// Returns the CPU time of the process in hundredths of a second.
+    pub fn processor_ticks(&self) -> u64 {
+        let stat = self.proc_file("stat");
+        let fields = stat.rsplit_once(')').unwrap().1.split_whitespace();
+        fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
     }
 
     /// Ends the process at once, with SIGKILL.
@@ -710,8 +702,9 @@ impl Drop for Server {
 
 /// Asks a process to end (SIGTERM).
 pub fn terminate(child: &Child) {
-    let done = Command::new("kill").arg("-TERM").arg(child.id().to_string()).status().unwrap();
-    assert!(done.success(), "kill -TERM {}", child.id());
+    // A minimal system has `kill` only in its shell.
+    let command = format!("kill -TERM {}", child.id());
+    assert!(Command::new("sh").args(["-c", &command]).status().unwrap().success(), "{command}");
 }
 
 /// Settings under which nothing is refused for its age, size or rate, and every answer is complete.

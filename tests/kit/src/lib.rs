@@ -28,6 +28,5 @@ pub mod otlp;
 pub mod otlp_json;
 pub mod random;
 pub mod shop;
-pub mod skip;
 pub mod sources;
 pub mod world;

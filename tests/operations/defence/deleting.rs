@@ -148,12 +148,12 @@ fn merges_of_large_attributes_keep_to_their_memory() {
     (1..=18).for_each(|trace| write_block(&server, "a", trace, 500));
     server.stop();
     server.restart();
-    let idle = server.peak_bytes().unwrap_or(0);
+    let idle = server.peak_bytes();
     server.stop();
     server.configure(json!({ "compactor": { "disabled": false } }));
     server.restart();
     server.client().run_indexing();
-    let taken = server.peak_bytes().unwrap_or(0).saturating_sub(idle);
+    let taken = server.peak_bytes().saturating_sub(idle);
     println!("merges took {} MiB", taken >> 20);
     assert!(!server.log().contains("compaction job failed"));
     let blocks = block_files(&server.blocks(), "meta.json").len();

@@ -5,11 +5,10 @@ use std::{net::UdpSocket, path::Path, process::Command};
 use serde_json::{Value, json};
 use skein_bucket::s3::{Bucket, Rules};
 use skein_proto::tempo::{NextJobRequest, backend_scheduler_client::BackendSchedulerClient};
-use skein_testkit::skip::or_skip_on_this_machine;
 use tempfile::TempDir;
 
 use crate::{
-    distributed::chaos::fleet::{Fleet, Member, can_relay, other_binary},
+    distributed::chaos::fleet::{Fleet, Member, other_binary},
     storage::stores::{
         spans::{WINDOW, ask, count, on_bucket, send, spans, try_send},
         start_bucket,
@@ -24,13 +23,13 @@ use crate::{
 const SECRET: &str = "@cluster/secret";
 
 /// Returns a fleet without processes. No poll finds new blocks during a test.
-fn empty_fleet(test: &str) -> Option<(TempDir, Bucket, Fleet)> {
+fn empty_fleet() -> (TempDir, Bucket, Fleet) {
     let (dir, bucket) = (TempDir::new().unwrap(), start_bucket(Rules::default()));
     let settings = json!({
         "ingester": { "log": { "linger": "1ms" } }, "storage": { "trace": { "blocklist_poll": "1h" } },
     });
     let fleet = Fleet::new(dir.path(), on_bucket(&bucket, settings));
-    can_relay(test).then_some((dir, bucket, fleet))
+    (dir, bucket, fleet)
 }
 
 /// Returns the names of the members that a process knows.
@@ -60,7 +59,7 @@ fn assert_exact(client: &Client, expected: usize) {
 
 #[test]
 fn three_hundred_new_blocks_count_before_the_next_poll() {
-    let Some((_dir, _bucket, mut fleet)) = empty_fleet("three_hundred_new_blocks") else { return };
+    let (_dir, _bucket, mut fleet) = empty_fleet();
     let [write, read] = ["write", "read"].map(|target| fleet.add(target, target.into()));
     until("the processes", PATIENCE, || fleet.is_ready());
     for number in 0..300 {
@@ -74,9 +73,7 @@ fn three_hundred_new_blocks_count_before_the_next_poll() {
 
 #[test]
 fn processes_with_another_store_get_no_spans_plans_or_merges() {
-    let Some((_dir, bucket, mut fleet)) = empty_fleet("processes_with_another_store") else {
-        return;
-    };
+    let (_dir, bucket, mut fleet) = empty_fleet();
     let ours = ["backend", "read", "write"];
     let [backend, read, write] = ours.map(|target| fleet.add(target, target.into()));
     until("the secret", PATIENCE, || bucket.object(SECRET).is_some());
@@ -123,7 +120,7 @@ fn processes_with_another_store_get_no_spans_plans_or_merges() {
 
 #[test]
 fn a_deleted_secret_does_not_split_the_cluster() {
-    let Some((_dir, bucket, mut fleet)) = empty_fleet("a_deleted_secret") else { return };
+    let (_dir, bucket, mut fleet) = empty_fleet();
     for name in ["a", "b"] {
         bucket.set_object(SECRET, None);
         fleet.add("querier", name.into());
@@ -136,10 +133,8 @@ fn a_deleted_secret_does_not_split_the_cluster() {
 
 #[test]
 fn members_meet_over_ipv6_without_an_address_to_bind() {
-    let test = "members_meet_over_ipv6";
-    let socket = UdpSocket::bind("[::1]:0").map_err(|error| format!("there is no IPv6: {error}"));
-    let Some(_) = or_skip_on_this_machine(test, socket) else { return };
-    let Some((_dir, _bucket, mut fleet)) = empty_fleet(test) else { return };
+    UdpSocket::bind("[::1]:0").expect("this test needs IPv6");
+    let (_dir, _bucket, mut fleet) = empty_fleet();
     let ports = [free_port(), free_port()];
     for (target, port) in ["write", "read"].into_iter().zip(ports) {
         let memberlist = json!({
@@ -158,7 +153,7 @@ fn members_meet_over_ipv6_without_an_address_to_bind() {
 /// Gossip prefers one of two members with the same name. Either may be the one that stops.
 #[test]
 fn a_replica_takes_spans_while_another_with_its_name_stops() {
-    let Some((_dir, _bucket, mut fleet)) = empty_fleet("a_replica_takes_spans") else { return };
+    let (_dir, _bucket, mut fleet) = empty_fleet();
     let read = fleet.add_with("read", "read".into(), json!({}), None);
     let [first, second, third] = [1, 2, 3].map(|number| {
         let settings = json!({ "memberlist": { "node_name": "host" } });
@@ -194,7 +189,7 @@ fn version_in_gossip(binary: &Path) -> String {
 #[ignore = "needs a released binary in SKEIN_OTHER_BINARY"]
 fn a_rolling_upgrade_and_the_way_back_lose_nothing() {
     let released = other_binary().expect("SKEIN_OTHER_BINARY is set");
-    let Some((_dir, _bucket, mut fleet)) = empty_fleet("a_rolling_upgrade") else { return };
+    let (_dir, _bucket, mut fleet) = empty_fleet();
     let targets = ["query-frontend", "write", "querier", "write", "query-frontend"];
     for (at, target) in targets.into_iter().enumerate() {
         fleet.add_with(target, format!("{target}-{at}"), json!({}), Some(released.clone()));

@@ -7,7 +7,6 @@ use rand::{RngCore, SeedableRng, rngs::SmallRng};
 use serde_json::{Value, json};
 use skein_bucket::s3::{Bucket, Faults, Rules};
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
-use skein_testkit::skip::or_skip_on_this_machine;
 
 use crate::support::{
     harness::{Client, Compression, PATIENCE, Server, Transport, merge, tests_dir, wait},
@@ -64,11 +63,9 @@ fn count(client: &Client, tenant: &str) -> u64 {
 }
 
 fn assert_within_limit(server: &Server, when: &str) {
-    let peak = server.peak_bytes().ok_or("this system does not report memory".to_owned());
-    if let Some(peak) = or_skip_on_this_machine(when, peak) {
-        println!("{when}: peak of {} MiB", peak >> 20);
-        assert!(peak < LIMIT, "{when}: {} MiB", peak >> 20);
-    }
+    let peak = server.peak_bytes();
+    println!("{when}: peak of {} MiB", peak >> 20);
+    assert!(peak < LIMIT, "{when}: {} MiB", peak >> 20);
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn assert_chain(what: &str, rounds: &[Vec<String>], length_max: usize) {
 
 #[test]
 fn half_an_hour_of_log_is_taken_over_with_150_requests_in_a_row() {
-    let Some(rounds) = Rounds::start("half_an_hour_of_log_is_taken_over") else { return };
+    let rounds = Rounds::start();
     let bucket = &rounds.bucket;
     let server = Server::start(settings(bucket));
     // The taker must list these tenants too, although the log has no spans of most of them.
@@ -78,7 +78,7 @@ fn half_an_hour_of_log_is_taken_over_with_150_requests_in_a_row() {
 
 #[test]
 fn a_stop_with_half_an_hour_of_log_has_50_requests_in_a_row() {
-    let Some(rounds) = Rounds::start("a_stop_with_half_an_hour_of_log") else { return };
+    let rounds = Rounds::start();
     let bucket = &rounds.bucket;
     let mut server = Server::start(settings(bucket));
     // Requests that come at the same time may share a segment.

@@ -10,7 +10,6 @@ use skein_proto::{
     otlp::trace::v1::Span,
     tempo::{SearchRequest, streaming_querier_client::StreamingQuerierClient},
 };
-use skein_testkit::skip::or_skip_on_this_machine;
 
 use crate::support::{
     harness::{
@@ -83,11 +82,9 @@ impl<'a> Checks<'a> {
     }
 
     fn within_limit(&mut self, what: &str) {
-        let peak = self.server.peak_bytes().ok_or("this system does not report memory".to_owned());
-        if let Some(peak) = or_skip_on_this_machine(what, peak) {
-            println!("peak of {} MiB after {what:.100}", peak >> 20);
-            assert!(peak < LIMIT, "{what}: {} MiB", peak >> 20);
-        }
+        let peak = self.server.peak_bytes();
+        println!("peak of {} MiB after {what:.100}", peak >> 20);
+        assert!(peak < LIMIT, "{what}: {} MiB", peak >> 20);
     }
 }
 

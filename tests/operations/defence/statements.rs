@@ -84,7 +84,7 @@ fn refuses(client: &Client, statement: &str, expected: u16, part: &str) {
 
 #[track_caller]
 fn check_peak(server: &Server, statement: &str) {
-    let peak = server.peak_bytes().expect("the system tells the peak");
+    let peak = server.peak_bytes();
     assert!(peak < LIMIT_BYTES, "{peak} bytes after {statement:.2000}");
 }
 

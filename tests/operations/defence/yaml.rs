@@ -58,7 +58,7 @@ fn a_running_process_refuses_overrides_and_rule_files() {
     until("two broken files", PATIENCE, || {
         server.client().metric("skein_rule_files_broken") == Some(2.0)
     });
-    let peak = server.peak_bytes().unwrap_or_default();
+    let peak = server.peak_bytes();
     println!("peak of {} MiB", peak >> 20);
     assert!(peak < 256 << 20, "{} MiB", peak >> 20);
 }

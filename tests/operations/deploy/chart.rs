@@ -8,7 +8,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::support::harness::{Findings, binary, tests_dir};
-use crate::support::tools::{self, or_skip};
+use crate::support::tools::{self};
 
 /// The versions of Kubernetes whose schemas must accept the objects: the oldest that has all of
 /// them, and a new one.
@@ -261,12 +261,8 @@ pub fn check_configuration(objects: &[Value], findings: &mut Findings) {
 
 #[test]
 fn the_chart_is_valid_for_every_example() {
-    let name = "the_chart_is_valid_for_every_example";
-    let Some(helm) = or_skip(name, tools::helm()) else { return };
-    let packages = ["kubernetes-validate==1.37.0"];
-    let Some(python) = or_skip(name, tools::python_with("test-kubernetes", &packages)) else {
-        return;
-    };
+    let helm = tools::program("helm");
+    let python = tools::python_with("deploy.pip");
     let mut findings = Findings::new();
     let mut lines = String::new();
     for (example, values) in examples() {

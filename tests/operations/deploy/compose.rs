@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::rewrite;
 use crate::support::{
     harness::{self, Addresses, Client, PATIENCE, binary, tests_dir, until, wait},
-    tools::{self, or_skip},
+    tools::{self},
 };
 
 const ORDERS: usize = 40;
@@ -250,15 +250,9 @@ fn sum(client: &Client, prometheus: &str, query: &str) -> Option<f64> {
 
 /// Starts the services of `file`. Runs the example shop, which sends a trace per order, and checks
 /// that its traces and metrics are found where Grafana looks for them.
-fn try_out(test: &str, file: &str, more: impl FnOnce(&Stack, &Path, u32)) {
-    let needed = tools::python().and_then(|python| {
-        for program in ["prometheus", "prometheus-alertmanager"] {
-            let found = Command::new(program).arg("--version").output();
-            found.map_err(|error| format!("{program} does not start: {error}"))?;
-        }
-        Ok((python, rewrite::nginx_version()?))
-    });
-    let Some((python, nginx)) = or_skip(test, needed) else { return };
+fn try_out(file: &str, more: impl FnOnce(&Stack, &Path, u32)) {
+    tools::require(&["prometheus", "prometheus-alertmanager"]);
+    let (python, nginx) = (tools::python(), tools::required(rewrite::nginx_version()));
     let stack = Stack::start(file, nginx);
     let hosts = stack.hosts();
     // The collector passes spans on to this address.
@@ -296,28 +290,21 @@ fn try_out(test: &str, file: &str, more: impl FnOnce(&Stack, &Path, u32)) {
 
 #[test]
 fn one_process_works_as_compose_starts_it() {
-    try_out("one_process_works_as_compose_starts_it", "compose.yaml", |_, _, _| {});
+    try_out("compose.yaml", |_, _, _| {});
 }
 
 #[test]
 fn write_read_and_backend_work_as_compose_starts_them() {
-    let name = "write_read_and_backend_work_as_compose_starts_them";
-    try_out(name, "scalable.yaml", |_, _, _| {});
+    try_out("scalable.yaml", |_, _, _| {});
 }
 
 #[test]
 fn microservices_work_behind_the_gateway() {
-    let name = "microservices_work_behind_the_gateway";
-    try_out(name, "microservices.yaml", |stack, python, nginx| {
+    try_out("microservices.yaml", |stack, python, nginx| {
         let gateway = &stack.hosts()["skein"][0];
-        // Without TLS, an old nginx speaks only HTTP/1.
-        let is_new = (nginx >= rewrite::NEW_NGINX)
-            .then_some("grpc")
-            .ok_or("this system has an nginx before 1.25.1".to_owned());
-        let grpc = tools::or_skip_on_this_machine("gRPC on the HTTP port of the gateway", is_new)
-            .unwrap_or("no-grpc");
+        assert!(nginx >= rewrite::NEW_NGINX, "without TLS, this nginx speaks only HTTP/1");
         let arguments =
-            [&format!("http://{gateway}:3200"), &format!("http://{gateway}:4317"), "", "", grpc];
+            [&format!("http://{gateway}:3200"), &format!("http://{gateway}:4317"), "", "", "grpc"];
         let told = tools::run_python(python, include_str!("gateway.py"), &arguments);
         assert!(told.ends_with("all right\n"), "{told}");
 
@@ -337,11 +324,7 @@ fn microservices_work_behind_the_gateway() {
 
 #[test]
 fn the_compose_files_have_the_right_form() {
-    let name = "the_compose_files_have_the_right_form";
-    let packages = ["check-jsonschema==0.39.0"];
-    let Some(python) = or_skip(name, tools::python_with("test-jsonschema", &packages)) else {
-        return;
-    };
+    let python = tools::python_with("deploy.pip");
     let mut command = Command::new(python);
     command.args(["-m", "check_jsonschema", "--builtin-schema", "vendor.compose-spec"]);
     let files = ["compose.yaml", "scalable.yaml", "microservices.yaml", "surroundings.yaml"];

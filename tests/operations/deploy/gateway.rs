@@ -17,7 +17,7 @@ use crate::{
     },
     support::{
         harness::{self, PATIENCE, TIMER_SPEEDUP, until, wait},
-        tools::{self, or_skip},
+        tools::{self},
     },
 };
 
@@ -98,9 +98,8 @@ fn refusals(ask: &Ask<'_>, keys: &Keys, locations: &BTreeMap<String, bool>) -> V
 
 #[test]
 fn two_tenants_share_a_cluster_behind_a_gateway() {
-    let name = "two_tenants_share_a_cluster_behind_a_gateway";
-    let needed = || Ok((tools::helm()?, tools::python()?, rewrite::nginx_version()?));
-    let Some((helm, python, nginx)) = or_skip(name, needed()) else { return };
+    let (helm, python) = (tools::program("helm"), tools::python());
+    let nginx = tools::required(rewrite::nginx_version());
 
     let (network, authority) = (rewrite::network(), Authority::new());
     let addresses = (1..10).map(|number| format!("{network}.{number}"));

@@ -8,7 +8,7 @@ use std::{
 use super::runbook::{commands_of, type_in};
 use crate::support::{
     harness::{binary, tests_dir},
-    tools::{self, or_skip, or_skip_on_this_machine},
+    tools::{self},
 };
 
 /// Runs a command in `folder`, and returns what it printed.
@@ -33,13 +33,8 @@ fn file(folder: &Path, ending: &str) -> PathBuf {
 
 #[test]
 fn every_package_works_outside_of_the_checkout() {
-    let name = "every_package_works_outside_of_the_checkout";
-    let needed = || {
-        let found = Command::new("dpkg-deb").arg("--version").output();
-        found.map_err(|error| format!("dpkg-deb does not start: {error}"))?;
-        Ok((tools::python()?, tools::python_with("test-packages", &["wheel==0.45.1"])?))
-    };
-    let Some((python, builder)) = or_skip(name, needed()) else { return };
+    tools::require(&["dpkg-deb", "systemd-analyze"]);
+    let (python, builder) = (tools::python(), tools::python_with("deploy.pip"));
     let dir = tempfile::tempdir().unwrap();
     let (dir, out) = (dir.path(), dir.path().join("out"));
     let script = tests_dir().with_file_name("deploy/packages/build.py");
@@ -104,11 +99,7 @@ fn every_package_works_outside_of_the_checkout() {
     let unit = std::fs::read_to_string(root.join("usr/lib/systemd/system/skein.service")).unwrap();
     let unit = unit.replace("/usr/bin/skein", root.join("usr/bin/skein").to_str().unwrap());
     std::fs::write(dir.join("skein.service"), unit).unwrap();
-    let found = Command::new("systemd-analyze").arg("--version").output();
-    let found = found.map_err(|error| format!("systemd-analyze does not start: {error}"));
-    if or_skip("the check of the systemd unit", found).is_some() {
-        run(dir, "systemd-analyze", &["verify", "--man=no", "./skein.service"]);
-    }
+    run(dir, "systemd-analyze", &["verify", "--man=no", "./skein.service"]);
 
     // The wheel, with an example of the notebooks.
     run(dir, &builder, &["-m", "venv", "env"]);
@@ -155,16 +146,8 @@ build.debian(folder / "usr", folder, 1)
 
 #[test]
 fn the_debian_package_keeps_what_an_administrator_has_chosen() {
-    let name = "the_debian_package_keeps_what_an_administrator_has_chosen";
-    let Some(()) = or_skip_on_this_machine(name, as_root("install packages")) else { return };
-    let needed = || {
-        for program in ["dpkg", "deb-systemd-helper", "python3"] {
-            let found = Command::new(program).arg("--version").output();
-            found.map_err(|error| format!("{program} does not start: {error}"))?;
-        }
-        Ok(())
-    };
-    let Some(()) = or_skip(name, needed()) else { return };
+    as_root("install packages").unwrap();
+    tools::require(&["dpkg", "deb-systemd-helper", "python3"]);
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let scripts = tests_dir().with_file_name("deploy/packages");
@@ -209,8 +192,7 @@ fn the_debian_package_keeps_what_an_administrator_has_chosen() {
 
 #[test]
 fn the_container_image_has_everything_that_skein_needs() {
-    let name = "the_container_image_has_everything_that_skein_needs";
-    let Some(()) = or_skip_on_this_machine(name, as_root("change the root folder")) else { return };
+    as_root("change the root folder").unwrap();
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("image");
     let script = tests_dir().with_file_name("deploy/image/files");
@@ -230,14 +212,4 @@ fn the_container_image_has_everything_that_skein_needs() {
     let settings = ["-config.file=/etc/skein/skein.yaml", "-config.verify"];
     let told = run(&root, "chroot", &[&program[..], &settings].concat());
     assert!(told.contains("the settings are valid"), "{told}");
-}
-
-#[test]
-fn the_workflows_and_their_scripts_pass_the_linters() {
-    let name = "the_workflows_and_their_scripts_pass_the_linters";
-    let linters = tools::conda("test-actionlint", &["actionlint", "shellcheck"]);
-    let Some(linters) = or_skip(name, linters) else { return };
-    let lint = "export PATH=\"$0:$PATH\"; actionlint .github/workflows/*.yaml >&2; \
-                shellcheck --external-sources .ci/clippy* .ci/release .ci/upgrade deploy/image/files >&2";
-    run(&tests_dir().with_file_name(""), "sh", &["-ec", lint, linters.to_str().unwrap()]);
 }

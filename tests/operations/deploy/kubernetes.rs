@@ -21,7 +21,7 @@ use crate::{
     support::{
         harness::{self, PATIENCE, TIMER_SPEEDUP, until, wait},
         ports::free_port,
-        tools::{self, Helper, or_skip},
+        tools::{self, Helper},
     },
 };
 
@@ -37,12 +37,11 @@ struct Kubernetes {
 
 impl Kubernetes {
     fn start() -> Result<Self, String> {
-        let programs = tools::conda("test-api-server", &["kubernetes-server", "etcd"])?;
-        let helm = tools::helm()?;
+        let helm = tools::program("helm");
         let etcd = Helper::start(|port, dir| {
             let clients = format!("http://127.0.0.1:{port}");
             let peers = format!("http://127.0.0.1:{}", free_port());
-            let mut command = Command::new(programs.join("etcd"));
+            let mut command = Command::new(tools::program("etcd"));
             command.env_clear().current_dir(dir).arg("--unsafe-no-fsync");
             command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
             command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
@@ -59,7 +58,7 @@ impl Kubernetes {
         write("ca.crt", authority.certificate());
         write("tokens.csv", format!("{token},admin,1,system:masters\n"));
         let server = Helper::start(|port, _| {
-            let mut command = Command::new(programs.join("kube-apiserver"));
+            let mut command = Command::new(tools::program("kube-apiserver"));
             command.env_clear().current_dir(dir.path());
             command.arg(format!("--secure-port={port}"));
             command.arg(format!("--etcd-servers=http://{}", etcd.address));
@@ -195,8 +194,7 @@ fn replace_tempo(kubernetes: &Kubernetes, values: &Path) {
 
 #[test]
 fn kubernetes_installs_every_example() {
-    let name = "kubernetes_installs_every_example";
-    let Some(kubernetes) = or_skip(name, Kubernetes::start()) else { return };
+    let kubernetes = tools::required(Kubernetes::start());
     for kind in chart::OF_OPERATORS {
         kubernetes.define(kind);
     }
@@ -234,9 +232,7 @@ fn kubernetes_installs_every_example() {
 
 #[test]
 fn the_pods_of_every_example_become_ready() {
-    let name = "the_pods_of_every_example_become_ready";
-    let needed = || Ok((tools::helm()?, rewrite::nginx_version()?));
-    let Some((helm, nginx)) = or_skip(name, needed()) else { return };
+    let (helm, nginx) = (tools::program("helm"), tools::required(rewrite::nginx_version()));
     let (dir, http) = (TempDir::new().unwrap(), clients(None).0);
     let prometheus = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut started = Vec::new();

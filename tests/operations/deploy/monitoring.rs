@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::chart;
 use crate::support::{
     harness::{Findings, Server, Transport, tests_dir, wait},
-    tools::{self, or_skip},
+    tools::{self},
 };
 
 /// Labels that Prometheus adds to every metric, and the label `le` of histograms.
@@ -169,9 +169,7 @@ fn every_metric_of_dashboards_and_alerts_exists() {
 #[test]
 fn every_alert_fires_and_has_a_section_in_the_manual() {
     let name = "every_alert_fires_and_has_a_section_in_the_manual";
-    let found = Command::new("promtool").arg("--version").output();
-    let found = found.map_err(|error| format!("promtool does not start: {error}"));
-    let Some(_) = or_skip(name, found) else { return };
+    tools::require(&["promtool"]);
     let tests = tests_dir().with_file_name("deploy/monitoring/alerts_test.yaml");
     println!(
         "{}",
@@ -215,12 +213,7 @@ fn the_dashboards_are_what_their_source_writes() {
     let folder = tempfile::tempdir().unwrap();
     let mut python = Command::new("python3");
     python.arg(tests_dir().with_file_name("deploy/monitoring/dashboards.py")).arg(folder.path());
-    let Some(_) = or_skip(
-        "the_dashboards_are_what_their_source_writes",
-        Command::new("python3").arg("--version").output().map_err(|error| error.to_string()),
-    ) else {
-        return;
-    };
+    tools::require(&["python3"]);
     tools::run_with_input(&mut python, b"");
     for file in std::fs::read_dir(folder.path()).unwrap() {
         let file = file.unwrap();

@@ -21,15 +21,14 @@ use tempfile::TempDir;
 
 use super::{chart, monitoring::dashboard_queries};
 use crate::{
-    distributed::chaos::fleet::{Fleet, can_relay},
+    distributed::chaos::fleet::Fleet,
     ingest::generator::prometheus::Prometheus,
     support::{
         harness::{
             Client, Compression, Findings, PATIENCE, Server, TIMER_SPEEDUP, Transport, merge,
             spawn, until, wait,
         },
-        otlp,
-        tools::or_skip,
+        otlp, tools,
     },
 };
 
@@ -245,13 +244,9 @@ fn check_dashboards(prometheus: &Prometheus) {
 
 #[test]
 fn each_outage_fires_its_alert_in_its_installation() {
-    let (name, folder) =
-        ("each_outage_fires_its_alert_in_its_installation", TempDir::new().unwrap());
+    let folder = TempDir::new().unwrap();
     let (dir, of) = (folder.path(), |name: &str| folder.path().join(name));
-    let Some(prometheus) = or_skip(name, start_prometheus(dir)) else { return };
-    if !can_relay(name) {
-        return;
-    }
+    let prometheus = tools::required(start_prometheus(dir));
 
     let local = json!({ "backend": "local", "local": { "path": of("blocks") } });
     let roles = ["ingester", "distributor", "querier", "query-frontend", "compactor"];

@@ -75,7 +75,7 @@ pub fn settings(text: &str, ip: &str, name: &str) -> Value {
 /// Returns the version of the installed nginx, as a number that can be compared. Errors: it is not
 /// installed.
 pub fn nginx_version() -> Result<u32, String> {
-    let output = Command::new("nginx").arg("-v").output();
+    let output = Command::new(crate::support::tools::program("nginx")).arg("-v").output();
     let output = output.map_err(|error| format!("nginx does not start: {error}"))?;
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     let numbers = text.split('/').nth(1).unwrap_or_default().trim().split('.');

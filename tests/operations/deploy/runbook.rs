@@ -12,7 +12,7 @@ use crate::{
         harness::{
             PATIENCE, Server, Transport, binary, merge, nothing_is_cut, tests_dir, until, wait,
         },
-        tools::{self, or_skip},
+        tools::{self},
     },
 };
 
@@ -45,14 +45,6 @@ pub fn type_in(folder: &Path, commands: &str, places: &[(&str, &str)]) -> String
     tools::run_with_input(command.current_dir(folder).args(["-c", &(begin + &adapted)]), b"")
 }
 
-fn installed(programs: &[&str]) -> Result<(), String> {
-    for program in programs {
-        let found = Command::new(program).arg("--version").output();
-        found.map_err(|error| format!("{program} does not start: {error}"))?;
-    }
-    Ok(())
-}
-
 /// Returns how many spans of a dataset a search finds.
 fn count(server: &Server, dataset: &str) -> u64 {
     let found = wait(server.client().search(dataset, "{ }", (1, 4_000_000_000), 1)).json();
@@ -73,8 +65,7 @@ fn write_config(folder: &Path, trace: serde_json::Value) -> String {
 
 #[test]
 fn a_backup_brings_back_the_spans_of_a_lost_disk() {
-    let name = "a_backup_brings_back_the_spans_of_a_lost_disk";
-    let Some(()) = or_skip(name, installed(&["curl", "rsync"])) else { return };
+    tools::require(&["curl", "rsync"]);
     let mut server = Server::start(nothing_is_cut());
     let (folder, backup) =
         (server.blocks().parent().unwrap().to_owned(), tempfile::tempdir().unwrap());
@@ -167,13 +158,9 @@ fn expired_blocks_are_brought_back() {
 
 #[test]
 fn a_backup_brings_back_a_bucket() {
-    let name = "a_backup_brings_back_a_bucket";
-    let needed = || {
-        installed(&["curl"])?;
-        let aws = tools::python_with("test-awscli", &["awscli==1.45.11"])?;
-        Ok((tools::start_s3("traces")?, aws))
-    };
-    let Some((store, aws)) = or_skip(name, needed()) else { return };
+    tools::require(&["curl"]);
+    let (store, aws) =
+        (tools::required(tools::start_s3("traces")), tools::python_with("deploy.pip"));
     let s3 = json!({
         "bucket": "traces", "endpoint": store.address, "access_key": "a", "secret_key": "b",
         "region": "us-east-1", "insecure": true, "forcepathstyle": true,
@@ -235,8 +222,7 @@ fn a_backup_brings_back_a_bucket() {
 
 #[test]
 fn certificates_and_keys_are_replaced_without_a_restart() {
-    let name = "certificates_and_keys_are_replaced_without_a_restart";
-    let Some(()) = or_skip(name, installed(&["curl", "openssl"])) else { return };
+    tools::require(&["curl", "openssl"]);
     let folder = tempfile::tempdir().unwrap();
     let (old, new) = (Authority::new(), Authority::new());
     old.write(folder.path());

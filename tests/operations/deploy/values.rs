@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::chart;
 use crate::support::{
     harness::{Findings, tests_dir},
-    tools::{self, or_skip},
+    tools::{self},
 };
 
 #[derive(Default, Deserialize)]
@@ -81,7 +81,7 @@ fn summary(objects: &[Value], notes: &Value) -> Value {
 
 #[test]
 fn values_work_or_are_named() {
-    let Some(helm) = or_skip("values_work_or_are_named", tools::helm()) else { return };
+    let helm = tools::program("helm");
     let cases = std::fs::read(tests_dir().join("operations/deploy/values.yaml")).unwrap();
     let cases: BTreeMap<String, Case> = serde_yaml_ng::from_slice(&cases).unwrap();
     let mut findings = Findings::new();

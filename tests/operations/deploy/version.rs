@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::support::{
     harness::{self, Server, tests_dir, wait},
     ports::free_port,
-    tools::{self, or_skip},
+    tools::{self},
 };
 
 /// Runs a script in `dir`, outside of the build that runs this test. Returns its trimmed output.
@@ -21,17 +21,11 @@ fn shell(dir: &Path, script: &str) -> String {
     tools::run_with_input(&mut command, b"").trim().to_owned()
 }
 
-fn has(test: &str, program: &str) -> bool {
-    let found = Command::new(program).arg("--version").output();
-    or_skip(test, found.map_err(|error| format!("{program} does not start: {error}"))).is_some()
-}
-
 #[test]
 fn the_chart_and_the_wheel_have_the_version_of_the_binary() {
-    if has("the_chart_and_the_wheel_have_the_version_of_the_binary", "python3") {
-        let checked = shell(&tests_dir(), "python3 -B ../deploy/packages/version.py");
-        assert_eq!(checked, env!("CARGO_PKG_VERSION"));
-    }
+    tools::require(&["python3"]);
+    let checked = shell(&tests_dir(), "python3 -B ../deploy/packages/version.py");
+    assert_eq!(checked, env!("CARGO_PKG_VERSION"));
 }
 
 #[test]
@@ -79,9 +73,7 @@ git add . && git commit --quiet --message first
 
 #[test]
 fn the_commit_follows_head_and_rebuilds_only_the_binary() {
-    if !has("the_commit_follows_head_and_rebuilds_only_the_binary", "git") {
-        return;
-    }
+    tools::require(&["git"]);
     let dir = tempfile::tempdir().unwrap();
     shell(dir.path(), REPOSITORY);
     let repo = dir.path().join("repo");

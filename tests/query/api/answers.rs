@@ -13,7 +13,7 @@ use tonic::{Response, Status, Streaming, transport::Channel};
 
 use super::*;
 use crate::{
-    distributed::chaos::fleet::{Fleet, can_relay},
+    distributed::chaos::fleet::Fleet,
     support::harness::{self, PATIENCE, until},
 };
 
@@ -227,9 +227,6 @@ fn one_process_gives_the_answers() {
 
 #[test]
 fn a_cluster_gives_the_answers() {
-    if !can_relay("a_cluster_gives_the_answers") {
-        return;
-    }
     let dir = tempfile::TempDir::new().unwrap();
     let mut settings = settings();
     let local = json!({ "backend": "local", "local": { "path": dir.path().join("blocks") } });

@@ -10,7 +10,7 @@ use crate::{
     support::{
         harness::{Client, Server, nothing_is_cut, wait},
         otlp,
-        tools::{or_skip, python, run_python},
+        tools::{python, run_python},
     },
 };
 
@@ -146,7 +146,7 @@ options = flight.FlightCallOptions(headers=[(b'x-scope-orgid', tenant.encode())]
 ticket = flight.Ticket(json.dumps({'sql': statement}))
 print(json.dumps(flight.connect('grpc://' + address).do_get(ticket, options).read_all().to_pylist()))
 ";
-    let Some(python) = or_skip("flight_has_the_rows_of_http", python()) else { return };
+    let python = python();
     let (server, (start, end)) = (loaded(), WINDOW);
     let grpc = server.client().addresses.grpc.to_string();
     for statement in [

@@ -10,7 +10,7 @@ use crate::{
     support::{
         harness::{PATIENCE, seed, tests_dir, until},
         ports::free_port,
-        tools::{self, Helper, or_skip},
+        tools::{self, Helper},
     },
 };
 
@@ -24,10 +24,7 @@ struct Jaeger {
 
 impl Jaeger {
     fn start() -> Result<Self, String> {
-        let mut program = PathBuf::from("jaeger-all-in-one");
-        if Command::new(&program).arg("version").output().is_err() {
-            program = tools::conda("jaeger", &["jaeger=1.31"])?.join(program);
-        }
+        let program = tools::program("jaeger-all-in-one");
         let address = || format!("127.0.0.1:{}", free_port());
         let (thrift, admin, grpc) = (address(), address(), address());
         let process = Helper::start(|port, _| {
@@ -62,9 +59,8 @@ impl Jaeger {
 }
 
 /// Runs `compare.py` with this many traces of each data set.
-fn compare(name: &str, traces: u32) {
-    let needed = || Ok((tools::python()?, Jaeger::start()?));
-    let Some((python, jaeger)) = or_skip(name, needed()) else { return };
+fn compare(traces: u32) {
+    let (python, jaeger) = (tools::python(), tools::required(Jaeger::start()));
     let thrift = json!({ "protocols": { "thrift_http": { "endpoint": "127.0.0.1:0" } } });
     let server = start(json!({
         "multitenancy_enabled": false,
@@ -89,24 +85,19 @@ fn compare(name: &str, traces: u32) {
 
 #[test]
 fn the_old_paths_answer_as_jaeger_does() {
-    compare("the_old_paths_answer_as_jaeger_does", 100);
+    compare(100);
 }
 
 #[test]
 #[ignore = "takes minutes and some gigabytes of memory"]
 fn all_recorded_traces_are_the_same_as_in_jaeger() {
-    compare("all_recorded_traces_are_the_same_as_in_jaeger", u32::MAX);
+    compare(u32::MAX);
 }
 
 #[test]
 fn jaegers_page_finds_and_opens_a_trace() {
-    let packages = || tools::node_with("test-playwright", &["playwright-core@1.66.1"]);
-    let needed = || Ok((packages()?, tools::chromium()?, Jaeger::start()?));
-    let Some((packages, chromium, jaeger)) =
-        or_skip("jaegers_page_finds_and_opens_a_trace", needed())
-    else {
-        return;
-    };
+    let (packages, chromium) = (tools::node_packages(), tools::required(tools::chromium()));
+    let jaeger = tools::required(Jaeger::start());
     // Jaeger itself gets no span, so the page can only show those of Skein.
     let server = start(json!({ "multitenancy_enabled": false }));
     for trace in 1..=3 {

@@ -126,7 +126,7 @@ fn fifty_rules_cost_less_than_the_ingest_of_their_spans() {
         }
         if round == round_at(5) || round == round_at(5 + MINUTES_MEASURED) {
             let evaluations = client.metric("skein_rule_evaluations_total").unwrap();
-            marks.push((ticks, server.processor_ticks().unwrap() - ticks, evaluations));
+            marks.push((ticks, server.processor_ticks() - ticks, evaluations));
         }
         for request in &mut requests {
             shift(request, round, delay);

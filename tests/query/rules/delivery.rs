@@ -18,9 +18,8 @@ const ALWAYS: &str = "alert: Down, sql: SELECT 1 AS value";
 
 #[test]
 fn a_tenant_that_recovers_does_not_resolve_the_same_alert_of_another() {
-    let test = "a_tenant_that_recovers_does_not_resolve_the_same_alert_of_another";
     let witness = Hook::start();
-    let Some(alertmanager) = tools::or_skip(test, alertmanager(&witness)) else { return };
+    let alertmanager = tools::required(alertmanager(&witness));
     let rules = Rules::new();
     let url = format!("dns+http://localhost:{}", alertmanager.address.port());
     let server = rules.start(
@@ -73,8 +72,7 @@ fn each_receiver_gets_its_own_credentials_and_headers_also_through_a_proxy() {
 
 #[test]
 fn a_prometheus_has_the_state_of_each_alert_as_a_series() {
-    let test = "a_prometheus_has_the_state_of_each_alert_as_a_series";
-    let Some(prometheus) = tools::or_skip(test, Prometheus::start()) else { return };
+    let prometheus = tools::required(Prometheus::start());
     let rules = Rules::new();
     let server = rules.start(json!({
         "ruler": { "external_labels": { "site": "eu" } },

@@ -41,7 +41,7 @@ fn a_hundred_thousand_alerts_are_listed_within_the_limit_and_leave_room_for_othe
     assert_eq!(evaluated(client, "other", "Small", 1)["state"], "firing");
     assert!(firing() > Some(100_001.0), "{:?}", firing());
     assert!(client.metric("skein_rule_alerts_memory_bytes") <= Some(LIMIT as f64 / 7.0));
-    let peak = server.peak_bytes().unwrap_or(0);
+    let peak = server.peak_bytes();
     println!("peak: {} MiB", peak >> 20);
     assert!(peak < LIMIT, "{} MiB", peak >> 20);
 }

@@ -20,10 +20,7 @@ const PODS: [&str; 3] = ["a.shop:80", "b.shop:80", "c"];
 #[test]
 fn spans_and_series_with_the_same_values_fire_the_same_alerts() {
     let test = "spans_and_series_with_the_same_values_fire_the_same_alerts";
-    let version = Command::new("promtool").arg("--version").output();
-    let Some(_) = tools::or_skip(test, version.map_err(|it| format!("promtool: {it}"))) else {
-        return;
-    };
+    tools::require(&["promtool"]);
     let mut random = Random::new(seed(test));
     let server = Server::start(
         json!({ "ruler": { "query_offset": "0s", "external_labels": { "site": "eu" } } }),

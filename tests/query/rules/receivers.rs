@@ -39,9 +39,8 @@ fn keys(object: &Value) -> Vec<&String> {
 
 #[test]
 fn an_alertmanager_and_a_webhook_get_the_firing_and_the_resolved_alert() {
-    let test = "an_alertmanager_and_a_webhook_get_the_firing_and_the_resolved_alert";
     let [witness, webhook, second] = [(); 3].map(|()| Hook::start());
-    let Some(alertmanager) = tools::or_skip(test, alertmanager(&witness)) else { return };
+    let alertmanager = tools::required(alertmanager(&witness));
     second.set_down(true);
     webhook.set_down(true);
     let rules = Rules::new();
@@ -94,8 +93,7 @@ fn an_alertmanager_and_a_webhook_get_the_firing_and_the_resolved_alert() {
 
 #[test]
 fn a_prometheus_has_the_recorded_series_until_they_vanish() {
-    let test = "a_prometheus_has_the_recorded_series_until_they_vanish";
-    let Some(prometheus) = tools::or_skip(test, Prometheus::start()) else { return };
+    let prometheus = tools::required(Prometheus::start());
     let rules = Rules::new();
     let server = rules.start(json!({
         "ruler": { "query_offset": "20s" },

@@ -83,8 +83,7 @@ fn a_killed_process_and_a_broken_file_neither_end_an_alert_nor_start_for_again()
 
 #[test]
 fn another_query_frontend_takes_over_from_a_killed_one() {
-    let test = "another_query_frontend_takes_over_from_a_killed_one";
-    let Some(prometheus) = tools::or_skip(test, Prometheus::start()) else { return };
+    let prometheus = tools::required(Prometheus::start());
     let (rules, hook) = (Rules::new(), Hook::start());
     let settings = rules.settings(json!({
         "multitenancy_enabled": true,

@@ -13,7 +13,7 @@ use super::{
     orders::{Orders, TENANT},
 };
 use crate::{
-    distributed::chaos::fleet::{Fleet, can_relay},
+    distributed::chaos::fleet::Fleet,
     query::{
         sql_truth,
         truth::{self, Depth},
@@ -127,9 +127,6 @@ fn one_process_holds_the_truth_after_merges() {
 
 #[test]
 fn a_cluster_holds_the_truth_before_and_after_indexing() {
-    if !can_relay("a_cluster_holds_the_truth_before_and_after_settling") {
-        return;
-    }
     let (dir, bucket) = (tempfile::tempdir().unwrap(), start_bucket(Rules::default()));
     let mut settings = on_bucket(&bucket, nothing_is_cut());
     let search =

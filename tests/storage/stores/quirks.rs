@@ -22,9 +22,9 @@ use super::{
     spans::{count, on_bucket, on_s3, send, spans, try_send},
     *,
 };
-use crate::distributed::chaos::{
-    fleet::{Fleet, can_relay},
-    old_log::SEGMENTS,
+use crate::{
+    distributed::chaos::{fleet::Fleet, old_log::SEGMENTS},
+    support::tools,
 };
 
 /// Refuses all requests for two seconds, from the next one on.
@@ -206,9 +206,6 @@ fn a_process_that_hung_does_not_bring_back_a_removed_log() {
 
 #[test]
 fn a_small_load_costs_a_quarter_of_five_writes_per_second() {
-    if !can_relay("a_small_load_costs_a_quarter") {
-        return;
-    }
     let (dir, bucket) = (tempfile::tempdir().unwrap(), start_bucket(Rules::default()));
     let mut fleet = Fleet::new(dir.path(), on_bucket(&bucket, json!({})));
     fleet.add("write", "write".into());
@@ -240,7 +237,7 @@ fn a_long_linger_refuses_no_spans() {
 
 /// Starts MinIO with an empty bucket.
 fn start_minio() -> Result<tools::Helper, String> {
-    let program = tools::conda("test-minio", &["minio-server"])?.join("minio");
+    let program = tools::program("minio");
     tools::Helper::start(|port, dir| {
         std::fs::create_dir_all(dir.join("data").join(s3::NAME)).unwrap();
         let mut command = Command::new(program);
@@ -254,10 +251,7 @@ fn start_minio() -> Result<tools::Helper, String> {
 
 #[test]
 fn a_cluster_on_minio_outlives_a_crash_and_a_stop() {
-    let test = "a_cluster_on_minio_outlives_a_crash_and_a_stop";
-    let Some(minio) = tools::or_skip(test, start_minio()).filter(|_| can_relay(test)) else {
-        return;
-    };
+    let minio = tools::required(start_minio());
     let s3 = json!({ "bucket": s3::NAME, "endpoint": minio.address.to_string(), "insecure": true });
     let (dir, settings) = (tempfile::tempdir().unwrap(), on_s3(s3, json!({})));
     let store = open("s3", &settings["storage"]["trace"]["s3"], &[]).unwrap();

@@ -7,7 +7,6 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use skein_testkit::skip::or_skip_on_this_machine;
 use tonic::Code;
 
 use super::calls::{FLIGHT, begin, call, endless, status, tail_message};
@@ -199,10 +198,7 @@ fn idle_senders_do_not_use_up_the_open_files() {
     let log = std::fs::read_to_string(log).unwrap();
     assert!(log.contains("ulimit -Hn") && !log.contains("Too many open files"), "{log}");
 
-    let sockets = std::fs::read_to_string("/proc/net/tcp").map_err(|error| error.to_string());
-    let Some(sockets) = or_skip_on_this_machine("open files and TCP keep-alive", sockets) else {
-        return;
-    };
+    let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
     assert_eq!(client.metric("process_max_fds"), Some(256.0));
     // The sixth column names the timer that runs. 2 is the one of keep-alive.
     let has_timer = |line: &str| {

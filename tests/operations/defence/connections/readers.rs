@@ -4,7 +4,6 @@ use prost::Message;
 use reqwest::Response;
 use serde_json::{Value, json};
 use skein_proto::tempo::SearchRequest;
-use skein_testkit::skip::or_skip_on_this_machine;
 use tonic::Code;
 
 use super::calls::{FLIGHT, begin, broken_off, call, endless, field, framed, status, tail_message};
@@ -201,10 +200,7 @@ fn ticks(server: &Server, name: &str) -> Result<u64, String> {
 #[test]
 fn patterns_are_not_compiled_on_the_threads_that_acknowledge_spans() {
     let server = Server::start(json!({}));
-    let Some(before) = or_skip_on_this_machine("CPU time of threads", ticks(&server, "skein-io"))
-    else {
-        return;
-    };
+    let before = ticks(&server, "skein-io").unwrap();
     let (client, (_, http2)) = (server.client(), clients(None));
     let mut queries = (0..).map(|number| format!(r"{{ name =~ `\pL{{60}}{number}` }}"));
     until("a second of work", PATIENCE, || {
@@ -234,10 +230,7 @@ fn patterns_are_not_compiled_on_the_threads_that_acknowledge_spans() {
 #[test]
 fn statements_are_not_planned_on_the_threads_that_acknowledge_spans() {
     let server = Server::start(json!({}));
-    let Some(before) = or_skip_on_this_machine("CPU time of threads", ticks(&server, "skein-io"))
-    else {
-        return;
-    };
+    let before = ticks(&server, "skein-io").unwrap();
     let statement = format!("SELECT {} FROM spans", ["name"; 50].join(" || "));
     until("a second of planning", PATIENCE, || {
         let reply = wait(server.client().get("a", "/api/sql", &[("query", &statement)]));

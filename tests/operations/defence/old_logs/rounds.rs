@@ -10,7 +10,6 @@ use std::{
 };
 
 use skein_bucket::s3::{Bucket, Rules};
-use skein_testkit::skip::or_skip_on_this_machine;
 use tokio::{runtime::Runtime, sync::oneshot};
 
 use crate::support::harness::{PATIENCE, wait};
@@ -36,17 +35,16 @@ fn is_working(thread: &Path) -> bool {
 
 impl Rounds {
     /// Starts an empty bucket. Returns None if `test` is skipped.
-    pub fn start(test: &str) -> Option<Self> {
+    pub fn start() -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
             .unwrap();
         let thread = wait(runtime.spawn(async { std::fs::canonicalize("/proc/thread-self") }));
-        let thread = thread.unwrap().map_err(|error| format!("/proc shows no threads: {error}"));
-        let thread = or_skip_on_this_machine(test, thread)?;
+        let thread = thread.unwrap().unwrap();
         let bucket = runtime.block_on(Bucket::start(Rules::default())).unwrap();
-        Some(Self { bucket, thread, _runtime: runtime })
+        Self { bucket, thread, _runtime: runtime }
     }
 
     /// Calls `begin`, and answers the process `pid` in rounds until `is_done`. Returns the requests

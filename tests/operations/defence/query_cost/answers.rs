@@ -24,10 +24,9 @@ fn assert_refused_in_time(server: &Server, path: &str, params: &[(&str, &str)]) 
     let reply = wait(server.client().get("shop", path, params));
     assert_eq!(reply.status, 429, "{params:?}: {:.300}", reply.text());
     assert!(reply.text().contains("max_memory_bytes"), "{}", reply.text());
-    if let Some((before, after)) = before.zip(server.peak_bytes()) {
-        println!("{path}: the peak has grown by {} MiB", (after - before) >> 20);
-        assert!(after - before < 2 * LIMIT, "{params:?}: from {before} to {after} bytes");
-    }
+    let after = server.peak_bytes();
+    println!("{path}: the peak has grown by {} MiB", (after - before) >> 20);
+    assert!(after - before < 2 * LIMIT, "{params:?}: from {before} to {after} bytes");
 }
 
 /// The columns have the scope once, and the messages have it once per resource: 200 MB.

@@ -24,12 +24,12 @@ fn server() -> Server {
 
 /// Returns the CPU time that the server takes for one call of `ask`, in hundredths of a second.
 fn cost(server: &Server, ask: &dyn Fn() -> Reply) -> f64 {
-    let (before, mut calls) = (server.processor_ticks().unwrap(), 0);
+    let (before, mut calls) = (server.processor_ticks(), 0);
     loop {
         let reply = ask();
         assert_eq!(reply.status, 200, "{}", reply.text());
         calls += 1;
-        let ticks = server.processor_ticks().unwrap() - before;
+        let ticks = server.processor_ticks() - before;
         if ticks >= 12 {
             return ticks as f64 / f64::from(calls);
         }
@@ -45,9 +45,6 @@ fn assert_ratio(
     small: &dyn Fn() -> Reply,
     large: &dyn Fn() -> Reply,
 ) {
-    if server.processor_ticks_or_skip(what).is_none() {
-        return;
-    }
     let holds = (0..5).any(|_| {
         let (small, large) = (cost(server, small), cost(server, large));
         println!("{what}: {:.1} ms and {:.1} ms", 10.0 * small, 10.0 * large);

@@ -67,10 +67,9 @@ fn large_patterns_are_refused_with_little_memory() {
         assert!(status == 400 && text.contains(TOO_LARGE), "{path}: {status} {text:.300}");
         assert!(text.len() < 1_000, "the error quotes {} bytes", text.len());
     }
-    if let Some((before, after)) = before.zip(server.peak_bytes()) {
-        println!("the peak has grown from {before} to {after} bytes");
-        assert!(after - before < GROWTH_BYTES_MAX);
-    }
+    let after = server.peak_bytes();
+    println!("the peak has grown from {before} to {after} bytes");
+    assert!(after - before < GROWTH_BYTES_MAX);
 }
 
 #[test]

@@ -87,10 +87,7 @@ fn escape_sequences_do_not_reach_a_terminal() {
             Command::new("script").args(["--quiet", "--command", &command, "/dev/null"]),
             &server,
         );
-        let Some((shown, _)) = tools::or_skip("escape_sequences_do_not_reach_a_terminal", shown)
-        else {
-            return;
-        };
+        let (shown, _) = tools::required(shown);
         assert!(is_clean(&shown) && shown.contains(part), "{arguments}: {shown:?}");
     }
 }

@@ -46,9 +46,9 @@ fn answers_are_written_in_small_pieces() {
     let server = small_server(1_500, json!({}));
     let all = 1_500 * LONG_BYTES;
     answers(server.client(), "SELECT count(*) FROM spans", "1500");
-    let before = server.peak_bytes().unwrap();
+    let before = server.peak_bytes();
     let check_growth = |after: &str| {
-        let growth = server.peak_bytes().unwrap() - before;
+        let growth = server.peak_bytes() - before;
         println!("{growth} bytes more after {after}");
         assert!(growth < all as u64 * 3 / 4, "the whole answer was in memory");
     };

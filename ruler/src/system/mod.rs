@@ -9,11 +9,7 @@ mod templates;
 use std::{collections::BTreeSet, fs, process::Command, sync::Arc};
 
 use serde_json::{Value, json};
-use skein_testkit::{
-    effort::usual_or_soak,
-    random::{Random, fuzz_rounds, seed},
-    skip::or_skip,
-};
+use skein_testkit::random::{Random, fuzz_rounds, seed};
 
 use crate::{
     alerts::Alert,
@@ -92,7 +88,8 @@ fn promtool(arguments: &[&str], files: &[(String, String)]) -> Result<(bool, Str
     let dir = tempfile::tempdir().unwrap();
     files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).unwrap());
     let output = Command::new("promtool").args(arguments).current_dir(&dir).output();
-    let output = output.map_err(|error| format!("promtool did not start: {error}"))?;
+    let output = output
+        .map_err(|error| format!("promtool did not start: {error}. Run .ci/setup to install it"))?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     Ok((output.status.success(), text))
 }
@@ -140,15 +137,11 @@ fn expectation(rule: &Value, minute: usize, alerts: &[Alert]) -> Value {
     json!({ "alertname": rule["alert"], "eval_time": format!("{minute}m"), "exp_alerts": Vec::from_iter(firing) })
 }
 
-fn has_promtool(test: &str) -> bool {
-    or_skip(test, promtool(&["--version"], &[])).is_some()
-}
-
 #[tokio::test]
 async fn the_same_alerts_are_pending_and_fire_at_the_same_times_as_in_prometheus() {
     let test = "the_same_alerts_are_pending_and_fire_at_the_same_times_as_in_prometheus";
     let mut random = Random::new(seed(test));
-    for _ in fuzz_rounds(1).take_while(|_| has_promtool(test)) {
+    for _ in fuzz_rounds(1) {
         let inputs = inputs(&mut random, 4, 40);
         let rule = |number: usize| {
             let times = ["0s", "1m", "90s", "2m", "5m"];
@@ -196,7 +189,7 @@ async fn the_same_alerts_are_pending_and_fire_at_the_same_times_as_in_prometheus
 async fn generated_templates_have_the_same_text_as_in_prometheus() {
     let test = "generated_templates_have_the_same_text_as_in_prometheus";
     let mut random = Random::new(seed(test));
-    for _ in fuzz_rounds(usual_or_soak(1, 4)).take_while(|_| has_promtool(test)) {
+    for _ in fuzz_rounds(1) {
         let inputs = inputs(&mut random, 1, 6);
         let rule = |number: usize| {
             // The brackets keep the text from being empty, for which the ruler has no annotation.
@@ -237,7 +230,7 @@ async fn generated_templates_have_the_same_text_as_in_prometheus() {
 fn prometheus_and_the_ruler_refuse_the_same_mistyped_templates() {
     let test = "prometheus_and_the_ruler_refuse_the_same_mistyped_templates";
     let mut random = Random::new(seed(test));
-    for _ in fuzz_rounds(1).take_while(|_| has_promtool(test)) {
+    for _ in fuzz_rounds(1) {
         let texts: Vec<String> = (0..1500).map(|_| templates::mistyped(&mut random)).collect();
         let rule =
             |(number, text)| json!({ "alert": format!("A{number}"), "annotations": { "a": text } });
