@@ -315,3 +315,21 @@ fn listeners_are_printed_before_ready() {
     );
     assert_eq!(lines.last().map(String::as_str), Some("skein: ready"));
 }
+
+#[test]
+fn only_an_unoptimised_build_warns_in_the_server_and_in_benchmarks() {
+    let expected = usize::from(cfg!(debug_assertions));
+    for text in [Server::start(json!({})).log(), fail(&["bench", "ingest", "missing.otlp"])] {
+        assert_eq!(text.matches("this build is unoptimised").count(), expected, "{text}");
+    }
+}
+
+#[test]
+fn only_a_cluster_on_one_machine_may_speed_its_timers_up() {
+    let local = "-cluster.listen_address=127.0.0.1";
+    succeed(&["-config.verify", local, "-cluster.timer_speedup=20"]);
+    for flag in ["-cluster.timer_speedup=0", "-cluster.timer_speedup=21"] {
+        assert!(fail(&["-config.verify", local, flag]).contains("must be from 1 to 20"));
+    }
+    assert!(fail(&["-config.verify", "-cluster.timer_speedup=2"]).contains("loopback"));
+}

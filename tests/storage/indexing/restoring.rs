@@ -1,13 +1,23 @@
 //! A restore, a cancelled deletion and the grace period bring back just what was lost, whatever fails.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
+use futures::FutureExt;
 use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory, path::Path};
 use skein_base::{clock::nanos, error::Result};
 use skein_catalog::{
+    BlockMeta,
     cancellation::{self, Cancel},
     deletions::{self, Action, Deletion, Receipt, State},
     kept,
+    meta::mark_compacted,
     meta::{DATA_NAME, META_NAME},
 };
 use skein_compact::{
@@ -16,7 +26,7 @@ use skein_compact::{
     restore::{Report, Restore, RestoreOptions, Undo},
 };
 use skein_spans::BlockId;
-use skein_testkit::faults::{FaultyStore, LastChange};
+use skein_testkit::faults::{FaultyStore, LastChange, Request};
 
 use super::{
     compactors::{Compactors, MINUTE, Process, Traces, spans, tenant},
@@ -638,5 +648,71 @@ fn a_kill_at_each_write_of_a_restore() {
                 }
             }
         }
+    });
+}
+
+/// Restores without a backup. Just before read number `at`, the scheduler deletes the data of `block`.
+/// Returns None if the restore has fewer reads.
+async fn restore_during_deletion(
+    world: &Compactors,
+    block: &BlockMeta,
+    at: usize,
+) -> Option<Report> {
+    let (store, reads) = (FaultyStore::new(world.store.clone()), Arc::new(AtomicUsize::new(0)));
+    let (objects, data, counted) =
+        (world.store.clone(), block.object_path(DATA_NAME), reads.clone());
+    store.hold(move |request, _| {
+        if request == Request::Get && counted.fetch_add(1, SeqCst) == at {
+            objects.delete(&data).now_or_never().unwrap().unwrap();
+        }
+        false
+    });
+    let report = restorer(world, Arc::new(store), None, Default::default()).apply().await;
+    let report = report.unwrap_or_else(|error| panic!("deleted at read {at}: {error}"));
+    assert_eq!(report.problems, [""; 0], "deleted at read {at}");
+    (reads.load(SeqCst) > at).then_some(report)
+}
+
+#[test]
+fn a_replaced_block_is_deleted_at_each_read_of_a_restore() {
+    wait(async {
+        let first = Compactors::new(TenantCompaction::default());
+        let replaced = first.write(&[spans(1..=30, 1)]).await;
+        add(&first, 31..=60).await;
+        for at in 0.. {
+            match restore_during_deletion(&first.fork(false), &replaced, at).await {
+                Some(report) => {
+                    assert!(report.is_empty() && report.warnings.is_empty(), "{report:?}")
+                }
+                None => return assert!(at > 5),
+            }
+        }
+    });
+}
+
+#[test]
+fn an_expired_block_is_deleted_at_each_read_of_a_restore() {
+    wait(async {
+        let first = Compactors::new(TenantCompaction::default());
+        let expired =
+            [first.write(&[spans(1..=30, 1)]).await, first.write(&[spans(31..=50, 1)]).await];
+        for block in &expired {
+            mark_compacted(&*first.store, block).await.unwrap();
+        }
+        let mut outcomes = BTreeSet::new();
+        for at in 0.. {
+            let world = first.fork(false);
+            let Some(report) = restore_during_deletion(&world, &expired[0], at).await else {
+                break;
+            };
+            assert_eq!(
+                world.search("{ }").await.len() as u64,
+                report.spans,
+                "deleted at read {at}"
+            );
+            outcomes.insert((report.spans, report.warnings.len()));
+        }
+        // It is deleted before the plan needs it, before it is copied, or afterwards.
+        assert_eq!(Vec::from_iter(outcomes), [(20, 0), (20, 1), (50, 0)]);
     });
 }
