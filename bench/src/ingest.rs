@@ -25,7 +25,6 @@ use skein_cli::{
     child,
     child::Server,
     http::Api,
-    otlp,
     otlp::{Compression, Payload, Sender},
     table,
     table::Align,

@@ -22,7 +22,7 @@ use skein_cli::{
     child,
     http::Api,
     load,
-    otlp::{self, Compression, Protocol, Sender},
+    otlp::{Compression, Protocol, Sender},
     output, table,
 };
 

@@ -17,7 +17,6 @@ use skein_base::{
 use self::report::Report;
 use super::{
     http::Api,
-    otlp,
     output::{self, DataWriter, Output},
     server::{ServerArguments, WindowArguments},
     shell,

@@ -16,11 +16,9 @@ use arrow::{
 };
 use futures::TryStreamExt;
 use object_store::{ObjectStore, memory::InMemory};
-use prometheus::Registry;
 use prost::Message;
 use skein_base::{error::ErrorKind, tenant::TenantId};
-use skein_blocks::native::{put::put_block, writer::write_block};
-use skein_catalog::{Catalog, CatalogMetrics};
+use skein_catalog::Catalog;
 use skein_proto::otlp::{
     common::v1::{AnyValue, ArrayValue, InstrumentationScope, KeyValue, any_value::Value as Otlp},
     resource::v1::Resource,
@@ -29,8 +27,6 @@ use skein_query::{QueryService, ScanStats, SearchRequest};
 use skein_spans::{
     BlockId,
     builder::{SpanBuilder, SpanFields},
-    gather::OrderedSpans,
-    schema::ColumnPolicy,
     set::SpanSet,
 };
 use skein_testkit::{

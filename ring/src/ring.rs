@@ -230,7 +230,7 @@ mod tests {
     fn random_rings_agree_with_the_definition() {
         let seed = skein_testkit::random::seed("random_rings_agree_with_the_definition");
         let mut random = StdRng::seed_from_u64(seed);
-        for _ in 0..skein_testkit::effort::usual_or_soak(50, 300) {
+        for _ in 0..skein_testkit::effort::scaled(50) {
             // Some rings have all their tokens close together, so that they share one entry of the
             // table, and several instances pick the same token.
             let mask = if random.random_bool(0.5) { u32::MAX } else { 0xff };

@@ -17,7 +17,7 @@ use skein_base::error::{Error, Result};
 use skein_generator::remote_write::endpoint::{Endpoint, Identity};
 use url::Url;
 
-use crate::{srv::Resolver, time};
+use crate::srv::Resolver;
 
 /// The most instances behind one name.
 const INSTANCES_MAX: usize = 64;

@@ -26,7 +26,6 @@ use crate::{
     results::{Asker, Bounds, Results},
     rule::{Expression, RESULTS_MAX, Rule, RuleKind},
     template::{Expander, Templates},
-    time,
 };
 
 /// The pauses before a query is sent again. Memory may be full or an ingester away for a moment.

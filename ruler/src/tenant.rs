@@ -13,7 +13,7 @@ use crate::{
     metrics::TenantMetrics,
     ruler::Shared,
     state::{Listing, TenantState},
-    time::{self, Backoff},
+    time::Backoff,
 };
 
 /// What the task of a tenant passes to the API.

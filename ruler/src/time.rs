@@ -42,6 +42,11 @@ impl Backoff {
         self.pause > 0
     }
 
+    /// Returns the seconds between the last failure and the next attempt.
+    pub(crate) fn pause(&self) -> u32 {
+        self.pause
+    }
+
     /// Returns true if the next attempt may begin.
     pub(crate) fn is_over(&self, now: u32) -> bool {
         // The second condition holds if the clock was set back.

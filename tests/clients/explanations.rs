@@ -9,14 +9,13 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::{Value, json};
 use skein_proto::otlp::{
-    collector::trace::v1::ExportTraceServiceRequest,
     common::v1::any_value,
     trace::v1::{Span, Status, span::SpanKind},
 };
 use skein_testkit::shop::{Shop, TENANT};
 
 use crate::clients::cli::{stderr, stdout};
-use crate::support::harness::{self, Compression, Server, Transport, nothing_is_cut, wait};
+use crate::support::harness::{self, wait};
 use crate::support::otlp;
 
 const MILLI: u64 = 1_000_000;

@@ -7,6 +7,7 @@ use proptest::{
     test_runner::{Config, RngAlgorithm, TestRng, TestRunner},
 };
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
+use skein_testkit::effort::sample_or_all;
 
 use crate::{
     clients::cli,
@@ -60,7 +61,7 @@ fn round_trip(python: &Path, requests: Vec<ExportTraceServiceRequest>) {
 #[test]
 fn every_recording_survives_export_and_import() {
     let python = python();
-    let count: usize = std::env::var("SKEIN_EXPORT_REQUESTS").map_or(6, |it| it.parse().unwrap());
+    let count: usize = sample_or_all(6, usize::MAX);
     let requests = otlp::DATASETS.into_iter().flat_map(|name| otlp::requests(name).take(count));
     round_trip(&python, requests.collect());
 }

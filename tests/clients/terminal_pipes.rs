@@ -2,14 +2,14 @@
 //! environment, and errors that say what to do.
 
 use std::io::{BufRead, BufReader, Read};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 use skein_proto::otlp::{common::v1::any_value, trace::v1::Status};
-use skein_testkit::shop::{Shop, TENANT};
+use skein_testkit::shop::Shop;
 
 use crate::clients::cli::{stderr, stdout};
-use crate::support::harness::{self, Compression, Server, Transport, nothing_is_cut, wait};
+use crate::support::harness::{self, Server};
 use crate::support::otlp;
 use crate::support::ports::free_port;
 

@@ -9,7 +9,7 @@
 //! spans and closes it when all of them are acknowledged. From then on, every answer must have
 //! exactly these spans in the window. The tenants take turns in owning windows.
 //!
-//! `SKEIN_CHAOS_SECONDS` says how long the faults go on at least, 30 s if not set.
+//! The faults go on for at least 15 s, times `SKEIN_TEST_SCALE`.
 //! `SKEIN_TEST_SEED` repeats their order. `SKEIN_OTHER_BINARY` names a binary of another version,
 //! which every second process runs. Then old logs are short and all clients read, because released
 //! versions do not stand more.
@@ -34,6 +34,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::{Value, json};
 use skein_bucket::s3::{Bucket, Faults, Rules};
 use skein_proto::otlp::trace::v1::Span;
+use skein_testkit::effort::scaled;
 use tempfile::TempDir;
 
 use self::{
@@ -697,7 +698,7 @@ fn open_logs(bucket: &Bucket) -> BTreeMap<String, Value> {
 fn faults_lose_and_double_nothing() {
     let test = "faults_lose_and_double_nothing";
     let seed = harness::seed(test);
-    let seconds = std::env::var("SKEIN_CHAOS_SECONDS").map_or(30, |text| text.parse().unwrap());
+    let seconds = scaled(15);
     let mut trial = Trial::start(seed, 3);
     trial.add_troubles();
     let mut chaos = Chaos {

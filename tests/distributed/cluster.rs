@@ -56,9 +56,8 @@ use skein_base::{
     tenant::TenantId,
     time::{Window, intervals::Intervals},
 };
-use skein_blocks::native::{put::put_block, writer::write_block};
 use skein_catalog::{
-    BlockMeta, Catalog, CatalogMetrics,
+    BlockMeta, Catalog,
     meta::{mark_compacted, write_meta},
 };
 use skein_engine::{
@@ -77,7 +76,7 @@ use skein_flight::{
 };
 use skein_proto::{
     otlp::{
-        common::v1::{AnyValue, KeyValue, any_value::Value},
+        common::v1::{AnyValue, any_value::Value},
         resource::v1::Resource,
         trace::v1::{ResourceSpans, ScopeSpans, Span, Status, TracesData},
     },
@@ -91,9 +90,7 @@ use skein_source::live::{LiveHeadBlock, LiveSpans};
 use skein_spans::{
     BlockId, TraceId,
     builder::SpanBuilder,
-    gather::OrderedSpans,
     payload::Payload,
-    schema::ColumnPolicy,
     set::SpanSet,
     sink::{PushSummary, SpanMetrics, TraceSink},
 };

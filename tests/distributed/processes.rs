@@ -428,10 +428,9 @@ fn truth_files_agree_over_every_protocol() {
                 findings.equal(text, traces, wait(streamed(client, dataset, text)));
             }
         }
-        let Some(python) = &python else { continue };
         findings.within(format!("{dataset}, Flight"));
         let (address, texts) = (client.addresses.grpc.to_string(), json!(texts).to_string());
-        let found = tools::run_python(python, FLIGHT, &[&address, dataset, &texts]);
+        let found = tools::run_python(&python, FLIGHT, &[&address, dataset, &texts]);
         let found: Vec<[u64; 2]> = serde_json::from_str(&found).unwrap();
         for (query, [spans, traces]) in queries.iter().zip(found) {
             for (key, found) in [("spans", spans), ("traces", traces)] {

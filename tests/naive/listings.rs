@@ -6,7 +6,7 @@ use rand::{SeedableRng, rngs::StdRng};
 use skein_base::{tenant::TenantId, time::Window};
 use skein_query::{QueryService, TagNamesRequest, TagValuesRequest, TraceRequest};
 use skein_spans::{TraceId, schema::ColumnPolicy};
-use skein_testkit::effort::usual_or_soak;
+use skein_testkit::effort::scaled;
 
 use super::{
     engines::{engine_of, indexed_cluster, indexed_engines, spans},
@@ -67,7 +67,7 @@ async fn answers(engine: &dyn QueryService, world: &Dataset) -> Vec<String> {
 #[test]
 fn indexed_blocks_list_what_one_block_lists() {
     let seed = harness::seed("listings");
-    for own_seed in (0..usual_or_soak(10_u64, 30)).map(|number| seed.wrapping_add(number)) {
+    for own_seed in (0..scaled(10_u64)).map(|number| seed.wrapping_add(number)) {
         let mut world = Dataset::random(&mut StdRng::seed_from_u64(own_seed));
         // Whether a span without times lies in a window depends on the other spans of its block.
         world.spans.retain(|(span, _)| span.start != 0 && span.end != 0);

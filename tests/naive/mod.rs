@@ -62,13 +62,13 @@ use skein_query::{
     MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
     TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult, progress::Progress,
 };
+use skein_testkit::effort::{sample_or_all, scaled};
 use skein_traceql::{Pipeline, parse};
 use traces::{BASE_SECONDS, Dataset, once_in};
 
 use crate::support::harness::{self, wait};
 
-/// The number of queries if `SKEIN_RANDOM_QUERIES` is not set.
-const QUERIES: usize = 2000;
+const QUERIES: usize = 300;
 /// Queries asked about the same traces.
 const QUERIES_PER_WORLD: usize = 20;
 
@@ -235,17 +235,16 @@ pub struct Seen {
     open: usize,
 }
 
-/// Asks random questions until `count` were answered right or `reported_max` were answered wrong.
-/// Simplifies wrong ones as far as possible and reports them. `change` adapts each world to the
+/// Asks random questions until `count` were answered right or one was answered wrong.
+/// Simplifies that one as far as possible and reports it. `change` adapts each world to the
 /// engines of the test.
 fn run<Q: Question>(
     seed: u64,
     count: usize,
-    reported_max: usize,
     change: impl Fn(Dataset) -> Dataset,
     engines_of: impl Fn(&Dataset) -> Engines,
 ) -> std::result::Result<Seen, String> {
-    let (mut seen, mut wrong) = (Seen::default(), Vec::new());
+    let mut seen = Seen::default();
     for number in 0.. {
         let own_seed = seed.wrapping_add(number);
         let mut random = StdRng::seed_from_u64(own_seed);
@@ -254,25 +253,19 @@ fn run<Q: Question>(
         for _ in 0..QUERIES_PER_WORLD {
             let question = Q::random(&mut random, &world);
             if let Some(misread) = question.misread() {
-                wrong.push(format!("SKEIN_TEST_SEED={own_seed}\n{misread}"));
-            } else if question.disagrees(&engines) {
+                return Err(format!("SKEIN_TEST_SEED={own_seed}\n{misread}"));
+            }
+            if question.disagrees(&engines) {
                 let smallest = shrink::shrink(question, |question| {
                     question.disagrees(&engines_of(question.world()))
                 });
-                wrong.push(format!(
+                return Err(format!(
                     "SKEIN_TEST_SEED={own_seed}\n{}",
                     smallest.report(&engines_of(smallest.world()))
                 ));
-            } else {
-                seen.queries += 1;
-                question.count(&mut seen);
-                continue;
             }
-            // Report one wrong answer per world. Further ones often have the same cause.
-            break;
-        }
-        if wrong.len() >= reported_max || (seen.queries >= count && !wrong.is_empty()) {
-            return Err(wrong.join("\n"));
+            seen.queries += 1;
+            question.count(&mut seen);
         }
         if seen.queries >= count {
             return Ok(seen);
@@ -281,35 +274,22 @@ fn run<Q: Question>(
     unreachable!("there is always another seed")
 }
 
-/// Returns the number in an environment variable, or `otherwise` if it is not set.
-fn number_of(variable: &str, otherwise: usize) -> usize {
-    std::env::var(variable)
-        .map_or(otherwise, |text| text.parse().unwrap_or_else(|_| panic!("{variable} is a number")))
-}
-
-/// Returns the factor by which `SKEIN_RANDOM_QUERIES` shortens a run. Tests that count worlds instead
-/// of queries do one in so many of their checks.
+/// Tests that count datasets instead of queries do one in so many of their checks.
 fn stride() -> usize {
-    (QUERIES / number_of("SKEIN_RANDOM_QUERIES", QUERIES).max(1)).max(1)
+    sample_or_all(6, 1)
 }
 
-/// Runs a test with the number of questions in the environment variable `variable`, or `otherwise`
-/// if it is not set.
-fn run_with_environment<Q: Question>(test: &str, variable: &str, otherwise: usize) -> Seen {
-    let seed = harness::seed(test);
-    // With a higher number, one run shows how many queries a change breaks.
-    let reported_max = number_of("SKEIN_RANDOM_TOLD", 1);
-    let seen = run::<Q>(seed, number_of(variable, otherwise), reported_max, identity, |world| {
-        wait(engines(world))
-    })
-    .unwrap_or_else(|report| panic!("{report}"));
+/// Asks all engines `count` questions, times the multiplier.
+fn run_scaled<Q: Question>(test: &str, count: usize) -> Seen {
+    let seen = run::<Q>(harness::seed(test), scaled(count), identity, |world| wait(engines(world)))
+        .unwrap_or_else(|report| panic!("{report}"));
     println!("{test}: {seen:?}");
     seen
 }
 
 #[test]
 fn the_engine_agrees_with_the_naive_evaluator() {
-    let seen = run_with_environment::<Case>("naive", "SKEIN_RANDOM_QUERIES", QUERIES);
+    let seen = run_scaled::<Case>("naive", QUERIES);
     assert!(
         seen.selective * 4 > seen.queries,
         "too few queries match some spans but not all: {seen:?}"
@@ -326,7 +306,7 @@ const CONSTRUCTS: &str = "{ true } && || > >> < << ~ !> !>> !< !<< !~ &> &>> &< 
 #[test]
 fn every_construct_is_asked_for() {
     let mut random = StdRng::seed_from_u64(1);
-    let queries: Vec<String> = (0..QUERIES)
+    let queries: Vec<String> = (0..2000)
         .map(|_| {
             let world = Dataset::random(&mut random);
             Case::random(&mut random, &world).query.to_string()
@@ -412,7 +392,7 @@ fn check_forgetful<Q: Question>(count: usize, text_max: usize) {
         vec![("forgetful", Arc::new(Forgetful(engine)) as Arc<dyn QueryService>)]
     };
     let report =
-        run::<Q>(1, count, 1, identity, forgetful).expect_err("an engine that forgets is found");
+        run::<Q>(1, count, identity, forgetful).expect_err("an engine that forgets is found");
     let spans = report.matches(" parent ").count();
     let query = report.lines().find(|line| line.starts_with("query: ")).unwrap();
     assert!(query.contains("event"), "{report}");

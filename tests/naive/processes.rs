@@ -28,7 +28,7 @@ use skein_query::{
 use skein_source::live::NoLiveSpans;
 use skein_spans::BlockId;
 use skein_store::{Access, StorageSettings, StoreMetrics};
-use skein_testkit::effort::usual_or_soak;
+use skein_testkit::effort::scaled;
 use skein_wire::peers::{HeldLog, Logs, Peers, Workers};
 use tempfile::TempDir;
 
@@ -36,7 +36,7 @@ use super::{
     Case, MetricsCase, Question,
     engines::Engines,
     model::request,
-    number_of, run,
+    run,
     traces::{Dataset, PLACES},
 };
 use crate::{
@@ -172,10 +172,10 @@ impl Processes {
         vec![("processes", engine)]
     }
 
-    fn agree<Q: Question>(&self, test: &str, variable: &str, tenants: u128) {
-        let count = number_of(variable, usual_or_soak(60, 200));
+    fn agree<Q: Question>(&self, test: &str, tenants: u128) {
+        let count = scaled(60);
         let (seed, change) = (harness::seed(test), Dataset::with_valid_ids);
-        let seen = run::<Q>(seed, count, 1, change, |world| self.engines(world, tenants));
+        let seen = run::<Q>(seed, count, change, |world| self.engines(world, tenants));
         println!("{test}: {:?}", seen.unwrap_or_else(|report| panic!("{report}")));
     }
 }
@@ -242,7 +242,7 @@ impl QueryService for OfTenant {
 #[test]
 fn processes_agree_with_the_naive_evaluator() {
     let processes = Processes::start();
-    processes.agree::<Case>("processes", "SKEIN_RANDOM_PROCESS_QUERIES", 1);
-    processes.agree::<MetricsCase>("processes, metrics", "SKEIN_RANDOM_PROCESS_METRICS", 1);
-    processes.agree::<MetricsCase>("metrics of two tenants", "SKEIN_RANDOM_PROCESS_METRICS", 2);
+    processes.agree::<Case>("processes", 1);
+    processes.agree::<MetricsCase>("processes, metrics", 1);
+    processes.agree::<MetricsCase>("metrics of two tenants", 2);
 }

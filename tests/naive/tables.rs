@@ -16,7 +16,7 @@ use skein_base::tenant::TenantId;
 use skein_engine::service::{SqlService, engine::Engine};
 use skein_proto::otlp::common::v1::any_value;
 use skein_spans::builder::SpanBuilder;
-use skein_testkit::effort::usual_or_soak;
+use skein_testkit::effort::sample_or_all;
 
 use super::{
     engines::{cluster_with_blocks, engine_of, local_engines},
@@ -405,7 +405,7 @@ fn tables_of_random_traces_are_as_defined() {
     let (mut on_path, mut edges_seen) = (0, 0);
     for own_seed in seed..seed + WORLDS {
         let has_shown_enough = on_path > WORLDS as usize && edges_seen > WORLDS as usize;
-        if own_seed - seed >= usual_or_soak(24, WORLDS) && has_shown_enough {
+        if own_seed - seed >= sample_or_all(24, WORLDS) && has_shown_enough {
             break;
         }
         let random = &mut StdRng::seed_from_u64(own_seed);

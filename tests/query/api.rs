@@ -17,7 +17,7 @@ use skein_proto::otlp::common::v1::any_value;
 use skein_proto::otlp::trace::v1::Status;
 use skein_testkit::shop::{Shop, TENANT};
 
-use crate::support::harness::{Client, Compression, Reply, Server, Transport, wait};
+use crate::support::harness::{Client, Compression, Server, Transport, wait};
 use crate::support::otlp::{self, TraceId, attribute, text};
 
 /// The start of the first trace, in nanoseconds and in seconds.

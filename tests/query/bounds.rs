@@ -383,14 +383,11 @@ fn large_span(id: u64, spans: u64) -> Span {
 const POOL_BYTES: u64 = 32 << 20;
 const POOL_BYTES_PER_SPAN: u64 = 1000;
 
-fn large_trace_size() -> u64 {
-    std::env::var("SKEIN_TEST_TRACE_SPANS")
-        .map_or(100_000, |text| text.parse().expect("SKEIN_TEST_TRACE_SPANS is a number"))
-}
+const LARGE_TRACE_SPANS: u64 = 100_000;
 
 #[test]
 fn a_large_trace_is_answered() {
-    let spans = large_trace_size();
+    let spans = LARGE_TRACE_SPANS;
     let mut settings = nothing_is_cut();
     let pool = (POOL_BYTES + spans * POOL_BYTES_PER_SPAN) as i64;
     merge(

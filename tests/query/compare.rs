@@ -7,7 +7,6 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use object_store::{ObjectStore, memory::InMemory};
 use parquet::file::metadata::ParquetMetaDataReader;
-use prometheus::Registry;
 use prost::Message;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use skein_base::{tenant::TenantId, time::intervals::Intervals};
@@ -15,7 +14,6 @@ use skein_blocks::native::{
     put::put_block,
     writer::{BlockObjects, write_block},
 };
-use skein_catalog::{Catalog, CatalogMetrics};
 use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_proto::otlp::{
     common::v1::{AnyValue, ArrayValue, InstrumentationScope, KeyValue, any_value::Value},

@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use skein_base::{tenant::TenantId, time::intervals::Intervals};
 use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_proto::otlp::{
-    common::v1::{AnyValue, KeyValue, any_value::Value},
+    common::v1::any_value::Value,
     resource::v1::Resource,
     trace::v1::{ResourceSpans, ScopeSpans, Span, Status, TracesData, span::Event},
 };

@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use serde::Deserialize;
-use skein_testkit::random::seed;
+use skein_testkit::{effort::scaled, random::seed};
 
 use crate::support::{
     harness::{Server, nothing_is_cut, tests_dir},
@@ -24,8 +24,7 @@ struct Outcome {
 fn generated_statements_agree_with_duckdb() {
     let name = "generated_statements_agree_with_duckdb";
     let python = tools::python();
-    let count: usize =
-        std::env::var("SKEIN_RANDOM_STATEMENTS").map_or(200, |it| it.parse().unwrap());
+    let count: usize = scaled(200);
     let (seed, server) = (seed(name), Server::start(nothing_is_cut()));
     let client = server.client();
     let compare = |action: &str, url: String, number: usize| {

@@ -21,9 +21,7 @@ use skein_testkit::shop::Shop;
 use tonic::Streaming;
 
 use crate::query::truth::path_segment;
-use crate::support::harness::{
-    Compression, Findings, Reply, Server, Transport, nothing_is_cut, wait,
-};
+use crate::support::harness::{Findings, Reply, wait};
 use crate::support::otlp::{self, TraceId, attribute, text};
 
 // ---- the rules

@@ -15,7 +15,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use skein_proto::otlp::trace::v1::{ResourceSpans, Span};
-use skein_testkit::effort::usual_or_soak;
+use skein_testkit::effort::sample_or_all;
 
 use crate::support::{
     harness::{Client, Findings, Server, Transport, nothing_is_cut, tests_dir, wait},
@@ -138,7 +138,7 @@ fn check_all(
 /// Compares up to [`TRACES_MAX`] traces of a dataset with the recording, and all in a soak run.
 pub fn check_recorded_traces(findings: &mut Findings, client: &Client, dataset: &str) {
     let sent: BTreeMap<_, _> = otlp::digests(otlp::requests(dataset)).into_iter().collect();
-    let stride = usual_or_soak(sent.len().div_ceil(TRACES_MAX), 1);
+    let stride = sample_or_all(sent.len().div_ceil(TRACES_MAX), 1);
     findings.within(format!("{dataset}, traces by id"));
     check_traces(findings, client, dataset, &sent.into_iter().step_by(stride).collect());
 }
@@ -381,7 +381,7 @@ fn check_with_sample(
 ) {
     let truth = Truth::read(dataset);
     let mut questions = truth.questions(depth);
-    if truth.number("traces") > usual_or_soak(TRACES_MAX as u64, u64::MAX) {
+    if truth.number("traces") > sample_or_all(TRACES_MAX as u64, u64::MAX) {
         questions = questions.into_iter().skip(sample).step_by(SAMPLES).collect();
     }
     findings.within(format!("{phase}, {dataset}"));

@@ -11,7 +11,7 @@ use crate::{
     clients::cli,
     storage::formats::block_files,
     support::{
-        harness::{Compression, PATIENCE, Reply, Server, Transport, until, wait},
+        harness::{PATIENCE, Reply, Server, until, wait},
         otlp,
     },
 };

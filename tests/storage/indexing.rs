@@ -19,9 +19,9 @@
 //! | `erasing` | deleted and masked text leaves all objects of the store |
 //! | `restoring` | restores, cancelled deletions and the grace period bring back just what was lost |
 //!
-//! Shared by the tests: `orders` (spans and the answers about them), `shop` (a process on a
-//! bucket), `indexer` (the scheduler inside a test, with a test clock), `world` (schedulers that
-//! can be killed), `seeded` (repeatable ids).
+//! Shared by the tests: `orders` (spans and the answers about them), `bucket_server` (a process on
+//! a bucket), `indexer` (the scheduler inside a test, with a test clock), `compactors` (schedulers
+//! that can be killed), `seeded` (repeatable ids).
 
 mod aging;
 mod bucket_server;

@@ -10,7 +10,7 @@ use skein_base::{
     clock::Stopwatch,
     error::{Error, ErrorKind, Result},
 };
-use skein_cli::{child, http::Api, otlp, otlp::Sender};
+use skein_cli::{child, http::Api, otlp::Sender};
 
 use super::{Arguments, first_tenant, rounds::Input, send, senders};
 use crate::{

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use skein_base::clock::Stopwatch;
 use skein_catalog::segment::IndexSegments;
-use tokio::{sync::watch, time::timeout};
+use tokio::sync::watch;
 
 use crate::{
     JobQueue, Progress,

@@ -238,7 +238,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
+        #![proptest_config(skein_testkit::effort::proptest_cases(100))]
 
         #[test]
         fn merged_parts_have_the_counts_of_all(keys in any_keys(), length in 1..700_usize) {

@@ -282,7 +282,7 @@ mod tests {
     use crate::traces::index_of;
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+        #![proptest_config(skein_testkit::effort::proptest_cases(200))]
 
         #[test]
         fn each_span_is_in_the_interval_of_its_start(

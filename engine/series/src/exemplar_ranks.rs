@@ -146,6 +146,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(skein_testkit::effort::proptest_cases(256))]
         #[test]
         fn parts_keep_all_that_the_whole_keeps(
             mut pairs in proptest::collection::vec((0..30_u32, 100..140_u64), 0..300),

@@ -117,6 +117,7 @@ mod tests {
     use super::*;
 
     proptest! {
+        #![proptest_config(skein_testkit::effort::proptest_cases(256))]
         #[test]
         fn spans_are_counted(runs in proptest::collection::vec((7..12_u32, 1..20_usize), 0..50), count in 1..5_u32) {
             let intervals: Vec<u32> = runs.iter().flat_map(|&(at, spans)| vec![at; spans]).collect();

@@ -181,6 +181,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(skein_testkit::effort::proptest_cases(256))]
         #[test]
         fn quantiles_are_within_the_error(values in proptest::collection::vec(any_value(), 1..300), q in 0u32..=1000) {
             check(f64::from(q) / 1000.0, &values);

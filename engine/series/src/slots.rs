@@ -431,7 +431,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+        #![proptest_config(skein_testkit::effort::proptest_cases(200))]
 
         #[test]
         fn of_each_slot_the_smallest_hash_wins(spans in spans(), exemplars in select(vec![2, 6]), ceiling in select(vec![u64::MAX, u64::MAX / 3, u64::MAX / 500]), has_values: bool, refused in 0..4_usize) {

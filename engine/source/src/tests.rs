@@ -432,7 +432,7 @@ fn a_request_of_nothing_but_zeros_is_taken_and_empty() {
 }
 
 /// Corrupt requests must be refused or harmless, never panic. If `check` accepts a request,
-/// `decode` must accept it too. `SKEIN_FUZZ_SECONDS` sets how long this test runs.
+/// `decode` must accept it too.
 #[test]
 fn fuzz_corrupt_requests_never_panic_and_check_and_decode_agree() {
     let mut random = Random::new(seed("fuzz_damaged_requests"));

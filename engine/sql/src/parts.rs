@@ -253,12 +253,12 @@ impl Histogram {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::{ProptestConfig, any, proptest};
+    use proptest::prelude::{any, proptest};
 
     use super::{DATED, Histogram, Part};
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(24))]
+        #![proptest_config(skein_testkit::effort::proptest_cases(24))]
         #[test]
         fn every_row_is_counted_in_exactly_one_part(
             numbers in proptest::collection::vec(any::<i64>(), 0..12_000),

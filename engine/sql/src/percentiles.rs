@@ -340,6 +340,7 @@ mod tests {
     }
 
     proptest::proptest! {
+        #![proptest_config(skein_testkit::effort::proptest_cases(256))]
         #[test]
         fn integers_of_any_spread_are_sorted(
             mut keys in proptest::collection::vec(proptest::num::i64::ANY, 0..3 * RADIX_VALUES_MIN),

@@ -33,7 +33,6 @@ use skein_base::{
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };
-use skein_catalog::{Catalog, CatalogMetrics};
 use skein_engine::{
     service::{
         SqlService,

@@ -396,7 +396,7 @@ pub(crate) mod tests {
         read(sample, &mut builder);
         assert!(builder.span_count() > 0 && builder.unread.spans == 0, "{:?}", builder.unread);
         let change = (any::<Index>(), 0..4_u8, any::<u8>());
-        proptest!(ProptestConfig::with_cases(2_000), |(changes in vec(change, 1..6))| {
+        proptest!(skein_testkit::effort::proptest_cases(2_000), |(changes in vec(change, 1..6))| {
             let mut corrupt = sample.to_vec();
             for (index, kind, byte) in changes {
                 let at = index.index(corrupt.len().max(1));

@@ -312,8 +312,7 @@ fn errors_name_missing_and_unexpected_columns() {
     refused(&as_attributes, "SPAN_ATTRS has no column type");
 }
 
-/// Corrupt batches are refused, or read as something else, and nothing panics. `SKEIN_FUZZ_SECONDS`
-/// sets how long this test runs.
+/// Corrupt batches are refused, or read as something else, and nothing panics.
 #[test]
 fn fuzz_corrupt_batches_do_no_harm() {
     let mut random = Random::new(seed("fuzz_damaged_batches_do_no_harm"));

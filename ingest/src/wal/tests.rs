@@ -783,7 +783,6 @@ fn damage(random: &mut Random, bytes: &mut Vec<u8>, starts: &[usize]) {
     }
 }
 
-/// `SKEIN_FUZZ_SECONDS` sets how long this test runs.
 #[test]
 fn fuzz_any_bytes_yield_only_records_with_a_valid_checksum() {
     let mut random = Random::new(seed("fuzz_any_bytes"));

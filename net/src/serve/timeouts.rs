@@ -2,8 +2,6 @@
 
 use std::{future::pending, time::Duration};
 
-use tokio::time::timeout;
-
 /// How long a port waits for its clients. Zero means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timeouts {

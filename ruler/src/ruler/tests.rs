@@ -2,8 +2,6 @@
 #![allow(clippy::unwrap_used)]
 
 use async_trait::async_trait;
-use object_store::memory::InMemory;
-use skein_base::clock::TestClock;
 use skein_testkit::{
     faults::{FaultyStore, LastChange},
     world::World,

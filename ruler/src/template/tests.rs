@@ -1,5 +1,5 @@
 //! What `promtool` 2.42 cannot check: newer functions, queries, bounds and the saved form. The rest
-//! is compared with it in `differential`.
+//! is compared with it in `system`.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;

@@ -68,10 +68,7 @@ use super::{
     user_overrides,
 };
 use crate::{
-    process::{
-        control,
-        control::{Process, StopAsked, StopHandle},
-    },
+    process::control::{Process, StopAsked, StopHandle},
     roles::{
         compactor, distributor, generator,
         ingester::{ClusterLifecycle, Lifecycle, in_cluster},

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    CAUSE, FAILED_PAYMENTS, MILLI, START, Shop, TENANT, check_ranking, empty_shop, failed,
-    in_window, run, start_shop, trace_id,
+    CAUSE, FAILED_PAYMENTS, MILLI, START, Shop, TENANT, check_ranking, empty_shop, failed, run,
+    start_shop, trace_id,
 };
 use crate::{
     clients::cli::stdout,

@@ -6,7 +6,6 @@
 
 use std::{
     fs::File,
-    net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     time::{Duration, Instant},
@@ -185,6 +184,13 @@ impl Fleet {
         if other_binary.is_some() {
             // Released versions do not know the limit.
             merge(&mut settings, json!({ "memory": null }));
+        }
+        if self::other_binary().is_some() {
+            // Released versions lack the speedup, and all members need the same timers.
+            merge(
+                &mut settings,
+                json!({ "cluster": { "timer_speedup": null, "join_wait": "11s" } }),
+            );
         }
         let file = folder.join("skein.yaml");
         std::fs::write(&file, serde_yaml_ng::to_string(&settings).unwrap()).unwrap();

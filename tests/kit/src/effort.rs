@@ -1,6 +1,27 @@
-//! The number of cases that generated and exhaustive tests run.
+//! The number of cases that generated and exhaustive tests run. `SKEIN_TEST_SCALE` multiplies it.
 
-/// Returns `usual`, or `soak` if `SKEIN_ALL_CASES` is set, as in `.ci/soak`.
-pub fn usual_or_soak<T>(usual: T, soak: T) -> T {
-    if std::env::var_os("SKEIN_ALL_CASES").is_some() { soak } else { usual }
+use proptest::test_runner::{Config, RngSeed};
+
+use crate::random::{number_in, seed};
+
+/// Returns the multiplier, which is 1 unless it is set.
+pub fn scale() -> u16 {
+    let scale = u16::try_from(number_in("SKEIN_TEST_SCALE").unwrap_or(1));
+    scale.ok().filter(|&it| it > 0).expect("SKEIN_TEST_SCALE must be from 1 to 65535")
+}
+
+/// Returns `cases` times the multiplier.
+pub fn scaled<T: From<u16> + std::ops::Mul<Output = T>>(cases: T) -> T {
+    cases * scale().into()
+}
+
+/// For a test with a finite set of cases: returns `all` if the multiplier is above 1.
+pub fn sample_or_all<T>(sample: T, all: T) -> T {
+    if scale() > 1 { all } else { sample }
+}
+
+/// Returns the settings of a property test, with [`scaled`] cases and the usual [`seed`].
+pub fn proptest_cases(cases: u32) -> Config {
+    let rng_seed = RngSeed::Fixed(seed("proptest"));
+    Config { cases: scaled(cases), rng_seed, failure_persistence: None, ..Config::default() }
 }

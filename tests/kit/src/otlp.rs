@@ -6,7 +6,7 @@ use std::{
     io::{BufReader, Read},
 };
 
-use crate::effort::usual_or_soak;
+use crate::effort::sample_or_all;
 use prost::{Message, bytes::Bytes};
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
@@ -25,7 +25,7 @@ pub const DATASETS: [&str; 6] =
 /// Returns the datasets for a test that repeats another one over a further transport or store. The
 /// three large ones take minutes, so only `.ci/soak` asks for them.
 pub fn repeated_datasets() -> &'static [&'static str] {
-    &DATASETS[..usual_or_soak(3, DATASETS.len())]
+    &DATASETS[..sample_or_all(3, DATASETS.len())]
 }
 
 pub fn hex(bytes: &[u8]) -> String {

@@ -1,14 +1,9 @@
 //! Seeds, repeatable random numbers, and the rounds of a fuzz test.
-//!
-//! The name of a test that uses [`fuzz_rounds`] begins with `fuzz_`, so that a long run can select
-//! these tests.
 
-use std::time::Duration;
-
-use skein_base::clock::Stopwatch;
+use crate::effort::scaled;
 
 /// Returns the number in an environment variable, or None if the variable is not set.
-fn number_in(variable: &str) -> Option<u64> {
+pub fn number_in(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a whole number, not {text:?}")))
 }
@@ -28,17 +23,9 @@ pub fn seed(test: &str) -> u64 {
     seed
 }
 
-/// Returns how long a fuzz test runs at least: `SKEIN_FUZZ_SECONDS`, or no time if that is not set.
-pub fn fuzz_duration() -> Duration {
-    Duration::from_secs(number_in("SKEIN_FUZZ_SECONDS").unwrap_or(0))
-}
-
-/// Counts the rounds of a fuzz test from 0. There are `rounds_min` of them however slow the machine
-/// is, so a test may assert how many inputs it has seen. More follow until [`fuzz_duration`] is
-/// over.
-pub fn fuzz_rounds(rounds_min: u64) -> impl Iterator<Item = u64> {
-    let (started, duration) = (Stopwatch::start(), fuzz_duration());
-    (0..).take_while(move |round| *round < rounds_min || started.elapsed() < duration)
+/// Counts the rounds of a fuzz test from 0: `rounds`, times the multiplier.
+pub fn fuzz_rounds(rounds: u64) -> impl Iterator<Item = u64> {
+    0..scaled(rounds)
 }
 
 /// A generator of random numbers (xorshift64*). Unlike those of `rand`, it gives the same numbers

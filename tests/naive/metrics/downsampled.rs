@@ -14,6 +14,7 @@ use skein_spans::{
     schema::ColumnPolicy,
     set::SpanSet,
 };
+use skein_testkit::effort::scaled;
 
 use super::{MetricsCase, Variant, VariantCase};
 use crate::{
@@ -22,7 +23,7 @@ use crate::{
         Question,
         engines::{Engines, engine_of},
         model::{Span, request},
-        number_of, run,
+        run,
         traces::Dataset,
     },
     support::{
@@ -31,8 +32,7 @@ use crate::{
     },
 };
 
-/// The number of queries if `SKEIN_RANDOM_METRICS` is not set.
-const QUERIES: usize = 600;
+const QUERIES: usize = 160;
 const SECOND: u64 = 1_000_000_000;
 
 /// Returns the number of spans that each span of a trace stands for. Some row groups then have no
@@ -77,8 +77,8 @@ fn weights_agree_with_the_naive_evaluator() {
         ];
         engines.into()
     };
-    let (seed, count) = (harness::seed("weights"), number_of("SKEIN_RANDOM_METRICS", QUERIES));
-    let seen = run::<VariantCase<Downsampled>>(seed, count, 1, |world| world, engines)
+    let (seed, count) = (harness::seed("weights"), scaled(QUERIES));
+    let seen = run::<VariantCase<Downsampled>>(seed, count, |world| world, engines)
         .unwrap_or_else(|report| panic!("{report}"));
     println!("weights: {seen:?}");
     assert!(seen.selective * 4 > seen.queries, "too few queries have values: {seen:?}");

@@ -41,13 +41,12 @@ use times::Times;
 use super::{
     Question, Seen, check_forgetful,
     engines::Engines,
-    misread, run_with_environment, structure,
+    misread, run_scaled, structure,
     traces::{Dataset, once_in},
 };
 use crate::support::harness::wait;
 
-/// The number of queries if `SKEIN_RANDOM_METRICS` is not set.
-const QUERIES: usize = 1000;
+const QUERIES: usize = 160;
 
 /// One metrics question.
 #[derive(Clone)]
@@ -208,8 +207,7 @@ fn ask(engine: &Arc<dyn QueryService>, request: MetricsRequest) -> Outcome {
 
 #[test]
 fn the_engine_agrees_with_the_naive_evaluator() {
-    let seen =
-        run_with_environment::<MetricsCase>("naive metrics", "SKEIN_RANDOM_METRICS", QUERIES);
+    let seen = run_scaled::<MetricsCase>("naive metrics", QUERIES);
     assert!(
         seen.selective * 4 > seen.queries,
         "too few queries have series that are not all zeros: {seen:?}"

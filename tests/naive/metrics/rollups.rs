@@ -7,20 +7,20 @@ use std::sync::Arc;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use skein_base::{tenant::TenantId, time::intervals::Intervals};
 use skein_query::{MetricsRequest, QueryService};
+use skein_testkit::effort::scaled;
 use skein_traceql::{QueryBody, parse};
 
 use super::{MetricsCase, Variant, VariantCase, once, times::Times};
 use crate::{
     naive::{
         engines::{Engines, indexed_cluster, indexed_engines},
-        number_of, run,
+        run,
         traces::{BASE_SECONDS, Dataset, NAMES, SERVICES, once_in, one},
     },
     support::harness::{self, wait},
 };
 
-/// The number of queries if `SKEIN_RANDOM_METRICS` is not set.
-const QUERIES: usize = 1000;
+const QUERIES: usize = 160;
 const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MILLI;
 const MINUTE: u64 = 60 * SECOND;
@@ -151,9 +151,9 @@ fn with_whole_traces(mut world: Dataset) -> Dataset {
 
 #[test]
 fn rollup_tables_agree_with_the_naive_evaluator() {
-    let (seed, count) = (harness::seed("tables"), number_of("SKEIN_RANDOM_METRICS", QUERIES) / 4);
+    let (seed, count) = (harness::seed("tables"), scaled(QUERIES) / 4);
     for change in [Dataset::over_minutes as fn(Dataset) -> Dataset, with_whole_traces] {
-        let seen = run::<VariantCase<OfTables>>(seed, count, 1, change, engines)
+        let seen = run::<VariantCase<OfTables>>(seed, count, change, engines)
             .unwrap_or_else(|report| panic!("{report}"));
         assert!(seen.selective * 4 > seen.queries, "too few queries have values: {seen:?}");
     }
@@ -183,8 +183,8 @@ fn engines(world: &Dataset) -> Engines {
 
 #[test]
 fn rollups_agree_with_the_naive_evaluator() {
-    let (seed, count) = (harness::seed("rollups"), number_of("SKEIN_RANDOM_METRICS", QUERIES));
-    let seen = run::<RollupCase>(seed, count, 1, Dataset::over_minutes, engines)
+    let (seed, count) = (harness::seed("rollups"), scaled(QUERIES));
+    let seen = run::<RollupCase>(seed, count, Dataset::over_minutes, engines)
         .unwrap_or_else(|report| panic!("{report}"));
     println!("rollups: {seen:?}");
     assert!(seen.selective * 3 > seen.queries, "too few queries have values: {seen:?}");

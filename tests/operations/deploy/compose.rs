@@ -207,7 +207,7 @@ impl Container {
                 arguments.push(format!("--storage.path={}/data", root.display()));
                 "prometheus-alertmanager".into()
             }
-            Some(_) => arguments.remove(0).into(),
+            Some(_) => tools::program(&arguments.remove(0)),
         };
         let log = std::fs::File::create(root.join("log")).unwrap();
         let mut command = Command::new(program);

@@ -168,7 +168,6 @@ fn every_metric_of_dashboards_and_alerts_exists() {
 
 #[test]
 fn every_alert_fires_and_has_a_section_in_the_manual() {
-    let name = "every_alert_fires_and_has_a_section_in_the_manual";
     tools::require(&["promtool"]);
     let tests = tests_dir().with_file_name("deploy/monitoring/alerts_test.yaml");
     println!(

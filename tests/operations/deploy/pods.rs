@@ -155,7 +155,7 @@ fn start(container: &Value, root: &Path, address: &str) -> Child {
         command
     } else {
         let words = rewrite::arguments(&container["command"], root);
-        let mut command = Command::new(&words[0]);
+        let mut command = Command::new(crate::support::tools::program(&words[0]));
         command.args(&words[1..]);
         command
     };

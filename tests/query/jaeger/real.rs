@@ -1,6 +1,6 @@
 //! Skein beside a real Jaeger 1.31, which keeps its spans in memory.
 
-use std::{path::PathBuf, process::Command};
+use std::process::Command;
 
 use serde_json::json;
 
@@ -75,7 +75,7 @@ fn compare(traces: u32) {
         format!("--skein={}", skein["http"]),
         format!("--skein-thrift={}", skein["jaeger thrift_http"]),
         format!("--skein-otlp={}", skein["otlp http"]),
-        format!("--seed={}", seed(name)),
+        format!("--seed={}", seed("jaeger")),
         format!("--traces={traces}"),
     ]);
     let told = tools::run_with_input(&mut command, b"");

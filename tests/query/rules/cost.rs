@@ -2,8 +2,7 @@
 //!
 //! Spans of the benchmark's corpus arrive in real time. After five minutes the windows are full,
 //! and three more minutes are measured. The threads of the rules have a name of their own, so the
-//! system counts their time apart. `SKEIN_TEST_SPANS_PER_SECOND` (20,000) and `SKEIN_TEST_MINUTE`
-//! (60 seconds) make the measurement smaller.
+//! system counts their time apart.
 
 use std::{
     collections::BTreeMap,
@@ -44,10 +43,6 @@ const KINDS: [&str; 10] = [
 
 const SERVICES: [&str; 5] =
     ["frontend", "checkoutservice", "productcatalogservice", "cartservice", "currencyservice"];
-
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap())
-}
 
 fn rule_file(minute: u64) -> String {
     let of_service = |(number, service): (usize, &str)| {
@@ -103,8 +98,7 @@ impl RuleThreads {
 #[test]
 #[ignore = "a measurement of eight minutes, which needs the optimised program"]
 fn fifty_rules_cost_less_than_the_ingest_of_their_spans() {
-    let (rate, minute) =
-        (setting("SKEIN_TEST_SPANS_PER_SECOND", 20_000), setting("SKEIN_TEST_MINUTE", 60));
+    let (rate, minute) = (20_000_u64, 60_u64);
     let rules = Rules::new();
     let server = rules.start(
         json!({ "ruler": { "query_offset": format!("{}s", minute / 2), "poll_interval": "10s" } }),

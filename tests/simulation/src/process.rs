@@ -11,7 +11,7 @@ use skein_base::{
     error::{ErrorKind, Result},
     tenant::TenantId,
 };
-use skein_catalog::{Catalog, CatalogMetrics, poll::Poller};
+use skein_catalog::{Catalog, poll::Poller};
 use skein_compact::{
     CompactionSettings, Processes, Scheduler, SchedulerParts, TenantCompaction, TenantCompactions,
     Worker,

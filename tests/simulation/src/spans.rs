@@ -6,7 +6,7 @@ use parquet::file::reader::{FileReader, SerializedFileReader};
 use prost::Message;
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
-    common::v1::{AnyValue, KeyValue, any_value::Value},
+    common::v1::any_value::Value,
     resource::v1::Resource,
     trace::v1::{self as otlp, ResourceSpans, ScopeSpans, Status},
 };

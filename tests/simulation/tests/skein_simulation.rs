@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use skein_simulation::{Report, Run, Script, Situation};
-use skein_testkit::effort::usual_or_soak;
+use skein_testkit::effort::sample_or_all;
 
 /// The default run has the seeds below this number: two for each kind of scenario.
 const SEEDS: u64 = 42;
@@ -72,7 +72,7 @@ fn scripts_keep_to_the_model() {
             Script::LostMetaOfNewPatch => Some(Situation::MetaOfIndexedBlockLost),
             _ => None,
         };
-        for seed in 0..usual_or_soak(3, 5) {
+        for seed in 0..sample_or_all(3, 5) {
             match (Run { seed, days: 0, records_requests: false }).play(script) {
                 Ok(reached) if wanted.is_none_or(|it| reached.contains_key(&it)) => {}
                 Ok(_) => violations.push(format!("{script:?}, seed {seed} misses {wanted:?}")),

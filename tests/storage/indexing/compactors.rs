@@ -3,18 +3,10 @@
 
 use std::{collections::BTreeMap, ops::Deref, sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use futures::TryStreamExt;
-use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory};
+use object_store::{ObjectStore, memory::InMemory};
 use prometheus::Registry;
-use prost::Message;
-use skein_base::{
-    clock::{Clock, SystemClock, TestClock},
-    tenant::TenantId,
-    time::intervals::Intervals,
-};
-use skein_blocks::native::{put::put_block, writer::write_block};
-use skein_catalog::{BlockMeta, manifest::Manifest, markers::write_marker, meta::write_meta};
+use skein_base::{clock::TestClock, tenant::TenantId, time::intervals::Intervals};
+use skein_catalog::manifest::Manifest;
 use skein_compact::{
     CompactionMetrics, CompactionSettings, CycleReport, NoProcesses, Processes, Scheduler,
     SchedulerParts, TenantCompaction,
@@ -25,7 +17,6 @@ use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
 use skein_query::{MetricsRequest, QueryService, SearchRequest};
 use skein_source::live::NoLiveSpans;
-use skein_spans::{BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy};
 use skein_testkit::{
     faults::{FaultyStore, LastChange},
     world::{World, new_catalog},

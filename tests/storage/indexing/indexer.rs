@@ -3,15 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use object_store::ObjectStore;
-use prometheus::Registry;
 use skein_base::{
     clock::{Clock, TestClock},
     tenant::TenantId,
 };
 use skein_blocks::native::{put::put_block, writer::write_block};
 use skein_catalog::{
-    Catalog, CatalogMetrics, manifest::Manifest, markers::write_marker, meta::write_meta,
-    poll::Poller,
+    Catalog, manifest::Manifest, markers::write_marker, meta::write_meta, poll::Poller,
 };
 use skein_compact::{
     CompactionSettings, Scheduler, SchedulerParts, TenantCompaction,

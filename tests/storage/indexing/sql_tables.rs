@@ -17,7 +17,10 @@ use skein_spans::{
     schema::ColumnPolicy,
     value::{Value, key_value},
 };
-use skein_testkit::random::{Random, seed};
+use skein_testkit::{
+    effort::scaled,
+    random::{Random, seed},
+};
 
 use super::{
     compactors::{SECOND, tenant},
@@ -218,8 +221,7 @@ fn assert_same(text: &str, found: &Answer, expected: &Answer) {
 }
 
 fn statements(random: &mut Random) -> Vec<String> {
-    let count: usize =
-        std::env::var("SKEIN_RANDOM_STATEMENTS").map_or(200, |it| it.parse().unwrap());
+    let count: usize = scaled(200);
     (0..count / 5).map(|_| statement(random)).chain([SERVICES.to_owned()]).collect()
 }
 

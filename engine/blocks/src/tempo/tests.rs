@@ -17,7 +17,7 @@ use skein_catalog::{
     tempo::{TempoFormat, TempoVersion},
 };
 use skein_proto::otlp::{
-    common::v1::{AnyValue, ArrayValue, KeyValue, any_value::Value},
+    common::v1::{AnyValue, ArrayValue, any_value::Value},
     trace::v1::{ResourceSpans, Span, Status, span},
 };
 use skein_spans::{BlockId, TraceId, otlp::assemble::TraceAssembler};

@@ -4,12 +4,11 @@
 
 mod manifests;
 
-use futures::TryStreamExt;
 use object_store::{ObjectStoreExt, memory::InMemory, path::Path};
 use skein_bucket::slow::{Delay, SlowStore};
 use skein_spans::BlockId;
 use skein_store::{DurableLocal, MeteredStore, StoreMetrics};
-use skein_testkit::faults::{FaultyStore, LastChange};
+use skein_testkit::faults::FaultyStore;
 
 use super::*;
 use crate::{

@@ -1,9 +1,10 @@
 //! Scores the analysis on generated platforms. Each miss prints its seed, the planted event and the
-//! whole answer. `SKEIN_INCIDENT_SEEDS` sets the number of platforms per event.
+//! whole answer.
 
 use std::ops::Range;
 
 use skein_changes::{Changes, Incident, IncidentKind, SPANS_MAX};
+use skein_testkit::effort::scaled;
 
 use super::{
     platform::{DAY, Event, Platform, ZERO},
@@ -53,7 +54,7 @@ const SECONDS: u32 = 1200;
 const RATE: f64 = 0.4;
 
 fn seeds_per_event() -> u64 {
-    std::env::var("SKEIN_INCIDENT_SEEDS").map_or(2, |text| text.parse().expect("a number"))
+    scaled(2)
 }
 
 /// Returns each event with each of its seeds.
@@ -200,7 +201,7 @@ fn a_dead_zone_is_one_incident_soon_after_its_start_and_after_its_end() {
     assert!(wrong.len() <= 1, "{}", wrong.concat());
 }
 
-/// Covers a week if `SKEIN_INCIDENT_SEEDS` is raised, and otherwise eight hours.
+/// Covers a week if `SKEIN_TEST_SCALE` is raised, and otherwise eight hours.
 #[test]
 fn a_healthy_platform_has_no_incident() {
     let hours: u32 = if seeds_per_event() > 2 { 7 * 24 } else { 8 };

@@ -16,13 +16,9 @@ use std::{
 use futures::TryStreamExt;
 use object_store::{ObjectStoreExt, memory::InMemory};
 use prost::Message;
-use skein_base::clock::TestClock;
-use skein_blocks::{
-    native::{put::put_block, writer::write_block},
-    open_block::OpenBlock,
-};
+use skein_blocks::open_block::OpenBlock;
 use skein_catalog::{
-    BlockMeta, CatalogMetrics, WalRange,
+    BlockMeta, WalRange,
     manifest::{Totals, manifest_path},
     meta::{DATA_NAME, INDEX_NAME, NO_COMPACTION_NAME, tenant_path},
     ranges::Ranges,
@@ -34,13 +30,7 @@ use skein_proto::otlp::{
     trace::v1::{ResourceSpans, ScopeSpans, Span},
 };
 use skein_source::SourceRef;
-use skein_spans::{
-    TraceId,
-    builder::SpanBuilder,
-    gather::OrderedSpans,
-    otlp::decode::decode,
-    schema::{Column, ColumnPolicy},
-};
+use skein_spans::{TraceId, schema::Column};
 use skein_summary::values::add_value_hashes;
 use skein_testkit::{
     faults::{FaultyStore, LastChange},

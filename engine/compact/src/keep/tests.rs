@@ -10,19 +10,14 @@ use std::{
 use object_store::{ObjectStore, memory::InMemory};
 use prost::Message;
 use skein_base::tenant::TenantId;
-use skein_blocks::{
-    native::{put::put_block, writer::write_block},
-    open_block::OpenBlock,
-};
+use skein_blocks::open_block::OpenBlock;
 use skein_catalog::{BlockMeta, ranges::Ranges};
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
     trace::v1::{ResourceSpans, ScopeSpans, Span, Status},
 };
 use skein_source::SourceRef;
-use skein_spans::{
-    BlockId, builder::SpanBuilder, gather::OrderedSpans, otlp::decode::decode, schema::ColumnPolicy,
-};
+use skein_spans::{BlockId, builder::SpanBuilder, otlp::decode::decode};
 use skein_testkit::world::put_spans;
 
 use super::{preview::preview, *};

@@ -10,17 +10,13 @@ use std::{
 };
 
 use futures::TryStreamExt;
-use object_store::{ObjectStoreExt, memory::InMemory};
-use skein_base::{
-    clock::{SystemClock, TestClock},
-    error::ErrorKind,
-};
-use skein_blocks::native::{put::put_block, writer::write_block};
+use object_store::ObjectStoreExt;
+use skein_base::error::ErrorKind;
 use skein_catalog::{
-    BlockMeta, CatalogMetrics, cancellation,
+    BlockMeta, cancellation,
     deletions::{self, Action, Deletion, Receipt, State},
     examples::{SECOND, block, id, tenant},
-    manifest::{Manifest, manifest_path},
+    manifest::manifest_path,
     markers::write_marker,
     meta::{
         COMPACTED_META_NAME, DATA_NAME, META_NAME, delete_block, mark_compacted, object_path,
@@ -29,11 +25,7 @@ use skein_catalog::{
     segment::segment_path,
     tempo::{TempoFormat, TempoVersion},
 };
-use skein_spans::{
-    builder::{SpanBuilder, SpanFields},
-    gather::OrderedSpans,
-    schema::ColumnPolicy,
-};
+use skein_spans::builder::{SpanBuilder, SpanFields};
 use skein_store::{MeteredStore, StorageSettings, StoreMetrics};
 use skein_testkit::{
     faults::{FaultyStore, LastChange},
@@ -406,8 +398,10 @@ async fn a_patch_that_an_earlier_version_has_merged_is_not_published_again() {
         world.ingest(10..20, 1).await;
         let stopped = world.start();
         stopped.cycle().await;
-        let (manifest, segments) =
-            (world.stored_manifest().await.unwrap(), stopped.parts.catalog.segments(&world.store));
+        let (manifest, segments) = (
+            world.stored_manifest().await.unwrap(),
+            stopped.parts.catalog.segments(&world.object_store()),
+        );
         assert!(!manifest.unpublished.is_empty());
         let patch =
             segments.blocks(&tenant(), &manifest.segments[0]).await.unwrap().blocks[0].meta.clone();
@@ -569,7 +563,7 @@ async fn if_a_patch_is_gone_the_rows_that_it_hid_count_again() {
     let own = [world.ingest(0..100, 1).await.id, world.ingest(99..200, 2).await.id];
     process.run_indexing().await.unwrap();
     let manifest = world.stored_manifest().await.unwrap();
-    let segments = process.parts.catalog.segments(&world.store);
+    let segments = process.parts.catalog.segments(&world.object_store());
     let blocks = segments.blocks(&tenant(), &manifest.segments[0]).await.unwrap();
     let patch = blocks.blocks.iter().find(|block| !own.contains(&block.meta.id)).unwrap();
     for name in [META_NAME, DATA_NAME] {

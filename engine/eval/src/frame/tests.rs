@@ -5,17 +5,12 @@
 use object_store::memory::InMemory;
 use prost::Message;
 use skein_base::tenant::TenantId;
-use skein_blocks::{
-    native::{put::put_block, writer::write_block},
-    open_block::OpenBlock,
-};
+use skein_blocks::open_block::OpenBlock;
 use skein_proto::otlp::resource::v1::Resource;
 use skein_source::stats::ScanMetrics;
 use skein_spans::{
     BlockId,
     builder::{SpanBuilder, SpanFields},
-    gather::OrderedSpans,
-    schema::ColumnPolicy,
     value::{Value, key_value},
 };
 use skein_testkit::{

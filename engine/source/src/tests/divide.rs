@@ -166,7 +166,7 @@ fn parts_have_their_spans_with_resources_and_scopes_as_sent() {
 
 #[test]
 fn recorded_requests_are_divided() {
-    let stride: usize = skein_testkit::effort::usual_or_soak(5, 1);
+    let stride: usize = skein_testkit::effort::sample_or_all(5, 1);
     for name in ["cli/src/demo-data/trainticket", "tests/data/shellci", "tests/data/genai"] {
         let path =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(format!("{name}.otlp.zst"));

@@ -775,7 +775,7 @@ fn attributes_without_a_column_of_their_own_are_kept() {
 }
 
 /// Corrupt records must be refused or harmless, never panic. The checksum of the log detects
-/// changed bytes, but not a wrong writer. `SKEIN_FUZZ_SECONDS` sets how long this test runs.
+/// changed bytes, but not a wrong writer.
 #[test]
 fn fuzz_corrupt_records_never_panic() {
     let mut random = Random::new(seed("fuzz_damaged_records_never_panic"));

@@ -12,18 +12,15 @@ use std::{
 
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use async_trait::async_trait;
-use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory};
+use object_store::{ObjectStoreExt, memory::InMemory};
 use prometheus::Registry;
 use prost::Message;
 use skein_base::{clock::SystemClock, error::ErrorKind};
 use skein_blocks::{
-    native::{put::put_block, reader::BlockReader, writer::write_block},
+    native::{put::put_block, reader::BlockReader},
     open_block::OpenBlock,
 };
-use skein_catalog::{
-    Catalog, CatalogMetrics,
-    manifest::{Manifest, manifest_path},
-};
+use skein_catalog::manifest::Manifest;
 use skein_compact::{
     BlockMerger, CompactionMetrics, CompactionSettings,
     jobs::{Job, JobLimits, JobRunner, Outcome, Work},
@@ -40,11 +37,9 @@ use skein_source::{
 use skein_spans::{
     BlockId, TraceId,
     builder::{SpanBuilder, SpanFields},
-    gather::OrderedSpans,
-    schema::ColumnPolicy,
     set::SpanSet,
 };
-use skein_testkit::{effort::usual_or_soak, random::Random, world::World};
+use skein_testkit::{effort::scaled, random::Random, world::World};
 
 use super::*;
 use crate::service::{SqlService, engine::EngineSettings};
@@ -480,7 +475,7 @@ fn named_b(spans: &[Span], after: &BTreeSet<u64>) -> Vec<String> {
 
 #[tokio::test]
 async fn a_tail_finds_the_same_as_a_search_over_changed_traces() {
-    let (seeds_min, rows_min) = usual_or_soak((12, 500), (70, 3_000));
+    let (seeds_min, rows_min) = (scaled(12), scaled(500));
     for world in [Tails::new, Tails::of_two_processes] {
         let mut checked = 0;
         for seed in 0..70 {

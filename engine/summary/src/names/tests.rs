@@ -4,7 +4,6 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use object_store::memory::InMemory;
 use skein_base::{tenant::TenantId, time::Window};
 use skein_catalog::{
     manifest::{IndexSegment, Totals},

@@ -263,7 +263,7 @@ fn same(a: &Query, b: &Query) -> bool {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(500))]
+    #![proptest_config(skein_testkit::effort::proptest_cases(500))]
 
     #[test]
     fn a_printed_tree_parses_to_itself(query in any_query()) {

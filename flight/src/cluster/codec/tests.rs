@@ -8,11 +8,8 @@ use datafusion::{
 };
 use datafusion_proto::{physical_plan::AsExecutionPlan, protobuf::PhysicalPlanNode};
 use object_store::{ObjectStore, memory::InMemory};
-use prometheus::Registry;
 use prost::Message;
 use skein_base::{memory::Reservation, tenant::TenantId};
-use skein_blocks::native::{put::put_block, writer::write_block};
-use skein_catalog::{Catalog, CatalogMetrics};
 use skein_engine::{
     plan::{
         lower::{lower_metrics, lower_search},
@@ -29,8 +26,6 @@ use skein_source::scan_plan::{LiveAt, LiveRef};
 use skein_spans::{
     BlockId,
     builder::{SpanBuilder, SpanFields},
-    gather::OrderedSpans,
-    schema::ColumnPolicy,
     set::SpanSet,
 };
 use skein_testkit::{

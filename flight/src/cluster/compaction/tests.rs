@@ -8,18 +8,13 @@ use skein_base::{
     clock::{Clock, SystemClock},
     tenant::TenantId,
 };
-use skein_blocks::native::{put::put_block, writer::write_block};
 use skein_catalog::{Catalog, CatalogMetrics, meta::write_meta, poll::Poller};
 use skein_compact::{
     CompactionSettings, Scheduler, SchedulerParts, Worker,
     cluster::{ClusterParts, LogsOnDisk, WorkerMetrics},
     jobs::Work,
 };
-use skein_spans::{
-    builder::{SpanBuilder, SpanFields},
-    gather::OrderedSpans,
-    schema::ColumnPolicy,
-};
+use skein_spans::builder::{SpanBuilder, SpanFields};
 use skein_store::StorageSettings;
 use skein_testkit::world::put_spans;
 use tokio::{net::TcpListener, sync::watch};

@@ -311,7 +311,7 @@ fn sent_batches_are_decoded() {
 }
 
 /// Corrupt messages must be refused, or decoded to the same batches as by Arrow with all its
-/// checks. `SKEIN_FUZZ_SECONDS` sets how long this test runs.
+/// checks.
 #[test]
 fn fuzz_corrupt_messages_are_read_as_arrow_does_or_refused() {
     let mut random = Random::new(seed("fuzz_damaged_messages"));

@@ -459,7 +459,7 @@ fn any_request() -> impl Strategy<Value = ExportTraceServiceRequest> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(skein_testkit::effort::proptest_cases(64))]
 
     #[test]
     fn any_request_comes_back_equal(request in any_request()) {

@@ -5,15 +5,13 @@ use std::sync::Arc;
 use datafusion::{arrow::util::display::array_value_to_string, execution::memory_pool::MemoryPool};
 use futures::TryStreamExt;
 use object_store::memory::InMemory;
-use prometheus::Registry;
 use prost::Message;
 use skein_base::{
     error::{ErrorKind, Result},
     tenant::TenantId,
 };
-use skein_blocks::native::{put::put_block, writer::write_block};
 use skein_bucket::slow::{Delay, SlowStore};
-use skein_catalog::{Catalog, CatalogMetrics};
+use skein_catalog::Catalog;
 use skein_engine::{
     service::{
         SqlService,
@@ -25,8 +23,6 @@ use skein_proto::otlp::common::v1::any_value::Value;
 use skein_spans::{
     BlockId,
     builder::{SpanBuilder, SpanFields},
-    gather::OrderedSpans,
-    schema::ColumnPolicy,
     set::SpanSet,
 };
 use skein_testkit::{

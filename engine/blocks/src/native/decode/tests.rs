@@ -44,6 +44,7 @@ fn corrupt_runs_are_refused() {
 }
 
 proptest! {
+    #![proptest_config(skein_testkit::effort::proptest_cases(256))]
     #[test]
     fn packed_numbers_are_unpacked_for_every_width(width in 0_u32..=32, values in proptest::collection::vec(any::<u32>(), 0..70)) {
         let values: Vec<u32> = values.into_iter().map(|value| (u64::from(value) & ((1 << width) - 1)) as u32).collect();
@@ -63,6 +64,7 @@ proptest! {
 }
 
 proptest! {
+    #![proptest_config(skein_testkit::effort::proptest_cases(256))]
     #[test]
     fn runs_of_single_bits_are_tested_like_their_values(
         runs in proptest::collection::vec((any::<bool>(), 1_usize..100, any::<[u8; 12]>()), 0..30),

@@ -26,10 +26,7 @@ use proptest::{
     sample::select,
     test_runner::{RngAlgorithm, TestCaseError, TestRng, TestRunner},
 };
-use skein_testkit::{
-    effort::usual_or_soak,
-    random::{Random, fuzz_rounds, seed},
-};
+use skein_testkit::random::{Random, fuzz_rounds, seed};
 
 use super::*;
 
@@ -379,7 +376,7 @@ fn agrees(file: &File, chosen: &[Range<usize>]) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(skein_testkit::effort::proptest_cases(96))]
 
     #[test]
     fn columns_equal_those_of_the_parquet_library((file, chosen) in files_and_rows()) {
@@ -446,18 +443,14 @@ fn does_no_harm(
     Ok(())
 }
 
-/// `SKEIN_FUZZ_SECONDS` sets how long this test runs.
 #[test]
 fn fuzz_corrupt_pages_do_no_harm() {
     let mut random = Random::new(seed("fuzz_damaged_pages_do_no_harm"));
     let places = proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4);
     let corrupt = (files_and_rows(), places);
     for _ in fuzz_rounds(1) {
-        let config = ProptestConfig {
-            cases: usual_or_soak(100, 300),
-            failure_persistence: None,
-            ..ProptestConfig::default()
-        };
+        let config =
+            ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() };
         let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &random.bits().to_le_bytes().repeat(4));
         TestRunner::new_with_rng(config, rng)
             .run(&corrupt, |((file, chosen), places)| does_no_harm(file, &chosen, &places))

@@ -125,7 +125,7 @@ impl Jobs {
     }
 
     async fn blocks_with(&self, deletion: &Deletion) -> Vec<BlockId> {
-        let (store, catalog) = (&self.store, &self.catalog);
+        let (store, catalog) = (&self.object_store(), &self.catalog);
         blocks_with_traces(store, catalog, &tenant(), &self.manifest, deletion).await.unwrap()
     }
 
@@ -466,8 +466,9 @@ async fn an_export_leaves_out_the_traces_that_a_deletion_hides() {
     let (view, target) =
         (TenantBlocks { deletions, ..TenantBlocks::default() }, Arc::new(InMemory::new()));
     let (export, none) = (Export::new(&view, &*target, 0).unwrap(), Ranges::default());
-    assert_eq!(export.block(&world.store, &hidden, &none).await.unwrap(), None);
-    let written = Arc::new(export.block(&world.store, &mixed, &none).await.unwrap().unwrap());
+    assert_eq!(export.block(&world.object_store(), &hidden, &none).await.unwrap(), None);
+    let written =
+        Arc::new(export.block(&world.object_store(), &mixed, &none).await.unwrap().unwrap());
     let open = OpenBlock::open(target.clone(), written.clone()).await.unwrap();
     assert_eq!(open.index().traces.ids(), [1, 3, 4]);
 

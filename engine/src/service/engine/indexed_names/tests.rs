@@ -5,13 +5,12 @@
 
 use std::{ops::Deref, time::Duration};
 
-use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory};
+use object_store::ObjectStoreExt;
 use parking_lot::Mutex;
 use prost::Message;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use skein_base::{clock::SystemClock, time::Window};
-use skein_blocks::native::{put::put_block, writer::write_block};
-use skein_catalog::{Catalog, CatalogMetrics, manifest::manifest_path, meta::write_meta};
+use skein_catalog::{Catalog, meta::write_meta};
 use skein_compact::{
     CompactionMetrics, CompactionSettings,
     jobs::{Job, JobLimits, JobRunner, Outcome, Work},
@@ -28,11 +27,9 @@ use skein_source::live::NoLiveSpans;
 use skein_spans::{
     BlockId,
     builder::{SpanBuilder, SpanFields},
-    gather::OrderedSpans,
-    schema::ColumnPolicy,
 };
 use skein_testkit::{
-    effort::usual_or_soak,
+    effort::scaled,
     otlp::attribute as pair,
     random::seed,
     world::{World, new_catalog},
@@ -227,7 +224,7 @@ impl Catalogs {
         let (plain, indexed) = (self.engine(&self.plain), self.engine(&self.catalog));
         let last = self.blocks.len() as u32 * BLOCK_SECONDS;
         let mut windows = vec![None, Some(Window::since(last / 2))];
-        for _ in 0..usual_or_soak(1, 4) {
+        for _ in 0..scaled(1) {
             let start_seconds = self.random.random_range(0..last);
             let end_seconds = self.random.random_range(start_seconds..last + BLOCK_SECONDS);
             windows.push(Some(Window { start_seconds, end_seconds }));
@@ -276,9 +273,10 @@ async fn indexed_blocks_give_the_answers_of_unindexed_ones() {
     world.check_answers().await;
 
     // Retention drops the oldest block, which cuts its index segment.
+    let segments = world.catalog.segments(&world.object_store());
     let oldest = Arc::make_mut(&mut world.manifest.segments[0]);
     (oldest.dropped, oldest.is_cut) = (Ranges::of([1]), true);
-    let blocks = world.catalog.segments(&world.store).blocks(&tenant(), oldest).await.unwrap();
+    let blocks = segments.blocks(&tenant(), oldest).await.unwrap();
     let dropped = &blocks.by_serial(1).unwrap().meta;
     oldest.totals = oldest.totals.minus(skein_catalog::manifest::Totals::of(dropped));
     world.plain.remove(&tenant(), dropped.id);

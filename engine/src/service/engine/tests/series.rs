@@ -6,11 +6,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use object_store::{ObjectStore, memory::InMemory};
-use prometheus::Registry;
 use prost::Message;
 use skein_base::{error::ErrorKind, tenant::TenantId, time::intervals::Intervals};
-use skein_blocks::native::{put::put_block, writer::write_block};
-use skein_catalog::{Catalog, CatalogMetrics};
 use skein_proto::{
     otlp::common::v1::{AnyValue, KeyValue, any_value},
     tempo::TimeSeries,
@@ -20,11 +17,12 @@ use skein_series::{result::label_text, sketch};
 use skein_spans::{
     BlockId,
     builder::{SpanBuilder, SpanFields},
-    gather::OrderedSpans,
-    schema::ColumnPolicy,
     set::SpanSet,
 };
-use skein_testkit::sources::TestLive;
+use skein_testkit::{
+    sources::TestLive,
+    world::{new_catalog, put_spans},
+};
 
 use crate::service::engine::{Engine, EngineSettings};
 
