@@ -162,7 +162,7 @@ fn calls_and_edges_are_those_of_the_truth_files() {
     });
     let server = Server::start(settings(json!([{ "url": prometheus.write_url() }]), overrides));
     let mut findings = Findings::new();
-    for dataset in ["deathstar", "genai", "nodedb", "onlineboutique", "shellci", "trainticket"] {
+    for &dataset in otlp::datasets() {
         load(server.client(), &prometheus, dataset);
         findings.within(dataset);
         let truth = truth(dataset);

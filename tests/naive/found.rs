@@ -54,6 +54,7 @@ fn check(spans: &[(Span, u8)], query: &str, matched: &[u32]) {
         panic!("no search: {query}")
     };
     let world = Dataset { spans: spans.to_vec() };
+    let engines = wait(engines(&world));
     for spans_per_spanset in [1, 100] {
         let case = Case {
             longest_first: false,
@@ -70,8 +71,8 @@ fn check(spans: &[(Span, u8)], query: &str, matched: &[u32]) {
             matched,
             "{query}"
         );
-        for (name, engine) in wait(engines(&world)) {
-            let outcome = ask(&engine, case.request());
+        for (name, engine) in &engines {
+            let outcome = ask(engine, case.request());
             assert!(
                 expected.allows(&outcome),
                 "{name}: {query}\nexpected:\n{expected}answered:\n{outcome}"

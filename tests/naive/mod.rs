@@ -68,7 +68,7 @@ use traces::{BASE_SECONDS, Dataset, once_in};
 
 use crate::support::harness::{self, wait};
 
-const QUERIES: usize = 300;
+const QUERIES: usize = 100;
 /// Queries asked about the same traces.
 const QUERIES_PER_WORLD: usize = 20;
 

@@ -13,7 +13,10 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use skein_base::tenant::TenantId;
 use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_spans::{BlockId, set::SpanSet};
-use skein_testkit::sources::{TestLive, head_block};
+use skein_testkit::{
+    effort::{sample_or_all, scaled},
+    sources::{TestLive, head_block},
+};
 
 use super::{
     Case, MetricsCase, Question, RollupCase,
@@ -27,7 +30,6 @@ use crate::{
     support::harness::{self, wait},
 };
 
-const WORLDS: u64 = 16;
 const RETENTION: Duration = Duration::from_secs(10 * 24 * 3600);
 
 /// A tenant that one process and a cluster serve. Both keep their caches all the time.
@@ -101,7 +103,7 @@ impl Examiner {
 
     /// Asks several questions of each kind, and compares the tables of SQL.
     fn examine(&mut self, when: &str, world: &Dataset) {
-        (0..3).for_each(|_| self.ask_each(when, world));
+        (0..sample_or_all(1, 3)).for_each(|_| self.ask_each(when, world));
         let what = format!("SKEIN_TEST_SEED={}, {when}\n{world}", self.seed);
         let traces = structure::traces(world.all());
         wait(tables::check(&what, &*self.tenant.engine, &traces));
@@ -155,7 +157,7 @@ fn arrive(examiner: &mut Examiner, world: &Dataset, pause: Duration) -> u64 {
 }
 
 fn worlds() -> u64 {
-    WORLDS.div_ceil(stride() as u64)
+    scaled(1)
 }
 
 /// Runs `history` with random worlds. Half of them merge small blocks.

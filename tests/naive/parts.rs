@@ -92,7 +92,7 @@ fn partial_answers_repeat_nothing_and_agree_with_the_whole() {
         let seconds = SECONDS_OF_A_TURN * PLACES as u64;
         slow_metrics +=
             METRICS.iter().map(|query| metrics(&context, &*engine, query, seconds)).sum::<usize>();
-        if number + 1 >= sample_or_all(12, WORLDS) && has_enough_parts(&all, slow_metrics) {
+        if number + 1 >= sample_or_all(2, WORLDS) && has_enough_parts(&all, slow_metrics) {
             break;
         }
     }

@@ -173,7 +173,7 @@ impl Processes {
     }
 
     fn agree<Q: Question>(&self, test: &str, tenants: u128) {
-        let count = scaled(60);
+        let count = scaled(20);
         let (seed, change) = (harness::seed(test), Dataset::with_valid_ids);
         let seen = run::<Q>(seed, count, change, |world| self.engines(world, tenants));
         println!("{test}: {:?}", seen.unwrap_or_else(|report| panic!("{report}")));

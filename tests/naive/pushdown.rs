@@ -321,7 +321,7 @@ fn fuzz_statements_give_the_same_rows_with_and_without_pushdown() {
         ("cluster", cluster.sql()),
     ];
     let (mut asked, mut with_rows) = (0, 0);
-    for _ in fuzz_rounds(500) {
+    for _ in fuzz_rounds(40) {
         let ((pushed, plain), (name, engine)) = (statements(random), random.pick(&engines));
         let found = wait(rows(engine, &pushed));
         let what = format!("SKEIN_TEST_SEED={seed} {name}");

@@ -5,6 +5,7 @@ use rand::{SeedableRng, rngs::StdRng};
 use skein_base::{error::ErrorKind, tenant::TenantId};
 use skein_engine::{service::SqlService, sql::SqlLimits};
 use skein_spans::schema::ColumnPolicy;
+use skein_testkit::effort::sample_or_all;
 
 use super::{
     engines::{engine_of, local_engines, spans},
@@ -49,7 +50,7 @@ fn on_trace_id(statement: &str) -> [String; 2] {
 
 /// Checks that only the first statement of each pair has `node`, and that both return the same rows.
 fn check_pairs(node: &str, pairs: &[[String; 2]]) {
-    for seed in 0..3 {
+    for seed in 0..sample_or_all(1, 3) {
         let engines = wait(local_engines(&Dataset::random(&mut StdRng::seed_from_u64(seed))));
         let ask = |statement: &str| wait(rows(&*engines[0].1, statement));
         let has_node =

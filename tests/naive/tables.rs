@@ -403,9 +403,10 @@ pub async fn check(what: &str, engine: &dyn SqlService, traces: &[Trace<'_>]) {
 fn tables_of_random_traces_are_as_defined() {
     let seed = harness::seed("tables");
     let (mut on_path, mut edges_seen) = (0, 0);
+    let shown_min = sample_or_all(6, WORLDS as usize);
     for own_seed in seed..seed + WORLDS {
-        let has_shown_enough = on_path > WORLDS as usize && edges_seen > WORLDS as usize;
-        if own_seed - seed >= sample_or_all(24, WORLDS) && has_shown_enough {
+        let has_shown_enough = on_path > shown_min && edges_seen > shown_min;
+        if own_seed - seed >= sample_or_all(3, WORLDS) && has_shown_enough {
             break;
         }
         let random = &mut StdRng::seed_from_u64(own_seed);
@@ -431,7 +432,7 @@ fn tables_of_random_traces_are_as_defined() {
         ));
     }
     assert!(
-        on_path > WORLDS as usize && edges_seen > WORLDS as usize,
+        on_path > shown_min && edges_seen > shown_min,
         "the worlds show little: {on_path} children on paths, {edges_seen} edges"
     );
 }

@@ -25,7 +25,6 @@ const WHOLE_TRACES: usize = 20;
 fn recorded_answers_agree_live_flushed_and_restarted() {
     let entries = entries();
     let datasets = datasets(&entries);
-    assert_eq!(datasets, BTreeSet::from(["deathstar", "genai", "nodedb", "shellci"]));
     let mut server = Server::start(nothing_is_cut());
     for dataset in datasets {
         server.client().load(Transport::HttpProtobuf, dataset);
@@ -108,9 +107,14 @@ pub enum Standard {
     Parity,
 }
 
+/// Returns the recorded answers about [`otlp::datasets`].
 pub fn entries() -> Vec<Value> {
     let packed = std::fs::read(tests_dir().join("golden/conformance/tempo.json.zst")).unwrap();
-    serde_json::from_slice(&zstd::decode_all(packed.as_slice()).unwrap()).unwrap()
+    let mut all: Vec<Value> =
+        serde_json::from_slice(&zstd::decode_all(packed.as_slice()).unwrap()).unwrap();
+    assert_eq!(datasets(&all), BTreeSet::from(["deathstar", "genai", "nodedb", "shellci"]));
+    all.retain(|entry| otlp::datasets().contains(&string(entry, "dataset")));
+    all
 }
 
 /// Asks all `entries` and compares the answers.

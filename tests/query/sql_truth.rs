@@ -9,7 +9,7 @@ use crate::query::conformance::entries;
 use crate::support::harness::{
     Client, Findings, Server, Transport, nothing_is_cut, tests_dir, wait,
 };
-use crate::support::otlp::DATASETS;
+use crate::support::otlp;
 
 /// Columns counted in one statement.
 const COLUMNS_AT_ONCE: usize = 20;
@@ -257,11 +257,13 @@ pub fn check(findings: &mut Findings, client: &Client, phase: &str, datasets: &[
 #[test]
 fn the_figures_of_the_truth_files_live_and_flushed() {
     let server = Server::start(nothing_is_cut());
-    DATASETS.iter().for_each(|dataset| server.client().load(Transport::HttpProtobuf, dataset));
+    otlp::repeated_datasets()
+        .iter()
+        .for_each(|dataset| server.client().load(Transport::HttpProtobuf, dataset));
     let mut findings = Findings::new();
-    check(&mut findings, server.client(), "live", &DATASETS);
+    check(&mut findings, server.client(), "live", otlp::repeated_datasets());
     server.client().flush();
-    check(&mut findings, server.client(), "flushed", &DATASETS);
+    check(&mut findings, server.client(), "flushed", otlp::repeated_datasets());
     findings.finish();
 }
 

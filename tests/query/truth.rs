@@ -47,11 +47,11 @@ const SAMPLES: usize = 3;
 fn http_protobuf_live_flushed_and_restarted() {
     // Everything stays live until it is flushed, so that the first pass sees no block.
     let mut server = Server::start(nothing_is_cut());
-    load_all(&server, &DATASETS, Transport::HttpProtobuf);
+    load_all(&server, otlp::repeated_datasets(), Transport::HttpProtobuf);
     let mut findings = Findings::new();
     // Each phase has another sample, so every search of every dataset is run.
     let mut check_phase = |client: &Client, phase: &str, sample: usize| {
-        for dataset in DATASETS {
+        for dataset in otlp::repeated_datasets() {
             check_with_sample(&mut findings, client, dataset, phase, Depth::Everything, sample);
         }
     };
@@ -61,7 +61,7 @@ fn http_protobuf_live_flushed_and_restarted() {
     server.stop();
     server.restart();
     check_phase(server.client(), "HTTP protobuf, restarted", 2);
-    for dataset in DATASETS {
+    for dataset in otlp::repeated_datasets() {
         check_recorded_traces(&mut findings, server.client(), dataset);
     }
     findings.finish();

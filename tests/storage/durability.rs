@@ -21,6 +21,7 @@ use arrow::{
 use futures::StreamExt;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::json;
+use skein_testkit::effort::sample_or_all;
 
 use crate::support::{
     harness::{
@@ -34,7 +35,6 @@ const TENANT: &str = "durable";
 const SENDERS: u64 = 5;
 /// The number of the sender that writes tables over Arrow Flight.
 const TABLE_SENDER: u64 = 5;
-const KILLS: usize = 50;
 /// The spans' time; years ago, as nothing may depend on the clock.
 const START: u64 = 1_600_000_000_000_000_000;
 const WINDOW: (u64, u64) = (1_599_999_999, 1_600_100_000);
@@ -96,9 +96,9 @@ fn fifty_kills_lose_and_double_nothing() {
         "compactor": { "compaction": { "compaction_cycle": "100ms" } },
         "storage": { "trace": { "blocklist_poll": "200ms" } },
     }));
-    let mut all = Sent::default();
+    let (kills, mut all) = (sample_or_all(8, 50), Sent::default());
     let mut findings = Findings::new();
-    for round in 1..=KILLS as u64 {
+    for round in 1..=kills as u64 {
         let index_after = random.random_bool(0.6).then(|| random.random_range(1..=40));
         let plan = KillPlan {
             after_acknowledged: random.random_range(0..=60),
@@ -121,8 +121,8 @@ fn fifty_kills_lose_and_double_nothing() {
     check(&mut findings, server.client(), &all);
     let acknowledged: usize = all.acknowledged.values().map(BTreeSet::len).sum();
     let unknown: usize = all.unknown.values().map(BTreeSet::len).sum();
-    println!("{KILLS} kills, {acknowledged} spans acknowledged, {unknown} cut off by a kill");
-    assert!(acknowledged > KILLS * 20, "too little load to show anything");
+    println!("{kills} kills, {acknowledged} spans acknowledged, {unknown} cut off by a kill");
+    assert!(acknowledged > kills * 20, "too little load to show anything");
     check_counts(&mut findings, server.client(), &all);
     findings.finish();
 }

@@ -12,6 +12,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use skein_testkit::effort::sample_or_all;
 
 use crate::{
     query::{
@@ -29,7 +30,7 @@ use crate::{
 };
 
 const FORMATS: [&str; 2] = ["vParquet4", "vParquet5"];
-pub const DATASETS: [&str; 3] = ["genai", "nodedb", "shellci"];
+const DATASETS: [&str; 3] = ["genai", "nodedb", "shellci"];
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Copies a folder with everything in it.
@@ -69,16 +70,22 @@ pub fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     found
 }
 
+/// Returns the datasets that [`check`] asks about. The last one has 80 times the spans of the others.
+pub fn checked_datasets() -> &'static [&'static str] {
+    &DATASETS[..sample_or_all(2, 3)]
+}
+
 /// Asks everything that is recorded about the datasets.
 pub fn check(findings: &mut Findings, server: &Server, phase: &str, depth: Depth) {
-    for dataset in DATASETS {
+    for dataset in checked_datasets() {
         truth::check(findings, server.client(), dataset, phase, depth);
     }
-    let of_datasets = |entry: &Value| DATASETS.iter().any(|name| entry["dataset"] == *name);
+    let of_datasets =
+        |entry: &Value| checked_datasets().iter().any(|name| entry["dataset"] == *name);
     let entries: Vec<Value> = entries().into_iter().filter(of_datasets).collect();
-    assert!(entries.len() > 100, "{} entries", entries.len());
+    assert!(entries.len() > sample_or_all(30, 100), "{} entries", entries.len());
     conformance::check(findings, phase, server.client(), &entries, Standard::Complete);
-    sql_truth::check(findings, server.client(), phase, &DATASETS);
+    sql_truth::check(findings, server.client(), phase, checked_datasets());
 }
 
 #[test]

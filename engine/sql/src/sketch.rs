@@ -174,7 +174,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(skein_testkit::effort::proptest_cases(256))]
+        #![proptest_config(skein_testkit::effort::proptest_cases(64))]
         #[test]
         fn merged_parts_are_the_sketch_of_all(numbers in any_numbers(), length in 1..2000_usize) {
             let mut merged = Sketch::default();

@@ -212,7 +212,7 @@ mod tests {
     }
 
     /// Takes ten seconds, for which datafusion-distributed waits for the plan.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_worker_that_never_got_its_plan_is_unavailable() {
         let request = ExecuteTaskRequest {
             task_key: TaskKey { query_id: Default::default(), stage_id: 1, task_number: 0 },

@@ -10,6 +10,7 @@ use skein_engine::{
     },
     sql::SqlLimits,
 };
+use skein_testkit::effort::sample_or_all;
 
 use super::*;
 
@@ -145,7 +146,7 @@ async fn every_table_has_all_spans_wherever_it_stands_in_a_statement() {
     ];
     let cluster = TestCluster::start(live(), blocks()).await;
     let expected = [format!("|{}|", 2 * TRACES * SPANS), "|total|".into()];
-    for (a, b) in COUNTS.iter().flat_map(|a| COUNTS.map(|b| (a, b))) {
+    for (a, b) in COUNTS.iter().flat_map(|a| COUNTS.map(|b| (a, b))).step_by(sample_or_all(4, 1)) {
         let by_name = |count| format!("(SELECT name, {count} GROUP BY 1)");
         for both in [
             format!("SELECT {a} UNION ALL SELECT {b}"),

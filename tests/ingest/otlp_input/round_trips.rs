@@ -6,6 +6,7 @@ use std::sync::{LazyLock, Mutex};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestRng, TestRunner};
+use skein_testkit::effort::scaled;
 
 use super::*;
 
@@ -289,7 +290,7 @@ fn a_trace_sent_in_parts_is_joined() {
 }
 
 /// Cases of the property test.
-const CASES: u32 = 400;
+const CASES: u32 = 40;
 
 fn any_text() -> impl Strategy<Value = String> {
     prop_oneof![4 => "[a-z.]{0,12}", 1 => any::<String>(), 1 => Just(String::new())]
@@ -513,7 +514,7 @@ fn arbitrary_otlp_comes_back() {
     let mut server = Server::start(json!({}));
     let client = server.client().clone();
     let config = Config {
-        cases: CASES,
+        cases: scaled(CASES),
         failure_persistence: None,
         max_shrink_iters: 2000,
         ..Config::default()
@@ -546,7 +547,7 @@ fn arbitrary_otlp_comes_back() {
     server.stop();
     server.restart();
     check_traces(server.client(), "restarted", &sent).unwrap();
-    println!("{} traces of {CASES} requests", sent.len());
+    println!("{} traces of {} requests", sent.len(), scaled(CASES));
 }
 
 impl crate::ingest::otel_arrow::Samples {

@@ -20,6 +20,14 @@ pub fn sample_or_all<T>(sample: T, all: T) -> T {
     if scale() > 1 { all } else { sample }
 }
 
+/// Counts the points at which a test injects a fault, such as the writes of a job. Unless the multiplier
+/// is above 1, it returns the first point and then one in `stride`, with an offset from the test's seed.
+pub fn crash_points(stride: u16) -> impl Iterator<Item = u16> {
+    let stride = sample_or_all(stride, 1);
+    let offset = seed(std::thread::current().name().unwrap_or_default()) % u64::from(stride);
+    std::iter::once(0).chain((1 + offset as u16..).step_by(stride.into()))
+}
+
 /// Returns the settings of a property test, with [`scaled`] cases and the usual [`seed`].
 pub fn proptest_cases(cases: u32) -> Config {
     let rng_seed = RngSeed::Fixed(seed("proptest"));

@@ -23,8 +23,13 @@ pub const DATASETS: [&str; 6] =
     ["nodedb", "genai", "shellci", "trainticket", "deathstar", "onlineboutique"];
 
 /// Returns the datasets for a test that repeats another one over a further transport or store. The
-/// three large ones take minutes, so only `.ci/soak` asks for them.
+/// first two have a few hundred spans; only `.ci/soak` asks for the others.
 pub fn repeated_datasets() -> &'static [&'static str] {
+    &DATASETS[..sample_or_all(2, DATASETS.len())]
+}
+
+/// Returns the datasets for the main test of an API. Only `.ci/soak` asks for the three large ones.
+pub fn datasets() -> &'static [&'static str] {
     &DATASETS[..sample_or_all(3, DATASETS.len())]
 }
 

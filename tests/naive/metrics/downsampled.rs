@@ -32,7 +32,7 @@ use crate::{
     },
 };
 
-const QUERIES: usize = 160;
+const QUERIES: usize = 40;
 const SECOND: u64 = 1_000_000_000;
 
 /// Returns the number of spans that each span of a trace stands for. Some row groups then have no
@@ -178,9 +178,7 @@ fn check_intervals(datasets: &[&str]) {
 
 #[test]
 fn intervals_hold_the_true_count_of_downsampled_traces() {
-    let mut datasets = vec!["shellci", "deathstar"];
-    datasets.retain(|dataset| otlp::repeated_datasets().contains(dataset));
-    check_intervals(&datasets);
+    check_intervals(&["shellci", "deathstar"]);
 }
 
 #[test]

@@ -11,6 +11,7 @@ use serde_json::json;
 use skein_base::time::intervals::Intervals;
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
 use skein_query::MetricsRequest;
+use skein_testkit::effort::sample_or_all;
 use skein_traceql::{MetricsExpr, MetricsFunction, OverTime};
 
 use super::{
@@ -47,6 +48,9 @@ fn on_random_functions(
     let seed = harness::seed(test);
     let mut seen = 0;
     for number in 0..WORLDS {
+        if seen >= sample_or_all(10, usize::MAX) {
+            break;
+        }
         let mut random = StdRng::seed_from_u64(seed.wrapping_add(number));
         let world = Dataset::random(&mut random);
         let engines: Engines = wait(engines(&world));

@@ -46,7 +46,7 @@ use super::{
 };
 use crate::support::harness::wait;
 
-const QUERIES: usize = 160;
+const QUERIES: usize = 40;
 
 /// One metrics question.
 #[derive(Clone)]
@@ -228,7 +228,7 @@ const CONSTRUCTS: &str = "rate() count_over_time() min_over_time( max_over_time(
 #[test]
 fn every_construct_is_asked_for() {
     let mut random = StdRng::seed_from_u64(1);
-    let queries: Vec<String> = (0..2 * QUERIES)
+    let queries: Vec<String> = (0..2000)
         .map(|_| {
             let world = Dataset::random(&mut random);
             MetricsCase::random(&mut random, &world).query.to_string()

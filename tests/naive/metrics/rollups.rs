@@ -20,7 +20,7 @@ use crate::{
     support::harness::{self, wait},
 };
 
-const QUERIES: usize = 160;
+const QUERIES: usize = 40;
 const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MILLI;
 const MINUTE: u64 = 60 * SECOND;

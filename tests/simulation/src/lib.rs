@@ -128,7 +128,7 @@ impl Run {
         let Self { seed, days, .. } = self;
         self.simulate(|world| self.take_steps(world)).map_err(|violation| {
             format!(
-                "{violation}Replay: SKEIN_TEST_SEED={seed} SKEIN_SIMULATION_DAYS={days} cargo test --release -p skein-simulation no_violation\n"
+                "{violation}Replay: SKEIN_TEST_SEED={seed} SKEIN_SIMULATION_DAYS={days} cargo test -p skein-simulation no_violation\n"
             )
         })
     }

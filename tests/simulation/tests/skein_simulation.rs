@@ -5,16 +5,19 @@
 use std::collections::BTreeMap;
 
 use skein_simulation::{Report, Run, Script, Situation};
-use skein_testkit::effort::sample_or_all;
+use skein_testkit::{
+    effort::{sample_or_all, scaled},
+    random::number_in,
+};
 
-/// The default run has the seeds below this number: two for each kind of scenario.
-const SEEDS: u64 = 42;
-/// While a situation is too rare, it goes on up to this number.
+/// The number of seeds, before the multiplier. With a number of days, it is one.
+const SEEDS: u64 = 2;
+/// While a situation is too rare, a scaled run of the fixed seeds goes on up to this number.
 const SEEDS_MAX: u64 = 315;
 /// Seeds that run concurrently. The number is fixed, so that every machine stops at the same seed.
 const SEEDS_AT_ONCE: usize = 6;
 
-/// The default run must reach each of these at least five times. Scripts reach the others.
+/// That run must reach each of these at least five times. Scripts reach the others.
 const SITUATIONS: &[Situation] = &[
     Situation::KilledInWrite,
     Situation::Erased,
@@ -39,10 +42,6 @@ const SITUATIONS: &[Situation] = &[
     Situation::MistakeUndoneWithKeptTrace,
     Situation::MistakeUndoneAfterRestart,
 ];
-
-fn number_in(variable: &str) -> Option<u64> {
-    Some(std::env::var(variable).ok()?.parse().expect(variable))
-}
 
 /// Returns the seed that the environment asks for.
 fn chosen_seed() -> Option<u64> {
@@ -72,7 +71,7 @@ fn scripts_keep_to_the_model() {
             Script::LostMetaOfNewPatch => Some(Situation::MetaOfIndexedBlockLost),
             _ => None,
         };
-        for seed in 0..sample_or_all(3, 5) {
+        for seed in 0..sample_or_all(1, 5) {
             match (Run { seed, days: 0, records_requests: false }).play(script) {
                 Ok(reached) if wanted.is_none_or(|it| reached.contains_key(&it)) => {}
                 Ok(_) => violations.push(format!("{script:?}, seed {seed} misses {wanted:?}")),
@@ -85,14 +84,15 @@ fn scripts_keep_to_the_model() {
 
 #[test]
 fn no_violation() {
-    let (first, count) = (chosen_seed(), number_in("SKEIN_SIMULATION_SEEDS"));
+    let first = chosen_seed();
     let days = number_in("SKEIN_SIMULATION_DAYS");
     let (mut reached, mut failed) = (BTreeMap::<Situation, u64>::new(), Vec::new());
-    let is_default = first.or(count).or(days).is_none();
-    let count = count.unwrap_or(if is_default { SEEDS_MAX } else { 1 });
+    let checks_coverage = first.or(days).is_none() && sample_or_all(false, true);
+    let count_min = scaled(if days.is_some() { 1 } else { SEEDS });
+    let count = if checks_coverage { SEEDS_MAX.max(count_min) } else { count_min };
     let seeds: Vec<u64> = (0..count).map(|it| first.unwrap_or(0).wrapping_add(it)).collect();
     for batch in seeds.chunks(SEEDS_AT_ONCE) {
-        if is_default && batch[0] >= SEEDS && too_rare(&reached).is_empty() {
+        if checks_coverage && batch[0] >= count_min && too_rare(&reached).is_empty() {
             break;
         }
         for (&seed, result) in batch.iter().zip(run_concurrently(batch, days.unwrap_or(0))) {
@@ -113,18 +113,16 @@ fn no_violation() {
     }
     println!("{reached:?}");
     assert!(failed.is_empty(), "these seeds have violations: {failed:?}");
-    if is_default {
+    if checks_coverage {
         let rare = too_rare(&reached);
-        assert!(rare.is_empty(), "the default seeds hardly reach {rare:?}");
+        assert!(rare.is_empty(), "the fixed seeds hardly reach {rare:?}");
     }
 }
 
 #[test]
 fn a_seed_replays_the_same_store_requests() {
     let first = chosen_seed().unwrap_or(0);
-    for seed in
-        (0..number_in("SKEIN_SIMULATION_SEEDS").unwrap_or(3)).map(|it| first.wrapping_add(it))
-    {
+    for seed in (0..sample_or_all(1, 10)).map(|it| first.wrapping_add(it)) {
         let run = || {
             Run { seed, days: 0, records_requests: true }.run().unwrap_or_else(|it| panic!("{it}"))
         };

@@ -10,6 +10,7 @@ use std::{
 
 use serde_json::json;
 use skein_spans::BlockId;
+use skein_testkit::effort::crash_points;
 
 use super::bucket_server::{BucketServer, MARKERS, is_write, merging, without_compactor};
 use crate::{
@@ -60,7 +61,7 @@ fn a_marker_without_a_meta_is_skipped_and_the_log_has_the_spans() {
 /// Kills an indexing job at its first write, another one at its second write, and so on. The writes are
 /// those of patches, the index segment, the manifest, the metas of patches and the marks of replaced blocks.
 fn kill_at_each_write(merges: bool) {
-    for fatal in 0..100 {
+    for fatal in crash_points(5).map(usize::from).take_while(|&it| it < 100) {
         let when = format!("killed at write {fatal}");
         let mut shop = BucketServer::start(merging(merges));
         shop.index_round();

@@ -10,6 +10,7 @@ use skein_compact::{TenantCompaction, keep::KeepRule, restore::Restore};
 use skein_query::{QueryService, TraceRequest};
 use skein_spans::{TraceId, sample_rate::SampleRate};
 use skein_store::{MeteredStore, StoreMetrics};
+use skein_testkit::effort::crash_points;
 
 use super::{
     compactors::{Compactors, MINUTE, Process, Traces, spans, tenant},
@@ -141,7 +142,7 @@ async fn kill_at_each_write(
     is_cluster: bool,
 ) {
     let (all, counts) = (first.search("{ }").await, first.counts().await);
-    for writes in 0.. {
+    for writes in crash_points(6).map(i64::from) {
         let world = first.fork(is_cluster);
         let ((mut process, store), mut was_killed) = (world.start_dying(writes), false);
         for (step, (time, expected, keeps_counts)) in steps.iter().enumerate() {

@@ -20,7 +20,7 @@ use skein_catalog::{
 use skein_compact::{Processes, TenantCompaction, keep::KeepRule};
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
 use skein_spans::BlockId;
-use skein_testkit::world::decoded;
+use skein_testkit::{effort::crash_points, world::decoded};
 
 use super::{
     compactors::{Compactors, MINUTE, Process, Traces, spans, tenant},
@@ -178,7 +178,7 @@ async fn kill_at_each_write(action: Action, is_cluster: bool) {
     assert_eq!(found.iter().filter(|path| path.ends_with(DATA_NAME)).count(), 5, "{found:?}");
     assert!(found.iter().any(|path| path.contains("/periods/")), "{found:?}");
     let (id, expected) = (request(&first, action.clone(), &LISTED).await, after(&action));
-    for writes in 0.. {
+    for writes in crash_points(12).map(i64::from) {
         let (mut world, when) = (first.fork(is_cluster), format!("killed after {writes} writes"));
         add_others(&mut world, vec![leaky([70], 1), leaky([70], 2)]);
         let (process, store) = world.start_dying(writes);

@@ -21,7 +21,7 @@ use crate::{
     storage::{
         formats::block_files,
         stores::{spans::on_bucket, start_bucket},
-        tempo_blocks::{self, DATASETS},
+        tempo_blocks::{self, checked_datasets},
     },
     support::{
         harness::{
@@ -96,16 +96,16 @@ fn with_live_piece(datasets: &[&str], merges: bool) -> Server {
 
 #[test]
 fn one_process_holds_the_truth_before_and_after_patches() {
-    let (mut server, mut findings) = (with_live_piece(&DATASETS, false), Findings::new());
-    check(&mut findings, server.client(), &DATASETS, "indexed and live");
+    let (mut server, mut findings) = (with_live_piece(checked_datasets(), false), Findings::new());
+    check(&mut findings, server.client(), checked_datasets(), "indexed and live");
     server.client().flush();
-    check(&mut findings, server.client(), &DATASETS, "indexed and unindexed");
+    check(&mut findings, server.client(), checked_datasets(), "indexed and unindexed");
     server.client().run_indexing();
-    check(&mut findings, server.client(), &DATASETS, "indexed");
+    check(&mut findings, server.client(), checked_datasets(), "indexed");
     server.stop();
     server.restart();
     tempo_blocks::check(&mut findings, &server, "indexed and restarted", Depth::Everything);
-    for dataset in DATASETS {
+    for dataset in checked_datasets() {
         let sent: HashMap<_, _> = otlp::digests(otlp::requests(dataset));
         findings.within(format!("{dataset}, every trace by id"));
         truth::check_traces(&mut findings, server.client(), dataset, &sent);
@@ -152,11 +152,11 @@ fn a_cluster_holds_the_truth_before_and_after_indexing() {
     };
     let (mut orders, mut findings) = (Orders::of(TENANT), Findings::new());
     for piece in 0..PIECES {
-        send_piece(&writer, &DATASETS, piece);
+        send_piece(&writer, checked_datasets(), piece);
         orders.send_round(&writer);
         orders.assert_never_wrong("live", &reader);
         if piece == PIECES - 1 {
-            check(&mut findings, &reader, &DATASETS, "indexed and live");
+            check(&mut findings, &reader, checked_datasets(), "indexed and live");
         }
         std::thread::scope(|scope| {
             let job = scope.spawn(indexing);
@@ -165,7 +165,7 @@ fn a_cluster_holds_the_truth_before_and_after_indexing() {
             }
         });
     }
-    for tenant in DATASETS.into_iter().chain([TENANT]) {
+    for tenant in checked_datasets().iter().copied().chain([TENANT]) {
         assert!(bucket.object(&format!("@catalog/roots/{tenant}")).is_some(), "{tenant}");
     }
     // A new process has the newest manifest at once.
@@ -173,7 +173,7 @@ fn a_cluster_holds_the_truth_before_and_after_indexing() {
     fleet.start(read);
     until("the processes", PATIENCE, || fleet.is_ready());
     orders.assert_never_wrong("indexed and restarted", &reader);
-    check(&mut findings, &reader, &DATASETS, "indexed and restarted");
+    check(&mut findings, &reader, checked_datasets(), "indexed and restarted");
     findings.finish();
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use skein_bucket::s3::{Bucket, Rules};
+use skein_testkit::effort::sample_or_all;
 
 use super::{
     bucket_server::{
@@ -30,7 +31,7 @@ fn two_single_processes_indexing_at_the_same_time() {
         merge(&mut settings, merging(merges));
         let mut shop = BucketServer::start(settings.clone());
         let mut other = start_on(&shop.bucket, settings);
-        for round in 0..3 {
+        for round in 0..sample_or_all(1, 3) {
             let clients = [shop.server.client(), other.client()];
             for client in clients {
                 shop.orders.send_round(client);

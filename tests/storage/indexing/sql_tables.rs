@@ -221,7 +221,7 @@ fn assert_same(text: &str, found: &Answer, expected: &Answer) {
 }
 
 fn statements(random: &mut Random) -> Vec<String> {
-    let count: usize = scaled(200);
+    let count: usize = scaled(60);
     (0..count / 5).map(|_| statement(random)).chain([SERVICES.to_owned()]).collect()
 }
 

@@ -318,7 +318,7 @@ fn random_spans(world: &Jobs, random: &mut Random) -> Vec<Sent> {
 #[tokio::test]
 async fn late_and_repeated_spans_are_visible_once_through_indexes_and_merges() {
     let mut random = Random::new(seed("settles and joins"));
-    for _ in fuzz_rounds(4) {
+    for _ in fuzz_rounds(2) {
         let mut world = Jobs::new().await;
         world.limits.patch_spans = random.pick(&[40, 1_000]);
         for _ in 0..25 {

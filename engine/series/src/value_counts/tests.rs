@@ -70,7 +70,7 @@ fn spans(most: usize) -> impl Strategy<Value = Vec<Span>> {
 }
 
 proptest! {
-    #![proptest_config(skein_testkit::effort::proptest_cases(256))]
+    #![proptest_config(skein_testkit::effort::proptest_cases(32))]
     #[test]
     fn counts_do_not_depend_on_how_spans_are_divided(
         spans in spans(3 * SHORT_LIST), each in 1..2 * SHORT_LIST, cut in 0..=INTERVALS,

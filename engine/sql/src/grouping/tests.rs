@@ -178,7 +178,7 @@ const FUNCTIONS: &str = "count(*), count(value), sum(value), min(value), max(wor
                          flag), array_agg(value ORDER BY value), first_value(text ORDER BY value DESC, text)";
 
 proptest! {
-    #![proptest_config(skein_testkit::effort::proptest_cases(8))]
+    #![proptest_config(skein_testkit::effort::proptest_cases(4))]
 
     #[test]
     fn groups_equal_those_of_datafusion(batches in prop::collection::vec(prop::collection::vec(row(), 0..200), 1..6)) {

@@ -39,7 +39,11 @@ use skein_spans::{
     builder::{SpanBuilder, SpanFields},
     set::SpanSet,
 };
-use skein_testkit::{effort::scaled, random::Random, world::World};
+use skein_testkit::{
+    effort::{sample_or_all, scaled},
+    random::Random,
+    world::World,
+};
 
 use super::*;
 use crate::service::{SqlService, engine::EngineSettings};
@@ -475,7 +479,7 @@ fn named_b(spans: &[Span], after: &BTreeSet<u64>) -> Vec<String> {
 
 #[tokio::test]
 async fn a_tail_finds_the_same_as_a_search_over_changed_traces() {
-    let (seeds_min, rows_min) = (scaled(12), scaled(500));
+    let (seeds_min, rows_min) = sample_or_all((3, 120), (70, 3_000));
     for world in [Tails::new, Tails::of_two_processes] {
         let mut checked = 0;
         for seed in 0..70 {

@@ -29,7 +29,7 @@ use skein_spans::{
     builder::{SpanBuilder, SpanFields},
 };
 use skein_testkit::{
-    effort::scaled,
+    effort::{sample_or_all, scaled},
     otlp::attribute as pair,
     random::seed,
     world::{World, new_catalog},
@@ -224,14 +224,15 @@ impl Catalogs {
         let (plain, indexed) = (self.engine(&self.plain), self.engine(&self.catalog));
         let last = self.blocks.len() as u32 * BLOCK_SECONDS;
         let mut windows = vec![None, Some(Window::since(last / 2))];
-        for _ in 0..scaled(1) {
+        for _ in 0..sample_or_all(1, 4) {
             let start_seconds = self.random.random_range(0..last);
             let end_seconds = self.random.random_range(start_seconds..last + BLOCK_SECONDS);
             windows.push(Some(Window { start_seconds, end_seconds }));
         }
         let filters = ["{ span.mixed = true }", r#"{ span.mixed = 20 || .pod = "pod 70" }"#];
-        for window in windows {
-            for filter in filters.map(|it| Some(it.to_owned())).into_iter().chain([None]) {
+        for (turn, window) in windows.into_iter().enumerate() {
+            let filters = [None].into_iter().chain(filters.map(|it| Some(it.to_owned())));
+            for filter in filters.cycle().skip(turn).take(sample_or_all(1, 3)) {
                 let answers = async |engine: &Engine| {
                     let mut all = Vec::new();
                     for scope in [None, Some(TagScope::Event)] {

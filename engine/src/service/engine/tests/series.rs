@@ -20,6 +20,7 @@ use skein_spans::{
     set::SpanSet,
 };
 use skein_testkit::{
+    effort::sample_or_all,
     sources::TestLive,
     world::{new_catalog, put_spans},
 };
@@ -351,8 +352,10 @@ fn kept(trace: u128, threshold: u64) -> Option<String> {
 
 #[tokio::test]
 async fn intervals_cover_the_true_values_in_95_of_100_samplings() {
-    const SAMPLINGS: u64 = 1000;
     const TRACES: u64 = 1500;
+    let samplings: u32 = sample_or_all(40, 1000);
+    // Chance moves the share by the inverse square root of the samplings.
+    let tolerance = 0.02 * (1000.0 / f64::from(samplings)).sqrt();
     let queries = [
         "{ } | rate()",
         "{ status = error } | rate()",
@@ -366,7 +369,7 @@ async fn intervals_cover_the_true_values_in_95_of_100_samplings() {
         truths.push(points(&ask(&whole, query, hour(), 0).await, ""));
     }
     let mut covered = vec![(0, 0); queries.len()];
-    for sampling in 1..=SAMPLINGS {
+    for sampling in 1..=u64::from(samplings) {
         // Probabilities from 1 % to 50 %, half of them below 7 %.
         let probability = 0.01 * 50f64.powf(part(sampling));
         let threshold = ((1.0 - probability) * (1u64 << 56) as f64) as u64;
@@ -393,7 +396,10 @@ async fn intervals_cover_the_true_values_in_95_of_100_samplings() {
     for (query, (covered, all)) in queries.iter().zip(covered) {
         let share = f64::from(covered) / f64::from(all);
         eprintln!("{query}: {:.2} % of {all}", share * 100.0);
-        assert!(all >= 5000 && (0.93..=0.97).contains(&share), "{query}: {share} of {all}");
+        assert!(
+            all >= 5 * samplings && (share - 0.95).abs() <= tolerance,
+            "{query}: {share} of {all}"
+        );
     }
 }
 
