@@ -74,7 +74,10 @@ fn check_cluster(settings: &Settings, findings: &mut Findings) {
         findings
             .errors
             .push(format!("cluster.timer_speedup: must be from 1 to {TIMER_SPEEDUP_MAX}"));
-    } else if speedup > 1 && !settings.cluster.is_on_this_machine() {
+    } else if speedup > 1
+        && matches!(settings.mode(), Ok(Mode::Cluster(_)))
+        && !settings.cluster.is_on_this_machine()
+    {
         findings.errors.push(
             "cluster.timer_speedup: is only for test clusters on one machine; remove it, or set cluster.listen_address to a loopback address".to_owned(),
         );

@@ -318,9 +318,10 @@ fn listeners_are_printed_before_ready() {
 
 #[test]
 fn only_an_unoptimised_build_warns_in_the_server_and_in_benchmarks() {
-    let expected = usize::from(cfg!(debug_assertions));
-    for text in [Server::start(json!({})).log(), fail(&["bench", "ingest", "missing.otlp"])] {
-        assert_eq!(text.matches("this build is unoptimised").count(), expected, "{text}");
+    let (log, bench) = (Server::start(json!({})).log(), fail(&["bench", "ingest", "missing.otlp"]));
+    for (text, level) in [(log, "WARN"), (bench, "skein: warning:")] {
+        let warns = text.contains(&format!("{level} this build is unoptimised"));
+        assert_eq!(warns, cfg!(debug_assertions), "{text}");
     }
 }
 
@@ -331,5 +332,8 @@ fn only_a_cluster_on_one_machine_may_speed_its_timers_up() {
     for flag in ["-cluster.timer_speedup=0", "-cluster.timer_speedup=21"] {
         assert!(fail(&["-config.verify", local, flag]).contains("must be from 1 to 20"));
     }
-    assert!(fail(&["-config.verify", "-cluster.timer_speedup=2"]).contains("loopback"));
+    assert!(
+        fail(&["-config.verify", "-target=querier", "-cluster.timer_speedup=2"])
+            .contains("loopback")
+    );
 }

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 use skein_proto::otlp::{common::v1::any_value, trace::v1::Status};
-use skein_testkit::shop::Shop;
+use skein_testkit::shop::{Shop, TENANT};
 
 use crate::clients::cli::{stderr, stdout};
 use crate::support::harness::{self, Server};
@@ -133,7 +133,7 @@ fn a_tenant_that_the_server_ignores_is_named_once() {
         &["load", file, "--url", &format!("http://{}", addresses.otlp_http)],
         &["load", file, "--url", &format!("grpc://{}", addresses.otlp_grpc)],
     ] {
-        let said = stderr(&shop.run(arguments));
+        let said = stderr(&shop.command(arguments).env("SKEIN_TENANT", TENANT).output().unwrap());
         assert_eq!(
             said.matches("multi-tenancy is disabled on this server, so 'shop' is ignored").count(),
             1,
