@@ -54,70 +54,6 @@ fn costs_are_told(costs: &Value) {
     }
 }
 
-#[test]
-fn duckdb_answers_the_same_over_the_same_blocks() {
-    let python = python();
-    let dir = ingested("onlineboutique");
-    let data = dir.path().to_str().unwrap();
-    let told = report(&[
-        "sql",
-        "--data",
-        data,
-        "--duckdb",
-        python.to_str().unwrap(),
-        "--runs",
-        "2",
-        "--json",
-    ]);
-    assert_eq!(told["duckdb_version"], "2.0.0");
-    let statements = told["statements"].as_array().unwrap();
-    assert_eq!(statements.len(), 4);
-    for statement in statements {
-        assert_eq!(statement["agrees"], true, "{statement}");
-        assert!(
-            statement["rows"].as_u64().unwrap() > 0 && statement["difference_max"].is_number(),
-            "{statement}"
-        );
-        assert!(statement["sql"].is_string() && statement["duckdb_sql"].is_string());
-        assert!(
-            statement["times_wall"].as_f64().unwrap() > 0.0 && statement["times_cpu"].is_number()
-        );
-        costs_are_told(&statement["skein"]);
-        costs_are_told(&statement["duckdb"]);
-    }
-    assert!(
-        statements[0]["name"] == "spans by service" && statements[0]["difference_max"] == 0.0,
-        "{}",
-        statements[0]
-    );
-
-    // Without DuckDB, the command prints only the figures of the server.
-    let alone = report(&["sql", "--data", data, "--runs", "1", "--json"]);
-    assert!(
-        alone["duckdb_version"].is_null() && alone["statements"].as_array().unwrap().len() == 4
-    );
-    costs_are_told(&alone["statements"][3]["skein"]);
-    let table = bench(&["sql", "--data", data, "--runs", "1"]);
-    let table = String::from_utf8_lossy(&table.stdout).into_owned();
-    assert!(
-        table.contains("median ms") && table.contains("top ten URLs") && table.lines().count() == 5,
-        "{table}"
-    );
-}
-
-#[test]
-fn the_cost_of_metrics_is_shown() {
-    let file = tests_dir().join("data/deathstar.otlp.zst");
-    let cost = |arguments: &[&str]| {
-        let told = report(&[&["ingest", file.to_str().unwrap(), "--json"], arguments].concat());
-        told["metrics_cpu_micros_per_span"].as_f64().unwrap()
-    };
-    // The thread of the metrics generator also runs without processors, but then it has nothing to
-    // do.
-    let (without, with) = (cost(&[]), cost(&["--metrics"]));
-    assert!(with > 5.0 * without, "{without} µs without processors, {with} µs with them");
-}
-
 /// The owner of the data may keep it longer than the default retention.
 #[test]
 fn measuring_queries_leaves_old_blocks_alone() {
@@ -130,42 +66,6 @@ fn measuring_queries_leaves_old_blocks_alone() {
         let settings: Value = serde_yaml_ng::from_slice(&settings).unwrap();
         assert_eq!(settings["compactor"]["disabled"], true, "{command}");
     }
-}
-
-#[test]
-fn a_missing_duckdb_is_an_error() {
-    let dir = ingested("nodedb");
-    let refused = bench(&[
-        "sql",
-        "--data",
-        dir.path().to_str().unwrap(),
-        "--duckdb",
-        "/nonexistent/python",
-        "--runs",
-        "1",
-    ]);
-    let complaint = String::from_utf8_lossy(&refused.stderr);
-    assert!(!refused.status.success() && complaint.contains("/nonexistent/python"), "{complaint}");
-}
-
-#[test]
-fn small_blocks_are_made_and_measured_in_a_bucket() {
-    let dir = tempfile::tempdir().unwrap();
-    let (data, file) = (dir.path().to_str().unwrap(), tests_dir().join("data/deathstar.otlp.zst"));
-    let file = file.to_str().unwrap();
-    let told = report(&["ingest", file, "--dir", data, "--block-spans", "1000", "--json"]);
-    assert_eq!(told["spans"], told["spans_in_blocks"]);
-    let blocks = told["blocks"].as_u64().unwrap();
-    assert!((60..=158).contains(&blocks), "{told}");
-
-    let questions = dir.path().join("questions.txt");
-    std::fs::write(&questions, "search first last 20 { name = `nothing` }\n").unwrap();
-    let questions = questions.to_str().unwrap();
-    let latency = ["--store-latency", "50ms", "--runs", "1", "--json"];
-    let told = report(&[&["query", "--data", data, "--queries", questions], &latency[..]].concat());
-    let requests = |state: &str| told[0][state]["requests"].as_u64().unwrap();
-    assert!(told[0]["cold"]["error"].is_null() && requests("cold") > 0, "{told}");
-    assert!(requests("start") < blocks / 2, "an earlier server has settled the blocks: {told}");
 }
 
 const ALL_TIME: (u64, u64) = (1, 4_000_000_000);
@@ -217,28 +117,6 @@ fn small_recording() -> (String, u64, u64) {
 }
 
 #[test]
-fn a_corpus_follows_from_its_seed() {
-    let dir = tempfile::tempdir().unwrap();
-    let made = |name: &str, seed: &str| {
-        let file = path_in(dir.path(), name);
-        let truth = corpus(&file, &["--spans", "5000", "--batch", "100", "--seed", seed]);
-        (fs::read(file).unwrap(), truth)
-    };
-    let ((plain, truth), (packed, same), (other, _)) =
-        (made("a", "7"), made("b.zst", "7"), made("c", "8"));
-    assert!(plain == zstd::decode_all(&packed[..]).unwrap() && plain != other);
-    assert_eq!(truth, same);
-    let spans = truth["spans"].as_u64().unwrap();
-    assert!((5000..7000).contains(&spans), "{spans}");
-    assert_eq!(
-        (&truth["requests"], &truth["bytes"]),
-        (&json!(spans.div_ceil(100)), &json!(plain.len()))
-    );
-    let written = fs::read(dir.path().join("a.truth.json")).unwrap();
-    assert_eq!(serde_json::from_slice::<Value>(&written).unwrap(), truth);
-}
-
-#[test]
 fn a_corpus_overwrites_nothing_and_leaves_nothing_after_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let (file, from) = (path_in(dir.path(), "corpus"), path_in(&tests_dir(), "data"));
@@ -258,101 +136,6 @@ fn a_corpus_overwrites_nothing_and_leaves_nothing_after_an_error() {
         let told = complaint(&["corpus", &file, option, value]);
         assert!(told.contains(option) && files() == 0, "{told}");
     }
-}
-
-#[test]
-fn a_server_finds_the_truth_of_a_corpus_and_answers_its_queries() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = path_in(dir.path(), "corpus");
-    // With so many failures, a small corpus has matches for searches that are rare in a large one.
-    let truth = corpus(&file, &["--spans", "200000", "--errors", "0.5"]);
-    let server = Server::start(json!({}));
-    assert_eq!(send_to(&server, &file, &["--tenants", "1"])["spans"], truth["spans"]);
-    let search = |query: &str| found(&server, "t0", query, ALL_TIME);
-    assert_eq!(truth["traces"], search("{ }").len());
-    assert_eq!(truth["traces_with_error"], search("{ status = error }").len());
-    let needles = search("{ span.app.needle = `found` }");
-    let needle = truth["needles"]["found"].as_str().unwrap();
-    assert_eq!(needles.len(), 1);
-    assert_eq!(format!("{:0>32}", needles[0]["traceID"].as_str().unwrap()), needle);
-    for sample in truth["sample_traces"].as_array().unwrap() {
-        let id = otlp::trace_id(sample["traceID"].as_str().unwrap());
-        let trace = wait(server.client().trace("t0", id)).unwrap();
-        let scopes = trace.iter().flat_map(|resource| &resource.scope_spans);
-        assert_eq!(sample["spans"], scopes.map(|scope| scope.spans.len()).sum::<usize>());
-    }
-
-    let list = fs::read_to_string(tests_dir().join("../docs/bench-queries.txt")).unwrap();
-    let searches: Vec<&str> = list
-        .lines()
-        .filter_map(|line| Some(line.strip_prefix("search 1 4000000000 ")?.split_once(' ')?.1))
-        .collect();
-    assert!(searches.len() > 5);
-    for query in searches {
-        // Only one URL in 4,096 has these three digits.
-        assert!(!search(&query.replace("trace=abc", "trace=a")).is_empty(), "{query}");
-    }
-
-    let (url, queries) = (urls(&server).0, format!("{file}.queries.txt"));
-    let answers = report(&[
-        "query",
-        "--url",
-        &url,
-        "--tenant",
-        "t0",
-        "--queries",
-        &queries,
-        "--runs",
-        "1",
-        "--json",
-    ]);
-    let answers = answers.as_array().unwrap();
-    assert_eq!((answers.len(), &answers[0]["query"]), (24, &json!(format!("trace {needle}"))));
-    for answer in answers {
-        // A server may answer 404 for the trace that is missing on purpose.
-        let is_missing = answer["query"].as_str().unwrap().starts_with("trace 0badc0ffee");
-        assert!(is_missing || answer["error"].is_null(), "{answer}");
-    }
-}
-
-#[test]
-fn rounds_are_indexed_and_asked_over_a_bucket() {
-    let dir = tempfile::tempdir().unwrap();
-    let (file, data) = (path_in(dir.path(), "corpus"), path_in(dir.path(), "data"));
-    let spans = corpus(&file, &["--spans", "5000", "--errors", "0.5"])["spans"].as_u64().unwrap();
-    let scale = ["scale", "--dir", &data, "--store-latency", "1ms"];
-    assert!(complaint(&scale).contains("has no rounds yet"));
-    let load = |options: &[&str]| {
-        let always = [file.as_str(), "--late", "0.2", "--load-only", "--json"];
-        report(&[&scale[..], &always, options].concat())["load"].take()
-    };
-    let first = load(&["--rounds", "3"]);
-    assert_eq!((&first["spans"], &first["stored_spans"]), (&json!(3 * spans), &json!(3 * spans)));
-    // The late spans of these rounds belong to traces that are indexed already.
-    let then = load(&["--rounds", "2", "--settle-after"]);
-    let all = 3 * spans + then["spans"].as_u64().unwrap();
-    assert!(all > 5 * spans && then["stored_spans"] == all, "{then}");
-    for key in ["jobs_cpu_micros_per_span", "job_seconds", "catalog_share", "patches"] {
-        assert!(then[key].as_f64().is_some_and(|number| number > 0.0), "{key}: {then}");
-    }
-
-    let asked = report(&[&scale[..], &["--json"]].concat());
-    let queries = asked["queries"].as_array().unwrap();
-    assert_eq!(queries.len(), 12);
-    for query in queries {
-        let expected = match query["name"].as_str().unwrap() {
-            "trace_missing" | "order_id_missing" => 0..=0,
-            "needle" => 1..=1,
-            "sql_count" => all..=all,
-            _ => 1..=all,
-        };
-        let found = |turn: &str| query[turn]["found"].as_u64();
-        assert!(found("cold").is_some_and(|found| expected.contains(&found)), "{query}");
-        assert!(found("again") == found("cold") && query["cold"]["requests"] != 0, "{query}");
-    }
-    let table = bench(&[&scale[..], &["--only", "needle,sql_count"]].concat()).stdout;
-    let table = String::from_utf8(table).unwrap();
-    assert!(table.lines().count() == 3 && table.contains("needle"), "{table}");
 }
 
 #[test]
@@ -398,44 +181,283 @@ fn requests_go_to_the_tenants_in_turn() {
     assert!(complaint(&["ingest", "-", "--rounds", "2"]).contains("save it to a file"));
 }
 
-#[test]
-fn ingest_is_measured_beside_another_server() {
-    let (file, spans, traces) = small_recording();
-    let other = Server::start(json!({ "multitenancy_enabled": false }));
-    let ((url, endpoint), pid) = (urls(&other), other.pid().to_string());
-    let blocks = other.blocks();
-    let against = ["--against", &url, "--against-endpoint", &endpoint, "--against-pid", &pid];
-    let command = [&["ingest", &file, "--settle", "1s"], &against[..]].concat();
-    let with_blocks =
-        [&command[..], &["--against-blocks", blocks.to_str().unwrap(), "--json"]].concat();
-    let told = report(&with_blocks);
-    for figures in [&told, &told["against"]] {
-        assert_eq!(figures["spans"], spans);
-        for key in ["cpu_micros_per_span", "peak_resident_bytes", "bytes_per_span"] {
-            assert!(figures[key].as_f64().is_some_and(|number| number > 0.0), "{key}: {told}");
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn a_missing_duckdb_is_an_error() {
+        let dir = ingested("nodedb");
+        let refused = bench(&[
+            "sql",
+            "--data",
+            dir.path().to_str().unwrap(),
+            "--duckdb",
+            "/nonexistent/python",
+            "--runs",
+            "1",
+        ]);
+        let complaint = String::from_utf8_lossy(&refused.stderr);
+        assert!(
+            !refused.status.success() && complaint.contains("/nonexistent/python"),
+            "{complaint}"
+        );
+    }
+
+    #[test]
+    fn ingest_is_measured_beside_another_server() {
+        let (file, spans, traces) = small_recording();
+        let other = Server::start(json!({ "multitenancy_enabled": false }));
+        let ((url, endpoint), pid) = (urls(&other), other.pid().to_string());
+        let blocks = other.blocks();
+        let against = ["--against", &url, "--against-endpoint", &endpoint, "--against-pid", &pid];
+        let command = [&["ingest", &file, "--settle", "1s"], &against[..]].concat();
+        let with_blocks =
+            [&command[..], &["--against-blocks", blocks.to_str().unwrap(), "--json"]].concat();
+        let told = report(&with_blocks);
+        for figures in [&told, &told["against"]] {
+            assert_eq!(figures["spans"], spans);
+            for key in ["cpu_micros_per_span", "peak_resident_bytes", "bytes_per_span"] {
+                assert!(figures[key].as_f64().is_some_and(|number| number > 0.0), "{key}: {told}");
+            }
+        }
+        assert_eq!(found(&other, "single-tenant", "{ }", ALL_TIME).len() as u64, traces);
+        assert!(complaint(&with_blocks).contains("already contains blocks"));
+        let table = String::from_utf8(bench(&command).stdout).unwrap();
+        assert!(table.contains("against") && table.contains("CPU per span"), "{table}");
+    }
+
+    #[test]
+    fn a_steady_run_reports_the_cpu_of_each_role() {
+        let file = tests_dir().join("data/genai.otlp.zst");
+        let told = report(&["steady", file.to_str().unwrap(), "--rounds", "1", "--json"]);
+        assert!(told["spans"].as_u64().unwrap() > 0, "{told}");
+        assert_eq!(told["queries"], 5, "one refresh of the dashboard");
+        let roles = told["cpu_micros_per_span"].as_object().unwrap();
+        for role in ["distributor", "ingester", "querier", "query-frontend", "compactor"] {
+            assert!(roles.contains_key(role), "{role}: {told}");
+        }
+        assert!(roles.values().map(|micros| micros.as_f64().unwrap()).sum::<f64>() > 0.0, "{told}");
+        let cost = |role: &str| roles[role].as_f64().unwrap();
+        let expected = cost("compactor") / (cost("distributor") + cost("ingester"));
+        match told["compaction_per_ingest"].as_f64() {
+            Some(ratio) => assert!((ratio - expected).abs() < 1e-6, "{told}"),
+            None => assert!(!expected.is_finite(), "{told}"),
         }
     }
-    assert_eq!(found(&other, "single-tenant", "{ }", ALL_TIME).len() as u64, traces);
-    assert!(complaint(&with_blocks).contains("already contains blocks"));
-    let table = String::from_utf8(bench(&command).stdout).unwrap();
-    assert!(table.contains("against") && table.contains("CPU per span"), "{table}");
 }
 
-#[test]
-fn a_steady_run_reports_the_cpu_of_each_role() {
-    let file = tests_dir().join("data/genai.otlp.zst");
-    let told = report(&["steady", file.to_str().unwrap(), "--rounds", "1", "--json"]);
-    assert!(told["spans"].as_u64().unwrap() > 0, "{told}");
-    assert_eq!(told["queries"], 5, "one refresh of the dashboard");
-    let roles = told["cpu_micros_per_span"].as_object().unwrap();
-    for role in ["distributor", "ingester", "querier", "query-frontend", "compactor"] {
-        assert!(roles.contains_key(role), "{role}: {told}");
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn the_cost_of_metrics_is_shown() {
+        let file = tests_dir().join("data/deathstar.otlp.zst");
+        let cost = |arguments: &[&str]| {
+            let told = report(&[&["ingest", file.to_str().unwrap(), "--json"], arguments].concat());
+            told["metrics_cpu_micros_per_span"].as_f64().unwrap()
+        };
+        // The thread of the metrics generator also runs without processors, but then it has nothing to
+        // do.
+        let (without, with) = (cost(&[]), cost(&["--metrics"]));
+        assert!(with > 5.0 * without, "{without} µs without processors, {with} µs with them");
     }
-    assert!(roles.values().map(|micros| micros.as_f64().unwrap()).sum::<f64>() > 0.0, "{told}");
-    let cost = |role: &str| roles[role].as_f64().unwrap();
-    let expected = cost("compactor") / (cost("distributor") + cost("ingester"));
-    match told["compaction_per_ingest"].as_f64() {
-        Some(ratio) => assert!((ratio - expected).abs() < 1e-6, "{told}"),
-        None => assert!(!expected.is_finite(), "{told}"),
+
+    #[test]
+    fn small_blocks_are_made_and_measured_in_a_bucket() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, file) =
+            (dir.path().to_str().unwrap(), tests_dir().join("data/deathstar.otlp.zst"));
+        let file = file.to_str().unwrap();
+        let told = report(&["ingest", file, "--dir", data, "--block-spans", "1000", "--json"]);
+        assert_eq!(told["spans"], told["spans_in_blocks"]);
+        let blocks = told["blocks"].as_u64().unwrap();
+        assert!((60..=158).contains(&blocks), "{told}");
+
+        let questions = dir.path().join("questions.txt");
+        std::fs::write(&questions, "search first last 20 { name = `nothing` }\n").unwrap();
+        let questions = questions.to_str().unwrap();
+        let latency = ["--store-latency", "50ms", "--runs", "1", "--json"];
+        let told =
+            report(&[&["query", "--data", data, "--queries", questions], &latency[..]].concat());
+        let requests = |state: &str| told[0][state]["requests"].as_u64().unwrap();
+        assert!(told[0]["cold"]["error"].is_null() && requests("cold") > 0, "{told}");
+        assert!(requests("start") < blocks / 2, "an earlier server has settled the blocks: {told}");
+    }
+
+    #[test]
+    fn a_corpus_follows_from_its_seed() {
+        let dir = tempfile::tempdir().unwrap();
+        let made = |name: &str, seed: &str| {
+            let file = path_in(dir.path(), name);
+            let truth = corpus(&file, &["--spans", "5000", "--batch", "100", "--seed", seed]);
+            (fs::read(file).unwrap(), truth)
+        };
+        let ((plain, truth), (packed, same), (other, _)) =
+            (made("a", "7"), made("b.zst", "7"), made("c", "8"));
+        assert!(plain == zstd::decode_all(&packed[..]).unwrap() && plain != other);
+        assert_eq!(truth, same);
+        let spans = truth["spans"].as_u64().unwrap();
+        assert!((5000..7000).contains(&spans), "{spans}");
+        assert_eq!(
+            (&truth["requests"], &truth["bytes"]),
+            (&json!(spans.div_ceil(100)), &json!(plain.len()))
+        );
+        let written = fs::read(dir.path().join("a.truth.json")).unwrap();
+        assert_eq!(serde_json::from_slice::<Value>(&written).unwrap(), truth);
+    }
+
+    #[test]
+    fn a_server_finds_the_truth_of_a_corpus_and_answers_its_queries() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = path_in(dir.path(), "corpus");
+        // With so many failures, a small corpus has matches for searches that are rare in a large one.
+        let truth = corpus(&file, &["--spans", "200000", "--errors", "0.5"]);
+        let server = Server::start(json!({}));
+        assert_eq!(send_to(&server, &file, &["--tenants", "1"])["spans"], truth["spans"]);
+        let search = |query: &str| found(&server, "t0", query, ALL_TIME);
+        assert_eq!(truth["traces"], search("{ }").len());
+        assert_eq!(truth["traces_with_error"], search("{ status = error }").len());
+        let needles = search("{ span.app.needle = `found` }");
+        let needle = truth["needles"]["found"].as_str().unwrap();
+        assert_eq!(needles.len(), 1);
+        assert_eq!(format!("{:0>32}", needles[0]["traceID"].as_str().unwrap()), needle);
+        for sample in truth["sample_traces"].as_array().unwrap() {
+            let id = otlp::trace_id(sample["traceID"].as_str().unwrap());
+            let trace = wait(server.client().trace("t0", id)).unwrap();
+            let scopes = trace.iter().flat_map(|resource| &resource.scope_spans);
+            assert_eq!(sample["spans"], scopes.map(|scope| scope.spans.len()).sum::<usize>());
+        }
+
+        let list = fs::read_to_string(tests_dir().join("../docs/bench-queries.txt")).unwrap();
+        let searches: Vec<&str> = list
+            .lines()
+            .filter_map(|line| Some(line.strip_prefix("search 1 4000000000 ")?.split_once(' ')?.1))
+            .collect();
+        assert!(searches.len() > 5);
+        for query in searches {
+            // Only one URL in 4,096 has these three digits.
+            assert!(!search(&query.replace("trace=abc", "trace=a")).is_empty(), "{query}");
+        }
+
+        let (url, queries) = (urls(&server).0, format!("{file}.queries.txt"));
+        let answers = report(&[
+            "query",
+            "--url",
+            &url,
+            "--tenant",
+            "t0",
+            "--queries",
+            &queries,
+            "--runs",
+            "1",
+            "--json",
+        ]);
+        let answers = answers.as_array().unwrap();
+        assert_eq!((answers.len(), &answers[0]["query"]), (24, &json!(format!("trace {needle}"))));
+        for answer in answers {
+            // A server may answer 404 for the trace that is missing on purpose.
+            let is_missing = answer["query"].as_str().unwrap().starts_with("trace 0badc0ffee");
+            assert!(is_missing || answer["error"].is_null(), "{answer}");
+        }
+    }
+
+    #[test]
+    fn rounds_are_indexed_and_asked_over_a_bucket() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, data) = (path_in(dir.path(), "corpus"), path_in(dir.path(), "data"));
+        let spans =
+            corpus(&file, &["--spans", "5000", "--errors", "0.5"])["spans"].as_u64().unwrap();
+        let scale = ["scale", "--dir", &data, "--store-latency", "1ms"];
+        assert!(complaint(&scale).contains("has no rounds yet"));
+        let load = |options: &[&str]| {
+            let always = [file.as_str(), "--late", "0.2", "--load-only", "--json"];
+            report(&[&scale[..], &always, options].concat())["load"].take()
+        };
+        let first = load(&["--rounds", "3"]);
+        assert_eq!(
+            (&first["spans"], &first["stored_spans"]),
+            (&json!(3 * spans), &json!(3 * spans))
+        );
+        // The late spans of these rounds belong to traces that are indexed already.
+        let then = load(&["--rounds", "2", "--settle-after"]);
+        let all = 3 * spans + then["spans"].as_u64().unwrap();
+        assert!(all > 5 * spans && then["stored_spans"] == all, "{then}");
+        for key in ["jobs_cpu_micros_per_span", "job_seconds", "catalog_share", "patches"] {
+            assert!(then[key].as_f64().is_some_and(|number| number > 0.0), "{key}: {then}");
+        }
+
+        let asked = report(&[&scale[..], &["--json"]].concat());
+        let queries = asked["queries"].as_array().unwrap();
+        assert_eq!(queries.len(), 12);
+        for query in queries {
+            let expected = match query["name"].as_str().unwrap() {
+                "trace_missing" | "order_id_missing" => 0..=0,
+                "needle" => 1..=1,
+                "sql_count" => all..=all,
+                _ => 1..=all,
+            };
+            let found = |turn: &str| query[turn]["found"].as_u64();
+            assert!(found("cold").is_some_and(|found| expected.contains(&found)), "{query}");
+            assert!(found("again") == found("cold") && query["cold"]["requests"] != 0, "{query}");
+        }
+        let table = bench(&[&scale[..], &["--only", "needle,sql_count"]].concat()).stdout;
+        let table = String::from_utf8(table).unwrap();
+        assert!(table.lines().count() == 3 && table.contains("needle"), "{table}");
+    }
+
+    #[test]
+    fn duckdb_answers_the_same_over_the_same_blocks() {
+        let python = python();
+        let dir = ingested("onlineboutique");
+        let data = dir.path().to_str().unwrap();
+        let told = report(&[
+            "sql",
+            "--data",
+            data,
+            "--duckdb",
+            python.to_str().unwrap(),
+            "--runs",
+            "2",
+            "--json",
+        ]);
+        assert_eq!(told["duckdb_version"], "2.0.0");
+        let statements = told["statements"].as_array().unwrap();
+        assert_eq!(statements.len(), 4);
+        for statement in statements {
+            assert_eq!(statement["agrees"], true, "{statement}");
+            assert!(
+                statement["rows"].as_u64().unwrap() > 0 && statement["difference_max"].is_number(),
+                "{statement}"
+            );
+            assert!(statement["sql"].is_string() && statement["duckdb_sql"].is_string());
+            assert!(
+                statement["times_wall"].as_f64().unwrap() > 0.0
+                    && statement["times_cpu"].is_number()
+            );
+            costs_are_told(&statement["skein"]);
+            costs_are_told(&statement["duckdb"]);
+        }
+        assert!(
+            statements[0]["name"] == "spans by service" && statements[0]["difference_max"] == 0.0,
+            "{}",
+            statements[0]
+        );
+
+        // Without DuckDB, the command prints only the figures of the server.
+        let alone = report(&["sql", "--data", data, "--runs", "1", "--json"]);
+        assert!(
+            alone["duckdb_version"].is_null() && alone["statements"].as_array().unwrap().len() == 4
+        );
+        costs_are_told(&alone["statements"][3]["skein"]);
+        let table = bench(&["sql", "--data", data, "--runs", "1"]);
+        let table = String::from_utf8_lossy(&table.stdout).into_owned();
+        assert!(
+            table.contains("median ms")
+                && table.contains("top ten URLs")
+                && table.lines().count() == 5,
+            "{table}"
+        );
     }
 }

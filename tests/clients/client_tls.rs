@@ -49,112 +49,6 @@ fn fail(arguments: &[&str], variables: &[(&str, &Path)], part: &str) {
     assert!(stderr(&output).contains(part), "{part}: {}", stderr(&output));
 }
 
-#[test]
-fn clients_speak_tls() {
-    let (authority, folder) = (Authority::new(), tempfile::tempdir().unwrap());
-    authority.write(folder.path());
-    write_self_signed(folder.path());
-    let file = |name: &str| -> PathBuf { folder.path().join(name) };
-    let (certificate, key) = authority.sign();
-    std::fs::write(file("me.pem"), certificate + &key).unwrap();
-    let tls = json!({ "cert_file": file("server.crt"), "key_file": file("server.key") });
-    let mut settings = nothing_is_cut();
-    harness::merge(
-        &mut settings,
-        json!({
-            "multitenancy_enabled": false,
-            "server": {
-                "http_tls_config": { "cert_file": file("own.crt"), "key_file": file("own.key") },
-                "grpc_tls_config": {
-                    "cert_file": file("server.crt"), "key_file": file("server.key"),
-                    "client_ca_file": file("ca.crt"), "client_auth_type": "RequireAndVerifyClientCert",
-                },
-            },
-            "distributor": { "receivers": { "otlp": { "protocols": { "grpc": { "tls": tls } } } } },
-        }),
-    );
-    let server = Server::start(settings);
-    let addresses = server.client().addresses;
-    let (own, ca, me) = (file("own.crt"), file("ca.crt"), file("me.pem"));
-    let [own_text, ca_text] = [&own, &ca].map(|path| path.to_str().unwrap());
-
-    // Spans over gRPC.
-    let genai = tests_dir().join("data/genai.otlp.zst");
-    let genai = genai.to_str().unwrap();
-    let otlp = format!("grpcs://{}", addresses.otlp_grpc);
-    fail(
-        &["load", genai, "--url", &otlp],
-        &[],
-        "signed the server certificate with --ca FILE or SKEIN_CA",
-    );
-    assert!(succeed(&["load", genai, "--url", &otlp, "--ca", ca_text], &[]).contains("47 spans"));
-
-    // Queries. If a certificate has signed itself, `--ca` can name the certificate itself.
-    let url = format!("https://{}", addresses.http);
-    let count = ["sql", "SELECT count(*) AS n FROM spans", "--format", "csv", "--url"];
-    let ask = |url: &str| [count.as_slice(), &[url]].concat().join("\n");
-    let (secure, plain, other) = (
-        ask(&url),
-        ask(&format!("http://{}", addresses.http)),
-        ask(&format!("https://{}", addresses.otlp_http)),
-    );
-    let [secure, plain, other] =
-        [&secure, &plain, &other].map(|words| words.lines().collect::<Vec<_>>());
-    fail(&secure, &[], "certificate, specify it with --ca FILE or SKEIN_CA");
-    fail(&plain, &[], "this port requires TLS; use https://");
-    fail(&other, &[], "does not appear to use TLS");
-    // If a client speaks TLS to a port without TLS, most clients only report an unreadable answer.
-    // So the server logs the reason.
-    until("the reason in the log", PATIENCE, || {
-        server.log().contains("its URL must begin with http://, not https://")
-    });
-    assert_eq!(succeed(&[secure.as_slice(), &["--ca", own_text]].concat(), &[]), "n\n47\n");
-    assert_eq!(succeed(&secure, &[("SKEIN_CA", &own)]), "n\n47\n");
-    let health = format!("-health.url={url}/ready");
-    assert!(succeed(&["-health", &health], &[("SKEIN_CA", &own)]).contains("is ready"));
-
-    // If `-health` gets the settings of the server, it trusts the certificate in them.
-    let settings = format!(
-        "server:\n  http_listen_port: {}\n  http_tls_config: {{ cert_file: {own_text}, key_file: {} }}\n",
-        addresses.http.port(),
-        file("own.key").display()
-    );
-    std::fs::write(file("skein.yaml"), settings).unwrap();
-    let of_file = format!("-config.file={}", file("skein.yaml").display());
-    assert!(succeed(&["-health", &of_file], &[]).contains("is ready"));
-
-    // The port of gRPC answers HTTP too, and asks for a certificate.
-    let known = ask(&format!("https://{}", addresses.grpc));
-    let known: Vec<&str> = known.lines().collect();
-    fail(&known, &[("SKEIN_CA", &ca)], "specify one with --cert");
-    assert_eq!(succeed(&known, &[("SKEIN_CA", &ca), ("SKEIN_CERT", &me)]), "n\n47\n");
-
-    // Python.
-    let python = tools::python();
-    let program = "
-import sys, skein
-url, flight, own, ca, me = sys.argv[1:]
-count = 'SELECT count(*) AS n FROM spans'
-assert skein.connect(url, ca=own).sql(count)['n'].to_pylist() == [47]
-assert skein.connect(flight, ca=ca, cert=me).sql(count)['n'].to_pylist() == [47]
-for server in url, flight:
-    try:
-        skein.connect(server).sql(count)
-    except skein.Unavailable as problem:
-        assert 'SKEIN_CA specifies the CA' in str(problem), problem
-    else:
-        sys.exit('an unknown authority was trusted')
-";
-    let output = Command::new(python)
-        .args(["-c", program, &url, &format!("grpcs://{}", addresses.grpc)])
-        .args([&own, &ca, &me])
-        .env("PYTHONPATH", tests_dir().with_file_name("notebooks"))
-        .env("PYTHONDONTWRITEBYTECODE", "1")
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", stderr(&output));
-}
-
 /// Starts a server that answers one request with `status`. Returns its address, and the request as
 /// soon as it arrives.
 fn one_answer(status: &'static str) -> (String, std::thread::JoinHandle<String>) {
@@ -199,4 +93,117 @@ fn credentials_are_sent_and_their_absence_is_explained() {
     // The example of RFC 7617. The command line takes precedence over the environment.
     let basic = Some("authorization: Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==");
     check(&["--user", "Aladdin:open sesame"], &[("SKEIN_TOKEN", Path::new("abc"))], basic, false);
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn clients_speak_tls() {
+        let (authority, folder) = (Authority::new(), tempfile::tempdir().unwrap());
+        authority.write(folder.path());
+        write_self_signed(folder.path());
+        let file = |name: &str| -> PathBuf { folder.path().join(name) };
+        let (certificate, key) = authority.sign();
+        std::fs::write(file("me.pem"), certificate + &key).unwrap();
+        let tls = json!({ "cert_file": file("server.crt"), "key_file": file("server.key") });
+        let mut settings = nothing_is_cut();
+        harness::merge(
+            &mut settings,
+            json!({
+                "multitenancy_enabled": false,
+                "server": {
+                    "http_tls_config": { "cert_file": file("own.crt"), "key_file": file("own.key") },
+                    "grpc_tls_config": {
+                        "cert_file": file("server.crt"), "key_file": file("server.key"),
+                        "client_ca_file": file("ca.crt"), "client_auth_type": "RequireAndVerifyClientCert",
+                    },
+                },
+                "distributor": { "receivers": { "otlp": { "protocols": { "grpc": { "tls": tls } } } } },
+            }),
+        );
+        let server = Server::start(settings);
+        let addresses = server.client().addresses;
+        let (own, ca, me) = (file("own.crt"), file("ca.crt"), file("me.pem"));
+        let [own_text, ca_text] = [&own, &ca].map(|path| path.to_str().unwrap());
+
+        // Spans over gRPC.
+        let genai = tests_dir().join("data/genai.otlp.zst");
+        let genai = genai.to_str().unwrap();
+        let otlp = format!("grpcs://{}", addresses.otlp_grpc);
+        fail(
+            &["load", genai, "--url", &otlp],
+            &[],
+            "signed the server certificate with --ca FILE or SKEIN_CA",
+        );
+        assert!(
+            succeed(&["load", genai, "--url", &otlp, "--ca", ca_text], &[]).contains("47 spans")
+        );
+
+        // Queries. If a certificate has signed itself, `--ca` can name the certificate itself.
+        let url = format!("https://{}", addresses.http);
+        let count = ["sql", "SELECT count(*) AS n FROM spans", "--format", "csv", "--url"];
+        let ask = |url: &str| [count.as_slice(), &[url]].concat().join("\n");
+        let (secure, plain, other) = (
+            ask(&url),
+            ask(&format!("http://{}", addresses.http)),
+            ask(&format!("https://{}", addresses.otlp_http)),
+        );
+        let [secure, plain, other] =
+            [&secure, &plain, &other].map(|words| words.lines().collect::<Vec<_>>());
+        fail(&secure, &[], "certificate, specify it with --ca FILE or SKEIN_CA");
+        fail(&plain, &[], "this port requires TLS; use https://");
+        fail(&other, &[], "does not appear to use TLS");
+        // If a client speaks TLS to a port without TLS, most clients only report an unreadable answer.
+        // So the server logs the reason.
+        until("the reason in the log", PATIENCE, || {
+            server.log().contains("its URL must begin with http://, not https://")
+        });
+        assert_eq!(succeed(&[secure.as_slice(), &["--ca", own_text]].concat(), &[]), "n\n47\n");
+        assert_eq!(succeed(&secure, &[("SKEIN_CA", &own)]), "n\n47\n");
+        let health = format!("-health.url={url}/ready");
+        assert!(succeed(&["-health", &health], &[("SKEIN_CA", &own)]).contains("is ready"));
+
+        // If `-health` gets the settings of the server, it trusts the certificate in them.
+        let settings = format!(
+            "server:\n  http_listen_port: {}\n  http_tls_config: {{ cert_file: {own_text}, key_file: {} }}\n",
+            addresses.http.port(),
+            file("own.key").display()
+        );
+        std::fs::write(file("skein.yaml"), settings).unwrap();
+        let of_file = format!("-config.file={}", file("skein.yaml").display());
+        assert!(succeed(&["-health", &of_file], &[]).contains("is ready"));
+
+        // The port of gRPC answers HTTP too, and asks for a certificate.
+        let known = ask(&format!("https://{}", addresses.grpc));
+        let known: Vec<&str> = known.lines().collect();
+        fail(&known, &[("SKEIN_CA", &ca)], "specify one with --cert");
+        assert_eq!(succeed(&known, &[("SKEIN_CA", &ca), ("SKEIN_CERT", &me)]), "n\n47\n");
+
+        // Python.
+        let python = tools::python();
+        let program = "
+import sys, skein
+url, flight, own, ca, me = sys.argv[1:]
+count = 'SELECT count(*) AS n FROM spans'
+assert skein.connect(url, ca=own).sql(count)['n'].to_pylist() == [47]
+assert skein.connect(flight, ca=ca, cert=me).sql(count)['n'].to_pylist() == [47]
+for server in url, flight:
+    try:
+        skein.connect(server).sql(count)
+    except skein.Unavailable as problem:
+        assert 'SKEIN_CA specifies the CA' in str(problem), problem
+    else:
+        sys.exit('an unknown authority was trusted')
+";
+        let output = Command::new(python)
+            .args(["-c", program, &url, &format!("grpcs://{}", addresses.grpc)])
+            .args([&own, &ca, &me])
+            .env("PYTHONPATH", tests_dir().with_file_name("notebooks"))
+            .env("PYTHONDONTWRITEBYTECODE", "1")
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{}", stderr(&output));
+    }
 }

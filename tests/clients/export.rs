@@ -59,32 +59,6 @@ fn round_trip(python: &Path, requests: Vec<ExportTraceServiceRequest>) {
 }
 
 #[test]
-fn every_recording_survives_export_and_import() {
-    let python = python();
-    let count: usize = sample_or_all(6, usize::MAX);
-    let requests = otlp::DATASETS.into_iter().flat_map(|name| otlp::requests(name).take(count));
-    round_trip(&python, requests.collect());
-}
-
-#[test]
-fn arbitrary_otlp_survives_export_and_import() {
-    let name = "arbitrary_otlp_survives_export_and_import";
-    let python = python();
-    let mut bytes = [0u8; 32];
-    bytes[..8].copy_from_slice(&seed(name).to_le_bytes());
-    let random = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes);
-    let mut runner = TestRunner::new_with_rng(Config::default(), random);
-    let mut tagged = otlp::span([0xdd; 16], 1, 0, "keys that look like tags", 1, 1);
-    tagged.attributes = vec![otlp::attribute("$bytes", otlp::text("00"))];
-    let mut requests = vec![Samples::everything([0xee; 16]), otlp::request("shop", vec![tagged])];
-    for _ in 0..40 {
-        let request = Samples::any_request().new_tree(&mut runner).unwrap().current();
-        requests.push(Samples::made_unique(request));
-    }
-    round_trip(&python, requests);
-}
-
-#[test]
 fn a_repeated_export_writes_only_missing_and_grown_files() {
     /// 2023-11-15T00:00:00Z.
     const MIDNIGHT: u64 = 1_700_006_400_000_000_000;
@@ -111,4 +85,36 @@ fn a_repeated_export_writes_only_missing_and_grown_files() {
     let smaller = Server::start(nothing_is_cut());
     send(smaller.client(), &request(2, MIDNIGHT));
     check(smaller.client(), &[], "kept 1 file");
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn every_recording_survives_export_and_import() {
+        let python = python();
+        let count: usize = sample_or_all(6, usize::MAX);
+        let requests = otlp::DATASETS.into_iter().flat_map(|name| otlp::requests(name).take(count));
+        round_trip(&python, requests.collect());
+    }
+
+    #[test]
+    fn arbitrary_otlp_survives_export_and_import() {
+        let name = "arbitrary_otlp_survives_export_and_import";
+        let python = python();
+        let mut bytes = [0u8; 32];
+        bytes[..8].copy_from_slice(&seed(name).to_le_bytes());
+        let random = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes);
+        let mut runner = TestRunner::new_with_rng(Config::default(), random);
+        let mut tagged = otlp::span([0xdd; 16], 1, 0, "keys that look like tags", 1, 1);
+        tagged.attributes = vec![otlp::attribute("$bytes", otlp::text("00"))];
+        let mut requests =
+            vec![Samples::everything([0xee; 16]), otlp::request("shop", vec![tagged])];
+        for _ in 0..40 {
+            let request = Samples::any_request().new_tree(&mut runner).unwrap().current();
+            requests.push(Samples::made_unique(request));
+        }
+        round_trip(&python, requests);
+    }
 }

@@ -203,38 +203,6 @@ fn other_programs_words_are_put_right() {
 }
 
 #[test]
-fn formats_for_programs_do_not_reach_a_terminal() {
-    let shop = start_shop();
-    let dir = tempfile::tempdir().unwrap();
-    let output = shop.command(&["query", "{ }", "-o", "json"]).current_dir(dir.path()).output();
-    let said = stderr(&output.unwrap());
-    assert!(said.contains("use --format json to select the output format"), "{said}");
-    assert!(dir.path().join("json").is_file());
-
-    let binary = harness::binary().display();
-    for (arguments, file) in [
-        ("query '{ }' --format=arrow", "result.arrow"),
-        ("sql 'SELECT 1' --format=parquet", "result.parquet"),
-    ] {
-        let output = Command::new("script")
-            .args([
-                "--quiet",
-                "--return",
-                "--command",
-                &format!("{binary} {arguments}"),
-                "/dev/null",
-            ])
-            .env("SKEIN_URL", format!("http://{}", shop.client().addresses.http))
-            .stdin(Stdio::null())
-            .output()
-            .map_err(|error| format!("script, of util-linux, did not start: {error}"));
-        let output = tools::required(output);
-        let text = stdout(&output);
-        assert!(!output.status.success() && text.contains(file), "{arguments}: {text}");
-    }
-}
-
-#[test]
 fn a_file_for_a_spreadsheet_is_csv() {
     let shop = start_shop();
     let dir = tempfile::tempdir().unwrap();
@@ -355,4 +323,41 @@ fn names_of_other_tools_are_known() {
     };
     assert_eq!(advice("{ service = \"shop\" }"), "did you mean resource.service.name?");
     assert_eq!(advice("{ http.status_code = 500 }"), "did you mean span.http.status_code?");
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn formats_for_programs_do_not_reach_a_terminal() {
+        let shop = start_shop();
+        let dir = tempfile::tempdir().unwrap();
+        let output = shop.command(&["query", "{ }", "-o", "json"]).current_dir(dir.path()).output();
+        let said = stderr(&output.unwrap());
+        assert!(said.contains("use --format json to select the output format"), "{said}");
+        assert!(dir.path().join("json").is_file());
+
+        let binary = harness::binary().display();
+        for (arguments, file) in [
+            ("query '{ }' --format=arrow", "result.arrow"),
+            ("sql 'SELECT 1' --format=parquet", "result.parquet"),
+        ] {
+            let output = Command::new("script")
+                .args([
+                    "--quiet",
+                    "--return",
+                    "--command",
+                    &format!("{binary} {arguments}"),
+                    "/dev/null",
+                ])
+                .env("SKEIN_URL", format!("http://{}", shop.client().addresses.http))
+                .stdin(Stdio::null())
+                .output()
+                .map_err(|error| format!("script, of util-linux, did not start: {error}"));
+            let output = tools::required(output);
+            let text = stdout(&output);
+            assert!(!output.status.success() && text.contains(file), "{arguments}: {text}");
+        }
+    }
 }

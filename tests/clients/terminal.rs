@@ -57,65 +57,70 @@ fn picture(name: &str, columns: usize) -> PathBuf {
     tests_dir().join(format!("golden/terminal/{name}.{columns}.txt"))
 }
 
-#[test]
-fn answers_look_as_in_their_pictures() {
-    let mut settings = nothing_is_cut();
-    harness::merge(&mut settings, json!({ "multitenancy_enabled": false }));
-    let server = Server::start(settings);
-    let addresses = &server.client().addresses;
-    let loaded = Command::new(harness::binary())
-        .args(["load", "--url", &format!("http://{}", addresses.otlp_http)])
-        .arg(shop())
-        .output()
-        .unwrap();
-    assert!(loaded.status.success(), "{loaded:?}");
-    let url = format!("http://{}", addresses.http);
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
 
-    let of_window = |arguments: &[&'static str]| [arguments, &WINDOW].concat();
-    let pictures: [(&str, Vec<&str>); 8] = [
-        ("search", vec!["query", "{ status = error }"]),
-        (
-            "select",
-            vec![
-                "query",
-                "{ resource.service.name = \"ts-seat-service\" && duration > 100ms } | select(resource.k8s.pod.name)",
-            ],
-        ),
-        (
-            "series",
-            of_window(&[
-                "query",
-                "{ name =~ \"/api/.*\" } | quantile_over_time(duration, .95) by (name)",
-                "--step=10s",
-            ]),
-        ),
-        ("chart", of_window(&["query", "{ } | rate()", "--step=10s"])),
-        ("comparison", of_window(&["query", "{ } | compare({ status = error })"])),
-        ("trace", vec!["trace", SLOW_TRACE]),
-        ("failure", vec!["trace", FAILED_TRACE]),
-        (
-            "sql",
-            vec![
+    #[test]
+    fn answers_look_as_in_their_pictures() {
+        let mut settings = nothing_is_cut();
+        harness::merge(&mut settings, json!({ "multitenancy_enabled": false }));
+        let server = Server::start(settings);
+        let addresses = &server.client().addresses;
+        let loaded = Command::new(harness::binary())
+            .args(["load", "--url", &format!("http://{}", addresses.otlp_http)])
+            .arg(shop())
+            .output()
+            .unwrap();
+        assert!(loaded.status.success(), "{loaded:?}");
+        let url = format!("http://{}", addresses.http);
+
+        let of_window = |arguments: &[&'static str]| [arguments, &WINDOW].concat();
+        let pictures: [(&str, Vec<&str>); 8] = [
+            ("search", vec!["query", "{ status = error }"]),
+            (
+                "select",
+                vec![
+                    "query",
+                    "{ resource.service.name = \"ts-seat-service\" && duration > 100ms } | select(resource.k8s.pod.name)",
+                ],
+            ),
+            (
+                "series",
+                of_window(&[
+                    "query",
+                    "{ name =~ \"/api/.*\" } | quantile_over_time(duration, .95) by (name)",
+                    "--step=10s",
+                ]),
+            ),
+            ("chart", of_window(&["query", "{ } | rate()", "--step=10s"])),
+            ("comparison", of_window(&["query", "{ } | compare({ status = error })"])),
+            ("trace", vec!["trace", SLOW_TRACE]),
+            ("failure", vec!["trace", FAILED_TRACE]),
+            (
                 "sql",
-                "SELECT * FROM spans WHERE duration_nanos > 1000000000 ORDER BY start_time, span_id",
-            ],
-        ),
-    ];
-    let mut wrong = Vec::new();
-    for (name, arguments) in pictures {
-        for columns in WIDTHS {
-            let text = tools::required(printed(&url, &arguments, columns));
-            let widest = text.lines().map(|line| line.chars().count()).max().unwrap_or(0);
-            assert!(widest <= columns, "{name} has {widest} of {columns} columns:\n{text}");
-            let path = picture(name, columns);
-            if std::env::var_os("SKEIN_TEST_PICTURES").is_some() {
-                std::fs::write(&path, &text).unwrap();
-            }
-            let expected = std::fs::read_to_string(&path).unwrap_or_default();
-            if text != expected {
-                wrong.push(format!("{}:\n{text}\ninstead of\n{expected}", path.display()));
+                vec![
+                    "sql",
+                    "SELECT * FROM spans WHERE duration_nanos > 1000000000 ORDER BY start_time, span_id",
+                ],
+            ),
+        ];
+        let mut wrong = Vec::new();
+        for (name, arguments) in pictures {
+            for columns in WIDTHS {
+                let text = tools::required(printed(&url, &arguments, columns));
+                let widest = text.lines().map(|line| line.chars().count()).max().unwrap_or(0);
+                assert!(widest <= columns, "{name} has {widest} of {columns} columns:\n{text}");
+                let path = picture(name, columns);
+                if std::env::var_os("SKEIN_TEST_PICTURES").is_some() {
+                    std::fs::write(&path, &text).unwrap();
+                }
+                let expected = std::fs::read_to_string(&path).unwrap_or_default();
+                if text != expected {
+                    wrong.push(format!("{}:\n{text}\ninstead of\n{expected}", path.display()));
+                }
             }
         }
+        assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
 }

@@ -727,24 +727,6 @@ async fn a_cluster_of_one_worker_and_an_empty_one_answer() {
 }
 
 #[tokio::test]
-async fn lists_and_traces_beyond_one_message_are_whole() {
-    let most = u64::try_from(IDS_PER_MESSAGE).unwrap() + 500;
-    let set = |traces: u64| set_of((1..=traces).map(|trace| (trace, 1)));
-    let cluster =
-        TestCluster::start(vec![set(most + 3000), set(most), set_of([])], Vec::new()).await;
-    let result = cluster
-        .search(&TenantId::single(), request("{ } | count() = 1", usize::MAX, None), None)
-        .await
-        .unwrap();
-    let found: BTreeSet<String> =
-        result.traces.iter().map(|trace| trace.trace_id.clone()).collect();
-    assert_eq!((found.len() as u64, result.traces.len() as u64), (most + 3000, most + 3000));
-    // The worker that merges the traces does not fetch its own spans.
-    let fetches: Vec<u64> = cluster.nodes.iter().map(Node::fetches).collect();
-    assert!([[2, 2, 0], [0, 2, 0], [2, 0, 0]].iter().any(|it| fetches == it), "{fetches:?}");
-}
-
-#[tokio::test]
 async fn a_wrong_query_is_the_users_mistake() {
     let cluster = TestCluster::start(live(), blocks()).await;
     let error = cluster
@@ -807,4 +789,27 @@ async fn dropping_a_search_stops_the_workers() {
     searching.abort();
     assert!(searching.await.unwrap_err().is_cancelled());
     until("the end of all reads", || stuck.waiting() == 0).await;
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[tokio::test]
+    async fn lists_and_traces_beyond_one_message_are_whole() {
+        let most = u64::try_from(IDS_PER_MESSAGE).unwrap() + 500;
+        let set = |traces: u64| set_of((1..=traces).map(|trace| (trace, 1)));
+        let cluster =
+            TestCluster::start(vec![set(most + 3000), set(most), set_of([])], Vec::new()).await;
+        let result = cluster
+            .search(&TenantId::single(), request("{ } | count() = 1", usize::MAX, None), None)
+            .await
+            .unwrap();
+        let found: BTreeSet<String> =
+            result.traces.iter().map(|trace| trace.trace_id.clone()).collect();
+        assert_eq!((found.len() as u64, result.traces.len() as u64), (most + 3000, most + 3000));
+        // The worker that merges the traces does not fetch its own spans.
+        let fetches: Vec<u64> = cluster.nodes.iter().map(Node::fetches).collect();
+        assert!([[2, 2, 0], [0, 2, 0], [2, 0, 0]].iter().any(|it| fetches == it), "{fetches:?}");
+    }
 }

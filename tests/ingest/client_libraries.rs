@@ -9,8 +9,8 @@ use serde_json::{Map, Value, json};
 use skein_proto::otlp::common::v1::{KeyValue, any_value};
 use skein_proto::otlp::trace::v1::{ResourceSpans, ScopeSpans, Span};
 
-use crate::distributed::processes::Processes;
 use crate::support::harness::{Client, PATIENCE, Server, until, wait};
+use crate::support::processes::Processes;
 use crate::support::{otlp, tools};
 
 /// Returns the settings of all receivers but OTLP.
@@ -166,35 +166,40 @@ fn python() -> PathBuf {
     tools::python_with("senders.pip")
 }
 
-#[test]
-fn spans_of_python_clients_come_back() {
-    let python = python();
-    let server = receive_everything(json!({}));
-    check_python(&python, server.client(), &addresses(&server));
-}
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
 
-#[test]
-fn spans_of_node_clients_come_back() {
-    let packages = tools::node_packages();
-    let server = receive_everything(json!({}));
-    check_node(&packages, server.client(), &addresses(&server));
-}
+    #[test]
+    fn spans_of_python_clients_come_back() {
+        let python = python();
+        let server = receive_everything(json!({}));
+        check_python(&python, server.client(), &addresses(&server));
+    }
 
-#[test]
-fn spans_of_all_clients_come_back_from_a_cluster() {
-    let (python, packages) = (python(), tools::node_packages());
-    let settings = json!({"distributor": {"receivers": receivers()}}).to_string();
-    let cluster = Processes::start(&[
-        "--ingesters",
-        "2",
-        "--queriers",
-        "1",
-        "--distributors",
-        "1",
-        "--config",
-        &settings,
-    ]);
-    let (client, receivers) = (cluster.client(), cluster.ports("distributor-0"));
-    check_python(&python, &client, &receivers);
-    check_node(&packages, &client, &receivers);
+    #[test]
+    fn spans_of_node_clients_come_back() {
+        let packages = tools::node_packages();
+        let server = receive_everything(json!({}));
+        check_node(&packages, server.client(), &addresses(&server));
+    }
+
+    #[test]
+    fn spans_of_all_clients_come_back_from_a_cluster() {
+        let (python, packages) = (python(), tools::node_packages());
+        let settings = json!({"distributor": {"receivers": receivers()}}).to_string();
+        let cluster = Processes::start(&[
+            "--ingesters",
+            "2",
+            "--queriers",
+            "1",
+            "--distributors",
+            "1",
+            "--config",
+            &settings,
+        ]);
+        let (client, receivers) = (cluster.client(), cluster.ports("distributor-0"));
+        check_python(&python, &client, &receivers);
+        check_node(&packages, &client, &receivers);
+    }
 }

@@ -19,7 +19,7 @@ use crate::support::harness::{
     until, wait,
 };
 use crate::support::otlp;
-use crate::{distributed::processes::Processes, support::tools};
+use crate::{support::processes::Processes, support::tools};
 use prometheus::{Labels, Prometheus};
 use receiver::Receiver;
 
@@ -61,73 +61,6 @@ fn is_near(expected: f64, found: f64) -> bool {
     (expected - found).abs() <= 1e-9 * expected.abs().max(1e-9)
 }
 
-/// Every series that Grafana Tempo sent for the same spans comes with the same labels and value.
-#[test]
-fn prometheus_has_the_series_of_tempo() {
-    let prometheus = tools::required(Prometheus::start());
-    let server = Server::start(settings(json!([{ "url": prometheus.write_url() }]), json!({})));
-    let file = std::fs::File::open(tests_dir().join("golden/generator/tempo.json.zst")).unwrap();
-    let expected: BTreeMap<String, BTreeMap<String, Vec<Value>>> =
-        serde_json::from_reader(zstd::Decoder::new(file).unwrap()).unwrap();
-    let mut findings = Findings::new();
-    for (dataset, metrics) in &expected {
-        load(server.client(), &prometheus, dataset);
-        // A call from outside counts only after its server span has waited in vain for a client
-        // span.
-        let edges = "traces_service_graph_request_total";
-        let sum =
-            |series: &[Value]| series.iter().map(|it| it["value"].as_f64().unwrap()).sum::<f64>();
-        let calls = metrics.get(edges).map(|series| sum(series));
-        let query = format!("sum({edges}{{tenant=\"{dataset}\"}})");
-        until(&format!("{query} to be {calls:?}"), PATIENCE, || prometheus.number(&query) == calls);
-
-        findings.within(dataset);
-        let names = prometheus.metric_names(&format!("{{tenant=\"{dataset}\"}}"));
-        let wanted: BTreeSet<String> = metrics
-            .iter()
-            .flat_map(|(name, series)| match series[0].get("buckets") {
-                Some(_) => ["_bucket", "_count", "_sum"].map(|end| format!("{name}{end}")).to_vec(),
-                None => vec![name.clone()],
-            })
-            .collect();
-        findings.equal("names of series", wanted, names);
-        for (name, series) in metrics {
-            let of = |name: &str| prometheus.series(&format!("{name}{{tenant=\"{dataset}\"}}"));
-            let is_histogram = series[0].get("buckets").is_some();
-            let parts = if is_histogram { vec!["_count", "_sum", "_bucket"] } else { vec![""] };
-            for part in parts {
-                let found = of(&format!("{name}{part}"));
-                let mut wanted: BTreeMap<Labels, f64> = BTreeMap::new();
-                for one in series {
-                    let labels: Labels = serde_json::from_value(one["labels"].clone()).unwrap();
-                    match part {
-                        "_bucket" => {
-                            wanted.extend(one["buckets"].as_array().unwrap().iter().map(|bucket| {
-                                let mut labels = labels.clone();
-                                labels.insert("le".into(), bucket[0].as_str().unwrap().into());
-                                (labels, bucket[1].as_f64().unwrap())
-                            }))
-                        }
-                        "" => drop(wanted.insert(labels, one["value"].as_f64().unwrap())),
-                        part => drop(wanted.insert(labels, one[&part[1..]].as_f64().unwrap())),
-                    }
-                }
-                let what = format!("{name}{part}");
-                findings.equal(&format!("{what}: number of series"), wanted.len(), found.len());
-                for (labels, value) in &wanted {
-                    let other = found.get(labels).copied();
-                    findings.holds(
-                        &what,
-                        other.is_some_and(|other| is_near(*value, other)),
-                        || format!("{labels:?}: expected {value}, found {other:?}"),
-                    );
-                }
-            }
-        }
-    }
-    findings.finish();
-}
-
 /// Compares the calls between services with the truth, and returns the number of edges. The service
 /// graph only has spans with a kind. So the counts must be equal if both ends of all calls between
 /// two services have a kind.
@@ -151,88 +84,6 @@ fn check_edges(
     calls.len()
 }
 
-/// The truth files were made from the sources of the data sets, without any tracing system.
-#[test]
-fn calls_and_edges_are_those_of_the_truth_files() {
-    let prometheus = tools::required(Prometheus::start());
-    // With this many buckets, no bucket has to become wider.
-    let overrides = json!({
-        "generate_native_histograms": "both",
-        "native_histogram_max_bucket_number": 10_000,
-    });
-    let server = Server::start(settings(json!([{ "url": prometheus.write_url() }]), overrides));
-    let mut findings = Findings::new();
-    for &dataset in otlp::datasets() {
-        load(server.client(), &prometheus, dataset);
-        findings.within(dataset);
-        let truth = truth(dataset);
-        let by_service = |metric: &str| -> BTreeMap<String, f64> {
-            let query = format!("sum by (service) ({metric}{{tenant=\"{dataset}\"}})");
-            let series = prometheus.series(&query).into_iter();
-            series
-                .map(|(labels, value)| (labels.get("service").cloned().unwrap_or_default(), value))
-                .collect()
-        };
-        let expected: BTreeMap<String, f64> =
-            serde_json::from_value(truth["spans_per_service"].clone()).unwrap();
-        findings.equal("calls by service", expected, by_service(CALLS));
-        let failed =
-            format!("sum({CALLS}{{tenant=\"{dataset}\", status_code=\"STATUS_CODE_ERROR\"}})");
-        findings.equal(
-            "failed spans",
-            truth["error_spans"].as_f64().unwrap(),
-            prometheus.number(&failed).unwrap_or_default(),
-        );
-
-        // A native histogram with factor 1.1 has 8 buckets for every doubling.
-        let width = f64::exp2(1.0 / 8.0) * 1.000_001;
-        for (quantile, key) in [("0.5", "p50"), ("0.9", "p90"), ("0.99", "p99")] {
-            let query = format!(
-                "histogram_quantile({quantile}, sum by (service) (traces_spanmetrics_latency{{tenant=\"{dataset}\"}}))"
-            );
-            for (labels, found) in prometheus.series(&query) {
-                let service = labels.get("service").cloned().unwrap_or_default();
-                let durations = &truth["duration_ns_per_service"][&service];
-                let exact = durations[key].as_f64().unwrap() / 1e9;
-                findings.holds(
-                    &format!("{key} of {service}"),
-                    found <= exact * width + 1e-9 && found * width >= exact,
-                    || format!("{found} s is more than a bucket away from {exact} s"),
-                );
-            }
-        }
-
-        let edges = check_edges(&mut findings, &prometheus, dataset, &truth);
-        findings.equal("there are edges", dataset == "deathstar", edges > 1);
-    }
-    findings.finish();
-}
-
-#[test]
-fn exemplars_lead_to_traces_that_exist() {
-    let prometheus = tools::required(Prometheus::start());
-    let server = Server::start(settings(json!([{ "url": prometheus.write_url() }]), json!({})));
-    load(server.client(), &prometheus, "nodedb");
-    let exemplars = prometheus.exemplars("traces_spanmetrics_latency_bucket");
-    assert!(!exemplars.is_empty());
-    for (labels, exemplar) in exemplars {
-        let id = exemplar["labels"]["traceID"].as_str().expect("the label names the trace");
-        let trace = wait(server.client().trace("nodedb", otlp::trace_id(&format!("{id:0>32}"))));
-        let spans = trace.expect("the trace exists");
-        let seconds: f64 = exemplar["value"].as_str().unwrap().parse().unwrap();
-        let is_there =
-            spans.iter().flat_map(|it| &it.scope_spans).flat_map(|it| &it.spans).any(|span| {
-                span.name == labels["span_name"]
-                    && is_near(
-                        seconds,
-                        span.end_time_unix_nano.saturating_sub(span.start_time_unix_nano) as f64
-                            / 1e9,
-                    )
-            });
-        assert!(is_there, "{labels:?} {exemplar}");
-    }
-}
-
 fn now() -> Duration {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap()
 }
@@ -242,137 +93,6 @@ fn call(service: &str, name: &str, id: u64) -> ExportTraceServiceRequest {
     let trace = (u128::from(id) << 64 | 1).to_be_bytes();
     let start = now().as_nanos() as u64;
     otlp::request(service, vec![otlp::span(trace, id, 0, name, start, 1_000_000)])
-}
-
-/// The queries of Grafana's data source for the service graph and the table below it, over a range
-/// of five minutes.
-#[test]
-fn grafanas_service_graph_and_its_table_are_right() {
-    let prometheus = tools::required(Prometheus::start());
-    let server = Server::start(settings(json!([{ "url": prometheus.write_url() }]), json!({})));
-    // The shop calls two services. Each entry has the number of calls, and how many of them fail. A
-    // call takes 100 ms. All spans are in one request, so that all series begin at the same time.
-    let mut request = ExportTraceServiceRequest::default();
-    let mut id = 0;
-    for (service, count, failed) in [("cart", 40, 10), ("pay", 20, 0)] {
-        let (mut sent, mut received) = (Vec::new(), Vec::new());
-        for number in 0..count {
-            id += 2;
-            let (trace, start) = (u128::from(id).to_be_bytes(), now().as_nanos() as u64);
-            let code = if number < failed { 2 } else { 0 };
-            let status = Some(Status { code, ..Status::default() });
-            let span = |id, parent, kind, name| Span {
-                kind,
-                status: status.clone(),
-                ..otlp::span(trace, id, parent, name, start, 100_000_000)
-            };
-            sent.push(span(id, 0, 3, "call"));
-            received.push(span(id + 1, id, 2, &format!("/{service}")));
-        }
-        request.resource_spans.extend(otlp::request("shop", sent).resource_spans);
-        request.resource_spans.extend(otlp::request(service, received).resource_spans);
-    }
-    wait(server.client().send(Transport::Grpc, Compression::None, "a", &request)).unwrap();
-    until("five samples", PATIENCE, || {
-        let samples = "min(count_over_time(traces_service_graph_request_total[5m]))";
-        prometheus.number(samples).is_some_and(|samples| samples >= 5.0)
-    });
-
-    // `rate` extends the counts of each series to the whole range. The factor is the same for all
-    // series, because their samples have the same times. It follows from the 60 calls of both
-    // services.
-    let time = now().as_secs_f64();
-    let at = |query: &str| -> BTreeMap<String, f64> {
-        let by = |(labels, value): (Labels, f64)| {
-            (labels.into_values().collect::<Vec<_>>().join(" "), value)
-        };
-        prometheus.series_at(query, time).into_iter().map(by).collect()
-    };
-    let calls = at("sum(rate(traces_service_graph_request_total{}[300s]))")[""];
-    let factor = calls * 300.0 / 60.0;
-    assert!((0.99..2.5).contains(&factor), "{calls} calls per second");
-    let check = |query: &str, expected: &[(&str, f64)]| {
-        let found = at(query);
-        let names: Vec<&str> = found.keys().map(String::as_str).collect();
-        assert_eq!(names, expected.iter().map(|(name, _)| *name).collect::<Vec<_>>(), "{query}");
-        for (name, expected) in expected {
-            let count = found[*name] * 300.0 / factor;
-            assert!((count - expected).abs() < 1e-6, "{query}, {name}: {count}, not {expected}");
-        }
-    };
-    let of_edges = |metric| format!("sum by (client, server) (rate({metric}{{}}[300s]))");
-    check(
-        &of_edges("traces_service_graph_request_total"),
-        &[("shop cart", 40.0), ("shop pay", 20.0)],
-    );
-    check(&of_edges("traces_service_graph_request_failed_total"), &[("shop cart", 10.0)]);
-    // The sum of the durations in seconds: 40 and 20 calls of 100 ms each. Grafana computes the
-    // average response time from it.
-    check(
-        &of_edges("traces_service_graph_request_server_seconds_sum"),
-        &[("shop cart", 4.0), ("shop pay", 2.0)],
-    );
-    let edges =
-        at("group by (client, connection_type, server) (traces_service_graph_request_total{})");
-    assert_eq!(edges.into_keys().collect::<Vec<_>>(), ["shop cart", "shop pay"]);
-
-    let servers = "span_kind=\"SPAN_KIND_SERVER\"";
-    let by_name = |filter: &str| {
-        format!(
-            "topk(5, sum(rate(traces_spanmetrics_calls_total{{{filter}}}[300s])) by (span_name))"
-        )
-    };
-    check(&by_name(servers), &[("/cart", 40.0), ("/pay", 20.0)]);
-    let failed = format!("status_code=\"STATUS_CODE_ERROR\",span_name=~\"/cart|/pay\",{servers}");
-    check(&by_name(&failed), &[("/cart", 10.0)]);
-    // A call of 100 ms is in the bucket from 64 to 128 ms of the first metric, and in the bucket up
-    // to 100 ms of the second one.
-    for (metric, filter, bucket) in [
-        ("traces_spanmetrics_latency_bucket", servers, 0.064..=0.128),
-        ("traces_service_graph_request_server_seconds_bucket", "server=\"cart\"", 0.0..=0.1),
-    ] {
-        let query =
-            format!("histogram_quantile(.9, sum(rate({metric}{{{filter}}}[300s])) by (le))");
-        let found = at(&query)[""];
-        assert!(bucket.contains(&found), "{query}: {found}");
-    }
-}
-
-/// Each ingester counts the spans that it keeps. Their sum is right, also after one has died and
-/// another one has taken over its spans.
-#[test]
-fn a_cluster_counts_every_span_once() {
-    let prometheus = tools::required(Prometheus::start());
-    let mut settings = settings(json!([{ "url": prometheus.write_url() }]), json!({}));
-    merge(&mut settings, json!({ "multitenancy_enabled": true }));
-    let settings = settings.to_string();
-    let cluster = Processes::start(&[
-        "--ingesters",
-        "2",
-        "--queriers",
-        "1",
-        "--distributors",
-        "1",
-        "--config",
-        &settings,
-    ]);
-    let client = cluster.client();
-    let silent = call("shop", "silent", 1);
-    wait(post_without_metrics(&client, &silent));
-    load(&client, &prometheus, "deathstar");
-    let mut findings = Findings::new();
-    let edges = check_edges(&mut findings, &prometheus, "deathstar", &truth("deathstar"));
-    findings.holds("edges", edges > 1, || format!("{edges} edges"));
-    findings.finish();
-    assert_eq!(prometheus.number(&format!("sum({CALLS}{{service=\"shop\"}})")), None);
-
-    cluster.kill("ingester-1");
-    until("the other ingester to serve its spans", PATIENCE, || {
-        wait(client.search("deathstar", "{ }", (0, 2_000_000_000), 1)).status == 200
-    });
-    load(&client, &prometheus, "nodedb");
-    let spans = truth("deathstar")["spans"].as_f64();
-    assert_eq!(prometheus.number(&format!("sum({CALLS}{{tenant=\"deathstar\"}})")), spans);
 }
 
 /// Sends a request whose client wants no metrics.
@@ -429,46 +149,6 @@ fn a_request_that_is_sent_again_counts_once() {
     let is_first = |line: &&str| line.starts_with(CALLS) && line.contains("span_name=\"first\"");
     let calls = page.lines().find(is_first).unwrap();
     assert!(calls.ends_with(" 1"), "{calls}");
-}
-
-/// Both processes are killed while spans arrive. Every span is counted once, and the counter goes
-/// back only to zero, which Prometheus takes for a restart.
-#[test]
-fn killed_processes_count_nothing_twice() {
-    let mut prometheus = tools::required(Prometheus::start());
-    let mut server = Server::start(settings(json!([{ "url": prometheus.write_url() }]), json!({})));
-    let query = format!("sum({CALLS}{{service=\"shop\"}})");
-    send(&server, 1..6);
-    until("5 calls", PATIENCE, || prometheus.number(&query) == Some(5.0));
-
-    prometheus.kill();
-    send(&server, 6..9);
-    // The values wait on the disk until both receivers are back.
-    let queue = server.wal().parent().unwrap().join("skein-data/generator/remote-write/a");
-    until("samples on the disk", PATIENCE, || has_file(&queue));
-    until("a value of all 8 calls", PATIENCE, || {
-        let text = wait(server.client().get("a", "/metrics-generator/metrics", &[])).text();
-        text.lines().any(|line| line.starts_with(CALLS) && line.ends_with(" 8"))
-    });
-    let before = count_files(&queue);
-    until("another collection", PATIENCE, || count_files(&queue) > before);
-    server.kill();
-    prometheus.restart();
-    server.restart();
-    until("8 calls, though no span came since the start", PATIENCE, || {
-        prometheus.raw(CALLS).contains(&8.0)
-    });
-
-    send(&server, 9..20);
-    until("11 calls of the new process", PATIENCE, || prometheus.number(&query) == Some(11.0));
-    let values = prometheus.raw(CALLS);
-    let steps = values.windows(2).map(|pair| (pair[0], pair[1]));
-    let mut total = values[0];
-    for (before, after) in steps {
-        assert!(after >= before || after == 0.0, "goes back, but not to zero: {values:?}");
-        total += if after >= before { after - before } else { after };
-    }
-    assert_eq!((values[0], total), (0.0, 19.0), "{values:?}");
 }
 
 fn count_files(folder: &Path) -> usize {
@@ -685,5 +365,349 @@ fn the_log_names_the_key_once_if_spans_are_missing() {
     for key in ["service_graphs.max_items", "max_active_series", "ingestion_time_range_slack"] {
         until(key, PATIENCE, || server.log().contains(key));
         assert_eq!(server.log().matches(key).count(), 1, "{key}");
+    }
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    /// Every series that Grafana Tempo sent for the same spans comes with the same labels and value.
+    #[test]
+    fn prometheus_has_the_series_of_tempo() {
+        let prometheus = tools::required(Prometheus::start());
+        let server = Server::start(settings(json!([{ "url": prometheus.write_url() }]), json!({})));
+        let file =
+            std::fs::File::open(tests_dir().join("golden/generator/tempo.json.zst")).unwrap();
+        let expected: BTreeMap<String, BTreeMap<String, Vec<Value>>> =
+            serde_json::from_reader(zstd::Decoder::new(file).unwrap()).unwrap();
+        let mut findings = Findings::new();
+        for (dataset, metrics) in &expected {
+            load(server.client(), &prometheus, dataset);
+            // A call from outside counts only after its server span has waited in vain for a client
+            // span.
+            let edges = "traces_service_graph_request_total";
+            let sum = |series: &[Value]| {
+                series.iter().map(|it| it["value"].as_f64().unwrap()).sum::<f64>()
+            };
+            let calls = metrics.get(edges).map(|series| sum(series));
+            let query = format!("sum({edges}{{tenant=\"{dataset}\"}})");
+            until(&format!("{query} to be {calls:?}"), PATIENCE, || {
+                prometheus.number(&query) == calls
+            });
+
+            findings.within(dataset);
+            let names = prometheus.metric_names(&format!("{{tenant=\"{dataset}\"}}"));
+            let wanted: BTreeSet<String> = metrics
+                .iter()
+                .flat_map(|(name, series)| match series[0].get("buckets") {
+                    Some(_) => {
+                        ["_bucket", "_count", "_sum"].map(|end| format!("{name}{end}")).to_vec()
+                    }
+                    None => vec![name.clone()],
+                })
+                .collect();
+            findings.equal("names of series", wanted, names);
+            for (name, series) in metrics {
+                let of = |name: &str| prometheus.series(&format!("{name}{{tenant=\"{dataset}\"}}"));
+                let is_histogram = series[0].get("buckets").is_some();
+                let parts = if is_histogram { vec!["_count", "_sum", "_bucket"] } else { vec![""] };
+                for part in parts {
+                    let found = of(&format!("{name}{part}"));
+                    let mut wanted: BTreeMap<Labels, f64> = BTreeMap::new();
+                    for one in series {
+                        let labels: Labels = serde_json::from_value(one["labels"].clone()).unwrap();
+                        match part {
+                            "_bucket" => wanted.extend(
+                                one["buckets"].as_array().unwrap().iter().map(|bucket| {
+                                    let mut labels = labels.clone();
+                                    labels.insert("le".into(), bucket[0].as_str().unwrap().into());
+                                    (labels, bucket[1].as_f64().unwrap())
+                                }),
+                            ),
+                            "" => drop(wanted.insert(labels, one["value"].as_f64().unwrap())),
+                            part => drop(wanted.insert(labels, one[&part[1..]].as_f64().unwrap())),
+                        }
+                    }
+                    let what = format!("{name}{part}");
+                    findings.equal(&format!("{what}: number of series"), wanted.len(), found.len());
+                    for (labels, value) in &wanted {
+                        let other = found.get(labels).copied();
+                        findings.holds(
+                            &what,
+                            other.is_some_and(|other| is_near(*value, other)),
+                            || format!("{labels:?}: expected {value}, found {other:?}"),
+                        );
+                    }
+                }
+            }
+        }
+        findings.finish();
+    }
+
+    /// The truth files were made from the sources of the data sets, without any tracing system.
+    #[test]
+    fn calls_and_edges_are_those_of_the_truth_files() {
+        let prometheus = tools::required(Prometheus::start());
+        // With this many buckets, no bucket has to become wider.
+        let overrides = json!({
+            "generate_native_histograms": "both",
+            "native_histogram_max_bucket_number": 10_000,
+        });
+        let server = Server::start(settings(json!([{ "url": prometheus.write_url() }]), overrides));
+        let mut findings = Findings::new();
+        for &dataset in otlp::datasets() {
+            load(server.client(), &prometheus, dataset);
+            findings.within(dataset);
+            let truth = truth(dataset);
+            let by_service = |metric: &str| -> BTreeMap<String, f64> {
+                let query = format!("sum by (service) ({metric}{{tenant=\"{dataset}\"}})");
+                let series = prometheus.series(&query).into_iter();
+                series
+                    .map(|(labels, value)| {
+                        (labels.get("service").cloned().unwrap_or_default(), value)
+                    })
+                    .collect()
+            };
+            let expected: BTreeMap<String, f64> =
+                serde_json::from_value(truth["spans_per_service"].clone()).unwrap();
+            findings.equal("calls by service", expected, by_service(CALLS));
+            let failed =
+                format!("sum({CALLS}{{tenant=\"{dataset}\", status_code=\"STATUS_CODE_ERROR\"}})");
+            findings.equal(
+                "failed spans",
+                truth["error_spans"].as_f64().unwrap(),
+                prometheus.number(&failed).unwrap_or_default(),
+            );
+
+            // A native histogram with factor 1.1 has 8 buckets for every doubling.
+            let width = f64::exp2(1.0 / 8.0) * 1.000_001;
+            for (quantile, key) in [("0.5", "p50"), ("0.9", "p90"), ("0.99", "p99")] {
+                let query = format!(
+                    "histogram_quantile({quantile}, sum by (service) (traces_spanmetrics_latency{{tenant=\"{dataset}\"}}))"
+                );
+                for (labels, found) in prometheus.series(&query) {
+                    let service = labels.get("service").cloned().unwrap_or_default();
+                    let durations = &truth["duration_ns_per_service"][&service];
+                    let exact = durations[key].as_f64().unwrap() / 1e9;
+                    findings.holds(
+                        &format!("{key} of {service}"),
+                        found <= exact * width + 1e-9 && found * width >= exact,
+                        || format!("{found} s is more than a bucket away from {exact} s"),
+                    );
+                }
+            }
+
+            let edges = check_edges(&mut findings, &prometheus, dataset, &truth);
+            findings.equal("there are edges", dataset == "deathstar", edges > 1);
+        }
+        findings.finish();
+    }
+
+    #[test]
+    fn exemplars_lead_to_traces_that_exist() {
+        let prometheus = tools::required(Prometheus::start());
+        let server = Server::start(settings(json!([{ "url": prometheus.write_url() }]), json!({})));
+        load(server.client(), &prometheus, "nodedb");
+        let exemplars = prometheus.exemplars("traces_spanmetrics_latency_bucket");
+        assert!(!exemplars.is_empty());
+        for (labels, exemplar) in exemplars {
+            let id = exemplar["labels"]["traceID"].as_str().expect("the label names the trace");
+            let trace =
+                wait(server.client().trace("nodedb", otlp::trace_id(&format!("{id:0>32}"))));
+            let spans = trace.expect("the trace exists");
+            let seconds: f64 = exemplar["value"].as_str().unwrap().parse().unwrap();
+            let is_there =
+                spans.iter().flat_map(|it| &it.scope_spans).flat_map(|it| &it.spans).any(|span| {
+                    span.name == labels["span_name"]
+                        && is_near(
+                            seconds,
+                            span.end_time_unix_nano.saturating_sub(span.start_time_unix_nano)
+                                as f64
+                                / 1e9,
+                        )
+                });
+            assert!(is_there, "{labels:?} {exemplar}");
+        }
+    }
+
+    /// The queries of Grafana's data source for the service graph and the table below it, over a range
+    /// of five minutes.
+    #[test]
+    fn grafanas_service_graph_and_its_table_are_right() {
+        let prometheus = tools::required(Prometheus::start());
+        let server = Server::start(settings(json!([{ "url": prometheus.write_url() }]), json!({})));
+        // The shop calls two services. Each entry has the number of calls, and how many of them fail. A
+        // call takes 100 ms. All spans are in one request, so that all series begin at the same time.
+        let mut request = ExportTraceServiceRequest::default();
+        let mut id = 0;
+        for (service, count, failed) in [("cart", 40, 10), ("pay", 20, 0)] {
+            let (mut sent, mut received) = (Vec::new(), Vec::new());
+            for number in 0..count {
+                id += 2;
+                let (trace, start) = (u128::from(id).to_be_bytes(), now().as_nanos() as u64);
+                let code = if number < failed { 2 } else { 0 };
+                let status = Some(Status { code, ..Status::default() });
+                let span = |id, parent, kind, name| Span {
+                    kind,
+                    status: status.clone(),
+                    ..otlp::span(trace, id, parent, name, start, 100_000_000)
+                };
+                sent.push(span(id, 0, 3, "call"));
+                received.push(span(id + 1, id, 2, &format!("/{service}")));
+            }
+            request.resource_spans.extend(otlp::request("shop", sent).resource_spans);
+            request.resource_spans.extend(otlp::request(service, received).resource_spans);
+        }
+        wait(server.client().send(Transport::Grpc, Compression::None, "a", &request)).unwrap();
+        until("five samples", PATIENCE, || {
+            let samples = "min(count_over_time(traces_service_graph_request_total[5m]))";
+            prometheus.number(samples).is_some_and(|samples| samples >= 5.0)
+        });
+
+        // `rate` extends the counts of each series to the whole range. The factor is the same for all
+        // series, because their samples have the same times. It follows from the 60 calls of both
+        // services.
+        let time = now().as_secs_f64();
+        let at = |query: &str| -> BTreeMap<String, f64> {
+            let by = |(labels, value): (Labels, f64)| {
+                (labels.into_values().collect::<Vec<_>>().join(" "), value)
+            };
+            prometheus.series_at(query, time).into_iter().map(by).collect()
+        };
+        let calls = at("sum(rate(traces_service_graph_request_total{}[300s]))")[""];
+        let factor = calls * 300.0 / 60.0;
+        assert!((0.99..2.5).contains(&factor), "{calls} calls per second");
+        let check = |query: &str, expected: &[(&str, f64)]| {
+            let found = at(query);
+            let names: Vec<&str> = found.keys().map(String::as_str).collect();
+            assert_eq!(
+                names,
+                expected.iter().map(|(name, _)| *name).collect::<Vec<_>>(),
+                "{query}"
+            );
+            for (name, expected) in expected {
+                let count = found[*name] * 300.0 / factor;
+                assert!(
+                    (count - expected).abs() < 1e-6,
+                    "{query}, {name}: {count}, not {expected}"
+                );
+            }
+        };
+        let of_edges = |metric| format!("sum by (client, server) (rate({metric}{{}}[300s]))");
+        check(
+            &of_edges("traces_service_graph_request_total"),
+            &[("shop cart", 40.0), ("shop pay", 20.0)],
+        );
+        check(&of_edges("traces_service_graph_request_failed_total"), &[("shop cart", 10.0)]);
+        // The sum of the durations in seconds: 40 and 20 calls of 100 ms each. Grafana computes the
+        // average response time from it.
+        check(
+            &of_edges("traces_service_graph_request_server_seconds_sum"),
+            &[("shop cart", 4.0), ("shop pay", 2.0)],
+        );
+        let edges =
+            at("group by (client, connection_type, server) (traces_service_graph_request_total{})");
+        assert_eq!(edges.into_keys().collect::<Vec<_>>(), ["shop cart", "shop pay"]);
+
+        let servers = "span_kind=\"SPAN_KIND_SERVER\"";
+        let by_name = |filter: &str| {
+            format!(
+                "topk(5, sum(rate(traces_spanmetrics_calls_total{{{filter}}}[300s])) by (span_name))"
+            )
+        };
+        check(&by_name(servers), &[("/cart", 40.0), ("/pay", 20.0)]);
+        let failed =
+            format!("status_code=\"STATUS_CODE_ERROR\",span_name=~\"/cart|/pay\",{servers}");
+        check(&by_name(&failed), &[("/cart", 10.0)]);
+        // A call of 100 ms is in the bucket from 64 to 128 ms of the first metric, and in the bucket up
+        // to 100 ms of the second one.
+        for (metric, filter, bucket) in [
+            ("traces_spanmetrics_latency_bucket", servers, 0.064..=0.128),
+            ("traces_service_graph_request_server_seconds_bucket", "server=\"cart\"", 0.0..=0.1),
+        ] {
+            let query =
+                format!("histogram_quantile(.9, sum(rate({metric}{{{filter}}}[300s])) by (le))");
+            let found = at(&query)[""];
+            assert!(bucket.contains(&found), "{query}: {found}");
+        }
+    }
+
+    /// Each ingester counts the spans that it keeps. Their sum is right, also after one has died and
+    /// another one has taken over its spans.
+    #[test]
+    fn a_cluster_counts_every_span_once() {
+        let prometheus = tools::required(Prometheus::start());
+        let mut settings = settings(json!([{ "url": prometheus.write_url() }]), json!({}));
+        merge(&mut settings, json!({ "multitenancy_enabled": true }));
+        let settings = settings.to_string();
+        let cluster = Processes::start(&[
+            "--ingesters",
+            "2",
+            "--queriers",
+            "1",
+            "--distributors",
+            "1",
+            "--config",
+            &settings,
+        ]);
+        let client = cluster.client();
+        let silent = call("shop", "silent", 1);
+        wait(post_without_metrics(&client, &silent));
+        load(&client, &prometheus, "deathstar");
+        let mut findings = Findings::new();
+        let edges = check_edges(&mut findings, &prometheus, "deathstar", &truth("deathstar"));
+        findings.holds("edges", edges > 1, || format!("{edges} edges"));
+        findings.finish();
+        assert_eq!(prometheus.number(&format!("sum({CALLS}{{service=\"shop\"}})")), None);
+
+        cluster.kill("ingester-1");
+        until("the other ingester to serve its spans", PATIENCE, || {
+            wait(client.search("deathstar", "{ }", (0, 2_000_000_000), 1)).status == 200
+        });
+        load(&client, &prometheus, "nodedb");
+        let spans = truth("deathstar")["spans"].as_f64();
+        assert_eq!(prometheus.number(&format!("sum({CALLS}{{tenant=\"deathstar\"}})")), spans);
+    }
+
+    /// Both processes are killed while spans arrive. Every span is counted once, and the counter goes
+    /// back only to zero, which Prometheus takes for a restart.
+    #[test]
+    fn killed_processes_count_nothing_twice() {
+        let mut prometheus = tools::required(Prometheus::start());
+        let mut server =
+            Server::start(settings(json!([{ "url": prometheus.write_url() }]), json!({})));
+        let query = format!("sum({CALLS}{{service=\"shop\"}})");
+        send(&server, 1..6);
+        until("5 calls", PATIENCE, || prometheus.number(&query) == Some(5.0));
+
+        prometheus.kill();
+        send(&server, 6..9);
+        // The values wait on the disk until both receivers are back.
+        let queue = server.wal().parent().unwrap().join("skein-data/generator/remote-write/a");
+        until("samples on the disk", PATIENCE, || has_file(&queue));
+        until("a value of all 8 calls", PATIENCE, || {
+            let text = wait(server.client().get("a", "/metrics-generator/metrics", &[])).text();
+            text.lines().any(|line| line.starts_with(CALLS) && line.ends_with(" 8"))
+        });
+        let before = count_files(&queue);
+        until("another collection", PATIENCE, || count_files(&queue) > before);
+        server.kill();
+        prometheus.restart();
+        server.restart();
+        until("8 calls, though no span came since the start", PATIENCE, || {
+            prometheus.raw(CALLS).contains(&8.0)
+        });
+
+        send(&server, 9..20);
+        until("11 calls of the new process", PATIENCE, || prometheus.number(&query) == Some(11.0));
+        let values = prometheus.raw(CALLS);
+        let steps = values.windows(2).map(|pair| (pair[0], pair[1]));
+        let mut total = values[0];
+        for (before, after) in steps {
+            assert!(after >= before || after == 0.0, "goes back, but not to zero: {values:?}");
+            total += if after >= before { after - before } else { after };
+        }
+        assert_eq!((values[0], total), (0.0, 19.0), "{values:?}");
     }
 }

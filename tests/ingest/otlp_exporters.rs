@@ -60,57 +60,6 @@ for name, exporter in exporters.items():
     }))
 "#;
 
-#[test]
-fn the_python_exporters_arrive_with_every_compression() {
-    let python = tools::python();
-    let server = Server::start(json!({}));
-    let client = server.client();
-    let addresses =
-        [client.addresses.otlp_grpc, client.addresses.otlp_http].map(|address| address.to_string());
-    let output =
-        tools::run_python(&python, PYTHON_EXPORTERS, &[&addresses[0], &addresses[1], TENANT]);
-    let sent: Vec<Value> = output.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(sent.len(), 6, "three compressions over each protocol: {output}");
-    for trace in sent {
-        let exporter = trace["exporter"].as_str().unwrap();
-        assert_eq!(trace["result"], "SUCCESS", "{exporter}");
-        let id = u128::from_str_radix(trace["trace"].as_str().unwrap(), 16).unwrap();
-        let returned = wait(client.trace(TENANT, id.to_be_bytes()))
-            .unwrap_or_else(|| panic!("{exporter}: the trace is not there"));
-        let mut spans = Vec::new();
-        for resource_spans in &returned {
-            let service = &resource_spans.resource.as_ref().unwrap().attributes[0];
-            assert_eq!(
-                service.value.as_ref().unwrap().value,
-                Some(any_value::Value::StringValue(exporter.to_owned()))
-            );
-            for span in resource_spans.scope_spans.iter().flat_map(|scope| &scope.spans) {
-                let n = span
-                    .attributes
-                    .iter()
-                    .find(|attribute| attribute.key == "n")
-                    .and_then(|attribute| attribute.value.clone()?.value);
-                let n = match n {
-                    Some(any_value::Value::IntValue(n)) => json!(n),
-                    _ => Value::Null,
-                };
-                spans.push(json!([
-                    otlp::hex(&span.span_id),
-                    span.name,
-                    span.start_time_unix_nano,
-                    span.end_time_unix_nano,
-                    n
-                ]));
-            }
-        }
-        let mut expected = trace["spans"].as_array().unwrap().clone();
-        [&mut spans, &mut expected]
-            .into_iter()
-            .for_each(|spans| spans.sort_by_key(Value::to_string));
-        assert_eq!(spans, expected, "{exporter}");
-    }
-}
-
 /// Framed snappy (google/snappy, "framing_format.txt") of at most 64 KiB, as chunks that are not
 /// compressed.
 fn framed_snappy(plain: &[u8]) -> Vec<u8> {
@@ -159,40 +108,6 @@ fn snappy_over_grpc_arrives() {
         &request.resource_spans,
         &wait(server.client().trace(TENANT, [3; 16])).unwrap(),
     );
-}
-
-#[test]
-fn localhost_is_reached_over_ipv4_and_ipv6() {
-    TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).expect("this test needs IPv6");
-    let server = Server::start(json!({
-        "server": {"http_listen_address": "localhost", "grpc_listen_address": "localhost"},
-        "distributor": {"receivers": {"otlp": {"protocols": {"grpc": {"endpoint": "localhost:0"}, "http": {"endpoint": ":0"}}}}},
-    }));
-    let addresses = server.client().addresses;
-    for address in [addresses.http, addresses.grpc, addresses.otlp_grpc, addresses.otlp_http] {
-        for ip in ["127.0.0.1", "::1"] {
-            let address = SocketAddr::new(ip.parse::<IpAddr>().unwrap(), address.port());
-            assert!(TcpStream::connect(address).is_ok(), "{address}");
-        }
-    }
-    let to = SocketAddr::from((Ipv6Addr::LOCALHOST, addresses.otlp_http.port()));
-    let request = otlp::request(
-        "six",
-        vec![otlp::span([6; 16], 1, 0, "work", 1_700_000_000_000_000_000, 10)],
-    );
-    let sent = server.client().try_request(
-        to,
-        "POST",
-        "/v1/traces",
-        &[],
-        &[OF_TENANT, PROTOBUF],
-        request.encode_to_vec(),
-    );
-    assert_eq!(wait(sent).unwrap().status, 200);
-    let from = SocketAddr::from((Ipv6Addr::LOCALHOST, addresses.http.port()));
-    let path = format!("/api/traces/{}", otlp::hex(&[6; 16]));
-    let read = server.client().try_request(from, "GET", &path, &[], &[OF_TENANT], Vec::new());
-    assert_eq!(wait(read).unwrap().status, 200);
 }
 
 #[test]
@@ -266,4 +181,95 @@ fn pages_in_browsers_send_to_a_path_of_their_own() {
         "{}",
         elsewhere.text()
     );
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn the_python_exporters_arrive_with_every_compression() {
+        let python = tools::python();
+        let server = Server::start(json!({}));
+        let client = server.client();
+        let addresses = [client.addresses.otlp_grpc, client.addresses.otlp_http]
+            .map(|address| address.to_string());
+        let output =
+            tools::run_python(&python, PYTHON_EXPORTERS, &[&addresses[0], &addresses[1], TENANT]);
+        let sent: Vec<Value> =
+            output.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        assert_eq!(sent.len(), 6, "three compressions over each protocol: {output}");
+        for trace in sent {
+            let exporter = trace["exporter"].as_str().unwrap();
+            assert_eq!(trace["result"], "SUCCESS", "{exporter}");
+            let id = u128::from_str_radix(trace["trace"].as_str().unwrap(), 16).unwrap();
+            let returned = wait(client.trace(TENANT, id.to_be_bytes()))
+                .unwrap_or_else(|| panic!("{exporter}: the trace is not there"));
+            let mut spans = Vec::new();
+            for resource_spans in &returned {
+                let service = &resource_spans.resource.as_ref().unwrap().attributes[0];
+                assert_eq!(
+                    service.value.as_ref().unwrap().value,
+                    Some(any_value::Value::StringValue(exporter.to_owned()))
+                );
+                for span in resource_spans.scope_spans.iter().flat_map(|scope| &scope.spans) {
+                    let n = span
+                        .attributes
+                        .iter()
+                        .find(|attribute| attribute.key == "n")
+                        .and_then(|attribute| attribute.value.clone()?.value);
+                    let n = match n {
+                        Some(any_value::Value::IntValue(n)) => json!(n),
+                        _ => Value::Null,
+                    };
+                    spans.push(json!([
+                        otlp::hex(&span.span_id),
+                        span.name,
+                        span.start_time_unix_nano,
+                        span.end_time_unix_nano,
+                        n
+                    ]));
+                }
+            }
+            let mut expected = trace["spans"].as_array().unwrap().clone();
+            [&mut spans, &mut expected]
+                .into_iter()
+                .for_each(|spans| spans.sort_by_key(Value::to_string));
+            assert_eq!(spans, expected, "{exporter}");
+        }
+    }
+
+    #[test]
+    fn localhost_is_reached_over_ipv4_and_ipv6() {
+        TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).expect("this test needs IPv6");
+        let server = Server::start(json!({
+            "server": {"http_listen_address": "localhost", "grpc_listen_address": "localhost"},
+            "distributor": {"receivers": {"otlp": {"protocols": {"grpc": {"endpoint": "localhost:0"}, "http": {"endpoint": ":0"}}}}},
+        }));
+        let addresses = server.client().addresses;
+        for address in [addresses.http, addresses.grpc, addresses.otlp_grpc, addresses.otlp_http] {
+            for ip in ["127.0.0.1", "::1"] {
+                let address = SocketAddr::new(ip.parse::<IpAddr>().unwrap(), address.port());
+                assert!(TcpStream::connect(address).is_ok(), "{address}");
+            }
+        }
+        let to = SocketAddr::from((Ipv6Addr::LOCALHOST, addresses.otlp_http.port()));
+        let request = otlp::request(
+            "six",
+            vec![otlp::span([6; 16], 1, 0, "work", 1_700_000_000_000_000_000, 10)],
+        );
+        let sent = server.client().try_request(
+            to,
+            "POST",
+            "/v1/traces",
+            &[],
+            &[OF_TENANT, PROTOBUF],
+            request.encode_to_vec(),
+        );
+        assert_eq!(wait(sent).unwrap().status, 200);
+        let from = SocketAddr::from((Ipv6Addr::LOCALHOST, addresses.http.port()));
+        let path = format!("/api/traces/{}", otlp::hex(&[6; 16]));
+        let read = server.client().try_request(from, "GET", &path, &[], &[OF_TENANT], Vec::new());
+        assert_eq!(wait(read).unwrap().status, 200);
+    }
 }

@@ -40,7 +40,7 @@ use super::{
     traces::{Dataset, PLACES},
 };
 use crate::{
-    distributed::chaos::fleet::Fleet,
+    support::fleet::Fleet,
     support::harness::{self, Compression, PATIENCE, Transport, until, wait},
 };
 
@@ -239,10 +239,15 @@ impl QueryService for OfTenant {
     }
 }
 
-#[test]
-fn processes_agree_with_the_naive_evaluator() {
-    let processes = Processes::start();
-    processes.agree::<Case>("processes", 1);
-    processes.agree::<MetricsCase>("processes, metrics", 1);
-    processes.agree::<MetricsCase>("metrics of two tenants", 2);
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn processes_agree_with_the_naive_evaluator() {
+        let processes = Processes::start();
+        processes.agree::<Case>("processes", 1);
+        processes.agree::<MetricsCase>("processes, metrics", 1);
+        processes.agree::<MetricsCase>("metrics of two tenants", 2);
+    }
 }

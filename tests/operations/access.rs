@@ -617,19 +617,6 @@ fn senders_and_grafana_need_no_header_for_their_tenant() {
     assert!(!refused.status.success() && message.contains("SKEIN_KEY"), "{message}");
 }
 
-#[test]
-fn clients_of_other_projects_send_keys() {
-    let python = python();
-    let mut keys = Keys::new();
-    keys.add(FOREIGN, "read", &[]);
-    let server = start(&keys.file(), json!({}));
-    let to = server.client().addresses;
-    let addresses = [to.grpc, to.otlp_grpc, to.otlp_http].map(|address| address.to_string());
-    let mut arguments: Vec<&str> = addresses.iter().map(String::as_str).collect();
-    arguments.extend([OWN, keys.of(OWN, "read,write"), keys.of(FOREIGN, "read")]);
-    assert_eq!(run_python(&python, include_str!("access.py"), &arguments).trim(), "done");
-}
-
 /// An identity provider on this machine.
 struct Provider {
     address: SocketAddr,
@@ -704,47 +691,6 @@ impl Provider {
         let signature = key.sign(message.as_bytes()).unwrap();
         format!("{message}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature))
     }
-}
-
-#[test]
-fn tokens_of_an_identity_provider_are_accepted() {
-    let provider = Provider::start();
-    let tokens = json!({
-        "jwks_url": format!("http://{}/keys", provider.address),
-        "issuer": "https://login.example",
-        "rights_claim": "scope",
-    });
-    let keys = Keys { folder: TempDir::new().unwrap(), keys: BTreeMap::new() };
-    let server = start(&keys.file(), json!({ "access": { "key_file": null, "tokens": tokens } }));
-    let status = |token: &str, path: &str, tenant: &str| {
-        let token = format!("Bearer {token}");
-        let headers = [("Authorization", token.as_str()), ("X-Scope-OrgID", tenant)];
-        get(server.client(), path, &headers).status
-    };
-    let token = provider.token(&["Domain Users", OWN, "third"]);
-    assert_eq!(status(&token, "/api/search", OWN), 200);
-    assert_eq!(status(&token, "/api/search", "third"), 200);
-    assert_eq!(status(&token, "/api/search", FOREIGN), 403);
-    assert_eq!(status(&token, "/status", OWN), 403);
-    assert_eq!(status(&Provider::start().token(&[OWN]), "/api/search", OWN), 401);
-    // A token counts for one minute after its end, since clocks differ.
-    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
-    let tail = clients(None).0.get(url(server.client().addresses.http) + "/api/tail");
-    let tail = tail.bearer_auth(provider.token_until(&[OWN], now - 50));
-    let tail = wait(async { tail.send().await }).unwrap();
-    assert_eq!(tail.status(), 200);
-    assert!(!wait(tail.bytes()).unwrap_err().is_timeout());
-    assert!(server.log().contains("the token has expired"));
-    // The provider now signs with a new key. A token with an unknown signature makes the server
-    // fetch the provider's keys again.
-    provider.rotate();
-    let new = provider.token(&[OWN]);
-    until("the new key", PATIENCE, || {
-        let status = status(&new, "/api/search", OWN);
-        assert!(matches!(status, 200 | 503), "senders do not try again after {status}");
-        status == 200
-    });
-    assert_eq!(status(&token, "/api/search", OWN), 401, "the provider took its old key back");
 }
 
 /// Returns the fields of a form, or of the query of an address.
@@ -822,4 +768,64 @@ fn people_log_in_at_the_identity_provider() {
     let log = server.log();
     assert!(log.contains("the identity provider rejected the login: access_denied"), "{log}");
     assert!(!log.contains("s&cret") && !log.contains(&token), "the log has a secret");
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn clients_of_other_projects_send_keys() {
+        let python = python();
+        let mut keys = Keys::new();
+        keys.add(FOREIGN, "read", &[]);
+        let server = start(&keys.file(), json!({}));
+        let to = server.client().addresses;
+        let addresses = [to.grpc, to.otlp_grpc, to.otlp_http].map(|address| address.to_string());
+        let mut arguments: Vec<&str> = addresses.iter().map(String::as_str).collect();
+        arguments.extend([OWN, keys.of(OWN, "read,write"), keys.of(FOREIGN, "read")]);
+        assert_eq!(run_python(&python, include_str!("access.py"), &arguments).trim(), "done");
+    }
+
+    #[test]
+    fn tokens_of_an_identity_provider_are_accepted() {
+        let provider = Provider::start();
+        let tokens = json!({
+            "jwks_url": format!("http://{}/keys", provider.address),
+            "issuer": "https://login.example",
+            "rights_claim": "scope",
+        });
+        let keys = Keys { folder: TempDir::new().unwrap(), keys: BTreeMap::new() };
+        let server =
+            start(&keys.file(), json!({ "access": { "key_file": null, "tokens": tokens } }));
+        let status = |token: &str, path: &str, tenant: &str| {
+            let token = format!("Bearer {token}");
+            let headers = [("Authorization", token.as_str()), ("X-Scope-OrgID", tenant)];
+            get(server.client(), path, &headers).status
+        };
+        let token = provider.token(&["Domain Users", OWN, "third"]);
+        assert_eq!(status(&token, "/api/search", OWN), 200);
+        assert_eq!(status(&token, "/api/search", "third"), 200);
+        assert_eq!(status(&token, "/api/search", FOREIGN), 403);
+        assert_eq!(status(&token, "/status", OWN), 403);
+        assert_eq!(status(&Provider::start().token(&[OWN]), "/api/search", OWN), 401);
+        // A token counts for one minute after its end, since clocks differ.
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+        let tail = clients(None).0.get(url(server.client().addresses.http) + "/api/tail");
+        let tail = tail.bearer_auth(provider.token_until(&[OWN], now - 50));
+        let tail = wait(async { tail.send().await }).unwrap();
+        assert_eq!(tail.status(), 200);
+        assert!(!wait(tail.bytes()).unwrap_err().is_timeout());
+        assert!(server.log().contains("the token has expired"));
+        // The provider now signs with a new key. A token with an unknown signature makes the server
+        // fetch the provider's keys again.
+        provider.rotate();
+        let new = provider.token(&[OWN]);
+        until("the new key", PATIENCE, || {
+            let status = status(&new, "/api/search", OWN);
+            assert!(matches!(status, 200 | 503), "senders do not try again after {status}");
+            status == 200
+        });
+        assert_eq!(status(&token, "/api/search", OWN), 401, "the provider took its old key back");
+    }
 }

@@ -235,7 +235,7 @@ fn type_commands(page: &Page, url: &str) -> Vec<(String, String, Option<String>)
     for (at, block) in page.blocks.iter().enumerate().filter(|(_, block)| block.language == "sh") {
         let shown = page.blocks.get(at + 1).filter(|next| next.language == "text");
         // A line that is indented goes on with the quoted text of the line before.
-        let text = block.text.replace("target/release/skein", "skein").replace("\n  ", " ");
+        let text = block.text.replace("target/debug/skein", "skein").replace("\n  ", " ");
         // The test has started the demo itself, on free ports.
         let asks = |line: &&str| {
             (line.starts_with("skein ") || line.starts_with("curl ")) && *line != "skein demo"
@@ -275,33 +275,6 @@ fn an_excerpt_must_have_the_words_and_the_order_of_the_output() {
     assert!(!has_excerpt(output, "ship 3\npay 12"));
 }
 
-#[test]
-fn the_commands_of_the_readme_and_the_tutorial_show_what_they_say() {
-    tools::require(&["curl"]);
-    let dir = tempfile::tempdir().unwrap();
-    let mut demo = Demo::start(dir.path());
-    let url = demo.url();
-
-    let readme = Page::read("README.md");
-    let first: Vec<&str> =
-        readme.blocks[0].text.lines().map(|line| line.split('#').next().unwrap().trim()).collect();
-    assert_eq!(first, ["cargo run --release -- demo", "cargo test --release"]);
-    let typed = type_commands(&readme, &url);
-    assert!(typed.len() >= 4, "{typed:?}");
-    for (command, output, _) in typed {
-        // The names of the shop's services begin with "ts-".
-        assert!(output.contains("ts-"), "{command} finds nothing:\n{output}");
-    }
-
-    let typed = type_commands(&Page::read("docs/tutorial.md"), &url);
-    assert!(typed.len() >= 5, "{typed:?}");
-    for (command, output, shown) in typed {
-        let shown = shown.unwrap_or_else(|| panic!("the tutorial shows no output of {command}"));
-        assert!(has_excerpt(&output, &shown), "{command}\nshows:\n{output}\nand not:\n{shown}");
-    }
-    demo.stop();
-}
-
 /// The type of a metric, and the names of its labels.
 type Shape = (String, BTreeSet<String>);
 
@@ -338,47 +311,84 @@ fn served_metrics(server: &Server) -> BTreeMap<String, Shape> {
     families.collect()
 }
 
-#[test]
-fn the_list_of_metrics_is_that_of_the_process() {
-    let mut single = nothing_is_cut();
-    let processors = json!({ "processors": ["span-metrics", "service-graphs"] });
-    harness::merge(
-        &mut single,
-        json!({ "overrides": { "defaults": { "metrics_generator": processors } } }),
-    );
-    let gossip = free_port();
-    let cluster = json!({
-        "target": "scalable-single-binary",
-        "memberlist": {
-            "bind_addr": ["127.0.0.1"], "bind_port": gossip, "advertise_addr": "127.0.0.1",
-            "join_members": [format!("127.0.0.1:{gossip}")],
-        },
-        "cluster": { "listen_address": "127.0.0.1", "listen_port": 0, "timer_speedup": harness::TIMER_SPEEDUP },
-    });
-    let single = Server::start(single);
-    let client = single.client();
-    client.load(Transport::Grpc, "nodedb");
-    client.flush();
-    let query = [("q", "{ } | rate()"), ("start", "1718156000"), ("end", "1718158000")];
-    let reply = wait(client.get("nodedb", "/api/metrics/query_range", &query));
-    assert_eq!(reply.status, 200, "{}", reply.text());
-    let mut served = served_metrics(&single);
-    served.extend(served_metrics(&Server::start(cluster)));
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
 
-    let documented = documented_metrics();
-    let mut findings = Findings::new();
-    findings.within("docs/process-metrics.md");
-    for (name, shape) in &served {
-        findings.equal(name, Some(shape), documented.get(name));
+    #[test]
+    fn the_commands_of_the_readme_and_the_tutorial_show_what_they_say() {
+        tools::require(&["curl"]);
+        let dir = tempfile::tempdir().unwrap();
+        let mut demo = Demo::start(dir.path());
+        let url = demo.url();
+
+        let readme = Page::read("README.md");
+        let first: Vec<&str> = readme.blocks[0]
+            .text
+            .lines()
+            .map(|line| line.split('#').next().unwrap().trim())
+            .collect();
+        assert_eq!(first, ["cargo run -- demo", "cargo test", "cargo install --locked --path ."]);
+        let typed = type_commands(&readme, &url);
+        assert!(typed.len() >= 4, "{typed:?}");
+        for (command, output, _) in typed {
+            // The names of the shop's services begin with "ts-".
+            assert!(output.contains("ts-"), "{command} finds nothing:\n{output}");
+        }
+
+        let typed = type_commands(&Page::read("docs/tutorial.md"), &url);
+        assert!(typed.len() >= 5, "{typed:?}");
+        for (command, output, shown) in typed {
+            let shown =
+                shown.unwrap_or_else(|| panic!("the tutorial shows no output of {command}"));
+            assert!(has_excerpt(&output, &shown), "{command}\nshows:\n{output}\nand not:\n{shown}");
+        }
+        demo.stop();
     }
-    // Some metrics have no series before an error, a merge or a request with a key.
-    let product = files(".rs").into_iter().filter(|path| !path.to_string_lossy().contains("tests"));
-    let sources: String =
-        product.map(|path| fs::read_to_string(root().join(path)).unwrap()).collect();
-    for name in documented.keys().filter(|name| !served.contains_key(*name)) {
-        let rest = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
-        let exists = sources.contains(&format!("{rest}\""));
-        findings.holds(name, exists, || "no process has it".to_owned());
+
+    #[test]
+    fn the_list_of_metrics_is_that_of_the_process() {
+        let mut single = nothing_is_cut();
+        let processors = json!({ "processors": ["span-metrics", "service-graphs"] });
+        harness::merge(
+            &mut single,
+            json!({ "overrides": { "defaults": { "metrics_generator": processors } } }),
+        );
+        let gossip = free_port();
+        let cluster = json!({
+            "target": "scalable-single-binary",
+            "memberlist": {
+                "bind_addr": ["127.0.0.1"], "bind_port": gossip, "advertise_addr": "127.0.0.1",
+                "join_members": [format!("127.0.0.1:{gossip}")],
+            },
+            "cluster": { "listen_address": "127.0.0.1", "listen_port": 0, "timer_speedup": harness::TIMER_SPEEDUP },
+        });
+        let single = Server::start(single);
+        let client = single.client();
+        client.load(Transport::Grpc, "nodedb");
+        client.flush();
+        let query = [("q", "{ } | rate()"), ("start", "1718156000"), ("end", "1718158000")];
+        let reply = wait(client.get("nodedb", "/api/metrics/query_range", &query));
+        assert_eq!(reply.status, 200, "{}", reply.text());
+        let mut served = served_metrics(&single);
+        served.extend(served_metrics(&Server::start(cluster)));
+
+        let documented = documented_metrics();
+        let mut findings = Findings::new();
+        findings.within("docs/process-metrics.md");
+        for (name, shape) in &served {
+            findings.equal(name, Some(shape), documented.get(name));
+        }
+        // Some metrics have no series before an error, a merge or a request with a key.
+        let product =
+            files(".rs").into_iter().filter(|path| !path.to_string_lossy().contains("tests"));
+        let sources: String =
+            product.map(|path| fs::read_to_string(root().join(path)).unwrap()).collect();
+        for name in documented.keys().filter(|name| !served.contains_key(*name)) {
+            let rest = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
+            let exists = sources.contains(&format!("{rest}\""));
+            findings.holds(name, exists, || "no process has it".to_owned());
+        }
+        findings.finish();
     }
-    findings.finish();
 }

@@ -1,17 +1,15 @@
-//! Configuration, security, resource limits, deployment and the manual.
+//! Configuration, security, resource limits and the manual.
 //!
 //! | module | proves |
 //! |---|---|
 //! | `access` | each path, gRPC method and receiver refuses wrong keys, missing rights and foreign tenants |
 //! | `defence` | mistakes of operators, old logs, little memory and awkward clients delete nothing and stop nobody |
-//! | `deploy` | Kubernetes, Docker, nginx and Prometheus accept the files of `deploy/`, and spans and queries find their way through them; the commands of `docs/operations.md` do what they say |
 //! | `manual` | links and paths of the manual exist; its commands, configurations and list of metrics are right |
 //! | `tempo_config` | every key and flag of Tempo is accepted, in every spelling that YAML and Go allow |
 //! | `tls` | each port speaks TLS by its own section, and reads new certificates |
 
 pub mod access;
 pub mod defence;
-pub mod deploy;
 pub mod manual;
 pub mod tempo_config;
 pub mod tls;

@@ -385,34 +385,6 @@ const POOL_BYTES_PER_SPAN: u64 = 1000;
 
 const LARGE_TRACE_SPANS: u64 = 100_000;
 
-#[test]
-fn a_large_trace_is_answered() {
-    let spans = LARGE_TRACE_SPANS;
-    let mut settings = nothing_is_cut();
-    let pool = (POOL_BYTES + spans * POOL_BYTES_PER_SPAN) as i64;
-    merge(
-        &mut settings,
-        json!({ "query_frontend": { "max_memory_bytes": pool, "search": { "max_spans_per_span_set": 100 } } }),
-    );
-    let mut server = Server::start(settings);
-    let requests: Vec<u64> = (0..spans.div_ceil(REQUEST_SPANS)).collect();
-    for (sent, at) in requests.iter().rev().enumerate() {
-        let ids = at * REQUEST_SPANS + 1..=((at + 1) * REQUEST_SPANS).min(spans);
-        send(server.client(), TENANT, ids.map(|id| large_span(id, spans)).collect());
-        if sent == requests.len() / 2 {
-            // The spans that were sent so far are now in a block. The rest of the trace stays in
-            // memory.
-            server.client().flush();
-        }
-    }
-    check_large(&server, spans, "block and live");
-    server.client().flush();
-    check_large(&server, spans, "two blocks");
-    server.stop();
-    server.restart();
-    check_large(&server, spans, "restarted");
-}
-
 fn check_large(server: &Server, spans: u64, phase: &str) {
     let client = server.client();
     let (wide, deep) = (spans / 2 - 1, spans - spans / 2);
@@ -499,108 +471,6 @@ fn reserved(client: &Client) -> Option<f64> {
     client.metric("skein_engine_memory_reserved_bytes")
 }
 
-#[test]
-fn queries_too_large_for_memory_are_refused_and_others_go_on() {
-    let spans = 50_000;
-    let mut settings = nothing_is_cut();
-    merge(&mut settings, json!({ "query_frontend": { "max_memory_bytes": SMALL_POOL } }));
-    let mut server = Server::start(settings);
-    for first in (1..=spans).step_by(REQUEST_SPANS as usize) {
-        send(
-            server.client(),
-            TENANT,
-            (first..first + REQUEST_SPANS).map(|id| large_span(id, spans)).collect(),
-        );
-    }
-    send(
-        server.client(),
-        OTHER,
-        (1..=20).map(|id| otlp::span(TRACE, id, id - 1, "work", START + id, 10)).collect(),
-    );
-    for phase in ["live", "flushed"] {
-        let client = server.client();
-        let refused = |path: &str, parameters: &[(&str, &str)]| {
-            let reply = wait(client.get(TENANT, path, parameters));
-            let text = reply.text();
-            assert_eq!(reply.status, 429, "{phase}: {path}: {text}");
-            assert!(
-                text.contains("query memory limit exceeded")
-                    && text.contains("query_frontend.max_memory_bytes"),
-                "{text}"
-            );
-            text.to_string()
-        };
-        let before = client.metric("skein_engine_memory_refused_total").unwrap();
-        // The memory is full only for a moment, so fill it often. Which part of a query finds it
-        // full depends on the order of threads, so not every message names the largest part.
-        let refused_often = |path: &str, parameters: &[(&str, &str)], largest: &str| {
-            let texts: Vec<String> = (0..20).map(|_| refused(path, parameters)).collect();
-            assert!(texts.iter().any(|text| text.contains(largest)), "{texts:?}");
-        };
-        let ask_too_much = || {
-            refused_often(&format!("/api/traces/{}", otlp::hex(&LARGE)), &[], "trace");
-            refused_often(&format!("/api/v2/traces/{}", otlp::hex(&LARGE)), &[], "trace");
-            let (start, end) = (SECONDS.0.to_string(), SECONDS.1.to_string());
-            let by_span = [
-                ("q", "{} | rate() by (span:id)"),
-                ("start", &*start),
-                ("end", &*end),
-                ("step", "60s"),
-            ];
-            refused_often("/api/metrics/query_range", &by_span, "series: group by fewer values");
-        };
-        std::thread::scope(|scope| {
-            let large = scope.spawn(ask_too_much);
-            while !large.is_finished() {
-                let reply = wait(client.search(OTHER, r#"{ name = "work" }"#, SECONDS, 3));
-                assert_eq!(reply.status, 200, "{phase}: {}", reply.text());
-                assert_eq!(reply.json()["traces"][0]["spanSets"][0]["matched"], 20, "{phase}");
-            }
-        });
-        assert!(client.metric("skein_engine_memory_refused_total").unwrap() >= before + 60.0);
-        until("all memory to be given back", PATIENCE, || reserved(client) == Some(0.0));
-        assert_eq!(client.metric("skein_engine_memory_limit_bytes"), Some(SMALL_POOL as f64));
-        assert!(client.metric("skein_engine_memory_peak_bytes").unwrap() <= SMALL_POOL as f64);
-        let found = wait(client.search(TENANT, r#"{ name = "root" }"#, SECONDS, 3));
-        assert_eq!(
-            (found.status, &found.json()["traces"][0]["spanSets"][0]["matched"]),
-            (200, &json!(1)),
-            "{phase}: a search for little is answered"
-        );
-        client.flush();
-    }
-
-    // The same over gRPC.
-    let grpc = server.client().addresses.grpc;
-    let status = wait(async move {
-        let mut querier = StreamingQuerierClient::connect(format!("http://{grpc}")).await.unwrap();
-        let (start, end) = (SECONDS.0 * 1_000_000_000, SECONDS.1 * 1_000_000_000);
-        let message = QueryRangeRequest {
-            query: "{} | rate() by (span:id)".into(),
-            start,
-            end,
-            step: 60_000_000_000,
-            ..Default::default()
-        };
-        let mut request = tonic::Request::new(message);
-        request.metadata_mut().insert("x-scope-orgid", TENANT.parse().unwrap());
-        match querier.metrics_query_range(request).await {
-            Err(status) => status,
-            Ok(answer) => answer.into_inner().message().await.expect_err("it is refused"),
-        }
-    });
-    assert_eq!(status.code(), tonic::Code::ResourceExhausted, "{status:?}");
-    assert!(status.message().contains("query_frontend.max_memory_bytes"), "{status:?}");
-
-    server.stop();
-    server.configure(json!({ "query_frontend": { "max_memory_bytes": POOL_BYTES + spans * POOL_BYTES_PER_SPAN } }));
-    server.restart();
-    let whole =
-        wait(server.client().get(TENANT, &format!("/api/traces/{}", otlp::hex(&LARGE)), &[]));
-    assert_eq!((whole.status, whole.text().matches("\"spanId\"").count() as u64), (200, spans));
-    until("all memory to be given back", PATIENCE, || reserved(server.client()) == Some(0.0));
-}
-
 /// The answer is written while it is sent. So a client that does not read it occupies only a part
 /// of the memory, and a client that leaves frees this part.
 #[test]
@@ -621,4 +491,144 @@ fn a_client_that_leaves_in_the_middle_of_a_large_answer_frees_its_memory() {
     assert_eq!(client.metric("skein_frontend_queries_running"), Some(0.0), "its turn is over");
     drop(asking);
     until("all memory to be given back", PATIENCE, || reserved(client) == Some(0.0));
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn a_large_trace_is_answered() {
+        let spans = LARGE_TRACE_SPANS;
+        let mut settings = nothing_is_cut();
+        let pool = (POOL_BYTES + spans * POOL_BYTES_PER_SPAN) as i64;
+        merge(
+            &mut settings,
+            json!({ "query_frontend": { "max_memory_bytes": pool, "search": { "max_spans_per_span_set": 100 } } }),
+        );
+        let mut server = Server::start(settings);
+        let requests: Vec<u64> = (0..spans.div_ceil(REQUEST_SPANS)).collect();
+        for (sent, at) in requests.iter().rev().enumerate() {
+            let ids = at * REQUEST_SPANS + 1..=((at + 1) * REQUEST_SPANS).min(spans);
+            send(server.client(), TENANT, ids.map(|id| large_span(id, spans)).collect());
+            if sent == requests.len() / 2 {
+                // The spans that were sent so far are now in a block. The rest of the trace stays in
+                // memory.
+                server.client().flush();
+            }
+        }
+        check_large(&server, spans, "block and live");
+        server.client().flush();
+        check_large(&server, spans, "two blocks");
+        server.stop();
+        server.restart();
+        check_large(&server, spans, "restarted");
+    }
+
+    #[test]
+    fn queries_too_large_for_memory_are_refused_and_others_go_on() {
+        let spans = 50_000;
+        let mut settings = nothing_is_cut();
+        merge(&mut settings, json!({ "query_frontend": { "max_memory_bytes": SMALL_POOL } }));
+        let mut server = Server::start(settings);
+        for first in (1..=spans).step_by(REQUEST_SPANS as usize) {
+            send(
+                server.client(),
+                TENANT,
+                (first..first + REQUEST_SPANS).map(|id| large_span(id, spans)).collect(),
+            );
+        }
+        send(
+            server.client(),
+            OTHER,
+            (1..=20).map(|id| otlp::span(TRACE, id, id - 1, "work", START + id, 10)).collect(),
+        );
+        for phase in ["live", "flushed"] {
+            let client = server.client();
+            let refused = |path: &str, parameters: &[(&str, &str)]| {
+                let reply = wait(client.get(TENANT, path, parameters));
+                let text = reply.text();
+                assert_eq!(reply.status, 429, "{phase}: {path}: {text}");
+                assert!(
+                    text.contains("query memory limit exceeded")
+                        && text.contains("query_frontend.max_memory_bytes"),
+                    "{text}"
+                );
+                text.to_string()
+            };
+            let before = client.metric("skein_engine_memory_refused_total").unwrap();
+            // The memory is full only for a moment, so fill it often. Which part of a query finds it
+            // full depends on the order of threads, so not every message names the largest part.
+            let refused_often = |path: &str, parameters: &[(&str, &str)], largest: &str| {
+                let texts: Vec<String> = (0..20).map(|_| refused(path, parameters)).collect();
+                assert!(texts.iter().any(|text| text.contains(largest)), "{texts:?}");
+            };
+            let ask_too_much = || {
+                refused_often(&format!("/api/traces/{}", otlp::hex(&LARGE)), &[], "trace");
+                refused_often(&format!("/api/v2/traces/{}", otlp::hex(&LARGE)), &[], "trace");
+                let (start, end) = (SECONDS.0.to_string(), SECONDS.1.to_string());
+                let by_span = [
+                    ("q", "{} | rate() by (span:id)"),
+                    ("start", &*start),
+                    ("end", &*end),
+                    ("step", "60s"),
+                ];
+                refused_often(
+                    "/api/metrics/query_range",
+                    &by_span,
+                    "series: group by fewer values",
+                );
+            };
+            std::thread::scope(|scope| {
+                let large = scope.spawn(ask_too_much);
+                while !large.is_finished() {
+                    let reply = wait(client.search(OTHER, r#"{ name = "work" }"#, SECONDS, 3));
+                    assert_eq!(reply.status, 200, "{phase}: {}", reply.text());
+                    assert_eq!(reply.json()["traces"][0]["spanSets"][0]["matched"], 20, "{phase}");
+                }
+            });
+            assert!(client.metric("skein_engine_memory_refused_total").unwrap() >= before + 60.0);
+            until("all memory to be given back", PATIENCE, || reserved(client) == Some(0.0));
+            assert_eq!(client.metric("skein_engine_memory_limit_bytes"), Some(SMALL_POOL as f64));
+            assert!(client.metric("skein_engine_memory_peak_bytes").unwrap() <= SMALL_POOL as f64);
+            let found = wait(client.search(TENANT, r#"{ name = "root" }"#, SECONDS, 3));
+            assert_eq!(
+                (found.status, &found.json()["traces"][0]["spanSets"][0]["matched"]),
+                (200, &json!(1)),
+                "{phase}: a search for little is answered"
+            );
+            client.flush();
+        }
+
+        // The same over gRPC.
+        let grpc = server.client().addresses.grpc;
+        let status = wait(async move {
+            let mut querier =
+                StreamingQuerierClient::connect(format!("http://{grpc}")).await.unwrap();
+            let (start, end) = (SECONDS.0 * 1_000_000_000, SECONDS.1 * 1_000_000_000);
+            let message = QueryRangeRequest {
+                query: "{} | rate() by (span:id)".into(),
+                start,
+                end,
+                step: 60_000_000_000,
+                ..Default::default()
+            };
+            let mut request = tonic::Request::new(message);
+            request.metadata_mut().insert("x-scope-orgid", TENANT.parse().unwrap());
+            match querier.metrics_query_range(request).await {
+                Err(status) => status,
+                Ok(answer) => answer.into_inner().message().await.expect_err("it is refused"),
+            }
+        });
+        assert_eq!(status.code(), tonic::Code::ResourceExhausted, "{status:?}");
+        assert!(status.message().contains("query_frontend.max_memory_bytes"), "{status:?}");
+
+        server.stop();
+        server.configure(json!({ "query_frontend": { "max_memory_bytes": POOL_BYTES + spans * POOL_BYTES_PER_SPAN } }));
+        server.restart();
+        let whole =
+            wait(server.client().get(TENANT, &format!("/api/traces/{}", otlp::hex(&LARGE)), &[]));
+        assert_eq!((whole.status, whole.text().matches("\"spanId\"").count() as u64), (200, spans));
+        until("all memory to be given back", PATIENCE, || reserved(server.client()) == Some(0.0));
+    }
 }

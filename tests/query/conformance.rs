@@ -40,24 +40,6 @@ fn recorded_answers_agree_live_flushed_and_restarted() {
     findings.finish();
 }
 
-/// Every second span of every tenth trace is live while the rest of its trace lies in a block.
-#[test]
-fn recorded_answers_agree_where_traces_are_split() {
-    let entries = entries();
-    let server = Server::start(nothing_is_cut());
-    let mut late = Vec::new();
-    for dataset in datasets(&entries) {
-        let (early, others): (Vec<_>, Vec<_>) = split(otlp::requests(dataset)).into_iter().unzip();
-        send_all(server.client(), dataset, early);
-        late.push((dataset, others));
-    }
-    server.client().flush();
-    late.into_iter().for_each(|(dataset, requests)| send_all(server.client(), dataset, requests));
-    let mut findings = Findings::new();
-    check(&mut findings, "split", server.client(), &entries, Standard::Complete);
-    findings.finish();
-}
-
 fn datasets(entries: &[Value]) -> BTreeSet<&str> {
     entries.iter().map(|entry| string(entry, "dataset")).collect()
 }
@@ -509,4 +491,29 @@ fn the_comparison_sees_differences_and_ignores_order() {
     assert_eq!(first_difference(&json!([1.0, 2.0]), &json!([1.0, 2.000_000_000_1]), ""), None);
     assert!(first_difference(&json!([1.0, 2.0]), &json!([1.0, 2.000_001]), "").is_some());
     assert!(first_difference(&json!([1]), &json!([1, 2]), "").is_some());
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    /// Every second span of every tenth trace is live while the rest of its trace lies in a block.
+    #[test]
+    fn recorded_answers_agree_where_traces_are_split() {
+        let entries = entries();
+        let server = Server::start(nothing_is_cut());
+        let mut late = Vec::new();
+        for dataset in datasets(&entries) {
+            let (early, others): (Vec<_>, Vec<_>) =
+                split(otlp::requests(dataset)).into_iter().unzip();
+            send_all(server.client(), dataset, early);
+            late.push((dataset, others));
+        }
+        server.client().flush();
+        late.into_iter()
+            .for_each(|(dataset, requests)| send_all(server.client(), dataset, requests));
+        let mut findings = Findings::new();
+        check(&mut findings, "split", server.client(), &entries, Standard::Complete);
+        findings.finish();
+    }
 }

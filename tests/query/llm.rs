@@ -148,31 +148,37 @@ fn a_wrong_price_is_named_at_the_start() {
     }
 }
 
-#[test]
-fn real_libraries_sum_to_the_tokens_that_the_model_has_reported() {
-    let python = tools::python_with("llm.pip");
-    let server = Server::start(nothing_is_cut());
-    let mut senders = Command::new(python);
-    senders.arg(tests_dir().join("query/llm/senders.py"));
-    senders.arg(format!("http://{}", server.client().addresses.otlp_http));
-    let reported: Value = serde_json::from_str(&tools::run_with_input(&mut senders, b"")).unwrap();
-    let totals = "SELECT resource.service.name AS service, count(*) AS calls, sum(input_tokens) AS input_tokens, sum(output_tokens) AS output_tokens, \
-        sum(cached_tokens) AS cached_tokens, count(*) FILTER (WHERE conversation_id = 'session-1') AS in_session FROM llm_calls GROUP BY 1";
-    let found = rows(&server, "libraries", totals);
-    assert_eq!(found.as_array().unwrap().len(), 10);
-    for row in found.as_array().unwrap() {
-        let service = row["service"].as_str().unwrap();
-        let mut expected = reported[service].clone();
-        // OpenTelemetry's library records no cached tokens. In these services it has the lowest span.
-        if matches!(service, "otel" | "otel_older" | "otel+openllmetry") {
-            expected["cached_tokens"] = Value::Null;
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn real_libraries_sum_to_the_tokens_that_the_model_has_reported() {
+        let python = tools::python_with("llm.pip");
+        let server = Server::start(nothing_is_cut());
+        let mut senders = Command::new(python);
+        senders.arg(tests_dir().join("query/llm/senders.py"));
+        senders.arg(format!("http://{}", server.client().addresses.otlp_http));
+        let reported: Value =
+            serde_json::from_str(&tools::run_with_input(&mut senders, b"")).unwrap();
+        let totals = "SELECT resource.service.name AS service, count(*) AS calls, sum(input_tokens) AS input_tokens, sum(output_tokens) AS output_tokens, \
+            sum(cached_tokens) AS cached_tokens, count(*) FILTER (WHERE conversation_id = 'session-1') AS in_session FROM llm_calls GROUP BY 1";
+        let found = rows(&server, "libraries", totals);
+        assert_eq!(found.as_array().unwrap().len(), 10);
+        for row in found.as_array().unwrap() {
+            let service = row["service"].as_str().unwrap();
+            let mut expected = reported[service].clone();
+            // OpenTelemetry's library records no cached tokens. In these services it has the lowest span.
+            if matches!(service, "otel" | "otel_older" | "otel+openllmetry") {
+                expected["cached_tokens"] = Value::Null;
+            }
+            // OpenInference records no model for the request that fails.
+            if service == "openinference" {
+                expected["calls"] = json!(expected["calls"].as_u64().unwrap() - 1);
+            }
+            expected["service"] = json!(service);
+            expected["in_session"] = expected["calls"].clone();
+            assert_eq!(*row, expected);
         }
-        // OpenInference records no model for the request that fails.
-        if service == "openinference" {
-            expected["calls"] = json!(expected["calls"].as_u64().unwrap() - 1);
-        }
-        expected["service"] = json!(service);
-        expected["in_session"] = expected["calls"].clone();
-        assert_eq!(*row, expected);
     }
 }

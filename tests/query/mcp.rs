@@ -207,159 +207,6 @@ fn check_offers(told: &Value) {
 }
 
 #[test]
-fn an_mcp_client_lists_calls_and_reads_everything() {
-    let python = tools::python();
-    let mut server = server(json!({}));
-    let truth = truth();
-    let (base, compare) = (truth["slowest_traces"][0].clone(), truth["slowest_traces"][1].clone());
-    let (base_id, compare_id) =
-        (base["traceID"].as_str().unwrap(), compare["traceID"].as_str().unwrap());
-    let calls = json!([
-        ["traceql-search", { "query": "{ span.preflight.library = \"http\" }" }],
-        ["traceql-metrics-instant", { "query": "{ } | count_over_time() by (span.preflight.library)" }],
-        ["traceql-metrics-range", { "query": "{ kind = client } | count_over_time()" }],
-        ["get-trace", { "trace_id": base_id }],
-        ["trace-diff", { "base_trace_id": base_id, "compare_trace_id": compare_id }],
-        ["get-attribute-names", { "scope": "span" }],
-        ["get-attribute-values", { "name": "span.preflight.library" }],
-        ["get-attribute-values", { "name": "span.preflight.library", "filter-query": "{ kind = client }" }],
-        ["docs-traceql", { "name": "structural" }],
-        ["docs-config", { "name": "config-reference" }],
-        // Calls that fail.
-        ["traceql-search", { "query": "{ status = }" }],
-        ["traceql-search", { "query": "{ } | rate()" }],
-        ["traceql-metrics-instant", { "query": "{ }" }],
-        ["traceql-search", { "query": "{ }", "start": "today" }],
-        ["traceql-search", { "query": "{ }", "start": "2020-01-01T00:00:00Z" }],
-        ["get-trace", { "trace_id": UNKNOWN }],
-        ["get-trace", { "trace_id": "x" }],
-        ["trace-diff", { "base_trace_id": base_id, "compare_trace_id": UNKNOWN }],
-        ["get-attribute-names", { "scope": "attribute" }],
-        ["get-attribute-values", { "name": "span.a", "filter-query": "{ }" }],
-        ["docs-traceql", { "name": "advanced" }],
-        ["get-trace", {}],
-        ["no-such-tool", {}],
-    ]);
-    for mode in ["legacy", "auto"] {
-        let told = ask(&python, &server, DATASET, mode, calls.clone());
-        check_offers(&told);
-
-        let found = result(&told, 0, "search-results", "1");
-        assert_eq!(found["traces"].as_array().unwrap().len(), 1, "{found}");
-        let instant = result(&told, 1, "metrics-instant", "1");
-        let counts: BTreeMap<&str, f64> = instant["series"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|series| {
-                (
-                    series["labels"][0]["value"]["stringValue"].as_str().unwrap(),
-                    series["value"].as_f64().unwrap(),
-                )
-            })
-            .collect();
-        let libraries = &truth["span_attributes"]["preflight.library"]["values"];
-        let expected: BTreeMap<&str, f64> = libraries
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|pair| (pair[0].as_str().unwrap(), pair[1].as_f64().unwrap()))
-            .collect();
-        assert_eq!(counts, expected);
-        let range = result(&told, 2, "metrics-range", "1");
-        let sum: f64 = range["series"][0]["samples"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .filter_map(|sample| sample["value"].as_f64())
-            .sum();
-        assert_eq!(Some(sum), truth["spans_per_kind"]["client"].as_f64());
-
-        let trace = result(&told, 3, "trace", "2");
-        assert_eq!(trace["trace"]["traceId"], base_id);
-        let spans = trace["trace"]["services"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .flat_map(|service| service["scopes"].as_array().unwrap());
-        assert_eq!(
-            spans.map(|scope| scope["spans"].as_array().unwrap().len() as u64).sum::<u64>(),
-            base["spans"].as_u64().unwrap()
-        );
-        let diff = result(&told, 4, "trace-diff", "2");
-        assert_eq!(
-            (&diff["version"], &diff["summary"]["base"]["traceId"]),
-            (&json!("trace-summary-v0-composed"), &json!(base_id))
-        );
-        assert_eq!(
-            (&diff["patch"]["stats"]["spanCountA"], &diff["patch"]["stats"]["spanCountB"]),
-            (&base["spans"], &compare["spans"])
-        );
-
-        let names = result(&told, 5, "attribute-names", "2");
-        let mut keys: Vec<&str> =
-            truth["span_attributes"].as_object().unwrap().keys().map(String::as_str).collect();
-        keys.sort_unstable();
-        let mut listed: Vec<&str> = names["scopes"][0]["tags"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|tag| tag.as_str().unwrap())
-            .collect();
-        listed.sort_unstable();
-        assert_eq!(listed, keys);
-        let mut values: Vec<&str> = expected.keys().copied().collect();
-        values.sort_unstable();
-        assert_eq!(
-            result(&told, 6, "attribute-values", "2")["tagValues"],
-            json!({ "string": values })
-        );
-        assert_eq!(
-            result(&told, 7, "attribute-values", "2")["tagValues"],
-            json!({ "string": ["pg"] })
-        );
-        assert!(text(&told, 8, ["documentation", "markdown", "1"]).contains("siblings"));
-        assert!(
-            text(&told, 9, ["documentation", "markdown", "1"])
-                .contains("query_frontend.mcp_server.enabled")
-        );
-
-        failed(&told, 10, &["query parse error. Consult TraceQL docs tools: ", "line 1, col "]);
-        failed(&told, 11, &["traceql-metrics-instant"]);
-        failed(&told, 12, &["use traceql-search"]);
-        failed(&told, 13, &["invalid start time: "]);
-        assert_eq!(
-            result(&told, 14, "search-results", "1")["traces"].as_array().unwrap().len(),
-            20
-        );
-        failed(&told, 15, &["no such trace", "trace_id"]);
-        failed(&told, 16, &["invalid trace_id: "]);
-        failed(&told, 17, &["tool failed with http status code 404 and reason Not Found"]);
-        failed(
-            &told,
-            18,
-            &["tool failed with http status code 400 and reason invalid scope: attribute"],
-        );
-        failed(&told, 19, &["filter-query invalid. "]);
-        failed(&told, 20, &["basic, aggregates, structural, metrics"]);
-        failed(&told, 21, &["argument trace_id is required"]);
-        assert!(
-            told["calls"][22]["error"].as_str().unwrap().contains("unknown tool 'no-such-tool'"),
-            "{}",
-            told["calls"][22]
-        );
-    }
-
-    let other = ask(&python, &server, "other", "auto", calls);
-    assert_eq!(result(&other, 0, "search-results", "1")["traces"], json!([]));
-    assert_eq!(result(&other, 6, "attribute-values", "2")["tagValues"], json!({}));
-    failed(&other, 3, &["no such trace"]);
-    failed(&other, 4, &["tool failed with http status code 404 and reason Not Found"]);
-    assert_eq!(server.client().metric("tempo_query_frontend_mcp_calls_total"), Some(3.0 * 22.0));
-    server.stop();
-}
-
-#[test]
 fn mcp_needs_a_tenant_and_keeps_no_session() {
     let server = server(json!({}));
     let post = |headers: &[(&str, &str)], body: Value| {
@@ -536,4 +383,169 @@ fn two_traces_are_compared_over_http() {
     );
     let other = post("other", body(&base["traceID"], &compare["traceID"], ""));
     assert_eq!((other.status, other.text().as_str()), (404, "Not Found"));
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn an_mcp_client_lists_calls_and_reads_everything() {
+        let python = tools::python();
+        let mut server = server(json!({}));
+        let truth = truth();
+        let (base, compare) =
+            (truth["slowest_traces"][0].clone(), truth["slowest_traces"][1].clone());
+        let (base_id, compare_id) =
+            (base["traceID"].as_str().unwrap(), compare["traceID"].as_str().unwrap());
+        let calls = json!([
+            ["traceql-search", { "query": "{ span.preflight.library = \"http\" }" }],
+            ["traceql-metrics-instant", { "query": "{ } | count_over_time() by (span.preflight.library)" }],
+            ["traceql-metrics-range", { "query": "{ kind = client } | count_over_time()" }],
+            ["get-trace", { "trace_id": base_id }],
+            ["trace-diff", { "base_trace_id": base_id, "compare_trace_id": compare_id }],
+            ["get-attribute-names", { "scope": "span" }],
+            ["get-attribute-values", { "name": "span.preflight.library" }],
+            ["get-attribute-values", { "name": "span.preflight.library", "filter-query": "{ kind = client }" }],
+            ["docs-traceql", { "name": "structural" }],
+            ["docs-config", { "name": "config-reference" }],
+            // Calls that fail.
+            ["traceql-search", { "query": "{ status = }" }],
+            ["traceql-search", { "query": "{ } | rate()" }],
+            ["traceql-metrics-instant", { "query": "{ }" }],
+            ["traceql-search", { "query": "{ }", "start": "today" }],
+            ["traceql-search", { "query": "{ }", "start": "2020-01-01T00:00:00Z" }],
+            ["get-trace", { "trace_id": UNKNOWN }],
+            ["get-trace", { "trace_id": "x" }],
+            ["trace-diff", { "base_trace_id": base_id, "compare_trace_id": UNKNOWN }],
+            ["get-attribute-names", { "scope": "attribute" }],
+            ["get-attribute-values", { "name": "span.a", "filter-query": "{ }" }],
+            ["docs-traceql", { "name": "advanced" }],
+            ["get-trace", {}],
+            ["no-such-tool", {}],
+        ]);
+        for mode in ["legacy", "auto"] {
+            let told = ask(&python, &server, DATASET, mode, calls.clone());
+            check_offers(&told);
+
+            let found = result(&told, 0, "search-results", "1");
+            assert_eq!(found["traces"].as_array().unwrap().len(), 1, "{found}");
+            let instant = result(&told, 1, "metrics-instant", "1");
+            let counts: BTreeMap<&str, f64> = instant["series"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|series| {
+                    (
+                        series["labels"][0]["value"]["stringValue"].as_str().unwrap(),
+                        series["value"].as_f64().unwrap(),
+                    )
+                })
+                .collect();
+            let libraries = &truth["span_attributes"]["preflight.library"]["values"];
+            let expected: BTreeMap<&str, f64> = libraries
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|pair| (pair[0].as_str().unwrap(), pair[1].as_f64().unwrap()))
+                .collect();
+            assert_eq!(counts, expected);
+            let range = result(&told, 2, "metrics-range", "1");
+            let sum: f64 = range["series"][0]["samples"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .filter_map(|sample| sample["value"].as_f64())
+                .sum();
+            assert_eq!(Some(sum), truth["spans_per_kind"]["client"].as_f64());
+
+            let trace = result(&told, 3, "trace", "2");
+            assert_eq!(trace["trace"]["traceId"], base_id);
+            let spans = trace["trace"]["services"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .flat_map(|service| service["scopes"].as_array().unwrap());
+            assert_eq!(
+                spans.map(|scope| scope["spans"].as_array().unwrap().len() as u64).sum::<u64>(),
+                base["spans"].as_u64().unwrap()
+            );
+            let diff = result(&told, 4, "trace-diff", "2");
+            assert_eq!(
+                (&diff["version"], &diff["summary"]["base"]["traceId"]),
+                (&json!("trace-summary-v0-composed"), &json!(base_id))
+            );
+            assert_eq!(
+                (&diff["patch"]["stats"]["spanCountA"], &diff["patch"]["stats"]["spanCountB"]),
+                (&base["spans"], &compare["spans"])
+            );
+
+            let names = result(&told, 5, "attribute-names", "2");
+            let mut keys: Vec<&str> =
+                truth["span_attributes"].as_object().unwrap().keys().map(String::as_str).collect();
+            keys.sort_unstable();
+            let mut listed: Vec<&str> = names["scopes"][0]["tags"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|tag| tag.as_str().unwrap())
+                .collect();
+            listed.sort_unstable();
+            assert_eq!(listed, keys);
+            let mut values: Vec<&str> = expected.keys().copied().collect();
+            values.sort_unstable();
+            assert_eq!(
+                result(&told, 6, "attribute-values", "2")["tagValues"],
+                json!({ "string": values })
+            );
+            assert_eq!(
+                result(&told, 7, "attribute-values", "2")["tagValues"],
+                json!({ "string": ["pg"] })
+            );
+            assert!(text(&told, 8, ["documentation", "markdown", "1"]).contains("siblings"));
+            assert!(
+                text(&told, 9, ["documentation", "markdown", "1"])
+                    .contains("query_frontend.mcp_server.enabled")
+            );
+
+            failed(&told, 10, &["query parse error. Consult TraceQL docs tools: ", "line 1, col "]);
+            failed(&told, 11, &["traceql-metrics-instant"]);
+            failed(&told, 12, &["use traceql-search"]);
+            failed(&told, 13, &["invalid start time: "]);
+            assert_eq!(
+                result(&told, 14, "search-results", "1")["traces"].as_array().unwrap().len(),
+                20
+            );
+            failed(&told, 15, &["no such trace", "trace_id"]);
+            failed(&told, 16, &["invalid trace_id: "]);
+            failed(&told, 17, &["tool failed with http status code 404 and reason Not Found"]);
+            failed(
+                &told,
+                18,
+                &["tool failed with http status code 400 and reason invalid scope: attribute"],
+            );
+            failed(&told, 19, &["filter-query invalid. "]);
+            failed(&told, 20, &["basic, aggregates, structural, metrics"]);
+            failed(&told, 21, &["argument trace_id is required"]);
+            assert!(
+                told["calls"][22]["error"]
+                    .as_str()
+                    .unwrap()
+                    .contains("unknown tool 'no-such-tool'"),
+                "{}",
+                told["calls"][22]
+            );
+        }
+
+        let other = ask(&python, &server, "other", "auto", calls);
+        assert_eq!(result(&other, 0, "search-results", "1")["traces"], json!([]));
+        assert_eq!(result(&other, 6, "attribute-values", "2")["tagValues"], json!({}));
+        failed(&other, 3, &["no such trace"]);
+        failed(&other, 4, &["tool failed with http status code 404 and reason Not Found"]);
+        assert_eq!(
+            server.client().metric("tempo_query_frontend_mcp_calls_total"),
+            Some(3.0 * 22.0)
+        );
+        server.stop();
+    }
 }

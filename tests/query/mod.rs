@@ -12,7 +12,6 @@
 //! | `mcp` | an MCP client lists and calls everything; filtered and compared traces |
 //! | `rules` | alerts reach an Alertmanager and a webhook, and series a Prometheus; they outlast kills and broken files; `skein rules test` agrees |
 //! | `sql` | SQL over HTTP: forms, limits, tenants, and statements that try to do damage |
-//! | `sql_dialect` | generated statements give the same rows as in DuckDB |
 //! | `sql_truth` | figures of the truth files in SQL; `traceql()` finds what the search API finds |
 //! | `streaming` | parts of answers over gRPC, also to a Python client made from the project's own `.proto` |
 //! | `strict_reader` | every JSON and protobuf answer holds only what released versions of Tempo send, and all that Grafana reads without asking |
@@ -30,7 +29,6 @@ pub mod mcp;
 pub mod partial_cache;
 pub mod rules;
 pub mod sql;
-pub mod sql_dialect;
 pub mod sql_truth;
 pub mod streaming;
 pub mod strict_reader;

@@ -199,21 +199,26 @@ fn each_kind_of_rule_is_listed_with_its_alerts_or_its_error() {
     assert_eq!(wait(client.get("", "/prometheus/api/v1/alerts", &[])).status, 401);
 }
 
-#[test]
-fn a_service_survives_the_reload_signal_of_prometheus() {
-    tools::require(&["setsid"]);
-    let rules = Rules::new();
-    let mut server = rules.start(json!({}));
-    // A service has no terminal, although this test may run in one.
-    let detached = server.wal().with_file_name("detached");
-    let script = format!("#!/bin/sh\nexec setsid '{}' \"$@\"\n", binary().display());
-    let mut install = std::process::Command::new("install");
-    tools::run_with_input(install.arg("/dev/stdin").arg(&detached), script.as_bytes());
-    server.stop();
-    server.restart_with(&detached);
-    let sent =
-        std::process::Command::new("kill").arg("-HUP").arg(server.pid().to_string()).status();
-    assert!(sent.unwrap().success());
-    rules.write("shop/a.yaml", &group("1s", &["alert: A, expr: '{ } | rate() < 1'"]));
-    assert_eq!(rule_with(server.client(), "A", "health", "ok")["state"], "firing");
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn a_service_survives_the_reload_signal_of_prometheus() {
+        tools::require(&["setsid"]);
+        let rules = Rules::new();
+        let mut server = rules.start(json!({}));
+        // A service has no terminal, although this test may run in one.
+        let detached = server.wal().with_file_name("detached");
+        let script = format!("#!/bin/sh\nexec setsid '{}' \"$@\"\n", binary().display());
+        let mut install = std::process::Command::new("install");
+        tools::run_with_input(install.arg("/dev/stdin").arg(&detached), script.as_bytes());
+        server.stop();
+        server.restart_with(&detached);
+        let sent =
+            std::process::Command::new("kill").arg("-HUP").arg(server.pid().to_string()).status();
+        assert!(sent.unwrap().success());
+        rules.write("shop/a.yaml", &group("1s", &["alert: A, expr: '{ } | rate() < 1'"]));
+        assert_eq!(rule_with(server.client(), "A", "health", "ok")["state"], "firing");
+    }
 }

@@ -556,69 +556,6 @@ enum Verdict {
     Bounded,
 }
 
-#[test]
-fn statements_that_mean_harm_are_refused_or_bounded() {
-    let read = json!({ "max_sql_rows": 100_000, "max_sql_bytes": 50_000_000, "max_sql_duration": "5s", "max_sql_memory_bytes": 200_000_000 });
-    let server = Server::start(json!({
-        "overrides": { "defaults": { "read": read } },
-        "query_frontend": { "max_memory_bytes": 300_000_000 },
-    }));
-    load(&server, TENANT, 1_000);
-    load(&server, "other", 10);
-    let mut findings = Findings::new();
-    let statements = hostile();
-    assert!(statements.len() >= 100, "{}", statements.len());
-    for (statement, verdict) in &statements {
-        let shown: String = statement.chars().take(120).collect();
-        findings.within(shown.clone());
-        let headers = [("X-Scope-OrgID", TENANT), ("Content-Type", "application/sql")];
-        let asked = server.client().try_request(
-            server.client().addresses.http,
-            "POST",
-            "/api/sql",
-            &[],
-            &headers,
-            statement.clone().into_bytes(),
-        );
-        let found = match wait(asked) {
-            Ok(reply) => (reply.status, reply.text()),
-            // The limit came after the first rows.
-            Err(error) if error.is_body() || error.is_decode() => {
-                (429, "read.max_sql_ (broken off)".to_owned())
-            }
-            Err(error) => (0, error.to_string()),
-        };
-        let limited = found.0 == 429
-            && (found.1.contains("read.max_sql_")
-                || found.1.contains("query_frontend.max_memory_bytes"));
-        let answered = found.0 == 200 && found.1.len() < 1_000_000;
-        let holds = match verdict {
-            Verdict::Refused(part) => {
-                found.0 == 400 && found.1.to_lowercase().contains(&part.to_lowercase())
-            }
-            Verdict::Answered => answered,
-            Verdict::Bounded => limited || answered,
-        };
-        let told: String = found.1.chars().take(300).collect();
-        findings.holds("verdict", holds, || format!("{verdict:?}, found {} {told}", found.0));
-        let secret = ["root:x:", "PATH=", "/usr/", "skein-test"]
-            .iter()
-            .find(|secret| found.1.contains(**secret) && !statement.contains(**secret));
-        findings.equal("tells of the host", None, secret);
-    }
-    findings.within("the process");
-    findings.equal(
-        "still answers",
-        json!([{ "n": 1_000 }]),
-        rows(&server, "SELECT count(*) AS n FROM spans"),
-    );
-    let peak = server.peak_bytes();
-    // All queries together may reserve 300 MB. The rest is for the process itself, its caches, and
-    // batches that are being written.
-    findings.holds("memory", peak < 1_500_000_000, || format!("{peak} bytes"));
-    findings.finish();
-}
-
 /// Returns hostile statements, each with the answers that are allowed.
 fn hostile() -> Vec<(String, Verdict)> {
     use Verdict::*;
@@ -855,4 +792,72 @@ fn hostile() -> Vec<(String, Verdict)> {
         Refused(""),
     ));
     all
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn statements_that_mean_harm_are_refused_or_bounded() {
+        let read = json!({ "max_sql_rows": 100_000, "max_sql_bytes": 50_000_000, "max_sql_duration": "5s", "max_sql_memory_bytes": 200_000_000 });
+        let server = Server::start(json!({
+            "overrides": { "defaults": { "read": read } },
+            "query_frontend": { "max_memory_bytes": 300_000_000 },
+        }));
+        load(&server, TENANT, 1_000);
+        load(&server, "other", 10);
+        let mut findings = Findings::new();
+        let statements = hostile();
+        assert!(statements.len() >= 100, "{}", statements.len());
+        for (statement, verdict) in &statements {
+            let shown: String = statement.chars().take(120).collect();
+            findings.within(shown.clone());
+            let headers = [("X-Scope-OrgID", TENANT), ("Content-Type", "application/sql")];
+            let asked = server.client().try_request(
+                server.client().addresses.http,
+                "POST",
+                "/api/sql",
+                &[],
+                &headers,
+                statement.clone().into_bytes(),
+            );
+            let found = match wait(asked) {
+                Ok(reply) => (reply.status, reply.text()),
+                // The limit came after the first rows.
+                Err(error) if error.is_body() || error.is_decode() => {
+                    (429, "read.max_sql_ (broken off)".to_owned())
+                }
+                Err(error) => (0, error.to_string()),
+            };
+            let limited = found.0 == 429
+                && (found.1.contains("read.max_sql_")
+                    || found.1.contains("query_frontend.max_memory_bytes"));
+            let answered = found.0 == 200 && found.1.len() < 1_000_000;
+            let holds = match verdict {
+                Verdict::Refused(part) => {
+                    found.0 == 400 && found.1.to_lowercase().contains(&part.to_lowercase())
+                }
+                Verdict::Answered => answered,
+                Verdict::Bounded => limited || answered,
+            };
+            let told: String = found.1.chars().take(300).collect();
+            findings.holds("verdict", holds, || format!("{verdict:?}, found {} {told}", found.0));
+            let secret = ["root:x:", "PATH=", "/usr/", "skein-test"]
+                .iter()
+                .find(|secret| found.1.contains(**secret) && !statement.contains(**secret));
+            findings.equal("tells of the host", None, secret);
+        }
+        findings.within("the process");
+        findings.equal(
+            "still answers",
+            json!([{ "n": 1_000 }]),
+            rows(&server, "SELECT count(*) AS n FROM spans"),
+        );
+        let peak = server.peak_bytes();
+        // All queries together may reserve 300 MB. The rest is for the process itself, its caches, and
+        // batches that are being written.
+        findings.holds("memory", peak < 1_500_000_000, || format!("{peak} bytes"));
+        findings.finish();
+    }
 }

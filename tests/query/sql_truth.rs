@@ -270,61 +270,6 @@ fn the_figures_of_the_truth_files_live_and_flushed() {
 /// For each trace, the ids of the spans in its spansets. A span in two spansets is listed twice.
 type Matched = BTreeMap<String, Vec<String>>;
 
-#[test]
-fn traceql_in_sql_finds_the_same_as_the_search_api() {
-    let entries: Vec<Value> = entries()
-        .into_iter()
-        .filter(|entry| entry["kind"] == "search" && entry["q"].is_string())
-        .collect();
-    assert!(entries.len() > 50, "{} searches are recorded", entries.len());
-    let server = Server::start(nothing_is_cut());
-    let datasets: BTreeSet<&str> =
-        entries.iter().map(|entry| entry["dataset"].as_str().unwrap()).collect();
-    datasets.iter().for_each(|dataset| server.client().load(Transport::HttpProtobuf, dataset));
-    server.client().flush();
-    let mut findings = Findings::new();
-    let mut found_any = 0;
-    for entry in &entries {
-        let (tenant, q) = (entry["dataset"].as_str().unwrap(), entry["q"].as_str().unwrap());
-        findings.within(format!("{} {q}", entry["id"]));
-        let time = |key: &str| {
-            let value = &entry["params"][key];
-            value.as_u64().or(value.as_str().and_then(|text| text.parse().ok()))
-        };
-        let (Some(start), Some(end)) = (time("start"), time("end")) else { continue };
-        let (first, last) = (start.to_string(), end.to_string());
-        let params = [
-            ("q", q),
-            ("start", first.as_str()),
-            ("end", last.as_str()),
-            ("limit", "1000000"),
-            ("spss", "1000000"),
-        ];
-        let reply = wait(server.client().get(tenant, "/api/search", &params));
-        let statement = format!(
-            "SELECT trace_id, span_id FROM traceql('{}', {start}, {end})",
-            q.replace('\'', "''")
-        );
-        let answer = rows(server.client(), tenant, &statement);
-        if reply.status != 200 {
-            findings.holds("refused by both", answer.is_err(), || {
-                format!("search says {} {}", reply.status, reply.text())
-            });
-            continue;
-        }
-        let searched = matched_by_search(&reply.json());
-        found_any += usize::from(!searched.is_empty());
-        match answer {
-            Ok(rows) => findings.holds("the same spans", matched_by_sql(&rows) == searched, || {
-                format!("search found {} traces, SQL {} rows", searched.len(), rows.len())
-            }),
-            Err(why) => findings.holds("an answer", false, || why),
-        }
-    }
-    assert!(found_any > 30, "{found_any} searches find something");
-    findings.finish();
-}
-
 fn matched_by_search(answer: &Value) -> Matched {
     fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
         value[key].as_array().map(Vec::as_slice).unwrap_or_default()
@@ -351,4 +296,66 @@ fn matched_by_sql(rows: &[Value]) -> Matched {
     }
     matched.values_mut().for_each(|spans| spans.sort_unstable());
     matched
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn traceql_in_sql_finds_the_same_as_the_search_api() {
+        let entries: Vec<Value> = entries()
+            .into_iter()
+            .filter(|entry| entry["kind"] == "search" && entry["q"].is_string())
+            .collect();
+        assert!(entries.len() > 50, "{} searches are recorded", entries.len());
+        let server = Server::start(nothing_is_cut());
+        let datasets: BTreeSet<&str> =
+            entries.iter().map(|entry| entry["dataset"].as_str().unwrap()).collect();
+        datasets.iter().for_each(|dataset| server.client().load(Transport::HttpProtobuf, dataset));
+        server.client().flush();
+        let mut findings = Findings::new();
+        let mut found_any = 0;
+        for entry in &entries {
+            let (tenant, q) = (entry["dataset"].as_str().unwrap(), entry["q"].as_str().unwrap());
+            findings.within(format!("{} {q}", entry["id"]));
+            let time = |key: &str| {
+                let value = &entry["params"][key];
+                value.as_u64().or(value.as_str().and_then(|text| text.parse().ok()))
+            };
+            let (Some(start), Some(end)) = (time("start"), time("end")) else { continue };
+            let (first, last) = (start.to_string(), end.to_string());
+            let params = [
+                ("q", q),
+                ("start", first.as_str()),
+                ("end", last.as_str()),
+                ("limit", "1000000"),
+                ("spss", "1000000"),
+            ];
+            let reply = wait(server.client().get(tenant, "/api/search", &params));
+            let statement = format!(
+                "SELECT trace_id, span_id FROM traceql('{}', {start}, {end})",
+                q.replace('\'', "''")
+            );
+            let answer = rows(server.client(), tenant, &statement);
+            if reply.status != 200 {
+                findings.holds("refused by both", answer.is_err(), || {
+                    format!("search says {} {}", reply.status, reply.text())
+                });
+                continue;
+            }
+            let searched = matched_by_search(&reply.json());
+            found_any += usize::from(!searched.is_empty());
+            match answer {
+                Ok(rows) => {
+                    findings.holds("the same spans", matched_by_sql(&rows) == searched, || {
+                        format!("search found {} traces, SQL {} rows", searched.len(), rows.len())
+                    })
+                }
+                Err(why) => findings.holds("an answer", false, || why),
+            }
+        }
+        assert!(found_any > 30, "{found_any} searches find something");
+        findings.finish();
+    }
 }

@@ -512,39 +512,44 @@ fn a_query_that_is_too_long_is_refused_over_grpc_too() {
 const BLOCKS: usize = 6;
 const DATASET: &str = "onlineboutique";
 
-#[test]
-fn a_python_client_streams_the_same_answer_as_http() {
-    let python = python();
-    let mut settings = nothing_is_cut();
-    merge(&mut settings, parts_at_once());
-    // The last message is the whole answer.
-    merge(&mut settings, json!({ "query_frontend": { "max_grpc_streaming_packet_size": 0 } }));
-    let server = Server::start(settings);
-    let requests: Vec<_> = otlp::requests(DATASET).collect();
-    for some in requests.chunks(requests.len().div_ceil(BLOCKS)) {
-        for request in some {
-            wait(server.client().send(Transport::Grpc, Compression::None, TENANT, request))
-                .unwrap();
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn a_python_client_streams_the_same_answer_as_http() {
+        let python = python();
+        let mut settings = nothing_is_cut();
+        merge(&mut settings, parts_at_once());
+        // The last message is the whole answer.
+        merge(&mut settings, json!({ "query_frontend": { "max_grpc_streaming_packet_size": 0 } }));
+        let server = Server::start(settings);
+        let requests: Vec<_> = otlp::requests(DATASET).collect();
+        for some in requests.chunks(requests.len().div_ceil(BLOCKS)) {
+            for request in some {
+                wait(server.client().send(Transport::Grpc, Compression::None, TENANT, request))
+                    .unwrap();
+            }
+            server.client().flush();
         }
-        server.client().flush();
+        let spans = || {
+            requests
+                .iter()
+                .flat_map(|request| &request.resource_spans)
+                .flat_map(|resource| &resource.scope_spans)
+                .flat_map(|scope| &scope.spans)
+        };
+        let start = spans().map(|span| span.start_time_unix_nano).min().unwrap() / 1_000_000_000;
+        let end = spans().map(|span| span.end_time_unix_nano).max().unwrap() / 1_000_000_000 + 1;
+        let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto/proto");
+        let (http, start, end) =
+            (server.client().addresses.http.to_string(), start.to_string(), end.to_string());
+        let told = run_python(
+            &python,
+            include_str!("streaming.py"),
+            &[proto.to_str().unwrap(), &http, TENANT, &start, &end],
+        );
+        println!("{told}");
+        assert!(told.ends_with("all equal\n"), "{told}");
     }
-    let spans = || {
-        requests
-            .iter()
-            .flat_map(|request| &request.resource_spans)
-            .flat_map(|resource| &resource.scope_spans)
-            .flat_map(|scope| &scope.spans)
-    };
-    let start = spans().map(|span| span.start_time_unix_nano).min().unwrap() / 1_000_000_000;
-    let end = spans().map(|span| span.end_time_unix_nano).max().unwrap() / 1_000_000_000 + 1;
-    let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto/proto");
-    let (http, start, end) =
-        (server.client().addresses.http.to_string(), start.to_string(), end.to_string());
-    let told = run_python(
-        &python,
-        include_str!("streaming.py"),
-        &[proto.to_str().unwrap(), &http, TENANT, &start, &end],
-    );
-    println!("{told}");
-    assert!(told.ends_with("all equal\n"), "{told}");
 }

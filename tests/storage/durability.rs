@@ -457,86 +457,6 @@ impl Drop for SmallDisk {
     }
 }
 
-#[test]
-fn a_full_disk_refuses_and_recovers() {
-    const DISK: u64 = 8 << 20;
-    let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());
-    let disk = SmallDisk::mount(dir.path().join("small"), DISK);
-    let disk = disk.unwrap();
-    let mut settings = nothing_is_cut();
-    harness::merge(
-        &mut settings,
-        json!({ "storage": { "trace": { "wal": { "path": disk.0.join("wal") } } } }),
-    );
-    let mut server = Server::start_in(dir, settings);
-    // Another file takes most of the disk.
-    let filler = disk.0.join("filler");
-    std::fs::write(&filler, vec![0xA5; (DISK - (2 << 20)) as usize]).unwrap();
-
-    let mut acknowledged = Vec::new();
-    let mut refused = None;
-    for n in 1..=2000_u128 {
-        let id = (n << 40).to_be_bytes();
-        match send_bulk(server.client(), id) {
-            Ok(()) => acknowledged.push(id),
-            Err(problem) => {
-                refused = Some(problem);
-                break;
-            }
-        }
-    }
-    let refused = refused.expect("32 MB do not fit into 2 MB");
-    assert!(refused.retryable, "the sender would give up: {refused:?}");
-    assert!(!acknowledged.is_empty(), "nothing fitted: {refused:?}");
-    // The server still refuses spans, but it runs and serves all acknowledged ones.
-    assert!(send_bulk(server.client(), [0xEE; 16]).is_err_and(|problem| problem.retryable));
-    all_served(server.client(), &acknowledged, "while the disk is full");
-
-    std::fs::remove_file(&filler).unwrap();
-    let late: TraceId = [0xDD; 16];
-    until("service to resume after room was made", PATIENCE, || {
-        send_bulk(server.client(), late).is_ok()
-    });
-    acknowledged.push(late);
-    all_served(server.client(), &acknowledged, "after room was made");
-    server.kill();
-    server.restart();
-    all_served(server.client(), &acknowledged, "after a kill");
-    drop(server);
-    drop(disk);
-}
-
-#[test]
-fn retention_frees_a_full_disk() {
-    let dir = Arc::new(tempfile::tempdir().unwrap());
-    let disk = SmallDisk::mount(dir.path().join("small"), 2 << 20);
-    let disk = disk.unwrap();
-    let (blocks, wal) = (disk.0.join("blocks"), disk.0.join("wal"));
-    let mut settings = nothing_is_cut();
-    let own = json!({
-        "storage": { "trace": { "wal": { "path": wal }, "local": { "path": blocks } } },
-        "compactor": { "compaction": { "compaction_cycle": "100ms", "min_input_blocks": 4 } },
-    });
-    harness::merge(&mut settings, own);
-    let mut server = Server::start_in(dir, settings);
-    for block in 0..2 {
-        (1..=10).for_each(|n| send_bulk(server.client(), [block * 10 + n; 16]).unwrap());
-        server.client().flush();
-    }
-    send_bulk(server.client(), [0xDD; 16]).unwrap();
-    let mut filler = std::fs::File::create(disk.0.join("filler")).unwrap();
-    filler.write_all(&vec![1; 2 << 20]).unwrap_err();
-    assert!(send_bulk(server.client(), [0xEE; 16]).is_err_and(|problem| problem.retryable));
-
-    server.kill();
-    filler.write_all(&vec![1; 2 << 20]).unwrap_err();
-    let shorter = json!({ "block_retention": "1ms", "compacted_block_retention": "1ms" });
-    server.configure(json!({ "compactor": { "compaction": shorter } }));
-    server.restart();
-    until("a sender to be served", PATIENCE, || send_bulk(server.client(), [0xEE; 16]).is_ok());
-    all_served(server.client(), &[[0xDD; 16], [0xEE; 16]], "after retention made room");
-}
-
 /// 16 KB that do not compress.
 fn send_bulk(client: &Client, id: TraceId) -> Result<(), harness::Refused> {
     let mut random = StdRng::seed_from_u64(u64::from_be_bytes(id[..8].try_into().unwrap()) ^ 1);
@@ -563,5 +483,90 @@ fn all_served(client: &Client, ids: &[TraceId], when: &str) {
             .map(|scope| scope.spans.len())
             .sum();
         assert_eq!(spans, 1, "{when}: trace {}", otlp::hex(id));
+    }
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_refuses_and_recovers() {
+        const DISK: u64 = 8 << 20;
+        let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());
+        let disk = SmallDisk::mount(dir.path().join("small"), DISK);
+        let disk = disk.unwrap();
+        let mut settings = nothing_is_cut();
+        harness::merge(
+            &mut settings,
+            json!({ "storage": { "trace": { "wal": { "path": disk.0.join("wal") } } } }),
+        );
+        let mut server = Server::start_in(dir, settings);
+        // Another file takes most of the disk.
+        let filler = disk.0.join("filler");
+        std::fs::write(&filler, vec![0xA5; (DISK - (2 << 20)) as usize]).unwrap();
+
+        let mut acknowledged = Vec::new();
+        let mut refused = None;
+        for n in 1..=2000_u128 {
+            let id = (n << 40).to_be_bytes();
+            match send_bulk(server.client(), id) {
+                Ok(()) => acknowledged.push(id),
+                Err(problem) => {
+                    refused = Some(problem);
+                    break;
+                }
+            }
+        }
+        let refused = refused.expect("32 MB do not fit into 2 MB");
+        assert!(refused.retryable, "the sender would give up: {refused:?}");
+        assert!(!acknowledged.is_empty(), "nothing fitted: {refused:?}");
+        // The server still refuses spans, but it runs and serves all acknowledged ones.
+        assert!(send_bulk(server.client(), [0xEE; 16]).is_err_and(|problem| problem.retryable));
+        all_served(server.client(), &acknowledged, "while the disk is full");
+
+        std::fs::remove_file(&filler).unwrap();
+        let late: TraceId = [0xDD; 16];
+        until("service to resume after room was made", PATIENCE, || {
+            send_bulk(server.client(), late).is_ok()
+        });
+        acknowledged.push(late);
+        all_served(server.client(), &acknowledged, "after room was made");
+        server.kill();
+        server.restart();
+        all_served(server.client(), &acknowledged, "after a kill");
+        drop(server);
+        drop(disk);
+    }
+
+    #[test]
+    fn retention_frees_a_full_disk() {
+        let dir = Arc::new(tempfile::tempdir().unwrap());
+        let disk = SmallDisk::mount(dir.path().join("small"), 2 << 20);
+        let disk = disk.unwrap();
+        let (blocks, wal) = (disk.0.join("blocks"), disk.0.join("wal"));
+        let mut settings = nothing_is_cut();
+        let own = json!({
+            "storage": { "trace": { "wal": { "path": wal }, "local": { "path": blocks } } },
+            "compactor": { "compaction": { "compaction_cycle": "100ms", "min_input_blocks": 4 } },
+        });
+        harness::merge(&mut settings, own);
+        let mut server = Server::start_in(dir, settings);
+        for block in 0..2 {
+            (1..=10).for_each(|n| send_bulk(server.client(), [block * 10 + n; 16]).unwrap());
+            server.client().flush();
+        }
+        send_bulk(server.client(), [0xDD; 16]).unwrap();
+        let mut filler = std::fs::File::create(disk.0.join("filler")).unwrap();
+        filler.write_all(&vec![1; 2 << 20]).unwrap_err();
+        assert!(send_bulk(server.client(), [0xEE; 16]).is_err_and(|problem| problem.retryable));
+
+        server.kill();
+        filler.write_all(&vec![1; 2 << 20]).unwrap_err();
+        let shorter = json!({ "block_retention": "1ms", "compacted_block_retention": "1ms" });
+        server.configure(json!({ "compactor": { "compaction": shorter } }));
+        server.restart();
+        until("a sender to be served", PATIENCE, || send_bulk(server.client(), [0xEE; 16]).is_ok());
+        all_served(server.client(), &[[0xDD; 16], [0xEE; 16]], "after retention made room");
     }
 }

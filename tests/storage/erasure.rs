@@ -22,8 +22,8 @@ use self::{
     leak::{Leak, MASKED, ROUNDS, SHOP, WITHOUT},
 };
 use crate::{
-    distributed::chaos::fleet::Fleet,
     storage::stores::start_bucket,
+    support::fleet::Fleet,
     support::harness::{self, Client, PATIENCE, Server, merge, nothing_is_cut, until, wait},
 };
 
@@ -140,53 +140,58 @@ fn one_process_erases_secrets_from_a_bucket_and_its_cache() {
     erase_in_one_process("one_process_erases_secrets_from_a_bucket_and_its_cache", Some(&bucket));
 }
 
-#[test]
-fn a_cluster_erases_secrets_although_processes_are_killed() {
-    let test = "a_cluster_erases_secrets_although_processes_are_killed";
-    let (dir, bucket) = (TempDir::new().unwrap(), start_bucket(Rules::default()));
-    let (leak, mut all) = (Leak::new(test), settings(Some(&bucket)));
-    merge(&mut all, json!({ "cluster": { "timer_speedup": harness::TIMER_SPEEDUP } }));
-    let mut fleet = Fleet::new(dir.path(), all);
-    let targets = ["read", "write", "write", "read", "backend"].into_iter().enumerate();
-    let added: Vec<usize> =
-        targets.map(|(at, target)| fleet.add(target, format!("{target}-{at}"))).collect();
-    let [_, _, dying_writer, dying_reader, backend] = added[..] else { unreachable!() };
-    until("the processes", PATIENCE, || fleet.is_ready());
-    let (writers, readers) = (fleet.clients("write"), fleet.clients("read"));
-    for round in 0..ROUNDS {
-        // Without a scheduler, the later rounds stay unindexed and the requests stay `hidden`.
-        if round == 2 {
-            fleet.members[backend].stop();
-        }
-        leak.send(&writers[0], round);
-        if round < 4 {
-            writers.iter().for_each(Client::flush);
-        }
-        if round < 2 {
-            writers[0].run_indexing();
-        }
-    }
-    readers.iter().for_each(|reader| answers::warm_up(reader, &leak));
-    let receipts = request_both(&readers[0], &leak);
-    assert_same_answers("hidden", &readers[0], &leak, WITHOUT);
-    until("the other query-frontend", PATIENCE, || !answers::shows_secrets(&readers[1], &leak));
-    assert_same_answers("hidden, elsewhere", &readers[1], &leak, WITHOUT);
-    let places =
-        [Place::Log, Place::Data, Place::Index, Place::Segment, Place::Request, Place::Cache];
-    assert_found_in(&places, &leak, &dir, Some(&bucket));
-    // A user has searched for the one secret. The searches of the requests are not recorded.
-    let history = queries_in_history(&readers[0]);
-    assert!(history.contains(&leak.deleted) && !history.contains(&leak.masked), "{history}");
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
 
-    // Both leave their disk cache behind, and the one also its log.
-    fleet.members[dying_writer].kill();
-    fleet.members[dying_reader].kill();
-    fleet.start(backend);
-    wait_for("erased", &readers[0], &receipts);
-    fleet.start(dying_writer);
-    fleet.start(dying_reader);
-    until("the processes", PATIENCE, || fleet.is_ready());
-    assert_gone(&leak, &dir, Some(&bucket));
-    assert!(!queries_in_history(&readers[0]).contains(&leak.deleted));
-    assert_same_answers("erased", &readers[1], &leak, MASKED);
+    #[test]
+    fn a_cluster_erases_secrets_although_processes_are_killed() {
+        let test = "a_cluster_erases_secrets_although_processes_are_killed";
+        let (dir, bucket) = (TempDir::new().unwrap(), start_bucket(Rules::default()));
+        let (leak, mut all) = (Leak::new(test), settings(Some(&bucket)));
+        merge(&mut all, json!({ "cluster": { "timer_speedup": harness::TIMER_SPEEDUP } }));
+        let mut fleet = Fleet::new(dir.path(), all);
+        let targets = ["read", "write", "write", "read", "backend"].into_iter().enumerate();
+        let added: Vec<usize> =
+            targets.map(|(at, target)| fleet.add(target, format!("{target}-{at}"))).collect();
+        let [_, _, dying_writer, dying_reader, backend] = added[..] else { unreachable!() };
+        until("the processes", PATIENCE, || fleet.is_ready());
+        let (writers, readers) = (fleet.clients("write"), fleet.clients("read"));
+        for round in 0..ROUNDS {
+            // Without a scheduler, the later rounds stay unindexed and the requests stay `hidden`.
+            if round == 2 {
+                fleet.members[backend].stop();
+            }
+            leak.send(&writers[0], round);
+            if round < 4 {
+                writers.iter().for_each(Client::flush);
+            }
+            if round < 2 {
+                writers[0].run_indexing();
+            }
+        }
+        readers.iter().for_each(|reader| answers::warm_up(reader, &leak));
+        let receipts = request_both(&readers[0], &leak);
+        assert_same_answers("hidden", &readers[0], &leak, WITHOUT);
+        until("the other query-frontend", PATIENCE, || !answers::shows_secrets(&readers[1], &leak));
+        assert_same_answers("hidden, elsewhere", &readers[1], &leak, WITHOUT);
+        let places =
+            [Place::Log, Place::Data, Place::Index, Place::Segment, Place::Request, Place::Cache];
+        assert_found_in(&places, &leak, &dir, Some(&bucket));
+        // A user has searched for the one secret. The searches of the requests are not recorded.
+        let history = queries_in_history(&readers[0]);
+        assert!(history.contains(&leak.deleted) && !history.contains(&leak.masked), "{history}");
+
+        // Both leave their disk cache behind, and the one also its log.
+        fleet.members[dying_writer].kill();
+        fleet.members[dying_reader].kill();
+        fleet.start(backend);
+        wait_for("erased", &readers[0], &receipts);
+        fleet.start(dying_writer);
+        fleet.start(dying_reader);
+        until("the processes", PATIENCE, || fleet.is_ready());
+        assert_gone(&leak, &dir, Some(&bucket));
+        assert!(!queries_in_history(&readers[0]).contains(&leak.deleted));
+        assert_same_answers("erased", &readers[1], &leak, MASKED);
+    }
 }

@@ -28,28 +28,6 @@ rows = duckdb.connect().execute('select "resource.service.name", count(*) from r
 print(json.dumps(dict(rows)))
 "#;
 
-#[test]
-fn pyarrow_and_duckdb_count_by_service() {
-    let python = tools::python();
-    let server = Server::start(nothing_is_cut());
-    server.client().load(Transport::HttpProtobuf, "shellci");
-    server.client().flush();
-    let files = block_files(&server.blocks(), "data.parquet");
-    assert!(!files.is_empty(), "no block in {}", server.blocks().display());
-    let paths: Vec<&str> = files.iter().map(|path| path.to_str().unwrap()).collect();
-    let printed = tools::run_python(&python, COUNT, &paths);
-    let truth: Value = serde_json::from_slice(
-        &std::fs::read(tests_dir().join("data/shellci.truth.json")).unwrap(),
-    )
-    .unwrap();
-    let counts: Vec<Value> =
-        printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(counts.len(), 2);
-    for (reader, counted) in ["pyarrow", "duckdb"].iter().zip(counts) {
-        assert_eq!(counted, truth["spans_per_service"], "{reader}");
-    }
-}
-
 /// `tests/formats` holds the log and the blocks of each released version, as its process left them
 /// when it was killed. If it ran with other settings than the defaults, they lie beside them. The
 /// answers are right at once, and after the blocks are indexed.
@@ -219,4 +197,31 @@ pub fn block_files(folder: &Path, name: &str) -> Vec<PathBuf> {
     }
     found.sort();
     found
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn pyarrow_and_duckdb_count_by_service() {
+        let python = tools::python();
+        let server = Server::start(nothing_is_cut());
+        server.client().load(Transport::HttpProtobuf, "shellci");
+        server.client().flush();
+        let files = block_files(&server.blocks(), "data.parquet");
+        assert!(!files.is_empty(), "no block in {}", server.blocks().display());
+        let paths: Vec<&str> = files.iter().map(|path| path.to_str().unwrap()).collect();
+        let printed = tools::run_python(&python, COUNT, &paths);
+        let truth: Value = serde_json::from_slice(
+            &std::fs::read(tests_dir().join("data/shellci.truth.json")).unwrap(),
+        )
+        .unwrap();
+        let counts: Vec<Value> =
+            printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        assert_eq!(counts.len(), 2);
+        for (reader, counted) in ["pyarrow", "duckdb"].iter().zip(counts) {
+            assert_eq!(counted, truth["spans_per_service"], "{reader}");
+        }
+    }
 }

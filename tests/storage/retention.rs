@@ -16,13 +16,13 @@ use crate::{
         cli::{stderr, stdout},
         terminal_demo::Demo,
     },
-    distributed::processes::Processes,
     operations::manual::has_excerpt,
     support::{
         harness::{
             self, Addresses, Client, Compression, Reply, Server, Transport, tests_dir, wait,
         },
         otlp::{self, TraceId},
+        processes::Processes,
         tools,
     },
 };
@@ -139,23 +139,28 @@ fn id(number: u64) -> TraceId {
     u128::from(number).to_be_bytes()
 }
 
-#[test]
-fn the_first_example_of_the_manual_works_in_the_demo() {
-    tools::require(&["curl"]);
-    let page = fs::read_to_string(tests_dir().with_file_name("docs/retention.md")).unwrap();
-    let mut blocks = page.split("```").skip(1).step_by(2);
-    let example = blocks.next().unwrap().strip_prefix("sh").unwrap();
-    let shown = blocks.next().unwrap().strip_prefix("text").unwrap();
-    let dir = TempDir::new().unwrap();
-    let mut demo = Demo::start(dir.path());
-    let url = demo.url();
-    let define = format!("skein() {{ '{}' \"$@\"; }}", harness::binary().display());
-    let script = define + &example.replace("http://localhost:3200", &url);
-    let mut shell = Command::new("sh");
-    shell.args(["-e", "-c", &script]).current_dir(dir.path()).env("SKEIN_URL", &url);
-    let output = shell.env_remove("COLUMNS").output().unwrap();
-    let printed = stdout(&output);
-    assert!(output.status.success(), "{printed}{}", stderr(&output));
-    assert!(has_excerpt(&printed, shown), "the example shows:\n{printed}\nand not:\n{shown}");
-    demo.stop();
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn the_first_example_of_the_manual_works_in_the_demo() {
+        tools::require(&["curl"]);
+        let page = fs::read_to_string(tests_dir().with_file_name("docs/retention.md")).unwrap();
+        let mut blocks = page.split("```").skip(1).step_by(2);
+        let example = blocks.next().unwrap().strip_prefix("sh").unwrap();
+        let shown = blocks.next().unwrap().strip_prefix("text").unwrap();
+        let dir = TempDir::new().unwrap();
+        let mut demo = Demo::start(dir.path());
+        let url = demo.url();
+        let define = format!("skein() {{ '{}' \"$@\"; }}", harness::binary().display());
+        let script = define + &example.replace("http://localhost:3200", &url);
+        let mut shell = Command::new("sh");
+        shell.args(["-e", "-c", &script]).current_dir(dir.path()).env("SKEIN_URL", &url);
+        let output = shell.env_remove("COLUMNS").output().unwrap();
+        let printed = stdout(&output);
+        assert!(output.status.success(), "{printed}{}", stderr(&output));
+        assert!(has_excerpt(&printed, shown), "the example shows:\n{printed}\nand not:\n{shown}");
+        demo.stop();
+    }
 }

@@ -39,29 +39,6 @@ pub fn start_bucket(rules: Rules) -> Bucket {
 /// The datasets that are small enough to check every trace after all spans are in blocks.
 const SMALL: [&str; 3] = ["shellci", "genai", "nodedb"];
 
-#[test]
-fn s3_holds_the_truth() {
-    let store = tools::required(tools::start_s3("traces"));
-    let s3 = json!({
-        "bucket": "traces", "endpoint": store.address.to_string(), "access_key": "test", "secret_key": "test",
-        "insecure": true, "forcepathstyle": true, "region": "us-east-1",
-    });
-    check("S3", json!({ "storage": { "trace": { "backend": "s3", "s3": s3, "local": null } } }));
-}
-
-#[test]
-fn azure_holds_the_truth() {
-    let store = tools::required(tools::start_azure("traces"));
-    let azure = json!({
-        "container_name": "traces", "storage_account_name": tools::AZURE_ACCOUNT, "storage_account_key": tools::AZURE_KEY,
-        "endpoint_suffix": store.address.to_string(),
-    });
-    check(
-        "Azure",
-        json!({ "storage": { "trace": { "backend": "azure", "azure": azure, "local": null } } }),
-    );
-}
-
 fn check(store: &str, storage: Value) {
     let mut settings = nothing_is_cut();
     merge(&mut settings, storage);
@@ -356,73 +333,6 @@ fn azure_asks_for_an_identity_before_it_uses_a_key() {
 }
 
 #[test]
-fn an_object_may_take_longer_than_a_request() {
-    const PARTS: usize = 24;
-    const PART_BYTES: usize = 5 << 20;
-    // The client sends four parts at a time. So 24 parts take 6 times 600 ms, which is longer than
-    // the 3 s that a single part may take.
-    let write_time = Duration::from_millis(600);
-    let part_timeout = Duration::from_secs(3);
-    let bucket = start_bucket(Rules { write_time, lost_part: Some(7), ..Rules::default() });
-    let access =
-        Access { environment: Environment::from_iter(MINIO), part_timeout, ..Access::default() };
-    let store = open_with("s3", &bucket.s3(), &access).unwrap();
-    let bytes: bytes::Bytes = (0..PARTS * PART_BYTES).map(|at| (at % 251) as u8).collect();
-    let path = Path::from("tenant/block/data.parquet");
-    let began = std::time::Instant::now();
-    wait(store.put(&path, bytes.clone().into())).unwrap();
-    assert!(began.elapsed() > part_timeout);
-    assert!(
-        wait(async { store.get(&path).await.unwrap().bytes().await.unwrap() }) == bytes,
-        "the object is another one"
-    );
-    let parts = bucket.parts();
-    let times: Vec<usize> = parts.values().copied().collect();
-    assert_eq!(
-        (parts.len(), parts.keys().next().map(|(upload, _)| upload), bucket.unfinished()),
-        (PARTS, parts.keys().last().map(|(upload, _)| upload), 0)
-    );
-    assert!(times[6] >= 2, "the part without an answer came once");
-    assert!(
-        times.iter().sum::<usize>() <= PARTS + PARTS / 4,
-        "more than what failed was sent again: {times:?}"
-    );
-}
-
-#[test]
-fn real_servers_take_parts_and_names_from_the_environment() {
-    let bytes: bytes::Bytes = (0..17 << 20).map(|at| (at % 251) as u8).collect();
-    let check = |store: Arc<dyn ObjectStore>| {
-        let path = Path::from("tenant/block/data.parquet");
-        wait(store.put(&path, bytes.clone().into())).unwrap();
-        // Read everything but the first and the last byte, as one range.
-        let range = 1..bytes.len() as u64 - 1;
-        assert!(
-            wait(store.get_ranges(&path, &[range])).unwrap() == [bytes.slice(1..bytes.len() - 1)],
-            "the object is another one"
-        );
-    };
-    let server = tools::required(tools::start_s3("traces"));
-    let sse = json!({ "type": "SSE-C", "encryption_key": "01234567890123456789012345678901" });
-    let settings = json!({ "bucket": "traces", "endpoint": server.address.to_string(), "insecure": true, "sse": sse });
-    check(open("s3", &settings, &MINIO).unwrap());
-    let server = tools::required(tools::start_azure("traces"));
-    let settings =
-        json!({ "container_name": "traces", "endpoint_suffix": server.address.to_string() });
-    check(
-        open(
-            "azure",
-            &settings,
-            &[
-                ("AZURE_STORAGE_ACCOUNT", tools::AZURE_ACCOUNT),
-                ("AZURE_STORAGE_KEY", tools::AZURE_KEY),
-            ],
-        )
-        .unwrap(),
-    );
-}
-
-#[test]
 fn small_blocks_on_a_slow_store_do_not_hold_up_senders() {
     let bucket = start_bucket(Rules { write_time: Duration::from_millis(150), ..Rules::default() });
     let mut s3 = bucket.s3();
@@ -537,4 +447,106 @@ fn a_new_process_finds_the_values_of_small_blocks_in_their_period() {
         (json!(format!("{id:x}")), json!(format!("work {n:02}")))
     });
     assert_eq!(found.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn s3_holds_the_truth() {
+        let store = tools::required(tools::start_s3("traces"));
+        let s3 = json!({
+            "bucket": "traces", "endpoint": store.address.to_string(), "access_key": "test", "secret_key": "test",
+            "insecure": true, "forcepathstyle": true, "region": "us-east-1",
+        });
+        check(
+            "S3",
+            json!({ "storage": { "trace": { "backend": "s3", "s3": s3, "local": null } } }),
+        );
+    }
+
+    #[test]
+    fn azure_holds_the_truth() {
+        let store = tools::required(tools::start_azure("traces"));
+        let azure = json!({
+            "container_name": "traces", "storage_account_name": tools::AZURE_ACCOUNT, "storage_account_key": tools::AZURE_KEY,
+            "endpoint_suffix": store.address.to_string(),
+        });
+        check(
+            "Azure",
+            json!({ "storage": { "trace": { "backend": "azure", "azure": azure, "local": null } } }),
+        );
+    }
+
+    #[test]
+    fn an_object_may_take_longer_than_a_request() {
+        const PARTS: usize = 24;
+        const PART_BYTES: usize = 5 << 20;
+        // The client sends four parts at a time. So 24 parts take 6 times 600 ms, which is longer than
+        // the 3 s that a single part may take.
+        let write_time = Duration::from_millis(600);
+        let part_timeout = Duration::from_secs(3);
+        let bucket = start_bucket(Rules { write_time, lost_part: Some(7), ..Rules::default() });
+        let access = Access {
+            environment: Environment::from_iter(MINIO),
+            part_timeout,
+            ..Access::default()
+        };
+        let store = open_with("s3", &bucket.s3(), &access).unwrap();
+        let bytes: bytes::Bytes = (0..PARTS * PART_BYTES).map(|at| (at % 251) as u8).collect();
+        let path = Path::from("tenant/block/data.parquet");
+        let began = std::time::Instant::now();
+        wait(store.put(&path, bytes.clone().into())).unwrap();
+        assert!(began.elapsed() > part_timeout);
+        assert!(
+            wait(async { store.get(&path).await.unwrap().bytes().await.unwrap() }) == bytes,
+            "the object is another one"
+        );
+        let parts = bucket.parts();
+        let times: Vec<usize> = parts.values().copied().collect();
+        assert_eq!(
+            (parts.len(), parts.keys().next().map(|(upload, _)| upload), bucket.unfinished()),
+            (PARTS, parts.keys().last().map(|(upload, _)| upload), 0)
+        );
+        assert!(times[6] >= 2, "the part without an answer came once");
+        assert!(
+            times.iter().sum::<usize>() <= PARTS + PARTS / 4,
+            "more than what failed was sent again: {times:?}"
+        );
+    }
+
+    #[test]
+    fn real_servers_take_parts_and_names_from_the_environment() {
+        let bytes: bytes::Bytes = (0..17 << 20).map(|at| (at % 251) as u8).collect();
+        let check = |store: Arc<dyn ObjectStore>| {
+            let path = Path::from("tenant/block/data.parquet");
+            wait(store.put(&path, bytes.clone().into())).unwrap();
+            // Read everything but the first and the last byte, as one range.
+            let range = 1..bytes.len() as u64 - 1;
+            assert!(
+                wait(store.get_ranges(&path, &[range])).unwrap()
+                    == [bytes.slice(1..bytes.len() - 1)],
+                "the object is another one"
+            );
+        };
+        let server = tools::required(tools::start_s3("traces"));
+        let sse = json!({ "type": "SSE-C", "encryption_key": "01234567890123456789012345678901" });
+        let settings = json!({ "bucket": "traces", "endpoint": server.address.to_string(), "insecure": true, "sse": sse });
+        check(open("s3", &settings, &MINIO).unwrap());
+        let server = tools::required(tools::start_azure("traces"));
+        let settings =
+            json!({ "container_name": "traces", "endpoint_suffix": server.address.to_string() });
+        check(
+            open(
+                "azure",
+                &settings,
+                &[
+                    ("AZURE_STORAGE_ACCOUNT", tools::AZURE_ACCOUNT),
+                    ("AZURE_STORAGE_KEY", tools::AZURE_KEY),
+                ],
+            )
+            .unwrap(),
+        );
+    }
 }

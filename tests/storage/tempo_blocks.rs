@@ -180,62 +180,6 @@ fn format(meta: &Value) -> Value {
     meta["format"].clone()
 }
 
-/// The block of shellci has 13 times as many spans as a merge may have. While it is rewritten, the
-/// process is killed again and again. Each time it runs twice as long as the time before, so at
-/// last it can finish.
-#[test]
-fn a_large_block_becomes_several_and_every_span_counts_once_all_the_time() {
-    const SPANS_MAX: u64 = 2_000;
-    let dividing = json!({ "compactor": { "compaction": {
-        "compaction_cycle": "100ms", "block_retention": "0s", "rewrite_tempo_blocks": true,
-        "max_compaction_spans": SPANS_MAX,
-    } } });
-    let mut server = server_on("vParquet4", dividing);
-    let truth = fs::read(tests_dir().join("data/shellci.truth.json")).unwrap();
-    let spans = serde_json::from_slice::<Value>(&truth).unwrap()["spans"].as_u64().unwrap();
-    let headers = [("X-Scope-OrgID", "shellci"), ("Content-Type", "application/sql")];
-    let count = |server: &Server| {
-        let statement = b"SELECT count(*) AS spans FROM spans".to_vec();
-        wait(server.client().request("POST", "/api/sql", &[], &headers, statement)).json()
-    };
-    let is_rewritten = |server: &Server| {
-        !metas(server, "meta.json").iter().any(|meta| format(meta) == "vParquet4")
-    };
-    let (mut life, mut kills) = (Duration::from_millis(50), 0);
-    while !is_rewritten(&server) {
-        assert!(life < PATIENCE, "{}", server.log());
-        server.kill();
-        server.restart();
-        kills += 1;
-        let began = Instant::now();
-        while began.elapsed() < life && !is_rewritten(&server) {
-            assert_eq!(count(&server), json!([{ "spans": spans }]), "after {kills} kills");
-        }
-        life *= 2;
-    }
-    let mut findings = Findings::new();
-    check(&mut findings, &server, "divided", Depth::Figures);
-    // After this, nothing changes any more. Small parts may have been merged.
-    server.client().run_indexing();
-    check(&mut findings, &server, "divided and indexed", Depth::Figures);
-    let old = metas(&server, "meta.compacted.json");
-    let marked = old.iter().filter(|meta| format(meta) == "vParquet4").count();
-    findings.equal("marked blocks of Tempo", DATASETS.len(), marked);
-    let all = [old, metas(&server, "meta.json")].concat();
-    let lists: Vec<&Value> = all.iter().filter(|meta| format(meta) == "skein1-parts").collect();
-    findings.equal("lists of parts", 1, lists.len());
-    let is_part = |meta: &&Value| lists[0]["parts"].as_array().unwrap().contains(&meta["blockID"]);
-    let parts: Vec<&Value> = all.iter().filter(is_part).collect();
-    findings.equal("parts", lists[0]["parts"].as_array().unwrap().len(), parts.len());
-    let total = parts.iter().map(|part| part["totalSpans"].as_u64().unwrap()).sum::<u64>();
-    findings.equal("spans of all parts", spans, total);
-    let is_small =
-        |part: &Value| part["totalSpans"].as_u64() <= Some(SPANS_MAX) || part["totalObjects"] == 1;
-    let large = parts.iter().filter(|part| !is_small(part)).count();
-    findings.equal("parts with several traces that are too large", 0, large);
-    findings.finish();
-}
-
 #[test]
 fn blocks_that_cannot_be_read_are_named_and_stop_no_query() {
     let server = server_on("vParquet4", json!({}));
@@ -379,43 +323,6 @@ for path in sys.argv[1:]:
         str(column.converted_type), column.max_definition_level, column.max_repetition_level] for column in columns]))
 "#;
 
-#[test]
-fn exported_blocks_are_blocks_of_tempo() {
-    let source = Server::start(nothing_is_cut());
-    DATASETS.iter().for_each(|dataset| source.client().load(Transport::HttpProtobuf, dataset));
-    source.client().flush();
-    let folder = Arc::new(tempfile::tempdir().unwrap());
-    let target = folder.path().join("blocks");
-    let exported = Command::new(binary())
-        .args(["export", "--format", "tempo", "--to"])
-        .arg(&target)
-        .arg("--")
-        .arg(format!("-storage.trace.local.path={}", source.blocks().display()))
-        .output()
-        .unwrap();
-    assert!(exported.status.success(), "{}", String::from_utf8_lossy(&exported.stderr));
-    let server = Server::start_in(folder, nothing_is_cut());
-    let mut findings = Findings::new();
-    check(&mut findings, &server, "exported", Depth::Figures);
-
-    let python = tools::python();
-    let data = |folder: &Path| {
-        let files = files(folder).into_iter().map(|(path, _)| path);
-        files.filter(|path| path.ends_with("data.parquet")).collect::<Vec<_>>()
-    };
-    let of_tempo = data(&tests_dir().join("data/tempo-blocks/vParquet4"));
-    let paths: Vec<PathBuf> = data(&target).into_iter().chain(of_tempo).collect();
-    let paths: Vec<&str> = paths.iter().map(|path| path.to_str().unwrap()).collect();
-    let printed = tools::run_python(&python, SCHEMAS, &paths);
-    let schemas: Vec<&str> = printed.lines().collect();
-    assert_eq!(schemas.len(), paths.len());
-    findings.within("schema");
-    for (path, schema) in paths.iter().zip(&schemas) {
-        findings.equal(path, schemas.last(), Some(schema));
-    }
-    findings.finish();
-}
-
 /// Runs `skein export` with the settings of `server`.
 pub fn export(server: &Server, to: &Path) -> Output {
     let settings = server.blocks().with_file_name("skein.yaml");
@@ -535,4 +442,109 @@ fn the_columns_of_a_block_are_shown_with_their_attributes() {
         assert!(shown.contains(column), "{column}: {shown}");
     }
     assert!(!shown.contains("0 B of column bloom filters"), "{shown}");
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn exported_blocks_are_blocks_of_tempo() {
+        let source = Server::start(nothing_is_cut());
+        DATASETS.iter().for_each(|dataset| source.client().load(Transport::HttpProtobuf, dataset));
+        source.client().flush();
+        let folder = Arc::new(tempfile::tempdir().unwrap());
+        let target = folder.path().join("blocks");
+        let exported = Command::new(binary())
+            .args(["export", "--format", "tempo", "--to"])
+            .arg(&target)
+            .arg("--")
+            .arg(format!("-storage.trace.local.path={}", source.blocks().display()))
+            .output()
+            .unwrap();
+        assert!(exported.status.success(), "{}", String::from_utf8_lossy(&exported.stderr));
+        let server = Server::start_in(folder, nothing_is_cut());
+        let mut findings = Findings::new();
+        check(&mut findings, &server, "exported", Depth::Figures);
+
+        let python = tools::python();
+        let data = |folder: &Path| {
+            let files = files(folder).into_iter().map(|(path, _)| path);
+            files.filter(|path| path.ends_with("data.parquet")).collect::<Vec<_>>()
+        };
+        let of_tempo = data(&tests_dir().join("data/tempo-blocks/vParquet4"));
+        let paths: Vec<PathBuf> = data(&target).into_iter().chain(of_tempo).collect();
+        let paths: Vec<&str> = paths.iter().map(|path| path.to_str().unwrap()).collect();
+        let printed = tools::run_python(&python, SCHEMAS, &paths);
+        let schemas: Vec<&str> = printed.lines().collect();
+        assert_eq!(schemas.len(), paths.len());
+        findings.within("schema");
+        for (path, schema) in paths.iter().zip(&schemas) {
+            findings.equal(path, schemas.last(), Some(schema));
+        }
+        findings.finish();
+    }
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    /// The block of shellci has 13 times as many spans as a merge may have. While it is rewritten, the
+    /// process is killed again and again. Each time it runs twice as long as the time before, so at
+    /// last it can finish.
+    #[test]
+    fn a_large_block_becomes_several_and_every_span_counts_once_all_the_time() {
+        const SPANS_MAX: u64 = 2_000;
+        let dividing = json!({ "compactor": { "compaction": {
+            "compaction_cycle": "100ms", "block_retention": "0s", "rewrite_tempo_blocks": true,
+            "max_compaction_spans": SPANS_MAX,
+        } } });
+        let mut server = server_on("vParquet4", dividing);
+        let truth = fs::read(tests_dir().join("data/shellci.truth.json")).unwrap();
+        let spans = serde_json::from_slice::<Value>(&truth).unwrap()["spans"].as_u64().unwrap();
+        let headers = [("X-Scope-OrgID", "shellci"), ("Content-Type", "application/sql")];
+        let count = |server: &Server| {
+            let statement = b"SELECT count(*) AS spans FROM spans".to_vec();
+            wait(server.client().request("POST", "/api/sql", &[], &headers, statement)).json()
+        };
+        let is_rewritten = |server: &Server| {
+            !metas(server, "meta.json").iter().any(|meta| format(meta) == "vParquet4")
+        };
+        let (mut life, mut kills) = (Duration::from_millis(50), 0);
+        while !is_rewritten(&server) {
+            assert!(life < PATIENCE, "{}", server.log());
+            server.kill();
+            server.restart();
+            kills += 1;
+            let began = Instant::now();
+            while began.elapsed() < life && !is_rewritten(&server) {
+                assert_eq!(count(&server), json!([{ "spans": spans }]), "after {kills} kills");
+            }
+            life *= 2;
+        }
+        let mut findings = Findings::new();
+        check(&mut findings, &server, "divided", Depth::Figures);
+        // After this, nothing changes any more. Small parts may have been merged.
+        server.client().run_indexing();
+        check(&mut findings, &server, "divided and indexed", Depth::Figures);
+        let old = metas(&server, "meta.compacted.json");
+        let marked = old.iter().filter(|meta| format(meta) == "vParquet4").count();
+        findings.equal("marked blocks of Tempo", DATASETS.len(), marked);
+        let all = [old, metas(&server, "meta.json")].concat();
+        let lists: Vec<&Value> = all.iter().filter(|meta| format(meta) == "skein1-parts").collect();
+        findings.equal("lists of parts", 1, lists.len());
+        let is_part =
+            |meta: &&Value| lists[0]["parts"].as_array().unwrap().contains(&meta["blockID"]);
+        let parts: Vec<&Value> = all.iter().filter(is_part).collect();
+        findings.equal("parts", lists[0]["parts"].as_array().unwrap().len(), parts.len());
+        let total = parts.iter().map(|part| part["totalSpans"].as_u64().unwrap()).sum::<u64>();
+        findings.equal("spans of all parts", spans, total);
+        let is_small = |part: &Value| {
+            part["totalSpans"].as_u64() <= Some(SPANS_MAX) || part["totalObjects"] == 1
+        };
+        let large = parts.iter().filter(|part| !is_small(part)).count();
+        findings.equal("parts with several traces that are too large", 0, large);
+        findings.finish();
+    }
 }

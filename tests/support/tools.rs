@@ -36,6 +36,7 @@ fn run(command: &mut Command) -> Result<Output, String> {
 /// Returns the result of finding or starting a program. Fails with the command that installs it.
 #[track_caller]
 pub fn required<T>(found: Result<T, String>) -> T {
+    super::assert_system_test();
     match found {
         Ok(found) => found,
         Err(reason) => {

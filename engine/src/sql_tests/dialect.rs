@@ -1,5 +1,5 @@
 //! Tests the forms of PostgreSQL and DuckDB that the comparison with DuckDB in
-//! `tests/query/sql_dialect.rs` cannot generate, or that must not depend on its seed.
+//! `tests/system/sql_dialect.rs` cannot generate, or that must not depend on its seed.
 
 use super::*;
 

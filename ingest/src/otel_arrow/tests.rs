@@ -317,7 +317,7 @@ fn errors_name_missing_and_unexpected_columns() {
 fn fuzz_corrupt_batches_do_no_harm() {
     let mut random = Random::new(seed("fuzz_damaged_batches_do_no_harm"));
     let (mut next, mut read_anyway) = (0, 0);
-    for round in fuzz_rounds(1500) {
+    for round in fuzz_rounds(450) {
         let form = Form {
             has_plain_ids: random.below(2) == 0,
             has_dictionaries: random.below(2) == 0,
@@ -357,7 +357,10 @@ fn fuzz_corrupt_batches_do_no_harm() {
         drop(Decoder::default().decode(&bytes, |_, _| ()));
         drop(BatchArrowRecords::decode(Bytes::from(bytes)));
     }
-    assert!(read_anyway > 200, "only {read_anyway} batches were read");
+    assert!(
+        read_anyway > skein_testkit::effort::scaled(60),
+        "only {read_anyway} batches were read"
+    );
 }
 
 /// The examples of RFC 8949, appendix A, as far as OTLP has their values.

@@ -88,29 +88,6 @@ async fn a_statement_that_fails_while_it_runs_is_the_users_mistake() {
     }
 }
 
-/// The groups of these statements are on the workers. The coordinator only adds up counts.
-#[tokio::test]
-async fn workers_keep_to_the_memory_limit_of_a_statement() {
-    let cluster = TestCluster::start(live(), blocks()).await;
-    let numbers = (0..2000).map(|number| number.to_string()).collect::<Vec<_>>().join(",");
-    for groups in [
-        "repeat(trace_id || span_id, 1000) FROM spans".to_owned(),
-        format!("* FROM (SELECT trace_id, span_id, unnest([{numbers}]) FROM spans)"),
-    ] {
-        let text = format!("SELECT count(*) FROM (SELECT DISTINCT {groups})");
-        let statement = cluster.coordinator.prepare(&TenantId::single(), &text).await.unwrap();
-        let run = async |memory_bytes| {
-            let limits = SqlLimits { memory_bytes, ..SqlLimits::default() };
-            statement.clone().within(limits).run(None).await?.batches.try_collect::<Vec<_>>().await
-        };
-        let error = run(2 << 20).await.unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Exhausted, "{error}");
-        assert!(error.to_string().contains("read.max_sql_memory_bytes"), "{error}");
-        run(1 << 30).await.unwrap();
-        run(0).await.unwrap();
-    }
-}
-
 #[tokio::test]
 async fn rows_of_sql_equal_those_of_one_process() {
     let (cluster, one) =
@@ -260,4 +237,39 @@ async fn a_tail_finds_new_spans_of_every_worker() {
     node.live.replace(Vec::new());
     assert_eq!(told(&cluster, &mut tail).await, expected(&[TRACES + 2], &[3]));
     assert_eq!(told(&cluster, &mut tail).await, [""; 0], "each span is told once");
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    /// The groups of these statements are on the workers. The coordinator only adds up counts.
+    #[tokio::test]
+    async fn workers_keep_to_the_memory_limit_of_a_statement() {
+        let cluster = TestCluster::start(live(), blocks()).await;
+        let numbers = (0..2000).map(|number| number.to_string()).collect::<Vec<_>>().join(",");
+        for groups in [
+            "repeat(trace_id || span_id, 1000) FROM spans".to_owned(),
+            format!("* FROM (SELECT trace_id, span_id, unnest([{numbers}]) FROM spans)"),
+        ] {
+            let text = format!("SELECT count(*) FROM (SELECT DISTINCT {groups})");
+            let statement = cluster.coordinator.prepare(&TenantId::single(), &text).await.unwrap();
+            let run = async |memory_bytes| {
+                let limits = SqlLimits { memory_bytes, ..SqlLimits::default() };
+                statement
+                    .clone()
+                    .within(limits)
+                    .run(None)
+                    .await?
+                    .batches
+                    .try_collect::<Vec<_>>()
+                    .await
+            };
+            let error = run(2 << 20).await.unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Exhausted, "{error}");
+            assert!(error.to_string().contains("read.max_sql_memory_bytes"), "{error}");
+            run(1 << 30).await.unwrap();
+            run(0).await.unwrap();
+        }
+    }
 }

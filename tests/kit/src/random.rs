@@ -2,9 +2,9 @@
 
 use crate::effort::scaled;
 
-/// Returns the number in an environment variable, or None if the variable is not set.
+/// Returns the number in an environment variable, or None if it is empty or not set.
 pub fn number_in(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok()?;
+    let text = std::env::var(variable).ok().filter(|text| !text.is_empty())?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a whole number, not {text:?}")))
 }
 

@@ -176,13 +176,17 @@ fn check_intervals(datasets: &[&str]) {
     assert!(found.iter().all(|(.., covered)| (930..=970).contains(covered)), "{found:?}");
 }
 
-#[test]
-fn intervals_hold_the_true_count_of_downsampled_traces() {
-    check_intervals(&["shellci", "deathstar"]);
-}
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
 
-#[test]
-#[ignore = "the same with larger traces, which take longer"]
-fn intervals_hold_the_true_count_of_large_downsampled_traces() {
-    check_intervals(&["trainticket", "onlineboutique"]);
+    #[test]
+    fn intervals_hold_the_true_count_of_downsampled_traces() {
+        check_intervals(&["shellci", "deathstar"]);
+    }
+
+    #[test]
+    fn intervals_hold_the_true_count_of_large_downsampled_traces() {
+        check_intervals(&["trainticket", "onlineboutique"]);
+    }
 }

@@ -140,28 +140,6 @@ fn a_warning_names_each_default_that_an_entry_loses() {
     assert!(lines.len() == 1 && lines[0].contains("the entry for a "), "{log}");
 }
 
-/// The blocks have 90 MB of spans in small files. Merges may take 64 MiB.
-#[test]
-fn merges_of_large_attributes_keep_to_their_memory() {
-    let memory = json!({ "limit_bytes": 512 << 20 });
-    let mut server = Server::start(json!({ "memory": memory, "compactor": { "disabled": true } }));
-    (1..=18).for_each(|trace| write_block(&server, "a", trace, 500));
-    server.stop();
-    server.restart();
-    let idle = server.peak_bytes();
-    server.stop();
-    server.configure(json!({ "compactor": { "disabled": false } }));
-    server.restart();
-    server.client().run_indexing();
-    let taken = server.peak_bytes().saturating_sub(idle);
-    println!("merges took {} MiB", taken >> 20);
-    assert!(!server.log().contains("compaction job failed"));
-    let blocks = block_files(&server.blocks(), "meta.json").len();
-    assert!((2..=9).contains(&blocks), "18 blocks have become {blocks}");
-    // The allocator keeps some freed memory, and more of the program is loaded.
-    assert!(taken < 128 << 20, "{taken}");
-}
-
 #[test]
 fn a_tenant_that_was_never_listed_gets_no_empty_answer() {
     let mut server = Server::start(json!({}));
@@ -186,4 +164,32 @@ fn a_tenant_that_was_never_listed_gets_no_empty_answer() {
     fs::remove_file(obstacle).unwrap();
     until("an answer", PATIENCE, || status("a") == 200);
     assert!(wait(server.client().trace("a", [1; 16])).is_some());
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    /// The blocks have 90 MB of spans in small files. Merges may take 64 MiB.
+    #[test]
+    fn merges_of_large_attributes_keep_to_their_memory() {
+        let memory = json!({ "limit_bytes": 512 << 20 });
+        let mut server =
+            Server::start(json!({ "memory": memory, "compactor": { "disabled": true } }));
+        (1..=18).for_each(|trace| write_block(&server, "a", trace, 500));
+        server.stop();
+        server.restart();
+        let idle = server.peak_bytes();
+        server.stop();
+        server.configure(json!({ "compactor": { "disabled": false } }));
+        server.restart();
+        server.client().run_indexing();
+        let taken = server.peak_bytes().saturating_sub(idle);
+        println!("merges took {} MiB", taken >> 20);
+        assert!(!server.log().contains("compaction job failed"));
+        let blocks = block_files(&server.blocks(), "meta.json").len();
+        assert!((2..=9).contains(&blocks), "18 blocks have become {blocks}");
+        // The allocator keeps some freed memory, and more of the program is loaded.
+        assert!(taken < 128 << 20, "{taken}");
+    }
 }

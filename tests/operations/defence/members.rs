@@ -8,12 +8,12 @@ use skein_proto::tempo::{NextJobRequest, backend_scheduler_client::BackendSchedu
 use tempfile::TempDir;
 
 use crate::{
-    distributed::chaos::fleet::{Fleet, Member, other_binary},
     storage::stores::{
         spans::{WINDOW, ask, count, on_bucket, send, spans, try_send},
         start_bucket,
     },
     support::{
+        fleet::{Fleet, Member, other_binary},
         harness::{Client, PATIENCE, binary, until, wait},
         ports::free_port,
         tools,
@@ -57,126 +57,6 @@ fn assert_exact(client: &Client, expected: usize) {
     }
 }
 
-#[test]
-fn three_hundred_new_blocks_count_before_the_next_poll() {
-    let (_dir, _bucket, mut fleet) = empty_fleet();
-    let [write, read] = ["write", "read"].map(|target| fleet.add(target, target.into()));
-    until("the processes", PATIENCE, || fleet.is_ready());
-    for number in 0..300 {
-        send(&fleet.members[write].client, "t", [number]);
-        fleet.members[write].client.flush();
-    }
-    assert_exact(&fleet.members[read].client, 300);
-    fleet.members[write].stop();
-    assert_exact(&fleet.members[read].client, 300);
-}
-
-#[test]
-fn processes_with_another_store_get_no_spans_plans_or_merges() {
-    let (_dir, bucket, mut fleet) = empty_fleet();
-    let ours = ["backend", "read", "write"];
-    let [backend, read, write] = ours.map(|target| fleet.add(target, target.into()));
-    until("the secret", PATIENCE, || bucket.object(SECRET).is_some());
-    bucket.set_object(&format!("copy/{SECRET}"), bucket.object(SECRET));
-    // The first has the name of one of ours, and the second has a copy of our bucket.
-    let strangers = [
-        ("ingester", "write", "other"),
-        ("ingester", "copied", "copy"),
-        ("querier", "reading", "other"),
-        ("backend-worker", "merging", "other"),
-        ("distributor", "sending", "third"),
-    ]
-    .map(|(target, name, prefix)| {
-        let settings = json!({
-            "storage": { "trace": { "s3": { "prefix": prefix } } }, "memberlist": { "node_name": name },
-        });
-        fleet.add_with(target, format!("stranger-{name}"), settings, None)
-    });
-    // The distributor finds no ingester, so it does not become ready.
-    let (distributor, others) = fleet.members.split_last().unwrap();
-    until("the processes", PATIENCE, || others.iter().all(|member| member.is_ready()));
-    for (name, at) in ours.into_iter().zip([backend, read, write]) {
-        for stranger in strangers {
-            let address = fleet.members[stranger].address();
-            let warns = |line: &str| {
-                line.contains("member uses a different object store") && line.contains(&address)
-            };
-            until("a warning", PATIENCE, || fleet.log(name).lines().any(warns));
-        }
-        until("our members alone", PATIENCE, || members(&fleet.members[at].client) == ours);
-    }
-    assert!(wait(try_send(&distributor.client, "t", spans([5000]))).unwrap_err().retryable);
-    for first in (0..1000).step_by(100) {
-        fleet.members[write].client.flush();
-        send(&fleet.members[write].client, "t", first..first + 100);
-    }
-    assert_exact(&fleet.members[read].client, 1000);
-    let refusal = wait(async {
-        let scheduler = BackendSchedulerClient::connect(fleet.members[backend].address()).await;
-        scheduler.unwrap().next(NextJobRequest { worker_id: "merging".into() }).await.unwrap_err()
-    });
-    assert!(refusal.message().contains("receives no compaction jobs"), "{refusal}");
-}
-
-#[test]
-fn a_deleted_secret_does_not_split_the_cluster() {
-    let (_dir, bucket, mut fleet) = empty_fleet();
-    for name in ["a", "b"] {
-        bucket.set_object(SECRET, None);
-        fleet.add("querier", name.into());
-        until("the process", PATIENCE, || fleet.is_ready());
-    }
-    for client in fleet.clients("querier") {
-        until("both members", PATIENCE, || members(&client) == ["a", "b"]);
-    }
-}
-
-#[test]
-fn members_meet_over_ipv6_without_an_address_to_bind() {
-    UdpSocket::bind("[::1]:0").expect("this test needs IPv6");
-    let (_dir, _bucket, mut fleet) = empty_fleet();
-    let ports = [free_port(), free_port()];
-    for (target, port) in ["write", "read"].into_iter().zip(ports) {
-        let memberlist = json!({
-            "bind_addr": null, "bind_port": port, "advertise_addr": "::1",
-            "join_members": ports.map(|port| format!("[::1]:{port}")),
-        });
-        let settings = json!({ "memberlist": memberlist, "cluster": { "listen_address": "::1" } });
-        fleet.add_with(target, target.into(), settings, None);
-    }
-    until("the processes", PATIENCE, || fleet.is_ready());
-    until("both members", PATIENCE, || members(&fleet.members[1].client).len() == 2);
-    send(&fleet.members[0].client, "t", 0..10);
-    assert_exact(&fleet.members[1].client, 10);
-}
-
-/// Gossip prefers one of two members with the same name. Either may be the one that stops.
-#[test]
-fn a_replica_takes_spans_while_another_with_its_name_stops() {
-    let (_dir, _bucket, mut fleet) = empty_fleet();
-    let read = fleet.add_with("read", "read".into(), json!({}), None);
-    let [first, second, third] = [1, 2, 3].map(|number| {
-        let settings = json!({ "memberlist": { "node_name": "host" } });
-        fleet.add_with("write", format!("write-{number}"), settings, None)
-    });
-    until("the processes", PATIENCE, || fleet.is_ready());
-    let has_all = |member: &Member| members(&member.client) == ["host", "host", "host", "read"];
-    until("all members", PATIENCE, || fleet.members.iter().all(has_all));
-    let (client, mut sent) = (fleet.members[second].client.clone(), 0);
-    for stopped in [third, first] {
-        let member = &mut fleet.members[stopped];
-        std::thread::scope(|threads| {
-            let (stopping, mut is_last) = (threads.spawn(|| member.stop()), false);
-            while !is_last {
-                is_last = stopping.is_finished();
-                wait(try_send(&client, "t", spans([sent]))).unwrap();
-                sent += 1;
-            }
-        });
-    }
-    assert_eq!(count(&fleet.members[read].client, "t"), sent);
-}
-
 /// Returns the version of a binary, with its commit if it knows it.
 fn version_in_gossip(binary: &Path) -> String {
     let printed = tools::run_with_input(Command::new(binary).arg("-version"), b"");
@@ -184,45 +64,181 @@ fn version_in_gossip(binary: &Path) -> String {
     version.replace(" (revision: unknown)", "").replace(" (revision: ", "+").replace(')', "")
 }
 
-/// The way back has the same order of processes. So each version asks the other one.
-#[test]
-#[ignore = "needs a released binary in SKEIN_OTHER_BINARY"]
-fn a_rolling_upgrade_and_the_way_back_lose_nothing() {
-    let released = other_binary().expect("SKEIN_OTHER_BINARY is set");
-    let (_dir, _bucket, mut fleet) = empty_fleet();
-    let targets = ["query-frontend", "write", "querier", "write", "query-frontend"];
-    for (at, target) in targets.into_iter().enumerate() {
-        fleet.add_with(target, format!("{target}-{at}"), json!({}), Some(released.clone()));
-    }
-    let mut sent = 0;
-    let mut check = |fleet: &Fleet| {
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn three_hundred_new_blocks_count_before_the_next_poll() {
+        let (_dir, _bucket, mut fleet) = empty_fleet();
+        let [write, read] = ["write", "read"].map(|target| fleet.add(target, target.into()));
         until("the processes", PATIENCE, || fleet.is_ready());
-        for at in fleet.running("write") {
-            send(&fleet.members[at].client, "t", sent..sent + 20);
-            sent += 20;
+        for number in 0..300 {
+            send(&fleet.members[write].client, "t", [number]);
+            fleet.members[write].client.flush();
         }
-        for at in fleet.running("query-frontend") {
-            assert_exact(&fleet.members[at].client, sent);
-        }
-    };
-    check(&fleet);
-    let versions = [version_in_gossip(&released), version_in_gossip(binary())];
-    for binary in [None, Some(released)] {
-        for at in 0..targets.len() {
-            // The other version takes over the log of the second writer.
-            if at == 3 {
-                fleet.members[at].kill()
-            } else {
-                fleet.members[at].stop()
+        assert_exact(&fleet.members[read].client, 300);
+        fleet.members[write].stop();
+        assert_exact(&fleet.members[read].client, 300);
+    }
+
+    #[test]
+    fn processes_with_another_store_get_no_spans_plans_or_merges() {
+        let (_dir, bucket, mut fleet) = empty_fleet();
+        let ours = ["backend", "read", "write"];
+        let [backend, read, write] = ours.map(|target| fleet.add(target, target.into()));
+        until("the secret", PATIENCE, || bucket.object(SECRET).is_some());
+        bucket.set_object(&format!("copy/{SECRET}"), bucket.object(SECRET));
+        // The first has the name of one of ours, and the second has a copy of our bucket.
+        let strangers = [
+            ("ingester", "write", "other"),
+            ("ingester", "copied", "copy"),
+            ("querier", "reading", "other"),
+            ("backend-worker", "merging", "other"),
+            ("distributor", "sending", "third"),
+        ]
+        .map(|(target, name, prefix)| {
+            let settings = json!({
+                "storage": { "trace": { "s3": { "prefix": prefix } } }, "memberlist": { "node_name": name },
+            });
+            fleet.add_with(target, format!("stranger-{name}"), settings, None)
+        });
+        // The distributor finds no ingester, so it does not become ready.
+        let (distributor, others) = fleet.members.split_last().unwrap();
+        until("the processes", PATIENCE, || others.iter().all(|member| member.is_ready()));
+        for (name, at) in ours.into_iter().zip([backend, read, write]) {
+            for stranger in strangers {
+                let address = fleet.members[stranger].address();
+                let warns = |line: &str| {
+                    line.contains("member uses a different object store") && line.contains(&address)
+                };
+                until("a warning", PATIENCE, || fleet.log(name).lines().any(warns));
             }
-            check(&fleet);
-            fleet.members[at].other_binary.clone_from(&binary);
-            fleet.start(at);
-            check(&fleet);
-            if at == 0 {
-                // Until the others follow, an operator sees both versions.
-                let page = || wait(fleet.members[0].client.get("", "/memberlist", &[])).text();
-                until("both versions", PATIENCE, || versions.iter().all(|it| page().contains(it)));
+            until("our members alone", PATIENCE, || members(&fleet.members[at].client) == ours);
+        }
+        assert!(wait(try_send(&distributor.client, "t", spans([5000]))).unwrap_err().retryable);
+        for first in (0..1000).step_by(100) {
+            fleet.members[write].client.flush();
+            send(&fleet.members[write].client, "t", first..first + 100);
+        }
+        assert_exact(&fleet.members[read].client, 1000);
+        let refusal = wait(async {
+            let scheduler = BackendSchedulerClient::connect(fleet.members[backend].address()).await;
+            scheduler
+                .unwrap()
+                .next(NextJobRequest { worker_id: "merging".into() })
+                .await
+                .unwrap_err()
+        });
+        assert!(refusal.message().contains("receives no compaction jobs"), "{refusal}");
+    }
+
+    #[test]
+    fn a_deleted_secret_does_not_split_the_cluster() {
+        let (_dir, bucket, mut fleet) = empty_fleet();
+        for name in ["a", "b"] {
+            bucket.set_object(SECRET, None);
+            fleet.add("querier", name.into());
+            until("the process", PATIENCE, || fleet.is_ready());
+        }
+        for client in fleet.clients("querier") {
+            until("both members", PATIENCE, || members(&client) == ["a", "b"]);
+        }
+    }
+
+    #[test]
+    fn members_meet_over_ipv6_without_an_address_to_bind() {
+        UdpSocket::bind("[::1]:0").expect("this test needs IPv6");
+        let (_dir, _bucket, mut fleet) = empty_fleet();
+        let ports = [free_port(), free_port()];
+        for (target, port) in ["write", "read"].into_iter().zip(ports) {
+            let memberlist = json!({
+                "bind_addr": null, "bind_port": port, "advertise_addr": "::1",
+                "join_members": ports.map(|port| format!("[::1]:{port}")),
+            });
+            let settings =
+                json!({ "memberlist": memberlist, "cluster": { "listen_address": "::1" } });
+            fleet.add_with(target, target.into(), settings, None);
+        }
+        until("the processes", PATIENCE, || fleet.is_ready());
+        until("both members", PATIENCE, || members(&fleet.members[1].client).len() == 2);
+        send(&fleet.members[0].client, "t", 0..10);
+        assert_exact(&fleet.members[1].client, 10);
+    }
+
+    /// Gossip prefers one of two members with the same name. Either may be the one that stops.
+    #[test]
+    fn a_replica_takes_spans_while_another_with_its_name_stops() {
+        let (_dir, _bucket, mut fleet) = empty_fleet();
+        let read = fleet.add_with("read", "read".into(), json!({}), None);
+        let [first, second, third] = [1, 2, 3].map(|number| {
+            let settings = json!({ "memberlist": { "node_name": "host" } });
+            fleet.add_with("write", format!("write-{number}"), settings, None)
+        });
+        until("the processes", PATIENCE, || fleet.is_ready());
+        let has_all = |member: &Member| members(&member.client) == ["host", "host", "host", "read"];
+        until("all members", PATIENCE, || fleet.members.iter().all(has_all));
+        let (client, mut sent) = (fleet.members[second].client.clone(), 0);
+        for stopped in [third, first] {
+            let member = &mut fleet.members[stopped];
+            std::thread::scope(|threads| {
+                let (stopping, mut is_last) = (threads.spawn(|| member.stop()), false);
+                while !is_last {
+                    is_last = stopping.is_finished();
+                    wait(try_send(&client, "t", spans([sent]))).unwrap();
+                    sent += 1;
+                }
+            });
+        }
+        assert_eq!(count(&fleet.members[read].client, "t"), sent);
+    }
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    /// The way back has the same order of processes. So each version asks the other one.
+    #[test]
+    fn a_rolling_upgrade_and_the_way_back_lose_nothing() {
+        let released = other_binary().expect("SKEIN_OTHER_BINARY is set");
+        let (_dir, _bucket, mut fleet) = empty_fleet();
+        let targets = ["query-frontend", "write", "querier", "write", "query-frontend"];
+        for (at, target) in targets.into_iter().enumerate() {
+            fleet.add_with(target, format!("{target}-{at}"), json!({}), Some(released.clone()));
+        }
+        let mut sent = 0;
+        let mut check = |fleet: &Fleet| {
+            until("the processes", PATIENCE, || fleet.is_ready());
+            for at in fleet.running("write") {
+                send(&fleet.members[at].client, "t", sent..sent + 20);
+                sent += 20;
+            }
+            for at in fleet.running("query-frontend") {
+                assert_exact(&fleet.members[at].client, sent);
+            }
+        };
+        check(&fleet);
+        let versions = [version_in_gossip(&released), version_in_gossip(binary())];
+        for binary in [None, Some(released)] {
+            for at in 0..targets.len() {
+                // The other version takes over the log of the second writer.
+                if at == 3 {
+                    fleet.members[at].kill()
+                } else {
+                    fleet.members[at].stop()
+                }
+                check(&fleet);
+                fleet.members[at].other_binary.clone_from(&binary);
+                fleet.start(at);
+                check(&fleet);
+                if at == 0 {
+                    // Until the others follow, an operator sees both versions.
+                    let page = || wait(fleet.members[0].client.get("", "/memberlist", &[])).text();
+                    until("both versions", PATIENCE, || {
+                        versions.iter().all(|it| page().contains(it))
+                    });
+                }
             }
         }
     }

@@ -69,82 +69,6 @@ fn assert_within_limit(server: &Server, when: &str) {
 }
 
 #[test]
-fn twenty_tenants_send_five_times_the_memory() {
-    let mut server = Server::start(with_memory(LIMIT));
-    send_all(server.client(), 20, 120);
-    assert_eq!(count(server.client(), "t0"), 120 * SPANS);
-    assert_within_limit(&server, "2.4 GB of twenty tenants");
-    server.kill();
-    server.restart();
-    for tenant in 0..20 {
-        assert_eq!(count(server.client(), &format!("t{tenant}")), 120 * SPANS);
-    }
-    assert_within_limit(&server, "the restart after 2.4 GB");
-}
-
-#[test]
-fn a_log_that_is_larger_than_the_memory_is_replayed() {
-    let mut server = Server::start(json!({}));
-    send_all(server.client(), 2, 300);
-    server.kill();
-    server.configure(with_memory(LIMIT));
-    for start in ["the first replay of 600 MB", "the second replay"] {
-        server.restart();
-        assert_eq!(["t0", "t1"].map(|tenant| count(server.client(), tenant)), [300 * SPANS; 2]);
-        assert_within_limit(&server, start);
-        server.kill();
-    }
-}
-
-#[test]
-fn senders_wait_while_the_bucket_is_away() {
-    let bucket = wait(Bucket::start(Rules::default())).unwrap();
-    let mut s3 = bucket.s3();
-    let access = json!({
-        "access_key": "test", "secret_key": "test", "forcepathstyle": true, "region": "us-east-1",
-    });
-    merge(&mut s3, access);
-    let server = Server::start(json!({
-        "memory": { "limit_bytes": LIMIT },
-        "ingester": { "max_block_bytes": 5_000_000 },
-        "storage": { "trace": { "backend": "s3", "s3": s3 } },
-    }));
-    let client = server.client();
-    bucket.fail(Faults { refused_percent: 100, ..Faults::default() });
-    let mut sent = 0;
-    let refused = loop {
-        let request = request(sent, SPANS);
-        match wait(client.send(Transport::HttpProtobuf, Compression::None, "t0", &request)) {
-            Ok(()) => sent += 1,
-            Err(refused) => break refused,
-        }
-        assert!(sent < 100, "more than the share of live spans was accepted");
-    };
-    assert!(refused.retryable && refused.reason.contains("memory.limit_bytes"), "{refused:?}");
-    bucket.fail(Faults::default());
-    wait(deliver(client, "t0", sent, SPANS));
-    assert_eq!(count(client, "t0"), (sent + 1) * SPANS);
-    assert_within_limit(&server, "the bucket away");
-}
-
-#[test]
-fn requests_that_arrive_together_are_larger_than_the_memory() {
-    let server = Server::start(with_memory(LIMIT));
-    let client = server.client();
-    let send = |number: u64| async move {
-        let transport = [Transport::HttpProtobuf, Transport::Grpc][number as usize % 2];
-        client.send(transport, Compression::None, "t0", &request(number, 4 * SPANS)).await
-    };
-    let answers = wait(join_all((0..160).map(send)));
-    let refusals: Vec<_> = answers.into_iter().filter_map(Result::err).collect();
-    assert!(refusals.len() < 160 && refusals.iter().all(|it| it.retryable), "{refusals:?}");
-    // The largest body that the port takes passes too, although it fills the memory for requests.
-    wait(deliver(client, "t0", 160, 20 * SPANS));
-    assert_eq!(count(client, "t0"), (160 - refusals.len() as u64) * 4 * SPANS + 20 * SPANS);
-    assert_within_limit(&server, "160 requests of 4 MB at once");
-}
-
-#[test]
 fn the_shares_are_those_of_the_manual() {
     let manual = std::fs::read_to_string(tests_dir().join("../docs/memory.md")).unwrap();
     let server = Server::start(with_memory(LIMIT));
@@ -164,4 +88,85 @@ fn the_shares_are_those_of_the_manual() {
     assert_eq!(cuts(), None);
     send_all(server.client(), 4, 1);
     assert!(cuts() >= Some(1.0));
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn twenty_tenants_send_five_times_the_memory() {
+        let mut server = Server::start(with_memory(LIMIT));
+        send_all(server.client(), 20, 120);
+        assert_eq!(count(server.client(), "t0"), 120 * SPANS);
+        assert_within_limit(&server, "2.4 GB of twenty tenants");
+        server.kill();
+        server.restart();
+        for tenant in 0..20 {
+            assert_eq!(count(server.client(), &format!("t{tenant}")), 120 * SPANS);
+        }
+        assert_within_limit(&server, "the restart after 2.4 GB");
+    }
+
+    #[test]
+    fn a_log_that_is_larger_than_the_memory_is_replayed() {
+        let mut server = Server::start(json!({}));
+        send_all(server.client(), 2, 300);
+        server.kill();
+        server.configure(with_memory(LIMIT));
+        for start in ["the first replay of 600 MB", "the second replay"] {
+            server.restart();
+            assert_eq!(["t0", "t1"].map(|tenant| count(server.client(), tenant)), [300 * SPANS; 2]);
+            assert_within_limit(&server, start);
+            server.kill();
+        }
+    }
+
+    #[test]
+    fn senders_wait_while_the_bucket_is_away() {
+        let bucket = wait(Bucket::start(Rules::default())).unwrap();
+        let mut s3 = bucket.s3();
+        let access = json!({
+            "access_key": "test", "secret_key": "test", "forcepathstyle": true, "region": "us-east-1",
+        });
+        merge(&mut s3, access);
+        let server = Server::start(json!({
+            "memory": { "limit_bytes": LIMIT },
+            "ingester": { "max_block_bytes": 5_000_000 },
+            "storage": { "trace": { "backend": "s3", "s3": s3 } },
+        }));
+        let client = server.client();
+        bucket.fail(Faults { refused_percent: 100, ..Faults::default() });
+        let mut sent = 0;
+        let refused = loop {
+            let request = request(sent, SPANS);
+            match wait(client.send(Transport::HttpProtobuf, Compression::None, "t0", &request)) {
+                Ok(()) => sent += 1,
+                Err(refused) => break refused,
+            }
+            assert!(sent < 100, "more than the share of live spans was accepted");
+        };
+        assert!(refused.retryable && refused.reason.contains("memory.limit_bytes"), "{refused:?}");
+        bucket.fail(Faults::default());
+        wait(deliver(client, "t0", sent, SPANS));
+        assert_eq!(count(client, "t0"), (sent + 1) * SPANS);
+        assert_within_limit(&server, "the bucket away");
+    }
+
+    #[test]
+    fn requests_that_arrive_together_are_larger_than_the_memory() {
+        let server = Server::start(with_memory(LIMIT));
+        let client = server.client();
+        let send = |number: u64| async move {
+            let transport = [Transport::HttpProtobuf, Transport::Grpc][number as usize % 2];
+            client.send(transport, Compression::None, "t0", &request(number, 4 * SPANS)).await
+        };
+        let answers = wait(join_all((0..160).map(send)));
+        let refusals: Vec<_> = answers.into_iter().filter_map(Result::err).collect();
+        assert!(refusals.len() < 160 && refusals.iter().all(|it| it.retryable), "{refusals:?}");
+        // The largest body that the port takes passes too, although it fills the memory for requests.
+        wait(deliver(client, "t0", 160, 20 * SPANS));
+        assert_eq!(count(client, "t0"), (160 - refusals.len() as u64) * 4 * SPANS + 20 * SPANS);
+        assert_within_limit(&server, "160 requests of 4 MB at once");
+    }
 }

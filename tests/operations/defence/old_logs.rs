@@ -17,12 +17,12 @@ use skein_bucket::s3::{Bucket, Rules};
 
 use self::rounds::Rounds;
 use crate::{
-    distributed::chaos::old_log::{RECORDS, SEGMENTS, SEGMENTS_OF_HALF_AN_HOUR, leave_log},
     storage::stores::{
         spans::{count, on_bucket, send, spans, try_send},
         start_bucket,
     },
     support::harness::{PATIENCE, Server, until, wait},
+    support::old_log::{RECORDS, SEGMENTS, SEGMENTS_OF_HALF_AN_HOUR, leave_log},
 };
 
 const TENANTS: usize = 200;
@@ -55,80 +55,6 @@ fn assert_chain(what: &str, rounds: &[Vec<String>], length_max: usize) {
     println!("{what}: {requests} requests, {} in a row", rounds.len());
     let shown: Vec<_> = rounds.iter().map(|all| format!("{} × {}", all.len(), all[0])).collect();
     assert!(rounds.len() <= length_max, "{what}:\n{}", shown.join("\n"));
-}
-
-#[test]
-fn half_an_hour_of_log_is_taken_over_with_150_requests_in_a_row() {
-    let rounds = Rounds::start();
-    let bucket = &rounds.bucket;
-    let server = Server::start(settings(bucket));
-    // The taker must list these tenants too, although the log has no spans of most of them.
-    for number in 0..1000 {
-        bucket.set_object(&format!("tenant-{number}/notes"), Some("x".into()));
-    }
-    let requests = (0..SEGMENTS_OF_HALF_AN_HOUR).map(|number| (tenant(number), spans([number])));
-    let leave = || leave_log(bucket, "old", requests);
-    let chain = rounds.of(server.pid(), leave, || server.log().contains(TAKEN_OVER));
-    assert_chain("a takeover", &chain, 150);
-    assert_eq!(segments(bucket).len(), 0);
-    for tenant in (0..TENANTS).map(tenant) {
-        assert_eq!(count(server.client(), &tenant), SEGMENTS_OF_HALF_AN_HOUR / TENANTS, "{tenant}");
-    }
-}
-
-#[test]
-fn a_stop_with_half_an_hour_of_log_has_50_requests_in_a_row() {
-    let rounds = Rounds::start();
-    let bucket = &rounds.bucket;
-    let mut server = Server::start(settings(bucket));
-    // Requests that come at the same time may share a segment.
-    let sent = AtomicUsize::new(0);
-    let written = Arc::new(AtomicUsize::new(0));
-    let counter = written.clone();
-    bucket.intercept(move |request| {
-        counter.fetch_add(is_write_of_log(&request).into(), SeqCst);
-        async { None }
-    });
-    wait(join_all((0..3).map(|_| async {
-        while written.load(SeqCst) < SEGMENTS_OF_HALF_AN_HOUR {
-            let number = sent.fetch_add(1, SeqCst);
-            while let Err(refused) =
-                try_send(server.client(), &tenant(number), spans([number])).await
-            {
-                assert!(refused.reason.starts_with("503"), "{refused:?}");
-            }
-        }
-    })));
-    assert!(segments(bucket).len() >= SEGMENTS_OF_HALF_AN_HOUR);
-    let stop = || drop(wait(server.client().request("POST", "/shutdown", &[], &[], Vec::new())));
-    let chain = rounds.of(server.pid(), stop, || server.log().contains(" stopped"));
-    assert_chain("a stop", &chain, 50);
-    assert!(server.wait_for_exit().success());
-    assert_eq!(segments(bucket).len(), 0);
-    server.restart();
-    let found: usize = (0..TENANTS).map(|number| count(server.client(), &tenant(number))).sum();
-    assert_eq!(found, sent.load(SeqCst));
-}
-
-#[test]
-fn hanging_writes_are_given_up_and_make_the_process_unready() {
-    let bucket = start_bucket(Rules::default());
-    let server = Server::start(settings(&bucket));
-    let client = server.client();
-    bucket.intercept(|request| async move {
-        if is_write_of_log(&request) { pending().await } else { None }
-    });
-    for _ in 0..4 {
-        assert!(wait(try_send(client, "t", spans([0]))).unwrap_err().retryable);
-    }
-    let ready = || wait(client.get("", "/ready", &[]));
-    until("/ready to fail", PATIENCE, || ready().status == 503);
-    assert!(ready().text().contains("cannot store spans"), "{}", ready().text());
-    // The writes that hang are never answered, and no sender comes while the process is not ready.
-    bucket.intercept(|_| async { None });
-    until("/ready to succeed", PATIENCE, || ready().status == 200);
-    send(client, "t", [0]);
-    assert_eq!(count(client, "t"), 1);
 }
 
 /// The writer has died after it wrote a block and removed one of two segments. A block of the other
@@ -216,4 +142,89 @@ fn blocks_go_without_markers_if_the_policy_never_allows_them() {
     server.client().flush();
     assert!(server.log().contains("find the block only by listing"));
     assert!(bucket.objects().iter().any(|key| key.ends_with("/meta.json")));
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn half_an_hour_of_log_is_taken_over_with_150_requests_in_a_row() {
+        let rounds = Rounds::start();
+        let bucket = &rounds.bucket;
+        let server = Server::start(settings(bucket));
+        // The taker must list these tenants too, although the log has no spans of most of them.
+        for number in 0..1000 {
+            bucket.set_object(&format!("tenant-{number}/notes"), Some("x".into()));
+        }
+        let requests =
+            (0..SEGMENTS_OF_HALF_AN_HOUR).map(|number| (tenant(number), spans([number])));
+        let leave = || leave_log(bucket, "old", requests);
+        let chain = rounds.of(server.pid(), leave, || server.log().contains(TAKEN_OVER));
+        assert_chain("a takeover", &chain, 150);
+        assert_eq!(segments(bucket).len(), 0);
+        for tenant in (0..TENANTS).map(tenant) {
+            assert_eq!(
+                count(server.client(), &tenant),
+                SEGMENTS_OF_HALF_AN_HOUR / TENANTS,
+                "{tenant}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_stop_with_half_an_hour_of_log_has_50_requests_in_a_row() {
+        let rounds = Rounds::start();
+        let bucket = &rounds.bucket;
+        let mut server = Server::start(settings(bucket));
+        // Requests that come at the same time may share a segment.
+        let sent = AtomicUsize::new(0);
+        let written = Arc::new(AtomicUsize::new(0));
+        let counter = written.clone();
+        bucket.intercept(move |request| {
+            counter.fetch_add(is_write_of_log(&request).into(), SeqCst);
+            async { None }
+        });
+        wait(join_all((0..3).map(|_| async {
+            while written.load(SeqCst) < SEGMENTS_OF_HALF_AN_HOUR {
+                let number = sent.fetch_add(1, SeqCst);
+                while let Err(refused) =
+                    try_send(server.client(), &tenant(number), spans([number])).await
+                {
+                    assert!(refused.reason.starts_with("503"), "{refused:?}");
+                }
+            }
+        })));
+        assert!(segments(bucket).len() >= SEGMENTS_OF_HALF_AN_HOUR);
+        let stop =
+            || drop(wait(server.client().request("POST", "/shutdown", &[], &[], Vec::new())));
+        let chain = rounds.of(server.pid(), stop, || server.log().contains(" stopped"));
+        assert_chain("a stop", &chain, 50);
+        assert!(server.wait_for_exit().success());
+        assert_eq!(segments(bucket).len(), 0);
+        server.restart();
+        let found: usize = (0..TENANTS).map(|number| count(server.client(), &tenant(number))).sum();
+        assert_eq!(found, sent.load(SeqCst));
+    }
+
+    #[test]
+    fn hanging_writes_are_given_up_and_make_the_process_unready() {
+        let bucket = start_bucket(Rules::default());
+        let server = Server::start(settings(&bucket));
+        let client = server.client();
+        bucket.intercept(|request| async move {
+            if is_write_of_log(&request) { pending().await } else { None }
+        });
+        for _ in 0..4 {
+            assert!(wait(try_send(client, "t", spans([0]))).unwrap_err().retryable);
+        }
+        let ready = || wait(client.get("", "/ready", &[]));
+        until("/ready to fail", PATIENCE, || ready().status == 503);
+        assert!(ready().text().contains("cannot store spans"), "{}", ready().text());
+        // The writes that hang are never answered, and no sender comes while the process is not ready.
+        bucket.intercept(|_| async { None });
+        until("/ready to succeed", PATIENCE, || ready().status == 200);
+        send(client, "t", [0]);
+        assert_eq!(count(client, "t"), 1);
+    }
 }

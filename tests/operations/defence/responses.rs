@@ -121,112 +121,133 @@ async fn streamed(client: &Client, query: &str, limit: u32) -> Result<usize, ton
     Ok(ids.len())
 }
 
-#[test]
-fn searches_and_metrics_that_repeat_a_long_value() {
-    let (server, long) = (server(), "x".repeat(LONG_BYTES));
-    let (client, mut checks) = (server.client(), Checks::of(&server));
-    send(client, "shop", ["shop", "lib", &long], one_span_each());
-    send(client, "names", [&long, &long, ""], one_span_each());
-    let all = ("limit", "8000");
-    for is_flushed in [false, true] {
-        if is_flushed {
-            client.run_indexing();
-        }
-        for query in ["{ } | select(resource.x)", "{ resource.x != nil }", "{ } | select(.x)"] {
-            checks.refused_get("shop", "/api/search", &[("q", query), all]);
-        }
-        checks.refused_get("names", "/api/search", &[("q", "{ }"), all]);
-        let status = wait(streamed(client, "{ } | select(resource.x)", 8_000)).unwrap_err();
-        checks.refused("gRPC", status.code() == tonic::Code::ResourceExhausted, status.message());
-    }
-    checks.refused_get("shop", "/api/search", &[("q", "{ } | by(resource.x)"), ("limit", "2000")]);
-    for query in ["{ } | select(resource.service.name)", "{ } | select(instrumentation:name)"] {
-        checks.refused_get("names", "/api/search", &[("q", query), all]);
-    }
-    let quantiles: Vec<String> = (1..=6_000).map(|at| format!("0.{at:04}")).collect();
-    let by_both = "{ } | count_over_time() by (resource.x, span.n)";
-    let by_quantile =
-        format!("{{ }} | quantile_over_time(duration, {}) by (resource.x)", quantiles.join(","));
-    for query in [by_both, &by_quantile] {
-        checks.refused_get("shop", "/api/metrics/query", &[("q", query)]);
-    }
-    let result = wait(mcp(client, "shop", "traceql-metrics-instant", json!({ "query": by_both })));
-    checks.refused("MCP", result["isError"] == true, &result.to_string());
-    checks.refused_get("shop", "/jaeger/api/traces", &[("service", "shop"), ("limit", "8000")]);
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
 
-    // What fits is complete.
-    let reply = wait(get(
-        client,
-        "shop",
-        "/api/search",
-        &[("q", "{ } | select(resource.x)"), ("limit", "50")],
-    ));
-    assert_eq!(reply.text().matches(&long).count(), 2 * 50, "{:.300}", reply.text());
-    assert_eq!(wait(streamed(client, "{ } | select(resource.x)", 50)).unwrap(), 50);
-    let reply = wait(get(
-        client,
-        "shop",
-        "/api/metrics/query",
-        &[("q", "{ } | count_over_time() by (resource.x)")],
-    ));
-    assert_eq!(reply.json()["series"][0]["value"], TRACES, "{:.300}", reply.text());
-    checks.within_limit("responses that fit");
-    checks.findings.finish();
-}
-
-/// In Tempo's JSON, each `<` takes six bytes.
-#[test]
-fn many_requests_at_once_for_text_that_json_escapes() {
-    let (server, markup) = (server(), "<".repeat(LONG_BYTES));
-    let (client, mut checks) = (server.client(), Checks::of(&server));
-    send(client, "shop", ["shop", "lib", &markup], one_span_each());
-    let limits = ["10", "20", "8000"].repeat(6);
-    let ask = |limit| async move {
-        get(client, "shop", "/api/search", &[("q", "{ } | select(resource.x)"), ("limit", limit)])
-            .await
-    };
-    for (limit, reply) in limits.iter().zip(wait(join_all(limits.iter().copied().map(ask)))) {
-        if reply.status == 200 {
-            assert_eq!(reply.json()["traces"].as_array().unwrap().len().to_string(), *limit);
-        } else {
-            checks.refused(limit, reply.status == 429, &reply.text());
+    #[test]
+    fn searches_and_metrics_that_repeat_a_long_value() {
+        let (server, long) = (server(), "x".repeat(LONG_BYTES));
+        let (client, mut checks) = (server.client(), Checks::of(&server));
+        send(client, "shop", ["shop", "lib", &long], one_span_each());
+        send(client, "names", [&long, &long, ""], one_span_each());
+        let all = ("limit", "8000");
+        for is_flushed in [false, true] {
+            if is_flushed {
+                client.run_indexing();
+            }
+            for query in ["{ } | select(resource.x)", "{ resource.x != nil }", "{ } | select(.x)"] {
+                checks.refused_get("shop", "/api/search", &[("q", query), all]);
+            }
+            checks.refused_get("names", "/api/search", &[("q", "{ }"), all]);
+            let status = wait(streamed(client, "{ } | select(resource.x)", 8_000)).unwrap_err();
+            checks.refused(
+                "gRPC",
+                status.code() == tonic::Code::ResourceExhausted,
+                status.message(),
+            );
         }
-    }
-    checks.refused_get(
-        "shop",
-        "/api/search",
-        &[("q", "{ } | select(resource.x)"), ("limit", "110")],
-    );
-    assert_eq!(wait(ask("5")).status, 200, "all memory is free again");
-    checks.within_limit("many requests at once");
-    checks.findings.finish();
-}
-
-#[test]
-fn one_trace_whose_spans_share_a_long_value() {
-    let (server, long) = (server(), "x".repeat(LONG_BYTES));
-    let (client, mut checks) = (server.client(), Checks::of(&server));
-    send(client, "shop", [&long, &long, &long], (1..=TRACES).map(|id| span(1, id)).collect());
-    for query in ["{ } | select(resource.x)", "{ } | select(resource.service.name)"] {
-        checks.refused_get("shop", "/api/search", &[("q", query), ("spss", "8000")]);
-    }
-    // In Jaeger's format, each span has the name of its scope.
-    checks.refused_get("shop", "/jaeger/api/traces/1", &[]);
-    // These have the value once, or not at all.
-    let query = [("q", "{ } | max(resource.service.name) > 0")];
-    assert_eq!(wait(get(client, "shop", "/api/search", &query)).status, 200);
-    for path in ["/api/traces/1", "/api/v2/traces/1", "/api/v2/search/tag/resource.x/values"] {
-        let reply = wait(get(client, "shop", path, &[]));
-        assert!(
-            reply.status == 200 && reply.text().contains(&long),
-            "{path}: {:.300}",
-            reply.text()
+        checks.refused_get(
+            "shop",
+            "/api/search",
+            &[("q", "{ } | by(resource.x)"), ("limit", "2000")],
         );
+        for query in ["{ } | select(resource.service.name)", "{ } | select(instrumentation:name)"] {
+            checks.refused_get("names", "/api/search", &[("q", query), all]);
+        }
+        let quantiles: Vec<String> = (1..=6_000).map(|at| format!("0.{at:04}")).collect();
+        let by_both = "{ } | count_over_time() by (resource.x, span.n)";
+        let by_quantile = format!(
+            "{{ }} | quantile_over_time(duration, {}) by (resource.x)",
+            quantiles.join(",")
+        );
+        for query in [by_both, &by_quantile] {
+            checks.refused_get("shop", "/api/metrics/query", &[("q", query)]);
+        }
+        let result =
+            wait(mcp(client, "shop", "traceql-metrics-instant", json!({ "query": by_both })));
+        checks.refused("MCP", result["isError"] == true, &result.to_string());
+        checks.refused_get("shop", "/jaeger/api/traces", &[("service", "shop"), ("limit", "8000")]);
+
+        // What fits is complete.
+        let reply = wait(get(
+            client,
+            "shop",
+            "/api/search",
+            &[("q", "{ } | select(resource.x)"), ("limit", "50")],
+        ));
+        assert_eq!(reply.text().matches(&long).count(), 2 * 50, "{:.300}", reply.text());
+        assert_eq!(wait(streamed(client, "{ } | select(resource.x)", 50)).unwrap(), 50);
+        let reply = wait(get(
+            client,
+            "shop",
+            "/api/metrics/query",
+            &[("q", "{ } | count_over_time() by (resource.x)")],
+        ));
+        assert_eq!(reply.json()["series"][0]["value"], TRACES, "{:.300}", reply.text());
+        checks.within_limit("responses that fit");
+        checks.findings.finish();
     }
-    for tool in ["get-trace", "explain-trace"] {
-        let result = wait(mcp(client, "shop", tool, json!({ "trace_id": "1" })));
-        assert_ne!(result["isError"], true, "{tool}: {:.300}", result.to_string());
-        checks.within_limit(tool);
+
+    /// In Tempo's JSON, each `<` takes six bytes.
+    #[test]
+    fn many_requests_at_once_for_text_that_json_escapes() {
+        let (server, markup) = (server(), "<".repeat(LONG_BYTES));
+        let (client, mut checks) = (server.client(), Checks::of(&server));
+        send(client, "shop", ["shop", "lib", &markup], one_span_each());
+        let limits = ["10", "20", "8000"].repeat(6);
+        let ask = |limit| async move {
+            get(
+                client,
+                "shop",
+                "/api/search",
+                &[("q", "{ } | select(resource.x)"), ("limit", limit)],
+            )
+            .await
+        };
+        for (limit, reply) in limits.iter().zip(wait(join_all(limits.iter().copied().map(ask)))) {
+            if reply.status == 200 {
+                assert_eq!(reply.json()["traces"].as_array().unwrap().len().to_string(), *limit);
+            } else {
+                checks.refused(limit, reply.status == 429, &reply.text());
+            }
+        }
+        checks.refused_get(
+            "shop",
+            "/api/search",
+            &[("q", "{ } | select(resource.x)"), ("limit", "110")],
+        );
+        assert_eq!(wait(ask("5")).status, 200, "all memory is free again");
+        checks.within_limit("many requests at once");
+        checks.findings.finish();
     }
-    checks.findings.finish();
+
+    #[test]
+    fn one_trace_whose_spans_share_a_long_value() {
+        let (server, long) = (server(), "x".repeat(LONG_BYTES));
+        let (client, mut checks) = (server.client(), Checks::of(&server));
+        send(client, "shop", [&long, &long, &long], (1..=TRACES).map(|id| span(1, id)).collect());
+        for query in ["{ } | select(resource.x)", "{ } | select(resource.service.name)"] {
+            checks.refused_get("shop", "/api/search", &[("q", query), ("spss", "8000")]);
+        }
+        // In Jaeger's format, each span has the name of its scope.
+        checks.refused_get("shop", "/jaeger/api/traces/1", &[]);
+        // These have the value once, or not at all.
+        let query = [("q", "{ } | max(resource.service.name) > 0")];
+        assert_eq!(wait(get(client, "shop", "/api/search", &query)).status, 200);
+        for path in ["/api/traces/1", "/api/v2/traces/1", "/api/v2/search/tag/resource.x/values"] {
+            let reply = wait(get(client, "shop", path, &[]));
+            assert!(
+                reply.status == 200 && reply.text().contains(&long),
+                "{path}: {:.300}",
+                reply.text()
+            );
+        }
+        for tool in ["get-trace", "explain-trace"] {
+            let result = wait(mcp(client, "shop", tool, json!({ "trace_id": "1" })));
+            assert_ne!(result["isError"], true, "{tool}: {:.300}", result.to_string());
+            checks.within_limit(tool);
+        }
+        checks.findings.finish();
+    }
 }

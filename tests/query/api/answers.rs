@@ -13,7 +13,7 @@ use tonic::{Response, Status, Streaming, transport::Channel};
 
 use super::*;
 use crate::{
-    distributed::chaos::fleet::Fleet,
+    support::fleet::Fleet,
     support::harness::{self, PATIENCE, until},
 };
 
@@ -226,22 +226,6 @@ fn one_process_gives_the_answers() {
 }
 
 #[test]
-fn a_cluster_gives_the_answers() {
-    let dir = tempfile::TempDir::new().unwrap();
-    let mut settings = settings();
-    let local = json!({ "backend": "local", "local": { "path": dir.path().join("blocks") } });
-    settings["storage"] = json!({ "trace": local });
-    settings["cluster"] = json!({ "timer_speedup": harness::TIMER_SPEEDUP });
-    let mut fleet = Fleet::new(dir.path(), settings);
-    for (number, target) in ["write", "write", "read"].into_iter().enumerate() {
-        fleet.add(target, format!("{target}-{number}"));
-    }
-    until("the processes", PATIENCE, || fleet.is_ready());
-    let writers = fleet.clients("write");
-    check_all(&writers[0], &fleet.clients("read")[0], || writers.iter().for_each(Client::flush));
-}
-
-#[test]
 fn a_search_for_the_longest_traces_skips_blocks_with_short_ones() {
     let server = Server::start(settings());
     let client = server.client();
@@ -255,4 +239,27 @@ fn a_search_for_the_longest_traces_skips_blocks_with_short_ones() {
         get(client, TENANT, "/api/search", &with_window(&[("q", LONGEST), ("limit", "1")]));
     assert_eq!(answer["traces"][0]["traceID"], "1");
     assert_eq!(answer["metrics"]["inspectedTraces"], 1, "{answer}");
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn a_cluster_gives_the_answers() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let mut settings = settings();
+        let local = json!({ "backend": "local", "local": { "path": dir.path().join("blocks") } });
+        settings["storage"] = json!({ "trace": local });
+        settings["cluster"] = json!({ "timer_speedup": harness::TIMER_SPEEDUP });
+        let mut fleet = Fleet::new(dir.path(), settings);
+        for (number, target) in ["write", "write", "read"].into_iter().enumerate() {
+            fleet.add(target, format!("{target}-{number}"));
+        }
+        until("the processes", PATIENCE, || fleet.is_ready());
+        let writers = fleet.clients("write");
+        check_all(&writers[0], &fleet.clients("read")[0], || {
+            writers.iter().for_each(Client::flush)
+        });
+    }
 }

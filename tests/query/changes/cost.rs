@@ -107,18 +107,23 @@ async fn differences(engine: &Engine, tenant: &TenantId) {
     assert_eq!(found.differences[0].condition, r#"span.zone = "b""#);
 }
 
-#[test]
-fn ten_times_the_spans_in_a_window_cost_hardly_more() {
-    let stores = [360, 3600].map(|blocks| wait(indexed(blocks)));
-    let of_changes = stores.each_ref().map(|store| cost(store, changes));
-    let of_differences = stores.each_ref().map(|store| cost(store, differences));
-    println!(
-        "requests, bytes, memory of changes: {of_changes:?}, of differences: {of_differences:?}"
-    );
-    for [small, large] in [of_changes, of_differences] {
-        assert!(
-            small.iter().zip(large).all(|(small, large)| large <= 2 * small),
-            "{small:?} {large:?}"
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn ten_times_the_spans_in_a_window_cost_hardly_more() {
+        let stores = [360, 3600].map(|blocks| wait(indexed(blocks)));
+        let of_changes = stores.each_ref().map(|store| cost(store, changes));
+        let of_differences = stores.each_ref().map(|store| cost(store, differences));
+        println!(
+            "requests, bytes, memory of changes: {of_changes:?}, of differences: {of_differences:?}"
         );
+        for [small, large] in [of_changes, of_differences] {
+            assert!(
+                small.iter().zip(large).all(|(small, large)| large <= 2 * small),
+                "{small:?} {large:?}"
+            );
+        }
     }
 }

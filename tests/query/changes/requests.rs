@@ -97,63 +97,6 @@ fn the_other_traces_are_comparable_and_never_selected() {
 }
 
 #[test]
-fn a_sample_says_so_and_does_not_depend_on_blocks() {
-    let server = Server::start(json!({}));
-    let client = server.client();
-    let span = |number: u64| {
-        let mut span = call(START, number, "charge");
-        span.attributes
-            .push(attribute("tier", text(["free", "paid", "paid"][number as usize % 3])));
-        span.attributes
-            .push(attribute("zone", text(["a", "b"][usize::from(number % 3 + number % 5 < 2)])));
-        span
-    };
-    for part in 0..10 {
-        send(
-            client,
-            TENANT,
-            [otlp::request("pay", (part..100_000).step_by(10).map(span).collect())],
-        );
-        if part == 4 {
-            client.flush();
-        }
-    }
-    let paid = [("q", "{ span.tier = `paid` }")];
-    let answer = || ask(client, TENANT, "/api/differences", (START, START + 5000), &paid);
-    let expected = answer();
-    let found = json!([expected["selected"], expected["others"], expected["sampled"]]);
-    assert_eq!(found, json!([60_000, 33_334, true]));
-    assert_eq!(values(&expected, "common"), ["span.zone=a"]);
-    client.run_indexing();
-    assert_eq!(answer(), expected);
-}
-
-#[test]
-fn a_service_with_ids_in_its_names_does_not_hide_the_fault_of_another() {
-    let server = Server::start(json!({}));
-    let (client, window) = (server.client(), (START, START + 12_000));
-    let span = |number: u64| match number % 40 {
-        0 => call(START, number, &format!("GET /users/{number}")),
-        _ => {
-            let fails = number > 160_000 && number % 4 == 1;
-            let status = fails.then(|| Status { code: 2, ..Status::default() });
-            Span { status, ..call(START, number, "charge") }
-        }
-    };
-    for first in (0..240_000).step_by(20_000) {
-        let (charges, users): (Vec<_>, Vec<_>) =
-            (first..first + 20_000).map(span).partition(|span| span.name == "charge");
-        send(client, TENANT, [otlp::request("pay", charges), otlp::request("users", users)]);
-    }
-    let answer = ask(client, TENANT, "/api/changes", window, &[]);
-    assert_eq!(json!([answer["spans"], answer["sampled"]]), json!([240_000, true]), "{answer:#}");
-    let ids: Vec<&Value> = list(&answer["incidents"]).iter().map(|it| &it["id"]).collect();
-    assert_eq!(ids, ["errors:pay:charge"], "{answer:#}");
-    client.run_indexing();
-    assert_eq!(ask(client, TENANT, "/api/changes", window, &[]), answer);
-}
-
-#[test]
 fn without_times_the_window_is_the_last_hour_and_never_ends_in_the_future() {
     let server = Server::start(json!({}));
     let (client, now) = (server.client(), || SystemClock.now_unix_nano() / SECOND);
@@ -279,5 +222,73 @@ fn an_analysis_takes_the_memory_of_its_statement_and_planning_takes_none() {
         assert!(plan.to_string().contains(&format!("window={start}..{end}")), "{plan}");
         assert!(!rows(client, TENANT, &format!("DESCRIBE SELECT * FROM {function}")).is_empty());
         assert!(rows(client, TENANT, &format!("SELECT * FROM {function} LIMIT 0")).is_empty());
+    }
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn a_sample_says_so_and_does_not_depend_on_blocks() {
+        let server = Server::start(json!({}));
+        let client = server.client();
+        let span = |number: u64| {
+            let mut span = call(START, number, "charge");
+            span.attributes
+                .push(attribute("tier", text(["free", "paid", "paid"][number as usize % 3])));
+            span.attributes.push(attribute(
+                "zone",
+                text(["a", "b"][usize::from(number % 3 + number % 5 < 2)]),
+            ));
+            span
+        };
+        for part in 0..10 {
+            send(
+                client,
+                TENANT,
+                [otlp::request("pay", (part..100_000).step_by(10).map(span).collect())],
+            );
+            if part == 4 {
+                client.flush();
+            }
+        }
+        let paid = [("q", "{ span.tier = `paid` }")];
+        let answer = || ask(client, TENANT, "/api/differences", (START, START + 5000), &paid);
+        let expected = answer();
+        let found = json!([expected["selected"], expected["others"], expected["sampled"]]);
+        assert_eq!(found, json!([60_000, 33_334, true]));
+        assert_eq!(values(&expected, "common"), ["span.zone=a"]);
+        client.run_indexing();
+        assert_eq!(answer(), expected);
+    }
+
+    #[test]
+    fn a_service_with_ids_in_its_names_does_not_hide_the_fault_of_another() {
+        let server = Server::start(json!({}));
+        let (client, window) = (server.client(), (START, START + 12_000));
+        let span = |number: u64| match number % 40 {
+            0 => call(START, number, &format!("GET /users/{number}")),
+            _ => {
+                let fails = number > 160_000 && number % 4 == 1;
+                let status = fails.then(|| Status { code: 2, ..Status::default() });
+                Span { status, ..call(START, number, "charge") }
+            }
+        };
+        for first in (0..240_000).step_by(20_000) {
+            let (charges, users): (Vec<_>, Vec<_>) =
+                (first..first + 20_000).map(span).partition(|span| span.name == "charge");
+            send(client, TENANT, [otlp::request("pay", charges), otlp::request("users", users)]);
+        }
+        let answer = ask(client, TENANT, "/api/changes", window, &[]);
+        assert_eq!(
+            json!([answer["spans"], answer["sampled"]]),
+            json!([240_000, true]),
+            "{answer:#}"
+        );
+        let ids: Vec<&Value> = list(&answer["incidents"]).iter().map(|it| &it["id"]).collect();
+        assert_eq!(ids, ["errors:pay:charge"], "{answer:#}");
+        client.run_indexing();
+        assert_eq!(ask(client, TENANT, "/api/changes", window, &[]), answer);
     }
 }

@@ -5,13 +5,11 @@ use serde_json::{Value, json};
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
 
 use super::{Seconds, ask, list, rows, send};
-use crate::{
-    distributed::processes::Processes,
-    support::{
-        harness::{Client, Server, nothing_is_cut, wait},
-        otlp,
-        tools::{python, run_python},
-    },
+use crate::support::{
+    harness::{Client, Server, nothing_is_cut, wait},
+    otlp,
+    processes::Processes,
+    tools::{python, run_python},
 };
 
 const TENANT: &str = "shop";
@@ -137,76 +135,89 @@ fn sql_has_the_answers_of_the_routes() {
     assert_eq!(each(&difference_rows, "/kind"), each(differences, "/group"));
 }
 
-#[test]
-fn flight_has_the_rows_of_http() {
-    const SCRIPT: &str = "
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn flight_has_the_rows_of_http() {
+        const SCRIPT: &str = "
 import json, sys, pyarrow.flight as flight
 address, tenant, statement = sys.argv[1:]
 options = flight.FlightCallOptions(headers=[(b'x-scope-orgid', tenant.encode())])
 ticket = flight.Ticket(json.dumps({'sql': statement}))
 print(json.dumps(flight.connect('grpc://' + address).do_get(ticket, options).read_all().to_pylist()))
 ";
-    let python = python();
-    let (server, (start, end)) = (loaded(), WINDOW);
-    let grpc = server.client().addresses.grpc.to_string();
-    for statement in [
-        format!("SELECT service, kind, affected, evidence, traces FROM changes({start}, {end})"),
-        format!(
-            "SELECT kind, condition, same FROM differences('{FAILED_PAYMENTS}', {start}, {end})"
-        ),
-    ] {
-        let found = run_python(&python, SCRIPT, &[&grpc, TENANT, &statement]);
-        let expected = rows(server.client(), TENANT, &statement);
-        assert!(!expected.is_empty(), "{statement}");
-        assert_eq!(serde_json::from_str::<Vec<Value>>(&found).unwrap(), expected);
+        let python = python();
+        let (server, (start, end)) = (loaded(), WINDOW);
+        let grpc = server.client().addresses.grpc.to_string();
+        for statement in [
+            format!(
+                "SELECT service, kind, affected, evidence, traces FROM changes({start}, {end})"
+            ),
+            format!(
+                "SELECT kind, condition, same FROM differences('{FAILED_PAYMENTS}', {start}, {end})"
+            ),
+        ] {
+            let found = run_python(&python, SCRIPT, &[&grpc, TENANT, &statement]);
+            let expected = rows(server.client(), TENANT, &statement);
+            assert!(!expected.is_empty(), "{statement}");
+            assert_eq!(serde_json::from_str::<Vec<Value>>(&found).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn a_cluster_gives_the_answers_of_one_process() {
+        let cluster =
+            Processes::start(&["--ingesters", "2", "--queriers", "2", "--distributors", "1"]);
+        let (client, server) = (&cluster.client(), loaded());
+        // Few large requests, because each waits for a write of the WAL to the store.
+        let merged = |requests: &[ExportTraceServiceRequest]| ExportTraceServiceRequest {
+            resource_spans: requests.iter().flat_map(|it| it.resource_spans.clone()).collect(),
+        };
+        send(client, "", requests().chunks(16).map(merged));
+        let (start, end) = WINDOW;
+        let joined = format!(
+            r#"SELECT c.service, count(*) AS spans FROM changes({start}, {end}) c
+           JOIN spans s ON s."resource.service.name" = c.service GROUP BY 1 ORDER BY 1"#
+        );
+        let expected = (answers(server.client(), TENANT), rows(server.client(), TENANT, &joined));
+        assert!(!expected.1.is_empty());
+        assert_eq!((answers(client, ""), rows(client, "", &joined)), expected, "live");
+        for ingester in ["ingester-0", "ingester-1"] {
+            let to = cluster.ports(ingester)["http"];
+            let flushed = wait(client.try_request(to, "POST", "/flush", &[], &[], Vec::new()));
+            assert_eq!(flushed.unwrap().status, 204);
+            assert_eq!(answers(client, ""), expected.0, "after the flush of {ingester}");
+        }
     }
 }
 
-#[test]
-fn storing_and_the_order_of_sending_change_no_answer() {
-    let server = loaded();
-    let (client, expected) = (server.client(), answers(server.client(), TENANT));
-    assert!(expected[2..].iter().all(|rows| !list(rows).is_empty()));
-    client.flush();
-    assert_eq!(answers(client, TENANT), expected, "in a block");
-    client.run_indexing();
-    assert_eq!(answers(client, TENANT), expected, "settled");
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
 
-    // Each part has spans of all times, so most traces are split. The first part comes twice.
-    let (tenant, mut all) = ("scattered", requests());
-    all.sort_by_key(|request| request.encoded_len() % 97);
-    let parts: Vec<_> = all.chunks(all.len().div_ceil(3)).collect();
-    send(client, tenant, parts[0].to_vec());
-    client.run_indexing();
-    send(client, tenant, parts[1].to_vec());
-    client.flush();
-    send(client, tenant, [parts[2], parts[0]].concat());
-    assert_eq!(answers(client, tenant), expected, "settled, in a block and live");
-    client.run_indexing();
-    assert_eq!(answers(client, tenant), expected, "patched");
-}
+    #[test]
+    fn storing_and_the_order_of_sending_change_no_answer() {
+        let server = loaded();
+        let (client, expected) = (server.client(), answers(server.client(), TENANT));
+        assert!(expected[2..].iter().all(|rows| !list(rows).is_empty()));
+        client.flush();
+        assert_eq!(answers(client, TENANT), expected, "in a block");
+        client.run_indexing();
+        assert_eq!(answers(client, TENANT), expected, "settled");
 
-#[test]
-fn a_cluster_gives_the_answers_of_one_process() {
-    let cluster = Processes::start(&["--ingesters", "2", "--queriers", "2", "--distributors", "1"]);
-    let (client, server) = (&cluster.client(), loaded());
-    // Few large requests, because each waits for a write of the WAL to the store.
-    let merged = |requests: &[ExportTraceServiceRequest]| ExportTraceServiceRequest {
-        resource_spans: requests.iter().flat_map(|it| it.resource_spans.clone()).collect(),
-    };
-    send(client, "", requests().chunks(16).map(merged));
-    let (start, end) = WINDOW;
-    let joined = format!(
-        r#"SELECT c.service, count(*) AS spans FROM changes({start}, {end}) c
-           JOIN spans s ON s."resource.service.name" = c.service GROUP BY 1 ORDER BY 1"#
-    );
-    let expected = (answers(server.client(), TENANT), rows(server.client(), TENANT, &joined));
-    assert!(!expected.1.is_empty());
-    assert_eq!((answers(client, ""), rows(client, "", &joined)), expected, "live");
-    for ingester in ["ingester-0", "ingester-1"] {
-        let to = cluster.ports(ingester)["http"];
-        let flushed = wait(client.try_request(to, "POST", "/flush", &[], &[], Vec::new()));
-        assert_eq!(flushed.unwrap().status, 204);
-        assert_eq!(answers(client, ""), expected.0, "after the flush of {ingester}");
+        // Each part has spans of all times, so most traces are split. The first part comes twice.
+        let (tenant, mut all) = ("scattered", requests());
+        all.sort_by_key(|request| request.encoded_len() % 97);
+        let parts: Vec<_> = all.chunks(all.len().div_ceil(3)).collect();
+        send(client, tenant, parts[0].to_vec());
+        client.run_indexing();
+        send(client, tenant, parts[1].to_vec());
+        client.flush();
+        send(client, tenant, [parts[2], parts[0]].concat());
+        assert_eq!(answers(client, tenant), expected, "settled, in a block and live");
+        client.run_indexing();
+        assert_eq!(answers(client, tenant), expected, "patched");
     }
 }

@@ -83,28 +83,37 @@ fn compare(traces: u32) {
     println!("{told}");
 }
 
-#[test]
-fn the_old_paths_answer_as_jaeger_does() {
-    compare(100);
-}
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
 
-#[test]
-#[ignore = "takes minutes and some gigabytes of memory"]
-fn all_recorded_traces_are_the_same_as_in_jaeger() {
-    compare(u32::MAX);
-}
-
-#[test]
-fn jaegers_page_finds_and_opens_a_trace() {
-    let (packages, chromium) = (tools::node_packages(), tools::required(tools::chromium()));
-    let jaeger = tools::required(Jaeger::start());
-    // Jaeger itself gets no span, so the page can only show those of Skein.
-    let server = start(json!({ "multitenancy_enabled": false }));
-    for trace in 1..=3 {
-        send_order(&server, "", trace, now() - 60 * SECOND, trace == 2);
+    #[test]
+    fn the_old_paths_answer_as_jaeger_does() {
+        compare(100);
     }
-    let ports = [jaeger.process.address, own_port(&server)].map(|it| it.port().to_string());
-    let mut command = Command::new("node");
-    command.arg(tests_dir().join("query/jaeger/page.mjs")).args(ports).arg(chromium);
-    assert_eq!(tools::run_with_input(command.current_dir(packages), b""), "all right\n");
+
+    #[test]
+    fn jaegers_page_finds_and_opens_a_trace() {
+        let (packages, chromium) = (tools::node_packages(), tools::required(tools::chromium()));
+        let jaeger = tools::required(Jaeger::start());
+        // Jaeger itself gets no span, so the page can only show those of Skein.
+        let server = start(json!({ "multitenancy_enabled": false }));
+        for trace in 1..=3 {
+            send_order(&server, "", trace, now() - 60 * SECOND, trace == 2);
+        }
+        let ports = [jaeger.process.address, own_port(&server)].map(|it| it.port().to_string());
+        let mut command = Command::new("node");
+        command.arg(tests_dir().join("query/jaeger/page.mjs")).args(ports).arg(chromium);
+        assert_eq!(tools::run_with_input(command.current_dir(packages), b""), "all right\n");
+    }
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn all_recorded_traces_are_the_same_as_in_jaeger() {
+        compare(u32::MAX);
+    }
 }

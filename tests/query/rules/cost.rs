@@ -95,66 +95,70 @@ impl RuleThreads {
     }
 }
 
-#[test]
-#[ignore = "a measurement of eight minutes, which needs the optimised program"]
-fn fifty_rules_cost_less_than_the_ingest_of_their_spans() {
-    let (rate, minute) = (20_000_u64, 60_u64);
-    let rules = Rules::new();
-    let server = rules.start(
-        json!({ "ruler": { "query_offset": format!("{}s", minute / 2), "poll_interval": "10s" } }),
-    );
-    let (client, made_at) = (server.client(), now());
-    let mut requests = corpus(rate * ROUND_SECONDS, made_at);
-    let pause = Duration::from_secs(ROUND_SECONDS) / requests.len() as u32;
-    let headers = [("X-Scope-OrgID", TENANT), ("Content-Type", "application/x-protobuf")];
-    let (began, mut delay) = (Instant::now(), now() - made_at);
-    let round_at = |minutes: u64| minutes * minute / ROUND_SECONDS;
-    let (mut threads, mut marks) = (RuleThreads::default(), Vec::new());
-    // The times of the acknowledgements before there are rules, and while they are measured.
-    let (mut without, mut with) = (Vec::new(), Vec::new());
-    let mut sent = 0;
-    for round in 0..=round_at(5 + MINUTES_MEASURED) {
-        let ticks = threads.ticks(&server);
-        if round == round_at(3) {
-            rules.write("shop/a.yaml", &rule_file(minute));
-        }
-        if round == round_at(5) || round == round_at(5 + MINUTES_MEASURED) {
-            let evaluations = client.metric("skein_rule_evaluations_total").unwrap();
-            marks.push((ticks, server.processor_ticks() - ticks, evaluations));
-        }
-        for request in &mut requests {
-            shift(request, round, delay);
-            let body = request.encode_to_vec();
-            std::thread::park_timeout((pause * sent).saturating_sub(began.elapsed()));
-            let sending = Instant::now();
-            assert_eq!(wait(client.post(&headers, body)).unwrap().status, 200);
-            sent += 1;
-            match round {
-                _ if round < round_at(3) => without.push(sending.elapsed()),
-                _ if round >= round_at(5) => with.push(sending.elapsed()),
-                _ => {}
-            }
-        }
-        delay = ROUND_SECONDS;
-    }
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
 
-    let listing = data(client, TENANT, "rules");
-    for rule in listing["groups"][0]["rules"].as_array().unwrap() {
-        let (name, alerts) = (&rule["name"], rule["alerts"].as_array().unwrap().len());
-        println!("{name}: {:.3} s, {alerts} alerts", rule["evaluationTime"].as_f64().unwrap());
-        assert_eq!(rule["health"], "ok", "{rule}");
+    #[test]
+    fn fifty_rules_cost_less_than_the_ingest_of_their_spans() {
+        let (rate, minute) = (20_000_u64, 60_u64);
+        let rules = Rules::new();
+        let server = rules.start(
+            json!({ "ruler": { "query_offset": format!("{}s", minute / 2), "poll_interval": "10s" } }),
+        );
+        let (client, made_at) = (server.client(), now());
+        let mut requests = corpus(rate * ROUND_SECONDS, made_at);
+        let pause = Duration::from_secs(ROUND_SECONDS) / requests.len() as u32;
+        let headers = [("X-Scope-OrgID", TENANT), ("Content-Type", "application/x-protobuf")];
+        let (began, mut delay) = (Instant::now(), now() - made_at);
+        let round_at = |minutes: u64| minutes * minute / ROUND_SECONDS;
+        let (mut threads, mut marks) = (RuleThreads::default(), Vec::new());
+        // The times of the acknowledgements before there are rules, and while they are measured.
+        let (mut without, mut with) = (Vec::new(), Vec::new());
+        let mut sent = 0;
+        for round in 0..=round_at(5 + MINUTES_MEASURED) {
+            let ticks = threads.ticks(&server);
+            if round == round_at(3) {
+                rules.write("shop/a.yaml", &rule_file(minute));
+            }
+            if round == round_at(5) || round == round_at(5 + MINUTES_MEASURED) {
+                let evaluations = client.metric("skein_rule_evaluations_total").unwrap();
+                marks.push((ticks, server.processor_ticks() - ticks, evaluations));
+            }
+            for request in &mut requests {
+                shift(request, round, delay);
+                let body = request.encode_to_vec();
+                std::thread::park_timeout((pause * sent).saturating_sub(began.elapsed()));
+                let sending = Instant::now();
+                assert_eq!(wait(client.post(&headers, body)).unwrap().status, 200);
+                sent += 1;
+                match round {
+                    _ if round < round_at(3) => without.push(sending.elapsed()),
+                    _ if round >= round_at(5) => with.push(sending.elapsed()),
+                    _ => {}
+                }
+            }
+            delay = ROUND_SECONDS;
+        }
+
+        let listing = data(client, TENANT, "rules");
+        for rule in listing["groups"][0]["rules"].as_array().unwrap() {
+            let (name, alerts) = (&rule["name"], rule["alerts"].as_array().unwrap().len());
+            println!("{name}: {:.3} s, {alerts} alerts", rule["evaluationTime"].as_f64().unwrap());
+            assert_eq!(rule["health"], "ok", "{rule}");
+        }
+        for (what, times) in [("without rules", &mut without), ("with rules", &mut with)] {
+            times.sort();
+            let [median, slow] = [50, 99].map(|percent| times[times.len() * percent / 100]);
+            println!("acknowledgements {what}: median {median:.1?}, 99th percentile {slow:.1?}");
+        }
+        let (first, last) = (marks[0], marks[1]);
+        let of_rules = (last.0 - first.0) as f64 / 100.0 / (last.2 - first.2) * 50.0;
+        let of_ingest = (last.1 - first.1) as f64 / 100.0 / MINUTES_MEASURED as f64;
+        println!(
+            "CPU per minute at {rate} spans a second: rules {of_rules:.2} s, ingest {of_ingest:.2} s"
+        );
+        assert_eq!(client.metric("skein_rule_evaluations_missed_total"), Some(0.0));
+        assert!(of_rules < of_ingest);
     }
-    for (what, times) in [("without rules", &mut without), ("with rules", &mut with)] {
-        times.sort();
-        let [median, slow] = [50, 99].map(|percent| times[times.len() * percent / 100]);
-        println!("acknowledgements {what}: median {median:.1?}, 99th percentile {slow:.1?}");
-    }
-    let (first, last) = (marks[0], marks[1]);
-    let of_rules = (last.0 - first.0) as f64 / 100.0 / (last.2 - first.2) * 50.0;
-    let of_ingest = (last.1 - first.1) as f64 / 100.0 / MINUTES_MEASURED as f64;
-    println!(
-        "CPU per minute at {rate} spans a second: rules {of_rules:.2} s, ingest {of_ingest:.2} s"
-    );
-    assert_eq!(client.metric("skein_rule_evaluations_missed_total"), Some(0.0));
-    assert!(of_rules < of_ingest);
 }

@@ -17,31 +17,6 @@ use crate::{
 const ALWAYS: &str = "alert: Down, sql: SELECT 1 AS value";
 
 #[test]
-fn a_tenant_that_recovers_does_not_resolve_the_same_alert_of_another() {
-    let witness = Hook::start();
-    let alertmanager = tools::required(alertmanager(&witness));
-    let rules = Rules::new();
-    let url = format!("dns+http://localhost:{}", alertmanager.address.port());
-    let server = rules.start(
-        json!({ "ruler": { "alertmanager_url": url, "external_labels": { "site": "eu" } } }),
-    );
-    for tenant in ["a", "b"] {
-        rules.write(&format!("{tenant}/a.yaml"), &group("1s", &[ALWAYS]));
-    }
-    let labels_with = |status: &str| -> BTreeSet<String> {
-        let messages = witness.messages("").into_iter().filter(|it| it["status"] == status);
-        messages.map(|message| message["commonLabels"].to_string()).collect()
-    };
-    let of =
-        |tenant: &str| json!({ "alertname": "Down", "site": "eu", "tenant": tenant }).to_string();
-    until("both alerts", PATIENCE, || labels_with("firing") == [of("a"), of("b")].into());
-    rules.write("b/a.yaml", &group("1s", &[&format!("{ALWAYS} WHERE false")]));
-    witness.message("", "resolved");
-    assert_eq!(labels_with("resolved"), [of("b")].into());
-    assert_eq!(server.client().metric("skein_rule_notification_failures_total"), Some(0.0));
-}
-
-#[test]
 fn each_receiver_gets_its_own_credentials_and_headers_also_through_a_proxy() {
     let (rules, proxy, webhook) = (Rules::new(), Hook::start(), Hook::start());
     let (token, region) = (rules.write(".token", "first\n"), rules.write(".region", "eu\n"));
@@ -68,34 +43,6 @@ fn each_receiver_gets_its_own_credentials_and_headers_also_through_a_proxy() {
     rules.write("shop/b.yaml", &group("1s", &["alert: Other, sql: SELECT 1 AS value"]));
     until("the new token", PATIENCE, || proxy.header("authorization") == ["Bearer second"]);
     assert!(behind_proxy.messages(TENANT).is_empty());
-}
-
-#[test]
-fn a_prometheus_has_the_state_of_each_alert_as_a_series() {
-    let prometheus = tools::required(Prometheus::start());
-    let rules = Rules::new();
-    let server = rules.start(json!({
-        "ruler": { "external_labels": { "site": "eu" } },
-        "metrics_generator": { "storage": { "remote_write": [{ "url": prometheus.write_url() }] } },
-    }));
-    send_calls(server.client(), "pay", 1, true);
-    let rule =
-        "alert: Errors, expr: '{ status = error } | rate() by (resource.service.name)', for:";
-    let states = || {
-        let labels = r#"alertname="Errors", resource_service_name="pay", site="eu", tenant="shop""#;
-        ["pending", "firing"]
-            .map(|state| prometheus.number(&format!("ALERTS{{{labels}, alertstate={state:?}}}")))
-    };
-    for (rules_in_force, expected) in [
-        (format!("{rule} 1h"), [Some(1.0), None]),
-        (format!("{rule} 0s"), [None, Some(1.0)]),
-        (ALWAYS.to_owned(), [None, None]),
-    ] {
-        rules.write("shop/a.yaml", &group("1s", &[&rules_in_force]));
-        until(&format!("the states {expected:?}"), PATIENCE, || states() == expected);
-    }
-    rule_with(server.client(), "Down", "state", "firing");
-    assert_eq!(server.client().metric("prometheus_remote_storage_samples_failed_total"), Some(0.0));
 }
 
 #[test]
@@ -133,4 +80,68 @@ fn a_read_key_is_enough_for_the_requests_of_grafana() {
         data["errors"][0]["error"].as_str().unwrap().contains("max_query_expression_size_bytes")
     );
     assert_eq!(get("rules", &[("match[]", "{")]).0, 400);
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn a_tenant_that_recovers_does_not_resolve_the_same_alert_of_another() {
+        let witness = Hook::start();
+        let alertmanager = tools::required(alertmanager(&witness));
+        let rules = Rules::new();
+        let url = format!("dns+http://localhost:{}", alertmanager.address.port());
+        let server = rules.start(
+            json!({ "ruler": { "alertmanager_url": url, "external_labels": { "site": "eu" } } }),
+        );
+        for tenant in ["a", "b"] {
+            rules.write(&format!("{tenant}/a.yaml"), &group("1s", &[ALWAYS]));
+        }
+        let labels_with = |status: &str| -> BTreeSet<String> {
+            let messages = witness.messages("").into_iter().filter(|it| it["status"] == status);
+            messages.map(|message| message["commonLabels"].to_string()).collect()
+        };
+        let of = |tenant: &str| {
+            json!({ "alertname": "Down", "site": "eu", "tenant": tenant }).to_string()
+        };
+        until("both alerts", PATIENCE, || labels_with("firing") == [of("a"), of("b")].into());
+        rules.write("b/a.yaml", &group("1s", &[&format!("{ALWAYS} WHERE false")]));
+        witness.message("", "resolved");
+        assert_eq!(labels_with("resolved"), [of("b")].into());
+        assert_eq!(server.client().metric("skein_rule_notification_failures_total"), Some(0.0));
+    }
+
+    #[test]
+    fn a_prometheus_has_the_state_of_each_alert_as_a_series() {
+        let prometheus = tools::required(Prometheus::start());
+        let rules = Rules::new();
+        let server = rules.start(json!({
+            "ruler": { "external_labels": { "site": "eu" } },
+            "metrics_generator": { "storage": { "remote_write": [{ "url": prometheus.write_url() }] } },
+        }));
+        send_calls(server.client(), "pay", 1, true);
+        let rule =
+            "alert: Errors, expr: '{ status = error } | rate() by (resource.service.name)', for:";
+        let states = || {
+            let labels =
+                r#"alertname="Errors", resource_service_name="pay", site="eu", tenant="shop""#;
+            ["pending", "firing"].map(|state| {
+                prometheus.number(&format!("ALERTS{{{labels}, alertstate={state:?}}}"))
+            })
+        };
+        for (rules_in_force, expected) in [
+            (format!("{rule} 1h"), [Some(1.0), None]),
+            (format!("{rule} 0s"), [None, Some(1.0)]),
+            (ALWAYS.to_owned(), [None, None]),
+        ] {
+            rules.write("shop/a.yaml", &group("1s", &[&rules_in_force]));
+            until(&format!("the states {expected:?}"), PATIENCE, || states() == expected);
+        }
+        rule_with(server.client(), "Down", "state", "firing");
+        assert_eq!(
+            server.client().metric("prometheus_remote_storage_samples_failed_total"),
+            Some(0.0)
+        );
+    }
 }

@@ -41,64 +41,6 @@ pub fn alerts(report: &str) -> Vec<Value> {
 }
 
 #[test]
-fn the_live_ruler_and_a_test_name_the_same_times_for_a_planted_fault() {
-    let (rules, hook) = (Rules::new(), Hook::start());
-    let server = rules.start(json!({ "ruler": { "webhook_url": hook.url, "query_offset": "1s" } }));
-    let client = server.client();
-    let failing = r#"SELECT "resource.service.name" AS service, count(*) AS value FROM spans WHERE start_time >= $start AND start_time < $end AND status = ''error'' GROUP BY 1"#;
-    let file = group(
-        "2s",
-        &[
-            &format!("alert: Ratio, expr: {MANY_ERRORS}, window: 4s, for: 2s"),
-            "alert: Search, expr: '{ status = error }', window: 2s, keep_firing_for: 2s",
-            &format!("alert: Sql, sql: '{failing}', window: 2s"),
-        ],
-    );
-    // On a very busy machine, spans come late or evaluations are left out. Then try again.
-    for tenant in ["a", "b", "c"] {
-        let path = rules.write(&format!("{tenant}/a.yaml"), &file);
-        evaluated(client, tenant, "Sql", 1);
-        let missed = client.metric("skein_rule_evaluations_missed_total");
-        // The spans are sent before their time. The fault has the seconds 3 to 8.
-        let zero = now().next_multiple_of(2);
-        let calls = |fault: std::ops::Range<u64>| {
-            (0..14).map(move |at| call(zero + at, fault.contains(&at)))
-        };
-        send(client, tenant, "pay", calls(3..9).collect());
-        send(client, tenant, "ship", calls(0..0).collect());
-        let is_punctual = now() < zero + 6;
-        for name in ["Ratio", "Search", "Sql"] {
-            evaluated(client, tenant, name, zero + 14);
-        }
-        if !is_punctual || client.metric("skein_rule_evaluations_missed_total") != missed {
-            continue;
-        }
-
-        // The windows end at the odd seconds, so the evaluation at 6 is the first with the fault.
-        let expected = [("Ratio", "pay", 8, 14), ("Search", "", 6, 14), ("Sql", "pay", 6, 12)].map(
-            |(name, of, start, end)| (name.to_owned(), of.to_owned(), zero + start, zero + end),
-        );
-        until("all messages", PATIENCE, || hook.messages(tenant).len() == 6);
-        let ended = hook.messages(tenant).into_iter().filter(|it| it["status"] == "resolved");
-        let mut live: Vec<_> = ended.map(|message| firing(&message["alerts"][0])).collect();
-        live.sort();
-        assert_eq!(live, expected, "live");
-        client.flush();
-        let replayed = alerts(&replay(client, tenant, &path, (zero, zero + 14), "json"));
-        assert_eq!(Vec::from_iter(replayed.iter().map(firing)), expected, "replayed");
-        let table = replay(client, tenant, &path, (zero, zero + 14), "table");
-        assert!(table.starts_with("Ratio: fires 1 time in 8 evaluations\n"), "{table}");
-        assert!(
-            table.contains(replayed[0]["annotations"]["trace_id"].as_str().unwrap()),
-            "{table}"
-        );
-        assert_eq!(hook.messages(tenant).len(), 6, "a test sends nothing");
-        return;
-    }
-    panic!("the machine is too busy for an evaluation every two seconds");
-}
-
-#[test]
 fn an_incident_fires_until_its_fault_ends_even_if_it_fills_the_window() {
     let server = Server::start(json!({}));
     let client = server.client();
@@ -213,4 +155,69 @@ fn mistakes_of_a_file_are_named_without_a_server() {
         "{output:?}"
     );
     assert!(stderr(&output).contains(r#"bad.yaml: group "shop", rule "A": expr"#), "{output:?}");
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn the_live_ruler_and_a_test_name_the_same_times_for_a_planted_fault() {
+        let (rules, hook) = (Rules::new(), Hook::start());
+        let server =
+            rules.start(json!({ "ruler": { "webhook_url": hook.url, "query_offset": "1s" } }));
+        let client = server.client();
+        let failing = r#"SELECT "resource.service.name" AS service, count(*) AS value FROM spans WHERE start_time >= $start AND start_time < $end AND status = ''error'' GROUP BY 1"#;
+        let file = group(
+            "2s",
+            &[
+                &format!("alert: Ratio, expr: {MANY_ERRORS}, window: 4s, for: 2s"),
+                "alert: Search, expr: '{ status = error }', window: 2s, keep_firing_for: 2s",
+                &format!("alert: Sql, sql: '{failing}', window: 2s"),
+            ],
+        );
+        // On a very busy machine, spans come late or evaluations are left out. Then try again.
+        for tenant in ["a", "b", "c"] {
+            let path = rules.write(&format!("{tenant}/a.yaml"), &file);
+            evaluated(client, tenant, "Sql", 1);
+            let missed = client.metric("skein_rule_evaluations_missed_total");
+            // The spans are sent before their time. The fault has the seconds 3 to 8.
+            let zero = now().next_multiple_of(2);
+            let calls = |fault: std::ops::Range<u64>| {
+                (0..14).map(move |at| call(zero + at, fault.contains(&at)))
+            };
+            send(client, tenant, "pay", calls(3..9).collect());
+            send(client, tenant, "ship", calls(0..0).collect());
+            let is_punctual = now() < zero + 6;
+            for name in ["Ratio", "Search", "Sql"] {
+                evaluated(client, tenant, name, zero + 14);
+            }
+            if !is_punctual || client.metric("skein_rule_evaluations_missed_total") != missed {
+                continue;
+            }
+
+            // The windows end at the odd seconds, so the evaluation at 6 is the first with the fault.
+            let expected = [("Ratio", "pay", 8, 14), ("Search", "", 6, 14), ("Sql", "pay", 6, 12)]
+                .map(|(name, of, start, end)| {
+                    (name.to_owned(), of.to_owned(), zero + start, zero + end)
+                });
+            until("all messages", PATIENCE, || hook.messages(tenant).len() == 6);
+            let ended = hook.messages(tenant).into_iter().filter(|it| it["status"] == "resolved");
+            let mut live: Vec<_> = ended.map(|message| firing(&message["alerts"][0])).collect();
+            live.sort();
+            assert_eq!(live, expected, "live");
+            client.flush();
+            let replayed = alerts(&replay(client, tenant, &path, (zero, zero + 14), "json"));
+            assert_eq!(Vec::from_iter(replayed.iter().map(firing)), expected, "replayed");
+            let table = replay(client, tenant, &path, (zero, zero + 14), "table");
+            assert!(table.starts_with("Ratio: fires 1 time in 8 evaluations\n"), "{table}");
+            assert!(
+                table.contains(replayed[0]["annotations"]["trace_id"].as_str().unwrap()),
+                "{table}"
+            );
+            assert_eq!(hook.messages(tenant).len(), 6, "a test sends nothing");
+            return;
+        }
+        panic!("the machine is too busy for an evaluation every two seconds");
+    }
 }

@@ -45,7 +45,9 @@ const SITUATIONS: &[Situation] = &[
 
 /// Returns the seed that the environment asks for.
 fn chosen_seed() -> Option<u64> {
-    std::env::var_os("SKEIN_TEST_SEED").map(|_| skein_testkit::random::seed("simulation"))
+    std::env::var_os("SKEIN_TEST_SEED")
+        .filter(|it| !it.is_empty())
+        .map(|_| skein_testkit::random::seed("simulation"))
 }
 
 fn too_rare(reached: &BTreeMap<Situation, u64>) -> Vec<Situation> {

@@ -66,73 +66,6 @@ fn of_shop(stays: impl Fn(u128) -> bool) -> Traces {
     (1..=60).filter(|&trace| stays(trace)).map(|trace| (trace, 2)).collect()
 }
 
-#[test]
-fn recorded_traces_are_downsampled_by_the_example_rules() {
-    let requests: Vec<_> = otlp::requests("shellci").collect();
-    // The first start, the last end, and true for an error.
-    let mut facts: HashMap<u128, (u64, u64, bool)> = HashMap::new();
-    let scopes = requests.iter().flat_map(|it| &it.resource_spans).flat_map(|it| &it.scope_spans);
-    for span in scopes.flat_map(|scope| &scope.spans) {
-        let id = u128::from_be_bytes(span.trace_id[..].try_into().unwrap());
-        let (start, end, has_error) = facts.entry(id).or_insert((u64::MAX, 0, false));
-        (*start, *end) = (span.start_time_unix_nano.min(*start), span.end_time_unix_nano.max(*end));
-        *has_error |= span.status.as_ref().is_some_and(|status| status.code == 2);
-    }
-    let is_valued =
-        |id: &u128| facts[id].2 || facts[id].1.saturating_sub(facts[id].0) > 2_000_000_000;
-    let stays = |id: &u128| is_valued(id) || is_sampled(0.05, *id);
-    let kept = *facts.keys().filter(|id| !stays(id)).min().unwrap();
-    let sent = otlp::digests(requests.iter().cloned());
-
-    wait(async {
-        let world = Compactors::new(example());
-        let process = world.start();
-        for part in requests.chunks(requests.len().div_ceil(6)) {
-            world.write(part).await;
-            process.pass(3 * HOUR).await;
-        }
-        keep(&world, kept, 40 * DAY).await;
-        let (all, counts) = (world.search("{ }").await, world.counts().await);
-        assert_eq!(all.len(), facts.len());
-        assert_eq!(counts.values().sum::<f64>(), f64::from(all.values().sum::<u32>()));
-        process.pass(2 * DAY + 5 * HOUR).await;
-        assert_eq!(world.search("{ }").await, all, "within the retention");
-
-        assert_eq!(process.pass(2 * DAY).await, 0);
-        let mut expected = all.clone();
-        expected.retain(|id, _| stays(id) || *id == kept);
-        let sampled = expected.keys().filter(|id| !is_valued(id)).count();
-        println!("{} of {} traces stay, {sampled} by chance or by id", expected.len(), all.len());
-        assert!(sampled > 10 && expected.len() < all.len() * 3 / 4);
-        assert_eq!(world.search("{ }").await, expected);
-        assert_eq!(world.counts().await, counts);
-        let engine = world.engine().await;
-        for id in facts.iter().filter(|(_, facts)| facts.2).map(|(id, _)| id.to_be_bytes()) {
-            let trace =
-                engine.trace_by_id(&tenant(), TraceRequest::whole(TraceId(id))).await.unwrap();
-            let mut digests: Vec<u64> =
-                otlp::canonical(&trace.resource_spans).iter().map(otlp::digest).collect();
-            digests.sort_unstable();
-            assert_eq!(digests, sent[&id], "{}", otlp::hex(&id));
-        }
-
-        assert_eq!(process.pass(24 * DAY).await, 0);
-        let manifest = world.manifest().await;
-        assert!(
-            manifest.segments.len() == 2 && !manifest.segments.iter().any(|it| it.is_spent()),
-            "{manifest:?}"
-        );
-        assert_eq!((world.search("{ }").await, world.counts().await), (expected, counts));
-        assert_eq!(process.pass(3 * DAY).await, 0);
-        assert_eq!(world.search("{ }").await, Traces::from([(kept, all[&kept])]));
-        assert_eq!(process.pass(14 * DAY).await, 0);
-        assert_eq!(
-            world.objects("").await.into_keys().collect::<Vec<_>>(),
-            ["@kept/single-tenant"]
-        );
-    });
-}
-
 /// Lets each of `steps` pass, and kills the scheduler at its first write, then at its second one, and
 /// so on. No trace that must stay is ever missing or partial, and the next scheduler leaves just
 /// these. A step with `true` must keep the counts of the beginning.
@@ -350,31 +283,109 @@ async fn run_for_weeks(world: &Compactors, process: &Process) -> usize {
     most
 }
 
-#[test]
-fn a_month_of_rules_needs_few_jobs_and_an_idle_tenant_no_request() {
-    wait(async {
-        let (world, requests) =
-            (Compactors::new(example()), StoreMetrics::new(&Registry::new()).unwrap());
-        let process =
-            world.start_on(Arc::new(MeteredStore::remote(world.store.clone(), requests.clone())));
-        keep(&world, 1, 365 * DAY).await;
-        let segments = run_for_weeks(&world, &process).await;
-        let jobs = |kind| process.metric(&format!("skein_catalog_jobs_total{{kind=\"{kind}\""));
-        let (downsamplings, joins) = (jobs("thin"), jobs("join"));
-        println!("at most {segments} segments, {downsamplings} downsamplings, {joins} merges");
-        // A day has three or four windows. Each is joined, downsampled and shed once; then the day is
-        // joined twice: its rollups, and its downsampled blocks.
-        assert!(segments <= 80 && downsamplings <= 36. * 4. && joins <= 36. * 10.);
-        let oldest: Vec<u128> = world.search("{ }").await.into_keys().take(2).collect();
-        assert!(oldest[0] == 1 && (4 * 60..=6 * 60 + 10).contains(&oldest[1]), "{oldest:?}");
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
 
-        // The first cycle lists the tenants too.
-        for _ in 0..3 {
-            process.pass(2 * MINUTE).await;
+    #[test]
+    fn recorded_traces_are_downsampled_by_the_example_rules() {
+        let requests: Vec<_> = otlp::requests("shellci").collect();
+        // The first start, the last end, and true for an error.
+        let mut facts: HashMap<u128, (u64, u64, bool)> = HashMap::new();
+        let scopes =
+            requests.iter().flat_map(|it| &it.resource_spans).flat_map(|it| &it.scope_spans);
+        for span in scopes.flat_map(|scope| &scope.spans) {
+            let id = u128::from_be_bytes(span.trace_id[..].try_into().unwrap());
+            let (start, end, has_error) = facts.entry(id).or_insert((u64::MAX, 0, false));
+            (*start, *end) =
+                (span.start_time_unix_nano.min(*start), span.end_time_unix_nano.max(*end));
+            *has_error |= span.status.as_ref().is_some_and(|status| status.code == 2);
         }
-        let counted = || ["GET", "PUT", "LIST"].map(|kind| requests.requests(kind));
-        let before = counted();
-        process.pass(MINUTE / 2).await;
-        assert_eq!(counted(), [before[0], before[1], before[2] + 2], "markers and deletions");
-    });
+        let is_valued =
+            |id: &u128| facts[id].2 || facts[id].1.saturating_sub(facts[id].0) > 2_000_000_000;
+        let stays = |id: &u128| is_valued(id) || is_sampled(0.05, *id);
+        let kept = *facts.keys().filter(|id| !stays(id)).min().unwrap();
+        let sent = otlp::digests(requests.iter().cloned());
+
+        wait(async {
+            let world = Compactors::new(example());
+            let process = world.start();
+            for part in requests.chunks(requests.len().div_ceil(6)) {
+                world.write(part).await;
+                process.pass(3 * HOUR).await;
+            }
+            keep(&world, kept, 40 * DAY).await;
+            let (all, counts) = (world.search("{ }").await, world.counts().await);
+            assert_eq!(all.len(), facts.len());
+            assert_eq!(counts.values().sum::<f64>(), f64::from(all.values().sum::<u32>()));
+            process.pass(2 * DAY + 5 * HOUR).await;
+            assert_eq!(world.search("{ }").await, all, "within the retention");
+
+            assert_eq!(process.pass(2 * DAY).await, 0);
+            let mut expected = all.clone();
+            expected.retain(|id, _| stays(id) || *id == kept);
+            let sampled = expected.keys().filter(|id| !is_valued(id)).count();
+            println!(
+                "{} of {} traces stay, {sampled} by chance or by id",
+                expected.len(),
+                all.len()
+            );
+            assert!(sampled > 10 && expected.len() < all.len() * 3 / 4);
+            assert_eq!(world.search("{ }").await, expected);
+            assert_eq!(world.counts().await, counts);
+            let engine = world.engine().await;
+            for id in facts.iter().filter(|(_, facts)| facts.2).map(|(id, _)| id.to_be_bytes()) {
+                let trace =
+                    engine.trace_by_id(&tenant(), TraceRequest::whole(TraceId(id))).await.unwrap();
+                let mut digests: Vec<u64> =
+                    otlp::canonical(&trace.resource_spans).iter().map(otlp::digest).collect();
+                digests.sort_unstable();
+                assert_eq!(digests, sent[&id], "{}", otlp::hex(&id));
+            }
+
+            assert_eq!(process.pass(24 * DAY).await, 0);
+            let manifest = world.manifest().await;
+            assert!(
+                manifest.segments.len() == 2 && !manifest.segments.iter().any(|it| it.is_spent()),
+                "{manifest:?}"
+            );
+            assert_eq!((world.search("{ }").await, world.counts().await), (expected, counts));
+            assert_eq!(process.pass(3 * DAY).await, 0);
+            assert_eq!(world.search("{ }").await, Traces::from([(kept, all[&kept])]));
+            assert_eq!(process.pass(14 * DAY).await, 0);
+            assert_eq!(
+                world.objects("").await.into_keys().collect::<Vec<_>>(),
+                ["@kept/single-tenant"]
+            );
+        });
+    }
+
+    #[test]
+    fn a_month_of_rules_needs_few_jobs_and_an_idle_tenant_no_request() {
+        wait(async {
+            let (world, requests) =
+                (Compactors::new(example()), StoreMetrics::new(&Registry::new()).unwrap());
+            let process = world
+                .start_on(Arc::new(MeteredStore::remote(world.store.clone(), requests.clone())));
+            keep(&world, 1, 365 * DAY).await;
+            let segments = run_for_weeks(&world, &process).await;
+            let jobs = |kind| process.metric(&format!("skein_catalog_jobs_total{{kind=\"{kind}\""));
+            let (downsamplings, joins) = (jobs("thin"), jobs("join"));
+            println!("at most {segments} segments, {downsamplings} downsamplings, {joins} merges");
+            // A day has three or four windows. Each is joined, downsampled and shed once; then the day is
+            // joined twice: its rollups, and its downsampled blocks.
+            assert!(segments <= 80 && downsamplings <= 36. * 4. && joins <= 36. * 10.);
+            let oldest: Vec<u128> = world.search("{ }").await.into_keys().take(2).collect();
+            assert!(oldest[0] == 1 && (4 * 60..=6 * 60 + 10).contains(&oldest[1]), "{oldest:?}");
+
+            // The first cycle lists the tenants too.
+            for _ in 0..3 {
+                process.pass(2 * MINUTE).await;
+            }
+            let counted = || ["GET", "PUT", "LIST"].map(|kind| requests.requests(kind));
+            let before = counted();
+            process.pass(MINUTE / 2).await;
+            assert_eq!(counted(), [before[0], before[1], before[2] + 2], "markers and deletions");
+        });
+    }
 }

@@ -13,7 +13,6 @@ use super::{
     orders::{Orders, TENANT},
 };
 use crate::{
-    distributed::chaos::fleet::Fleet,
     query::{
         sql_truth,
         truth::{self, Depth},
@@ -24,6 +23,7 @@ use crate::{
         tempo_blocks::{self, checked_datasets},
     },
     support::{
+        fleet::Fleet,
         harness::{
             Client, Compression, Findings, PATIENCE, Server, Transport, merge, nothing_is_cut,
             until, wait,
@@ -113,70 +113,6 @@ fn one_process_holds_the_truth_before_and_after_patches() {
     findings.finish();
 }
 
-/// The blocks of this data set have several row groups.
-#[test]
-fn one_process_holds_the_truth_after_merges() {
-    let datasets = ["trainticket"];
-    let (mut server, mut findings) = (with_live_piece(&datasets, true), Findings::new());
-    server.client().run_indexing();
-    server.kill();
-    server.restart();
-    check(&mut findings, server.client(), &datasets, "merged and restarted");
-    findings.finish();
-}
-
-#[test]
-fn a_cluster_holds_the_truth_before_and_after_indexing() {
-    let (dir, bucket) = (tempfile::tempdir().unwrap(), start_bucket(Rules::default()));
-    let mut settings = on_bucket(&bucket, nothing_is_cut());
-    let search =
-        json!({ "max_duration": "0s", "max_spans_per_span_set": 0, "max_result_limit": 0 });
-    let own = json!({
-        "ingester": { "log": { "linger": "1ms" } },
-        "compactor": { "compaction": { "compaction_cycle": "200ms" } },
-        "query_frontend": { "search": search, "metrics": { "max_duration": "0s" } },
-        "overrides": { "defaults": { "ingestion": { "rate_limit_bytes": 0, "burst_size_bytes": 0 } } },
-    });
-    merge(&mut settings, own);
-    merge(&mut settings, merging(false));
-    let mut fleet = Fleet::new(dir.path(), settings);
-    let [write, read, ..] = ["write", "read", "ingester", "querier", "backend"]
-        .map(|target| fleet.add_with(target, target.into(), json!({}), None));
-    until("the processes", PATIENCE, || fleet.is_ready());
-    let (writer, reader) =
-        (fleet.members[write].client.clone(), fleet.members[read].client.clone());
-    let ingesters = [fleet.clients("write"), fleet.clients("ingester")].concat();
-    let indexing = || {
-        ingesters.iter().for_each(Client::flush);
-        ingesters.iter().for_each(Client::run_indexing);
-    };
-    let (mut orders, mut findings) = (Orders::of(TENANT), Findings::new());
-    for piece in 0..PIECES {
-        send_piece(&writer, checked_datasets(), piece);
-        orders.send_round(&writer);
-        orders.assert_never_wrong("live", &reader);
-        if piece == PIECES - 1 {
-            check(&mut findings, &reader, checked_datasets(), "indexed and live");
-        }
-        std::thread::scope(|scope| {
-            let job = scope.spawn(indexing);
-            while !job.is_finished() {
-                orders.assert_never_wrong("while blocks are indexed", &reader);
-            }
-        });
-    }
-    for tenant in checked_datasets().iter().copied().chain([TENANT]) {
-        assert!(bucket.object(&format!("@catalog/roots/{tenant}")).is_some(), "{tenant}");
-    }
-    // A new process has the newest manifest at once.
-    fleet.members[read].stop();
-    fleet.start(read);
-    until("the processes", PATIENCE, || fleet.is_ready());
-    orders.assert_never_wrong("indexed and restarted", &reader);
-    check(&mut findings, &reader, checked_datasets(), "indexed and restarted");
-    findings.finish();
-}
-
 /// Skein would count copies once, so the test also counts what the files hold.
 #[test]
 fn an_export_has_each_span_of_patched_traces_once() {
@@ -204,4 +140,78 @@ fn an_export_has_each_span_of_patched_traces_once() {
     let expected: Value = wait(source.client().get(TENANT, "/api/sql", &statement)).json();
     assert_eq!(json!([{ "traces": traces }]), expected);
     orders.assert_exact("exported", Server::start_in(folder, nothing_is_cut()).client());
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn a_cluster_holds_the_truth_before_and_after_indexing() {
+        let (dir, bucket) = (tempfile::tempdir().unwrap(), start_bucket(Rules::default()));
+        let mut settings = on_bucket(&bucket, nothing_is_cut());
+        let search =
+            json!({ "max_duration": "0s", "max_spans_per_span_set": 0, "max_result_limit": 0 });
+        let own = json!({
+            "ingester": { "log": { "linger": "1ms" } },
+            "compactor": { "compaction": { "compaction_cycle": "200ms" } },
+            "query_frontend": { "search": search, "metrics": { "max_duration": "0s" } },
+            "overrides": { "defaults": { "ingestion": { "rate_limit_bytes": 0, "burst_size_bytes": 0 } } },
+        });
+        merge(&mut settings, own);
+        merge(&mut settings, merging(false));
+        let mut fleet = Fleet::new(dir.path(), settings);
+        let [write, read, ..] = ["write", "read", "ingester", "querier", "backend"]
+            .map(|target| fleet.add_with(target, target.into(), json!({}), None));
+        until("the processes", PATIENCE, || fleet.is_ready());
+        let (writer, reader) =
+            (fleet.members[write].client.clone(), fleet.members[read].client.clone());
+        let ingesters = [fleet.clients("write"), fleet.clients("ingester")].concat();
+        let indexing = || {
+            ingesters.iter().for_each(Client::flush);
+            ingesters.iter().for_each(Client::run_indexing);
+        };
+        let (mut orders, mut findings) = (Orders::of(TENANT), Findings::new());
+        for piece in 0..PIECES {
+            send_piece(&writer, checked_datasets(), piece);
+            orders.send_round(&writer);
+            orders.assert_never_wrong("live", &reader);
+            if piece == PIECES - 1 {
+                check(&mut findings, &reader, checked_datasets(), "indexed and live");
+            }
+            std::thread::scope(|scope| {
+                let job = scope.spawn(indexing);
+                while !job.is_finished() {
+                    orders.assert_never_wrong("while blocks are indexed", &reader);
+                }
+            });
+        }
+        for tenant in checked_datasets().iter().copied().chain([TENANT]) {
+            assert!(bucket.object(&format!("@catalog/roots/{tenant}")).is_some(), "{tenant}");
+        }
+        // A new process has the newest manifest at once.
+        fleet.members[read].stop();
+        fleet.start(read);
+        until("the processes", PATIENCE, || fleet.is_ready());
+        orders.assert_never_wrong("indexed and restarted", &reader);
+        check(&mut findings, &reader, checked_datasets(), "indexed and restarted");
+        findings.finish();
+    }
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    /// The blocks of this data set have several row groups.
+    #[test]
+    fn one_process_holds_the_truth_after_merges() {
+        let datasets = ["trainticket"];
+        let (mut server, mut findings) = (with_live_piece(&datasets, true), Findings::new());
+        server.client().run_indexing();
+        server.kill();
+        server.restart();
+        check(&mut findings, server.client(), &datasets, "merged and restarted");
+        findings.finish();
+    }
 }

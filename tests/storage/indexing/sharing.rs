@@ -14,44 +14,14 @@ use super::{
     orders::Orders,
 };
 use crate::{
-    distributed::chaos::fleet::other_binary,
     query::truth::{self, Depth},
     storage::tempo_blocks,
     support::{
+        fleet::other_binary,
         harness::{Compression, Findings, PATIENCE, Transport, merge, until, wait},
         otlp,
     },
 };
-
-/// In each round, the late spans go to another process than the rest of their traces.
-#[test]
-fn two_single_processes_indexing_at_the_same_time() {
-    for merges in [false, true] {
-        let mut settings = watchful();
-        merge(&mut settings, merging(merges));
-        let mut shop = BucketServer::start(settings.clone());
-        let mut other = start_on(&shop.bucket, settings);
-        for round in 0..sample_or_all(1, 3) {
-            let clients = [shop.server.client(), other.client()];
-            for client in clients {
-                shop.orders.send_round(client);
-                client.flush();
-            }
-            let when = format!("round {round}, merges: {merges}");
-            clients.iter().for_each(|client| shop.orders.assert_exact_soon(&when, client));
-            std::thread::scope(|scope| {
-                let indexing = clients.map(|client| scope.spawn(|| client.run_indexing()));
-                while !indexing.iter().all(|thread| thread.is_finished()) {
-                    clients.iter().for_each(|client| shop.orders.assert_exact(&when, client));
-                }
-            });
-            clients.iter().for_each(|client| shop.orders.assert_exact(&when, client));
-        }
-        other.stop();
-        shop.assert_exact_without_catalog("two processes");
-        shop.assert_recovers("one process is left");
-    }
-}
 
 #[test]
 fn a_process_with_an_old_manifest_still_finds_its_blocks_and_segments() {
@@ -143,41 +113,81 @@ fn blocks_of_tempo_stay_as_they_are_beside_indexed_ones() {
     findings.finish();
 }
 
-/// The released version merges indexed blocks and patches, and writes blocks without markers.
-#[test]
-#[ignore = "needs a released binary in SKEIN_OTHER_BINARY"]
-fn an_upgrade_the_way_back_and_another_upgrade_lose_nothing() {
-    let released = other_binary().expect("SKEIN_OTHER_BINARY is set");
-    let mut shop = BucketServer::start(json!({}));
-    for turn in 0..2 {
-        shop.server.stop();
-        shop.server.configure(merging(true));
-        shop.server.configure(watchful());
-        let indexed = shop.metas();
-        shop.server.restart_with(&released);
-        for _ in 0..3 {
-            shop.flush_round();
-            shop.assert_exact(&format!("released, turn {turn}"));
-        }
-        until("a merge by the released version", PATIENCE, || {
-            let metas = shop.metas();
-            let has_merged = shop.client().metric("tempodb_compaction_blocks_total") > Some(0.0);
-            has_merged && (turn == 0 || indexed.keys().any(|name| !metas.contains_key(name)))
-        });
-        shop.assert_exact(&format!("released and merged, turn {turn}"));
-        // These spans are only in the log.
-        shop.send_round();
-        shop.server.kill();
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
 
-        shop.server.configure(merging(false));
-        shop.server.restart();
-        let when = format!("upgraded, turn {turn}");
-        shop.assert_exact(&when);
-        shop.index_round();
-        shop.assert_exact(&when);
-        shop.index_round();
-        shop.restart();
-        shop.assert_exact(&when);
-        assert!(shop.manifest().totals().spans >= shop.orders.count());
+    /// In each round, the late spans go to another process than the rest of their traces.
+    #[test]
+    fn two_single_processes_indexing_at_the_same_time() {
+        for merges in [false, true] {
+            let mut settings = watchful();
+            merge(&mut settings, merging(merges));
+            let mut shop = BucketServer::start(settings.clone());
+            let mut other = start_on(&shop.bucket, settings);
+            for round in 0..sample_or_all(1, 3) {
+                let clients = [shop.server.client(), other.client()];
+                for client in clients {
+                    shop.orders.send_round(client);
+                    client.flush();
+                }
+                let when = format!("round {round}, merges: {merges}");
+                clients.iter().for_each(|client| shop.orders.assert_exact_soon(&when, client));
+                std::thread::scope(|scope| {
+                    let indexing = clients.map(|client| scope.spawn(|| client.run_indexing()));
+                    while !indexing.iter().all(|thread| thread.is_finished()) {
+                        clients.iter().for_each(|client| shop.orders.assert_exact(&when, client));
+                    }
+                });
+                clients.iter().for_each(|client| shop.orders.assert_exact(&when, client));
+            }
+            other.stop();
+            shop.assert_exact_without_catalog("two processes");
+            shop.assert_recovers("one process is left");
+        }
+    }
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    /// The released version merges indexed blocks and patches, and writes blocks without markers.
+    #[test]
+    fn an_upgrade_the_way_back_and_another_upgrade_lose_nothing() {
+        let released = other_binary().expect("SKEIN_OTHER_BINARY is set");
+        let mut shop = BucketServer::start(json!({}));
+        for turn in 0..2 {
+            shop.server.stop();
+            shop.server.configure(merging(true));
+            shop.server.configure(watchful());
+            let indexed = shop.metas();
+            shop.server.restart_with(&released);
+            for _ in 0..3 {
+                shop.flush_round();
+                shop.assert_exact(&format!("released, turn {turn}"));
+            }
+            until("a merge by the released version", PATIENCE, || {
+                let metas = shop.metas();
+                let has_merged =
+                    shop.client().metric("tempodb_compaction_blocks_total") > Some(0.0);
+                has_merged && (turn == 0 || indexed.keys().any(|name| !metas.contains_key(name)))
+            });
+            shop.assert_exact(&format!("released and merged, turn {turn}"));
+            // These spans are only in the log.
+            shop.send_round();
+            shop.server.kill();
+
+            shop.server.configure(merging(false));
+            shop.server.restart();
+            let when = format!("upgraded, turn {turn}");
+            shop.assert_exact(&when);
+            shop.index_round();
+            shop.assert_exact(&when);
+            shop.index_round();
+            shop.restart();
+            shop.assert_exact(&when);
+            assert!(shop.manifest().totals().spans >= shop.orders.count());
+        }
     }
 }

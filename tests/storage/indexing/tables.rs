@@ -245,30 +245,6 @@ fn a_merge_counts_a_bounded_number_of_new_spans() {
     });
 }
 
-#[test]
-fn a_month_by_the_hour_takes_fewer_reads_than_a_day_by_the_minute() {
-    wait(async {
-        let store = Arc::new(InMemory::new());
-        let indexer = Indexer::new(store.clone(), HABITS);
-        indexer.clock.advance(30 * DAY);
-        // One trace in ten minutes is enough for all chunks to exist.
-        write(&indexer, (1..30 * 86_400 / 5_u64).step_by(120), 1).await;
-        indexer.run_indexing(&tenant()).await;
-        let (engine, mut reads) = (engine(&store).await, Vec::new());
-        for (days, step) in [(30_u64, 3_600_u64), (1, 60), (30, 90_060)] {
-            let (start, end) = (FIRST_SECOND * SECOND, (FIRST_SECOND + days * 86_400) * SECOND);
-            let intervals = Intervals::of_range(start, end, step * SECOND).unwrap();
-            let request = MetricsRequest::new(BY_POD, intervals);
-            let answer = engine.metrics(&tenant(), request, None).await.unwrap();
-            assert_eq!((answer.series.len(), answer.stats.row_groups), (2, 0));
-            reads.push(answer.stats.reads);
-        }
-        assert!(reads[0] < reads[1], "{reads:?}");
-        // Each of up to 30 step boundaries splits an hour, which has six chunks of two parts.
-        assert!(reads[2] <= reads[0] + 30 * 6 * 2, "{reads:?}");
-    });
-}
-
 /// Queriers, and the number of those that read rollup tables.
 #[derive(Debug)]
 struct Queriers(Vec<Arc<str>>, usize);
@@ -497,4 +473,33 @@ fn an_unscoped_attribute_needs_no_scan_until_a_span_has_its_key() {
             assert_eq!((found.values.len(), found.stats.row_groups == 0), (pods, pods == 2));
         }
     });
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn a_month_by_the_hour_takes_fewer_reads_than_a_day_by_the_minute() {
+        wait(async {
+            let store = Arc::new(InMemory::new());
+            let indexer = Indexer::new(store.clone(), HABITS);
+            indexer.clock.advance(30 * DAY);
+            // One trace in ten minutes is enough for all chunks to exist.
+            write(&indexer, (1..30 * 86_400 / 5_u64).step_by(120), 1).await;
+            indexer.run_indexing(&tenant()).await;
+            let (engine, mut reads) = (engine(&store).await, Vec::new());
+            for (days, step) in [(30_u64, 3_600_u64), (1, 60), (30, 90_060)] {
+                let (start, end) = (FIRST_SECOND * SECOND, (FIRST_SECOND + days * 86_400) * SECOND);
+                let intervals = Intervals::of_range(start, end, step * SECOND).unwrap();
+                let request = MetricsRequest::new(BY_POD, intervals);
+                let answer = engine.metrics(&tenant(), request, None).await.unwrap();
+                assert_eq!((answer.series.len(), answer.stats.row_groups), (2, 0));
+                reads.push(answer.stats.reads);
+            }
+            assert!(reads[0] < reads[1], "{reads:?}");
+            // Each of up to 30 step boundaries splits an hour, which has six chunks of two parts.
+            assert!(reads[2] <= reads[0] + 30 * 6 * 2, "{reads:?}");
+        });
+    }
 }

@@ -95,11 +95,6 @@ fn one_process_deletes_and_masks() {
 }
 
 #[test]
-fn a_cluster_deletes_and_masks() {
-    deletes_and_masks(&Skein::cluster());
-}
-
-#[test]
 fn an_unclear_request_deletes_nothing() {
     let skein = Skein::single();
     skein.send_shop("shop");
@@ -190,4 +185,14 @@ fn rights_count_and_a_search_does_not_pass_over_hidden_traces() {
     assert!(refused.status == 409 && refused.text().contains(&mask), "{refused:?}");
     delete["allow_partial"] = json!(true);
     assert_eq!(ask("admin", "POST", "/api/deletions", delete).status, 200);
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn a_cluster_deletes_and_masks() {
+        deletes_and_masks(&Skein::cluster());
+    }
 }

@@ -214,38 +214,6 @@ pub(super) fn downsampled_blocks(tenant: &Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
-fn one_process_keeps_what_the_rules_say_and_the_plan_foretold() {
-    let skein = Skein::single();
-    let blocks = skein.single.as_ref().unwrap().blocks();
-    let file = skein.dir.path().join("keep.yaml");
-    let settings =
-        json!({ "multitenancy_enabled": true, "overrides": { "defaults": rules("3d") } });
-    fs::write(&file, settings.to_string()).unwrap();
-    let mut planned = [0.0; 2];
-    downsample(&skein, || planned = RECORDINGS.map(|it| planned_bytes(&blocks, &file, it)));
-    skein.run_indexing();
-    for (tenant, planned) in RECORDINGS.into_iter().zip(planned) {
-        let downsampled = downsampled_blocks(&blocks.join(tenant));
-        let files = downsampled.iter().flat_map(|block| fs::read_dir(block).unwrap());
-        let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
-        let ratio = bytes as f64 / planned;
-        println!("{tenant}: {bytes} bytes are {ratio:.3} of the plan");
-        assert!((0.8..=1.2).contains(&ratio), "{tenant}: {bytes} bytes, {planned} planned");
-        let inspected = stdout(&run(&["inspect", downsampled[0].to_str().unwrap()]));
-        assert!(inspected.contains("downsampled at age 1s"), "{inspected}");
-    }
-    let to = skein.dir.path().join("export");
-    let storage = format!("-storage.trace.local.path={}", blocks.display());
-    let export = run(&["export", "--tenant=gaps", "--to", to.to_str().unwrap(), "--", &storage]);
-    assert!(export.status.success() && stderr(&export).contains("weights"), "{export:?}");
-}
-
-#[test]
-fn a_cluster_keeps_what_the_rules_say() {
-    downsample(&Skein::cluster(), || {});
-}
-
-#[test]
 fn single_traces_are_kept_listed_and_let_go() {
     let skein = Skein::single();
     skein.send_shop("shop");
@@ -276,4 +244,42 @@ fn single_traces_are_kept_listed_and_let_go() {
     }
     assert_eq!(ask("DELETE", "/api/traces/7/keep").status, 204);
     assert_eq!(ask("GET", "/api/kept").json(), json!({ "traces": [] }));
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn one_process_keeps_what_the_rules_say_and_the_plan_foretold() {
+        let skein = Skein::single();
+        let blocks = skein.single.as_ref().unwrap().blocks();
+        let file = skein.dir.path().join("keep.yaml");
+        let settings =
+            json!({ "multitenancy_enabled": true, "overrides": { "defaults": rules("3d") } });
+        fs::write(&file, settings.to_string()).unwrap();
+        let mut planned = [0.0; 2];
+        downsample(&skein, || planned = RECORDINGS.map(|it| planned_bytes(&blocks, &file, it)));
+        skein.run_indexing();
+        for (tenant, planned) in RECORDINGS.into_iter().zip(planned) {
+            let downsampled = downsampled_blocks(&blocks.join(tenant));
+            let files = downsampled.iter().flat_map(|block| fs::read_dir(block).unwrap());
+            let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+            let ratio = bytes as f64 / planned;
+            println!("{tenant}: {bytes} bytes are {ratio:.3} of the plan");
+            assert!((0.8..=1.2).contains(&ratio), "{tenant}: {bytes} bytes, {planned} planned");
+            let inspected = stdout(&run(&["inspect", downsampled[0].to_str().unwrap()]));
+            assert!(inspected.contains("downsampled at age 1s"), "{inspected}");
+        }
+        let to = skein.dir.path().join("export");
+        let storage = format!("-storage.trace.local.path={}", blocks.display());
+        let export =
+            run(&["export", "--tenant=gaps", "--to", to.to_str().unwrap(), "--", &storage]);
+        assert!(export.status.success() && stderr(&export).contains("weights"), "{export:?}");
+    }
+
+    #[test]
+    fn a_cluster_keeps_what_the_rules_say() {
+        downsample(&Skein::cluster(), || {});
+    }
 }

@@ -23,8 +23,8 @@ use super::{
     *,
 };
 use crate::{
-    distributed::chaos::{fleet::Fleet, old_log::SEGMENTS},
     support::tools,
+    support::{fleet::Fleet, old_log::SEGMENTS},
 };
 
 /// Refuses all requests for two seconds, from the next one on.
@@ -205,27 +205,6 @@ fn a_process_that_hung_does_not_bring_back_a_removed_log() {
 }
 
 #[test]
-fn a_small_load_costs_a_quarter_of_five_writes_per_second() {
-    let (dir, bucket) = (tempfile::tempdir().unwrap(), start_bucket(Rules::default()));
-    let mut fleet = Fleet::new(dir.path(), on_bucket(&bucket, json!({})));
-    fleet.add("write", "write".into());
-    until("the process", PATIENCE, || fleet.is_ready());
-    let client = &fleet.members[0].client;
-    let writes = count_requests(&bucket, &format!("PUT {SEGMENTS}"), None);
-    // 150 spans per second in 15 requests, for 20 seconds.
-    let began = Instant::now();
-    let sent = wait(join_all((0..300).map(|request| async move {
-        tokio::time::sleep(Duration::from_secs(request as u64) / 15).await;
-        try_send(client, "t", spans(request * 10..request * 10 + 10)).await
-    })));
-    let (writes, seconds) = (writes.load(SeqCst), began.elapsed().as_secs_f64());
-    println!("{writes} writes in {seconds:.1} s");
-    sent.into_iter().for_each(Result::unwrap);
-    // The first write has no linger before it.
-    assert!((writes - 1) as f64 <= seconds * 5.0 / 4.0);
-}
-
-#[test]
 fn a_long_linger_refuses_no_spans() {
     let bucket = start_bucket(Rules::default());
     let overlay = json!({ "ingester": { "log": { "linger": "3s" } } });
@@ -249,29 +228,58 @@ fn start_minio() -> Result<tools::Helper, String> {
     })
 }
 
-#[test]
-fn a_cluster_on_minio_outlives_a_crash_and_a_stop() {
-    let minio = tools::required(start_minio());
-    let s3 = json!({ "bucket": s3::NAME, "endpoint": minio.address.to_string(), "insecure": true });
-    let (dir, settings) = (tempfile::tempdir().unwrap(), on_s3(s3, json!({})));
-    let store = open("s3", &settings["storage"]["trace"]["s3"], &[]).unwrap();
-    let logs =
-        || wait(store.list_with_delimiter(Some(&SEGMENTS.into()))).map(|it| it.common_prefixes);
-    until("MinIO", PATIENCE, || logs().is_ok());
-    let mut fleet = Fleet::new(dir.path(), settings);
-    let [write, read, ingester, _] =
-        ["write", "read", "ingester", "backend"].map(|target| fleet.add(target, target.into()));
-    until("the processes", PATIENCE, || fleet.is_ready());
-    let mut sent = 0;
-    until("spans at both ingesters", PATIENCE, || {
-        send(&fleet.members[write].client, "t", sent..sent + 100);
-        sent += 100;
-        logs().unwrap().len() == 2
-    });
-    fleet.members[ingester].kill();
-    assert_eq!(count(&fleet.members[read].client, "t"), sent);
-    until("the end of the takeover", PATIENCE, || fleet.log("write").contains("took over a WAL"));
-    fleet.members[write].stop();
-    assert_eq!(count(&fleet.members[read].client, "t"), sent);
-    assert_eq!(wait(futures::StreamExt::count(store.list(Some(&SEGMENTS.into())))), 0);
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn a_small_load_costs_a_quarter_of_five_writes_per_second() {
+        let (dir, bucket) = (tempfile::tempdir().unwrap(), start_bucket(Rules::default()));
+        let mut fleet = Fleet::new(dir.path(), on_bucket(&bucket, json!({})));
+        fleet.add("write", "write".into());
+        until("the process", PATIENCE, || fleet.is_ready());
+        let client = &fleet.members[0].client;
+        let writes = count_requests(&bucket, &format!("PUT {SEGMENTS}"), None);
+        // 150 spans per second in 15 requests, for 20 seconds.
+        let began = Instant::now();
+        let sent = wait(join_all((0..300).map(|request| async move {
+            tokio::time::sleep(Duration::from_secs(request as u64) / 15).await;
+            try_send(client, "t", spans(request * 10..request * 10 + 10)).await
+        })));
+        let (writes, seconds) = (writes.load(SeqCst), began.elapsed().as_secs_f64());
+        println!("{writes} writes in {seconds:.1} s");
+        sent.into_iter().for_each(Result::unwrap);
+        // The first write has no linger before it.
+        assert!((writes - 1) as f64 <= seconds * 5.0 / 4.0);
+    }
+
+    #[test]
+    fn a_cluster_on_minio_outlives_a_crash_and_a_stop() {
+        let minio = tools::required(start_minio());
+        let s3 =
+            json!({ "bucket": s3::NAME, "endpoint": minio.address.to_string(), "insecure": true });
+        let (dir, settings) = (tempfile::tempdir().unwrap(), on_s3(s3, json!({})));
+        let store = open("s3", &settings["storage"]["trace"]["s3"], &[]).unwrap();
+        let logs =
+            || wait(store.list_with_delimiter(Some(&SEGMENTS.into()))).map(|it| it.common_prefixes);
+        until("MinIO", PATIENCE, || logs().is_ok());
+        let mut fleet = Fleet::new(dir.path(), settings);
+        let [write, read, ingester, _] =
+            ["write", "read", "ingester", "backend"].map(|target| fleet.add(target, target.into()));
+        until("the processes", PATIENCE, || fleet.is_ready());
+        let mut sent = 0;
+        until("spans at both ingesters", PATIENCE, || {
+            send(&fleet.members[write].client, "t", sent..sent + 100);
+            sent += 100;
+            logs().unwrap().len() == 2
+        });
+        fleet.members[ingester].kill();
+        assert_eq!(count(&fleet.members[read].client, "t"), sent);
+        until("the end of the takeover", PATIENCE, || {
+            fleet.log("write").contains("took over a WAL")
+        });
+        fleet.members[write].stop();
+        assert_eq!(count(&fleet.members[read].client, "t"), sent);
+        assert_eq!(wait(futures::StreamExt::count(store.list(Some(&SEGMENTS.into())))), 0);
+    }
 }

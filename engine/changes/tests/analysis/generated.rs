@@ -109,11 +109,15 @@ fn healthy_systems_raise_no_alarm() {
     assert_quiet(10, 3200, true);
 }
 
-#[test]
-#[ignore = "takes a minute; prints the figures of docs/changes.md"]
-fn figures_of_many_systems() {
-    for (requests, is_sampled) in [(800, false), (3200, true)] {
-        assert_quiet(100, requests, is_sampled);
-        assert_found(12, requests, is_sampled);
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn figures_of_many_systems() {
+        for (requests, is_sampled) in [(800, false), (3200, true)] {
+            assert_quiet(100, requests, is_sampled);
+            assert_found(12, requests, is_sampled);
+        }
     }
 }

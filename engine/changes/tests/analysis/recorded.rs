@@ -134,44 +134,47 @@ fn the_first_incident_names_the_service_that_nezhas_authors_disturbed() {
     }
 }
 
-#[test]
-#[ignore = "needs recordings in SKEIN_INCIDENTS: see tests/data/incidents/README.md"]
-fn figures_of_all_recordings() {
-    let folder =
-        PathBuf::from(std::env::var_os("SKEIN_INCIDENTS").expect("SKEIN_INCIDENTS is set"));
-    // Per way of reading and sort of case: cases, right first incidents, all incidents.
-    let mut figures: BTreeMap<(&str, &str), [usize; 3]> = BTreeMap::new();
-    for case in cases(&folder) {
-        let store = Store::open(&folder.join(&case.file));
-        let fault = case.faults.first();
-        let sort = match fault.map(|fault| fault.kind.as_str()) {
-            None => "no fault",
-            Some("return" | "exception") => "code",
-            Some("cpu_contention" | "cpu_consumed" | "network_delay") => "CPU or network",
-            Some(_) => "shop",
-        };
-        println!(
-            "{} {:?}",
-            case.file,
-            fault.map(|it| (&it.service, &it.kind, it.start - case.start))
-        );
-        for (way, spans_max) in [("whole", SPANS_MAX), ("a quarter", store.len() / 2)] {
-            let watch = Stopwatch::start();
-            let changes = store.changes(case.start..case.end, spans_max);
-            print!("  {way}, {:.0?}\n{}", watch.elapsed(), explain(&changes));
-            let first = changes.incidents.first().map(|incident| &incident.origin.service);
-            let is_right = case.faults.iter().any(|fault| Some(&fault.service) == first);
-            let [cases, right, incidents] = figures.entry((way, sort)).or_default();
-            *cases += 1;
-            *right += usize::from(is_right);
-            *incidents += changes.incidents.len();
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn figures_of_all_recordings() {
+        let folder = std::env::var_os("SKEIN_INCIDENTS").map_or_else(folder, PathBuf::from);
+        // Per way of reading and sort of case: cases, right first incidents, all incidents.
+        let mut figures: BTreeMap<(&str, &str), [usize; 3]> = BTreeMap::new();
+        for case in cases(&folder) {
+            let store = Store::open(&folder.join(&case.file));
+            let fault = case.faults.first();
+            let sort = match fault.map(|fault| fault.kind.as_str()) {
+                None => "no fault",
+                Some("return" | "exception") => "code",
+                Some("cpu_contention" | "cpu_consumed" | "network_delay") => "CPU or network",
+                Some(_) => "shop",
+            };
+            println!(
+                "{} {:?}",
+                case.file,
+                fault.map(|it| (&it.service, &it.kind, it.start - case.start))
+            );
+            for (way, spans_max) in [("whole", SPANS_MAX), ("a quarter", store.len() / 2)] {
+                let watch = Stopwatch::start();
+                let changes = store.changes(case.start..case.end, spans_max);
+                print!("  {way}, {:.0?}\n{}", watch.elapsed(), explain(&changes));
+                let first = changes.incidents.first().map(|incident| &incident.origin.service);
+                let is_right = case.faults.iter().any(|fault| Some(&fault.service) == first);
+                let [cases, right, incidents] = figures.entry((way, sort)).or_default();
+                *cases += 1;
+                *right += usize::from(is_right);
+                *incidents += changes.incidents.len();
+            }
         }
+        for ((way, sort), [cases, right, incidents]) in &figures {
+            println!("{way}, {sort}: {cases} cases, {right} named first, {incidents} incidents");
+        }
+        let [cases, right, _] = figures[&("whole", "CPU or network")];
+        assert!(right * 10 >= cases * 8);
+        let [cases, _, incidents] = figures[&("whole", "no fault")];
+        assert!(incidents * 4 <= cases);
     }
-    for ((way, sort), [cases, right, incidents]) in &figures {
-        println!("{way}, {sort}: {cases} cases, {right} named first, {incidents} incidents");
-    }
-    let [cases, right, _] = figures[&("whole", "CPU or network")];
-    assert!(right * 10 >= cases * 8);
-    let [cases, _, incidents] = figures[&("whole", "no fault")];
-    assert!(incidents * 4 <= cases);
 }

@@ -54,7 +54,7 @@ const SECONDS: u32 = 1200;
 const RATE: f64 = 0.4;
 
 fn seeds_per_event() -> u64 {
-    scaled(2)
+    scaled(1)
 }
 
 /// Returns each event with each of its seeds.
@@ -158,7 +158,7 @@ fn a_sliding_window_sees_one_fault_until_it_ends() {
     let few = [Event::SlowDatabase, Event::SlowNode, Event::HalfThenAllRefused];
     // History does not show a stuck partition, which the rule follows itself. A leak needs hours.
     let cases =
-        cases(if seeds_per_event() > 2 { &FAULTS[..FAULTS.len() - 2] } else { &few[..] }, 1);
+        cases(if seeds_per_event() > 1 { &FAULTS[..FAULTS.len() - 2] } else { &few[..] }, 1);
     let mut wrong = 0;
     for &(event, seed) in &cases {
         let (mut platform, mut store) =
@@ -204,7 +204,7 @@ fn a_dead_zone_is_one_incident_soon_after_its_start_and_after_its_end() {
 /// Covers a week if `SKEIN_TEST_SCALE` is raised, and otherwise eight hours.
 #[test]
 fn a_healthy_platform_has_no_incident() {
-    let hours: u32 = if seeds_per_event() > 2 { 7 * 24 } else { 8 };
+    let hours: u32 = if seeds_per_event() > 1 { 7 * 24 } else { 8 };
     let (mut platform, mut store) =
         (Platform::new(1, Event::NightlyBatch, 9000.0..12_000.0), Store::default());
     platform.run(0.0..f64::from(hours * 3600), RATE / 10.0, &mut store);

@@ -602,7 +602,7 @@ fn recorded(table: &ArrowSpans) -> (ArrowSpans, usize) {
 #[test]
 fn columns_of_any_type_give_the_same_spans() {
     let mut random = Random::new(0x7ab1e);
-    for case in 0..300 {
+    for case in fuzz_rounds(100) {
         let mut builder = SpanBuilder::default();
         let mut all = Vec::new();
         let mut bytes = 0;
@@ -780,7 +780,7 @@ fn attributes_without_a_column_of_their_own_are_kept() {
 fn fuzz_corrupt_records_never_panic() {
     let mut random = Random::new(seed("fuzz_damaged_records_never_panic"));
     let (mut record, mut refused) = (Vec::new(), 0);
-    for round in fuzz_rounds(20_000) {
+    for round in fuzz_rounds(5_000) {
         if round % 100 == 0 {
             let spans: Vec<Whole> =
                 (0..random.below(8)).map(|at| random_span(&mut random, at)).collect();

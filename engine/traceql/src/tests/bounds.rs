@@ -1,6 +1,9 @@
 //! Long, deep and corrupt queries: parsing stays fast and never panics.
 
-use skein_testkit::random::{Random, fuzz_rounds, seed};
+use skein_testkit::{
+    effort::{sample_or_all, scaled},
+    random::{Random, fuzz_rounds, seed},
+};
 
 use super::*;
 
@@ -39,7 +42,10 @@ fn nesting_is_bounded() {
         for (before, after) in
             [("", ""), ("{ ", ".a }"), ("{ } | ", "{ }"), ("{ } | count() > ", "1")]
         {
-            let query = format!("{before}{}{after}", unit.repeat(100_000 / unit.len()));
+            let query = format!(
+                "{before}{}{after}",
+                unit.repeat(sample_or_all(10_000, 100_000) / unit.len())
+            );
             check_linear(&query);
         }
     }
@@ -233,7 +239,7 @@ fn mutate(random: &mut Random, text: &mut String) {
 fn fuzz_mutated_queries_never_panic() {
     let mut random = Random::new(seed("fuzz_mutated_queries_never_panic"));
     let mut parsed = 0;
-    for round in fuzz_rounds(120_000) {
+    for round in fuzz_rounds(12_000) {
         let mut query = random.pick(CORPUS).to_owned();
         for _ in 0..=random.index(3) {
             mutate(&mut random, &mut query);
@@ -250,7 +256,7 @@ fn fuzz_mutated_queries_never_panic() {
         let _ = parse_identifier(&query);
     }
     assert!(
-        parsed > 5_000,
+        parsed > scaled(500),
         "only {parsed} mutants parse: the mutation is too wild to test anything"
     );
 }

@@ -44,53 +44,6 @@ fn select_one(server: &Server, tenant: &str) {
     assert_eq!(reply.status, 200, "{}", reply.text());
 }
 
-#[test]
-fn the_time_limit_of_a_statement_holds_while_its_reader_pauses() {
-    let server = Server::start(
-        json!({ "server": { "http_server_write_timeout": "10s" }, "overrides": { "defaults": { "read": { "max_sql_duration": "4s" } } } }),
-    );
-    let (http1, http2) = clients(None);
-    let [first, second] =
-        [&http1, &http2].map(|client| paused(&server, client, "/api/sql", &[("query", ROWS)]));
-    let flight = paused_flight(&server);
-    until_zero(&server, RUNNING);
-    let ended = status(flight);
-    assert!(
-        ended.code() == Code::ResourceExhausted && ended.message().contains("max_sql_duration"),
-        "{ended}"
-    );
-    until_zero(&server, RESERVED);
-    broken_off(first);
-    broken_off(second);
-
-    let server = Server::start(json!({ "query_frontend": { "api_timeout": "2s" } }));
-    let flight = paused_flight(&server);
-    until_zero(&server, RUNNING);
-    assert!(status(flight).message().contains("api_timeout"));
-}
-
-#[test]
-fn paused_readers_leave_turns_for_others_and_lose_theirs_to_waiting_queries() {
-    let server = Server::start(json!({}));
-    let (http1, _) = clients(None);
-    let _paused: Vec<Response> =
-        (0..18).map(|_| paused(&server, &http1, "/api/sql", &[("query", ROWS)])).collect();
-    select_one(&server, "quiet");
-    assert_eq!(server.client().metric(RUNNING), Some(18.0), "nobody has waited");
-    select_one(&server, "loud");
-    assert!(server.client().metric(RUNNING) < Some(18.0));
-}
-
-#[test]
-fn a_single_tenant_has_all_turns_and_gets_them_back_from_paused_readers() {
-    let server = Server::start(
-        json!({ "multitenancy_enabled": false, "query_frontend": { "max_concurrent_queries": 2 } }),
-    );
-    let _paused = [paused_flight(&server), paused_flight(&server)];
-    assert_eq!(server.client().metric(RUNNING), Some(2.0));
-    select_one(&server, "");
-}
-
 const LARGE_SEARCH: &str = "{ } | select(span.text)";
 const LARGE_SPANS: u64 = 100;
 const TEXT_BYTES: usize = 120_000;
@@ -239,4 +192,56 @@ fn statements_are_not_planned_on_the_threads_that_acknowledge_spans() {
     });
     let spent = ticks(&server, "skein-io").unwrap().saturating_sub(before);
     assert!(spent <= 15, "{spent} ticks of the network for 100 of planning");
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn the_time_limit_of_a_statement_holds_while_its_reader_pauses() {
+        let server = Server::start(
+            json!({ "server": { "http_server_write_timeout": "10s" }, "overrides": { "defaults": { "read": { "max_sql_duration": "4s" } } } }),
+        );
+        let (http1, http2) = clients(None);
+        let [first, second] =
+            [&http1, &http2].map(|client| paused(&server, client, "/api/sql", &[("query", ROWS)]));
+        let flight = paused_flight(&server);
+        until_zero(&server, RUNNING);
+        let ended = status(flight);
+        assert!(
+            ended.code() == Code::ResourceExhausted && ended.message().contains("max_sql_duration"),
+            "{ended}"
+        );
+        until_zero(&server, RESERVED);
+        broken_off(first);
+        broken_off(second);
+
+        let server = Server::start(json!({ "query_frontend": { "api_timeout": "2s" } }));
+        let flight = paused_flight(&server);
+        until_zero(&server, RUNNING);
+        assert!(status(flight).message().contains("api_timeout"));
+    }
+
+    #[test]
+    fn paused_readers_leave_turns_for_others_and_lose_theirs_to_waiting_queries() {
+        let server = Server::start(json!({}));
+        let (http1, _) = clients(None);
+        let _paused: Vec<Response> =
+            (0..18).map(|_| paused(&server, &http1, "/api/sql", &[("query", ROWS)])).collect();
+        select_one(&server, "quiet");
+        assert_eq!(server.client().metric(RUNNING), Some(18.0), "nobody has waited");
+        select_one(&server, "loud");
+        assert!(server.client().metric(RUNNING) < Some(18.0));
+    }
+
+    #[test]
+    fn a_single_tenant_has_all_turns_and_gets_them_back_from_paused_readers() {
+        let server = Server::start(
+            json!({ "multitenancy_enabled": false, "query_frontend": { "max_concurrent_queries": 2 } }),
+        );
+        let _paused = [paused_flight(&server), paused_flight(&server)];
+        assert_eq!(server.client().metric(RUNNING), Some(2.0));
+        select_one(&server, "");
+    }
 }

@@ -99,60 +99,6 @@ fn event_keys(count: u64) -> Vec<ResourceSpans> {
     )]
 }
 
-#[test]
-fn the_first_row_over_many_resource_keys() {
-    let input =
-        |count: u64| (1..=count).map(|id| resource(vec![key(id)], vec![span(id, 1, 0)])).collect();
-    assert_linear("SELECT * over resource keys", 400, input, first_row);
-}
-
-#[test]
-fn compare_over_many_event_keys() {
-    assert_linear("compare() over event keys", 1000, event_keys, compare);
-}
-
-#[test]
-fn compare_over_many_keys_of_one_span_and_its_links() {
-    let input = |count: u64| {
-        let link = |id| Link { attributes: vec![key(id)], ..Link::default() };
-        let (attributes, links) = ((0..count).map(key).collect(), (0..count).map(link).collect());
-        vec![resource(Vec::new(), vec![Span { attributes, links, ..span(1, 1, 0) }])]
-    };
-    assert_linear("compare() over span and link keys", 500, input, compare);
-}
-
-#[test]
-fn a_trace_with_a_large_resource() {
-    let input = |count: u64| {
-        vec![resource(
-            (0..count).map(key).collect(),
-            (1..=count).map(|id| span(1, id, 0)).collect(),
-        )]
-    };
-    assert_linear("a trace with a large resource", 1000, input, |server, tenant| {
-        wait(server.client().get(tenant, "/api/v2/traces/1", &[]))
-    });
-}
-
-#[test]
-fn the_diff_of_two_chains() {
-    let input = |count: u64| {
-        let chain = |trace| (1..=count).map(|id| span(trace, id, id - 1)).collect();
-        vec![resource(Vec::new(), chain(1)), resource(Vec::new(), chain(2))]
-    };
-    assert_linear("the diff of two chains", 2000, input, |server, tenant| {
-        let body = json!({ "base": { "traceId": "1" }, "compare": { "traceId": "2" } });
-        let headers = [("X-Scope-OrgID", tenant)];
-        wait(server.client().request(
-            "POST",
-            "/api/v2/traces/diff",
-            &[],
-            &headers,
-            body.to_string().into(),
-        ))
-    });
-}
-
 /// Spans arrive late, twice and before their parents, and move their traces to other places.
 #[test]
 fn an_extended_order_equals_a_new_one() {
@@ -180,24 +126,85 @@ fn an_extended_order_equals_a_new_one() {
     }
 }
 
-/// Each tenant has 100,000 live spans and gets one more before each query. If they are all of one
-/// trace, all must be sorted again. Otherwise only a hundredth of them.
-#[test]
-fn a_new_span_sorts_only_its_own_trace() {
-    let server = server();
-    for (tenant, traces) in [("one", 1), ("many", 100)] {
-        let spans = (1..=100_000).map(|id| span(1 + id % traces, id * 7919 % 100_003, 1));
-        send(&server, tenant, vec![resource(Vec::new(), spans.collect())]);
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn the_first_row_over_many_resource_keys() {
+        let input = |count: u64| {
+            (1..=count).map(|id| resource(vec![key(id)], vec![span(id, 1, 0)])).collect()
+        };
+        assert_linear("SELECT * over resource keys", 400, input, first_row);
     }
-    let next = std::cell::Cell::new(200_000);
-    let ask = |tenant: &str| {
-        send(
-            &server,
-            tenant,
-            vec![resource(Vec::new(), vec![span(1, next.replace(next.get() + 1), 1)])],
-        );
-        wait(server.client().get(tenant, "/api/v2/search/tags", &[]))
-    };
-    ask("many");
-    assert_ratio(&server, "a query after a new span", 0.4, &|| ask("one"), &|| ask("many"));
+
+    #[test]
+    fn compare_over_many_event_keys() {
+        assert_linear("compare() over event keys", 1000, event_keys, compare);
+    }
+
+    #[test]
+    fn compare_over_many_keys_of_one_span_and_its_links() {
+        let input = |count: u64| {
+            let link = |id| Link { attributes: vec![key(id)], ..Link::default() };
+            let (attributes, links) =
+                ((0..count).map(key).collect(), (0..count).map(link).collect());
+            vec![resource(Vec::new(), vec![Span { attributes, links, ..span(1, 1, 0) }])]
+        };
+        assert_linear("compare() over span and link keys", 500, input, compare);
+    }
+
+    #[test]
+    fn a_trace_with_a_large_resource() {
+        let input = |count: u64| {
+            vec![resource(
+                (0..count).map(key).collect(),
+                (1..=count).map(|id| span(1, id, 0)).collect(),
+            )]
+        };
+        assert_linear("a trace with a large resource", 1000, input, |server, tenant| {
+            wait(server.client().get(tenant, "/api/v2/traces/1", &[]))
+        });
+    }
+
+    #[test]
+    fn the_diff_of_two_chains() {
+        let input = |count: u64| {
+            let chain = |trace| (1..=count).map(|id| span(trace, id, id - 1)).collect();
+            vec![resource(Vec::new(), chain(1)), resource(Vec::new(), chain(2))]
+        };
+        assert_linear("the diff of two chains", 2000, input, |server, tenant| {
+            let body = json!({ "base": { "traceId": "1" }, "compare": { "traceId": "2" } });
+            let headers = [("X-Scope-OrgID", tenant)];
+            wait(server.client().request(
+                "POST",
+                "/api/v2/traces/diff",
+                &[],
+                &headers,
+                body.to_string().into(),
+            ))
+        });
+    }
+
+    /// Each tenant has 100,000 live spans and gets one more before each query. If they are all of one
+    /// trace, all must be sorted again. Otherwise only a hundredth of them.
+    #[test]
+    fn a_new_span_sorts_only_its_own_trace() {
+        let server = server();
+        for (tenant, traces) in [("one", 1), ("many", 100)] {
+            let spans = (1..=100_000).map(|id| span(1 + id % traces, id * 7919 % 100_003, 1));
+            send(&server, tenant, vec![resource(Vec::new(), spans.collect())]);
+        }
+        let next = std::cell::Cell::new(200_000);
+        let ask = |tenant: &str| {
+            send(
+                &server,
+                tenant,
+                vec![resource(Vec::new(), vec![span(1, next.replace(next.get() + 1), 1)])],
+            );
+            wait(server.client().get(tenant, "/api/v2/search/tags", &[]))
+        };
+        ask("many");
+        assert_ratio(&server, "a query after a new span", 0.4, &|| ask("one"), &|| ask("many"));
+    }
 }

@@ -165,31 +165,36 @@ fn large_statement(random: &mut Random) -> String {
     format!("SELECT {column} AS a FROM {} LIMIT 1", forms('R')[0])
 }
 
-#[test]
-fn fuzz_statements_stay_within_the_memory_of_the_process() {
-    let mut random = Random::new(seed("fuzz_statements_stay_within_the_memory_of_the_process"));
-    let read = json!({ "max_sql_duration": "300ms", "max_sql_bytes": 20_000_000 });
-    let server = small_server(6_000, read);
-    for _ in fuzz_rounds(80) {
-        let statement = if random.one_in(10) {
-            large_statement(&mut random)
-        } else {
-            expand("§Q", 2 + random.index(3), &mut random)
-        };
-        let format = random.pick(&["json", "csv", "arrow", "parquet"]);
-        // Any answer will do. DataFusion reports some mistakes in statements as its own.
-        let (status, text, _) = ask(server.client(), &statement, format);
-        println!(
-            "{status} {format} {statement:.500} {:.100}",
-            if status >= 400 { &text } else { "" }
-        );
-        check_peak(&server, &statement);
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn fuzz_statements_stay_within_the_memory_of_the_process() {
+        let mut random = Random::new(seed("fuzz_statements_stay_within_the_memory_of_the_process"));
+        let read = json!({ "max_sql_duration": "300ms", "max_sql_bytes": 20_000_000 });
+        let server = small_server(6_000, read);
+        for _ in fuzz_rounds(80) {
+            let statement = if random.one_in(10) {
+                large_statement(&mut random)
+            } else {
+                expand("§Q", 2 + random.index(3), &mut random)
+            };
+            let format = random.pick(&["json", "csv", "arrow", "parquet"]);
+            // Any answer will do. DataFusion reports some mistakes in statements as its own.
+            let (status, text, _) = ask(server.client(), &statement, format);
+            println!(
+                "{status} {format} {statement:.500} {:.100}",
+                if status >= 400 { &text } else { "" }
+            );
+            check_peak(&server, &statement);
+        }
+        until("all memory is released", PATIENCE, || {
+            server.client().metric("skein_engine_memory_reserved_bytes") == Some(0.0)
+        });
+        until("the server answers", PATIENCE, || {
+            ask(server.client(), "SELECT count(*) AS n FROM spans", "csv").1 == "n\n6000\n"
+        });
+        check_peak(&server, "all statements");
     }
-    until("all memory is released", PATIENCE, || {
-        server.client().metric("skein_engine_memory_reserved_bytes") == Some(0.0)
-    });
-    until("the server answers", PATIENCE, || {
-        ask(server.client(), "SELECT count(*) AS n FROM spans", "csv").1 == "n\n6000\n"
-    });
-    check_peak(&server, "all statements");
 }

@@ -4,8 +4,8 @@ use serde_json::json;
 
 use super::{START, TENANT, answers, check_peak, load, refuses, small_server};
 use crate::{
-    distributed::processes::Processes,
     support::harness::{Client, wait},
+    support::processes::Processes,
 };
 
 /// Asks with large sizes. The tenant has one span, which takes a nanosecond.
@@ -82,16 +82,22 @@ fn large_sizes_take_no_memory() {
     check_peak(&server, "all sizes");
 }
 
-#[test]
-fn workers_take_no_memory_for_large_sizes_and_guard_their_plans() {
-    let cluster = Processes::start(&["--ingesters", "1", "--queriers", "2", "--distributors", "1"]);
-    let client = cluster.client();
-    load(&client, 1);
-    check_sizes(&client);
-    load(&client, 30_000);
-    let square = "SELECT max(cardinality(ids)) FROM (SELECT array_agg(span_id) OVER (PARTITION BY kind) AS ids FROM spans)";
-    refuses(&client, square, 429, "window function");
-    answers(&client, &square.replace("BY kind", "BY trace_id"), "10");
-    let shuffled = "SELECT attr('long'), count(*) OVER (PARTITION BY kind) FROM spans";
-    refuses(&client, shuffled, 429, "the rows that a worker sends");
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn workers_take_no_memory_for_large_sizes_and_guard_their_plans() {
+        let cluster =
+            Processes::start(&["--ingesters", "1", "--queriers", "2", "--distributors", "1"]);
+        let client = cluster.client();
+        load(&client, 1);
+        check_sizes(&client);
+        load(&client, 30_000);
+        let square = "SELECT max(cardinality(ids)) FROM (SELECT array_agg(span_id) OVER (PARTITION BY kind) AS ids FROM spans)";
+        refuses(&client, square, 429, "window function");
+        answers(&client, &square.replace("BY kind", "BY trace_id"), "10");
+        let shuffled = "SELECT attr('long'), count(*) OVER (PARTITION BY kind) FROM spans";
+        refuses(&client, shuffled, 429, "the rows that a worker sends");
+    }
 }

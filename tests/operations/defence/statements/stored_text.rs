@@ -59,35 +59,43 @@ fn formulas_in_csv_get_a_warning_or_are_escaped() {
     assert_eq!(skein(&["sql", "SELECT -1.5 AS n", "--format", "csv"]).1, "");
 }
 
-#[test]
-fn escape_sequences_do_not_reach_a_terminal() {
-    const STORED: &str = "\x1b\u{9b}";
-    let server = server_with(STORED);
-    let is_clean = |text: &str| !text.contains(['\x1b', '\u{9b}']);
-    let (_, near, _) = ask(server.client(), "SELECT customer_number FROM spans", "json");
-    assert!(near.contains(r#"similar names are "span.customer_number\u001b\u009b""#), "{near:?}");
-    let arguments = ["sql", "SELECT name FROM spans", "--format", "csv"];
-    let (piped, _) = output_of(Command::new(binary()).args(arguments), &server).unwrap();
-    assert_eq!(piped, format!("name\n{STORED}\n"), "a pipe gets the stored bytes");
-    let window = "--start 2023-11-14T22:10:00Z --end 2023-11-14T22:20:00Z";
-    for (arguments, part) in [
-        ("sql 'SELECT CAST(name AS INT) FROM spans'", "is not a number"),
-        ("sql 'SELECT * FROM spans'", "1 row"),
-        ("sql 'SELECT * FROM spans' --format csv", r"\u001b"),
-        ("sql 'SELECT * FROM spans' --format json", r"\u009b"),
-        ("query '{ }'", "1 trace"),
-        ("query '{ }' --format csv", r"\u001b"),
-        ("query '{ span.customer_number = 1 }'", "did you mean"),
-        (&format!("query '{{ }} | rate() by (name)' {window}"), "name"),
-        ("trace 1 --verbose", "customer_number"),
-        ("trace 1 --json", r"\u009b"),
-    ] {
-        let command = format!("exec '{}' {arguments}", binary().display());
-        let shown = output_of(
-            Command::new("script").args(["--quiet", "--command", &command, "/dev/null"]),
-            &server,
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    #[test]
+    fn escape_sequences_do_not_reach_a_terminal() {
+        const STORED: &str = "\x1b\u{9b}";
+        let server = server_with(STORED);
+        let is_clean = |text: &str| !text.contains(['\x1b', '\u{9b}']);
+        let (_, near, _) = ask(server.client(), "SELECT customer_number FROM spans", "json");
+        assert!(
+            near.contains(r#"similar names are "span.customer_number\u001b\u009b""#),
+            "{near:?}"
         );
-        let (shown, _) = tools::required(shown);
-        assert!(is_clean(&shown) && shown.contains(part), "{arguments}: {shown:?}");
+        let arguments = ["sql", "SELECT name FROM spans", "--format", "csv"];
+        let (piped, _) = output_of(Command::new(binary()).args(arguments), &server).unwrap();
+        assert_eq!(piped, format!("name\n{STORED}\n"), "a pipe gets the stored bytes");
+        let window = "--start 2023-11-14T22:10:00Z --end 2023-11-14T22:20:00Z";
+        for (arguments, part) in [
+            ("sql 'SELECT CAST(name AS INT) FROM spans'", "is not a number"),
+            ("sql 'SELECT * FROM spans'", "1 row"),
+            ("sql 'SELECT * FROM spans' --format csv", r"\u001b"),
+            ("sql 'SELECT * FROM spans' --format json", r"\u009b"),
+            ("query '{ }'", "1 trace"),
+            ("query '{ }' --format csv", r"\u001b"),
+            ("query '{ span.customer_number = 1 }'", "did you mean"),
+            (&format!("query '{{ }} | rate() by (name)' {window}"), "name"),
+            ("trace 1 --verbose", "customer_number"),
+            ("trace 1 --json", r"\u009b"),
+        ] {
+            let command = format!("exec '{}' {arguments}", binary().display());
+            let shown = output_of(
+                Command::new("script").args(["--quiet", "--command", &command, "/dev/null"]),
+                &server,
+            );
+            let (shown, _) = tools::required(shown);
+            assert!(is_clean(&shown) && shown.contains(part), "{arguments}: {shown:?}");
+        }
     }
 }

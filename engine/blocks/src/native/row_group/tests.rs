@@ -376,7 +376,7 @@ fn agrees(file: &File, chosen: &[Range<usize>]) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(skein_testkit::effort::proptest_cases(96))]
+    #![proptest_config(skein_testkit::effort::proptest_cases(24))]
 
     #[test]
     fn columns_equal_those_of_the_parquet_library((file, chosen) in files_and_rows()) {

@@ -22,12 +22,17 @@ fn matches_are_sent_as_they_arrive_until_either_side_leaves() {
     assert_eq!(told, "all right");
 }
 
-#[test]
-fn slow_clients_hold_their_tails_back_and_miss_nothing() {
-    let server = Server::start(nothing_is_cut());
-    let before = server.peak_bytes();
-    let told = run(&server, "slow");
-    assert_eq!(told, "all right");
-    let grown = server.peak_bytes() - before;
-    assert!(grown < GROWTH_MAX, "the process grew by {grown} bytes");
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn slow_clients_hold_their_tails_back_and_miss_nothing() {
+        let server = Server::start(nothing_is_cut());
+        let before = server.peak_bytes();
+        let told = run(&server, "slow");
+        assert_eq!(told, "all right");
+        let grown = server.peak_bytes() - before;
+        assert!(grown < GROWTH_MAX, "the process grew by {grown} bytes");
+    }
 }

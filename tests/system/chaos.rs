@@ -15,8 +15,6 @@
 //! versions do not stand more.
 
 mod catalog;
-pub mod fleet;
-pub mod old_log;
 
 use std::{
     collections::BTreeMap,
@@ -37,17 +35,15 @@ use skein_proto::otlp::trace::v1::Span;
 use skein_testkit::effort::scaled;
 use tempfile::TempDir;
 
-use self::{
-    catalog::{CatalogFault, CatalogFaults, MANIFESTS, urge},
-    fleet::{Fleet, Link, other_binary},
-    old_log::{RECORDS, SEGMENTS, SEGMENTS_OF_HALF_AN_HOUR, leave_log},
-};
+use self::catalog::{CatalogFault, CatalogFaults, MANIFESTS, urge};
 use crate::{
     storage::stores::start_bucket,
     support::{
+        fleet::{Fleet, Link, other_binary},
         harness::{
             self, Client, Compression, Findings, PATIENCE, Server, Transport, merge, until, wait,
         },
+        old_log::{RECORDS, SEGMENTS, SEGMENTS_OF_HALF_AN_HOUR, leave_log},
         otlp::{self, TraceId},
     },
 };
@@ -695,59 +691,6 @@ fn open_logs(bucket: &Bucket) -> BTreeMap<String, Value> {
 }
 
 #[test]
-fn faults_lose_and_double_nothing() {
-    let test = "faults_lose_and_double_nothing";
-    let seed = harness::seed(test);
-    let seconds = scaled(15);
-    let mut trial = Trial::start(seed, 3);
-    trial.add_troubles();
-    let mut chaos = Chaos {
-        fleet: &mut trial.fleet,
-        bucket: &trial.bucket,
-        catalog: &trial.catalog,
-        random: StdRng::seed_from_u64(seed.wrapping_sub(1)),
-        recoveries: Vec::new(),
-        counts: BTreeMap::new(),
-        next_name: 3,
-        began: trial.ledger.began,
-    };
-    // Some orders of faults keep the clients waiting for most of a short run. In that case the
-    // faults continue until there are enough answers.
-    let is_over = |elapsed: Duration| {
-        let after = elapsed.checked_sub(Duration::from_secs(seconds));
-        after.is_some_and(|after| trial.ledger.has_enough() || after > PATIENCE)
-    };
-    let answers = || trial.ledger.answered.load(SeqCst);
-    let (mut answered, mut silent_since) = (0, Instant::now());
-    while !is_over(chaos.began.elapsed()) {
-        let pause = Duration::from_millis(chaos.random.random_range(200..2500));
-        std::thread::park_timeout(pause);
-        chaos.recover(|at| at <= Instant::now());
-        chaos.fleet.end_those_that_left();
-        chaos.fleet.restart_refused();
-        if answers() > answered {
-            (answered, silent_since) = (answers(), Instant::now());
-        } else if silent_since.elapsed() > SILENCE_MAX {
-            // Faults can break off the takeover of an old log again and again. Then no answer would
-            // be checked.
-            chaos.tell("calm", "");
-            chaos.recover(|_| true);
-            until("answers without faults", PATIENCE, || {
-                chaos.fleet.restart_refused();
-                answers() > answered + 20
-            });
-        }
-        trial.peak = trial.peak.take().max(chaos.fleet.peak_bytes());
-        chaos.fault();
-    }
-    chaos.recover(|_| true);
-    println!("{:?}", chaos.counts);
-    // A fault may hit a process between the end of a log and the removal of its segments. Ingesters
-    // remove such segments later, in rare cases after a day.
-    println!("segments that are left of ended logs: {:?}", trial.finish());
-}
-
-#[test]
 fn ingesters_come_and_go_under_load() {
     let test = "ingesters_come_and_go_under_load";
     let seed = harness::seed(test);
@@ -766,4 +709,62 @@ fn ingesters_come_and_go_under_load() {
     until("spans at the last ingester", PATIENCE, || trial.ledger.closed().len() > before + 5);
     until("enough answers", PATIENCE, || trial.ledger.has_enough());
     assert_eq!(trial.finish(), Vec::<String>::new(), "segments that are left");
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    #[test]
+    fn faults_lose_and_double_nothing() {
+        let test = "faults_lose_and_double_nothing";
+        let seed = harness::seed(test);
+        let seconds = scaled(15);
+        let mut trial = Trial::start(seed, 3);
+        trial.add_troubles();
+        let mut chaos = Chaos {
+            fleet: &mut trial.fleet,
+            bucket: &trial.bucket,
+            catalog: &trial.catalog,
+            random: StdRng::seed_from_u64(seed.wrapping_sub(1)),
+            recoveries: Vec::new(),
+            counts: BTreeMap::new(),
+            next_name: 3,
+            began: trial.ledger.began,
+        };
+        // Some orders of faults keep the clients waiting for most of a short run. In that case the
+        // faults continue until there are enough answers.
+        let is_over = |elapsed: Duration| {
+            let after = elapsed.checked_sub(Duration::from_secs(seconds));
+            after.is_some_and(|after| trial.ledger.has_enough() || after > PATIENCE)
+        };
+        let answers = || trial.ledger.answered.load(SeqCst);
+        let (mut answered, mut silent_since) = (0, Instant::now());
+        while !is_over(chaos.began.elapsed()) {
+            let pause = Duration::from_millis(chaos.random.random_range(200..2500));
+            std::thread::park_timeout(pause);
+            chaos.recover(|at| at <= Instant::now());
+            chaos.fleet.end_those_that_left();
+            chaos.fleet.restart_refused();
+            if answers() > answered {
+                (answered, silent_since) = (answers(), Instant::now());
+            } else if silent_since.elapsed() > SILENCE_MAX {
+                // Faults can break off the takeover of an old log again and again. Then no answer would
+                // be checked.
+                chaos.tell("calm", "");
+                chaos.recover(|_| true);
+                until("answers without faults", PATIENCE, || {
+                    chaos.fleet.restart_refused();
+                    answers() > answered + 20
+                });
+            }
+            trial.peak = trial.peak.take().max(chaos.fleet.peak_bytes());
+            chaos.fault();
+        }
+        chaos.recover(|_| true);
+        println!("{:?}", chaos.counts);
+        // A fault may hit a process between the end of a log and the removal of its segments. Ingesters
+        // remove such segments later, in rare cases after a day.
+        println!("segments that are left of ended logs: {:?}", trial.finish());
+    }
 }

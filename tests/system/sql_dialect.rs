@@ -29,7 +29,7 @@ fn generated_statements_agree_with_duckdb() {
     let client = server.client();
     let compare = |action: &str, url: String, number: usize| {
         let mut command = Command::new(&python);
-        command.arg("-B").arg(tests_dir().join("query/sql_dialect/compare.py")).arg(action);
+        command.arg("-B").arg(tests_dir().join("system/sql_dialect/compare.py")).arg(action);
         command.args([url, seed.to_string(), number.to_string()]);
         tools::run_with_input(&mut command, b"")
     };

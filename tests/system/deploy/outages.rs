@@ -21,9 +21,9 @@ use tempfile::TempDir;
 
 use super::{chart, monitoring::dashboard_queries};
 use crate::{
-    distributed::chaos::fleet::Fleet,
     ingest::generator::prometheus::Prometheus,
     support::{
+        fleet::Fleet,
         harness::{
             Client, Compression, Findings, PATIENCE, Server, TIMER_SPEEDUP, Transport, merge,
             spawn, until, wait,

@@ -82,7 +82,7 @@ fn summary(objects: &[Value], notes: &Value) -> Value {
 #[test]
 fn values_work_or_are_named() {
     let helm = tools::program("helm");
-    let cases = std::fs::read(tests_dir().join("operations/deploy/values.yaml")).unwrap();
+    let cases = std::fs::read(tests_dir().join("system/deploy/values.yaml")).unwrap();
     let cases: BTreeMap<String, Case> = serde_yaml_ng::from_slice(&cases).unwrap();
     let mut findings = Findings::new();
     for (name, case) in cases {

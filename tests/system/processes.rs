@@ -14,118 +14,25 @@ use tempfile::TempDir;
 
 use crate::{
     clients::cli,
-    distributed::chaos::fleet::Fleet,
     operations::tls::Authority,
     query::{
         sql_truth,
         truth::{self, Depth},
     },
     support::{
+        fleet::Fleet,
         harness::{
             self, Addresses, Client, Compression, Findings, PATIENCE, Server, Transport,
             nothing_is_cut, tests_dir, until, wait,
         },
-        otlp, tools,
+        otlp,
+        processes::Processes,
+        tools,
     },
 };
 
 /// The time of the recorded shop, in seconds.
 const SECONDS: (u64, u64) = (1_674_986_000, 1_674_990_000);
-
-/// The processes, and where each listens: by name and port.
-pub struct Processes {
-    command: Child,
-    listening: BTreeMap<(String, String), String>,
-    _dir: TempDir,
-}
-
-impl Processes {
-    pub fn start(arguments: &[&str]) -> Self {
-        Self::start_with_key(arguments, "")
-    }
-
-    /// Starts a cluster that asks for keys. The command itself asks it for its members.
-    fn start_with_key(arguments: &[&str], key: &str) -> Self {
-        let dir = TempDir::new().unwrap();
-        // Tests send so little that each tenant would have only one ingester.
-        let mut settings = json!({
-            "cluster": { "timer_speedup": harness::TIMER_SPEEDUP },
-            "overrides": { "defaults": { "ingestion": { "tenant_shard_size": 100 } } },
-        });
-        // The command takes only one `--config`.
-        let mut arguments = arguments.to_vec();
-        if let Some(at) = arguments.iter().position(|argument| *argument == "--config") {
-            harness::merge(&mut settings, serde_yaml_ng::from_str(arguments[at + 1]).unwrap());
-            arguments.drain(at..at + 2);
-        }
-        let mut command = Command::new(harness::binary())
-            .env("SKEIN_KEY", key)
-            .arg("cluster")
-            .arg("--dir")
-            .arg(dir.path())
-            .args(arguments)
-            .args(["--config", &settings.to_string()])
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut listening = BTreeMap::new();
-        let output = BufReader::new(command.stdout.take().unwrap());
-        for line in output.lines() {
-            let line = line.unwrap();
-            if line.starts_with("skein: cluster ready") {
-                return Self { command, listening, _dir: dir };
-            }
-            let words: Vec<&str> = line.split_whitespace().collect();
-            if let [name, port @ .., address] = &words[..] {
-                listening.insert(((*name).to_owned(), port.join(" ")), (*address).to_owned());
-            }
-        }
-        panic!("the cluster ended before it was ready: {:?}", command.wait());
-    }
-
-    fn at(&self, name: &str, port: &str) -> SocketAddr {
-        let found = self.listening.get(&(name.to_owned(), port.to_owned()));
-        found.unwrap_or_else(|| panic!("{name} {port}: {:?}", self.listening)).parse().unwrap()
-    }
-
-    /// Returns where a process listens, by the name of the port.
-    pub fn ports(&self, name: &str) -> BTreeMap<String, SocketAddr> {
-        let of_process = self.listening.iter().filter(|((process, _), _)| process == name);
-        // The first entry is the number of the process.
-        let ports = of_process.filter_map(|((_, port), at)| Some((port.clone(), at.parse().ok()?)));
-        ports.collect()
-    }
-
-    pub fn client(&self) -> Client {
-        Client::new(Addresses {
-            http: self.at("query-frontend-0", "http"),
-            grpc: self.at("query-frontend-0", "grpc"),
-            otlp_grpc: self.at("distributor-0", "otlp grpc"),
-            otlp_http: self.at("distributor-0", "otlp http"),
-        })
-    }
-
-    /// Ends a process with SIGKILL.
-    pub fn kill(&self, name: &str) {
-        let pid = &self.listening[&(name.to_owned(), "process".to_owned())];
-        assert!(Command::new("kill").args(["-9", pid]).status().unwrap().success());
-    }
-
-    /// Stops everything as Ctrl-C does.
-    fn stop(mut self) -> bool {
-        let pid = self.command.id().to_string();
-        assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
-        self.command.wait().unwrap().success()
-    }
-}
-
-impl Drop for Processes {
-    fn drop(&mut self) {
-        // SIGTERM makes the command end its processes. After `stop`, this call fails as expected.
-        drop(Command::new("kill").arg(self.command.id().to_string()).status());
-        drop(self.command.wait());
-    }
-}
 
 fn load(otlp_http: SocketAddr) {
     load_file(otlp_http, "cli/src/demo-data/trainticket.otlp.zst", &[]);

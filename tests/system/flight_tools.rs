@@ -6,9 +6,9 @@ use serde_json::json;
 
 use crate::{
     clients::cli,
-    distributed::processes::Processes,
     support::{
         harness::{PATIENCE, Server, until, wait},
+        processes::Processes,
         tools::{Helper, program, python, run_python},
     },
 };

@@ -99,6 +99,7 @@ async fn relay(port: u16, link: watch::Receiver<Link>) {
 impl Fleet {
     /// Makes a fleet without processes. `settings` are those that all have.
     pub fn new(dir: &Path, settings: Value) -> Self {
+        super::assert_system_test();
         Self { dir: dir.to_owned(), settings, seeds: Vec::new(), members: Vec::new() }
     }
 

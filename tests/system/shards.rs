@@ -6,12 +6,10 @@ use std::{fs, ops::Range};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::{
-    distributed::chaos::fleet::Fleet,
-    support::{
-        harness::{self, Client, Compression, PATIENCE, Transport, until, wait},
-        otlp,
-    },
+use crate::support::{
+    fleet::Fleet,
+    harness::{self, Client, Compression, PATIENCE, Transport, until, wait},
+    otlp,
 };
 
 /// Three ingesters and two distributors, which choose the sizes of shards themselves.

@@ -1,7 +1,7 @@
 //! Proves that clients that cannot decode dictionaries get plain columns over Flight SQL.
 
-use crate::clients::flight::{TENANT, expected, loaded};
 use crate::support::tools::{python, run_python};
+use crate::system::flight::{TENANT, expected, loaded};
 
 /// How Arrow's JDBC driver names itself since version 19, and before.
 const DRIVERS: [&str; 2] =
