@@ -14,16 +14,16 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    # .ci/setup installs Debian packages. --init reaps the processes that tests leave behind.
+    # .ci/setup installs Debian packages. --init reaps the processes that tests leave behind. The tests of full disks mount a tmpfs.
     container:
       image: rust:1.95-bookworm
-      options: --init --shm-size=1g
+      options: --init --shm-size=1g --cap-add=SYS_ADMIN --security-opt apparmor=unconfined --sysctl net.ipv6.conf.all.disable_ipv6=0
     timeout-minutes: 300
     env:
       SCRIPT: ${{ inputs.script || '.ci/run' }}
       SKEIN_CI_TARGET: /tmp/target
     steps:
-      # .ci/upgrade builds the last release from the history.
+      # .ci/last-release builds the last release from the history.
       - uses: actions/checkout@v5
         with: { fetch-depth: 0, persist-credentials: false }
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"

@@ -1,5 +1,5 @@
 // People with a real server: they find a planted cause with the mouse and with keys alone, and nothing
-// that they are shown is markup of others. `tests/clients/ui.rs` starts the server and names it; without it,
+// that they are shown is markup of others. `tests/system/ui.rs` starts the server and names it; without it,
 // `SKEIN=PROGRAM npm run browse` starts one.
 //
 // The machine may be busy. So each test waits for what a reader would see: an element with the text of the
