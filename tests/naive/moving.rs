@@ -21,7 +21,7 @@ use skein_testkit::{
 use super::{
     Case, MetricsCase, Question, RollupCase,
     engines::{Engines, policy_of, settings, spans},
-    stride, structure, tables,
+    structure, tables,
     traces::{Dataset, PLACES},
 };
 use crate::{

@@ -2,10 +2,9 @@
 //! death of an ingester loses and doubles nothing.
 
 use std::{
-    collections::BTreeMap,
     io::{BufRead, BufReader},
     net::SocketAddr,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
 use serde_json::{Value, json};

@@ -39,11 +39,7 @@ use skein_spans::{
     builder::{SpanBuilder, SpanFields},
     set::SpanSet,
 };
-use skein_testkit::{
-    effort::{sample_or_all, scaled},
-    random::Random,
-    world::World,
-};
+use skein_testkit::{effort::sample_or_all, random::Random, world::World};
 
 use super::*;
 use crate::service::{SqlService, engine::EngineSettings};

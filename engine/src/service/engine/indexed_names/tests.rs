@@ -29,7 +29,7 @@ use skein_spans::{
     builder::{SpanBuilder, SpanFields},
 };
 use skein_testkit::{
-    effort::{sample_or_all, scaled},
+    effort::sample_or_all,
     otlp::attribute as pair,
     random::seed,
     world::{World, new_catalog},
