@@ -40,6 +40,9 @@ use super::{
 /// or not at all. Raise the offset whenever these rules change.
 const ROLLUP_REVISION: u32 = Tables::VERSION + 1;
 
+/// Ten times the gossip keeps half a core busy in an unoptimised cluster of seven processes.
+const GOSSIP_SPEEDUP_MAX: u32 = 2;
+
 /// The cluster as this process sees it.
 #[derive(Clone)]
 pub struct Joined {
@@ -99,7 +102,7 @@ pub async fn join(
         proof: admission.own_proof(),
     };
     tracing::info!(name = holder.instance, address = own.address, "joining the cluster");
-    let members = Membership::start(membership.sped_up(timer_speedup), own)
+    let members = Membership::start(membership.sped_up(timer_speedup.min(GOSSIP_SPEEDUP_MAX)), own)
         .await
         .map_err(|error| Error::unavailable("joining the cluster").with_source(error))?;
     let members = Arc::new(members);

@@ -32,7 +32,7 @@ use crate::{
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The value of `cluster.timer_speedup` in tests.
-pub const TIMER_SPEEDUP: u32 = 10;
+pub const TIMER_SPEEDUP: u32 = 5;
 
 /// Returns the binary under test.
 pub fn binary() -> &'static Path {
