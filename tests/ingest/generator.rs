@@ -382,7 +382,7 @@ mod system {
         let expected: BTreeMap<String, BTreeMap<String, Vec<Value>>> =
             serde_json::from_reader(zstd::Decoder::new(file).unwrap()).unwrap();
         let mut findings = Findings::new();
-        for (dataset, metrics) in &expected {
+        for (dataset, metrics) in expected.iter().filter(|it| otlp::datasets().contains(&&**it.0)) {
             load(server.client(), &prometheus, dataset);
             // A call from outside counts only after its server span has waited in vain for a client
             // span.
@@ -633,43 +633,6 @@ mod system {
         }
     }
 
-    /// Each ingester counts the spans that it keeps. Their sum is right, also after one has died and
-    /// another one has taken over its spans.
-    #[test]
-    fn a_cluster_counts_every_span_once() {
-        let prometheus = tools::required(Prometheus::start());
-        let mut settings = settings(json!([{ "url": prometheus.write_url() }]), json!({}));
-        merge(&mut settings, json!({ "multitenancy_enabled": true }));
-        let settings = settings.to_string();
-        let cluster = Processes::start(&[
-            "--ingesters",
-            "2",
-            "--queriers",
-            "1",
-            "--distributors",
-            "1",
-            "--config",
-            &settings,
-        ]);
-        let client = cluster.client();
-        let silent = call("shop", "silent", 1);
-        wait(post_without_metrics(&client, &silent));
-        load(&client, &prometheus, "deathstar");
-        let mut findings = Findings::new();
-        let edges = check_edges(&mut findings, &prometheus, "deathstar", &truth("deathstar"));
-        findings.holds("edges", edges > 1, || format!("{edges} edges"));
-        findings.finish();
-        assert_eq!(prometheus.number(&format!("sum({CALLS}{{service=\"shop\"}})")), None);
-
-        cluster.kill("ingester-1");
-        until("the other ingester to serve its spans", PATIENCE, || {
-            wait(client.search("deathstar", "{ }", (0, 2_000_000_000), 1)).status == 200
-        });
-        load(&client, &prometheus, "nodedb");
-        let spans = truth("deathstar")["spans"].as_f64();
-        assert_eq!(prometheus.number(&format!("sum({CALLS}{{tenant=\"deathstar\"}})")), spans);
-    }
-
     /// Both processes are killed while spans arrive. Every span is counted once, and the counter goes
     /// back only to zero, which Prometheus takes for a restart.
     #[test]
@@ -709,5 +672,47 @@ mod system {
             total += if after >= before { after - before } else { after };
         }
         assert_eq!((values[0], total), (0.0, 19.0), "{values:?}");
+    }
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
+
+    /// Each ingester counts the spans that it keeps. Their sum is right, also after one has died and
+    /// another one has taken over its spans.
+    #[test]
+    fn a_cluster_counts_every_span_once() {
+        let prometheus = tools::required(Prometheus::start());
+        let mut settings = settings(json!([{ "url": prometheus.write_url() }]), json!({}));
+        merge(&mut settings, json!({ "multitenancy_enabled": true }));
+        let settings = settings.to_string();
+        let cluster = Processes::start(&[
+            "--ingesters",
+            "2",
+            "--queriers",
+            "1",
+            "--distributors",
+            "1",
+            "--config",
+            &settings,
+        ]);
+        let client = cluster.client();
+        let silent = call("shop", "silent", 1);
+        wait(post_without_metrics(&client, &silent));
+        load(&client, &prometheus, "deathstar");
+        let mut findings = Findings::new();
+        let edges = check_edges(&mut findings, &prometheus, "deathstar", &truth("deathstar"));
+        findings.holds("edges", edges > 1, || format!("{edges} edges"));
+        findings.finish();
+        assert_eq!(prometheus.number(&format!("sum({CALLS}{{service=\"shop\"}})")), None);
+
+        cluster.kill("ingester-1");
+        until("the other ingester to serve its spans", PATIENCE, || {
+            wait(client.search("deathstar", "{ }", (0, 2_000_000_000), 1)).status == 200
+        });
+        load(&client, &prometheus, "nodedb");
+        let spans = truth("deathstar")["spans"].as_f64();
+        assert_eq!(prometheus.number(&format!("sum({CALLS}{{tenant=\"deathstar\"}})")), spans);
     }
 }

@@ -15,6 +15,7 @@ use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest, common::v1::any_value::Value as OtlpValue,
     trace::v1::Span,
 };
+use skein_testkit::effort::sample_or_all;
 
 use crate::operations::access::Keys;
 use crate::query::truth::{self, Depth};
@@ -182,8 +183,9 @@ mod system {
         let python = tools::python();
         let mut server = Server::start(json!({}));
         let mut findings = Findings::new();
-        let datasets = [("genai", 1), ("shellci", 1), ("onlineboutique", 10)];
-        for (name, join) in datasets {
+        let datasets =
+            &[("genai", 1), ("shellci", 1), ("onlineboutique", 10)][..sample_or_all(2, 3)];
+        for &(name, join) in datasets {
             let more = json!({ "join": join, "ahead": 4 });
             let answers =
                 send(&python, server.client(), "collector", &dataset(name), of_tenant(name), more);
@@ -201,19 +203,19 @@ mod system {
 
     #[test]
     fn recorded_spans_come_back_from_every_exporter() {
-        const TAKEN: usize = 8;
+        let taken = sample_or_all(3, 8);
         let python = tools::python();
         let server = Server::start(json!({}));
         let mut findings = Findings::new();
         // The first has links, errors, lists and very many names, the second events.
         for name in ["shellci", "trainticket"] {
-            let sent = otlp::digests(otlp::requests(name).take(TAKEN));
+            let sent = otlp::digests(otlp::requests(name).take(taken));
             for exporter in EXPORTERS {
                 let tenant = format!("{name}-{exporter}");
-                let more = json!({ "take": TAKEN });
+                let more = json!({ "take": taken });
                 let metadata = of_tenant(&tenant);
                 send(&python, server.client(), exporter, &dataset(name), metadata, more)
-                    .assert_ok(&tenant, TAKEN);
+                    .assert_ok(&tenant, taken);
                 findings.within(&tenant);
                 truth::check_traces(&mut findings, server.client(), &tenant, &sent);
             }

@@ -104,7 +104,7 @@ fn has_enough_parts(all: &BTreeMap<&str, PartCounts>, slow_metrics: usize) -> bo
     let (local, cluster) = (&all[LOCAL], &all[CLUSTER]);
     [local.searches, local.names, local.values, cluster.searches, slow_metrics]
         .iter()
-        .all(|&parts| parts > 10)
+        .all(|&parts| parts > sample_or_all(1, 10))
 }
 
 fn search(context: &str, engine: &dyn QueryService, case: &Case) -> usize {

@@ -38,9 +38,9 @@ const INTRINSIC_KINDS: [&str; 6] =
 const STATUSES: [&str; 3] = ["unset", "ok", "error"];
 /// Questions asked at the same time.
 const PARALLEL: usize = 3;
-/// Except in a soak run, a dataset with more traces than this is checked by samples.
+/// Except in a soak run, at most this many traces of a dataset are read by id.
 const TRACES_MAX: usize = 500;
-/// The searches of such a dataset are divided into this many samples.
+/// Except in a soak run, the searches of a dataset are divided into this many samples.
 const SAMPLES: usize = 3;
 
 #[test]
@@ -380,10 +380,8 @@ fn check_with_sample(
     sample: usize,
 ) {
     let truth = Truth::read(dataset);
-    let mut questions = truth.questions(depth);
-    if truth.number("traces") > sample_or_all(TRACES_MAX as u64, u64::MAX) {
-        questions = questions.into_iter().skip(sample).step_by(SAMPLES).collect();
-    }
+    let (first, stride) = sample_or_all((sample, SAMPLES), (0, 1));
+    let questions = truth.questions(depth).into_iter().skip(first).step_by(stride).collect();
     findings.within(format!("{phase}, {dataset}"));
     check_questions(findings, client, &truth, questions);
     check_overview(findings, client, &truth);

@@ -96,7 +96,7 @@ fn fifty_kills_lose_and_double_nothing() {
         "compactor": { "compaction": { "compaction_cycle": "100ms" } },
         "storage": { "trace": { "blocklist_poll": "200ms" } },
     }));
-    let (kills, mut all) = (sample_or_all(8, 50), Sent::default());
+    let (kills, mut all) = (sample_or_all(4, 50), Sent::default());
     let mut findings = Findings::new();
     for round in 1..=kills as u64 {
         let index_after = random.random_bool(0.6).then(|| random.random_range(1..=40));

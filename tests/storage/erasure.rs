@@ -134,15 +134,18 @@ fn one_process_erases_secrets_from_a_folder() {
     erase_in_one_process("one_process_erases_secrets_from_a_folder", None);
 }
 
-#[test]
-fn one_process_erases_secrets_from_a_bucket_and_its_cache() {
-    let bucket = start_bucket(Rules::default());
-    erase_in_one_process("one_process_erases_secrets_from_a_bucket_and_its_cache", Some(&bucket));
-}
-
 #[cfg(feature = "system")]
 mod system {
     use super::*;
+
+    #[test]
+    fn one_process_erases_secrets_from_a_bucket_and_its_cache() {
+        let bucket = start_bucket(Rules::default());
+        erase_in_one_process(
+            "one_process_erases_secrets_from_a_bucket_and_its_cache",
+            Some(&bucket),
+        );
+    }
 
     #[test]
     fn a_cluster_erases_secrets_although_processes_are_killed() {

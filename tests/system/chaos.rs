@@ -690,30 +690,30 @@ fn open_logs(bucket: &Bucket) -> BTreeMap<String, Value> {
     bucket.objects().iter().filter_map(open_log).collect()
 }
 
-#[test]
-fn ingesters_come_and_go_under_load() {
-    let test = "ingesters_come_and_go_under_load";
-    let seed = harness::seed(test);
-    let mut trial = Trial::start(seed, 1);
-    for number in 1..5 {
-        trial.fleet.add("ingester", format!("ingester-{number}"));
-    }
-    until("five ingesters", PATIENCE, || trial.fleet.is_ready());
-    let windows = || trial.ledger.closed().len();
-    let before = windows();
-    until("spans at five ingesters", PATIENCE, || windows() > before + 20);
-    for at in trial.fleet.running("ingester").into_iter().skip(1) {
-        trial.fleet.members[at].stop();
-    }
-    let before = trial.ledger.closed().len();
-    until("spans at the last ingester", PATIENCE, || trial.ledger.closed().len() > before + 5);
-    until("enough answers", PATIENCE, || trial.ledger.has_enough());
-    assert_eq!(trial.finish(), Vec::<String>::new(), "segments that are left");
-}
-
 #[cfg(feature = "soak")]
 mod soak {
     use super::*;
+
+    #[test]
+    fn ingesters_come_and_go_under_load() {
+        let test = "ingesters_come_and_go_under_load";
+        let seed = harness::seed(test);
+        let mut trial = Trial::start(seed, 1);
+        for number in 1..5 {
+            trial.fleet.add("ingester", format!("ingester-{number}"));
+        }
+        until("five ingesters", PATIENCE, || trial.fleet.is_ready());
+        let windows = || trial.ledger.closed().len();
+        let before = windows();
+        until("spans at five ingesters", PATIENCE, || windows() > before + 20);
+        for at in trial.fleet.running("ingester").into_iter().skip(1) {
+            trial.fleet.members[at].stop();
+        }
+        let before = trial.ledger.closed().len();
+        until("spans at the last ingester", PATIENCE, || trial.ledger.closed().len() > before + 5);
+        until("enough answers", PATIENCE, || trial.ledger.has_enough());
+        assert_eq!(trial.finish(), Vec::<String>::new(), "segments that are left");
+    }
 
     #[test]
     fn faults_lose_and_double_nothing() {

@@ -9,6 +9,7 @@ use std::{
 
 use serde_json::{Value, json};
 use skein_proto::tempo::{SearchRequest, streaming_querier_client::StreamingQuerierClient};
+use skein_testkit::effort::sample_or_all;
 use tempfile::TempDir;
 
 use crate::{
@@ -296,7 +297,9 @@ async fn streamed(client: &Client, tenant: &str, query: &str) -> u64 {
 
 /// The data sets whose questions a cluster on a small machine answers in a minute. `truth` asks one
 /// process about all.
-const SMALL: [&str; 3] = ["genai", "nodedb", "shellci"];
+fn small_datasets() -> &'static [&'static str] {
+    &["genai", "nodedb", "shellci"][..sample_or_all(2, 3)]
+}
 
 #[test]
 fn truth_files_agree_over_every_protocol() {
@@ -311,13 +314,13 @@ fn truth_files_agree_over_every_protocol() {
         TENANTS,
     ]);
     let client = &cluster.client();
-    for dataset in SMALL {
+    for dataset in small_datasets() {
         let file = format!("tests/data/{dataset}.otlp.zst");
         load_file(client.addresses.otlp_http, &file, &["--tenant", dataset]);
     }
     let python = tools::python();
     let mut findings = Findings::new();
-    for dataset in SMALL {
+    for dataset in small_datasets() {
         truth::check(&mut findings, client, dataset, "a cluster", Depth::Figures);
         let truth = std::fs::read(tests_dir().join(format!("data/{dataset}.truth.json"))).unwrap();
         let truth: Value = serde_json::from_slice(&truth).unwrap();
@@ -346,7 +349,7 @@ fn truth_files_agree_over_every_protocol() {
             }
         }
     }
-    sql_truth::check(&mut findings, client, "a cluster", &SMALL);
+    sql_truth::check(&mut findings, client, "a cluster", small_datasets());
     findings.finish();
 }
 

@@ -522,7 +522,7 @@ async fn an_ended_log_names_all_its_recent_blocks_whoever_wrote_them() {
     assert_eq!(ended().await.unwrap().len(), 1100);
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn blocks_that_cannot_be_written_hold_up_no_start_and_no_takeover() {
     let (store, [view, _]) = shared_store();
     for (number, name) in (0..).zip(["a", "b"]) {

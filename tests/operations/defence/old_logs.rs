@@ -133,19 +133,45 @@ fn a_block_waits_for_a_marker_that_is_refused_for_a_while() {
     assert!(bucket.objects().iter().any(|key| key.starts_with("@catalog/new/shop/")));
 }
 
-#[test]
-fn blocks_go_without_markers_if_the_policy_never_allows_them() {
-    let bucket = start_bucket(Rules::default());
-    bucket.intercept(|request| async move { is_write_of_marker(&request).then_some(403) });
-    let server = Server::start(settings(&bucket));
-    send(server.client(), "shop", [0]);
-    server.client().flush();
-    assert!(server.log().contains("find the block only by listing"));
-    assert!(bucket.objects().iter().any(|key| key.ends_with("/meta.json")));
-}
-
 #[cfg(feature = "system")]
 mod system {
+    use super::*;
+
+    #[test]
+    fn blocks_go_without_markers_if_the_policy_never_allows_them() {
+        let bucket = start_bucket(Rules::default());
+        bucket.intercept(|request| async move { is_write_of_marker(&request).then_some(403) });
+        let server = Server::start(settings(&bucket));
+        send(server.client(), "shop", [0]);
+        server.client().flush();
+        assert!(server.log().contains("find the block only by listing"));
+        assert!(bucket.objects().iter().any(|key| key.ends_with("/meta.json")));
+    }
+
+    #[test]
+    fn hanging_writes_are_given_up_and_make_the_process_unready() {
+        let bucket = start_bucket(Rules::default());
+        let server = Server::start(settings(&bucket));
+        let client = server.client();
+        bucket.intercept(|request| async move {
+            if is_write_of_log(&request) { pending().await } else { None }
+        });
+        for _ in 0..4 {
+            assert!(wait(try_send(client, "t", spans([0]))).unwrap_err().retryable);
+        }
+        let ready = || wait(client.get("", "/ready", &[]));
+        until("/ready to fail", PATIENCE, || ready().status == 503);
+        assert!(ready().text().contains("cannot store spans"), "{}", ready().text());
+        // The writes that hang are never answered, and no sender comes while the process is not ready.
+        bucket.intercept(|_| async { None });
+        until("/ready to succeed", PATIENCE, || ready().status == 200);
+        send(client, "t", [0]);
+        assert_eq!(count(client, "t"), 1);
+    }
+}
+
+#[cfg(feature = "soak")]
+mod soak {
     use super::*;
 
     #[test]
@@ -205,26 +231,5 @@ mod system {
         server.restart();
         let found: usize = (0..TENANTS).map(|number| count(server.client(), &tenant(number))).sum();
         assert_eq!(found, sent.load(SeqCst));
-    }
-
-    #[test]
-    fn hanging_writes_are_given_up_and_make_the_process_unready() {
-        let bucket = start_bucket(Rules::default());
-        let server = Server::start(settings(&bucket));
-        let client = server.client();
-        bucket.intercept(|request| async move {
-            if is_write_of_log(&request) { pending().await } else { None }
-        });
-        for _ in 0..4 {
-            assert!(wait(try_send(client, "t", spans([0]))).unwrap_err().retryable);
-        }
-        let ready = || wait(client.get("", "/ready", &[]));
-        until("/ready to fail", PATIENCE, || ready().status == 503);
-        assert!(ready().text().contains("cannot store spans"), "{}", ready().text());
-        // The writes that hang are never answered, and no sender comes while the process is not ready.
-        bucket.intercept(|_| async { None });
-        until("/ready to succeed", PATIENCE, || ready().status == 200);
-        send(client, "t", [0]);
-        assert_eq!(count(client, "t"), 1);
     }
 }

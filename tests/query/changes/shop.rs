@@ -165,6 +165,11 @@ print(json.dumps(flight.connect('grpc://' + address).do_get(ticket, options).rea
             assert_eq!(serde_json::from_str::<Vec<Value>>(&found).unwrap(), expected);
         }
     }
+}
+
+#[cfg(feature = "soak")]
+mod soak {
+    use super::*;
 
     #[test]
     fn a_cluster_gives_the_answers_of_one_process() {
@@ -191,11 +196,6 @@ print(json.dumps(flight.connect('grpc://' + address).do_get(ticket, options).rea
             assert_eq!(answers(client, ""), expected.0, "after the flush of {ingester}");
         }
     }
-}
-
-#[cfg(feature = "soak")]
-mod soak {
-    use super::*;
 
     #[test]
     fn storing_and_the_order_of_sending_change_no_answer() {

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use serde_json::json;
+use skein_testkit::effort::sample_or_all;
 
 use super::{SECOND, now, own_port, send_order, start};
 use crate::{
@@ -89,7 +90,7 @@ mod system {
 
     #[test]
     fn the_old_paths_answer_as_jaeger_does() {
-        compare(100);
+        compare(sample_or_all(15, 100));
     }
 
     #[test]

@@ -43,21 +43,6 @@ fn index_until_killed(
     held.load(SeqCst) > 0
 }
 
-#[test]
-fn a_marker_without_a_meta_is_skipped_and_the_log_has_the_spans() {
-    let mut shop = BucketServer::indexed(json!({}));
-    let (markers, metas) = (shop.objects(MARKERS).len(), shop.metas());
-    shop.send_round();
-    assert!(index_until_killed(&mut shop, |request| request.ends_with("/meta.json")));
-    assert!(shop.objects(MARKERS).len() > markers, "the marker is written before the meta");
-    assert_eq!(shop.metas(), metas);
-    // The block of this marker never comes.
-    shop.bucket.set_object(&format!("{MARKERS}{}", BlockId::random()), Some("".into()));
-    shop.server.restart();
-    shop.assert_exact("after the kill");
-    shop.assert_recovers("after the kill");
-}
-
 /// Kills an indexing job at its first write, another one at its second write, and so on. The writes are
 /// those of patches, the index segment, the manifest, the metas of patches and the marks of replaced blocks.
 fn kill_at_each_write(merges: bool) {
@@ -87,55 +72,75 @@ fn kill_at_each_write(merges: bool) {
     panic!("an indexing job of one block makes 100 writes");
 }
 
-#[test]
-fn a_kill_at_each_write_of_an_indexing_that_patches() {
-    kill_at_each_write(false);
-}
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
 
-#[test]
-fn a_kill_at_each_write_of_an_indexing_that_merges() {
-    kill_at_each_write(true);
-}
-
-/// The process has died after it wrote a block, but before it removed the block's part of the log.
-/// Another process has indexed the block since.
-#[test]
-fn a_log_whose_blocks_are_indexed_is_not_stored_again() {
-    for merges in [false, true] {
-        let mut shop = BucketServer::start(merging(merges));
-        shop.index_round();
+    #[test]
+    fn a_marker_without_a_meta_is_skipped_and_the_log_has_the_spans() {
+        let mut shop = BucketServer::indexed(json!({}));
+        let (markers, metas) = (shop.objects(MARKERS).len(), shop.metas());
         shop.send_round();
-        let log = tempfile::tempdir().unwrap();
-        copy(&shop.server.wal(), log.path());
-        shop.client().run_indexing();
-        shop.server.kill();
-        let metas = shop.metas();
-        // The markers go a minute after the indexing job.
-        shop.remove(MARKERS);
-        fs::remove_dir_all(shop.server.wal()).unwrap();
-        copy(log.path(), &shop.server.wal());
+        assert!(index_until_killed(&mut shop, |request| request.ends_with("/meta.json")));
+        assert!(shop.objects(MARKERS).len() > markers, "the marker is written before the meta");
+        assert_eq!(shop.metas(), metas);
+        // The block of this marker never comes.
+        shop.bucket.set_object(&format!("{MARKERS}{}", BlockId::random()), Some("".into()));
         shop.server.restart();
-        shop.assert_exact("replayed");
-        shop.client().flush();
-        assert_eq!(shop.metas(), metas, "merges: {merges}");
-        shop.assert_recovers("replayed");
+        shop.assert_exact("after the kill");
+        shop.assert_recovers("after the kill");
     }
-}
 
-#[test]
-fn answers_stay_exact_while_the_compactor_is_away() {
-    let mut shop = BucketServer::indexed(json!({}));
-    shop.server.configure(without_compactor());
-    shop.restart();
-    let indexed = shop.manifest().totals();
-    for round in 0..4 {
-        shop.flush_round();
-        shop.assert_exact(&format!("unindexed round {round}"));
+    #[test]
+    fn a_kill_at_each_write_of_an_indexing_that_patches() {
+        kill_at_each_write(false);
     }
-    shop.restart();
-    shop.assert_exact("restarted");
-    assert_eq!(shop.manifest().totals(), indexed);
-    shop.server.configure(json!({ "compactor": { "disabled": false } }));
-    shop.restart();
-    shop.assert_recovers("the compactor is back");
+
+    #[test]
+    fn a_kill_at_each_write_of_an_indexing_that_merges() {
+        kill_at_each_write(true);
+    }
+
+    /// The process has died after it wrote a block, but before it removed the block's part of the log.
+    /// Another process has indexed the block since.
+    #[test]
+    fn a_log_whose_blocks_are_indexed_is_not_stored_again() {
+        for merges in [false, true] {
+            let mut shop = BucketServer::start(merging(merges));
+            shop.index_round();
+            shop.send_round();
+            let log = tempfile::tempdir().unwrap();
+            copy(&shop.server.wal(), log.path());
+            shop.client().run_indexing();
+            shop.server.kill();
+            let metas = shop.metas();
+            // The markers go a minute after the indexing job.
+            shop.remove(MARKERS);
+            fs::remove_dir_all(shop.server.wal()).unwrap();
+            copy(log.path(), &shop.server.wal());
+            shop.server.restart();
+            shop.assert_exact("replayed");
+            shop.client().flush();
+            assert_eq!(shop.metas(), metas, "merges: {merges}");
+            shop.assert_recovers("replayed");
+        }
+    }
+
+    #[test]
+    fn answers_stay_exact_while_the_compactor_is_away() {
+        let mut shop = BucketServer::indexed(json!({}));
+        shop.server.configure(without_compactor());
+        shop.restart();
+        let indexed = shop.manifest().totals();
+        for round in 0..4 {
+            shop.flush_round();
+            shop.assert_exact(&format!("unindexed round {round}"));
+        }
+        shop.restart();
+        shop.assert_exact("restarted");
+        assert_eq!(shop.manifest().totals(), indexed);
+        shop.server.configure(json!({ "compactor": { "disabled": false } }));
+        shop.restart();
+        shop.assert_recovers("the compactor is back");
+    }
 }

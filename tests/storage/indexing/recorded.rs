@@ -94,25 +94,6 @@ fn with_live_piece(datasets: &[&str], merges: bool) -> Server {
     server
 }
 
-#[test]
-fn one_process_holds_the_truth_before_and_after_patches() {
-    let (mut server, mut findings) = (with_live_piece(checked_datasets(), false), Findings::new());
-    check(&mut findings, server.client(), checked_datasets(), "indexed and live");
-    server.client().flush();
-    check(&mut findings, server.client(), checked_datasets(), "indexed and unindexed");
-    server.client().run_indexing();
-    check(&mut findings, server.client(), checked_datasets(), "indexed");
-    server.stop();
-    server.restart();
-    tempo_blocks::check(&mut findings, &server, "indexed and restarted", Depth::Everything);
-    for dataset in checked_datasets() {
-        let sent: HashMap<_, _> = otlp::digests(otlp::requests(dataset));
-        findings.within(format!("{dataset}, every trace by id"));
-        truth::check_traces(&mut findings, server.client(), dataset, &sent);
-    }
-    findings.finish();
-}
-
 /// Skein would count copies once, so the test also counts what the files hold.
 #[test]
 fn an_export_has_each_span_of_patched_traces_once() {
@@ -145,6 +126,26 @@ fn an_export_has_each_span_of_patched_traces_once() {
 #[cfg(feature = "system")]
 mod system {
     use super::*;
+
+    #[test]
+    fn one_process_holds_the_truth_before_and_after_patches() {
+        let (mut server, mut findings) =
+            (with_live_piece(checked_datasets(), false), Findings::new());
+        check(&mut findings, server.client(), checked_datasets(), "indexed and live");
+        server.client().flush();
+        check(&mut findings, server.client(), checked_datasets(), "indexed and unindexed");
+        server.client().run_indexing();
+        check(&mut findings, server.client(), checked_datasets(), "indexed");
+        server.stop();
+        server.restart();
+        tempo_blocks::check(&mut findings, &server, "indexed and restarted", Depth::Everything);
+        for dataset in checked_datasets() {
+            let sent: HashMap<_, _> = otlp::digests(otlp::requests(dataset));
+            findings.within(format!("{dataset}, every trace by id"));
+            truth::check_traces(&mut findings, server.client(), dataset, &sent);
+        }
+        findings.finish();
+    }
 
     #[test]
     fn a_cluster_holds_the_truth_before_and_after_indexing() {

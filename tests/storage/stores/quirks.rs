@@ -98,35 +98,6 @@ fn the_settings_say_how_often_a_request_is_sent() {
     }
 }
 
-#[test]
-fn a_log_works_without_quotes_without_batches_and_with_one_write_per_second() {
-    let bucket = start_bucket(Rules { conditions: Conditions::WithoutQuotes, ..Rules::default() });
-    let written = Mutex::new(HashMap::<String, Instant>::new());
-    bucket.intercept(move |request| {
-        let mut written = written.lock().unwrap();
-        written.retain(|_, at| at.elapsed() < Duration::from_secs(1));
-        let status = match request {
-            _ if request.starts_with("POST ?delete") => Some(501),
-            _ if written.contains_key(&request) => Some(429),
-            _ if request.starts_with("PUT") => written.insert(request, Instant::now()).and(None),
-            _ => None,
-        };
-        async move { status }
-    });
-    let prefix = json!({ "storage": { "trace": { "s3": { "prefix": "a b+c" } } } });
-    let mut server = Server::start(on_bucket(&bucket, prefix));
-    (0..3).for_each(|number| send(server.client(), "t", [number]));
-    server.kill();
-    server.restart();
-    assert_eq!(count(server.client(), "t"), 3);
-    server.stop();
-    let objects = bucket.objects();
-    assert!(
-        !objects.iter().any(|key| key.contains(SEGMENTS) || key.contains("trial")),
-        "{objects:?}"
-    );
-}
-
 /// Sends `method` for the keeping of all `traces` at once, and returns the statuses.
 fn keep_all(server: &Server, method: &str, traces: &[String]) -> Vec<u16> {
     let request = async |id: &String| {
@@ -231,6 +202,38 @@ fn start_minio() -> Result<tools::Helper, String> {
 #[cfg(feature = "system")]
 mod system {
     use super::*;
+
+    #[test]
+    fn a_log_works_without_quotes_without_batches_and_with_one_write_per_second() {
+        let bucket =
+            start_bucket(Rules { conditions: Conditions::WithoutQuotes, ..Rules::default() });
+        let written = Mutex::new(HashMap::<String, Instant>::new());
+        bucket.intercept(move |request| {
+            let mut written = written.lock().unwrap();
+            written.retain(|_, at| at.elapsed() < Duration::from_secs(1));
+            let status = match request {
+                _ if request.starts_with("POST ?delete") => Some(501),
+                _ if written.contains_key(&request) => Some(429),
+                _ if request.starts_with("PUT") => {
+                    written.insert(request, Instant::now()).and(None)
+                }
+                _ => None,
+            };
+            async move { status }
+        });
+        let prefix = json!({ "storage": { "trace": { "s3": { "prefix": "a b+c" } } } });
+        let mut server = Server::start(on_bucket(&bucket, prefix));
+        (0..3).for_each(|number| send(server.client(), "t", [number]));
+        server.kill();
+        server.restart();
+        assert_eq!(count(server.client(), "t"), 3);
+        server.stop();
+        let objects = bucket.objects();
+        assert!(
+            !objects.iter().any(|key| key.contains(SEGMENTS) || key.contains("trial")),
+            "{objects:?}"
+        );
+    }
 
     #[test]
     fn a_small_load_costs_a_quarter_of_five_writes_per_second() {

@@ -50,6 +50,7 @@ use skein_spans::{
 };
 use skein_store::StorageSettings;
 use skein_testkit::{
+    effort::sample_or_all,
     sources::TestLive,
     world::{World, new_catalog, put_spans},
 };
@@ -115,6 +116,8 @@ struct RefusesOnce {
     grown: AtomicUsize,
     refuse: usize,
     refused: Mutex<Option<String>>,
+    /// The holders whose growth does not count.
+    spared: Mutex<BTreeSet<String>>,
 }
 
 impl std::fmt::Display for RefusesOnce {
@@ -137,7 +140,8 @@ impl MemoryPool for RefusesOnce {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> DataFusionResult<()> {
-        if self.grown.fetch_add(1, SeqCst) == self.refuse {
+        let is_spared = self.spared.lock().unwrap().contains(reservation.consumer().name());
+        if !is_spared && self.grown.fetch_add(1, SeqCst) == self.refuse {
             *self.refused.lock().unwrap() = Some(reservation.consumer().name().to_owned());
             return Err(DataFusionError::ResourcesExhausted("refused".into()));
         }
@@ -180,6 +184,7 @@ impl Engines {
             grown: AtomicUsize::new(0),
             refuse,
             refused: Mutex::default(),
+            spared: Mutex::default(),
         });
         // Turn off the cache of partial series. If this cache is refused memory, the query succeeds
         // without it, but the tests expect an error after each refusal.
@@ -332,8 +337,12 @@ async fn any_refused_reservation_ends_the_query_and_frees_all_memory() {
     let world = Engines::new().await;
     let mut refused = BTreeSet::new();
     for ask in ASKS {
+        let mut of_query = BTreeSet::new();
         for refuse in 0.. {
-            let (engine, pool) = world.refusing(refuse);
+            // The sample is the first growth of each holder.
+            let (at, spared) = sample_or_all((0, of_query.clone()), (refuse, BTreeSet::new()));
+            let (engine, pool) = world.refusing(at);
+            *pool.spared.lock().unwrap() = spared;
             let result = ask.of(&engine).await;
             nothing_is_held(&*pool, &format!("{ask:?}, refused at {refuse}")).await;
             match pool.refused.lock().unwrap().take() {
@@ -344,6 +353,7 @@ async fn any_refused_reservation_ends_the_query_and_frees_all_memory() {
                         (ErrorKind::Exhausted, true),
                         "{ask:?}: {holder}: {error}"
                     );
+                    of_query.insert(holder.clone());
                     refused.insert(holder);
                 }
                 None => {
