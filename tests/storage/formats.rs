@@ -85,7 +85,9 @@ fn data_of_released_versions_opens_whole() {
                 let parameters = [("q", &**query), ("start", "1600000000"), ("end", "1800000000")];
                 let reply = wait(server.client().get(tenant, "/api/metrics/query", &parameters));
                 assert_eq!(reply.status, 200, "{}", reply.text());
-                let found = reply.json()["series"][0]["value"].as_f64().unwrap_or(0.);
+                let reply = reply.json();
+                let series = reply["series"].as_array().into_iter().flatten();
+                let found: f64 = series.filter_map(|it| it["value"].as_f64()).sum();
                 findings.equal(&format!("{start}: {tenant}: {query}"), *count, found);
             }
             server.kill();
