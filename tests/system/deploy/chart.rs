@@ -8,7 +8,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::support::harness::{Findings, binary, tests_dir};
-use crate::support::tools::{self};
+use crate::support::tools;
 
 /// The versions of Kubernetes whose schemas must accept the objects: the oldest that has all of
 /// them, and a new one.

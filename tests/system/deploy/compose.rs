@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::rewrite;
 use crate::support::{
     harness::{self, Addresses, Client, PATIENCE, binary, tests_dir, until, wait},
-    tools::{self},
+    tools,
 };
 
 const ORDERS: usize = 40;

@@ -17,7 +17,7 @@ use crate::{
     },
     support::{
         harness::{self, PATIENCE, TIMER_SPEEDUP, until, wait},
-        tools::{self},
+        tools,
     },
 };
 

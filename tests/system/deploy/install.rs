@@ -8,7 +8,7 @@ use std::{
 use super::runbook::{commands_of, type_in};
 use crate::support::{
     harness::{binary, tests_dir},
-    tools::{self},
+    tools,
 };
 
 /// Runs a command in `folder`, and returns what it printed.

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::chart;
 use crate::support::{
     harness::{Findings, Server, Transport, tests_dir, wait},
-    tools::{self},
+    tools,
 };
 
 /// Labels that Prometheus adds to every metric, and the label `le` of histograms.

@@ -12,7 +12,7 @@ use crate::{
         harness::{
             PATIENCE, Server, Transport, binary, merge, nothing_is_cut, tests_dir, until, wait,
         },
-        tools::{self},
+        tools,
     },
 };
 

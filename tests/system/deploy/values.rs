@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::chart;
 use crate::support::{
     harness::{Findings, tests_dir},
-    tools::{self},
+    tools,
 };
 
 #[derive(Default, Deserialize)]

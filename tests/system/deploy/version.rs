@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::support::{
     harness::{self, Server, tests_dir, wait},
     ports::free_port,
-    tools::{self},
+    tools,
 };
 
 /// Runs a script in `dir`, outside of the build that runs this test. Returns its trimmed output.

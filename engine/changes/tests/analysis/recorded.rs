@@ -6,7 +6,6 @@ use std::{
 };
 
 use serde::Deserialize;
-use skein_base::clock::Stopwatch;
 use skein_changes::{Changes, IncidentKind, SPANS_MAX};
 
 use super::store::{Store, describe, explain};
@@ -136,6 +135,8 @@ fn the_first_incident_names_the_service_that_nezhas_authors_disturbed() {
 
 #[cfg(feature = "soak")]
 mod soak {
+    use skein_base::clock::Stopwatch;
+
     use super::*;
 
     #[test]

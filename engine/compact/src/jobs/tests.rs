@@ -15,7 +15,6 @@ use std::{
 
 use futures::TryStreamExt;
 use object_store::{ObjectStoreExt, memory::InMemory};
-use prost::Message;
 use skein_blocks::open_block::OpenBlock;
 use skein_catalog::{
     BlockMeta, WalRange,

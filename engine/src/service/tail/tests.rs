@@ -12,7 +12,7 @@ use std::{
 
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use async_trait::async_trait;
-use object_store::{ObjectStoreExt, memory::InMemory};
+use object_store::memory::InMemory;
 use prometheus::Registry;
 use prost::Message;
 use skein_base::{clock::SystemClock, error::ErrorKind};

@@ -34,7 +34,7 @@ fn is_working(thread: &Path) -> bool {
 }
 
 impl Rounds {
-    /// Starts an empty bucket. Returns None if `test` is skipped.
+    /// Starts an empty bucket.
     pub fn start() -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)

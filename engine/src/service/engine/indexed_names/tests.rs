@@ -5,7 +5,6 @@
 
 use std::{ops::Deref, time::Duration};
 
-use object_store::ObjectStoreExt;
 use parking_lot::Mutex;
 use prost::Message;
 use rand::{Rng, SeedableRng, rngs::StdRng};
