@@ -366,6 +366,8 @@ test("the same with keys alone", async () => {
   assert.equal(await field.inputValue(), '{ name = "POST /checkout" }');
   await page.keyboard.press("Control+Enter");
   await page.waitForURL(/q=.*checkout/);
+  // The rows of the previous search stay until the new ones arrive.
+  await settled();
   await page.locator("tbody .cover").first().waitFor();
   await page.keyboard.press("Escape");
   await page.keyboard.press("j");
