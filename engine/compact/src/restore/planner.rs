@@ -105,7 +105,7 @@ pub(super) async fn plan(context: &Context, copies: &mut Copies) -> Result<Plan>
         );
     }
     report.warnings.extend(copies.deleted.iter().map(|id| {
-        format!("block {id} of the source was deleted before it could be copied: spans that only this block had are not restored")
+        format!("block {id} of the source was deleted before it could be copied: its spans are restored only if another block has them")
     }));
     complete(context, &survey, &changes, &mut report);
     Ok(Plan { survey, changes, report })
