@@ -1,4 +1,4 @@
-//! A cache for columns that take long to read: those of merged traces, and those of Tempo's blocks.
+//! A cache for columns that take long to read: those of Tempo blocks.
 
 use std::sync::{
     Arc,
@@ -13,8 +13,8 @@ use skein_base::{
 };
 use skein_spans::schema::{Column, EventColumn};
 
-/// The key of a cached column: the number of its source (an open block of Tempo, or a set of merged
-/// traces), its row group, and the column. For the events column, the last part lists the columns
+/// The key of a cached column: the number of its open block, its row group,
+/// and the column. For the events column, the last part lists the columns
 /// that it includes. For other columns it is empty.
 pub type ColumnKey = (u64, usize, Column, Vec<EventColumn>);
 

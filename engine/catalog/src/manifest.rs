@@ -117,6 +117,10 @@ pub struct SplitTrace {
     pub times: Ranges,
     /// The time at which its newest block was written, or at which an indexing job last failed to patch it.
     pub arrived_unix_nano: u64,
+    /// If it is too large to patch, and no span is in two of its indexed blocks: about the number of
+    /// its spans. Earlier versions drop the field, and do not remove duplicates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub distinct_spans: Option<u64>,
 }
 
 /// The description of a segment in the manifest. Its sections never change, but jobs record here which

@@ -1,5 +1,8 @@
 //! The metrics of the catalog and its polls.
 
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
 use prometheus::{Histogram, IntCounterVec, IntGaugeVec, Registry};
 use skein_base::{
     error::Result,
@@ -12,6 +15,9 @@ use super::{BlockMeta, TenantBlocks, manifest::Totals};
 /// The label in the counters of tenants beyond the limit. These tenants have no gauges.
 const OTHER_TENANTS: &str = "other-tenants";
 
+/// The most oversized traces of a tenant that have a series.
+const OVERSIZED_TRACES_MAX: usize = 10;
+
 /// Counters and gauges of the catalog and its polls.
 #[derive(Debug)]
 pub struct CatalogMetrics {
@@ -20,6 +26,9 @@ pub struct CatalogMetrics {
     bytes: IntGaugeVec,
     poll_errors: IntCounterVec,
     unreadable: IntGaugeVec,
+    oversized: IntGaugeVec,
+    /// The trace ids that `oversized` has for each tenant.
+    oversized_ids: Mutex<HashMap<TenantId, Vec<String>>>,
     poll_seconds: Histogram,
     tenants: TenantLabels,
 }
@@ -49,6 +58,12 @@ impl CatalogMetrics {
                 "Blocks that are partly or entirely unreadable",
                 &["tenant"],
             )?,
+            oversized: registry.gauges(
+                "skein_oversized_trace_spans",
+                "Indexed spans of the largest traces that are too large to evaluate whole",
+                &["tenant", "trace_id"],
+            )?,
+            oversized_ids: Mutex::default(),
             poll_seconds: registry.histogram(
                 "tempodb_blocklist_poll_duration_seconds",
                 "Time to poll the blocklist of one tenant, in seconds",
@@ -63,6 +78,7 @@ impl CatalogMetrics {
         if !self.tenants.admit(label) {
             return;
         }
+        self.set_oversized(tenant, view);
         if view.is_empty() {
             // Ignore the error: it only means that the series does not exist.
             let _ = self.length.remove_label_values(&[label]);
@@ -98,6 +114,23 @@ impl CatalogMetrics {
                 .filter(|meta| meta.parts.is_empty())
                 .map(AsRef::as_ref),
         );
+    }
+
+    fn set_oversized(&self, tenant: &TenantId, view: &TenantBlocks) {
+        let listed = view.manifest.iter().flat_map(|manifest| &manifest.split);
+        let mut largest: Vec<(u64, u128)> =
+            listed.filter_map(|it| Some((it.distinct_spans?, it.id))).collect();
+        largest.sort_unstable();
+        let (mut all, mut shown) = (self.oversized_ids.lock(), Vec::new());
+        for (spans, id) in largest.into_iter().rev().take(OVERSIZED_TRACES_MAX) {
+            let id = format!("{id:032x}");
+            self.oversized.with_label_values(&[tenant.as_str(), &id]).set(spans as i64);
+            shown.push(id);
+        }
+        for id in all.remove(tenant).iter().flatten().filter(|id| !shown.contains(id)) {
+            let _ = self.oversized.remove_label_values(&[tenant.as_str(), id]);
+        }
+        all.extend((!shown.is_empty()).then(|| (tenant.clone(), shown)));
     }
 
     fn set_sizes<'a>(

@@ -14,6 +14,12 @@ pub struct ColumnNeeds {
     pub events: Vec<EventColumn>,
 }
 
+impl From<ColumnNeeds> for (Vec<Column>, Vec<EventColumn>) {
+    fn from(needs: ColumnNeeds) -> Self {
+        (needs.columns, needs.events)
+    }
+}
+
 impl ColumnNeeds {
     /// Adds a column.
     pub fn add(&mut self, column: Column) {
@@ -50,7 +56,7 @@ impl ColumnNeeds {
             if let Some(list) = schema.list_column(key) {
                 self.add(list);
             } else if schema.has(Column::Rest) && source.rest_may_have(RestScope::Span, key) {
-                self.add(Column::Rest);
+                self.add(source.rest_column(key));
             }
         }
         match scope {

@@ -161,7 +161,7 @@ async fn start_of_input(
         let ends = row_groups.iter().map(end).collect();
         return Ok(Some(InputRead::scan(
             ends,
-            scan.latest_indexed(),
+            scan.latest_in_batches().await?,
             scan.partitions(),
             *work.intervals(),
         )));

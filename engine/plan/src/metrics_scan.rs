@@ -41,7 +41,7 @@ use skein_base::{
     time::{Window, intervals::Intervals},
 };
 use skein_catalog::ranges::Ranges;
-use skein_eval::{Frame, active_rows, spansets::SpansetPipeline};
+use skein_eval::{ColumnNeeds, Frame, active_rows, spansets::SpansetPipeline};
 use skein_query::progress::{ProgressTimer, mark, with_mark};
 use skein_series::{
     batch,
@@ -53,6 +53,7 @@ use skein_source::{
     SourceRef,
     indexed::{ChosenBlock, IndexedPart, Required},
     set::{ScanUnit, SourceKind, SourceSet, of_row_group},
+    split::all_columns,
     stats::{Pruned, ScanMetrics},
 };
 use skein_spans::schema::Column;
@@ -297,7 +298,9 @@ impl ScanWork for MetricsWork {
     }
 
     fn in_scan_batch(&self, scan_batch: Arc<SourceSet>) -> Arc<dyn ScanWork> {
-        Arc::new(Self { sources: scan_batch, factor: self.stride(), ..self.clone() })
+        // Only indexed blocks are sampled.
+        let factor = scan_batch.chosen(0).map_or(1, |_| self.stride());
+        Arc::new(Self { sources: scan_batch, factor, ..self.clone() })
     }
 
     fn required(&self) -> Required {
@@ -306,7 +309,21 @@ impl ScanWork for MetricsWork {
 
     fn span_filters(&self) -> Vec<FieldExpr> {
         // Pruning the few seconds that tables leave would read their chunks a second time.
-        if self.tables().is_some() { Vec::new() } else { span_filters_of(self.pipeline.pipeline()) }
+        if self.tables().is_some() { Vec::new() } else { self.trace_filters() }
+    }
+
+    fn trace_filters(&self) -> Vec<FieldExpr> {
+        span_filters_of(self.pipeline.pipeline())
+    }
+
+    fn merged_needs(&self, source: &SourceRef) -> ColumnNeeds {
+        if matches!(self.function, MetricsFunction::Compare { .. }) {
+            let (columns, events) = all_columns(source);
+            return ColumnNeeds { columns, events };
+        }
+        let mut needs = self.pipeline.needs(source);
+        needs.add_all(&self.observer(Reservation::default()).needs(source, 0));
+        needs
     }
 
     fn before_blocks<'a>(&'a self, metrics: &'a ScanMetrics) -> BoxFuture<'a, Result<()>> {
@@ -638,8 +655,8 @@ impl Scan {
         }
         let origin = match *self.work.sources.kind(unit.source) {
             SourceKind::Block(id) => Origin::Block(id),
-            SourceKind::Portion => Origin::Merged(source.cached_number()?),
-            SourceKind::Live | SourceKind::Merged(_) => return None,
+            SourceKind::Merged(digest) => Origin::Merged(digest?),
+            SourceKind::Live => return None,
         };
         let rows = &source.row_groups()[unit.group];
         let own = |row: usize| (row - rows.first_row as usize) as u32;

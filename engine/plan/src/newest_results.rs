@@ -36,7 +36,7 @@ use super::{
     properties,
     trace_details::trace_durations,
 };
-use crate::{memory::pool_of, pace::timer_of};
+use crate::{distinct_traces::DistinctTraces, memory::pool_of, pace::timer_of};
 
 static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
     Arc::new(Schema::new(vec![
@@ -96,7 +96,13 @@ type Newest = BTreeMap<(Reverse<u64>, TraceId), (Vec<u8>, i64)>;
 
 /// Adds the results of a batch and drops those beyond `limit`. Errors: `Internal` if the batch does
 /// not have the columns of results.
-fn add(newest: &mut Newest, batch: &RecordBatch, limit: usize, order: TraceOrder) -> Result<()> {
+fn add(
+    newest: &mut Newest,
+    distinct: &mut DistinctTraces,
+    batch: &RecordBatch,
+    limit: usize,
+    order: TraceOrder,
+) -> Result<()> {
     let column = |name| {
         batch
             .column_by_name(name)
@@ -110,10 +116,7 @@ fn add(newest: &mut Newest, batch: &RecordBatch, limit: usize, order: TraceOrder
     for (row, &duration_nanos) in trace_durations(batch)?.iter().enumerate() {
         let id = TraceId(ids.value(row).try_into().map_err(|_| wrong())?);
         let key = order.key(starts.value(row), duration_nanos);
-        newest.insert((Reverse(key), id), (metadata.value(row).to_vec(), duration_nanos));
-        if newest.len() > limit {
-            newest.pop_last();
-        }
+        distinct.add(newest, limit, (key, id, (metadata.value(row).to_vec(), duration_nanos)));
     }
     Ok(())
 }
@@ -134,6 +137,7 @@ fn to_batch(newest: Newest) -> Result<RecordBatch> {
 struct Merging {
     inputs: stream::SelectAll<BoxStream<'static, PartitionBatch>>,
     newest: Newest,
+    distinct: DistinctTraces,
     /// How many more results are wanted.
     limit: usize,
     order: TraceOrder,
@@ -154,7 +158,7 @@ impl Merging {
             match batch.transpose()? {
                 Some(batch) => {
                     self.held.grow(batch.get_array_memory_size())?;
-                    add(&mut self.newest, &batch, self.limit, self.order)?;
+                    add(&mut self.newest, &mut self.distinct, &batch, self.limit, self.order)?;
                     self.held.settle(
                         self.newest
                             .values()
@@ -209,6 +213,7 @@ impl ExecutionPlan for NewestResultsExec {
         let merging = Merging {
             inputs,
             newest: Newest::new(),
+            distinct: DistinctTraces::default(),
             limit: self.limit,
             order: self.order,
             held,

@@ -28,7 +28,7 @@ use super::{
     scan_batches::unread_in,
     spanset_scan::{NewestBound, SpansetWork, row_groups_in},
 };
-use crate::{memory::pool_of, pace::timer_of};
+use crate::{distinct_traces::DistinctTraces, memory::pool_of, pace::timer_of};
 
 /// Keeps the newest `limit` traces of its input's partitions.
 ///
@@ -85,6 +85,7 @@ fn order_of(input: &Arc<dyn ExecutionPlan>) -> TraceOrder {
 /// The newest traces so far, without those that were returned as progress.
 struct Newest {
     traces: BTreeMap<(Reverse<u64>, TraceId), MatchedTrace>,
+    distinct: DistinctTraces,
     limit: usize,
     bound: Option<Arc<NewestBound>>,
     held: Reservation,
@@ -99,13 +100,9 @@ impl Newest {
 
     fn add(&mut self, trace: MatchedTrace) {
         self.bytes += trace.memory_bytes();
-        let replaced = self.traces.insert(trace.rank(), trace);
-        let over = if self.traces.len() > self.limit { self.traces.pop_last() } else { None };
-        self.bytes -= replaced
-            .iter()
-            .chain(over.iter().map(|(_, last)| last))
-            .map(MatchedTrace::memory_bytes)
-            .sum::<usize>();
+        let gone =
+            self.distinct.add(&mut self.traces, self.limit, (trace.sort_key, trace.id, trace));
+        self.bytes -= gone.map_or(0, |gone| gone.memory_bytes());
         if self.traces.len() == self.limit
             && let (Some(bound), Some(last)) = (&self.bound, self.traces.last_key_value())
         {
@@ -220,7 +217,7 @@ impl Merging {
         {
             let (row_groups, _) = scan.row_groups().await?;
             let starts = row_groups.into_iter().map(|unit| unit.newest).collect();
-            let indexed = vec![scan.latest_indexed(); scan.partitions()];
+            let indexed = vec![scan.latest_in_batches().await?; scan.partitions()];
             let read = RowGroupsRead { starts, covered: vec![0; scan.partitions()], indexed };
             self.progress = Some(ProgressState { timer, read, order: order_of(&self.input) });
         }
@@ -286,7 +283,14 @@ impl ExecutionPlan for NewestTracesExec {
             context,
             alone: self.first_row_group_alone,
             inputs: None,
-            newest: Newest { traces: BTreeMap::new(), limit: self.limit, bound, held, bytes: 0 },
+            newest: Newest {
+                traces: BTreeMap::new(),
+                distinct: DistinctTraces::default(),
+                limit: self.limit,
+                bound,
+                held,
+                bytes: 0,
+            },
             progress: None,
             metrics: self.metrics.clone(),
             ended: false,
@@ -344,6 +348,7 @@ mod tests {
         let pool = pool_of(&TaskContext::default());
         let mut newest = Newest {
             traces: BTreeMap::new(),
+            distinct: DistinctTraces::default(),
             limit: 4,
             bound: None,
             held: Reservation::new("a test", &pool),

@@ -31,12 +31,16 @@ use skein_series::{
 };
 use skein_source::{
     SourceRef,
+    indexed::seconds_of,
     set::{SourceSet, set_block_totals},
 };
 use skein_traceql::{MetricsExpr, MetricsFunction};
 
 use super::lower::lower_metrics;
-use crate::{deadline::ScanDeadline, memory::pool_of, pace::with_pace, stats::stats_of_plan};
+use crate::{
+    deadline::ScanDeadline, memory::pool_of, pace::with_pace, single_spans::counts_single_spans,
+    stats::stats_of_plan,
+};
 
 /// A metrics query and the plans of its operands.
 #[derive(Debug)]
@@ -211,6 +215,8 @@ pub fn plan_over(
     }
     let mut read = sources.metrics.snapshot();
     set_block_totals(&mut read, opened);
+    read.oversized_trace =
+        sources.oversized.first().copied().filter(|_| !counts_single_spans(&query, &detail));
     let indexed = sources.indexed().map_or(0, |part| part.row_groups());
     let row_groups = (row_groups_of(opened) + indexed) * operands.len() as u64;
     Ok(MetricsPlan { query, detail, operands, row_groups, read })
@@ -218,12 +224,19 @@ pub fn plan_over(
 
 /// Runs a metrics query over `sources` in this process, with `partitions` partitions per scan.
 pub async fn metrics_over(
-    sources: Arc<SourceSet>,
+    mut sources: Arc<SourceSet>,
     request: &MetricsRequest,
     progress: Option<&Progress<MetricsResult>>,
     partitions: usize,
     context: &Arc<TaskContext>,
 ) -> Result<FoundSeries> {
+    let (query, detail) = evaluate::parse_request(request)?;
+    if counts_single_spans(&query, &detail) {
+        sources.sources().await?;
+        sources = sources
+            .for_single_spans(seconds_of(Some(request.intervals.window())), &pool_of(context))
+            .await?;
+    }
     let opened = sources.sources().await?;
     let plan = plan_over(&sources, opened, request, partitions)?;
     // Progress holds memory of its own: its series exist beside those of the plan.

@@ -16,8 +16,11 @@ use skein_query::{
     ScanStats, SearchResult,
     progress::{PartialAnswer, Progress, is_last},
 };
+use skein_spans::TraceId;
+use skein_traceql::ast::QueryBody;
 
 use super::trace_details::{search_results, trace_durations};
+use crate::single_spans::keeps_single_spans;
 
 /// The memory of a search result, as a multiple of its encoded size.
 const DECODED_FACTOR: usize = 2;
@@ -71,4 +74,21 @@ pub async fn collect_results(
         durations_nanos.extend_from_slice(trace_durations(&batch)?);
     }
     Ok(SearchResult { traces: whole, durations_nanos, stats: cost(), memory })
+}
+
+/// Notes one of the `oversized` traces in the `result` of `query`, if it is among the results or might
+/// have been as a whole.
+pub fn note_oversized(
+    mut result: SearchResult,
+    query: &str,
+    oversized: &[TraceId],
+) -> SearchResult {
+    let is_found = |id: &&TraceId| {
+        let id = id.to_short_hex();
+        result.traces.iter().any(|trace| trace.trace_id == id)
+    };
+    let needs_traces = |_: &&TraceId| !matches!(skein_traceql::parse(query).map(|it| it.body), Ok(QueryBody::Search(it)) if keeps_single_spans(&it));
+    result.stats.oversized_trace =
+        oversized.iter().find(is_found).or_else(|| oversized.first().filter(needs_traces)).copied();
+    result
 }

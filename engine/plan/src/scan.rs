@@ -6,7 +6,8 @@
 //! Only the use of a row group differs, and a [`ScanWork`] defines it:
 //! [`SpansetWork`](super::spanset_scan::SpansetWork) for searches,
 //! [`MetricsWork`](super::metrics_scan::MetricsWork) for metrics queries, and `SqlScan` for SQL.
-//! Indexed blocks follow the other sources, in [scan batches](super::scan_batches).
+//! Split traces follow the unindexed sources, in [merge batches](super::merge_batches). Indexed blocks
+//! come last, in [scan batches](super::scan_batches).
 
 use std::{any::Any, fmt, sync::Arc};
 
@@ -22,10 +23,12 @@ use datafusion::{
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream::BoxStream};
 use skein_base::{error::Result, memory::Pool, time::Window};
 use skein_catalog::ranges::Ranges;
+use skein_eval::ColumnNeeds;
 use skein_source::{
     SourceRef,
     indexed::{ChosenBlock, Required, seconds_of},
-    set::{ScanUnit, SourceKind, SourceSet, scan_units},
+    set::{ScanUnit, SourceSet, scan_units},
+    split::SplitTraces,
     stats::{Pruned, ScanMetrics},
 };
 use skein_traceql::FieldExpr;
@@ -36,7 +39,10 @@ use super::{
     read_ahead::{Depth, ReadAhead},
     scan_batches::{ScanBatches, latest_indexed, latest_start},
 };
-use crate::memory::pool_of;
+use crate::{
+    memory::pool_of,
+    merge_batches::{MergeBatches, latest_split},
+};
 
 /// The most memory that the first row groups of a scan take together, if the scan may end early.
 /// But about 16 row groups are read first even if they take more ([`Depth::of_slow_store`]).
@@ -59,7 +65,8 @@ pub trait ScanWork: Any + fmt::Debug + Send + Sync {
     /// Returns the same work over other sources.
     fn over(&self, sources: Arc<SourceSet>) -> Arc<dyn ScanWork>;
 
-    /// Returns the work over one [scan batch](super::scan_batches) of its indexed blocks.
+    /// Returns the work over one [scan batch](super::scan_batches) of its indexed blocks, or over
+    /// one merge batch.
     fn in_scan_batch(&self, scan_batch: Arc<SourceSet>) -> Arc<dyn ScanWork> {
         self.over(scan_batch)
     }
@@ -85,6 +92,24 @@ pub trait ScanWork: Any + fmt::Debug + Send + Sync {
     /// the longest trace of each block then rule out row groups.
     fn span_filters(&self) -> Vec<FieldExpr> {
         Vec::new()
+    }
+
+    /// Returns such filters for choosing the split traces to merge.
+    fn trace_filters(&self) -> Vec<FieldExpr> {
+        self.span_filters()
+    }
+
+    /// Returns all attributes, events, links and optional columns that the work may read from `source`.
+    /// Merged traces have no others.
+    fn merged_needs(&self, source: &SourceRef) -> ColumnNeeds;
+
+    /// Works like [`sort_key_max`](Self::sort_key_max) for a split trace.
+    fn split_key_max(&self, split: &SplitTraces, trace: usize) -> u64 {
+        if self.prefers_missing_durations() {
+            return u64::MAX;
+        }
+        let (start, end) = split.times(trace);
+        self.sort_key_max(&Ranges::from_iter([Ranges::seconds(start, end)]), end - start)
     }
 
     /// Reads the facts that [`needs_block`](Self::needs_block) depends on. Called before it, and
@@ -152,7 +177,7 @@ pub trait ScanWork: Any + fmt::Debug + Send + Sync {
 
     /// Returns the batches that follow the last scan batch of a partition. Called before the partition
     /// reads anything, so the stream can keep state alive across scan batches. Not called for a scan
-    /// without indexed blocks.
+    /// without indexed blocks or split traces.
     fn finish(self: Arc<Self>, _partition: Partition) -> BoxStream<'static, Result<RecordBatch>> {
         futures::stream::empty().boxed()
     }
@@ -164,6 +189,8 @@ pub struct Partition {
     /// The number of this partition, from 0.
     number: usize,
     count: usize,
+    /// True if no other partition reads the same sources.
+    is_alone: bool,
     /// The context of the run: memory, progress and settings.
     pub context: Arc<TaskContext>,
     /// The counters of the node.
@@ -175,6 +202,11 @@ impl Partition {
     /// Returns the number of this partition, and the number of all.
     pub fn place(&self) -> (usize, usize) {
         (self.number, self.count)
+    }
+
+    /// Returns this partition as the only reader of a merge batch.
+    pub(super) fn alone(&self) -> Self {
+        Self { is_alone: true, ..self.clone() }
     }
 
     /// Returns the memory pool of the run.
@@ -215,6 +247,9 @@ impl Partition {
 
     /// Returns this partition's part of `all`, by round robin.
     pub(super) fn own<U>(&self, all: Vec<U>) -> Vec<U> {
+        if self.is_alone {
+            return all;
+        }
         all.into_iter().skip(self.number).step_by(self.count).collect()
     }
 }
@@ -222,8 +257,7 @@ impl Partition {
 /// Returns how many of `units`, from the first one on, take at most `bytes_max` bytes together. The
 /// scan reads about that many before it has seen any result ([`Depth::of_slow_store`] has further
 /// limits). If the first results are enough, the other row groups were read in vain, so their size
-/// must be limited. Row groups of merged sources do not count towards the limit: they have parts
-/// from many blocks, and one alone could use it up. There are only few of them.
+/// must be limited.
 fn first_reads(
     work: &dyn ScanWork,
     sources: &[SourceRef],
@@ -232,9 +266,7 @@ fn first_reads(
 ) -> usize {
     let mut bytes = 0;
     let is_cheap = |unit: &&ScanUnit| {
-        if matches!(work.sources().kind(unit.source), SourceKind::Live | SourceKind::Block(_)) {
-            bytes += work.wasted_bytes(&sources[unit.source], unit.group).unwrap_or(0);
-        }
+        bytes += work.wasted_bytes(&sources[unit.source], unit.group).unwrap_or(0);
         bytes <= bytes_max
     };
     units.iter().take_while(is_cheap).count()
@@ -258,6 +290,7 @@ pub struct SourceScanExec {
     /// `work`, or its [substitute](ScanWork::substitute).
     running: Arc<dyn ScanWork>,
     partitions: usize,
+    merge_batches: Arc<MergeBatches>,
     scan_batches: Arc<ScanBatches>,
     metrics: Arc<ScanMetrics>,
     properties: Arc<PlanProperties>,
@@ -276,6 +309,7 @@ impl SourceScanExec {
             work,
             running,
             partitions,
+            merge_batches: Arc::default(),
             scan_batches: Arc::default(),
             metrics: Arc::default(),
             properties,
@@ -312,9 +346,10 @@ impl SourceScanExec {
         self.partitions
     }
 
-    /// Returns a time that no start in the indexed blocks exceeds, or 0 if there are none.
-    pub(super) fn latest_indexed(&self) -> u64 {
-        latest_indexed(&*self.work)
+    /// Returns a time that no start in the split traces and indexed blocks exceeds, or 0 if there are
+    /// none. Errors: those of opening the sources.
+    pub(super) async fn latest_in_batches(&self) -> Result<u64> {
+        Ok(latest_split(&*self.work).await?.max(latest_indexed(&*self.work)))
     }
 
     /// Returns the unindexed row groups in the window, newest first, with the sources they belong to.
@@ -344,12 +379,19 @@ impl ExecutionPlan for SourceScanExec {
         let partition = Partition {
             number: partition,
             count: self.partitions,
+            is_alone: false,
             pool: pool_of(&context),
             context,
             metrics: self.metrics.clone(),
         };
         let mut batches = self.running.clone().run(partition.clone());
-        if self.sources().indexed().is_some() {
+        let has_split = self.sources().plan().split.is_some();
+        if has_split {
+            batches = batches
+                .chain(self.merge_batches.clone().batches(self.running.clone(), partition.clone()))
+                .boxed();
+        }
+        if has_split || self.sources().indexed().is_some() {
             batches = batches
                 .chain(self.scan_batches.clone().batches(self.running.clone(), partition.clone()))
                 .chain(self.running.clone().finish(partition))

@@ -81,6 +81,19 @@ pub(super) fn latest_indexed(work: &dyn ScanWork) -> u64 {
     within.map(|segment| latest_start(&segment.times, &seconds)).max().unwrap_or(0)
 }
 
+/// Runs `work` over a scan batch or a merge batch. `key` is the largest sort key that the partition
+/// has not finished.
+pub(super) fn run_batch(
+    work: &dyn ScanWork,
+    set: Arc<SourceSet>,
+    key: u64,
+    partition: Partition,
+) -> BoxStream<'static, Result<RecordBatch>> {
+    let is_paced = timer_of(&partition.context).is_some();
+    let marked = move |batch| if is_paced { with_mark(batch, UNREAD, key) } else { Ok(batch) };
+    work.in_scan_batch(set).run(partition).map(move |batch| batch.and_then(marked)).boxed()
+}
+
 /// The scan batches of one scan. Each partition reads some row groups of every batch.
 #[derive(Debug, Default)]
 pub(super) struct ScanBatches(Mutex<Option<Planning>>);
@@ -349,11 +362,7 @@ impl ScanBatches {
                 Ok::<_, Error>(scan_batch?.map(|scan_batch| (scan_batch, (number + 1, next()))))
             }
         });
-        let run = move |(set, key): (Arc<SourceSet>, u64)| {
-            let marked =
-                move |batch| if is_paced { with_mark(batch, UNREAD, key) } else { Ok(batch) };
-            work.in_scan_batch(set).run(partition.clone()).map(move |batch| batch.and_then(marked))
-        };
+        let run = move |(set, key)| run_batch(&*work, set, key, partition.clone());
         scan_batches.map_ok(run).try_flatten().boxed()
     }
 }

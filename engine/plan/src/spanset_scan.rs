@@ -37,6 +37,7 @@ use skein_source::{
     SourceRef,
     indexed::{Required, seconds_of},
     set::{ScanUnit, SourceSet},
+    split::SplitTraces,
     stats::{Pruned, ScanMetrics},
 };
 use skein_spans::{
@@ -416,6 +417,15 @@ impl ScanWork for SpansetWork {
 
     fn span_filters(&self) -> Vec<FieldExpr> {
         span_filters_of(self.pipeline.pipeline())
+    }
+
+    fn merged_needs(&self, source: &SourceRef) -> ColumnNeeds {
+        self.pipeline.needs(source)
+    }
+
+    fn split_key_max(&self, split: &SplitTraces, trace: usize) -> u64 {
+        let (start, end) = split.times(trace);
+        if self.limits.order.is_newest() { split.start_max(trace) } else { end - start }
     }
 
     fn ends_early(&self) -> bool {

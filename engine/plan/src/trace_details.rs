@@ -25,6 +25,7 @@ use prost::Message;
 use skein_base::{
     clock::Stopwatch,
     error::{Error, Result},
+    memory::Pool,
     memory::Reservation,
     stop::spawned,
 };
@@ -34,7 +35,7 @@ use skein_eval::{
 };
 use skein_proto::{otlp::common::v1::KeyValue, tempo};
 use skein_query::progress::{reached, with_reached};
-use skein_source::{set::SourceSet, stats::ScanMetrics};
+use skein_source::{SourceRef, read::place_of, set::SourceSet, stats::ScanMetrics};
 use skein_spans::{
     SpanId,
     schema::Column,
@@ -163,7 +164,7 @@ struct Matches {
 
 /// Returns the details of `traces`.
 async fn details(
-    traces: Vec<MatchedTrace>,
+    mut traces: Vec<MatchedTrace>,
     sources: &SourceSet,
     pipeline: &Pipeline,
     metrics: Arc<ScanMetrics>,
@@ -172,14 +173,20 @@ async fn details(
     let pool = &pool_of(context);
     let held = Reservation::new("trace details", pool);
     held.grow(traces.iter().map(MatchedTrace::memory_bytes).sum())?;
+    let shown = shown_fields(pipeline);
+    let merged = merge_again(&mut traces, sources, &shown, &metrics, pool).await?;
     let mut by_group: BTreeMap<(u32, u32), Vec<usize>> = BTreeMap::new();
     for (at, trace) in traces.iter().enumerate() {
         by_group.entry((trace.source, trace.group)).or_default().push(at);
     }
-    let matches = Arc::new(Matches { traces, shown: shown_fields(pipeline), metrics, held });
+    let matches = Arc::new(Matches { traces, shown, metrics, held });
     let mut numbers: Vec<u32> = by_group.keys().map(|(source, _)| *source).collect();
     numbers.dedup();
-    let opening: Vec<_> = numbers.iter().map(|&at| sources.source(at as usize).boxed()).collect();
+    let open = |&at: &u32| match merged.clone().filter(|_| at as usize == sources.merged_number()) {
+        Some(merged) => futures::future::ok(merged).boxed(),
+        None => sources.source(at as usize).boxed(),
+    };
+    let opening: Vec<_> = numbers.iter().map(open).collect();
     let opened: Vec<_> = stream::iter(opening).buffered(GROUPS_AT_ONCE).try_collect().await?;
     let has_tasks = by_group.len() >= GROUPS_FOR_TASKS;
     let mut at_once = if has_tasks { context.session_config().target_partitions() } else { 1 };
@@ -206,6 +213,38 @@ async fn details(
     let held = matches.held.another();
     drop(matches);
     held.attach(batch)
+}
+
+/// Merges the split traces among `traces` with the `shown` fields, and points them to their rows in the
+/// result. The merge batches in which they were found are gone.
+async fn merge_again(
+    traces: &mut [MatchedTrace],
+    sources: &SourceSet,
+    shown: &[ShownField],
+    metrics: &ScanMetrics,
+    pool: &Pool,
+) -> Result<Option<SourceRef>> {
+    let own: Vec<&mut MatchedTrace> =
+        traces.iter_mut().filter(|it| it.source as usize == sources.merged_number()).collect();
+    if own.is_empty() {
+        return Ok(None);
+    }
+    let projection = |source: &SourceRef| {
+        let mut needs = ColumnNeeds::default();
+        shown.iter().for_each(|shown| needs.add_field(&shown.field, source));
+        needs.into()
+    };
+    let ids: Vec<u128> = own.iter().map(|trace| u128::from_be_bytes(trace.id.0)).collect();
+    let merged = sources.merge_ids(&ids, &projection, metrics, pool).await?;
+    for (trace, id) in own.into_iter().zip(ids) {
+        let (group, rows) =
+            place_of(&merged, id).ok_or_else(|| Error::internal("a merge has lost a trace"))?;
+        for row in trace.spansets.iter_mut().flat_map(|spanset| &mut spanset.span_rows) {
+            *row = *row - trace.first_row + rows.start as u32;
+        }
+        (trace.group, trace.first_row) = (group as u32, rows.start as u32);
+    }
+    Ok(Some(merged))
 }
 
 /// Describes the traces at the positions `members` of `matches`. They all lie in one row group.

@@ -66,7 +66,7 @@ struct Key {
 pub enum Origin {
     /// A block.
     Block(BlockId),
-    /// The traces that were merged from some blocks, by their number in this process.
+    /// The traces that were merged from some blocks, by the digest of the merge.
     Merged(u64),
 }
 
@@ -93,7 +93,7 @@ enum Entry {
 const TOO_LARGE_FOR: Duration = Duration::from_secs(300);
 
 /// How long the series of merged traces are kept after their last use. They become useless when
-/// their blocks change, because the traces are then merged again under another number.
+/// their blocks change, because the traces are then merged again under another digest.
 const MERGED_FOR: Duration = Duration::from_secs(300);
 
 /// Lets entries expire whose series are too large or come from merged traces.

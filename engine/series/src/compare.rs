@@ -88,10 +88,7 @@ impl Compared {
         let needs = needs_of_spans(frame, counted);
         frame.hold(chosen.rows.len() * COMPARED_BYTES)?;
         let selected = selected(frame, rows, &chosen, selection, window)?;
-        // For spans in memory, reading builds the columns from the first to the last chosen trace,
-        // so a smaller frame saves little.
-        let few =
-            chosen.rows.len() * ALONE_PER_ROW < frame.len() && frame.source().data_bytes() > 0;
+        let few = chosen.rows.len() * ALONE_PER_ROW < frame.len();
         let alone = if few {
             Some((frame.of_rows(&chosen.rows, &CHILD_COUNT, &needs.columns)?, chosen.alone()))
         } else {

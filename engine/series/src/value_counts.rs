@@ -17,6 +17,9 @@ use super::estimate::Weight;
 /// only the totals of the attribute are kept.
 pub const SERIES_PER_ATTRIBUTE_MAX: usize = 10_000;
 
+/// Only the totals are kept, too, if the distinct values are larger than this together.
+const VALUE_BYTES_MAX: usize = 4 << 20;
+
 /// A shorter list of counts is not worth compacting.
 const SHORT_LIST: usize = 1 << 10;
 /// A longer list of counts is compacted whenever it has doubled, even if this may save nothing.
@@ -167,7 +170,7 @@ impl ValueCounts {
     fn position_of(&mut self, value: &[u8], groups: u8) -> Option<u16> {
         let values = self.values.as_mut()?;
         let position = values.insert(value, groups);
-        if values.series > SERIES_PER_ATTRIBUTE_MAX {
+        if values.series > SERIES_PER_ATTRIBUTE_MAX || values.bytes.len() > VALUE_BYTES_MAX {
             self.keep_only_totals();
             return None;
         }

@@ -10,9 +10,11 @@ use async_trait::async_trait;
 use skein_base::error::Result;
 use skein_blocks::{
     native::index::{RowGroup, TraceIndex},
+    native::key_set::KeySet,
     open_block::OpenBlock,
 };
 use skein_spans::{
+    rest_by_key::key_hash,
     schema::{Column, EventColumn, RestScope, SpanSchema},
     shared::SharedSnapshot,
 };
@@ -45,8 +47,16 @@ impl SpanSource for OpenBlock {
         rest_set(self, scope).contains(key)
     }
 
+    fn rest_column(&self, key: &str) -> Column {
+        if self.schema().has_rest_by_key {
+            Column::RestOf(key_hash(key.as_bytes()))
+        } else {
+            Column::Rest
+        }
+    }
+
     fn rest_keys(&self, scope: RestScope) -> BTreeSet<Box<str>> {
-        rest_set(self, scope).clone()
+        rest_set(self, scope).iter().map(Box::from).collect()
     }
 
     fn read_bytes(
@@ -128,7 +138,7 @@ impl SpanSource for OpenBlock {
     }
 }
 
-fn rest_set(block: &OpenBlock, scope: RestScope) -> &BTreeSet<Box<str>> {
+fn rest_set(block: &OpenBlock, scope: RestScope) -> &KeySet {
     match scope {
         RestScope::Span => &block.index().span_rest_keys,
         RestScope::Event => &block.index().event_rest_keys,

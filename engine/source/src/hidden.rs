@@ -16,17 +16,21 @@ pub fn hidden_rows(hidden: &HiddenTraces, source: &SourceRef) -> Vec<Range<usize
     rows
 }
 
-/// Adds the rows of the `hidden` traces in `source` to `rows`, which must consist of whole traces.
-/// The result ascends, and its ranges do not overlap.
+/// Adds the rows of the `hidden` traces in `source` to `rows`. The result ascends, and its ranges
+/// do not overlap.
 pub(super) fn with_hidden_rows(
     mut rows: Vec<Range<usize>>,
     hidden: &HiddenTraces,
     source: &SourceRef,
 ) -> Vec<Range<usize>> {
-    if !hidden.is_empty() {
-        rows.extend(hidden_rows(hidden, source));
-        rows.sort_unstable_by_key(|range| (range.start, std::cmp::Reverse(range.end)));
-        rows.dedup_by(|next, kept| next.end <= kept.end);
-    }
+    rows.extend(hidden_rows(hidden, source));
+    rows.sort_unstable_by_key(|range| range.start);
+    rows.dedup_by(|next, kept| {
+        let overlaps = next.start < kept.end;
+        if overlaps {
+            kept.end = kept.end.max(next.end);
+        }
+        overlaps
+    });
     rows
 }

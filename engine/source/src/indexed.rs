@@ -64,8 +64,8 @@ pub struct IndexedPart {
     /// The number of this shard, and the number of shards, see [`has_block`](Self::has_block).
     #[serde(rename = "share")]
     pub shard: (u32, u32),
-    /// The rows that a merged source has, because their traces also have unindexed spans. By serial.
-    /// No index segment hides them.
+    /// The rows of the split traces that the query merges, and the duplicates of oversized ones. By
+    /// serial. No index segment hides them.
     pub taken: BTreeMap<u64, Ranges>,
 }
 

@@ -4,10 +4,10 @@
 //! A source has its traces in block order (newest first), in row groups that end where a trace
 //! ends.
 //!
-//! **Invariant EX-1: every source contains whole traces, and each trace is read from one source.**
-//! All plans rely on this: no operator looks across sources, and a span counts once, even if a
-//! client sent it late or several times. To keep it, traces whose spans are split over several
-//! sources are merged into a source of their own, and the other sources leave them out.
+//! **Invariant EX-1: each span is read once, and with the rest of its trace if the query needs that.**
+//! No operator looks across sources. So the traces that are split over several sources are left out
+//! there, and merged into sources of their own. A query on single spans does so only for traces with
+//! duplicates. An oversized trace is never merged: only its duplicates are left out.
 //!
 //! | module | owns |
 //! |---|---|
@@ -19,9 +19,7 @@
 //! | [`outline`] | the facts about these sources that planning needs, without their spans |
 //! | [`indexed`] | the indexed blocks of a query, which are opened in scan batches |
 //! | [`probes`] | which row groups cannot have a substring or a link |
-//! | [`split`] | finding and merging traces that lie in several sources |
-//! | [`merged`] | merged traces whose attributes are read when a query needs them |
-//! | [`portions`] | dividing split traces, so that they can be merged in parts |
+//! | [`split`] | the traces that lie in several sources: their parts, merges and duplicates |
 //! | [`shards`] | assigning sources to workers |
 //! | [`read`] | reading columns into reserved memory |
 //! | [`stats`] | the counters of a query |
@@ -33,9 +31,9 @@ pub mod hidden;
 pub mod indexed;
 pub mod live;
 mod memory;
-pub mod merged;
+
 pub mod outline;
-pub mod portions;
+
 pub mod probes;
 pub mod read;
 pub mod scan_plan;
@@ -61,7 +59,6 @@ use skein_blocks::{
     open_block::OpenBlock,
 };
 use skein_spans::{
-    BlockId,
     schema::{Column, EventColumn, RestScope, SpanSchema},
     shared::SharedSnapshot,
 };
@@ -82,8 +79,11 @@ pub trait SpanSource: Debug + Send + Sync {
     fn row_groups(&self) -> &[RowGroup];
     /// Returns the ids of the traces and their rows.
     fn traces(&self) -> &TraceIndex;
-    /// Returns true if `key` may occur among the attributes that have no column.
+    /// Returns true if `key` may occur among the attributes that have no column. Exact for spans.
     fn rest_may_have(&self, scope: RestScope, key: &str) -> bool;
+    /// Returns the column from which the values of `key` in the rest of spans are best read.
+    fn rest_column(&self, key: &str) -> Column;
+
     /// Returns all keys of attributes that have no column.
     fn rest_keys(&self, scope: RestScope) -> BTreeSet<Box<str>>;
     /// Estimates the memory that a [`read`](Self::read) with these arguments takes, including
@@ -140,16 +140,7 @@ pub trait SpanSource: Debug + Send + Sync {
     fn block(&self) -> Option<&OpenBlock> {
         None
     }
-    /// If this source has merged traces, returns their rows in `block`, ascending, one range per
-    /// trace. Returns None for all blocks if the source does not know such rows.
-    fn rows_taken_from(&self, _block: BlockId) -> Option<&[Range<usize>]> {
-        None
-    }
-    /// If this source has merged traces that later queries will read again, returns a number that
-    /// no other source of this process has. In one query, such sources have no trace in common.
-    fn cached_number(&self) -> Option<u64> {
-        None
-    }
+
     /// Returns the compressed size of the data in bytes, or zero for memory.
     fn data_bytes(&self) -> u64 {
         0

@@ -177,6 +177,17 @@ pub trait RemoteLive: std::fmt::Debug + Send + Sync + 'static {
         at: &LiveAt,
         ids: Option<&[u128]>,
     ) -> Result<Vec<SourceRef>>;
+    /// Works like [`traces`](Self::traces), but the spans need to have only their ids and starts.
+    async fn span_keys(
+        &self,
+        tenant: &TenantId,
+        block: BlockId,
+        at: &LiveAt,
+        ids: &[u128],
+    ) -> Result<Vec<SourceRef>> {
+        self.traces(tenant, block, at, Some(ids)).await
+    }
+
     /// Returns the live spans of the traces `ids`. Errors: `Unavailable`.
     async fn whole_traces(&self, tenant: &TenantId, ids: &[TraceId]) -> Result<LiveTraces>;
     /// Returns the traces that got spans since the caller last asked. `looked_at` has the

@@ -14,6 +14,7 @@ use skein_blocks::native::{
 };
 use skein_spans::{
     gather::OrderedSpans,
+    rest_by_key::key_hash,
     schema::{Column, ColumnPolicy, EventColumn, RestScope, SpanSchema},
     set::SpanSet,
     shared::SharedSnapshot,
@@ -26,7 +27,7 @@ use super::{SpanSource, stats::ScanMetrics};
 #[derive(Debug)]
 pub struct MemorySource {
     spans: Arc<OrderedSpans>,
-    pub(super) groups: Arc<[RowGroup]>,
+    groups: Arc<[RowGroup]>,
     traces: Arc<TraceIndex>,
     _memory: Reservation,
 }
@@ -35,7 +36,8 @@ impl MemorySource {
     /// Puts `set` into block order. Cost: about 200 ns per span.
     pub fn new(set: SpanSet) -> Self {
         let order = order_spans(&set);
-        Self::ordered(set, order)
+        let traces = TraceIndex::of(&order.traces);
+        Self::indexed(set, order, traces)
     }
 
     /// Puts `set` into block order. If it is a later version of this source's set, only the traces
@@ -57,13 +59,8 @@ impl MemorySource {
         Self::indexed(set, order, traces)
     }
 
-    pub(super) fn ordered(set: SpanSet, order: SpanOrder) -> Self {
-        let traces = TraceIndex::of(&order.traces);
-        Self::indexed(set, order, traces)
-    }
-
     fn indexed(set: SpanSet, order: SpanOrder, traces: TraceIndex) -> Self {
-        let schema = SpanSchema::of(&set, ColumnPolicy::MEMORY);
+        let schema = SpanSchema::of(&set, ColumnPolicy::in_memory(&set));
         let groups = if order.rows.is_empty() { Vec::new() } else { row_groups(&order.traces) };
         Self {
             spans: Arc::new(OrderedSpans::new(set, order, schema)),
@@ -112,32 +109,6 @@ impl MemorySource {
     pub fn spans(&self) -> &OrderedSpans {
         &self.spans
     }
-
-    /// Returns `columns` of row group `group`, from the first to the last trace that has one of
-    /// `rows`. Also returns the position of the batch's first row in the row group. Without `rows`,
-    /// the batch has the whole row group.
-    pub(super) fn batch_around(
-        &self,
-        group: usize,
-        rows: Option<&[Range<usize>]>,
-        columns: &[Column],
-        events: &[EventColumn],
-    ) -> Result<(RecordBatch, usize)> {
-        let around = self.rows_around(group, rows);
-        let first = around.start - self.groups[group].first_row as usize;
-        Ok((self.spans.batch(around, columns, events)?, first))
-    }
-
-    /// Returns the rows of the source that [`batch_around`](Self::batch_around) reads.
-    fn rows_around(&self, group: usize, rows: Option<&[Range<usize>]>) -> Range<usize> {
-        let all = rows_of(&self.groups[group]);
-        match rows.and_then(|rows| rows.first().zip(rows.last())) {
-            Some((first, last)) if first.start < last.end => {
-                self.spans.whole_traces(all.start + first.start..all.start + last.end)
-            }
-            _ => all,
-        }
-    }
 }
 
 #[async_trait]
@@ -166,12 +137,16 @@ impl SpanSource for MemorySource {
         &self.traces
     }
 
-    fn rest_may_have(&self, scope: RestScope, _key: &str) -> bool {
+    fn rest_may_have(&self, scope: RestScope, key: &str) -> bool {
         match scope {
-            RestScope::Span => self.spans.schema.has(Column::Rest),
+            RestScope::Span => self.spans.has_rest_key(key),
             RestScope::Event => self.spans.schema.event_rest,
             RestScope::Link => self.spans.schema.has(Column::Links),
         }
+    }
+
+    fn rest_column(&self, key: &str) -> Column {
+        Column::RestOf(key_hash(key.as_bytes()))
     }
 
     fn rest_keys(&self, scope: RestScope) -> BTreeSet<Box<str>> {
@@ -187,13 +162,12 @@ impl SpanSource for MemorySource {
         rows: Option<&[Range<usize>]>,
     ) -> usize {
         let own = columns.iter().filter(|&&column| self.spans.schema.has(column));
-        let made = |column: Column| {
-            if let Column::Presence(at) = column { Column::Attribute(at) } else { column }
-        };
+
         let width: usize = own
-            .map(|&column| least_width(self.spans.schema.field(made(column), events).data_type()))
+            .map(|&column| least_width(self.spans.schema.field(column, events).data_type()))
             .sum();
-        self.rows_around(group, rows).len() * width
+        rows.map_or(self.groups[group].rows as usize, |rows| rows.iter().map(Range::len).sum())
+            * width
     }
 
     async fn read(
@@ -206,31 +180,10 @@ impl SpanSource for MemorySource {
     ) -> Result<RecordBatch> {
         let own: Vec<Column> =
             columns.iter().copied().filter(|&column| self.spans.schema.has(column)).collect();
-        let (batch, first) = self.batch_around(group, rows, &own, events)?;
-        select_rows(&self.groups[group], batch, first, rows)
-    }
-}
-
-/// Returns `rows` of `group`, or all rows if `rows` is None. `batch` has the rows of this row group
-/// from `first` on.
-pub(super) fn select_rows(
-    group: &RowGroup,
-    batch: RecordBatch,
-    first: usize,
-    rows: Option<&[Range<usize>]>,
-) -> Result<RecordBatch> {
-    match rows {
-        None => Ok(batch),
-        // A slice may keep columns of the whole row group in memory, so use it only if most of
-        // its rows are wanted.
-        Some([only]) if only.len() * 2 >= group.rows as usize => {
-            Ok(batch.slice(only.start - first, only.len()))
-        }
-        Some(rows) => {
-            let indices = arrow::array::UInt32Array::from_iter_values(
-                rows.iter().cloned().flatten().map(|row| (row - first) as u32),
-            );
-            Ok(arrow::compute::take_record_batch(&batch, &indices)?)
-        }
+        let all = rows_of(&self.groups[group]);
+        let Some(rows) = rows else { return self.spans.batch(all, &own, events) };
+        let rows: Vec<_> =
+            rows.iter().map(|rows| all.start + rows.start..all.start + rows.end).collect();
+        self.spans.selection(&rows, &own, events)
     }
 }

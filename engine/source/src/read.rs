@@ -29,3 +29,14 @@ pub async fn read_reserved(
     memory.settle(before + batch_bytes(&batch, source.data_bytes() > 0))?;
     Ok(batch)
 }
+
+/// Returns the row group that contains a trace, and the trace's rows in it.
+pub fn place_of(source: &SourceRef, id: u128) -> Option<(usize, Range<usize>)> {
+    let rows = source.traces().rows_of(id)?;
+    source.row_groups().iter().enumerate().find_map(|(group, all)| {
+        let first = all.first_row as usize;
+        (first..first + all.rows as usize)
+            .contains(&rows.start)
+            .then(|| (group, rows.start - first..rows.end - first))
+    })
+}

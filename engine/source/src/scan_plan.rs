@@ -10,9 +10,11 @@ use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use skein_base::tenant::TenantId;
+use skein_catalog::ranges::Ranges;
 use skein_spans::{BlockId, TraceId};
 
 use super::{indexed::IndexedPart, shards::QueryShard};
+use crate::split::SplitTraces;
 
 /// Trace ids, ascending.
 pub type TraceIds = Arc<[TraceId]>;
@@ -48,20 +50,28 @@ pub struct ScanPlan {
     pub split: Option<SplitPlan>,
     /// The split traces that another shard merges. `live` and `blocks` skip them.
     pub left_out: TraceIds,
+    /// The duplicates of oversized traces in `live` and `blocks`, which these skip.
+    pub duplicates: Vec<DuplicateRows>,
     /// The deletions whose traces all sources skip.
     pub deletions: Vec<BlockId>,
 }
 
-/// The traces that have spans in several sources. A trace can be in several of the lists:
-/// `with_live` takes precedence over `with_indexed`, and both over `portions`.
+/// Spans of a trace that another source has too.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DuplicateRows {
+    /// The block or head block.
+    pub source: BlockId,
+    /// The trace.
+    pub trace: TraceId,
+    /// The rows, counted from the first one of the trace.
+    pub rows: Ranges,
+}
+
+/// The traces that are merged, and their unindexed sources. [`IndexedPart::taken`] has the others.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SplitPlan {
-    /// The traces in several unindexed blocks, in disjoint, non-empty [portions](crate::portions).
-    pub portions: Vec<TraceIds>,
-    /// The traces in an indexed block and in another block.
-    pub with_indexed: TraceIds,
-    /// The traces in a head block and in another source.
-    pub with_live: TraceIds,
+    /// The traces.
+    pub traces: TraceIds,
     /// The head blocks to merge from, of all shards.
     pub live: Vec<LiveRef>,
     /// The unindexed blocks to merge from, of all shards, newest first.
@@ -98,28 +108,44 @@ impl LiveRef {
 impl ScanPlan {
     /// Returns a plan that reads nothing.
     pub fn empty(tenant: TenantId) -> Self {
-        let (live, blocks, left_out, deletions) = Default::default();
-        Self { tenant, live, blocks, indexed: None, split: None, left_out, deletions }
+        let (live, blocks, left_out, duplicates, deletions) = Default::default();
+        Self { tenant, live, blocks, indexed: None, split: None, left_out, duplicates, deletions }
     }
 
-    /// Returns the non-empty lists of split traces that this plan merges.
-    pub fn split_lists(&self) -> impl Iterator<Item = &TraceIds> {
-        let lists = self
-            .split
-            .iter()
-            .flat_map(|split| split.portions.iter().chain([&split.with_indexed, &split.with_live]));
-        lists.filter(|list| !list.is_empty())
+    /// Returns the traces that `live` and `blocks` skip, because this or another shard merges them.
+    pub fn skipped_traces(&self) -> Vec<u128> {
+        union_of(self.split.iter().map(|split| &split.traces).chain([&self.left_out]))
     }
 
-    /// Counts the head blocks, the unindexed blocks and the lists of split traces.
+    /// Reads all split traces where they are, except for `merged`. These are positions in `split`, which
+    /// has the traces of this plan, and they ascend.
+    pub fn merge_only(&mut self, split: &SplitTraces, merged: &[usize]) {
+        let in_place = (0..split.ids().len()).filter(|trace| merged.binary_search(trace).is_err());
+        if let Some(part) = &mut self.indexed {
+            let taken = &mut Arc::make_mut(part).taken;
+            for (serial, rows) in split.indexed_rows(in_place) {
+                taken.entry(serial).and_modify(|taken| *taken = taken.without(&rows));
+            }
+            taken.retain(|_, rows| !rows.is_empty());
+        }
+        self.split = self.split.take().filter(|_| !merged.is_empty());
+        if let Some(plan) = &mut self.split {
+            plan.traces = trace_ids(merged.iter().map(|&trace| split.ids()[trace]));
+            plan.live.retain(|live| {
+                merged.iter().any(|&it| split.places(it).any(|(own, _)| own.id == live.id))
+            });
+        }
+    }
+
+    /// Counts the head blocks, the unindexed blocks and, as one source, the split traces.
     pub fn source_count(&self) -> usize {
-        self.live.len() + self.blocks.len() + self.split_lists().count()
+        self.live.len() + self.blocks.len() + usize::from(self.split.is_some())
     }
 
     /// Returns a plan for each of `shards`. The first one merges the split traces, so it must have
     /// a part of the indexed blocks if there are any. All others leave these traces out.
     pub fn divide(&self, shards: &[QueryShard]) -> Vec<Self> {
-        let left_out = trace_ids(union_of(self.split_lists().chain([&self.left_out])));
+        let left_out = trace_ids(self.skipped_traces());
         let plan = |(at, shard): (usize, &QueryShard)| Self {
             tenant: self.tenant.clone(),
             live: shard.live.clone(),
@@ -127,6 +153,7 @@ impl ScanPlan {
             indexed: shard.indexed.clone().map(Arc::new),
             split: self.split.clone().filter(|_| at == 0),
             left_out: if at == 0 { self.left_out.clone() } else { left_out.clone() },
+            duplicates: self.duplicates.clone(),
             deletions: self.deletions.clone(),
         };
         shards.iter().enumerate().map(plan).collect()
@@ -135,7 +162,7 @@ impl ScanPlan {
 
 impl fmt::Display for ScanPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let split: usize = self.split_lists().map(|list| list.len()).sum();
+        let split = self.split.as_ref().map_or(0, |split| split.traces.len());
         write!(f, "blocks={}, live={}, split_traces={split}", self.blocks.len(), self.live.len())?;
         if !self.deletions.is_empty() {
             write!(f, ", deletions={}", self.deletions.len())?;

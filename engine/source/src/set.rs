@@ -6,6 +6,7 @@
 use std::{
     any::Any,
     ops::Range,
+    sync::LazyLock,
     sync::{Arc, OnceLock},
 };
 
@@ -34,10 +35,12 @@ use super::{
     hidden::with_hidden_rows,
     indexed::{ALL_SECONDS, ChosenBlock, IndexedPart, Required},
     outline::{Outline, hull, size_of_sources, times_of},
-    scan_plan::{LiveRef, ScanPlan, SplitPlan, TraceIds, union_of},
-    split::WantedTraces,
+    scan_plan::{LiveRef, ScanPlan, TraceIds},
     stats::ScanMetrics,
 };
+use crate::split::{PartSource, SplitCache, SplitTraces};
+
+mod split_traces;
 
 /// What an open source contains.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,15 +49,18 @@ pub enum SourceKind {
     Live,
     /// A stored block.
     Block(BlockId),
-    /// A portion of the split traces. It knows [its rows](super::SpanSource::rows_taken_from) in
-    /// each block.
-    Portion,
-    /// These split traces, merged with all their columns. All earlier sources skip them.
-    Merged(TraceIds),
+    /// Merged traces. Unless they have live spans, they come with a digest of their content.
+    Merged(Option<u64>),
 }
 
-/// Open sources, in the order of the variants of [`SourceKind`].
-pub type Resolved = Vec<(SourceKind, SourceRef)>;
+/// The open sources of a plan.
+#[derive(Debug, Default)]
+pub struct Resolved {
+    /// The head blocks, then the unindexed blocks.
+    pub sources: Vec<(SourceKind, SourceRef)>,
+    /// The sources with parts of the split traces.
+    pub parts: Vec<PartSource>,
+}
 
 /// Opens the sources of plans.
 #[async_trait]
@@ -62,7 +68,19 @@ pub trait SourceResolver: std::fmt::Debug + Send + Sync {
     /// Opens the sources of `plan`, except for its indexed blocks. Errors: `NotFound`, `Data`,
     /// `Exhausted`, `Unavailable`. The last also means that the listed version of live spans is
     /// gone. Then a new plan may succeed.
-    async fn resolve(&self, plan: &ScanPlan, metrics: &ScanMetrics) -> Result<Resolved>;
+    async fn resolve(&self, plan: &ScanPlan) -> Result<Resolved>;
+
+    /// Opens only [`Resolved::parts`], for a caller that needs nothing but the ids and starts of spans.
+    /// Errors: those of [`resolve`](Self::resolve).
+    async fn resolve_span_keys(&self, plan: &ScanPlan) -> Result<Vec<PartSource>> {
+        Ok(self.resolve(plan).await?.parts)
+    }
+
+    /// Returns the cache for split traces.
+    fn split_cache(&self) -> &SplitCache {
+        static EMPTY: LazyLock<SplitCache> = LazyLock::new(|| SplitCache::new(0, 0));
+        &EMPTY
+    }
 
     /// Returns results that this process caches for the sources it opens, such as partial series.
     /// The scan that stores the results knows their type. Returns None if nothing is cached.
@@ -97,8 +115,9 @@ fn no_indexed() -> Error {
     Error::internal("this process cannot open indexed blocks")
 }
 
-/// The sources of one query. Live spans, unindexed blocks and merged traces are opened before
-/// planning, or when the plan runs. Indexed blocks are opened in [scan batches](Self::scan_batch).
+/// The sources of one query. Live spans and unindexed blocks are opened before planning, or when
+/// the plan runs. Indexed blocks are opened in [scan batches](Self::scan_batch), and split traces are
+/// merged in [merge batches](Self::merge_batch).
 #[derive(Debug)]
 pub struct SourceSet {
     plan: ScanPlan,
@@ -107,41 +126,38 @@ pub struct SourceSet {
     /// The traces of the plan's deletions. They are there as soon as the sources are open.
     hidden: OnceCell<HiddenTraces>,
     /// Stands for the sources while a statement is planned. None if they are opened for this.
-    outline: Option<Outline>,
-    /// The traces that blocks and live spans skip, apart from portions. Computed when first needed.
-    skipped_traces: OnceLock<WantedTraces>,
+    outline: Option<Arc<Outline>>,
+    /// The traces that blocks and live spans skip. Computed when first needed.
+    skipped_traces: OnceLock<Vec<u128>>,
+    /// The traces that this set merges. Found when first needed.
+    split_traces: OnceLock<SplitTraces>,
     /// The indexed blocks that scan batches have opened, from number [`Self::first_indexed`] on.
     numbered: Mutex<Vec<Arc<BlockMeta>>>,
     /// If this set is a scan batch: the number of its first block in the whole set, and its blocks.
     scan_batch: (usize, Vec<ChosenBlock>),
     /// True if planning has ruled out split traces that the plan does not merge.
     pub has_whole_traces: bool,
+    /// The split traces in the time range that are too large to merge.
+    pub oversized: TraceIds,
     /// The counters of opening the sources.
     pub metrics: Arc<ScanMetrics>,
 }
 
-/// The open sources. Each list has one entry per source.
+/// The open sources. Each vector has one entry per source.
 #[derive(Debug)]
 struct Opened {
     kinds: Vec<SourceKind>,
     sources: Vec<SourceRef>,
+    parts: Arc<[PartSource]>,
     /// Computed when first needed.
     skipped_rows: Vec<OnceLock<Vec<Range<usize>>>>,
 }
 
 impl Opened {
-    fn new(resolved: Resolved) -> Self {
-        let skipped_rows = resolved.iter().map(|_| OnceLock::new()).collect();
-        let (kinds, sources) = resolved.into_iter().unzip();
-        Self { kinds, sources, skipped_rows }
-    }
-
-    /// Returns the traces of the [merged](SourceKind::Merged) sources after source `at`.
-    fn merged_after(&self, at: usize) -> impl Iterator<Item = &TraceIds> {
-        self.kinds[at + 1..].iter().filter_map(|kind| match kind {
-            SourceKind::Merged(traces) => Some(traces),
-            _ => None,
-        })
+    fn new(sources: Vec<(SourceKind, SourceRef)>, parts: Arc<[PartSource]>) -> Self {
+        let skipped_rows = sources.iter().map(|_| OnceLock::new()).collect();
+        let (kinds, sources) = sources.into_iter().unzip();
+        Self { kinds, sources, parts, skipped_rows }
     }
 }
 
@@ -156,6 +172,8 @@ impl SourceSet {
             outline: None,
             has_whole_traces: false,
             skipped_traces: OnceLock::new(),
+            split_traces: OnceLock::new(),
+            oversized: TraceIds::default(),
             numbered: Mutex::default(),
             scan_batch: Default::default(),
             metrics: Arc::default(),
@@ -172,12 +190,15 @@ impl SourceSet {
     ) -> Self {
         let mut plan = ScanPlan::empty(tenant);
         plan.live = vec![LiveRef::local(BlockId::default(), 0); live.len()];
-        let mut sources: Resolved = live.into_iter().map(|it| (SourceKind::Live, it)).collect();
+        let mut sources: Vec<_> = live.into_iter().map(|it| (SourceKind::Live, it)).collect();
         if let Some((traces, source)) = merged {
-            plan.split = Some(SplitPlan { with_live: traces.clone(), ..SplitPlan::default() });
-            sources.push((SourceKind::Merged(traces), source));
+            plan.left_out = traces;
+            sources.push((SourceKind::Merged(None), source));
         }
-        Self { opened: OnceCell::new_with(Some(Opened::new(sources))), ..Self::new(plan, resolver) }
+        Self {
+            opened: OnceCell::new_with(Some(Opened::new(sources, Arc::default()))),
+            ..Self::new(plan, resolver)
+        }
     }
 
     /// Leaves out the `hidden` traces in all sources.
@@ -210,7 +231,7 @@ impl SourceSet {
 
     /// Lets planning use `outline`, so that the sources are opened only where the plan runs.
     pub fn with_outline(self, outline: Outline) -> Self {
-        Self { outline: Some(outline), ..self }
+        Self { outline: Some(Arc::new(outline)), ..self }
     }
 
     /// Returns the indexed blocks that are read after the other sources. None in a scan batch.
@@ -351,17 +372,21 @@ impl SourceSet {
         let mut plan = ScanPlan::empty(self.plan.tenant.clone());
         plan.blocks = metas.iter().map(|meta| meta.id).collect();
         let kinds = plan.blocks.iter().copied().map(SourceKind::Block).collect();
-        let opened = OnceCell::new_with(Some(Opened { kinds, sources, skipped_rows }));
+        let opened = OnceCell::new_with(Some(Opened {
+            kinds,
+            sources,
+            parts: Arc::default(),
+            skipped_rows,
+        }));
         let mut numbered = self.numbered.lock();
         let first = self.first_indexed() + numbered.len();
         numbered.extend(metas);
         Ok(Arc::new(Self { opened, scan_batch: (first, blocks), ..self.over(plan) }))
     }
 
-    /// Returns the number of the first indexed block. A resolver may add one source to those of the
-    /// plan, for the traces with duplicate spans.
+    /// Returns the number of the first indexed block.
     fn first_indexed(&self) -> usize {
-        self.plan.source_count() + 1
+        self.merged_number() + 1
     }
 
     /// If this set is a scan batch, returns the block of source `at`.
@@ -425,7 +450,8 @@ impl SourceSet {
     }
 
     async fn open(&self) -> Result<Opened> {
-        Ok(Opened::new(self.resolver.resolve(&self.plan, &self.metrics).await?))
+        let Resolved { sources, parts } = self.resolver.resolve(&self.plan).await?;
+        Ok(Opened::new(sources, parts.into()))
     }
 
     /// Returns the unindexed blocks of the store. Errors: those of opening the sources.
@@ -447,32 +473,13 @@ impl SourceSet {
     }
 
     /// Returns the rows that source number `at` leaves out, ascending: those of deleted traces, and
-    /// those that a later merged source or another process reads. `source` is the opened source.
+    /// those that are merged or are duplicates. `source` is the opened source.
     /// Computed once per query.
     pub fn excluded_rows(&self, at: usize, source: &SourceRef) -> &[Range<usize>] {
         self.opened().skipped_rows[at].get_or_init(|| {
             let hidden = self.hidden.get().expect("deletions are read when sources are opened");
             with_hidden_rows(self.rows_read_elsewhere(at, source), hidden, source)
         })
-    }
-
-    fn rows_read_elsewhere(&self, at: usize, source: &SourceRef) -> Vec<Range<usize>> {
-        let (opened, plan) = (self.opened(), &self.plan);
-        if matches!(self.kind(at), SourceKind::Portion | SourceKind::Merged(_)) {
-            return WantedTraces::new(union_of(opened.merged_after(at))).rows_in(source);
-        }
-        // Merged sources come last, so this list is the same for all blocks and head blocks.
-        let all = || WantedTraces::new(union_of(opened.merged_after(at).chain([&plan.left_out])));
-        let mut rows = self.skipped_traces.get_or_init(all).rows_in(source);
-        // Head blocks can ignore portions: their split traces are all in `with_live`.
-        if let SourceKind::Block(block) = *self.kind(at) {
-            for portion in opened.sources.iter().skip(plan.live.len() + plan.blocks.len()) {
-                rows.extend_from_slice(portion.rows_taken_from(block).unwrap_or_default());
-            }
-            rows.sort_by_key(|range| range.start);
-            rows.dedup();
-        }
-        rows
     }
 }
 
@@ -512,7 +519,7 @@ pub fn scan_units(sources: &[SourceRef], window: Option<Window>) -> (Vec<ScanUni
 }
 
 /// Returns those of `ranges` that lie in the row group `rows`. `ranges` are rows of a source,
-/// ascending, one range per trace, and a trace never lies in two row groups.
+/// ascending, and none of them lies in two row groups.
 pub fn of_row_group<'a>(ranges: &'a [Range<usize>], rows: &RowGroup) -> &'a [Range<usize>] {
     let (first, end) = (rows.first_row as usize, (rows.first_row + rows.rows) as usize);
     &ranges[ranges.partition_point(|range| range.end <= first)

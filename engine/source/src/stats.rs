@@ -186,6 +186,7 @@ pub fn stats_of_counters(count: impl Fn(&str) -> u64) -> ScanStats {
         row_groups_in_sample: count("row_groups_in_sample"),
         row_groups_out_of_sample: count("row_groups_out_of_sample"),
         scans_with_gaps: count("scans_with_gaps"),
+        oversized_trace: None,
         row_groups_skipped: PRUNED.into_iter().map(count).sum(),
     }
 }

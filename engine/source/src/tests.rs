@@ -35,12 +35,7 @@ use skein_testkit::{
     random::{Random, fuzz_rounds, seed},
 };
 
-use crate::{
-    MemorySource, SourceRef,
-    merged::MergedSource,
-    split::{append_traces, merge_traces},
-    stats::ScanMetrics,
-};
+use crate::{MemorySource, SourceRef, split::merge_traces, stats::ScanMetrics};
 
 mod divide;
 
@@ -248,7 +243,7 @@ async fn sent_spans_come_back_from_memory_blocks_and_merged_blocks() {
         let sent: Vec<ResourceSpans> =
             requests.iter().flat_map(|request| request.resource_spans.clone()).collect();
         let mut builder = SpanBuilder::default();
-        let mut merged = SpanBuilder::default();
+
         let mut blocks = Vec::new();
         for request in &requests {
             let bytes = request.encode_to_vec();
@@ -266,17 +261,7 @@ async fn sent_spans_come_back_from_memory_blocks_and_merged_blocks() {
             let mut alone = SpanBuilder::default();
             decode(&bytes, &mut alone).unwrap();
             if !alone.is_empty() {
-                let alone = block(alone.snapshot()).await;
-                append_traces(
-                    alone.traces().ids(),
-                    &alone,
-                    &mut merged,
-                    &ScanMetrics::default(),
-                    &Reservation::default(),
-                )
-                .await
-                .unwrap();
-                blocks.push(alone);
+                blocks.push(block(alone.snapshot()).await);
             }
             if random.one_in(2) {
                 drop(builder.snapshot());
@@ -291,23 +276,16 @@ async fn sent_spans_come_back_from_memory_blocks_and_merged_blocks() {
         };
         check("memory", read_all(&source(builder.snapshot())).await);
         check("block", read_all(&block(builder.snapshot()).await).await);
-        check("merged blocks", read_all(&source(merged.snapshot())).await);
+
         let ids = blocks.iter().flat_map(|block| block.traces().ids()).copied().collect();
-        let (columns, metrics) = (ColumnCache::new(1 << 20), ScanMetrics::default());
-        let pool: Pool = unlimited_pool();
-        let (lazy, left_out) =
-            MergedSource::of(&ids, &blocks, 64, &columns, &metrics, &pool).await.unwrap();
-        let together: SourceRef = if left_out.is_empty() {
-            Arc::new(lazy)
-        } else {
-            merge_traces(&ids, &blocks, &metrics, &pool).await.unwrap()
-        };
-        check("several blocks together", read_all(&together).await);
-        check("the same from the cache", read_all(&together).await);
+        let merged =
+            merge_traces(&ids, &blocks, &ScanMetrics::default(), &unlimited_pool()).await.unwrap();
+        let together: SourceRef = merged.clone();
+        check("merged blocks", read_all(&together).await);
         for source in [source(builder.snapshot()), together] {
             check_reads_of_rows(&source, &mut Random::new(case + 1)).await;
         }
-        check("block of merged blocks", read_all(&block(merged.snapshot()).await).await);
+        check("block of merged blocks", read_all(&block(merged.spans().set.clone()).await).await);
     }
 }
 

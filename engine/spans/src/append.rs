@@ -5,25 +5,28 @@
 //! which merge traces whose spans lie in several sources. The reverse direction is
 //! [`gather`](super::gather).
 
-use std::collections::HashMap;
+use std::sync::Arc;
 
 use arrow::{
     array::{Array, BinaryArray, Int32Array, Int64Array, ListArray},
+    datatypes::{DataType, FieldRef},
     record_batch::RecordBatch,
 };
+use hashbrown::HashMap;
 use skein_base::error::{Error, Result};
 
 use super::{
     TraceId,
     attributes::AttributeTable,
     builder::SpanBuilder,
-    columns::{AttributeType, BytesColumn},
+    columns::BytesColumn,
     otlp::{
         assemble::entries,
         wire::{Fields, KeyValue},
     },
     pool::Pool,
     read::{ColumnFinder, Texts, Typed, binary_opt, ints, list_items, list_opt, small_ints, texts},
+    schema::REST_NAME,
     schema::{AttributeField, RARE, SpanSchema},
     set::SpanChunk,
     shared::SharedSnapshot,
@@ -81,13 +84,7 @@ impl SpanBuilder {
         wire_bytes: usize,
     ) -> Result<()> {
         let base = self.next_row();
-        append_attributes(
-            &mut self.attributes,
-            base,
-            batch,
-            &schema.attributes,
-            "span_attributes_rest",
-        )?;
+        append_attributes(&mut self.attributes, base, batch, &schema.attributes, REST_NAME)?;
         self.append_dense(batch, resources, scopes, parents, wire_bytes)?;
         append_sparse(&mut self.head, base, batch)?;
         let (events, links) = (EventAppender::new(batch)?, LinkAppender::new(batch)?);
@@ -199,8 +196,17 @@ fn shared(table: &[Option<u32>], id: i32) -> Result<u32> {
         .ok_or_else(|| Error::data(format!("shared entry {id} is missing")))
 }
 
-/// Returns the parent span id of every row, or zero for spans without a parent.
-fn parents(batch: &RecordBatch) -> Result<Vec<i64>> {
+/// Returns `batch` with the ids of `parents` in place of references to other rows, so that any of its
+/// rows can be appended without the others. Errors: `Internal`.
+pub fn with_parent_ids(batch: &RecordBatch, parents: Vec<i64>) -> Result<RecordBatch> {
+    let (schema, mut columns, rows) = batch.clone().into_parts();
+    columns[schema.index_of("parent_span_id")?] = Arc::new(Int64Array::from(parents));
+    columns[schema.index_of("parent_distance")?] = Arc::new(Int32Array::from(vec![0; rows]));
+    Ok(RecordBatch::try_new(schema, columns)?)
+}
+
+/// Returns the parent span id of every row, or zero for spans without a parent. Errors: `Data`.
+pub fn parents(batch: &RecordBatch) -> Result<Vec<i64>> {
     let (distance, absent, span_id) = (
         small_ints(batch, "parent_distance")?,
         ints(batch, "parent_span_id")?,
@@ -226,7 +232,7 @@ fn append_attributes(
     fields: &[AttributeField],
     rest: &str,
 ) -> Result<()> {
-    let mut columns: HashMap<&str, Vec<(AttributeType, Typed)>> = HashMap::new();
+    let mut columns: HashMap<&[u8], Vec<Typed>> = HashMap::new();
     let mut refused: Vec<(&AttributeField, Typed)> = Vec::new();
     let finder = ColumnFinder::new(batch);
     for field in fields {
@@ -236,14 +242,21 @@ fn append_attributes(
         }
         let typed = Typed::of(array)?;
         if append_column(table, base, field, &typed, array.len()) {
-            columns.entry(&field.column.key).or_default().push((field.column.kind, typed));
+            columns.entry(field.column.key.as_bytes()).or_default().push(typed);
         } else {
             // The table has reached its limit of keys: these values go to the rest, row by row.
             refused.push((field, typed));
         }
     }
-    let rest = binary_opt(batch, rest)?;
-    if rest.is_none() && refused.is_empty() {
+    // A batch has either the whole rest, or a column for each of some keys.
+    let is_rest = |field: &&FieldRef| {
+        *field.data_type() == DataType::Binary && field.name().starts_with(rest)
+    };
+    let rests = batch.schema_ref().fields().iter().filter(is_rest);
+    let rests = rests
+        .filter_map(|field| binary_opt(batch, field.name()).transpose())
+        .collect::<Result<Vec<_>>>()?;
+    if rests.is_empty() && refused.is_empty() {
         return Ok(());
     }
     for row in 0..batch.num_rows() {
@@ -253,7 +266,7 @@ fn append_attributes(
                 &key_value_field(&field.column.key, typed, row),
             );
         }
-        if let Some(rest) = rest.filter(|rest| rest.is_valid(row)) {
+        for rest in rests.iter().filter(|rest| rest.is_valid(row)) {
             append_rest(table, base, row, rest.value(row), &columns)?;
         }
     }
@@ -282,7 +295,7 @@ fn append_rest(
     base: u32,
     row: usize,
     rest: &[u8],
-    columns: &HashMap<&str, Vec<(AttributeType, Typed)>>,
+    columns: &HashMap<&[u8], Vec<Typed>>,
 ) -> Result<()> {
     let corrupt = |e| Error::data("reading rare attributes").with_source(e);
     table.begin_row();
@@ -290,8 +303,8 @@ fn append_rest(
     while let Some((_, field)) = fields.next_field().map_err(corrupt)? {
         let message = field.bytes().map_err(corrupt)?;
         let pair = KeyValue::parse(message).map_err(corrupt)?;
-        let of_key = std::str::from_utf8(pair.key).ok().and_then(|key| columns.get(key));
-        if of_key.is_some_and(|columns| columns.iter().any(|(_, typed)| typed.is_valid(row))) {
+        let of_key = columns.get(pair.key);
+        if of_key.is_some_and(|columns| columns.iter().any(|typed| typed.is_valid(row))) {
             let mut kept = Vec::with_capacity(message.len() + 4);
             super::otlp::wire::write_bytes_field(&mut kept, 1, message);
             table.push_rest_fields(base + row as u32, &kept);

@@ -5,11 +5,11 @@
 //! the original messages, as bytes. Spans of one kind send their attributes in the same order, so
 //! the table guesses each key from the one before and seldom has to hash a name.
 
-use std::{hash::BuildHasher, mem, ops::Range, sync::Arc};
+use std::{collections::BTreeSet, hash::BuildHasher, mem, ops::Range, sync::Arc, sync::OnceLock};
 
 use arrow::array::{Array, ArrowPrimitiveType, Int32Array, PrimitiveArray, StringArray};
 use foldhash::fast::FixedState;
-use hashbrown::HashTable;
+use hashbrown::{HashSet, HashTable};
 
 use super::{
     builder::CHUNK_TEXT_BYTES,
@@ -17,15 +17,25 @@ use super::{
         ATTRIBUTE_TYPES, AttributeColumn, AttributeType, BytesColumn, SparseColumn, Values,
         take_leaving_room,
     },
+    otlp::wire::key_values,
     otlp::wire::{AnyValue, KeyValue, WireError, usual_attribute, write_bytes_field},
     pool::{Pool, is_same, is_utf8},
     read::{Texts, Typed},
+    schema::LARGE_VALUE_BYTES,
 };
 
 /// The most keys that get columns in one table. Attributes with further keys go to the rest, where
-/// queries can still read and filter them. An empty column costs some 200 bytes, so a client that
-/// sends a million different keys takes a few hundred KiB at most.
-const KEYS_MAX: usize = 2048;
+/// queries can still read and filter them. A column takes some 800 bytes however few values it has.
+pub const KEYS_MAX: usize = 8192;
+
+/// So many further keys get columns if their values are large.
+const LARGE_KEYS_MAX: usize = 256;
+
+/// In a chunk with more columns, the values of a row are found through an index.
+const SEARCHED_COLUMNS_MAX: usize = 64;
+
+/// A string column is also checked when its distinct strings have this size. Each snapshot copies them.
+const PROBE_BYTES: usize = 256 << 10;
 
 /// A string column is checked after this many values. If more than half of them are distinct, it
 /// stops interning strings, which means to store each distinct string once and refer to it by
@@ -50,6 +60,8 @@ struct Growing {
     column: AttributeColumn,
     pool: Pool,
     pooled_before: usize,
+    /// The number of values in frozen chunks.
+    frozen_values: usize,
     rows: Vec<u32>,
     values: Values,
 }
@@ -75,6 +87,61 @@ pub struct AttributeChunk {
     pub columns: Vec<SparseColumn>,
     /// All other attributes: `KeyValue` messages as fields with number 1, one after another.
     pub rest: BytesColumn,
+    /// The keys in `rest`. Collected when first needed.
+    rest_keys: OnceLock<BTreeSet<Box<str>>>,
+    /// For each row the start of its entries, and as entries the positions of its columns. Built when
+    /// first needed.
+    by_row: OnceLock<(Vec<u32>, Vec<u16>)>,
+}
+
+const _: () = assert!((KEYS_MAX + LARGE_KEYS_MAX) * ATTRIBUTE_TYPES <= u16::MAX as usize);
+
+impl AttributeChunk {
+    pub(super) fn new(columns: Vec<SparseColumn>, rest: BytesColumn) -> Self {
+        Self { columns, rest, ..Self::default() }
+    }
+
+    /// Returns the keys of the attributes without a column.
+    pub(super) fn rest_keys(&self) -> &BTreeSet<Box<str>> {
+        self.rest_keys.get_or_init(|| {
+            let keys: HashSet<&[u8], FixedState> =
+                key_values(&self.rest.bytes, 1).map(|pair| pair.key).collect();
+            keys.into_iter().map(|key| String::from_utf8_lossy(key).into()).collect()
+        })
+    }
+
+    /// Returns the columns that may have a value in `row`.
+    pub(super) fn columns_at(&self, row: u32) -> Vec<&SparseColumn> {
+        if self.columns.len() <= SEARCHED_COLUMNS_MAX {
+            return self.columns.iter().collect();
+        }
+        let (starts, positions) = self.by_row.get_or_init(|| self.index_by_row());
+        let Some(&[start, end]) = starts.get(row as usize..row as usize + 2) else {
+            return Vec::new();
+        };
+        positions[start as usize..end as usize]
+            .iter()
+            .map(|&at| &self.columns[usize::from(at)])
+            .collect()
+    }
+
+    fn index_by_row(&self) -> (Vec<u32>, Vec<u16>) {
+        let last = self.columns.iter().filter_map(|column| column.rows.last()).max();
+        let mut starts = vec![0_u32; last.map_or(0, |&last| last as usize) + 2];
+        self.columns
+            .iter()
+            .flat_map(|column| &column.rows)
+            .for_each(|&row| starts[row as usize] += 1);
+        (1..starts.len()).for_each(|row| starts[row] += starts[row - 1]);
+        let mut positions = vec![0; starts[starts.len() - 1] as usize];
+        for (at, column) in self.columns.iter().enumerate().rev() {
+            for &row in &column.rows {
+                starts[row as usize] -= 1;
+                positions[starts[row as usize] as usize] = at as u16;
+            }
+        }
+        (starts, positions)
+    }
 }
 
 impl Default for AttributeTable {
@@ -122,7 +189,7 @@ impl AttributeTable {
             _ => {
                 // Mark the key as used, so that a later value of it in this row does not pass for
                 // the first.
-                if let Some(at) = self.find_key(key) {
+                if let Some(at) = self.find_key(key, KEYS_MAX) {
                     self.keys[at as usize].last_row = row;
                 }
                 self.push_rest(row, message);
@@ -144,6 +211,21 @@ impl AttributeTable {
         Ok(())
     }
 
+    /// Works like [`push`](Self::push) for a table that gets no whole columns. Then a key with a large
+    /// value can still be admitted to a full table.
+    #[inline]
+    pub fn push_received(&mut self, row: u32, message: &[u8]) -> Result<(), WireError> {
+        if message.len() >= LARGE_VALUE_BYTES && self.keys.len() >= KEYS_MAX {
+            let (key, rest) = (KeyValue::parse(message)?.key, &self.rest);
+            let is_repeated = rest.rows.last() == Some(&row)
+                && key_values(rest.get(rest.rows.len() - 1), 1).any(|pair| pair.key == key);
+            if !is_repeated {
+                self.find_key(key, KEYS_MAX + LARGE_KEYS_MAX);
+            }
+        }
+        self.push(row, message)
+    }
+
     /// Returns the number of columns.
     pub fn columns_len(&self) -> usize {
         self.columns.len()
@@ -162,7 +244,7 @@ impl AttributeTable {
     fn column_for(&mut self, row: u32, name: &[u8], kind: AttributeType) -> Option<u32> {
         let at = match self.keys.get(self.expected as usize) {
             Some(key) if is_same(key.name.as_bytes(), name) => self.expected,
-            _ => self.find_key(name)?,
+            _ => self.find_key(name, KEYS_MAX)?,
         };
         self.note_order(at);
         let key = &mut self.keys[at as usize];
@@ -186,7 +268,7 @@ impl AttributeTable {
         self.previous = at;
     }
 
-    fn find_key(&mut self, name: &[u8]) -> Option<u32> {
+    fn find_key(&mut self, name: &[u8], keys_max: usize) -> Option<u32> {
         let hash = self.hasher.hash_one(name);
         let keys = &self.keys;
         if let Some(&at) = self.by_name.find(hash, |&at| keys[at as usize].name.as_bytes() == name)
@@ -194,7 +276,7 @@ impl AttributeTable {
             return Some(at);
         }
         let name = std::str::from_utf8(name).ok()?;
-        if self.keys.len() >= KEYS_MAX {
+        if self.keys.len() >= keys_max {
             return None;
         }
         let at = self.keys.len() as u32;
@@ -219,6 +301,7 @@ impl AttributeTable {
             column,
             pool: Pool::default(),
             pooled_before: 0,
+            frozen_values: 0,
             rows: Vec::new(),
             values: Values::empty(kind),
         });
@@ -229,7 +312,7 @@ impl AttributeTable {
     /// Returns None if the table has reached its limit of keys. This is for values that come from
     /// other columns; single messages go through [`push`](Self::push).
     pub fn column(&mut self, key: &str, kind: AttributeType) -> Option<ColumnAppender<'_>> {
-        let at = self.find_key(key.as_bytes())?;
+        let at = self.find_key(key.as_bytes(), KEYS_MAX)?;
         let id = match self.keys[at as usize].columns[kind as usize] {
             NONE => self.add_column(at, kind)?,
             id => id,
@@ -243,6 +326,7 @@ impl AttributeTable {
         let mut columns = Vec::new();
         for (id, growing) in self.columns.iter_mut().enumerate() {
             growing.pooled_before = growing.pool.len();
+            growing.frozen_values += growing.rows.len();
             let (rows, values) =
                 (take_leaving_room(&mut growing.rows), growing.values.take_leaving_room());
             if !rows.is_empty() {
@@ -252,7 +336,7 @@ impl AttributeTable {
         for key in &mut self.keys {
             key.last_row = NONE;
         }
-        AttributeChunk { columns, rest: mem::take(&mut self.rest) }
+        AttributeChunk::new(columns, mem::take(&mut self.rest))
     }
 
     /// Returns key, type and pooled strings of every column so far, by column number.
@@ -406,8 +490,10 @@ impl Growing {
         match &mut self.values {
             Values::Coded(codes) => {
                 codes.push(self.pool.intern(text));
+                let (distinct, values) = (self.pool.len(), self.frozen_values + codes.len());
                 if codes.len() == CARDINALITY_PROBE
-                    && self.pool.len() - self.pooled_before > CARDINALITY_PROBE / 2
+                    && distinct - self.pooled_before > CARDINALITY_PROBE / 2
+                    || self.pool.bytes_len() > PROBE_BYTES && distinct > 2 && distinct > values / 2
                 {
                     self.stop_interning();
                 }

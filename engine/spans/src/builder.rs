@@ -215,7 +215,7 @@ impl SpanBuilder {
     /// `Nesting`.
     #[inline]
     pub fn attribute(&mut self, message: &[u8]) -> Result<(), WireError> {
-        self.attributes.push(self.row(), message)
+        self.attributes.push_received(self.row(), message)
     }
 
     /// Starts an event of the open span. Next come its attributes, then
@@ -228,7 +228,7 @@ impl SpanBuilder {
     /// Adds an attribute to the open event. Errors: every [`WireError`] but `Nesting`.
     #[inline]
     pub fn event_attribute(&mut self, message: &[u8]) -> Result<(), WireError> {
-        self.event_attributes.push(self.head.events.spans.len() as u32, message)
+        self.event_attributes.push_received(self.head.events.spans.len() as u32, message)
     }
 
     /// Ends the open event.

@@ -112,7 +112,7 @@ impl SpanContent {
 
 impl SpanSet {
     /// Returns the content of a row, which is given as a chunk and a row in it. Cost: a binary
-    /// search per column of the chunk, and a copy of the span.
+    /// search per attribute, and a copy of the span.
     pub fn content(&self, (chunk, row): (u32, u32)) -> SpanContent {
         let (chunk, at) = (&*self.chunks[chunk as usize], row as usize);
         SpanContent {
@@ -174,7 +174,7 @@ fn attributes_at(
     row: u32,
 ) -> Attributes {
     let mut attributes = Attributes::new();
-    for column in &chunk.columns {
+    for column in chunk.columns_at(row) {
         if let Ok(at) = column.rows.binary_search(&row) {
             let (attribute, strings) = &columns[column.id as usize];
             attributes.push((attribute.key.as_bytes().to_vec(), any_value(column, at, strings)));

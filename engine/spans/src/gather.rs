@@ -11,13 +11,14 @@ use std::{
 };
 
 use arrow::{
+    array::UInt32Array,
     array::{
         Array, ArrayRef, BinaryBuilder, BooleanArray, BooleanBufferBuilder, DictionaryArray,
         Float64Array, Int32Array, Int64Array, ListArray, StringArray, StringBuilder,
         StringViewBuilder, StructArray,
     },
     buffer::{NullBuffer, OffsetBuffer, ScalarBuffer},
-    compute::is_not_null,
+    compute::take,
     datatypes::{Field, Int32Type, Schema},
     record_batch::RecordBatch,
 };
@@ -27,13 +28,15 @@ use super::{
     columns::{AttributeColumn, AttributeType, BytesColumn, SparseColumn, Values},
     otlp::wire::{key_values, write_bytes_field, write_varint},
     schema::{
-        AttributeField, Column, ColumnPolicy, EventColumn, RARE, RestScope, SpanSchema, TextForm,
-        link_fields,
+        AttributeField, Column, ColumnPolicy, EventColumn, RARE, SpanSchema, TextForm, link_fields,
     },
     set::{RareColumn, SpanChunk, SpanSet},
+    tree::RowRef,
     tree::{SpanOrder, TraceRows, order_spans, positions},
     value::Value,
 };
+
+mod rest;
 
 const ABSENT: u32 = u32::MAX;
 
@@ -54,6 +57,9 @@ pub struct OrderedSpans {
     /// Where the events and links of each row start, by chunk. Made when they are first read.
     event_starts: OnceLock<Vec<Vec<u32>>>,
     link_starts: OnceLock<Vec<Vec<u32>>>,
+    /// The hash of the key and the number of each span attribute that only the set has a column for,
+    /// ascending. Made when first needed.
+    demoted: OnceLock<Vec<(u64, u32)>>,
 }
 
 /// The distinct service names of a set, and the service name of each resource.
@@ -101,6 +107,7 @@ impl OrderedSpans {
             services,
             event_starts: OnceLock::new(),
             link_starts: OnceLock::new(),
+            demoted: OnceLock::new(),
         }
     }
 
@@ -139,18 +146,42 @@ impl OrderedSpans {
         Ok(RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), arrays, &options)?)
     }
 
-    /// Returns the keys of the attributes for which the set has no column. Cost: reads all
-    /// attributes without a column.
-    pub fn rest_keys(&self, scope: RestScope) -> BTreeSet<Box<str>> {
-        let mut keys = BTreeSet::new();
-        for chunk in &self.set.chunks {
-            match scope {
-                RestScope::Span => note_keys(&mut keys, &chunk.attributes.rest.bytes, 1),
-                RestScope::Event => note_keys(&mut keys, &chunk.events.attributes.rest.bytes, 1),
-                RestScope::Link => note_keys(&mut keys, &chunk.links.other, 4),
-            }
+    /// Works like [`batch`](Self::batch) for the rows in `ranges`, which ascend and may cut traces.
+    /// Cost: the attributes and events of other rows are not copied.
+    pub fn selection(
+        &self,
+        ranges: &[Range<usize>],
+        columns: &[Column],
+        events: &[EventColumn],
+    ) -> Result<RecordBatch> {
+        let chosen: Vec<usize> = ranges.iter().cloned().flatten().collect();
+        let Some((&first, &last)) = chosen.first().zip(chosen.last()) else {
+            return self.batch(0..0, columns, events);
+        };
+        let around = self.whole_traces(first..last + 1);
+        if around.len() == chosen.len() {
+            return self.batch(around, columns, events);
         }
-        keys
+        let indices =
+            UInt32Array::from_iter_values(chosen.iter().map(|row| (row - around.start) as u32));
+        let mut slots = vec![ABSENT; around.len()];
+        indices.values().iter().zip(0..).for_each(|(&row, slot)| slots[row as usize] = slot);
+        let rows = Rows {
+            slots: Some(&slots),
+            len: chosen.len(),
+            ..Rows::of(around.clone(), &self.positions)
+        };
+        let refs: Vec<RowRef> = chosen.iter().map(|&row| self.order.rows[row]).collect();
+        let array = |&column: &Column| match self.sparse_column(&rows, &refs, column, events)? {
+            Some(array) => Ok(array),
+            None => Ok(take(&self.column(around.clone(), column, events)?, &indices, None)?),
+        };
+        let arrays = columns.iter().map(array).collect::<Result<_>>()?;
+        let fields: Vec<Field> =
+            columns.iter().map(|&column| self.schema.field(column, events)).collect();
+        let options =
+            arrow::record_batch::RecordBatchOptions::new().with_row_count(Some(chosen.len()));
+        Ok(RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), arrays, &options)?)
     }
 
     /// Returns the span attributes for which the set has no column, in order of arrival, each with
@@ -212,41 +243,50 @@ impl OrderedSpans {
                 let rare = RARE[field as usize].1;
                 self.rare(range, |chunk| &chunk.rare[rare as usize])
             }
-            Column::Attribute(at) => {
-                let field = &self.schema.attributes[at as usize];
-                let chunks = self
-                    .set
-                    .chunks
-                    .iter()
-                    .map(|chunk| find_column(&chunk.attributes.columns, field.source))
-                    .collect();
-                self.attribute(
-                    &Rows { range, positions: &self.positions },
-                    field,
-                    chunks,
-                    &self.set.attributes,
-                )
+            _ => {
+                let (refs, rows) =
+                    (&self.order.rows[range.clone()], Rows::of(range, &self.positions));
+                self.sparse_column(&rows, refs, column, events)?.ok_or_else(|| {
+                    Error::internal(format!("only blocks have the column {column:?}"))
+                })?
             }
-            Column::Presence(at) => {
-                Arc::new(is_not_null(&self.column(range, Column::Attribute(at), events)?)?)
-            }
-            Column::Rest => {
-                let rest: Vec<_> =
-                    self.set.chunks.iter().map(|chunk| &chunk.attributes.rest).collect();
-                let columns: Vec<_> =
-                    self.set.chunks.iter().map(|chunk| &chunk.attributes.columns).collect();
-                rest_column(
-                    &Rows { range, positions: &self.positions },
-                    &rest,
-                    &columns,
-                    &self.schema.demoted,
-                    &self.set.attributes,
-                )
-            }
-            Column::Events => self.events(range, events)?,
-            Column::Links => self.links(range)?,
-            Column::List(_) => return Err(Error::internal("only blocks have list columns")),
         })
+    }
+
+    /// Returns a column of attributes, events or links, and None for any other. `refs` are the places of
+    /// `rows` in the set.
+    fn sparse_column(
+        &self,
+        rows: &Rows<'_>,
+        refs: &[RowRef],
+        column: Column,
+        events: &[EventColumn],
+    ) -> Result<Option<ArrayRef>> {
+        let chunks = || self.set.chunks.iter().map(|chunk| &chunk.attributes);
+        let columns_of = |at: u32| -> Vec<Option<&SparseColumn>> {
+            let id = self.schema.attributes[at as usize].source;
+            chunks().map(|chunk| find_column(&chunk.columns, id)).collect()
+        };
+        let dictionaries = &self.set.attributes;
+        Ok(Some(match column {
+            Column::Attribute(at) => self.attribute(
+                rows,
+                &self.schema.attributes[at as usize],
+                columns_of(at),
+                dictionaries,
+            ),
+            Column::Presence(at) => {
+                let (_, valid) = scatter(rows, &columns_of(at), (), |_, _| ());
+                Arc::new(BooleanArray::new(valid.into_inner(), None))
+            }
+            Column::Rest => rest::column(rows, chunks(), &self.schema.demoted, None, dictionaries)?,
+            Column::RestOf(hash) => {
+                rest::column(rows, chunks(), &self.demoted_with(hash), Some(hash), dictionaries)?
+            }
+            Column::Events => self.events(refs, events)?,
+            Column::Links => self.links(refs)?,
+            _ => return Ok(None),
+        }))
     }
 
     fn row_refs(&self, range: Range<usize>) -> impl Iterator<Item = (&SpanChunk, usize)> {
@@ -264,7 +304,7 @@ impl OrderedSpans {
     }
 
     /// Returns the rows of all traces that have a row in `range`, which must not be empty.
-    pub fn whole_traces(&self, range: Range<usize>) -> Range<usize> {
+    fn whole_traces(&self, range: Range<usize>) -> Range<usize> {
         let traces = &self.order.traces;
         let trace_of = |row| &traces[traces.partition_point(|it| it.first as usize <= row) - 1];
         let (first, last) = (trace_of(range.start), trace_of(range.end - 1));
@@ -348,7 +388,7 @@ impl OrderedSpans {
         rows: impl Fn(&'a SpanChunk) -> &'a [u32],
     ) -> Vec<(u32, u32)> {
         let mut slots = vec![(ABSENT, 0); range.len()];
-        let wanted = Rows { range, positions: &self.positions };
+        let wanted = Rows::of(range, &self.positions);
         for (number, chunk) in self.set.chunks.iter().enumerate() {
             wanted.for_each(number, rows(chunk), |position, at| {
                 slots[position] = (number as u32, at as u32)
@@ -364,7 +404,7 @@ impl OrderedSpans {
     ) -> ArrayRef {
         // Only few spans have a status message or a trace state. So look only at the rows that have
         // a value, not at all rows.
-        let rows = Rows { range, positions: &self.positions };
+        let rows = Rows::of(range, &self.positions);
         let mut found: Vec<(usize, &[u8])> = Vec::new();
         for (number, chunk) in self.set.chunks.iter().enumerate() {
             let values = column(chunk);
@@ -378,7 +418,7 @@ impl OrderedSpans {
             builder.append_value(text(value));
             next = at + 1;
         }
-        builder.append_nulls(rows.range.len() - next);
+        builder.append_nulls(rows.len - next);
         Arc::new(builder.finish())
     }
 
@@ -412,13 +452,13 @@ impl OrderedSpans {
                 let (values, nulls) = scatter(rows, &chunks, 0i64, |values, at| {
                     if let Values::Int(values) = values { values[at] } else { 0 }
                 });
-                Arc::new(Int64Array::new(values.into(), nulls))
+                Arc::new(Int64Array::new(values.into(), Some(nulls)))
             }
             (AttributeType::Double, _) => {
                 let (values, nulls) = scatter(rows, &chunks, 0f64, |values, at| {
                     if let Values::Double(values) = values { values[at] } else { 0.0 }
                 });
-                Arc::new(Float64Array::new(values.into(), nulls))
+                Arc::new(Float64Array::new(values.into(), Some(nulls)))
             }
             (AttributeType::Bool, _) => {
                 let (values, nulls) = scatter(
@@ -427,12 +467,12 @@ impl OrderedSpans {
                     false,
                     |values, at| matches!(values, Values::Bool(values) if values[at]),
                 );
-                Arc::new(BooleanArray::new(values.into(), nulls))
+                Arc::new(BooleanArray::new(values.into(), Some(nulls)))
             }
         }
     }
 
-    fn events(&self, range: Range<usize>, parts: &[EventColumn]) -> Result<ArrayRef> {
+    fn events(&self, spans: &[RowRef], parts: &[EventColumn]) -> Result<ArrayRef> {
         let chunks = &self.set.chunks;
         let starts = self.event_starts.get_or_init(|| {
             chunks.iter().map(|chunk| starts_of(&chunk.events.spans, chunk.len())).collect()
@@ -441,7 +481,7 @@ impl OrderedSpans {
             chunks.iter().map(|chunk| vec![ABSENT; chunk.events.spans.len()]).collect();
         let mut offsets = vec![0i32];
         let mut refs: Vec<(u32, u32)> = Vec::new();
-        for &(chunk, row) in &self.order.rows[range] {
+        for &(chunk, row) in spans {
             let starts = &starts[chunk as usize];
             for event in starts[row as usize]..starts[row as usize + 1] {
                 positions[chunk as usize][event as usize] = refs.len() as u32;
@@ -450,15 +490,21 @@ impl OrderedSpans {
             offsets.push(refs.len() as i32);
         }
         let positions = Positions::of(positions);
-        let rows = Rows { range: 0..refs.len(), positions: &positions };
-        let arrays = parts.iter().map(|&part| self.event_part(&rows, &refs, part)).collect();
+        let rows = Rows::of(0..refs.len(), &positions);
+        let arrays =
+            parts.iter().map(|&part| self.event_part(&rows, &refs, part)).collect::<Result<_>>()?;
         list_of_structs(self.schema.event_fields(parts), offsets, arrays, refs.len())
     }
 
-    fn event_part(&self, rows: &Rows<'_>, refs: &[(u32, u32)], part: EventColumn) -> ArrayRef {
+    fn event_part(
+        &self,
+        rows: &Rows<'_>,
+        refs: &[(u32, u32)],
+        part: EventColumn,
+    ) -> Result<ArrayRef> {
         let chunks = &self.set.chunks;
         let events = |chunk: u32| &chunks[chunk as usize].events;
-        match part {
+        Ok(match part {
             EventColumn::TimeOffset => {
                 let offset = |&(chunk, event): &(u32, u32)| {
                     let span = events(chunk).spans[event as usize] as usize;
@@ -495,22 +541,19 @@ impl OrderedSpans {
                 self.attribute(rows, field, columns, &self.set.event_attributes)
             }
             EventColumn::Rest => {
-                let rest: Vec<_> =
-                    chunks.iter().map(|chunk| &chunk.events.attributes.rest).collect();
-                let columns: Vec<_> =
-                    chunks.iter().map(|chunk| &chunk.events.attributes.columns).collect();
-                rest_column(
+                let chunks = chunks.iter().map(|chunk| &chunk.events.attributes);
+                rest::column(
                     rows,
-                    &rest,
-                    &columns,
+                    chunks,
                     &self.schema.event_demoted,
+                    None,
                     &self.set.event_attributes,
-                )
+                )?
             }
-        }
+        })
     }
 
-    fn links(&self, range: Range<usize>) -> Result<ArrayRef> {
+    fn links(&self, spans: &[RowRef]) -> Result<ArrayRef> {
         let chunks = &self.set.chunks;
         let starts = self.link_starts.get_or_init(|| {
             chunks.iter().map(|chunk| starts_of(&chunk.links.spans, chunk.len())).collect()
@@ -518,7 +561,7 @@ impl OrderedSpans {
         let mut offsets = vec![0i32];
         let (mut high, mut low, mut span_id, mut other) =
             (Vec::new(), Vec::new(), Vec::new(), BinaryBuilder::new());
-        for &(chunk, row) in &self.order.rows[range] {
+        for &(chunk, row) in spans {
             let links = &chunks[chunk as usize].links;
             let starts = &starts[chunk as usize];
             for link in starts[row as usize] as usize..starts[row as usize + 1] as usize {
@@ -569,15 +612,36 @@ impl Positions {
 struct Rows<'a> {
     range: Range<usize>,
     positions: &'a Positions,
+    /// If only some rows are wanted: the place in the result of each row of `range`, or [`ABSENT`].
+    slots: Option<&'a [u32]>,
+    /// The number of wanted rows.
+    len: usize,
 }
 
-impl Rows<'_> {
-    /// Calls `take(position in range, value number)` for every value of a column that lies in the
+impl<'a> Rows<'a> {
+    fn of(range: Range<usize>, positions: &'a Positions) -> Self {
+        Self { len: range.len(), range, positions, slots: None }
+    }
+
+    /// Calls `take(place in the result, value number)` for every value of a column that lies in the
     /// range. `rows` are the column's rows, in ascending order. Cost: a look at every value in the
     /// runs that reach into the range.
     #[inline]
     fn for_each(&self, chunk: usize, rows: &[u32], mut take: impl FnMut(usize, usize)) {
         let positions = &self.positions.of_rows[chunk];
+        let mut visit = |row: u32, at: usize| {
+            let position = (positions[row as usize] as usize).wrapping_sub(self.range.start);
+            if position < self.range.len() {
+                match self.slots {
+                    None => take(position, at),
+                    Some(slots) if slots[position] != ABSENT => take(slots[position] as usize, at),
+                    Some(_) => {}
+                }
+            }
+        };
+        if rows.len() <= RUN_ROWS {
+            return rows.iter().enumerate().for_each(|(at, &row)| visit(row, at));
+        }
         let mut at = 0;
         for (run, reach) in self.positions.of_runs[chunk].iter().enumerate() {
             if reach.start as usize >= self.range.end || reach.end as usize <= self.range.start {
@@ -589,10 +653,7 @@ impl Rows<'_> {
                 at += rows[at..].partition_point(|&row| row < first);
             }
             while let Some(&row) = rows.get(at).filter(|&&row| row < end) {
-                let position = (positions[row as usize] as usize).wrapping_sub(self.range.start);
-                if position < self.range.len() {
-                    take(position, at);
-                }
+                visit(row, at);
                 at += 1;
             }
         }
@@ -608,9 +669,9 @@ fn scatter<T: Copy>(
     chunks: &[Option<&SparseColumn>],
     blank: T,
     value: impl Fn(&Values, usize) -> T,
-) -> (Vec<T>, Option<NullBuffer>) {
-    let mut values = vec![blank; rows.range.len()];
-    let mut valid = all_unset(rows.range.len());
+) -> (Vec<T>, NullBuffer) {
+    let mut values = vec![blank; rows.len];
+    let mut valid = all_unset(rows.len);
     for (chunk, column) in chunks.iter().enumerate() {
         if let Some(column) = column {
             rows.for_each(chunk, &column.rows, |position, at| {
@@ -619,7 +680,7 @@ fn scatter<T: Copy>(
             });
         }
     }
-    (values, Some(NullBuffer::new(valid.finish())))
+    (values, NullBuffer::new(valid.finish()))
 }
 
 fn numbers(values: Vec<u32>) -> ArrayRef {
@@ -640,7 +701,7 @@ fn coded_column(
     let (keys, nulls) = scatter(rows, chunks, 0i32, |values, at| {
         if let Values::Coded(codes) = values { codes[at] as i32 } else { 0 }
     });
-    dictionary(keys, nulls, strings)
+    dictionary(keys, Some(nulls), strings)
 }
 
 fn text_column(
@@ -648,7 +709,7 @@ fn text_column(
     chunks: &[Option<&SparseColumn>],
     strings: &StringArray,
 ) -> ArrayRef {
-    let mut slots = vec![(ABSENT, 0u32); rows.range.len()];
+    let mut slots = vec![(ABSENT, 0u32); rows.len];
     for (chunk, column) in chunks.iter().enumerate() {
         if let Some(column) = column {
             rows.for_each(chunk, &column.rows, |position, at| {
@@ -681,74 +742,18 @@ fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap_or_default()
 }
 
-/// Returns, per row, the attributes that have no column in the output. Demoted attributes come
-/// first: they have a column in the [`SpanSet`], but get none here. Then comes the rest that the
-/// row already had. The order matters if a span repeats a key: the column of the `SpanSet` has the
-/// first value, and the rest has the others.
-fn rest_column(
-    rows: &Rows<'_>,
-    rest: &[&BytesColumn],
-    columns: &[&Vec<SparseColumn>],
-    demoted: &[u32],
-    dictionaries: &[(AttributeColumn, Arc<StringArray>)],
-) -> ArrayRef {
-    const AS_REST: u32 = u32::MAX;
-    let mut pieces: Vec<(u32, u32, u32, u32)> = Vec::new();
-    for (chunk, rest) in rest.iter().enumerate() {
-        rows.for_each(chunk, &rest.rows, |position, at| {
-            pieces.push((position as u32, AS_REST, chunk as u32, at as u32))
-        });
-    }
-    for (chunk, columns) in columns.iter().enumerate() {
-        for &id in demoted {
-            if let Some(column) = find_column(columns, id) {
-                rows.for_each(chunk, &column.rows, |position, at| {
-                    pieces.push((position as u32, id, chunk as u32, at as u32))
-                });
-            }
-        }
-    }
-    pieces.sort_unstable_by_key(|&(position, id, ..)| (position, id));
-    let mut builder = BinaryBuilder::new();
-    let mut scratch = Vec::new();
-    let mut pieces = pieces.into_iter().peekable();
-    for position in 0..rows.range.len() as u32 {
-        scratch.clear();
-        while let Some((_, id, chunk, at)) = pieces.next_if(|piece| piece.0 == position) {
-            match find_column(columns[chunk as usize], id) {
-                Some(column) if id != AS_REST => {
-                    let (attribute, strings) = &dictionaries[id as usize];
-                    write_key_value(&mut scratch, &attribute.key, column, at as usize, strings);
-                }
-                _ => scratch.extend_from_slice(rest[chunk as usize].get(at as usize)),
-            }
-        }
-        if scratch.is_empty() { builder.append_null() } else { builder.append_value(&scratch) }
-    }
-    Arc::new(builder.finish())
-}
-
-/// Writes value `at` of `column` as a `KeyValue` message in field 1.
-fn write_key_value(
-    out: &mut Vec<u8>,
-    key: &str,
-    column: &SparseColumn,
-    at: usize,
-    strings: &StringArray,
-) {
-    let mut pair = Vec::new();
-    write_bytes_field(&mut pair, 1, key.as_bytes());
-    write_bytes_field(&mut pair, 2, &any_value(column, at, strings));
-    write_bytes_field(out, 1, &pair);
-}
-
 /// Returns value `at` of `column` as an `AnyValue` message.
 pub(super) fn any_value(column: &SparseColumn, at: usize, strings: &StringArray) -> Vec<u8> {
     let mut value = Vec::new();
+    write_any_value(&mut value, column, at, strings);
+    value
+}
+
+fn write_any_value(value: &mut Vec<u8>, column: &SparseColumn, at: usize, strings: &StringArray) {
     match &column.values {
         Values::Int(values) => {
             value.push(3 << 3);
-            write_varint(&mut value, values[at] as u64);
+            write_varint(value, values[at] as u64);
         }
         Values::Double(values) => {
             value.push(4 << 3 | 1);
@@ -756,10 +761,9 @@ pub(super) fn any_value(column: &SparseColumn, at: usize, strings: &StringArray)
         }
         Values::Bool(values) => value.extend_from_slice(&[2 << 3, u8::from(values[at])]),
         Values::Coded(_) | Values::Text { .. } => {
-            write_bytes_field(&mut value, 1, text_of(column, at, strings).as_bytes())
+            write_bytes_field(value, 1, text_of(column, at, strings).as_bytes())
         }
     }
-    value
 }
 
 /// Adds the keys of all `KeyValue` messages in field `number` of `bytes` to `keys`.

@@ -14,7 +14,7 @@
 //! | [`content`] | compares spans, to find copies |
 //! | [`tree`] | sorts spans into block order, links parents and children, drops copies |
 //! | [`schema`], [`gather`] | the columns of the span table; a set as record batches |
-//! | [`lists`], [`rest_filter`] | for blocks: columns of lists; which row groups have a rare attribute |
+//! | [`lists`], [`rest_by_key`], [`rest_filter`] | for blocks: columns of lists; rare attributes by key; which row groups have one |
 //! | [`append`], [`read`] | record batches back into a builder; typed access to their columns |
 //! | [`arrow`] | record batches that clients send, into a builder |
 //! | [`otlp`] | OTLP requests into a builder, and record batches back to OTLP |
@@ -37,6 +37,7 @@ pub mod otlp;
 pub mod payload;
 pub mod pool;
 pub mod read;
+pub mod rest_by_key;
 pub mod rest_filter;
 pub mod sample_rate;
 pub mod schema;

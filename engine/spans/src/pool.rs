@@ -146,7 +146,8 @@ pub(super) fn is_utf8(bytes: &[u8]) -> bool {
 /// checked but not copied.
 #[inline]
 pub fn utf8(bytes: &[u8]) -> std::borrow::Cow<'_, str> {
-    String::from_utf8_lossy(bytes)
+    // The strict check is several times as fast as the one that replaces wrong bytes.
+    std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Into::into)
 }
 
 #[cfg(test)]

@@ -9,8 +9,9 @@ use skein_traceql::Static;
 use twox_hash::XxHash64;
 
 use super::{
-    otlp::wire::{AnyValue, Fields, KeyValue, key_values},
+    otlp::wire::{AnyValue, Fields},
     pool::utf8,
+    rest_by_key::RestByKey,
     schema::RestScope,
 };
 
@@ -69,34 +70,30 @@ impl Key {
 /// The keys and values of one row group, while it is written.
 #[derive(Debug, Default)]
 pub struct GroupValues {
-    /// Each key with the hash of each of its values, and with its own hash.
-    hashes: hashbrown::HashSet<(Key, u32), foldhash::fast::FixedState>,
+    /// Each key with the distinct hashes of its values.
+    keys: Vec<(Key, Vec<u32>)>,
 }
 
 impl GroupValues {
-    /// Adds the attributes in the rest of one span or event.
-    pub fn add(&mut self, scope: RestScope, rest: &[u8]) {
-        for KeyValue { key, value } in key_values(rest, 1) {
+    /// Adds the rest of the spans or of the events.
+    pub fn add(&mut self, scope: RestScope, rest: &RestByKey<'_>) {
+        let mut hashes = hashbrown::HashSet::<u32, foldhash::fast::FixedState>::default();
+        for (key, values) in rest.iter() {
             let key = Key::of(scope, &utf8(key));
-            self.hashes.insert((key, key.present()));
-            match AnyValue::parse(value.unwrap_or_default()) {
-                Ok(AnyValue::Array(elements)) => {
-                    let mut elements = Fields::new(elements);
-                    while let Ok(Some((_, element))) = elements.next_field() {
-                        if let Ok(element) = element.bytes().and_then(AnyValue::parse) {
-                            self.add_scalar(key, element);
+            for (_, value) in values {
+                match AnyValue::parse(value) {
+                    Ok(AnyValue::Array(elements)) => {
+                        let mut elements = Fields::new(elements);
+                        while let Ok(Some((_, element))) = elements.next_field() {
+                            let element = element.bytes().and_then(AnyValue::parse);
+                            hashes.extend(element.ok().and_then(|element| key.scalar(element)));
                         }
                     }
+                    value => hashes.extend(value.ok().and_then(|value| key.scalar(value))),
                 }
-                Ok(value) => self.add_scalar(key, value),
-                Err(_) => {}
             }
-        }
-    }
-
-    fn add_scalar(&mut self, key: Key, value: AnyValue<'_>) {
-        if let Some(hash) = key.scalar(value) {
-            self.hashes.insert((key, hash));
+            self.keys.push((key, hashes.drain().collect()));
+            hashes.shrink_to(VALUES_MIN);
         }
     }
 }
@@ -105,17 +102,13 @@ impl RestFilter {
     /// Adds the next row group, which has `rows` rows. If it has too many values, leaves out those
     /// of the keys with the most values.
     pub fn add_group(&mut self, values: GroupValues, rows: usize) {
-        let mut all: Vec<(Key, u32)> = values.hashes.into_iter().collect();
-        all.sort_unstable();
-        let mut keys: Vec<&[(Key, u32)]> = all.chunk_by(|a, b| a.0 == b.0).collect();
-        keys.sort_by_key(|values| values.len());
+        let mut keys = values.keys;
+        keys.sort_unstable_by_key(|(key, values)| (values.len(), *key));
         let (mut hashes, mut room) = (Vec::new(), VALUES_MIN + rows / ROWS_PER_VALUE);
-        for values in keys {
-            let key = values[0].0;
-            // One of the hashes is that of the key.
-            if let Some(left) = room.checked_sub(values.len() - 1) {
+        for (key, values) in keys {
+            if let Some(left) = room.checked_sub(values.len()) {
                 room = left;
-                hashes.extend(values.iter().map(|&(_, hash)| hash));
+                hashes.extend(values.into_iter().chain([key.present()]));
             } else {
                 hashes.extend([key.present(), key.unlisted()]);
             }
@@ -129,6 +122,11 @@ impl RestFilter {
     /// column.
     pub fn may_have(&self, group: usize, scope: RestScope, key: &str) -> bool {
         self.has(group, scope, Key::of(scope, key).present())
+    }
+
+    /// Works like [`may_have`](Self::may_have) for the [hash](super::rest_by_key::key_hash) of a span's key.
+    pub fn may_have_hash(&self, group: usize, hash: u64) -> bool {
+        self.has(group, RestScope::Span, Key(hash).present())
     }
 
     /// Returns false if `key = literal` holds for none of the attributes without a column in the
@@ -202,7 +200,7 @@ mod tests {
             for (key, value) in attributes {
                 write_bytes_field(&mut rest, 1, &key_value(key, value).encode_to_vec());
             }
-            values.add(Span, &rest);
+            values.add(Span, &RestByKey::of(&vec![&rest[..]].into()));
             filter.add_group(values, 1);
         }
         RestFilter::parse(&filter.to_bytes()).unwrap()

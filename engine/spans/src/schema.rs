@@ -6,11 +6,14 @@
 //! `engine/FORMAT.md`.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{HashMap, HashSet},
     sync::Arc,
 };
 
-use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
+use arrow::{
+    array::{Array, StringArray},
+    datatypes::{DataType, Field, Fields, Schema, SchemaRef},
+};
 use serde::{Deserialize, Serialize};
 use skein_base::error::{Error, Result};
 
@@ -50,10 +53,15 @@ pub enum Column {
     /// The attribute with this number among the schema's span attributes.
     Attribute(u32),
     /// True for spans that have the attribute with this number. For queries that do not need its
-    /// values; files have no such column.
+    /// values. Files have such a column only for large values.
     Presence(u32),
     /// The attributes without a column of their own, as `KeyValue` fields.
     Rest,
+    /// The entries of the rest whose key has this [hash](super::rest_by_key::key_hash). Files have no
+    /// such column.
+    RestOf(u64),
+    /// A copy of the rest, [grouped by key](super::rest_by_key). Its rows are not spans.
+    RestByKey,
     Events,
     Links,
     /// The [list column](super::lists) with this number among the schema's lists.
@@ -115,6 +123,8 @@ pub struct AttributeField {
     pub form: TextForm,
     /// The name of the column.
     pub name: String,
+    /// True if the span set from which the schema was made has large values in this column.
+    pub is_large: bool,
     /// The number of the column in the span set from which the schema was made.
     pub(super) source: u32,
 }
@@ -147,6 +157,8 @@ pub struct SpanSchema {
     pub lists: Vec<ListField>,
     /// The columns of this table that other tables may lack, without the attribute columns.
     pub optional: Vec<Column>,
+    /// True if the table has [`Column::RestByKey`], which [`SpanSchema::columns`] leaves out too.
+    pub has_rest_by_key: bool,
     /// True if an event has dropped attributes.
     pub event_dropped: bool,
     /// True if an event has attributes without a column.
@@ -173,9 +185,33 @@ pub struct ColumnPolicy {
 impl ColumnPolicy {
     /// The policy for blocks.
     pub const BLOCK: Self = Self { rows_per_mille_min: 5, columns_max: 256 };
-    /// The policy for spans in memory: every attribute keeps its column.
-    pub const MEMORY: Self = Self { rows_per_mille_min: 0, columns_max: usize::MAX };
+
+    /// Returns the policy for spans in memory. Reading all attributes costs an array per column, so
+    /// with many keys only the frequent ones keep theirs.
+    pub fn in_memory(set: &SpanSet) -> Self {
+        let keys = set.attributes.len().max(set.event_attributes.len());
+        if keys > Self::BLOCK.columns_max {
+            Self::BLOCK
+        } else {
+            Self { rows_per_mille_min: 0, ..Self::BLOCK }
+        }
+    }
 }
+
+/// A value of this size is large. Large values are kept apart from other attributes.
+pub const LARGE_VALUE_BYTES: usize = 512;
+
+/// Large strings get a column however rare they are, if they have this size together.
+const LARGE_COLUMN_BYTES_MIN: usize = 32 << 10;
+
+/// The most columns that exist only because their values are large.
+const LARGE_COLUMNS_MAX: usize = 256;
+
+/// The name of [`Column::Rest`]. The name of a [`Column::RestOf`] begins with it.
+pub const REST_NAME: &str = "span_attributes_rest";
+
+/// The name of [`Column::RestByKey`].
+pub const REST_BY_KEY_NAME: &str = "span_attributes_by_key";
 
 const FIXED: [Column; 19] = [
     Column::TraceIdHigh,
@@ -212,12 +248,12 @@ impl SpanSchema {
         let rows = set.len();
         let events: usize = set.chunks.iter().map(|chunk| chunk.events.spans.len()).sum();
         let spans = AttributeCounts::of(
-            set.attributes.len(),
+            &set.attributes,
             set.chunks.iter().map(|chunk| &chunk.attributes.columns),
         );
         (schema.attributes, schema.demoted) = spans.choose(&set.attributes, rows, policy, "span.");
         let event_counts = AttributeCounts::of(
-            set.event_attributes.len(),
+            &set.event_attributes,
             set.chunks.iter().map(|chunk| &chunk.events.attributes.columns),
         );
         (schema.event_attributes, schema.event_demoted) =
@@ -246,36 +282,6 @@ impl SpanSchema {
         schema
     }
 
-    /// Returns a schema with the columns of all `schemas`, for a table that is joined from theirs.
-    /// The result cannot be used to read a span set, because it does not have the numbers of the
-    /// set's columns.
-    pub fn union<'a>(schemas: impl IntoIterator<Item = &'a Self>) -> Self {
-        let mut all = Self::default();
-        let (mut attributes, mut event_attributes) = (BTreeMap::new(), BTreeMap::new());
-        for schema in schemas {
-            schema.attributes.iter().for_each(|field| unite(field, &mut attributes));
-            schema.event_attributes.iter().for_each(|field| unite(field, &mut event_attributes));
-            for &column in &schema.optional {
-                if !all.optional.contains(&column) {
-                    all.optional.push(column);
-                }
-            }
-            all.event_dropped |= schema.event_dropped;
-            all.event_rest |= schema.event_rest;
-        }
-        let fields = |columns: BTreeMap<(&str, usize), (&AttributeColumn, TextForm)>, prefix| {
-            let mut names = ColumnNames::default();
-            let field = |(column, form): (&AttributeColumn, TextForm)| {
-                let name = names.of(prefix, column);
-                AttributeField { column: column.clone(), form, name, source: 0 }
-            };
-            columns.into_values().map(field).collect()
-        };
-        all.attributes = fields(attributes, "span.");
-        all.event_attributes = fields(event_attributes, "");
-        all
-    }
-
     /// Makes the schema of spans that another program stored. `attributes` and `event_attributes`
     /// have the number of values of each attribute column. At most `columns_max` attributes get a
     /// column. The caller adds the optional columns.
@@ -284,10 +290,14 @@ impl SpanSchema {
         event_attributes: &[(AttributeColumn, usize)],
         columns_max: usize,
     ) -> Self {
-        let policy = ColumnPolicy { columns_max, ..ColumnPolicy::MEMORY };
+        let policy = ColumnPolicy { rows_per_mille_min: 0, columns_max };
         let choose = |columns: &[(AttributeColumn, usize)], prefix| {
             let values = columns.iter().map(|(_, values)| *values).collect();
-            let counts = AttributeCounts { values, coded: vec![true; columns.len()] };
+            let counts = AttributeCounts {
+                values,
+                coded: vec![true; columns.len()],
+                bytes: vec![0; columns.len()],
+            };
             counts.choose(columns, 0, policy, prefix)
         };
         let (attributes, demoted) = choose(attributes, "span.");
@@ -306,6 +316,8 @@ impl SpanSchema {
         match column {
             Column::Attribute(at) | Column::Presence(at) => (at as usize) < self.attributes.len(),
             Column::List(at) => (at as usize) < self.lists.len(),
+            Column::RestOf(_) => self.has(Column::Rest),
+            Column::RestByKey => self.has_rest_by_key,
             column => FIXED.contains(&column) || self.optional.contains(&column),
         }
     }
@@ -349,7 +361,11 @@ impl SpanSchema {
             Column::Scope => ("scope_id", DataType::Int32, false),
             Column::Service => ("resource.service.name", dictionary(), true),
             Column::Rare(rare) => (RARE[rare as usize].2, DataType::Int64, true),
-            Column::Rest => ("span_attributes_rest", DataType::Binary, true),
+            Column::Rest => (REST_NAME, DataType::Binary, true),
+            Column::RestByKey => (REST_BY_KEY_NAME, DataType::Binary, true),
+            Column::RestOf(hash) => {
+                return Field::new(format!("{REST_NAME}#{hash:x}"), DataType::Binary, true);
+            }
             Column::Links => return Field::new("links", link_list(), false),
             Column::Events => return Field::new("events", self.event_list(events), false),
             Column::Attribute(at) => return self.attributes[at as usize].field(),
@@ -435,7 +451,8 @@ impl SpanSchema {
     fn note_optional(&mut self, field: &Field) {
         match (field.name().as_str(), field.data_type()) {
             ("trace_state", _) => self.optional.push(Column::TraceState),
-            ("span_attributes_rest", _) => self.optional.push(Column::Rest),
+            (REST_NAME, _) => self.optional.push(Column::Rest),
+            (REST_BY_KEY_NAME, _) => self.has_rest_by_key = true,
             ("links", _) => self.optional.push(Column::Links),
             ("events", DataType::List(item)) => {
                 self.optional.push(Column::Events);
@@ -482,21 +499,6 @@ impl SpanSchema {
         key: &'a str,
     ) -> impl Iterator<Item = (u32, AttributeType)> + 'a {
         columns_of(&self.event_attributes, key)
-    }
-}
-
-/// Adds `field` to `columns`, which are sorted by key and type. If one of the tables has the
-/// strings as views, the joined table has them as views too.
-fn unite<'a>(
-    field: &'a AttributeField,
-    columns: &mut BTreeMap<(&'a str, usize), (&'a AttributeColumn, TextForm)>,
-) {
-    let column = &field.column;
-    let (_, form) = columns
-        .entry((&column.key, column.kind as usize))
-        .or_insert((column, TextForm::Dictionary));
-    if field.form == TextForm::View {
-        *form = TextForm::View;
     }
 }
 
@@ -588,6 +590,7 @@ impl AttributeField {
             column: AttributeColumn { key: key.into(), kind },
             form,
             name: field.name().clone(),
+            is_large: false,
             source: source as u32,
         })
     }
@@ -611,19 +614,35 @@ pub fn type_name(kind: AttributeType) -> &'static str {
 struct AttributeCounts {
     values: Vec<usize>,
     coded: Vec<bool>,
+    /// The estimated size of the strings.
+    bytes: Vec<usize>,
 }
 
 impl AttributeCounts {
     fn of<'a>(
-        columns: usize,
+        pools: &[(AttributeColumn, Arc<StringArray>)],
         chunks: impl Iterator<Item = &'a Vec<super::columns::SparseColumn>>,
     ) -> Self {
-        let mut counts = Self { values: vec![0; columns], coded: vec![true; columns] };
+        let columns = pools.len();
+        let mut counts =
+            Self { values: vec![0; columns], coded: vec![true; columns], bytes: vec![0; columns] };
         for column in chunks.flatten() {
-            counts.values[column.id as usize] += column.rows.len();
-            counts.coded[column.id as usize] &= !matches!(column.values, Values::Text { .. });
+            let id = column.id as usize;
+            counts.values[id] += column.rows.len();
+            counts.coded[id] &= !matches!(column.values, Values::Text { .. });
+            counts.bytes[id] += match &column.values {
+                Values::Text { bytes, .. } => bytes.len(),
+                Values::Coded(codes) => {
+                    codes.len() * pools[id].1.value_data().len() / pools[id].1.len().max(1)
+                }
+                _ => 0,
+            };
         }
         counts
+    }
+
+    fn is_large(&self, id: usize) -> bool {
+        self.bytes[id] >= LARGE_COLUMN_BYTES_MIN.max(self.values[id] * LARGE_VALUE_BYTES)
     }
 
     /// Splits the attribute columns into those that stay columns and those that go to the rest. The
@@ -642,7 +661,11 @@ impl AttributeCounts {
         let mut kept: Vec<usize> = (0..columns.len()).filter(|&id| enough(id)).collect();
         kept.sort_by_key(|&id| std::cmp::Reverse(self.values[id]));
         kept.truncate(policy.columns_max);
+        let mut large: Vec<usize> = (0..columns.len()).filter(|&id| self.is_large(id)).collect();
+        large.sort_by_key(|&id| std::cmp::Reverse(self.bytes[id]));
+        kept.extend(large.into_iter().take(LARGE_COLUMNS_MAX));
         kept.sort_unstable();
+        kept.dedup();
         let demoted = (0..columns.len())
             .filter(|id| self.values[*id] > 0 && kept.binary_search(id).is_err())
             .map(|id| id as u32)
@@ -656,7 +679,13 @@ impl AttributeCounts {
             let column = columns[id].0.clone();
             let form = if self.coded[id] { TextForm::Dictionary } else { TextForm::View };
             let name = names.of(prefix, &column);
-            fields.push(AttributeField { column, form, name, source: id as u32 });
+            fields.push(AttributeField {
+                column,
+                form,
+                name,
+                is_large: self.is_large(id),
+                source: id as u32,
+            });
         }
         (fields, demoted)
     }

@@ -264,10 +264,13 @@ impl SpanChunk {
 /// Returns a pair for each row of `wanted` that is also in `rows`: its position in `wanted` and its
 /// position in `rows`. Both lists ascend.
 fn positions_in<'a>(rows: &'a [u32], wanted: &'a [u32]) -> impl Iterator<Item = (u32, usize)> + 'a {
-    wanted
-        .iter()
-        .enumerate()
-        .filter_map(|(new, row)| rows.binary_search(row).ok().map(|at| (new as u32, at)))
+    // Most columns have few values, so walk the shorter list.
+    let are_few = rows.len() < wanted.len();
+    let (short, long) = if are_few { (rows, wanted) } else { (wanted, rows) };
+    short.iter().enumerate().filter_map(move |(at, row)| {
+        let other = long.binary_search(row).ok()?;
+        Some(if are_few { (other as u32, at) } else { (at as u32, other) })
+    })
 }
 
 impl RareColumn {
@@ -294,7 +297,7 @@ impl AttributeChunk {
             .iter()
             .map(|column| column.only_rows(wanted))
             .filter(|column| !column.rows.is_empty());
-        Self { columns: columns.collect(), rest: self.rest.only_rows(wanted) }
+        Self::new(columns.collect(), self.rest.only_rows(wanted))
     }
 }
 

@@ -125,7 +125,12 @@ impl SharedSnapshot {
     /// stored tables were compared before.
     #[inline]
     pub fn new(kind: SharedKind, entries: Vec<Arc<[u8]>>) -> Self {
-        let bytes = AtomicUsize::new(entries.iter().map(|entry| entry.len() + ENTRY_BYTES).sum());
+        // Open blocks share equal entries.
+        let share = |entry: &Arc<[u8]>| {
+            size_of_val(entry)
+                + (entry.len() + ENTRY_BYTES - size_of_val(entry)) / Arc::strong_count(entry)
+        };
+        let bytes = AtomicUsize::new(entries.iter().map(share).sum());
         Self { kind, entries, bytes, ..Self::default() }
     }
 

@@ -46,30 +46,6 @@ pub struct SpanOrder {
     pub duplicates: usize,
     /// True if some span was sent without a start.
     pub lacks_starts: bool,
-    /// The positions in `traces` of those traces that have several spans with the same id and
-    /// start, ascending. The order of such spans depends on their content.
-    twins: Vec<u32>,
-}
-
-impl SpanOrder {
-    /// Removes the traces that have several spans with the same id and start, and returns their
-    /// ids. The order of such spans depends on their whole content. So this is for callers that
-    /// have not read all columns.
-    pub fn leave_out_twins(&mut self) -> Vec<u128> {
-        if self.twins.is_empty() {
-            return Vec::new();
-        }
-        let (all, mut left_out) = (std::mem::take(self), Vec::new());
-        self.lacks_starts = all.lacks_starts;
-        for (trace, number) in all.traces.iter().zip(0..) {
-            if all.twins.binary_search(&number).is_ok() {
-                left_out.push(u128::from_be_bytes(trace.id().0));
-                continue;
-            }
-            self.copy_trace(&all, number as usize);
-        }
-        left_out
-    }
 }
 
 /// One trace of a [`SpanOrder`].
@@ -131,10 +107,7 @@ fn order_traces(set: &SpanSet, is_wanted: impl Fn(u32) -> bool) -> SpanOrder {
     let mut scratch = Scratch::default();
     for (trace, nodes) in spans_of {
         nodes.sort_by_key(place);
-        let (kept, has_twins) = settle_twins(set, nodes);
-        if has_twins {
-            order.twins.push(order.traces.len() as u32);
-        }
+        let kept = settle_twins(set, nodes);
         order.duplicates += nodes.len() - kept;
         append_trace(&mut order, trace, &nodes[..kept], &mut scratch);
     }
@@ -272,10 +245,9 @@ fn append_trace(
 }
 
 /// Sorts spans of equal start and id by content and drops copies. The remaining spans are moved to
-/// the front. Returns their number, and true if there were spans of equal start and id. `nodes`
-/// must be sorted by start and span id.
-fn settle_twins(set: &SpanSet, nodes: &mut [Node]) -> (usize, bool) {
-    let (mut kept, mut from, mut has_twins) = (0, 0, false);
+/// the front. Returns their number. `nodes` must be sorted by start and span id.
+fn settle_twins(set: &SpanSet, nodes: &mut [Node]) -> usize {
+    let (mut kept, mut from) = (0, 0);
     while from < nodes.len() {
         let same_key = |other: &&Node| {
             other.start == nodes[from].start && other.span_id == nodes[from].span_id
@@ -285,7 +257,6 @@ fn settle_twins(set: &SpanSet, nodes: &mut [Node]) -> (usize, bool) {
             nodes[kept] = nodes[from];
             kept += 1;
         } else {
-            has_twins = true;
             let mut twins: Vec<(SpanContent, Node)> =
                 nodes[from..until].iter().map(|node| (set.content(node.row), *node)).collect();
             twins.sort_by(|(a, _), (b, _)| a.cmp(b));
@@ -300,7 +271,7 @@ fn settle_twins(set: &SpanSet, nodes: &mut [Node]) -> (usize, bool) {
         }
         from = until;
     }
-    (kept, has_twins)
+    kept
 }
 
 /// Copies of a span may differ in details, such as flags, that some of them have lost. Keeps only

@@ -14,7 +14,7 @@ use datafusion::{
 };
 use skein_base::time::Window;
 use skein_eval::needs::FieldLevel;
-use skein_source::set::SourceSet;
+use skein_source::{indexed::seconds_of, set::SourceSet};
 use skein_spans::TraceId;
 use skein_traceql::{Pipeline, Stage};
 
@@ -218,7 +218,7 @@ impl TableProvider for SqlTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let columns = match projection {
+        let columns: Vec<SqlColumn> = match projection {
             Some(wanted) => wanted.iter().map(|&at| self.columns[at].clone()).collect(),
             None => self.columns.clone(),
         };
@@ -242,8 +242,16 @@ impl TableProvider for SqlTable {
                     .collect(),
             );
         }
-        let (sources, level, rows, pipeline) =
+        let (mut sources, level, rows, pipeline) =
             (self.sources.clone(), self.level, self.rows, self.pipeline.clone());
+        let need = self.block_need(projection.map(Vec::as_slice), filters);
+        // Joins and groupings by trace id are much cheaper over whole traces.
+        let is_by_trace =
+            need.traces.is_some() || columns.iter().any(|it| it.content == Content::TraceId);
+        if !need.whole_traces && !is_by_trace {
+            let pool = skein_plan::memory::pool_of(&state.task_ctx());
+            sources = sources.for_single_spans(seconds_of(need.window), &pool).await?;
+        }
         let linked = || Linked::new(sources.clone(), false);
         let (window, linked) = (self.window, (rows == SpanRows::Calls).then(linked));
         let scan = SqlScan {

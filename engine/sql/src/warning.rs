@@ -43,6 +43,10 @@ const CHOOSING: [&str; 7] =
 pub(super) fn warning_of(plan: &LogicalPlan, sources: &SourceSet) -> Option<&'static str> {
     mistake_in(plan)
         .or_else(|| downsampling_warning(plan, sources))
+        .or_else(|| {
+            (!sources.oversized.is_empty() && has_node(plan, needs_whole_traces))
+                .then_some(OVERSIZED)
+        })
         .or_else(|| has_node(plan, has_many_calls).then_some(ESTIMATED))
 }
 
@@ -162,4 +166,23 @@ fn wants_a_whole_number(expr: &Expr) -> bool {
         }
         _ => false,
     }
+}
+
+const OVERSIZED: &str = "a trace in this time range is too large to evaluate whole, so each of its parts counts as a \
+     trace of its own in trace-level columns and functions; the metric skein_oversized_trace_spans names it";
+
+/// Returns true if `node` reads a table or a column that depends on the other spans of a trace.
+fn needs_whole_traces(node: &LogicalPlan) -> bool {
+    let expressions = node.expressions();
+    let named: Vec<_> =
+        expressions.iter().flat_map(|it| it.column_refs()).map(|it| it.name.as_str()).collect();
+    has_node(node, |below| {
+        let LogicalPlan::TableScan(scan) = below else { return false };
+        let Ok(provider) = source_as_provider(&scan.source) else { return false };
+        let read: Vec<usize> =
+            named.iter().filter_map(|name| provider.schema().index_of(name).ok()).collect();
+        provider
+            .downcast_ref::<SqlTable>()
+            .is_some_and(|it| it.block_need(Some(&read), &[]).whole_traces)
+    })
 }

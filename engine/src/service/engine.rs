@@ -2,7 +2,7 @@
 //! this process.
 //!
 //! A query comes in through [`QueryService`] or [`SqlService`]. The engine first collects the
-//! sources of the tenant (live spans, opened blocks, merged traces). Then it lowers the query to a
+//! sources of the tenant (live spans, opened blocks, split traces). Then it lowers the query to a
 //! plan over these sources ([`plan`](crate::plan)) and runs the plan. Live spans come in
 //! head blocks: a head block is the set of live spans that becomes one block.
 //!
@@ -12,7 +12,7 @@
 //! | [`resolver`] | opens the sources of a plan |
 //! | [`local_live`] | the live spans of this process |
 //! | [`block_finder`], [`block_opener`] | choose and open blocks |
-//! | [`split_finder`], [`split_merger`] | find and merge split traces |
+//! | [`split_finder`], [`split_planner`] | find split traces, and decide which are merged |
 //! | [`catalog_reader`] | the blocks and deletions that other processes name |
 //! | [`concurrency`] | bounded concurrent requests |
 //! | [`statements`] | plans a SQL statement over the blocks that it needs |
@@ -20,12 +20,11 @@
 //! | [`settings`] | the limits of an engine |
 //! | [`caches`] | all caches in memory, with their sizes and metrics |
 //! | [`block_cache`], [`live_cache`] | the caches of open blocks and of ordered live spans |
-//! | [`copies`] | finds the indexed spans of traces that also have unindexed ones |
+//! | [`index_lookup`] | finds the indexed spans of traces that also have unindexed ones |
 //! | [`erasure`] | empties the caches after a deletion |
-//! | [`merged_portions`] | merges the traces that are split over blocks, in portions |
+//! | [`head_blocks`] | opens listed live spans, here or in other processes |
 //! | [`names`] | attribute names and values over some sources |
 //! | [`indexed_names`] | chooses the indexed blocks that a request for names or values must read |
-//! | [`keyed_locks`] | keeps two queries from fetching the same thing at the same time |
 //! | [`remote`] | live spans of other processes, and those that this process lists for others |
 //! | [`stored_shards`] | divides requests for names and values among queriers |
 //! | [`watch`] | finds the traces that get new spans, for tails |
@@ -39,20 +38,20 @@ mod block_opener;
 mod caches;
 mod catalog_reader;
 mod concurrency;
-mod copies;
 mod erasure;
+mod head_blocks;
+mod index_lookup;
 mod indexed_names;
-mod keyed_locks;
 mod live_cache;
 mod local_live;
-mod merged_portions;
+
 mod names;
 mod remote;
 mod resolver;
 mod settings;
 mod sources;
 mod split_finder;
-mod split_merger;
+mod split_planner;
 mod statements;
 mod stored_shards;
 mod unseen_blocks;
@@ -70,13 +69,13 @@ use object_store::ObjectStore;
 use prometheus::Registry;
 use skein_base::{error::Result, memory::Reservation, tenant::TenantId, time::Window};
 use skein_catalog::Catalog;
+use skein_plan::run_search::note_oversized;
 use skein_query::{
     MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
     TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult,
     history::{Language, QueryLog},
     progress::Progress,
 };
-use skein_series::evaluate::parse_request;
 use skein_source::{
     live::{LiveSpans, RemoteLive},
     set::{SourceResolver, SourceSet, set_block_totals},
@@ -90,6 +89,7 @@ pub use self::{
     remote::LocalListing,
     settings::EngineSettings,
     sources::PlannedScan,
+    split_planner::Evaluated,
     statements::StatementSources,
     stored_shards::StoredShard,
     watch::{ChangedTraces, Watch},
@@ -240,15 +240,27 @@ impl Engine {
         tenant: &'a TenantId,
         window: Option<Window>,
     ) -> BoxFuture<'a, Result<Arc<SourceSet>>> {
-        self.sources_for(tenant, vec![BlockNeed::around(window)])
+        self.sources_for(tenant, vec![BlockNeed::around(window)], Evaluated::Traces)
+    }
+
+    /// Returns the sources of a metrics query. Errors: `Invalid` before any block is opened, those of the
+    /// store, `Exhausted`.
+    async fn sources_of_metrics(
+        &self,
+        tenant: &TenantId,
+        request: &MetricsRequest,
+    ) -> Result<Arc<SourceSet>> {
+        let needs = vec![BlockNeed::around(Some(request.intervals.window()))];
+        self.sources_for(tenant, needs, Evaluated::by(request)?).await
     }
 
     fn sources_for<'a>(
         &'a self,
         tenant: &'a TenantId,
         needs: Vec<BlockNeed>,
+        evaluated: Evaluated,
     ) -> BoxFuture<'a, Result<Arc<SourceSet>>> {
-        Box::pin(async move { self.core.sources(tenant, &needs).await.map(Arc::new) })
+        Box::pin(async move { self.core.sources(tenant, &needs, evaluated).await.map(Arc::new) })
     }
 
     /// Returns the plan of a search, with its sources. Errors: `Invalid` for a query that does not
@@ -306,8 +318,7 @@ impl Engine {
         analyze: bool,
     ) -> BoxFuture<'a, Result<String>> {
         Box::pin(async move {
-            parse_request(request)?;
-            let sources = self.sources(tenant, Some(request.intervals.window())).await?;
+            let sources = self.sources_of_metrics(tenant, request).await?;
             let (opened, mut text) = (sources.sources().await?, String::new());
             for operand in plan_over(&sources, opened, request, self.settings.partitions)?.operands
             {
@@ -356,6 +367,7 @@ impl Engine {
                 memory,
             )
             .await
+            .map(|result| note_oversized(result, &request.query, &plan.sources.oversized))
         })
     }
 
@@ -367,9 +379,7 @@ impl Engine {
         context: &'a Arc<TaskContext>,
     ) -> BoxFuture<'a, Result<TenantSeries>> {
         let reading = Box::pin(async move {
-            // Reject an invalid query before any block is opened.
-            parse_request(request)?;
-            let sources = self.sources(tenant, Some(request.intervals.window())).await?;
+            let sources = self.sources_of_metrics(tenant, request).await?;
             let opened = sources.sources().await?;
             let plan = plan_over(&sources, opened, request, self.settings.partitions)?;
             TenantSeries::read(plan, &InProcess { context, sources: opened }).await
@@ -384,9 +394,7 @@ impl Engine {
         progress: Option<&'a Progress<MetricsResult>>,
     ) -> BoxFuture<'a, Result<MetricsResult>> {
         Box::pin(async move {
-            // Reject an invalid query before any block is opened.
-            parse_request(request)?;
-            let sources = self.sources(tenant, Some(request.intervals.window())).await?;
+            let sources = self.sources_of_metrics(tenant, request).await?;
             let partitions = self.settings.partitions;
             let found =
                 metrics_over(sources, request, progress, partitions, &self.new_context()).await?;
@@ -401,7 +409,14 @@ impl QueryService for Engine {
         let metrics = ScanMetrics::default();
         let sources =
             self.core.sources_of_trace(tenant, request.id, request.window, &metrics).await?;
-        trace_in(&sources, &request, &metrics, &self.core.pools.new_pool()).await
+        trace_in(
+            sources,
+            &request,
+            self.core.returned_spans_max,
+            &metrics,
+            &self.core.pools.new_pool(),
+        )
+        .await
     }
 
     async fn search(

@@ -39,6 +39,7 @@ use skein_spans::{
     columns::AttributeType,
     gather::note_keys,
     read::{Texts, Typed},
+    rest_by_key::KeyEntry,
     schema::{Column, EventColumn},
     value::{Value, value_of_any},
 };
@@ -73,7 +74,7 @@ pub struct Lookup<'a> {
 
 impl Lookup<'_> {
     /// Adds the names or values of `sources` to `found`, until it [has enough](Found::has_enough).
-    /// Cost: names with a filter read every attribute column of row groups with a match. Errors:
+    /// Cost: names with a filter read which rows have each attribute, in row groups with a match. Errors:
     /// those of the sources, `Exhausted`.
     pub async fn read(
         &self,
@@ -217,7 +218,13 @@ impl ReadGroup {
         if rows.count_set_bits() == 0 {
             return Ok((Read::Nothing, metrics.snapshot()));
         }
-        frame.load(&needs, &metrics).await?;
+        if self.field.is_none() && frame.source().block().is_none() {
+            // Spans in memory are copied when they are read, so read only those that count.
+            let selection = rows.set_slices().map(|(start, end)| start..end).collect();
+            frame = Frame::new(frame.source().clone(), unit.group, Some(selection), &self.pool);
+            rows = BooleanBuffer::new_set(frame.len());
+        }
+        frame.load_rows(&needs, &rows, &metrics).await?;
         Ok((Read::Rows(Box::new(frame), rows), metrics.snapshot()))
     }
 }
@@ -230,8 +237,9 @@ fn needs_of(field: Option<&FieldRef>, source: &SourceRef) -> ColumnNeeds {
         return needs;
     }
     needs.columns.extend([Column::Resource, Column::Scope]);
-    needs.columns.extend((0..schema.attributes.len() as u32).map(Column::Attribute));
-    needs.columns.extend([Column::Rest, Column::Links]);
+    needs.columns.extend((0..schema.attributes.len() as u32).map(Column::Presence));
+    let rest = if schema.has_rest_by_key { Column::RestByKey } else { Column::Rest };
+    needs.columns.extend([rest, Column::Links]);
     if schema.has(Column::Events) {
         let of_attributes =
             |column: &EventColumn| matches!(column, EventColumn::Attribute(_) | EventColumn::Rest);
@@ -244,9 +252,7 @@ fn needs_of(field: Option<&FieldRef>, source: &SourceRef) -> ColumnNeeds {
 fn note_names(found: &mut Found, frame: &Frame, rows: &BooleanBuffer) -> Result<()> {
     let source = frame.source();
     for (at, field) in source.schema().attributes.iter().enumerate() {
-        let present =
-            Vector::Typed(Typed::of(frame.column(Column::Attribute(at as u32))?)?).exists();
-        if (&present & rows).count_set_bits() > 0 {
+        if frame.presence(at as u32).is_some_and(|present| (present & rows).count_set_bits() > 0) {
             found.add((SPAN, field.column.key.to_string()));
         }
     }
@@ -265,7 +271,15 @@ fn note_names(found: &mut Found, frame: &Frame, rows: &BooleanBuffer) -> Result<
         keys.into_iter().for_each(|key| found.add((scope, key.into_owned())));
     }
     let mut of_spans = BTreeSet::new();
-    if source.schema().has(Column::Rest) {
+    if source.schema().has_rest_by_key {
+        let buckets = frame.column(Column::RestByKey)?.as_binary::<i32>();
+        for bucket in buckets.iter().map_while(|bucket| bucket) {
+            let counts =
+                |entry: &KeyEntry<'_>| entry.rows().any(|row| row < rows.len() && rows.value(row));
+            let own = KeyEntry::all_of(bucket)?.into_iter().filter(counts);
+            of_spans.extend(own.map(|entry| String::from_utf8_lossy(entry.key).into()));
+        }
+    } else if source.schema().has(Column::Rest) {
         let rest = frame.column(Column::Rest)?.as_binary::<i32>();
         for row in rows.set_indices().filter(|&row| rest.is_valid(row)) {
             note_keys(&mut of_spans, rest.value(row), 1);

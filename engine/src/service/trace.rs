@@ -14,7 +14,14 @@ use skein_base::{
 };
 use skein_eval::{ColumnNeeds, Frame, spansets::filter_rows};
 use skein_query::{TraceFilter, TraceRequest, TraceResult};
-use skein_source::{SourceRef, read::read_reserved, split::merge_traces, stats::ScanMetrics};
+use skein_source::{
+    SourceRef,
+    read::place_of,
+    read::read_reserved,
+    split::merge_traces,
+    split::{PartSource, SplitTraces, all_columns},
+    stats::ScanMetrics,
+};
 use skein_spans::{
     otlp::assemble::TraceAssembler,
     schema::Column,
@@ -29,17 +36,48 @@ const ALL_LEVELS: u32 = u32::MAX - 1;
 /// below it, depending on the direction of the search.
 const NO_MATCH: u32 = u32::MAX;
 
-/// Returns the trace of `request` from `sources`, which must be all sources that contain spans of
-/// it. Cost: with a filter, one read of a few columns; then one read of all columns unless no span
+/// The sources with spans of a trace.
+#[derive(Debug, Default)]
+pub struct TraceSources {
+    /// The sources.
+    pub sources: Vec<SourceRef>,
+    /// True if there are more, which were not opened because the trace is too large.
+    pub is_cut: bool,
+}
+
+impl TraceSources {
+    /// Adds further sources.
+    pub fn with(mut self, sources: Vec<SourceRef>) -> Self {
+        self.sources.extend(sources);
+        self
+    }
+}
+
+/// Of a trace that is too large, this fraction of the largest whole one is returned.
+const CUT_DIVISOR: usize = 4;
+
+/// Returns the trace of `request` from its sources, or its beginning if it has more than `spans_max`
+/// spans. Cost: with a filter, one read of a few columns; then one read of all columns unless no span
 /// passes. Errors: `Exhausted`, and those of the sources.
 pub async fn trace_in(
-    sources: &[SourceRef],
+    TraceSources { sources, is_cut }: TraceSources,
     request: &TraceRequest,
+    spans_max: usize,
     metrics: &ScanMetrics,
     pool: &Pool,
 ) -> Result<TraceResult> {
     let id = u128::from_be_bytes(request.id.0);
-    let whole: SourceRef = match sources {
+    let spans: usize =
+        sources.iter().filter_map(|it| it.traces().rows_of(id)).map(|rows| rows.len()).sum();
+    // A filter needs few columns of a trace that lies in one source.
+    let is_cut = is_cut || spans > spans_max && (sources.len() > 1 || request.filter.is_none());
+    let whole: SourceRef = match &sources[..] {
+        _ if is_cut => {
+            let parts = sources.into_iter().map(PartSource::of).collect();
+            SplitTraces::beginning_of(id, parts, spans_max / CUT_DIVISOR)
+                .merge(&[0], &all_columns, metrics, pool)
+                .await?
+        }
         [only] => only.clone(),
         several => merge_traces(&[id].into(), several, metrics, pool).await?,
     };
@@ -78,18 +116,8 @@ pub async fn trace_in(
         }
     }
     result.stats = metrics.snapshot();
+    result.stats.oversized_trace = is_cut.then_some(request.id);
     Ok(result)
-}
-
-/// Returns the row group that contains a trace, and the trace's rows in it.
-fn place_of(source: &SourceRef, id: u128) -> Option<(usize, Range<usize>)> {
-    let rows = source.traces().rows_of(id)?;
-    source.row_groups().iter().enumerate().find_map(|(group, all)| {
-        let first = all.first_row as usize;
-        (first..first + all.rows as usize)
-            .contains(&rows.start)
-            .then(|| (group, rows.start - first..rows.end - first))
-    })
 }
 
 /// Returns which rows of the trace the filter keeps. `rows` are the rows of the trace in row group

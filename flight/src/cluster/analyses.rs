@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use skein_base::{error::Result, tenant::TenantId, time::Window};
 use skein_engine::{
+    service::engine::Evaluated,
     service::{
         DifferencesRequest,
         engine::{Engine, StatementSources},
@@ -95,7 +96,8 @@ impl StatementSources for Analyst {
         needs: &'a [BlockNeed],
     ) -> BoxFuture<'a, Result<Arc<SourceSet>>> {
         Box::pin(async move {
-            let scan = self.engine.plan_scan(tenant, needs, &*self.remote).await?;
+            let scan =
+                self.engine.plan_scan(tenant, needs, Evaluated::Traces, &*self.remote).await?;
             let set = scan.sources(self.resolver.clone());
             // Fetch the live spans now, while their listed versions are there.
             set.sources().await?;

@@ -56,6 +56,7 @@ use skein_base::{
     time::Window,
 };
 use skein_engine::{
+    plan::run_search::note_oversized,
     plan::{
         deadline::ScanDeadline,
         lower::{lower_metrics, lower_search},
@@ -67,6 +68,7 @@ use skein_engine::{
         shard_results::{ShardResultsExec, read_by_shards},
         tenant_series::{TenantSeries, sum_of_tenants},
     },
+    service::engine::Evaluated,
     service::{
         AnalysisService, Changes, Differences, DifferencesRequest, SqlService,
         engine::{Analysing, Engine, PlannedScan, StatementSources},
@@ -89,6 +91,7 @@ use skein_source::{
     live::RemoteLive,
     outline::Outline,
     scan_plan::ScanPlan,
+    scan_plan::TraceIds,
     set::{SourceResolver, SourceSet},
     shards::{QueryShard, deal, deal_indexed, in_order_of},
 };
@@ -175,9 +178,12 @@ impl Coordinator {
         &self,
         tenant: &TenantId,
         window: Option<Window>,
+        evaluated: Evaluated,
     ) -> Result<(PlannedScan, Vec<QueryShard>)> {
-        let scan =
-            self.engine.plan_scan(tenant, &[BlockNeed::around(window)], &*self.remote).await?;
+        let scan = self
+            .engine
+            .plan_scan(tenant, &[BlockNeed::around(window)], evaluated, &*self.remote)
+            .await?;
         let blocks: Vec<_> =
             scan.blocks.iter().map(|block| (block.meta().id, block.meta().data_bytes)).collect();
         let workers = self.peers.reachable(worker_names(&*self.workers)?);
@@ -228,17 +234,17 @@ impl Coordinator {
         })
     }
 
-    /// Plans a search. Also returns the number of its row groups, and the cost of planning.
-    /// With `pace`, the shards send partial results.
+    /// Plans a search. Also returns the number of its row groups, the cost of planning, and the
+    /// oversized traces. With `pace`, the shards send partial results.
     async fn plan_search_at(
         &self,
         tenant: &TenantId,
         request: &SearchRequest,
         pace: Option<Pace>,
-    ) -> Result<Option<(Arc<dyn ExecutionPlan>, u64, ScanStats)>> {
+    ) -> Result<Option<(Arc<dyn ExecutionPlan>, u64, ScanStats, TraceIds)>> {
         let query = skein_traceql::parse(&request.query)?;
         let order = TraceOrder::of(&query)?;
-        let (scan, shards) = self.plan_shards(tenant, request.window).await?;
+        let (scan, shards) = self.plan_shards(tenant, request.window, Evaluated::Traces).await?;
         let partitions = self.engine.partitions();
         let lower = |sources| Ok(lower_search(query.clone(), sources, request, partitions)?.plan);
         let Some(results) = self.shard_results(&scan, &shards, pace, lower)? else {
@@ -246,7 +252,7 @@ impl Coordinator {
         };
         let first = NewestResultsExec::new(results, request.limit).with_order(order);
         let plan = self.distribute(Arc::new(first)).await?;
-        Ok(Some((plan, scan.row_groups(), scan.read)))
+        Ok(Some((plan, scan.row_groups(), scan.read, scan.oversized().clone())))
     }
 
     /// Plans a metrics query: one plan per operand, all over the same versions of the same sources.
@@ -268,7 +274,9 @@ impl Coordinator {
         pace: Option<Pace>,
     ) -> Result<MetricsPlan> {
         let (query, detail) = evaluate::parse_request(request)?;
-        let (scan, shards) = self.plan_shards(tenant, Some(request.intervals.window())).await?;
+        let evaluated = Evaluated::by(request)?;
+        let (scan, shards) =
+            self.plan_shards(tenant, Some(request.intervals.window()), evaluated).await?;
         let (intervals, partitions) = (request.intervals, self.engine.partitions());
         let mut operands: Vec<OperandPlan> = Vec::new();
         for (key, (pipeline, function)) in distinct_operands(&query) {
@@ -289,7 +297,15 @@ impl Coordinator {
             operands.push(OperandPlan { key, function: function.clone(), plan });
         }
         let row_groups = scan.row_groups() * operands.len() as u64;
-        Ok(MetricsPlan { query, detail, operands, row_groups, read: scan.read })
+        let oversized_trace =
+            scan.oversized().first().copied().filter(|_| evaluated == Evaluated::Traces);
+        Ok(MetricsPlan {
+            query,
+            detail,
+            operands,
+            row_groups,
+            read: ScanStats { oversized_trace, ..scan.read },
+        })
     }
 
     /// Returns the plan that collects the results of all shards. `lower` makes the plan for a set of
@@ -377,7 +393,7 @@ impl Coordinator {
     /// one question per live head block, whose columns a statement must know. Errors: those of
     /// `plan_shards`.
     pub async fn scan_sources(&self, tenant: &TenantId, needs: &[BlockNeed]) -> Result<SourceSet> {
-        let scan = self.engine.plan_scan(tenant, needs, &*self.remote).await?;
+        let scan = self.engine.plan_scan(tenant, needs, Evaluated::Traces, &*self.remote).await?;
         let set = scan.sources(self.resolver.clone());
         let PlannedScan { listed: live, blocks, .. } = scan;
         let mut workers = Urls(self.workers.clone(), self.peers.clone()).get_urls()?;
@@ -415,7 +431,8 @@ impl Coordinator {
     ) -> BoxFuture<'a, Result<SearchResult>> {
         Box::pin(async move {
             let (reporting, pace) = progress.unzip();
-            let Some((plan, row_groups, read)) = self.plan_search_at(tenant, request, pace).await?
+            let Some((plan, row_groups, read, oversized)) =
+                self.plan_search_at(tenant, request, pace).await?
             else {
                 return Ok(SearchResult::default());
             };
@@ -424,7 +441,8 @@ impl Coordinator {
                 self.start(&plan, pace, ScanDeadline::default())?,
                 self.engine.reservation("search results"),
             );
-            collect_results(batches, reporting, row_groups, cost, memory).await
+            let result = collect_results(batches, reporting, row_groups, cost, memory).await?;
+            Ok(note_oversized(result, &request.query, &oversized))
         })
     }
 

@@ -125,6 +125,7 @@ impl LiveClient {
         listed: &ListedHeadBlock,
     ) -> Result<LiveOutline> {
         let request = TracesRequest {
+            keys_only: false,
             tenant: tenant.to_string(),
             block: block_ids_to_bytes(&[listed.block]),
             version: listed.at.version,
@@ -300,6 +301,36 @@ impl LiveClient {
         let pieces = self.ask(worker, TRACES, request).await?;
         read_block(pieces, tenant, &self.pools.new_pool()).await.map(|(source, _)| source)
     }
+
+    async fn fetch_traces(
+        &self,
+        tenant: &TenantId,
+        block: BlockId,
+        at: &LiveAt,
+        ids: Option<&[u128]>,
+        keys_only: bool,
+    ) -> Result<Vec<SourceRef>> {
+        let request = |trace_ids| TracesRequest {
+            tenant: tenant.to_string(),
+            block: block_ids_to_bytes(&[block]),
+            version: at.version,
+            all: ids.is_none(),
+            keys_only,
+            trace_ids,
+        };
+        let Some(ids) = ids else {
+            return Ok(self
+                .fetch(&at.worker, tenant, request(Bytes::new()))
+                .await?
+                .into_iter()
+                .collect());
+        };
+        let mut sources = Vec::new();
+        for ids in ids.chunks(IDS_PER_MESSAGE) {
+            sources.extend(self.fetch(&at.worker, tenant, request(trace_ids_to_bytes(ids))).await?);
+        }
+        Ok(sources)
+    }
 }
 
 /// Asks a worker whether it serves a log. Returns false if it does not answer within `time_max`.
@@ -473,25 +504,17 @@ impl RemoteLive for LiveClient {
         at: &LiveAt,
         ids: Option<&[u128]>,
     ) -> Result<Vec<SourceRef>> {
-        let request = |trace_ids| TracesRequest {
-            tenant: tenant.to_string(),
-            block: block_ids_to_bytes(&[block]),
-            version: at.version,
-            all: ids.is_none(),
-            trace_ids,
-        };
-        let Some(ids) = ids else {
-            return Ok(self
-                .fetch(&at.worker, tenant, request(Bytes::new()))
-                .await?
-                .into_iter()
-                .collect());
-        };
-        let mut sources = Vec::new();
-        for ids in ids.chunks(IDS_PER_MESSAGE) {
-            sources.extend(self.fetch(&at.worker, tenant, request(trace_ids_to_bytes(ids))).await?);
-        }
-        Ok(sources)
+        self.fetch_traces(tenant, block, at, ids, false).await
+    }
+
+    async fn span_keys(
+        &self,
+        tenant: &TenantId,
+        block: BlockId,
+        at: &LiveAt,
+        ids: &[u128],
+    ) -> Result<Vec<SourceRef>> {
+        self.fetch_traces(tenant, block, at, Some(ids), true).await
     }
 
     async fn whole_traces(&self, tenant: &TenantId, ids: &[TraceId]) -> Result<LiveTraces> {

@@ -103,8 +103,13 @@ impl LiveService {
         let ids = if request.all { None } else { Some(trace_ids_from_bytes(&request.trace_ids)?) };
         let (tenant, block) =
             (TenantId::parse(&request.tenant)?, block_id_from_bytes(&request.block)?);
-        let objects =
-            self.engine.live_traces(&tenant, block, request.version, ids.as_deref()).await?;
+        let objects = self.engine.live_traces(
+            &tenant,
+            block,
+            request.version,
+            ids.as_deref(),
+            request.keys_only,
+        )?;
         Ok(encoded(block_pieces(objects, &[])))
     }
 

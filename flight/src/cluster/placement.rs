@@ -120,10 +120,9 @@ mod tests {
         plan.live = vec![live("ingester-0", 100), live("ingester-1", 101)];
         plan.blocks = (0..40).map(BlockId::from_u128).collect();
         plan.split = Some(SplitPlan {
-            with_live: [SPLIT].into(),
+            traces: [SPLIT].into(),
             live: plan.live.clone(),
             blocks: plan.blocks.clone().into(),
-            ..SplitPlan::default()
         });
         SourceSet::new(plan, Arc::new(NeverOpened))
     }

@@ -70,6 +70,9 @@ impl Inspection {
             };
             match next {
                 (_, Err(error)) => inspection.failure = Some(error.to_string()),
+                (_, Ok(trace)) if trace.stats.oversized_trace.is_some() => {
+                    inspection.failure = crate::merge::stats::cut_trace_message(&trace.stats)
+                }
                 (id, Ok(trace)) if trace.resource_spans.is_empty() => inspection.missing.push(id),
                 (id, Ok(mut trace)) => {
                     inspection.stored += 1;

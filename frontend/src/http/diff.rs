@@ -122,6 +122,11 @@ fn check_found(found: &[TraceResult; 2], bytes_max: usize) -> Result<(), HttpErr
     if found.iter().any(|trace| trace.resource_spans.is_empty()) {
         return Err(HttpError::new(StatusCode::NOT_FOUND, "Not Found"));
     }
+    if let Some(message) =
+        found.iter().find_map(|it| crate::merge::stats::cut_trace_message(&it.stats))
+    {
+        return Err(HttpError::new(StatusCode::UNPROCESSABLE_ENTITY, message));
+    }
     let bytes = found.each_ref().map(|trace| encoded_bytes(&trace.resource_spans));
     if bytes_max > 0 && bytes.iter().any(|&bytes| bytes > bytes_max) {
         let text = format!(

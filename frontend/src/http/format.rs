@@ -138,6 +138,11 @@ pub(crate) fn cost_value(cost: &ScanStats) -> Option<HeaderValue> {
 /// Adds the header [`COST`] to `answer`.
 pub(crate) fn with_cost(mut answer: Response, cost: &ScanStats) -> Response {
     answer.headers_mut().extend(cost_value(cost).map(|value| (COST, value)));
+    if let Some(Ok(warning)) =
+        crate::merge::stats::oversized_warning(cost).map(HeaderValue::try_from)
+    {
+        answer.headers_mut().append(skein_engine::sql::WARNING_KEY, warning);
+    }
     answer
 }
 

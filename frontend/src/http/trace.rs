@@ -23,7 +23,7 @@ use skein_proto::{
     otlp::trace::v1::ResourceSpans,
     tempo::{PartialStatus, Trace, TraceByIdResponse},
 };
-use skein_query::{TraceFilter, TraceRequest};
+use skein_query::{TraceFilter, TraceRequest, TraceResult};
 use skein_spans::{BlockId, TraceId};
 
 use super::{
@@ -81,7 +81,7 @@ pub(super) async fn v1(
     if found.resource_spans.is_empty() {
         return Ok(StatusCode::NOT_FOUND.into_response());
     }
-    check_size(&frontend, &tenants, &found.resource_spans)?;
+    check_size(&frontend, &tenants, &found)?;
     let (spans, memory) = (found.resource_spans, found.memory);
     let is_large = is_large(&spans);
     let answer = match Format::of(&headers) {
@@ -104,14 +104,17 @@ fn is_large(spans: &[ResourceSpans]) -> bool {
         || merge::trace::encoded_bytes(spans) > BYTES_WRITTEN_HERE
 }
 
-/// Refuses traces that are larger than the limit of the tenants. Errors: 422.
+/// Refuses traces that are larger than the limit of the tenants, or were cut. Errors: 422.
 fn check_size(
     frontend: &Frontend,
     tenants: &Tenants,
-    spans: &[ResourceSpans],
+    found: &TraceResult,
 ) -> Result<(), HttpError> {
+    if let Some(message) = merge::stats::cut_trace_message(&found.stats) {
+        return Err(HttpError::new(StatusCode::UNPROCESSABLE_ENTITY, message));
+    }
     let bytes_max = frontend.strictest(tenants, |limits| limits.max_bytes_per_trace);
-    if bytes_max > 0 && merge::trace::encoded_bytes(spans) > bytes_max {
+    if bytes_max > 0 && merge::trace::encoded_bytes(&found.resource_spans) > bytes_max {
         return Err(HttpError::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             format!("trace exceeds max size (max bytes: {bytes_max})"),
@@ -135,7 +138,7 @@ pub(super) async fn v2(
     let format = Format::of(&headers);
     if format == Format::Otlp {
         // This form has no place for the message that a trace is partial.
-        check_size(&frontend, &tenants, &found.resource_spans)?;
+        check_size(&frontend, &tenants, &found)?;
         let pieces = TracePieces::otlp_json(found.resource_spans);
         let answer = streamed(format::OTLP_JSON, pieces, found.memory);
         return Ok(format::with_cost(answer, &found.stats));
@@ -145,7 +148,7 @@ pub(super) async fn v2(
     if !has_filter {
         merge::shared_ids::separate(&mut found.resource_spans);
     }
-    let mut left_out = Vec::new();
+    let mut left_out = Vec::from_iter(merge::stats::cut_trace_message(&found.stats));
     if bytes_max > 0 && merge::trace::encoded_bytes(&found.resource_spans) > bytes_max {
         merge::trace::cut(&mut found.resource_spans, bytes_max);
         left_out.push(format!(

@@ -272,7 +272,15 @@ impl<'a> TraceReader<'a> {
     pub(super) fn fetch(&self, wanted: Wanted) -> BoxStream<'_, Result<(TraceId, TraceResult)>> {
         let fetch = move |request: TraceRequest| async move {
             let id = request.id;
-            self.one(request).await.map(|trace| (id, trace))
+            let mut trace = self.one(request).await?;
+            let scopes =
+                trace.resource_spans.iter_mut().flat_map(|resource| &mut resource.scope_spans);
+            if let Some((message, first)) = merge::stats::cut_trace_message(&trace.stats)
+                .zip(scopes.flat_map(|it| &mut it.spans).next())
+            {
+                warn(&mut first.attributes, message);
+            }
+            Ok((id, trace))
         };
         stream::iter(wanted.requests).map(fetch).buffered(wanted.at_once).boxed()
     }

@@ -12,6 +12,7 @@ fn additional(stats: &ScanStats) -> BTreeMap<String, i64> {
         ("rowGroupsInspected", stats.row_groups),
         ("rowGroupsCached", stats.row_groups_cached),
         ("rowGroupsSkipped", stats.row_groups_skipped),
+        ("oversizedTraces", stats.oversized_trace.is_some().into()),
     ];
     counts
         .into_iter()
@@ -74,4 +75,20 @@ pub(crate) fn trace_metrics(stats: &ScanStats) -> tempo::TraceByIdMetrics {
         backend_bytes: stats.bytes,
         additional_metrics: additional(stats),
     }
+}
+
+/// Returns the warning for a response that has not seen a trace whole.
+pub(crate) fn oversized_warning(stats: &ScanStats) -> Option<String> {
+    let id = stats.oversized_trace?.to_short_hex();
+    Some(format!(
+        "Trace {id} is too large to process whole, so its structure and trace-level fields cover only one part of it at a time."
+    ))
+}
+
+/// Returns the message for a request by id that has got only the beginning of a trace.
+pub(crate) fn cut_trace_message(stats: &ScanStats) -> Option<String> {
+    let id = stats.oversized_trace?.to_short_hex();
+    Some(format!(
+        "Trace {id} is too large to return whole; select a part of it with start and end, or read all its spans with SQL"
+    ))
 }

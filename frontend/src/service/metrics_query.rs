@@ -251,8 +251,15 @@ impl Frontend {
             )
         });
         let of_gaps = (result.stats.scans_with_gaps > 0).then(|| GAPS.to_owned());
-        let messages: Vec<String> =
-            [of_limit, of_gaps, of_sample(&result.stats)].into_iter().flatten().collect();
+        let messages: Vec<String> = [
+            of_limit,
+            of_gaps,
+            of_sample(&result.stats),
+            crate::merge::stats::oversized_warning(&result.stats),
+        ]
+        .into_iter()
+        .flatten()
+        .collect();
         Ok((result, messages.join(" ")))
     }
 }

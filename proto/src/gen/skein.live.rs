@@ -48,6 +48,9 @@ pub struct TracesRequest {
     /// The ids of the wanted traces.
     #[prost(bytes = "bytes", tag = "5")]
     pub trace_ids: ::prost::bytes::Bytes,
+    /// True if the spans need only their ids and times. Earlier versions send whole spans anyway.
+    #[prost(bool, tag = "6")]
+    pub keys_only: bool,
 }
 /// Asks for traces.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,5 +1,6 @@
 //! Queries while the cluster changes: spans become blocks, and workers die or hang.
 
+use skein_engine::service::engine::Evaluated;
 use skein_wire::peers::{HeldLog, Logs, Workers};
 
 use super::*;
@@ -317,7 +318,8 @@ async fn workers_of_another_version_get_no_plans_and_their_live_spans_count() {
     let engine = Engine::new(cluster.store.clone(), cluster.catalog.clone(), no_live, settings());
     let counters = CoordinatorMetrics::new(&Registry::new()).unwrap();
     let mixed = Coordinator::new(Arc::new(engine), Arc::new(workers), Peers::default(), counters);
-    let (_, shards) = mixed.plan_shards(&TenantId::single(), None).await.unwrap();
+    let (_, shards) =
+        mixed.plan_shards(&TenantId::single(), None, Evaluated::Traces).await.unwrap();
     assert!(shards.iter().all(|shard| shard.worker == cluster.nodes[0].url), "{shards:?}");
     for query in QUERIES {
         assert_eq!(

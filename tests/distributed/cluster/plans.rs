@@ -1,5 +1,6 @@
 //! Plans that are divided between the workers: every row arrives once.
 
+use skein_engine::service::engine::Evaluated;
 use skein_source::scan_plan::{self, ScanPlan};
 
 use super::*;
@@ -12,7 +13,7 @@ async fn scan(
 ) -> Arc<dyn ExecutionPlan> {
     let needs = [skein_engine::sql::block_choice::BlockNeed::around(None)];
     let all = cluster.coordinator.scan_sources(&TenantId::single(), &needs).await.unwrap();
-    let left_out = scan_plan::trace_ids(scan_plan::union_of(all.plan().split_lists()));
+    let left_out = scan_plan::trace_ids(all.plan().skipped_traces());
     let mut plan = ScanPlan { split: None, indexed: None, left_out, ..all.plan().clone() };
     keep(&mut plan);
     let sources = all.over(plan);
@@ -233,10 +234,13 @@ async fn scans_run_where_their_live_spans_are() {
     {
         assert!(shown.contains(node), "{node} is missing in\n{shown}");
     }
-    let (planned, shards) =
-        cluster.coordinator.plan_shards(&TenantId::single(), None).await.unwrap();
+    let (planned, shards) = cluster
+        .coordinator
+        .plan_shards(&TenantId::single(), None, Evaluated::Traces)
+        .await
+        .unwrap();
     let split: BTreeSet<u64> =
-        scan_plan::union_of(planned.plan.split_lists()).into_iter().map(|id| id as u64).collect();
+        planned.plan.skipped_traces().into_iter().map(|id| id as u64).collect();
     assert_eq!(split, (1..=TRACES).filter(|&trace| is_split(trace)).collect());
     for shard in shards {
         assert!(shard.live.iter().all(|live| live.at.worker == shard.worker), "{shard:?}");
@@ -288,8 +292,9 @@ async fn explain_shows_the_cost_of_each_node_of_each_worker() {
 async fn the_coordinator_reads_indexes_and_the_workers_read_spans() {
     let (cluster, tenant) = (TestCluster::start(live(), blocks()).await, TenantId::single());
     let alone = one_process(live(), blocks()).await;
-    let (planned, _) = cluster.coordinator.plan_shards(&tenant, None).await.unwrap();
-    assert!(planned.plan.split_lists().count() > 0);
+    let (planned, _) =
+        cluster.coordinator.plan_shards(&tenant, None, Evaluated::Traces).await.unwrap();
+    assert!(planned.plan.split.is_some());
     let before = cluster.bytes_read();
     assert!(before[0] > 0 && before[1..] == [0; 3], "{before:?}");
 

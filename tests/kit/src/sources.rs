@@ -12,7 +12,6 @@ use skein_source::{
     live::{LiveHeadBlock, LiveSpans},
     scan_plan::ScanPlan,
     set::{Resolved, SourceResolver},
-    stats::ScanMetrics,
 };
 use skein_spans::{BlockId, set::SpanSet};
 
@@ -64,8 +63,8 @@ pub struct NoSources;
 
 #[async_trait]
 impl SourceResolver for NoSources {
-    async fn resolve(&self, _: &ScanPlan, _: &ScanMetrics) -> Result<Resolved> {
-        Ok(Vec::new())
+    async fn resolve(&self, _: &ScanPlan) -> Result<Resolved> {
+        Ok(Resolved::default())
     }
 }
 
@@ -75,7 +74,7 @@ pub struct NeverOpened;
 
 #[async_trait]
 impl SourceResolver for NeverOpened {
-    async fn resolve(&self, _: &ScanPlan, _: &ScanMetrics) -> Result<Resolved> {
+    async fn resolve(&self, _: &ScanPlan) -> Result<Resolved> {
         Err(Error::internal("this test must open no sources"))
     }
 }

@@ -9,7 +9,10 @@ use prost::Message;
 use skein_base::{error::Result, time::intervals::Intervals};
 use skein_catalog::manifest::manifest_path;
 use skein_compact::jobs::TableLimits;
-use skein_engine::service::engine::{Engine, EngineSettings};
+use skein_engine::{
+    service::engine::Evaluated,
+    service::engine::{Engine, EngineSettings},
+};
 use skein_flight::{cluster::coordinator::Coordinator, metrics::CoordinatorMetrics};
 use skein_query::{MetricsRequest, QueryService, SearchRequest, TagValuesRequest};
 use skein_source::live::NoLiveSpans;
@@ -275,7 +278,8 @@ fn shards_get_tables_only_if_all_queriers_read_them() {
             let metrics = CoordinatorMetrics::new(&Registry::new()).unwrap();
             let queriers = Arc::new(Queriers(urls.clone(), upgraded));
             let coordinator = Coordinator::new(engine.clone(), queriers, Peers::default(), metrics);
-            let (_, shards) = coordinator.plan_shards(&tenant(), None).await.unwrap();
+            let (_, shards) =
+                coordinator.plan_shards(&tenant(), None, Evaluated::Traces).await.unwrap();
             let parts = shards.iter().filter_map(|shard| shard.indexed.as_ref());
             let have_tables: Vec<bool> = parts.map(|it| it.segments[0].tables.is_some()).collect();
             assert_eq!(have_tables, [upgraded == 2; 2]);

@@ -102,7 +102,9 @@ impl Layout {
             Some((column, *at?))
         };
         let lists = (0..spans.lists.len() as u32).map(Column::List);
-        let leaves = spans.columns().into_iter().chain(lists).filter_map(leaf).collect();
+        let presences = (0..spans.attributes.len() as u32).map(Column::Presence);
+        let copies = lists.chain(presences).chain([Column::RestByKey]);
+        let leaves = spans.columns().into_iter().chain(copies).filter_map(leaf).collect();
         drop(by_name);
         // Keep no copy of the key-value pairs: they are half of the footer of a small block.
         let file = FileMetaData::new(file.version(), 0, None, None, schema, None);

@@ -6,7 +6,6 @@
 //! of the data file, and one for itself and the table. See "index" in `engine/FORMAT.md`.
 
 use std::{
-    collections::BTreeSet,
     ops::Range,
     sync::{Arc, OnceLock},
 };
@@ -20,7 +19,9 @@ use skein_spans::{
     tree::TraceRows,
 };
 
-use super::{checksums::Checksums, entries, page_places::PagePlaces, pages::decompressed};
+use super::{
+    checksums::Checksums, entries, key_set::KeySet, page_places::PagePlaces, pages::decompressed,
+};
 
 /// The first bytes of the object.
 const MAGIC: &[u8; 4] = b"SKIX";
@@ -207,7 +208,9 @@ impl TraceIndex {
         })
     }
 
-    fn range(&self, at: usize) -> Range<usize> {
+    /// Returns the rows of the trace at position `at` of [`ids`](Self::ids).
+    #[inline]
+    pub fn range(&self, at: usize) -> Range<usize> {
         let first = self.first[at] as usize;
         first..first + self.rows[at] as usize
     }
@@ -267,11 +270,11 @@ pub struct BlockIndex {
     pub traces: TraceIndex,
     pub row_groups: Vec<RowGroup>,
     /// The keys of span attributes that have no column.
-    pub span_rest_keys: BTreeSet<Box<str>>,
+    pub span_rest_keys: KeySet,
     /// The keys of event attributes that have no column.
-    pub event_rest_keys: BTreeSet<Box<str>>,
+    pub event_rest_keys: KeySet,
     /// The keys of link attributes.
-    pub link_keys: BTreeSet<Box<str>>,
+    pub link_keys: KeySet,
     /// The row groups that have each of these keys of spans and events, and each of their values.
     pub rest_filter: RestFilter,
     /// The pages of the chunks that have several.
@@ -281,12 +284,11 @@ pub struct BlockIndex {
 impl BlockIndex {
     /// Estimates the memory of the index. It grows when queries ask for attributes of resources.
     pub fn memory_bytes(&self) -> usize {
-        const KEY_BYTES: usize = 80;
-        let keys = self.span_rest_keys.len() + self.event_rest_keys.len() + self.link_keys.len();
+        let keys = [&self.span_rest_keys, &self.event_rest_keys, &self.link_keys];
         self.traces.memory_bytes()
             + self.resources.memory_bytes()
             + self.scopes.memory_bytes()
-            + keys * KEY_BYTES
+            + keys.into_iter().map(KeySet::memory_bytes).sum::<usize>()
             + self.rest_filter.memory_bytes()
             + self.pages.memory_bytes()
     }
@@ -307,7 +309,7 @@ impl BlockIndex {
             groups.extend_from_slice(&group.trace_start_max.to_le_bytes());
             groups.extend_from_slice(&group.trace_end_max.to_le_bytes());
         }
-        let keys = |keys: &BTreeSet<Box<str>>| strings(keys.iter().map(|key| key.as_bytes()));
+        let keys = |keys: &KeySet| strings(keys.iter().map(|key| key.as_bytes()));
         let mut sections = vec![
             (RESOURCES, strings(self.resources.entries().iter().map(|entry| &**entry))),
             (SCOPES, strings(self.scopes.entries().iter().map(|entry| &**entry))),
@@ -345,10 +347,10 @@ impl BlockIndex {
     }
 
     fn of_sections(sections: &Sections<'_>) -> Result<Self> {
-        let keys = |kind| -> Result<BTreeSet<Box<str>>> {
+        let keys = |kind| -> Result<KeySet> {
             let section = sections.get(kind)?;
             let keys = parse_strings(&section)?.into_iter();
-            Ok(keys.map(|key| String::from_utf8_lossy(key).into()).collect())
+            Ok(keys.map(skein_spans::pool::utf8).collect())
         };
         let resources = SharedSnapshot::new(SharedKind::Resource, parse_resources(sections)?);
         if let Some(section) = sections.find(TEXT_SERVICES)? {
@@ -680,9 +682,9 @@ mod tests {
                 trace_start_max: 9,
                 trace_end_max: u64::MAX,
             }],
-            span_rest_keys: ["b", "a"].map(Box::from).into(),
-            event_rest_keys: BTreeSet::new(),
-            link_keys: ["é"].map(Box::from).into(),
+            span_rest_keys: KeySet::from_iter(["b", "a"]),
+            event_rest_keys: KeySet::default(),
+            link_keys: KeySet::from_iter(["é"]),
             rest_filter: RestFilter::parse(&[1, 0, 0, 0, 9, 9, 9, 9]).unwrap(),
             pages: PagePlaces::default(),
         }

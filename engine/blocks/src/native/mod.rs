@@ -16,6 +16,7 @@
 //! | [`verify`] | reads and verifies all bytes of a block |
 //! | [`index`] | the `index` object: resources, scopes, rows of traces, row groups |
 //! | [`page_places`] | the rows and sizes of pages, so that a read of few rows skips the others |
+//! | [`key_set`] | the keys without a column, in memory |
 //! | `entries` | shares resources and scopes between open blocks |
 //! | [`bloom`] | the `bloom-N` objects: which traces a block may have |
 //! | `row_group` | the columns of a fetched row group as one batch |
@@ -30,6 +31,7 @@ pub mod decode;
 mod entries;
 mod footer;
 pub mod index;
+pub mod key_set;
 pub mod page_places;
 mod pages;
 pub mod put;

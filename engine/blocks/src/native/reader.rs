@@ -3,6 +3,7 @@
 //! for a filter, which asks for a row group several times.
 
 mod partial;
+mod rest_of;
 
 use std::{
     ops::{Range, RangeInclusive},
@@ -187,6 +188,24 @@ impl BlockReader {
         group: usize,
         columns: &[Column],
         events: &[EventColumn],
+        rows: Rows<'_>,
+        held: &HeldChunks,
+    ) -> Result<(RecordBatch, u64)> {
+        let stored = self.read_stored(group, columns, events, rows, held);
+        if !columns.iter().any(|column| matches!(column, Column::RestOf(_))) {
+            return stored.await;
+        }
+        let rests = Box::pin(self.read_rests_of(group, columns, rows, held));
+        let ((batch, bytes), (rests, further_bytes)) = futures::try_join!(Box::pin(stored), rests)?;
+        Ok((with_columns(batch, rests)?, bytes + further_bytes))
+    }
+
+    /// Reads all of `columns` but [`Column::RestOf`].
+    async fn read_stored(
+        &self,
+        group: usize,
+        columns: &[Column],
+        events: &[EventColumn],
         mut rows: Rows<'_>,
         held: &HeldChunks,
     ) -> Result<(RecordBatch, u64)> {
@@ -270,10 +289,10 @@ impl BlockReader {
     }
 
     /// Returns the requested columns that only tell whether spans have an attribute, each with the
-    /// leaf column of this attribute.
+    /// leaf column of this attribute. Leaves out those that the file has.
     fn presences_of(&self, columns: &[Column]) -> Vec<(Field, usize)> {
         let presence = |&column: &Column| match column {
-            Column::Presence(at) => {
+            Column::Presence(at) if self.footer.leaf(column).is_none() => {
                 Some((self.schema().field(column, &[]), self.footer.leaf(Column::Attribute(at))?))
             }
             _ => None,
@@ -323,6 +342,9 @@ impl BlockReader {
             .max();
         leaves.iter().map(|&leaf| bytes(leaf)).chain(bits).sum::<usize>()
             + starts
+            + columns.iter().filter(|it| matches!(it, Column::RestOf(_))).count()
+                * all
+                * size_of::<i32>()
             + unpacked.unwrap_or(0)
     }
 
@@ -343,7 +365,7 @@ impl BlockReader {
                         .iter()
                         .filter_map(|part| self.footer.leaf_within(column, part)),
                 ),
-                Column::Presence(_) => {}
+
                 _ => leaves.extend(self.footer.leaf(column)),
             }
         }

@@ -27,8 +27,10 @@ use skein_spans::{
     gather::{OrderedSpans, note_keys},
     lists::ListColumn,
     read::list_items,
+    rest_by_key::{self, RestByKey},
     rest_filter::{GroupValues, RestFilter},
     schema::{AttributeField, Column, RestScope, TextForm},
+    schema::{REST_BY_KEY_NAME, REST_NAME},
     shared::{SharedKind, SharedSnapshot},
     tree::TraceRows,
 };
@@ -57,6 +59,12 @@ const PAGE_BYTES: usize = 1 << 20;
 /// match. They are not compressed, so a page costs only its header.
 const SPAN_ID_PAGE_BYTES: usize = 16 << 10;
 const TIME_PAGE_BYTES: usize = 8 << 10;
+
+/// A reader of one trace unpacks only the large values that share a page with its own.
+const LARGE_VALUE_PAGE_BYTES: usize = 256 << 10;
+
+/// Smaller buckets of rare attributes share a page.
+const BUCKET_PAGE_BYTES: usize = 4 << 10;
 
 /// A search reads the duration of each trace that it returns, and unpacks only its page.
 const TRACE_DURATION_PAGE_BYTES: usize = 64 << 10;
@@ -92,6 +100,11 @@ pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
     let (columns, events) = (spans.schema.columns(), spans.schema.event_columns());
     let lists = ListColumn::all_of(spans);
     let fields = columns.iter().map(|&column| spans.schema.field(column, &events));
+    let large = spans.schema.attributes.iter().zip(0..).filter(|(field, _)| field.is_large);
+    let mut copies: Vec<Column> = large.map(|(_, at)| Column::Presence(at)).collect();
+    let is_by_key = rest_by_key::is_useful(spans);
+    copies.extend(is_by_key.then_some(Column::RestByKey));
+    let fields = fields.chain(copies.iter().map(|&column| spans.schema.field(column, &[])));
     let fields = fields.chain(lists.iter().map(|list| list.field.field()));
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
     let mut properties =
@@ -107,11 +120,15 @@ pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
         let range = rows_of(group);
         let mut writers = factory.create_column_writers(number)?.into_iter().enumerate();
         let mut out = file.next_row_group()?;
-        let mut write = |field: &FieldRef, array: &ArrayRef| -> Result<()> {
-            for leaf in compute_leaves(field, array)? {
+        let mut write = |field: &FieldRef, slices: &[ArrayRef]| -> Result<()> {
+            let slices = slices
+                .iter()
+                .map(|slice| compute_leaves(field, slice))
+                .collect::<Result<Vec<_>, _>>()?;
+            for leaf in 0..slices[0].len() {
                 let (at, mut writer) =
                     writers.next().ok_or_else(|| Error::internal("a leaf column has no writer"))?;
-                writer.write(&leaf)?;
+                slices.iter().try_for_each(|leaves| writer.write(&leaves[leaf]))?;
                 let mut chunk = writer.close()?;
                 // The index of the block lists the pages, so the file needs no page index.
                 pages.add(number, at, chunk.close_mut().offset_index.take());
@@ -119,14 +136,22 @@ pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
             }
             Ok(())
         };
-        let mut values = GroupValues::default();
-        for (&column, field) in columns.iter().zip(schema.fields()) {
-            let array = spans.column(range.clone(), column, &events)?;
+        let (mut values, mut by_key) = (GroupValues::default(), None);
+        for (&column, field) in columns.iter().chain(&copies).zip(schema.fields()) {
+            let array = match by_key.take_if(|_| column == Column::RestByKey) {
+                Some(array) => array,
+                None => spans.column(range.clone(), column, &events)?,
+            };
+            if column == Column::Rest {
+                let rest = RestByKey::of(array.as_binary());
+                note_rest(&mut found.span_keys, &mut values, RestScope::Span, &rest);
+                by_key = is_by_key.then(|| rest.column());
+            }
             found.note(column, &array, &mut values)?;
-            write(field, &array)?;
+            write(field, &slices_of(spans, column, array))?;
         }
-        for (list, field) in lists.iter().zip(&schema.fields()[columns.len()..]) {
-            write(field, &list.array(range.clone()))?;
+        for (list, field) in lists.iter().zip(&schema.fields()[columns.len() + copies.len()..]) {
+            write(field, &[list.array(range.clone())])?;
         }
         found.rest_filter.add_group(values, range.len());
         out.close()?;
@@ -144,6 +169,40 @@ pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
         .and_then(|at| data.get(at..at + 4))
         .map_or(0, |n| u32::from_le_bytes([n[0], n[1], n[2], n[3]]));
     finish(spans, groups, found, pages, cuts, data.into(), footer_bytes as usize)
+}
+
+/// Cuts `array` where a page may end. Otherwise the library checks the size of a page only after
+/// thousands of rows.
+fn slices_of(spans: &OrderedSpans, column: Column, array: ArrayRef) -> Vec<ArrayRef> {
+    let mut ends = Vec::new();
+    match (column, array.as_string_view_opt()) {
+        (Column::RestByKey, _) => ends.extend(1..=rest_by_key::bucket_count(array.len())),
+        (Column::Attribute(at), Some(texts)) if spans.schema.attributes[at as usize].is_large => {
+            let mut bytes = 0;
+            for (length, end) in texts.lengths().zip(1..) {
+                bytes += length as usize;
+                if bytes >= LARGE_VALUE_PAGE_BYTES {
+                    bytes = 0;
+                    ends.push(end);
+                }
+            }
+        }
+        _ => return vec![array],
+    }
+    ends.push(array.len());
+    ends.dedup();
+    let starts = std::iter::once(&0).chain(&ends);
+    starts.zip(&ends).map(|(&start, &end)| array.slice(start, end - start)).collect()
+}
+
+fn note_rest(
+    keys: &mut BTreeSet<Box<str>>,
+    values: &mut GroupValues,
+    scope: RestScope,
+    rest: &RestByKey<'_>,
+) {
+    keys.append(&mut rest.iter().map(|(key, _)| String::from_utf8_lossy(key).into()).collect());
+    values.add(scope, rest);
 }
 
 fn finish(
@@ -164,9 +223,9 @@ fn finish(
         scopes: only_used(SharedKind::Scope, &spans.set.scopes, &found.scopes),
         traces: TraceIndex::of(traces),
         row_groups: groups,
-        span_rest_keys: found.span_keys,
-        event_rest_keys: found.event_keys,
-        link_keys: found.link_keys,
+        span_rest_keys: found.span_keys.iter().collect(),
+        event_rest_keys: found.event_keys.iter().collect(),
+        link_keys: found.link_keys.iter().collect(),
         rest_filter: found.rest_filter,
         pages,
     };
@@ -285,7 +344,8 @@ fn properties(spans: &OrderedSpans, group_rows: usize) -> WriterProperties {
             builder = plain_text(builder, path.clone()).set_column_compression(path, zstd(2));
         }
     }
-    for path in [ColumnPath::from("span_attributes_rest"), event("attributes_rest")] {
+    builder = builder.set_column_data_page_size_limit(REST_BY_KEY_NAME.into(), BUCKET_PAGE_BYTES);
+    for path in [REST_NAME.into(), REST_BY_KEY_NAME.into(), event("attributes_rest")] {
         builder = plain_text(builder, path.clone())
             .set_column_statistics_enabled(path, EnabledStatistics::None);
     }
@@ -326,6 +386,9 @@ fn attribute_properties(
     if field.form == TextForm::View {
         builder = plain_text(builder, path.clone());
     }
+    if field.is_large {
+        builder = builder.set_column_data_page_size_limit(path.clone(), LARGE_VALUE_PAGE_BYTES);
+    }
     if distinct > BLOOM_DISTINCT_MIN {
         builder = builder
             .set_column_bloom_filter_enabled(path.clone(), true)
@@ -357,14 +420,8 @@ impl Found {
         }
     }
 
-    /// Takes note of a column of a row group. `values` gets the values in its rests.
+    /// Takes note of a column of a row group. `values` gets the rare attributes of events.
     fn note(&mut self, column: Column, array: &dyn Array, values: &mut GroupValues) -> Result<()> {
-        let mut note_rests = |keys: &mut BTreeSet<Box<str>>, scope, rests: &dyn Array| {
-            for rest in rests.as_binary::<i32>().iter().flatten() {
-                note_keys(keys, rest, 1);
-                values.add(scope, rest);
-            }
-        };
         let note_used = |is_used: &mut [bool]| {
             for &id in array.as_primitive::<Int32Type>().values() {
                 is_used[id as usize] = true;
@@ -373,11 +430,16 @@ impl Found {
         match column {
             Column::Resource => note_used(&mut self.resources),
             Column::Scope => note_used(&mut self.scopes),
-            Column::Rest => note_rests(&mut self.span_keys, RestScope::Span, array),
+
             Column::Events => {
                 let items = list_items(array.as_list::<i32>())?;
                 if let Some(rests) = items.column_by_name("attributes_rest") {
-                    note_rests(&mut self.event_keys, RestScope::Event, rests.as_ref());
+                    note_rest(
+                        &mut self.event_keys,
+                        values,
+                        RestScope::Event,
+                        &RestByKey::of(rests.as_binary()),
+                    );
                 }
             }
             Column::Links => {

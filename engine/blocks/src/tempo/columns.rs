@@ -212,7 +212,9 @@ impl Rows<'_> {
             }
             Column::Events => self.events(needed(spans)?, events)?,
             Column::Links => self.links(needed(spans)?)?,
-            Column::List(_) => return Err(Error::internal("Tempo's blocks have no list columns")),
+            Column::List(_) | Column::RestOf(_) | Column::RestByKey => {
+                return Err(Error::internal(format!("Tempo blocks have no column {column:?}")));
+            }
             Column::Attribute(_) | Column::Presence(_) => {
                 return Err(Error::internal("attributes are read together"));
             }

@@ -444,9 +444,9 @@ impl<'a> Collector<'a> {
             scopes: self.scopes.finish(),
             traces: TraceIndex::of(&self.traces),
             row_groups: self.row_groups,
-            span_rest_keys: self.spans.rest,
-            event_rest_keys: self.events.rest,
-            link_keys: self.link_keys,
+            span_rest_keys: self.spans.rest.iter().collect(),
+            event_rest_keys: self.events.rest.iter().collect(),
+            link_keys: self.link_keys.iter().collect(),
             rest_filter: Default::default(),
             pages: Default::default(),
         };

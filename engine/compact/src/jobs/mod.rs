@@ -194,6 +194,8 @@ pub struct JobLimits {
     pub merged_level: u32,
     /// A split trace with more spans is patched only after a quiet hour.
     pub split_spans: u64,
+    /// A part with this many spans is not copied for a few new ones until its trace is quiet for an hour.
+    pub settled_spans: u64,
     /// A segment has no rollup if this would have more rows than this share of its spans.
     pub rollup_fraction: f64,
     /// The memory for the jobs of a process, which runs one at a time.
@@ -211,7 +213,8 @@ impl JobLimits {
             merged_traces: settings.max_compaction_objects,
             merged_bytes: settings.max_block_bytes,
             merged_level: settings.max_compaction_level,
-            split_spans: 100_000,
+            split_spans: skein_source::split::WHOLE_TRACE_SPANS_MAX,
+            settled_spans: 4096,
             rollup_fraction: 0.05,
             memory_bytes: settings.memory_bytes,
             tables: TableLimits::DEFAULT,
@@ -263,8 +266,12 @@ fn earliest_kept_end<'a>(blocks: impl Iterator<Item = &'a BlockMeta>) -> Option<
     blocks.filter_map(|meta| meta.downsampled?.kept_until_unix_nano).min()
 }
 
+/// A trace with more spans is never patched, so its blocks are not opened to find out whether it fits.
+const PATCHED_SPANS_MAX: u64 = 250_000;
+
 fn is_quiet(trace: &SplitTrace, now_unix_nano: u64) -> bool {
-    now_unix_nano.saturating_sub(trace.arrived_unix_nano) >= HOUR_NANOS
+    trace.distinct_spans <= Some(PATCHED_SPANS_MAX)
+        && now_unix_nano.saturating_sub(trace.arrived_unix_nano) >= HOUR_NANOS
 }
 
 /// Runs jobs.

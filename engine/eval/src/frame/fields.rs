@@ -214,7 +214,8 @@ impl Frame {
             .collect::<Result<Vec<_>>>()?;
         let rest = self
             .columns
-            .get(&Column::Rest)
+            .get(&self.source.rest_column(key))
+            .or_else(|| self.columns.get(&Column::Rest))
             .filter(|_| self.source.rest_may_have(RestScope::Span, key));
         Ok(with_rest(columns, rest, key, self.rows))
     }

@@ -36,6 +36,8 @@ fn is_always_whole(column: Column, needs: &ColumnNeeds) -> bool {
         | Column::Descendants
         | Column::ParentSpanId
         | Column::Presence(_)
+        | Column::RestOf(_)
+        | Column::RestByKey
         | Column::List(_) => true,
         // The id of a span's parent is in the parent's row.
         Column::SpanId => needs.columns.contains(&Column::ParentDistance),

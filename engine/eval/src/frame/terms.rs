@@ -138,7 +138,9 @@ impl Frame {
             own.add_field(field, source);
             if let (FieldRef::Attribute { scope, name }, 2..) = (field, own.columns.len()) {
                 own.columns.retain(|column| match column {
-                    Column::Rest => may_be_in_rest(RestScope::Span, name, None, source, self.group),
+                    Column::Rest | Column::RestOf(_) => {
+                        may_be_in_rest(RestScope::Span, name, None, source, self.group)
+                    }
                     Column::Resource if *scope == AttributeScope::Any => {
                         source.resources().values_of(name).iter().any(|value| *value != Value::Nil)
                     }

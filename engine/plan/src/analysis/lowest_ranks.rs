@@ -9,6 +9,8 @@ use skein_eval::spansets::TraceMatch;
 /// A trace of the sample.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct KeptTrace {
+    pub(super) id: u128,
+
     /// The number of its block or row group among those that the sample reads.
     pub(super) piece: usize,
     /// Its row group in the source.
@@ -61,7 +63,8 @@ impl LowestRanks {
         let spansets = trace.spansets.into_iter().filter(|_| marks_matches);
         let matched = spansets.flat_map(|spanset| spanset.rows).collect();
         self.spans += trace.rows.len();
-        self.traces.insert(place, KeptTrace { piece, group, rows: trace.rows, matched });
+        self.traces
+            .insert(place, KeptTrace { id: trace.id, piece, group, rows: trace.rows, matched });
         while self.spans > self.spans_max
             && let Some((place, last)) = self.traces.pop_last()
         {

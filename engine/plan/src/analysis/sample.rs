@@ -1,7 +1,7 @@
 //! Reads a sample of whole traces, at a cost that has a bound.
 //!
-//! 1. List the **pieces** that may have wanted traces: indexed blocks, and row groups of the other
-//!    sources. If they are too many, keep some, evenly over time.
+//! 1. List the **pieces** that may have wanted traces: indexed blocks, merge batches, and row groups
+//!    of the other sources. If they are too many, keep some, evenly over time.
 //! 2. Find the wanted traces in each piece, and keep those with the [lowest ranks](super::lowest_ranks).
 //!    If the pieces are too large, each stops after its share of row groups with such traces.
 //! 3. Read all columns of the kept traces.
@@ -14,12 +14,17 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use skein_base::{
+    error::Error,
     error::Result,
     memory::{Pool, Reservation},
     stop::{self, spawned},
 };
 use skein_changes::{Spans, trace_rank};
-use skein_source::{indexed::ChosenBlock, set::SourceSet, stats::ScanMetrics};
+use skein_source::{
+    SourceRef, indexed::ChosenBlock, read::place_of, set::SourceSet, split::all_columns,
+    stats::ScanMetrics,
+};
+use skein_spans::TraceId;
 
 use super::{
     fill::Filler,
@@ -47,6 +52,8 @@ enum Place {
         group: usize,
     },
     Indexed(ChosenBlock),
+    /// Some of the split traces.
+    Merged(Vec<usize>),
 }
 
 #[derive(Debug)]
@@ -78,6 +85,8 @@ pub(super) struct Sampler {
     metrics: Arc<ScanMetrics>,
     pool: Pool,
     kept: Mutex<LowestRanks>,
+    /// Lets only one piece at a time hold merged traces.
+    merging: tokio::sync::Mutex<()>,
 }
 
 impl Sampler {
@@ -90,7 +99,15 @@ impl Sampler {
         pool: Pool,
     ) -> Arc<Self> {
         let kept = Mutex::new(LowestRanks::new(spans_max));
-        Arc::new(Self { sources, wanted, spans_max, metrics, pool, kept })
+        Arc::new(Self {
+            sources,
+            wanted,
+            spans_max,
+            metrics,
+            pool,
+            kept,
+            merging: Default::default(),
+        })
     }
 
     /// Reads the sample. Errors: those of the sources, `Exhausted`.
@@ -116,7 +133,7 @@ impl Sampler {
             let of_piece = traces.split_off(traces.partition_point(|trace| trace.piece < number));
             traces.shrink_to(2 * traces.len());
             let (own, pieces, filler) = (self.clone(), pieces.clone(), filler.clone());
-            loads.push(spawned(async move { own.load(&pieces[number], &of_piece, &filler).await }));
+            loads.push(spawned(async move { own.load(&pieces[number], of_piece, &filler).await }));
         }
         stream::iter(loads).buffer_unordered(at_once).try_collect::<()>().await?;
 
@@ -139,6 +156,14 @@ impl Sampler {
             }
         }
         let seconds = self.wanted.seconds();
+        let split = self.sources.split_traces().await?;
+        let traces = split.within(&seconds, self.wanted.ids.as_deref());
+        for batch in split.batches(&traces, &|source| self.wanted.needs(source).into(), &self.pool)
+        {
+            let end = batch.iter().map(|&trace| split.times(trace).1).max().unwrap_or(0);
+            let rows = batch.iter().map(|&trace| split.spans(trace)).sum();
+            pieces.push(Piece::new(Place::Merged(batch), end, 1, rows));
+        }
         if let Some((part, hull)) = self.sources.indexed().zip(seconds.hull()) {
             let mut segments = part.segments.clone();
             segments.retain(|segment| segment.times.meets(&seconds));
@@ -190,6 +215,15 @@ impl Sampler {
     async fn open(&self, piece: &Piece) -> Result<(Arc<SourceSet>, usize)> {
         Ok(match &piece.place {
             Place::Open { source, .. } => (self.sources.clone(), *source),
+            Place::Merged(traces) => {
+                let projection = |source: &SourceRef| self.wanted.needs(source).into();
+                (
+                    self.sources
+                        .merge_batch(traces, &projection, &self.metrics, &self.pool)
+                        .await?,
+                    0,
+                )
+            }
             Place::Indexed(block) => {
                 (self.sources.scan_batch(vec![block.clone()], piece.traces_before).await?, 0)
             }
@@ -198,10 +232,15 @@ impl Sampler {
 
     /// Offers the wanted traces of a piece to the sample.
     async fn search(&self, number: usize, piece: &Piece) -> Result<()> {
+        let _turn = match piece.place {
+            Place::Merged(_) => Some(self.merging.lock().await),
+            _ => None,
+        };
         let (set, at) = self.open(piece).await?;
         let source = &set.sources().await?[at];
         let mut groups: Vec<usize> = match &piece.place {
             Place::Open { group, .. } => vec![*group],
+            Place::Merged(_) => (0..source.row_groups().len()).collect(),
             Place::Indexed(block) => {
                 self.metrics.block(block.meta().data_bytes);
                 let all = 0..source.row_groups().len();
@@ -221,8 +260,12 @@ impl Sampler {
                 break;
             }
             let excluded = set.excluded_rows(at, source);
-            let found =
+            let mut found =
                 self.wanted.find(source, group, excluded, &self.metrics, &self.pool).await?;
+            // The parts of an oversized trace have one rank, and could fill the whole sample.
+            found.retain(|it| {
+                self.sources.oversized.binary_search(&TraceId(it.id.to_be_bytes())).is_err()
+            });
             let rows = u64::from(source.row_groups()[group].rows);
             searched += rows;
             with_traces += if found.is_empty() { 0 } else { rows };
@@ -232,14 +275,35 @@ impl Sampler {
         Ok(())
     }
 
+    /// Merges `traces` with all their columns, and points them to their rows in the result.
+    async fn merge_whole(&self, traces: &mut [KeptTrace]) -> Result<SourceRef> {
+        let ids: Vec<u128> = traces.iter().map(|trace| trace.id).collect();
+        let merged = self.sources.merge_ids(&ids, &all_columns, &self.metrics, &self.pool).await?;
+        for trace in traces {
+            let (group, rows) = place_of(&merged, trace.id)
+                .ok_or_else(|| Error::internal("a merge has lost a trace"))?;
+            trace
+                .matched
+                .iter_mut()
+                .for_each(|row| *row = *row - trace.rows.start + rows.start as u32);
+            (trace.group, trace.rows) = (group, rows.start as u32..rows.end as u32);
+        }
+        Ok(merged)
+    }
+
     /// Reads `traces`, which are those of a piece in the order of their rows.
-    async fn load(&self, piece: &Piece, traces: &[KeptTrace], filler: &Filler) -> Result<()> {
-        let (set, at) = self.open(piece).await?;
-        let source = &set.sources().await?[at];
-        let mut rest = traces;
+    async fn load(&self, piece: &Piece, mut traces: Vec<KeptTrace>, filler: &Filler) -> Result<()> {
+        let (source, _turn) = if let Place::Merged(_) = piece.place {
+            let turn = self.merging.lock().await;
+            (self.merge_whole(&mut traces).await?, Some(turn))
+        } else {
+            let (set, at) = self.open(piece).await?;
+            (set.sources().await?[at].clone(), None)
+        };
+        let mut rest = &traces[..];
         while let Some(first) = rest.first() {
             let (own, later) = rest.split_at(rest.partition_point(|it| it.group == first.group));
-            filler.add(source, first.group, own).await?;
+            filler.add(&source, first.group, own).await?;
             rest = later;
         }
         Ok(())

@@ -107,6 +107,13 @@ impl Wanted {
             && self.rows_of_ids(source, group).is_none_or(|rows| !rows.is_empty())
     }
 
+    /// Returns the columns that the searches read from `source`.
+    pub(super) fn needs(&self, source: &SourceRef) -> ColumnNeeds {
+        let mut needs = self.search.needs(source);
+        self.without.iter().for_each(|(search, _)| needs.add_all(&search.needs(source)));
+        needs
+    }
+
     /// Returns the wanted traces of a row group. `excluded` are the rows of `source` that another
     /// source has. Errors: those of the source, `Exhausted`.
     pub(super) async fn find(
@@ -117,10 +124,7 @@ impl Wanted {
         metrics: &ScanMetrics,
         pool: &Pool,
     ) -> Result<Vec<TraceMatch>> {
-        let mut expected = self.search.needs(source);
-        if let Some((search, _)) = &self.without {
-            expected.add_all(&search.needs(source));
-        }
+        let expected = self.needs(source);
         let mut frame = Frame::new(source.clone(), group, None, pool).expecting(expected);
         let mut active = self.rows_in_time(&mut frame, group, excluded, metrics).await?;
         if let Some(ranges) = self.rows_of_ids(source, group) {

@@ -5,7 +5,6 @@
 
 use std::{
     borrow::Cow,
-    collections::BTreeSet,
     hash::{Hash, Hasher},
 };
 
@@ -21,7 +20,6 @@ use skein_eval::{
     vector::{Vector, kind_of, status_of},
 };
 use skein_spans::{
-    gather::note_keys,
     otlp::wire::{AnyValue, Fields, KeyValue, write_bytes_field},
     pool::utf8,
     read::{Texts, Typed},
@@ -43,9 +41,7 @@ use crate::{
 /// there would be more, it sorts the spans instead.
 const TABLE_MAX: usize = 1 << 20;
 const TABLE_PER_ROW_MAX: usize = 8;
-/// Live spans do not know which keys are among their attributes without a column. With more keys than
-/// this, listing these once is faster than searching for each key.
-const SEARCHED_KEYS_MAX: usize = 256;
+
 /// The memory per row for its slot, the code of its value, and whether it is chosen.
 pub const SLOT_BYTES: usize = 2 * size_of::<u32>() + 1;
 /// If the largest and the smallest integer differ by less than this, the code of an integer is its
@@ -179,17 +175,7 @@ impl<'a> Counter<'a> {
     }
 
     fn count_span_attributes(&mut self) -> Result<()> {
-        let mut attributes = span_attributes(self.frame.source());
-        if attributes.len() > SEARCHED_KEYS_MAX
-            && let Some(rest) = self.frame.rest()
-        {
-            let mut keys = BTreeSet::new();
-            rest.iter().flatten().for_each(|message| note_keys(&mut keys, message, 1));
-            for attribute in &mut attributes {
-                attribute.in_rest &= matches!(&attribute.field, FieldRef::Attribute { name, .. } if keys.contains(name.as_str()));
-            }
-        }
-        for attribute in attributes {
+        for attribute in span_attributes(self.frame.source()) {
             if let Some(present) = attribute.presence(self.frame) {
                 self.count_present(&attribute.field, &present)?;
                 continue;

@@ -36,7 +36,7 @@ pub(super) const CHILD_COUNT: FieldRef = FieldRef::Intrinsic(Intrinsic::ChildCou
 pub(super) struct SpanAttribute {
     pub(super) field: FieldRef,
     columns: Vec<u32>,
-    pub(super) in_rest: bool,
+    in_rest: bool,
 }
 
 impl SpanAttribute {

@@ -22,29 +22,25 @@ fn decoded(json: &Value) -> ScanPlan {
     serde_json::from_str(&json.to_string()).unwrap()
 }
 
-/// Returns the traces of the portions, those with indexed spans, and those with live spans.
-fn traces(plan: &ScanPlan) -> [Vec<u128>; 3] {
-    let split = plan.split.as_ref().unwrap();
-    [union_of(&split.portions), union_of([&split.with_indexed]), union_of([&split.with_live])]
-}
-
 #[test]
-fn every_combination_of_split_traces_has_the_form_of_protocol_2() {
-    for case in 1..12u128 {
-        let portions: Vec<u128> = (0..case / 4).collect();
-        let (indexed, live) = ((case & 1 > 0).then_some(8u128), (case & 2 > 0).then_some(9u128));
-        let lists: Vec<_> =
-            portions.iter().copied().map(Some).chain([None, indexed, live]).collect();
-        let json = released(&lists, live.is_some());
-        let plan = decoded(&json);
-        assert_eq!(traces(&plan), [portions, Vec::from_iter(indexed), Vec::from_iter(live)]);
-        assert_eq!(serde_json::to_value(&plan).unwrap(), json);
+fn the_split_traces_of_all_lists_in_a_released_plan_are_merged() {
+    for case in 1..16u128 {
+        let lists = [1, 2, 4, 8].map(|id| (case & id > 0).then_some(id));
+        for has_live in [false, true] {
+            let split = decoded(&released(&lists, has_live)).split.unwrap();
+            assert_eq!(union_of([&split.traces]), Vec::from_iter(lists.into_iter().flatten()));
+            assert_eq!((split.live.len(), split.blocks.len()), (has_live.into(), 1));
+        }
     }
 }
 
 #[test]
-fn in_protocol_1_only_the_last_list_has_live_spans() {
-    let lists = [Some(1), Some(2), Some(3)];
-    assert_eq!(traces(&decoded(&released(&lists, true))), [vec![1u128, 2], vec![], vec![3]]);
-    assert_eq!(traces(&decoded(&released(&lists, false))), [vec![1u128, 2, 3], vec![], vec![]]);
+fn split_traces_are_written_where_released_versions_merge_from_all_sources() {
+    for has_live in [false, true] {
+        let plan = decoded(&released(&[Some(9)], has_live));
+        assert_eq!(
+            serde_json::to_value(&plan).unwrap(),
+            released(&[None, None, Some(9)], has_live)
+        );
+    }
 }

@@ -1,8 +1,8 @@
 //! The JSON form of a [`ScanPlan`], which released versions read and write too.
 //!
-//! It has one list for all sources. In protocol 2, the `merged` entries of this list are the
-//! portions, an empty entry, `with_indexed` and `with_live`. Protocol 1 has no empty entries, and
-//! only its last one can have live spans. No other module depends on these positions.
+//! It has one list for all sources. This version merges the traces of all `merged` entries alike.
+//! Released versions merge those of the last of three entries from all kinds of sources, so that is
+//! where they are written.
 
 use std::sync::Arc;
 
@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use skein_base::{error::Error, tenant::TenantId};
 use skein_spans::{BlockId, TraceId};
 
-use super::{LiveRef, ScanPlan, SplitPlan, TraceIds, packed_ids};
+use super::{
+    DuplicateRows, LiveRef, ScanPlan, SplitPlan, TraceIds, packed_ids, trace_ids, union_of,
+};
 use crate::indexed::IndexedPart;
 
 #[derive(Serialize, Deserialize)]
@@ -27,6 +29,9 @@ pub(super) struct Sources {
     indexed: Option<Arc<IndexedPart>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     deletions: Vec<BlockId>,
+    /// Released versions reject a plan with this field, instead of counting these spans twice.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    duplicates: Vec<DuplicateRows>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -60,15 +65,16 @@ fn by_kind(names: Vec<Name>) -> (Vec<LiveRef>, Vec<BlockId>, Vec<TraceIds>) {
 
 impl From<ScanPlan> for Sources {
     fn from(plan: ScanPlan) -> Self {
-        let ScanPlan { tenant, live, blocks, indexed, split, left_out, deletions } = plan;
+        let ScanPlan { tenant, live, blocks, indexed, split, left_out, duplicates, deletions } =
+            plan;
         let (mut names, mut merged_from) = (names_of(live, &blocks), Vec::new());
-        if let Some(SplitPlan { portions, with_indexed, with_live, live, blocks }) = split {
-            let lists = portions.into_iter().chain([TraceIds::default(), with_indexed, with_live]);
+        if let Some(SplitPlan { traces, live, blocks }) = split {
+            let lists = [TraceIds::default(), TraceIds::default(), traces];
             names.extend(lists.map(|list| Name::Merged { traces: list.to_vec() }));
             merged_from = names_of(live, &blocks);
         }
         let (tenant, left_out) = (tenant.to_string(), left_out.to_vec());
-        Self { tenant, names, left_out, merged_from, indexed, deletions }
+        Self { tenant, names, left_out, merged_from, indexed, duplicates, deletions }
     }
 }
 
@@ -76,7 +82,8 @@ impl TryFrom<Sources> for ScanPlan {
     type Error = Error;
 
     fn try_from(sources: Sources) -> Result<Self, Error> {
-        let Sources { tenant, names, left_out, merged_from, indexed, deletions } = sources;
+        let Sources { tenant, names, left_out, merged_from, indexed, duplicates, deletions } =
+            sources;
         let (live, blocks, lists) = by_kind(names);
         let split = if lists.is_empty() {
             None
@@ -87,17 +94,10 @@ impl TryFrom<Sources> for ScanPlan {
             Some(split_of(&lists, live, &blocks))
         };
         let (tenant, left_out) = (TenantId::parse(&tenant)?, left_out.into());
-        Ok(Self { tenant, live, blocks, indexed, split, left_out, deletions })
+        Ok(Self { tenant, live, blocks, indexed, split, left_out, duplicates, deletions })
     }
 }
 
 fn split_of(lists: &[TraceIds], live: Vec<LiveRef>, blocks: &[BlockId]) -> SplitPlan {
-    let none = &TraceIds::default();
-    let (portions, with_indexed, with_live) = match lists {
-        [portions @ .., empty, indexed, last] if empty.is_empty() => (portions, indexed, last),
-        [portions @ .., last] if !live.is_empty() => (portions, none, last),
-        portions => (portions, none, none),
-    };
-    let (with_indexed, with_live) = (with_indexed.clone(), with_live.clone());
-    SplitPlan { portions: portions.to_vec(), with_indexed, with_live, live, blocks: blocks.into() }
+    SplitPlan { traces: trace_ids(union_of(lists)), live, blocks: blocks.into() }
 }

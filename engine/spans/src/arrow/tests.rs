@@ -570,7 +570,10 @@ fn expected(spans: &[Whole]) -> BTreeMap<String, usize> {
 
 /// Returns the spans of a builder as queries return them.
 fn read_back(builder: &mut SpanBuilder) -> BTreeMap<String, usize> {
-    let spans = OrderedSpans::of(builder.snapshot(), ColumnPolicy::MEMORY);
+    let spans = OrderedSpans::of(
+        builder.snapshot(),
+        ColumnPolicy { rows_per_mille_min: 0, columns_max: usize::MAX },
+    );
     let (schema, set) = (&spans.schema, &spans.set);
     let batch = spans.batch(0..spans.len(), &schema.columns(), &schema.event_columns()).unwrap();
     let mut assembler = TraceAssembler::default();
@@ -803,7 +806,10 @@ fn fuzz_corrupt_records_never_panic() {
                 builder.append_table(&table, record.len());
                 let set = builder.snapshot();
                 if !set.is_empty() {
-                    OrderedSpans::of(set, ColumnPolicy::MEMORY);
+                    OrderedSpans::of(
+                        set,
+                        ColumnPolicy { rows_per_mille_min: 0, columns_max: usize::MAX },
+                    );
                 }
             }
             Err(error) => {

@@ -41,16 +41,14 @@ impl SpanOrder {
     }
 
     /// Appends the trace at position `at` of `other`.
-    pub(super) fn copy_trace(&mut self, other: &Self, at: usize) {
+    fn copy_trace(&mut self, other: &Self, at: usize) {
         let (trace, first) = (&other.traces[at], self.rows.len() as u32);
         let rows = trace.first as usize..(trace.first + trace.rows) as usize;
         self.rows.extend_from_slice(&other.rows[rows.clone()]);
         self.parent_distance.extend_from_slice(&other.parent_distance[rows.clone()]);
         self.descendants.extend_from_slice(&other.descendants[rows]);
         self.lacks_starts |= other.lacks_starts;
-        if other.twins.binary_search(&(at as u32)).is_ok() {
-            self.twins.push(self.traces.len() as u32);
-        }
+
         let root = trace.root.map(|root| root - trace.first + first);
         self.traces.push(TraceRows { first, root, ..*trace });
     }

@@ -21,6 +21,7 @@ use skein_base::{
     memory::Reservation,
     time::Window,
 };
+use skein_eval::ColumnNeeds;
 use skein_plan::scan::{Partition, ScanWork};
 use skein_source::{
     SourceRef,
@@ -149,6 +150,10 @@ impl ScanWork for CallTableScan {
 
     fn needs_block(&self, block: &mut ChosenBlock) -> bool {
         self.cover.get().is_none_or(|cover| cover.keep_uncovered(block))
+    }
+
+    fn merged_needs(&self, source: &SourceRef) -> ColumnNeeds {
+        self.scan.merged_needs(source)
     }
 
     fn window(&self) -> Option<Window> {

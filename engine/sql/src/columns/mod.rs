@@ -301,7 +301,6 @@ impl SqlColumn {
         let has_key = |source: &SourceRef| {
             source.schema().attribute_columns(key).next().is_some()
                 || source.rest_may_have(RestScope::Span, key)
-                    && source.rest_keys(RestScope::Span).contains(key)
                 || source.resources().keys().contains(key)
         };
         let scoped = match key.split_once('.') {

@@ -25,6 +25,7 @@ use skein_base::{
     error::{Error, Result},
     time::Window,
 };
+use skein_eval::ColumnNeeds;
 use skein_plan::{
     node::leaf_node,
     scan::{Partition, ScanWork},
@@ -36,6 +37,7 @@ use skein_source::{
     set::{ScanUnit, SourceSet},
     stats::ScanMetrics,
 };
+use skein_traceql::ast::FieldExpr;
 
 use super::Plan;
 use crate::{
@@ -158,6 +160,16 @@ impl ScanWork for PerTraceScan {
     fn required_keys(&self) -> Vec<&str> {
         let mut lists = self.required_scans().map(ScanWork::required_keys);
         lists.find(|keys| !keys.is_empty()).unwrap_or_default()
+    }
+
+    fn merged_needs(&self, source: &SourceRef) -> ColumnNeeds {
+        let mut needs = ColumnNeeds::default();
+        self.inputs.iter().for_each(|input| needs.add_all(&input.scan.merged_needs(source)));
+        needs
+    }
+
+    fn trace_filters(&self) -> Vec<FieldExpr> {
+        self.required_scans().flat_map(ScanWork::span_filters).collect()
     }
 
     fn window(&self) -> Option<Window> {

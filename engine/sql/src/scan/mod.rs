@@ -541,6 +541,27 @@ impl ScanWork for SqlScan {
         self.pipeline.iter().flat_map(span_filters_of).chain(self.bounds.filter.clone()).collect()
     }
 
+    fn merged_needs(&self, source: &SourceRef) -> ColumnNeeds {
+        let mut needs = self.needs(source, 0);
+        let tested = self
+            .conditions
+            .iter()
+            .map(Condition::expression)
+            .chain(self.best.iter().map(BestRows::key));
+        tested
+            .flat_map(RowExpression::columns)
+            .for_each(|column| column.add_needs(&mut needs, source));
+        match (self.level, self.rows) {
+            (FieldLevel::Event, _) => needs.add(Column::Events),
+            (FieldLevel::Link, _) | (_, SpanRows::Calls | SpanRows::LinkedCalls) => {
+                needs.add(Column::Links)
+            }
+            (_, SpanRows::PeerCalls) => needs.add_all(&skein_summary::calls::peer_needs(source)),
+            _ => {}
+        }
+        needs
+    }
+
     fn ends_early(&self) -> bool {
         self.limit.is_some() || self.best.as_ref().is_some_and(BestRows::skips_blocks)
     }

@@ -323,6 +323,10 @@ impl ScanWork for RollupScan {
         self.tables().is_none_or(|tables| tables.keep_uncovered(block))
     }
 
+    fn merged_needs(&self, source: &SourceRef) -> ColumnNeeds {
+        self.spans.merged_needs(source)
+    }
+
     fn window(&self) -> Option<Window> {
         ScanWork::window(&self.spans)
     }

@@ -5,9 +5,9 @@
 //! | `blocks` | footers and indexes of opened blocks; small blocks whole | `block_cache_bytes` |
 //! | `blooms` | bloom filters of trace ids | `bloom_cache_bytes` |
 //! | `live_spans` | live spans in block order | `memory_source_bytes` |
-//! | `block_parts` | the spans that blocks have of split traces | a third of `memory_source_bytes` |
+//! | `block_parts` | which parts of split traces have duplicates | a third of `memory_source_bytes` |
 //! | `merged_traces` | merged traces | another third |
-//! | `columns` | decoded columns of merged traces and of Tempo blocks | another third |
+//! | `columns` | decoded columns of Tempo blocks | another third |
 //! | `scattered_traces` | which traces lie in several blocks | `split_cache_bytes` |
 //! | `settled_copies` | which unindexed traces have spans in indexed blocks | `split_cache_bytes` |
 //! | `periods` | sections of index segments | that of the catalog |
@@ -26,22 +26,14 @@ use skein_base::{
 use skein_blocks::{column_cache::ColumnCache, open_block::Bloom};
 use skein_catalog::{deletions::Deletion, segment::IndexSegments};
 use skein_series::cache::PartialCache;
-use skein_source::MemorySource;
+use skein_source::split::SplitCache;
 use skein_spans::BlockId;
 
 use super::{
-    EngineSettings,
-    block_cache::BlockCache,
-    copies::LookedUp,
-    live_cache::LiveCache,
-    split_finder::{SplitKey, SplitLists, SplitTraces},
-    split_merger::MergedTraces,
+    EngineSettings, block_cache::BlockCache, index_lookup::LookedUp, live_cache::LiveCache,
+    split_finder::SplitIds,
 };
 use crate::memory::Pools;
-
-/// Merged traces are kept even if they are larger than their cache, because every query would have to
-/// merge them again. They may then take the memory of queries divided by this number.
-const OVERSIZE_DIVISOR: usize = 8;
 
 /// The memory for the deletions that plans name: two million trace ids.
 const DELETIONS_BYTES: u64 = 32 << 20;
@@ -53,20 +45,13 @@ pub(super) struct Caches {
     /// By block and shard. Each filter comes with its size in bytes.
     pub(super) blooms: CountedCache<(BlockId, u32), (Arc<Bloom>, u32)>,
     pub(super) live_spans: LiveCache,
-    /// The spans of each block that belong to the split traces asked for so far.
-    pub(super) block_parts: CountedCache<BlockId, Arc<MemorySource>>,
-    /// If `live` in the key is empty, the entry has the traces that are split over blocks only.
-    /// Otherwise it has those with live spans.
-    pub(super) merged_traces: CountedCache<SplitKey, Arc<MergedTraces>>,
-    /// The attributes, events and links that queries have read of merged traces, and the columns
-    /// that they have read of Tempo blocks.
+    pub(super) split: SplitCache,
+    /// The columns that queries have read of Tempo blocks.
     pub(super) columns: ColumnCache,
     /// The last result per tenant and per number of blocks, rounded down to a power of two. Queries
     /// over an hour and over a day alternate. So each can start from the last result for about as
     /// many blocks, and compare only the new ones.
-    pub(super) split_traces: CountedCache<(TenantId, u32), Arc<SplitTraces>>,
-    /// The split traces of recent plans, by their sources. This cache has no metrics.
-    pub(super) split_lists: CountedCache<SplitKey, SplitLists>,
+    pub(super) split_ids: CountedCache<(TenantId, u32), Arc<SplitIds>>,
     /// By block or head block. The flag is true for a block.
     pub(super) indexed_copies: CountedCache<(BlockId, bool), Arc<LookedUp>>,
     segments: Arc<IndexSegments>,
@@ -83,32 +68,16 @@ impl Caches {
         segments: Arc<IndexSegments>,
     ) -> Self {
         let third = settings.memory_source_bytes / 3;
-        let oversize_max = settings.query_memory_bytes / OVERSIZE_DIVISOR;
-        let lists_bytes = settings.split_cache_bytes / 2;
+
         let blooms = Cache::builder().weigher(|_, (_, bytes): &(Arc<Bloom>, u32)| *bytes);
         Self {
             blocks: BlockCache::new(settings, pools),
             blooms: CountedCache::new(blooms.max_capacity(settings.bloom_cache_bytes)),
             live_spans: LiveCache::new(settings.memory_source_bytes),
-            block_parts: keeping_the_newest(third, |_, spans: &Arc<MemorySource>| {
-                spans.memory_bytes()
-            }),
-            merged_traces: keeping_the_newest(
-                third,
-                move |key: &SplitKey, merged: &Arc<MergedTraces>| {
-                    let bytes = key.bytes() + merged.bytes();
-                    // A query needs two entries: that of its blocks, and that with live spans.
-                    if bytes <= oversize_max { bytes.min(third as usize / 2) } else { bytes }
-                },
-            ),
+            split: SplitCache::new(third, third),
             columns: ColumnCache::new(third),
-            split_traces: keeping_the_newest(
-                settings.split_cache_bytes,
-                |_, traces: &Arc<SplitTraces>| traces.bytes(),
-            ),
-            // Long lists are kept too, or each query would compare all trace ids again.
-            split_lists: keeping_the_newest(lists_bytes, move |key: &SplitKey, it: &SplitLists| {
-                (key.bytes() + it.bytes()).min(1 + lists_bytes as usize / 8)
+            split_ids: keeping_the_newest(settings.split_cache_bytes, |_, ids: &Arc<SplitIds>| {
+                ids.bytes()
             }),
             indexed_copies: keeping_the_newest(
                 settings.split_cache_bytes,
@@ -125,12 +94,11 @@ impl Caches {
     /// Drops the entries of `tenant`, except its live spans. Empties the caches that know no tenants.
     pub(super) fn forget(&self, tenant: &TenantId) {
         self.blocks.forget(tenant);
-        remove_if(&self.merged_traces, |key| key.tenant == *tenant);
-        remove_if(&self.split_lists, |key| key.tenant == *tenant);
-        remove_if(&self.split_traces, |(own, _)| own == tenant);
+        self.split.forget_spans();
+        remove_if(&self.split_ids, |(own, _)| own == tenant);
         remove_if(&self.deletions, |(own, _)| own == tenant);
         remove_if(&self.blooms, |_| true);
-        remove_if(&self.block_parts, |_| true);
+
         remove_if(&self.indexed_copies, |_| true);
         self.columns.clear();
         self.segments.clear();
@@ -140,7 +108,7 @@ impl Caches {
     /// Brings every cache within its limit. By itself, a cache evicts only while it is used.
     pub(super) fn trim(&self) {
         self.blocks.weigh_again();
-        self.split_lists.run_pending_tasks();
+
         self.usage();
     }
 
@@ -150,10 +118,10 @@ impl Caches {
             ("blocks", self.blocks.usage()),
             ("blooms", self.blooms.usage()),
             ("live_spans", self.live_spans.usage()),
-            ("block_parts", self.block_parts.usage()),
-            ("merged_traces", self.merged_traces.usage()),
+            ("block_parts", self.split.usage_of_duplicates()),
+            ("merged_traces", self.split.usage_of_merges()),
             ("columns", self.columns.usage()),
-            ("scattered_traces", self.split_traces.usage()),
+            ("scattered_traces", self.split_ids.usage()),
             ("settled_copies", self.indexed_copies.usage()),
             ("periods", self.segments.usage()),
             ("partial_series", self.partial_series.usage()),

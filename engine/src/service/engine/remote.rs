@@ -5,7 +5,7 @@
 //! second ([`Engine::plan_scan`]). A worker also names its newest blocks. So spans that were flushed a
 //! moment ago are found even if the coordinator's catalog has not polled the store since.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, collections::HashSet, sync::Arc};
 
 use futures::future::BoxFuture;
 use skein_base::{error::Result, tenant::TenantId};
@@ -18,16 +18,17 @@ use skein_source::{
     MemorySource, SourceRef,
     live::{LiveHeadBlock, LiveListing, LiveTraces, RemoteLive, outdated},
     outline::{LiveOutline, size_of_sources, times_of},
-    split::{append_traces, merge_traces},
+    split::add_common,
+    split::{merge_traces, only_span_keys},
     stats::ScanMetrics,
 };
-use skein_spans::{
-    BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet,
-};
+use skein_spans::{BlockId, gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet};
 use skein_summary::columns::ColumnsBuilder;
 
-use super::{Engine, PlannedScan, local_live::live_traces};
-use crate::{service::trace::trace_in, sql::block_choice::BlockNeed};
+use super::{
+    Engine, PlannedScan, head_blocks::HeadBlocks, local_live::live_traces, split_planner::Evaluated,
+};
+use crate::{service::trace::TraceSources, service::trace::trace_in, sql::block_choice::BlockNeed};
 
 /// The live spans of this process, for other processes.
 #[derive(Debug, Default)]
@@ -60,25 +61,26 @@ impl Engine {
     }
 
     /// Returns live spans as a block, for another process: those of the traces `ids`, or all.
+    /// With `keys_only`, the spans of `ids` have only their ids and times.
     /// `block` is the id of their future block and `version` the listed version. Returns None if
     /// there are no such spans. Cost: about 2 µs per span. Errors: `Unavailable` if this version is
     /// gone.
-    pub fn live_traces<'a>(
-        &'a self,
-        tenant: &'a TenantId,
+    pub fn live_traces(
+        &self,
+        tenant: &TenantId,
         block: BlockId,
         version: u64,
-        ids: Option<&'a [u128]>,
-    ) -> BoxFuture<'a, Result<Option<BlockObjects>>> {
-        Box::pin(async move {
-            let source = self.core.live.listed(tenant, block, version)?;
-            let Some(ids) = ids else { return self.block_of(source.spans().set.clone()) };
-            let (mut builder, memory) =
-                (SpanBuilder::default(), self.reservation("live spans for another process"));
-            let (source, metrics) = (source as SourceRef, ScanMetrics::default());
-            append_traces(ids, &source, &mut builder, &metrics, &memory).await?;
-            self.block_of(builder.snapshot())
-        })
+        ids: Option<&[u128]>,
+        keys_only: bool,
+    ) -> Result<Option<BlockObjects>> {
+        let source = self.core.live.listed(tenant, block, version)?;
+        let Some(ids) = ids else { return self.block_of(source.spans().set.clone()) };
+        if keys_only {
+            return self.block_of(only_span_keys(&source, ids));
+        }
+        let mut own = HashSet::new();
+        add_common(ids, source.trace_index().ids(), &mut own);
+        source.spans().set.only_traces(&own).map_or(Ok(None), |set| self.block_of(set))
     }
 
     /// Returns the live spans of the traces `ids` as a block, or None if there are none, and the
@@ -174,11 +176,12 @@ impl Engine {
     }
 
     /// Plans a query over the blocks of this engine and the live spans of other processes. Cost:
-    /// reads indexes, but no spans. Errors: those of `remote` and of the store.
+    /// reads indexes, and some span ids. Errors: those of `remote` and of the store.
     pub fn plan_scan<'a>(
         &'a self,
         tenant: &'a TenantId,
         needs: &'a [BlockNeed],
+        evaluated: Evaluated,
         remote: &'a dyn RemoteLive,
     ) -> BoxFuture<'a, Result<PlannedScan>> {
         Box::pin(async move {
@@ -188,7 +191,10 @@ impl Engine {
             let outdated = outdated(forms, &view);
             live.retain(|head_block| !outdated.contains(&head_block.block));
             let ids: Vec<_> = live.iter().map(|it| (it.name(), it.trace_ids.as_slice())).collect();
-            let mut scan = self.core.plan_scan(tenant, needs, &ids, &view).await?;
+            let head_blocks =
+                HeadBlocks { pinned: &[], local: &self.core.live, own: None, remote: Some(remote) };
+            let mut scan =
+                self.core.plan_scan(tenant, needs, evaluated, (&ids, head_blocks), &view).await?;
             scan.listed = live.clone();
             Ok(scan)
         })
@@ -204,16 +210,23 @@ impl Engine {
     ) -> BoxFuture<'a, Result<TraceResult>> {
         Box::pin(async move {
             let metrics = ScanMetrics::default();
-            let LiveTraces { mut sources, recent_blocks } =
+            let LiveTraces { sources, recent_blocks } =
                 remote.whole_traces(tenant, &[request.id]).await?;
             let view = self.core.reader.view_with(tenant, &recent_blocks).await?;
             let TraceRequest { id, window, .. } = *request;
-            if HiddenTraces::of(tenant, &view)?.has(u128::from_be_bytes(id.0)) {
-                sources.clear();
+            let sources = if HiddenTraces::of(tenant, &view)?.has(u128::from_be_bytes(id.0)) {
+                TraceSources::default()
             } else {
-                sources.extend(self.core.blocks_with(tenant, &view, id, window, &metrics).await?);
-            }
-            trace_in(&sources, request, &metrics, &self.core.pools.new_pool()).await
+                self.core.blocks_with(tenant, &view, id, window, &metrics).await?.with(sources)
+            };
+            trace_in(
+                sources,
+                request,
+                self.core.returned_spans_max,
+                &metrics,
+                &self.core.pools.new_pool(),
+            )
+            .await
         })
     }
 }

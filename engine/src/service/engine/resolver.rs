@@ -12,17 +12,17 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_blocks::open_block::OpenBlock;
-use skein_catalog::{BlockMeta, hidden::HiddenTraces, segment::IndexSegments};
+use skein_catalog::{BlockMeta, hidden::HiddenTraces, ranges::Ranges, segment::IndexSegments};
 use skein_source::{
     SourceRef,
     live::RemoteLive,
     scan_plan::{LiveRef, ScanPlan, union_of},
     set::{Resolved, SourceKind, SourceResolver},
-    stats::ScanMetrics,
+    split::{PartSource, SplitCache},
 };
 use skein_spans::BlockId;
 
-use super::sources::Core;
+use super::{head_blocks::HeadBlocks, sources::Core, split_planner::Evaluated};
 
 /// Opens sources with the caches of an engine.
 #[derive(Debug)]
@@ -40,17 +40,42 @@ pub(super) struct Resolver {
 
 #[async_trait]
 impl SourceResolver for Resolver {
-    async fn resolve(&self, plan: &ScanPlan, metrics: &ScanMetrics) -> Result<Resolved> {
-        let live = self.live(&plan.tenant, &plan.live, None);
-        let blocks = self.blocks(&plan.tenant, &plan.blocks);
-        let (live, blocks, merged) = try_join3(live, blocks, self.merged(plan, metrics)).await?;
-        if live.len() != plan.live.len() {
-            return Err(Error::internal("a worker listed live spans but returned none"));
-        }
+    async fn resolve(&self, plan: &ScanPlan) -> Result<Resolved> {
+        let live = async {
+            let head_blocks = self.head_blocks();
+            let opening: Vec<_> =
+                plan.live.iter().map(|name| head_blocks.open(&plan.tenant, name, None)).collect();
+            let live = try_join_all(opening).await?.concat();
+            if live.len() != plan.live.len() {
+                return Err(Error::internal("a worker listed live spans but returned none"));
+            }
+            let pinned: Vec<_> = plan
+                .live
+                .iter()
+                .cloned()
+                .zip(live.clone())
+                .chain(self.pinned_live.clone())
+                .collect();
+            Ok((
+                live,
+                self.parts(plan, HeadBlocks { pinned: &pinned, ..head_blocks }, Evaluated::Traces)
+                    .await?,
+            ))
+        };
+        let ((live, parts), blocks) =
+            try_join(live, self.blocks(&plan.tenant, &plan.blocks)).await?;
         let live = live.into_iter().map(|source| (SourceKind::Live, source));
         let blocks =
             blocks.into_iter().map(|it| (SourceKind::Block(it.meta().id), it as SourceRef));
-        Ok(live.chain(blocks).chain(merged).collect())
+        Ok(Resolved { sources: live.chain(blocks).collect(), parts })
+    }
+
+    async fn resolve_span_keys(&self, plan: &ScanPlan) -> Result<Vec<PartSource>> {
+        self.parts(plan, self.head_blocks(), Evaluated::Spans).await
+    }
+
+    fn split_cache(&self) -> &SplitCache {
+        &self.core.caches.split
     }
 
     fn result_cache(&self) -> Option<&(dyn Any + Send + Sync)> {
@@ -82,26 +107,54 @@ impl Resolver {
         Self { core: core.clone(), own: None, remote: None, pinned_live, pinned_blocks }
     }
 
-    /// Merges the split traces of `plan`.
-    async fn merged(&self, plan: &ScanPlan, metrics: &ScanMetrics) -> Result<Resolved> {
+    pub(super) fn head_blocks(&self) -> HeadBlocks<'_> {
+        HeadBlocks {
+            pinned: &self.pinned_live,
+            local: &self.core.live,
+            own: self.own.as_deref(),
+            remote: self.remote.as_deref(),
+        }
+    }
+
+    /// Opens the sources of the split traces of `plan`. Live spans are fetched now, because their listed
+    /// version may be gone when a scan needs them.
+    async fn parts(
+        &self,
+        plan: &ScanPlan,
+        head_blocks: HeadBlocks<'_>,
+        evaluated: Evaluated,
+    ) -> Result<Vec<PartSource>> {
         let Some(split) = &plan.split else { return Ok(Vec::new()) };
-        let (tenant, merger) = (&plan.tenant, &self.core.merger);
-        let known = merger.known_live(plan, split);
-        let (names, ids) = match known {
-            Some(_) => (&[][..], Vec::new()),
-            None => (&split.live[..], union_of([&split.with_live])),
-        };
-        // Fetch the live spans first. Their listed version may be gone when the blocks are merged.
-        let live = self.live(tenant, names, Some(&ids));
-        let (live, mut blocks) = try_join(live, self.blocks(tenant, &split.blocks)).await?;
-        // The caches must not remember that a block has no spans, since it may be restored.
-        blocks.retain(|block| block.is_readable());
-        let mut sources = merger.merge_stored(plan, split, &blocks, metrics).await?;
-        sources.extend(match known {
-            Some(known) => known,
-            None => merger.merge_live(plan, split, live, &blocks, metrics).await?,
-        });
-        Ok(sources)
+        let ids = union_of([&split.traces]);
+        let live: Vec<_> = split
+            .live
+            .iter()
+            .map(|name| head_blocks.parts(&plan.tenant, name, &ids, evaluated))
+            .collect();
+        let (live, blocks, mut parts) = try_join3(
+            try_join_all(live),
+            self.blocks(&plan.tenant, &split.blocks),
+            self.holders(plan),
+        )
+        .await?;
+        parts.extend(blocks.into_iter().map(|block| PartSource::of(block)).chain(live.concat()));
+        Ok(parts)
+    }
+
+    /// Opens the indexed blocks from which `plan` takes rows.
+    async fn holders(&self, plan: &ScanPlan) -> Result<Vec<PartSource>> {
+        let Some(part) = &plan.indexed else { return Ok(Vec::new()) };
+        let holders = part.holders(&self.core.segments, &plan.tenant).await?;
+        let metas: Vec<_> = holders.iter().map(|block| block.meta.clone()).collect();
+        let opened = holders.iter().zip(self.open_indexed(&metas, true).await?);
+        let all: Ranges = std::iter::once(0..u64::MAX).collect();
+        Ok(opened
+            .map(|(it, spans)| PartSource {
+                serial: Some(it.serial),
+                hidden: all.without(&part.taken[&it.serial]),
+                ..PartSource::of(spans)
+            })
+            .collect())
     }
 
     /// Opens blocks concurrently. One that cannot be read has no spans.
@@ -110,35 +163,5 @@ impl Resolver {
             return Ok(self.pinned_blocks.clone());
         }
         self.core.opener.open_each(&self.core.reader.metas_of(tenant, ids).await?).await
-    }
-
-    /// Returns one source for each of `names`. With `traces`, other workers send only these traces,
-    /// in any number of sources.
-    async fn live(
-        &self,
-        tenant: &TenantId,
-        names: &[LiveRef],
-        traces: Option<&[u128]>,
-    ) -> Result<Vec<SourceRef>> {
-        let opening: Vec<_> = names.iter().map(|it| self.head_block(tenant, it, traces)).collect();
-        Ok(try_join_all(opening).await?.into_iter().flatten().collect())
-    }
-
-    async fn head_block(
-        &self,
-        tenant: &TenantId,
-        name: &LiveRef,
-        traces: Option<&[u128]>,
-    ) -> Result<Vec<SourceRef>> {
-        if let Some(remote) = &self.remote
-            && self.own.as_ref() != Some(&name.at.worker)
-        {
-            return remote.traces(tenant, name.id, &name.at, traces).await;
-        }
-        let source = match self.pinned_live.iter().find(|(pinned, _)| pinned == name) {
-            Some((_, source)) => source.clone(),
-            None => self.core.live.listed(tenant, name.id, name.at.version)? as SourceRef,
-        };
-        Ok(vec![source])
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use skein_catalog::lookback::LOOKBACK_BYTES;
+use skein_source::split::WHOLE_TRACE_SPANS_MAX;
 
 /// Limits of the engine's caches, memory and parallelism.
 #[derive(Debug, Clone, Copy)]
@@ -39,6 +40,8 @@ pub struct EngineSettings {
     pub lookback_bytes: u64,
     /// A process names its blocks up to this age to others, whose catalogs may not have them yet.
     pub recent_block_age: Duration,
+    /// A split trace with more stored spans is oversized, however much memory there is.
+    pub whole_trace_spans_max: u64,
 }
 
 impl Default for EngineSettings {
@@ -47,7 +50,23 @@ impl Default for EngineSettings {
     }
 }
 
+/// The query memory that a trace may take per span, with all columns and as a response.
+const WHOLE_SPAN_BYTES: usize = 4096;
+
+/// A trace with this many spans is never cut for lack of memory.
+const WHOLE_SPANS_MIN: usize = 20_000;
+
 impl EngineSettings {
+    /// Returns the most spans of a trace that is returned whole.
+    pub(super) fn returned_trace_spans(&self) -> usize {
+        (self.query_memory_bytes / WHOLE_SPAN_BYTES).max(WHOLE_SPANS_MIN)
+    }
+
+    /// Returns the most stored spans of a split trace that is evaluated whole.
+    pub(super) fn whole_trace_spans(&self) -> u64 {
+        self.whole_trace_spans_max.min(self.returned_trace_spans() as u64)
+    }
+
     /// Returns the default settings for caches that take `bytes` together.
     pub fn with_cache_bytes(bytes: u64) -> Self {
         let part = bytes / 32;
@@ -66,6 +85,7 @@ impl EngineSettings {
             bytes_per_wait: 0,
             small_block_bytes: 256 << 10,
             lookback_bytes: LOOKBACK_BYTES,
+            whole_trace_spans_max: WHOLE_TRACE_SPANS_MAX,
             recent_block_age: Duration::from_secs(25 * 60),
         }
     }

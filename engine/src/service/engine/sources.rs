@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use object_store::ObjectStore;
 use skein_base::{error::Result, tenant::TenantId, time::Window};
 use skein_blocks::{native::writer::ROW_GROUP_ROWS, open_block::OpenBlock};
@@ -13,7 +14,9 @@ use skein_catalog::{
 use skein_query::ScanStats;
 use skein_source::{
     SourceRef,
+    indexed::seconds_of,
     live::{ListedHeadBlock, LiveSpans},
+    scan_plan::TraceIds,
     scan_plan::{LiveRef, ScanPlan},
     set::{SourceResolver, SourceSet},
     stats::ScanMetrics,
@@ -26,14 +29,15 @@ use super::{
     block_opener::BlockOpener,
     caches::Caches,
     catalog_reader::CatalogReader,
-    copies::{IndexLookup, LiveIds},
+    head_blocks::HeadBlocks,
+    index_lookup::{IndexLookup, LiveIds},
     indexed_names::NamesMetrics,
     local_live::{LocalLive, live_traces},
     resolver::Resolver,
     split_finder::SplitFinder,
-    split_merger::SplitMerger,
+    split_planner::{Evaluated, SplitFacts, SplitPlanner},
 };
-use crate::{memory::Pools, sql::block_choice::BlockNeed};
+use crate::{memory::Pools, service::trace::TraceSources, sql::block_choice::BlockNeed};
 
 /// The parts of an engine that its queries share. No part refers back to this type.
 #[derive(Debug)]
@@ -49,7 +53,8 @@ pub(super) struct Core {
     pub(super) opener: Arc<BlockOpener>,
     pub(super) index: IndexLookup,
     pub(super) splits: SplitFinder,
-    pub(super) merger: Arc<SplitMerger>,
+    /// A request for a trace with more spans gets only its beginning.
+    pub(super) returned_spans_max: usize,
 }
 
 /// A plan, and what planning has opened for it.
@@ -64,9 +69,7 @@ pub struct PlannedScan {
     /// The amount of data that planning has read.
     pub read: ScanStats,
     hidden: HiddenTraces,
-    has_whole_traces: bool,
-    /// Keeps the indexed blocks of split traces open for the resolver.
-    _holders: Vec<Arc<OpenBlock>>,
+    split: SplitFacts,
 }
 
 impl PlannedScan {
@@ -75,13 +78,19 @@ impl PlannedScan {
         let blocks = self.blocks.iter().map(|block| block.index().row_groups.len() as u64);
         let live = self.listed.iter().map(|it| it.spans.div_ceil(ROW_GROUP_ROWS as u64));
         let indexed = self.plan.indexed.iter().map(|part| part.row_groups());
-        blocks.chain(live).chain(indexed).sum::<u64>() + self.plan.split_lists().count() as u64
+        blocks.chain(live).chain(indexed).sum::<u64>() + u64::from(self.plan.split.is_some())
+    }
+
+    /// Returns the split traces in the time range that are too large to merge.
+    pub fn oversized(&self) -> &TraceIds {
+        &self.split.oversized
     }
 
     /// Returns all sources as one set, which `resolver` opens.
     pub fn sources(&self, resolver: Arc<dyn SourceResolver>) -> SourceSet {
         let mut set = SourceSet::new(self.plan.clone(), resolver).hiding(self.hidden.clone());
-        set.has_whole_traces = self.has_whole_traces;
+        (set.has_whole_traces, set.oversized) =
+            (self.split.has_whole_traces, self.split.oversized.clone());
         set
     }
 }
@@ -111,8 +120,7 @@ impl Core {
         let caches = Arc::new(Caches::new(settings, pools.clone(), segments.clone()));
         let opener =
             Arc::new(BlockOpener::new(store.clone(), catalog.clone(), caches.clone(), *settings));
-        let merger =
-            SplitMerger::new(opener.clone(), segments.clone(), caches.clone(), pools.clone());
+
         Self {
             live: LocalLive { spans: live, catalog: catalog.clone(), caches: caches.clone() },
             reader: CatalogReader {
@@ -131,9 +139,10 @@ impl Core {
                 caches: caches.clone(),
                 opener: opener.clone(),
                 lookback_bytes: settings.lookback_bytes,
+                whole_spans_max: settings.whole_trace_spans(),
             },
             splits: SplitFinder { caches: caches.clone() },
-            merger: Arc::new(merger),
+            returned_spans_max: settings.returned_trace_spans(),
             names_metrics: NamesMetrics::new(),
             opener,
             catalog,
@@ -145,38 +154,46 @@ impl Core {
 
     /// Plans a query over `live` and the blocks of `view`. The caller lists `live` before it reads
     /// `view`, so that a flush in between hides nothing, and then drops the
-    /// [outdated](skein_source::live::outdated) head blocks. Cost: reads indexes, but no spans.
+    /// [outdated](skein_source::live::outdated) head blocks. Cost: see [`SplitPlanner::plan`].
     /// Errors: those of the store, `Exhausted`.
     pub(super) async fn plan_scan(
         &self,
         tenant: &TenantId,
         needs: &[BlockNeed],
-        live: &[LiveIds<'_>],
+        evaluated: Evaluated,
+        (live, head_blocks): (&[LiveIds<'_>], HeadBlocks<'_>),
         view: &TenantBlocks,
     ) -> Result<PlannedScan> {
         let (hidden, metrics) = (HiddenTraces::of(tenant, view)?, ScanMetrics::default());
         let manifest = hidden.manifest_of(view);
         let metas = self.finder.needed_blocks(&view.blocklist, needs, &metrics).await?;
         let blocks = self.opener.open_all(&metas).await?;
-        let copies = self.index.copies(tenant, manifest.as_deref(), needs, live, &blocks).await?;
-        let plan = ScanPlan {
+        let mut plan = ScanPlan {
             live: live.iter().map(|(name, _)| name.clone()).collect(),
             blocks: blocks.iter().map(|block| block.meta().id).collect(),
-            split: self.splits.find(tenant, live, &blocks, &copies),
-            indexed: copies.indexed.map(Arc::new),
+
             deletions: hidden.names(),
             ..ScanPlan::empty(tenant.clone())
         };
-        let (listed, read) = (Vec::new(), metrics.snapshot());
-        let has_whole_traces = !copies.is_incomplete;
+        let planner = SplitPlanner {
+            core: self,
+            tenant,
+            manifest: manifest.as_deref().filter(|manifest| !manifest.segments.is_empty()),
+            times: needs.iter().map(|need| seconds_of(need.window)).collect(),
+            live,
+            head_blocks,
+            blocks: &blocks,
+            metrics: &metrics,
+            pool: self.pools.new_pool(),
+        };
+        let split = planner.plan(evaluated, &mut plan).boxed().await?;
         Ok(PlannedScan {
             plan,
-            listed,
+            listed: Vec::new(),
             blocks,
-            read,
+            read: metrics.snapshot(),
             hidden,
-            has_whole_traces,
-            _holders: copies.holders,
+            split,
         })
     }
 
@@ -186,6 +203,7 @@ impl Core {
         self: &Arc<Self>,
         tenant: &TenantId,
         needs: &[BlockNeed],
+        evaluated: Evaluated,
     ) -> Result<SourceSet> {
         let (head_blocks, view) = self.live.snapshot(tenant);
         let mut resolver = Resolver::local(self);
@@ -196,7 +214,7 @@ impl Core {
         let scan = {
             let live: Vec<_> =
                 resolver.pinned_live.iter().map(|it| (it.0.clone(), it.1.traces().ids())).collect();
-            self.plan_scan(tenant, needs, &live, &view).await?
+            self.plan_scan(tenant, needs, evaluated, (&live, resolver.head_blocks()), &view).await?
         };
         resolver.pinned_blocks = scan.blocks.clone();
         let set = scan.sources(Arc::new(resolver));
@@ -237,18 +255,17 @@ impl Core {
         id: TraceId,
         window: Option<Window>,
         metrics: &ScanMetrics,
-    ) -> Result<Vec<SourceRef>> {
+    ) -> Result<TraceSources> {
         let (live, view) = self.live.snapshot(tenant);
         let mut sources: Vec<SourceRef> = Vec::new();
         if HiddenTraces::of(tenant, &view)?.has(u128::from_be_bytes(id.0)) {
-            return Ok(sources);
+            return Ok(TraceSources::default());
         }
         let (ids, pool) = ([u128::from_be_bytes(id.0)].into(), self.pools.new_pool());
         for head_block in &live {
             sources.extend(live_traces(&head_block.set, &ids, &pool)?);
         }
-        sources.extend(self.blocks_with(tenant, &view, id, window, metrics).await?);
-        Ok(sources)
+        Ok(self.blocks_with(tenant, &view, id, window, metrics).await?.with(sources))
     }
 
     /// Opens the blocks in `window` that contain spans of a trace. Errors: those of the store.
@@ -259,12 +276,17 @@ impl Core {
         id: TraceId,
         window: Option<Window>,
         metrics: &ScanMetrics,
-    ) -> Result<Vec<SourceRef>> {
-        let indexed = self.index.indexed_with(tenant, view.manifest.as_deref(), id, window);
+    ) -> Result<TraceSources> {
+        let indexed = self.index.indexed_with(
+            tenant,
+            view.manifest.as_deref(),
+            id,
+            window,
+            self.returned_spans_max,
+        );
         let metas: Vec<_> = view.blocklist.overlapping(window).cloned().collect();
-        let (mut sources, indexed) =
+        let (sources, indexed) =
             futures::try_join!(self.finder.unindexed_with(&metas, id, metrics), indexed)?;
-        sources.extend(indexed.into_iter().map(|block| block as SourceRef));
-        Ok(sources)
+        Ok(indexed.with(sources))
     }
 }

@@ -18,7 +18,8 @@ use skein_query::{QueryService, TagValuesRequest, ValueLimits, history::Language
 use skein_source::{SourceRef, live::RemoteLive, set::SourceSet};
 
 use super::{
-    Engine, block_finder::SLACK_NANOS, block_opener::Keeping, concurrency::REQUESTS_AT_ONCE,
+    Engine, Evaluated, block_finder::SLACK_NANOS, block_opener::Keeping,
+    concurrency::REQUESTS_AT_ONCE,
 };
 use crate::sql::{
     SqlStatement,
@@ -57,7 +58,7 @@ impl StatementSources for Engine {
         tenant: &'a TenantId,
         needs: &'a [BlockNeed],
     ) -> BoxFuture<'a, Result<Arc<SourceSet>>> {
-        self.sources_for(tenant, needs.to_vec())
+        self.sources_for(tenant, needs.to_vec(), Evaluated::Traces)
     }
 }
 

@@ -548,25 +548,6 @@ async fn small_blocks_without_a_trace_are_skipped_by_their_bloom_filter() {
     }
 }
 
-/// Returns the number of entries in the cache of merged traces.
-fn merged_count(engine: &Engine) -> u64 {
-    engine.core.caches.merged_traces.run_pending_tasks();
-    engine.core.caches.merged_traces.entry_count()
-}
-
-/// If the cache refused merged traces that are larger than the cache itself, every query would have
-/// to merge them again.
-#[tokio::test]
-async fn merged_traces_that_are_larger_than_their_cache_are_kept() {
-    let world = Engines::new().await;
-    world.live.push(skein_testkit::sources::head_block(BlockId::random(), spans(0)));
-    let settings = EngineSettings { memory_source_bytes: 30, ..EngineSettings::default() };
-    let engine =
-        Engine::new(world.store.clone(), world.catalog.clone(), world.live.clone(), settings);
-    engine.sources(&TenantId::single(), None).await.unwrap();
-    assert_eq!(merged_count(&engine), 2, "of blocks, and with live spans");
-}
-
 /// A block that a Tempo wrote is overwritten with zeros, and later restored. A poll finds that it
 /// has changed.
 #[tokio::test]

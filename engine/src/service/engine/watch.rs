@@ -22,6 +22,7 @@ use skein_source::{
     indexed::{IndexedPart, seconds_of},
     scan_plan::{TraceIds, trace_ids},
     set::{SourceSet, scan_units},
+    split::{PartSource, SplitTraces},
     split::{ids_in_several, merge_traces},
     stats::ScanMetrics,
 };
@@ -262,10 +263,19 @@ impl Watch {
         let is_stored =
             |id: &&u128| blocks.iter().any(|block| block.index().traces.rows_of(**id).is_some());
         ids.extend(round.ids.iter().filter(is_stored));
+        // Each round would read an oversized trace again, so only its live spans are looked at.
+        let stored = SplitTraces::of(
+            Vec::from_iter(ids.clone()),
+            blocks.iter().map(|it| PartSource::of(it.clone())).collect(),
+        );
+        let mut traces = 0..;
+        ids.retain(|_| {
+            traces.next().is_some_and(|it| stored.spans(it) <= self.core.index.whole_spans_max)
+        });
         if ids.is_empty() {
             return Ok(None);
         }
-        sources.extend(self.core.merger.parts_of(&ids, &blocks, metrics).await?);
+        sources.extend(blocks.into_iter().map(|block| block as SourceRef));
         let merged = merge_traces(&ids, &sources, metrics, &self.core.pools.new_pool()).await?;
         Ok(Some((trace_ids(ids), merged as SourceRef)))
     }

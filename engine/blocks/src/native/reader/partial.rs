@@ -114,11 +114,13 @@ impl BlockReader {
         leaves: &[usize],
         held: &HeldChunks,
     ) -> Result<(FetchedColumns<'a, FetchedRanges>, u64)> {
-        // A slow store sends whole chunks as soon as single pages, and gaps would split the request.
-        let needed = match self.bytes_per_wait {
-            0 => columns.ranges(leaves),
-            _ => leaves.iter().map(|&leaf| self.footer.chunks(group)[leaf].range()).collect(),
-        };
+        // A slow store sends most chunks as soon as single pages, and gaps would split the request.
+        let (chunks, by_key) = (self.footer.chunks(group), self.footer.leaf(Column::RestByKey));
+        let (whole, paged): (Vec<usize>, Vec<usize>) = leaves.iter().partition(|&&leaf| {
+            chunks[leaf].bytes <= self.bytes_per_wait as u64 && Some(leaf) != by_key
+        });
+        let mut needed = columns.ranges(&paged);
+        needed.extend(whole.iter().map(|&leaf| chunks[leaf].range()));
         let (mut ranges, mut lacking) = (Vec::with_capacity(needed.len()), Vec::new());
         for range in needed {
             match held.find(&range) {

@@ -10,10 +10,15 @@ use arrow::{
 };
 use prost::Message;
 use skein_base::error::{Error, Result};
+use skein_catalog::ranges::Ranges;
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
 use skein_source::SourceRef;
 use skein_spans::{
-    builder::SpanBuilder, otlp::decode::decode, read::ints, sample_rate::SampleRate,
+    append::{parents, with_parent_ids},
+    builder::SpanBuilder,
+    otlp::decode::decode,
+    read::ints,
+    sample_rate::SampleRate,
 };
 
 use crate::jobs::deletions::{Deletions, assembled};
@@ -22,13 +27,15 @@ use crate::jobs::deletions::{Deletions, assembled};
 const SAMPLE_RATE: &str = "share";
 
 /// The rows of one trace in a batch.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) struct Copied {
     pub(super) trace: u128,
     pub(super) rows: usize,
     /// No row gets a larger sample rate.
     pub(super) sample_rate: SampleRate,
     pub(super) is_masked: bool,
+    /// The rows that are left out, counted from the first of the trace.
+    pub(super) duplicates: Ranges,
 }
 
 /// Appends `batch`, which has all columns of `source` and just the rows of `traces`. Errors: `Data`.
@@ -50,7 +57,10 @@ pub(super) fn append(
             }
             // OTLP has no place for a sample rate, and a late span has another one than its trace.
             for sample_rate in sample_rates[rows.clone()].iter().copied().collect::<BTreeSet<_>>() {
-                let own = rows.clone().filter(|&row| sample_rates[row] == sample_rate);
+                let own = rows.clone().filter(|&row| {
+                    sample_rates[row] == sample_rate
+                        && !trace.duplicates.contains((row - rows.start) as u64)
+                });
                 let mut resource_spans = assembled(&batch, own, source)?;
                 deletions.mask(trace.trace, &mut resource_spans);
                 builder.set_sample_rate(sample_rate);
@@ -60,8 +70,11 @@ pub(super) fn append(
         }
         batch = with_sample_rates(&batch, &sample_rates)?;
     }
-    if traces.iter().any(|trace| trace.is_masked) {
-        let others = traces.iter().flat_map(|it| std::iter::repeat_n(!it.is_masked, it.rows));
+    if traces.iter().any(|trace| trace.is_masked || !trace.duplicates.is_empty()) {
+        let others = traces.iter().flat_map(|it| {
+            (0..it.rows as u64).map(|row| !it.is_masked && !it.duplicates.contains(row))
+        });
+        batch = with_parent_ids(&batch, parents(&batch)?)?;
         batch = filter_record_batch(&batch, &BooleanArray::from(others.collect::<Vec<_>>()))?;
     }
     builder.append_batch(&batch, source.schema(), source.resources(), source.scopes())

@@ -154,6 +154,8 @@ pub(super) struct Piece {
     pub(super) seconds: Range<u64>,
     /// True if it may have spans without a start.
     pub(super) may_lack_starts: bool,
+    /// The rows that a patch leaves out, counted from the first of `rows`.
+    pub(super) duplicates: Ranges,
 }
 
 impl Piece {
@@ -172,6 +174,7 @@ impl Piece {
             sample_rate: SampleRate::ALL,
             seconds: Ranges::seconds(start, last),
             may_lack_starts: source.may_lack_starts(),
+            duplicates: Ranges::default(),
         }
     }
 
@@ -179,6 +182,12 @@ impl Piece {
     pub(super) fn visible(holder: usize, source: &SourceRef, hidden: &Ranges) -> Vec<Self> {
         let all = source.traces().all().map(|(id, rows)| Self::new(holder, source, id, rows));
         all.filter(|piece| !hidden.overlaps(&piece.rows)).collect()
+    }
+
+    /// Returns the number of spans that a patch gets.
+    pub(super) fn distinct_spans(&self) -> u64 {
+        self.spans()
+            - self.duplicates.ranges().iter().map(|rows| rows.end - rows.start).sum::<u64>()
     }
 
     pub(super) fn spans(&self) -> u64 {

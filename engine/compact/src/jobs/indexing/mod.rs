@@ -9,6 +9,7 @@
 //! | 4 | `small` | chooses the blocks that are merged |
 //! | 5 | `patches` | copies the traces of steps 2 to 4 to patches; their old rows become hidden |
 //! | 6 | `survey` | reads all blocks of the segment, and writes its sections |
+//! | | `large` | keeps large traces from being copied again and again |
 //! | | `holders` | the blocks that an indexing job looks at, and pieces of traces in them |
 //! | | `copying` | lowers the sample rates of copied rows, and masks them |
 //! | | `entries` | collects and sorts postings |
@@ -20,6 +21,7 @@ mod downsampling;
 mod entries;
 mod holders;
 mod intake;
+mod large;
 mod patches;
 mod purge;
 mod small;

@@ -63,7 +63,8 @@ pub(super) fn sort(indexing: &IndexJob<'_>, holders: &Holders, traces: Vec<Vec<P
         let weighted = || pieces.iter().map(|it| &holders[it.holder]).filter(|it| it.has_weights());
         let (first, holder) = (&pieces[0], &holders[pieces[0].holder]);
         let is_ordinary = weighted().next().is_none();
-        let is_unchanged = pieces.len() == 1 && !holder.has_finding(first.trace);
+        let is_unchanged =
+            pieces.len() == 1 && first.duplicates.is_empty() && !holder.has_finding(first.trace);
         let counting = match counters[first.holder].zip(holder.counted_in) {
             _ if weighted().any(|holder| holder.counted_in.is_none()) => Counting::Never,
             Some((segment, serial)) if is_unchanged && !is_ordinary => {
@@ -158,6 +159,7 @@ impl Patches {
                 trace: piece.trace,
                 rows: piece.spans() as usize,
                 sample_rate: piece.sample_rate,
+                duplicates: piece.duplicates.clone(),
                 is_masked: holder.has_finding(piece.trace),
             };
             let copied: Vec<Copied> = own.iter().map(copied).collect();
@@ -170,7 +172,7 @@ impl Patches {
             });
             builder = indexing.reads.checked(&holder.meta, appended.await).await?;
         }
-        let expected: u64 = traces.iter().flatten().map(Piece::spans).sum();
+        let expected: u64 = traces.iter().flatten().map(Piece::distinct_spans).sum();
         if builder.len() as u64 != expected {
             return Err(Error::internal(format!(
                 "read {} spans, expected {expected}",

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | those of the new blocks | the other new blocks, and the segments in the lookback window |
 //! | the suspects that merges have found | all segments |
-//! | those of [`Manifest::split`](skein_catalog::manifest::Manifest::split), after a quiet hour | all segments |
+//! | those of [`Manifest::split`](skein_catalog::manifest::Manifest::split), after a quiet hour or if they grow | all segments |
+//! | those of them that are oversized, if they grow | the blocks with the times of their new spans |
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -14,7 +15,7 @@ use std::{
 use futures::{FutureExt, StreamExt, stream};
 use skein_base::{error::Result, stop::spawned};
 use skein_catalog::{
-    lookback::{LISTED_MAX, TimedTrace, copies_in_lookback, holders_of_hashes},
+    lookback::{TimedTrace, copies_in_lookback, holders_of_hashes},
     manifest::SplitTrace,
     ranges::Ranges,
     segment::{IndexedBlock, VisibleBlock, trace_hash},
@@ -25,9 +26,11 @@ use skein_source::{
 };
 use skein_spans::BlockId;
 
+use self::deciding::Deciding;
 use super::{
     IndexJob,
     holders::{Holders, Piece},
+    large::DuplicateFinder,
 };
 use crate::jobs::{
     computed, is_quiet,
@@ -35,8 +38,7 @@ use crate::jobs::{
     suspects::{self, SUSPECTS_MAX},
 };
 
-/// The most ranges in the times of a listed trace.
-const LISTED_TIMES_MAX: usize = 4;
+mod deciding;
 
 /// The result of [`find`].
 pub(super) enum Search {
@@ -107,16 +109,22 @@ pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Resu
     let now = indexing.runner.clock.now_unix_nano();
     // A segment of downsampled blocks is no place for the patches of full ones.
     let looks_anywhere = holders.new_stage_nanos() == 0;
-    let (mut due, mut waiting) = (HashSet::new(), HashSet::new());
+    let (mut due, mut wanted, mut near) = (HashSet::new(), Vec::new(), HashMap::new());
+    let finder = DuplicateFinder::new(indexing);
     for trace in &indexing.manifest.split {
         let has_grown = new.iter().any(|source| source.traces().rows_of(trace.id).is_some());
         let is_due = looks_anywhere && is_quiet(trace, now) && !has_grown;
-        if is_due { &mut due } else { &mut waiting }.insert(trace.id);
+        due.extend(is_due.then_some(trace.id));
+        if trace.distinct_spans.is_some() && !is_due {
+            near.insert(trace.id, finder.seconds(trace.id, &new).await?);
+        } else if is_due || has_grown {
+            wanted.push(trace_hash(trace.id));
+        }
         ids.insert(trace.id);
     }
     if looks_anywhere {
-        let hashes = due.iter().map(|&id| trace_hash(id)).collect();
-        found.examined = add_hits_anywhere(indexing, hashes, &mut hits).await?;
+        let skipped: Vec<u64> = near.keys().map(|&id| trace_hash(id)).collect();
+        found.examined = add_hits_anywhere(indexing, wanted, &skipped, &mut hits).await?;
     }
 
     let blocks = blocks_of(indexing, &hits).await?;
@@ -127,15 +135,20 @@ pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Resu
         return Ok(Search::IndexedBefore(again));
     }
 
-    // A listed trace that is still growing may lie in hundreds of blocks. None of them is needed.
-    hits.values_mut().for_each(|hits| hits.ids.retain(|id| !waiting.contains(id)));
+    // An oversized trace may lie in thousands of blocks. Only few can have duplicates of its new spans.
+    for VisibleBlock { block, .. } in &blocks {
+        if let Some(hits) = hits.get_mut(&block.serial) {
+            hits.ids.retain(|id| near.get(id).is_none_or(|seconds| seconds.meets(&block.times)));
+        }
+    }
     let mut confirmed = confirm(indexing, holders, blocks, hits).await?;
     ids.extend(confirmed.pieces.keys());
     let confirmed = computed(move || {
         add_new_pieces(&new, ids.into_iter().collect(), &mut confirmed.pieces);
         Ok(confirmed)
     });
-    decide(indexing, holders, confirmed.await?, &due, now, &mut found);
+    let deciding = Deciding { indexing, holders, finder, due, now_unix_nano: now };
+    deciding.all(confirmed.await?, &mut found).boxed().await?;
     Ok(Search::Found(found))
 }
 
@@ -151,10 +164,12 @@ fn compare_new(new: &[SourceRef]) -> (BTreeSet<u128>, Vec<TimedTrace>) {
     (ids_in_several(&lists), timed)
 }
 
-/// Looks for `hashes` and for suspects in all segments. Returns the segments whose suspects it took.
+/// Looks for `hashes` and for suspects in all segments, but not for `skipped`. Returns the segments
+/// whose suspects it took.
 async fn add_hits_anywhere(
     indexing: &IndexJob<'_>,
     mut hashes: Vec<u64>,
+    skipped: &[u64],
     hits: &mut BTreeMap<u64, Hits>,
 ) -> Result<Vec<BlockId>> {
     let (segments, mut examined) = (&indexing.manifest.segments, Vec::new());
@@ -164,6 +179,7 @@ async fn add_hits_anywhere(
             examined.push(segment.id);
         }
     }
+    hashes.retain(|hash| !skipped.contains(hash));
     if hashes.is_empty() {
         return Ok(examined);
     }
@@ -257,70 +273,5 @@ fn add_new_pieces(new: &[SourceRef], ids: Vec<u128>, pieces: &mut BTreeMap<u128,
         for (id, piece) in pieces_in(at, source, &hits) {
             pieces.entry(id).or_default().push(piece);
         }
-    }
-}
-
-/// Decides which traces are patched now, and which are listed in the manifest. `due` has the listed
-/// traces that were looked for in all segments.
-fn decide(
-    indexing: &IndexJob<'_>,
-    holders: &Holders,
-    confirmed: Confirmed,
-    due: &HashSet<u128>,
-    now_unix_nano: u64,
-    found: &mut Found,
-) {
-    let Confirmed { mut pieces, doubtful } = confirmed;
-    let limits = &indexing.limits;
-    let fits = |pieces: &[Piece]| {
-        let (spans, bytes) = holders.size_of(pieces);
-        spans <= limits.patch_spans && bytes <= limits.patch_bytes()
-    };
-    let extended = |mut trace: SplitTrace, pieces: &[Piece]| {
-        let mut times = trace.times.ranges().to_vec();
-        for piece in pieces {
-            times.push(piece.seconds.clone());
-            times.extend(piece.may_lack_starts.then_some(0..1));
-            let arrived = holders[piece.holder].meta.created_unix_nano;
-            trace.arrived_unix_nano = trace.arrived_unix_nano.max(arrived);
-        }
-        times
-            .extend(doubtful.get(&trace_hash(trace.id)).iter().flat_map(|it| it.ranges().to_vec()));
-        let times = times.into_iter().collect::<Ranges>().coarsened(LISTED_TIMES_MAX);
-        SplitTrace { times, ..trace }
-    };
-    for trace in &indexing.manifest.split {
-        let own = pieces.remove(&trace.id).unwrap_or_default();
-        let is_doubtful = doubtful.contains_key(&trace_hash(trace.id));
-        if !due.contains(&trace.id) {
-            found.listed.push(extended(trace.clone(), &own));
-        } else if is_doubtful || (own.len() > 1 && !fits(&own)) {
-            // Without the new time, the scheduler would ask for the same indexing job again at once.
-            let trace = SplitTrace { arrived_unix_nano: now_unix_nano, ..trace.clone() };
-            found.listed.push(extended(trace, &own));
-        } else if own.len() > 1 {
-            found.traces.push(own);
-        }
-    }
-    let mut left_apart = 0;
-    for (id, own) in pieces {
-        let is_doubtful = doubtful.contains_key(&trace_hash(id));
-        if own.len() < 2 && !is_doubtful {
-            continue;
-        }
-        let can_patch = own.len() > 1 && fits(&own);
-        let is_huge = holders.size_of(&own).0 > limits.split_spans;
-        if (is_doubtful || is_huge || !can_patch) && found.listed.len() < LISTED_MAX {
-            let trace = SplitTrace { id, times: Ranges::default(), arrived_unix_nano: 0 };
-            found.listed.push(extended(trace, &own));
-            continue;
-        }
-        left_apart += usize::from(is_doubtful || !can_patch);
-        if can_patch {
-            found.traces.push(own);
-        }
-    }
-    if left_apart > 0 {
-        tracing::warn!(tenant = %indexing.tenant, traces = left_apart, "the split trace list is full; searches treat the parts of further traces that are too large or are in a corrupt block as separate traces");
     }
 }

@@ -89,34 +89,16 @@ async fn every_cache_of_queries_counts_hits_misses_and_bytes() {
     }
     assert_eq!(observed.requests("blooms"), [1, 1]);
 
-    let mut blocks = core.opener.open_all(&metas).await.unwrap();
+    core.opener.open_all(&metas).await.unwrap();
     core.opener.open_all(&metas).await.unwrap();
     assert_eq!(observed.requests("blocks"), [2, 2]);
 
-    for _ in 0..2 {
-        core.merger.parts_of(&BTreeSet::from([u128::from(SPLIT)]), &blocks, &scan).await.unwrap();
-    }
-    assert_eq!(observed.requests("block_parts"), [2, 2]);
-
-    let merge = async |blocks: &[Arc<OpenBlock>]| {
-        let split = core.splits.find(&tenant, &[], blocks, &Default::default()).unwrap();
-        let plan = ScanPlan::empty(tenant.clone());
-        core.merger.merge_stored(&plan, &split, blocks, &scan).await.unwrap();
-    };
-    merge(&blocks).await;
-    // Another order of the blocks is another key of merged traces, but the same traces are split.
-    blocks.reverse();
-    for _ in 0..2 {
-        merge(&blocks).await;
-    }
-    assert_eq!(observed.requests("merged_traces"), [1, 2]);
-    assert_eq!(observed.requests("scattered_traces"), [1, 1]);
-
-    // The second query finds the series of the first, and the third its column.
+    // The second query finds the series of the first, and the fourth the merged traces of the third.
     for query in [
         "{ } | rate() by (span.user)",
         "{ } | rate() by (span.user)",
-        "{ } | max_over_time(duration) by (span.user)",
+        "{ } | rate() by (rootName)",
+        "{ } | max_over_time(duration) by (rootName)",
     ] {
         Ask::Metrics(query).of(&observed.engine).await.unwrap();
     }
@@ -126,7 +108,6 @@ async fn every_cache_of_queries_counts_hits_misses_and_bytes() {
         "live_spans",
         "block_parts",
         "merged_traces",
-        "columns",
         "scattered_traces",
         "partial_series",
     ] {

@@ -1,10 +1,10 @@
 //! Many small blocks that share traces answer like one block with the same spans. There are enough
-//! of them for several portions of split traces.
+//! of them for several merge batches of split traces.
 
 use std::collections::BTreeMap;
 
 use skein_query::progress::Pace;
-use skein_source::portions::{SplitTrace, portions_of};
+use skein_source::split::all_columns;
 
 use super::*;
 
@@ -66,7 +66,7 @@ impl Engines {
         world
     }
 
-    /// Adds a block. Its id is not random, because ids decide where portions end.
+    /// Adds a block.
     async fn add(&self, number: u64, set: SpanSet) {
         self.add_to_catalog(BlockId(uuid::Uuid::from_u128(number.into())), set).await;
     }
@@ -92,10 +92,20 @@ async fn series(engine: &Engine, query: &str, intervals: Intervals) -> MetricsRe
     engine.metrics(&TenantId::single(), request(query, intervals), None).await.unwrap()
 }
 
-/// Returns the numbers of the merged portions.
-async fn portions(engine: &Engine) -> BTreeSet<u64> {
+/// With this much memory for queries, the split traces need several batches.
+const MEMORY: usize = 96 << 20;
+
+/// Returns the traces of each merge batch, and how many row groups all batches read.
+async fn batches(engine: &Engine) -> (BTreeSet<Vec<u128>>, usize) {
     let set = engine.sources(&TenantId::single(), None).await.unwrap();
-    set.sources().await.unwrap().iter().filter_map(|source| source.cached_number()).collect()
+    let split = set.split_traces().await.unwrap();
+    let all = split.batches(
+        &Vec::from_iter(0..split.ids().len()),
+        &all_columns,
+        &engine.pools().new_pool(),
+    );
+    let ids = all.iter().map(|own| own.iter().map(|&trace| split.ids()[trace]).collect()).collect();
+    (ids, all.iter().map(|own| split.row_groups(own).len()).sum())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -103,8 +113,8 @@ async fn answers_are_those_of_one_block() {
     let whole = Engines::with_live(SpanBuilder::default().snapshot());
     whole.add(0, spans_at(places, |_| true)).await;
     let (one, many) = (whole.limited(1 << 30), Engines::of_small_blocks(BLOCKS + 1).await);
-    let many = many.limited(1 << 30);
-    assert!(portions(&many).await.len() > 2);
+    let many = many.limited(MEMORY);
+    assert!(batches(&many).await.0.len() > 2);
     let instant = |start, end| Intervals::of_instant(start * SECOND, end * SECOND).unwrap();
     // Later windows find entries of earlier ones in the cache, and cut their row groups.
     let windows = [steps(2, 200), steps(50, 120), steps(52, 122), instant(2, 200), instant(33, 77)];
@@ -135,15 +145,15 @@ async fn answers_are_those_of_one_block() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_block_changes_only_the_newest_portion() {
+async fn a_new_block_changes_only_the_newest_batch() {
     let world = Engines::of_small_blocks(BLOCKS).await;
-    let engine = world.limited(1 << 30);
-    let ask = async || series(&engine, "{ } | rate()", steps(2, 200)).await.stats;
-    let (first, before) = (ask().await, portions(&engine).await);
+    let engine = world.limited(MEMORY);
+    let ask = async || series(&engine, "{ } | rate() by (rootName)", steps(2, 200)).await.stats;
+    let (first, before) = (ask().await, batches(&engine).await.0);
     assert_eq!(first.row_groups_cached, 0);
     assert!(ask().await.row_groups_cached > BLOCKS);
     world.add(BLOCKS, spans_at(places, |at| at == BLOCKS)).await;
-    let (later, after) = (ask().await, portions(&engine).await);
+    let (later, after) = (ask().await, batches(&engine).await.0);
     assert_eq!(after.difference(&before).count(), 1, "{before:?} {after:?}");
     assert!(later.spans < first.spans / 2, "{later:?} after {first:?}");
 }
@@ -215,27 +225,21 @@ async fn skipped_blocks_hide_no_trace_and_hold_back_no_partial_answer() {
     }
 }
 
-/// If there were several portions, each would read nearly all blocks.
 #[tokio::test]
-async fn traces_with_late_spans_in_all_blocks_stay_one_portion() {
-    let count = async |places: fn(u64, u64) -> Vec<u64>| {
-        let world = Engines::with_live(SpanBuilder::default().snapshot());
-        for block in 0..=BLOCKS {
-            world.add(block, spans_at(places, |at| at == block)).await;
-        }
-        let engine = world.limited(1 << 30);
-        let sources = engine.core.plain_sources(&TenantId::single(), None).unwrap();
-        let blocks = engine.core.open_plain(sources).await.unwrap();
-        let has = |id, at: &usize| blocks[*at].traces().rows_of(id).is_some();
-        let trace =
-            |id| SplitTrace { id, blocks: (0..blocks.len()).filter(|at| has(id, at)).collect() };
-        let traces: Vec<_> = (1..=u128::from(BLOCKS * BEGINNING)).map(trace).collect();
-        portions_of(&traces, &blocks).len()
-    };
-    assert!(count(|trace, span| vec![trace / BEGINNING + span % 2]).await > 2);
-    let late = |trace: u64, span: u64| {
+async fn a_few_long_traces_do_not_make_each_batch_read_all_blocks() {
+    let world = Engines::with_live(SpanBuilder::default().snapshot());
+    let places = |trace: u64, span: u64| {
         let first = trace / BEGINNING;
-        vec![if span > 1 { first } else { first + 1 + trace % (BLOCKS - first) }]
+        let is_late = span == 1 && trace.is_multiple_of(20);
+        vec![if is_late { first + 1 + trace / 20 * 7 % (BLOCKS - first) } else { first + span % 2 }]
     };
-    assert_eq!(count(late).await, 1);
+    for block in 0..=BLOCKS {
+        world.add(block, spans_at(places, |at| at == block)).await;
+    }
+    let (all, reads) = batches(&world.limited(MEMORY)).await;
+    assert!(
+        all.len() > 8 && reads < 4 * BLOCKS as usize,
+        "{reads} reads for {} batches",
+        all.len()
+    );
 }

@@ -1,7 +1,7 @@
 //! Finds the indexed spans of traces that also have unindexed ones.
 //!
-//! The next indexing job will patch such a trace. Until then queries merge it, and leave its rows
-//! out of the indexed blocks. The result of looking up the traces of a block or of a head block is
+//! The next indexing job will patch such a trace.
+//! The result of looking up the traces of a block or of a head block is
 //! cached, so a query looks up only traces that are new, and only in index segments that are new.
 
 use std::{
@@ -14,23 +14,20 @@ use skein_base::{error::Result, tenant::TenantId, time::Window};
 use skein_blocks::open_block::OpenBlock;
 use skein_catalog::{
     BlockMeta,
-    lookback::{
-        TimedTrace, copies_in_lookback, copies_since, first_in_lookback, holders,
-        holders_of_hashes, may_miss_splits,
-    },
+    lookback::{TimedTrace, copies_in_lookback, copies_since, holders, holders_of_hashes},
     manifest::Manifest,
     ranges::Ranges,
     segment::{IndexSegments, IndexedBlock, trace_hash},
 };
 use skein_source::{
-    indexed::{IndexedPart, blocks_by_serial, seconds_of},
-    scan_plan::{LiveRef, TraceIds, trace_ids},
-    split::add_common,
+    indexed::{blocks_by_serial, seconds_of},
+    scan_plan::LiveRef,
+    split::{PartSource, SplitTraces},
 };
 use skein_spans::{BlockId, TraceId};
 
 use super::{block_opener::BlockOpener, caches::Caches};
-use crate::sql::block_choice::BlockNeed;
+use crate::service::trace::TraceSources;
 
 /// A head block and its trace ids, ascending.
 pub(super) type LiveIds<'a> = (LiveRef, &'a [u128]);
@@ -55,30 +52,8 @@ impl LookedUp {
     }
 }
 
-/// The traces of a query that must be merged although they have indexed spans.
-#[derive(Debug, Default)]
-pub(super) struct Copies {
-    /// The traces that lie in an unindexed block, or that the manifest names as split.
-    pub(super) stored: TraceIds,
-    /// The traces that have live spans.
-    pub(super) live: TraceIds,
-    /// The indexed blocks that have them.
-    pub(super) holders: Vec<Arc<OpenBlock>>,
-    /// The indexed blocks of the query, without these traces.
-    pub(super) indexed: Option<IndexedPart>,
-    /// True if further traces may be split.
-    pub(super) is_incomplete: bool,
-}
-
-/// Traces that have visible rows in indexed blocks.
-struct Confirmed {
-    /// Each trace with the serial of a block.
-    candidates: BTreeSet<(u128, u64)>,
-    /// These blocks, by serial.
-    holders: BTreeMap<u64, Arc<OpenBlock>>,
-    /// The rows of the traces, by serial.
-    rows: BTreeMap<u64, Ranges>,
-}
+/// The most indexed blocks that are opened for a trace that is too large to return whole.
+const CUT_TRACE_BLOCKS_MAX: usize = 32;
 
 /// An unindexed source: its id, its trace ids, and the block if it is one.
 type Unindexed<'a> = (BlockId, &'a [u128], Option<&'a OpenBlock>);
@@ -116,8 +91,10 @@ fn newest_second(manifest: &Manifest) -> Range<u64> {
     Ranges::seconds(newest, newest)
 }
 
-fn traces_of(candidates: BTreeSet<(u128, u64)>) -> TraceIds {
-    trace_ids(BTreeSet::from_iter(candidates.into_iter().map(|(id, _)| id)))
+/// Returns the listed traces with more than `spans_max` distinct indexed spans, ascending.
+pub(super) fn oversized_in(manifest: &Manifest, spans_max: u64) -> Vec<u128> {
+    let large = manifest.split.iter().filter(|trace| trace.distinct_spans > Some(spans_max));
+    BTreeSet::from_iter(large.map(|trace| trace.id)).into_iter().collect()
 }
 
 /// Looks up trace ids in index segments.
@@ -127,73 +104,53 @@ pub(super) struct IndexLookup {
     pub(super) caches: Arc<Caches>,
     pub(super) opener: Arc<BlockOpener>,
     pub(super) lookback_bytes: u64,
+    /// A split trace with more stored spans is oversized.
+    pub(super) whole_spans_max: u64,
 }
 
 impl IndexLookup {
-    /// Finds the indexed spans of the traces in `live` and in the unindexed `blocks`, and chooses
-    /// the index segments for `needs`. Cost: looks up new traces in the lookback window, and opens
-    /// the blocks that have some. Errors: those of the store, `Exhausted`.
-    pub(super) async fn copies(
+    /// Returns the traces of `live` and the unindexed `blocks` that may have indexed spans too, each
+    /// with the serial of such a block. The `skipped` traces, which ascend, are not looked up. Cost: looks
+    /// up new traces in the lookback window. Errors: those of the store.
+    pub(super) async fn candidates(
         &self,
         tenant: &TenantId,
-        manifest: Option<&Manifest>,
-        needs: &[BlockNeed],
+        manifest: &Manifest,
         live: &[LiveIds<'_>],
         blocks: &[Arc<OpenBlock>],
-    ) -> Result<Copies> {
-        let Some(manifest) = manifest.filter(|manifest| !manifest.segments.is_empty()) else {
-            return Ok(Copies::default());
-        };
-        let times: Ranges = needs.iter().map(|need| seconds_of(need.window)).collect();
+        skipped: &[u128],
+    ) -> Result<Vec<(u128, u64)>> {
         let of_blocks =
             blocks.iter().map(|it| (it.meta().id, it.index().traces.ids(), Some(&**it)));
         let sources: Vec<Unindexed<'_>> =
             live.iter().map(|(name, ids)| (name.id, *ids, None)).chain(of_blocks).collect();
-        let found = self.look_up(tenant, manifest, &sources).await?;
-        let pairs = |found: &[Arc<LookedUp>]| -> BTreeSet<(u128, u64)> {
-            found.iter().flat_map(|own| own.candidates.iter().copied()).collect()
-        };
-        let (mut in_live, mut stored) = (pairs(&found[..live.len()]), pairs(&found[live.len()..]));
-        let has = |ids: &[u128], id: u128| ids.binary_search(&id).is_ok();
-        let split = manifest.split.iter().filter(|trace| {
-            trace.times.meets(&times) || sources.iter().any(|(_, ids, _)| has(ids, trace.id))
-        });
-        let split: BTreeMap<u64, u128> = split.map(|it| (trace_hash(it.id), it.id)).collect();
-        let hashes: Vec<u64> = split.keys().copied().collect();
-        for (hash, serial) in
-            holders_of_hashes(&self.segments, tenant, &manifest.segments, &hashes).await?
-        {
-            stored.extend(split.get(&hash).map(|&id| (id, serial)));
-        }
-        // `SplitPlan::with_live` takes precedence over other lists, so it needs all blocks.
-        in_live.extend(stored.iter().filter(|(id, _)| live.iter().any(|(_, ids)| has(ids, *id))));
-        let mut confirmed = self.confirm(tenant, manifest, &stored | &in_live).await?;
-        // A block beyond the lookback window was opened for some traces only. But merging takes all
-        // split traces from it, so their rows must be left out too.
-        let near = first_in_lookback(manifest, self.lookback_bytes);
-        for (&serial, holder) in confirmed.holders.range(..near) {
-            for (at, (_, ids, _)) in sources.iter().enumerate() {
-                let mut common = BTreeSet::new();
-                add_common(ids, holder.index().traces.ids(), &mut common);
-                let pairs = if at < live.len() { &mut in_live } else { &mut stored };
-                pairs.extend(common.into_iter().map(|id| (id, serial)));
-            }
-        }
-        if confirmed.holders.range(..near).next().is_some() {
-            confirmed = self.confirm(tenant, manifest, &stored | &in_live).await?;
-        }
-        let indexed = IndexedPart::of(manifest, times, confirmed.rows);
-        let compared_from = if sources.is_empty() { 0 } else { near };
-        let is_incomplete = indexed
-            .as_ref()
-            .is_some_and(|it| may_miss_splits(manifest, &it.segments, compared_from));
-        Ok(Copies {
-            stored: traces_of(&stored & &confirmed.candidates),
-            live: traces_of(&in_live & &confirmed.candidates),
-            holders: confirmed.holders.into_values().collect(),
-            indexed,
-            is_incomplete,
-        })
+        let found = self.look_up(tenant, manifest, &sources, skipped).await?;
+        let all = found.iter().flat_map(|own| own.candidates.iter().copied());
+        Ok(all.filter(|(id, _)| skipped.binary_search(id).is_err()).collect())
+    }
+
+    /// Works like [`candidates`](Self::candidates) for the traces `ids`, in all index segments that touch
+    /// `seconds`.
+    pub(super) async fn candidates_in(
+        &self,
+        tenant: &TenantId,
+        manifest: &Manifest,
+        ids: &[u128],
+        seconds: &Ranges,
+    ) -> Result<Vec<(u128, u64)>> {
+        let ids: BTreeMap<u64, u128> = ids.iter().map(|&id| (trace_hash(id), id)).collect();
+        let hashes: Vec<u64> = ids.keys().copied().collect();
+        let asked: Vec<_> = manifest
+            .segments
+            .iter()
+            .filter(|it| !ids.is_empty() && it.times.meets(seconds))
+            .cloned()
+            .collect();
+        let found = holders_of_hashes(&self.segments, tenant, &asked, &hashes).await?;
+        Ok(found
+            .into_iter()
+            .filter_map(|(hash, serial)| Some((*ids.get(&hash)?, serial)))
+            .collect())
     }
 
     /// Returns the candidates of each of `sources`.
@@ -202,6 +159,7 @@ impl IndexLookup {
         tenant: &TenantId,
         manifest: &Manifest,
         sources: &[Unindexed<'_>],
+        skipped: &[u128],
     ) -> Result<Vec<Arc<LookedUp>>> {
         let cache = &self.caches.indexed_copies;
         let known = |&(id, _, block): &Unindexed<'_>| {
@@ -232,6 +190,9 @@ impl IndexLookup {
                 old.extend(timed(source, &now, is_known));
             }
         }
+        for traces in [&mut new, &mut old] {
+            traces.retain(|it| skipped.binary_search(&it.id).is_err());
+        }
         let ask = |from, traces| {
             copies_since(&self.segments, tenant, manifest, self.lookback_bytes, from, traces)
         };
@@ -260,66 +221,70 @@ impl IndexLookup {
         Ok(results)
     }
 
-    /// Keeps those `candidates` whose block has visible rows of the trace.
-    async fn confirm(
+    /// Opens those blocks with one of `serials` that `keep` accepts. Errors: those of the store, `Exhausted`.
+    pub(super) async fn open(
         &self,
         tenant: &TenantId,
         manifest: &Manifest,
-        mut candidates: BTreeSet<(u128, u64)>,
-    ) -> Result<Confirmed> {
-        let serials = Ranges::of(candidates.iter().map(|(_, serial)| *serial));
-        let chosen = manifest.segments.iter().filter(|segment| segment.serials.meets(&serials));
-        let chosen: Vec<_> = chosen.cloned().collect();
-        let is_candidate = |block: &IndexedBlock| serials.contains(block.serial);
-        let visible =
-            self.segments.visible(tenant, &manifest.segments, &chosen, &is_candidate).await?;
+        serials: Ranges,
+        keep: &(dyn Fn(&IndexedBlock) -> bool + Sync),
+    ) -> Result<Vec<PartSource>> {
+        let chosen: Vec<_> =
+            manifest.segments.iter().filter(|it| it.serials.meets(&serials)).cloned().collect();
+        let keep = |block: &IndexedBlock| serials.contains(block.serial) && keep(block);
+        let visible = self.segments.visible(tenant, &manifest.segments, &chosen, &keep).await?;
         let metas: Vec<_> = visible.iter().map(|it| it.block.meta.clone()).collect();
-        let opened = self.opener.open_indexed(&metas, true).await?;
-        let blocks: BTreeMap<u64, _> =
-            visible.iter().zip(opened).map(|(it, open)| (it.block.serial, (it, open))).collect();
-        let mut rows: BTreeMap<u64, Vec<Range<u64>>> = BTreeMap::new();
-        candidates.retain(|&(id, serial)| {
-            let own = blocks.get(&serial).and_then(|(visible, open)| {
-                let own = open.index().traces.rows_of(id)?;
-                (!visible.hidden.contains(own.start as u64))
-                    .then_some(own.start as u64..own.end as u64)
-            });
-            own.map(|own| rows.entry(serial).or_default().push(own)).is_some()
-        });
-        let holders = blocks.into_iter().filter(|(serial, _)| rows.contains_key(serial));
-        let holders = holders.map(|(serial, (_, open))| (serial, open)).collect();
-        let taken = rows.into_iter().map(|(serial, rows)| (serial, rows.into_iter().collect()));
-        Ok(Confirmed { candidates, holders, rows: taken.collect() })
+        let opened = visible.into_iter().zip(self.opener.open_indexed(&metas, true).await?);
+        Ok(opened
+            .map(|(it, open)| PartSource {
+                serial: Some(it.block.serial),
+                hidden: it.hidden,
+                ..PartSource::of(open)
+            })
+            .collect())
     }
 
-    /// Opens the indexed blocks in `window` that have visible spans of a trace. Errors: those of the
-    /// store, `Exhausted`.
+    /// Opens the indexed blocks in `window` that have visible spans of a trace. If the trace is
+    /// known to have more than `spans_max` spans, opens only the first blocks. Errors: those of the store,
+    /// `Exhausted`.
     pub(super) async fn indexed_with(
         &self,
         tenant: &TenantId,
         manifest: Option<&Manifest>,
         id: TraceId,
         window: Option<Window>,
-    ) -> Result<Vec<Arc<OpenBlock>>> {
-        let Some(manifest) = manifest else { return Ok(Vec::new()) };
+        spans_max: usize,
+    ) -> Result<TraceSources> {
+        let Some(manifest) = manifest else { return Ok(TraceSources::default()) };
         let (seconds, id) = (seconds_of(window), u128::from_be_bytes(id.0));
         let segments = manifest.segments.iter().filter(|segment| segment.times.overlaps(&seconds));
         let segments: Vec<_> = segments.cloned().collect();
         let found = holders(&self.segments, tenant, &segments, &[trace_hash(id)]).await?;
-        let serials: Vec<u64> = found.iter().map(|holder| holder.serial).collect();
+        let mut serials: Vec<u64> = found.iter().map(|holder| holder.serial).collect();
+        serials.dedup();
         let mut blocks = blocks_by_serial(&self.segments, tenant, &segments, &serials).await?;
         blocks.retain(|block| block.times.overlaps(&seconds));
+        let is_cut = blocks.len() > CUT_TRACE_BLOCKS_MAX
+            && oversized_in(manifest, spans_max as u64).contains(&id);
+        if is_cut {
+            blocks.sort_by_key(|block| block.meta.created_unix_nano);
+            blocks.truncate(CUT_TRACE_BLOCKS_MAX);
+        }
         let metas: Vec<_> = blocks.iter().map(|block| block.meta.clone()).collect();
-        let candidates = blocks.iter().map(|block| (id, block.serial)).collect();
+        let serials = Ranges::of(blocks.iter().map(|block| block.serial));
         // Open the blocks while their hidden rows are fetched, which saves a round of requests.
         let opening = self.opener.open_indexed(&metas, true);
-        let (_, confirmed) =
-            futures::try_join!(opening, self.confirm(tenant, manifest, candidates))?;
-        Ok(confirmed.holders.into_values().collect())
+        let (_, holders) =
+            futures::try_join!(opening, self.open(tenant, manifest, serials, &|_| true))?;
+        let sources = SplitTraces::of(vec![id], holders.into())
+            .places(0)
+            .map(|(it, _)| it.spans.clone())
+            .collect();
+        Ok(TraceSources { sources, is_cut })
     }
 
     /// Returns the indexed blocks in the lookback window that may have spans of the traces `ids`,
-    /// whose known spans lie in `times`. Errors: those of the store.
+    /// whose known spans lie in `times`, unless they are oversized. Errors: those of the store.
     pub(super) async fn indexed_near(
         &self,
         tenant: &TenantId,
@@ -330,7 +295,11 @@ impl IndexLookup {
         let Some(manifest) = manifest else { return Ok(Vec::new()) };
         let seconds =
             times.map_or(newest_second(manifest), |(start, end)| Ranges::seconds(start, end));
-        let traces: Vec<_> = ids.map(|id| TimedTrace { id, seconds: seconds.clone() }).collect();
+        let oversized = oversized_in(manifest, self.whole_spans_max);
+        let traces: Vec<_> = ids
+            .filter(|id| oversized.binary_search(id).is_err())
+            .map(|id| TimedTrace { id, seconds: seconds.clone() })
+            .collect();
         let lookback =
             copies_in_lookback(&self.segments, tenant, manifest, self.lookback_bytes, &traces)
                 .await?;

@@ -1,0 +1,103 @@
+//! Reads single rare attributes from the [copy of the rest](skein_spans::rest_by_key).
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use arrow::{
+    array::{ArrayRef, BinaryArray, UInt32Array},
+    compute::take,
+    datatypes::FieldRef,
+};
+use skein_base::error::{Error, Result};
+use skein_spans::{
+    otlp::wire::key_values,
+    read::binary_opt,
+    rest_by_key::{KeyEntry, RestBuilder, bucket_of, key_hash},
+    schema::Column,
+};
+
+use super::{BlockReader, HeldChunks, Rows};
+
+impl BlockReader {
+    /// Reads each [`Column::RestOf`] among `columns`. Also returns the number of bytes fetched. Cost:
+    /// one request for the buckets of their keys, and one more for each key with large values.
+    pub(super) async fn read_rests_of(
+        &self,
+        group: usize,
+        columns: &[Column],
+        rows: Rows<'_>,
+        held: &HeldChunks,
+    ) -> Result<(Vec<(FieldRef, ArrayRef)>, u64)> {
+        let (all, mut bytes) = (self.index.row_groups[group].rows as usize, 0);
+        let hash_of =
+            |column: &Column| if let Column::RestOf(hash) = *column { Some(hash) } else { None };
+        let hashes: Vec<u64> = columns.iter().filter_map(hash_of).collect();
+        let present =
+            hashes.iter().filter(|&&hash| self.index.rest_filter.may_have_hash(group, hash));
+        let numbers: BTreeSet<usize> = present.map(|&hash| bucket_of(hash, all)).collect();
+        let buckets =
+            self.read_binary(group, Column::RestByKey, &numbers, held, &mut bytes).await?;
+        let mut entries = Vec::new();
+        for bucket in buckets.iter().flatten() {
+            let own = KeyEntry::all_of(bucket).map_err(|error| self.undecodable(error))?;
+            entries.extend(own.into_iter().map(|entry| (key_hash(entry.key), entry)));
+        }
+        let mut arrays = Vec::new();
+        for hash in hashes {
+            let mut builder = RestBuilder::default();
+            let own: Vec<KeyEntry<'_>> =
+                entries.iter().filter(|it| it.0 == hash).map(|it| it.1).collect();
+            for entry in own {
+                if entry.has_values() {
+                    entry
+                        .rows()
+                        .zip(entry.values())
+                        .for_each(|(row, value)| builder.add(row, entry.key, value));
+                    continue;
+                }
+                let wanted: BTreeSet<usize> =
+                    entry.rows().filter(|&row| row < all && is_among(row, rows)).collect();
+                let rest = self.read_binary(group, Column::Rest, &wanted, held, &mut bytes).await?;
+                for (&row, message) in wanted.iter().zip(&rest) {
+                    for pair in
+                        key_values(message.unwrap_or_default(), 1).filter(|it| it.key == entry.key)
+                    {
+                        builder.add(row, pair.key, pair.value.unwrap_or_default());
+                    }
+                }
+            }
+            let mut array = builder.finish(all)?;
+            if let Rows::Only(ranges) = rows {
+                let chosen = ranges.iter().cloned().flatten().map(|row| row as u32);
+                array = take(&array, &UInt32Array::from_iter_values(chosen), None)?;
+            }
+            arrays.push((Arc::new(self.schema().field(Column::RestOf(hash), &[])), array));
+        }
+        Ok((arrays, bytes))
+    }
+
+    /// Reads `rows` of a binary column, and adds the fetched bytes to `bytes`.
+    async fn read_binary(
+        &self,
+        group: usize,
+        column: Column,
+        rows: &BTreeSet<usize>,
+        held: &HeldChunks,
+        bytes: &mut u64,
+    ) -> Result<BinaryArray> {
+        if rows.is_empty() {
+            return Ok(BinaryArray::new_null(0));
+        }
+        let ranges: Vec<_> = rows.iter().map(|&row| row..row + 1).collect();
+        let (batch, fetched) =
+            self.read_stored(group, &[column], &[], Rows::Only(&ranges), held).await?;
+        *bytes += fetched;
+        let field = self.schema().field(column, &[]);
+        let missing = || Error::data(format!("column {} is missing", field.name()));
+        binary_opt(&batch, field.name())?.cloned().ok_or_else(missing)
+    }
+}
+
+fn is_among(row: usize, rows: Rows<'_>) -> bool {
+    let Rows::Only(ranges) = rows else { return true };
+    ranges.get(ranges.partition_point(|it| it.end <= row)).is_some_and(|it| it.start <= row)
+}

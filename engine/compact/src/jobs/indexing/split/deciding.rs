@@ -1,0 +1,137 @@
+//! Decides which split traces are patched now, and which the manifest lists.
+
+use std::collections::HashSet;
+
+use skein_base::error::Result;
+use skein_catalog::{
+    lookback::LISTED_MAX, manifest::SplitTrace, ranges::Ranges, segment::trace_hash,
+};
+
+use super::{Confirmed, Found};
+use crate::jobs::indexing::{
+    IndexJob,
+    holders::{Holders, Piece},
+    large::{DuplicateFinder, drop_settled},
+};
+
+/// The most ranges in the times of a listed trace.
+const LISTED_TIMES_MAX: usize = 4;
+
+pub(super) struct Deciding<'a> {
+    pub(super) indexing: &'a IndexJob<'a>,
+    pub(super) holders: &'a Holders,
+    pub(super) finder: DuplicateFinder<'a>,
+    /// The listed traces that are quiet, and were looked for in all segments.
+    pub(super) due: HashSet<u128>,
+    pub(super) now_unix_nano: u64,
+}
+
+impl Deciding<'_> {
+    /// Adds the traces of the manifest and those that were `confirmed` to `found`. Errors: those of the
+    /// blocks.
+    pub(super) async fn all(&self, confirmed: Confirmed, found: &mut Found) -> Result<()> {
+        let Confirmed { mut pieces, doubtful } = confirmed;
+        for trace in &self.indexing.manifest.split {
+            let (own, doubt) =
+                (pieces.remove(&trace.id).unwrap_or_default(), doubtful.get(&trace_hash(trace.id)));
+            if !self.due.contains(&trace.id) {
+                self.list(trace.clone(), own, doubt, found).await?;
+            } else if doubt.is_some() || (own.len() > 1 && !self.fits(&own)) {
+                // Without the new time, the scheduler would ask for the same indexing job again at once.
+                let trace = SplitTrace { arrived_unix_nano: self.now_unix_nano, ..trace.clone() };
+                self.list(trace, own, doubt, found).await?;
+            } else if own.len() > 1 {
+                found.traces.push(own);
+            }
+        }
+        let mut left_apart = 0;
+        for (id, own) in pieces {
+            let doubt = doubtful.get(&trace_hash(id));
+            if own.len() < 2 && doubt.is_none() {
+                continue;
+            }
+            let must_list = doubt.is_some() || self.is_oversized(&own);
+            if must_list && found.listed.len() < LISTED_MAX
+                || found.listed.len() < LISTED_MAX / 2 && self.is_growing(&own)
+            {
+                let trace = SplitTrace {
+                    id,
+                    times: Ranges::default(),
+                    arrived_unix_nano: 0,
+                    distinct_spans: None,
+                };
+                self.list(trace, own, doubt, found).await?;
+                continue;
+            }
+            let can_patch = own.len() > 1 && self.fits(&own);
+            left_apart += usize::from(doubt.is_some() || !can_patch);
+            if can_patch {
+                found.traces.push(own);
+            }
+        }
+        if left_apart > 0 {
+            tracing::warn!(tenant = %self.indexing.tenant, traces = left_apart, "the split trace list is full; searches treat the parts of further traces that are too large or are in a corrupt block as separate traces");
+        }
+        Ok(())
+    }
+
+    fn fits(&self, pieces: &[Piece]) -> bool {
+        let ((spans, bytes), limits) = (self.holders.size_of(pieces), &self.indexing.limits);
+        spans <= limits.patch_spans && bytes <= limits.patch_bytes()
+    }
+
+    fn is_oversized(&self, pieces: &[Piece]) -> bool {
+        !self.fits(pieces) || self.holders.size_of(pieces).0 > self.indexing.limits.split_spans
+    }
+
+    /// Returns true if a patch would copy a large piece that is in a patch already.
+    fn is_growing(&self, pieces: &[Piece]) -> bool {
+        pieces.iter().any(|it| {
+            it.spans() >= self.indexing.limits.settled_spans
+                && self.holders[it.holder].meta.compaction_level > 0
+        })
+    }
+
+    /// Lists `trace`, and patches those of its `pieces` that need it. `doubt` has the times of corrupt
+    /// blocks that may have further ones.
+    async fn list(
+        &self,
+        mut trace: SplitTrace,
+        mut pieces: Vec<Piece>,
+        doubt: Option<&Ranges>,
+        found: &mut Found,
+    ) -> Result<()> {
+        let mut times = trace.times.ranges().to_vec();
+        for piece in &pieces {
+            times.push(piece.seconds.clone());
+            times.extend(piece.may_lack_starts.then_some(0..1));
+            let arrived = self.holders[piece.holder].meta.created_unix_nano;
+            trace.arrived_unix_nano = trace.arrived_unix_nano.max(arrived);
+        }
+        times.extend(doubt.iter().flat_map(|it| it.ranges().to_vec()));
+        trace.times = times.into_iter().collect::<Ranges>().coarsened(LISTED_TIMES_MAX);
+        if doubt.is_some() || self.holders.new_stage_nanos() > 0 {
+            // Duplicates cannot be removed now, so queries must look for them in all blocks.
+            trace.distinct_spans = trace.distinct_spans.filter(|_| pieces.is_empty());
+        } else if trace.distinct_spans.is_some() || self.is_oversized(&pieces) {
+            let before = trace.distinct_spans;
+            self.finder.mark(self.holders, &mut pieces, before.is_some()).await?;
+            let new = pieces
+                .iter()
+                .filter(|it| before.is_none() || self.holders[it.holder].serial.is_none());
+            let spans = before.unwrap_or(0) + new.map(Piece::distinct_spans).sum::<u64>();
+            if spans.checked_ilog2() > before.and_then(u64::checked_ilog2) {
+                tracing::warn!(tenant = %self.indexing.tenant, trace_id = %format!("{:032x}", trace.id), spans, "a trace is oversized, and stays split across blocks; look for a leaked trace context in the services that send it");
+            }
+            trace.distinct_spans = Some(spans);
+            found.traces.extend(
+                pieces.into_iter().filter(|it| !it.duplicates.is_empty()).map(|it| vec![it]),
+            );
+        } else {
+            drop_settled(&mut pieces, self.indexing.limits.settled_spans);
+            found.traces.extend((pieces.len() > 1).then_some(pieces));
+        }
+        found.listed.push(trace);
+        Ok(())
+    }
+}

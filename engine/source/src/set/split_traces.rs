@@ -1,0 +1,120 @@
+//! The split traces of a [`SourceSet`]: the rows that its sources leave to a merge, and the merges.
+
+use std::{ops::Range, sync::Arc};
+
+use skein_base::{error::Result, memory::Pool};
+use skein_catalog::ranges::Ranges;
+use tokio::sync::OnceCell;
+
+use super::{Opened, SourceKind, SourceSet};
+use crate::{
+    SourceRef,
+    scan_plan::{ScanPlan, union_of},
+    split::{Projection, SplitTraces, visit_common},
+    stats::ScanMetrics,
+};
+
+impl SourceSet {
+    /// Returns the traces that this set merges. Errors: those of opening the sources.
+    pub async fn split_traces(&self) -> Result<&SplitTraces> {
+        self.sources().await?;
+        let hidden = self.hidden().await?;
+        Ok(self.split_traces.get_or_init(|| {
+            let mut ids = union_of(self.plan.split.iter().map(|split| &split.traces));
+            ids.retain(|&id| !hidden.has(id));
+            SplitTraces::of(ids, self.opened().parts.clone())
+        }))
+    }
+
+    /// Returns the [number](Self::number_of) that the sources of all merge batches have.
+    pub fn merged_number(&self) -> usize {
+        self.plan.source_count() + 1
+    }
+
+    /// Merges some of the [`split_traces`](Self::split_traces) into the only source of a new set.
+    /// Errors: those of the sources, `Exhausted`.
+    pub async fn merge_batch(
+        &self,
+        traces: &[usize],
+        projection: Projection<'_>,
+        metrics: &ScanMetrics,
+        pool: &Pool,
+    ) -> Result<Arc<Self>> {
+        let (split, cache) = (self.split_traces().await?, self.resolver.split_cache());
+        let (source, digest) = split.merge_cached(traces, projection, cache, metrics, pool).await?;
+        let kind =
+            SourceKind::Merged(traces.iter().all(|&it| !split.is_live(it)).then_some(digest));
+        let opened = OnceCell::new_with(Some(Opened::new(vec![(kind, source)], Arc::default())));
+        let scan_batch = (self.merged_number(), Vec::new());
+        Ok(Arc::new(Self {
+            opened,
+            scan_batch,
+            ..self.over(ScanPlan::empty(self.tenant().clone()))
+        }))
+    }
+
+    /// Works like [`merge_batch`](Self::merge_batch) for the traces `ids`, and returns the source.
+    pub async fn merge_ids(
+        &self,
+        ids: &[u128],
+        projection: Projection<'_>,
+        metrics: &ScanMetrics,
+        pool: &Pool,
+    ) -> Result<SourceRef> {
+        let (split, cache) = (self.split_traces().await?, self.resolver.split_cache());
+        let traces = split.within(&Ranges::from_iter([crate::indexed::ALL_SECONDS]), Some(ids));
+        Ok(split.merge_cached(&traces, projection, cache, metrics, pool).await?.0)
+    }
+
+    /// Returns a set for a scan of single spans in `seconds`, which merges only traces with duplicates.
+    /// `self` must not be a query shard. Errors: those of the sources, `Exhausted`.
+    pub async fn for_single_spans(
+        self: &Arc<Self>,
+        seconds: Range<u64>,
+        pool: &Pool,
+    ) -> Result<Arc<Self>> {
+        let Some(split) = &self.plan.split else { return Ok(self.clone()) };
+        let fetched;
+        let split = if self.opened.initialized() {
+            self.split_traces().await?
+        } else {
+            let parts = self.resolver.resolve_span_keys(&self.plan).await?;
+            fetched = SplitTraces::of(union_of([&split.traces]), parts.into());
+            &fetched
+        };
+        let traces = split.within(&Ranges::from_iter([seconds]), None);
+        let merged = split
+            .with_duplicates(&traces, self.resolver.split_cache(), &self.metrics, pool)
+            .await?;
+        let mut plan = self.plan.clone();
+        plan.merge_only(split, &merged);
+        let opened = OnceCell::new_with(self.opened.get().map(|it| {
+            Opened::new(
+                it.kinds.iter().cloned().zip(it.sources.clone()).collect(),
+                it.parts.clone(),
+            )
+        }));
+        let (outline, metrics) = (self.outline.clone(), self.metrics.clone());
+        Ok(Arc::new(Self { opened, outline, metrics, ..self.over(plan) }))
+    }
+
+    /// Returns the rows of source `at` that are merged, or are duplicates, in any order.
+    pub(super) fn rows_read_elsewhere(&self, at: usize, source: &SourceRef) -> Vec<Range<usize>> {
+        let id = match *self.kind(at) {
+            SourceKind::Live => self.plan.live[at].id,
+            SourceKind::Block(id) => id,
+            SourceKind::Merged(_) => return Vec::new(),
+        };
+        let (index, mut rows) = (source.traces(), Vec::new());
+        let skipped = self.skipped_traces.get_or_init(|| self.plan.skipped_traces());
+        visit_common(skipped, index.ids(), |_, at| rows.push(index.range(at)));
+        for duplicates in self.plan.duplicates.iter().filter(|it| it.source == id) {
+            let Some(trace) = index.rows_of(u128::from_be_bytes(duplicates.trace.0)) else {
+                continue;
+            };
+            let row = |own: u64| trace.start.saturating_add(own as usize).min(trace.end);
+            rows.extend(duplicates.rows.ranges().iter().map(|own| row(own.start)..row(own.end)));
+        }
+        rows
+    }
+}

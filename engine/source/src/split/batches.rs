@@ -1,0 +1,85 @@
+//! Divides split traces into merge batches, each of which fits into a bounded amount of memory.
+//!
+//! A row group is read once for each batch that has a part in it. So a batch has traces that start
+//! together and whose parts lie equally far apart: otherwise a few long traces would make every batch read all
+//! row groups. Batches end at round times, so a new span changes only the batch of its own trace.
+
+use std::cell::OnceCell;
+
+use skein_base::memory::Pool;
+
+use super::{Projection, SplitTraces, merge::columns_of, parts::Part};
+
+/// A batch takes at most this fraction of the memory of all queries, and at most so many bytes.
+const MEMORY_DIVISOR: usize = 12;
+const BYTES_MAX: usize = 64 << 20;
+
+/// The memory of a merged span besides the columns that were read for it.
+const SPAN_BYTES: usize = 200;
+
+/// Traces with live spans are merged again for each version of these. Others share a batch with them
+/// only if all are smaller than this.
+const MIXED_BYTES_MAX: usize = 4 << 20;
+
+/// Traces whose row groups lie within about 34 s form the first class. Each further class is eight times as long.
+const FIRST_CLASS_BITS: u32 = 35;
+const CLASS_BITS: u32 = 3;
+
+/// The bit of a sort key that marks a trace with live spans. The class and the start follow.
+const LIVE_BIT: u32 = 127;
+
+impl SplitTraces {
+    /// Divides `traces` into batches for a merge of `projection` in `pool`. The result does not depend
+    /// on how much of the pool is free.
+    pub fn batches(
+        &self,
+        traces: &[usize],
+        projection: Projection<'_>,
+        pool: &Pool,
+    ) -> Vec<Vec<usize>> {
+        let bytes_max = pool.limit().map_or(BYTES_MAX, |it| BYTES_MAX.min(it / MEMORY_DIVISOR));
+        let row_bytes = vec![OnceCell::new(); self.sources.len()];
+        let bytes = |part: &Part| {
+            let of_row = row_bytes[part.source as usize].get_or_init(|| {
+                let (source, group) = (&self.source_of(part).spans, part.group as usize);
+                let (columns, events) = columns_of(source, projection);
+                let read = source.read_bytes(group, &columns, &events, None);
+                SPAN_BYTES + 2 * read / source.row_groups()[group].rows.max(1) as usize
+            });
+            of_row * part.rows as usize
+        };
+        let entry = |&trace: &usize| {
+            (self.sort_key(trace), self.parts(trace).iter().map(bytes).sum(), trace)
+        };
+        let mut sorted: Vec<(u128, usize, usize)> = traces.iter().map(entry).collect();
+        sorted.sort_unstable();
+        let (mut batches, mut left) = (Vec::new(), vec![&sorted[..]]);
+        while let Some(own @ [first, ..]) = left.pop() {
+            let bit = (first.0 ^ own[own.len() - 1].0).checked_ilog2();
+            let most =
+                if bit == Some(LIVE_BIT) { bytes_max.min(MIXED_BYTES_MAX) } else { bytes_max };
+            match bit.filter(|_| own.iter().map(|it| it.1).sum::<usize>() > most) {
+                None => batches.push(own.iter().map(|it| it.2).collect()),
+                Some(bit) => left.extend(<[_; 2]>::from(
+                    own.split_at(own.partition_point(|it| it.0 >> bit & 1 == 0)),
+                )),
+            }
+        }
+        batches
+    }
+
+    fn sort_key(&self, trace: usize) -> u128 {
+        // A span that arrives late has an early start, but the other spans of its row group do not.
+        let newest =
+            |it: &Part| self.source_of(it).spans.row_groups()[it.group as usize].trace_start_max;
+        let arrivals = || self.parts(trace).iter().map(newest);
+        let (first, last) = (arrivals().min().unwrap_or(0), arrivals().max().unwrap_or(0));
+        let class = ((last - first) >> FIRST_CLASS_BITS)
+            .checked_ilog2()
+            .map_or(0, |it| it / CLASS_BITS + 1);
+        u128::from(self.is_live(trace)) << LIVE_BIT
+            | u128::from(class) << 96
+            | u128::from(self.times(trace).0) << 32
+            | trace as u128
+    }
+}

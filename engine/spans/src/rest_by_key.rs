@@ -1,0 +1,236 @@
+//! The rest of a row group, grouped by key.
+//!
+//! The rest has the rare attributes span by span, which suits readers of whole spans. A condition on
+//! one key would have to decode all other keys. So a block with many rare keys also stores them by
+//! key, in *buckets* that can be read alone. Earlier versions ignore this copy. See "Columns" in
+//! `engine/FORMAT.md`.
+
+use std::{ops::Range, sync::Arc};
+
+use arrow::{
+    array::{Array, ArrayRef, BinaryArray, BinaryBuilder},
+    buffer::{BooleanBuffer, NullBuffer, OffsetBuffer},
+};
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+use skein_base::error::{Error, Result};
+use twox_hash::XxHash64;
+
+use crate::{
+    gather::OrderedSpans,
+    otlp::wire::{bytes_field_length, key_values, read_varint, write_bytes_field, write_varint},
+    schema::{LARGE_VALUE_BYTES, RestScope},
+};
+
+/// A block gets the copy if its rest has this many keys, or large values beside other keys.
+const KEYS_MIN: usize = 64;
+const LARGE_BYTES_MIN: usize = 256 << 10;
+
+/// These two are a part of the block format.
+const ROWS_PER_BUCKET: usize = 4096;
+const BUCKETS_MAX: usize = 32;
+
+/// Returns the hash of a key. It is stored, and must never change.
+pub fn key_hash(key: &[u8]) -> u64 {
+    XxHash64::oneshot(0, key)
+}
+
+/// Returns the number of buckets in a row group with `rows` rows. They are its first rows.
+pub fn bucket_count(rows: usize) -> usize {
+    (rows / ROWS_PER_BUCKET).clamp(1, BUCKETS_MAX)
+}
+
+/// Returns the bucket of a key in a row group with `rows` rows.
+pub fn bucket_of(hash: u64, rows: usize) -> usize {
+    (hash % bucket_count(rows) as u64) as usize
+}
+
+/// Returns true if a block of `spans` should have the copy.
+pub fn is_useful(spans: &OrderedSpans) -> bool {
+    let sizes = || spans.rests().map(|(_, rest)| rest.len()).filter(|&it| it >= LARGE_VALUE_BYTES);
+    spans.schema.demoted.len() >= KEYS_MIN
+        || sizes().sum::<usize>() >= LARGE_BYTES_MIN
+        || spans.rest_keys(RestScope::Span).len() >= KEYS_MIN
+}
+
+/// The values of one key in a row group.
+#[derive(Debug, Clone, Copy)]
+pub struct KeyEntry<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    rows: &'a [u8],
+    values: &'a [u8],
+}
+
+impl<'a> KeyEntry<'a> {
+    /// Returns the entries of a bucket. Errors: `Data`.
+    pub fn all_of(mut bucket: &'a [u8]) -> Result<Vec<Self>> {
+        let mut entries = Vec::new();
+        while !bucket.is_empty() {
+            let mut next = || {
+                take_bytes(&mut bucket)
+                    .ok_or_else(|| Error::data("a bucket of rare attributes is truncated"))
+            };
+            entries.push(Self { key: next()?, rows: next()?, values: next()? });
+        }
+        Ok(entries)
+    }
+
+    /// Returns the row of each value, ascending.
+    pub fn rows(&self) -> impl Iterator<Item = usize> + use<'a> {
+        let (mut left, mut row) = (self.rows, 0_usize);
+        std::iter::from_fn(move || {
+            row = row.checked_add(take_number(&mut left)?)?;
+            Some(row)
+        })
+    }
+
+    /// Returns false if the values are too large to be stored twice. Then only the rest has them.
+    pub fn has_values(&self) -> bool {
+        !self.values.is_empty()
+    }
+
+    /// Returns the `AnyValue` messages.
+    pub fn values(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let mut left = self.values;
+        std::iter::from_fn(move || take_bytes(&mut left))
+    }
+}
+
+fn take_number(bytes: &mut &[u8]) -> Option<usize> {
+    let (number, used) = read_varint(bytes).ok()?;
+    *bytes = &bytes[used..];
+    usize::try_from(number).ok()
+}
+
+fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = take_number(bytes)?;
+    bytes.split_off(..length)
+}
+
+fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    write_varint(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+/// A rest column in memory, grouped by key.
+#[derive(Debug)]
+pub struct RestByKey<'a> {
+    rows: usize,
+    /// Each key with the range of its `values`.
+    keys: Vec<(&'a [u8], Range<usize>)>,
+    values: Vec<(u32, &'a [u8])>,
+}
+
+impl<'a> RestByKey<'a> {
+    /// Groups the attributes of `rest`. Cost: a hash look-up per value.
+    pub fn of(rest: &'a BinaryArray) -> Self {
+        let mut numbers: HashMap<&[u8], u32, FixedState> = HashMap::default();
+        let (mut keys, mut found) = (Vec::new(), Vec::new());
+        for (message, row) in rest.iter().zip(0..) {
+            for pair in key_values(message.unwrap_or_default(), 1) {
+                let number = *numbers.entry(pair.key).or_insert_with(|| {
+                    keys.push((pair.key, 0..0));
+                    keys.len() as u32 - 1
+                });
+                keys[number as usize].1.end += 1;
+                found.push((number, row, pair.value.unwrap_or_default()));
+            }
+        }
+        let mut next = 0;
+        for (_, range) in &mut keys {
+            next += std::mem::replace(range, next..next).end;
+        }
+        let mut values = vec![Default::default(); found.len()];
+        for (number, row, value) in found {
+            let range = &mut keys[number as usize].1;
+            values[range.end] = (row, value);
+            range.end += 1;
+        }
+        keys.sort_unstable_by_key(|(key, _)| *key);
+        Self { rows: rest.len(), keys, values }
+    }
+
+    /// Returns the keys in ascending order, each with its rows and `AnyValue` messages.
+    pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], &[(u32, &'a [u8])])> {
+        self.keys.iter().map(|(key, range)| (*key, &self.values[range.clone()]))
+    }
+
+    /// Returns the stored form.
+    pub fn column(&self) -> ArrayRef {
+        let (mut buckets, mut scratch) = (vec![Vec::new(); bucket_count(self.rows)], Vec::new());
+        for (key, values) in self.iter() {
+            let (bucket, mut last) = (&mut buckets[bucket_of(key_hash(key), self.rows)], 0);
+            put_bytes(bucket, key);
+            scratch.clear();
+            for &(row, _) in values {
+                write_varint(&mut scratch, (row - std::mem::replace(&mut last, row)).into());
+            }
+            put_bytes(bucket, &scratch);
+            scratch.clear();
+            if values.iter().map(|(_, value)| value.len()).sum::<usize>()
+                < values.len() * LARGE_VALUE_BYTES
+            {
+                values.iter().for_each(|(_, value)| put_bytes(&mut scratch, value));
+            }
+            put_bytes(bucket, &scratch);
+        }
+        let mut column = BinaryBuilder::new();
+        buckets.iter().for_each(|bucket| column.append_value(bucket));
+        column.append_nulls(self.rows - buckets.len());
+        Arc::new(column.finish())
+    }
+}
+
+/// Builds a rest column from attributes in any order of rows. Those of one row keep their order.
+#[derive(Debug, Default)]
+pub struct RestBuilder {
+    bytes: Vec<u8>,
+    /// The row and the length of each piece of `bytes`.
+    pieces: Vec<(u32, u32)>,
+}
+
+impl RestBuilder {
+    /// Adds an attribute. `value` is an `AnyValue` message.
+    #[inline]
+    pub fn add(&mut self, row: usize, key: &[u8], value: &[u8]) {
+        let (before, out) = (self.bytes.len(), &mut self.bytes);
+        out.push(1 << 3 | 2);
+        write_varint(out, (bytes_field_length(key.len()) + bytes_field_length(value.len())) as u64);
+        write_bytes_field(out, 1, key);
+        write_bytes_field(out, 2, value);
+        self.pieces.push((row as u32, (out.len() - before) as u32));
+    }
+
+    /// Adds attributes that have the form of the rest.
+    #[inline]
+    pub fn add_fields(&mut self, row: usize, fields: &[u8]) {
+        self.bytes.extend_from_slice(fields);
+        self.pieces.push((row as u32, fields.len() as u32));
+    }
+
+    /// Returns a column with `rows` rows. Errors: `Data` for a row beyond these, `Exhausted`.
+    pub fn finish(self, rows: usize) -> Result<ArrayRef> {
+        if i32::try_from(self.bytes.len()).is_err() {
+            return Err(Error::exhausted("the rare attributes of a row group exceed 2 GiB"));
+        }
+        let mut offsets = vec![0_i32; rows + 1];
+        for &(row, length) in &self.pieces {
+            let own = offsets[..rows].get_mut(row as usize);
+            *own.ok_or_else(|| Error::data("a rare attribute lies outside its row group"))? +=
+                length as i32;
+        }
+        let valid = BooleanBuffer::collect_bool(rows, |row| offsets[row] > 0);
+        (1..=rows).for_each(|row| offsets[row] += offsets[row - 1]);
+        let (mut bytes, mut left) = (vec![0; self.bytes.len()], &self.bytes[..]);
+        // Each offset moves from the end of its row to the start.
+        for &(row, length) in self.pieces.iter().rev() {
+            let piece;
+            (left, piece) = left.split_at(left.len() - length as usize);
+            offsets[row as usize] -= length as i32;
+            bytes[offsets[row as usize] as usize..][..piece.len()].copy_from_slice(piece);
+        }
+        let offsets = OffsetBuffer::new(offsets.into());
+        Ok(Arc::new(BinaryArray::try_new(offsets, bytes.into(), Some(NullBuffer::new(valid)))?))
+    }
+}

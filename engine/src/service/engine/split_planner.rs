@@ -1,0 +1,311 @@
+//! Decides what a query does with each split trace.
+//!
+//! | trace | query on single spans | any other query |
+//! |---|---|---|
+//! | ordinary | read in place | merged |
+//! | with a span in several parts | merged | merged |
+//! | oversized | read in place, without its duplicates | the same, and the response says so |
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use skein_base::{error::Result, memory::Pool, tenant::TenantId};
+use skein_blocks::open_block::OpenBlock;
+use skein_catalog::{
+    lookback::{first_in_lookback, may_miss_splits},
+    manifest::Manifest,
+    ranges::Ranges,
+    segment::IndexedBlock,
+};
+use skein_query::MetricsRequest;
+use skein_series::evaluate::parse_request;
+use skein_source::{
+    indexed::{ALL_SECONDS, IndexedPart},
+    scan_plan::{DuplicateRows, LiveRef, ScanPlan, SplitPlan, TraceIds, trace_ids},
+    split::{OversizedTrace, PartSource, SplitTraces, add_common},
+    stats::ScanMetrics,
+};
+use skein_spans::TraceId;
+
+use super::{
+    head_blocks::HeadBlocks,
+    index_lookup::{LiveIds, oversized_in},
+    sources::Core,
+};
+
+/// What a query must see together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Evaluated {
+    /// Each span alone.
+    Spans,
+    /// Whole traces.
+    Traces,
+}
+
+impl Evaluated {
+    /// Returns what a metrics query must see. Errors: `Invalid` if it is no valid metrics query.
+    pub fn by(request: &MetricsRequest) -> Result<Self> {
+        let (query, detail) = parse_request(request)?;
+        let is_single = skein_plan::single_spans::counts_single_spans(&query, &detail);
+        Ok(if is_single { Self::Spans } else { Self::Traces })
+    }
+}
+
+/// The sources of one query.
+pub(super) struct SplitPlanner<'a> {
+    pub(super) core: &'a Core,
+    pub(super) tenant: &'a TenantId,
+    pub(super) manifest: Option<&'a Manifest>,
+    /// The Unix seconds that the query asks about.
+    pub(super) times: Ranges,
+    pub(super) live: &'a [LiveIds<'a>],
+    pub(super) head_blocks: HeadBlocks<'a>,
+    pub(super) blocks: &'a [Arc<OpenBlock>],
+    pub(super) metrics: &'a ScanMetrics,
+    pub(super) pool: Pool,
+}
+
+/// What planning has found besides the plan.
+#[derive(Debug)]
+pub(super) struct SplitFacts {
+    /// The oversized traces in the time range.
+    pub(super) oversized: TraceIds,
+    /// True if each trace is certainly read whole.
+    pub(super) has_whole_traces: bool,
+    /// Keeps the indexed blocks of split traces open for the resolver.
+    _holders: Vec<PartSource>,
+}
+
+impl SplitPlanner<'_> {
+    /// Sets the split traces, the duplicates and the indexed blocks of `plan`. Cost: reads indexes, and
+    /// the span ids of parts that may have new duplicates. Errors: those of the sources, `Exhausted`.
+    pub(super) async fn plan(
+        &self,
+        evaluated: Evaluated,
+        plan: &mut ScanPlan,
+    ) -> Result<SplitFacts> {
+        let spans_max = self.core.index.whole_spans_max;
+        let known = self.manifest.map(|it| oversized_in(it, spans_max)).unwrap_or_default();
+        let candidates = self.indexed_candidates(&known).await?;
+        let mut ids = self.core.splits.find(self.tenant, self.live, self.blocks);
+        ids.extend(candidates.iter().map(|(id, _)| id));
+        ids.retain(|id| known.binary_search(id).is_err());
+        ids.sort();
+        ids.dedup();
+        let stored: Vec<PartSource> =
+            self.blocks.iter().map(|it| PartSource::of(it.clone())).collect();
+        let mut unindexed = stored.clone();
+        if evaluated == Evaluated::Spans {
+            unindexed.extend(self.live_parts(&ids, Evaluated::Spans).await?);
+        }
+        let holders = self.holders(&candidates, &unindexed, evaluated).await?;
+        let split = SplitTraces::of(ids, [&holders[..], &unindexed].concat().into());
+        let all = (0..split.ids().len()).filter(|&trace| self.is_split(&split, trace));
+        let (large, mut merged): (Vec<usize>, Vec<usize>) =
+            all.partition(|&it| split.stored_spans(it) > spans_max);
+        if evaluated == Evaluated::Spans {
+            merged.retain(|&trace| self.touches(&split, trace));
+            merged = split
+                .with_duplicates(&merged, &self.core.caches.split, self.metrics, &self.pool)
+                .await?;
+        }
+        let mut taken = split.indexed_rows(merged.iter().copied());
+        let merged: Vec<u128> = merged.into_iter().map(|trace| split.ids()[trace]).collect();
+        if !merged.is_empty() {
+            let (live, blocks) = (
+                self.live_with(&merged).into_iter().map(|it| it.0).collect(),
+                plan.blocks[..].into(),
+            );
+            plan.split = Some(SplitPlan { traces: trace_ids(merged), live, blocks });
+        }
+        let large: BTreeSet<u128> =
+            large.into_iter().map(|it| split.ids()[it]).chain(known.iter().copied()).collect();
+        let unindexed =
+            [stored, self.live_parts(&Vec::from_iter(large.clone()), Evaluated::Traces).await?]
+                .concat();
+        let mut oversized = Vec::new();
+        for id in large {
+            let holders = known.binary_search(&id).is_err().then_some(&holders[..]);
+            if self
+                .skip_duplicates(id, &unindexed, holders, &mut taken, &mut plan.duplicates)
+                .await?
+            {
+                oversized.push(id);
+            }
+        }
+        plan.indexed = self
+            .manifest
+            .and_then(|it| IndexedPart::of(it, self.times.clone(), taken))
+            .map(Arc::new);
+        let has_whole_traces =
+            evaluated == Evaluated::Traces && oversized.is_empty() && !self.may_miss_splits(plan);
+        Ok(SplitFacts { oversized: trace_ids(oversized), has_whole_traces, _holders: holders })
+    }
+
+    fn touches(&self, split: &SplitTraces, trace: usize) -> bool {
+        let (start, end) = split.times(trace);
+        self.times.overlaps(&Ranges::seconds(start, end))
+    }
+
+    fn is_split(&self, split: &SplitTraces, trace: usize) -> bool {
+        let stored = split.places(trace).filter(|(it, _)| it.version.is_none()).count();
+        let live = self.live.iter().filter(|it| it.1.binary_search(&split.ids()[trace]).is_ok());
+        stored > 1 || stored + live.count() > 1
+    }
+
+    fn may_miss_splits(&self, plan: &ScanPlan) -> bool {
+        self.manifest.zip(plan.indexed.as_ref()).is_some_and(|(manifest, part)| {
+            let is_indexed = self.live.is_empty() && self.blocks.is_empty();
+            let near = if is_indexed {
+                0
+            } else {
+                first_in_lookback(manifest, self.core.index.lookback_bytes)
+            };
+            may_miss_splits(manifest, &part.segments, near)
+        })
+    }
+
+    /// Returns the head blocks with some of the traces `ids`, each with these traces.
+    fn live_with(&self, ids: &[u128]) -> Vec<(LiveRef, Vec<u128>)> {
+        let own = |(name, all): &LiveIds<'_>| {
+            let mut own = Vec::new();
+            add_common(ids, all, &mut own);
+            (!own.is_empty()).then(|| (name.clone(), own))
+        };
+        self.live.iter().filter_map(own).collect()
+    }
+
+    async fn live_parts(&self, ids: &[u128], evaluated: Evaluated) -> Result<Vec<PartSource>> {
+        let wanted = self.live_with(ids);
+        let opening: Vec<_> = wanted
+            .iter()
+            .map(|(name, ids)| self.head_blocks.parts(self.tenant, name, ids, evaluated))
+            .collect();
+        Ok(futures::future::try_join_all(opening).await?.concat())
+    }
+
+    /// Returns traces with the serials of indexed blocks that may have a part, but not the `oversized`.
+    async fn indexed_candidates(&self, oversized: &[u128]) -> Result<Vec<(u128, u64)>> {
+        let Some(manifest) = self.manifest else { return Ok(Vec::new()) };
+        let (index, everywhere) = (&self.core.index, Ranges::from_iter([ALL_SECONDS]));
+        let lists = || {
+            self.live
+                .iter()
+                .map(|it| it.1)
+                .chain(self.blocks.iter().map(|it| it.index().traces.ids()))
+        };
+        let listed = manifest.split.iter().filter(|it| {
+            it.times.meets(&self.times) || lists().any(|ids| ids.binary_search(&it.id).is_ok())
+        });
+        let listed: Vec<u128> =
+            listed.map(|it| it.id).filter(|id| oversized.binary_search(id).is_err()).collect();
+        let (mut found, of_listed) = futures::try_join!(
+            index.candidates(self.tenant, manifest, self.live, self.blocks, oversized),
+            index.candidates_in(self.tenant, manifest, &listed, &everywhere)
+        )?;
+        found.extend(of_listed);
+        found.sort_unstable();
+        found.dedup();
+        Ok(found)
+    }
+
+    /// Opens the blocks of `candidates`. A query on single spans needs only those that may have duplicates.
+    async fn holders(
+        &self,
+        candidates: &[(u128, u64)],
+        unindexed: &[PartSource],
+        evaluated: Evaluated,
+    ) -> Result<Vec<PartSource>> {
+        let Some(manifest) = self.manifest.filter(|_| !candidates.is_empty()) else {
+            return Ok(Vec::new());
+        };
+        let serials = Ranges::of(candidates.iter().map(|(_, serial)| *serial));
+        if evaluated == Evaluated::Traces {
+            return self.core.index.open(self.tenant, manifest, serials, &|_| true).await;
+        }
+        let by_trace: Vec<&[(u128, u64)]> = candidates.chunk_by(|a, b| a.0 == b.0).collect();
+        let split =
+            SplitTraces::of(by_trace.iter().map(|own| own[0].0).collect(), unindexed.into());
+        let listed: BTreeSet<u128> = manifest.split.iter().map(|trace| trace.id).collect();
+        let mut first_seconds: BTreeMap<u64, u64> = BTreeMap::new();
+        for (trace, own) in by_trace.into_iter().enumerate() {
+            let start = if listed.contains(&own[0].0) || split.may_lack_starts(trace) {
+                0
+            } else {
+                split.times(trace).0
+            };
+            for (_, serial) in own {
+                let first = first_seconds.entry(*serial).or_insert(u64::MAX);
+                *first = Ranges::seconds(start, start).start.min(*first);
+            }
+        }
+        let keep = |it: &IndexedBlock| {
+            it.times.meets(&self.times) && it.times.overlaps(&(first_seconds[&it.serial]..u64::MAX))
+        };
+        self.core.index.open(self.tenant, manifest, serials, &keep).await
+    }
+
+    /// Adds the duplicates of an oversized trace to `taken` and `duplicates`. Without `holders`, its
+    /// indexed spans are known to be distinct. Returns false if the trace is outside the time range.
+    async fn skip_duplicates(
+        &self,
+        id: u128,
+        unindexed: &[PartSource],
+        holders: Option<&[PartSource]>,
+        taken: &mut BTreeMap<u64, Ranges>,
+        duplicates: &mut Vec<DuplicateRows>,
+    ) -> Result<bool> {
+        let mut sources = [unindexed, holders.unwrap_or_default()].concat();
+        sources.retain(|it| {
+            !SplitTraces::of(vec![id], [it.clone()].into()).within(&self.times, None).is_empty()
+        });
+        if sources.is_empty() {
+            return Ok(self
+                .manifest
+                .iter()
+                .flat_map(|it| &it.split)
+                .any(|it| it.id == id && it.times.meets(&self.times)));
+        }
+        let trace = |sources| {
+            OversizedTrace::new(id, sources, &self.core.caches.split, self.metrics, &self.pool)
+        };
+        if let (Some(manifest), None) = (self.manifest, holders) {
+            let (index, seconds) = (&self.core.index, trace(sources.clone()).seconds().await?);
+            let serials = Ranges::of(
+                index
+                    .candidates_in(self.tenant, manifest, &[id], &seconds)
+                    .await?
+                    .into_iter()
+                    .map(|it| it.1),
+            );
+            let keep = |block: &IndexedBlock| {
+                block.times.meets(&seconds) && block.times.meets(&self.times)
+            };
+            sources.extend(index.open(self.tenant, manifest, serials, &keep).await?);
+        }
+        for (source, first_row, rows) in
+            trace(sources).duplicates(|it| holders.is_none() && it.serial.is_some()).await?
+        {
+            match source.serial {
+                None => duplicates.push(DuplicateRows {
+                    source: source.id,
+                    trace: TraceId(id.to_be_bytes()),
+                    rows,
+                }),
+                Some(serial) => {
+                    let own = taken.entry(serial).or_default();
+                    *own = own.with(
+                        &rows
+                            .ranges()
+                            .iter()
+                            .map(|it| first_row + it.start..first_row + it.end)
+                            .collect(),
+                    );
+                }
+            }
+        }
+        Ok(true)
+    }
+}
