@@ -26,7 +26,7 @@ MILLISECONDS_MIN = 0.1
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("corpus", type=Path, help="an uncompressed file of `skein bench corpus`")
+    parser.add_argument("corpus", type=Path, help="an uncompressed corpus of the shape `recorded`")
     parser.add_argument("--dir", type=Path, required=True, help="the folder for the data of both sides; a second run keeps ClickHouse's tables")
     parser.add_argument("--skein", default="skein", help="the program")
     parser.add_argument("--runs", type=int, default=7, help="how often each question is timed")

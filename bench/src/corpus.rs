@@ -1,5 +1,6 @@
-//! `skein bench corpus`: any number of spans, resampled from recorded traces.
+//! `skein bench corpus`: any number of spans, in one of two shapes.
 //!
+//! The default is [`fleet`] traffic. The other is resampled from recorded traces.
 //! The recordings give the shapes, services, names and timing of real traces, but have few
 //! attributes. Each trace of the corpus is a recorded one with new ids, stretched times, and
 //! attributes of realistic cardinality. All choices follow from the seed.
@@ -12,6 +13,7 @@
 //! | [`traces`] | makes one trace after another, and counts them for the truth file |
 //! | [`requests`] | writes spans in the order in which they end, as a collector would send them |
 
+mod fleet;
 mod requests;
 mod services;
 mod templates;
@@ -46,9 +48,12 @@ pub(super) struct Arguments {
     /// Output file, compressed if its name ends in .zst. FILE.truth.json describes its contents,
     /// and FILE.queries.txt is for `bench query --queries`. None of these files may already exist.
     file: PathBuf,
-    /// Directory with the recorded traces from Skein's repository.
-    #[arg(long, value_name = "DIR", default_value = "tests/data")]
-    from: PathBuf,
+    /// The kind of traffic. Default: fleet, or recorded with --from or --small.
+    #[arg(long, value_enum)]
+    shape: Option<Shape>,
+    /// Directory with the recorded traces from Skein's repository. Default: tests/data.
+    #[arg(long, value_name = "DIR", conflicts_with = "fleet")]
+    from: Option<PathBuf>,
     /// Minimum number of spans. The last trace is not truncated.
     #[arg(long, default_value_t = 2_000_000, value_parser = value_parser!(u64).range(1..))]
     spans: u64,
@@ -68,11 +73,35 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "SHARE", default_value_t = 0.03, value_parser = parse_share)]
     errors: f64,
     /// Omit most attributes and all logs to save disk space.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "fleet")]
     small: bool,
     /// Print the truth file.
     #[arg(long)]
     json: bool,
+    #[command(flatten, next_help_heading = "Fleet traffic")]
+    fleet: fleet::Options,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Shape {
+    /// Hundreds of services with their own attribute keys, whose traces arrive in parts.
+    Fleet,
+    /// Whole traces with a few dozen keys, resampled from recordings.
+    Recorded,
+}
+
+impl Arguments {
+    fn shape(&self) -> Shape {
+        self.shape.unwrap_or(if self.from.is_some() || self.small {
+            Shape::Recorded
+        } else {
+            Shape::Fleet
+        })
+    }
+
+    fn recordings(&self) -> &Path {
+        self.from.as_deref().unwrap_or(Path::new("tests/data"))
+    }
 }
 
 /// Writes the corpus, its truth and its queries. After an error none of the three files is left.
@@ -88,7 +117,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let mut truth_file = unfinished.create(&truth_path)?;
     let mut queries_file = unfinished.create(&queries_path)?;
 
-    let traces = Traces::new(arguments)?;
+    let traces =
+        (arguments.shape() == Shape::Recorded).then(|| Traces::new(arguments)).transpose()?;
     let truth = write(arguments, traces, file).map_err(writing(&arguments.file))?;
     let mut json = json!(truth);
     json["arguments"] = json!({
@@ -100,6 +130,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode> {
         "errors": arguments.errors,
         "small": arguments.small,
     });
+    if arguments.shape() == Shape::Fleet {
+        json["arguments"]["fleet"] = json!(arguments.fleet);
+    }
     let json = format!("{json:#}\n");
     truth_file.write_all(json.as_bytes()).map_err(writing(&truth_path))?;
     let queries = queries(arguments, &truth);
@@ -126,7 +159,7 @@ fn writing(path: &Path) -> impl Fn(io::Error) -> Error {
     }
 }
 
-fn write(arguments: &Arguments, traces: Traces<'_>, file: File) -> io::Result<Truth> {
+fn write(arguments: &Arguments, traces: Option<Traces<'_>>, file: File) -> io::Result<Truth> {
     let mut file = BufWriter::new(file);
     let truth = if arguments.file.extension().is_some_and(|ending| ending == "zst") {
         let mut encoder = zstd::Encoder::new(&mut file, 3)?;
@@ -141,10 +174,11 @@ fn write(arguments: &Arguments, traces: Traces<'_>, file: File) -> io::Result<Tr
 }
 
 fn write_requests(
-    mut traces: Traces<'_>,
+    traces: Option<Traces<'_>>,
     arguments: &Arguments,
     out: &mut dyn Write,
 ) -> io::Result<Truth> {
+    let Some(mut traces) = traces else { return fleet::write(arguments, out) };
     let mut requests = Requests::new(out, arguments.batch as usize, arguments.small);
     while let Some((start, spans)) = traces.next_trace() {
         requests.add(start, spans)?;
@@ -158,7 +192,8 @@ fn queries(arguments: &Arguments, truth: &Truth) -> String {
     let end = start + arguments.seconds;
     // Arrivals are random, so the last traces may begin after the end.
     let all = format!("{start} {}", end.max(truth.last_start_ns / SECOND) + 200);
-    QUERIES
+    let queries = if arguments.shape() == Shape::Fleet { fleet::QUERIES } else { QUERIES };
+    queries
         .replace("{all}", &all)
         .replace("{steps}", &format!("{start} {end} {}s", (arguments.seconds / 60).max(60)))
         .replace("{trace}", truth.needles.get(traces::NEEDLE).map_or("", String::as_str))

@@ -68,7 +68,7 @@ pub struct Arguments {
 
 #[derive(Subcommand)]
 enum What {
-    /// Generate a reproducible corpus of any size from recorded traces.
+    /// Generate a reproducible corpus of any size: fleet traffic, or resampled recordings.
     Corpus(corpus::Arguments),
     /// Benchmark ingestion, including flush and compaction.
     Ingest(Box<ingest::Arguments>),

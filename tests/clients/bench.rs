@@ -139,6 +139,41 @@ fn a_corpus_overwrites_nothing_and_leaves_nothing_after_an_error() {
 }
 
 #[test]
+fn a_server_finds_the_truth_of_a_fleet_and_answers_its_queries() {
+    let (dir, server) = (tempfile::tempdir().unwrap(), Server::start(json!({})));
+    let file = path_in(dir.path(), "fleet");
+    let habits = ["--leaked", "0.1", "--stalled", "0.1", "--resent", "0.1", "--errors", "0.2"];
+    let truth = report(&[&["corpus", &file, "--spans", "3000", "--json"], &habits[..]].concat());
+    let sent = send_to(&server, &file, &["--tenants", "1"]);
+    assert!(sent["spans"].as_u64() > truth["spans"].as_u64(), "some are resent");
+    let all = found(&server, "t0", "{ }", ALL_TIME);
+    assert_eq!(truth["traces"], all.len());
+    assert_eq!(
+        truth["spans"],
+        all.iter().map(|it| it["spanSet"]["matched"].as_u64().unwrap()).sum::<u64>()
+    );
+    assert_eq!(
+        truth["traces_with_error"],
+        found(&server, "t0", "{ status = error }", ALL_TIME).len()
+    );
+    let (url, queries) = (urls(&server).0, format!("{file}.queries.txt"));
+    let answers = report(&[
+        "query",
+        "--url",
+        &url,
+        "--tenant",
+        "t0",
+        "--queries",
+        &queries,
+        "--runs",
+        "1",
+        "--json",
+    ]);
+    let answers = answers.as_array().unwrap();
+    assert!(answers.len() > 10 && answers.iter().all(|it| it["error"].is_null()), "{answers:?}");
+}
+
+#[test]
 fn each_round_has_new_traces_in_its_own_time() {
     let (file, spans, traces) = small_recording();
     let server = Server::start(json!({}));

@@ -68,9 +68,9 @@ pub(super) struct Truth {
 #[derive(Serialize)]
 pub(super) struct Sample {
     #[serde(rename = "traceID")]
-    trace_id: String,
-    spans: usize,
-    errors: usize,
+    pub(super) trace_id: String,
+    pub(super) spans: usize,
+    pub(super) errors: usize,
 }
 
 #[derive(Serialize)]
@@ -103,7 +103,7 @@ impl<'a> Traces<'a> {
         let mut random = StdRng::seed_from_u64(arguments.seed);
         let (mut pools, mut traces_per_span) = (Vec::new(), Vec::new());
         for (name, share, limit) in MIX {
-            let pool = templates::sample(&arguments.from, name, limit, &mut random)?;
+            let pool = templates::sample(arguments.recordings(), name, limit, &mut random)?;
             traces_per_span.push(share * pool.len() as f64 / pool.iter().flatten().count() as f64);
             pools.push(pool);
         }

@@ -102,7 +102,7 @@ impl Weighted {
     }
 
     /// Returns weights by Zipf's law: a few numbers are frequent, and most are rare.
-    fn zipf(count: u32, exponent: f64) -> Self {
+    pub(super) fn zipf(count: u32, exponent: f64) -> Self {
         Self::new((1..=count).map(|rank| f64::from(rank).powf(-exponent)))
     }
 
