@@ -26,6 +26,7 @@ mod answer;
 mod engines;
 mod examples;
 mod fields;
+mod fleet;
 mod found;
 mod large_tenants;
 mod listings;

@@ -62,6 +62,12 @@ impl Dataset {
         for trace in 0..random.random_range(1..=6) {
             let id = trace_id(random, trace);
             let mut of_trace = random_trace(random, id);
+            // With so many keys, a block stores its rare attributes by key, and live spans lose columns.
+            if once_in(random, 12) {
+                of_trace[0]
+                    .attributes
+                    .extend((0..260).map(|key| (format!("team.{key}"), Value::Int(key))));
+            }
             repeat_some(random, &mut of_trace);
             spans.extend(of_trace);
         }

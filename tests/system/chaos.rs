@@ -124,7 +124,20 @@ impl Ledger {
         let middle = (self.start + window * WINDOW_SECONDS + WINDOW_SECONDS / 2) * 1_000_000_000;
         let span = |trace: TraceId, number: u64| {
             let id = part * SPANS_PER_REQUEST + number + 1;
-            otlp::span(trace, id, id.min(2) - 1, "work", middle + id * 1000, 500)
+            let key = |key| {
+                otlp::attribute(&format!("team{}.key{id}.{key}", window % 50), otlp::text("value"))
+            };
+            Span {
+                attributes: (0..4).map(key).collect(),
+                ..otlp::span(
+                    trace,
+                    window << 8 | id,
+                    if id == 1 { 0 } else { window << 8 | 1 },
+                    "work",
+                    middle + id * 1000,
+                    500,
+                )
+            }
         };
         let of_trace = |trace| (0..SPANS_PER_REQUEST).map(move |number| span(trace, number));
         traces(window).into_iter().flat_map(of_trace).collect()
@@ -234,10 +247,10 @@ impl Ledger {
     }
 }
 
-/// Returns the traces of a window: between 5 and 14.
+/// Returns the traces of a window: between 5 and 14 of its own, and one that all windows continue.
 fn traces(window: u64) -> Vec<TraceId> {
     let id = |number: u64| (u128::from(window + 1) << 64 | u128::from(number + 1)).to_be_bytes();
-    (0..5 + window * 7 % 10).map(id).collect()
+    (0..5 + window * 7 % 10).map(id).chain([[0xee; 16]]).collect()
 }
 
 fn tenant_of(window: u64) -> String {

@@ -201,8 +201,12 @@ fn ingester(
 fn compactor(parts: SchedulerParts, stop: watch::Receiver<bool>) -> Scheduler {
     let SchedulerParts { store, catalog, clock, settings, metrics, .. } = parts.clone();
     // With the usual share, segments of a few spans would have no rollups.
-    let limits =
-        JobLimits { rollup_fraction: 1e9, tables: TableLimits::ALWAYS, ..JobLimits::of(&settings) };
+    let limits = JobLimits {
+        settled_spans: 3,
+        rollup_fraction: 1e9,
+        tables: TableLimits::ALWAYS,
+        ..JobLimits::of(&settings)
+    };
     let (segments, scheduler) = (catalog.segments(&store), Scheduler::new(parts));
     let runner = JobRunner::new(store, catalog, clock, limits, metrics);
     let metrics = WorkerMetrics::new(&Registry::new()).unwrap();

@@ -26,6 +26,10 @@ pub fn amount_of(span: &Span) -> i64 {
 
 /// Returns the span as it is sent. Its attributes are sorted.
 pub fn otlp_span(trace: u128, user: &str, span: &Span) -> otlp::Span {
+    // Lists have no column, and a block with so many keys without one also stores them by key.
+    let list = || Value::ArrayValue(skein_proto::otlp::common::v1::ArrayValue::default());
+    let rare = (0..if span.id.is_multiple_of(16) { 64 } else { 0 })
+        .map(|key| attribute(&format!("x.{}.{key:02}", span.id), list()));
     otlp::Span {
         trace_id: trace.to_be_bytes().into(),
         span_id: span.id.to_be_bytes().into(),
@@ -42,7 +46,10 @@ pub fn otlp_span(trace: u128, user: &str, span: &Span) -> otlp::Span {
         attributes: vec![
             attribute("amount", Value::IntValue(amount_of(span))),
             attribute(USER, Value::StringValue(user.into())),
-        ],
+        ]
+        .into_iter()
+        .chain(rare)
+        .collect(),
         ..otlp::Span::default()
     }
 }
