@@ -10,7 +10,7 @@ use std::{
 use object_store::memory::InMemory;
 use skein_base::{
     tenant::TenantId,
-    time::{Intervals, Window},
+    time::{Window, intervals::Intervals},
 };
 use skein_compact::jobs::TableLimits;
 use skein_engine::service::{
@@ -89,7 +89,7 @@ fn arrivals(random: &mut Random, minutes: usize) -> Vec<Vec<Span>> {
             for id in root..root + spans {
                 let start = START + minute as u64 * MINUTE + (random.below(50 * SECOND) | 1);
                 let mut span =
-                    otlp::span(trace, id, if id == root { 0 } else { root }, "work", start, 1000);
+                    otlp::span(trace.0, id, if id == root { 0 } else { root }, "work", start, 1000);
                 span.status = random.one_in(6).then(|| Status { code: 2, ..Status::default() });
                 let first = random.below(20);
                 span.attributes.extend(
@@ -215,7 +215,7 @@ fn each_span_counts_once_while_parts_and_resends_arrive_and_are_indexed() {
                 for (statement, warns) in [
                     (sizes, false),
                     (
-                        "SELECT max(depth) FROM trace('eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee')",
+                        "SELECT max(root_name) FROM trace('eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee')",
                         was_oversized,
                     ),
                 ] {
@@ -250,9 +250,9 @@ fn a_trace_that_never_ends_costs_queries_and_indexing_only_its_new_spans() {
     let mut costs = Vec::new();
     wait(async {
         for minute in 0..12 {
-            let span = |trace, id| {
+            let span = |trace: TraceId, id| {
                 otlp::span(
-                    trace,
+                    trace.0,
                     100 * minute + id,
                     1,
                     "work",
@@ -295,7 +295,7 @@ fn a_condition_on_a_rare_key_reads_neither_other_keys_nor_large_values() {
     };
     let spans = (0..20_000).map(|id| {
         let mut span = otlp::span(
-            trace(id),
+            trace(id).0,
             1,
             0,
             if id == 7 { "chosen" } else { "work" },
@@ -349,7 +349,7 @@ fn a_condition_on_a_rare_key_reads_neither_other_keys_nor_large_values() {
                 Intervals::of_instant(START, START + MINUTE).unwrap(),
             );
             assert!(engine.metrics(&tenant, request, None).await.unwrap().series.len() > 10_000);
-            assert_eq!(rows(&engine, r#"SELECT count("span.key9") FROM spans"#).await, [["2"]]);
+            assert_eq!(rows(&*engine, r#"SELECT count("span.key9") FROM spans"#).await, [["2"]]);
         }
     });
 }
@@ -359,7 +359,7 @@ fn a_trace_that_is_too_large_to_return_is_cut_and_says_so() {
     let part = |first: u64| {
         set_of(
             (first..first + 11_000)
-                .map(|id| otlp::span(LEAKED, id, id / 2, "work", START + id, 1))
+                .map(|id| otlp::span(LEAKED.0, id, id / 2, "work", START + id, 1))
                 .collect(),
         )
     };

@@ -395,7 +395,8 @@ fn check_forgetful<Q: Question>(count: usize, text_max: usize) {
     let report =
         run::<Q>(1, count, identity, forgetful).expect_err("an engine that forgets is found");
     let spans = report.matches(" parent ").count();
-    let query = report.lines().find(|line| line.starts_with("query: ")).unwrap();
+    let unfolded = report.replace("\n\t", "");
+    let query = unfolded.lines().find(|line| line.starts_with("query: ")).unwrap();
     assert!(query.contains("event"), "{report}");
     assert!(spans <= 1 && query.len() < text_max, "it does not shrink: {report}");
 }

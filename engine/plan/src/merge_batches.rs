@@ -25,6 +25,7 @@ use skein_source::{
     indexed::seconds_of,
     set::SourceSet,
     split::{GroupParts, SplitTraces, reads_at_once},
+    stats::ScanMetrics,
 };
 use tokio::sync::OnceCell;
 
@@ -117,9 +118,10 @@ async fn passing(
     }
     active.resize(frame.len());
     let (active, mut traces) = (active.finish(), Vec::new());
+    let metrics: &ScanMetrics =
+        if parts.is_live { &ScanMetrics::default() } else { &partition.metrics };
     for filter in filters {
-        let passed =
-            filter_rows(filter, &mut frame, parts.group, &active, &partition.metrics).await?;
+        let passed = filter_rows(filter, &mut frame, parts.group, &active, metrics).await?;
         let has_match =
             |at: &usize| parts.rows[*at].clone().any(|row| row < passed.len() && passed.value(row));
         traces.extend((0..parts.rows.len()).filter(has_match).map(|at| parts.traces[at]));

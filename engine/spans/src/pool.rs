@@ -10,15 +10,37 @@ use arrow::{
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
+/// The number of a string, and enough of it to recognise a short one. With thousands of pools, reading
+/// the string itself misses the CPU cache twice.
+#[derive(Debug, Clone, Copy)]
+struct Entry {
+    mark: Mark,
+    id: u32,
+}
+
+/// The length of a string, and bytes from both its ends. Up to [`MARKED_BYTES`], that is all of it.
+type Mark = [u32; 3];
+const MARKED_BYTES: usize = 8;
+
+#[inline(always)]
+fn mark_of(value: &[u8]) -> Mark {
+    match (value.first_chunk(), value.last_chunk()) {
+        (Some(first), Some(last)) => {
+            [value.len() as u32, u32::from_le_bytes(*first), u32::from_le_bytes(*last)]
+        }
+        _ => [value.len() as u32, value.iter().fold(0, |all, &byte| all << 8 | u32::from(byte)), 0],
+    }
+}
+
 /// A set of byte strings with consecutive numbers. The pool only grows, and the number of a string
 /// never changes.
 #[derive(Debug)]
 pub struct Pool {
-    table: HashTable<u32>,
+    table: HashTable<Entry>,
     hasher: FixedState,
     offsets: Vec<i32>,
     bytes: Vec<u8>,
-    last: u32,
+    last: Option<Entry>,
     snapshot: Option<Arc<StringArray>>,
 }
 
@@ -29,7 +51,7 @@ impl Default for Pool {
             hasher: FixedState::default(),
             offsets: vec![0],
             bytes: Vec::new(),
-            last: 0,
+            last: None,
             snapshot: None,
         }
     }
@@ -64,44 +86,42 @@ impl Pool {
     /// so that one is compared first, without hashing.
     #[inline]
     pub fn intern(&mut self, value: &[u8]) -> u32 {
-        if !self.is_empty() && is_same(self.get(self.last), value) {
-            return self.last;
-        }
-        self.last = self.intern_hashed(value);
-        self.last
+        let mark = mark_of(value);
+        let entry = self.entry_of(value, mark).unwrap_or_else(|| self.add(value, mark));
+        self.last = Some(entry);
+        entry.id
     }
 
     /// Returns the number of `value` if the pool has it.
     #[inline]
     pub fn find(&self, value: &[u8]) -> Option<u32> {
-        if !self.is_empty() && is_same(self.get(self.last), value) {
-            return Some(self.last);
-        }
-        let hash = self.hasher.hash_one(value);
-        self.table.find(hash, |&id| self.get(id) == value).copied()
+        self.entry_of(value, mark_of(value)).map(|entry| entry.id)
     }
 
-    fn intern_hashed(&mut self, value: &[u8]) -> u32 {
-        let hash = self.hasher.hash_one(value);
-        let (offsets, bytes) = (&self.offsets, &self.bytes);
-        let text =
-            |id: u32| &bytes[offsets[id as usize] as usize..offsets[id as usize + 1] as usize];
-        if let Some(&id) = self.table.find(hash, |&id| is_same(text(id), value)) {
-            return id;
-        }
-        let id = self.len() as u32;
+    #[inline]
+    fn entry_of(&self, value: &[u8], mark: Mark) -> Option<Entry> {
+        let is_wanted = |it: &Entry| {
+            it.mark == mark && (value.len() <= MARKED_BYTES || is_same(self.get(it.id), value))
+        };
+        self.last
+            .filter(is_wanted)
+            .or_else(|| self.table.find(self.hasher.hash_one(value), is_wanted).copied())
+    }
+
+    fn add(&mut self, value: &[u8], mark: Mark) -> Entry {
+        let (hash, entry) = (self.hasher.hash_one(value), Entry { mark, id: self.len() as u32 });
         self.bytes.extend_from_slice(value);
         self.offsets.push(
             i32::try_from(self.bytes.len())
                 .expect("a generation is cut long before a pool holds 2 GiB"),
         );
         let (hasher, offsets, bytes) = (&self.hasher, &self.offsets, &self.bytes);
-        self.table.insert_unique(hash, id, |&id| {
+        self.table.insert_unique(hash, entry, |&Entry { id, .. }| {
             hasher
                 .hash_one(&bytes[offsets[id as usize] as usize..offsets[id as usize + 1] as usize])
         });
         self.snapshot = None;
-        id
+        entry
     }
 
     /// Returns all strings so far as an Arrow array. They must be UTF-8. Cost: copies the pool if

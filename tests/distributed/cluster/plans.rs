@@ -210,11 +210,11 @@ async fn scans_run_where_their_live_spans_are() {
     assert_eq!(fetches(), 0, "each worker reads its own live spans");
     search(&*cluster, "{ }", 1000, None).await;
     let for_merging = fetches();
-    assert!(for_merging > 0);
+    assert_eq!(for_merging, 2, "one worker fetches the parts of split traces from the two others");
     search(&*cluster, "{ }", 1000, None).await;
-    assert_eq!(fetches(), for_merging, "scattered traces are kept, and no others are fetched");
+    assert_eq!(fetches(), 2 * for_merging, "no other spans are fetched");
     rows(&cluster, "bare scan", undivided).await;
-    assert!(fetches() > for_merging, "a scan that is not divided fetches its spans");
+    assert!(fetches() > 2 * for_merging, "a scan that is not divided fetches its spans");
     let text = cluster
         .coordinator
         .explain_search(&TenantId::single(), request("{ }", 5, None), true)
@@ -295,6 +295,8 @@ async fn the_coordinator_reads_indexes_and_the_workers_read_spans() {
     let (planned, _) =
         cluster.coordinator.plan_shards(&tenant, None, Evaluated::Traces).await.unwrap();
     assert!(planned.plan.split.is_some());
+    // Besides indexes, it reads the span ids of split traces, once.
+    cluster.coordinator.plan_shards(&tenant, None, Evaluated::Spans).await.unwrap();
     let before = cluster.bytes_read();
     assert!(before[0] > 0 && before[1..] == [0; 3], "{before:?}");
 

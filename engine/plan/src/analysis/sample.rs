@@ -9,7 +9,7 @@
 //! A row group costs about the same for one trace as for all. So the bound is on the rows of row groups.
 //! Below it, the sample depends only on the spans. Above it, the sample also depends on their blocks.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
@@ -128,6 +128,10 @@ impl Sampler {
         let (mut traces, is_downsampled) = std::mem::take(&mut *self.kept.lock()).finish();
         self.metrics.traces(traces.len() as u64);
         let filler = Arc::new(Filler::new(self.metrics.clone(), &self.pool));
+        let merged = traces
+            .extract_if(.., |it| matches!(pieces[it.piece].place, Place::Merged(_)))
+            .collect();
+        self.load_merged(merged, &filler).await?;
         let mut loads = Vec::new();
         while let Some(number) = traces.last().map(|trace| trace.piece) {
             let of_piece = traces.split_off(traces.partition_point(|trace| trace.piece < number));
@@ -291,19 +295,33 @@ impl Sampler {
         Ok(merged)
     }
 
+    /// Reads split traces. They form new batches, because each batch reads all columns of its row groups.
+    async fn load_merged(&self, traces: Vec<KeptTrace>, filler: &Filler) -> Result<()> {
+        let split = self.sources.split_traces().await?;
+        let placed =
+            traces.into_iter().filter_map(|it| Some((split.ids().binary_search(&it.id).ok()?, it)));
+        let mut left: BTreeMap<usize, KeptTrace> = placed.collect();
+        for batch in split.batches(&Vec::from_iter(left.keys().copied()), &all_columns, &self.pool)
+        {
+            let mut own: Vec<KeptTrace> =
+                batch.iter().filter_map(|trace| left.remove(trace)).collect();
+            let source = self.merge_whole(&mut own).await?;
+            own.sort_by_key(|trace| (trace.group, trace.rows.start));
+            Self::fill(&source, &own, filler).await?;
+        }
+        Ok(())
+    }
+
     /// Reads `traces`, which are those of a piece in the order of their rows.
-    async fn load(&self, piece: &Piece, mut traces: Vec<KeptTrace>, filler: &Filler) -> Result<()> {
-        let (source, _turn) = if let Place::Merged(_) = piece.place {
-            let turn = self.merging.lock().await;
-            (self.merge_whole(&mut traces).await?, Some(turn))
-        } else {
-            let (set, at) = self.open(piece).await?;
-            (set.sources().await?[at].clone(), None)
-        };
-        let mut rest = &traces[..];
+    async fn load(&self, piece: &Piece, traces: Vec<KeptTrace>, filler: &Filler) -> Result<()> {
+        let (set, at) = self.open(piece).await?;
+        Self::fill(&set.sources().await?[at], &traces, filler).await
+    }
+
+    async fn fill(source: &SourceRef, mut rest: &[KeptTrace], filler: &Filler) -> Result<()> {
         while let Some(first) = rest.first() {
             let (own, later) = rest.split_at(rest.partition_point(|it| it.group == first.group));
-            filler.add(&source, first.group, own).await?;
+            filler.add(source, first.group, own).await?;
             rest = later;
         }
         Ok(())

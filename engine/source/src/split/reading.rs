@@ -26,6 +26,8 @@ pub struct GroupParts {
     pub(super) at: usize,
     /// The source.
     pub source: SourceRef,
+    /// True for live spans. Another process sends them as a block, which does not count as data read.
+    pub is_live: bool,
     /// The row group.
     pub group: usize,
     /// The rows of each part in the row group, ascending.
@@ -43,6 +45,7 @@ impl GroupParts {
         pool: &Pool,
     ) -> Result<(RecordBatch, Reservation)> {
         stop::check()?;
+        let metrics = if self.is_live { &ScanMetrics::default() } else { metrics };
         let (held, rows) = (Reservation::new("split traces", pool), Some(&self.rows[..]));
         let batch =
             read_reserved(&held, &self.source, self.group, columns, events, rows, metrics).await?;
@@ -92,7 +95,14 @@ impl SplitTraces {
                 (it.first_row - base) as usize..(it.first_row - base + it.rows) as usize
             };
             let (traces, rows) = own.iter().map(|(trace, part)| (*trace, rows(part))).unzip();
-            GroupParts { at, source, group, rows, traces }
+            GroupParts {
+                at,
+                source,
+                group,
+                is_live: self.sources[at].version.is_some(),
+                rows,
+                traces,
+            }
         };
         parts
             .chunk_by(|(_, a), (_, b)| (a.source, a.group) == (b.source, b.group))

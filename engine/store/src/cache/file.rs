@@ -203,9 +203,9 @@ impl Pieces {
 impl Plan {
     /// Reads the range. Returns None if the file has other bytes in place of a piece.
     pub(super) fn read(&self, file: &mut File) -> io::Result<Option<Bytes>> {
-        let mut whole = Vec::new();
+        let (mut whole, mut buffer) = (Vec::new(), Vec::new());
         for &(start, piece) in &self.pieces {
-            let mut buffer = vec![0; HEADER_BYTES + piece.length as usize];
+            buffer.resize(HEADER_BYTES + piece.length as usize, 0);
             file.seek(SeekFrom::Start(piece.offset))?;
             match file.read_exact(&mut buffer) {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),

@@ -127,6 +127,11 @@ pub(super) struct KeyValues {
 }
 
 impl KeyValues {
+    /// Returns the key that all names with the same other values share.
+    pub(super) fn without_name(&self) -> Key {
+        Key::new(&self.service, &Value::Nil, [self.kind, self.status, self.is_root.into()])
+    }
+
     /// Returns the value of `field`. For `nestedSetParent`, 0 stands for all spans but roots.
     pub(super) fn get(&self, field: &FieldRef) -> Value {
         match KeyField::of(field) {

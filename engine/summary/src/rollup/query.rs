@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, hash_map::Entry};
 use skein_base::{
     error::{Error, Result},
     memory::Reservation,
@@ -28,10 +28,15 @@ use super::{
     minutes::QueriedMinutes,
 };
 
+/// The most memory for the keys that a [`Tally`] remembers.
+const KEY_BYTES_MAX: usize = 4 << 20;
+
 /// A metrics query whose whole minutes rollups can answer.
 #[derive(Debug, Clone)]
 pub struct RollupQuery {
     filters: Vec<FieldExpr>,
+    /// True if a filter reads the span name.
+    filters_by_name: bool,
     takes_durations: bool,
     minutes: QueriedMinutes,
 }
@@ -67,9 +72,15 @@ impl RollupQuery {
             }
             _ => None,
         };
-        let filters = pipeline.stages.iter().map(filter).collect::<Option<_>>()?;
+        let filters: Vec<FieldExpr> = pipeline.stages.iter().map(filter).collect::<Option<_>>()?;
+        let mut filters_by_name = false;
+        for filter in &filters {
+            filter.visit_fields(&mut |field| {
+                filters_by_name |= KeyField::of(field) == Some(KeyField::Name)
+            });
+        }
         let minutes = if detail.by_end { QueriedMinutes::by_end } else { QueriedMinutes::of };
-        Some(Self { filters, takes_durations, minutes: minutes(intervals)? })
+        Some(Self { filters, filters_by_name, takes_durations, minutes: minutes(intervals)? })
     }
 
     /// Returns the whole and the cut minutes.
@@ -159,13 +170,26 @@ pub struct Tally<'a> {
     observer: &'a mut Observer,
     /// By the position of the series, interval and class.
     nets: HashMap<(u32, u32, u8), Net>,
+    /// The series of each key, or None if it does not match. Most keys recur in every chunk.
+    places: HashMap<Key, Option<u32>>,
+    /// Whether a key without its name matches. A service has many names, and a filter can be long.
+    verdicts: HashMap<Key, bool>,
+    key_bytes: usize,
     memory: Reservation,
 }
 
 impl<'a> Tally<'a> {
     /// Starts without rows. `observer` must be one for the same query, and receives the series.
     pub fn new(query: &'a RollupQuery, observer: &'a mut Observer, memory: Reservation) -> Self {
-        Self { query, observer, nets: HashMap::new(), memory }
+        Self {
+            query,
+            observer,
+            nets: HashMap::new(),
+            places: HashMap::new(),
+            verdicts: HashMap::new(),
+            key_bytes: 0,
+            memory,
+        }
     }
 
     /// Adds the matching rows of whole minutes. Errors: `Data`, `Exhausted`.
@@ -215,15 +239,33 @@ impl<'a> Tally<'a> {
                 }
             }
         }
-        self.memory.settle(self.nets.allocation_size())
+        self.memory.settle(self.nets.allocation_size() + self.key_bytes)
     }
 
     fn place_of(&mut self, key: &Key) -> Result<Option<u32>> {
-        let values = key.values()?;
-        if !self.query.matches(&values)? {
-            return Ok(None);
+        if let Some(&place) = self.places.get(key) {
+            return Ok(place);
         }
-        Ok(Some(self.observer.place_of_fields(|field| values.get(field))? as u32))
+        if self.key_bytes > KEY_BYTES_MAX {
+            (self.places, self.verdicts, self.key_bytes) = Default::default();
+        }
+        let values = key.values()?;
+        let matches = if self.query.filters_by_name {
+            self.query.matches(&values)?
+        } else {
+            match self.verdicts.entry(values.without_name()) {
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(new) => {
+                    self.key_bytes += new.key().memory_bytes();
+                    *new.insert(self.query.matches(&values)?)
+                }
+            }
+        };
+        let place = matches.then(|| self.observer.place_of_fields(|field| values.get(field)));
+        let place = place.transpose()?.map(|place| place as u32);
+        self.key_bytes += key.memory_bytes();
+        self.places.insert(key.clone(), place);
+        Ok(place)
     }
 
     /// Moves the result to the observer. All rows of a minute must be counted between two calls.

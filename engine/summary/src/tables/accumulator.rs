@@ -80,11 +80,11 @@ impl Accumulator {
     /// Adds some rows and exemplars of `chunk`. All calls must be for the time of one chunk.
     pub(super) fn add(&mut self, chunk: &Chunk, rows: &[&Row], exemplars: &[&Exemplar]) {
         let Table { slot_seconds, chunk_seconds, .. } = self.table;
-        let (mut keys, mut labels) = (HashMap::<u32, u32>::new(), HashMap::<u32, u32>::new());
+        let (mut keys, mut labels) = (vec![None; chunk.keys.len()], vec![None; chunk.labels.len()]);
         let first_second = rows.first().map_or(0, |row| row.second / chunk_seconds * chunk_seconds);
         for &row in rows {
-            let key =
-                *keys.entry(row.key).or_insert_with(|| self.key_of(chunk, row.key, &mut labels));
+            let key = *keys[row.key as usize]
+                .get_or_insert_with(|| self.key_of(chunk, row.key, &mut labels));
             let slot = (row.second - first_second) / slot_seconds;
             let second = first_second + slot * slot_seconds;
             let is_at_end = row.second + u64::from(row.exact_offset) == second + slot_seconds;
@@ -98,7 +98,7 @@ impl Accumulator {
             }
         }
         for &&(key, span) in exemplars {
-            let Some(&key) = keys.get(&key) else { continue };
+            let Some(&Some(key)) = keys.get(key as usize) else { continue };
             let known = self.exemplars.entry((key, band_of(span.duration_nanos))).or_insert(span);
             if rank_of(&span) < rank_of(known) {
                 *known = span;
@@ -107,18 +107,19 @@ impl Accumulator {
     }
 
     /// Returns the own number of a key of `chunk`. `known` has the own numbers of its labels.
-    fn key_of(&mut self, chunk: &Chunk, key: u32, known: &mut HashMap<u32, u32>) -> u32 {
+    fn key_of(&mut self, chunk: &Chunk, key: u32, known: &mut [Option<u32>]) -> u32 {
         let Self { labels, services, aliases, key_bytes, service_keys_max, .. } = self;
         let theirs = || chunk.keys[key as usize].iter().map(|&at| (at, &chunk.labels[at as usize]));
         let name = theirs().find(|(_, label)| &*label.dimension == SERVICE);
-        let name = name.map(|(at, it)| *known.entry(at).or_insert_with(|| labels.number_of(it)));
+        let name =
+            name.map(|(at, it)| *known[at as usize].get_or_insert_with(|| labels.number_of(it)));
         let service = services.entry(name).or_default();
         let mut own = Vec::with_capacity(chunk.keys[key as usize].len());
         for (at, label) in theirs() {
             own.push(if service.dropped.contains(&label.dimension) {
                 labels.number_of(&Label::dropped(&label.dimension))
             } else {
-                *known.entry(at).or_insert_with(|| labels.number_of(label))
+                *known[at as usize].get_or_insert_with(|| labels.number_of(label))
             });
         }
         own.sort_unstable();

@@ -1,7 +1,5 @@
 //! Tests the metrics that all caches share.
 
-use skein_source::scan_plan::ScanPlan;
-
 use super::*;
 
 const MIB: u64 = 1 << 20;
@@ -79,7 +77,7 @@ async fn every_cache_begins_empty_and_shows_its_limit() {
 
 #[tokio::test]
 async fn every_cache_of_queries_counts_hits_misses_and_bytes() {
-    let (world, tenant, scan) = (Engines::new().await, TenantId::single(), ScanMetrics::default());
+    let (world, scan) = (Engines::new().await, ScanMetrics::default());
     let observed = Observed::new(&world, EngineSettings::default());
     let (core, metas) = (&observed.engine.core, metas(&world));
 
