@@ -47,14 +47,14 @@ impl MarkerPermission {
                 self.0.lock().was_granted = true;
                 return Ok(());
             }
-            Err(error) if error.kind() == ErrorKind::Denied => error,
+            Err(error) if error.kind() == ErrorKind::StoreDenied => error,
             Err(error) => return Err(error),
         };
         let is_policy = match self.refused_for() {
             Some(time) if time >= PATIENCE_WITH_MANIFEST => true,
             Some(time) if time >= PATIENCE => match Manifest::read(store, tenant).await {
                 Ok(manifest) => manifest.is_none(),
-                Err(error) => error.kind() == ErrorKind::Denied,
+                Err(error) => error.kind() == ErrorKind::StoreDenied,
             },
             _ => false,
         };

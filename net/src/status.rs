@@ -28,7 +28,7 @@ fn codes(kind: ErrorKind) -> (u16, Code, &'static str) {
         ErrorKind::NotFound => (404, Code::NotFound, "NOT_FOUND"),
         ErrorKind::Denied => (403, Code::PermissionDenied, "DENIED"),
         ErrorKind::Exhausted => (429, Code::ResourceExhausted, "EXHAUSTED"),
-        ErrorKind::Unavailable => (503, Code::Unavailable, "UNAVAILABLE"),
+        ErrorKind::Unavailable | ErrorKind::StoreDenied => (503, Code::Unavailable, "UNAVAILABLE"),
         ErrorKind::Data => (500, Code::DataLoss, "DATA"),
         ErrorKind::Internal => (500, Code::Internal, "INTERNAL"),
         ErrorKind::Cancelled => (499, Code::Cancelled, "CANCELLED"),
@@ -94,6 +94,7 @@ mod tests {
         check(ErrorKind::Unavailable, "stopping", 503, Code::Unavailable);
         check(ErrorKind::Data, "object a/b", 500, Code::DataLoss);
         check(ErrorKind::Internal, "bug", 500, Code::Internal);
+        assert_eq!(http(&Error::new(ErrorKind::StoreDenied, "object store")), 503);
         check(ErrorKind::Cancelled, "left", 499, Code::Cancelled);
     }
 }

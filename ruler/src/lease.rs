@@ -138,7 +138,7 @@ impl Leases {
     pub(crate) async fn take(&self, tenant: &TenantId, claim: Claim) -> Result<Taking> {
         let (path, now) = (self.path(tenant)?, time::now(&*self.clock));
         let object = match in_time(swap::read(&*self.store, &path)).await {
-            Err(error) if error.kind() == ErrorKind::Denied && self.is_alone() => None,
+            Err(error) if error.kind() == ErrorKind::StoreDenied && self.is_alone() => None,
             object => object?,
         };
         let mut state = TenantState::default();

@@ -62,7 +62,7 @@ impl OnDisk {
 pub(super) async fn verify_in_store(store: &dyn ObjectStore, report: &mut Report) -> Result<()> {
     let prefix = object_store::path::Path::from(CLUSTER_FOLDER).join("log");
     let logs = match store.list_with_delimiter(Some(&prefix)).await.map_err(Error::from) {
-        Err(error) if error.kind() == ErrorKind::Denied => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::StoreDenied => return Ok(()),
         listed => listed?.common_prefixes,
     };
     for log in logs.iter().filter_map(|path| path.filename()) {

@@ -22,6 +22,8 @@ pub enum ErrorKind {
     NotFound,
     /// The tenant or the credentials are missing or wrong.
     Denied,
+    /// The store refuses the credentials of this process. Clients and peers see this as `Unavailable`.
+    StoreDenied,
     /// A limit is reached. The message names the limit.
     Exhausted,
     /// Another process or the store is unavailable, or this process is stopping. A retry helps.
@@ -155,7 +157,7 @@ impl From<object_store::Error> for Error {
         let kind = match &error {
             object_store::Error::NotFound { .. } => ErrorKind::NotFound,
             object_store::Error::PermissionDenied { .. }
-            | object_store::Error::Unauthenticated { .. } => ErrorKind::Denied,
+            | object_store::Error::Unauthenticated { .. } => ErrorKind::StoreDenied,
             _ => ErrorKind::Unavailable,
         };
         Self::new(kind, "object store").with_source(error)

@@ -24,7 +24,9 @@ pub(super) async fn exists(store: &dyn ObjectStore, tenant: &TenantId) -> Result
     match store.head(&path(tenant)).await.map_err(Error::from) {
         Ok(_) => Ok(true),
         // Some policies deny the question for a missing object.
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => Ok(false),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StoreDenied) => {
+            Ok(false)
+        }
         Err(error) => Err(error.context(format!("looking for {}", path(tenant)))),
     }
 }

@@ -533,7 +533,9 @@ pub(super) async fn is_own_and_corrupt(
         })
     };
     match judged.await {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => Ok(false),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StoreDenied) => {
+            Ok(false)
+        }
         judged => judged,
     }
 }

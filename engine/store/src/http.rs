@@ -78,7 +78,7 @@ impl Http {
 
     /// Sends a request and returns the body if it succeeds. Errors: `Unavailable` if there is no
     /// answer, or if the server reports a fault of its own (5xx) or is too busy (408, 429);
-    /// `Denied`, with the server's reason, for other refusals; `Invalid` for a wrong address or
+    /// `StoreDenied`, with the server's reason, for other refusals; `Invalid` for a wrong address or
     /// header.
     async fn accepted(
         &self,
@@ -96,7 +96,7 @@ impl Http {
                     let kind = if may_pass(answer.status) {
                         ErrorKind::Unavailable
                     } else {
-                        ErrorKind::Denied
+                        ErrorKind::StoreDenied
                     };
                     let shown: String = answer.body.chars().take(SHOWN_MAX).collect();
                     return Err(Error::new(

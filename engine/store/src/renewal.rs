@@ -20,7 +20,7 @@ pub(super) trait Issuer: fmt::Debug + Send + Sync + 'static {
     type Credential: fmt::Debug + Send + Sync + 'static;
 
     /// Gets a new credential. `now_unix_nano` is the current time. Errors: `Unavailable` and
-    /// `Denied`, with the reason.
+    /// `StoreDenied`, with the reason.
     async fn issue(&self, now_unix_nano: u64) -> Result<Issued<Self::Credential>>;
 }
 

@@ -38,7 +38,7 @@ pub enum Swap {
     Lost,
 }
 
-/// Reads an object. Returns None if it does not exist. Cost: one request. Errors: `Denied`,
+/// Reads an object. Returns None if it does not exist. Cost: one request. Errors: `StoreDenied`,
 /// `Unavailable`.
 pub async fn read(store: &dyn ObjectStore, path: &Path) -> Result<Option<Versioned>> {
     fetch(store, path).await.map_err(|e| Error::from(e).context(format!("reading {path}")))
@@ -55,7 +55,7 @@ async fn fetch(store: &dyn ObjectStore, path: &Path) -> Result<Option<Versioned>
 }
 
 /// Writes an object that must not exist yet. Cost: one request, and one more if somebody was faster
-/// or the store gave no clear answer. Errors: `Denied`; `Unavailable` if nobody knows whether the
+/// or the store gave no clear answer. Errors: `StoreDenied`; `Unavailable` if nobody knows whether the
 /// object was written.
 pub async fn create(store: &dyn ObjectStore, path: &Path, bytes: Bytes) -> Result<Swap> {
     write(store, path, bytes, PutMode::Create).await
@@ -102,7 +102,7 @@ impl ConditionalWriter {
     }
 
     /// Returns true if the store honours conditions. Cost: about ten requests, until a call has
-    /// succeeded. Errors: `Denied`, `Unavailable`.
+    /// succeeded. Errors: `StoreDenied`, `Unavailable`.
     pub async fn has_conditions(&self, store: &dyn ObjectStore) -> Result<bool> {
         let probe = async {
             match check(store, &self.probe_folder).await {
@@ -189,7 +189,7 @@ async fn write_if(
 
 /// Writes and removes an object in `folder` to find out whether the store honours conditions.
 /// Errors: `Invalid` with the reason if it ignores them, does not know them, or refuses a write
-/// whose condition holds; `Denied`; `Unavailable`.
+/// whose condition holds; `StoreDenied`; `Unavailable`.
 pub async fn check(store: &dyn ObjectStore, folder: &Path) -> Result<()> {
     let path = folder.clone().join(format!("trial-{}", skein_base::determinism::random_uuid()));
     let outcome = try_conditions(store, &path).await;

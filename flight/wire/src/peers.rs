@@ -243,7 +243,9 @@ impl Peers {
 /// kind. Otherwise the connection has failed, and the kind is `Unavailable`.
 pub fn peer_error(worker: &str, status: &Status) -> Error {
     let error = from_status(status);
-    let kind = if status.details().is_empty() { ErrorKind::Unavailable } else { error.kind() };
+    // Earlier versions pass on a refusal of their store.
+    let is_of_worker = status.details().is_empty() || error.kind() == ErrorKind::Denied;
+    let kind = if is_of_worker { ErrorKind::Unavailable } else { error.kind() };
     Error::new(kind, error.message()).context(format_args!("worker {worker}"))
 }
 

@@ -75,7 +75,7 @@ impl LocalFiles {
         };
         // The others may have been told to forget an open request already, so it counts too.
         let (open, done) = match try_join(list_open(&**cache), list_done(&**cache)).await {
-            Err(error) if error.kind() == ErrorKind::Denied => return Ok(()),
+            Err(error) if error.kind() == ErrorKind::StoreDenied => return Ok(()),
             listed => listed?,
         };
         let sums = done.iter().map(|(tenant, ids)| {

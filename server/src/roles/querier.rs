@@ -140,7 +140,12 @@ impl<S> OnQueryThreads<S> {
         tenants: Vec<TenantId>,
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
-        let Some(poller) = &self.poller else { return self.run(work).await };
+        // With status 404, a lost data file or bucket would look like an unknown trace.
+        let of_store = |error: Error| match error.kind() {
+            ErrorKind::NotFound => Error::unavailable(error.to_string()),
+            _ => error,
+        };
+        let Some(poller) = &self.poller else { return self.run(work).await.map_err(of_store) };
         let refreshes: Vec<_> = tenants.iter().map(|it| poller.refresh_if_old(it)).collect();
         try_join_all(refreshes).await?;
         let result = self.run(work).await;
@@ -149,11 +154,7 @@ impl<S> OnQueryThreads<S> {
             // Somebody may have removed or restored a block since the view was read.
             tenants.iter().for_each(|tenant| poller.mark_old(tenant));
         }
-        // As in a cluster. With status 404, a lost data file would look like an unknown trace.
-        result.map_err(|error| match error.kind() {
-            ErrorKind::NotFound => Error::unavailable(error.to_string()),
-            _ => error,
-        })
+        result.map_err(of_store)
     }
 
     async fn run<T: Send + 'static>(

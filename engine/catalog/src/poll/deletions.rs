@@ -110,7 +110,7 @@ impl Poller {
     async fn list_deletions(&self, tenant: &TenantId) -> Result<Vec<BlockId>> {
         match list_open_of(&*self.store, tenant).await {
             // The process may only read the tenant's folder, as in a bucket of Tempo.
-            Err(error) if error.kind() == ErrorKind::Denied => Ok(Vec::new()),
+            Err(error) if error.kind() == ErrorKind::StoreDenied => Ok(Vec::new()),
             listed => listed,
         }
     }

@@ -109,7 +109,7 @@ impl Poller {
             list_all_markers(&*self.store)
         );
         let (mut tenants, (rooted, mut markers)) = match (rooted, markers) {
-            (Err(error), _) | (_, Err(error)) if error.kind() == ErrorKind::Denied => {
+            (Err(error), _) | (_, Err(error)) if error.kind() == ErrorKind::StoreDenied => {
                 (tenants?, Default::default())
             }
             (rooted, markers) => (tenants?, (rooted?, markers?)),

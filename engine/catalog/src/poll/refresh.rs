@@ -238,7 +238,7 @@ impl Poller {
             futures::join!(list_markers(&*self.store, tenant), self.read_manifest(tenant));
         let markers = match markers {
             // A manifest is of no use without the markers.
-            Err(error) if error.kind() == ErrorKind::Denied => {
+            Err(error) if error.kind() == ErrorKind::StoreDenied => {
                 return Ok((Markers::default(), StoredManifest::Missing));
             }
             markers => markers?,
@@ -267,7 +267,7 @@ impl Poller {
         match Manifest::read_from(&*self.store, path).await {
             Ok(Some((manifest, version))) => Ok(StoredManifest::Found(Arc::new(manifest), version)),
             Ok(None) => Ok(StoredManifest::Missing),
-            Err(error) if error.kind() == ErrorKind::Denied => Ok(StoredManifest::Missing),
+            Err(error) if error.kind() == ErrorKind::StoreDenied => Ok(StoredManifest::Missing),
             Err(error) if error.kind() == ErrorKind::Data => Ok(StoredManifest::Corrupt(error)),
             Err(error) => Err(error),
         }

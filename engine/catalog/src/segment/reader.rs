@@ -153,7 +153,9 @@ impl SegmentObject {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 Error::data("the object is missing")
             }
-            Err(error) if error.kind() == ErrorKind::Denied && self.source == Source::Replica => {
+            Err(error)
+                if error.kind() == ErrorKind::StoreDenied && self.source == Source::Replica =>
+            {
                 Error::data("access is denied")
             }
             // Stores refuse a range beyond the end with errors that look like an outage.

@@ -184,7 +184,7 @@ impl TenantCatalog {
     pub(super) async fn make_manifest(&mut self, pass: &Pass<'_>) -> Result<()> {
         // Readers that find a manifest trust the markers of deletions, so these come first.
         let open = match list_open_of(pass.store, pass.id).await {
-            Err(error) if error.kind() == ErrorKind::Denied => Vec::new(),
+            Err(error) if error.kind() == ErrorKind::StoreDenied => Vec::new(),
             open => open?,
         };
         for id in open {

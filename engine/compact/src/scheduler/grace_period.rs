@@ -90,7 +90,7 @@ impl GracePeriod {
                     self.end_grace(pass, "the disk is full");
                 }
                 let failures = self.retry.fail(now, cycle / 2, backoff::WAIT_MAX / 4);
-                if failures.is_power_of_two() && error.kind() != ErrorKind::Denied {
+                if failures.is_power_of_two() && error.kind() != ErrorKind::StoreDenied {
                     tracing::warn!(tenant = %pass.id, failures, %error, "failed to read or store the retention settings of a tenant");
                 }
             }
@@ -106,7 +106,7 @@ impl GracePeriod {
         }
         let (read, is_corrupt) =
             match records::read::<Record>(pass.store, &record_path(pass.id)).await {
-                Err(error) if error.kind() == ErrorKind::Denied => (None, false),
+                Err(error) if error.kind() == ErrorKind::StoreDenied => (None, false),
                 Err(error) if error.kind() == ErrorKind::Data => (None, true),
                 read => (read?, false),
             };

@@ -545,13 +545,13 @@ impl Shared {
         let listed = self.list_tenants_if_due(now).await;
         let mut markers = match list_all_markers(&*self.parts.store).await {
             // Without the right to `@catalog/` nothing is indexed, but retention must go on.
-            Err(error) if error.kind() == ErrorKind::Denied => BTreeMap::new(),
+            Err(error) if error.kind() == ErrorKind::StoreDenied => BTreeMap::new(),
             markers => markers?,
         };
         // After the markers, because a request is written before its marker.
         let open = match list_open(&*self.parts.store).await {
             // Without the right to `@deletions/`, nobody can have stored a request.
-            Err(error) if error.kind() == ErrorKind::Denied => Ok(BTreeMap::new()),
+            Err(error) if error.kind() == ErrorKind::StoreDenied => Ok(BTreeMap::new()),
             open => open,
         };
         let mut ids: BTreeSet<TenantId> = self.tenants.lock().slots.keys().cloned().collect();

@@ -74,7 +74,7 @@ impl Replicas {
                 is_complete
             }
             Err(error) => {
-                self.is_refused = error.kind() == ErrorKind::Denied || is_disk_full(&error);
+                self.is_refused = error.kind() == ErrorKind::StoreDenied || is_disk_full(&error);
                 let failures = self.retry.fail(now, pass.settings.compaction_cycle / 2, WAIT_MAX);
                 if failures.is_power_of_two() {
                     tracing::warn!(tenant = %pass.id, failures, %error, "failed to write the replicas that protect the rollups of downsampled days; allow writes to @catalog/replicas/");

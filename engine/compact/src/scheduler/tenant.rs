@@ -287,7 +287,7 @@ impl Tenant {
             *retry = Retry::default();
             return result;
         };
-        let is_denied = error.kind() == ErrorKind::Denied;
+        let is_denied = error.kind() == ErrorKind::StoreDenied;
         let most = if is_denied { backoff::WAIT_MAX } else { STEP_WAIT_MAX };
         let failures = retry.fail(now, pass.settings.compaction_cycle / 2, most);
         if failures == 1 || failures >= 16 && failures.is_power_of_two() {

@@ -125,7 +125,7 @@ impl Verifier {
         let mut listed = self.children(Some(&tenant_path(tenant))).await?.0;
         match self.children(Some(&segments_path(tenant))).await {
             // Credentials may be limited to the blocks, as in a bucket of Tempo.
-            Err(error) if error.kind() == ErrorKind::Denied => {}
+            Err(error) if error.kind() == ErrorKind::StoreDenied => {}
             segments => listed.extend(segments?.1),
         }
         let mut serials: BTreeMap<String, Option<u64>> =

@@ -178,7 +178,9 @@ impl Verifier {
     /// Returns the current manifest, or None if there is no usable one. Its own item tells why.
     async fn manifest(&self, tenant: &TenantId) -> Result<Option<Manifest>> {
         match Manifest::read(&*self.store, tenant).await {
-            Err(error) if matches!(error.kind(), ErrorKind::Data | ErrorKind::Denied) => Ok(None),
+            Err(error) if matches!(error.kind(), ErrorKind::Data | ErrorKind::StoreDenied) => {
+                Ok(None)
+            }
             read => Ok(read?.map(|(manifest, _)| manifest)),
         }
     }
