@@ -23,6 +23,7 @@ mod aws_credentials;
 mod azure;
 mod cache;
 pub mod checksum;
+mod connections;
 pub mod corruption;
 mod durable;
 pub mod environment;

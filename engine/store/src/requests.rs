@@ -20,20 +20,21 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use object_store::{
     ClientOptions,
     client::{
-        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
-        HttpService, ReqwestConnector,
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
     },
 };
 use parking_lot::Mutex;
 use skein_base::clock::Stopwatch;
 
-use super::{StoreMetrics, settings::HedgeSettings};
+use super::{StoreMetrics, connections::Connections, settings::HedgeSettings};
 
 /// A read hangs if it takes this many times longer than usual.
 const HANGS_AFTER: u32 = 3;
 /// A read never counts as hanging before this time. Otherwise a busy machine would send everything
 /// twice.
 const HANGS_AFTER_MIN: Duration = Duration::from_millis(50);
+/// If a read hangs for this long without a response, all open connections may be dead.
+const STALLS_AFTER_MIN: Duration = Duration::from_secs(2);
 /// The most requests for one read, including the first. The second may hang as well.
 const REQUESTS_MAX: u32 = 3;
 /// The most requests for one read if the settings name a time for hedging. This is Tempo's default.
@@ -179,14 +180,14 @@ impl Connector {
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let inner = ReqwestConnector::default().connect(options)?;
+        let inner = Connections::open(options)?;
         Ok(HttpClient::new(Client { inner, state: self.0.clone() }))
     }
 }
 
 #[derive(Debug)]
 struct Client {
-    inner: HttpClient,
+    inner: Connections,
     state: Arc<State>,
 }
 
@@ -292,7 +293,14 @@ impl Client {
         times: &Times,
     ) -> Result<HttpResponse, HttpError> {
         let watch = Stopwatch::start();
-        let response = self.inner.execute(request).await?;
+        let response = match self.state.settings.hedge_requests_up_to {
+            1 => self.inner.execute(request).await?,
+            _ => {
+                self.inner
+                    .read(request, (times.usual() * HANGS_AFTER).max(STALLS_AFTER_MIN))
+                    .await?
+            }
+        };
         let length = response.headers().get("content-length");
         let length = length.and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
         if length.is_some_and(|length| length > ANSWER_BYTES_MAX) {
@@ -418,7 +426,7 @@ mod tests {
         answer: impl Fn(u64) -> Option<u16> + Send + Sync + 'static,
     ) -> Client {
         let metrics = StoreMetrics::new(&prometheus::Registry::new()).unwrap();
-        let inner = HttpClient::new(Server(AtomicU64::new(0), answer));
+        let inner = Connections::fixed(HttpClient::new(Server(AtomicU64::new(0), answer)));
         Client { inner, state: Connector::new(settings, metrics).0 }
     }
 
