@@ -1,5 +1,7 @@
 //! `skein cluster`: a whole cluster of processes on this machine, to try out and to develop with.
 
+mod status;
+
 use std::{
     collections::BTreeMap,
     fs,
@@ -11,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use parking_lot::Mutex;
 use serde_json::Value as Json;
 use serde_yaml_ng::Value;
@@ -31,7 +33,10 @@ use super::{
 
 /// Arguments of `skein cluster`.
 #[derive(Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Arguments {
+    #[command(subcommand)]
+    action: Option<Action>,
     /// Directory for blocks, WALs and configuration files. It is kept on exit.
     #[arg(long, default_value = "skein-cluster")]
     dir: PathBuf,
@@ -59,6 +64,12 @@ pub struct Arguments {
     config: String,
 }
 
+#[derive(Subcommand)]
+enum Action {
+    /// Show the members of a running cluster, and why any are unhealthy.
+    Status(super::server::ServerArguments),
+}
+
 /// A process of the cluster. Killed when dropped.
 struct Member {
     name: String,
@@ -83,6 +94,9 @@ type Members = Arc<Mutex<Option<Vec<Member>>>>;
 
 /// Starts all processes, prints where they are, and waits for Ctrl-C.
 pub fn run(arguments: Arguments) -> Result<ExitCode> {
+    if let Some(Action::Status(server)) = arguments.action {
+        return super::block_on(status::run(server));
+    }
     let runtime = runtime::client()?;
     let members: Members = Arc::new(Mutex::new(Some(Vec::new())));
     let outcome: Result<()> = runtime.block_on(async {
@@ -121,8 +135,9 @@ pub fn run(arguments: Arguments) -> Result<ExitCode> {
 /// Starts all processes and returns when each is ready. Errors: `Unavailable` as soon as one of
 /// them ends.
 fn start_all(arguments: &Arguments, members: &Members) -> Result<()> {
-    let Arguments { dir, distributors, ingesters, queriers, frontends, workers, port, config } =
-        arguments;
+    let Arguments {
+        dir, distributors, ingesters, queriers, frontends, workers, port, config, ..
+    } = arguments;
     fs::create_dir_all(dir).map_err(doing("failed to create the directory"))?;
     let dir = dir.canonicalize().map_err(doing("failed to open the directory"))?;
     let groups = [

@@ -83,7 +83,7 @@ pub enum Command {
     Verify(verify::Arguments),
     /// Export stored traces as Grafana Tempo blocks or as Parquet files.
     Export(export::Arguments),
-    /// Start a local multi-process cluster for evaluation.
+    /// Start a local multi-process cluster for evaluation, or show a cluster's health.
     Cluster(cluster::Arguments),
     /// Create API keys.
     Key(key::Arguments),

@@ -6,12 +6,23 @@
 //! | start | a new log; other processes list it before the first push is acknowledged (W2) |
 //! | an ingester has died | another one takes over its log: it reads the segments, then lists the blocks (T1), drops the spans that are in blocks (T2), and makes the others live and writes them as blocks |
 //! | another process has taken over the log of this one | this process drops the live spans of that log, because the other process has them, and begins a new log |
+//! | the cluster cannot reach this process | it flushes, ends its log and begins none, see `arbiter` |
 //! | every hour | one ingester of the cluster removes segments that have no owner record |
 //! | stop | all live spans become blocks, then the log ends |
 //!
-//! `docs/scale.md` explains the rules W1 to W5, T1 and T2.
+//! `docs/scale.md` explains the rules W1 to W6, T1, T2, Y1 and Y2.
 
-use std::{fmt, sync::Arc, time::Duration};
+mod arbiter;
+mod maintenance;
+mod neighbours;
+mod scope;
+
+use std::{
+    fmt,
+    sync::Arc,
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use futures::{
@@ -32,9 +43,11 @@ use skein_spans::{
     payload::Payload,
     sink::{PushSummary, SpanMetrics, TraceSink},
 };
-use skein_wire::push::LogHolder;
-use tokio::{sync::watch, task::JoinHandle};
+use skein_wire::{peers::LogScope, push::LogHolder};
+use tokio::sync::watch;
 
+pub use self::neighbours::{Alone, Contact, Neighbours};
+use self::scope::ScopeKeeper;
 use crate::{
     ingester::{Ingester, IngesterHandle},
     log::{
@@ -48,71 +61,19 @@ use crate::{
 
 /// How often this process reads which process holds each log, as long as nothing seems wrong (W5).
 const LOOK_PERIOD: Duration = Duration::from_secs(10);
-/// A new process accepts spans only after it has taken over the logs of its earlier runs. After
-/// more failed takeovers than this, it accepts spans even if such logs are left, because one of
-/// them may be unreadable.
-const FAILURES_BEFORE_START: usize = 16;
+
 /// The longest time that the blocks of a taken log hold up the next takeover, for which all queries
 /// wait, or the start of this process. The store may refuse the folder of one tenant for days.
 const ENDING_WAIT: Duration = Duration::from_secs(5);
 /// The tenants of a taken log whose blocks are asked for at the same time.
 const TENANTS_AT_ONCE: usize = 64;
-/// How often segments without an owner record are looked for.
-const SWEEP_PERIOD: Duration = Duration::from_secs(3600);
-/// How often this process checks whether another one has died.
-const TICK: Duration = Duration::from_millis(500);
-
-/// Tells an ingester about the other processes. A wrong answer loses no span: at worst, a log is
-/// taken over needlessly, or later than possible.
-#[async_trait]
-pub trait Neighbours: fmt::Debug + Send + Sync + 'static {
-    /// Returns true if the process seems to hold this log still.
-    fn holds(&self, holder: &Holder, log: &str) -> bool;
-
-    /// Asks a process that seems dead whether it serves this log. Returns true also if it may only
-    /// be busy. If this process has lost contact to all others, they seem dead, and without this
-    /// question it would take over all logs of the cluster.
-    async fn answers(&self, holder: &Holder, log: &str) -> bool {
-        let _ = (holder, log);
-        false
-    }
-
-    /// Returns true if this process is the one that should take over `log`.
-    fn is_next(&self, log: &str) -> bool;
-
-    /// Returns true if a process with a log has fallen silent or died since the last call.
-    fn has_died(&self) -> bool;
-
-    /// Tells the others which log this process writes, and whether it stores spans.
-    fn announce(&self, log: Option<&str>, is_ready: bool);
-}
-
-/// A process that runs alone. All logs that others seem to hold are left over from runs that have
-/// ended.
-#[derive(Debug, Clone, Copy)]
-pub struct Alone;
-
-impl Neighbours for Alone {
-    fn holds(&self, _: &Holder, _: &str) -> bool {
-        false
-    }
-
-    fn is_next(&self, _: &str) -> bool {
-        true
-    }
-
-    fn has_died(&self) -> bool {
-        false
-    }
-
-    fn announce(&self, _: Option<&str>, _: bool) {}
-}
-
 /// The settings of a cluster's ingester.
 #[derive(Debug, Clone)]
 pub struct HolderSettings {
     /// The id and the address by which other processes know this one.
     pub own: Holder,
+    /// False for a single process. It writes neither heartbeats nor the scope of its log.
+    pub has_peers: bool,
     /// How long this process refuses spans after it has begun a new log. In this time, all
     /// processes that answer queries learn of the log.
     pub join_wait: Duration,
@@ -135,6 +96,7 @@ pub type MakeIngester = Box<dyn Fn(Arc<dyn Log>) -> Arc<Ingester> + Send + Sync>
 struct Held {
     log: Arc<ObjectLog>,
     ingester: Arc<Ingester>,
+    scope: Arc<ScopeKeeper>,
     /// The tenants whose blocks could not be listed since the log was taken over. The old writer may
     /// have left blocks of them that this process does not know.
     unlisted: Arc<RwLock<Vec<TenantId>>>,
@@ -157,7 +119,9 @@ pub struct ClusterIngester {
     settings: HolderSettings,
     make: MakeIngester,
     own: RwLock<Option<Held>>,
+    /// The logs that are being flushed and ended. Lock `own` first.
     taken: RwLock<Vec<Held>>,
+    has_yielded: AtomicBool,
     is_ready: watch::Sender<bool>,
 }
 
@@ -186,6 +150,7 @@ impl ClusterIngester {
             make,
             own: RwLock::default(),
             taken: RwLock::default(),
+            has_yielded: AtomicBool::new(false),
             is_ready: watch::Sender::new(false),
         }
     }
@@ -193,6 +158,11 @@ impl ClusterIngester {
     /// Returns true if this process stores spans now.
     pub fn is_ready(&self) -> bool {
         *self.is_ready.borrow()
+    }
+
+    /// Returns true while this process has no log because the cluster cannot reach it.
+    pub fn has_yielded(&self) -> bool {
+        self.has_yielded.load(SeqCst)
     }
 
     /// Returns the reason if this process has not been able to write its log for some seconds.
@@ -221,160 +191,29 @@ impl ClusterIngester {
         let ingester = (self.make)(log.clone());
         let (cutting, stop) = watch::channel(false);
         tokio::spawn(ingester.clone().run(stop));
-        Held { log, ingester, unlisted: Arc::default(), _cutting: Arc::new(cutting) }
+        Held {
+            log,
+            ingester,
+            scope: Arc::default(),
+            unlisted: Arc::default(),
+            _cutting: Arc::new(cutting),
+        }
     }
 
     /// Begins a new log of this process's own. It takes no spans yet. Errors: `Unavailable`.
     pub async fn begin_log(&self) -> Result<()> {
         let (store, clock) = (self.store.clone(), self.clock.clone());
-        let HolderSettings { own, log, .. } = &self.settings;
-        let log = Arc::new(ObjectLog::create(store, clock, own.clone(), *log).await?);
+        let HolderSettings { own, log, has_peers, .. } = &self.settings;
+        let log = Arc::new(
+            ObjectLog::create(store, clock, own.clone(), *log, has_peers.then(LogScope::new))
+                .await?,
+        );
         tracing::info!(log = log.id(), "created a WAL in the object store");
+        // The new log must get no spans before its wait (W2).
+        self.is_ready.send_replace(false);
         *self.own.write() = Some(self.held(log));
         self.set_ready(false);
         Ok(())
-    }
-
-    /// Runs until `stop` is true: begins a log if this process has none, checks that no other
-    /// process has taken it over, and takes over the logs of processes that have died.
-    pub async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
-        let (mut joined, mut looked) = (Stopwatch::start(), None::<Stopwatch>);
-        let mut taking: Option<JoinHandle<bool>> = None;
-        // `is_settled` is true if the last check found no log to take over and no takeover was in
-        // progress. `failures` counts the takeovers that have failed.
-        let (mut is_settled, mut failures) = (false, 0);
-        let (mut is_told, mut swept) = (false, Stopwatch::start());
-        loop {
-            let own = self.own.read().clone();
-            match own {
-                Some(held) if !held.is_lost() => {}
-                lost => {
-                    if let Some(held) = lost {
-                        tracing::warn!(
-                            log = held.log.id(),
-                            "another ingester has taken over this ingester's WAL; creating a new WAL"
-                        );
-                    }
-                    match self.begin_log().await {
-                        Ok(()) => {
-                            joined = Stopwatch::start();
-                            is_told = false;
-                            tracing::info!(
-                                wait = ?self.scaled(self.settings.join_wait),
-                                "waiting for all processes to discover the new WAL before accepting spans"
-                            );
-                        }
-                        Err(error) => tracing::warn!(%error, "failed to create the WAL; retrying"),
-                    }
-                }
-            }
-            let is_time =
-                looked.as_ref().is_none_or(|looked| looked.elapsed() >= self.scaled(LOOK_PERIOD));
-            if is_time || self.neighbours.has_died() {
-                looked = Some(Stopwatch::start());
-                if let Some(ended) = taking.take_if(|taking| taking.is_finished()) {
-                    failures += usize::from(!ended.await.unwrap_or(false));
-                }
-                let is_busy = taking.is_some();
-                match self.look(is_busy).await {
-                    Ok(Some(record)) => {
-                        is_settled = false;
-                        let this = self.clone();
-                        taking = Some(tokio::spawn(this.take_over(record)));
-                        // Check again at the next tick, because other logs may need a new holder,
-                        // too.
-                        looked = None;
-                    }
-                    Ok(None) => is_settled = !is_busy,
-                    Err(error) => {
-                        tracing::warn!(%error, "failed to check the WALs in the object store")
-                    }
-                }
-                if !is_settled {
-                    looked = None;
-                }
-            }
-            // It is enough if one ingester of the cluster removes segments without an owner record.
-            if swept.elapsed() >= SWEEP_PERIOD {
-                swept = Stopwatch::start();
-                if self.neighbours.is_next("sweep") {
-                    let (store, now) = (self.store.clone(), self.clock.now_unix_nano());
-                    tokio::spawn(async move {
-                        if let Err(error) = sweep(&*store, now).await {
-                            tracing::warn!(%error, "failed to remove leftover segments of closed WALs");
-                        }
-                    });
-                }
-            }
-            // Wait until the spans of the last run are live again, so that queries find them. But
-            // if a log cannot be read, start without it after some attempts.
-            let may_start =
-                self.own.read().is_some() && (is_settled || failures > FAILURES_BEFORE_START);
-            if !self.is_ready() && joined.elapsed() >= self.scaled(self.settings.join_wait) {
-                if may_start {
-                    tracing::info!("ingester is accepting spans");
-                    self.set_ready(true);
-                } else if !is_told {
-                    tracing::warn!(
-                        "ingester is not accepting spans yet: waiting for the object store or for WAL replay"
-                    );
-                    is_told = true;
-                }
-            }
-            if tokio::time::timeout(self.scaled(TICK), stop.wait_for(|stop| *stop)).await.is_ok() {
-                return;
-            }
-        }
-    }
-
-    /// Checks whether this process still holds its own log, and removes logs that ended long ago.
-    /// Returns a log that this process should take over. Returns None if there is none, or if
-    /// `is_busy` says that the process is taking over another one.
-    async fn look(&self, is_busy: bool) -> Result<Option<Record>> {
-        let own = self.own.read().clone();
-        if let Some(held) = &own {
-            // Ignore the answer here: the log remembers it, and `run` checks it with `is_lost`.
-            held.log.is_own().await?;
-        }
-        let mut orphan = None;
-        let now = self.clock.now_unix_nano();
-        for record in owner::list(&*self.store).await? {
-            let age = Duration::from_nanos(now.saturating_sub(record.owner.since_unix_nano));
-            if record.owner.ended.is_some() {
-                // Go on after a failure, because queries may be waiting for a takeover.
-                if age >= self.settings.ended_stay
-                    && let Err(error) = self.remove_log(&record.log).await
-                {
-                    tracing::warn!(log = record.log, %error, "failed to remove a closed WAL; retrying");
-                }
-            } else if !is_busy
-                && orphan.is_none()
-                && !self.logs(None).contains(&record.log)
-                && self.should_take(&record)
-                && !self.neighbours.answers(&record.owner.holder, &record.log).await
-            {
-                orphan = Some(record);
-            }
-        }
-        Ok(orphan)
-    }
-
-    /// Removes the segments of an ended log, and then its owner record. Segments are left if the
-    /// last holder died before it had removed them, or if a put arrived late.
-    async fn remove_log(&self, log: &str) -> Result<()> {
-        remove_all(&*self.store, log).await?;
-        owner::remove(&*self.store, log).await
-    }
-
-    /// Returns true if the holder of the log seems dead and this process is the one that should
-    /// take the log over. The caller must still ask the holder itself. A process always takes the
-    /// logs of its own earlier runs. As long as it is not ready, it does not know all other
-    /// processes, so it leaves their logs alone.
-    fn should_take(&self, Record { log, owner, .. }: &Record) -> bool {
-        owner.holder.instance == self.settings.own.instance
-            || self.is_ready()
-                && !self.neighbours.holds(&owner.holder, log)
-                && self.neighbours.is_next(log)
     }
 
     /// Takes over a log and logs the outcome. Returns false if the takeover must be repeated.
@@ -489,8 +328,13 @@ impl ClusterIngester {
             self.list_remaining_tenants(held).await;
         }
         held.ingester.write_restored(&[]).await;
+        self.keep_ending(held).await;
+    }
+
+    /// Flushes and ends a log. Tries until it succeeds.
+    async fn keep_ending(&self, held: &Held) {
         while let Err(error) = self.end(held).await {
-            tracing::warn!(log = held.log.id(), %error, "WAL takeover: failed to close the WAL; retrying");
+            tracing::warn!(log = held.log.id(), %error, "failed to close a WAL; retrying");
             tokio::time::sleep(self.scaled(LOOK_PERIOD)).await;
         }
     }
@@ -585,7 +429,7 @@ impl ClusterIngester {
     fn is_written_by_another(&self, log: &str, owner: &Owner) -> bool {
         owner.epoch == 0
             && owner.holder != self.settings.own
-            && self.neighbours.holds(&owner.holder, log)
+            && self.neighbours.contact(&owner.holder, &[log]) == Contact::Reached
     }
 
     /// Stores no more spans, writes all live ones as blocks and ends the logs. Call it after
@@ -603,8 +447,8 @@ impl ClusterIngester {
 
     /// Returns the logs whose spans this process has.
     fn all(&self) -> Vec<Held> {
-        let own = self.own.read().clone().filter(|held| !held.is_lost());
-        own.into_iter().chain(self.taken.read().iter().cloned()).collect()
+        let (own, taken) = (self.own.read(), self.taken.read());
+        own.iter().chain(&*taken).filter(|held| !held.is_lost()).cloned().collect()
     }
 }
 
@@ -619,7 +463,14 @@ impl TraceSink for ClusterIngester {
         let own = self.own.read().clone();
         match own {
             Some(held) if self.is_ready() => {
-                IngesterHandle(held.ingester).push(tenant, payload, metrics).await
+                let handle = IngesterHandle(held.ingester);
+                if !self.settings.has_peers {
+                    return handle.push(tenant, payload, metrics).await;
+                }
+                let times = [payload.start_unix_nano_min(), self.clock.now_unix_nano()];
+                held.scope
+                    .covering(&held.log, tenant, times, handle.push(tenant, payload, metrics))
+                    .await
             }
             _ => Err(Error::unavailable("this ingester is not accepting spans; retry")),
         }

@@ -14,10 +14,10 @@
 //! A push returns after all its parts are stored. If one of them is not, the client gets an error
 //! that tells it to send the request again. Spans that are stored twice count once.
 
-use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
+use std::{collections::HashMap, fmt, pin::pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use futures::future::try_join_all;
+use futures::{future::select_ok, future::try_join_all};
 use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Registry};
 use skein_base::{
@@ -34,6 +34,7 @@ use skein_spans::{
 };
 use skein_wire::{
     peers::Peers,
+    peers::Work,
     push::{part_of, send_parts},
     shard_sizes::LargestShards,
 };
@@ -47,13 +48,9 @@ use crate::{
     shard_sizes::ShardSizes,
 };
 
-/// An ingester may take this much longer than an append to its log. Then another one gets the part.
-const NETWORK_MAX: Duration = Duration::from_millis(200);
-/// How long a push may take, unless a long linger needs more. Collectors give up after 5 s and send
-/// it again.
-const PUSH_MAX: Duration = Duration::from_millis(4_500);
-/// How long an ingester that did not answer gets no parts.
-const AVOIDED_FOR: Duration = Duration::from_secs(10);
+/// A part is also sent to a stand-in if its ingester takes this much longer than its linger. That leaves
+/// time for the stand-in, although collectors give up after 5 s.
+const HEDGE_AFTER: Duration = Duration::from_millis(1_800);
 /// Parts are added to a call until it has this many bytes.
 const CALL_BYTES: usize = 1 << 20;
 /// With this many calls to one ingester under way, further parts wait and gather.
@@ -79,10 +76,13 @@ pub struct Forward {
     largest: LargestShards,
     age: Stopwatch,
     peers: Peers,
-    /// How long one ingester may take.
-    try_max: Duration,
+    /// The deadline of a push, which all its attempts share.
+    push_max: Duration,
+    hedge_min: Duration,
+    /// The moving average of successful attempts. If all ingesters are slow, hedging would only add load.
+    usual: Mutex<Duration>,
     queues: Mutex<HashMap<String, Queue>>,
-    avoided: Mutex<HashMap<String, Stopwatch>>,
+
     ingest_metrics: Arc<Metrics>,
     appends: IntCounterVec,
     failures: IntCounterVec,
@@ -126,9 +126,10 @@ impl Forward {
             largest: LargestShards::default(),
             age: Stopwatch::start(),
             peers,
-            try_max: log.append_max().saturating_add(NETWORK_MAX),
+            push_max: log.append_max().saturating_add(HEDGE_AFTER),
+            hedge_min: log.linger_max().saturating_add(HEDGE_AFTER),
             queues: Mutex::default(),
-            avoided: Mutex::default(),
+            usual: Mutex::default(),
             ingest_metrics,
             appends: counter(
                 "tempo_distributor_ingester_appends_total",
@@ -184,12 +185,11 @@ impl Forward {
     }
 
     /// For each ingester of the ring, returns the one that gets its traces. This is the ingester
-    /// itself. If it failed a moment ago, it is its first stand-in that did not. If all have
-    /// failed, it is the ingester itself again.
+    /// itself. If others are healthier, it is the first stand-in among these.
     fn stand_ins(&self, ring: &RoleRing, shard: &Shard<'_>) -> Vec<usize> {
-        let mut avoided = self.avoided.lock();
-        avoided.retain(|_, since| since.elapsed() < AVOIDED_FOR);
-        let is_usable = |at: &usize| !avoided.contains_key(&ring.members[*at].address);
+        let usable =
+            self.peers.are_usable(ring.members.iter().map(|it| it.address.as_str()), Work::Writes);
+        let is_usable = |at: &usize| usable[*at];
         let of_owner = |owner: usize| {
             if is_usable(&owner) {
                 owner
@@ -200,8 +200,8 @@ impl Forward {
         (0..ring.members.len()).map(of_owner).collect()
     }
 
-    /// Sends a part to `owner`. If this fails for a reason that another ingester may not have,
-    /// sends the part to its stand-in. Returns the largest shard that the ingester knows of.
+    /// Sends a part to `owner`. If this is slow, or fails for a reason that another ingester may not have,
+    /// sends the part to its stand-in too. Returns the largest shard that the ingester knows of.
     async fn deliver_part(
         &self,
         ring: &RoleRing,
@@ -209,10 +209,16 @@ impl Forward {
         owner: usize,
         part: PushPart,
     ) -> Result<u32> {
-        match self.try_at(&ring.members[owner].address, part.clone()).await {
-            Err(error) if is_of_ingester(&error) => {}
-            outcome => return outcome,
-        }
+        let (address, hedge_after) =
+            (&ring.members[owner].address, self.hedge_min.max(*self.usual.lock() * 2));
+        let mut first = pin!(self.try_at(address, part.clone()));
+        let is_pending = match timeout(hedge_after, &mut first).await {
+            Ok(Err(error)) if is_of_ingester(&error) => false,
+            Ok(outcome) => return outcome,
+            Err(_) if ring.members.len() == 1 => return first.await,
+            Err(_) => true,
+        };
+        self.peers.suspect(address, Work::Writes);
         // The owner is avoided now, so it has a stand-in. If all others are avoided too, one of
         // them may still have recovered. A single ingester is asked again: perhaps only the
         // connection broke.
@@ -220,15 +226,24 @@ impl Forward {
             stand_in if stand_in == owner => shard.stand_ins(owner).next().unwrap_or(owner),
             stand_in => stand_in,
         };
-        self.try_at(&ring.members[next].address, part).await
+        let second = pin!(self.try_at(&ring.members[next].address, part));
+        if is_pending {
+            select_ok([first, second]).await.map(|(stored, _)| stored)
+        } else {
+            second.await
+        }
     }
 
     /// Sends a part to the ingester at `address`. If this fails for a reason that another ingester
     /// may not have, the ingester is avoided for a while.
     async fn try_at(&self, address: &str, part: PushPart) -> Result<u32> {
+        let began = Stopwatch::start();
         let outcome = self.send(address, part).await;
-        if outcome.as_ref().is_err_and(is_of_ingester) {
-            self.avoided.lock().insert(address.to_owned(), Stopwatch::start());
+        if outcome.is_ok() {
+            let mut usual = self.usual.lock();
+            *usual = (*usual * 3 + began.elapsed()) / 4;
+        } else if outcome.as_ref().is_err_and(is_of_ingester) {
+            self.peers.suspect(address, Work::Writes);
         }
         outcome
     }
@@ -245,7 +260,10 @@ impl Forward {
             queue.parts.send(waiting).await.map_err(|_| gone())?;
             answer.await.map_err(|_| gone())?
         };
-        timeout(self.try_max, sending).await.unwrap_or_else(|_| Err(gone()))
+        tokio::select! {
+            outcome = sending => outcome,
+            error = self.peers.loss_of(address) => Err(error),
+        }
     }
 
     fn queue(&self, address: &str) -> Queue {
@@ -259,7 +277,7 @@ impl Forward {
         let caller = Caller {
             address: address.to_owned(),
             peers: self.peers.clone(),
-            try_max: self.try_max,
+            push_max: self.push_max,
             appends: of(&self.appends),
             failures: of(&self.failures),
         };
@@ -282,7 +300,7 @@ fn is_of_ingester(error: &Error) -> bool {
 struct Caller {
     address: String,
     peers: Peers,
-    try_max: Duration,
+    push_max: Duration,
     appends: prometheus::IntCounter,
     failures: prometheus::IntCounter,
 }
@@ -312,7 +330,7 @@ impl Caller {
             .into_iter()
             .map(|waiting| (waiting.part, (waiting.done, waiting._bytes)))
             .unzip();
-        let stored = send_parts(&self.peers, &self.address, parts, self.try_max).await;
+        let stored = send_parts(&self.peers, &self.address, parts, self.push_max).await;
         let counter = if stored.is_ok() { &self.appends } else { &self.failures };
         counter.inc();
         match stored {
@@ -338,7 +356,7 @@ impl Forward {
         if let Some(payload) = payload {
             let late = |_| Error::unavailable("ingesters are too slow; retry");
             let delivering = self.deliver(tenant, payload, summary.spans, without_metrics);
-            timeout(PUSH_MAX.max(self.try_max), delivering).await.map_err(late)??;
+            timeout(self.push_max, delivering).await.map_err(late)??;
         }
         Ok(summary)
     }

@@ -225,6 +225,9 @@ impl Gossip {
         }
         let chitchat = gossip.chitchat();
         let chitchat = chitchat.lock().await;
+        let answering = self.shared.answering.lock().clone();
+        let answers =
+            |it: &Sighting| it.member.as_ref().is_some_and(|it| answering.contains(&it.identity()));
         let alive: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
         for (id, node) in chitchat.node_states() {
             let heartbeat = u64::from(node.heartbeat());
@@ -241,6 +244,7 @@ impl Gossip {
                 sighting.silent_rounds = 0;
             }
             if let Some(is_alive) = sighting.is_alive(alive.contains(id), silent_rounds_max) {
+                let is_alive = is_alive || answers(sighting);
                 let is_silent = sighting.silent_rounds >= SILENT_ROUNDS;
                 let previous = sighting.member.as_ref();
                 sighting.member =
@@ -251,7 +255,9 @@ impl Gossip {
         // not know the living ones yet. So keep a member that chitchat does not know until it has
         // been silent for too long.
         self.sightings.retain(|id, sighting| {
-            chitchat.node_state(id).is_some() || sighting.silent_rounds < silent_rounds_max
+            chitchat.node_state(id).is_some()
+                || sighting.silent_rounds < silent_rounds_max
+                || answers(sighting)
         });
         let own_heartbeat = self.sightings.get(gossip.chitchat_id()).map_or(0, |it| it.heartbeat);
         drop(chitchat);

@@ -13,12 +13,14 @@
 //! | [`shard`] | chooses the ingesters of a tenant; only their tokens count for its traces |
 //! | [`instance`] | states and roles of instances |
 //! | [`member`] | a process of the cluster, as gossip describes it |
+//! | [`health`] | the problems that members report, and which member is excluded for broken links |
 //! | [`membership`] | joins the cluster, lists its members, leaves it |
 //! | [`page`], [`metrics`] | show the members to people, programs and Prometheus |
 //! | `gossip`, `socket`, `seeds` | run gossip with the library chitchat, watch its socket, find other processes to join |
 //! | `transport`, `packets` | send gossip in packets that every network carries |
 
 mod gossip;
+pub mod health;
 pub mod instance;
 pub mod member;
 pub mod membership;

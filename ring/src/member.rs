@@ -10,6 +10,7 @@ use std::{
 use chitchat::NodeState;
 
 use crate::{
+    health::Health,
     instance::{InstanceState, Role},
     token::{Token, instance_tokens},
 };
@@ -54,7 +55,7 @@ pub struct Member {
     pub roles: Vec<Role>,
     /// The state that the process gave itself.
     pub state: InstanceState,
-    /// False if the process was silent for long or has left.
+    /// False if the process has left, or was silent for long and answers no probes.
     pub is_alive: bool,
     /// True if no heartbeat of the process has arrived here for some seconds. It may have just
     /// died, or be busy.
@@ -74,6 +75,8 @@ pub struct Member {
     pub protocol: u32,
     /// A text by which others can check that the process belongs to them. May be empty.
     pub proof: String,
+    /// The problems that the process reports.
+    pub health: Health,
     /// See [`Own::rollup_tables`].
     pub rollup_tables: u32,
     /// The id of the write-ahead log that the process writes to the object store. None if it writes
@@ -98,6 +101,11 @@ impl Member {
     /// Returns true if the process does the job `role`.
     pub fn has_role(&self, role: Role) -> bool {
         self.roles.contains(&role)
+    }
+
+    /// Returns true if the process is alive, and its gossip is up to date.
+    pub fn is_heard(&self) -> bool {
+        self.is_alive && !self.is_silent
     }
 
     /// Returns true if the process is alive and ACTIVE.
@@ -141,6 +149,7 @@ impl Member {
             proof: String::new(),
             log: None,
             forgotten: Vec::new(),
+            health: Health::default(),
             tokens: Arc::from([]),
             gossip_address: SocketAddr::from(([10, 0, 0, 1], 7946)),
             registered: UNIX_EPOCH,
@@ -184,6 +193,7 @@ impl Member {
             rollup_tables: value(keys::ROLLUP_TABLES).parse().unwrap_or(0),
             proof: value(keys::PROOF).to_owned(),
             forgotten: split(value(keys::FORGOTTEN)),
+            health: Health::from_gossip(value(keys::HEALTH)),
             log: Some(value(keys::LOG)).filter(|log| !log.is_empty()).map(str::to_owned),
             tokens,
             gossip_address: id.gossip_advertise_addr,
@@ -206,6 +216,7 @@ pub(crate) mod keys {
     pub(crate) const ADDRESS: &str = "address";
     pub(crate) const FORGOTTEN: &str = "forgotten";
     pub(crate) const FORMATS: &str = "formats";
+    pub(crate) const HEALTH: &str = "health";
     pub(crate) const LOG: &str = "log";
     pub(crate) const PROOF: &str = "proof";
     pub(crate) const PROTOCOL: &str = "protocol";

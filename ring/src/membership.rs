@@ -25,6 +25,7 @@ use tokio::{
 use crate::{
     Error, Result,
     gossip::Gossip,
+    health::Health,
     instance::{InstanceState, Role},
     member::{Member, Own, OwnKeys, TOKENS_MAX, keys},
     ring::Ring,
@@ -167,6 +168,8 @@ pub(crate) struct MembershipState {
     pub(crate) applicants: watch::Sender<Vec<Member>>,
     /// The [identities](Member::identity) of the admitted processes.
     pub(crate) admitted: Mutex<HashSet<(String, String)>>,
+    /// The identities of the members that answer probes.
+    pub(crate) answering: Mutex<HashSet<(String, String)>>,
     /// The rings that somebody asked for since the members changed. To avoid a deadlock, lock this
     /// before `members`.
     rings: Mutex<HashMap<Role, Arc<RoleRing>>>,
@@ -229,6 +232,7 @@ impl Membership {
             members: watch::Sender::new(Arc::from([])),
             applicants: watch::Sender::new(Vec::new()),
             admitted: Mutex::default(),
+            answering: Mutex::default(),
             rings: Mutex::default(),
             traffic,
             heartbeats: AtomicU64::new(0),
@@ -260,6 +264,16 @@ impl Membership {
     /// log.
     pub fn set_log(&self, log: Option<&str>) {
         self.set(keys::LOG, log.unwrap_or_default().to_owned());
+    }
+
+    /// Tells the other members the health of this process.
+    pub fn set_health(&self, health: &Health) {
+        self.set(keys::HEALTH, health.to_gossip());
+    }
+
+    /// Names the members that answer probes. They stay alive even if their gossip does not arrive.
+    pub fn set_answering<'a>(&self, members: impl Iterator<Item = &'a Member>) {
+        *self.shared.answering.lock() = members.map(Member::identity).collect();
     }
 
     /// Changes the [proof](Own::proof) of this process.

@@ -9,6 +9,7 @@ use std::{
 use serde::Serialize;
 
 use crate::{
+    health::findings,
     instance::{InstanceState, Role},
     member::Member,
     membership::RoleRing,
@@ -128,6 +129,8 @@ struct Node<'a> {
     port: u16,
     /// 0 if alive, 2 if dead, 3 if it has left.
     state: u8,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    problems: Vec<String>,
 }
 
 /// Returns all members as JSON. Programs get this from `/memberlist`.
@@ -136,6 +139,7 @@ pub fn memberlist_json(members: &[Member], now: SystemTime) -> String {
         name: &member.id,
         addr: member.gossip_address.ip(),
         port: member.gossip_address.port(),
+        problems: findings(member, members),
         state: match member.state {
             InstanceState::Left => 3,
             _ if member.is_alive => 0,
@@ -147,7 +151,8 @@ pub fn memberlist_json(members: &[Member], now: SystemTime) -> String {
 
 /// Returns all members as an HTML page. Browsers get this from `/memberlist`.
 pub fn memberlist_html(members: &[Member], now: SystemTime) -> String {
-    let columns = ["Name", "Gossip address", "State", "Roles", "Version", "Last heartbeat"];
+    let columns =
+        ["Name", "Gossip address", "State", "Roles", "Version", "Last heartbeat", "Problems"];
     let rows = members.iter().map(|member| {
         let roles: Vec<&str> = member.roles.iter().map(|role| role.as_str()).collect();
         [
@@ -157,6 +162,7 @@ pub fn memberlist_html(members: &[Member], now: SystemTime) -> String {
             roles.join(", "),
             shown_version(member),
             ago(now, member.heartbeat),
+            escaped(&findings(member, members).join("; ")),
         ]
     });
     html("Memberlist", &columns, rows, now)

@@ -72,22 +72,7 @@ impl Workers for Records {
     }
 
     async fn logs(&self, _: bool) -> Result<Option<Logs>> {
-        let mut logs = Logs::default();
-        for record in owner::list(&*self.store).await? {
-            match record.owner.ended {
-                None => logs.held.push(HeldLog {
-                    log: record.log.into(),
-                    worker: record.owner.holder.address.into(),
-                }),
-                Some(blocks) => {
-                    for own in blocks {
-                        let tenant = TenantId::parse(&own.tenant)?;
-                        logs.ended_blocks.push((tenant, BlockId::parse(&own.block)?));
-                    }
-                }
-            }
-        }
-        Ok(Some(logs))
+        owner::logs(&*self.store).await.map(Some)
     }
 
     async fn refresh_blocks(&self, tenant: &TenantId, named: &[BlockId]) -> Result<()> {

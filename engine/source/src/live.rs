@@ -168,6 +168,23 @@ pub struct ArrivalListing {
 pub trait RemoteLive: std::fmt::Debug + Send + Sync + 'static {
     /// Lists the live spans of a tenant. Errors: `Unavailable`.
     async fn list(&self, tenant: &TenantId) -> Result<LiveListing>;
+    /// Works like [`list`](Self::list), but may leave out spans that start after `last_second`.
+    async fn list_until(&self, tenant: &TenantId, last_second: u64) -> Result<LiveListing> {
+        let _ = last_second;
+        self.list(tenant).await
+    }
+
+    /// Works like [`whole_traces`](Self::whole_traces), but may leave out spans that start after `last_second`.
+    async fn traces_until(
+        &self,
+        tenant: &TenantId,
+        ids: &[TraceId],
+        last_second: u64,
+    ) -> Result<LiveTraces> {
+        let _ = last_second;
+        self.whole_traces(tenant, ids).await
+    }
+
     /// Returns the spans of the traces `ids` in a listed head block. If `ids` is None, returns the
     /// whole head block as one source. Errors: `Unavailable`, also if the listed version is gone.
     async fn traces(

@@ -46,6 +46,8 @@ pub struct RequestFacts {
     pub trace_runs: u64,
     /// True if a span names its trace id more than once. Then the last one counts.
     pub repeats_trace_ids: bool,
+    /// No span starts earlier.
+    pub start_unix_nano_min: u64,
 }
 
 /// The spans of one push, on their way into the log and the live spans.
@@ -102,15 +104,33 @@ impl Payload {
         self.record_pieces().iter().map(Bytes::len).sum()
     }
 
+    /// Returns a time before which no span starts. Cost: checks a request that was not checked.
+    pub fn start_unix_nano_min(&self) -> u64 {
+        match self {
+            Self::Otlp(request) => {
+                check(request).map_or(u64::MAX, |found| found.start_unix_nano_min)
+            }
+            Self::Checked { facts, .. } => facts.start_unix_nano_min,
+            Self::Table { table, .. } => table.start_unix_nano_min(),
+        }
+    }
+
     /// Counts the spans, and checks an OTLP request unless that was done before. Errors: the first
     /// fault of the request. Tables were checked when they were made.
     pub fn check(&mut self) -> Result<PushSummary, DecodeError> {
         Ok(match self {
             Self::Otlp(request) => {
                 let found = check(request)?;
-                let RequestSummary { spans, trace_runs, rejected, repeats_trace_ids, .. } = found;
+                let RequestSummary {
+                    spans,
+                    trace_runs,
+                    rejected,
+                    repeats_trace_ids,
+                    start_unix_nano_min,
+                } = found;
                 if rejected.is_empty() {
-                    let facts = RequestFacts { spans, trace_runs, repeats_trace_ids };
+                    let facts =
+                        RequestFacts { spans, trace_runs, repeats_trace_ids, start_unix_nano_min };
                     *self = Self::Checked { request: std::mem::take(request), facts };
                 }
                 PushSummary { spans, trace_runs, rejected }

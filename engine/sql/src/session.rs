@@ -104,7 +104,13 @@ pub struct SqlStatement {
     threads: Option<Handle>,
     limits: SqlLimits,
     memory: FunctionMemory,
+    starter: Option<Starter>,
 }
+
+/// Starts a statement in place of [`SqlStatement::started`], for example to retry it.
+pub type Starter = Arc<
+    dyn Fn(SqlStatement, Option<ParamValues>) -> BoxFuture<'static, Result<SqlRows>> + Send + Sync,
+>;
 
 /// The logical plan of a statement, and the session in which it was made.
 ///
@@ -318,6 +324,7 @@ impl SqlStatement {
             threads: None,
             limits: SqlLimits::default(),
             memory,
+            starter: None,
         })
     }
 
@@ -344,6 +351,7 @@ impl SqlStatement {
             threads: None,
             limits: SqlLimits::default(),
             memory,
+            starter: None,
         })
     }
 
@@ -357,6 +365,16 @@ impl SqlStatement {
         Self { limits, ..self }
     }
 
+    /// Returns the limits of the statement.
+    pub fn limits(&self) -> SqlLimits {
+        self.limits
+    }
+
+    /// Returns the same statement, which `starter` starts.
+    pub fn started_by(self, starter: Starter) -> Self {
+        Self { starter: Some(starter), ..self }
+    }
+
     /// Returns the plan before optimisation, and the value of `now()` in Unix nanoseconds.
     pub(crate) fn logical(&self) -> (&LogicalPlan, Option<u64>) {
         (self.planned.plan(), self.parts.premises.now_unix_nano)
@@ -368,7 +386,7 @@ impl SqlStatement {
         if let Some(now) = now_unix_nano.and_then(|now| timestamp_ns_to_datetime(now as i64)) {
             state.execution_props_mut().query_execution_start_time = Some(now.and_utc());
         }
-        Self { planned: Arc::new((state, plan)), ..self.clone() }
+        Self { planned: Arc::new((state, plan)), starter: None, ..self.clone() }
     }
 
     /// Returns the blocks that the scans of the statement need. Errors: `Invalid`.
@@ -440,7 +458,11 @@ impl SqlStatement {
 
     async fn noting(self, parameters: Option<ParamValues>) -> Result<SqlRows> {
         let running = self.parts.log.begin(&self.tenant, self.language, &self.text);
-        match self.started(parameters).await {
+        let starting = match self.starter.clone() {
+            Some(start) => start(self, parameters),
+            None => self.started(parameters),
+        };
+        match starting.await {
             Ok(SqlRows { schema, batches, cost }) => {
                 let batches = noted(
                     batches,
@@ -456,7 +478,11 @@ impl SqlStatement {
     }
 
     /// Runs the statement on the current threads, without an entry in the query log.
-    pub(super) async fn started(self, parameters: Option<ParamValues>) -> Result<SqlRows> {
+    pub fn started(self, parameters: Option<ParamValues>) -> BoxFuture<'static, Result<SqlRows>> {
+        Box::pin(self.start(parameters))
+    }
+
+    async fn start(self, parameters: Option<ParamValues>) -> Result<SqlRows> {
         let Self { limits, parts: SessionParts { sources, .. }, memory, .. } = self.clone();
         let plan = self.physical(parameters).await?;
         let deadline = deadline_of(&plan, &limits);

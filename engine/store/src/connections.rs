@@ -43,12 +43,13 @@ impl Connections {
         stall: Duration,
     ) -> Result<HttpResponse, HttpError> {
         let pool = self.pool.lock().clone();
-        let mut first = pin!(pool.execute(request.clone()));
+        let send = |pool: Arc<HttpClient>, request| async move { pool.execute(request).await };
+        let mut first = pin!(send(pool.clone(), request.clone()));
         if let Ok(response) = tokio::time::timeout(stall, &mut first).await {
             return response;
         }
         let Some(new) = self.successor_of(&pool) else { return first.await };
-        let second = pin!(new.execute(request));
+        let second = pin!(send(new, request));
         select_ok([first, second]).await.map(|(response, _)| response)
     }
 

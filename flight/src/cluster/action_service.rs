@@ -60,6 +60,9 @@ impl ActionService {
             // Stay on the threads of the port, so that a heavy query cannot delay the answer.
             let stored = self.pushes.store(body).await;
             (PUSH, stored.map(|answer| Box::new(std::iter::once(answer)) as Pieces))
+        } else if action == LOGS {
+            // This is the probe, which must not wait behind queries. The header of every answer names the logs.
+            (LOGS, Ok(Box::new(std::iter::empty()) as Pieces))
         } else if let Some((name, done)) =
             erasure::answer(self.copies.as_deref(), &action, &body).await
         {

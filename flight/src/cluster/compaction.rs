@@ -18,11 +18,12 @@ use skein_proto::tempo::{
 };
 use skein_spans::BlockId;
 use skein_wire::{
+    peers::{PeerChannel, Work},
     peers::{Peers, worker_url},
     status::{from_status, to_status},
 };
 use tokio::sync::Mutex;
-use tonic::{Code, Request, Response, Status, transport::Channel};
+use tonic::{Code, Request, Response, Status};
 
 /// The longest time that a worker waits for one scheduler. A scheduler without a job waits 20
 /// seconds for one.
@@ -135,10 +136,12 @@ impl SchedulerClient {
     /// error of the last scheduler that was asked.
     async fn ask<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
-        ask: impl Fn(BackendSchedulerClient<Channel>) -> F,
+        ask: impl Fn(BackendSchedulerClient<PeerChannel>) -> F,
     ) -> Result<T> {
         let (last, mut urls) = (self.last.lock().await.clone(), (self.urls)());
-        urls.sort_by_key(|url| Some(url) != last.as_ref());
+        urls.sort_by_key(|url| {
+            (self.peers.condition(url, Work::Reads), Some(url) != last.as_ref())
+        });
         let mut refusal = Error::unavailable("no compaction scheduler is running in the cluster");
         for url in urls {
             let client = BackendSchedulerClient::new(self.peers.channel(&worker_url(&url)?)?);

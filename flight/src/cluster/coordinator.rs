@@ -19,12 +19,9 @@
 //!         DistributedLeafExec  one ShardExec per worker, with the whole plan of its shard
 //! ```
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
 use async_trait::async_trait;
@@ -49,8 +46,7 @@ use futures::{
 };
 use serde::de::DeserializeOwned;
 use skein_base::{
-    clock::Stopwatch,
-    error::{Error, ErrorKind, Result},
+    error::{Error, Result},
     memory::Pool,
     tenant::TenantId,
     time::Window,
@@ -98,6 +94,7 @@ use skein_source::{
 use skein_wire::peers::{Peers, Workers, worker_names, worker_url};
 use url::Url;
 
+use super::retries::{Prepare, Retries};
 use crate::{
     cluster::{
         analyses::Question,
@@ -112,20 +109,12 @@ use crate::{
     metrics::CoordinatorMetrics,
 };
 
-/// The fewest attempts at a query whose sources change before they are read. Each attempt makes a
-/// new plan. Live spans grow and become blocks all the time.
-const PLANS_MIN: u32 = 3;
-/// If a process of the cluster does not answer, a query is planned again until this time has
-/// passed, or [`Workers::live_wait`] if that is shorter. The process may come back.
-const PLANNING_MAX: Duration = Duration::from_secs(10);
-/// The pause before the third plan. The second plan is made at once. Each plan after the third
-/// waits longer than the one before.
-const PLANNING_PAUSE: Duration = Duration::from_millis(100);
 /// The fewest tasks of a stage. datafusion-distributed does not send a stage with a single task to
 /// a worker. It would run such a stage in this process.
 const TASKS_MIN: usize = 2;
 
 /// Runs queries with the help of workers.
+#[derive(Clone)]
 pub struct Coordinator {
     engine: Arc<Engine>,
     workers: Arc<dyn Workers>,
@@ -134,9 +123,9 @@ pub struct Coordinator {
     resolver: Arc<dyn SourceResolver>,
     /// The type is hidden. Otherwise the compiler would prove `Sync` for SQL's whole syntax tree in
     /// each `async` method that borrows a coordinator, in every crate.
-    session: Box<dyn std::borrow::Borrow<SessionState> + Send + Sync>,
+    session: Arc<dyn std::borrow::Borrow<SessionState> + Send + Sync>,
     distribution: Distribution,
-    metrics: CoordinatorMetrics,
+    retries: Retries,
 }
 
 impl Coordinator {
@@ -148,7 +137,7 @@ impl Coordinator {
         peers: Peers,
         metrics: CoordinatorMetrics,
     ) -> Self {
-        let peers = peers.watching(workers.clone());
+        let retries = Retries { workers: workers.clone(), peers: peers.clone(), metrics };
         let remote =
             Arc::new(LiveClient::new(workers.clone(), peers.clone(), engine.pools().clone()));
         let resolver = engine.cluster_resolver(None, remote.clone());
@@ -163,8 +152,8 @@ impl Coordinator {
         if let Err(error) = session.set_distributed_metrics_collection(false) {
             tracing::debug!(%error, "failed to disable distributed metrics collection");
         }
-        let session = Box::new(session);
-        Self { engine, workers, peers, remote, resolver, session, distribution, metrics }
+        let session = Arc::new(session);
+        Self { engine, workers, peers, remote, resolver, session, distribution, retries }
     }
 
     fn session(&self) -> &SessionState {
@@ -186,7 +175,7 @@ impl Coordinator {
             .await?;
         let blocks: Vec<_> =
             scan.blocks.iter().map(|block| (block.meta().id, block.meta().data_bytes)).collect();
-        let workers = self.peers.reachable(worker_names(&*self.workers)?);
+        let workers = self.peers.usable(worker_names(&*self.workers)?);
         let mut shards = deal(&workers, &scan.listed, &blocks)?;
         if let Some(indexed) = &scan.plan.indexed {
             deal_indexed(tenant, &workers, indexed, &mut shards)?;
@@ -343,11 +332,16 @@ impl Coordinator {
 
     /// Returns the processes that read blocks, in the order of the tenant.
     fn readers(&self, tenant: &TenantId) -> Result<Vec<Arc<str>>> {
-        Ok(in_order_of(tenant, self.peers.reachable(worker_names(&*self.workers)?)))
+        Ok(in_order_of(tenant, self.peers.usable(worker_names(&*self.workers)?)))
     }
 
     fn tag_lister(&self, tenant: &TenantId) -> Result<TagLister<'_>> {
-        Ok(TagLister { engine: &self.engine, remote: &self.remote, readers: self.readers(tenant)? })
+        Ok(TagLister {
+            engine: &self.engine,
+            peers: &self.peers,
+            remote: &self.remote,
+            readers: self.readers(tenant)?,
+        })
     }
 
     /// Has the first reader of the tenant run an analysis. If it fails, the next one is asked.
@@ -365,7 +359,7 @@ impl Coordinator {
                     reader.ok_or_else(|| Error::unavailable("no workers are available"))?;
                 self.remote.ask_json(reader, ANALYSIS, body.clone()).await
             };
-            self.planning_again(tenant, attempt).await
+            self.retries.run(attempt).await
         })
     }
 
@@ -495,7 +489,7 @@ impl Coordinator {
             let plan = self.plan_metrics(tenant, request).await?;
             TenantSeries::read(plan, self).await
         };
-        let reading = Box::pin(self.planning_again(tenant, attempt));
+        let reading = Box::pin(self.retries.run(attempt));
         TenantSeries::logged(reading, self.engine.query_log(), tenant, request)
     }
 
@@ -511,39 +505,6 @@ impl Coordinator {
             let plan = self.plan_metrics_at(tenant, request, pace).await?;
             run_operands(plan, request, progress, self).await?.into_result(&request.intervals)
         })
-    }
-
-    /// Runs `attempt` again with a new plan if live spans, a block or a worker disappeared after
-    /// planning. Errors: those of the last attempt; `NotFound` becomes `Unavailable`.
-    async fn planning_again<T, F: Future<Output = Result<T>>>(
-        &self,
-        tenant: &TenantId,
-        attempt: impl Fn() -> F,
-    ) -> Result<T> {
-        let (began, time_max) = (Stopwatch::start(), PLANNING_MAX.min(self.workers.live_wait()));
-        let mut plans = 1;
-        loop {
-            let error = match attempt().await {
-                Err(error)
-                    if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NotFound) =>
-                {
-                    error
-                }
-                result => return result,
-            };
-            if plans >= PLANS_MIN && began.elapsed() >= time_max {
-                return Err(match error.kind() {
-                    ErrorKind::NotFound => Error::unavailable(error.to_string()),
-                    _ => error,
-                });
-            }
-            tracing::debug!(%tenant, %error, "replanning query");
-            self.metrics.planned_again();
-            if plans > 1 {
-                tokio::time::sleep(PLANNING_PAUSE * (plans - 1)).await;
-            }
-            plans += 1;
-        }
     }
 }
 
@@ -601,8 +562,7 @@ impl QueryService for Coordinator {
         let running = self.engine.query_log().begin(tenant, Language::Traceql, &request.query);
         let reporting = progress.map(SearchProgress::new);
         let paced = reporting.as_ref().zip(progress.map(Progress::pace));
-        let result =
-            self.planning_again(tenant, || self.search_once(tenant, &request, paced)).await;
+        let result = self.retries.run(|| self.search_once(tenant, &request, paced)).await;
         running.end_with(&result, |found| (found.traces.len(), found.stats));
         result
     }
@@ -613,7 +573,7 @@ impl QueryService for Coordinator {
         request: SearchRequest,
         analyze: bool,
     ) -> Result<String> {
-        self.planning_again(tenant, || self.explain_once(tenant, &request, analyze)).await
+        self.retries.run(|| self.explain_once(tenant, &request, analyze)).await
     }
 
     async fn explain_metrics(
@@ -622,7 +582,7 @@ impl QueryService for Coordinator {
         request: MetricsRequest,
         analyze: bool,
     ) -> Result<String> {
-        self.planning_again(tenant, || self.explain_metrics_once(tenant, &request, analyze)).await
+        self.retries.run(|| self.explain_metrics_once(tenant, &request, analyze)).await
     }
 
     async fn metrics_of_tenants(
@@ -641,8 +601,7 @@ impl QueryService for Coordinator {
         let reporting =
             progress.map(|progress| MetricsProgress::new(progress, &request, reserved()));
         let paced = reporting.as_ref().zip(progress.map(Progress::pace));
-        let result =
-            self.planning_again(tenant, || self.metrics_once(tenant, &request, paced)).await;
+        let result = self.retries.run(|| self.metrics_once(tenant, &request, paced)).await;
         running.end_with(&result, |found| (found.series.len(), found.stats));
         result
     }
@@ -689,7 +648,15 @@ impl AnalysisService for Coordinator {
 #[async_trait]
 impl SqlService for Coordinator {
     async fn prepare(&self, tenant: &TenantId, text: &str) -> Result<SqlStatement> {
-        self.planning_again(tenant, || self.engine.prepare_over(self, tenant, text)).await
+        let asked = (self.clone(), tenant.clone(), text.to_owned());
+        let prepare: Prepare = Arc::new(move || {
+            let (this, tenant, text) = asked.clone();
+            Box::pin(async move { this.engine.prepare_over(&this, &tenant, &text).await })
+        });
+        let (statement, retries) = (self.retries.run(&*prepare).await?, self.retries.clone());
+        Ok(statement.started_by(Arc::new(move |statement, parameters| {
+            Box::pin(retries.clone().start(statement, parameters, prepare.clone()))
+        })))
     }
 
     async fn tail(&self, tenant: &TenantId, request: TailRequest) -> Result<Tail> {
@@ -741,7 +708,9 @@ struct Urls(Arc<dyn Workers>, Peers);
 
 impl WorkerResolver for Urls {
     fn get_urls(&self) -> DataFusionResult<Vec<Url>> {
-        let urls = self.1.reachable(self.0.urls().into_iter().chain(self.0.live_urls()).collect());
+        let mut urls = self.0.live_urls();
+        urls.retain(|url| self.1.is_healthy(url));
+        urls.extend(self.1.usable(self.0.urls()));
         urls.into_iter().map(|url| worker_url(&url).map_err(DataFusionError::from)).collect()
     }
 }

@@ -4,25 +4,20 @@
 //! missing, the whole question fails with an error that names the worker: an incomplete answer
 //! would look like missing spans.
 
-use std::{
-    collections::{HashMap, HashSet},
-    io,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use arrow_flight::{Action, flight_service_client::FlightServiceClient};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
-use futures::future::{join_all, try_join_all};
+use futures::FutureExt;
 use object_store::memory::InMemory;
 use prost::Message;
 use serde::de::DeserializeOwned;
 use skein_base::{
-    clock::Stopwatch,
-    error::{Error, ErrorKind, Result},
+    error::{Error, Result},
     memory::{Pool, Reservation},
     tenant::TenantId,
+    time::Window,
 };
 use skein_blocks::{
     native::{put::put_block, reader::BlockReader, writer::BlockObjects},
@@ -44,12 +39,14 @@ use skein_source::{
     scan_plan::LiveAt,
 };
 use skein_spans::{BlockId, TraceId};
-use skein_wire::peers::{
-    HeldLog, Logs, Peers, Workers, decode, peer_error, worker_names, worker_url,
+use skein_wire::{
+    peers::{PeerChannel, ProbeAnswer, RECIPIENT_HEADER},
+    peers::{Peers, Workers, decode, peer_error, worker_url},
 };
-use tokio::{net::TcpStream, time::timeout};
+use tokio::time::timeout;
 use tonic::Streaming;
 
+use super::holders::Holders;
 use crate::cluster::messages::{
     ARRIVALS, COLUMNS, IDS_PER_MESSAGE, LIVE, LOGS, MESSAGE_BYTES_MAX, OUTLINE, TAG_NAMES,
     TAG_VALUES, TRACE, TRACES, add_names, block_id_from_bytes, block_ids_from_bytes,
@@ -61,41 +58,19 @@ use crate::cluster::messages::{
 /// smaller. A corrupt length must not allocate more.
 const BLOCK_BYTES_MAX: u64 = 4 << 30;
 
-/// The time between two questions if the holder of a log is gone.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(250);
-/// While answers are missing, the client checks at this interval whether a log has another holder
-/// by now. A process that hangs keeps its connections open, so an error of the connection would
-/// come much later.
-const SLOW_ANSWER: Duration = Duration::from_secs(2);
-/// After a question has waited in vain for a log, the tenant's questions do not wait for this long.
-/// Otherwise a query would wait again with each of its plans.
-const GIVEN_UP_FOR: Duration = Duration::from_secs(1);
-
 /// Reads the live spans of all workers of a cluster.
 #[derive(Debug, Clone)]
 pub struct LiveClient {
     workers: Arc<dyn Workers>,
     peers: Peers,
     pools: Pools,
-    /// The tenants whose questions have just waited in vain.
-    given_up: Arc<Mutex<HashMap<TenantId, Stopwatch>>>,
 }
 
 impl LiveClient {
     /// Makes a client for `workers`, which uses the connections of `peers`. Fetched spans take
     /// memory from `pools`.
     pub fn new(workers: Arc<dyn Workers>, peers: Peers, pools: Pools) -> Self {
-        Self { workers, peers, pools, given_up: Arc::default() }
-    }
-
-    /// Returns true if a question that has `waited` for a log must fail now.
-    fn gives_up(&self, tenant: &TenantId, waited: Duration) -> bool {
-        let mut given_up = self.given_up.lock().unwrap_or_else(PoisonError::into_inner);
-        given_up.retain(|_, since| since.elapsed() < GIVEN_UP_FOR);
-        if waited >= self.workers.live_wait() {
-            given_up.insert(tenant.clone(), Stopwatch::start());
-        }
-        given_up.contains_key(tenant)
+        Self { workers, peers, pools }
     }
 
     async fn ask(&self, worker: &str, action: &str, body: impl Message) -> Result<Pieces> {
@@ -140,100 +115,32 @@ impl LiveClient {
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let action = Action { r#type: action.into(), body };
-        let answer =
-            client.do_action(action).await.map_err(|status| peer_error(worker, &status))?;
+        let answer = tokio::select! {
+            answer = client.do_action(action) => answer.map_err(|it| peer_error(worker, &it))?,
+            error = self.peers.loss_of(worker) => return Err(error),
+        };
         let logs = logs_of(answer.metadata());
         Ok(Pieces { worker: worker.into(), logs, stream: answer.into_inner() })
     }
 
-    /// Asks every worker with live spans at the same time. Returns the answers and
-    /// [`Logs::ended_blocks`] of the tenant. If the holder of a log is gone, waits for at most
-    /// [`Workers::live_wait`] until another process serves the log, and asks again. Errors: those
-    /// of the workers, `Unavailable` with the name of the log.
-    async fn all<T, F: Future<Output = Result<T>>>(
+    /// Asks the [`Holders`] of the tenant's spans that start by `last_second`.
+    async fn all<T, F: Future<Output = Result<T>> + Send>(
         &self,
-        tenant: &TenantId,
+        (tenant, last_second): (&TenantId, u64),
         action: &str,
-        body: impl Message + Clone,
-        read: impl Fn(Pieces) -> F,
+        body: impl Message,
+        read: impl Fn(Pieces) -> F + Sync,
     ) -> Result<(Vec<T>, Vec<BlockId>)> {
-        let ask = async |worker: Arc<str>| {
-            let pieces = self.ask(&worker, action, body.clone()).await?;
-            let logs = pieces.logs.clone();
-            Ok((read(pieces).await?, logs))
+        let (body, read) = (&Bytes::from(body.encode_to_vec()), &read);
+        let ask = |worker: Arc<str>| {
+            async move {
+                let pieces = self.ask_bytes(&worker, action, body.clone()).await?;
+                let logs = pieces.logs.clone();
+                Ok((read(pieces).await?, logs))
+            }
+            .boxed()
         };
-        let Some(mut logs) = self.workers.logs(false).await? else {
-            let workers = worker_names(&*self.workers)?;
-            let answers = try_join_all(workers.into_iter().map(ask)).await?;
-            return Ok((answers.into_iter().map(|(answer, _)| answer).collect(), Vec::new()));
-        };
-        let (waited, mut has_warned) = (Stopwatch::start(), false);
-        loop {
-            let mut holders: Vec<&Arc<str>> = logs.held.iter().map(|held| &held.worker).collect();
-            holders.sort();
-            holders.dedup();
-            let answers = join_all(holders.into_iter().cloned().map(&ask));
-            let answers = tokio::select! {
-                answers = answers => answers,
-                moved = self.moved(&logs), if waited.elapsed() < self.workers.live_wait() => {
-                    logs = moved;
-                    continue;
-                }
-            };
-            let is_final = |error: &Error| error.kind() != ErrorKind::Unavailable;
-            let (mut found, mut served, mut failed) = (Vec::new(), HashSet::new(), None);
-            for answer in answers {
-                match answer {
-                    Ok((answer, logs)) => {
-                        found.push(answer);
-                        served.extend(logs);
-                    }
-                    Err(error) if is_final(&error) => return Err(error),
-                    Err(error) => failed = Some(error),
-                }
-            }
-            let missing = logs.held.iter().find(|held| !served.contains(&*held.log));
-            let Some(missing) = missing else {
-                let of_tenant = logs.ended_blocks.iter().filter(|(owner, _)| owner == tenant);
-                return Ok((found, of_tenant.map(|(_, block)| *block).collect()));
-            };
-            if self.gives_up(tenant, waited.elapsed()) {
-                let HeldLog { log, worker } = missing;
-                let message = format!(
-                    "recent spans are temporarily unavailable: WAL {log} of {worker} has no new \
-                     owner yet"
-                );
-                return Err(match failed {
-                    Some(cause) => cause.context(message),
-                    None => Error::unavailable(message),
-                });
-            }
-            if !has_warned {
-                let HeldLog { log, worker } = missing;
-                tracing::warn!(
-                    %log, %worker, %tenant,
-                    "query is waiting for recent spans until another ingester takes over the WAL \
-                     of an unresponsive one"
-                );
-                has_warned = true;
-            }
-            tokio::time::sleep(ASK_AGAIN_AFTER).await;
-            logs = self.workers.logs(true).await?.unwrap_or_default();
-        }
-    }
-
-    /// Returns the current list of logs as soon as one of `logs` has another holder or has ended.
-    async fn moved(&self, logs: &Logs) -> Logs {
-        loop {
-            tokio::time::sleep(SLOW_ANSWER).await;
-            match self.workers.logs(true).await {
-                Ok(Some(now)) if logs.held.iter().any(|held| !now.held.contains(held)) => {
-                    return now;
-                }
-                Ok(_) => {}
-                Err(error) => tracing::debug!(%error, "failed to list WALs"),
-            }
-        }
+        Holders { workers: &*self.workers, tenant, last_second }.ask(&ask).await
     }
 
     async fn read_listing(mut pieces: Pieces) -> Result<LiveListing> {
@@ -258,7 +165,7 @@ impl LiveClient {
             }
             Ok(columns)
         };
-        let (answers, ended) = self.all(tenant, COLUMNS, request, read).await?;
+        let (answers, ended) = self.all((tenant, u64::MAX), COLUMNS, request, read).await?;
         self.workers.refresh_blocks(tenant, &ended).await?;
         let mut all = Vec::new();
         answers.into_iter().for_each(|columns| add_columns(&mut all, columns));
@@ -333,34 +240,22 @@ impl LiveClient {
     }
 }
 
-/// Asks a worker whether it serves a log. Returns false if it does not answer within `time_max`.
-pub async fn serves_log(peers: &Peers, worker: &str, log: &str, time_max: Duration) -> bool {
-    let asking = async {
-        let channel = peers.channel(&worker_url(worker)?)?;
-        let action = Action { r#type: LOGS.into(), body: Bytes::new() };
-        let answer = FlightServiceClient::new(channel).do_action(action).await;
-        let answer = answer.map_err(|status| peer_error(worker, &status))?;
-        Ok::<_, Error>(logs_of(answer.metadata()))
-    };
-    match timeout(time_max, asking).await {
-        Ok(Ok(logs)) => logs.iter().any(|own| own == log),
-        Ok(Err(error)) => {
-            tracing::debug!(%error, "a peer did not report which WALs it owns");
-            false
-        }
-        Err(_) => false,
-    }
+/// Probes a peer on the port and the connection that carry its work. Errors: `Unavailable`.
+pub async fn probe(channel: PeerChannel, time_max: Duration) -> Result<ProbeAnswer> {
+    let (mut client, action) =
+        (FlightServiceClient::new(channel), Action { r#type: LOGS.into(), body: Bytes::new() });
+    let answer = timeout(time_max, client.do_action(action))
+        .await
+        .map_err(|_| Error::unavailable(format!("no response within {time_max:?}")))?;
+    let answer = answer.map_err(|status| Error::unavailable(status.message()))?;
+    Ok(ProbeAnswer {
+        logs: logs_of(answer.metadata()),
+        is_identified: answer.metadata().contains_key(RECIPIENT_HEADER),
+    })
 }
 
-/// Returns true if a worker refuses connections, as the system does for a process that has ended.
-/// Returns false if the worker does not answer within `time_max`, because it may only be busy.
-pub async fn refuses_connections(worker: &str, time_max: Duration) -> bool {
-    let addresses = worker_url(worker).ok().and_then(|url| url.socket_addrs(|| None).ok());
-    let Some(address) = addresses.and_then(|addresses| addresses.into_iter().next()) else {
-        return false;
-    };
-    let connected = timeout(time_max, TcpStream::connect(address)).await;
-    matches!(connected, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
+fn last_second_of(window: Option<Window>) -> u64 {
+    window.map_or(u64::MAX, |it| it.end_seconds.into())
 }
 
 /// The messages of an answer.
@@ -486,8 +381,13 @@ async fn open(
 #[async_trait]
 impl RemoteLive for LiveClient {
     async fn list(&self, tenant: &TenantId) -> Result<LiveListing> {
+        self.list_until(tenant, u64::MAX).await
+    }
+
+    async fn list_until(&self, tenant: &TenantId, last_second: u64) -> Result<LiveListing> {
         let request = LiveRequest { tenant: tenant.to_string() };
-        let (listings, ended) = self.all(tenant, LIVE, request, Self::read_listing).await?;
+        let (listings, ended) =
+            self.all((tenant, last_second), LIVE, request, Self::read_listing).await?;
         let mut all = LiveListing { recent_blocks: ended, ..LiveListing::default() };
         for listing in listings {
             all.head_blocks.extend(listing.head_blocks);
@@ -518,11 +418,20 @@ impl RemoteLive for LiveClient {
     }
 
     async fn whole_traces(&self, tenant: &TenantId, ids: &[TraceId]) -> Result<LiveTraces> {
+        self.traces_until(tenant, ids, u64::MAX).await
+    }
+
+    async fn traces_until(
+        &self,
+        tenant: &TenantId,
+        ids: &[TraceId],
+        last_second: u64,
+    ) -> Result<LiveTraces> {
         let trace_ids = ids.iter().flat_map(|id| id.0).collect();
         let request = TraceRequest { tenant: tenant.to_string(), trace_ids };
         let pool = self.pools.new_pool();
         let read = |pieces| read_block(pieces, tenant, &pool);
-        let (answers, ended) = self.all(tenant, TRACE, request, read).await?;
+        let (answers, ended) = self.all((tenant, last_second), TRACE, request, read).await?;
         let mut traces = LiveTraces { recent_blocks: ended, ..LiveTraces::default() };
         for (source, recent_blocks) in answers {
             traces.sources.extend(source);
@@ -543,7 +452,8 @@ impl RemoteLive for LiveClient {
             blocks: block_ids_to_bytes(&blocks),
             looked_at,
         };
-        let (listings, ended) = self.all(tenant, ARRIVALS, request, Self::read_arrivals).await?;
+        let (listings, ended) =
+            self.all((tenant, u64::MAX), ARRIVALS, request, Self::read_arrivals).await?;
         let mut all = ArrivalListing { recent_blocks: ended, ..ArrivalListing::default() };
         for listing in listings {
             all.head_blocks.extend(listing.head_blocks);
@@ -563,6 +473,7 @@ impl LiveClient {
         request: &TagNamesRequest,
         deletions: &[BlockId],
     ) -> Result<(Vec<TagNames>, Vec<BlockId>)> {
+        let last_second = last_second_of(request.window);
         let request = names_message(tenant.as_str(), request, deletions);
         let read = |mut pieces: Pieces| async move {
             let (mut names, mut recent_blocks) = (TagNames::default(), Vec::new());
@@ -572,7 +483,8 @@ impl LiveClient {
             }
             Ok((names, recent_blocks))
         };
-        let (answers, named) = split_answers(self.all(tenant, TAG_NAMES, request, read).await?);
+        let (answers, named) =
+            split_answers(self.all((tenant, last_second), TAG_NAMES, request, read).await?);
         self.workers.refresh_blocks(tenant, &named).await?;
         Ok((answers, named))
     }
@@ -584,6 +496,7 @@ impl LiveClient {
         request: &TagValuesRequest,
         deletions: &[BlockId],
     ) -> Result<(Vec<TagValues>, Vec<BlockId>)> {
+        let last_second = last_second_of(request.window);
         let request = values_message(tenant.as_str(), request, deletions);
         let read = |mut pieces: Pieces| async move {
             let (mut values, mut recent_blocks) = (TagValues::default(), Vec::new());
@@ -594,7 +507,8 @@ impl LiveClient {
             }
             Ok((values, recent_blocks))
         };
-        let (answers, named) = split_answers(self.all(tenant, TAG_VALUES, request, read).await?);
+        let (answers, named) =
+            split_answers(self.all((tenant, last_second), TAG_VALUES, request, read).await?);
         self.workers.refresh_blocks(tenant, &named).await?;
         Ok((answers, named))
     }

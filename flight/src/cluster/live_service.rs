@@ -23,10 +23,10 @@ use skein_wire::peers::decode;
 use crate::cluster::{
     analyses::Analyst,
     messages::{
-        ANALYSIS, ARRIVALS, COLUMNS, IDS_PER_MESSAGE, LIVE, LOGS, OUTLINE, PIECE_BYTES,
-        STORED_TAGS, TAG_NAMES, TAG_VALUES, TRACE, TRACES, block_id_from_bytes,
-        block_ids_from_bytes, block_ids_to_bytes, cost_of, names_request, pieces, scope_number,
-        to_json, trace_ids_from_bytes, trace_ids_to_bytes, values_request,
+        ANALYSIS, ARRIVALS, COLUMNS, IDS_PER_MESSAGE, LIVE, OUTLINE, PIECE_BYTES, STORED_TAGS,
+        TAG_NAMES, TAG_VALUES, TRACE, TRACES, block_id_from_bytes, block_ids_from_bytes,
+        block_ids_to_bytes, cost_of, names_request, pieces, scope_number, to_json,
+        trace_ids_from_bytes, trace_ids_to_bytes, values_request,
     },
     stored_tags,
 };
@@ -56,8 +56,7 @@ impl LiveService {
         Some(match action {
             LIVE => (LIVE, async { self.live(decode(body)?) }.await),
             TRACES => (TRACES, async { self.traces(decode(body)?).await }.await),
-            // No message is needed: the header of every answer names the logs of this process.
-            LOGS => (LOGS, Ok(Box::new(std::iter::empty()) as Pieces)),
+
             TRACE => (TRACE, async { self.trace(decode(body)?).await }.await),
             ARRIVALS => (ARRIVALS, async { self.arrivals(decode(body)?) }.await),
             COLUMNS => (COLUMNS, async { self.columns(decode(body)?) }.await),

@@ -21,6 +21,8 @@
 //! | [`codec`] | encodes the engine's plan nodes |
 //! | [`messages`] | the actions for questions about live spans, and conversions of their messages |
 //! | `live_service`, [`live_client`] | answer and ask these questions |
+//! | `holders` | waits until each log that a query needs has an answer |
+//! | `retries` | runs a query again if a worker fails or turns slow |
 //! | `stored_tags` | has queriers read the names and values in blocks |
 //! | `analyses` | has a querier find incidents and differences |
 //! | [`erasure`] | has processes clear their logs and caches after a deletion |
@@ -38,6 +40,7 @@ pub mod compaction;
 pub mod coordinator;
 pub mod erasure;
 mod explain;
+mod holders;
 pub mod live_client;
 mod live_service;
 pub mod messages;
@@ -45,6 +48,7 @@ pub mod peer_errors;
 mod placement;
 mod plan_channels;
 mod push_service;
+mod retries;
 pub mod spread;
 mod stored_tags;
 pub mod threads;

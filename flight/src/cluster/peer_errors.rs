@@ -41,22 +41,11 @@ fn to_coordinator(error: Error) -> DataFusionError {
 
 /// Converts an error that came from `worker` to an error of the engine. It has the kind that the
 /// worker wrote, or `Unavailable` if the connection has failed or the plan has not arrived.
-pub(crate) fn from_peer(worker: &str, error: &DataFusionError) -> DataFusionError {
+pub(crate) fn from_peer(worker: &str, error: &DataFusionError) -> Error {
     let (kind, message) = classify(error);
     // Earlier versions pass on a refusal of their store.
     let kind = if kind == ErrorKind::Denied { ErrorKind::Unavailable } else { kind };
-    Error::new(kind, message).context(format_args!("worker {worker}")).into()
-}
-
-/// Returns true if the connection to the worker has failed, rather than the work.
-pub(crate) fn is_lost_connection(error: &DataFusionError) -> bool {
-    match error {
-        DataFusionError::Context(_, inner) => is_lost_connection(inner),
-        DataFusionError::Shared(inner) => is_lost_connection(inner),
-        DataFusionError::Collection(errors) => errors.first().is_some_and(is_lost_connection),
-        DataFusionError::External(inner) => inner.downcast_ref::<tonic::Status>().is_some(),
-        _ => false,
-    }
+    Error::new(kind, message).context(format_args!("worker {worker}"))
 }
 
 fn classify(error: &DataFusionError) -> (ErrorKind, String) {
@@ -197,8 +186,7 @@ mod tests {
         {
             let first =
                 from_peer("http://a:1", &carried(to_coordinator(Error::new(kind, "block b"))));
-            let error =
-                Error::from(from_peer("http://c:1", &carried(to_coordinator(first.into()))));
+            let error = from_peer("http://c:1", &carried(to_coordinator(first)));
             assert_eq!(
                 (error.kind(), error.message()),
                 (kind, "worker http://c:1: worker http://a:1: block b")
@@ -209,7 +197,7 @@ mod tests {
     #[test]
     fn no_mark_is_left_after_two_tasks_of_one_worker() {
         let first = to_coordinator(Error::invalid("wrong"));
-        let error = Error::from(from_peer("w", &carried(to_coordinator(sql_error(first)))));
+        let error = from_peer("w", &carried(to_coordinator(sql_error(first))));
         assert_eq!((error.kind(), error.message()), (ErrorKind::Invalid, "worker w: wrong"));
     }
 
@@ -225,7 +213,7 @@ mod tests {
         let Err(error) = Worker::default().execute_task(request).await else {
             panic!("a task ran without a plan")
         };
-        let error = Error::from(from_peer("w", &carried(error)));
+        let error = from_peer("w", &carried(error));
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     }
 
@@ -233,10 +221,7 @@ mod tests {
     fn lost_connections_are_unavailable_and_strangers_internal() {
         let check = |error: DataFusionError, kind| {
             let shared = DataFusionError::Shared(Arc::new(error));
-            let error = Error::from(from_peer(
-                "w",
-                &DataFusionError::Context("doing".into(), Box::new(shared)),
-            ));
+            let error = from_peer("w", &DataFusionError::Context("doing".into(), Box::new(shared)));
             assert_eq!(error.kind(), kind);
             assert!(error.message().starts_with("worker w: "), "{error}");
         };

@@ -1,6 +1,6 @@
 //! The connections on which datafusion-distributed sends plans to workers and receives their batches.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use datafusion::{
@@ -19,15 +19,12 @@ use futures::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use skein_base::error::Error;
-use skein_wire::peers::{Peers, worker_name};
+use skein_base::error::ErrorKind;
+use skein_wire::peers::{Peers, Work, worker_name};
 use tonic::codegen::http::HeaderMap;
 use url::Url;
 
-use crate::cluster::peer_errors::{from_peer, is_lost_connection};
-
-/// The time between two checks whether a worker is still alive while it runs a part of a query.
-const ALIVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+use crate::cluster::peer_errors::from_peer;
 
 /// Gives datafusion-distributed the connections of these peers.
 #[derive(Debug, Clone)]
@@ -52,30 +49,23 @@ struct NamedChannel {
 }
 
 impl NamedChannel {
-    /// Returns a function that names the worker in an error. If the connection has failed, the next
+    /// Returns a function that names the worker in an error. If another worker may not have it, the next
     /// queries do without the worker.
     fn failed(&self) -> impl Fn(DataFusionError) -> DataFusionError + Send + use<> {
         let (worker, peers) = (self.worker.clone(), self.peers.clone());
         move |error| {
-            if is_lost_connection(&error) {
-                peers.avoid(&worker);
+            let error = from_peer(&worker, &error);
+            if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NotFound) {
+                peers.suspect(&worker, Work::Reads);
             }
-            from_peer(&worker, &error)
+            error.into()
         }
     }
 
     /// Waits until the worker is known to be dead, and returns the error for it.
     fn death(&self) -> BoxFuture<'static, DataFusionError> {
         let (worker, peers) = (self.worker.clone(), self.peers.clone());
-        async move {
-            let Some(workers) = peers.watched() else { return std::future::pending().await };
-            while !workers.is_dead(&worker) {
-                tokio::time::sleep(ALIVE_CHECK_INTERVAL).await;
-            }
-            peers.avoid(&worker);
-            Error::unavailable(format!("worker {worker} stopped responding")).into()
-        }
-        .boxed()
+        async move { peers.loss_of(&worker).await.into() }.boxed()
     }
 
     /// Names the worker in the errors of an answer, and ends the answer with an error if the worker

@@ -20,6 +20,7 @@ use skein_query::{
     progress::{PartialAnswer, Progress},
 };
 use skein_spans::BlockId;
+use skein_wire::peers::Peers;
 
 use crate::cluster::{
     live_client::LiveClient,
@@ -111,6 +112,7 @@ pub(super) async fn answer(engine: &Engine, body: &[u8]) -> Result<Bytes> {
 pub(super) struct TagLister<'a> {
     pub(super) engine: &'a Engine,
     pub(super) remote: &'a LiveClient,
+    pub(super) peers: &'a Peers,
     /// The processes that read blocks, in the order of the tenant.
     pub(super) readers: Vec<Arc<str>>,
 }
@@ -217,7 +219,12 @@ impl TagLister<'_> {
     /// Has `reader` read a shard. If it has no name or fails, this process reads the shard.
     async fn read(&self, reader: &str, asked: &Asked, shard: &StoredShard) -> Result<Listed> {
         if !reader.is_empty() {
-            match self.remote.ask_json(reader, STORED_TAGS, to_json(&(asked, shard))?).await {
+            let body = to_json(&(asked, shard))?;
+            let answer = tokio::select! {
+                answer = self.remote.ask_json(reader, STORED_TAGS, body) => answer,
+                error = self.peers.decline_among(&self.readers) => Err(error),
+            };
+            match answer {
                 // After damage, this process must meet it too: only then does it stop using the manifest.
                 Err(error) if is_worth_repeating(&error) => {
                     tracing::debug!(%error, "tag request to a querier failed; reading locally");

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | [`push`] | sends spans to the ingesters that own their traces, and stores them there |
 //! | [`shard_sizes`] | lets distributors agree on the number of ingesters of a tenant |
-//! | [`peers`] | connections to the other processes of a cluster |
+//! | [`peers`] | the other processes of a cluster, their health, and the connections to them |
 //! | [`incoming`] | decodes the Arrow messages of a client without trusting them |
 //! | [`status`] | converts errors to gRPC status codes and back |
 

@@ -1,43 +1,26 @@
-//! Connections to workers. Each worker has one connection, which all queries and
-//! datafusion-distributed share.
+//! The other processes of a cluster: which there are, which logs they hold, and how they are called.
 
-use std::{
-    collections::HashMap,
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+mod channel;
+mod records;
+
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use prost::Message;
 use skein_base::{
-    clock::Stopwatch,
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };
-use skein_net::tls::client::ClientTls;
 use skein_spans::BlockId;
-use tonic::{
-    Status,
-    transport::{Channel, Endpoint},
-};
+use tonic::Status;
 use url::Url;
 
+pub use self::{
+    channel::{CLUSTER_HEADER, PeerChannel, RECIPIENT_HEADER},
+    records::{Condition, Peers, Probe, ProbeAnswer, Work},
+};
 use crate::status::from_status;
-
-/// If a worker does not accept a connection within this time, it counts as unavailable.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a worker is pinged during a request. Short enough to notice a lost worker soon, long
-/// enough not to give up a busy one.
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// The most connections that are kept, far more than a cluster needs. Beyond this number all are
-/// dropped and opened again when needed.
-const CHANNELS_MAX: usize = 1024;
-
-/// A worker that could not be reached gets no part of a query for this long, if there are others.
-/// By then the members of the cluster know whether it is alive.
-const AVOIDED_FOR: Duration = Duration::from_secs(10);
 
 /// A log with live spans.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,6 +29,25 @@ pub struct HeldLog {
     pub log: Arc<str>,
     /// The worker that holds the log.
     pub worker: Arc<str>,
+    /// The spans that the log can have. None means any.
+    pub scope: Option<Arc<LogScope>>,
+}
+
+/// For each tenant of a log, a Unix second before which none of its spans starts.
+pub type LogScope = BTreeMap<String, u64>;
+
+impl HeldLog {
+    /// Describes a log that can have any span.
+    pub fn new(log: Arc<str>, worker: Arc<str>) -> Self {
+        Self { log, worker, scope: None }
+    }
+
+    /// Returns true if the log or its recent blocks can have spans of `tenant` that start by `last_second`.
+    pub fn may_have(&self, tenant: &TenantId, last_second: u64) -> bool {
+        self.scope.as_ref().is_none_or(|scope| {
+            scope.get(tenant.as_str()).is_some_and(|&first| first <= last_second)
+        })
+    }
 }
 
 /// The logs of a cluster.
@@ -108,13 +110,6 @@ pub trait Workers: fmt::Debug + Send + Sync + 'static {
     fn live_wait(&self) -> Duration {
         Duration::ZERO
     }
-
-    /// Returns true if the worker is known to be dead. Its connections may still be open, for
-    /// example because it hangs.
-    fn is_dead(&self, worker: &str) -> bool {
-        let _ = worker;
-        false
-    }
 }
 
 impl Workers for Vec<Arc<str>> {
@@ -148,97 +143,6 @@ pub fn worker_url(worker: &str) -> Result<Url> {
         .map_err(|e| Error::invalid(format!("invalid worker address '{worker}'")).with_source(e))
 }
 
-/// Connections to workers. They are opened when first needed, and again after they were lost.
-/// Clones share them.
-#[derive(Debug, Clone)]
-pub struct Peers {
-    channels: Arc<Mutex<HashMap<Url, Channel>>>,
-    /// The workers whose connection has failed, by name.
-    avoided: Arc<Mutex<HashMap<Arc<str>, Stopwatch>>>,
-    keep_alive: Duration,
-    tls: Option<Arc<ClientTls>>,
-    workers: Option<Arc<dyn Workers>>,
-}
-
-impl Default for Peers {
-    fn default() -> Self {
-        Self::with_keep_alive(KEEP_ALIVE)
-    }
-}
-
-impl Peers {
-    /// Makes connections that ping their worker at this interval while a request is in progress. If
-    /// the worker does not answer within the same time, the connection is closed.
-    pub fn with_keep_alive(keep_alive: Duration) -> Self {
-        Self {
-            channels: Arc::default(),
-            avoided: Arc::default(),
-            keep_alive,
-            tls: None,
-            workers: None,
-        }
-    }
-
-    /// From now on, a request ends with an error if `workers` says that its worker is dead.
-    pub fn watching(self, workers: Arc<dyn Workers>) -> Self {
-        Self { workers: Some(workers), ..self }
-    }
-
-    /// Makes connections that use TLS if `tls` is given.
-    pub fn with_tls(tls: Option<Arc<ClientTls>>) -> Self {
-        Self { tls, ..Self::default() }
-    }
-
-    /// Returns the list of workers that says which of them are dead, if there is one.
-    pub fn watched(&self) -> Option<&Arc<dyn Workers>> {
-        self.workers.as_ref()
-    }
-
-    /// Notes that the connection to a worker has failed.
-    pub fn avoid(&self, worker: &Arc<str>) {
-        let mut avoided = self.avoided.lock().unwrap_or_else(PoisonError::into_inner);
-        if avoided.insert(worker.clone(), Stopwatch::start()).is_none() {
-            tracing::warn!(%worker, "worker is unreachable; temporarily excluding it from queries");
-        }
-    }
-
-    /// Returns the workers without those whose connection has failed a moment ago. Returns all of
-    /// them if none would be left.
-    pub fn reachable(&self, workers: Vec<Arc<str>>) -> Vec<Arc<str>> {
-        let mut avoided = self.avoided.lock().unwrap_or_else(PoisonError::into_inner);
-        avoided.retain(|_, since| since.elapsed() < AVOIDED_FOR);
-        if workers.iter().all(|worker| avoided.contains_key(worker)) {
-            return workers;
-        }
-        workers.into_iter().filter(|worker| !avoided.contains_key(worker)).collect()
-    }
-
-    /// Returns the connection to a worker without waiting for it. Errors: `Invalid` if `url` is not
-    /// an address.
-    pub fn channel(&self, url: &Url) -> Result<Channel> {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(channel) = channels.get(url) {
-            return Ok(channel.clone());
-        }
-        let endpoint = Endpoint::from_shared(url.to_string())
-            .map_err(|e| Error::invalid(format!("invalid worker address {url}")).with_source(e))?;
-        let endpoint = endpoint
-            .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
-            .http2_keep_alive_interval(self.keep_alive)
-            .keep_alive_timeout(self.keep_alive);
-        let channel = match &self.tls {
-            Some(tls) => endpoint.connect_with_connector_lazy(tls.connector()),
-            None => endpoint.connect_lazy(),
-        };
-        if channels.len() >= CHANNELS_MAX {
-            channels.clear();
-        }
-        channels.insert(url.clone(), channel.clone());
-        Ok(channel)
-    }
-}
-
 /// Converts the status of a failed call. If the worker itself sent the error, the error keeps its
 /// kind. Otherwise the connection has failed, and the kind is `Unavailable`.
 pub fn peer_error(worker: &str, status: &Status) -> Error {
@@ -252,21 +156,4 @@ pub fn peer_error(worker: &str, status: &Status) -> Error {
 /// Decodes a message of another process. Errors: `Invalid`.
 pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M> {
     M::decode(bytes).map_err(|e| Error::invalid("decoding a peer message").with_source(e))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_worker_that_was_lost_is_left_out_while_there_are_others() {
-        let peers = Peers::default();
-        let [a, b]: [Arc<str>; 2] = ["http://a:1".into(), "http://b:1".into()];
-        let both = vec![a.clone(), b.clone()];
-        assert_eq!(peers.reachable(both.clone()), both);
-        peers.clone().avoid(&a);
-        assert_eq!(peers.reachable(both.clone()), std::slice::from_ref(&b));
-        peers.avoid(&b);
-        assert_eq!(peers.reachable(both.clone()), both, "somebody has to be asked");
-    }
 }

@@ -54,6 +54,7 @@ pub fn part_of(tenant: &TenantId, payload: &Payload, without_metrics: bool) -> P
             spans: facts.spans,
             trace_runs: facts.trace_runs,
             repeats_trace_ids: facts.repeats_trace_ids,
+            start_unix_nano_min: facts.start_unix_nano_min,
         }),
         _ => None,
     };
@@ -63,10 +64,10 @@ pub fn part_of(tenant: &TenantId, payload: &Payload, without_metrics: bool) -> P
 /// Returns the spans of a part. Errors: `Data` if a table cannot be read.
 fn payload_of(part: PushPart) -> Result<Payload> {
     match part.check {
-        Some(Check { checksum, spans, trace_runs, repeats_trace_ids })
+        Some(Check { checksum, spans, trace_runs, repeats_trace_ids, start_unix_nano_min })
             if checksum == crc32fast::hash(&part.record) =>
         {
-            let facts = RequestFacts { spans, trace_runs, repeats_trace_ids };
+            let facts = RequestFacts { spans, trace_runs, repeats_trace_ids, start_unix_nano_min };
             Ok(Payload::Checked { request: part.record, facts })
         }
         _ => Payload::of_record(part.record),

@@ -20,6 +20,7 @@ use skein_proto::otlp::{
 use skein_spans::BlockId;
 use skein_store::StorageSettings;
 use skein_testkit::faults::{FaultyStore, LastChange, Request};
+use tokio::task::JoinHandle;
 
 use super::*;
 use crate::{ingester::IngesterSettings, ingester_metrics::IngesterMetrics, metrics::Metrics};
@@ -35,26 +36,18 @@ type Instances = parking_lot::Mutex<BTreeSet<String>>;
 #[derive(Debug, Default)]
 struct Suspicion(Instances, Instances, AtomicUsize);
 
-#[async_trait]
 impl Neighbours for Suspicion {
-    async fn answers(&self, holder: &Holder, _: &str) -> bool {
+    fn contact(&self, holder: &Holder, _: &[&str]) -> Contact {
+        if !self.0.lock().contains(&holder.instance) {
+            return Contact::Reached;
+        }
         self.2.fetch_add(1, SeqCst);
-        self.1.lock().contains(&holder.instance)
+        if self.1.lock().contains(&holder.instance) { Contact::Missed } else { Contact::Lost }
     }
 
-    fn holds(&self, holder: &Holder, _: &str) -> bool {
-        !self.0.lock().contains(&holder.instance)
-    }
-
-    fn is_next(&self, _: &str) -> bool {
+    fn has_news(&self) -> bool {
         true
     }
-
-    fn has_died(&self) -> bool {
-        true
-    }
-
-    fn announce(&self, _: Option<&str>, _: bool) {}
 }
 
 /// A process with an ingester.
@@ -100,6 +93,8 @@ impl Node {
             own: Holder { instance: name.into(), address: format!("http://{name}") },
             join_wait,
             timer_speedup: 1,
+            // Takeovers begin at once. The simulation has the rules that delay them.
+            has_peers: false,
             ended_stay: Duration::from_secs(3600),
             recent_block_age: Duration::from_secs(3600),
             log: ObjectLogSettings { linger: Some(Duration::from_millis(1)) },
@@ -506,7 +501,7 @@ async fn an_ingester_that_answers_keeps_its_log() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_ended_log_names_all_its_recent_blocks_whoever_wrote_them() {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let holder = Holder { instance: "a".into(), address: String::new() };
+    let holder = Holder { instance: "a".into(), address: "http://a".into() };
     owner::create(&*store, "dead", holder, 1).await.unwrap();
     let now = SystemClock.now_unix_nano();
     let blocks = std::iter::repeat_n(("dead", now), 1100).chain([("dead", 1), ("other", now)]);

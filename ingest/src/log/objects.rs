@@ -3,7 +3,7 @@
 //! ```text
 //! append ┐
 //! append ┼─▶ gather ─▶ put one object ─▶ look at the owner record ─▶ all appends return
-//! append ┘   (linger)   (four at once)    (one look for many puts)
+//! append ┘   (linger)   (several at once)
 //! ```
 //!
 //! This module follows two rules of `docs/scale.md`. Rule W1: an append returns only after a look
@@ -34,6 +34,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_spans::BlockId;
+use skein_wire::peers::LogScope;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
     time::timeout,
@@ -50,15 +51,14 @@ use crate::wal::Records;
 /// A segment is put when it has this size.
 const SEGMENT_BYTES: usize = 8 << 20;
 /// How many segments are put at the same time.
-const PUTS_AT_ONCE: usize = 4;
+const PUTS_AT_ONCE: usize = 16;
 /// The most bytes that wait to be in a segment or are being put.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// The most appends that wait to be in a segment.
 const WAITING_APPENDS_MAX: usize = 4096;
 /// The longest time that an append takes after the linger.
-const WRITE_MAX: Duration = Duration::from_millis(1_600);
-/// The longest time that a look at the owner record takes. All appends wait behind it.
-const LOOK_MAX: Duration = Duration::from_secs(5);
+const WRITE_MAX: Duration = Duration::from_secs(10);
+
 /// The time between a failed write and an empty one, if no appends come.
 const TRIAL_PAUSE: Duration = Duration::from_secs(1);
 /// A log reports trouble after all its writes have failed for this long.
@@ -75,7 +75,12 @@ pub struct ObjectLogSettings {
 impl ObjectLogSettings {
     /// Returns the longest time that an append takes.
     pub fn append_max(&self) -> Duration {
-        self.linger.unwrap_or(linger::LONG).max(linger::SHORT).saturating_add(WRITE_MAX)
+        self.linger_max().saturating_add(WRITE_MAX)
+    }
+
+    /// Returns the longest time that an append waits for others.
+    pub fn linger_max(&self) -> Duration {
+        self.linger.unwrap_or(linger::LONG).max(linger::SHORT)
     }
 }
 
@@ -95,22 +100,11 @@ struct LogState {
     epoch: u64,
     /// The number of the next segment.
     next: AtomicU64,
-    /// How many times [`LogState::is_own`] was called.
-    asked: AtomicU64,
-    looked: tokio::sync::Mutex<Looked>,
+
     lost: watch::Sender<bool>,
     /// The time since the first of the failed writes, and the last error. None after a write has
     /// succeeded.
     failing: Mutex<Option<(Stopwatch, String)>>,
-}
-
-/// The result of the last look at the owner record.
-#[derive(Default)]
-struct Looked {
-    /// How many calls of [`LogState::is_own`] this result answers: all that began before the record
-    /// was read.
-    answers: u64,
-    is_own: bool,
 }
 
 struct Append {
@@ -141,9 +135,10 @@ impl ObjectLog {
         clock: Arc<dyn Clock>,
         holder: Holder,
         settings: ObjectLogSettings,
+        scope: Option<LogScope>,
     ) -> Result<Self> {
         let id = BlockId::random().to_string();
-        owner::create(&*store, &id, holder, clock.now_unix_nano()).await?;
+        owner::create_with(&*store, &id, holder, scope, clock.now_unix_nano()).await?;
         let shared = Arc::new(LogState::new(store, clock, id, 0));
         let (queue, appends) = mpsc::channel(WAITING_APPENDS_MAX);
         let waiting = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
@@ -187,21 +182,40 @@ impl ObjectLog {
         (since.elapsed() >= FAILING_MAX).then_some(error)
     }
 
+    /// Writes `scope` to the owner record. Errors: `Unavailable`.
+    pub(crate) async fn set_scope(&self, scope: Option<LogScope>) -> Result<()> {
+        within(WRITE_MAX, async {
+            let record = self.shared.own_record().await?.ok_or_else(taken)?;
+            record.set_scope(&*self.shared.store, scope).await?.map(drop).ok_or_else(taken)
+        })
+        .await
+    }
+
+    /// Returns the number of the newest segment.
+    pub(crate) fn last_segment(&self) -> u64 {
+        self.shared.next.load(SeqCst).saturating_sub(1)
+    }
+
     /// Ends the log, and removes segments that are left, such as those of refused appends. Before,
     /// the caller must have written all spans of the log as blocks. `blocks` are those that other
     /// catalogs may lack. Does nothing if another process has taken over the log. Errors:
     /// `Unavailable` if the log could not be ended.
     pub async fn end(&self, blocks: Vec<EndedBlock>) -> Result<()> {
         let LogState { store, clock, id, epoch, .. } = &*self.shared;
-        let Some(record) = owner::read(&**store, id).await? else { return Ok(()) };
-        if record.owner.epoch != *epoch {
-            return Ok(());
+        // A change of the scope may come between the read and the write.
+        loop {
+            let Some(record) =
+                owner::read(&**store, id).await?.filter(|it| it.owner.epoch == *epoch)
+            else {
+                return Ok(());
+            };
+            if record.end(&**store, blocks.clone(), clock.now_unix_nano()).await?.is_some() {
+                break;
+            }
         }
         // After the end no span depends on the segments, so the stop of this process must not fail
         // because of them.
-        if record.end(&**store, blocks, clock.now_unix_nano()).await?.is_some()
-            && let Err(error) = folder::remove_all(&**store, id).await
-        {
+        if let Err(error) = folder::remove_all(&**store, id).await {
             tracing::warn!(%error, "failed to remove the segments of a closed WAL; they remain until an ingester removes its ownership record");
         }
         Ok(())
@@ -260,7 +274,7 @@ impl Log for ObjectLog {
     }
 
     async fn rotate(&self) -> Result<u64> {
-        Ok(self.shared.next.load(SeqCst).saturating_sub(1))
+        Ok(self.last_segment())
     }
 
     /// Looks at the owner record. If the log belongs to another process now, its spans must not be
@@ -293,7 +307,10 @@ fn taken() -> Error {
 }
 
 /// Gives up requests to the store after `time_max`.
-async fn within<T>(time_max: Duration, requests: impl Future<Output = Result<T>>) -> Result<T> {
+pub(crate) async fn within<T>(
+    time_max: Duration,
+    requests: impl Future<Output = Result<T>>,
+) -> Result<T> {
     let late =
         |_| Error::unavailable(format!("the object store did not respond within {time_max:?}"));
     timeout(time_max, requests).await.map_err(late)?
@@ -329,8 +346,7 @@ impl LogState {
             id,
             epoch,
             next: AtomicU64::new(1),
-            asked: AtomicU64::new(0),
-            looked: tokio::sync::Mutex::default(),
+
             lost: watch::Sender::new(false),
             failing: Mutex::default(),
         }
@@ -390,9 +406,10 @@ impl LogState {
             }
             permits.push(_permit);
         }
+        let began = Stopwatch::start();
         let outcome = within(time_max, self.put_records(segment, records)).await;
         let outcome = outcome.map_err(|error| format!("WAL in the object store: {error}"));
-        self.note_outcome(outcome.clone().err());
+        self.note_outcome(outcome.clone().err(), began);
         for done in waiting {
             // Sending fails only if the push was given up. Then nobody needs the result.
             drop(done.send(outcome.clone().map(|()| segment).map_err(Error::unavailable)));
@@ -413,7 +430,7 @@ impl LogState {
     }
 
     /// Records the error of a write, or its success. Logs the beginning and the end of failures.
-    fn note_outcome(&self, error: Option<String>) {
+    fn note_outcome(&self, error: Option<String>, began: Stopwatch) {
         let mut failing = self.failing.lock();
         match (failing.take(), error) {
             // The ingester begins a new log, so this one needs no trials.
@@ -423,27 +440,24 @@ impl LogState {
             (Some((since, _)), Some(error)) => *failing = Some((since, error)),
             (None, Some(error)) => {
                 tracing::warn!(log = self.id, %error, "failed to write to the WAL");
-                *failing = Some((Stopwatch::start(), error));
+                *failing = Some((began, error));
             }
         }
     }
 
-    /// Returns true if this process still owns the log. One read of the owner record serves all
-    /// calls that began before it.
+    /// Returns true if this process still owns the log.
     async fn is_own(&self) -> Result<bool> {
-        let asked = self.asked.fetch_add(1, SeqCst) + 1;
-        let mut looked = self.looked.lock().await;
-        if looked.answers < asked {
-            let answers = self.asked.load(SeqCst);
-            let record = within(LOOK_MAX, owner::read(&*self.store, &self.id)).await?;
-            let is_own = record.is_some_and(|found| {
-                found.owner.epoch == self.epoch && found.owner.ended.is_none()
-            });
-            *looked = Looked { answers, is_own };
-            if !is_own {
-                self.lost.send_replace(true);
-            }
+        Ok(self.own_record().await?.is_some())
+    }
+
+    /// Reads the owner record. Returns None if the log has ended or has another owner.
+    async fn own_record(&self) -> Result<Option<owner::Record>> {
+        let record = within(WRITE_MAX, owner::read(&*self.store, &self.id)).await?;
+        let own =
+            record.filter(|found| found.owner.epoch == self.epoch && found.owner.ended.is_none());
+        if own.is_none() {
+            self.lost.send_replace(true);
         }
-        Ok(looked.is_own)
+        Ok(own)
     }
 }

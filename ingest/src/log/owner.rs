@@ -10,9 +10,14 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{ObjectStore, ObjectStoreExt, UpdateVersion, path::Path};
 use serde::{Deserialize, Serialize};
-use skein_base::error::{Error, Result};
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
 use skein_spans::BlockId;
 use skein_store::{checksum, swap, swap::Swap};
+use skein_wire::peers::{HeldLog, LogScope, Logs};
+use uuid::Uuid;
 
 /// The folder of everything that processes of a cluster share. It is no valid tenant id, so
 /// catalogs pass over it.
@@ -23,7 +28,7 @@ pub const FORMAT: u32 = 1;
 const READS_AT_ONCE: usize = 32;
 
 /// A process that holds a log.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Holder {
     /// The id of the instance.
     pub instance: String,
@@ -41,6 +46,17 @@ pub struct EndedBlock {
     pub block: String,
 }
 
+/// What an ingester tells the others through the store while it cannot reach all of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Heartbeat {
+    /// How well it is connected. None if it has yielded.
+    pub rank: Option<u32>,
+    /// True if it waits for the heartbeats of others.
+    pub asks: bool,
+    /// The ingesters that its side of the cluster cannot use.
+    pub lost: Vec<Holder>,
+}
+
 /// The contents of an owner record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
@@ -56,6 +72,13 @@ pub struct Owner {
     /// because its catalog may not have them yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Vec<EndedBlock>>,
+    /// The spans that the log and its recent blocks can have (rule W6). None means any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<LogScope>,
+    /// Set in a record that has no log, and only shows that its holder is alive. To earlier versions it looks
+    /// like that of a log that has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heartbeat: Option<Heartbeat>,
     /// A random id, so that no two records are equal. If the store gives no clear answer to a
     /// write, the process reads the record again and recognises its own by this id.
     pub write: String,
@@ -87,6 +110,8 @@ impl Owner {
             holder,
             since_unix_nano: now_unix_nano,
             ended: None,
+            scope: None,
+            heartbeat: None,
             write: BlockId::random().to_string(),
         }
     }
@@ -104,10 +129,42 @@ pub async fn create(
     holder: Holder,
     now_unix_nano: u64,
 ) -> Result<()> {
-    match swap::create(store, &path(log), Owner::new(0, holder, now_unix_nano).bytes()?).await? {
+    create_with(store, log, holder, None, now_unix_nano).await
+}
+
+/// Works like [`create`], for a log with a scope.
+pub(super) async fn create_with(
+    store: &dyn ObjectStore,
+    log: &str,
+    holder: Holder,
+    scope: Option<LogScope>,
+    now_unix_nano: u64,
+) -> Result<()> {
+    let owner = Owner { scope, ..Owner::new(0, holder, now_unix_nano) };
+    match swap::create(store, &path(log), owner.bytes()?).await? {
         Swap::Done => Ok(()),
         Swap::Lost => Err(Error::internal(format!("WAL {log} already exists"))),
     }
+}
+
+/// Writes or replaces the heartbeat of `holder`. Errors: those of the store.
+pub(crate) async fn write_heartbeat(
+    store: &dyn ObjectStore,
+    holder: Holder,
+    heartbeat: Heartbeat,
+    now_unix_nano: u64,
+) -> Result<()> {
+    let id = Uuid::new_v5(
+        &Uuid::NAMESPACE_OID,
+        format!("{} {}", holder.instance, holder.address).as_bytes(),
+    );
+    let owner = Owner {
+        ended: Some(Vec::new()),
+        heartbeat: Some(heartbeat),
+        ..Owner::new(0, holder, now_unix_nano)
+    };
+    store.put(&path(&id.to_string()), owner.bytes()?.into()).await?;
+    Ok(())
 }
 
 /// Reads the record of a log. Returns None if there is none. Cost: one request. Errors:
@@ -141,6 +198,25 @@ pub async fn list(store: &dyn ObjectStore) -> Result<Vec<Record>> {
     Ok(records.into_iter().flatten().collect())
 }
 
+/// Returns the open logs, and the newest blocks of those that have ended. Errors: see [`read`].
+pub async fn logs(store: &dyn ObjectStore) -> Result<Logs> {
+    let mut logs = Logs::default();
+    for Record { log, owner, .. } in list(store).await? {
+        let Some(blocks) = owner.ended else {
+            logs.held.push(HeldLog {
+                log: log.into(),
+                worker: owner.holder.address.into(),
+                scope: owner.scope.map(Into::into),
+            });
+            continue;
+        };
+        for own in blocks {
+            logs.ended_blocks.push((TenantId::parse(&own.tenant)?, BlockId::parse(&own.block)?));
+        }
+    }
+    Ok(logs)
+}
+
 impl Record {
     /// Takes the log over. Returns the new record, or None if somebody else was faster. Errors:
     /// `Unavailable`.
@@ -155,7 +231,10 @@ impl Record {
         if read(store, &self.log).await?.is_none() {
             return Ok(None);
         }
-        let owner = Owner::new(self.owner.epoch + 1, holder, now_unix_nano);
+        let owner = Owner {
+            scope: self.owner.scope.clone(),
+            ..Owner::new(self.owner.epoch + 1, holder, now_unix_nano)
+        };
         self.replace(store, owner).await
     }
 
@@ -172,6 +251,19 @@ impl Record {
             ..Owner::new(self.owner.epoch, self.owner.holder.clone(), now_unix_nano)
         };
         self.replace(store, owner).await
+    }
+
+    /// Changes the scope. Returns None if the record has changed since it was read. Errors: `Unavailable`.
+    pub(super) async fn set_scope(
+        &self,
+        store: &dyn ObjectStore,
+        scope: Option<LogScope>,
+    ) -> Result<Option<Owner>> {
+        self.replace(
+            store,
+            Owner { scope, write: BlockId::random().to_string(), ..self.owner.clone() },
+        )
+        .await
     }
 
     async fn replace(&self, store: &dyn ObjectStore, owner: Owner) -> Result<Option<Owner>> {

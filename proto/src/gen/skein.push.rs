@@ -42,6 +42,9 @@ pub struct Check {
     /// True if a span names its trace id more than once. Then the last one counts.
     #[prost(bool, tag = "4")]
     pub repeats_trace_ids: bool,
+    /// No span starts earlier. Earlier versions send 0.
+    #[prost(uint64, tag = "5")]
+    pub start_unix_nano_min: u64,
 }
 /// The answer to a `PushRequest`.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -28,6 +28,8 @@ use skein_spans::BlockId;
 use skein_store::swap;
 use tokio::{sync::watch, time::timeout};
 
+use super::identity::Identity;
+
 /// The longest time that a question to the store may hold up all new processes.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
@@ -36,6 +38,8 @@ pub(super) struct Admission {
     store: Arc<dyn ObjectStore>,
     own: Holder,
     secret: Vec<u8>,
+    cluster_label: String,
+    pub(super) identity: Arc<Identity>,
 }
 
 enum Verdict {
@@ -43,6 +47,10 @@ enum Verdict {
     Stranger,
     /// An ingester that has no log of its own at the moment.
     Undecided,
+}
+
+pub(super) fn secret_path() -> Path {
+    Path::from(CLUSTER_FOLDER).join("secret")
 }
 
 /// Returns false for a member that was admitted although it cannot show that it shares the store.
@@ -63,15 +71,25 @@ async fn in_time<T>(question: impl Future<Output = Result<T>>) -> Result<T> {
 
 impl Admission {
     /// Reads the secret of `store`, or makes one. `own` is this process. Errors: those of the store.
-    pub(super) async fn open(store: Arc<dyn ObjectStore>, own: Holder) -> Result<Self> {
-        let mut admission = Self { store, own, secret: BlockId::random().to_string().into() };
+    pub(super) async fn open(
+        store: Arc<dyn ObjectStore>,
+        own: Holder,
+        cluster_label: String,
+    ) -> Result<Self> {
+        let mut admission = Self {
+            store,
+            own,
+            cluster_label,
+            identity: Arc::default(),
+            secret: BlockId::random().to_string().into(),
+        };
         admission.read_secret().await?;
         Ok(admission)
     }
 
     /// Takes the secret of the store. If the store has none, gives it the one of this process.
     async fn read_secret(&mut self) -> Result<()> {
-        let (store, path) = (&*self.store, Path::from(CLUSTER_FOLDER).join("secret"));
+        let (store, path) = (&*self.store, secret_path());
         let mut found = swap::read(store, &path).await?;
         if found.is_none() {
             swap::create(store, &path, self.secret.clone().into()).await?;
@@ -79,6 +97,7 @@ impl Admission {
         }
         let gone = || Error::unavailable(format!("{path} was removed right after it was written"));
         self.secret = found.ok_or_else(gone)?.bytes.to_vec();
+        self.identity.add(self.proof(&self.cluster_label, ""), self.own_proof());
         Ok(())
     }
 

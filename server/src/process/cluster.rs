@@ -53,13 +53,14 @@ use skein_wire::{
     peers::{Peers, Workers},
     push::LogHolder,
 };
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, task::JoinSet};
 
 use super::{
     OpenRoles, ProcessContext,
     admission::JobsForMembers,
     erasure::{ClusterCopies, OwnCopies},
-    members::{Joined, QueryWorkers, is_here, join},
+    health::HealthMonitor,
+    members::{QueryWorkers, is_here, join},
     neighbours::Ingesters,
     not_here::NotHere,
     storage,
@@ -108,13 +109,14 @@ pub(super) async fn open(
         client_tls.map_err(|e| Error::invalid("cluster.client_tls").with_source(e))?,
     );
     let workers: Arc<dyn Workers> =
-        Arc::new(QueryWorkers::new(&joined, &storage, &settings.cluster));
+        Arc::new(QueryWorkers::new(&joined, &storage, &settings.cluster, peers.clone()));
+    let health = HealthMonitor::new(joined.clone(), peers.clone(), &shared.registry)?;
     let metrics = Arc::new(Metrics::new(&shared.registry)?);
     let generator = generator::open(shared).await?;
     let user_overrides = user_overrides::open(shared).await?;
 
     let ingester = if roles.ingester {
-        Some(OwnIngester::new(shared, &storage, &joined, peers.clone(), metrics.clone())?)
+        Some(OwnIngester::new(shared, &storage, &health, metrics.clone())?)
     } else {
         joined.members.set_state(InstanceState::Active);
         None
@@ -154,6 +156,8 @@ pub(super) async fn open(
         let queue = JobsForMembers { queue: scheduler.queue(), members: joined.members.clone() };
         routes = routes.add_service(server(Arc::new(queue)));
     }
+    let routes = joined.identity.guard(routes.into_axum_router()).into();
+    let _checks = spawn_checks(health.clone(), &storage, ingester.as_ref());
     let cluster_port = Task::spawn("cluster port", |stopped| {
         let serving = serve_routes(routes, port.listener, port.options, stopped);
         stopping_if_it_fails(stop.clone(), serving)
@@ -180,9 +184,9 @@ pub(super) async fn open(
     let (receivers, tables) = distributor::open(shared, receivers, sink, metrics).await?;
     let indexing_trigger = Some(compactor.indexing_trigger(&storage));
     let process = Process::new(shared.clone(), &storage, lifecycle, indexing_trigger, stop.clone());
-    let process = Arc::new(process.among(joined.members.clone()));
+    let process = Arc::new(process.among(health));
     let name = joined.own.instance;
-    let member = Member { members: joined.members, name, roles, ingester, cluster_port };
+    let member = Member { members: joined.members, name, roles, ingester, cluster_port, _checks };
     Ok(OpenRoles {
         storage,
         generator,
@@ -197,6 +201,16 @@ pub(super) async fn open(
     })
 }
 
+/// Starts the self-checks and probes. They end when the result is dropped.
+fn spawn_checks(
+    health: Arc<HealthMonitor>,
+    storage: &Storage,
+    own: Option<&OwnIngester>,
+) -> JoinSet<()> {
+    let (store, ingester) = (storage.store.clone(), own.map(|it| it.ingester.clone()));
+    JoinSet::from_iter([async move { health.run(store, ingester).await }])
+}
+
 /// The parts of a process that exist only in a cluster.
 pub(crate) struct Member {
     pub(super) members: Arc<Membership>,
@@ -205,6 +219,7 @@ pub(crate) struct Member {
     pub(crate) roles: Roles,
     ingester: Option<OwnIngester>,
     cluster_port: Task,
+    _checks: JoinSet<()>,
 }
 
 impl Member {
@@ -336,12 +351,11 @@ impl OwnIngester {
     fn new(
         shared: &Arc<ProcessContext>,
         storage: &Storage,
-        joined: &Joined,
-        peers: Peers,
+        health: &Arc<HealthMonitor>,
         metrics: Arc<Metrics>,
     ) -> Result<Self> {
-        let neighbours = Arc::new(Ingesters::new(joined, peers));
-        let (own, join_wait) = (joined.own.clone(), shared.settings.cluster.join_wait);
+        let neighbours = Arc::new(Ingesters::new(health.clone()));
+        let (own, join_wait) = (health.joined.own.clone(), shared.settings.cluster.join_wait);
         let (ingester, keeping) =
             in_cluster(shared, storage, own, join_wait, neighbours.clone(), metrics)?;
         Ok(Self { ingester, neighbours, keeping })

@@ -24,13 +24,12 @@ use skein_frontend::{
     operations::{ConfigMode, Operations},
     settings::QueryLimits,
 };
-use skein_ring::Membership;
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
 };
 
-use super::{ProcessContext, members::has_old_members, storage::Storage};
+use super::{ProcessContext, health::HealthMonitor, members::has_old_members, storage::Storage};
 use crate::roles::ingester::Lifecycle;
 
 /// The states of the process. The numbers are stored in [`Process::state`].
@@ -157,7 +156,7 @@ pub struct Process {
     stop: StopHandle,
     state: AtomicU8,
     /// None in a single process.
-    members: Option<Arc<Membership>>,
+    health: Option<Arc<HealthMonitor>>,
 }
 
 impl Process {
@@ -183,13 +182,13 @@ impl Process {
             indexing_trigger,
             stop,
             state: AtomicU8::new(STARTING),
-            members: None,
+            health: None,
         }
     }
 
-    /// Makes this a process of the cluster of `members`.
-    pub(super) fn among(self, members: Arc<Membership>) -> Self {
-        Self { members: Some(members), ..self }
+    /// Makes this a process of a cluster.
+    pub(super) fn among(self, health: Arc<HealthMonitor>) -> Self {
+        Self { health: Some(health), ..self }
     }
 
     /// Makes `/ready` succeed from now on.
@@ -227,7 +226,7 @@ impl Operations for Process {
     }
 
     async fn prepare_deletion(&self, tenant: &TenantId) -> Result<()> {
-        if self.members.as_deref().is_some_and(has_old_members) {
+        if self.health.as_ref().is_some_and(|it| has_old_members(&it.joined.members)) {
             return Err(Error::unavailable(
                 "a cluster member runs another version of Skein, which would still return the \
                  traces and keep copies of them; finish the upgrade, then retry",
@@ -252,7 +251,11 @@ impl Operations for Process {
 
     fn readiness(&self) -> Result<(), String> {
         match self.state() {
-            RUNNING => self.ingester.trouble().map_or(Ok(()), Err),
+            RUNNING => self
+                .health
+                .as_ref()
+                .map_or_else(|| self.ingester.trouble(), |it| it.trouble())
+                .map_or(Ok(()), Err),
             STOPPING => Err("Application is stopping".into()),
             _ => Err(format!("Some services are not Running:\nStarting: {}\n", SERVICES.len())),
         }

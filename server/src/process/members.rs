@@ -27,11 +27,15 @@ use skein_ring::{
     membership::{Membership, MembershipSettings},
 };
 use skein_spans::BlockId;
-use skein_wire::peers::{HeldLog, Logs, Workers};
+use skein_wire::{
+    peers::{Condition, Peers, Work},
+    peers::{Logs, Workers},
+};
 use tokio::net::lookup_host;
 
 use super::{
     admission::{Admission, is_proven},
+    identity::Identity,
     storage::Storage,
 };
 
@@ -43,6 +47,9 @@ const ROLLUP_REVISION: u32 = Tables::VERSION + 1;
 /// Ten times the gossip keeps half a core busy in an unoptimised cluster of seven processes.
 const GOSSIP_SPEEDUP_MAX: u32 = 2;
 
+/// The deadline for reading the owner records, which all queries of this process wait for.
+const LIST_MAX: Duration = Duration::from_secs(15);
+
 /// The cluster as this process sees it.
 #[derive(Clone)]
 pub struct Joined {
@@ -50,6 +57,7 @@ pub struct Joined {
     pub members: Arc<Membership>,
     /// The id and the address by which others know this process.
     pub own: Holder,
+    pub(super) identity: Arc<Identity>,
 }
 
 /// Joins the cluster of the processes that share `store`. `port` is the cluster port of this
@@ -89,7 +97,7 @@ pub async fn join(
     };
     let holder =
         Holder { instance: name, address: format!("http://{}", SocketAddr::new(address, port)) };
-    let admission = Admission::open(store, holder.clone()).await?;
+    let admission = Admission::open(store, holder.clone(), settings.cluster_label.clone()).await?;
     let own = Own {
         roles: ring_roles(roles),
         zone: String::new(),
@@ -106,8 +114,9 @@ pub async fn join(
         .await
         .map_err(|error| Error::unavailable("joining the cluster").with_source(error))?;
     let members = Arc::new(members);
+    let identity = admission.identity.clone();
     admission.spawn(&members);
-    Ok(Joined { members, own: holder })
+    Ok(Joined { members, own: holder, identity })
 }
 
 fn ring_roles(roles: Roles) -> Vec<Role> {
@@ -221,6 +230,7 @@ pub struct QueryWorkers {
     poller: Arc<Poller>,
     live_wait: Duration,
     logs_age_max: Duration,
+    peers: Peers,
     logs: Arc<LogList>,
 }
 
@@ -242,11 +252,16 @@ impl fmt::Debug for QueryWorkers {
 impl QueryWorkers {
     /// Uses the members of a cluster, and the owner records in the store, which name the holder of
     /// each log.
-    pub fn new(joined: &Joined, storage: &Storage, settings: &ClusterSection) -> Self {
+    pub fn new(
+        joined: &Joined,
+        storage: &Storage,
+        settings: &ClusterSection,
+        peers: Peers,
+    ) -> Self {
         let (store, poller) = (storage.store.clone(), storage.poller.clone());
         let (own, members) = (joined.own.address.as_str().into(), joined.members.clone());
         let (live_wait, logs_age_max) = (settings.live_wait, LOGS_AGE_MAX / settings.timer_speedup);
-        Self { own, members, store, poller, live_wait, logs_age_max, logs: Arc::default() }
+        Self { own, members, store, poller, live_wait, logs_age_max, peers, logs: Arc::default() }
     }
 
     /// Returns the addresses of the living members with a role that understand the plans of this
@@ -267,6 +282,16 @@ impl QueryWorkers {
     }
 }
 
+/// Gives up waiting for the list of logs after [`LIST_MAX`].
+async fn in_time<T>(waiting: impl Future<Output = Result<T>>) -> Result<T> {
+    let late = |_| {
+        Error::unavailable(format!(
+            "listing the WALs: the object store did not respond within {LIST_MAX:?}"
+        ))
+    };
+    tokio::time::timeout(LIST_MAX, waiting).await.map_err(late)?
+}
+
 impl LogList {
     /// Returns the list if it is younger than `age_max`.
     fn younger_than(&self, age_max: Duration) -> Option<Logs> {
@@ -277,21 +302,7 @@ impl LogList {
     /// Reads the list. Errors: `Unavailable`.
     async fn read(&self, store: &dyn ObjectStore) -> Result<Logs> {
         let since = Stopwatch::start();
-        let mut logs = Logs::default();
-        for record in owner::list(store).await? {
-            match record.owner.ended {
-                None => logs.held.push(HeldLog {
-                    log: record.log.into(),
-                    worker: record.owner.holder.address.into(),
-                }),
-                Some(blocks) => {
-                    for own in blocks {
-                        let id = BlockId::parse(&own.block)?;
-                        logs.ended_blocks.push((TenantId::parse(&own.tenant)?, id));
-                    }
-                }
-            }
-        }
+        let logs = in_time(owner::logs(store)).await?;
         *self.kept.lock() = Some((since, logs.clone()));
         Ok(logs)
     }
@@ -311,10 +322,15 @@ impl LogList {
 #[async_trait]
 impl Workers for QueryWorkers {
     /// Blocks are read by queriers, so that a heavy query does not slow down writing. Without
-    /// queriers, ingesters read them. If these run another version too, this process reads them.
+    /// working queriers, ingesters read them. If these run another version too, this process reads them.
     fn urls(&self) -> Vec<Arc<str>> {
-        let mut readers = [Role::Querier, Role::Ingester].into_iter().map(|it| self.with_role(it));
-        readers.find(|urls| !urls.is_empty()).unwrap_or_else(|| vec![self.own.clone()])
+        let readers = [Role::Querier, Role::Ingester].map(|it| self.with_role(it));
+        let works = |url: &Arc<str>| self.peers.condition(url, Work::Reads) < Condition::Sick;
+        let best = readers
+            .into_iter()
+            .filter(|urls| !urls.is_empty())
+            .min_by_key(|urls| !urls.iter().any(works));
+        best.unwrap_or_else(|| vec![self.own.clone()])
     }
 
     fn live_urls(&self) -> Vec<Arc<str>> {
@@ -358,7 +374,7 @@ impl Workers for QueryWorkers {
             }
             return Ok(Some(logs));
         }
-        let _turn = self.logs.reading.lock().await;
+        let _turn = in_time(async { Ok(self.logs.reading.lock().await) }).await?;
         // Another query may have read the list while this one waited for its turn.
         match self.logs.younger_than(if fresh { asked.elapsed() } else { self.logs_age_max }) {
             Some(logs) => Ok(Some(logs)),
@@ -368,11 +384,5 @@ impl Workers for QueryWorkers {
 
     fn live_wait(&self) -> Duration {
         self.live_wait
-    }
-
-    fn is_dead(&self, worker: &str) -> bool {
-        let members = self.members.members();
-        let mut at_address = members.iter().filter(|member| member.address == worker).peekable();
-        at_address.peek().is_some() && !at_address.any(|member| member.is_alive)
     }
 }

@@ -9,6 +9,8 @@
 //! | [`cluster`] | builds a part of the roles, which work together with other processes |
 //! | [`members`] | the other processes of a cluster |
 //! | `admission` | which of these processes share the store of this one |
+//! | `identity` | refuses internal calls that are meant for another process or cluster |
+//! | `health` | self-checks, probes of peers, and readiness in a cluster |
 //! | [`memory`] | how much memory each part may take |
 //! | [`control`] | readiness, signals, `/flush` and `/shutdown` |
 //! | `erasure` | clears the logs and caches of all processes after a deletion |
@@ -37,6 +39,8 @@ mod admission;
 pub mod cluster;
 pub mod control;
 mod erasure;
+mod health;
+mod identity;
 mod local_files;
 pub mod members;
 pub mod memory;

@@ -158,6 +158,7 @@ pub(crate) fn in_cluster(
     let settings = &shared.settings;
     warn_of_unflushed_blocks(&settings.storage.trace.wal.path);
     let holder = HolderSettings {
+        has_peers: !own.address.is_empty(),
         own,
         join_wait,
         timer_speedup: settings.cluster.timer_speedup,

@@ -268,7 +268,7 @@ impl Workers for LogAt {
 
     async fn logs(&self, fresh: bool) -> Result<Option<Logs>> {
         self.1.fetch_add(fresh.into(), SeqCst);
-        let held = vec![HeldLog { log: "lost".into(), worker: self.0.clone() }];
+        let held = vec![HeldLog::new("lost".into(), self.0.clone())];
         Ok(Some(Logs { held, ..Logs::default() }))
     }
 }
@@ -289,6 +289,50 @@ async fn another_process_at_the_address_of_an_ingester_cannot_answer_for_it() {
     assert!(workers.1.load(SeqCst) <= 8, "{workers:?}");
 }
 
+/// Expects a log whose holder is gone. Its scope is empty in the cached list, and begins at this second now.
+#[derive(Debug)]
+struct ScopedLog(Arc<str>, Option<u64>);
+
+#[async_trait]
+impl Workers for ScopedLog {
+    fn urls(&self) -> Vec<Arc<str>> {
+        vec![self.0.clone()]
+    }
+
+    async fn logs(&self, fresh: bool) -> Result<Option<Logs>> {
+        let scope = self.1.filter(|_| fresh).map(|first| (TenantId::single().to_string(), first));
+        let log = HeldLog {
+            scope: Some(Arc::new(scope.into_iter().collect())),
+            ..HeldLog::new("lost".into(), self.0.clone())
+        };
+        Ok(Some(Logs { held: vec![log], ..Logs::default() }))
+    }
+}
+
+#[tokio::test]
+async fn a_query_needs_only_the_logs_that_can_have_its_tenant_and_time() {
+    let others = TestCluster::start(live(), blocks()).await;
+    let window = Some(skein_base::time::Window { start_seconds: 1, end_seconds: 1000 });
+    for (first_second, is_needed) in [(None, false), (Some(7200), false), (Some(3600), true)] {
+        let workers = Arc::new(ScopedLog(others.nodes[0].url.clone(), first_second));
+        let engine = Arc::new(one_process(Vec::new(), Vec::new()).await);
+        let coordinator = Coordinator::new(
+            engine,
+            workers,
+            Peers::default(),
+            CoordinatorMetrics::new(&Registry::new()).unwrap(),
+        );
+        let answer = coordinator
+            .search(
+                &TenantId::single(),
+                skein_query::SearchRequest { window, ..request("{ }", 10, None) },
+                None,
+            )
+            .await;
+        assert_eq!(answer.is_err(), is_needed, "{first_second:?}");
+    }
+}
+
 /// Workers with live spans, of which only the first runs this version.
 #[derive(Debug)]
 struct Upgrading(Vec<Arc<str>>);
@@ -304,7 +348,7 @@ impl Workers for Upgrading {
     }
 
     async fn logs(&self, _: bool) -> Result<Option<Logs>> {
-        let log = |worker: &Arc<str>| HeldLog { log: worker.clone(), worker: worker.clone() };
+        let log = |worker: &Arc<str>| HeldLog::new(worker.clone(), worker.clone());
         Ok(Some(Logs { held: self.0.iter().map(log).collect(), ..Logs::default() }))
     }
 }

@@ -11,6 +11,7 @@
 //! | `model`, `checks` | what must be there and what must be gone; compares answers with that |
 //! | `rollups` | compares random queries with and without rollup tables |
 //! | `process`, `store`, `time` | the simulated process, bucket and clock |
+//! | [`partitions`] | a separate simulation of several ingesters that cannot all reach each other |
 //! | `spans` | the OTLP form of spans |
 //!
 //! `CONTRIBUTING.md` says how to run it.
@@ -21,6 +22,7 @@ mod checks;
 mod corruption;
 mod erasing;
 mod model;
+pub mod partitions;
 mod process;
 mod restores;
 mod rollups;

@@ -20,6 +20,7 @@ use skein_compact::{
 };
 use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_ingest::{
+    cluster_ingester::Neighbours,
     cluster_ingester::{Alone, ClusterIngester, HolderSettings, MakeIngester},
     ingester::{Ingester, IngesterSettings},
     ingester_metrics::IngesterMetrics,
@@ -71,7 +72,7 @@ fn storage_settings() -> StorageSettings {
     StorageSettings { backend: Backend::S3, ..StorageSettings::default() }
 }
 
-fn catalog_of(store: &Arc<dyn ObjectStore>) -> (Arc<Catalog>, Arc<Poller>) {
+pub fn catalog_of(store: &Arc<dyn ObjectStore>) -> (Arc<Catalog>, Arc<Poller>) {
     let catalog = new_catalog();
     (catalog.clone(), Arc::new(Poller::new(store.clone(), catalog, &storage_settings())))
 }
@@ -129,7 +130,8 @@ impl Node {
     async fn start(store: Arc<dyn ObjectStore>, clock: Arc<Time>, settings: &Settings) -> Self {
         let (catalog, poller) = catalog_of(&store);
         let (_stop, stop) = watch::channel(false);
-        let ingester = Arc::new(ingester(&store, &catalog, &poller, &clock, settings));
+        let ingester =
+            Arc::new(ingester(&store, &catalog, &poller, &clock, settings.block_spans, None));
         let ingesting = tokio::spawn(ingester.clone().run(stop.clone())).abort_handle();
         let ready = timeout(Duration::from_secs(3600), ingester.ready());
         ready.await.expect("the ingester never becomes ready");
@@ -164,38 +166,38 @@ impl Node {
     }
 }
 
-fn ingester(
+/// `member` has the name and the neighbours of an ingester in a cluster.
+pub fn ingester(
     store: &Arc<dyn ObjectStore>,
     catalog: &Arc<Catalog>,
     poller: &Arc<Poller>,
     clock: &Arc<Time>,
-    settings: &Settings,
+    block_spans: usize,
+    member: Option<(Holder, Arc<dyn Neighbours>)>,
 ) -> ClusterIngester {
     let registry = Registry::new();
     let (own, shared) =
         (IngesterMetrics::new(&registry).unwrap(), Metrics::new(&registry).unwrap());
-    let limits = IngesterSettings { max_block_spans: settings.block_spans, ..Default::default() };
+    let limits = IngesterSettings { max_block_spans: block_spans, ..Default::default() };
     let parts = (store.clone(), catalog.clone(), clock.clone(), limits, own, Arc::new(shared));
     let make: MakeIngester = Box::new(move |log| {
         let (store, catalog, clock, limits, own, shared) = parts.clone();
         Arc::new(Ingester::new(log, store, catalog, clock, limits, own, shared))
     });
+    let has_peers = member.is_some();
+    let (own, neighbours) = member.unwrap_or_else(|| {
+        (Holder { instance: "all".into(), address: String::new() }, Arc::new(Alone))
+    });
     let holder = HolderSettings {
-        own: Holder { instance: "all".into(), address: String::new() },
-        join_wait: Duration::ZERO,
+        own,
+        join_wait: Duration::from_secs(if has_peers { 15 } else { 0 }),
         timer_speedup: 1,
+        has_peers,
         ended_stay: storage_settings().time_to_find_blocks(),
         recent_block_age: storage_settings().recent_block_age(),
         log: ObjectLogSettings::default(),
     };
-    ClusterIngester::new(
-        store.clone(),
-        poller.clone(),
-        clock.clone(),
-        Arc::new(Alone),
-        holder,
-        make,
-    )
+    ClusterIngester::new(store.clone(), poller.clone(), clock.clone(), neighbours, holder, make)
 }
 
 fn compactor(parts: SchedulerParts, stop: watch::Receiver<bool>) -> Scheduler {

@@ -64,6 +64,15 @@ fn run_concurrently(seeds: &[u64], days: u64) -> Vec<Result<Report, String>> {
 }
 
 #[test]
+fn partitioned_ingesters_lose_nothing_and_only_the_isolated_one_yields() {
+    let first = chosen_seed().unwrap_or(1);
+    for seed in (0..scaled(SEEDS)).map(|it| first.wrapping_add(it)) {
+        println!("SKEIN_TEST_SEED={seed}");
+        skein_simulation::partitions::run(seed);
+    }
+}
+
+#[test]
 fn scripts_keep_to_the_model() {
     let mut violations = Vec::new();
     for script in Script::ALL {

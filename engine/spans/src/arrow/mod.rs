@@ -133,6 +133,10 @@ pub struct ArrowSpans {
 }
 
 impl ArrowSpans {
+    pub(crate) fn start_unix_nano_min(&self) -> u64 {
+        self.start_unix_nano.iter().map(|&it| it as u64).min().unwrap_or(u64::MAX)
+    }
+
     /// Checks `batch`, which must have one row per span. Columns are found by name. Unused
     /// dictionary values and derived columns are dropped. Errors: `Invalid`, which names the
     /// column, the row (counted from 0) and the expected value. Cost: one pass over each column and

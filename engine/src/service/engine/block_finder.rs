@@ -172,3 +172,8 @@ fn widened(window: Option<Window>) -> Option<Window> {
         end_seconds: window.end_seconds.saturating_add(SLACK_SECONDS),
     })
 }
+
+/// Returns the last second in which an unindexed span can start and still count for `window`.
+pub(super) fn last_second_of(window: Option<Window>) -> u64 {
+    widened(window).map_or(u64::MAX, |it| it.end_seconds.into())
+}

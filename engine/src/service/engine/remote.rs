@@ -26,7 +26,8 @@ use skein_spans::{BlockId, gather::OrderedSpans, schema::ColumnPolicy, set::Span
 use skein_summary::columns::ColumnsBuilder;
 
 use super::{
-    Engine, PlannedScan, head_blocks::HeadBlocks, local_live::live_traces, split_planner::Evaluated,
+    Engine, PlannedScan, block_finder::last_second_of, head_blocks::HeadBlocks,
+    local_live::live_traces, split_planner::Evaluated,
 };
 use crate::{service::trace::TraceSources, service::trace::trace_in, sql::block_choice::BlockNeed};
 
@@ -185,7 +186,10 @@ impl Engine {
         remote: &'a dyn RemoteLive,
     ) -> BoxFuture<'a, Result<PlannedScan>> {
         Box::pin(async move {
-            let LiveListing { head_blocks: mut live, recent_blocks } = remote.list(tenant).await?;
+            let last_second =
+                needs.iter().map(|need| last_second_of(need.window)).max().unwrap_or(u64::MAX);
+            let LiveListing { head_blocks: mut live, recent_blocks } =
+                remote.list_until(tenant, last_second).await?;
             let view = self.core.reader.view_with(tenant, &recent_blocks).await?;
             let forms = live.iter().map(|head_block| (head_block.block, &*head_block.replaces));
             let outdated = outdated(forms, &view);
@@ -211,7 +215,7 @@ impl Engine {
         Box::pin(async move {
             let metrics = ScanMetrics::default();
             let LiveTraces { sources, recent_blocks } =
-                remote.whole_traces(tenant, &[request.id]).await?;
+                remote.traces_until(tenant, &[request.id], last_second_of(request.window)).await?;
             let view = self.core.reader.view_with(tenant, &recent_blocks).await?;
             let TraceRequest { id, window, .. } = *request;
             let sources = if HiddenTraces::of(tenant, &view)?.has(u128::from_be_bytes(id.0)) {

@@ -1,0 +1,59 @@
+//! Refuses internal calls that are meant for another cluster, or for an earlier process at this address.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use axum::{
+    Router,
+    extract::{Request, State},
+    middleware::{Next, from_fn_with_state},
+    response::{IntoResponse, Response},
+};
+use parking_lot::RwLock;
+use skein_wire::peers::{CLUSTER_HEADER, RECIPIENT_HEADER};
+
+/// The gRPC status `UNAVAILABLE`.
+const REFUSAL: [(&str, &str); 3] = [
+    ("content-type", "application/grpc"),
+    ("grpc-status", "14"),
+    ("grpc-message", "another process or cluster has this address now"),
+];
+
+/// The names by which calls address this process and its cluster. They derive from the secret in the store.
+#[derive(Debug, Default)]
+pub(super) struct Identity {
+    cluster: RwLock<String>,
+    /// Includes those of earlier secrets, which peers may still use.
+    accepted: RwLock<BTreeSet<String>>,
+}
+
+impl Identity {
+    pub(super) fn add(&self, cluster: String, recipient: String) {
+        self.accepted.write().extend([cluster.clone(), recipient]);
+        *self.cluster.write() = cluster;
+    }
+
+    pub(super) fn cluster(&self) -> String {
+        self.cluster.read().clone()
+    }
+
+    pub(super) fn guard(self: &Arc<Self>, routes: Router) -> Router {
+        routes.layer(from_fn_with_state(self.clone(), check))
+    }
+}
+
+/// Calls of earlier versions have no names, and pass.
+async fn check(State(identity): State<Arc<Identity>>, request: Request, next: Next) -> Response {
+    let names = [CLUSTER_HEADER, RECIPIENT_HEADER].map(|it| request.headers().get(it).cloned());
+    if !names
+        .iter()
+        .flatten()
+        .all(|it| it.to_str().is_ok_and(|it| identity.accepted.read().contains(it)))
+    {
+        return REFUSAL.into_response();
+    }
+    let ([_, recipient], mut response) = (names, next.run(request).await);
+    if let Some(recipient) = recipient {
+        response.headers_mut().insert(RECIPIENT_HEADER, recipient);
+    }
+    response
+}
