@@ -6,6 +6,7 @@
 
 use std::{
     fs::File,
+    net::Ipv4Addr,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     time::{Duration, Instant},
@@ -14,6 +15,7 @@ use std::{
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+use super::network::Network;
 use crate::support::{
     harness::{self, Addresses, Client, merge, wait},
     ports::free_port,
@@ -70,6 +72,8 @@ pub struct Fleet {
     settings: Value,
     seeds: Vec<String>,
     pub members: Vec<Member>,
+    /// If set, each process has a host of its own there, and no relay.
+    pub network: Option<Network>,
 }
 
 /// Passes the bytes of a port on 127.0.0.2 to the same port on 127.0.0.1.
@@ -100,7 +104,13 @@ impl Fleet {
     /// Makes a fleet without processes. `settings` are those that all have.
     pub fn new(dir: &Path, settings: Value) -> Self {
         super::assert_system_test();
-        Self { dir: dir.to_owned(), settings, seeds: Vec::new(), members: Vec::new() }
+        Self {
+            dir: dir.to_owned(),
+            settings,
+            seeds: Vec::new(),
+            members: Vec::new(),
+            network: None,
+        }
     }
 
     /// Starts a new process and returns its place. Every second one runs the [`other_binary`].
@@ -124,13 +134,18 @@ impl Fleet {
             cluster: free_port(),
             gossip: free_port(),
         };
+        let host = self.host_of(self.members.len());
         // The first two processes are those where all others look for members.
         if self.seeds.len() < 2 {
-            self.seeds.push(format!("{RELAYED}:{}", ports.gossip));
+            self.seeds.push(format!(
+                "{}:{}",
+                host.map_or(RELAYED.to_owned(), |it| it.to_string()),
+                ports.gossip
+            ));
         }
         let (link, linked) = watch::channel(Link::Whole);
         harness::spawn(relay(ports.cluster, linked));
-        let at = |port: u16| ([127, 0, 0, 1], port).into();
+        let at = |port: u16| (host.unwrap_or(Ipv4Addr::LOCALHOST), port).into();
         let client = Client::new(Addresses {
             http: at(ports.http),
             grpc: at(ports.grpc),
@@ -153,21 +168,27 @@ impl Fleet {
         self.members.len() - 1
     }
 
+    fn host_of(&self, at: usize) -> Option<Ipv4Addr> {
+        self.network.as_ref().map(|network| network.address_of(at))
+    }
+
     /// Starts a process that does not run.
     pub fn start(&mut self, at: usize) {
         let Member { name, target, ports, other_binary, .. } = &self.members[at];
         let folder = self.dir.join(name);
         std::fs::create_dir_all(&folder).unwrap();
+        let [own, advertised] = ["127.0.0.1", RELAYED]
+            .map(|local| self.host_of(at).map_or(local.to_owned(), |it| it.to_string()));
         let mut settings = json!({
             "target": target,
             "server": {
-                "http_listen_address": "127.0.0.1", "http_listen_port": ports.http,
-                "grpc_listen_address": "127.0.0.1", "grpc_listen_port": ports.grpc,
+                "http_listen_address": own, "http_listen_port": ports.http,
+                "grpc_listen_address": own, "grpc_listen_port": ports.grpc,
             },
-            "cluster": { "listen_address": "127.0.0.1", "listen_port": ports.cluster },
+            "cluster": { "listen_address": own, "listen_port": ports.cluster },
             "memberlist": {
-                "node_name": name, "bind_addr": [RELAYED], "bind_port": ports.gossip,
-                "advertise_addr": RELAYED, "join_members": self.seeds,
+                "node_name": name, "bind_addr": [advertised], "bind_port": ports.gossip,
+                "advertise_addr": advertised, "join_members": self.seeds,
                 // A process of another test that is left over must not be a member.
                 "cluster_label": self.dir,
             },
@@ -176,7 +197,7 @@ impl Fleet {
             "overrides": { "defaults": { "ingestion": { "tenant_shard_size": 100 } } },
         });
         if matches!(*target, "distributor" | "write") {
-            let http = json!({ "endpoint": format!("127.0.0.1:{}", ports.otlp_http) });
+            let http = json!({ "endpoint": format!("{own}:{}", ports.otlp_http) });
             let receivers = json!({ "otlp": { "protocols": { "http": http } } });
             merge(&mut settings, json!({ "distributor": { "receivers": receivers } }));
         }
@@ -197,7 +218,13 @@ impl Fleet {
         std::fs::write(&file, serde_yaml_ng::to_string(&settings).unwrap()).unwrap();
         let log =
             File::options().create(true).append(true).open(self.dir.join(format!("{name}.log")));
-        let child = Command::new(other_binary.as_deref().unwrap_or(harness::binary()))
+        let binary = other_binary.as_deref().unwrap_or(harness::binary());
+        let mut command = Command::new(binary);
+        if let Some(network) = &self.network {
+            command = Command::new("ip");
+            command.args(["netns", "exec", &network.namespace(at)]).arg(binary);
+        }
+        let child = command
             .arg(format!("-config.file={}", file.display()))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -303,6 +330,10 @@ impl Member {
     /// Returns where other processes reach this one.
     pub fn address(&self) -> String {
         format!("http://{RELAYED}:{}", self.ports.cluster)
+    }
+
+    pub fn cluster_port(&self) -> u16 {
+        self.ports.cluster
     }
 
     pub fn runs(&self) -> bool {

@@ -1,6 +1,7 @@
 //! Code that the suites share: the process under test, requests, stores and other programs.
 
 pub mod fleet;
+pub mod network;
 pub mod old_log;
 pub mod ports;
 pub mod processes;

@@ -14,7 +14,9 @@
 //! which every second process runs. Then old logs are short and all clients read, because released
 //! versions do not stand more.
 
+mod bucket_link;
 mod catalog;
+mod lasting;
 
 use std::{
     collections::BTreeMap,
