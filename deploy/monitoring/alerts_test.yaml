@@ -580,3 +580,21 @@ tests:
       - { eval_time: 8h, alertname: SkeinRulesFail, exp_alerts: [] }
       - { eval_time: 8h, alertname: SkeinRuleFilesBroken, exp_alerts: [] }
       - { eval_time: 8h, alertname: SkeinAlertsNotSent, exp_alerts: [] }
+  - interval: 1m
+    input_series:
+      - { series: 'skein_cluster_member_problem{member="a",problem="isolated"}', values: 1x10 }
+      - { series: 'skein_cluster_member_problem{member="b",problem="isolated"}', values: 0x10 }
+      - { series: 'skein_cluster_peer_unreachable{member="a",peer="b"}', values: 1x10 }
+      - { series: 'skein_cluster_peer_unreachable{member="b",peer="a"}', values: 1x10 }
+      - { series: 'skein_cluster_peer_unreachable{member="c",peer="a"}', values: 1x10 }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: SkeinSelfCheckFails
+        exp_alerts:
+          - exp_labels: { member: a, problem: isolated, severity: warning }
+            exp_annotations: { summary: 'a fails its self-check "isolated".', runbook_url: 'docs/operations.md#skeinselfcheckfails' }
+      - eval_time: 3m
+        alertname: SkeinPeerUnreachable
+        exp_alerts:
+          - exp_labels: { peer: a, severity: warning }
+            exp_annotations: { summary: 'a does not answer the probes of 2 members.', runbook_url: 'docs/operations.md#skeinpeerunreachable' }

@@ -50,12 +50,13 @@ const EXPECTED: [(&str, &str, &str); 5] = [
     (
         "stopped",
         "DistributorsMissing QueryFrontendsMissing QueriersMissing SchedulerMissing WorkersMissing \
-         RulerMissing ProcessDown",
+         RulerMissing ProcessDown PeerUnreachable",
         "MemberUnhealthy",
     ),
     (
         "denied",
-        "RulesNotEvaluated RuleStateNotSaved SchedulerInactive NoSpansAccepted ProcessRestarts",
+        "RulesNotEvaluated RuleStateNotSaved SchedulerInactive NoSpansAccepted ProcessRestarts \
+         SelfCheckFails",
         "SpansRefused LogFails BlocksNotWritten RequestsFail StoreOverloaded MemberUnhealthy",
     ),
     (
