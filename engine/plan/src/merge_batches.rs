@@ -32,7 +32,7 @@ use tokio::sync::OnceCell;
 use crate::{
     optimize::filter_terms,
     scan::{Partition, ScanWork},
-    scan_batches::{latest_indexed, run_batch},
+    scan_batches::{finished_above, latest_indexed, run_batch},
     single_spans::span_conditions,
 };
 
@@ -167,17 +167,26 @@ impl MergeBatches {
             let all = self.0.get_or_try_init(|| plan(&*work, &partition).boxed()).await?;
             let left: Vec<Batch> =
                 partition.own(all.iter().collect()).into_iter().rev().cloned().collect();
+            let begun = finished_above(
+                &*work,
+                left.last().map_or(0, |it| it.0).max(latest_indexed(&*work)),
+                &partition,
+            );
             let runs = stream::try_unfold(
                 (work, left, partition),
                 |(work, mut left, partition)| async move {
                     let merged = merge_next(&*work, &mut left, &partition).boxed().await?;
                     let run = merged.map(|(set, key)| {
-                        run_batch(&*work, set, key.max(latest_indexed(&*work)), partition.alone())
+                        let (indexed, next) =
+                            (latest_indexed(&*work), left.last().map_or(0, |it| it.0));
+                        let finished = finished_above(&*work, next.max(indexed), &partition);
+                        run_batch(&*work, set, key.max(indexed), partition.alone())
+                            .chain(stream::iter(finished))
                     });
                     Ok::<_, Error>(run.map(|run| (run, (work, left, partition))))
                 },
             );
-            Ok::<_, Error>(runs.try_flatten())
+            Ok::<_, Error>(stream::iter(begun).chain(runs.try_flatten()))
         };
         stream::once(start).try_flatten().boxed()
     }

@@ -94,6 +94,17 @@ pub(super) fn run_batch(
     work.in_scan_batch(set).run(partition).map(move |batch| batch.and_then(marked)).boxed()
 }
 
+/// Returns a batch without rows, which tells partial answers that the partition has finished all sort
+/// keys above `key`.
+pub(super) fn finished_above(
+    work: &dyn ScanWork,
+    key: u64,
+    partition: &Partition,
+) -> Option<Result<RecordBatch>> {
+    timer_of(&partition.context)
+        .map(|_| with_mark(RecordBatch::new_empty(work.schema()), UNREAD, key))
+}
+
 /// The scan batches of one scan. Each partition reads some row groups of every batch.
 #[derive(Debug, Default)]
 pub(super) struct ScanBatches(Mutex<Option<Planning>>);

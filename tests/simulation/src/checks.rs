@@ -190,7 +190,7 @@ impl Check<'_> {
         let rows = scopes.flat_map(|scope| scope.spans).map(|mut found| {
             found.attributes.sort_by(|a, b| a.key.cmp(&b.key));
             found.status.take_if(|status| *status == Default::default());
-            let user = match found.attributes.last().and_then(|it| it.value.clone()?.value) {
+            let user = match found.attributes.get(1).and_then(|it| it.value.clone()?.value) {
                 Some(Value::StringValue(user)) => user,
                 _ => String::new(),
             };

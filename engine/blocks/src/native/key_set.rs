@@ -1,7 +1,7 @@
 //! [`KeySet`]: the rare attribute keys of an open block, of which there may be tens of thousands.
 
 /// Distinct keys in two allocations.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, Eq)]
 pub struct KeySet {
     text: Box<str>,
     /// The start and the end of each key in `text`, by ascending key.
@@ -30,6 +30,12 @@ impl KeySet {
 
     pub(super) fn memory_bytes(&self) -> usize {
         self.text.len() + size_of_val(&*self.places)
+    }
+}
+
+impl PartialEq for KeySet {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
     }
 }
 

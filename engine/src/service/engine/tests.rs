@@ -346,6 +346,10 @@ async fn any_refused_reservation_ends_the_query_and_frees_all_memory() {
             let result = ask.of(&engine).await;
             nothing_is_held(&*pool, &format!("{ask:?}, refused at {refuse}")).await;
             match pool.refused.lock().unwrap().take() {
+                // A merge batch is tried again in halves.
+                Some(holder) if holder == "split traces" && result.is_ok() => {
+                    of_query.insert(holder);
+                }
                 Some(holder) => {
                     let error = result.expect_err(&holder);
                     assert_eq!(

@@ -119,7 +119,9 @@ async fn answers_are_those_of_one_block() {
     // Later windows find entries of earlier ones in the cache, and cut their row groups.
     let windows = [steps(2, 200), steps(50, 120), steps(52, 122), instant(2, 200), instant(33, 77)];
     for query in [
-        "{ } | rate() by (span.lane)",
+        // Parts that are not merged choose their own exemplars.
+        "{ } | rate() by (span.lane) with (exemplars=false)",
+        "{ } | count() > 0 | rate() by (span.lane)",
         "{ span.lane = 1 && trace:rootName = `root` } | max_over_time(duration) by (name)",
         "{ name = `root` } >> { span.lane = 2 } | quantile_over_time(duration, .5)",
         "{ } | compare({ name = `root` })",
