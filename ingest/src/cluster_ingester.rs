@@ -122,6 +122,8 @@ pub struct ClusterIngester {
     /// The logs that are being flushed and ended. Lock `own` first.
     taken: RwLock<Vec<Held>>,
     has_yielded: AtomicBool,
+    /// The error of the last attempt to create a log or to write a heartbeat.
+    write_error: RwLock<Option<String>>,
     is_ready: watch::Sender<bool>,
 }
 
@@ -151,6 +153,7 @@ impl ClusterIngester {
             own: RwLock::default(),
             taken: RwLock::default(),
             has_yielded: AtomicBool::new(false),
+            write_error: RwLock::default(),
             is_ready: watch::Sender::new(false),
         }
     }
@@ -167,7 +170,10 @@ impl ClusterIngester {
 
     /// Returns the reason if this process has not been able to write its log for some seconds.
     pub fn trouble(&self) -> Option<String> {
-        let error = self.own.read().as_ref()?.log.trouble()?;
+        let error = match self.own.read().as_ref().filter(|held| !held.is_lost()) {
+            Some(held) => held.log.trouble()?,
+            None => self.write_error.read().clone()?,
+        };
         Some(format!("The ingester cannot store spans: {error}"))
     }
 

@@ -16,6 +16,7 @@ use futures::{
     stream::FuturesUnordered,
 };
 use skein_base::{
+    clock::Stopwatch,
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };
@@ -30,6 +31,9 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
 /// While answers are missing, the owner records are read at this interval.
 const SLOW_ANSWER: Duration = Duration::from_secs(1);
+
+/// A holder gets this long for its answer, even if the query has waited long before.
+const ANSWER_MIN: Duration = Duration::from_secs(15);
 
 /// The wait for holders that probably have no spans of the query.
 const NEEDLESS_WAIT: Duration = Duration::from_millis(100);
@@ -133,9 +137,10 @@ impl Holders<'_> {
         }
     }
 
-    /// Returns as soon as one of `logs` has another holder or has ended.
+    /// Returns as soon as one of `logs` has another holder or has ended, or the wait is over.
     async fn moved(&self, logs: &Logs) {
-        loop {
+        let (age, asked) = (query_age(), Stopwatch::start());
+        while age.elapsed() < self.workers.live_wait() || asked.elapsed() < ANSWER_MIN {
             sleep(SLOW_ANSWER).await;
             let stays = |now: &Logs, held: &HeldLog| {
                 now.held.iter().any(|it| it.log == held.log && it.worker == held.worker)

@@ -244,7 +244,18 @@ impl LiveClient {
 pub async fn probe(channel: PeerChannel, time_max: Duration) -> Result<ProbeAnswer> {
     let (mut client, action) =
         (FlightServiceClient::new(channel), Action { r#type: LOGS.into(), body: Bytes::new() });
-    let answer = timeout(time_max, client.do_action(action))
+    let mut fallback = client.clone();
+    let asking = async {
+        // Earlier versions answer the action on their query threads, which may be busy.
+        let listing = tokio::time::sleep(time_max / 2)
+            .then(|()| fallback.list_actions(arrow_flight::Empty {}));
+        tokio::select! {
+            biased;
+            answer = client.do_action(action) => answer.map(|it| it.map(drop)),
+            answer = listing => answer.map(|it| it.map(drop)),
+        }
+    };
+    let answer = timeout(time_max, asking)
         .await
         .map_err(|_| Error::unavailable(format!("no response within {time_max:?}")))?;
     let answer = answer.map_err(|status| Error::unavailable(status.message()))?;

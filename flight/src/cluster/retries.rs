@@ -63,7 +63,7 @@ impl Retries {
             let outcome = tokio::select! {
                 biased;
                 outcome = BEGAN.scope(began, attempt()) => outcome,
-                error = self.peers.decline_among(&readers), if plans < PLANS_MIN => Err(error),
+                error = self.peers.decline_among(&readers), if plans == 1 => Err(error),
             };
             let error = match outcome {
                 Err(error)

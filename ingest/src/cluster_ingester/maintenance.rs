@@ -83,6 +83,12 @@ impl ClusterIngester {
         }
     }
 
+    /// Without a log, only these writes show whether this process could store spans.
+    fn noted(&self, written: Result<()>) -> Result<()> {
+        *self.write_error.write() = written.as_ref().err().map(ToString::to_string);
+        written
+    }
+
     /// One ingester of the cluster removes segments without an owner record.
     fn spawn_sweep(&self) {
         if self.neighbours.is_next("sweep") {
@@ -141,7 +147,7 @@ impl Maintenance {
             ),
             None => {}
         }
-        match ingester.begin_log().await {
+        match ingester.noted(ingester.begin_log().await) {
             Ok(()) => {
                 (self.joined, self.has_warned) = (Some(Stopwatch::start()), false);
                 let wait = ingester.scaled(ingester.settings.join_wait);
@@ -224,13 +230,8 @@ impl Maintenance {
             Some(_) if self.beaten.is_some_and(|it| it.elapsed() < HEARTBEAT_PERIOD) => {}
             Some(heartbeat) => {
                 self.beaten = Some(Stopwatch::start());
-                owner::write_heartbeat(
-                    &**store,
-                    settings.own.clone(),
-                    heartbeat,
-                    clock.now_unix_nano(),
-                )
-                .await?;
+                let (own, now) = (settings.own.clone(), clock.now_unix_nano());
+                ingester.noted(owner::write_heartbeat(&**store, own, heartbeat, now).await)?;
             }
         }
         ingester.remove_ended(&records).await;

@@ -235,12 +235,15 @@ impl Member {
         }
     }
 
-    /// Stops the ingester, if this process has one. All live spans become blocks, whether or not a
+    /// Announces the shutdown, and stops the ingester if there is one. All live spans become blocks, whether or not a
     /// flush was requested, because nothing stays on this machine.
     pub(super) async fn stop_ingester(&mut self) -> Result<()> {
         match self.ingester.take() {
             Some(own) => own.leave().await,
-            None => Ok(()),
+            None => {
+                self.members.set_state(InstanceState::Leaving);
+                Ok(())
+            }
         }
     }
 

@@ -192,7 +192,9 @@ impl HealthMonitor {
         self.peers.set_cluster(self.joined.identity.cluster());
         for (address, member) in &peers {
             let condition = |of_work: Problem| {
-                if self.is_excluded(member)
+                if member.is_heard() && member.state == InstanceState::Leaving {
+                    Condition::Leaving
+                } else if self.is_excluded(member)
                     || member.is_heard()
                         && member.health.has_any(&[Problem::Store, Problem::Isolated, of_work])
                 {

@@ -15,7 +15,7 @@ use skein_ingest::{
     cluster_ingester::{Contact, Neighbours},
     log::owner::{FORMAT, Holder},
 };
-use skein_ring::{InstanceState, Member, Role};
+use skein_ring::{InstanceState, Member, Role, health::Problem};
 use skein_wire::peers::{Condition, Probe, Work};
 
 use super::{
@@ -71,7 +71,10 @@ impl Neighbours for Ingesters {
     fn contact(&self, holder: &Holder, logs: &[&str]) -> Contact {
         if let Some(member) = self.members().iter().find(|it| is_here(it) && is_holder(it, holder))
         {
-            return self.contact_to(member);
+            // It may have lost the store in the middle of a takeover.
+            let lacks_log = matches!(self.health.peers.last_probe(&member.address), Probe::Answered(it) if !logs.iter().all(|log| it.logs.iter().any(|own| own == log)));
+            let is_stuck = lacks_log && member.health.has_any(&[Problem::Store, Problem::Wal]);
+            return if is_stuck { Contact::Lost } else { self.contact_to(member) };
         }
         match self.health.peers.last_probe(&holder.address) {
             Probe::Pending => Contact::Missed,

@@ -49,6 +49,8 @@ pub enum Condition {
     Suspected,
     /// Its self-check fails, or the members have excluded it.
     Sick,
+    /// It is shutting down. It accepts no new calls, but finishes those in progress.
+    Leaving,
     /// It answers no probes.
     Unreachable,
 }
@@ -101,7 +103,9 @@ impl Record {
     /// Returns the condition without regard to failed calls.
     fn lasting(&self, work: Work) -> Condition {
         self.reported[work as usize].max(match (self.failed_probes, self.slow_probes) {
-            (PROBES_IN_A_ROW.., _) => Condition::Unreachable,
+            (PROBES_IN_A_ROW.., _) if self.reported[work as usize] != Condition::Leaving => {
+                Condition::Unreachable
+            }
             (_, PROBES_IN_A_ROW..) => Condition::Slow,
             _ => Condition::Healthy,
         })
