@@ -37,6 +37,26 @@ fn a_leaked_trace_fails_no_query_and_is_named() {
         cut["message"]
     );
     assert_eq!(wait(client.get("shop", &format!("/api/traces/{id}"), &[])).status, 422);
+    for (query, status) in [("{ name = `other` }", 200), ("{ } | count() > 50000", 400)] {
+        let body =
+            json!({ "action": "delete", "query": query, "dry_run": true }).to_string().into_bytes();
+        let headers = [("X-Scope-OrgID", "shop"), ("Content-Type", "application/json")];
+        let reply = wait(client.try_request(
+            client.addresses.http,
+            "POST",
+            "/api/deletions",
+            &[],
+            &headers,
+            body,
+        ))
+        .unwrap();
+        assert_eq!(
+            (reply.status, reply.text().contains(&id)),
+            (status, status == 400),
+            "{}",
+            reply.text()
+        );
+    }
     let series =
         format!("skein_oversized_trace_spans{{tenant=\"shop\",trace_id=\"{id}\"}} {SPANS}");
     until("the metric", PATIENCE, || {

@@ -20,7 +20,7 @@ use skein_spans::TraceId;
 use skein_traceql::ast::QueryBody;
 
 use super::trace_details::{search_results, trace_durations};
-use crate::single_spans::keeps_single_spans;
+use crate::single_spans::finds_single_spans;
 
 /// The memory of a search result, as a multiple of its encoded size.
 const DECODED_FACTOR: usize = 2;
@@ -87,7 +87,7 @@ pub fn note_oversized(
         let id = id.to_short_hex();
         result.traces.iter().any(|trace| trace.trace_id == id)
     };
-    let needs_traces = |_: &&TraceId| !matches!(skein_traceql::parse(query).map(|it| it.body), Ok(QueryBody::Search(it)) if keeps_single_spans(&it));
+    let needs_traces = |_: &&TraceId| !finds_single_spans(query);
     result.stats.oversized_trace =
         oversized.iter().find(is_found).or_else(|| oversized.first().filter(needs_traces)).copied();
     result

@@ -2,9 +2,12 @@
 //! the other spans of its trace are in the same source.
 
 use skein_series::{detail::Detail, evaluate::distinct_operands};
-use skein_traceql::ast::{
-    CompareOp, FieldExpr, FieldRef, Intrinsic, MetricsExpr, MetricsFunction, Pipeline, SpansetExpr,
-    SpansetOp, Stage, Static,
+use skein_traceql::{
+    QueryBody,
+    ast::{
+        CompareOp, FieldExpr, FieldRef, Intrinsic, MetricsExpr, MetricsFunction, Pipeline,
+        SpansetExpr, SpansetOp, Stage, Static,
+    },
 };
 
 /// Returns true if no operand of a metrics query needs whole traces.
@@ -23,6 +26,12 @@ pub fn counts_single_spans(query: &MetricsExpr, detail: &Detail) -> bool {
                 && of_function(function)
                 && function.by().iter().all(is_of_span)
         })
+}
+
+/// Returns true if `query` is a search that keeps or drops each span by itself.
+pub fn finds_single_spans(query: &str) -> bool {
+    let body = skein_traceql::parse(query).map(|it| it.body);
+    matches!(body, Ok(QueryBody::Search(pipeline)) if keeps_single_spans(&pipeline))
 }
 
 /// Returns true if `pipeline` keeps or drops each span by itself.

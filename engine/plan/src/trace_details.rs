@@ -164,7 +164,7 @@ struct Matches {
 
 /// Returns the details of `traces`.
 async fn details(
-    mut traces: Vec<MatchedTrace>,
+    traces: Vec<MatchedTrace>,
     sources: &SourceSet,
     pipeline: &Pipeline,
     metrics: Arc<ScanMetrics>,
@@ -173,19 +173,20 @@ async fn details(
     let pool = &pool_of(context);
     let held = Reservation::new("trace details", pool);
     held.grow(traces.iter().map(MatchedTrace::memory_bytes).sum())?;
-    let shown = shown_fields(pipeline);
-    let merged = merge_again(&mut traces, sources, &shown, &metrics, pool).await?;
+    let mut rows: Vec<Option<TraceRow>> = traces.iter().map(|_| None).collect();
+    let mut matches = Matches { traces, shown: shown_fields(pipeline), metrics, held };
+    describe_merged(&mut matches, sources, pool)
+        .await?
+        .into_iter()
+        .for_each(|(at, row)| rows[at] = Some(row));
     let mut by_group: BTreeMap<(u32, u32), Vec<usize>> = BTreeMap::new();
-    for (at, trace) in traces.iter().enumerate() {
+    for (at, trace) in matches.traces.iter().enumerate().filter(|(at, _)| rows[*at].is_none()) {
         by_group.entry((trace.source, trace.group)).or_default().push(at);
     }
-    let matches = Arc::new(Matches { traces, shown, metrics, held });
+    let matches = Arc::new(matches);
     let mut numbers: Vec<u32> = by_group.keys().map(|(source, _)| *source).collect();
     numbers.dedup();
-    let open = |&at: &u32| match merged.clone().filter(|_| at as usize == sources.merged_number()) {
-        Some(merged) => futures::future::ok(merged).boxed(),
-        None => sources.source(at as usize).boxed(),
-    };
+    let open = |&at: &u32| sources.source(at as usize).boxed();
     let opening: Vec<_> = numbers.iter().map(open).collect();
     let opened: Vec<_> = stream::iter(opening).buffered(GROUPS_AT_ONCE).try_collect().await?;
     let has_tasks = by_group.len() >= GROUPS_FOR_TASKS;
@@ -204,7 +205,7 @@ async fn details(
         let describing = async move { describe_group(&matches, members, frame).await };
         reading.push(if has_tasks { spawned(describing).boxed() } else { describing.boxed() });
     }
-    let mut rows: Vec<Option<TraceRow>> = matches.traces.iter().map(|_| None).collect();
+
     let mut described = stream::iter(reading).buffer_unordered(at_once);
     while let Some(group) = described.try_next().await? {
         group.into_iter().for_each(|(at, row)| rows[at] = Some(row));
@@ -215,36 +216,49 @@ async fn details(
     held.attach(batch)
 }
 
-/// Merges the split traces among `traces` with the `shown` fields, and points them to their rows in the
-/// result. The merge batches in which they were found are gone.
-async fn merge_again(
-    traces: &mut [MatchedTrace],
+/// Describes the split traces among `matches`. The merge batches in which they were found are gone, so
+/// they are merged again, with the shown fields.
+async fn describe_merged(
+    matches: &mut Matches,
     sources: &SourceSet,
-    shown: &[ShownField],
-    metrics: &ScanMetrics,
     pool: &Pool,
-) -> Result<Option<SourceRef>> {
-    let own: Vec<&mut MatchedTrace> =
-        traces.iter_mut().filter(|it| it.source as usize == sources.merged_number()).collect();
-    if own.is_empty() {
-        return Ok(None);
-    }
+) -> Result<Described> {
+    let merged = matches
+        .traces
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| it.source as usize == sources.merged_number());
+    let positions: BTreeMap<u128, usize> =
+        merged.map(|(at, it)| (u128::from_be_bytes(it.id.0), at)).collect();
+    let fields: Vec<_> = matches.shown.iter().map(|shown| shown.field.clone()).collect();
     let projection = |source: &SourceRef| {
         let mut needs = ColumnNeeds::default();
-        shown.iter().for_each(|shown| needs.add_field(&shown.field, source));
+        fields.iter().for_each(|field| needs.add_field(field, source));
         needs.into()
     };
-    let ids: Vec<u128> = own.iter().map(|trace| u128::from_be_bytes(trace.id.0)).collect();
-    let merged = sources.merge_ids(&ids, &projection, metrics, pool).await?;
-    for (trace, id) in own.into_iter().zip(ids) {
-        let (group, rows) =
-            place_of(&merged, id).ok_or_else(|| Error::internal("a merge has lost a trace"))?;
-        for row in trace.spansets.iter_mut().flat_map(|spanset| &mut spanset.span_rows) {
-            *row = *row - trace.first_row + rows.start as u32;
+    let (split, mut described) = (sources.split_traces().await?, Vec::new());
+    let traces: Vec<usize> =
+        positions.keys().filter_map(|id| split.ids().binary_search(id).ok()).collect();
+    for batch in split.batches(&traces, &projection, pool) {
+        let ids: Vec<u128> = batch.iter().map(|&trace| split.ids()[trace]).collect();
+        let merged = sources.merge_ids(&ids, &projection, &matches.metrics, pool).await?;
+        let mut by_group: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+        for id in ids {
+            let (group, rows) =
+                place_of(&merged, id).ok_or_else(|| Error::internal("a merge has lost a trace"))?;
+            let trace = &mut matches.traces[positions[&id]];
+            for row in trace.spansets.iter_mut().flat_map(|spanset| &mut spanset.span_rows) {
+                *row = *row - trace.first_row + rows.start as u32;
+            }
+            (trace.group, trace.first_row) = (group as u32, rows.start as u32);
+            by_group.entry(group).or_default().push(positions[&id]);
         }
-        (trace.group, trace.first_row) = (group as u32, rows.start as u32);
+        for (group, members) in by_group {
+            let frame = |ranges| Frame::new(merged.clone(), group, Some(ranges), pool);
+            described.extend(describe_group(matches, members, frame).await?);
+        }
     }
-    Ok(Some(merged))
+    Ok(described)
 }
 
 /// Describes the traces at the positions `members` of `matches`. They all lie in one row group.

@@ -153,7 +153,15 @@ impl ScanPlan {
             indexed: shard.indexed.clone().map(Arc::new),
             split: self.split.clone().filter(|_| at == 0),
             left_out: if at == 0 { self.left_out.clone() } else { left_out.clone() },
-            duplicates: self.duplicates.clone(),
+            duplicates: self
+                .duplicates
+                .iter()
+                .filter(|it| {
+                    shard.blocks.contains(&it.source)
+                        || shard.live.iter().any(|own| own.id == it.source)
+                })
+                .cloned()
+                .collect(),
             deletions: self.deletions.clone(),
         };
         shards.iter().enumerate().map(plan).collect()

@@ -92,7 +92,7 @@ impl TargetTable {
         let (ids, statuses) = (frame.ints(Column::SpanId)?, frame.small_ints(Column::StatusCode)?);
         let times = with_times.then(|| SpanTimes::of(frame)).transpose()?;
         let rates = frame.has(SAMPLE_RATE).then(|| frame.ints(SAMPLE_RATE)).transpose()?.cloned();
-        let ranges = || all.rows().filter(|rows| active.value(rows.start));
+        let ranges = || all.rows().filter(|rows| rows.clone().any(|row| active.value(row)));
         let firsts: Vec<u32> = ranges().map(|rows| rows.start as u32).collect();
         let row_bytes = size_of::<TargetRow>() + usize::from(rates.is_some()) * size_of::<i64>();
         let trace_bytes = 2 * size_of::<(TraceId, Range<usize>)>();

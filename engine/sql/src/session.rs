@@ -365,6 +365,11 @@ impl SqlStatement {
         Self { limits, ..self }
     }
 
+    /// Returns the traces that the statement evaluates in parts.
+    pub fn oversized_traces(&self) -> &[skein_spans::TraceId] {
+        &self.parts.sources.oversized
+    }
+
     /// Returns the limits of the statement.
     pub fn limits(&self) -> SqlLimits {
         self.limits

@@ -13,9 +13,12 @@ use skein_base::{
     time::Window,
 };
 use skein_catalog::ranges::Ranges;
-use skein_engine::sql::{
-    placeholders,
-    write::{RowFormat, RowWriter},
+use skein_engine::{
+    plan::single_spans::finds_single_spans,
+    sql::{
+        placeholders,
+        write::{RowFormat, RowWriter},
+    },
 };
 use skein_query::history::PRIVATE;
 use skein_spans::TraceId;
@@ -36,6 +39,8 @@ struct Trace {
     service: Option<String>,
     name: Option<String>,
     start_unix_nano: Option<i64>,
+    last_start_unix_nano: Option<i64>,
+    /// That of the longest part.
     duration_nanos: Option<i64>,
 }
 
@@ -49,7 +54,9 @@ impl Trace {
     }
 
     fn duration(&self) -> u64 {
-        self.duration_nanos.unwrap_or(0).max(0).cast_unsigned()
+        let between =
+            self.last_start_unix_nano.unwrap_or(0).cast_unsigned().saturating_sub(self.start());
+        between.saturating_add(self.duration_nanos.unwrap_or(0).max(0).cast_unsigned())
     }
 }
 
@@ -103,7 +110,21 @@ impl Matches {
             newest.truncate(EXAMPLES_MAX);
             Ok(())
         };
-        for_each_row(frontend, tenant, &statement(window), json!([query]), add).await?;
+        let oversized =
+            for_each_row(frontend, tenant, &statement(window), json!([query]), add).await?;
+        let (found, others): (Vec<TraceId>, Vec<TraceId>) =
+            oversized.iter().partition(|id| ids.contains(&u128::from_be_bytes(id.0)));
+        if let Some(id) = others.first()
+            && count <= ids_max
+            && !finds_single_spans(query)
+        {
+            return Err(Error::invalid(format!(
+                "trace {} is too large to evaluate whole, so this query could miss it. Use one spanset filter on single spans, or delete that trace by id first",
+                id.to_short_hex()
+            )));
+        }
+        // The search has seen only the matching parts of such a trace.
+        times.extend(found.first().map(|_| 0..u64::MAX));
         let times = Ranges::from_iter(times).coarsened(TIME_RANGES_MAX);
         Ok(Self { count, kept, ids, times, newest })
     }
@@ -171,15 +192,18 @@ pub(super) async fn count_all(frontend: &Frontend, tenant: &TenantId) -> Result<
     Ok(count)
 }
 
+/// Returns the oversized traces in the range of the statement.
 async fn for_each_row<T: DeserializeOwned>(
     frontend: &Frontend,
     tenant: &TenantId,
     statement: &str,
     parameters: Value,
     mut visit: impl FnMut(T) -> Result<()>,
-) -> Result<()> {
+) -> Result<Vec<TraceId>> {
     let (statement, parameters) = placeholders::bound(statement, &parameters)?;
-    let mut rows = frontend.sql.prepare(tenant, &statement).await?.run(parameters).await?;
+    let statement = frontend.sql.prepare(tenant, &statement).await?;
+    let oversized = statement.oversized_traces().to_vec();
+    let mut rows = statement.run(parameters).await?;
     let mut writer = RowWriter::new(RowFormat::JsonLines, &rows.schema)?;
     while let Some(batch) = rows.batches.try_next().await? {
         let lines = writer.write(&batch)?;
@@ -187,7 +211,7 @@ async fn for_each_row<T: DeserializeOwned>(
             visit(row.map_err(|e| Error::internal("reading matches").with_source(e))?)?;
         }
     }
-    Ok(())
+    Ok(oversized)
 }
 
 fn window_arguments(window: Option<Window>) -> String {
@@ -199,7 +223,7 @@ fn window_arguments(window: Option<Window>) -> String {
 fn statement(window: Option<Window>) -> String {
     format!(
         "{PRIVATE} SELECT trace_id, min(service) AS service, min(name) AS name, min(start) AS start_unix_nano, \
-           max(start + nanos) - min(start) AS duration_nanos \
+           max(start) AS last_start_unix_nano, max(nanos) AS duration_nanos \
          FROM (SELECT trace_id, CAST(root_service_name AS VARCHAR) AS service, CAST(root_name AS VARCHAR) AS name, \
            CAST(trace_start_time AS BIGINT) AS start, trace_duration_nanos AS nanos FROM traceql($1{})) \
          GROUP BY trace_id",

@@ -8,11 +8,19 @@ use std::cell::OnceCell;
 
 use skein_base::memory::Pool;
 
-use super::{Projection, SplitTraces, merge::columns_of, parts::Part};
+use super::{
+    Projection, SplitTraces,
+    merge::columns_of,
+    parts::Part,
+    {GroupParts, all_columns},
+};
 
 /// A batch takes at most this fraction of the memory of all queries, and at most so many bytes.
 const MEMORY_DIVISOR: usize = 12;
 const BYTES_MAX: usize = 64 << 20;
+
+/// The size of a trace with fewer spans is not estimated.
+const FILLING_SPANS_MIN: u64 = 128;
 
 /// The memory of a merged span besides the columns that were read for it.
 const SPAN_BYTES: usize = 200;
@@ -66,6 +74,18 @@ impl SplitTraces {
             }
         }
         batches
+    }
+
+    /// Returns true if all columns of `trace` alone may take much of `pool`.
+    pub fn may_fill(&self, trace: usize, pool: &Pool) -> bool {
+        let bytes = |it: &GroupParts| {
+            let (columns, events) = all_columns(&it.source);
+            it.source.read_bytes(it.group, &columns, &events, Some(&it.rows))
+        };
+        self.spans(trace) >= FILLING_SPANS_MIN
+            && pool.limit().is_some_and(|limit| {
+                self.row_groups(&[trace]).iter().map(bytes).sum::<usize>() > limit / 2
+            })
     }
 
     fn sort_key(&self, trace: usize) -> u128 {

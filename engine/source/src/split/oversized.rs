@@ -78,6 +78,28 @@ impl<'a> OversizedTrace<'a> {
         Ok(each.values().flat_map(|own| own.ranges().to_vec()).collect())
     }
 
+    /// Returns true if [`duplicates`](Self::duplicates) needs more of the live spans than their keys. Errors:
+    /// those of the sources, `Exhausted`.
+    pub async fn needs_live_content(&self) -> Result<bool> {
+        let (split, parts, mut is_shared) = (&self.split, self.split.parts(0), false);
+        for (at, live) in parts.iter().enumerate() {
+            if split.source_of(live).version.is_none() {
+                continue;
+            }
+            let near =
+                (0..=at).filter(|&it| it == at || split.may_overlap(live, &parts[it])).collect();
+            let seconds = self.seconds_of_each(near).await?;
+            for (&other, own) in seconds.range(..at) {
+                if own.meets(&seconds[&at]) {
+                    visit_common(self.keys_of(at).await?, self.keys_of(other).await?, |_, _| {
+                        is_shared = true
+                    });
+                }
+            }
+        }
+        Ok(is_shared)
+    }
+
     /// Returns the sources with duplicates, each with the first row of its part and the duplicate rows
     /// counted from there. Two sources that `is_checked` accepts are not compared. Errors: those of
     /// the sources, `Exhausted`.

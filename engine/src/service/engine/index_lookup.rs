@@ -264,23 +264,26 @@ impl IndexLookup {
         serials.dedup();
         let mut blocks = blocks_by_serial(&self.segments, tenant, &segments, &serials).await?;
         blocks.retain(|block| block.times.overlaps(&seconds));
-        let is_cut = blocks.len() > CUT_TRACE_BLOCKS_MAX
-            && oversized_in(manifest, spans_max as u64).contains(&id);
-        if is_cut {
-            blocks.sort_by_key(|block| block.meta.created_unix_nano);
-            blocks.truncate(CUT_TRACE_BLOCKS_MAX);
+        let is_oversized = oversized_in(manifest, spans_max as u64).contains(&id);
+        let (at_once, mut sources) =
+            (if is_oversized { CUT_TRACE_BLOCKS_MAX } else { usize::MAX }, Vec::new());
+        blocks.sort_by_key(|block| block.meta.created_unix_nano);
+        // The oldest blocks may have only rows that a patch has replaced.
+        for blocks in blocks.chunks(at_once) {
+            if !sources.is_empty() {
+                return Ok(TraceSources { sources, is_cut: true });
+            }
+            let metas: Vec<_> = blocks.iter().map(|block| block.meta.clone()).collect();
+            let serials = Ranges::of(blocks.iter().map(|block| block.serial));
+            // Open the blocks while their hidden rows are fetched, which saves a round of requests.
+            let opening = self.opener.open_indexed(&metas, true);
+            let (_, holders) =
+                futures::try_join!(opening, self.open(tenant, manifest, serials, &|_| true))?;
+            sources.extend(
+                SplitTraces::of(vec![id], holders.into()).places(0).map(|(it, _)| it.spans.clone()),
+            );
         }
-        let metas: Vec<_> = blocks.iter().map(|block| block.meta.clone()).collect();
-        let serials = Ranges::of(blocks.iter().map(|block| block.serial));
-        // Open the blocks while their hidden rows are fetched, which saves a round of requests.
-        let opening = self.opener.open_indexed(&metas, true);
-        let (_, holders) =
-            futures::try_join!(opening, self.open(tenant, manifest, serials, &|_| true))?;
-        let sources = SplitTraces::of(vec![id], holders.into())
-            .places(0)
-            .map(|(it, _)| it.spans.clone())
-            .collect();
-        Ok(TraceSources { sources, is_cut })
+        Ok(TraceSources { sources, is_cut: false })
     }
 
     /// Returns the indexed blocks in the lookback window that may have spans of the traces `ids`,

@@ -103,13 +103,15 @@ impl SplitPlanner<'_> {
         let holders = self.holders(&candidates, &unindexed, evaluated).await?;
         let split = SplitTraces::of(ids, [&holders[..], &unindexed].concat().into());
         let all = (0..split.ids().len()).filter(|&trace| self.is_split(&split, trace));
-        let (large, mut merged): (Vec<usize>, Vec<usize>) =
+        let (mut large, mut merged): (Vec<usize>, Vec<usize>) =
             all.partition(|&it| split.stored_spans(it) > spans_max);
         if evaluated == Evaluated::Spans {
             merged.retain(|&trace| self.touches(&split, trace));
             merged = split
                 .with_duplicates(&merged, &self.core.caches.split, self.metrics, &self.pool)
                 .await?;
+            // Dropping duplicates in a merge reads the whole content of a trace.
+            large.extend(merged.extract_if(.., |&mut it| split.may_fill(it, &self.pool)));
         }
         let mut taken = split.indexed_rows(merged.iter().copied());
         let merged: Vec<u128> = merged.into_iter().map(|trace| split.ids()[trace]).collect();
@@ -123,7 +125,7 @@ impl SplitPlanner<'_> {
         let large: BTreeSet<u128> =
             large.into_iter().map(|it| split.ids()[it]).chain(known.iter().copied()).collect();
         let unindexed =
-            [stored, self.live_parts(&Vec::from_iter(large.clone()), Evaluated::Traces).await?]
+            [stored, self.live_parts(&Vec::from_iter(large.clone()), Evaluated::Spans).await?]
                 .concat();
         let mut oversized = Vec::new();
         for id in large {
@@ -284,6 +286,10 @@ impl SplitPlanner<'_> {
                 block.times.meets(&seconds) && block.times.meets(&self.times)
             };
             sources.extend(index.open(self.tenant, manifest, serials, &keep).await?);
+        }
+        if self.head_blocks.remote.is_some() && trace(sources.clone()).needs_live_content().await? {
+            sources.retain(|it| it.version.is_none());
+            sources.extend(self.live_parts(&[id], Evaluated::Traces).await?);
         }
         for (source, first_row, rows) in
             trace(sources).duplicates(|it| holders.is_none() && it.serial.is_some()).await?
