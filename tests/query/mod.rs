@@ -10,7 +10,6 @@
 //! | `llm` | `llm_calls` has the tokens of recorded agents and of real instrumentation libraries, and their costs |
 //! | `matches` | the matches of a search do not depend on the spelling of ids, lists, times and text |
 //! | `mcp` | an MCP client lists and calls everything; filtered and compared traces |
-//! | `oversized` | a leaked trace fails no query, and is named in responses, metrics and the log |
 //! | `rules` | alerts reach an Alertmanager and a webhook, and series a Prometheus; they outlast kills and broken files; `skein rules test` agrees |
 //! | `sql` | SQL over HTTP: forms, limits, tenants, and statements that try to do damage |
 //! | `sql_truth` | figures of the truth files in SQL; `traceql()` finds what the search API finds |
@@ -27,8 +26,6 @@ pub mod jaeger;
 pub mod llm;
 pub mod matches;
 pub mod mcp;
-#[cfg(feature = "system")]
-pub mod oversized;
 pub mod partial_cache;
 pub mod rules;
 pub mod sql;

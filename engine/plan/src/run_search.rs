@@ -17,7 +17,6 @@ use skein_query::{
     progress::{PartialAnswer, Progress, is_last},
 };
 use skein_spans::TraceId;
-use skein_traceql::ast::QueryBody;
 
 use super::trace_details::{search_results, trace_durations};
 use crate::single_spans::finds_single_spans;

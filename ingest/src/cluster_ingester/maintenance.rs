@@ -203,6 +203,7 @@ impl Maintenance {
         ingester.has_yielded.store(verdict.yields, SeqCst);
         if verdict.yields {
             ingester.yield_log();
+            self.joined = None;
         }
         let is_orphan = |Record { log, owner, .. }: &&Record| {
             let is_lost = || {

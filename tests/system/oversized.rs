@@ -37,7 +37,7 @@ fn a_leaked_trace_fails_no_query_and_is_named() {
         cut["message"]
     );
     assert_eq!(wait(client.get("shop", &format!("/api/traces/{id}"), &[])).status, 422);
-    for (query, status) in [("{ name = `other` }", 200), ("{ } | count() > 50000", 400)] {
+    for (query, status) in [("{ name = `other` }", 200), ("{ } | count() > 200000", 400)] {
         let body =
             json!({ "action": "delete", "query": query, "dry_run": true }).to_string().into_bytes();
         let headers = [("X-Scope-OrgID", "shop"), ("Content-Type", "application/json")];
