@@ -149,15 +149,12 @@ impl Clients {
     /// Sends spans until they are acknowledged. Returns the first failure.
     async fn write(&self, client: &Client) -> Result<(), String> {
         let first = self.sent.fetch_add(SPANS_PER_WRITE, SeqCst);
+        // Ids that differ only in their last byte would all go to one ingester.
+        let trace = |id: u64| {
+            (u128::from(id % 97 + 1) * 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced).to_be_bytes()
+        };
         let span = |id: u64| {
-            otlp::span(
-                u128::from(id / 2 % 97 + 1).to_be_bytes(),
-                id,
-                0,
-                "work",
-                self.start_seconds * 1_000_000_000 + id,
-                1,
-            )
+            otlp::span(trace(id), id, 0, "work", self.start_seconds * 1_000_000_000 + id, 1)
         };
         let (request, mut outcome) = (
             otlp::request("shop", (first + 1..=first + SPANS_PER_WRITE).map(span).collect()),
