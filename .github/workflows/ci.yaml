@@ -15,9 +15,10 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     # .ci/setup installs Debian packages. --init reaps the processes that tests leave behind. The tests of full disks mount a tmpfs.
+    # The test of lasting faults routes between network namespaces.
     container:
       image: rust:1.95-bookworm
-      options: --init --shm-size=1g --cap-add=SYS_ADMIN --security-opt apparmor=unconfined --sysctl net.ipv6.conf.all.disable_ipv6=0
+      options: --init --shm-size=1g --cap-add=SYS_ADMIN --cap-add=NET_ADMIN --security-opt systempaths=unconfined --security-opt apparmor=unconfined --sysctl net.ipv6.conf.all.disable_ipv6=0
     timeout-minutes: 300
     env:
       SCRIPT: ${{ inputs.script || '.ci/run' }}

@@ -597,4 +597,4 @@ tests:
         alertname: SkeinPeerUnreachable
         exp_alerts:
           - exp_labels: { peer: a, severity: warning }
-            exp_annotations: { summary: 'a does not answer the probes of 2 members.', runbook_url: 'docs/operations.md#skeinpeerunreachable' }
+            exp_annotations: { summary: 'a is out of contact with 2 members.', runbook_url: 'docs/operations.md#skeinpeerunreachable' }

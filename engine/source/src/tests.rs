@@ -5,12 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use arrow::{array::UInt32Array, compute::take_record_batch};
 use object_store::memory::InMemory;
 use prost::Message;
-use skein_base::{
-    memory::{Pool, Reservation},
-    tenant::TenantId,
-};
+use skein_base::tenant::TenantId;
 use skein_blocks::{
-    column_cache::ColumnCache,
     native::{put::put_block, writer::write_block},
     open_block::OpenBlock,
 };

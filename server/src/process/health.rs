@@ -70,7 +70,7 @@ impl HealthMonitor {
             )?;
             let unreachable = scrape.gauges(
                 "skein_cluster_peer_unreachable",
-                "1 while a peer does not answer the probes of the process",
+                "1 while a peer does not answer the probes of the process, or is silent in gossip",
                 &["member", "peer"],
             )?;
             let Some(monitor) = shown.upgrade() else { return Ok(()) };
@@ -80,9 +80,14 @@ impl HealthMonitor {
                     .with_label_values(&[own, problem.name()])
                     .set(state.problems.contains_key(&problem).into());
             }
+            // A process whose outgoing gossip is lost still hears the others, so only they can report it.
+            let members = monitor.joined.members.members();
+            let silent =
+                members.iter().filter(|it| it.state != InstanceState::Left && !it.is_heard());
             state
                 .unreachable
                 .iter()
+                .chain(silent.map(|it| &it.id))
                 .for_each(|peer| unreachable.with_label_values(&[own, peer]).set(1));
             Ok(())
         })?;

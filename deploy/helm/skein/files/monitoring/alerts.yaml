@@ -140,11 +140,11 @@ groups:
           summary: '{{ $labels.member }} fails its self-check "{{ $labels.problem }}".'
           runbook_url: docs/operations.md#skeinselfcheckfails
       - alert: SkeinPeerUnreachable
-        expr: count by (cluster, namespace, peer) (skein_cluster_peer_unreachable unless on (cluster, namespace, member) skein_cluster_member_problem{problem=~"peers|isolated"} > 0)
+        expr: count by (cluster, namespace, peer) (skein_cluster_peer_unreachable unless on (cluster, namespace, member) skein_cluster_member_problem{problem=~"peers|isolated|gossip"} > 0)
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $labels.peer }} does not answer the probes of {{ $value }} members.'
+          summary: '{{ $labels.peer }} is out of contact with {{ $value }} members.'
           runbook_url: docs/operations.md#skeinpeerunreachable
       - alert: SkeinRequestsFail
         expr: sum by (cluster, namespace, job, route) (rate(tempo_request_duration_seconds_count{status_code=~"5..|error"}[5m])) / sum by (cluster, namespace, job, route) (rate(tempo_request_duration_seconds_count[5m])) > 0.01
