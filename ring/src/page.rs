@@ -300,11 +300,13 @@ mod tests {
             member("c", InstanceState::Left, false),
         ];
         let node = |name: &str, state: u8| json!({"Name": name, "Addr": "10.0.0.1", "Port": 7946, "State": state});
+        let mut dead = node("b", 2);
+        dead["Problems"] = json!(["is silent in gossip"]);
         assert_eq!(
             serde_json::from_str::<Value>(&memberlist_json(&members, at(0))).unwrap(),
             json!({
                 "Now": "1970-01-01T00:00:00Z",
-                "SortedMembers": [node("a", 0), node("b", 2), node("c", 3)],
+                "SortedMembers": [node("a", 0), dead, node("c", 3)],
             })
         );
     }

@@ -29,7 +29,7 @@ use skein_source::live::NoLiveSpans;
 use skein_spans::BlockId;
 use skein_store::{Access, StorageSettings, StoreMetrics};
 use skein_testkit::effort::scaled;
-use skein_wire::peers::{HeldLog, Logs, Peers, Workers};
+use skein_wire::peers::{Logs, Peers, Workers};
 use tempfile::TempDir;
 
 use super::{
