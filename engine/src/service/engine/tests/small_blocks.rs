@@ -118,17 +118,23 @@ async fn answers_are_those_of_one_block() {
     let instant = |start, end| Intervals::of_instant(start * SECOND, end * SECOND).unwrap();
     // Later windows find entries of earlier ones in the cache, and cut their row groups.
     let windows = [steps(2, 200), steps(50, 120), steps(52, 122), instant(2, 200), instant(33, 77)];
+    let unmerged = "{ } | rate() by (span.lane)";
     for query in [
-        // Parts that are not merged choose their own exemplars.
-        "{ } | rate() by (span.lane) with (exemplars=false)",
+        unmerged,
         "{ } | count() > 0 | rate() by (span.lane)",
         "{ span.lane = 1 && trace:rootName = `root` } | max_over_time(duration) by (name)",
         "{ name = `root` } >> { span.lane = 2 } | quantile_over_time(duration, .5)",
         "{ } | compare({ name = `root` })",
     ] {
         for intervals in windows {
-            let expected = series(&one, query, intervals).await.series;
-            let found = series(&many, query, intervals).await.series;
+            let mut expected = series(&one, query, intervals).await.series;
+            let mut found = series(&many, query, intervals).await.series;
+            if query == unmerged {
+                // Parts that are not merged choose their own exemplars.
+                for series in expected.iter_mut().chain(&mut found) {
+                    series.exemplars.clear();
+                }
+            }
             assert!(!expected.is_empty(), "{query}");
             // Compare as text, since NaN is not equal to itself.
             assert!(format!("{found:?}") == format!("{expected:?}"), "{query} in {intervals:?}");
