@@ -107,8 +107,16 @@ pub fn is_own_object(tenant: &TenantId, within: &str) -> bool {
 /// Returns [`BlockMeta::unpacked_bytes`] for a block of these spans.
 pub fn unpacked_bytes(set: &SpanSet) -> u64 {
     let spans = set.chunks.iter().flat_map(|chunk| &chunk.wire_bytes);
-    let shared = set.resources.memory_bytes() + set.scopes.memory_bytes();
-    spans.map(|&bytes| u64::from(bytes)).sum::<u64>() + shared as u64
+    let shared = unpacked_table_bytes(&set.resources) + unpacked_table_bytes(&set.scopes);
+    spans.map(|&bytes| u64::from(bytes)).sum::<u64>() + shared
+}
+
+/// Returns what resources or scopes add to [`BlockMeta::unpacked_bytes`]. Unlike their memory, it
+/// does not depend on the other blocks that are open, or on past queries.
+pub fn unpacked_table_bytes(table: &skein_spans::shared::SharedSnapshot) -> u64 {
+    const ENTRY_OVERHEAD_BYTES: usize = 64;
+    let bytes = |id| table.message(id).unwrap_or_default().len() + ENTRY_OVERHEAD_BYTES;
+    (0..table.len()).map(bytes).sum::<usize>() as u64
 }
 
 /// Consecutive head blocks of live spans in one log. A head block is a set of live spans that

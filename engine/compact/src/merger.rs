@@ -16,7 +16,7 @@ use skein_blocks::{
 };
 use skein_catalog::{
     Attempt, Catalog, WalRange,
-    meta::{BlockMeta, delete_unfinished, unpacked_bytes},
+    meta::{BlockMeta, delete_unfinished, unpacked_bytes, unpacked_table_bytes},
 };
 use skein_spans::{BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy};
 
@@ -209,7 +209,7 @@ pub(super) async fn write_spans(
     let (objects, unpacked) = skein_base::determinism::spawn_blocking(move || {
         let set = builder.snapshot();
         drop(builder);
-        let shared = (set.resources.memory_bytes() + set.scopes.memory_bytes()) as u64;
+        let shared = unpacked_table_bytes(&set.resources) + unpacked_table_bytes(&set.scopes);
         let unpacked = span_bytes.map_or_else(|| unpacked_bytes(&set), |it| it + shared);
         (write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)), unpacked)
     })
@@ -269,7 +269,7 @@ pub(super) async fn discard(store: &dyn ObjectStore, tenant: &TenantId, block: B
 
 /// Returns the size of a block's resources and scopes.
 fn shared_bytes(block: &OpenBlock) -> u64 {
-    (block.index().resources.memory_bytes() + block.index().scopes.memory_bytes()) as u64
+    unpacked_table_bytes(&block.index().resources) + unpacked_table_bytes(&block.index().scopes)
 }
 
 /// Returns the unpacked size of a block's spans, according to its meta or else to its footer.
