@@ -36,7 +36,7 @@ const ALL_LEVELS: u32 = u32::MAX - 1;
 /// below it, depending on the direction of the search.
 const NO_MATCH: u32 = u32::MAX;
 
-/// The sources with spans of a trace.
+/// The sources that contain spans of one trace.
 #[derive(Debug, Default)]
 pub struct TraceSources {
     /// The sources.

@@ -85,7 +85,7 @@ pub(crate) fn oversized_warning(stats: &ScanStats) -> Option<String> {
     ))
 }
 
-/// Returns the message for a request by id that has got only the beginning of a trace.
+/// Returns the message for a trace-by-id response that was truncated.
 pub(crate) fn cut_trace_message(stats: &ScanStats) -> Option<String> {
     let id = stats.oversized_trace?.to_short_hex();
     Some(format!(

@@ -41,7 +41,7 @@ struct Moment {
     look: u64,
 }
 
-/// What an ingester should do after a look at the store.
+/// The action that an ingester takes after it checks the object store.
 #[derive(Default)]
 pub(super) struct Verdict {
     pub(super) yields: bool,

@@ -1,4 +1,4 @@
-//! [`KeySet`]: the rare attribute keys of an open block, of which there may be tens of thousands.
+//! [`KeySet`]: the rare attribute keys of an open block. A block may have tens of thousands.
 
 /// Distinct keys in two allocations.
 #[derive(Debug, Clone, Default, Eq)]

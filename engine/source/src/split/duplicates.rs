@@ -2,7 +2,7 @@
 //! on single spans.
 //!
 //! Duplicates have the same id and start, which together are the *key* of a span. Parts whose times do
-//! not overlap are not read at all. The verdict on a trace is cached until that trace gets a span.
+//! not overlap are not read at all. The result is cached per trace until a new span arrives.
 
 use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher};
 

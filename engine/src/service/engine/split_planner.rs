@@ -35,7 +35,7 @@ use super::{
     sources::Core,
 };
 
-/// What a query must see together.
+/// The spans that a query must evaluate together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Evaluated {
     /// Each span alone.
@@ -67,7 +67,7 @@ pub(super) struct SplitPlanner<'a> {
     pub(super) pool: Pool,
 }
 
-/// What planning has found besides the plan.
+/// Metadata that the planner returns with the plan.
 #[derive(Debug)]
 pub(super) struct SplitFacts {
     /// The oversized traces in the time range.

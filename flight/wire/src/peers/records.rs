@@ -64,7 +64,7 @@ pub enum Work {
     Writes,
 }
 
-/// What a peer has answered to a probe.
+/// A peer's response to a probe.
 #[derive(Debug, Clone, Default)]
 pub struct ProbeAnswer {
     /// The logs that it serves.
