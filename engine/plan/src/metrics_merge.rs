@@ -12,9 +12,12 @@ use datafusion::{
     },
 };
 use futures::{StreamExt, stream, stream::BoxStream};
-use skein_base::{memory::Reservation, time::intervals::Intervals};
+use skein_base::{
+    memory::{Pool, Reservation},
+    time::intervals::Intervals,
+};
 use skein_query::progress::{ProgressTimer, reached, with_reached};
-use skein_series::{batch, cells::CellKind, partial::Partial};
+use skein_series::{batch, cells::CellKind, compare::budget::fit_sum, partial::Partial};
 use skein_source::{set::ScanUnit, stats::ScanMetrics};
 use skein_traceql::MetricsFunction;
 
@@ -33,7 +36,7 @@ use crate::{memory::pool_of, pace::timer_of};
 /// input is a scan or the results of workers ([`ShardResultsExec`]), there are several batches:
 /// whenever progress is due, the node returns the cells of the intervals that became complete since
 /// the last batch, marked with the first of these intervals ([`reached`]). The last batch has the
-/// other cells. **Memory**: all series.
+/// other cells. Many cells are divided into further batches. **Memory**: all series.
 #[derive(Debug)]
 pub struct MetricsMergeExec {
     input: Arc<dyn ExecutionPlan>,
@@ -200,6 +203,7 @@ struct Merging {
     progress: Option<ProgressState>,
     inputs: stream::SelectAll<BoxStream<'static, PartitionBatch>>,
     all: Partial,
+    pool: Pool,
     /// The first interval whose cells were returned already. The latest intervals are returned
     /// first.
     sent_from: usize,
@@ -222,17 +226,20 @@ impl Merging {
             let batch = batch.transpose()?;
             if let Some(batch) = &batch {
                 self.all.merge_batch(batch)?;
+                fit_sum(&mut self.all, &self.pool)?;
             }
             if let Some(from) = self
                 .progress
                 .as_mut()
                 .and_then(|progress| progress.note(partition, batch.as_ref(), self.sent_from))
             {
+                let from = self.all.start_of_batch(from..self.sent_from);
                 return Ok(Some(with_reached(self.cells_from(from)?, from as u64)?));
             }
         }
-        self.ended = true;
-        Ok(Some(self.cells_from(0)?))
+        let from = self.all.start_of_batch(0..self.sent_from);
+        self.ended = from == 0;
+        Ok(Some(self.cells_from(from)?))
     }
 
     /// Returns the cells from interval `from` on that were not returned yet.
@@ -255,11 +262,14 @@ impl ExecutionPlan for MetricsMergeExec {
     counted_node!();
 
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        // The batches of `compare()` are large.
+        let ahead = if self.kind == CellKind::Values { 1 } else { BATCHES_AHEAD };
         let merging = Merging {
+            pool: pool_of(&context),
             input: self.input.clone(),
             timer: timer_of(&context),
             progress: None,
-            inputs: start_partitions(&self.input, &context, BATCHES_AHEAD)?,
+            inputs: start_partitions(&self.input, &context, ahead)?,
             all: Partial::new(
                 self.kind,
                 self.intervals,

@@ -71,7 +71,7 @@ const HELD: &str = "partition series";
 ///
 /// If the run has a [`Pace`], the query also sends partial answers. Then the series of those other
 /// row groups come in several batches, and batches say how many of the partition's row groups are
-/// covered so far ([`row_groups_in`]). `compare()` returns one batch per partition. With a pace,
+/// covered so far ([`row_groups_in`]). `compare()` returns few batches per partition. With a pace,
 /// empty batches come before it, so that clients see that the query is running. They say that 0
 /// row groups are covered. **Memory**: per partition, the columns of the row groups being read, and all
 /// series.

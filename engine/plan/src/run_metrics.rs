@@ -23,9 +23,11 @@ use skein_query::{
     progress::{Pace, Progress, is_last},
 };
 use skein_series::{
+    compare::budget::fit_answer,
     detail::Detail,
     evaluate,
     evaluate::{Operands, distinct_operands},
+    partial::Partial,
     progress::{MetricsProgress, RunningOperand},
     result::{Series, to_proto},
 };
@@ -94,6 +96,8 @@ pub struct FoundSeries {
     pub series: Vec<Series>,
     /// True if the limit cut off further series.
     pub truncated: bool,
+    /// The number of attributes that `compare()` has left out for lack of memory.
+    pub omitted_attributes: usize,
     /// The memory of the series, also for their form in the API.
     pub memory: Reservation,
     /// The counters of the query.
@@ -103,11 +107,11 @@ pub struct FoundSeries {
 impl FoundSeries {
     /// Converts the series to the form of the API. Errors: `Exhausted`.
     pub fn into_result(self, intervals: &Intervals) -> Result<MetricsResult> {
-        let Self { series, truncated, memory, stats } = self;
+        let Self { series, truncated, omitted_attributes, memory, stats } = self;
         let exemplar_bytes = series.iter().map(Series::exemplar_bytes).sum();
         memory.grow(exemplar_bytes).map_err(|error| error.context("adding exemplars"))?;
         let series = series.into_iter().map(|series| to_proto(series, intervals)).collect();
-        Ok(MetricsResult { series, truncated, memory, stats })
+        Ok(MetricsResult { series, truncated, omitted_attributes, memory, stats })
     }
 }
 
@@ -124,8 +128,15 @@ pub async fn run_operands(
     let pool = runner.pool();
     let hold = |what| Reservation::new(what, &pool);
     let (mut operands, values) = (Operands::new(), hold("series values"));
+    let mut omitted_attributes = 0;
     for OperandPlan { key, function, plan } in planned {
-        let mut given = Vec::new();
+        let mut sum = Partial::new(
+            detail.cell_kind(&function),
+            request.intervals.count(),
+            hold("result series"),
+        );
+        // The last batch is mostly the only one. It waits until the plan has freed its series.
+        let mut last = None;
         if let Some(plan) = plan {
             let pace = progress.map(|(_, pace)| pace);
             let deadline = match pace {
@@ -152,18 +163,18 @@ pub async fn run_operands(
                     let so_far = stats.plus_of_same_blocks(&runner.cost(&plan));
                     progress.report(operand, &batch, so_far).await?;
                 }
-                given.push(batch);
+                last.replace(batch).map_or(Ok(()), |it| sum.merge_batch(&it))?;
             }
             stats = stats.plus_of_same_blocks(&runner.cost(&plan));
         }
-        let held = hold("result series");
-        let series =
-            evaluate::finish_operand(&query, &function, request, &detail, &given, held, &values)?;
+        last.map_or(Ok(()), |it| sum.merge_batch(&it))?;
+        omitted_attributes += fit_answer(&mut sum, &function, &pool);
+        let series = evaluate::finish_partial(&query, &function, request, &detail, sum, &values)?;
         operands.insert(key, series);
     }
     skein_series::missing::fill_with_zeros(&query, &detail, &mut operands, &values)?;
     let (series, truncated) = evaluate::finish_series(&query, operands, request);
-    Ok(FoundSeries { series, truncated, memory: values, stats })
+    Ok(FoundSeries { series, truncated, omitted_attributes, memory: values, stats })
 }
 
 /// Runs plans over opened sources in this process.

@@ -19,6 +19,7 @@ use skein_query::{
     progress::{PartialAnswer, Progress},
 };
 use skein_series::{
+    compare::budget::fit_answer,
     evaluate::{self, Operands, distinct_operands},
     partial::Partial,
 };
@@ -94,14 +95,16 @@ pub fn sum_of_tenants<'a>(
             })
             .collect();
         let stats = add_up(readings, &mut sums, progress).await?;
-        let mut finished = Operands::new();
-        for ((key, (_, function)), sum) in operands.into_iter().zip(sums) {
+        let (mut finished, mut omitted_attributes) = (Operands::new(), 0);
+        for ((key, (_, function)), mut sum) in operands.into_iter().zip(sums) {
+            omitted_attributes += fit_answer(&mut sum, function, &pool);
             let series = evaluate::finish_partial(&query, function, request, &detail, sum, &held)?;
             finished.insert(key, series);
         }
         skein_series::missing::fill_with_zeros(&query, &detail, &mut finished, &held)?;
         let (series, truncated) = evaluate::finish_series(&query, finished, request);
-        FoundSeries { series, truncated, memory: held, stats }.into_result(&request.intervals)
+        FoundSeries { series, truncated, omitted_attributes, memory: held, stats }
+            .into_result(&request.intervals)
     })
 }
 

@@ -176,6 +176,8 @@ pub struct MetricsResult {
     pub series: Vec<tempo::TimeSeries>,
     /// True if there are more series than `max_series`.
     pub truncated: bool,
+    /// The number of attributes that `compare()` has left out for lack of memory.
+    pub omitted_attributes: usize,
     /// The memory of the series. Keep it as long as the series.
     pub memory: Reservation,
     /// The amount of data that was read.

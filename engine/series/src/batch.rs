@@ -25,10 +25,11 @@ use skein_proto::otlp::common::v1::{KeyValue, KeyValueList};
 use skein_spans::TraceId;
 
 use super::{
-    bucket_counts::BucketCounts,
+    bucket_counts::{self, BucketCounts},
     cells::{Cells, NumberCell, cells_of, in_order},
     estimate::{Sum, Weight},
     exemplars::{Candidate, Slot},
+    power_counts::PowerCounts,
 };
 
 static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
@@ -66,6 +67,11 @@ const VALUE_COUNTS: usize = 16;
 
 /// The size of a row without labels, exemplar and counts of values, in bytes.
 pub const ROW_BYTES: usize = 4 + 4 + 4 + 8 + 4 * 8 + 16 + 4 + 18 * 8 + 8;
+/// The same without weights.
+pub const PLAIN_ROW_BYTES: usize = 136;
+
+/// A batch with more rows takes much more memory than its series, so it is packed or divided.
+pub const LARGE_BATCH_ROWS: usize = 1 << 16;
 
 /// Returns the schema of partial series.
 ///
@@ -76,7 +82,8 @@ pub const ROW_BYTES: usize = 4 + 4 + 4 + 8 + 4 * 8 + 16 + 4 + 18 * 8 + 8;
 ///
 /// For `compare()`, one row has all [counts of an attribute](super::value_counts) in `value_counts`.
 /// Their intervals are counted from the row's `interval`, and its `count` is 0. For exact quantiles
-/// without weights, `value_counts` has all [buckets of the cell](super::bucket_counts).
+/// without weights, `value_counts` has all [buckets of the cell](super::bucket_counts). So it has for
+/// powers of two in a large batch that stays in its process.
 ///
 /// A row with an `exemplar_trace` is not a cell but an exemplar of the series. Its `interval` is
 /// that of the example span, and its `bucket` is the class of the exemplar's [`Slot`]. If the
@@ -188,14 +195,9 @@ impl<'a> Rows<'a> {
                 }
             }
             Cells::Buckets(cells) => {
-                for (at, buckets) in cells_of(cells, intervals)
-                    .filter_map(|(at, buckets)| Some((at, buckets.as_ref()?)))
-                {
-                    for (bucket, &count) in
-                        buckets.iter().enumerate().filter(|(_, count)| **count > 0)
-                    {
-                        self.push(series, at, bucket as i32, count);
-                    }
+                for (at, cell) in cells_of(cells, intervals) {
+                    cell.in_order()
+                        .for_each(|(bucket, count)| self.push(series, at, bucket, count));
                 }
             }
             Cells::Sketches(cells) => {
@@ -234,6 +236,16 @@ impl<'a> Rows<'a> {
     pub fn push_buckets(&mut self, series: i32, cells: &[BucketCounts], intervals: &Range<usize>) {
         for (at, cell) in cells_of(cells, intervals) {
             cell.in_order().for_each(|(bucket, count)| self.push(series, at, bucket, count));
+        }
+    }
+
+    /// Adds the histograms of a series that are in `intervals`, with one row per cell.
+    pub fn push_packed(&mut self, series: i32, cells: &[PowerCounts], intervals: &Range<usize>) {
+        for (at, cell) in cells_of(cells, intervals).filter(|(_, cell)| !cell.is_empty()) {
+            let before = self.value_counts.len();
+            bucket_counts::encode(cell.in_order(), &mut self.value_counts);
+            self.value_lengths.push(self.value_counts.len() - before);
+            self.push(series, at, 0, cell.total());
         }
     }
 

@@ -203,6 +203,11 @@ fn entries_of(bytes: &[u8]) -> Option<impl ExactSizeIterator<Item = Entry>> {
     rest.is_empty().then(|| words.iter().map(|word| Entry(i64::from_le_bytes(*word))))
 }
 
+/// Appends keys and their counts to `out`, as an encoded cell.
+pub fn encode(counts: impl Iterator<Item = (i32, u64)>, out: &mut Vec<u8>) {
+    out.extend(counts.flat_map(|(key, count)| Entry::new(key, count).0.to_le_bytes()));
+}
+
 /// Returns the keys and counts of an encoded cell, or None if `bytes` are no cell.
 pub fn decode(bytes: &[u8]) -> Option<impl Iterator<Item = (i32, u64)>> {
     Some(entries_of(bytes)?.map(|entry| (entry.key(), entry.count())))

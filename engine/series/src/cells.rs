@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     bucket_counts::BucketCounts,
     estimate::{Estimate, NumberEstimate, Sum, Weight},
+    power_counts::PowerCounts,
     value_counts::ValueCounts,
 };
 
@@ -112,8 +113,8 @@ pub enum Cells {
     Values(Box<ValueCounts>),
     /// See [`CellKind::Numbers`].
     Numbers(Vec<NumberCell>),
-    /// See [`CellKind::Buckets`]. None for intervals without values.
-    Buckets(Vec<Option<Box<[u64; BUCKETS]>>>),
+    /// See [`CellKind::Buckets`].
+    Buckets(Vec<PowerCounts>),
     /// See [`CellKind::Sketches`].
     Sketches(Vec<BucketCounts>),
     /// See [`CellKind::WeightedCounts`].
@@ -131,7 +132,7 @@ impl Cells {
             CellKind::Counts => Self::Counts(vec![0; intervals]),
             CellKind::Values => Self::Values(Box::new(ValueCounts::new(intervals))),
             CellKind::Numbers => Self::Numbers(vec![NumberCell::default(); intervals]),
-            CellKind::Buckets => Self::Buckets(vec![None; intervals]),
+            CellKind::Buckets => Self::Buckets(vec![PowerCounts::default(); intervals]),
             CellKind::Sketches | CellKind::SketchRows => {
                 Self::Sketches(vec![BucketCounts::default(); intervals])
             }
@@ -157,12 +158,9 @@ impl Cells {
             Self::Numbers(cells) => {
                 Self::WeightedNumbers(cells.iter().map(NumberEstimate::of_cell).collect())
             }
-            Self::Buckets(cells) => Self::WeightedBuckets(
-                cells
-                    .iter()
-                    .map(|cell| estimates((0..).zip(cell.iter().flat_map(|it| **it))))
-                    .collect(),
-            ),
+            Self::Buckets(cells) => {
+                Self::WeightedBuckets(cells.iter().map(|cell| estimates(cell.in_order())).collect())
+            }
             Self::Sketches(cells) => {
                 Self::WeightedBuckets(cells.iter().map(|cell| estimates(cell.in_order())).collect())
             }
@@ -181,9 +179,7 @@ impl Cells {
                 count(&mut cell.count);
                 cell.sum.scale(factor);
             }),
-            Self::Buckets(cells) => {
-                cells.iter_mut().flatten().flat_map(|cell| cell.iter_mut()).for_each(count)
-            }
+            Self::Buckets(cells) => cells.iter_mut().for_each(|cell| cell.scale(factor)),
             Self::Sketches(cells) => cells.iter_mut().for_each(|cell| cell.scale(factor)),
             Self::WeightedCounts(cells) => cells.iter_mut().for_each(weight),
             Self::WeightedNumbers(cells) => cells.iter_mut().for_each(|cell| cell.scale(factor)),
@@ -205,8 +201,7 @@ impl Cells {
                 cells_of(cells, intervals).filter(|(_, cell)| cell.count > 0).count()
             }
             Self::Buckets(cells) => {
-                let filled = cells_of(cells, intervals).filter_map(|(_, buckets)| buckets.as_ref());
-                filled.flat_map(|buckets| buckets.iter()).filter(|count| **count > 0).count()
+                cells_of(cells, intervals).map(|(_, cell)| cell.in_order().count()).sum()
             }
             Self::Sketches(cells) => {
                 cells_of(cells, intervals).filter(|(_, cell)| !cell.is_empty()).count()
@@ -241,7 +236,7 @@ impl Cells {
             Self::Values(counts) => size_of::<ValueCounts>() + counts.memory_bytes(),
             Self::Numbers(cells) => size_of_val(&**cells),
             Self::Buckets(cells) => {
-                cells.len() * 8 + cells.iter().flatten().count() * BUCKETS_BYTES
+                size_of_val(&**cells) + cells.iter().map(PowerCounts::memory_bytes).sum::<usize>()
             }
             Self::Sketches(cells) => {
                 size_of_val(&**cells) + cells.iter().map(BucketCounts::memory_bytes).sum::<usize>()
@@ -266,9 +261,6 @@ pub fn cells_of<'a, T>(
 ) -> impl Iterator<Item = (usize, &'a T)> + use<'a, T> {
     intervals.clone().zip(&cells[intervals.clone()])
 }
-
-/// The size of one cell's table of buckets, in bytes.
-pub const BUCKETS_BYTES: usize = BUCKETS * size_of::<u64>();
 
 /// Returns the estimated size of an entry of [`Sparse`], in bytes. Hash tables are about two thirds
 /// full.

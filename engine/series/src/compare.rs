@@ -17,8 +17,10 @@
 //! | `high_cardinality` | the attributes that are known to have too many values |
 //! | `labels` | the labels of its series, and finding the series of an attribute |
 //! | [`answer`] | the most frequent values |
+//! | [`budget`] | omits the rarest attributes if memory is short |
 
 pub mod answer;
+pub mod budget;
 mod counter;
 mod fields;
 mod high_cardinality;

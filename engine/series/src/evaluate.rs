@@ -162,6 +162,7 @@ pub fn partial_answer(
             .map(|series| result::to_proto(series, &request.intervals))
             .collect(),
         truncated,
+        omitted_attributes: 0,
         memory: Reservation::default(),
         stats,
     }

@@ -17,7 +17,7 @@ use skein_traceql::{MetricsFunction, Pipeline};
 pub use self::counted::{CountedSpans, ExampleSpan};
 use super::{
     batch::Columns,
-    cells::{BUCKETS, BUCKETS_BYTES, Cells},
+    cells::{BUCKETS, Cells},
     chosen::Chosen,
     compare::{self, Compared, HighCardinality, ListedSpans},
     detail::{Detail, takes_weights},
@@ -145,6 +145,11 @@ impl Observer {
     /// Returns true if no series were added since they were last taken.
     pub fn is_empty(&self) -> bool {
         self.partial.is_empty()
+    }
+
+    /// Returns the reserved memory of the series.
+    pub fn reserved_bytes(&self) -> usize {
+        self.partial.reserved_bytes()
     }
 
     /// Takes the series that were added since the last call.
@@ -446,14 +451,9 @@ impl Observer {
         let mut grown = 0;
         let mut add = |cells: &mut Cells, at: usize, first: usize, counts: &[u32]| {
             if let Cells::Buckets(cells) = cells {
-                let cell = cells[at].get_or_insert_with(|| {
-                    grown += BUCKETS_BYTES;
-                    Box::new([0; BUCKETS])
-                });
-                cell[first..]
-                    .iter_mut()
-                    .zip(counts)
-                    .for_each(|(sum, &count)| *sum += u64::from(count));
+                for (bucket, &count) in (first..).zip(counts).filter(|(_, count)| **count > 0) {
+                    grown += cells[at].add(bucket, count.into());
+                }
             }
         };
         let Groups { rows, count, .. } = places.groups;

@@ -21,11 +21,12 @@ use skein_base::{
 use skein_proto::otlp::common::v1::{KeyValue, KeyValueList};
 
 use super::{
-    batch::{Columns, ROW_BYTES, Rows},
+    batch::{Columns, LARGE_BATCH_ROWS, PLAIN_ROW_BYTES, ROW_BYTES, Rows},
     bucket_counts::{self, ENTRY_BYTES},
-    cells::{BUCKETS, BUCKETS_BYTES, CellKind, Cells, sparse_bytes},
+    cells::{BUCKETS, CellKind, Cells, sparse_bytes},
     estimate::{Estimate, NumberEstimate},
     exemplars::{Candidate, Exemplars, SLOT_BYTES, Slot},
+    value_counts::ValueCounts,
 };
 
 /// The labels of a series: names and typed values, in the order of the grouping.
@@ -144,6 +145,30 @@ impl Partial {
         self.series.iter().filter_map(|(key, cells)| {
             matches!(cells, Cells::Values(counts) if counts.has_only_totals()).then_some(&**key)
         })
+    }
+
+    /// Returns the attributes of `compare()` that have spans, each with its encoded labels.
+    pub(crate) fn attributes(&mut self) -> Vec<(&[u8], &mut ValueCounts)> {
+        let all = self.series.iter_mut().filter_map(|(key, cells)| match cells {
+            Cells::Values(counts) => Some((&**key, &mut **counts)),
+            _ => None,
+        });
+        all.filter(|(_, counts)| counts.is_omitted() || !counts.counts().is_empty()).collect()
+    }
+
+    /// Returns the kind of the cells without downsampled spans.
+    pub(crate) fn plain_kind(&self) -> CellKind {
+        self.plain_kind
+    }
+
+    /// Returns the reserved memory.
+    pub(crate) fn reserved_bytes(&self) -> usize {
+        self.memory.bytes()
+    }
+
+    /// Releases memory that cells have freed.
+    pub(crate) fn release(&self, bytes: usize) -> Result<()> {
+        self.memory.settle(self.memory.bytes().saturating_sub(bytes))
     }
 
     /// Returns the position of the series with these labels. Creates the series if necessary.
@@ -448,14 +473,15 @@ impl Partial {
             }
             Cells::Numbers(cells) => cells[at].merge(&columns.numbers(row)),
             Cells::Buckets(cells) => {
-                let cell = cells[at].get_or_insert_with(|| {
-                    grown = BUCKETS_BYTES;
-                    Box::new([0; BUCKETS])
-                });
-                *usize::try_from(bucket)
-                    .ok()
-                    .and_then(|bucket| cell.get_mut(bucket))
-                    .ok_or_else(corrupt)? += count;
+                let mut add = |(bucket, count): (i32, u64)| {
+                    let bucket = usize::try_from(bucket).ok().filter(|it| *it < BUCKETS)?;
+                    Some(cells[at].add(bucket, count))
+                };
+                let added: Option<usize> = match columns.value_counts(row) {
+                    [] => add((bucket, count)),
+                    encoded => bucket_counts::decode(encoded).ok_or_else(corrupt)?.map(add).sum(),
+                };
+                grown = added.ok_or_else(corrupt)?;
             }
             Cells::Sketches(cells) => {
                 grown = match columns.value_counts(row) {
@@ -502,24 +528,57 @@ impl Partial {
 
     /// Returns the series as a batch with the [`schema`](super::batch::schema) of partial series.
     /// The first rows are the cells: one row per interval (and bucket) with spans. The exemplars
-    /// follow in any order. The batch carries its memory reservation. Errors: `Internal`,
-    /// `Exhausted`.
+    /// follow in any order. The batch carries its memory reservation. It must stay in this
+    /// process: version 0.4.0 cannot read packed histograms. Errors: `Internal`, `Exhausted`.
     pub fn to_batch(&self) -> Result<RecordBatch> {
-        self.to_batch_of(0..self.intervals)
+        self.encode(0..self.intervals, self.kind == CellKind::Buckets)
+    }
+
+    /// Returns the first of as many last `intervals` as fill a large batch.
+    pub fn start_of_batch(&self, intervals: Range<usize>) -> usize {
+        /// Fewer cells are not worth counting.
+        const CELLS_MIN: usize = LARGE_BATCH_ROWS / 4;
+        if self.kind == CellKind::Values || self.len() * intervals.len() < CELLS_MIN {
+            return intervals.start;
+        }
+        let mut rows = 0;
+        let is_full = |&at: &usize| {
+            rows += self.rows_in(&(at..at + 1));
+            rows >= LARGE_BATCH_ROWS
+        };
+        intervals.clone().rfind(is_full).unwrap_or(intervals.start)
+    }
+
+    fn rows_in(&self, intervals: &Range<usize>) -> usize {
+        self.series.iter().map(|(_, cells)| cells.filled(intervals)).sum()
     }
 
     /// Returns the rows of some of the intervals as a batch. Cost: grows with these rows and the
     /// labels of all series.
     pub fn to_batch_of(&self, intervals: Range<usize>) -> Result<RecordBatch> {
+        self.encode(intervals, false)
+    }
+
+    fn encode(&self, intervals: Range<usize>, may_pack: bool) -> Result<RecordBatch> {
         let held = self.memory.another();
         let label_bytes: usize = self.series.iter().map(|(key, _)| key.len()).sum();
         check_label_bytes(label_bytes)?;
-        let rows: usize = self.series.iter().map(|(_, cells)| cells.filled(&intervals)).sum();
+        let rows = self.rows_in(&intervals);
         let value_bytes = |(_, cells): &(_, Cells)| cells.encoded_bytes_max(&intervals);
         let value_bytes: usize = self.series.iter().map(value_bytes).sum();
         let is_by_bucket = self.kind == CellKind::SketchRows;
-        let rows = if is_by_bucket { value_bytes / ENTRY_BYTES } else { rows };
-        held.grow(label_bytes + rows * ROW_BYTES + value_bytes)
+        let is_packed = may_pack && rows > LARGE_BATCH_ROWS;
+        let histograms = |(_, cells): &(_, Cells)| match cells {
+            Cells::Buckets(cells) => cells.iter().filter(|it| !it.is_empty()).count(),
+            _ => 0,
+        };
+        let (rows, value_bytes) = if is_packed {
+            (self.series.iter().map(histograms).sum::<usize>(), rows * ENTRY_BYTES)
+        } else {
+            (if is_by_bucket { value_bytes / ENTRY_BYTES } else { rows }, value_bytes)
+        };
+        let row_bytes = if self.has_weights() { ROW_BYTES } else { PLAIN_ROW_BYTES };
+        held.grow(label_bytes + rows * row_bytes + value_bytes)
             .map_err(|error| error.context("emitting the query's series"))?;
         let within = |(_, candidate): &(Slot, &Candidate)| {
             intervals.contains(&(candidate.interval as usize))
@@ -533,6 +592,9 @@ impl Partial {
             match cells {
                 Cells::Sketches(cells) if is_by_bucket => {
                     rows.push_buckets(place as i32, cells, &intervals)
+                }
+                Cells::Buckets(cells) if is_packed => {
+                    rows.push_packed(place as i32, cells, &intervals)
                 }
                 cells => rows.push_cells(place as i32, cells, &intervals),
             }

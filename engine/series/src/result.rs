@@ -25,6 +25,7 @@ use super::{
     exemplars::{Candidate, Stretches, spread},
     numbers::value_field,
     partial::{Labels, Partial, too_many_series},
+    power_counts::PowerCounts,
     sketch,
 };
 
@@ -231,11 +232,8 @@ impl Shape<'_> {
             ),
             Cells::WeightedNumbers(cells) => self.estimated_numbers(labels, &cells),
             Cells::Buckets(cells) if self.quantiles().is_empty() => {
-                let count = |bucket: usize| {
-                    cells.iter().map(move |buckets| {
-                        buckets.as_deref().map_or(0, |buckets| buckets[bucket]) as f64
-                    })
-                };
+                let count =
+                    |bucket: usize| cells.iter().map(move |buckets| buckets.get(bucket) as f64);
                 let filled = (0..BUCKETS).filter(|&at| count(at).any(|count| count > 0.0));
                 filled
                     .map(|at| Series {
@@ -246,14 +244,7 @@ impl Shape<'_> {
                     .collect()
             }
             Cells::Buckets(cells) => self.quantile_series(&labels, |q| {
-                cells
-                    .iter()
-                    .map(|buckets| {
-                        buckets
-                            .as_deref()
-                            .map_or(0.0, |buckets| quantile_of(q, present(buckets), total(buckets)))
-                    })
-                    .collect()
+                cells.iter().map(|buckets| quantile_of_powers(q, buckets)).collect()
             }),
             Cells::Sketches(cells) => {
                 let weight = |(key, count)| (key, Weight::ONE.times(count));
@@ -479,16 +470,9 @@ fn with_label(mut labels: Labels, key: &str, value: f64) -> Labels {
 }
 
 /// Returns the exponents of the buckets that have spans, with their counts.
-fn present(buckets: &[u64; BUCKETS]) -> impl Iterator<Item = (i32, f64)> {
-    buckets
-        .iter()
-        .enumerate()
-        .filter(|(_, count)| **count > 0)
-        .map(|(exponent, &count)| (exponent as i32, count as f64))
-}
-
-fn total(buckets: &[u64; BUCKETS]) -> f64 {
-    buckets.iter().sum::<u64>() as f64
+fn quantile_of_powers(q: f64, buckets: &PowerCounts) -> f64 {
+    let present = buckets.in_order().map(|(exponent, count)| (exponent, count as f64));
+    quantile_of(q, present, buckets.total() as f64)
 }
 
 /// Estimates the quantile `q` of `total` values from buckets in ascending order. The values of a
@@ -630,9 +614,9 @@ mod tests {
     use super::*;
     use crate::cells::CellKind;
 
-    fn buckets(filled: &[(usize, u64)]) -> [u64; BUCKETS] {
-        let mut buckets = [0; BUCKETS];
-        filled.iter().for_each(|&(at, count)| buckets[at] = count);
+    fn buckets(filled: &[(usize, u64)]) -> PowerCounts {
+        let mut buckets = PowerCounts::default();
+        filled.iter().for_each(|&(bucket, count)| _ = buckets.add(bucket, count));
         buckets
     }
 
@@ -724,8 +708,7 @@ mod tests {
         // Values of 0.1, 3, 4 and 5 s in nanoseconds: one in bucket 27, two in bucket 32 and one in
         // bucket 33. The median is the first of the two values in bucket 32. The last bucket before
         // that with a value is 27, so the exponent of the median is halfway between 27 and 32.
-        let quantile =
-            |q, buckets: &[u64; BUCKETS]| quantile_of(q, present(buckets), total(buckets));
+        let quantile = quantile_of_powers;
         let gap = buckets(&[(27, 1), (32, 2), (33, 1)]);
         assert_eq!(quantile(0.5, &gap), 2f64.powf(29.5));
         assert_eq!(quantile(0.0, &gap), 2f64.powi(27));

@@ -80,7 +80,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        cells::{BUCKETS, CellKind, Cells},
+        cells::{CellKind, Cells},
         estimate::{TraceSpans, Weight},
         partial::Partial,
     };
@@ -140,7 +140,9 @@ mod tests {
                 Cells::Counts(cells) => cells[1] = 5,
                 Cells::Values(counts) => counts.add(b"", true, [(1, Weight::ONE)]),
                 Cells::Numbers(cells) => cells[1].add(2.5),
-                Cells::Buckets(cells) => cells[1] = Some(Box::new([2; BUCKETS])),
+                Cells::Buckets(cells) => {
+                    [1, 30, 63].into_iter().for_each(|it| _ = cells[1].add(it, 2))
+                }
                 Cells::Sketches(cells) => _ = cells[1].add(-4, 5),
                 Cells::WeightedCounts(cells) => cells[1].add(&trace),
                 Cells::WeightedNumbers(cells) => cells[1].add(&trace),

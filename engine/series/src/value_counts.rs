@@ -122,6 +122,8 @@ pub struct ValueCounts {
     /// None if there are too many values, so that only totals are counted.
     values: Option<Values>,
     counts: Vec<Count>,
+    /// True if not even totals are counted, see [`omit`](Self::omit).
+    is_omitted: bool,
     /// The length of `counts` after the last compaction, or after the first merge.
     compacted: usize,
     /// The sum of all results of [`ValueCounts::newly_needed_bytes`].
@@ -132,7 +134,14 @@ impl ValueCounts {
     /// Starts without values, for `intervals` intervals.
     pub fn new(intervals: usize) -> Self {
         let values = Some(Values::default());
-        Self { intervals, values, counts: Vec::new(), compacted: 0, reported_bytes: 0 }
+        Self {
+            intervals,
+            values,
+            counts: Vec::new(),
+            is_omitted: false,
+            compacted: 0,
+            reported_bytes: 0,
+        }
     }
 
     /// Returns true if the attribute has too many values to count each.
@@ -148,6 +157,22 @@ impl ValueCounts {
             }
             self.compact();
         }
+    }
+
+    /// Drops all counts, and ignores those that are merged later.
+    pub fn omit(&mut self) {
+        (self.is_omitted, self.values, self.counts) = (true, None, Vec::new());
+    }
+
+    /// Returns true if these counts, or some that were merged, were [omitted](Self::omit).
+    pub fn is_omitted(&self) -> bool {
+        self.is_omitted
+    }
+
+    /// Compacts the counts, and frees their spare memory.
+    pub fn shrink(&mut self) {
+        self.compact();
+        self.counts.shrink_to_fit();
     }
 
     /// Adds spans of one group that have `value`, an `AnyValue` message. `spans` has intervals with
@@ -212,7 +237,7 @@ impl ValueCounts {
     /// Adds up the counts that have the same series and interval. Cost: some steps per count, and
     /// one per value and per interval.
     pub fn compact(&mut self) {
-        if self.counts.is_empty() {
+        if self.counts.len() < 2 {
             return;
         }
         let is_dense = self.series_bound() * self.intervals <= self.counts.len();
@@ -278,6 +303,13 @@ impl ValueCounts {
         let needed = self.memory_bytes().saturating_sub(self.reported_bytes);
         self.reported_bytes += needed;
         needed
+    }
+
+    /// Returns how many of the reserved bytes are no longer needed. The caller must release them.
+    pub fn newly_freed_bytes(&mut self) -> usize {
+        let freed = self.reported_bytes.saturating_sub(self.memory_bytes());
+        self.reported_bytes -= freed;
+        freed
     }
 }
 

@@ -22,7 +22,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use skein_base::{
     clock::Stopwatch,
-    error::Result,
+    error::{Error, Result},
     memory::{Pool, Reservation},
     time::intervals::Intervals,
 };
@@ -253,10 +253,17 @@ impl SqlMetrics {
         pool: &Pool,
     ) -> Result<RecordBatch> {
         let watch = Stopwatch::start();
-        let FoundSeries { mut series, stats, memory: _series_memory, .. } =
+        let FoundSeries { mut series, stats, omitted_attributes, memory: _series_memory, .. } =
             metrics_over(self.sources.clone(), &self.request, None, self.partitions, &context)
                 .await?;
         metrics.add(&stats);
+        // The warnings of a statement are sent before it runs.
+        if omitted_attributes > 0 {
+            return Err(Error::exhausted(
+                "compare() has too many attributes for query_frontend.max_memory_bytes: \
+                 use a longer step or a stricter filter",
+            ));
+        }
         for column in &self.columns {
             if let MetricsColumn::Label(key) = column {
                 show_types(&mut series, key);

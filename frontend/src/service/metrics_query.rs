@@ -277,6 +277,7 @@ impl Frontend {
         let of_gaps = (result.stats.scans_with_gaps > 0).then(|| GAPS.to_owned());
         let messages: Vec<String> = [
             of_limit,
+            of_omitted(result.omitted_attributes),
             of_gaps.or((result.stats.scans_estimated > 0).then(|| ESTIMATED.to_owned())),
             of_sample(&result.stats),
             crate::merge::stats::oversized_warning(&result.stats),
@@ -323,6 +324,17 @@ fn list_text(value: &any_value::Value) -> String {
     }
 }
 
+/// Returns the message for a `compare()` that lacks some `attributes`.
+fn of_omitted(attributes: usize) -> Option<String> {
+    (attributes > 0).then(|| {
+        format!(
+            "compare() omitted {attributes} rare or large attributes to fit \
+             query_frontend.max_memory_bytes. The others are complete. To see more, use a longer \
+             step or a stricter filter."
+        )
+    })
+}
+
 /// Returns the message for an answer that comes from a sample.
 fn of_sample(stats: &ScanStats) -> Option<String> {
     let (chosen, left_out) = (stats.row_groups_in_sample, stats.row_groups_out_of_sample);
@@ -339,7 +351,11 @@ fn of_sample(stats: &ScanStats) -> Option<String> {
 /// Some clients show the message only of a partial answer, so an estimate counts as one.
 /// A sample does not make an answer partial: it has all series, and the client has asked for it.
 fn partial_status(result: &MetricsResult) -> i32 {
-    if result.truncated || result.stats.scans_with_gaps > 0 || result.stats.scans_estimated > 0 {
+    if result.truncated
+        || result.omitted_attributes > 0
+        || result.stats.scans_with_gaps > 0
+        || result.stats.scans_estimated > 0
+    {
         PartialStatus::Partial as i32
     } else {
         PartialStatus::Complete as i32

@@ -150,7 +150,7 @@ impl Queries for EngineQueries {
             Some(InstantSeries { value: series.samples.first()?.value, labels: series.labels })
         };
         let series = result.series.into_iter().filter_map(instant).collect();
-        Ok(SeriesList { series, truncated: result.truncated })
+        Ok(SeriesList { series, truncated: result.truncated || result.omitted_attributes > 0 })
     }
 
     async fn rows(&self, tenant: &TenantId, statement: &str, parameters: Value) -> Result<Rows> {

@@ -6,7 +6,7 @@ use arrow::record_batch::RecordBatch;
 use futures::FutureExt;
 use skein_base::{clock::Stopwatch, error::Result, memory::Reservation};
 use skein_query::progress::{ProgressTimer, mark, with_mark};
-use skein_series::{batch, observe::Observer};
+use skein_series::{batch, compare::budget::partition_bytes_max, observe::Observer};
 use skein_source::set::ScanUnit;
 
 use super::{
@@ -81,6 +81,12 @@ impl Running {
             }
             if let Some(hints) = &self.scan.hints {
                 hints.learn(&self.observer);
+                let partition = &self.scan.partition;
+                if self.observer.reserved_bytes()
+                    > partition_bytes_max(partition.pool(), partition.place().1)
+                {
+                    return self.output(watch).map(Some);
+                }
             }
             if self.timer.as_mut().is_some_and(|timer| timer.is_due_if(!self.whole_only)) {
                 return if self.whole_only { self.nothing_yet(watch) } else { self.output(watch) }

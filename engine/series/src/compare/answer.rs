@@ -52,7 +52,7 @@ pub fn series_of(
         }
     }
     let mut out = Vec::new();
-    for (name, counts) in attributes {
+    for (name, counts) in attributes.into_iter().filter(|(_, it)| !it.is_omitted()) {
         let attribute = Attribute::new(&counts, intervals);
         out.extend(attribute.series_of_values(&name, top_n, memory)?);
         for (selected, totals) in [false, true].into_iter().zip(&attribute.totals) {

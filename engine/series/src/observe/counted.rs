@@ -9,7 +9,7 @@ use skein_traceql::FieldRef;
 
 use super::Observer;
 use crate::{
-    cells::{BUCKETS, BUCKETS_BYTES, Cells},
+    cells::Cells,
     exemplars::{Candidate, class_of, hash_in, hash_of_start},
     groups::labels_of,
     numbers::{Bucketing, Number},
@@ -68,11 +68,7 @@ impl Observer {
             }
             Cells::Buckets(cells) => {
                 if let Some(bucket) = spans.bucket {
-                    let cell = cells[at].get_or_insert_with(|| {
-                        grown = BUCKETS_BYTES;
-                        Box::new([0; BUCKETS])
-                    });
-                    cell[bucket] += spans.count;
+                    grown = cells[at].add(bucket, spans.count);
                 }
             }
             _ => return Err(Error::internal("these series require individual spans")),

@@ -40,9 +40,7 @@ fn filled(kind: CellKind) -> Partial {
             Cells::Counts(cells) => cells[at] += 5,
             Cells::Values(counts) => counts.add(b"x", true, [(at as u32, Weight::ONE)]),
             Cells::Numbers(cells) => [1.5, -2.0].into_iter().for_each(|value| cells[at].add(value)),
-            Cells::Buckets(cells) => {
-                cells[at].get_or_insert_with(|| Box::new([0; BUCKETS]))[63] += 7
-            }
+            Cells::Buckets(cells) => _ = cells[at].add(63, 7),
             Cells::Sketches(cells) => {
                 [-7, 0, i32::MAX].into_iter().for_each(|bucket| _ = cells[at].add(bucket, 7))
             }
@@ -80,10 +78,7 @@ fn merge(own: &mut Cells, other: &Cells) {
         }
         (Cells::Buckets(own), Cells::Buckets(other)) => {
             for (own, other) in own.iter_mut().zip(other) {
-                if let Some(other) = other {
-                    let own = own.get_or_insert_with(|| Box::new([0; BUCKETS]));
-                    own.iter_mut().zip(other.iter()).for_each(|(own, other)| *own += other);
-                }
+                other.in_order().for_each(|(key, count)| _ = own.add(key as usize, count));
             }
         }
         (Cells::Sketches(own), Cells::Sketches(other)) => {
@@ -237,4 +232,27 @@ fn a_merge_learns_from_its_batches_that_series_take_turns() {
         assert!(places == [0, 0] || places == [1], "only one series has a turn: {places:?}");
         assert_eq!(merged.series, all.series);
     }
+}
+
+#[test]
+fn large_histograms_are_packed_in_a_process_and_divided_between_processes() {
+    const INTERVALS: usize = 20_000;
+    let new = || Partial::new(CellKind::Buckets, INTERVALS, Reservation::default());
+    let (mut all, mut packed, mut divided) = (new(), new(), new());
+    let place = all.place(Vec::new()).unwrap();
+    let Cells::Buckets(cells) = all.cells(place) else { panic!("other cells") };
+    for (cell, count) in cells.iter_mut().zip(1..) {
+        (22..27).for_each(|bucket| _ = cell.add(bucket, count));
+    }
+    let batch = all.to_batch().unwrap();
+    assert_eq!(batch.num_rows(), INTERVALS);
+    packed.merge_batch(&batch).unwrap();
+    let cut = all.start_of_batch(0..INTERVALS);
+    assert_eq!((cut, all.start_of_batch(0..cut)), (INTERVALS - LARGE_BATCH_ROWS.div_ceil(5), 0));
+    for intervals in [cut..INTERVALS, 0..cut] {
+        let batch = all.to_batch_of(intervals.clone()).unwrap();
+        assert_eq!(batch.num_rows(), 5 * intervals.len());
+        divided.merge_batch(&batch).unwrap();
+    }
+    assert!(packed.series == all.series && divided.series == all.series);
 }

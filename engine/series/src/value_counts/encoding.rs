@@ -23,6 +23,9 @@ const PLACE_BYTES: usize = 2 + 4;
 const WHOLE_BYTES: usize = PLACE_BYTES + size_of::<u32>();
 const OTHER_BYTES: usize = PLACE_BYTES + size_of::<Weight>();
 
+/// Replaces all sections of an omitted attribute. Version 0.4.0 rejects it, and so shows no wrong totals.
+const OMITTED: &[u8] = b"omitted";
+
 impl ValueCounts {
     /// Returns the most bytes that [`encode`](Self::encode) writes.
     pub fn encoded_bytes_max(&self) -> usize {
@@ -31,9 +34,9 @@ impl ValueCounts {
         4 * LENGTH_BYTES + values.unwrap_or(0) + self.counts.iter().map(size).sum::<usize>()
     }
 
-    /// Returns true if there are spans in `intervals`.
+    /// Returns true if there may be spans in `intervals`.
     pub fn has_spans_in(&self, intervals: &Range<usize>) -> bool {
-        !intervals.is_empty() && self.counts_in(intervals).next().is_some()
+        !intervals.is_empty() && (self.is_omitted || self.counts_in(intervals).next().is_some())
     }
 
     fn counts_in(&self, intervals: &Range<usize>) -> impl Iterator<Item = &Count> {
@@ -43,6 +46,9 @@ impl ValueCounts {
     /// Appends all values, and the counts of `intervals`, to `out`. The first of these intervals is
     /// written as 0.
     pub fn encode(&self, intervals: &Range<usize>, out: &mut Vec<u8>) {
+        if self.is_omitted {
+            return out.extend_from_slice(OMITTED);
+        }
         let values = self.values.as_ref();
         write_section(out, |out| {
             for (value, &groups) in values.iter().flat_map(|it| it.iter().zip(&it.groups)) {
@@ -72,6 +78,10 @@ impl ValueCounts {
     /// interval 0 becomes interval `first`. Errors: `Internal` for other bytes, and for intervals
     /// that do not exist.
     pub fn merge(&mut self, encoded: &[u8], first: u32) -> Result<()> {
+        if self.is_omitted || encoded == OMITTED {
+            self.omit();
+            return Ok(());
+        }
         self.compact_if_long();
         let was_empty = self.counts.is_empty();
         self.read(encoded, first).ok_or_else(|| {
@@ -89,7 +99,11 @@ impl ValueCounts {
         let whole = records::<WHOLE_BYTES>(section()?)?;
         let others = records::<OTHER_BYTES>(section()?)?;
         let positions = self.read_values(heads, values)?;
-        self.counts.reserve(whole.len() + others.len());
+        let added = whole.len() + others.len();
+        if self.counts.len() + added > self.counts.capacity() {
+            // Doubling would spend half the budget of all attributes on spare room.
+            self.counts.reserve_exact(added + self.counts.len() / 4);
+        }
         let mut push = |&[low, high, ref interval @ ..]: &[u8; PLACE_BYTES], spans| {
             let series = ValueSeries(u16::from_le_bytes([low, high]));
             let position = *positions.get(series.number() / 2)?;

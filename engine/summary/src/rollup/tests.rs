@@ -118,7 +118,7 @@ fn numbers(partial: Partial) -> BTreeMap<String, Vec<f64>> {
                 cells.iter().flat_map(|it| [it.count as f64, it.total()]).collect()
             }
             Cells::Buckets(cells) => {
-                let counts = cells.into_iter().flat_map(|it| it.map_or([0; 64], |it| *it));
+                let counts = cells.into_iter().flat_map(|it| (0..64).map(move |at| it.get(at)));
                 counts.map(|count| count as f64).collect()
             }
             other => panic!("{other:?}"),

@@ -1,4 +1,4 @@
-//! An answer that is far larger than its spans is refused before it is built.
+//! An answer that is far larger than its spans is refused or reduced before it is built.
 
 use serde_json::json;
 
@@ -57,8 +57,12 @@ fn series_with_many_steps() {
     let quantiles: Vec<String> = (1..200).map(|at| format!("0.{at:03}")).collect();
     let by_name =
         format!("{{ }} | quantile_over_time(duration, {}) by (name)", quantiles.join(", "));
-    for query in ["{ } | compare({ status = error })", &by_name] {
-        let params = [("q", query), ("start", "1699995000"), ("end", "1700004000"), ("step", "1s")];
-        assert_refused_in_time(&server, "/api/metrics/query_range", &params);
-    }
+    let params =
+        |query| [("q", query), ("start", "1699995000"), ("end", "1700004000"), ("step", "1s")];
+    assert_refused_in_time(&server, "/api/metrics/query_range", &params(by_name.as_str()));
+    let (before, compare) = (server.peak_bytes(), params("{ } | compare({ status = error })"));
+    let answer = wait(server.client().get("shop", "/api/metrics/query_range", &compare)).json();
+    assert_eq!(answer["status"], "PARTIAL");
+    assert!(answer["message"].to_string().contains("compare() omitted"), "{}", answer["message"]);
+    assert!(server.peak_bytes() - before < 2 * LIMIT);
 }
