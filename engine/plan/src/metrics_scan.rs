@@ -45,7 +45,7 @@ use skein_series::{
 use skein_source::{
     SourceRef,
     indexed::{ChosenBlock, Required},
-    set::SourceSet,
+    set::{SourceSet, Trees},
     split::all_columns,
     stats::ScanMetrics,
 };
@@ -173,7 +173,9 @@ impl ScanWork for MetricsWork {
     }
 
     fn merged_needs(&self, source: &SourceRef) -> ColumnNeeds {
-        if matches!(self.function, MetricsFunction::Compare { .. }) {
+        if matches!(self.function, MetricsFunction::Compare { .. })
+            && !matches!(self.sources.trees, Trees::Only)
+        {
             let (columns, events) = all_columns(source);
             return ColumnNeeds { columns, events };
         }

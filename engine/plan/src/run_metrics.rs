@@ -40,7 +40,10 @@ use skein_traceql::{MetricsExpr, MetricsFunction};
 
 use super::lower::lower_metrics;
 use crate::{
-    deadline::ScanDeadline, memory::pool_of, pace::with_pace, single_spans::counts_single_spans,
+    deadline::ScanDeadline,
+    memory::pool_of,
+    pace::with_pace,
+    single_spans::{compares_single_spans, counts_single_spans},
     stats::stats_of_plan,
 };
 
@@ -242,16 +245,17 @@ pub async fn metrics_over(
     context: &Arc<TaskContext>,
 ) -> Result<FoundSeries> {
     let (query, detail) = evaluate::parse_request(request)?;
+    let (seconds, pool) = (seconds_of(Some(request.intervals.window())), pool_of(context));
     if counts_single_spans(&query, &detail) {
         sources.sources().await?;
-        sources = sources
-            .for_single_spans(seconds_of(Some(request.intervals.window())), &pool_of(context))
-            .await?;
+        sources = sources.for_single_spans(seconds, &pool).await?;
+    } else if compares_single_spans(&query) {
+        sources = sources.with_trees_apart(seconds, &pool).await?;
     }
     let opened = sources.sources().await?;
     let plan = plan_over(&sources, opened, request, partitions)?;
     // Progress holds memory of its own: its series exist beside those of the plan.
-    let reserved = || Reservation::new("partial series", &pool_of(context));
+    let reserved = || Reservation::new("partial series", &pool);
     let reporting = progress.map(|progress| MetricsProgress::new(progress, request, reserved()));
     let paced = reporting.as_ref().zip(progress.map(Progress::pace));
     run_operands(plan, request, paced, &InProcess { context, sources: opened }).await

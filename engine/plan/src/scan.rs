@@ -27,7 +27,7 @@ use skein_eval::ColumnNeeds;
 use skein_source::{
     SourceRef,
     indexed::{ChosenBlock, Required, seconds_of},
-    set::{ScanUnit, SourceSet, scan_units},
+    set::{ScanUnit, SourceSet, Trees, scan_units},
     split::SplitTraces,
     stats::{Pruned, ScanMetrics},
 };
@@ -291,6 +291,8 @@ pub struct SourceScanExec {
     running: Arc<dyn ScanWork>,
     partitions: usize,
     merge_batches: Arc<MergeBatches>,
+    /// The merge batches of [`Trees::Apart`].
+    tree_batches: Arc<MergeBatches>,
     scan_batches: Arc<ScanBatches>,
     metrics: Arc<ScanMetrics>,
     properties: Arc<PlanProperties>,
@@ -310,6 +312,7 @@ impl SourceScanExec {
             running,
             partitions,
             merge_batches: Arc::default(),
+            tree_batches: Arc::default(),
             scan_batches: Arc::default(),
             metrics: Arc::default(),
             properties,
@@ -385,6 +388,11 @@ impl ExecutionPlan for SourceScanExec {
             metrics: self.metrics.clone(),
         };
         let mut batches = self.running.clone().run(partition.clone());
+        if let Trees::Apart(trees) = &self.sources().trees {
+            let work = self.running.over(trees.sources.clone());
+            batches =
+                batches.chain(self.tree_batches.clone().batches(work, partition.clone())).boxed();
+        }
         let has_split = self.sources().plan().split.is_some();
         if has_split {
             batches = batches

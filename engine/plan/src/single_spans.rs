@@ -28,6 +28,14 @@ pub fn counts_single_spans(query: &MetricsExpr, detail: &Detail) -> bool {
         })
 }
 
+/// Returns true for a `compare()` that chooses and selects each span by itself.
+pub(super) fn compares_single_spans(query: &MetricsExpr) -> bool {
+    distinct_operands(query).into_iter().all(|(_, (pipeline, function))| {
+        keeps_single_spans(pipeline)
+            && matches!(function, MetricsFunction::Compare { selection, .. } if reads_one_span(selection))
+    })
+}
+
 /// Returns true if `query` is a search that keeps or drops each span by itself.
 pub fn finds_single_spans(query: &str) -> bool {
     let body = skein_traceql::parse(query).map(|it| it.body);

@@ -27,6 +27,8 @@ mod high_cardinality;
 mod labels;
 mod listed;
 
+use std::ops::Range;
+
 use arrow::buffer::BooleanBuffer;
 use skein_base::error::Result;
 use skein_eval::{ColumnNeeds, Frame, mask::mask};
@@ -35,7 +37,7 @@ use skein_spans::schema::Column;
 use skein_traceql::FieldExpr;
 
 pub use self::{
-    counter::{SLOT_BYTES, observe},
+    counter::{Counted, SLOT_BYTES, observe},
     fields::{all_needs, needs, needs_of_intrinsics},
     high_cardinality::HighCardinality,
     labels::labels_of_value,
@@ -74,6 +76,7 @@ pub struct Compared {
     listed: Option<Listed>,
     /// The only rows whose exact starts are known, so that they can be exemplars. None means all.
     pub timed: Option<Vec<u32>>,
+    pub(crate) counted: Counted,
 }
 
 impl Compared {
@@ -97,6 +100,7 @@ impl Compared {
                 needs: ColumnNeeds::default(),
                 listed: None,
                 timed: None,
+                counted: Counted::All,
             });
         }
         let needs = needs_of_spans(frame, counted);
@@ -108,7 +112,33 @@ impl Compared {
         } else {
             None
         };
-        Ok(Self { chosen, selected, alone, needs, listed: None, timed: None })
+        Ok(Self {
+            chosen,
+            selected,
+            alone,
+            needs,
+            listed: None,
+            timed: None,
+            counted: Counted::All,
+        })
+    }
+
+    /// Counts only the fields that depend on [trees](skein_source::set::Trees), without exemplars.
+    pub fn count_only_trees(&mut self) {
+        self.counted = Counted::OnlyTrees;
+    }
+
+    /// Does not count these fields in `parts`, which are ascending rows of the source of `frame`.
+    pub fn skip_trees(&mut self, frame: &Frame, parts: &[Range<usize>]) {
+        if parts.is_empty() {
+            return;
+        }
+        let (first, mut has_tree) = (frame.first_row(), vec![true; frame.len()]);
+        parts.iter().for_each(|it| has_tree[it.start - first..it.end - first].fill(false));
+        if self.alone.is_some() {
+            has_tree = self.chosen.rows.iter().map(|&row| has_tree[row as usize]).collect();
+        }
+        self.counted = Counted::TreesOf(has_tree.into());
     }
 
     /// Returns true if so few `spans` of `frame` are compared that their attributes can be listed.

@@ -357,6 +357,7 @@ impl Observer {
                 chosen,
                 &compared.selected,
                 listed,
+                &compared.counted,
                 Weight::ONE,
             )?,
             Some(weights) => {
@@ -367,11 +368,23 @@ impl Observer {
                     let own = || (0..weights.len()).filter(|&at| weights[at] == weight);
                     let selected: Vec<bool> = own().map(|at| compared.selected[at]).collect();
                     let chosen = chosen.only(own());
-                    compare::observe(&mut self.partial, spans, &chosen, &selected, listed, weight)?;
+                    compare::observe(
+                        &mut self.partial,
+                        spans,
+                        &chosen,
+                        &selected,
+                        listed,
+                        &compared.counted,
+                        weight,
+                    )?;
                 }
             }
         }
-        match &self.picker {
+        match self
+            .picker
+            .as_ref()
+            .filter(|_| !matches!(compared.counted, compare::Counted::OnlyTrees))
+        {
             Some(picker) => picker.pick_compared(&mut self.partial, frame, compared),
             None => Ok(()),
         }

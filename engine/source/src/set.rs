@@ -41,6 +41,9 @@ use super::{
 use crate::split::{PartSource, SplitCache, SplitTraces};
 
 mod split_traces;
+mod trees;
+
+pub use self::trees::{SplitTrees, Trees};
 
 /// What an open source contains.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,6 +142,8 @@ pub struct SourceSet {
     pub has_whole_traces: bool,
     /// The split traces in the time range that are too large to merge.
     pub oversized: TraceIds,
+    /// Where `compare()` counts roots and children. Scan batches and merge batches inherit it.
+    pub trees: Trees,
     /// The counters of opening the sources.
     pub metrics: Arc<ScanMetrics>,
 }
@@ -174,6 +179,7 @@ impl SourceSet {
             skipped_traces: OnceLock::new(),
             split_traces: OnceLock::new(),
             oversized: TraceIds::default(),
+            trees: Trees::default(),
             numbered: Mutex::default(),
             scan_batch: Default::default(),
             metrics: Arc::default(),
@@ -226,7 +232,11 @@ impl SourceSet {
     /// Returns a set over another plan that hides the same traces.
     pub fn over(&self, plan: ScanPlan) -> Self {
         let plan = ScanPlan { deletions: self.plan.deletions.clone(), ..plan };
-        Self { hidden: self.hidden.clone(), ..Self::new(plan, self.resolver.clone()) }
+        Self {
+            hidden: self.hidden.clone(),
+            trees: self.trees.clone(),
+            ..Self::new(plan, self.resolver.clone())
+        }
     }
 
     /// Lets planning use `outline`, so that the sources are opened only where the plan runs.

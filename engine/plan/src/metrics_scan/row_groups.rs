@@ -1,8 +1,12 @@
 //! Turns the spans of a row group into series, or takes these from the cache.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering::Relaxed},
+use std::{
+    hash::{DefaultHasher, Hash, Hasher},
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use arrow::{buffer::BooleanBuffer, record_batch::RecordBatch};
@@ -22,7 +26,7 @@ use skein_series::{
 };
 use skein_source::{
     SourceRef,
-    set::{ScanUnit, SourceKind, of_row_group},
+    set::{ScanUnit, SourceKind, Trees, of_row_group},
     stats::{Pruned, ScanMetrics},
 };
 use skein_spans::schema::Column;
@@ -136,6 +140,13 @@ impl Scan {
         Ok(Observed::Series(own.take_partial().to_batch()?))
     }
 
+    fn rows_without_trees(&self, unit: ScanUnit, source: &SourceRef) -> &[Range<usize>] {
+        of_row_group(
+            self.work.sources.rows_without_trees(unit.source),
+            &source.row_groups()[unit.group],
+        )
+    }
+
     /// Returns an observer for one row group.
     fn observer_in(&self, intervals: Intervals) -> Observer {
         let memory = || Reservation::new(HELD, self.partition.pool());
@@ -189,6 +200,13 @@ impl Scan {
                 return None;
             }
             shape = format!("{shape} | unweighted").into();
+        }
+        if matches!(self.work.sources.trees, Trees::Only) {
+            shape = format!("{shape} | trees").into();
+        } else if let parts @ [_, ..] = self.rows_without_trees(unit, source) {
+            let mut hasher = DefaultHasher::new();
+            parts.hash(&mut hasher);
+            shape = format!("{shape} | without trees {}", hasher.finish()).into();
         }
         let queried = QueriedGroup { origin, group: unit.group, rows, excluded };
         Some((cache, cache.slot(queried, &shape, &self.work.intervals, *by_window)?))
@@ -317,6 +335,10 @@ impl Scan {
             };
             match compared {
                 Some(mut compared) => {
+                    match self.work.sources.trees {
+                        Trees::Only => compared.count_only_trees(),
+                        _ => compared.skip_trees(&frame, self.rows_without_trees(unit, source)),
+                    }
                     let has_events = compared.load(&mut frame, metrics).await?;
                     if let Some(hints) = &self.hints {
                         hints.count(!compared.selected.is_empty(), has_events);

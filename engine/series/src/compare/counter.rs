@@ -27,10 +27,10 @@ use skein_spans::{
     shared::SharedSnapshot,
     value::{Value, value_of_any},
 };
-use skein_traceql::{AttributeScope, FieldRef};
+use skein_traceql::{AttributeScope, FieldRef, Intrinsic};
 
 use super::{
-    fields::{INTRINSICS, NESTED_INTRINSICS, span_attributes},
+    fields::{INTRINSICS, NESTED_INTRINSICS, TREE_INTRINSICS, span_attributes},
     labels::{counts_of, labels_of_attribute},
     listed::ListedAttribute,
 };
@@ -49,6 +49,16 @@ pub const SLOT_BYTES: usize = 2 * size_of::<u32>() + 1;
 /// distance from the smallest one.
 const CODES_OF_INTS_MAX: u64 = 1 << 12;
 
+/// The fields that are counted.
+pub enum Counted {
+    /// All.
+    All,
+    /// All, but those of trees only in these rows.
+    TreesOf(BooleanBuffer),
+    /// Only those of trees.
+    OnlyTrees,
+}
+
 /// Adds the chosen spans of `frame`. `selected` has the group of each, and each stands for `weight`
 /// spans. `listed` replaces the span attributes of the frame.
 /// The caller must have reserved [`SLOT_BYTES`] for each row of the frame. Errors:
@@ -59,10 +69,20 @@ pub fn observe(
     chosen: &Chosen,
     selected: &[bool],
     listed: Option<&[ListedAttribute]>,
+    counted: &Counted,
     weight: Weight,
 ) -> Result<()> {
     let mut counter = Counter::new(partial, frame, chosen, selected, weight);
-    counter.count_intrinsics()?;
+    let rows = counter.rows.clone();
+    if let Counted::TreesOf(whole) = counted {
+        counter.rows = &rows & whole;
+    }
+    counter.count_intrinsics(&TREE_INTRINSICS)?;
+    if matches!(counted, Counted::OnlyTrees) {
+        return Ok(());
+    }
+    counter.rows = rows;
+    counter.count_intrinsics(&INTRINSICS)?;
     counter.count_shared(Column::Resource, AttributeScope::Resource, frame.source().resources())?;
     counter.count_shared(
         Column::Scope,
@@ -172,8 +192,8 @@ impl<'a> Counter<'a> {
         self.partial.place(labels_of_attribute(field))
     }
 
-    fn count_intrinsics(&mut self) -> Result<()> {
-        for intrinsic in INTRINSICS {
+    fn count_intrinsics(&mut self, intrinsics: &[Intrinsic]) -> Result<()> {
+        for &intrinsic in intrinsics {
             let field = FieldRef::Intrinsic(intrinsic);
             self.count(&field, &self.frame.vector(&field)?)?;
         }

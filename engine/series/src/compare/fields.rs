@@ -10,18 +10,19 @@ use super::labels::has_too_many;
 use crate::{partial::Partial, traces::FrameTraces};
 
 /// The intrinsics that are compared. They describe what a span is, not when it ran or which one it
-/// is. Those of events and links are in [`NESTED_INTRINSICS`].
-pub(super) const INTRINSICS: [Intrinsic; 9] = [
+/// is. Further ones are in [`TREE_INTRINSICS`] and [`NESTED_INTRINSICS`].
+pub(super) const INTRINSICS: [Intrinsic; 6] = [
     Intrinsic::Name,
     Intrinsic::Kind,
     Intrinsic::Status,
     Intrinsic::StatusMessage,
-    Intrinsic::RootName,
-    Intrinsic::RootService,
-    Intrinsic::ChildCount,
     Intrinsic::InstrumentationName,
     Intrinsic::InstrumentationVersion,
 ];
+
+/// The compared intrinsics that depend on other spans of the trace.
+pub(super) const TREE_INTRINSICS: [Intrinsic; 3] =
+    [Intrinsic::RootName, Intrinsic::RootService, Intrinsic::ChildCount];
 
 /// The intrinsics of events and links that are compared.
 pub(super) const NESTED_INTRINSICS: [Intrinsic; 3] =
@@ -115,7 +116,11 @@ pub(super) fn needs_of_spans(frame: &Frame, counted: &mut Partial) -> ColumnNeed
 pub fn needs_of_intrinsics(source: &SourceRef) -> ColumnNeeds {
     let mut needs = ColumnNeeds::default();
     [Column::Resource, Column::Scope].into_iter().for_each(|column| needs.add(column));
-    let own = INTRINSICS.into_iter().map(FieldRef::Intrinsic).filter(|field| *field != CHILD_COUNT);
+    let own = INTRINSICS
+        .into_iter()
+        .chain(TREE_INTRINSICS)
+        .map(FieldRef::Intrinsic)
+        .filter(|field| *field != CHILD_COUNT);
     own.chain(NESTED_INTRINSICS.map(FieldRef::Intrinsic))
         .for_each(|field| needs.add_field(&field, source));
     needs

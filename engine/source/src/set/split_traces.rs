@@ -86,8 +86,13 @@ impl SourceSet {
         let merged = split
             .with_duplicates(&traces, self.resolver.split_cache(), &self.metrics, pool)
             .await?;
+        Ok(Arc::new(self.merging_only(split, &merged)))
+    }
+
+    /// Returns a set that reads all traces of `split` in place, except the `merged` ones.
+    pub(super) fn merging_only(&self, split: &SplitTraces, merged: &[usize]) -> Self {
         let mut plan = self.plan.clone();
-        plan.merge_only(split, &merged);
+        plan.merge_only(split, merged);
         let opened = OnceCell::new_with(self.opened.get().map(|it| {
             Opened::new(
                 it.kinds.iter().cloned().zip(it.sources.clone()).collect(),
@@ -95,7 +100,7 @@ impl SourceSet {
             )
         }));
         let (outline, metrics) = (self.outline.clone(), self.metrics.clone());
-        Ok(Arc::new(Self { opened, outline, metrics, ..self.over(plan) }))
+        Self { opened, outline, metrics, ..self.over(plan) }
     }
 
     /// Returns the rows of source `at` that are merged, or are duplicates, in any order.
