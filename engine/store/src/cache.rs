@@ -322,10 +322,10 @@ impl Files {
         };
         let is_complete = |plans: &Vec<Option<file::Plan>>| plans.iter().all(Option::is_some);
         self.read_with(name, plan, is_complete, |plans, file| {
-            let mut found = nothing();
+            let (mut found, mut last) = (nothing(), None);
             for (found, plan) in found.iter_mut().zip(plans) {
                 let Some(plan) = plan else { continue };
-                match plan.read(file)? {
+                match plan.read(file, &mut last)? {
                     Some(bytes) => *found = Some(bytes),
                     None => return Ok(None),
                 }
@@ -347,7 +347,7 @@ impl Files {
         };
         self.read_with(name, plan, Option::is_some, |found, file| {
             let Some((range, length, plan)) = found else { return Ok(Some(None)) };
-            Ok(plan.read(file)?.map(|bytes| Some((range.clone(), *length, bytes))))
+            Ok(plan.read(file, &mut None)?.map(|bytes| Some((range.clone(), *length, bytes))))
         })
         .flatten()
     }
@@ -645,6 +645,8 @@ impl CachedStore {
         }
         let mut parts = location.as_ref().rsplit('/');
         let (name, folder) = (parts.next()?, parts.next().unwrap_or_default());
+        // An index segment has its id in its name, not in its folder.
+        let folder = if uuid::Uuid::try_parse(name).is_ok() { name } else { folder };
         let file = format!("{folder}.{name}.{}", hash_of(&self.bucket, location.as_ref()));
         // A file with another name would never be evicted.
         is_cached_object(&file).then_some(file)

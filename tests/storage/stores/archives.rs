@@ -12,7 +12,8 @@ use crate::support::harness::{Server, wait};
 #[test]
 fn archived_objects_fail_only_the_queries_that_need_them() {
     let bucket = start_bucket(Rules::default());
-    let mut server = Server::start(on_bucket(&bucket, json!({})));
+    let uncached = json!({ "storage": { "trace": { "disk_cache": { "max_bytes": 0 } } } });
+    let mut server = Server::start(on_bucket(&bucket, uncached));
     send(server.client(), "shop", 0..3);
     server.client().run_indexing();
     server.stop();

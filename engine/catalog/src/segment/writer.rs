@@ -4,13 +4,13 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart, path::Path};
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt, WriteMultipart, path::Path};
 use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
 use skein_spans::BlockId;
-use skein_store::{checksum::Integrity, corruption};
+use skein_store::{Uncached, checksum::Integrity, corruption};
 
 use super::{Section, segment_path};
 
@@ -66,7 +66,9 @@ impl SegmentWriter {
     /// store.
     pub async fn copy(store: &Arc<dyn ObjectStore>, from: &Path, to: Path) -> Result<()> {
         let failed = |e: object_store::Error| Error::from(e).context(format!("reading {from}"));
-        let mut chunks = store.get(from).await.map_err(failed)?.into_stream();
+        // The disk cache would hold the whole object in memory.
+        let options = Uncached::Bypass.apply(GetOptions::new());
+        let mut chunks = store.get_opts(from, options).await.map_err(failed)?.into_stream();
         let mut out = Self::at(store.clone(), to);
         while let Some(chunk) = chunks.try_next().await.map_err(failed)? {
             out.extend(&chunk);

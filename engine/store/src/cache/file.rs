@@ -201,32 +201,48 @@ impl Pieces {
 }
 
 impl Plan {
-    /// Reads the range. Returns None if the file has other bytes in place of a piece.
-    pub(super) fn read(&self, file: &mut File) -> io::Result<Option<Bytes>> {
-        let (mut whole, mut buffer) = (Vec::new(), Vec::new());
+    /// Reads the range. Returns None if the file has other bytes in place of a piece. `last` keeps the
+    /// start and the data of a piece for the next range: dozens of small columns can share one.
+    pub(super) fn read(
+        &self,
+        file: &mut File,
+        last: &mut Option<(u64, Bytes)>,
+    ) -> io::Result<Option<Bytes>> {
+        let mut whole = Vec::new();
         for &(start, piece) in &self.pieces {
-            buffer.resize(HEADER_BYTES + piece.length as usize, 0);
-            file.seek(SeekFrom::Start(piece.offset))?;
-            match file.read_exact(&mut buffer) {
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-                result => result?,
-            }
-            let (header, data) = buffer.split_at(HEADER_BYTES);
-            let is_same = header.try_into().ok().and_then(parse)
-                == Some((start, piece.length, piece.crc))
-                && checksum(piece.length, start, data) == piece.crc;
-            if !is_same {
-                return Ok(None);
-            }
+            let data = match last.take().filter(|(known, _)| *known == start) {
+                Some((_, data)) => Some(data),
+                None => piece.read(start, file)?,
+            };
+            let Some(data) = data else { return Ok(None) };
+            *last = Some((start, data.clone()));
             let from = self.range.start.saturating_sub(start) as usize;
             let to = data.len().min((self.range.end - start) as usize);
-            if self.pieces.len() == 1 {
-                return Ok(Some(Bytes::from(buffer).slice(HEADER_BYTES + from..HEADER_BYTES + to)));
+            // A small slice would keep the whole piece in memory.
+            if self.pieces.len() == 1 && 2 * (to - from) > data.len() {
+                return Ok(Some(data.slice(from..to)));
             }
             whole.reserve_exact((self.range.end - self.range.start) as usize - whole.len());
             whole.extend_from_slice(&data[from..to]);
         }
         Ok(Some(whole.into()))
+    }
+}
+
+impl Piece {
+    /// Returns its verified data, or None if the file has other bytes there.
+    fn read(self, start: u64, file: &mut File) -> io::Result<Option<Bytes>> {
+        let mut buffer = vec![0; HEADER_BYTES + self.length as usize];
+        file.seek(SeekFrom::Start(self.offset))?;
+        match file.read_exact(&mut buffer) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+            result => result?,
+        }
+        let (header, data) = buffer.split_at(HEADER_BYTES);
+        let is_same = header.try_into().ok().and_then(parse)
+            == Some((start, self.length, self.crc))
+            && checksum(self.length, start, data) == self.crc;
+        Ok(is_same.then(|| Bytes::from(buffer).slice(HEADER_BYTES..)))
     }
 }
 
@@ -257,7 +273,7 @@ mod tests {
     }
 
     fn read(pieces: &Pieces, file: &File, range: Range<u64>) -> Option<Bytes> {
-        pieces.plan(range)?.read(&mut file.try_clone().unwrap()).unwrap()
+        pieces.plan(range)?.read(&mut file.try_clone().unwrap(), &mut None).unwrap()
     }
 
     #[test]

@@ -303,3 +303,17 @@ async fn files_of_other_programs_are_not_evicted() {
     assert!(store.cache.files.metrics.evictions.get() > 0);
     assert!(foreign.iter().all(|path| path.exists()));
 }
+
+#[tokio::test]
+async fn an_index_segment_is_cached_and_erased_with_its_tenant() {
+    let (bucket, folder) = (Bucket::new(), tempfile::tempdir().unwrap());
+    let store = bucket.cached(folder.path(), 1 << 20);
+    let segment = Path::from(format!("catalog/periods/a.b/{}", uuid::Uuid::from_u128(7)));
+    store.put(&segment, content(0, 0..1000).into()).await.unwrap();
+    store.erase(vec!["catalog/periods/other".into()]).await.unwrap();
+    let found = store.get_ranges(&segment, &[10..20, 20..900, 5..15]).await.unwrap();
+    assert_eq!(found, [10..20, 20..900, 5..15].map(|range| content(0, range)));
+    assert_eq!(bucket.reads(), 0);
+    store.erase(vec!["catalog/periods/a.b".into()]).await.unwrap();
+    assert_eq!(folder_bytes(folder.path()), 0);
+}
