@@ -72,6 +72,12 @@ impl<K: Hash + Eq + Send + Sync + 'static, V: Clone + Send + Sync + 'static> Cou
         found
     }
 
+    /// Drops an entry to make room.
+    pub fn evict(&self, key: &K) {
+        self.entries.invalidate(key);
+        self.evictions.fetch_add(1, Relaxed);
+    }
+
     /// Counts a request.
     pub fn count(&self, is_hit: bool) {
         let counter = if is_hit { &self.hits } else { &self.misses };

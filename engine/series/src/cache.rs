@@ -24,7 +24,10 @@
 
 use std::{
     ops::RangeInclusive,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -33,6 +36,7 @@ use moka::{Expiry, sync::Cache};
 use prometheus::{IntCounterVec, Opts, Registry};
 use skein_base::{
     cache::{CacheUsage, CountedCache},
+    clock::Stopwatch,
     error::Result,
     metrics::Register,
     time::intervals::{IntervalFinder, Intervals},
@@ -50,6 +54,10 @@ const ENTRY_PART: u64 = 16;
 /// The memory that the cache itself needs per entry, estimated from the fields of its lists and
 /// tables.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
+/// Series that were unused for this long give way to new ones. Most rules and panels repeat sooner.
+const IDLE_SECONDS: u64 = 75;
+/// A full cache looks for such series at most this often, since that visits all entries.
+const SWEEP_SECONDS: u64 = 10;
 
 /// Everything that the partial series of an entry depend on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -96,9 +104,16 @@ enum Grid {
     Window(Intervals),
 }
 
+#[derive(Debug)]
+struct KeptSeries {
+    packed: PackedBatch,
+    /// The [age](PartialCache::age_seconds) of the cache at the last use.
+    used_seconds: AtomicU64,
+}
+
 #[derive(Debug, Clone)]
 enum Entry {
-    Kept(Arc<PackedBatch>, Option<HighCardinality>),
+    Kept(Arc<KeptSeries>, Option<HighCardinality>),
     /// The series are too large. Do not try again for [`TOO_LARGE_FOR`].
     TooLarge,
     Baseline(Arc<[u8]>),
@@ -155,11 +170,14 @@ impl Expiry<Key, Entry> for Expiring {
     }
 }
 
-/// A cache of partial series, limited by bytes. The least used entries are evicted first.
+/// A cache of partial series, limited by bytes. It admits entries by their frequency, so that a long scan
+/// displaces nothing that is in use.
 #[derive(Debug)]
 pub struct PartialCache {
     entries: CountedCache<Key, Entry>,
     bytes_max: u64,
+    created: Stopwatch,
+    swept_seconds: AtomicU64,
     /// The requests of `entries`, under their released metric name.
     row_groups: IntCounterVec,
 }
@@ -210,7 +228,40 @@ impl PartialCache {
             "Row group lookups in the partial series cache of metrics queries",
         );
         let row_groups = IntCounterVec::new(options, &["result"]).expect("the names are valid");
-        Self { entries: CountedCache::new(builder), bytes_max, row_groups }
+        let (created, swept_seconds) = (Stopwatch::start(), AtomicU64::new(0));
+        Self { entries: CountedCache::new(builder), bytes_max, created, swept_seconds, row_groups }
+    }
+
+    fn age_seconds(&self) -> u64 {
+        self.created.elapsed().as_secs()
+    }
+
+    /// If the cache is nearly full, frees up to a third of it from idle series, the oldest first. Once a
+    /// block is indexed, tables replace its series, but their frequency would keep all new ones out.
+    fn evict_idle(&self, now_seconds: u64) {
+        let mut bytes = self.entries.weighted_size();
+        let due = |last: u64| (now_seconds >= last + SWEEP_SECONDS).then_some(now_seconds);
+        if bytes < self.bytes_max - 2 * (self.bytes_max / ENTRY_PART)
+            || self.swept_seconds.fetch_update(Relaxed, Relaxed, due).is_err()
+        {
+            return;
+        }
+        let mut idle = Vec::new();
+        for (key, entry) in self.entries.iter() {
+            let Entry::Kept(series, _) = &entry else { continue };
+            let used = series.used_seconds.load(Relaxed);
+            if used + IDLE_SECONDS <= now_seconds {
+                idle.push((used, weight(&key, &entry), key));
+            }
+        }
+        idle.sort_unstable_by_key(|it| it.0);
+        for (_, own_bytes, key) in idle {
+            if bytes <= self.bytes_max / 3 * 2 {
+                break;
+            }
+            self.entries.evict(&key);
+            bytes = bytes.saturating_sub(own_bytes.into());
+        }
     }
 
     /// Registers the counter of row groups. Errors: `Internal` if it is registered already.
@@ -266,8 +317,9 @@ impl PartialCache {
         let result = if is_hit { "hit" } else { "miss" };
         self.row_groups.with_label_values(&[result]).inc();
         Ok(match entry {
-            Some(Entry::Kept(packed, _)) => {
-                Found::Series(slot.to_query(&packed.unpack(batch::nothing())?)?)
+            Some(Entry::Kept(series, _)) => {
+                series.used_seconds.store(self.age_seconds(), Relaxed);
+                Found::Series(slot.to_query(&series.packed.unpack(batch::nothing())?)?)
             }
             Some(Entry::TooLarge) => Found::TooLarge,
             Some(Entry::Baseline(_)) | None => Found::Nothing,
@@ -278,7 +330,10 @@ impl PartialCache {
     /// Returns them in the intervals of the query. Errors: `Internal`.
     pub fn put(&self, slot: Slot, series: &RecordBatch) -> Result<RecordBatch> {
         let in_query = slot.to_query(series)?;
-        let packed = Entry::Kept(Arc::new(PackedBatch::of(series, batch::nothing())?), slot.known);
+        let (packed, now) = (PackedBatch::of(series, batch::nothing())?, self.age_seconds());
+        self.evict_idle(now);
+        let packed =
+            Entry::Kept(Arc::new(KeptSeries { packed, used_seconds: now.into() }), slot.known);
         let fits = u64::from(weight(&slot.key, &packed)) <= self.bytes_max / ENTRY_PART;
         self.entries.insert(slot.key, if fits { packed } else { Entry::TooLarge });
         Ok(in_query)
@@ -325,8 +380,8 @@ impl Slot {
 
 fn weight(key: &Key, entry: &Entry) -> u32 {
     let own = match entry {
-        Entry::Kept(packed, assumed) => {
-            packed.memory_bytes() + assumed.as_ref().map_or(0, HighCardinality::memory_bytes)
+        Entry::Kept(series, assumed) => {
+            series.packed.memory_bytes() + assumed.as_ref().map_or(0, HighCardinality::memory_bytes)
         }
         Entry::TooLarge => 0,
         Entry::Baseline(counts) => counts.len(),
@@ -441,6 +496,27 @@ mod tests {
                 "{other:?}"
             );
         }
+    }
+
+    #[test]
+    fn idle_series_make_room_however_popular_they_were() {
+        let (cache, series) = (PartialCache::new(64 << 10), batch(1, 3));
+        let is_hit = |group: usize| {
+            let slot = slot(&cache, group, steps(0, 200)).unwrap();
+            let is_hit = matches!(cache.get(&slot).unwrap(), Found::Series(_));
+            if !is_hit {
+                cache.put(slot, &series).unwrap();
+            }
+            cache.entries.run_pending_tasks();
+            is_hit
+        };
+        assert!((0..1000).filter(|it| is_hit(it % 200)).count() > 0);
+        let full = cache.usage().bytes;
+        cache.evict_idle(IDLE_SECONDS - 1);
+        assert_eq!(cache.usage().bytes, full, "all series are in use");
+        cache.evict_idle(cache.age_seconds() + 2 * IDLE_SECONDS);
+        assert!((full / 2..full / 4 * 3).contains(&cache.usage().bytes));
+        assert_eq!([is_hit(200), is_hit(200)], [false, true]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use moka::sync::Cache;
+use moka::{policy::EvictionPolicy, sync::Cache};
 use parking_lot::Mutex;
 use skein_base::{
     cache::{CacheUsage, CountedCache},
@@ -73,6 +73,8 @@ impl BlockCache {
         };
         let builder = Cache::builder()
             .weigher(|_: &BlockId, entry: &Entry| u32::try_from(entry.bytes).unwrap_or(u32::MAX))
+            // By frequency, blocks that were popular while they were new would keep out the newest.
+            .eviction_policy(EvictionPolicy::lru())
             // A cache of size 0 would drop blocks without calling the listener.
             .max_capacity(settings.block_cache_bytes.max(1));
         let entries = CountedCache::with_listener(builder, removed);
