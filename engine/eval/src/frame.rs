@@ -123,6 +123,21 @@ impl Frame {
         Self { expected, ..self }
     }
 
+    /// Returns a frame with the same loaded columns, for another thread. They are not copied, and only
+    /// this frame reserves their memory.
+    pub fn fork(&self) -> Self {
+        let (source, selection) = (self.source.clone(), self.selection.clone());
+        Self {
+            columns: self.columns.clone(),
+            events: self.events.clone(),
+            event_list: self.event_list.clone(),
+            loaded_rows: self.loaded_rows.clone(),
+            taken_over: self.taken_over.clone(),
+            is_read: self.is_read,
+            ..Self::unloaded(source, self.group, selection, self.rows, self.memory.another())
+        }
+    }
+
     fn unloaded(
         source: SourceRef,
         group: usize,

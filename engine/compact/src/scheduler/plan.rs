@@ -22,6 +22,14 @@ const MANY_BLOCKS: usize = 32;
 /// A block with this many spans waits only for [`LARGE_CYCLES`] cycles.
 const LARGE_SPANS: u64 = 100_000;
 const LARGE_CYCLES: u32 = 10;
+/// Even blocks that fit one patch wait this long if they are large. However few its new blocks are, a
+/// job reads every row group that has a trace with late spans.
+const LARGE_CYCLES_MIN: u32 = 4;
+/// A job of large blocks may span this much time even if arrival windows are shorter. Otherwise jobs
+/// could not grow with the backlog, which is how indexing catches up.
+const BUSY_WINDOW_MIN: Duration = Duration::from_secs(5 * 60);
+/// Late spans make rollup tables stale. A segment merge waits this long for them, and counts them again.
+const LATE_SPANS_WAIT: Duration = Duration::from_secs(15 * 60);
 /// This many segments that were merged equally often are merged before their hour ends.
 const MANY_SEGMENTS: usize = 10;
 /// Stale rollup tables of fewer spans are not worth a later or a further segment merge.
@@ -31,7 +39,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 /// Returns the length of the arrival windows. Neither a merged block nor a segment has blocks of two
-/// windows, so nothing outlives its retention by more than a tenth.
+/// windows, so nothing outlives its retention by more than a tenth, or [`BUSY_WINDOW_MIN`].
 pub(super) fn window_nanos(settings: &CompactionSettings) -> u64 {
     window_for(settings.block_retention)
 }
@@ -52,15 +60,19 @@ pub(super) fn is_indexing_due(
     }
     let mut spans: Vec<u64> = waiting.iter().map(|block| block.total_spans).collect();
     spans.sort_unstable();
+    let age = |block: &BlockMeta| {
+        Duration::from_nanos(now_unix_nano.saturating_sub(block.created_unix_nano))
+    };
+    let cycles = |count: u32| settings.compaction_cycle.saturating_mul(count);
     let are_small = spans.get(..settings.min_input_blocks).is_some_and(|smallest| {
         let sum = smallest.iter().fold(0u64, |sum, &spans| sum.saturating_add(spans));
         sum <= settings.max_compaction_spans / 2
+            && (smallest.iter().all(|&spans| spans < LARGE_SPANS)
+                || waiting.iter().any(|block| age(block) >= cycles(LARGE_CYCLES_MIN)))
     });
     let has_waited = |block: &Arc<BlockMeta>| {
-        let age = Duration::from_nanos(now_unix_nano.saturating_sub(block.created_unix_nano));
-        age >= settings.compaction_window
-            || block.total_spans >= LARGE_SPANS
-                && age >= settings.compaction_cycle.saturating_mul(LARGE_CYCLES)
+        age(block) >= settings.compaction_window
+            || block.total_spans >= LARGE_SPANS && age(block) >= cycles(LARGE_CYCLES)
     };
     are_small || waiting.iter().any(has_waited)
 }
@@ -71,11 +83,15 @@ pub(super) fn next_blocks(
     window_nanos: u64,
     blocks_max: usize,
 ) -> Vec<BlockId> {
-    let window = |block: &Arc<BlockMeta>| block.created_unix_nano / window_nanos;
-    let first = waiting.first().map(window);
-    let same = waiting.iter().take_while(|block| Some(window(block)) == first);
-    let stage = waiting.first().map(|block| block.stage_nanos());
-    let same = same.filter(|block| Some(block.stage_nanos()) == stage);
+    let Some(first) = waiting.first() else { return Vec::new() };
+    let since = first.created_unix_nano;
+    let before = |end: u64| &waiting[..waiting.partition_point(|it| it.created_unix_nano < end)];
+    let mut taken = before((since - since % window_nanos).saturating_add(window_nanos));
+    if window_nanos < nanos(BUSY_WINDOW_MIN) && taken.iter().any(|it| it.total_spans >= LARGE_SPANS)
+    {
+        taken = before(since.saturating_add(nanos(BUSY_WINDOW_MIN)));
+    }
+    let same = taken.iter().filter(|block| block.stage_nanos() == first.stage_nanos());
     same.take(blocks_max).map(|block| block.id).collect()
 }
 
@@ -103,14 +119,13 @@ impl MergePlanner<'_> {
             hours.entry((last / window_nanos, last / hour_nanos)).or_default().push(segment);
         }
         let of_window = windows.iter().find_map(|(&window, segments)| {
-            let is_over = self.is_over(window, window_nanos, window_nanos / 4);
-            is_over.then(|| self.fitting(segments, window_nanos))?
+            let delay_nanos = (window_nanos / 4).max(late_spans_wait_nanos(segments));
+            self.is_over(window, window_nanos, delay_nanos)
+                .then(|| self.fitting(segments, window_nanos))?
         });
         let of_hour = || {
             hours.iter().find_map(|(&(_, hour), segments)| {
-                // Late spans make the hour's last minutes stale. A merge after them counts these again.
-                let is_large = segments.iter().any(|it| has_large_tables(it));
-                let delay_nanos = if is_large { hour_nanos / 4 } else { 0 };
+                let delay_nanos = late_spans_wait_nanos(segments);
                 if self.is_triggered || self.is_over(hour, hour_nanos, delay_nanos) {
                     let alone = segments.iter().find(|it| {
                         needs_comparing(self.manifest, it) || needs_recount(self.manifest, it)
@@ -213,6 +228,10 @@ impl MergePlanner<'_> {
             (chosen.len() > 1).then(|| chosen.iter().map(|segment| segment.id).collect())
         })
     }
+}
+
+fn late_spans_wait_nanos(segments: &[&IndexSegment]) -> u64 {
+    if segments.iter().any(|it| has_large_tables(it)) { nanos(LATE_SPANS_WAIT) } else { 0 }
 }
 
 fn has_large_tables(segment: &IndexSegment) -> bool {
@@ -446,7 +465,8 @@ mod tests {
         };
         assert!(!is_due(0, 0, DAY));
         assert!(!is_due(1, 10, HOUR - 1) && is_due(1, 10, HOUR));
-        assert!(is_due(2, 250_000, 0) && !is_due(2, 250_001, 0));
+        assert!(is_due(2, 99_999, 0) && !is_due(2, 100_000, 2 * MINUTE - 1));
+        assert!(is_due(2, 250_000, 2 * MINUTE) && !is_due(2, 250_001, 2 * MINUTE));
         assert!(!is_due(1, 100_000, 5 * MINUTE - 1) && is_due(1, 100_000, 5 * MINUTE));
         assert!(!is_due(31, 500_000, 0) && is_due(32, 500_000, 0));
     }
@@ -456,6 +476,15 @@ mod tests {
         let waiting = [1, 2, 3, 12].map(|second| Arc::new(block(second.into(), 0, second)));
         assert_eq!(next_blocks(&waiting, 10 * SECOND, 64), [id(1), id(2), id(3)]);
         assert_eq!(next_blocks(&waiting, DAY, 2), [id(1), id(2)]);
+    }
+
+    #[test]
+    fn short_windows_do_not_limit_a_job_of_large_blocks() {
+        let waiting = [100, 399, 400_u64].map(|second| {
+            Arc::new(BlockMeta { total_spans: LARGE_SPANS, ..block(second.into(), 0, second) })
+        });
+        assert_eq!(next_blocks(&waiting, MINUTE, 64), [id(100), id(399)]);
+        assert_eq!(next_blocks(&waiting, 6 * MINUTE, 64), [id(100)]);
     }
 
     #[test]

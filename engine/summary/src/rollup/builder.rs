@@ -1,5 +1,7 @@
 //! Counts the spans of frames by minute, key and class.
 
+use std::collections::BTreeMap;
+
 use arrow::{
     array::{Array, Int32Array},
     buffer::BooleanBuffer,
@@ -19,6 +21,7 @@ use super::{
     directory::SectionWriter,
     key::{Key, NO_CODE, service_field},
     minutes::minute_of,
+    segment_merge::add_up,
 };
 
 /// The most memory of the rows of a rollup while they are counted: about half a million rows.
@@ -58,12 +61,18 @@ pub fn chunks_of(frame: &Frame, rows: &BooleanBuffer) -> Result<Vec<Chunk>> {
 pub struct RollupBuilder {
     /// None if there were too many rows.
     rollup: Option<Table>,
+    /// The rows that `rollup` had no room for.
+    packed: PackedMinutes,
     corrections: Table,
 }
 
 impl Default for RollupBuilder {
     fn default() -> Self {
-        Self { rollup: Some(Table::default()), corrections: Table::default() }
+        Self {
+            rollup: Some(Table::default()),
+            packed: PackedMinutes::default(),
+            corrections: Table::default(),
+        }
     }
 }
 
@@ -75,7 +84,21 @@ impl RollupBuilder {
         if let Some(table) = &mut self.rollup {
             table.add(None, frame, rows)?;
         }
-        self.rollup.take_if(|table| table.memory_bytes() > BYTES_MAX);
+        if self.rollup.as_ref().is_some_and(|table| table.memory_bytes() > BYTES_MAX) {
+            self.pack()?;
+        }
+        Ok(())
+    }
+
+    /// Compresses the rows so far, or gives the rollup up if that leaves too little room.
+    pub(super) fn pack(&mut self) -> Result<()> {
+        let Some(table) = self.rollup.take() else { return Ok(()) };
+        self.packed.add(table)?;
+        if self.packed.is_full() {
+            self.packed = PackedMinutes::default();
+        } else {
+            self.rollup = Some(Table::default());
+        }
         Ok(())
     }
 
@@ -96,13 +119,82 @@ impl RollupBuilder {
     pub fn finish(self, share_max: f64, out: &mut SegmentWriter) -> Result<RollupSections> {
         let is_small = |table: &Table| {
             let spans: u64 = table.rows.iter().map(|row| row.count).sum();
-            table.rows.len() as f64 <= share_max * spans as f64
+            (table.rows.len() + self.packed.rows) as f64
+                <= share_max * (spans + self.packed.spans) as f64
         };
+        let rollup = self.rollup.filter(is_small);
         let corrections = Some(self.corrections).filter(|table| !table.rows.is_empty());
         Ok(RollupSections {
-            rollup: self.rollup.filter(is_small).map(|table| table.write(out)).transpose()?,
+            rollup: rollup.map(|table| self.packed.write_with(table, out)).transpose()?,
             corrections: corrections.map(|table| table.write(out)).transpose()?,
         })
+    }
+}
+
+/// Compressed rows. Several chunks of a minute may have the same key and class.
+#[derive(Debug, Default)]
+struct PackedMinutes {
+    minutes: BTreeMap<u32, PackedMinute>,
+    bytes: usize,
+    rows: usize,
+    spans: u64,
+}
+
+#[derive(Debug, Default)]
+struct PackedMinute {
+    /// Each with its size before compression.
+    chunks: Vec<(Vec<u8>, usize)>,
+    decoded_bytes: usize,
+}
+
+impl PackedMinutes {
+    fn add(&mut self, table: Table) -> Result<()> {
+        let (keys, rows) = table.sorted();
+        self.rows += rows.len();
+        self.spans += rows.iter().map(|row| row.count).sum::<u64>();
+        for rows in rows.chunk_by(|a, b| a.minute == b.minute) {
+            let (minute, mut cutter) =
+                (self.minutes.entry(rows[0].minute).or_default(), Cutter::default());
+            let mut keep = |chunk: Chunk| -> Result<()> {
+                let (mut bytes, plain_bytes) = chunk.encode()?;
+                bytes.shrink_to_fit();
+                self.bytes += bytes.len();
+                minute.decoded_bytes += chunk.memory_bytes();
+                minute.chunks.push((bytes, plain_bytes));
+                Ok(())
+            };
+            rows.iter()
+                .filter_map(|&row| cutter.push(&keys[row.key as usize], row))
+                .try_for_each(&mut keep)?;
+            cutter.take().map_or(Ok(()), keep)?;
+        }
+        Ok(())
+    }
+
+    fn is_full(&self) -> bool {
+        let decoded = self.minutes.values().map(|it| it.decoded_bytes);
+        decoded.fold(self.bytes, usize::max) > BYTES_MAX / 2
+    }
+
+    /// Writes these rows and those of `table`, with one minute in memory at a time.
+    fn write_with(mut self, table: Table, out: &mut SegmentWriter) -> Result<Section> {
+        if self.minutes.is_empty() {
+            return table.write(out);
+        }
+        self.add(table)?;
+        let mut writer = SectionWriter::new(EXEMPLAR_MINUTES);
+        for minute in self.minutes.into_values() {
+            let mut rows = Vec::new();
+            for (bytes, plain_bytes) in minute.chunks {
+                let chunk = Chunk::decode(&bytes, plain_bytes)?;
+                rows.extend(
+                    chunk.rows.iter().map(|&row| (chunk.keys[row.key as usize].clone(), row)),
+                );
+            }
+            add_up(&mut rows);
+            rows.into_iter().try_for_each(|(key, row)| writer.push(&key, row, out))?;
+        }
+        writer.finish(out)
     }
 }
 

@@ -197,7 +197,7 @@ async fn take_minute(cursors: &mut [Cursor<'_>], minute: u32) -> Result<Vec<(Key
 }
 
 /// Sorts the rows of one minute by serial, key and class, and makes one of those that agree.
-fn add_up(rows: &mut Vec<(Key, Row)>) {
+pub(super) fn add_up(rows: &mut Vec<(Key, Row)>) {
     // The rows of each cursor are in this order already. The stable sort makes use of that.
     rows.sort_by(|(a, x), (b, y)| (x.serial, a, x.class).cmp(&(y.serial, b, y.class)));
     rows.dedup_by(|(key, row), (sum_key, sum)| {

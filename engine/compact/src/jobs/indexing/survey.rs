@@ -4,11 +4,11 @@
 use std::{ops::Range, sync::Arc};
 
 use arrow::buffer::BooleanBuffer;
-use futures::TryStreamExt;
+use futures::{TryStreamExt, future::try_join};
 use skein_base::error::Result;
 use skein_catalog::{
     BlockMeta,
-    manifest::{CallTable, IndexSegment, Tables, TracePart},
+    manifest::{CallTable, IndexSegment, SpanTable, Tables, TracePart},
     ranges::Ranges,
     segment::{Blocks, IndexedBlock, SegmentWriter, TRACE_HASH_BITS, VALUE_HASH_BITS, trace_hash},
 };
@@ -73,7 +73,7 @@ pub(super) struct Survey {
     columns: ColumnsBuilder,
     rollup: RollupBuilder,
     tables: TablesBuilder,
-    spans: SpanTableBuilder,
+    spans: Option<SpanTable>,
     calls: Vec<GroupCalls>,
     /// The memory that is left for `calls`. A segment merge counts the row groups that do not fit.
     call_bytes_left: usize,
@@ -93,7 +93,7 @@ struct BlockFacts {
 }
 
 /// Reads the blocks of a segment. If their values, or a rollup that retention rules need, take too
-/// much memory, returns None if `may_give_up`, and otherwise leaves them out. Appends finished parts of
+/// much memory, returns None if `may_give_up`, and otherwise leaves them out. Appends
 /// the span table to `out`. Errors: those of the store, `Data`.
 pub(super) async fn read(
     indexing: &IndexJob<'_>,
@@ -106,23 +106,29 @@ pub(super) async fn read(
     let whole = |it: &Member| (it.meta.clone(), std::iter::once(0..it.meta.total_spans).collect());
     let wanted = members.iter().map(whole).collect();
     let mut frames = indexing.reads.row_groups(wanted, READS_AT_ONCE, load_all);
+    let mut spans = SpanTableBuilder::new(indexing.limits.tables, indexing.limits.job_bytes() / 6);
     let batch_start = first_of_patch_batch(members, indexing.limits.tables);
     while let Some((GroupRows { block, source, group, .. }, frame)) = frames.try_next().await? {
         let hidden = rows_in_group(&source, group, &members[block].hidden);
         let Member { serial, ref meta, .. } = members[block];
-        let admitted = indexing.limits.tables.admit_to_span_table(meta).then(|| meta.clone());
-        let added = computed(move || {
+        let admitted =
+            indexing.limits.tables.admit_to_span_table(meta).then(|| (meta.clone(), frame.fork()));
+        // The span table is about half of the work, so it gets a thread of its own.
+        let listed = computed(move || {
             if batch_start == Some(block) && group == 0 {
-                survey.spans.close_batch()?;
+                spans.close_batch()?;
             }
-            if let Some(meta) = admitted {
-                survey.spans.add_frame(serial, &meta, group, &frame)?;
+            if let Some((meta, frame)) = admitted {
+                spans.add_frame(serial, &meta, group, &frame)?;
             }
+            Ok(spans)
+        });
+        let added = computed(move || {
             survey.add(block, group, &frame, &!&bits_of(&hidden, frame.len()))?;
             Ok(survey)
         });
-        survey = indexing.reads.checked(meta, added.await).await?;
-        survey.spans.write_batches(out);
+        (spans, survey) = indexing.reads.checked(meta, try_join(listed, added).await).await?;
+        spans.write_batches(out);
         out.drain().await?;
         if may_give_up
             && survey.rollup.has_overflowed()
@@ -142,6 +148,7 @@ pub(super) async fn read(
             survey.values = None;
         }
     }
+    survey.spans = Some(computed(move || spans.close_batch().map(|()| spans)).await?.finish(out)?);
     let wanted = corrections.iter().map(|it| (it.meta.clone(), it.rows.clone())).collect();
     let mut frames = indexing.reads.row_groups(wanted, CORRECTIONS_AT_ONCE, load_for_rollup);
     while let Some((GroupRows { block, rows, .. }, frame)) = frames.try_next().await? {
@@ -222,7 +229,7 @@ impl Survey {
             columns: ColumnsBuilder::default(),
             rollup: RollupBuilder::default(),
             tables,
-            spans: SpanTableBuilder::new(limits.tables, limits.job_bytes() / 6),
+            spans: None,
             calls: Vec::new(),
             call_bytes_left: if counts_calls { limits.job_bytes() as usize / 8 } else { 0 },
             has_corrections,
@@ -336,8 +343,7 @@ impl Survey {
                 .chain(&mut values)
                 .for_each(Entries::sort);
             let names = names.finish(&mut out)?;
-            let tables =
-                Some(Tables { spans: Some(spans.finish(&mut out)?), ..tables.finish(&mut out)? });
+            let tables = Some(Tables { spans, ..tables.finish(&mut out)? });
             let counts = rollup.finish(share_max, &mut out)?;
             let (rollup, corrections) = (counts.rollup.filter(|_| has_rollup), counts.corrections);
             Ok((
