@@ -229,18 +229,25 @@ async fn drop_gone(
         |it: &&Arc<IndexedBlock>| !gone.contains(it.serial) || it.meta.stage_nanos() == 0;
     let counted = Ranges::of(dropped.iter().filter(may_return).filter_map(|it| it.ancestor()));
     manifest.change_segments(|it| it.serials.meets(&counted), IndexSegment::cut);
-    let ids: HashSet<BlockId> = dropped.iter().map(|block| block.meta.id).collect();
-    manifest.recent.retain(|recent| !ids.contains(&recent.id));
-    manifest.needs_listing |= dropped.len() > found.len();
-
     let needs_rollup = |segment: &&Arc<IndexSegment>| {
         !pass.settings.keep.is_empty()
             && segment.is_cut
             && segment.totals.blocks > 0
-            && !segment.has_weights
             && whole.iter().any(|before| before.id == segment.id)
     };
-    Ok(manifest.segments.iter().filter(needs_rollup).map(|segment| segment.id).collect())
+    let (weighted, plain): (Vec<_>, Vec<_>) =
+        manifest.segments.iter().filter(needs_rollup).cloned().partition(|it| it.has_weights);
+    // Blocks with weights cannot get a new rollup, so they stay. The full blocks beside them leave.
+    let serials = weighted.iter().fold(Ranges::default(), |all, it| all.with(&it.serials));
+    let mut full = indexed_blocks(pass, manifest, &serials).await?;
+    full.retain(|block| block.meta.downsampled.is_none());
+    pass.send_all(full.iter().map(|block| check_meta(pass.store, &block.meta).boxed()).collect())
+        .await?;
+    manifest.cut_out(&full);
+    let ids: HashSet<BlockId> = dropped.iter().chain(&full).map(|block| block.meta.id).collect();
+    manifest.recent.retain(|recent| !ids.contains(&recent.id));
+    manifest.needs_listing |= dropped.len() + full.len() > found.len();
+    Ok(plain.iter().map(|segment| segment.id).collect())
 }
 
 /// Takes the segments `ids` out of `manifest`, so that their blocks are unindexed. The `lost` ones
