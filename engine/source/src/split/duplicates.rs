@@ -2,7 +2,8 @@
 //! on single spans.
 //!
 //! Duplicates have the same id and start, which together are the *key* of a span. Parts whose times do
-//! not overlap are not read at all. The result is cached per trace until a new span arrives.
+//! not overlap are not read at all, and ids only if two parts share a start.
+//! The result is cached per trace until a new span arrives.
 
 use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher};
 
@@ -27,6 +28,7 @@ use crate::{MemorySource, stats::ScanMetrics};
 pub(super) const KEY_COLUMNS: [Column; 3] =
     [Column::SpanId, Column::TraceStart, Column::StartOffset];
 
+const START_COLUMNS: [Column; 2] = [Column::TraceStart, Column::StartOffset];
 /// The keys that are compared at a time take at most this fraction of the memory of all queries.
 const MEMORY_DIVISOR: usize = 16;
 const KEY_BYTES: usize = 2 * size_of::<(usize, u64)>();
@@ -36,13 +38,16 @@ pub(super) const HASH_BITS: u32 = 29;
 
 /// Returns the key of each span: the second of its start, then a hash of its id and start.
 pub(super) fn span_keys(batch: &RecordBatch) -> Result<impl Iterator<Item = u64>> {
-    let values = |name| ints(batch, name).map(|column| column.values().iter());
-    let starts = values("trace_start_unix_nano")?.zip(values("start_offset_nanos")?);
-    Ok(values("span_id")?.zip(starts).map(|(&id, (&trace_start, &offset))| {
-        let start = trace_start.wrapping_add(offset) as u64;
+    Ok(ints(batch, "span_id")?.values().iter().zip(starts(batch)?).map(|(&id, start)| {
         (start / 1_000_000_000) << HASH_BITS
             | FixedState::default().hash_one((id, start)) >> (64 - HASH_BITS)
     }))
+}
+
+fn starts(batch: &RecordBatch) -> Result<impl Iterator<Item = u64>> {
+    let values = |name| ints(batch, name).map(|column| column.values().iter());
+    let both = values("trace_start_unix_nano")?.zip(values("start_offset_nanos")?);
+    Ok(both.map(|(&trace_start, &offset)| trace_start.wrapping_add(offset) as u64))
 }
 
 /// Returns the traces that have a key twice, ascending.
@@ -107,11 +112,11 @@ impl SplitTraces {
                 spans <= spans_max
             });
             (own, left) = left.split_at(fitting.count().max(1));
-            let parts = own
-                .iter()
-                .flat_map(|it| self.overlapping(it.1).map(|part| (it.1, *part)))
-                .collect();
-            let repeating = self.repeating_in(parts, metrics, pool).await?;
+            let mut repeating: Vec<usize> = own.iter().map(|it| it.1).collect();
+            // Late parts touch most recent row groups, and ids take twice the bytes of starts.
+            for columns in [&START_COLUMNS[..], &KEY_COLUMNS[..]] {
+                repeating = self.repeating_in(&repeating, columns, metrics, pool).await?;
+            }
             own.iter().for_each(|(_, trace, digest)| {
                 cache.set_verdict(*digest, repeating.binary_search(trace).is_ok())
             });
@@ -121,12 +126,18 @@ impl SplitTraces {
         Ok(found)
     }
 
+    /// Returns those of `traces` whose parts share a start, or a key if `columns` has ids, ascending.
     async fn repeating_in(
         &self,
-        parts: Vec<(usize, Part)>,
+        traces: &[usize],
+        columns: &[Column],
         metrics: &ScanMetrics,
         pool: &Pool,
     ) -> Result<Vec<usize>> {
+        let parts: Vec<(usize, Part)> = traces
+            .iter()
+            .flat_map(|&it| self.overlapping(it).map(move |part| (it, *part)))
+            .collect();
         let (spans, memory) = (
             parts.iter().map(|it| it.1.rows as usize).sum(),
             Reservation::new("split traces", pool),
@@ -134,14 +145,22 @@ impl SplitTraces {
         memory.grow(spans * KEY_BYTES)?;
         let (groups, mut keys) = (self.grouped(parts), Vec::with_capacity(spans));
         let at_once = reads_at_once(&groups, pool, |it| {
-            it.source.read_bytes(it.group, &KEY_COLUMNS, &[], Some(&it.rows))
+            it.source.read_bytes(it.group, columns, &[], Some(&it.rows))
         });
         let reads: Vec<_> =
-            groups.iter().map(|it| it.read((&KEY_COLUMNS, &[]), metrics, pool).boxed()).collect();
+            groups.iter().map(|it| it.read((columns, &[]), metrics, pool).boxed()).collect();
         let mut reads = stream::iter(reads).buffered(at_once);
         for parts in &groups {
             let Some((batch, _held)) = reads.try_next().await? else { break };
-            keys.extend(parts.trace_of_each_row().zip(span_keys(&batch)?));
+            if columns.contains(&Column::SpanId) {
+                keys.extend(parts.trace_of_each_row().zip(span_keys(&batch)?));
+                continue;
+            }
+            // With a coarse clock, many spans of one part start together.
+            let mut own: Vec<_> = parts.trace_of_each_row().zip(starts(&batch)?).collect();
+            own.sort_unstable();
+            own.dedup();
+            keys.extend(own);
         }
         Ok(repeating(keys))
     }
