@@ -285,6 +285,26 @@ async fn too_many_rows_leave_only_the_corrections() {
 }
 
 #[tokio::test]
+async fn packing_the_rows_midway_gives_the_same_rollup() {
+    let (store, mut sections) = (Store::new(), Vec::new());
+    for packs in [false, true] {
+        let mut builder = RollupBuilder::default();
+        for seed in 0..3 {
+            let frame = frame(seed, true).await;
+            if packs {
+                builder.pack().unwrap();
+            }
+            builder.add(&frame, &rows(&frame, |_| true)).unwrap();
+        }
+        let segment =
+            store.segment(Ranges::of([2]), async |out| builder.finish(1.0, out).unwrap()).await;
+        sections.push(segment.rollup.unwrap());
+    }
+    // The checksum of the directory covers those of the chunks.
+    assert_eq!(sections[0], sections[1]);
+}
+
+#[tokio::test]
 async fn chunks_keep_to_their_hour_and_come_back() {
     let frame = frame(5, true).await;
     let chunks = chunks_of(&frame, &rows(&frame, |_| true)).unwrap();
