@@ -53,7 +53,7 @@ impl HiddenTraces {
     }
 
     /// Returns the manifest of `view` as queries use it. A segment whose names and rollup may include
-    /// hidden traces counts as [cut](IndexSegment::is_cut), so that queries read its blocks instead.
+    /// hidden traces counts as [cut](IndexSegment::is_cut), so that queries do without them.
     pub fn manifest_of(&self, view: &TenantBlocks) -> Option<Arc<Manifest>> {
         let mut manifest = view.manifest.clone()?;
         for deletion in self.0.iter() {

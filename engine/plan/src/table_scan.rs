@@ -139,8 +139,10 @@ impl TableScan {
         usable.retain(|it| is_usable(it) && has_tables(it));
         let has_rollup = matches!(alternative, Alternative::Rollup(_));
         // Here the section `rollup` counts the spans that downsampling has dropped.
-        let is_downsampled =
-            within.iter().any(|it| it.has_weights || it.has_gaps || !it.downsampled.is_empty());
+        let is_downsampled = within
+            .iter()
+            .filter(|it| !it.is_cut)
+            .any(|it| it.has_weights || it.has_gaps || !it.downsampled.is_empty());
         if usable.is_empty() || has_rollup && is_downsampled {
             return Ok(None);
         }
@@ -386,9 +388,9 @@ fn has_tables(segment: &IndexSegment) -> bool {
     segment.table_directory().or(segment.span_directory()).is_some()
 }
 
-/// An open deletion hides rows that no deletion vector has yet. Its segments count as cut.
+/// Unlike its rollup, the tables of a cut segment stay usable: they know which rows they count.
 fn is_usable(segment: &IndexSegment) -> bool {
-    !segment.is_cut && segment.totals.blocks > 0
+    segment.totals.blocks > 0
 }
 
 impl fmt::Display for TableScan {
@@ -416,7 +418,12 @@ impl CoveredSegment {
         .await?;
         let Some(directory) = directory else { return Ok(None) };
         blocks.retain(|it| directory.members.contains_key(&it.block.serial));
+        let deleted = sources.deleted_groups(&segment).await?;
         for block in &mut blocks {
+            let groups = directory.members[&block.block.serial].groups.iter().zip(0..);
+            for ((rows, _), _) in groups.filter(|it| deleted.has(&block.block, it.1)) {
+                block.hidden = block.hidden.with(&std::iter::once(rows.clone()).collect());
+            }
             if let Some(taken) = part.taken.get(&block.block.serial) {
                 block.hidden = block.hidden.with(taken);
             }

@@ -30,6 +30,7 @@ use skein_query::ScanStats;
 use skein_spans::{BlockId, schema::Column};
 use tokio::sync::OnceCell;
 
+pub use self::deleted_groups::DeletedGroups;
 use super::{
     SourceRef,
     hidden::with_hidden_rows,
@@ -40,6 +41,7 @@ use super::{
 };
 use crate::split::{PartSource, SplitCache, SplitTraces};
 
+mod deleted_groups;
 mod split_traces;
 mod trees;
 

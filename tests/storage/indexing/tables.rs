@@ -1,6 +1,7 @@
 //! Rollup tables give the answers of a scan, and spare it.
 
 mod compared;
+mod deleted;
 
 use std::{collections::BTreeMap, net::TcpListener, sync::Arc};
 

@@ -14,7 +14,7 @@ use skein_base::{error::Result, memory::Reservation};
 use skein_catalog::{manifest::IndexSegment, ranges::Ranges};
 use skein_source::{
     indexed::{ChosenBlock, IndexedPart},
-    set::SourceSet,
+    set::{DeletedGroups, SourceSet},
 };
 use skein_summary::tables::{ChosenPage, Cover, SpanBatch, SpanQuery, TableReader, WantedRows};
 
@@ -68,6 +68,7 @@ struct Remainder<'a> {
     cut: Ranges,
     /// The seconds in which downsampled spans need their weights, which only a block has.
     weighted: Ranges,
+    deleted: Arc<DeletedGroups>,
 }
 
 impl SpanPages {
@@ -153,6 +154,7 @@ impl SpanPages {
             .iter()
             .find_map(|it| Some(tables.member(it)?.0.cover.seconds.clone()))
             .unwrap_or_default();
+        let deleted = planning.sources.deleted_groups(segment).await?;
         let entry = |block: ChosenBlock| {
             let is_member = tables.member(&block).is_some();
             (block.visible.block.serial, (block, usize::from(is_member)))
@@ -161,6 +163,7 @@ impl SpanPages {
             reader: TableReader { segments, tenant, segment },
             segment,
             query: Arc::new(query),
+            deleted,
             blocks: blocks.into_iter().map(entry).collect(),
             weighted: if segment.has_kept_all {
                 Ranges::default()
@@ -214,6 +217,7 @@ impl Remainder<'_> {
         for group in batch.groups.iter().filter(|it| !it.seconds.meets(&self.cut)) {
             if let Some((block, at)) = self.blocks.get(&group.serial)
                 && block.has_group(group.number as usize)
+                && !self.deleted.has(&block.visible.block, group.number)
                 && (block.meta().downsampled.is_none() || !group.seconds.meets(&self.weighted))
             {
                 wanted.add(group, &block.visible.hidden, &self.seconds[*at]);
