@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use skein_base::error::Result;
+use skein_base::error::{Error, Result};
 use skein_catalog::{
     manifest::IndexSegment,
     ranges::Ranges,
@@ -33,13 +33,18 @@ impl DeletedGroups {
 
 impl SourceSet {
     /// Returns the row groups of `segment` that may have hidden traces, the same in each shard. Cost: a
-    /// look-up of these traces, unless it is cached. Errors: those of index segments and deletions.
+    /// look-up of these traces, unless it is cached. Errors: those of index segments and deletions,
+    /// `Unavailable`.
     pub async fn deleted_groups(&self, segment: &IndexSegment) -> Result<Arc<DeletedGroups>> {
         // Planning has marked all segments that may be affected.
         if !segment.is_cut || self.deletions().is_empty() {
             return Ok(Arc::default());
         }
         let (hidden, reader) = (self.hidden().await?, self.segments()?);
+        if hidden.names().len() < self.deletions().len() {
+            // Another shard may still know the request, and would divide the work differently.
+            return Err(Error::unavailable("a deletion request ended during the query; retry"));
+        }
         let traces: usize = hidden.lists().map(<[u128]>::len).sum();
         let bytes: u64 = segment.traces.iter().map(|part| part.postings.bytes).sum();
         if traces > FEW_TRACES && bytes > POSTINGS_BYTES_MAX {
