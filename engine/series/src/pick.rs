@@ -27,6 +27,24 @@ use super::{
     traces::FrameTraces,
 };
 
+/// Longer texts are truncated in the labels of exemplars, of which a query holds thousands.
+const LABEL_BYTES_MAX: usize = 2048;
+
+/// Returns a label that an exemplar has besides those of its series.
+pub(crate) fn exemplar_label(field: &FieldRef, value: &Value) -> KeyValue {
+    key_value(&field.to_string(), &truncated(value))
+}
+
+fn truncated(value: &Value) -> Value {
+    match value {
+        Value::String(text) if text.len() > LABEL_BYTES_MAX => {
+            Value::from(&*format!("{}…", &text[..text.floor_char_boundary(LABEL_BYTES_MAX)]))
+        }
+        Value::Array(values) => Value::Array(values.iter().map(truncated).collect()),
+        other => other.clone(),
+    }
+}
+
 /// Chooses exemplars for one query.
 #[derive(Debug)]
 pub struct Picker {
@@ -266,7 +284,7 @@ impl<'a> OwnLabels<'a> {
         if differs {
             let present =
                 self.fields.iter().zip(&*values).filter(|(_, value)| **value != Value::Nil);
-            *labels = present.map(|(field, value)| key_value(&field.to_string(), value)).collect();
+            *labels = present.map(|(field, value)| exemplar_label(field, value)).collect();
         }
         labels.clone()
     }

@@ -67,7 +67,7 @@ impl MemorySource {
 
     fn indexed(set: SpanSet, order: SpanOrder, traces: TraceIndex) -> Self {
         let schema = SpanSchema::of(&set, ColumnPolicy::in_memory(&set));
-        let groups = if order.rows.is_empty() { Vec::new() } else { row_groups(&order.traces) };
+        let groups = row_groups(&order.traces, &LargeValues::default());
         Self {
             spans: Arc::new(OrderedSpans::new(set, order, schema)),
             groups: groups.into(),

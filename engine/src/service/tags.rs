@@ -19,7 +19,7 @@ use skein_base::{
     stop,
     time::Window,
 };
-use skein_blocks::native::index::RowGroup;
+use skein_blocks::{native::index::RowGroup, open_block::OpenBlock};
 use skein_catalog::hidden::HiddenTraces;
 use skein_eval::{
     ColumnNeeds, Frame, active_rows,
@@ -117,8 +117,13 @@ impl Lookup<'_> {
         {
             self.metrics.add(&read);
             match (group, self.field) {
-                (Read::Rows(frame, rows), Some(field)) => note_values(found, field, &frame, &rows)?,
-                (Read::Rows(frame, rows), None) => note_names(found, &frame, &rows)?,
+                (Read::Rows(frame, rows, _), Some(field)) => {
+                    note_values(found, field, &frame, &rows)?
+                }
+                (Read::Rows(frame, rows, keys), None) => {
+                    keys.into_iter().for_each(|key| found.add((EVENT, key)));
+                    note_names(found, &frame, &rows)?
+                }
                 (Read::Texts(texts), _) => {
                     texts.iter().flatten().for_each(|it| found.note_text(it))
                 }
@@ -166,8 +171,8 @@ struct ReadGroup {
 
 /// The part of a row group that has its names or values.
 enum Read {
-    /// The columns, and the rows that count.
-    Rows(Box<Frame>, BooleanBuffer),
+    /// The columns, the rows that count, and the keys of their event attributes that were not loaded.
+    Rows(Box<Frame>, BooleanBuffer, Vec<String>),
     /// All values, from a dictionary.
     Texts(StringArray),
     Nothing,
@@ -197,7 +202,7 @@ impl ReadGroup {
     async fn run(&self, unit: ScanUnit) -> Result<(Read, ScanStats)> {
         stop::check()?;
         let (metrics, source) = (ScanMetrics::default(), self.sources[unit.source].clone());
-        let needs = needs_of(self.field.as_ref(), &source);
+        let mut needs = needs_of(self.field.as_ref(), &source);
         if let Some(column) = self.only_column(unit, &needs)
             && let Some(texts) = source.distinct_texts(unit.group, column, &metrics).await?
         {
@@ -205,6 +210,10 @@ impl ReadGroup {
             return Ok((Read::Texts(texts), metrics.snapshot()));
         }
         let mut expected = needs.clone();
+        let large = match self.field {
+            None => take_large_events(&mut needs, &source, unit.group),
+            Some(_) => Vec::new(),
+        };
         for term in self.filter.iter().flat_map(|filter| &filter.terms) {
             term.expr.visit_fields(&mut |field| expected.add_field(field, &source));
         }
@@ -224,9 +233,35 @@ impl ReadGroup {
             frame = Frame::new(frame.source().clone(), unit.group, Some(selection), &self.pool);
             rows = BooleanBuffer::new_set(frame.len());
         }
+        let mut keys = Vec::new();
+        for name in large {
+            let field = FieldRef::Attribute { scope: AttributeScope::Event, name: name.clone() };
+            let exists =
+                FilterTerms::as_written(FieldExpr::Exists(Box::new(FieldExpr::Field(field))));
+            let found = filter_rows(&exists, &mut frame, unit.group, &rows, &metrics).await?;
+            keys.extend((found.count_set_bits() > 0).then_some(name));
+        }
         frame.load_rows(&needs, &rows, &metrics).await?;
-        Ok((Read::Rows(Box::new(frame), rows), metrics.snapshot()))
+        Ok((Read::Rows(Box::new(frame), rows, keys), metrics.snapshot()))
     }
+}
+
+/// Removes the large event attributes of a row group from `needs`, and returns their keys. A filter
+/// finds out which spans have them without unpacking the values.
+fn take_large_events(needs: &mut ColumnNeeds, source: &SourceRef, group: usize) -> Vec<String> {
+    const LARGE_BYTES: u64 = 1 << 20;
+    let Some(OpenBlock::Native(block)) = source.block() else { return Vec::new() };
+    let mut keys = Vec::new();
+    needs.events.retain(|&part| match part {
+        EventColumn::Attribute(at)
+            if block.unpacked_bytes(group, &[Column::Events], &[part]) > LARGE_BYTES =>
+        {
+            keys.push(block.schema().event_attributes[at as usize].column.key.to_string());
+            false
+        }
+        _ => true,
+    });
+    keys
 }
 
 /// Returns the columns that have the values of `field`, or without a field, all names.
@@ -323,6 +358,9 @@ fn note_values(
 /// The most entries of `known_texts` in [`Found`]. Among more distinct texts, few repeat.
 const KNOWN_TEXTS_MAX: usize = 4096;
 
+/// Values that are larger together are not few, whatever their number.
+const FEW_VALUES_BYTES_MAX: usize = 4 << 20;
+
 /// Distinct names or values, and the memory that they take until they are sent.
 pub struct Found {
     entries: BTreeSet<Entry>,
@@ -376,7 +414,7 @@ impl Found {
     /// few values is always read to the end: then the cut keeps the same values each time.
     pub fn has_enough(&self) -> bool {
         let count = self.entries.len();
-        count > FIELD_VALUES_MAX
+        (count > FIELD_VALUES_MAX || self.text_bytes > FEW_VALUES_BYTES_MAX)
             && (self.limits.count_max.is_some_and(|most| count > most)
                 || self.limits.bytes_max.is_some_and(|most| self.text_bytes > most))
     }

@@ -52,6 +52,13 @@ pub const ROW_GROUP_ROWS: usize = 65_536;
 /// values fits 32-bit offsets.
 const ROW_GROUP_WIRE_BYTES: u64 = 512 << 20;
 
+/// It ends after this many bytes of large values, too. A scan holds several row groups, so these must
+/// be small beside query memory.
+const ROW_GROUP_LARGE_BYTES: u64 = 16 << 20;
+
+/// The bytes of a span beyond this size count as large values.
+const USUAL_SPAN_BYTES_MAX: u64 = 4 << 10;
+
 /// The largest page: in effect one page per column and row group. Larger pages compress texts 6 %
 /// better.
 const PAGE_BYTES: usize = 1 << 20;
@@ -63,6 +70,9 @@ const TIME_PAGE_BYTES: usize = 8 << 10;
 
 /// A reader of one trace unpacks only the large values that share a page with its own.
 const LARGE_VALUE_PAGE_BYTES: usize = 256 << 10;
+
+/// Links with more attributes than this on average are stored like large values.
+const USUAL_LINK_BYTES_MAX: usize = 128;
 
 /// Smaller buckets of rare attributes share a page.
 const BUCKET_PAGE_BYTES: usize = 4 << 10;
@@ -97,7 +107,8 @@ pub struct BlockObjects {
 /// Encodes `spans`, which must not be empty. Cost: some 0.5 to 1.3 µs per span, and memory for the
 /// compressed block and the columns of one row group. Errors: `Internal`.
 pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
-    let groups = row_groups(&spans.order.traces);
+    let large_values = LargeValues::of(spans);
+    let groups = row_groups(&spans.order.traces, &large_values);
     let (columns, events) = (spans.schema.columns(), spans.schema.event_columns());
     let lists = ListColumn::all_of(spans);
     let fields = columns.iter().map(|&column| spans.schema.field(column, &events));
@@ -116,7 +127,8 @@ pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
     let mut file =
         SerializedFileWriter::new(Vec::new(), parquet_schema.root_schema_ptr(), properties)?;
     let factory = ArrowRowGroupWriterFactory::new(&file, schema.clone());
-    let (mut found, mut pages) = (Found::new(spans), PagePlaces::default());
+    let (mut found, mut pages) =
+        (Found { large_values, ..Found::new(spans) }, PagePlaces::default());
     for (number, group) in groups.iter().enumerate() {
         let range = rows_of(group);
         let mut writers = factory.create_column_writers(number)?.into_iter().enumerate();
@@ -229,7 +241,7 @@ fn finish(
         link_keys: found.link_keys.iter().collect(),
         rest_filter: found.rest_filter,
         pages,
-        large_values: LargeValues::of(spans),
+        large_values: found.large_values,
     };
     let ids: Vec<TraceId> = traces.iter().map(TraceRows::id).collect();
     Ok(BlockObjects {
@@ -255,21 +267,27 @@ fn only_used(kind: SharedKind, table: &SharedSnapshot, is_used: &[bool]) -> Shar
 }
 
 /// Splits the traces into row groups of about equal size. A trace is never split, because queries
-/// rely on whole traces in a row group.
-pub fn row_groups(traces: &[TraceRows]) -> Vec<RowGroup> {
+/// rely on whole traces in a row group. Received spans need no `large_values`: only copied ones
+/// have lost their own sizes.
+pub fn row_groups(traces: &[TraceRows], large_values: &LargeValues) -> Vec<RowGroup> {
+    let large_bytes = |trace: &TraceRows| {
+        let excess = trace.wire_bytes.saturating_sub(u64::from(trace.rows) * USUAL_SPAN_BYTES_MAX);
+        excess.max(large_values.bytes_at(trace.first as usize))
+    };
     let rows: usize = traces.iter().map(|trace| trace.rows as usize).sum();
     let count = rows.div_ceil(ROW_GROUP_ROWS + ROW_GROUP_ROWS / 8).max(1);
     let wanted = rows.div_ceil(count);
     let mut groups: Vec<RowGroup> = Vec::new();
     let mut from = 0;
     while from < traces.len() {
-        let (mut to, mut rows, mut bytes) = (from, 0, 0);
-        while to < traces.len()
-            && rows < wanted
-            && (to == from || bytes + traces[to].wire_bytes < ROW_GROUP_WIRE_BYTES)
-        {
-            rows += traces[to].rows as usize;
+        let (mut to, mut rows, mut bytes, mut large) = (from, 0, 0, 0);
+        while to < traces.len() && rows < wanted {
             bytes += traces[to].wire_bytes;
+            large += large_bytes(&traces[to]);
+            if to > from && (bytes >= ROW_GROUP_WIRE_BYTES || large > ROW_GROUP_LARGE_BYTES) {
+                break;
+            }
+            rows += traces[to].rows as usize;
             to += 1;
         }
         groups.push(row_group(&traces[from..to], rows));
@@ -345,6 +363,21 @@ fn properties(spans: &OrderedSpans, group_rows: usize) -> WriterProperties {
             let path = event(&field.name);
             builder = plain_text(builder, path.clone()).set_column_compression(path, zstd(2));
         }
+        if field.is_large {
+            builder =
+                builder.set_column_data_page_size_limit(event(&field.name), LARGE_VALUE_PAGE_BYTES);
+        }
+    }
+    // A dictionary that overflows makes every reader unpack the whole chunk.
+    let links = || spans.set.chunks.iter().map(|chunk| &chunk.links);
+    let link_bytes: usize = links().map(|it| it.other.len()).sum();
+    if link_bytes
+        > LARGE_VALUE_PAGE_BYTES
+            + links().map(|it| it.spans.len()).sum::<usize>() * USUAL_LINK_BYTES_MAX
+    {
+        let path = ColumnPath::new(["links", "list", "item", "other"].map(str::to_owned).to_vec());
+        builder = plain_text(builder, path.clone())
+            .set_column_data_page_size_limit(path, LARGE_VALUE_PAGE_BYTES);
     }
     builder = builder.set_column_data_page_size_limit(REST_BY_KEY_NAME.into(), BUCKET_PAGE_BYTES);
     for path in [REST_NAME.into(), REST_BY_KEY_NAME.into(), event("attributes_rest")] {
@@ -408,6 +441,7 @@ struct Found {
     event_keys: BTreeSet<Box<str>>,
     link_keys: BTreeSet<Box<str>>,
     rest_filter: RestFilter,
+    large_values: LargeValues,
     /// For each resource and each scope, true if a span has it.
     resources: Vec<bool>,
     scopes: Vec<bool>,

@@ -135,7 +135,9 @@ impl Frame {
         };
         if let Some(events) = self.event_list.as_ref().map(chosen) {
             for (at, field) in self.source.schema().event_attributes.iter().enumerate() {
-                let values = self.event_part(EventColumn::Attribute(at as u32))?;
+                let Some(values) = self.events.get(&EventColumn::Attribute(at as u32)) else {
+                    continue;
+                };
                 if events.iter().any(|&event| values.is_valid(event)) {
                     of_events.insert(Box::from(&*field.column.key));
                 }

@@ -19,23 +19,41 @@ use skein_proto::otlp::{
 use skein_series::weights::of_tracestate;
 use skein_source::{SourceRef, read::read_reserved, stats::ScanMetrics};
 use skein_spans::{otlp::assemble::TraceAssembler, read::small_ints};
+use tokio::sync::Semaphore;
 
 use super::{attribute_columns::AttributeColumns, lowest_ranks::KeptTrace, wanted::Wanted};
 
 /// The spans that are OTLP messages at the same time. These take ten times the memory of the table.
 const SPANS_AT_ONCE: usize = 2048;
 
+/// Concurrent reads take this fraction of the memory of all queries, unless one alone needs more.
+const READS_DIVISOR: usize = 3;
+
+/// A large value is in memory as a page, in an array, and in a message.
+const LARGE_VALUE_COPIES: u64 = 3;
+
 /// Fills one table from several tasks.
 pub(super) struct Filler {
     spans: Mutex<Spans>,
     memory: Reservation,
+    /// A permit for each KiB that reads may take, and their number.
+    reads: Semaphore,
+    reads_kib: u32,
     metrics: Arc<ScanMetrics>,
 }
 
 impl Filler {
     /// Begins an empty table.
     pub(super) fn new(metrics: Arc<ScanMetrics>, pool: &Pool) -> Self {
-        Self { spans: Mutex::default(), memory: Reservation::new("sampled traces", pool), metrics }
+        let kib = pool.limit().and_then(|it| u32::try_from((it / READS_DIVISOR) >> 10).ok());
+        let reads_kib = kib.unwrap_or(u32::MAX);
+        Self {
+            reads: Semaphore::new(reads_kib as usize),
+            reads_kib,
+            spans: Mutex::default(),
+            memory: Reservation::new("sampled traces", pool),
+            metrics,
+        }
     }
 
     /// Returns the table.
@@ -62,8 +80,16 @@ impl Filler {
                 _ => ranges.push(rows.start as usize..rows.end as usize),
             }
         }
-        let (schema, reading) = (source.schema(), self.memory.another());
         let (columns, events) = wanted.columns(source);
+        let first = source.row_groups()[group].first_row;
+        let large: u64 = traces
+            .iter()
+            .map(|it| source.large_values().bytes_at((first + it.rows.start) as usize))
+            .sum();
+        let bytes = source.read_bytes(group, &columns, &events, Some(&ranges)) as u64
+            + LARGE_VALUE_COPIES * large;
+        let _turn = self.reads.acquire_many((bytes >> 10).min(self.reads_kib.into()) as u32).await;
+        let (schema, reading) = (source.schema(), self.memory.another());
         let batch =
             read_reserved(&reading, source, group, &columns, &events, Some(&ranges), &self.metrics)
                 .await?;

@@ -1,10 +1,7 @@
 //! Adds spans to series that were counted in advance, as in a rollup.
 
 use skein_base::error::{Error, Result};
-use skein_spans::{
-    TraceId,
-    value::{Value, key_value},
-};
+use skein_spans::{TraceId, value::Value};
 use skein_traceql::FieldRef;
 
 use super::Observer;
@@ -13,6 +10,7 @@ use crate::{
     exemplars::{Candidate, class_of, hash_in, hash_of_start},
     groups::labels_of,
     numbers::{Bucketing, Number},
+    pick::exemplar_label,
     slots::PARITIES,
 };
 
@@ -150,7 +148,7 @@ impl Observer {
             let value_of = fields()?;
             let label = |field: &FieldRef| match value_of(field).single() {
                 Value::Nil => None,
-                value => Some(key_value(&field.to_string(), value)),
+                value => Some(exemplar_label(field, value)),
             };
             Ok(Candidate {
                 hash,
