@@ -393,6 +393,82 @@ fn a_condition_on_a_rare_key_reads_neither_other_keys_nor_large_values() {
     });
 }
 
+/// Returns the spans of each series of a `compare()` by step, and the number of omitted attributes.
+async fn compared(engine: &Engine, filter: &str, step: u64) -> (BTreeMap<String, Vec<f64>>, usize) {
+    let intervals = Intervals::of_range(START, START + 4 * MINUTE, step).unwrap();
+    let request =
+        MetricsRequest::new(format!("{filter} | compare({{ status = error }})"), intervals);
+    let found = engine.metrics(&TenantId::single(), request, None).await.unwrap();
+    let series = found
+        .series
+        .iter()
+        .map(|it| (format!("{:?}", it.labels), it.samples.iter().map(|it| it.value).collect()));
+    (series.collect(), found.omitted_attributes)
+}
+
+#[test]
+fn compare_counts_parts_in_place_like_whole_traces() {
+    let arrivals = arrivals(&mut Random::new(seed("compared parts")), 4);
+    let (indexer, tenant) =
+        (Indexer::new(Arc::new(InMemory::new()), Habits::PLAIN), TenantId::single());
+    wait(async {
+        let whole = engine_of(&[], &[(set_of(arrivals.concat()), ColumnPolicy::BLOCK)]).await;
+        for (minute, spans) in arrivals[..3].iter().enumerate() {
+            indexer.clock.advance(Duration::from_secs(60));
+            indexer
+                .write(&tenant, BlockId::random(), set_of(spans.clone()), ColumnPolicy::BLOCK)
+                .await;
+            if minute == 0 {
+                indexer.run_indexing(&tenant).await;
+            }
+        }
+        let live = TestLive::of([set_of(arrivals[3].clone())]);
+        let split = Engine::new(
+            indexer.store.clone(),
+            indexer.catalog.clone(),
+            live,
+            EngineSettings::default(),
+        );
+        // The repetition finds cached series.
+        for filter in ["{ }", "{ nestedSetParent < 0 }", "{ status = error }", "{ }"] {
+            assert_eq!(
+                compared(&split, filter, MINUTE).await,
+                compared(&whole, filter, MINUTE).await,
+                "{filter}"
+            );
+        }
+    });
+}
+
+#[test]
+fn compare_with_too_little_memory_omits_rare_attributes_and_counts_the_others_exactly() {
+    // The 12 MB of values exceed the budget of the sum, and the steps that of the answer.
+    let span = |id: u64| {
+        let mut span = otlp::span(trace(id).0, 1, 0, "work", START + id % 200 * SECOND + 1, 1000);
+        span.attributes.push(attribute(&format!("key{}", id % 300), text(&format!("{id:>2000}"))));
+        if id == 7 {
+            span.status = Some(Status { code: 2, ..Status::default() });
+            span.attributes.push(attribute("cause", text("timeout")));
+        }
+        span
+    };
+    let blocks =
+        Vec::from_iter((0..12).map(|at| {
+            (set_of((500 * at..500 * (at + 1)).map(span).collect()), ColumnPolicy::BLOCK)
+        }));
+    wait(async {
+        let small = EngineSettings { query_memory_bytes: 40 << 20, ..settings() };
+        let (some, omitted) =
+            compared(&*super::engines::engine_with(small, &blocks).await, "{ }", 10 * SECOND).await;
+        let (all, none) = compared(&*engine_of(&[], &blocks).await, "{ }", 10 * SECOND).await;
+        assert!(none == 0 && (1..280).contains(&omitted), "{omitted}");
+        assert!(some.iter().all(|(labels, counts)| all.get(labels) == Some(counts)));
+        for key in ["span.cause", "resource.service.name"] {
+            assert!(some.keys().any(|labels| labels.contains(key)), "{key}");
+        }
+    });
+}
+
 #[test]
 fn a_trace_that_is_too_large_to_return_is_cut_and_says_so() {
     let part = |first: u64| {

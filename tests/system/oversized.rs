@@ -111,6 +111,8 @@ fn a_short_trace_with_more_bytes_than_query_memory_fails_no_query() {
         for (filter, count, warns) in [
             ("{ name = `chat` }", CALLS, false),
             ("{ span.prompt != `` } || { event.prompt != `` } | count() > 0", CALLS, true),
+            // Only the resent call makes this query read a prompt.
+            ("{ name = `chat` } | count() > 0", CALLS, !is_indexed),
         ] {
             let answer = ask("/api/metrics/query", &format!("{filter} | count_over_time()"));
             assert_eq!(answer["series"][0]["value"].as_f64(), Some(count as f64), "{answer}");
@@ -124,4 +126,38 @@ fn a_short_trace_with_more_bytes_than_query_memory_fails_no_query() {
             assert_eq!(reply.json()["status"] == "PARTIAL", is_cut);
         }
     }
+}
+
+#[test]
+fn many_traces_with_large_values_in_spans_events_and_links_fail_no_query() {
+    let server = Server::start(json!({
+        "memory": { "limit_bytes": 2_u64 << 30 },
+        "query_frontend": { "max_memory_bytes": 128 << 20 },
+    }));
+    let client = server.client();
+    for id in 1..=75 {
+        let mut call = otlp::span([id; 16], 1, 0, "chat", START + u64::from(id) * 1_000_000_000, 1);
+        (call.events, call.links) = (vec![Default::default()], vec![Default::default()]);
+        let attributes = match id % 3 {
+            0 => &mut call.attributes,
+            1 => &mut call.events[0].attributes,
+            _ => &mut call.links[0].attributes,
+        };
+        attributes.push(otlp::attribute("prompt", otlp::text(&format!("{id:>1000}").repeat(1000))));
+        let request = otlp::request("agent", vec![call]);
+        wait(client.send(Transport::HttpProtobuf, Compression::None, "shop", &request)).unwrap();
+    }
+    client.flush();
+    let ask = |path: &str, query: Option<&str>| {
+        let mut params = vec![("start", "1699999900"), ("end", "1700000100")];
+        params.extend(query.map(|it| ("q", it)));
+        let reply = wait(client.get("shop", path, &params));
+        assert_eq!(reply.status, 200, "{path}, {query:?}: {:.400}", reply.text());
+        reply.text()
+    };
+    ask("/api/changes", None);
+    ask("/api/v2/search/tag/event.prompt/values", None);
+    assert_eq!(ask("/api/v2/search/tags", Some("{ name = `chat` }")).matches("prompt").count(), 3);
+    let rate = ask("/api/metrics/query_range", Some("{ link.prompt != nil } | rate()"));
+    assert!(rate.contains("link.prompt") && rate.len() < 1_000_000);
 }

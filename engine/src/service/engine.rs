@@ -235,16 +235,6 @@ impl Engine {
         FEW_BYTES_MAX.min(self.settings.block_cache_bytes / 2)
     }
 
-    /// Returns the sources of a query that needs whole traces. Errors: those of the
-    /// store, `Exhausted`.
-    fn sources<'a>(
-        &'a self,
-        tenant: &'a TenantId,
-        window: Option<Window>,
-    ) -> BoxFuture<'a, Result<Arc<SourceSet>>> {
-        self.sources_for(tenant, vec![BlockNeed::around(window)], Evaluated::Traces)
-    }
-
     /// Returns the sources of a metrics query. Errors: `Invalid` before any block is opened, those of the
     /// store, `Exhausted`.
     async fn sources_of_metrics(
@@ -260,7 +250,7 @@ impl Engine {
         &'a self,
         tenant: &'a TenantId,
         needs: Vec<BlockNeed>,
-        evaluated: Evaluated,
+        evaluated: Evaluated<'a>,
     ) -> BoxFuture<'a, Result<Arc<SourceSet>>> {
         Box::pin(async move { self.core.sources(tenant, &needs, evaluated).await.map(Arc::new) })
     }
@@ -274,7 +264,9 @@ impl Engine {
     ) -> BoxFuture<'a, Result<SearchPlan>> {
         Box::pin(async move {
             let query = skein_traceql::parse(&request.query)?;
-            let sources = self.sources(tenant, request.window).await?;
+            let needs = vec![BlockNeed::around(request.window)];
+            let sources =
+                self.sources_for(tenant, needs, Evaluated::TracesOf(&request.query)).await?;
             lower_search(query, sources, request, self.settings.partitions)
         })
     }

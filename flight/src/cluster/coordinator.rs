@@ -167,7 +167,7 @@ impl Coordinator {
         &self,
         tenant: &TenantId,
         window: Option<Window>,
-        evaluated: Evaluated,
+        evaluated: Evaluated<'_>,
     ) -> Result<(PlannedScan, Vec<QueryShard>)> {
         let scan = self
             .engine
@@ -233,7 +233,8 @@ impl Coordinator {
     ) -> Result<Option<(Arc<dyn ExecutionPlan>, u64, ScanStats, TraceIds)>> {
         let query = skein_traceql::parse(&request.query)?;
         let order = TraceOrder::of(&query)?;
-        let (scan, shards) = self.plan_shards(tenant, request.window, Evaluated::Traces).await?;
+        let (scan, shards) =
+            self.plan_shards(tenant, request.window, Evaluated::TracesOf(&request.query)).await?;
         let partitions = self.engine.partitions();
         let lower = |sources| Ok(lower_search(query.clone(), sources, request, partitions)?.plan);
         let Some(results) = self.shard_results(&scan, &shards, pace, lower)? else {
@@ -287,7 +288,7 @@ impl Coordinator {
         }
         let row_groups = scan.row_groups() * operands.len() as u64;
         let oversized_trace =
-            scan.oversized().first().copied().filter(|_| evaluated == Evaluated::Traces);
+            scan.oversized().first().copied().filter(|_| evaluated != Evaluated::Spans);
         Ok(MetricsPlan {
             query,
             detail,

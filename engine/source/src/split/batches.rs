@@ -7,6 +7,7 @@
 use std::{cell::OnceCell, collections::HashMap};
 
 use skein_base::memory::Pool;
+use skein_spans::schema::{Column, EventColumn};
 
 use super::{
     Projection, SplitTraces,
@@ -92,6 +93,34 @@ impl SplitTraces {
                 source.read_bytes(part.group as usize, &columns, &events, None)
             });
         read as f64 / all.max(1) as f64
+    }
+
+    /// Returns a size that the large values of `trace` do not exceed in a merge of `projection`.
+    pub fn large_bytes_in(&self, trace: usize, projection: Projection<'_>) -> u64 {
+        let of_part = |part: &Part| {
+            let source = &self.source_of(part).spans;
+            let ((columns, events), schema) = (columns_of(source, projection), source.schema());
+            if source.block().is_some() {
+                let own = self.grouped(vec![(trace, *part)]).swap_remove(0);
+                let read = source.read_bytes(own.group, &columns, &events, Some(&own.rows));
+                return self.large_bytes_of(part).min(read as u64);
+            }
+            // Spans in memory have no sizes by column.
+            let of_span = |column: &Column| match *column {
+                Column::Attribute(at) => schema.attributes[at as usize].is_large,
+                other => matches!(other, Column::Rest | Column::RestOf(_) | Column::Links),
+            };
+            let of_event = |column: &EventColumn| match *column {
+                EventColumn::Attribute(at) => schema.event_attributes[at as usize].is_large,
+                other => other == EventColumn::Rest,
+            };
+            if columns.iter().any(of_span) || events.iter().any(of_event) {
+                self.large_bytes_of(part)
+            } else {
+                0
+            }
+        };
+        self.parts(trace).iter().map(of_part).sum()
     }
 
     /// Returns true if all columns of `trace` alone may take much of `pool`.

@@ -51,7 +51,7 @@ fn starts(batch: &RecordBatch) -> Result<impl Iterator<Item = u64>> {
 }
 
 /// Returns the traces that have a key twice, ascending.
-pub(super) fn repeating(keys: Vec<(usize, u64)>) -> Vec<usize> {
+fn repeating(keys: Vec<(usize, u64)>) -> Vec<usize> {
     let mut seen = hashbrown::HashSet::with_capacity(keys.len());
     let is_repeated = |pair: &(usize, u64)| !seen.insert(FixedState::default().hash_one(pair));
     let mut traces: Vec<usize> =

@@ -18,14 +18,13 @@ use skein_base::{
 };
 use skein_blocks::native::reader::with_columns;
 use skein_spans::{
+    append::{parents, with_parent_ids},
     builder::SpanBuilder,
     schema::{Column, EventColumn, RareField},
 };
 
 use super::{
-    GroupParts, PartSource, SplitCache, SplitTraces,
-    duplicates::{repeating, span_keys},
-    reads_at_once,
+    GroupParts, PartSource, SplitCache, SplitTraces, duplicates::span_keys, reads_at_once,
 };
 use crate::{MemorySource, SourceRef, stats::ScanMetrics};
 
@@ -109,34 +108,32 @@ impl SplitTraces {
         let groups = self.row_groups(traces);
         let read = self.read_each(&groups, projection, metrics, pool).await?;
         // Only their whole content tells whether spans with the same id and start are duplicates.
-        let mut keys = Vec::new();
+        let mut doubtful = hashbrown::HashSet::new();
         if groups.iter().any(|it| is_partial(&it.source, projection)) {
+            let mut seen =
+                hashbrown::HashSet::with_capacity(read.iter().map(|it| it.0.num_rows()).sum());
             for (parts, (batch, _)) in groups.iter().zip(&read) {
-                keys.extend(parts.trace_of_each_row().zip(span_keys(batch)?));
+                let keys = parts.trace_of_each_row().zip(span_keys(batch)?);
+                doubtful.extend(keys.filter(|&key| !seen.insert(key)));
             }
         }
-        let doubtful = repeating(keys);
         let (mut builder, mut memory) =
             (SpanBuilder::default(), Reservation::new("split traces", pool));
         let mut append = |source: &SourceRef, batch: RecordBatch, held: Reservation| {
             memory.absorb(held);
             builder.append_batch(&batch, source.schema(), source.resources(), source.scopes())
         };
+        let (mut again, mut their_parents) = (Vec::new(), Vec::new());
         for (parts, (mut batch, held)) in groups.iter().zip(read) {
-            if !doubtful.is_empty() {
-                let others: Vec<bool> = parts
-                    .trace_of_each_row()
-                    .map(|it| doubtful.binary_search(&it).is_err())
-                    .collect();
-                batch = filter_record_batch(&batch, &BooleanArray::from(others))?;
+            if let Some((rows, ids)) = take_out(&mut batch, parts, &doubtful)? {
+                again.push(rows);
+                their_parents.push(ids);
             }
             append(&parts.source, batch, held)?;
         }
-        let groups = self.row_groups(&doubtful);
-        for (parts, (batch, held)) in
-            groups.iter().zip(self.read_each(&groups, &all_columns, metrics, pool).await?)
-        {
-            append(&parts.source, batch, held)?;
+        let whole = self.read_each(&again, &all_columns, metrics, pool).await?;
+        for ((parts, ids), (batch, held)) in again.iter().zip(their_parents).zip(whole) {
+            append(&parts.source, with_parent_ids(&batch, ids)?, held)?;
         }
         let set = builder.snapshot();
         drop(builder);
@@ -210,6 +207,33 @@ impl SplitTraces {
         }
         stream::iter(reads).buffered(at_once).try_collect().await
     }
+}
+
+/// Removes the spans with one of the traces and `keys` from `batch`, which has `parts`. If there are
+/// any, returns them as parts of one row each, and the ids of their parents.
+fn take_out(
+    batch: &mut RecordBatch,
+    parts: &GroupParts,
+    keys: &hashbrown::HashSet<(usize, u64)>,
+) -> Result<Option<(GroupParts, Vec<i64>)>> {
+    if keys.is_empty() {
+        return Ok(None);
+    }
+    let stays: Vec<bool> =
+        parts.trace_of_each_row().zip(span_keys(batch)?).map(|key| !keys.contains(&key)).collect();
+    if !stays.contains(&false) {
+        return Ok(None);
+    }
+    let (all, mut ids) = (parents(batch)?, Vec::new());
+    let mut taken = GroupParts { rows: Vec::new(), traces: Vec::new(), ..parts.clone() };
+    let rows = parts.rows.iter().cloned().flatten().zip(parts.trace_of_each_row());
+    for (at, (row, trace)) in rows.enumerate().filter(|(at, _)| !stays[*at]) {
+        taken.rows.push(row..row + 1);
+        taken.traces.push(trace);
+        ids.push(all[at]);
+    }
+    *batch = filter_record_batch(&with_parent_ids(batch, all)?, &BooleanArray::from(stays))?;
+    Ok(Some((taken, ids)))
 }
 
 /// Returns true if `projection` leaves out some content of the spans of `source`.

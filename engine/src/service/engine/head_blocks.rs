@@ -23,7 +23,7 @@ impl HeadBlocks<'_> {
         &self,
         tenant: &TenantId,
         name: &LiveRef,
-        only: Option<(&[u128], Evaluated)>,
+        only: Option<(&[u128], Evaluated<'_>)>,
     ) -> Result<Vec<SourceRef>> {
         if let Some((_, source)) = self.pinned.iter().find(|(pinned, _)| pinned == name) {
             return Ok(vec![source.clone()]);
@@ -46,7 +46,7 @@ impl HeadBlocks<'_> {
         tenant: &TenantId,
         name: &LiveRef,
         ids: &[u128],
-        evaluated: Evaluated,
+        evaluated: Evaluated<'_>,
     ) -> Result<Vec<PartSource>> {
         let part = |spans| PartSource {
             id: name.id,

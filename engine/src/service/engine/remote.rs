@@ -182,7 +182,7 @@ impl Engine {
         &'a self,
         tenant: &'a TenantId,
         needs: &'a [BlockNeed],
-        evaluated: Evaluated,
+        evaluated: Evaluated<'a>,
         remote: &'a dyn RemoteLive,
     ) -> BoxFuture<'a, Result<PlannedScan>> {
         Box::pin(async move {

@@ -122,7 +122,7 @@ impl Resolver {
         &self,
         plan: &ScanPlan,
         head_blocks: HeadBlocks<'_>,
-        evaluated: Evaluated,
+        evaluated: Evaluated<'_>,
     ) -> Result<Vec<PartSource>> {
         let Some(split) = &plan.split else { return Ok(Vec::new()) };
         let ids = union_of([&split.traces]);

@@ -164,7 +164,7 @@ impl Core {
         &self,
         tenant: &TenantId,
         needs: &[BlockNeed],
-        evaluated: Evaluated,
+        evaluated: Evaluated<'_>,
         (live, head_blocks): (&[LiveIds<'_>], HeadBlocks<'_>),
         view: &TenantBlocks,
     ) -> Result<PlannedScan> {
@@ -210,7 +210,7 @@ impl Core {
         self: &Arc<Self>,
         tenant: &TenantId,
         needs: &[BlockNeed],
-        evaluated: Evaluated,
+        evaluated: Evaluated<'_>,
     ) -> Result<SourceSet> {
         let (head_blocks, view) = self.live.snapshot(tenant);
         let mut resolver = Resolver::local(self);

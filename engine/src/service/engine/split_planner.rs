@@ -5,6 +5,8 @@
 //! | ordinary | read in place | merged |
 //! | with a span in several parts | merged | merged |
 //! | oversized | read in place, without its duplicates | the same, and the response says so |
+//!
+//! Large values make a trace oversized only for the queries that may read them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,15 +21,18 @@ use skein_catalog::{
     ranges::Ranges,
     segment::IndexedBlock,
 };
+use skein_eval::ColumnNeeds;
 use skein_query::MetricsRequest;
-use skein_series::evaluate::parse_request;
+use skein_series::evaluate::{functions, parse_request};
 use skein_source::{
+    SourceRef,
     indexed::{ALL_SECONDS, IndexedPart},
     scan_plan::{DuplicateRows, LiveRef, ScanPlan, SplitPlan, TraceIds, trace_ids},
-    split::{OversizedTrace, PartSource, SplitTraces, add_common},
+    split::{OversizedTrace, PartSource, SplitTraces, TraceSize, add_common},
     stats::ScanMetrics,
 };
 use skein_spans::TraceId;
+use skein_traceql::MetricsFunction;
 
 use super::{
     head_blocks::HeadBlocks,
@@ -35,21 +40,34 @@ use super::{
     sources::Core,
 };
 
+/// A trace whose large values exceed their limit this many times is oversized for all queries, because
+/// it has parts in too many blocks.
+const UNREAD_BYTES_FACTOR: u64 = 16;
+
 /// The spans that a query must evaluate together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Evaluated {
+pub enum Evaluated<'a> {
     /// Each span alone.
     Spans,
     /// Whole traces.
     Traces,
+    /// Whole traces, but only the fields that this TraceQL query names.
+    TracesOf(&'a str),
 }
 
-impl Evaluated {
+impl<'a> Evaluated<'a> {
     /// Returns what a metrics query must see. Errors: `Invalid` if it is no valid metrics query.
-    pub fn by(request: &MetricsRequest) -> Result<Self> {
+    pub fn by(request: &'a MetricsRequest) -> Result<Self> {
         let (query, detail) = parse_request(request)?;
         let is_single = skein_plan::single_spans::counts_single_spans(&query, &detail);
-        Ok(if is_single { Self::Spans } else { Self::Traces })
+        let reads_all = functions(&query).any(|it| matches!(it, MetricsFunction::Compare { .. }));
+        Ok(if is_single {
+            Self::Spans
+        } else if reads_all {
+            Self::Traces
+        } else {
+            Self::TracesOf(&request.query)
+        })
     }
 }
 
@@ -83,11 +101,15 @@ impl SplitPlanner<'_> {
     /// the span ids of parts that may have new duplicates. Errors: those of the sources, `Exhausted`.
     pub(super) async fn plan(
         &self,
-        evaluated: Evaluated,
+        evaluated: Evaluated<'_>,
         plan: &mut ScanPlan,
     ) -> Result<SplitFacts> {
         let limit = self.core.index.whole_max;
-        let known = self.manifest.map(|it| oversized_in(it, limit)).unwrap_or_default();
+        let factor =
+            if matches!(evaluated, Evaluated::TracesOf(_)) { UNREAD_BYTES_FACTOR } else { 1 };
+        let unread_limit =
+            TraceSize { large_bytes: limit.large_bytes.saturating_mul(factor), ..limit };
+        let known = self.manifest.map(|it| oversized_in(it, unread_limit)).unwrap_or_default();
         let candidates = self.indexed_candidates(&known).await?;
         let mut ids = self.core.splits.find(self.tenant, self.live, self.blocks);
         ids.extend(candidates.iter().map(|(id, _)| id));
@@ -106,6 +128,15 @@ impl SplitPlanner<'_> {
         let all = (0..split.ids().len()).filter(|&trace| self.is_split(&split, trace));
         let (mut large, mut merged): (Vec<usize>, Vec<usize>) =
             all.partition(|&it| split.size(it).exceeds(limit));
+        if let Evaluated::TracesOf(query) = evaluated
+            && !large.is_empty()
+        {
+            let heavy =
+                large.iter().copied().filter(|&it| !split.size(it).exceeds(unread_limit)).collect();
+            let light = self.light_for(query, &split, heavy).await?;
+            merged.extend(large.extract_if(.., |it| light.contains(it)));
+            merged.sort_unstable();
+        }
         if evaluated == Evaluated::Spans {
             merged.retain(|&trace| self.touches(&split, trace));
             merged = split
@@ -143,8 +174,33 @@ impl SplitPlanner<'_> {
             .and_then(|it| IndexedPart::of(it, self.times.clone(), taken))
             .map(Arc::new);
         let has_whole_traces =
-            evaluated == Evaluated::Traces && oversized.is_empty() && !self.may_miss_splits(plan);
+            evaluated != Evaluated::Spans && oversized.is_empty() && !self.may_miss_splits(plan);
         Ok(SplitFacts { oversized: trace_ids(oversized), has_whole_traces, _holders: holders })
+    }
+
+    /// Returns those of `traces` whose merge for `query` reads few of their large values.
+    async fn light_for(
+        &self,
+        query: &str,
+        split: &SplitTraces,
+        mut traces: Vec<usize>,
+    ) -> Result<Vec<usize>> {
+        let query = skein_traceql::parse(query)?;
+        let projection = |source: &SourceRef| {
+            let mut needs = ColumnNeeds::default();
+            query.visit_fields(&mut |field| needs.add_field(field, source));
+            (needs.columns, needs.events)
+        };
+        // Other processes send all columns of their live parts, and duplicates are compared whole.
+        traces.retain(|&it| {
+            (self.head_blocks.remote.is_none() || self.live_with(&[split.ids()[it]]).is_empty())
+                && split.large_bytes_in(it, &projection) <= self.core.index.whole_max.large_bytes
+        });
+        let resent = split
+            .with_duplicates(&traces, &self.core.caches.split, self.metrics, &self.pool)
+            .await?;
+        traces.retain(|it| resent.binary_search(it).is_err());
+        Ok(traces)
     }
 
     fn touches(&self, split: &SplitTraces, trace: usize) -> bool {
@@ -180,7 +236,7 @@ impl SplitPlanner<'_> {
         self.live.iter().filter_map(own).collect()
     }
 
-    async fn live_parts(&self, ids: &[u128], evaluated: Evaluated) -> Result<Vec<PartSource>> {
+    async fn live_parts(&self, ids: &[u128], evaluated: Evaluated<'_>) -> Result<Vec<PartSource>> {
         let wanted = self.live_with(ids);
         let opening: Vec<_> = wanted
             .iter()
@@ -219,13 +275,13 @@ impl SplitPlanner<'_> {
         &self,
         candidates: &[(u128, u64)],
         unindexed: &[PartSource],
-        evaluated: Evaluated,
+        evaluated: Evaluated<'_>,
     ) -> Result<Vec<PartSource>> {
         let Some(manifest) = self.manifest.filter(|_| !candidates.is_empty()) else {
             return Ok(Vec::new());
         };
         let serials = Ranges::of(candidates.iter().map(|(_, serial)| *serial));
-        if evaluated == Evaluated::Traces {
+        if evaluated != Evaluated::Spans {
             return self.core.index.open(self.tenant, manifest, serials, &|_| true).await;
         }
         let by_trace: Vec<&[(u128, u64)]> = candidates.chunk_by(|a, b| a.0 == b.0).collect();
