@@ -8,7 +8,7 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
 };
 use skein_base::error::Result;
-use skein_cli::{manual, serve};
+use skein_cli::{manual, serve, store_errors};
 
 const AFTER_HELP: &str = "Without a subcommand, skein runs the server and accepts Tempo's flags: skein -config.file=tempo.yaml (all flags: skein -help)";
 
@@ -55,8 +55,10 @@ pub(crate) fn run() -> ExitCode {
     match result {
         Ok(code) => code,
         Err(error) => {
+            let text = error.to_string();
+            let text = store_errors::explain(&text).unwrap_or(text);
             // Errors quote stored texts.
-            eprintln!("skein: {}", skein_base::text::printable(&error.to_string()));
+            eprintln!("skein: {}", skein_base::text::printable(&text));
             ExitCode::FAILURE
         }
     }

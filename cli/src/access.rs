@@ -28,6 +28,9 @@ const AUTHORITY_VARIABLE: &str = "SKEIN_CA";
 const CERTIFICATE_VARIABLE: &str = "SKEIN_CERT";
 const KEY_VARIABLE: &str = "SKEIN_CERT_KEY";
 
+/// Replaces an error for which the TLS library has no text.
+const CA_AS_SERVER: &str = "it is self-signed or a CA certificate";
+
 /// The part of the help that lists these arguments.
 const HEADING: &str = "Credentials and TLS";
 
@@ -181,12 +184,11 @@ impl Access {
     /// Errors: `Invalid` if one of them has no certificate or no key.
     pub fn tls(&self) -> Result<ClientConfig> {
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        let named = match &self.authorities {
-            Some(file) => certificates(file)?,
-            None => Vec::new(),
-        };
-        roots.add_parsable_certificates(named.clone());
+        let mut trusted = rustls_native_certs::load_native_certs().certs;
+        if let Some(file) = &self.authorities {
+            trusted.extend(certificates(file)?);
+        }
+        roots.add_parsable_certificates(trusted.clone());
         roots.add_parsable_certificates(self.own.clone());
         if roots.is_empty() {
             return Err(Error::invalid(
@@ -204,7 +206,7 @@ impl Access {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(Verifier {
                 inner,
-                named,
+                trusted,
                 own: self.own.clone(),
             }));
         let Some((certificate, key)) = &self.identity else {
@@ -244,13 +246,14 @@ fn certificates(file: &std::path::Path) -> Result<Vec<CertificateDer<'static>>> 
     }
 }
 
-/// Checks certificates of servers as usual, and also accepts exactly those that the user named.
+/// Checks certificates of servers as usual, and also accepts the trusted certificates themselves.
 /// `openssl req -x509` marks the certificates that it makes as those of an authority, and the usual
 /// check refuses such a certificate for a server.
 #[derive(Debug)]
 struct Verifier {
     inner: Arc<WebPkiServerVerifier>,
-    named: Vec<CertificateDer<'static>>,
+    /// The certificates of `--ca`, and those of the system or `SSL_CERT_FILE`.
+    trusted: Vec<CertificateDer<'static>>,
     own: Vec<CertificateDer<'static>>,
 }
 
@@ -271,7 +274,7 @@ impl ServerCertVerifier for Verifier {
             // `Other`. Other faults, such as an expired certificate, have one and are still
             // refused.
             Err(rustls::Error::InvalidCertificate(CertificateError::Other(_)))
-                if self.named.iter().any(|named| named == certificate) =>
+                if self.trusted.iter().any(|trusted| trusted == certificate) =>
             {
                 verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
                 Ok(ServerCertVerified::assertion())
@@ -311,10 +314,7 @@ pub fn advice(cause: &str) -> Option<&'static str> {
             "specify the CA that signed the server certificate with --ca FILE or SKEIN_CA",
         ),
         // A certificate that signed itself, as `openssl req -x509` makes them.
-        (
-            "CaUsedAsEndEntity",
-            "to trust the server certificate, specify it with --ca FILE or SKEIN_CA",
-        ),
+        (CA_AS_SERVER, "to trust the server certificate, specify it with --ca FILE or SKEIN_CA"),
         ("not valid for name", "use a host name that matches the server certificate"),
         ("NotValidForName", "use a host name that matches the server certificate"),
         ("InvalidContentType", "the server does not appear to use TLS: use http://"),
@@ -334,7 +334,7 @@ pub fn innermost(error: &dyn std::error::Error) -> String {
     while let Some(deeper) = cause.source() {
         cause = deeper;
     }
-    cause.to_string()
+    cause.to_string().replace("Other(OtherError(CaUsedAsEndEntity))", CA_AS_SERVER)
 }
 
 /// Returns `url` without the name and password that it may have, so that it can be shown.

@@ -7,6 +7,7 @@
 //! | [`http`], [`otlp`], [`access`], [`server`] | how commands reach a server |
 //! | `storage` | how commands read the store without a server |
 //! | [`service_environment`] | gives them the variables of the packaged service |
+//! | [`store_errors`] | explains the error responses of object stores |
 //! | [`files`] | reads files of traces |
 //! | [`output`], [`table`] | prints results |
 //! | `advice`, `shell` | the server's advice on empty answers; commands that can be pasted |
@@ -41,6 +42,7 @@ pub mod service_environment;
 mod shell;
 pub mod sql;
 mod storage;
+pub mod store_errors;
 pub mod trace;
 pub mod verify;
 

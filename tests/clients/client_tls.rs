@@ -153,6 +153,8 @@ mod system {
         let [secure, plain, other] =
             [&secure, &plain, &other].map(|words| words.lines().collect::<Vec<_>>());
         fail(&secure, &[], "certificate, specify it with --ca FILE or SKEIN_CA");
+        fail(&secure, &[], "it is self-signed");
+        fail(&secure, &[("SSL_CERT_FILE", &ca)], "it is self-signed");
         fail(&plain, &[], "this port requires TLS; use https://");
         fail(&other, &[], "does not appear to use TLS");
         // If a client speaks TLS to a port without TLS, most clients only report an unreadable answer.
@@ -162,6 +164,7 @@ mod system {
         });
         assert_eq!(succeed(&[secure.as_slice(), &["--ca", own_text]].concat(), &[]), "n\n47\n");
         assert_eq!(succeed(&secure, &[("SKEIN_CA", &own)]), "n\n47\n");
+        assert_eq!(succeed(&secure, &[("SSL_CERT_FILE", &own)]), "n\n47\n");
         let health = format!("-health.url={url}/ready");
         assert!(succeed(&["-health", &health], &[("SKEIN_CA", &own)]).contains("is ready"));
 

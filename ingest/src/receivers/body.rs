@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use skein_base::error::{Error, Result};
 use tokio::sync::Semaphore;
 
-use super::{Receiver, encoding, endpoints::drain};
+use super::{Receiver, encoding, endpoints::drain, size_limit::report_body};
 use crate::{budget::Claim, distributor::no_memory};
 
 /// One turn per processor to decode a large body. Its decompressed bytes are counted only
@@ -55,7 +55,7 @@ impl Compressed {
                 .map_err(|error| Error::invalid("reading the request body").with_source(error))?;
             let Ok(piece) = frame.into_data() else { continue };
             if claim.bytes() + piece.len() as u64 > bytes_max as u64 {
-                return Err(Error::invalid(encoding::TOO_LARGE));
+                return Err(report_body(Error::invalid(encoding::TOO_LARGE), bytes_max));
             }
             if !claim.try_grow(piece.len() as u64) {
                 drop((claim, bytes, piece));
@@ -78,6 +78,7 @@ impl Compressed {
     /// Returns the decompressed bytes, at most `bytes_max`. Errors: `Invalid`.
     pub(super) fn inflate(self, bytes_max: usize) -> Result<Bytes> {
         encoding::inflate(&self.encoding, self.bytes, bytes_max)
+            .map_err(|error| report_body(error, bytes_max))
     }
 
     /// Works like [`Self::inflate`], but the first bytes decide whether the body is gzip. Some
@@ -90,6 +91,7 @@ impl Compressed {
             encoding => encoding,
         };
         encoding::inflate(encoding, self.bytes, bytes_max)
+            .map_err(|error| report_body(error, bytes_max))
     }
 
     /// Runs `work` on the body, on another thread if the body is large. Errors: those of `work`;

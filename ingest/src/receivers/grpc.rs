@@ -19,7 +19,7 @@ use tonic::{
     server::{Grpc, UnaryService},
 };
 
-use super::{encoding, endpoints, raw_codec::RawCodec, status};
+use super::{encoding, endpoints, raw_codec::RawCodec, size_limit, status};
 
 /// The header that names the compression of a message.
 pub(super) const ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-encoding");
@@ -83,7 +83,9 @@ pub(super) async fn unary<S: UnaryService<Bytes, Response = Bytes>>(
             }
         }
     };
-    let mut response = too_large_is_exhausted(response, message_bytes_max);
+    let mut response = Status::from_header_map(response.headers())
+        .and_then(|status| size_limit::replace_status(&status, message_bytes_max))
+        .map_or(response, Status::into_http);
     response.headers_mut().insert(ACCEPT_ENCODING, ACCEPTED_ENCODINGS);
     response
 }
@@ -124,7 +126,7 @@ async fn inflated(
         .await
         .map_err(|error| {
             if error.is::<LengthLimitError>() {
-                too_large(message_bytes_max)
+                size_limit::reject_message(None, message_bytes_max)
             } else {
                 Status::from_error(error)
             }
@@ -138,7 +140,7 @@ async fn inflated(
                 encoding::inflate(encoding, frame.slice(FRAME_HEAD_BYTES..), message_bytes_max)
                     .map_err(|error: Error| {
                         if error.message() == encoding::TOO_LARGE {
-                            too_large(message_bytes_max)
+                            size_limit::reject_message(None, message_bytes_max)
                         } else {
                             status::grpc(&error.into())
                         }
@@ -151,21 +153,4 @@ async fn inflated(
     };
     let frames = [head, message].map(|bytes| Ok::<_, Infallible>(Frame::data(bytes)));
     Ok(http::Request::from_parts(parts, Body::new(StreamBody::new(stream::iter(frames)))))
-}
-
-/// Refuses a message above the limit.
-pub(super) fn too_large(message_bytes_max: usize) -> Status {
-    Status::resource_exhausted(format!(
-        "grpc: received message larger than max ({message_bytes_max} bytes)"
-    ))
-}
-
-/// Replaces the status for a message above the limit. Tonic returns `OutOfRange`, and OTLP clients
-/// would repeat such a request for ever. Other gRPC servers return `ResourceExhausted`.
-fn too_large_is_exhausted(
-    response: http::Response<Body>,
-    message_bytes_max: usize,
-) -> http::Response<Body> {
-    let out_of_range = response.headers().get("grpc-status").is_some_and(|code| code == "11");
-    if out_of_range { too_large(message_bytes_max).into_http() } else { response }
 }

@@ -18,6 +18,7 @@
 //! | `grpc_body` | counts the memory of gRPC messages while they arrive |
 //! | `body`, `plain` | reads bodies of HTTP requests; writes answers in plain text |
 //! | [`encoding`] | decompresses requests, up to a size limit |
+//! | `size_limit` | reports requests above that limit |
 //! | [`cors`] | which web pages may send traces |
 //! | [`endpoints`] | tells clients the right port and path if they used a wrong one |
 //! | `accepted` | writes the answer to an accepted request, with the number of rejected spans |
@@ -44,6 +45,7 @@ pub mod otlp_http;
 mod plain;
 pub mod raw_codec;
 mod serving;
+mod size_limit;
 pub mod status;
 pub mod tables;
 pub mod tenant;

@@ -36,7 +36,7 @@ use super::{
     grpc_body::counted,
     plain,
     serving::{self, Port},
-    status,
+    size_limit, status,
 };
 use crate::{
     distributor::Source,
@@ -225,7 +225,10 @@ impl OpenCensus {
                     storing.push(stored.map(move |result| Event::Stored(bytes, result.err())));
                 }
                 Event::Read(Ok(None)) => is_open = false,
-                Event::Read(Err(status)) => failure = Some(status),
+                Event::Read(Err(status)) => {
+                    failure = size_limit::replace_status(&status, self.message_bytes_max)
+                        .or(Some(status));
+                }
                 Event::Stored(bytes, refusal) => {
                     storing_bytes -= bytes;
                     let Some(refusal) = refusal else { continue };

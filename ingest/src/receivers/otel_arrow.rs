@@ -36,7 +36,9 @@ use tonic::{
     Code, Request, Response, Status, Streaming, body::Body, codegen::http, server::StreamingService,
 };
 
-use super::{NO_METRICS, Receiver, Refusal, grpc, serving, span_metrics, status, tenant};
+use super::{
+    NO_METRICS, Receiver, Refusal, grpc, serving, size_limit, span_metrics, status, tenant,
+};
 use crate::{
     distributor::Source,
     otel_arrow::{
@@ -191,9 +193,8 @@ impl Session {
                 Err(status::grpc(&Error::unavailable("the server is stopping").into()))
             }
         };
-        let message = message.map_err(|status| match status.code() {
-            Code::OutOfRange => grpc::too_large(self.service.message_bytes_max),
-            _ => status,
+        let message = message.map_err(|status| {
+            size_limit::replace_status(&status, self.service.message_bytes_max).unwrap_or(status)
         });
         let batch = message.and_then(|message| match message {
             Some(message) => BatchArrowRecords::decode(message).map(Some).map_err(|error| {

@@ -13,6 +13,7 @@ use prometheus::Registry;
 use serde::Serialize;
 use serde_yaml_ng::{Mapping, Value};
 use skein_base::{
+    clock::format_duration,
     error::{Error, Result},
     metrics::Register,
     tenant::TenantId,
@@ -318,7 +319,7 @@ impl Operations for Process {
     }
 
     fn limits_yaml(&self, tenant: &TenantId) -> String {
-        yaml(&self.shared.overrides.limits(tenant))
+        annotated_yaml(&self.shared.overrides.limits(tenant), &self.shared.settings)
     }
 }
 
@@ -333,6 +334,55 @@ struct RuntimeConfig {
 
 fn yaml(value: &impl Serialize) -> String {
     serde_yaml_ng::to_string(value).unwrap_or_else(|error| format!("# {error}\n"))
+}
+
+/// Returns `limits` with a comment beside each zero that stands for another value. The zeros stay,
+/// because programs read them as "not overridden".
+fn annotated_yaml(limits: &LimitsSection, settings: &Settings) -> String {
+    let (compaction, frontend) = (&settings.compactor.compaction, &settings.query_frontend);
+    let generator = &settings.metrics_generator;
+    let inherited = |line: &str| {
+        let (value, source) = match line.strip_prefix("  ")?.strip_suffix(": 0s")? {
+            "block_retention" => {
+                (compaction.block_retention, "compactor.compaction.block_retention")
+            }
+            "compaction_window" => {
+                (compaction.compaction_window, "compactor.compaction.compaction_window")
+            }
+            "max_search_duration" => {
+                (frontend.search.max_duration, "query_frontend.search.max_duration")
+            }
+            "max_metrics_duration" => {
+                (frontend.metrics.max_duration, "query_frontend.metrics.max_duration")
+            }
+            "collection_interval" => (
+                generator.registry.collection_interval,
+                "metrics_generator.registry.collection_interval",
+            ),
+            "ingestion_time_range_slack" => (
+                generator.metrics_ingestion_time_range_slack,
+                "metrics_generator.metrics_ingestion_time_range_slack",
+            ),
+            _ => return None,
+        };
+        (!value.is_zero()).then(|| format!("{}, from {source}", format_duration(value)))
+    };
+    let mut text = String::new();
+    for line in yaml(limits).lines() {
+        let effective = if line == "  burst_size_bytes: 0" && limits.ingestion.rate_limit_bytes > 0
+        {
+            Some(limits.ingestion_limits().burst_size_bytes.to_string())
+        } else {
+            inherited(line)
+        };
+        text.push_str(line);
+        if let Some(effective) = effective {
+            text.push_str(" # effective ");
+            text.push_str(&effective);
+        }
+        text.push('\n');
+    }
+    text
 }
 
 /// Returns the keys of `value` that differ from those of `default`.
