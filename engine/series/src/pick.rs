@@ -40,7 +40,9 @@ fn truncated(value: &Value) -> Value {
         Value::String(text) if text.len() > LABEL_BYTES_MAX => {
             Value::from(&*format!("{}…", &text[..text.floor_char_boundary(LABEL_BYTES_MAX)]))
         }
-        Value::Array(values) => Value::Array(values.iter().map(truncated).collect()),
+        Value::Array(values) => {
+            Value::Array(values.iter().map(truncated).collect::<Vec<_>>().into())
+        }
         other => other.clone(),
     }
 }

@@ -69,7 +69,7 @@ use datafusion::{
 use futures::{TryStreamExt, future::BoxFuture};
 use object_store::ObjectStore;
 use prometheus::Registry;
-use skein_base::{error::Result, memory::Reservation, tenant::TenantId, time::Window};
+use skein_base::{error::Result, memory::Reservation, tenant::TenantId};
 use skein_catalog::Catalog;
 use skein_plan::run_search::note_oversized;
 use skein_query::{

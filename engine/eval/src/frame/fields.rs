@@ -126,7 +126,7 @@ impl Frame {
     }
 
     /// Returns the keys of the attributes that events of `rows` have, and the keys of those that
-    /// links of `rows` have. All columns of events, and the links, must be loaded. Errors:
+    /// links of `rows` have. Only the loaded columns of events count. The links must be loaded. Errors:
     /// `Internal` if they are not, `Data`.
     pub fn nested_keys(&self, rows: &BooleanBuffer) -> Result<[BTreeSet<Box<str>>; 2]> {
         let [mut of_events, mut of_links] = [BTreeSet::new(), BTreeSet::new()];

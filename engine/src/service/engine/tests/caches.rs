@@ -166,7 +166,10 @@ async fn flushed_spans_stay_only_for_the_plans_of_other_processes() {
         let settings = EngineSettings { memory_source_bytes, ..EngineSettings::default() };
         let engine = Observed::new(&world, settings).engine;
         let chunk = Arc::downgrade(&world.live.live(&tenant)[0].set.chunks[0]);
-        engine.sources(&tenant, None).await.unwrap();
+        engine
+            .sources_for(&tenant, vec![BlockNeed::around(None)], Evaluated::Traces)
+            .await
+            .unwrap();
         if is_listed {
             engine.list_live(&tenant);
         }

@@ -97,7 +97,10 @@ const MEMORY: usize = 96 << 20;
 
 /// Returns the traces of each merge batch, and how many row groups all batches read.
 async fn batches(engine: &Engine) -> (BTreeSet<Vec<u128>>, usize) {
-    let set = engine.sources(&TenantId::single(), None).await.unwrap();
+    let set = engine
+        .sources_for(&TenantId::single(), vec![BlockNeed::around(None)], Evaluated::Traces)
+        .await
+        .unwrap();
     let split = set.split_traces().await.unwrap();
     let all = split.batches(
         &Vec::from_iter(0..split.ids().len()),
