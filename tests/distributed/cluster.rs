@@ -96,6 +96,7 @@ use skein_spans::{
 };
 use skein_store::{MeteredStore, StoreMetrics};
 use skein_testkit::{
+    effort::in_turns,
     faults::{FaultyStore, Request},
     otlp::attribute,
     sources::TestLive,
@@ -550,10 +551,9 @@ async fn a_cluster_answers_as_one_process_does() {
     let (cluster, one) =
         (TestCluster::start(live(), blocks()).await, one_process(live(), blocks()).await);
     let mut answered = 0;
-    for query in QUERIES {
-        for (limit, window) in
-            [(1000, None), (3, None), (1000, Some((1100, 1300))), (7, Some((1205, 1205)))]
-        {
+    let narrowed = [(3, None), (1000, Some((1100, 1300))), (7, Some((1205, 1205)))];
+    for (turn, query) in QUERIES.into_iter().enumerate() {
+        for (limit, window) in [(1000, None)].into_iter().chain(in_turns(narrowed, turn, 3)) {
             let (ours, expected) = (
                 search(&*cluster, query, limit, window).await,
                 search(&one, query, limit, window).await,

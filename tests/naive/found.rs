@@ -5,7 +5,7 @@ use skein_traceql::{QueryBody, parse};
 
 use super::{
     Case, ask,
-    engines::engines,
+    engines::{Engines, engines},
     model::{Attributes, Event, Link, Span, Value},
     traces::{BASE_SECONDS, Dataset},
 };
@@ -46,39 +46,55 @@ pub fn attribute(key: &str, value: Value) -> (String, Value) {
     (key.to_owned(), value)
 }
 
-/// Checks that every engine answers `query` right. `matched` has the expected number of spans of
-/// each spanset, newest trace first.
-#[track_caller]
-fn check(spans: &[(Span, u8)], query: &str, matched: &[u32]) {
-    let QueryBody::Search(pipeline) = parse(query).unwrap().body else {
-        panic!("no search: {query}")
-    };
-    let world = Dataset { spans: spans.to_vec() };
-    let engines = wait(engines(&world));
-    for spans_per_spanset in [1, 100] {
-        let case = Case {
-            longest_first: false,
-            world: world.clone(),
-            query: pipeline.clone(),
-            spelling: 0,
-            limit: 20,
-            spans_per_spanset,
-            window: None,
+/// Spans, and all engines over them. Starting the engines costs more than a query.
+struct Stored {
+    world: Dataset,
+    engines: Engines,
+}
+
+impl Stored {
+    fn of(spans: &[(Span, u8)]) -> Self {
+        let world = Dataset { spans: spans.to_vec() };
+        Self { engines: wait(engines(&world)), world }
+    }
+
+    /// Checks that every engine answers `query` right. `matched` has the expected number of spans of
+    /// each spanset, newest trace first.
+    #[track_caller]
+    fn check(&self, query: &str, matched: &[u32]) {
+        let QueryBody::Search(pipeline) = parse(query).unwrap().body else {
+            panic!("no search: {query}")
         };
-        let expected = case.expected();
-        assert_eq!(
-            expected.answer().iter().flat_map(|trace| trace.matched()).collect::<Vec<_>>(),
-            matched,
-            "{query}"
-        );
-        for (name, engine) in &engines {
-            let outcome = ask(engine, case.request());
-            assert!(
-                expected.allows(&outcome),
-                "{name}: {query}\nexpected:\n{expected}answered:\n{outcome}"
+        for spans_per_spanset in [1, 100] {
+            let case = Case {
+                longest_first: false,
+                world: self.world.clone(),
+                query: pipeline.clone(),
+                spelling: 0,
+                limit: 20,
+                spans_per_spanset,
+                window: None,
+            };
+            let expected = case.expected();
+            assert_eq!(
+                expected.answer().iter().flat_map(|trace| trace.matched()).collect::<Vec<_>>(),
+                matched,
+                "{query}"
             );
+            for (name, engine) in &self.engines {
+                let outcome = ask(engine, case.request());
+                assert!(
+                    expected.allows(&outcome),
+                    "{name}: {query}\nexpected:\n{expected}answered:\n{outcome}"
+                );
+            }
         }
     }
+}
+
+#[track_caller]
+fn check(spans: &[(Span, u8)], query: &str, matched: &[u32]) {
+    Stored::of(spans).check(query, matched);
 }
 
 #[test]
@@ -94,10 +110,11 @@ fn values_of_expressions_over_events_come_from_the_events_of_the_span() {
         (span(2, Vec::new()), LIVE),
         (span(3, Vec::new()), BLOCK),
     ];
-    check(&spans, "{ } | by(event.flag = true)", &[1, 2]);
-    check(&spans, "{ } | max(event.n + 1) = 4", &[3]);
-    check(&spans, "{ event.n != nil } | max(event.n + 1) = 4", &[1]);
-    check(&spans, "{ } | by(event:name !~ `x`)", &[1, 2]);
+    let stored = Stored::of(&spans);
+    stored.check("{ } | by(event.flag = true)", &[1, 2]);
+    stored.check("{ } | max(event.n + 1) = 4", &[3]);
+    stored.check("{ event.n != nil } | max(event.n + 1) = 4", &[1]);
+    stored.check("{ } | by(event:name !~ `x`)", &[1, 2]);
 }
 
 #[test]
@@ -117,9 +134,10 @@ fn events_lack_a_key_that_no_event_has() {
         (span(2, Vec::new()), BLOCK),
         (with_event(3, Vec::new()), OTHER_BLOCK),
     ];
-    check(&spans, "{ event.k = nil }", &[2]);
-    check(&spans, "{ event.k = 1 }", &[]);
-    check(&spans, "{ event.k != 1 || event:name = `e` }", &[2]);
+    let stored = Stored::of(&spans);
+    stored.check("{ event.k = nil }", &[2]);
+    stored.check("{ event.k = 1 }", &[]);
+    stored.check("{ event.k != 1 || event:name = `e` }", &[2]);
 }
 
 #[test]
@@ -145,10 +163,11 @@ fn a_span_that_ends_before_it_starts_takes_no_time() {
         (Span { end: 0, ..span(2, Vec::new()) }, LIVE),
         (Span { end: START + 5, ..span(3, Vec::new()) }, OTHER_BLOCK),
     ];
-    check(&spans, "{ }", &[3]);
-    check(&spans, "{ duration < 1s || duration > 1s }", &[1]);
-    check(&spans, "{ } | avg(duration) = 5ns", &[3]);
-    check(&spans, "{ } | by(duration)", &[2, 1]);
+    let stored = Stored::of(&spans);
+    stored.check("{ }", &[3]);
+    stored.check("{ duration < 1s || duration > 1s }", &[1]);
+    stored.check("{ } | avg(duration) = 5ns", &[3]);
+    stored.check("{ } | by(duration)", &[2, 1]);
 }
 
 #[test]
@@ -173,14 +192,15 @@ fn missing_values_make_no_query_fail() {
             OTHER_BLOCK,
         ),
     ];
-    check(&spans, "{ -span.n * 2 < -200 }", &[1]);
-    check(&spans, "{ span.n + 1 = span.m + 1 }", &[]);
-    check(&spans, "{ !span.n || !span.s || -span.s = 1 }", &[]);
-    check(&spans, "{ 1 / span.zero = 1 || 1 % span.zero != 1 }", &[]);
-    check(&spans, "{ } | max(span.n * 2) = 400", &[3]);
-    check(&spans, "{ } | avg(span.n + 0) = 200", &[3]);
-    check(&spans, "({ } | by(span.n)) >> ({ })", &[]);
-    check(&spans, "({ } | by(span.n)) ~ ({ })", &[3]);
+    let stored = Stored::of(&spans);
+    stored.check("{ -span.n * 2 < -200 }", &[1]);
+    stored.check("{ span.n + 1 = span.m + 1 }", &[]);
+    stored.check("{ !span.n || !span.s || -span.s = 1 }", &[]);
+    stored.check("{ 1 / span.zero = 1 || 1 % span.zero != 1 }", &[]);
+    stored.check("{ } | max(span.n * 2) = 400", &[3]);
+    stored.check("{ } | avg(span.n + 0) = 200", &[3]);
+    stored.check("({ } | by(span.n)) >> ({ })", &[]);
+    stored.check("({ } | by(span.n)) ~ ({ })", &[3]);
 }
 
 #[test]
@@ -190,6 +210,7 @@ fn ids_are_found_in_every_spelling() {
         (Span { parent: Some(0xef3), links: vec![link], ..span(0xa, Vec::new()) }, LIVE),
         (span(0xb, Vec::new()), BLOCK),
     ];
+    let stored = Stored::of(&spans);
     for query in [
         "trace:id = `00ABC`",
         "trace:id =~ `x|0ABC`",
@@ -197,7 +218,7 @@ fn ids_are_found_in_every_spelling() {
         "span:id != `000A` || span:id !~ `B`",
         "(trace:id = `0ABC`) = true",
     ] {
-        check(&spans, &format!("{{ {query} }}"), &[2]);
+        stored.check(&format!("{{ {query} }}"), &[2]);
     }
     for query in [
         "span:id != `000B`",
@@ -208,7 +229,7 @@ fn ids_are_found_in_every_spelling() {
         "link:spanID = `CD2`",
         "link:spanID !~ `CD3` && link:spanID =~ `.*CD2`",
     ] {
-        check(&spans, &format!("{{ {query} }}"), &[1]);
+        stored.check(&format!("{{ {query} }}"), &[1]);
     }
     let referring = [(span(0xa, vec![attribute("ref", Value::Text("00ABC".to_owned()))]), LIVE)];
     check(&referring, "{ trace:id = span.ref }", &[1]);
@@ -221,6 +242,7 @@ fn of_a_list_the_element_that_fits_is_shown() {
         (span(1, vec![attribute("list", list())]), LIVE),
         (with_event(2, vec![attribute("list", list())]), BLOCK),
     ];
+    let stored = Stored::of(&spans);
     for query in [
         "span.list = `b`",
         "span.list =~ `b|c`",
@@ -229,9 +251,9 @@ fn of_a_list_the_element_that_fits_is_shown() {
         "`b` < span.list",
         "event.list = `c`",
     ] {
-        check(&spans, &format!("{{ {query} }}"), &[1]);
+        stored.check(&format!("{{ {query} }}"), &[1]);
     }
-    check(&spans, "{ span.list = `b` } | select(span.list)", &[1]);
+    stored.check("{ span.list = `b` } | select(span.list)", &[1]);
 }
 
 #[test]
@@ -246,12 +268,13 @@ fn every_visible_value_of_a_key_is_found() {
         (span(3, vec![attribute("a", Value::Int(3)), attribute("a", list())]), OTHER_BLOCK),
         (with_event(4, vec![attribute("a", list()), attribute("a", Value::Int(3))]), BLOCK),
     ];
-    check(&spans, "{ span.a = 2 }", &[2]);
-    check(&spans, "{ span.a = 3 }", &[3]);
-    check(&spans, "{ event.a = 3 }", &[1]);
-    check(&spans, "{ span.a != 3 }", &[2]);
-    check(&spans, "{ } | by(span.a)", &[1, 2, 1]);
-    check(&spans, "{ } | select(span.a, event.a)", &[4]);
+    let stored = Stored::of(&spans);
+    stored.check("{ span.a = 2 }", &[2]);
+    stored.check("{ span.a = 3 }", &[3]);
+    stored.check("{ event.a = 3 }", &[1]);
+    stored.check("{ span.a != 3 }", &[2]);
+    stored.check("{ } | by(span.a)", &[1, 2, 1]);
+    stored.check("{ } | select(span.a, event.a)", &[4]);
 }
 
 #[test]
@@ -264,8 +287,9 @@ fn a_span_in_two_sources_with_different_columns_counts_once() {
         with_event(22, vec![attribute("a", Value::Int(1)), attribute("b", Value::Int(1))]),
         LIVE | BLOCK | OTHER_BLOCK,
     ));
-    check(&spans, "{ }", &[22]);
-    check(&spans, "{ span.a = 1 || event.a = 1 }", &[2]);
+    let stored = Stored::of(&spans);
+    stored.check("{ }", &[22]);
+    stored.check("{ span.a = 1 || event.a = 1 }", &[2]);
 }
 
 #[test]
@@ -276,10 +300,11 @@ fn spans_of_one_start_and_id_have_an_order_of_their_own() {
         (Span { end: START + 1, ..span(1, Vec::new()) }, LIVE | OTHER_BLOCK),
         (Span { parent: Some(1), ..span(2, Vec::new()) }, OTHER_BLOCK),
     ];
-    check(&spans, "{ } | select(.a)", &[4]);
-    check(&spans, "{ } > { }", &[1]);
-    check(&spans, "{ span.a = `a` } > { }", &[1]);
-    check(&spans, "{ span.a = `b` } > { }", &[]);
+    let stored = Stored::of(&spans);
+    stored.check("{ } | select(.a)", &[4]);
+    stored.check("{ } > { }", &[1]);
+    stored.check("{ span.a = `a` } > { }", &[1]);
+    stored.check("{ span.a = `b` } > { }", &[]);
 }
 
 #[test]
@@ -288,8 +313,9 @@ fn an_average_does_not_overflow_and_an_aggregate_is_a_number() {
         (span(1, vec![attribute("n", Value::Int(i64::MAX))]), LIVE),
         (span(2, vec![attribute("n", Value::Int(i64::MAX))]), BLOCK),
     ];
-    check(&spans, "{ } | avg(span.n) > 1", &[2]);
-    check(&spans, "{ } | sum(span.n) = -2", &[2]);
+    let stored = Stored::of(&spans);
+    stored.check("{ } | avg(span.n) > 1", &[2]);
+    stored.check("{ } | sum(span.n) = -2", &[2]);
     let list = Value::Array(vec![Value::Int(1), Value::Int(2)]);
     check(&[(span(1, vec![attribute("n", list)]), LIVE)], "{ } | sum(span.n) = 1", &[]);
 }
@@ -332,6 +358,7 @@ fn the_index_of_substrings_and_links_keeps_a_trace_that_is_split_over_blocks() {
     ];
     let query = "{ event.exception.message =~ `(?i).*(timeout|deadlock)` } \
         && { statusMessage =~ `status 50.` && link:traceID = `0AB1` && .db.statement =~ `UPDATE.*` }";
-    check(&spans, query, &[2]);
-    check(&spans, "{ statusMessage =~ `absent` } || { link:traceID = `ab1` }", &[1]);
+    let stored = Stored::of(&spans);
+    stored.check(query, &[2]);
+    stored.check("{ statusMessage =~ `absent` } || { link:traceID = `ab1` }", &[1]);
 }

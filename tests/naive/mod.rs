@@ -64,7 +64,7 @@ use skein_query::{
     MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
     TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult, progress::Progress,
 };
-use skein_testkit::effort::{sample_or_all, scaled};
+use skein_testkit::effort::{in_turns, sample_or_all, scaled};
 use skein_traceql::{Pipeline, parse};
 use traces::{BASE_SECONDS, Dataset, once_in};
 
@@ -252,12 +252,13 @@ fn run<Q: Question>(
         let mut random = StdRng::seed_from_u64(own_seed);
         let world = change(Dataset::random(&mut random));
         let engines = engines_of(&world);
-        for _ in 0..QUERIES_PER_WORLD {
+        for turn in 0..QUERIES_PER_WORLD {
             let question = Q::random(&mut random, &world);
             if let Some(misread) = question.misread() {
                 return Err(format!("SKEIN_TEST_SEED={own_seed}\n{misread}"));
             }
-            if question.disagrees(&engines) {
+            let asked: Engines = in_turns(&engines, turn, engines.len().min(2)).cloned().collect();
+            if question.disagrees(&asked) {
                 let smallest = shrink::shrink(question, |question| {
                     question.disagrees(&engines_of(question.world()))
                 });
@@ -281,7 +282,7 @@ fn stride() -> usize {
     sample_or_all(6, 1)
 }
 
-/// Asks all engines `count` questions, times the multiplier.
+/// Asks the engines `count` questions, times the multiplier.
 fn run_scaled<Q: Question>(test: &str, count: usize) -> Seen {
     let seen = run::<Q>(harness::seed(test), scaled(count), identity, |world| wait(engines(world)))
         .unwrap_or_else(|report| panic!("{report}"));

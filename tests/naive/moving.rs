@@ -11,10 +11,13 @@ use object_store::{
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use skein_base::tenant::TenantId;
-use skein_engine::service::engine::{Engine, EngineSettings};
+use skein_engine::service::{
+    SqlService,
+    engine::{Engine, EngineSettings},
+};
 use skein_spans::{BlockId, set::SpanSet};
 use skein_testkit::{
-    effort::{sample_or_all, scaled},
+    effort::{in_turns, sample_or_all, scaled, turn_of},
     sources::{TestLive, head_block},
 };
 
@@ -106,8 +109,11 @@ impl Examiner {
         (0..sample_or_all(1, 3)).for_each(|_| self.ask_each(when, world));
         let what = format!("SKEIN_TEST_SEED={}, {when}\n{world}", self.seed);
         let traces = structure::traces(world.all());
-        wait(tables::check(&what, &*self.tenant.engine, &traces));
-        wait(tables::check(&format!("cluster, {what}"), self.tenant.cluster.sql(), &traces));
+        let engines: [(&str, &dyn SqlService); 2] =
+            [("one process", &*self.tenant.engine), ("cluster", self.tenant.cluster.sql())];
+        for (name, engine) in in_turns(engines, turn_of(when), 2) {
+            wait(tables::check(&format!("{name}, {what}"), engine, &traces));
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use rand::{SeedableRng, rngs::StdRng};
 use skein_base::{error::ErrorKind, tenant::TenantId};
 use skein_engine::{service::SqlService, sql::SqlLimits};
 use skein_spans::schema::ColumnPolicy;
-use skein_testkit::effort::sample_or_all;
+use skein_testkit::effort::{in_turns, sample_or_all};
 
 use super::{
     engines::{engine_of, local_engines, spans},
@@ -55,9 +55,9 @@ fn check_pairs(node: &str, pairs: &[[String; 2]]) {
         let ask = |statement: &str| wait(rows(&*engines[0].1, statement));
         let has_node =
             |statement: &str| ask(&format!("EXPLAIN {statement}")).concat().concat().contains(node);
-        for [rewritten, plain] in pairs {
+        for (turn, [rewritten, plain]) in pairs.iter().enumerate() {
             assert_eq!((has_node(rewritten), has_node(plain)), (true, false), "{rewritten}");
-            for (name, engine) in &engines {
+            for (name, engine) in in_turns(&engines, turn, 3) {
                 let expected = wait(rows(&**engine, plain));
                 assert_rows(name, rewritten, &wait(rows(&**engine, rewritten)), expected);
             }

@@ -16,7 +16,7 @@ use skein_base::tenant::TenantId;
 use skein_engine::service::{SqlService, engine::Engine};
 use skein_proto::otlp::common::v1::any_value;
 use skein_spans::builder::SpanBuilder;
-use skein_testkit::effort::sample_or_all;
+use skein_testkit::effort::{in_turns, sample_or_all};
 
 use super::{
     engines::{cluster_with_blocks, engine_of, local_engines},
@@ -420,8 +420,8 @@ fn tables_of_random_traces_are_as_defined() {
             .count();
         edges_seen += edges(&traces).len();
         // In a short run, the local engines take turns.
-        let engines = wait(local_engines(&world)).into_iter();
-        for (name, engine) in engines.skip(own_seed as usize % stride()).step_by(stride()) {
+        let engines = wait(local_engines(&world));
+        for (name, engine) in in_turns(engines, own_seed as usize, stride()) {
             wait(check(&format!("SKEIN_TEST_SEED={own_seed} {name}\n{world}"), &*engine, &traces));
         }
         let cluster = wait(cluster_with_blocks(&world));

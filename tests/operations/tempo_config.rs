@@ -80,7 +80,8 @@ impl Started {
     fn get(&self, path: &str) -> String {
         let url = format!("http://{}{path}", self.http);
         wait(async {
-            reqwest::get(url).await.unwrap().error_for_status().unwrap().text().await.unwrap()
+            let response = harness::plain_http().get(url).send().await.unwrap();
+            response.error_for_status().unwrap().text().await.unwrap()
         })
     }
 

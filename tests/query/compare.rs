@@ -27,7 +27,9 @@ use skein_query::{MetricsRequest, QueryService};
 use skein_spans::{
     BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet,
 };
-use skein_testkit::{otlp::attribute, sources::TestLive, world::new_catalog};
+use skein_testkit::{
+    effort::sample_or_all, otlp::attribute, sources::TestLive, world::new_catalog,
+};
 
 use crate::support::harness::{self, wait};
 
@@ -328,7 +330,7 @@ async fn engine_over(
 #[test]
 fn values_are_counted_in_live_spans_and_blocks() {
     let seed = harness::seed("compare");
-    for number in 0..8 {
+    for number in 0..sample_or_all(3, 8) {
         let mut random = StdRng::seed_from_u64(seed.wrapping_add(number));
         // With a single trace, one of two blocks has no spans.
         let end = if number == 0 { 2 } else { random.random_range(2..80) };

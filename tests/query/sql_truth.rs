@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use skein_testkit::effort::{in_turns, turn_of};
 
 use crate::query::conformance::entries;
 use crate::support::harness::{
@@ -29,6 +30,8 @@ struct Asked<'a> {
     client: &'a Client,
     tenant: &'a str,
     figures: Value,
+    /// Selects half of the operations and searches.
+    turn: usize,
     findings: &'a mut Findings,
 }
 
@@ -65,6 +68,10 @@ impl Asked<'_> {
             .iter()
             .map(|(name, count)| (name.clone(), count.as_u64().unwrap()))
             .collect()
+    }
+
+    fn sample_of(&self, key: &str) -> Vec<Value> {
+        in_turns(self.figures[key].as_array().unwrap(), self.turn, 2).cloned().collect()
     }
 
     fn check_totals(&mut self) {
@@ -119,7 +126,7 @@ impl Asked<'_> {
                 Value::Object(wanted.into_iter().collect()),
             );
         }
-        for item in self.figures["operations_top20"].as_array().cloned().unwrap() {
+        for item in self.sample_of("operations_top20") {
             let quoted = |key: &str| item[key].as_str().unwrap().replace('\'', "''");
             self.check_row(
                 &format!(
@@ -217,7 +224,7 @@ impl Asked<'_> {
     }
 
     fn check_searches(&mut self) {
-        for query in self.figures["queries"].as_array().cloned().unwrap() {
+        for query in self.sample_of("queries") {
             let q = query["q"].as_str().unwrap().replace('\'', "''");
             let counted = self.rows(&format!(
                 "SELECT count(*) AS spans, count(DISTINCT trace_id) AS traces FROM traceql('{q}')"
@@ -239,13 +246,13 @@ impl Asked<'_> {
     }
 }
 
-/// Asks for all figures of the truth files of `datasets`.
+/// Asks for the figures of the truth files of `datasets`.
 pub fn check(findings: &mut Findings, client: &Client, phase: &str, datasets: &[&str]) {
     for &tenant in datasets {
         findings.within(format!("{tenant}, {phase}"));
         let text = std::fs::read(tests_dir().join(format!("data/{tenant}.truth.json"))).unwrap();
-        let mut asked =
-            Asked { client, tenant, figures: serde_json::from_slice(&text).unwrap(), findings };
+        let figures = serde_json::from_slice(&text).unwrap();
+        let mut asked = Asked { client, tenant, figures, turn: turn_of(phase), findings };
         asked.check_totals();
         asked.check_groups();
         asked.check_structure();

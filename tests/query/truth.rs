@@ -15,7 +15,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use skein_proto::otlp::trace::v1::{ResourceSpans, Span};
-use skein_testkit::effort::sample_or_all;
+use skein_testkit::effort::{in_turns, sample_or_all, turn_of};
 
 use crate::support::{
     harness::{Client, Findings, Server, Transport, nothing_is_cut, tests_dir, wait},
@@ -367,8 +367,7 @@ fn text<'a>(of: &'a Value, key: &str) -> &'a str {
 /// Asks the figures of one dataset, which lies in the tenant of its name. The name of the phase
 /// chooses the sample of searches.
 pub fn check(findings: &mut Findings, client: &Client, dataset: &str, phase: &str, depth: Depth) {
-    let sample = phase.bytes().map(usize::from).sum::<usize>() % SAMPLES;
-    check_with_sample(findings, client, dataset, phase, depth, sample);
+    check_with_sample(findings, client, dataset, phase, depth, turn_of(phase));
 }
 
 fn check_with_sample(
@@ -380,8 +379,7 @@ fn check_with_sample(
     sample: usize,
 ) {
     let truth = Truth::read(dataset);
-    let (first, stride) = sample_or_all((sample, SAMPLES), (0, 1));
-    let questions = truth.questions(depth).into_iter().skip(first).step_by(stride).collect();
+    let questions = in_turns(truth.questions(depth), sample, SAMPLES).collect();
     findings.within(format!("{phase}, {dataset}"));
     check_questions(findings, client, &truth, questions);
     check_overview(findings, client, &truth);

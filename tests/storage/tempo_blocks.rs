@@ -7,7 +7,7 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::{Command, Output},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -75,16 +75,21 @@ pub fn checked_datasets() -> &'static [&'static str] {
     &DATASETS[..sample_or_all(2, 3)]
 }
 
+fn checked_entries() -> &'static [Value] {
+    static ENTRIES: OnceLock<Vec<Value>> = OnceLock::new();
+    let of_datasets =
+        |entry: &Value| checked_datasets().iter().any(|name| entry["dataset"] == *name);
+    ENTRIES.get_or_init(|| entries().into_iter().filter(of_datasets).collect())
+}
+
 /// Asks everything that is recorded about the datasets.
 pub fn check(findings: &mut Findings, server: &Server, phase: &str, depth: Depth) {
     for dataset in checked_datasets() {
         truth::check(findings, server.client(), dataset, phase, depth);
     }
-    let of_datasets =
-        |entry: &Value| checked_datasets().iter().any(|name| entry["dataset"] == *name);
-    let entries: Vec<Value> = entries().into_iter().filter(of_datasets).collect();
+    let entries = checked_entries();
     assert!(entries.len() > sample_or_all(30, 100), "{} entries", entries.len());
-    conformance::check(findings, phase, server.client(), &entries, Standard::Complete);
+    conformance::check(findings, phase, server.client(), entries, Standard::Complete);
     sql_truth::check(findings, server.client(), phase, checked_datasets());
 }
 

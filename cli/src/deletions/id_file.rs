@@ -418,7 +418,10 @@ impl Json<'_> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use skein_testkit::random::{Random, fuzz_rounds, seed};
+    use skein_testkit::{
+        effort::sample_or_all,
+        random::{Random, fuzz_rounds, seed},
+    };
 
     use super::*;
 
@@ -465,7 +468,7 @@ mod tests {
             ("", "[\"@\"]\n", ""),
             ("", "{\"metrics\": {}, \"traces\": [{\"traceID\": \"@\"}]}\n", ""),
         ];
-        for _ in fuzz_rounds(500) {
+        for _ in fuzz_rounds(sample_or_all(150, 500)) {
             let id = |_| (u128::from(random.bits()) << 56) | (0xa << 100) | 0xb;
             let ids: BTreeSet<u128> = (0..3).map(id).collect();
             let (head, row, foot) = random.pick(&layouts);

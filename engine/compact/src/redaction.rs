@@ -355,8 +355,9 @@ mod tests {
         let pieces = ["a", "red", "]", "[", "ä", " ", "1", REDACTED];
         let patterns =
             ["red", ".", "^.", ".{4}", ".{3}$", r"\]\w", r"\w+", "a.*1", r"(?-u)\xc3", r"\b\w"];
+        let redactions = patterns.map(|it| Redaction::new(&[], Some(it)).unwrap());
         for _ in fuzz_rounds(500) {
-            let redaction = Redaction::new(&[], Some(random.pick(&patterns))).unwrap();
+            let redaction = &redactions[random.index(redactions.len())];
             let mut text = random.list(12, |random| random.pick(&pieces)).concat();
             let before = text.clone();
             redaction.name(&mut text);

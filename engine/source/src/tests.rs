@@ -27,6 +27,7 @@ use skein_spans::{
     set::SpanSet,
 };
 use skein_testkit::{
+    effort::sample_or_all,
     memory::unlimited_pool,
     random::{Random, fuzz_rounds, seed},
 };
@@ -233,7 +234,7 @@ async fn check_reads_of_rows(source: &SourceRef, random: &mut Random) {
 #[tokio::test]
 async fn sent_spans_come_back_from_memory_blocks_and_merged_blocks() {
     let mut random = Random::new(0x5eed);
-    for case in fuzz_rounds(60) {
+    for case in fuzz_rounds(sample_or_all(20, 60)) {
         let requests: Vec<ExportTraceServiceRequest> =
             (0..1 + random.below(3)).map(|_| random_request(&mut random)).collect();
         let sent: Vec<ResourceSpans> =

@@ -158,6 +158,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use proptest::{collection::vec, prelude::*};
     use skein_series::sketch::RELATIVE_ERROR;
+    use skein_testkit::effort::{proptest_cases, sample_or_all};
 
     use super::*;
 
@@ -174,7 +175,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(skein_testkit::effort::proptest_cases(64))]
+        #![proptest_config(proptest_cases(sample_or_all(16, 64)))]
         #[test]
         fn merged_parts_are_the_sketch_of_all(numbers in any_numbers(), length in 1..2000_usize) {
             let mut merged = Sketch::default();

@@ -11,6 +11,7 @@ use skein_proto::otlp::{
     resource::v1::Resource,
     trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span::Link},
 };
+use skein_testkit::effort::sample_or_all;
 
 use super::*;
 use crate::{
@@ -590,7 +591,7 @@ fn each_server_span_is_a_call_unless_a_policy_excludes_either_side() {
     let policies = json!([{ "exclude": { "match_type": "strict", "attributes": hidden } }]);
     let settings = json!({ "service_graphs": { "filter_policies": policies } }).to_string();
     let names = ["a", "b", "hidden"];
-    for round in 0..200 {
+    for round in 0..sample_or_all(40, 200) {
         let (mut payloads, mut expected) = (Vec::new(), std::collections::BTreeMap::new());
         let mut expect = |client: &str, kind: &str, server: &str| {
             let labels = format!(r#"client="{client}",{kind}server="{server}""#);

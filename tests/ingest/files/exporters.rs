@@ -1,6 +1,8 @@
 //! Proves that `skein load` takes the output of console exporters and dumps of Elasticsearch, and
 //! names each part of a span that it leaves out.
 
+use skein_testkit::effort::sample_or_all;
+
 use super::*;
 use crate::ingest::client_libraries::shown_spans;
 
@@ -169,7 +171,7 @@ fn corrupt_output_of_exporters_costs_only_itself() {
         let other = whole.replace("0af76519", "1af76519");
         // One copy for each character, in which this character is missing.
         let mut content = whole;
-        for (at, character) in other.char_indices() {
+        for (at, character) in other.char_indices().step_by(sample_or_all(5, 1)) {
             content.extend([&other[..at], &other[at + character.len_utf8()..], "\n"]);
         }
         let (_, output) = load(&loader, language, &content);

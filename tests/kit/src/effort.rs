@@ -20,6 +20,22 @@ pub fn sample_or_all<T>(sample: T, all: T) -> T {
     if scale() > 1 { all } else { sample }
 }
 
+/// For a test of all combinations, such as each query on each engine. Unless the multiplier is above 1,
+/// it returns one in `stride` of the `cases`, so that `stride` consecutive turns have all of them.
+pub fn in_turns<I: IntoIterator>(
+    cases: I,
+    turn: usize,
+    stride: usize,
+) -> impl Iterator<Item = I::Item> {
+    let stride = sample_or_all(stride, 1);
+    cases.into_iter().skip(turn % stride).step_by(stride)
+}
+
+/// Returns a turn for [`in_turns`], for a phase of a test that has a name but no number.
+pub fn turn_of(phase: &str) -> usize {
+    phase.bytes().map(usize::from).sum()
+}
+
 /// Counts the points at which a test injects a fault, such as the writes of a job. Unless the multiplier
 /// is above 1, it returns the first point and then one in `stride`, with an offset from the test's seed.
 pub fn crash_points(stride: u16) -> impl Iterator<Item = u16> {

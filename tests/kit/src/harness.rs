@@ -226,6 +226,13 @@ pub struct Trace {
     pub resource_spans: Vec<ResourceSpans>,
 }
 
+/// Returns a client for HTTP without TLS. It ignores the proxies of the environment, and does not spend
+/// time on loading the system's certificates.
+pub fn plain_http() -> reqwest::Client {
+    let builder = reqwest::Client::builder().no_proxy().tls_built_in_root_certs(false);
+    builder.timeout(PATIENCE).build().unwrap()
+}
+
 /// A client of one running process.
 #[derive(Clone)]
 pub struct Client {
@@ -237,7 +244,7 @@ pub struct Client {
 impl Client {
     pub fn new(addresses: Addresses) -> Self {
         let _inside = runtime().enter();
-        let http = reqwest::Client::builder().no_proxy().timeout(PATIENCE).build().unwrap();
+        let http = plain_http();
         let otlp =
             Channel::from_shared(format!("http://{}", addresses.otlp_grpc)).unwrap().connect_lazy();
         Self { addresses, http, otlp }

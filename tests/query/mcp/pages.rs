@@ -5,7 +5,7 @@ use skein_proto::otlp::trace::v1::{Span, Status, span::Event};
 
 use super::now_nanos;
 use crate::support::{
-    harness::{Compression, Server, Transport, wait},
+    harness::{Compression, Server, Transport, plain_http, wait},
     otlp,
 };
 
@@ -114,9 +114,8 @@ fn all_warnings_of_a_statement_follow_even_a_truncated_result() {
     let server = serving(&Vec::from_iter((1..=150).map(|id| span(1, id))));
     let query = "SELECT name, 1 / count(*) FROM spans WHERE parent_span_id = '' OR true GROUP BY 1";
     let url = format!("http://{}/api/sql", server.client().addresses.http);
-    let request = async {
-        reqwest::Client::new().post(url).header("X-Scope-OrgID", "shop").body(query).send().await
-    };
+    let request =
+        async { plain_http().post(url).header("X-Scope-OrgID", "shop").body(query).send().await };
     let response = wait(request).unwrap();
     let expected = response.headers().get_all("x-skein-warning").iter().map(|it| it.as_bytes());
     let text = call(&server, "sql-query", &json!({ "query": query }));

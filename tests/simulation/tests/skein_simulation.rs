@@ -60,11 +60,11 @@ fn too_rare(reached: &BTreeMap<Situation, u64>) -> Vec<Situation> {
     SITUATIONS.iter().copied().filter(|it| reached.get(it) < Some(&5)).collect()
 }
 
-/// Runs each seed on a thread of its own.
-fn run_concurrently(seeds: &[u64], days: u64) -> Vec<Result<Report, String>> {
+/// Runs each case on a thread of its own.
+fn concurrently<C: Copy + Send, R: Send>(cases: &[C], run: impl Fn(C) -> R + Sync) -> Vec<R> {
+    let run = &run;
     std::thread::scope(|scope| {
-        let runs = seeds.iter().map(|&seed| Run { seed, days, records_requests: false });
-        let threads: Vec<_> = runs.map(|run| scope.spawn(move || run.run())).collect();
+        let threads: Vec<_> = cases.iter().map(|&case| scope.spawn(move || run(case))).collect();
         threads.into_iter().map(|thread| thread.join().unwrap()).collect()
     })
 }
@@ -80,8 +80,8 @@ fn partitioned_ingesters_lose_nothing_and_only_the_isolated_one_yields() {
 
 #[test]
 fn scripts_keep_to_the_model() {
-    let mut violations = Vec::new();
-    for script in Script::ALL {
+    let play = |script: Script| {
+        let mut violations = Vec::new();
         let wanted = match script {
             Script::ClockJump => Some(Situation::ClockJumpedPastRetention),
             Script::CorruptKeptList => Some(Situation::CorruptKeptListRead),
@@ -103,7 +103,10 @@ fn scripts_keep_to_the_model() {
                 Err(violation) => violations.push(format!("{script:?}, {violation}")),
             }
         }
-    }
+        violations
+    };
+    let batches = Script::ALL.chunks(SEEDS_AT_ONCE).flat_map(|scripts| concurrently(scripts, play));
+    let violations: Vec<String> = batches.flatten().collect();
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
@@ -120,7 +123,8 @@ fn no_violation() {
         if checks_coverage && batch[0] >= count_min && too_rare(&reached).is_empty() {
             break;
         }
-        for (&seed, result) in batch.iter().zip(run_concurrently(batch, days.unwrap_or(0))) {
+        let run = |seed| Run { seed, days: days.unwrap_or(0), records_requests: false }.run();
+        for (&seed, result) in batch.iter().zip(concurrently(batch, run)) {
             match result {
                 Ok(Report { steps, days, request_count, objects_max, reached: own, .. }) => {
                     println!(

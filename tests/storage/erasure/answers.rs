@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::leak::{Leak, SHOP, trace_id};
 use crate::support::{
-    harness::{Client, Findings, PATIENCE, until, wait},
+    harness::{Client, Findings, PATIENCE, plain_http, until, wait},
     otlp,
 };
 
@@ -102,7 +102,7 @@ fn answers(client: &Client, tenant: &str, leak: &Leak) -> Vec<(String, Value)> {
 fn tail(client: &Client, tenant: &str, count: usize) -> Vec<String> {
     let params = [("q", "{ }"), ("columns", "trace_id,span_id,name"), ("lookback", "1h")];
     let url = format!("http://{}/api/tail", client.addresses.http);
-    let request = reqwest::Client::new().get(url).query(&params).header("X-Scope-OrgID", tenant);
+    let request = plain_http().get(url).query(&params).header("X-Scope-OrgID", tenant);
     let mut lines = wait(async {
         let (mut reply, mut text) =
             (request.timeout(PATIENCE).send().await.unwrap(), String::new());

@@ -15,7 +15,11 @@ use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_query::{MetricsRequest, QueryService};
 use skein_source::live::NoLiveSpans;
 use skein_spans::BlockId;
-use skein_testkit::{random::Random, world::new_catalog};
+use skein_testkit::{
+    effort::{crash_points, in_turns},
+    random::Random,
+    world::new_catalog,
+};
 
 use super::{
     aging::{ERRORS, erase, keeping, remove},
@@ -141,7 +145,7 @@ fn any_one_segment_or_the_manifest_may_be_lost_or_corrupt() {
                 cases.push((path.clone(), Damage::Flip(offset + random.below(bytes))));
                 cases.push((path, random.pick(&[Damage::Remove, Damage::Empty])));
             }
-            for (path, how) in cases {
+            for (path, how) in in_turns(cases, merges.into(), 3) {
                 let (world, when) =
                     (first.fork(false), format!("{how:?} {path}, merges: {merges}"));
                 damage(&world, &path, how).await;
@@ -280,7 +284,7 @@ fn a_kill_at_each_write_of_a_repair_keeps_the_counts() {
         let first = archive(true).await;
         remove(&first, "@catalog/roots/").await;
         remove(&first, "@catalog/periods/").await;
-        for writes in 0.. {
+        for writes in crash_points(3).map(i64::from) {
             let world = first.fork(false);
             let (process, store) = world.start_dying(writes);
             process.cycle().await;

@@ -28,7 +28,10 @@ use skein_compact::{
     restore::{Report, Restore, RestoreOptions, Undo},
 };
 use skein_spans::BlockId;
-use skein_testkit::faults::{FaultyStore, LastChange, Request};
+use skein_testkit::{
+    effort::crash_points,
+    faults::{FaultyStore, LastChange, Request},
+};
 
 use super::{
     compactors::{Compactors, MINUTE, Process, Traces, spans, tenant},
@@ -608,7 +611,7 @@ fn a_kill_at_each_write_of_a_cancellation() {
         let (expected, id) = (answers(&first).await, request(&first, mask(), &LISTED).await);
         first.start().cycle().await;
         cancel(&first, id).await;
-        for writes in 0.. {
+        for writes in crash_points(3).map(i64::from) {
             let world = first.fork(false);
             let (process, store) = world.start_dying(writes);
             process.cycle().await;
@@ -632,7 +635,7 @@ fn a_kill_at_each_write_of_a_restore() {
         first.start().pass(10 * MINUTE).await;
         first.own = sampling();
         for (first, backup) in [(first, None), (empty, Some(&backup))] {
-            for writes in 0.. {
+            for writes in crash_points(3).map(i64::from) {
                 let (world, when) = (first.fork(false), format!("killed after {writes} writes"));
                 let store =
                     Arc::new(FaultyStore::failing(world.store.clone(), writes, LastChange::Lost));

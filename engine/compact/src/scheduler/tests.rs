@@ -28,6 +28,7 @@ use skein_catalog::{
 use skein_spans::builder::{SpanBuilder, SpanFields};
 use skein_store::{MeteredStore, StorageSettings, StoreMetrics};
 use skein_testkit::{
+    effort::crash_points,
     faults::{FaultyStore, LastChange},
     world::{World, new_catalog},
 };
@@ -272,10 +273,10 @@ async fn an_idle_cycle_costs_two_listings() {
     assert_eq!(requests(), [before[0], before[1], before[2] + 2]);
 }
 
-/// Lets a process crash after every possible number of changes to the store. After each crash,
+/// Lets a process crash after various numbers of changes to the store. After each crash,
 /// another process must see every span once and must reach the same final state.
 async fn check_crashes(last: LastChange) {
-    for changes in 0.. {
+    for changes in crash_points(4).map(i64::from) {
         let world = Schedulers::new();
         for first in [0, 10, 20] {
             world.ingest(first..first + 10, 1).await;
@@ -317,7 +318,7 @@ async fn a_crash_after_any_change_keeps_every_span_once() {
 /// Works like [`check_crashes`], while a block of Grafana Tempo is rewritten as several parts.
 async fn check_crashes_of_a_rewrite(last: LastChange) {
     const TRACES: u64 = 221;
-    for changes in 0.. {
+    for changes in crash_points(4).map(i64::from) {
         let mut world = Schedulers::new();
         world.settings = CompactionSettings {
             rewrite_tempo_blocks: true,

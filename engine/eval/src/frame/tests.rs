@@ -14,6 +14,7 @@ use skein_spans::{
     value::{Value, key_value},
 };
 use skein_testkit::{
+    effort::sample_or_all,
     memory::unlimited_pool,
     random::{Random, seed},
     world::put_spans,
@@ -143,7 +144,7 @@ async fn filters_and_values_equal_those_of_whole_columns() {
     for (term, rows) in TERMS.iter().zip(&expected) {
         assert!((1..whole.len()).contains(&rows.count_set_bits()), "{term} tells no spans apart");
     }
-    for round in 0..6 * TERMS.len() {
+    for round in 0..sample_or_all(2_usize, 6) * TERMS.len() {
         let chosen = [round % TERMS.len(), random.index(TERMS.len())];
         let chosen = &chosen[..=random.index(2)];
         let shown = [0; 2].map(|_| &terms[random.index(TERMS.len())]);

@@ -9,6 +9,7 @@ use skein_spans::{
     otlp::wire::write_bytes_field,
     payload::{Payload, PayloadPart},
 };
+use skein_testkit::effort::sample_or_all;
 
 use super::*;
 
@@ -154,6 +155,9 @@ fn check_division(request: Vec<u8>, parts: usize, case: &str) -> usize {
 fn parts_have_their_spans_with_resources_and_scopes_as_sent() {
     let mut filled = [0; 5];
     for seed in 1..=2000 {
+        if seed > sample_or_all(400, 2000) && filled[1..].iter().all(|&requests| requests > 50) {
+            break;
+        }
         let mut random = Random::new(seed);
         let request = random_request(&mut random);
         let bytes =
@@ -166,7 +170,7 @@ fn parts_have_their_spans_with_resources_and_scopes_as_sent() {
 
 #[test]
 fn recorded_requests_are_divided() {
-    let stride: usize = skein_testkit::effort::sample_or_all(5, 1);
+    let stride: usize = sample_or_all(5, 1);
     for name in ["cli/src/demo-data/trainticket", "tests/data/shellci", "tests/data/genai"] {
         let path =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(format!("{name}.otlp.zst"));
@@ -276,6 +280,9 @@ fn corrupt_framing_and_wrong_parts_are_errors() {
 fn corrupt_requests_never_panic() {
     let mut refused = 0;
     for seed in 1..=20_000 {
+        if seed > sample_or_all(2_000, 20_000) && refused > 1000 {
+            break;
+        }
         let mut random = Random::new(seed);
         let request = random_request(&mut random);
         let mut corrupt = encoded(&mut random, request);

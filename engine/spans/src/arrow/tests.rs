@@ -25,7 +25,10 @@ use skein_proto::otlp::{
     resource::v1::Resource,
     trace::v1::{ResourceSpans, Span, Status, span},
 };
-use skein_testkit::random::{Random, fuzz_rounds, seed};
+use skein_testkit::{
+    effort::sample_or_all,
+    random::{Random, fuzz_rounds, seed},
+};
 
 use super::{values::Values, *};
 use crate::{
@@ -605,7 +608,7 @@ fn recorded(table: &ArrowSpans) -> (ArrowSpans, usize) {
 #[test]
 fn columns_of_any_type_give_the_same_spans() {
     let mut random = Random::new(0x7ab1e);
-    for case in fuzz_rounds(100) {
+    for case in fuzz_rounds(sample_or_all(30, 100)) {
         let mut builder = SpanBuilder::default();
         let mut all = Vec::new();
         let mut bytes = 0;
@@ -640,7 +643,8 @@ fn columns_of_any_type_give_the_same_spans() {
 #[test]
 fn long_tables_are_appended_in_slices() {
     let mut random = Random::new(0x51ce5);
-    let spans: Vec<Whole> = (0..70_000)
+    // The sample has two slices. The full count also fills a chunk.
+    let spans: Vec<Whole> = (0..sample_or_all(34_000, 70_000))
         .map(|number| match number % 1000 {
             0 => random_span(&mut random, number),
             _ => {
@@ -658,8 +662,10 @@ fn long_tables_are_appended_in_slices() {
         })
         .collect();
     let table = ArrowSpans::try_new(&table_of(&mut random, &spans)).unwrap();
-    let few =
-        table.sparse.iter().all(|sparse| sparse.rows.len() <= 70 && !sparse.attributes.is_empty());
+    let few = table
+        .sparse
+        .iter()
+        .all(|sparse| sparse.rows.len() <= spans.len() / 1000 && !sparse.attributes.is_empty());
     assert!(
         table.attributes.is_empty() && !table.sparse.is_empty() && few,
         "one span in a thousand has attributes"
@@ -686,11 +692,12 @@ fn long_tables_are_appended_in_slices() {
         writer.finish().unwrap();
     }
     let older = ArrowSpans::read_record(older.into()).unwrap();
+    let expected = expected(&spans);
     for table in [table, again, older] {
         let mut builder = SpanBuilder::default();
         builder.append_table(&table, 1 << 20);
         assert_eq!(builder.wire_bytes(), 1 << 20);
-        assert_eq!(read_back(&mut builder), expected(&spans));
+        assert_eq!(read_back(&mut builder), expected);
     }
 }
 

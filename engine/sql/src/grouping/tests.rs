@@ -20,6 +20,7 @@ use datafusion::{
 };
 use futures::TryStreamExt;
 use proptest::prelude::*;
+use skein_testkit::effort::{proptest_cases, sample_or_all};
 
 use super::{
     GroupByCodes, GroupByCodesExec,
@@ -178,7 +179,7 @@ const FUNCTIONS: &str = "count(*), count(value), sum(value), min(value), max(wor
                          flag), array_agg(value ORDER BY value), first_value(text ORDER BY value DESC, text)";
 
 proptest! {
-    #![proptest_config(skein_testkit::effort::proptest_cases(4))]
+    #![proptest_config(proptest_cases(sample_or_all(2, 4)))]
 
     #[test]
     fn groups_equal_those_of_datafusion(batches in prop::collection::vec(prop::collection::vec(row(), 0..200), 1..6)) {

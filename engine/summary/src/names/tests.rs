@@ -18,6 +18,7 @@ use skein_proto::otlp::common::v1::any_value::Value::{IntValue, StringValue};
 use skein_source::stats::ScanMetrics;
 use skein_spans::{BlockId, value::Value};
 use skein_testkit::{
+    effort::sample_or_all,
     random::{Random, fuzz_rounds, seed},
     world::World,
 };
@@ -168,7 +169,7 @@ async fn sections_and_the_blocks_that_they_leave_open_give_the_whole_answer() {
     for scope in SCOPES.map(|(_, scope)| scope).into_iter().chain([""]) {
         tags.extend([KEYS[0], KEYS[5], "nowhere"].map(|key| format!("{scope}.{key}")));
     }
-    for _ in fuzz_rounds(4) {
+    for _ in fuzz_rounds(sample_or_all(1, 4)) {
         let (mut world, mut indexed) = (Sections::new(), Vec::new());
         for second in [100, 110, 120, 130] {
             let one = random_block(&mut random, second).await;

@@ -12,7 +12,10 @@ use arrow::{
 use arrow_flight::{decode::FlightRecordBatchStream, error::FlightError};
 use futures::{FutureExt, TryStreamExt};
 use skein_base::error::ErrorKind;
-use skein_testkit::random::{Random, fuzz_rounds, seed};
+use skein_testkit::{
+    effort::sample_or_all,
+    random::{Random, fuzz_rounds, seed},
+};
 
 use super::*;
 
@@ -318,10 +321,11 @@ fn fuzz_corrupt_messages_are_read_as_arrow_does_or_refused() {
     let mut below = |bound| random.index(bound);
     let whole = encoded(&many(20), DictionaryHandling::Delta);
     let (mut refused, mut read, mut more) = (0, 0, 0);
-    let mut rounds = fuzz_rounds(7_500).fuse();
+    let mut rounds = fuzz_rounds(sample_or_all(2_000, 7_500)).fuse();
     for round in 0.. {
         // The share of `more` may be too high by chance in a short run. A longer run then decides.
-        if rounds.next().is_none() && (more < read / 50 || round >= 200_000) {
+        let is_decided = refused > 500 && read > 500 && more < read / 50;
+        if rounds.next().is_none() && (is_decided || round >= 200_000) {
             break;
         }
         let mut corrupt = whole.clone();

@@ -26,7 +26,10 @@ use proptest::{
     sample::select,
     test_runner::{RngAlgorithm, TestCaseError, TestRng, TestRunner},
 };
-use skein_testkit::random::{Random, fuzz_rounds, seed};
+use skein_testkit::{
+    effort::{proptest_cases, sample_or_all},
+    random::{Random, fuzz_rounds, seed},
+};
 
 use super::*;
 
@@ -376,7 +379,7 @@ fn agrees(file: &File, chosen: &[Range<usize>]) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(skein_testkit::effort::proptest_cases(24))]
+    #![proptest_config(proptest_cases(sample_or_all(12, 24)))]
 
     #[test]
     fn columns_equal_those_of_the_parquet_library((file, chosen) in files_and_rows()) {

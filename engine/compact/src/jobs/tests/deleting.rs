@@ -12,6 +12,7 @@ use skein_proto::otlp::{
         span::{Event, Link},
     },
 };
+use skein_testkit::effort::sample_or_all;
 
 use super::{
     downsampling::{DAY, rules},
@@ -498,7 +499,7 @@ fn random_leaks(visible: &[Sent], now: u64, random: &mut Random) -> Vec<Sent> {
 #[tokio::test]
 async fn counts_stay_exact_and_texts_go_through_any_order_of_jobs() {
     let mut random = Random::new(seed("thinning and deleting"));
-    for _ in fuzz_rounds(3) {
+    for _ in fuzz_rounds(sample_or_all(1, 3)) {
         let mut world = Jobs::new().await;
         let mut requests: Vec<Deletion> = Vec::new();
         for _ in 0..30 {

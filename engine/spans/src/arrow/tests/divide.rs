@@ -1,6 +1,7 @@
 //! Divides random tables and compares each part with the spans that belong to it.
 
 use skein_base::error::Result;
+use skein_testkit::effort::sample_or_all;
 
 use super::*;
 use crate::{
@@ -39,6 +40,9 @@ fn parts_have_their_spans() {
     // columns.
     let (mut stay_sparse, mut become_dense) = (0, 0);
     for seed in 1..=300 {
+        if seed > sample_or_all(50, 300) && stay_sparse > 20 && become_dense > 20 {
+            break;
+        }
         let mut random = Random::new(seed);
         let mut spans: Vec<Whole> =
             (0..random.below(60)).map(|at| random_span(&mut random, at)).collect();

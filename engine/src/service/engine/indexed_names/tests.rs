@@ -28,7 +28,7 @@ use skein_spans::{
     builder::{SpanBuilder, SpanFields},
 };
 use skein_testkit::{
-    effort::sample_or_all,
+    effort::{in_turns, sample_or_all},
     otlp::attribute as pair,
     random::seed,
     world::{World, new_catalog},
@@ -239,7 +239,8 @@ impl Catalogs {
                         let names = engine.tag_names(&tenant(), request, None).await.unwrap();
                         all.push(format!("{:?} in {}", names.scopes, names.stats.blocks));
                     }
-                    for tag in TAGS {
+                    // Without a filter, the index segments answer. With one, blocks are scanned.
+                    for tag in in_turns(TAGS, turn, if filter.is_some() { 2 } else { 1 }) {
                         let request =
                             TagValuesRequest { filter: filter.clone(), window, ..of(tag) };
                         let found = engine.tag_values(&tenant(), request, None).await.unwrap();

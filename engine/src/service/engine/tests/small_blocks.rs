@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use skein_query::progress::Pace;
 use skein_source::split::all_columns;
+use tokio::sync::OnceCell;
 
 use super::*;
 
@@ -26,11 +27,12 @@ fn places(trace: u64, span: u64) -> Vec<u64> {
     }
 }
 
-/// Returns the spans that `places` puts at one of the `wanted` places.
-fn spans_at(places: impl Fn(u64, u64) -> Vec<u64>, wanted: impl Fn(u64) -> bool) -> SpanSet {
-    let mut builder = SpanBuilder::default();
-    for trace in 0..BLOCKS * BEGINNING {
-        for span in (1..=SPANS).filter(|&span| places(trace, span).into_iter().any(&wanted)) {
+/// Returns the spans of the first `traces` traces, by the places that `places` gives them.
+fn spans_by_place(traces: u64, places: impl Fn(u64, u64) -> Vec<u64>) -> BTreeMap<u64, SpanSet> {
+    let mut builders = BTreeMap::<u64, SpanBuilder>::new();
+    for (trace, span) in (0..traces).flat_map(|trace| (1..=SPANS).map(move |span| (trace, span))) {
+        for place in places(trace, span) {
+            let builder = builders.entry(place).or_default();
             let (resource, scope) = (builder.resource(None, b""), builder.scope(None, b""));
             builder.begin_span();
             let value = Some(AnyValue { value: Some(any_value::Value::IntValue(span as i64 % 3)) });
@@ -49,26 +51,49 @@ fn spans_at(places: impl Fn(u64, u64) -> Vec<u64>, wanted: impl Fn(u64) -> bool)
             builder.finish_span(resource, scope, &fields);
         }
     }
-    builder.snapshot()
+    builders.into_iter().map(|(place, mut builder)| (place, builder.snapshot())).collect()
+}
+
+/// The blocks and live spans of [`places`], which are written once for all tests.
+struct SmallBlocks {
+    world: World,
+    blocks: Vec<BlockMeta>,
+    live: SpanSet,
+}
+
+async fn small_blocks() -> &'static SmallBlocks {
+    static WRITTEN: OnceCell<SmallBlocks> = OnceCell::const_new();
+    let write = || async {
+        let (world, mut sets) = (World::default(), spans_by_place(BLOCKS * BEGINNING, places));
+        let live = sets.remove(&LIVE_PLACE).unwrap();
+        SmallBlocks { blocks: add_blocks(&world, sets).await, world, live }
+    };
+    WRITTEN.get_or_init(write).await
+}
+
+async fn add_blocks(world: &World, sets: BTreeMap<u64, SpanSet>) -> Vec<BlockMeta> {
+    let mut blocks = Vec::new();
+    for (number, set) in sets {
+        blocks.push(world.add_to_catalog(BlockId(uuid::Uuid::from_u128(number.into())), set).await);
+    }
+    blocks
 }
 
 impl Engines {
-    fn with_live(live: SpanSet) -> Self {
-        Self { world: World::default(), live: TestLive::of([live]) }
+    async fn of_blocks(sets: BTreeMap<u64, SpanSet>) -> Self {
+        let world = World::default();
+        add_blocks(&world, sets).await;
+        Self { world, live: TestLive::of([SpanBuilder::default().snapshot()]) }
     }
 
     /// Returns all small blocks before number `end`, and the live spans.
     async fn of_small_blocks(end: u64) -> Self {
-        let world = Self::with_live(spans_at(places, |at| at == LIVE_PLACE));
-        for block in 0..end {
-            world.add(block, spans_at(places, |at| at == block)).await;
+        let SmallBlocks { world, blocks, live } = small_blocks().await;
+        let world = world.fork();
+        for block in &blocks[..end as usize] {
+            world.catalog.add_block(block.clone());
         }
-        world
-    }
-
-    /// Adds a block.
-    async fn add(&self, number: u64, set: SpanSet) {
-        self.add_to_catalog(BlockId(uuid::Uuid::from_u128(number.into())), set).await;
+        Self { world, live: TestLive::of([live.clone()]) }
     }
 }
 
@@ -113,8 +138,7 @@ async fn batches(engine: &Engine) -> (BTreeSet<Vec<u128>>, usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_are_those_of_one_block() {
-    let whole = Engines::with_live(SpanBuilder::default().snapshot());
-    whole.add(0, spans_at(places, |_| true)).await;
+    let whole = Engines::of_blocks(spans_by_place(BLOCKS * BEGINNING, |_, _| vec![0])).await;
     let (one, many) = (whole.limited(1 << 30), Engines::of_small_blocks(BLOCKS + 1).await);
     let many = many.limited(MEMORY);
     assert!(batches(&many).await.0.len() > 2);
@@ -122,14 +146,14 @@ async fn answers_are_those_of_one_block() {
     // Later windows find entries of earlier ones in the cache, and cut their row groups.
     let windows = [steps(2, 200), steps(50, 120), steps(52, 122), instant(2, 200), instant(33, 77)];
     let unmerged = "{ } | rate() by (span.lane)";
-    for query in [
-        unmerged,
-        "{ } | count() > 0 | rate() by (span.lane)",
-        "{ span.lane = 1 && trace:rootName = `root` } | max_over_time(duration) by (name)",
-        "{ name = `root` } >> { span.lane = 2 } | quantile_over_time(duration, .5)",
-        "{ } | compare({ name = `root` })",
+    for (query, sample) in [
+        (unmerged, 3..5),
+        ("{ } | count() > 0 | rate() by (span.lane)", 0..3),
+        ("{ span.lane = 1 && trace:rootName = `root` } | max_over_time(duration) by (name)", 4..5),
+        ("{ name = `root` } >> { span.lane = 2 } | quantile_over_time(duration, .5)", 1..2),
+        ("{ } | compare({ name = `root` })", 4..5),
     ] {
-        for intervals in windows {
+        for &intervals in &windows[sample_or_all(sample, 0..windows.len())] {
             let mut expected = series(&one, query, intervals).await.series;
             let mut found = series(&many, query, intervals).await.series;
             if query == unmerged {
@@ -163,7 +187,7 @@ async fn a_new_block_changes_only_the_newest_batch() {
     let (first, before) = (ask().await, batches(&engine).await.0);
     assert_eq!(first.row_groups_cached, 0);
     assert!(ask().await.row_groups_cached > BLOCKS);
-    world.add(BLOCKS, spans_at(places, |at| at == BLOCKS)).await;
+    world.catalog.add_block(small_blocks().await.blocks[BLOCKS as usize].clone());
     let (later, after) = (ask().await, batches(&engine).await.0);
     assert_eq!(after.difference(&before).count(), 1, "{before:?} {after:?}");
     assert!(later.spans < first.spans / 2, "{later:?} after {first:?}");
@@ -207,10 +231,7 @@ async fn check_partial_samples() -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn skipped_blocks_hide_no_trace_and_hold_back_no_partial_answer() {
     // Each block has one trace. Only in every 89th does a span take more than 1,760 ns.
-    let world = Engines::with_live(SpanBuilder::default().snapshot());
-    for block in 0..270 {
-        world.add(block, spans_at(|trace, _| vec![trace], |at| at == block)).await;
-    }
+    let world = Engines::of_blocks(spans_by_place(270, |trace, _| vec![trace])).await;
     let engine = world.limited(1 << 30);
     let ids = |result: &SearchResult| -> Vec<u64> {
         result.traces.iter().map(|it| u64::from_str_radix(&it.trace_id, 16).unwrap()).collect()
@@ -238,15 +259,12 @@ async fn skipped_blocks_hide_no_trace_and_hold_back_no_partial_answer() {
 
 #[tokio::test]
 async fn a_few_long_traces_do_not_make_each_batch_read_all_blocks() {
-    let world = Engines::with_live(SpanBuilder::default().snapshot());
     let places = |trace: u64, span: u64| {
         let first = trace / BEGINNING;
         let is_late = span == 1 && trace.is_multiple_of(20);
         vec![if is_late { first + 1 + trace / 20 * 7 % (BLOCKS - first) } else { first + span % 2 }]
     };
-    for block in 0..=BLOCKS {
-        world.add(block, spans_at(places, |at| at == block)).await;
-    }
+    let world = Engines::of_blocks(spans_by_place(BLOCKS * BEGINNING, places)).await;
     let (all, reads) = batches(&world.limited(MEMORY)).await;
     assert!(
         all.len() > 8 && reads < 4 * BLOCKS as usize,

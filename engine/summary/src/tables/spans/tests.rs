@@ -7,7 +7,7 @@ use skein_catalog::{
     manifest::{IndexSegment, Tables},
     segment::{IndexSegments, SegmentWriter},
 };
-use skein_eval::mask::mask;
+use skein_eval::{Frame, mask::mask};
 use skein_proto::otlp::common::v1::any_value::Value::{IntValue, StringValue};
 use skein_source::SourceRef;
 use skein_testkit::random::Random;
@@ -21,8 +21,8 @@ use crate::{
     },
 };
 
-/// Blocks and their span table.
-struct Table(Vec<SourceRef>, IndexSegments, IndexSegment);
+/// Blocks, their span table, and their decoded row groups.
+struct Table(Vec<SourceRef>, IndexSegments, IndexSegment, Vec<Frame>);
 
 impl Table {
     async fn of(blocks: Vec<SourceRef>, limits: TableLimits, memory_bytes: u64) -> Self {
@@ -34,15 +34,17 @@ impl Table {
             segment.id,
         );
         let mut builder = SpanTableBuilder::new(limits, memory_bytes);
+        let mut frames = Vec::new();
         for (block, serial) in blocks.iter().zip(0..) {
-            for (group, frame) in frames_of(block).await.iter().enumerate() {
-                builder.add_frame(serial, block.block().unwrap().meta(), group, frame).unwrap();
+            for (group, frame) in frames_of(block).await.into_iter().enumerate() {
+                builder.add_frame(serial, block.block().unwrap().meta(), group, &frame).unwrap();
+                frames.push(frame);
             }
         }
         segment.tables =
             Some(Tables { spans: Some(builder.finish(&mut out).unwrap()), ..Tables::empty(&[]) });
         out.finish(b"{}").await.unwrap();
-        Self(blocks, IndexSegments::new(store, 1 << 20), segment)
+        Self(blocks, IndexSegments::new(store, 1 << 20), segment, frames)
     }
 
     /// Compares the fields of the spans that pass `text` with those in the blocks. Returns the number of
@@ -55,15 +57,13 @@ impl Table {
         let (mut fields, mut expected, mut found, mut rows) =
             (Vec::new(), Vec::new(), Vec::new(), 0);
         condition.visit_fields(&mut |it| fields.push(it));
-        for block in &self.0 {
-            for frame in frames_of(block).await {
-                let all = arrow::buffer::BooleanBuffer::new_set(frame.len());
-                for row in mask(&condition, &frame, &all).unwrap().set_indices() {
-                    expected.push(format!(
-                        "{:?}",
-                        Vec::from_iter(fields.iter().map(|it| frame.vector(it).unwrap().get(row)))
-                    ));
-                }
+        for frame in &self.3 {
+            let all = arrow::buffer::BooleanBuffer::new_set(frame.len());
+            for row in mask(&condition, frame, &all).unwrap().set_indices() {
+                expected.push(format!(
+                    "{:?}",
+                    Vec::from_iter(fields.iter().map(|it| frame.vector(it).unwrap().get(row)))
+                ));
             }
         }
         let filter = TableFilter::exact(&[&condition], &[], Default::default()).unwrap();
