@@ -5,6 +5,7 @@
 //! | `receivers` | a real Alertmanager, a webhook and a real Prometheus get what the rules find |
 //! | `replay` | `skein rules test` names the same times as the live ruler, and follows incidents |
 //! | `recordings` | each recorded fault is one alert, with the labels of its origin |
+//! | `generated` | so is each generated fault, until its repair; a harmless change is none |
 //! | `survival` | alerts outlast SIGKILL, broken files and a full queue of dashboards |
 //! | `semantics` | quantiles, label types, long spans, wrong clocks and limits, live and in a test |
 //! | `promtool` | the same spans and series give the same alerts as in Prometheus |
@@ -14,6 +15,7 @@
 
 mod cost;
 mod delivery;
+mod generated;
 mod hook;
 mod memory;
 mod promtool;

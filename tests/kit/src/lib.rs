@@ -2,6 +2,7 @@
 //!
 //! | module | has |
 //! |---|---|
+//! | [`application`] | a generated application with faults, for incidents and their alerts |
 //! | [`effort`] | the multiplier for the number of generated cases |
 //! | [`faults`] | an object store that fails or holds requests back |
 //! | [`harness`] | the binary under test, and a client for it |
@@ -20,6 +21,7 @@
 //! `skein-source`: a change to it would rebuild them all.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, missing_docs)]
 
+pub mod application;
 pub mod effort;
 pub mod faults;
 pub mod harness;

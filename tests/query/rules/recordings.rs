@@ -17,11 +17,12 @@ use crate::support::{
 };
 
 /// The default of `ruler.query_offset`.
-const OFFSET_SECONDS: u64 = 30;
+pub const OFFSET_SECONDS: u64 = 30;
 
-fn names(labels: &Value, origin: &Value) -> bool {
+/// Returns whether labels name an origin, which is written as `type:part of the name`.
+pub fn names(labels: &Value, origin: &str) -> bool {
     let label = |name: &str| labels[name].as_str().unwrap_or_default();
-    match origin.as_str().unwrap().split_once(':').unwrap() {
+    match origin.split_once(':').unwrap() {
         ("service", name) => {
             label("service") == name
                 && !["database", "host", "node", "zone"].contains(&label("origin_type"))
@@ -57,7 +58,7 @@ fn a_recorded_fault_is_one_alert_at_its_origin_and_a_harmless_change_is_none() {
             ([], None) => true,
             ([alert], Some(origins)) => {
                 seconds(&alert["endsAt"]) == 0
-                    && origins.iter().any(|it| names(&alert["labels"], it))
+                    && origins.iter().any(|it| names(&alert["labels"], it.as_str().unwrap()))
             }
             _ => false,
         };

@@ -1,6 +1,6 @@
 //! Asks while a fault goes on, when only the spans that SDKs have exported so far are there.
 
-use std::{ops::Range, path::PathBuf};
+use std::{collections::HashMap, ops::Range, path::PathBuf};
 
 use serde::Deserialize;
 use skein_changes::{Changes, Incident, IncidentKind, Key, Kind, SPANS_MAX, Value};
@@ -65,7 +65,12 @@ impl Case {
         // An incident starts with its first hit, which may be seconds after the change.
         let requests = Truth::of(store, incident.start..changes.end).requests;
         let is_near = |(found, real): (u64, u64)| found.abs_diff(real) <= (real / 5).max(3);
-        (!is_near(hit) || !is_near((impact.requests, requests))).then(|| format!("{truth:?}"))
+        let is_slowdown =
+            matches!(incident.kind, IncidentKind::Latency | IncidentKind::RepeatedCalls);
+        let is_right = is_near(hit)
+            && is_near((impact.requests, requests))
+            && (!is_slowdown || is_near((impact.slowed, truth.slowed)));
+        (!is_right).then(|| format!("{truth:?}"))
     }
 
     /// Returns whether nine in ten responses are right. Panics if one says that the fault has ended.
@@ -102,6 +107,8 @@ struct Truth {
     requests: u64,
     failed: u64,
     late: u64,
+    /// The successful requests that are slower than 99 % of the earlier ones, or whose message is.
+    slowed: u64,
 }
 
 impl Truth {
@@ -112,7 +119,10 @@ impl Truth {
                 && it.name != "GET /healthz"
                 && !it.attributes.contains(&(Key::Span("url.path"), Value::Text("/ready")))
         };
-        let mut truth = Self::default();
+        let limits = usual_nanos_max(store, seconds.start);
+        let is_slow =
+            |it: &Stored| limits.get(&(it.service, it.name)).is_some_and(|&limit| it.nanos > limit);
+        let (mut truth, mut is_backed_up) = (Self::default(), false);
         for (_, spans) in &store.traces {
             let Some(root) = spans.iter().find(is_request) else { continue };
             let start = |kind: Kind| spans.iter().find(|it| it.kind == kind).map(|it| it.start);
@@ -120,10 +130,31 @@ impl Truth {
                 |sent: u64| start(Kind::Consumer).is_none_or(|it| it > sent + 500_000_000);
             truth.requests += 1;
             truth.failed += u64::from(root.failed);
-            truth.late += u64::from(start(Kind::Producer).is_some_and(is_late));
+            let waits = start(Kind::Producer).is_some_and(is_late);
+            truth.late += u64::from(waits);
+            // A missing consumer span may only await its export, unless the previous message was late.
+            let consumer = spans.iter().find(|it| it.kind == Kind::Consumer);
+            is_backed_up = consumer.map_or(is_backed_up, |_| waits);
+            let is_delayed =
+                is_slow(root) || consumer.is_some_and(is_slow) || (waits && is_backed_up);
+            truth.slowed += u64::from(is_delayed && !root.failed);
         }
         truth
     }
+}
+
+/// Returns the 99th percentile of the duration of each root and consumer operation before a Unix second.
+fn usual_nanos_max(store: &Store, until: u32) -> HashMap<(&'static str, &'static str), u64> {
+    let mut durations = HashMap::<_, Vec<u64>>::new();
+    for span in store.traces.iter().flat_map(|it| &it.1) {
+        if (span.parent == [0; 8] || span.kind == Kind::Consumer)
+            && span.start + span.nanos < u64::from(until) * 1_000_000_000
+        {
+            durations.entry((span.service, span.name)).or_default().push(span.nanos);
+        }
+    }
+    durations.values_mut().for_each(|it| it.sort_unstable());
+    durations.into_iter().map(|(operation, all)| (operation, all[all.len() * 99 / 100])).collect()
 }
 
 #[test]
@@ -157,33 +188,14 @@ fn missed(events: &[Event]) -> (Vec<Event>, usize) {
 
 #[test]
 fn generated_faults_are_named_while_they_go_on() {
-    use Event::*;
-    let (missed, all) = missed(&[
-        LockedTable,
-        SlowStatement,
-        SlowDatabase,
-        DatabaseDown,
-        CacheDown,
-        SlowCache,
-        HostRefuses,
-        SlowHost,
-        HostHangs,
-        SlowHostOfWorker,
-        ExhaustedPool,
-        StarvedService,
-        ServiceDown,
-        Bug,
-        SlowWorker,
-        StoppedWorker,
-    ]);
+    let (missed, all) = missed(&Event::FAULTS);
     println!("{all} faults, missed: {missed:?}");
     assert!(10 * missed.len() <= all);
 }
 
 #[test]
 fn generated_harmless_changes_stay_quiet() {
-    use Event::*;
-    let (alarms, all) = missed(&[Nothing, FailingHealthCheck, LongerPolls, ColdCache]);
+    let (alarms, all) = missed(&Event::HARMLESS);
     println!("{all} harmless changes, incidents for: {alarms:?}");
     assert!(20 * alarms.len() <= all);
 }

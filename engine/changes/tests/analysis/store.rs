@@ -23,6 +23,10 @@ use skein_proto::otlp::{
     common::v1::{KeyValue, any_value},
 };
 
+/// The span kinds, indexed by their OTLP numbers.
+pub(super) const KINDS: [Kind; 6] =
+    [Kind::Unspecified, Kind::Internal, Kind::Server, Kind::Client, Kind::Producer, Kind::Consumer];
+
 /// A span. Its texts live as long as the tests, so that it is cheap to make and to copy.
 #[derive(Debug, Clone)]
 pub(super) struct Stored {
@@ -228,14 +232,6 @@ fn add_request(
     request: &'static ExportTraceServiceRequest,
     traces: &mut BTreeMap<TraceId, Vec<Stored>>,
 ) {
-    const KINDS: [Kind; 6] = [
-        Kind::Unspecified,
-        Kind::Internal,
-        Kind::Server,
-        Kind::Client,
-        Kind::Producer,
-        Kind::Consumer,
-    ];
     fn id<const N: usize>(bytes: &[u8]) -> [u8; N] {
         bytes.try_into().unwrap_or([0; N])
     }
