@@ -65,15 +65,14 @@ pub(crate) async fn ongoing(
     known: &[Sighting],
 ) -> Result<(Vec<Sighting>, Vec<Incident>)> {
     let Window { start_seconds: start, end_seconds: end } = window;
-    let changes = asker.queries.changes(asker.tenant, window).await?;
-    let (is_sampled, listed) = (changes.sampled, listed_for(filter, changes));
+    let listed = listed_for(filter, asker.queries.changes(asker.tenant, window).await?);
     let (mut open, mut replaced) = (known.to_vec(), Vec::new());
     for at in (0..open.len()).rev() {
         if open[at].ended_before_next(asker, &listed, window).await? {
             replaced.push(open.remove(at));
         }
     }
-    let (mut ongoing, lost) = follow(&open, &listed, is_sampled, filter, window);
+    let (mut ongoing, lost) = follow(&open, &listed, filter, window);
     let mut undecided = Vec::new();
     for mut sighting in lost {
         let mut goes_on = sighting.goes_on(asker, window).await?;

@@ -23,6 +23,9 @@ const INCIDENTS_MAX: usize = 20;
 /// The harm of a younger fault is spread over this time, because it may be a short burst.
 const RANKED_SECONDS_MIN: f64 = 60.0;
 
+/// Symptoms of different kinds belong to one fault if they end within this time, as its queues drain.
+const DRAIN_SECONDS_MAX: u32 = 60;
+
 /// The result for one window.
 #[derive(Default)]
 struct Outcome {
@@ -189,11 +192,11 @@ impl Outcome {
                 let is_its_silence = own.origin.service == incident.origin.service
                     && (own.kind, incident.kind) == (IncidentKind::Traffic, IncidentKind::Errors);
                 // A window that begins within a fault cannot tell what its symptoms have in common.
-                let is_its_end = own.kind == incident.kind
-                    && own.start < baseline_end(window)
-                    && own.end.is_some()
-                    && incident.end.is_some()
-                    && incident.owners().any(|it| it == own.origin.service);
+                let is_its_end = own.start < baseline_end(window)
+                    && incident.owners().any(|it| it == own.origin.service)
+                    && own.end.zip(incident.end).is_some_and(|(one, other)| {
+                        own.kind == incident.kind || one.abs_diff(other) <= DRAIN_SECONDS_MAX
+                    });
                 let is_its_overload = !is_old
                     && cascades.iter().any(|it| {
                         it.failed == incident.origin.name && it.overloaded == own.origin.name
@@ -201,6 +204,7 @@ impl Outcome {
                 let is_same = (is_its_silence
                     || is_its_overload
                     || is_its_end
+                    || own.is_backlog_of(incident)
                     || (own.kind == incident.kind
                         && own.is_same_fault(incident)
                         && !own.is_new_beside(incident, window)))

@@ -5,7 +5,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use skein_base::time::Window;
 
-use crate::{history::baseline_end, rise::LARGE_FACTOR, scan::TOGETHER_SECONDS};
+use crate::{
+    find::WAIT_NOISE_SECONDS, history::baseline_end, rise::LARGE_FACTOR, scan::TOGETHER_SECONDS,
+};
 
 /// The incidents of a window.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -104,10 +106,13 @@ pub struct Incident {
 /// Two analyses of one fault may disagree about its start by this much.
 const START_TOLERANCE_SECONDS: u32 = 300;
 
+/// Introduces the backlog in the summary of the fault that causes it.
+pub(crate) const BACKLOG_CLAUSE: &str = "; messages wait";
+
 impl Incident {
     /// Returns the impact in words. The requests that a stopped consumer fails have seen no error.
     pub fn impact_text(&self) -> String {
-        let Impact { failed, slowed, requests } = self.impact;
+        let Impact { failed, slowed, requests, .. } = self.impact;
         match (self.kind, self.unit) {
             (IncidentKind::Traffic, _) | (IncidentKind::Waiting, Unit::Share)
                 if failed > 0 && slowed == 0 =>
@@ -133,6 +138,9 @@ impl Incident {
         if self.kind != other.kind && (self.kind.is_volume() || other.kind.is_volume()) {
             return false;
         }
+        if self.is_backlog_of(other) || other.is_backlog_of(self) {
+            return true;
+        }
         let began_together = self.start.abs_diff(other.start) <= START_TOLERANCE_SECONDS;
         let is_same_operation = one.service == two.service && one.operation == two.operation;
         if !one.origin_type.is_shared() && !two.origin_type.is_shared() {
@@ -150,6 +158,16 @@ impl Incident {
                 && f64::from(self.start.abs_diff(other.start)) <= 2.0 * TOGETHER_SECONDS;
         }
         is_same_operation || (began_together && overlap)
+    }
+
+    /// Returns whether this is the further growth of a backlog that `cause` has built up. A window that
+    /// begins after the start of `cause` shows only this growth, against an already long wait.
+    pub(crate) fn is_backlog_of(&self, cause: &Self) -> bool {
+        (self.kind, self.unit) == (IncidentKind::Waiting, Unit::Seconds)
+            && self.before > WAIT_NOISE_SECONDS
+            && self.start >= cause.start
+            && cause.summary.contains(BACKLOG_CLAUSE)
+            && cause.services.contains(&self.origin.service)
     }
 
     /// Returns whether this incident of `window` is a new fault, although `old` has the same origin: it
@@ -241,7 +259,7 @@ impl fmt::Display for OriginType {
 }
 
 /// Numbers of requests during an incident. A request is a trace, except for health checks and
-/// background work. Samples are extrapolated.
+/// background work.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Impact {
     /// The requests that failed because of it.
@@ -250,6 +268,9 @@ pub struct Impact {
     pub slowed: u64,
     /// All requests of the tenant.
     pub requests: u64,
+    /// Whether the numbers are extrapolated, from a sample of the window or from sampling weights.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub estimated: bool,
 }
 
 impl Impact {
@@ -262,7 +283,7 @@ impl Impact {
 /// Writes nothing if no request is affected.
 impl fmt::Display for Impact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { failed, slowed, requests } = *self;
+        let Self { failed, slowed, requests, .. } = *self;
         match (failed, slowed) {
             (0, 0) => Ok(()),
             (_, 0) => write!(f, "{failed} of {requests} requests failed"),

@@ -186,6 +186,16 @@ impl Counts {
 
     /// Returns the candidates, the clearest first.
     pub(crate) fn candidates(&self) -> Vec<Candidate> {
+        self.candidates_with_margin(0)
+    }
+
+    /// Returns the candidates of a history. A fault fills its first and last step only in part. Among few
+    /// long steps, these two would count as dispersion and hide it.
+    pub(crate) fn coarse_candidates(&self) -> Vec<Candidate> {
+        self.candidates_with_margin(1)
+    }
+
+    fn candidates_with_margin(&self, margin: usize) -> Vec<Candidate> {
         let mut candidates = Vec::new();
         // The number of spans in the last step shows how much of it has passed. A step is evidence of a
         // recovery once its first half is complete.
@@ -201,14 +211,14 @@ impl Counts {
                 slow_nanos,
                 episode,
             };
-            let errors = self.episodes(&counts.failed, counts, ERRORS_FACTOR, until);
+            let errors = self.episodes(&counts.failed, counts, ERRORS_FACTOR, until, margin);
             candidates.extend(errors.into_iter().map(|episode| candidate(None, episode)));
 
             let mut slow = counts.all.clone();
             let mut slowdowns = Vec::new();
             for (&nanos_max, faster) in &counts.durations {
                 slow.iter_mut().zip(faster).for_each(|(slow, faster)| *slow -= faster);
-                let episodes = self.episodes(&slow, counts, SLOW_FACTOR, until);
+                let episodes = self.episodes(&slow, counts, SLOW_FACTOR, until, margin);
                 slowdowns.extend(episodes.into_iter().map(|it| candidate(Some(nanos_max), it)));
             }
             let clearest =
@@ -226,6 +236,7 @@ impl Counts {
         counts: &OperationCounts,
         factor: f64,
         complete_until: f64,
+        margin: usize,
     ) -> Vec<Episode> {
         let cells: Vec<Cell> = (hits.iter().zip(&counts.all).enumerate())
             .filter(|(_, (_, all))| **all > 0.0)
@@ -244,7 +255,7 @@ impl Counts {
             from_start: true,
             complete_until,
         };
-        let mut episodes = scan::episodes(&cells, rule);
+        let mut episodes = scan::episodes_with_margin(&cells, rule, margin);
         for episode in &mut episodes {
             episode.period = self.period(&cells, episode);
         }

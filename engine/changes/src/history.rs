@@ -107,7 +107,7 @@ impl History {
         let (past, mut suspects) = (counts.filled(), Vec::new());
         if !past.is_empty() {
             counts.append(present);
-            suspects = counts.candidates();
+            suspects = counts.coarse_candidates();
             suspects.retain(|candidate| is_suspect(candidate, window));
         }
         let mut history = Self { window, counts, past, suspects, seasons: Vec::new(), is_partial };

@@ -153,7 +153,9 @@ pub(crate) fn measure(fault: &Fault, visits: &Visits<'_>, sample: &Sample) -> (I
     } else {
         main.harm * main.period.seconds()
     };
-    (Impact { failed, slowed, requests }, weight)
+    let estimated =
+        sample.share < 1.0 || forest.traces.iter().any(|it| nodes[it.nodes.start].row.weight > 1.0);
+    (Impact { failed, slowed, requests, estimated }, weight)
 }
 
 /// Returns the errors that reach the user or fail a message, with no retry or fallback to hide them.

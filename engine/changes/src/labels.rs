@@ -8,6 +8,14 @@ use crate::{
     wording,
 };
 
+/// The partition of a topic, in the current and earlier conventions.
+const PARTITION: [&str; 4] = [
+    "messaging.destination.partition.id",
+    "messaging.kafka.destination.partition",
+    "messaging.kafka.source.partition",
+    "messaging.kafka.partition",
+];
+
 /// gRPC's statuses in the order of their numbers, each with the equivalent HTTP status code.
 const RPC_STATUSES: [(&str, i64); 17] = [
     ("OK", 200),
@@ -50,6 +58,7 @@ pub(crate) enum Label {
     Collection,
     MessagingSystem,
     Queue,
+    Partition,
     /// The message or type of an error.
     Reason,
 }
@@ -62,7 +71,7 @@ pub(crate) fn keys() -> Vec<(Label, Key<'static>)> {
         (Label::Node, &conventions::NODE),
         (Label::Zone, &conventions::ZONE),
     ];
-    let of_spans: [(Label, &[&'static str]); 16] = [
+    let of_spans: [(Label, &[&'static str]); 17] = [
         (Label::Port, &conventions::PORT),
         (Label::Url, &conventions::URL),
         (Label::Path, &conventions::PATH),
@@ -73,6 +82,7 @@ pub(crate) fn keys() -> Vec<(Label, Key<'static>)> {
         (Label::DatabaseSystem, &conventions::DATABASE_SYSTEM),
         (Label::Queue, &conventions::QUEUE),
         (Label::Queue, &conventions::ROUTING_KEY),
+        (Label::Partition, &PARTITION),
         (Label::SocketPort, &[conventions::SOCKET_PORT]),
         (Label::RpcStatus, &conventions::RPC_STATUS),
         (Label::DatabaseName, &conventions::DATABASE_NAME),
@@ -200,7 +210,7 @@ pub(crate) fn clear_false_errors(spans: &mut Spans) {
         row.failed
             && row.kind == crate::Kind::Client
             && labels.status(row).is_none()
-            && labels.text(row, Label::Reason).is_some_and(wording::is_ordinary_result)
+            && labels.text(row, Label::Reason).and_then(wording::ordinary_result).is_some()
     };
     let found: Vec<usize> = (0..spans.len()).filter(|&at| is_false(&spans.rows[at])).collect();
     found.into_iter().for_each(|at| spans.rows[at].failed = false);

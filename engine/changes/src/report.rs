@@ -7,11 +7,13 @@ use skein_base::time::Window;
 
 use crate::{
     answers::{
-        Difference, Group, Impact, Incident, IncidentKind, Operation, Origin, OriginType, Release,
+        BACKLOG_CLAUSE, Difference, Group, Impact, Incident, IncidentKind, Operation, Origin,
+        OriginType, Release,
     },
     find::{Detail, Finding, named},
     forest::Forest,
     keys,
+    labels::Label,
     merge::Fault,
     ranking::{self, Comparison},
     releases,
@@ -21,6 +23,7 @@ use crate::{
     targets,
     text::duration,
     visits::{AS_A_RULE, Visits},
+    wording,
 };
 
 const AFFECTED_MAX: usize = 10;
@@ -100,8 +103,25 @@ pub(crate) fn incident(
         evidence: group(Group::Common),
         failure: group(Group::Failure),
         traces: examples.map(|id| format!("{:032x}", u128::from_be_bytes(id))).collect(),
-        query: finding.query.clone(),
+        query: without_false_errors(finding, visits, &hits)
+            .unwrap_or_else(|| finding.query.clone()),
     }
+}
+
+/// Returns the finding's query without the ordinary results that a driver reports as errors, if the
+/// failing operations have any. The analysis ignores them, but the stored spans keep their status.
+fn without_false_errors(finding: &Finding, visits: &Visits<'_>, hits: &[usize]) -> Option<String> {
+    let (calls, nodes) =
+        (finding.query.strip_suffix(" && status = error }")?, &visits.forest.nodes);
+    let operations: BTreeSet<usize> = hits.iter().map(|&it| nodes[it].operation).collect();
+    let phrase = |node: usize| wording::ordinary_result(visits.label(node, Label::Reason)?);
+    let phrases: BTreeSet<&str> = (0..nodes.len())
+        .filter(|&it| !nodes[it].row.failed && operations.contains(&nodes[it].operation))
+        .filter_map(phrase)
+        .collect();
+    let pattern = Vec::from_iter(phrases).join(".*|.*");
+    (!pattern.is_empty() && hits.iter().all(|&it| phrase(it).is_none()))
+        .then(|| format!("{calls} && statusMessage !~ \".*{pattern}.*\" && status = error }}"))
 }
 
 fn origin(fault: &Fault) -> Origin {
@@ -235,7 +255,7 @@ fn summary(fault: &Fault, visits: &Visits<'_>) -> String {
             }
             (Detail::Silence { .. }, Detail::Unconsumed) => Some(format!("; {}", symptom.summary)),
             (Detail::Waiting, _) => None,
-            (_, Detail::Waiting) => Some(format!("; messages wait {after} instead of {before}")),
+            (_, Detail::Waiting) => Some(format!("{BACKLOG_CLAUSE} {after} instead of {before}")),
             (Detail::Errors, Detail::Latency(_)) if is_own => {
                 // The slow calls need not be those that fail.
                 let calls = named(&symptom.origin);

@@ -180,6 +180,11 @@ pub(crate) struct Episode {
 
 /// Returns the episodes of cells that are in the order of time.
 pub(crate) fn episodes(cells: &[Cell], rule: Rule) -> Vec<Episode> {
+    episodes_with_margin(cells, rule, 0)
+}
+
+/// Like [`episodes`], but the dispersion ignores `margin` cells on both sides of each start and end.
+pub(crate) fn episodes_with_margin(cells: &[Cell], rule: Rule, margin: usize) -> Vec<Episode> {
     if cells.iter().map(|cell| cell.tally.hits).sum::<f64>() < HITS_MIN {
         return Vec::new();
     }
@@ -192,7 +197,7 @@ pub(crate) fn episodes(cells: &[Cell], rule: Rule) -> Vec<Episode> {
     if scan.taken.is_empty() || scan.is_one_rhythm() {
         return Vec::new();
     }
-    let dispersion = scan.dispersion(16).max(scan.dispersion(64));
+    let dispersion = scan.dispersion(16, margin).max(scan.dispersion(64, margin));
     let mut episodes = Vec::new();
     for range in &scan.taken {
         let score = scan.score(range, scan.rest) / dispersion;
@@ -498,7 +503,7 @@ impl<'a> Scan<'a> {
 
     /// Returns how many times more the hits scatter over `parts` equal parts of the time than
     /// independent calls would: the deviance per degree of freedom, but at least 1.
-    fn dispersion(&self, parts: usize) -> f64 {
+    fn dispersion(&self, parts: usize, margin: usize) -> f64 {
         let first = self.cells[0].time;
         let width = ((self.cells[self.cells.len() - 1].time - first) / parts as f64).max(1e-3);
         let part = |cell: &Cell| ((cell.time - first) / width) as usize;
@@ -506,7 +511,8 @@ impl<'a> Scan<'a> {
         let (mut deviance, mut count) = (0.0, 0_usize);
         for (range, whole) in inside.chain(self.free().map(|range| (range, self.rest))) {
             let share = whole.share();
-            for cells in self.cells[range].chunk_by(|a, b| part(a) == part(b)) {
+            let inner = self.cells.get(range.start + margin..range.end.saturating_sub(margin));
+            for cells in inner.unwrap_or_default().chunk_by(|a, b| part(a) == part(b)) {
                 let Tally { hits, all } =
                     cells.iter().fold(Tally::default(), |sum, cell| sum.plus(cell.tally));
                 deviance += surprise(hits, all * share) + surprise(all - hits, all * (1.0 - share));

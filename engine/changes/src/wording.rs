@@ -110,11 +110,14 @@ pub(crate) fn is_placeholder(value: &str) -> bool {
         || value.starts_with("Unhandled exception of type")
 }
 
-/// Returns whether an error is how a Go driver says "not found" or "use a prepared statement".
-pub(crate) fn is_ordinary_result(message: &str) -> bool {
-    matches!(message, "redis: nil" | "memcache: cache miss" | "record not found")
-        || message.starts_with("driver: skip fast-path")
-        || message.ends_with("no rows in result set")
+/// If an error is how a Go driver says "not found" or "use a prepared statement", returns that phrase.
+pub(crate) fn ordinary_result(message: &str) -> Option<&'static str> {
+    let (prefix, suffix) = ("driver: skip fast-path", "no rows in result set");
+    ["redis: nil", "memcache: cache miss", "record not found"]
+        .into_iter()
+        .find(|&it| message == it)
+        .or_else(|| message.starts_with(prefix).then_some(prefix))
+        .or_else(|| message.ends_with(suffix).then_some(suffix))
 }
 
 /// Returns whether an error says that the whole request was cancelled or has run out of time.

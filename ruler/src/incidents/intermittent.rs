@@ -68,15 +68,10 @@ pub(crate) fn is_active(incident: &Incident, quiet_seconds: u32, now: u32) -> bo
 }
 
 /// Returns whether an incident with an alert is active. Its first pause must not resolve it.
-pub(crate) fn is_still_active(
-    incident: &Incident,
-    is_sampled: bool,
-    quiet_seconds: u32,
-    now: u32,
-) -> bool {
+pub(crate) fn is_still_active(incident: &Incident, quiet_seconds: u32, now: u32) -> bool {
     let length = incident.end.unwrap_or(now).saturating_sub(incident.start);
-    // The impact in a sample is extrapolated, so it overstates the evidence.
-    let seen = if is_sampled { 1 } else { incident.impact.affected().max(1) };
+    // An estimate counts more requests than were observed, so it overstates the evidence.
+    let seen = if incident.impact.estimated { 1 } else { incident.impact.affected().max(1) };
     let conclusive = (SPARED_REQUESTS_MIN * u64::from(length) / seen)
         .clamp(QUIET_SECONDS_MIN, QUIET_SECONDS_MAX);
     is_active(incident, quiet_seconds.max((length / 4).min(conclusive as u32)), now)

@@ -23,7 +23,6 @@ const EVIDENCE_SECONDS_MAX: u32 = 300;
 pub(super) fn follow(
     known: &[Sighting],
     listed: &[Incident],
-    is_sampled: bool,
     filter: &IncidentFilter,
     window: Window,
 ) -> (Vec<Sighting>, Vec<Sighting>) {
@@ -55,8 +54,7 @@ pub(super) fn follow(
                 .max(intermittent::quiet_seconds_within(it, now))
         });
         let quiet_seconds = pauses.fold(sighting.quiet_seconds, u32::max);
-        let same =
-            same.filter(|it| intermittent::is_still_active(it, is_sampled, quiet_seconds, now));
+        let same = same.filter(|it| intermittent::is_still_active(it, quiet_seconds, now));
         let is_normal = now.saturating_sub(own.start) >= NORMAL_AFTER
             && own.kind.is_volume()
             && own.impact.affected() == 0;

@@ -17,7 +17,8 @@ const COUNTED_WINDOWS_MAX: u32 = 4;
 /// The log-likelihood ratio that shows a recovery. A long fault is checked thousands of times, and
 /// chance must not end its alert in any of them.
 const RECOVERY_SCORE_MIN: f64 = 10.0;
-/// The same for all the time since the analysis last saw the fault, which is tested only a few times.
+/// The log-likelihood ratio that shows a recovery in the whole period since the analysis last listed the
+/// fault. It can be lower, because this period is tested only a few times.
 const EARLY_RECOVERY_SCORE_MIN: f64 = 3.0;
 /// The two figures of an incident must differ by this part of the larger one.
 const CONTRAST_MIN: f64 = 0.3;

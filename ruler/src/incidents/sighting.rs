@@ -32,7 +32,7 @@ pub(crate) struct Sighting {
     pub(super) quiet_seconds: u32,
 }
 
-/// What identifies an alert.
+/// The origin and kind from which an alert's labels are built, and the time at which it became pending.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct FirstSighting {
     pub(super) origin: Origin,

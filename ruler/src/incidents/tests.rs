@@ -14,14 +14,18 @@ use crate::{
     replay::replay,
 };
 
-/// A service with ten calls a second, of which a fifth fail during `fault`. The analysis sees
-/// the fault only if its window begins before it.
+/// Returns mock query results for a service with 10 calls per second and a 20 % error ratio during
+/// `fault`. The mock analysis lists the fault only if the window includes its start.
 fn shop(kind: IncidentKind, fault: Range<u32>) -> Answers {
     let Range { start, end } = fault;
     let incident = move |window: Window| Incident {
         id: format!("{kind}:pay:charge"),
         origin: Origin { service: "pay".into(), operation: "charge".into(), ..Origin::default() },
-        impact: Impact { failed: if kind.is_volume() { 0 } else { 20 }, slowed: 0, requests: 100 },
+        impact: Impact {
+            failed: if kind.is_volume() { 0 } else { 20 },
+            requests: 100,
+            ..Impact::default()
+        },
         services: vec!["pay".into()],
         series: TimeSeries::default(),
         release: None,
@@ -354,6 +358,46 @@ async fn an_alert_resolves_in_the_first_evaluation_after_a_conclusive_pause() {
 }
 
 #[tokio::test]
+async fn a_short_pause_among_sampled_spans_does_not_fire_a_second_alert() {
+    let listed = shop(IncidentKind::Errors, 1800..2400).incidents;
+    let incidents = move |window: Window| {
+        let mut all = listed(window);
+        for it in &mut all {
+            it.impact = Impact { failed: 1500, slowed: 0, requests: 9000, estimated: true };
+            it.end = it.end.or((window.end_seconds == 2130).then_some(2090));
+        }
+        all
+    };
+    let answers = Answers { incidents: Box::new(incidents), ..Answers::default() };
+    let rule = rule("alert: A, changes: {}");
+    let report = replay(&evaluator(answers), rule, 1200..=3000, || {}).await.unwrap();
+    let [firing] = &report.firings[..] else { panic!("{report:?}") };
+    assert_eq!(firing.ended_at, Some(2520));
+}
+
+#[tokio::test]
+async fn the_backlog_behind_a_slow_host_does_not_fire_once_only_its_growth_is_listed() {
+    let [slow, backlog] = [(IncidentKind::Latency, 1800), (IncidentKind::Waiting, 2050)]
+        .map(|(kind, start)| shop(kind, start..u32::MAX).incidents);
+    let incidents = move |window: Window| {
+        let Some(mut cause) = slow(window).pop() else {
+            let growth =
+                |it: Incident| Incident { unit: Unit::Seconds, before: 9.0, after: 90.0, ..it };
+            return backlog(window).into_iter().map(growth).collect::<Vec<_>>();
+        };
+        (cause.origin.origin_type, cause.origin.name) = (OriginType::Host, "bank".into());
+        cause.summary.push_str("; messages wait 40 s instead of 5 ms");
+        vec![cause]
+    };
+    let answers =
+        Answers { incidents: Box::new(incidents), ..shop(IncidentKind::Latency, 1800..u32::MAX) };
+    let rule = rule("alert: A, changes: {}");
+    let report = replay(&evaluator(answers), rule, 1200..=3600, || {}).await.unwrap();
+    let [firing] = &report.firings[..] else { panic!("{report:?}") };
+    assert_eq!(firing.ended_at, None);
+}
+
+#[tokio::test]
 async fn a_rule_can_name_services_and_kinds() {
     let shop = shop(IncidentKind::Errors, 30 * 60..35 * 60);
     for (filter, is_wanted) in [
@@ -394,7 +438,7 @@ async fn a_resolved_alert_has_the_impact_of_its_whole_fault() {
         let mut all = listed(window);
         for it in &mut all {
             let failed = u64::from(it.end.unwrap_or(window.end_seconds) - it.start);
-            it.impact = Impact { failed, slowed: 0, requests: 2 * failed };
+            it.impact = Impact { failed, requests: 2 * failed, ..Impact::default() };
         }
         all
     };
@@ -418,6 +462,6 @@ fn the_backlog_of_a_consumer_continues_its_silence() {
         .map(|(kind, start)| (shop(kind, start..u32::MAX).incidents)(window).remove(0));
     silence.after = 0.0;
     let known = [Sighting::new(&silence, window)];
-    let (ongoing, lost) = follow(&known, &[backlog], false, &IncidentFilter::default(), window);
+    let (ongoing, lost) = follow(&known, &[backlog], &IncidentFilter::default(), window);
     assert_eq!((ongoing.len(), lost.len()), (1, 0));
 }

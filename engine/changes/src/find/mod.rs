@@ -11,7 +11,7 @@ mod waiting;
 
 use skein_base::{error::Result, stop};
 
-pub(crate) use self::{errors::error_rates, unconsumed::backlog};
+pub(crate) use self::{errors::error_rates, unconsumed::backlog, waiting::WAIT_NOISE_SECONDS};
 use crate::{
     answers::{IncidentKind, Operation, TimeSeries, Unit},
     rise::LARGE_FACTOR,

@@ -1,8 +1,11 @@
 //! Messages wait longer between their producer's span and their consumer's.
 
+use hashbrown::HashMap;
+
 use super::{Detail, Finding, hits_per_second, named, origin};
 use crate::{
     chart,
+    labels::Label,
     rise::{self, LARGE_FACTOR, Rise, Size},
     sample::Sample,
     statistics::{heaviest, median, quantile, usual},
@@ -11,10 +14,18 @@ use crate::{
 };
 
 /// Added to both sides of a ratio of waits. Queues exist to absorb short waits.
-const NOISE_SECONDS: f64 = 0.25;
+pub(crate) const WAIT_NOISE_SECONDS: f64 = 0.25;
 
 /// A late message counts half as much as a failed request.
 const SEVERITY: f64 = 0.5;
+
+/// A topic and the number of one of its partitions.
+type Partition<'a> = (Option<&'a str>, i64);
+
+fn partition<'a>(visits: &Visits<'a>, node: usize) -> Option<Partition<'a>> {
+    let number = visits.labels.number(visits.forest.nodes[node].row, Label::Partition)?;
+    Some((visits.label(node, Label::Queue), number))
+}
 
 pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) -> Vec<Finding> {
     let nodes = &visits.forest.nodes;
@@ -22,30 +33,36 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
         // A client library may record a message when it prefetches it, and again when it is processed.
         let (first, _) = trace.iter().find_map(|visit| visit.message)?;
         let waits = trace.iter().filter_map(|visit| {
-            visit.message.filter(|it| it.0 == first).map(|(_, wait)| (visit.node, wait))
+            visit.message.filter(|it| it.0 == first).map(|(_, wait)| ((visit.node, first), wait))
         });
         let is_retried = trace[0].failure.is_some();
         waits.take(if is_retried { 1 } else { 2 }).max_by(|a, b| a.1.total_cmp(&b.1))
     });
-    let mut messages: Vec<(usize, f64)> = messages.collect();
-    messages.sort_by_key(|&(node, _)| nodes[node].row.start_unix_nano);
-    let (consumers, waits): (Vec<usize>, Vec<f64>) = messages.into_iter().unzip();
-    let usual = usual(&waits) + NOISE_SECONDS;
+    let mut messages: Vec<((usize, usize), f64)> = messages.collect();
+    messages.sort_by_key(|&((node, _), _)| nodes[node].row.start_unix_nano);
+    let (consumers, waits): (Vec<usize>, Vec<f64>) =
+        messages.iter().map(|&((node, _), wait)| (node, wait)).unzip();
+    let usual = usual(&waits) + WAIT_NOISE_SECONDS;
     let mut sizes: Vec<Size> = (consumers.iter().zip(&waits))
         .map(|(&node, wait)| Size {
             time: nodes[node].start(),
-            ratio: (wait + NOISE_SECONDS) / usual,
+            ratio: (wait + WAIT_NOISE_SECONDS) / usual,
             seconds: nodes[node].seconds(),
             waited: *wait,
             cause: None,
         })
         .collect();
-    // Messages that others have overtaken were not stuck, but scheduled or replayed.
-    let mut last_prompt = 0.0;
-    for size in &mut sizes {
-        size.waited = size.waited.min(size.time - last_prompt);
+    // Messages that others of their partition have overtaken were not stuck, but scheduled or replayed.
+    let (mut last_prompt, mut by_partition) = (0.0, HashMap::<Partition<'_>, f64>::new());
+    for (size, &((consumer, producer), _)) in sizes.iter_mut().zip(&messages) {
+        let own = partition(visits, consumer).or_else(|| partition(visits, producer));
+        let since = own.and_then(|it| by_partition.get(&it).copied()).unwrap_or(last_prompt);
+        size.waited = size.waited.min(size.time - since);
         if size.ratio < 2.0 {
             last_prompt = size.time;
+            if let Some(own) = own {
+                by_partition.insert(own, size.time);
+            }
         }
     }
 
@@ -55,12 +72,16 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
         let origin = origin(visits, operation, part);
         let before = median(rise.outside.iter().map(|&at| waits[at]));
         let after = median(rise.hits.iter().map(|&at| waits[at]));
-        let (mut period, share) = (rise.episode.period, rise.episode.inside.share());
+        let (mut period, inside) = (rise.episode.period, rise.episode.inside);
         // The fault began when the first late message was due, not when it was finally processed.
         let due = |at: &usize| sizes[*at].time - sizes[*at].waited + before;
         let start = due(rise.hits.first()?).min(quantile(rise.hits.iter().map(due), 0.05));
         period.start = period.start.min(start);
         period.earliest = period.earliest.min(start);
+        // The other partitions kept delivering while the hits were stuck.
+        let earlier = sizes[..rise.episode.cells.start].iter().rev();
+        let prompt = earlier.take_while(|it| it.time > start).filter(|it| it.ratio < 2.0).count();
+        let share = inside.hits / (inside.all + prompt as f64);
         Some(Finding {
             summary: format!(
                 "{} of the messages for {} wait {} instead of {}",

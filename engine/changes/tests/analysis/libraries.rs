@@ -29,6 +29,8 @@ fn ordinary_results_of_go_drivers_neither_are_errors_nor_hide_them() {
             vec![span(1, "GET /", 0..20, error), span(2, "db", 0..5, error.or(Some(result)))]
         });
         assert_eq!(only(&changes).id, "errors:host:db");
+        let query = &only(&changes).query;
+        assert!(query.contains(&format!("statusMessage !~ \".*{}", &result[..20])), "{query}");
         let changes = analyse(|second| {
             vec![
                 span(1, "GET /", 0..20, None),

@@ -37,7 +37,7 @@ pub(super) fn analyse(request: impl Fn(u64) -> Vec<Stored>) -> Changes {
 }
 
 /// Analyses the window from second `first` to second 900. Earlier requests form the baseline.
-fn analyse_from(first: u32, request: impl Fn(u64) -> Vec<Stored>) -> Changes {
+pub(super) fn analyse_from(first: u32, request: impl Fn(u64) -> Vec<Stored>) -> Changes {
     let traces = (0..900_u64).map(|second| {
         let mut spans = request(second);
         spans.iter_mut().for_each(|it| it.start += (u64::from(START) + second) * 1_000_000_000);

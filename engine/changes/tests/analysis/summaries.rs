@@ -1,9 +1,9 @@
-//! What an incident says about its fault: origin, impact, chart and text.
+//! Tests of the origin, impact, chart and summary of an incident.
 
 use skein_changes::{Key, Kind, Value};
 
 use super::{
-    patterns::{analyse, layer, span},
+    patterns::{analyse, analyse_from, layer, span},
     store::{Stored, explain, only},
     system::START,
 };
@@ -39,6 +39,55 @@ fn an_outage_of_a_consumer_keeps_its_start_and_impact_once_its_backlog_is_proces
         assert_eq!((found.id.as_str(), found.start), ("waiting:mailer:process", START + 500));
         assert!(found.end.is_some() && found.impact.failed == 0, "{found:?}");
         assert!(found.impact.slowed.abs_diff(late as u64) <= 2, "{late}: {found:?}");
+    }
+}
+
+#[test]
+fn a_stuck_partition_keeps_its_incident_once_it_has_caught_up() {
+    for recorded_by in [Kind::Producer, Kind::Consumer] {
+        let changes = analyse(|second| {
+            let is_stuck = (500..700).contains(&second) && second.is_multiple_of(4);
+            let mut spans = message(&[("mailer", if is_stuck { (700 - second) * 995 } else { 5 })]);
+            let partition = Value::Text(["0", "1", "2", "3"][second as usize % 4]);
+            for span in spans.iter_mut().filter(|it| it.kind == recorded_by) {
+                span.attributes.push((Key::Span("messaging.destination.partition.id"), partition));
+            }
+            spans
+        });
+        let found = only(&changes);
+        assert_eq!((found.id.as_str(), found.start), ("waiting:mailer:process", START + 500));
+        assert_eq!((found.end, found.impact.slowed), (Some(START + 700), 50));
+        assert!(found.summary.starts_with("25 % of the messages"), "{found:?}");
+    }
+}
+
+#[test]
+fn the_impact_of_weighted_spans_is_marked_as_estimated() {
+    for (weight, expected) in [(1.0, (100, false)), (50.0, (5000, true))] {
+        let changes = analyse(|second| {
+            vec![Stored { weight, ..span(1, "GET /", 0..20, (second >= 800).then_some("bug")) }]
+        });
+        let impact = only(&changes).impact;
+        assert_eq!((impact.failed, impact.estimated), expected);
+    }
+}
+
+#[test]
+fn a_growing_backlog_stays_part_of_a_fault_that_began_before_the_window() {
+    for first in (200..500).step_by(60) {
+        let changes = analyse_from(first, |second| {
+            let (wait, call) = second.checked_sub(190).map_or((5, 20), |age| (5 + 100 * age, 1100));
+            let mut spans = message(&[("mailer", wait)]);
+            spans[2].nanos += call * 1_000_000;
+            spans.push(Stored {
+                service: "mailer",
+                parent: [3; 8],
+                ..span(4, "smtp", wait..wait + call, None)
+            });
+            spans
+        });
+        let found = only(&changes);
+        assert_eq!((found.id.as_str(), found.end), ("latency:host:smtp", None), "from {first}");
     }
 }
 
