@@ -22,6 +22,20 @@ test("refused calls count on the edge to their service, and other targets become
   assert.deepEqual(edges("api", { db: "redis" }), ["service api 0/10", "database api (database) 10/10"]);
 });
 
+test("servers on one host are separate nodes, with the addresses that incidents give them", () => {
+  const edges = (...servers: [string | null, string | null][]) => {
+    const rows = servers.map(([db, port]) => ({ ...FIGURES, client: "web", target: "net.peer.name=vm", db, port }));
+    return withDependencies([], rows, new Map());
+  };
+  const nodes = (...servers: Parameters<typeof edges>) => edges(...servers).map((it) => `${it.server} ${it.calls}`);
+  assert.deepEqual(nodes(["mysql", "3306"], ["mariadb", "3306"], ["mysql", null], [null, null]), ["vm 40"]);
+  assert.deepEqual(nodes(["mysql", "3306"], ["mysql", null], ["redis", "6379"]), ["vm:3306 20", "vm:6379 10"]);
+  assert.deepEqual(nodes(["mysql", null], ["redis", null]), ["vm (mysql) 10", "vm (redis) 10"]);
+  const [, broker] = edges(["redis", "6379"], ["redis", "6380"]);
+  assert.deepEqual(broker.dependency, { type: "database", name: "vm:6380" });
+  assert.match(String(broker.targets), /^\(span.net.peer.name = "vm" && \(span.server.port = 6380 /);
+});
+
 test("a target from a URL drops credentials and matches only its host", () => {
   const { name, condition } = targetOf("url.full=ann:secret@pay.example");
   assert.equal(name, "pay.example");

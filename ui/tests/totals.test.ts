@@ -31,3 +31,10 @@ test("edges have the counts of the range and the latencies of the sample", () =>
   );
   assert.match(String(edges[3].targets), /^\(span.server.address = "bank" \|\| span.net.peer.name = "bank"/);
 });
+
+test("a total of several servers on one host names them, and has the latency of none", () => {
+  const totals = [{ client: "api", server: "vm", connection_type: "database", calls: 500, errors: 5, is_target: 1 }];
+  const sampled = ["redis", "mysql"].map((db) => ({ client: "api", target: "server.address=vm", db, p95: 7 }));
+  const [edge] = withDependencies(...withTotals(totals, [], sampled), new Map());
+  assert.deepEqual([edge.server, edge.calls, edge.p95], ["vm (mysql, redis)", 500, Number.NaN]);
+});

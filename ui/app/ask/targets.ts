@@ -9,6 +9,7 @@ const URL_KEYS = ["url.full", "http.url"];
 const DATABASE_KEYS = ["db.system.name", "db.system"];
 /** The first attribute that is present names the target. */
 const KEYS = [...HOST_KEYS, ...URL_KEYS, ...DATABASE_KEYS];
+const PORT_KEYS = ["server.port", "net.peer.port"];
 
 function attributeValue(key: string): string {
   const value = `attr(${text(`span.${key}`)})`;
@@ -20,6 +21,20 @@ export const TARGET = `coalesce(${KEYS.map((key) => `${text(`${key}=`)} || ${att
 
 /** SQL for the database system, or null if the span is not a database call. */
 export const DATABASE = `coalesce(${DATABASE_KEYS.map(attributeValue).join(", ")})`;
+
+/** SQL for the port, or null if no attribute has it. */
+export const PORT = `coalesce(${PORT_KEYS.map(attributeValue).join(", ")})`;
+
+/** TraceQL for the calls with these values of {@link PORT} and {@link DATABASE}. Null is an empty string. */
+export function endpointCondition(port: string, system: string): string {
+  const condition = (keys: string[], value: string) => {
+    if (value === "") return keys.map((key) => `span.${key} = nil`).join(" && ");
+    // Zipkin sends numbers as text.
+    const literals = /^\d{1,5}$/.test(value) ? [value, quote(value)] : [quote(value)];
+    return `(${keys.flatMap((key) => literals.map((literal) => `span.${key} = ${literal}`)).join(" || ")})`;
+  };
+  return condition(PORT_KEYS, port) + (port ? "" : ` && ${condition(DATABASE_KEYS, system)}`);
+}
 
 /** Reads a value of {@link TARGET}. `condition` is the TraceQL that selects calls to it. An empty key means any. */
 export function targetOf(cell: string): { name: string; condition: string } {

@@ -3,10 +3,11 @@
 
 import { type Row, sql } from "../ask/api.ts";
 import { percentile, text, time, weighted, within } from "../ask/sql.ts";
-import { DATABASE, TARGET, targetOf } from "../ask/targets.ts";
+import { DATABASE, PORT, TARGET } from "../ask/targets.ts";
 import type { Range } from "../time.ts";
 import { withCallerTimes } from "./callers.ts";
 import { keyOf, type Pair, pairs } from "./data.ts";
+import { endpointsOf } from "./endpoints.ts";
 import { sampleOf, TOTALS_FROM_MS, totalsStatement, withTotals } from "./totals.ts";
 
 /** A crawler or webhook sender can call any number of hosts. */
@@ -17,14 +18,14 @@ const TRACE_ID_DIGITS = 32;
 function statement(query: string, range: Range): string {
   const filter = query ? ` AND trace_id IN (SELECT trace_id FROM traceql(${text(query)}, ${within(range)}))` : "";
   const percentiles = [50, 95, 99].map((rank) => `${percentile("duration_nanos", rank / 100)} AS p${rank}`);
-  return `SELECT client, target, max(db) AS db, ${weighted("child_count = 0")} AS calls,
+  return `SELECT client, target, port, db, ${weighted("child_count = 0")} AS calls,
   ${weighted("child_count = 0 AND status = 'error'")} AS errors, ${percentiles.join(", ")},
   max(CASE WHEN child_count > 0 THEN CAST(trace_id AS VARCHAR) || span_id END) AS answered
-FROM (SELECT coalesce("resource.service.name", '') AS client, ${TARGET} AS target, ${DATABASE} AS db,
+FROM (SELECT coalesce("resource.service.name", '') AS client, ${TARGET} AS target, ${PORT} AS port, ${DATABASE} AS db,
     trace_id, span_id, child_count, status, duration_nanos, weight
   FROM spans WHERE kind = 'client' AND start_time >= ${time(range.from)} AND start_time < ${time(range.to)})
 WHERE target IS NOT NULL AND client <> ''${filter}
-GROUP BY 1, 2 HAVING min(child_count) = 0 ORDER BY errors DESC, calls DESC, 1, 2 LIMIT ${TARGETS_MAX + 1}`;
+GROUP BY 1, 2, 3, 4 HAVING min(child_count) = 0 ORDER BY errors DESC, calls DESC, 1, 2, 3, 4 LIMIT ${TARGETS_MAX + 1}`;
 }
 
 /** Finds the service that served each `answered` call. This identifies the service behind an IP address or alias. */
@@ -47,14 +48,17 @@ export function withDependencies(graph: Pair[], rows: Row[], callees: Map<string
     ...rows.map(({ client }) => client),
   ]);
   const edges = new Map(graph.map((pair) => [keyOf(pair), pair]));
-  for (const row of rows) {
-    const { name, condition } = targetOf(String(row.target));
+  const endpoints = endpointsOf(rows);
+  // Not every span of a database driver has its system.
+  const databases = new Set(endpoints.filter((_, at) => rows[at].db).map(({ label }) => label));
+  for (const [at, row] of rows.entries()) {
+    const { address: name, label, condition } = endpoints[at];
     // Only cluster-internal names are shortened: api.stripe.com is not the service "api".
     const host = name.replace(/:\d+$/, "").replace(/\.(.*\.)?(svc|local|internal|consul)$/, "");
     const service = callees.get(String(row.answered)) || (!row.db && services.has(host) ? host : "");
     const [calls, errors, p50, p95, p99] = [row.calls, row.errors, row.p50, row.p95, row.p99].map(Number);
-    const type = row.db ? "database" : "host";
-    const server = service || (services.has(name) ? `${name} (${type})` : name);
+    const type = databases.has(label) ? "database" : "host";
+    const server = service || (services.has(label) ? `${label} (${type})` : label);
     if (server === row.client) continue;
     const pair: Pair = { client: String(row.client), server, calls, errors, p50, p95, p99 };
     if (!service) pair.dependency = { type, name };

@@ -161,15 +161,16 @@ function Service({ name, x, y, calls, width, incident, totals, isFocus, choose }
   const p95 = totals?.p95 ?? (calls.length === 1 ? calls[0].p95 : undefined);
   const latency = p95 === undefined ? `${count(all)} calls` : `${all > 1 ? "p95 " : ""}${duration(p95)}`;
   const type = calls[0]?.dependency?.type;
+  const ended = incident?.end ? " ended" : "";
   const label = name.length > LETTERS_MAX ? `${name.slice(0, LETTERS_MAX - 1)}…` : name;
   return (
     // biome-ignore lint/a11y/noStaticElementInteractions: the table has a button for the same.
     <g
-      class={`service${type ? " dependency" : ""}${isFocus ? " focus" : ""}${incident ? ` origin ${toneOf(incident)}` : ""}`}
+      class={`service${type ? " dependency" : ""}${isFocus ? " focus" : ""}${incident ? ` origin ${toneOf(incident)}${ended}` : ""}`}
       transform={`translate(${x} ${y - BOX.height / 2})`}
       onClick={() => choose?.(isFocus ? "" : name)}
     >
-      <title>{incident ? `${name}. ${figuresText(incident)}` : name}</title>
+      <title>{incident ? `${name}. ${figuresText(incident)}${ended && " (ended)"}` : name}</title>
       <rect width={width} height={BOX.height} rx="8" />
       <text x="11" y="17" class="strong">
         {label}

@@ -12,6 +12,8 @@ const MINUTE_MS = 60_000;
 export const TOTALS_FROM_MS = 30 * MINUTE_MS;
 /** About the most calls that are scanned for latencies. */
 const CALLS_MAX = 5_000_000;
+/** The most servers that the name of a node lists. */
+const SYSTEMS_MAX = 4;
 const UNKNOWN = { p50: Number.NaN, p95: Number.NaN, p99: Number.NaN };
 
 /** All edges between services, and the first `targets` edges to databases and hosts. */
@@ -35,14 +37,22 @@ export function sampleOf(range: Range, totals: Row[]): Range | null {
 /** Gives each edge of `totals` the latencies that it has in the `graph` and the `targets` of a sample. */
 export function withTotals(totals: Row[], graph: Pair[], targets: Row[]): [Pair[], Row[]] {
   const sampledPairs = new Map(graph.map((pair) => [keyOf(pair), pair]));
-  const sampledTargets = new Map(targets.map((row) => [`${row.client}\0${targetOf(String(row.target)).name}`, row]));
+  const names = targets.map((row) => targetOf(String(row.target)).name);
   const [allPairs, allTargets]: [Pair[], Row[]] = [[], []];
   for (const row of totals) {
     const [client, server] = [String(row.client), String(row.server)];
     const counts = { calls: Number(row.calls), errors: Number(row.errors) };
     if (row.is_target) {
-      const [sampled, db] = [sampledTargets.get(`${client}\0${server}`), Number(row.connection_type === "database")];
-      allTargets.push({ client, target: `=${server}`, ...UNKNOWN, ...sampled, db, ...counts });
+      const db = row.connection_type === "database";
+      const sampled = targets.filter((it, at) => it.client === client && names[at] === server && !!it.db === db);
+      // Rollups count by host, so one caller's calls to several of its servers cannot be divided.
+      const isSum = ["port", "db"].some((key) => new Set(sampled.map((it) => it[key]).filter(Boolean)).size > 1);
+      const systems = new Set(sampled.map((it) => [it.db, it.port].filter(Boolean).join(" ")));
+      const details = isSum
+        ? { systems: [...systems].filter(Boolean).sort().slice(0, SYSTEMS_MAX).join(", ") }
+        : sampled[0];
+      const answered = sampled.find((it) => it.answered)?.answered ?? null;
+      allTargets.push({ client, target: `=${server}`, db: Number(db), ...UNKNOWN, ...details, answered, ...counts });
     } else {
       const pair = { client, server, ...UNKNOWN, ...counts, wait: row.connection_type ? UNKNOWN : undefined };
       allPairs.push({ ...pair, ...sampledPairs.get(keyOf(pair)), ...counts });
