@@ -65,17 +65,20 @@ fn best(mut series: Vec<Series>, k: i64, largest: bool) -> Vec<Series> {
     }
     let order = |a: Ordering| if largest { a } else { a.reverse() };
     let intervals = series.first().map_or(0, |series| series.values.len());
+    // Most points of rare series are equal zeros, so labels are compared only once.
+    let mut by_labels = Vec::from_iter(0..series.len());
+    by_labels.sort_by(|&a, &b| order(tie(&series[a].labels, &series[b].labels)));
     for at in 0..intervals {
-        let mut present: Vec<usize> =
-            (0..series.len()).filter(|&number| !series[number].values[at].is_nan()).collect();
-        present.sort_by(|&a, &b| {
-            let (a, b) = (&series[a], &series[b]);
-            // Values that are present are never NaN, and 0 equals -0, so this comparison always has
-            // a result.
-            let by_value = b.values[at].partial_cmp(&a.values[at]).unwrap_or(Ordering::Equal);
-            order(by_value.then_with(|| tie(&a.labels, &b.labels)))
-        });
-        present.into_iter().skip(k).for_each(|number| series[number].values[at] = f64::NAN);
+        let values = by_labels.iter().map(|&number| series[number].values[at]);
+        let mut present: Vec<(usize, f64)> =
+            values.enumerate().filter(|it| !it.1.is_nan()).collect();
+        if present.len() > k {
+            // No value is NaN, and 0 equals -0, so the comparison always has a result.
+            present.select_nth_unstable_by(k, |a, b| {
+                order(b.1.partial_cmp(&a.1).unwrap_or(Ordering::Equal)).then(a.0.cmp(&b.0))
+            });
+            present[k..].iter().for_each(|it| series[by_labels[it.0]].values[at] = f64::NAN);
+        }
     }
     series
 }
