@@ -63,6 +63,9 @@ use super::{
 /// The name under which the memory of a partition's series is reserved.
 const HELD: &str = "partition series";
 
+/// The memory per row while `compare()` waits for attributes: intrinsics, trees and fetched chunks.
+const COMPARED_ROW_BYTES: usize = 128;
+
 /// Runs a spanset pipeline over row groups and adds each span that it keeps once to series.
 ///
 /// **Shape**: batches of [`batch::schema`] that the node above adds up. There is one batch per row
@@ -220,6 +223,14 @@ impl ScanWork for MetricsWork {
     fn wasted_bytes(&self, _: &SourceRef, _: usize) -> Option<usize> {
         // `compare()` starts with few row groups, since their hints make the others cheaper.
         matches!(self.function, MetricsFunction::Compare { .. }).then_some(WASTED_BYTES_MAX)
+    }
+
+    fn waiting_row_bytes(&self) -> usize {
+        if matches!(self.function, MetricsFunction::Compare { .. }) {
+            COMPARED_ROW_BYTES
+        } else {
+            0
+        }
     }
 
     fn describe(

@@ -41,6 +41,14 @@ impl Depth {
         let share = |all: usize| all.div_ceil(partitions.max(1));
         Self { now: first.clamp(share(FIRST), share(MOST)), most: share(MOST) }
     }
+
+    /// Lowers the depth until units that each grow to `unit_bytes` take at most half of `pool`. A unit
+    /// reserves little before its first response, so the free memory at its start is misleading.
+    pub(super) fn fitting(self, pool: &Pool, unit_bytes: usize) -> Self {
+        let units = pool.limit().and_then(|limit| (limit / 2).checked_div(unit_bytes));
+        let most = units.map_or(self.most, |it| it.clamp(1, self.most));
+        Self { now: self.now.min(most), most }
+    }
 }
 
 type Read<U, T> = Box<dyn Fn(U) -> BoxFuture<'static, Result<T>> + Send>;
@@ -253,6 +261,27 @@ mod tests {
         assert_eq!(all(units).await.unwrap().len(), 50, "each fits when it is alone");
         let (units, _) = reversed(50, Depth::of_slow_store(1, 0), pool(100), 101);
         assert_eq!(all(units).await.unwrap_err().kind(), ErrorKind::Exhausted);
+    }
+
+    #[tokio::test]
+    async fn units_that_grow_after_their_start_are_read_once() {
+        let (pool, reads) = (pool(100), Arc::new(AtomicUsize::new(0)));
+        let (of, count) = (pool.clone(), reads.clone());
+        let read = move |unit: usize| {
+            count.fetch_add(1, SeqCst);
+            let held = Reservation::new("a test", &of);
+            async move {
+                tokio::task::yield_now().await;
+                held.grow(10)?;
+                tokio::task::yield_now().await;
+                Ok(unit)
+            }
+            .boxed()
+        };
+        let depth = Depth::of_slow_store(1, 0).fitting(&pool, 10);
+        assert_eq!(depth, Depth { now: 5, most: 5 });
+        all(ReadAhead::new((0..50).collect(), depth, pool, read)).await.unwrap();
+        assert_eq!(reads.load(SeqCst), 50);
     }
 
     #[tokio::test]

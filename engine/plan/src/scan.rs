@@ -161,6 +161,12 @@ pub trait ScanWork: Any + fmt::Debug + Send + Sync {
     /// turn. Returns None if the scan needs all row groups, because then no read can be wasted.
     fn wasted_bytes(&self, source: &SourceRef, group: usize) -> Option<usize>;
 
+    /// Estimates the memory per row of a row group that waits for the store with decoded columns. It is
+    /// 0 if one round of requests is usually enough.
+    fn waiting_row_bytes(&self) -> usize {
+        0
+    }
+
     /// Sorts the row groups into the order in which they are read. They come newest first.
     fn sort(&self, _sources: &[SourceRef], _units: &mut [ScanUnit]) {}
 
@@ -224,7 +230,11 @@ impl Partition {
         let sources = work.sources().sources().await?;
         let own = self.own(self.units(work, sources));
         let first = || first_reads(work, sources, &own, WASTED_BYTES_MAX / self.count.max(1));
-        let depth = depth_for(sources, self.count, first);
+        let rows =
+            own.iter().map(|unit| sources[unit.source].row_groups()[unit.group].rows as usize);
+        let unit_bytes = rows.sum::<usize>() / own.len().max(1) * work.waiting_row_bytes();
+        let depth =
+            depth_for(sources, self.count, first).fitting(self.pool(), self.count * unit_bytes);
         Ok(ReadAhead::new(own, depth, self.pool().clone(), read))
     }
 
