@@ -1,15 +1,21 @@
 //! Statistics that a partition of `compare()` collects from its row groups, to read the next ones
 //! with less work. They last across scan batches.
 //!
-//! Partitions share nothing, so that a repeated query learns the same at each row group and can use
-//! the same entries of the cache.
+//! A repeated query that learns the same at each row group can use the same entries of the cache. So
+//! partitions share their values only now and then. By that time each has found the attributes with too
+//! many values on its own, unless few spans match.
 
 use parking_lot::Mutex;
 use skein_eval::{ColumnNeeds, Frame};
-use skein_series::{compare::HighCardinality, observe::Observer};
+use skein_series::{
+    compare::{DistinctValues, HighCardinality},
+    observe::Observer,
+};
 
 /// While the span table is of no use, it is tried for one in this many row groups.
 const TABLE_RETRY_ONE_IN: usize = 16;
+/// A partition shares its values after one in this many row groups.
+const SHARED_ONE_IN: usize = 8;
 
 /// The hints of one partition.
 #[derive(Debug, Default)]
@@ -24,6 +30,8 @@ struct Seen {
     with_events: usize,
     /// True if the block was cheaper than the span table the last time.
     avoids_table: bool,
+    /// The row groups whose series have arrived, including those from the cache.
+    results: usize,
 }
 
 impl CompareHints {
@@ -33,8 +41,15 @@ impl CompareHints {
     }
 
     /// Learns from `observer`, whose series must all go into the answer.
-    pub(super) fn learn(&self, observer: &Observer) {
-        observer.note_high_cardinality(&mut self.0.lock().high_cardinality);
+    pub(super) fn learn(&self, observer: &mut Observer, shared: &Mutex<DistinctValues>) {
+        let mut seen = self.0.lock();
+        observer.note_high_cardinality(&mut seen.high_cardinality);
+        seen.results += 1;
+        if !seen.avoids_table && seen.results.is_multiple_of(SHARED_ONE_IN) {
+            let mut shared = shared.lock();
+            observer.note_values(&mut shared);
+            shared.report(&mut seen.high_cardinality);
+        }
     }
 
     /// Returns true if the next row group should try the span table, and so prefetch no attributes.

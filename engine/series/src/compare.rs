@@ -15,6 +15,7 @@
 //! | `listed` | span attributes and times that come from the span table |
 //! | `counter` | counts the values of one frame |
 //! | `high_cardinality` | the attributes that are known to have too many values |
+//! | `distinct_values` | finds such attributes across partitions |
 //! | `labels` | the labels of its series, and finding the series of an attribute |
 //! | [`answer`] | the most frequent values |
 //! | [`budget`] | omits the rarest attributes if memory is short |
@@ -22,6 +23,7 @@
 pub mod answer;
 pub mod budget;
 mod counter;
+mod distinct_values;
 mod fields;
 mod high_cardinality;
 mod labels;
@@ -38,6 +40,7 @@ use skein_traceql::FieldExpr;
 
 pub use self::{
     counter::{Counted, SLOT_BYTES, observe},
+    distinct_values::DistinctValues,
     fields::{all_needs, needs, needs_of_intrinsics},
     high_cardinality::HighCardinality,
     labels::labels_of_value,

@@ -19,7 +19,7 @@ use super::{
     batch::Columns,
     cells::{BUCKETS, Cells},
     chosen::Chosen,
-    compare::{self, Compared, HighCardinality, ListedSpans},
+    compare::{self, Compared, DistinctValues, HighCardinality, ListedSpans},
     detail::{Detail, takes_weights},
     estimate::Weight,
     exemplars::Stretches,
@@ -239,6 +239,11 @@ impl Observer {
     /// Adds the attributes of which `compare()` has counted too many values to `known`.
     pub fn note_high_cardinality(&self, known: &mut HighCardinality) {
         known.learn(&self.partial);
+    }
+
+    /// Adds the values that `compare()` has counted to `distinct`.
+    pub fn note_values(&mut self, distinct: &mut DistinctValues) {
+        self.partial.attributes().into_iter().for_each(|(key, counts)| distinct.add(key, counts));
     }
 
     /// Makes `compare()` count only the totals of the `known` attributes. Errors: `Exhausted`.

@@ -14,6 +14,7 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use skein_base::{clock::Stopwatch, error::Result, memory::Reservation};
 use skein_catalog::ranges::Ranges;
+use skein_series::compare::DistinctValues;
 use skein_source::{
     indexed::{ChosenBlock, IndexedPart},
     set::ScanUnit,
@@ -49,6 +50,7 @@ pub(super) struct IndexedPlan {
     stride: OnceCell<u64>,
     /// For `compare()`, the hints that each partition passes on to its next scan batch.
     pub(super) hints: Mutex<BTreeMap<usize, Arc<CompareHints>>>,
+    pub(super) distinct_values: Mutex<DistinctValues>,
     /// The index segments, which the sources of a scan batch do not have.
     part: OnceLock<Arc<IndexedPart>>,
     /// The row groups for which `compare()` has read a span table.

@@ -80,7 +80,7 @@ impl Running {
                 Observed::Nothing => {}
             }
             if let Some(hints) = &self.scan.hints {
-                hints.learn(&self.observer);
+                hints.learn(&mut self.observer, &self.scan.work.indexed.distinct_values);
                 let partition = &self.scan.partition;
                 if self.observer.reserved_bytes()
                     > partition_bytes_max(partition.pool(), partition.place().1)

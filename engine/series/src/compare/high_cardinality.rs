@@ -17,10 +17,12 @@ pub struct HighCardinality(Arc<BTreeSet<Box<[u8]>>>);
 impl HighCardinality {
     /// Adds the attributes of which `partial` has only totals.
     pub(crate) fn learn(&mut self, partial: &Partial) {
-        for key in partial.keys_of_totals() {
-            if !self.0.contains(key) {
-                Arc::make_mut(&mut self.0).insert(key.into());
-            }
+        partial.keys_of_totals().for_each(|key| self.insert(key));
+    }
+
+    pub(super) fn insert(&mut self, key: &[u8]) {
+        if !self.0.contains(key) {
+            Arc::make_mut(&mut self.0).insert(key.into());
         }
     }
 
