@@ -250,7 +250,7 @@ impl TableProvider for SqlTable {
         let is_by_trace =
             need.traces.is_some() || columns.iter().any(|it| it.content == Content::TraceId);
         if !need.whole_traces && !is_by_trace {
-            let pool = skein_plan::memory::pool_of(&state.task_ctx());
+            let pool = skein_plan::memory::pool_over(state.runtime_env().memory_pool.clone());
             sources = sources.for_single_spans(seconds_of(need.window), &pool).await?;
         }
         let linked = || Linked::new(sources.clone(), false);

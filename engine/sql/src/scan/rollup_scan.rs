@@ -47,7 +47,7 @@ use super::{
     slices,
 };
 use crate::{
-    columns::{SqlColumn, schema_of},
+    columns::{Content, SqlColumn, schema_of},
     groups::Groups,
     pushdown::ScanBounds,
 };
@@ -104,13 +104,16 @@ impl Granularity {
         let (bucket_nanos, cuts) = (self.bucket_nanos, self.cuts.clone());
         let grid = StartGrid { bounds: bounds.times, trace_window, bucket_nanos, cuts };
         let duration = self.single_spans.then_some(FieldRef::Intrinsic(Intrinsic::Duration));
-        RowQuery::of(
+        let mut query = RowQuery::of(
             pipeline,
             bounds.filter.as_ref(),
             columns.iter().filter_map(dimension_of).chain(duration).collect(),
             grid,
             self.durations,
-        )
+        )?;
+        let duration = Content::Field(FieldRef::Intrinsic(Intrinsic::Duration));
+        query.reads_durations = self.durations || columns.iter().any(|it| it.content == duration);
+        Some(query)
     }
 }
 

@@ -75,7 +75,8 @@ impl Engine {
         Box::pin(async move {
             let running = self.log.begin(tenant, Language::Sql, text);
             let now_unix_nano = SystemClock.now_unix_nano();
-            let planning = Planning { engine: self, sources, tenant, text, now_unix_nano };
+            let named = lacking(&attributes_named_in(text), &attributes_of(&[]));
+            let planning = Planning { engine: self, sources, tenant, text, named, now_unix_nano };
             let statement = planning.statement().await;
             match &statement {
                 // A coordinator tries again and again while a process is away.
@@ -163,6 +164,8 @@ struct Planning<'a> {
     sources: &'a dyn StatementSources,
     tenant: &'a TenantId,
     text: &'a str,
+    /// The attributes in the text that not every table has.
+    named: Vec<SqlColumn>,
     now_unix_nano: u64,
 }
 
@@ -191,7 +194,7 @@ impl Planning<'_> {
             };
             if needs.iter().any(needs_all) { all.to_vec() } else { needs }
         };
-        let named = self.named_attributes();
+        let named = &self.named;
         let mut drafted = self.needs_of_draft(named.clone()).await;
         if drafted.is_err() && !named.is_empty() {
             // Some functions of numbers refuse an argument of unknown type.
@@ -237,7 +240,7 @@ impl Planning<'_> {
             return self.plan(None, Vec::new(), &[]).await;
         }
         let sources = self.sources.open(self.tenant, needs).await?;
-        let (named, mut typed) = (self.named_attributes(), Vec::new());
+        let (named, mut typed) = (&self.named, Vec::new());
         if !named.is_empty() {
             let known = known_attributes(&sources).await?;
             let with_type =
@@ -252,7 +255,7 @@ impl Planning<'_> {
         let schema = statement.schema();
         let returned =
             schema.fields().iter().filter_map(|it| SqlColumn::of_name(it.name(), SqlType::Unknown));
-        let unnamed = lacking(&lacking(&returned.collect::<Vec<_>>(), &named), &attributes_of(&[]));
+        let unnamed = lacking(&lacking(&returned.collect::<Vec<_>>(), named), &attributes_of(&[]));
         if !unnamed.is_empty() {
             let mut stored = stored_attributes(&sources, unnamed).await?;
             stored.retain(StoredAttribute::is_mixed);
@@ -262,10 +265,6 @@ impl Planning<'_> {
             }
         }
         Ok(statement.with_checked_names().await)
-    }
-
-    fn named_attributes(&self) -> Vec<SqlColumn> {
-        lacking(&attributes_named_in(self.text), &attributes_of(&[]))
     }
 
     async fn decide_types(
@@ -279,7 +278,7 @@ impl Planning<'_> {
         // The sources of a small tenant are wider than the statement's time range.
         let mut needs = Vec::new();
         for kind in [SqlType::Unknown, SqlType::Float, SqlType::Text] {
-            let named = self.named_attributes().into_iter().map(|it| SqlColumn { kind, ..it });
+            let named = self.named.iter().map(|it| SqlColumn { kind, ..it.clone() });
             if let Ok(drafted) = self.needs_of_draft(named.collect()).await {
                 needs = drafted;
                 break;
@@ -341,7 +340,7 @@ impl Planning<'_> {
         };
         let mut known = known_attributes(sources).await?;
         known.extend(typed.iter().map(|it| it.column.clone()));
-        let missing = lacking(&self.named_attributes(), &known);
+        let missing = lacking(&self.named, &known);
         if missing.is_empty() || needs == [BlockNeed::around(None)] {
             return Err(error);
         }

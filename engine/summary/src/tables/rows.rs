@@ -2,10 +2,11 @@
 
 use std::{ops::Range, sync::Arc, vec};
 
+use hashbrown::HashMap;
 use skein_base::{error::Result, time::Window};
 use skein_catalog::manifest::IndexSegment;
 use skein_spans::value::Value;
-use skein_traceql::{FieldExpr, FieldRef, Pipeline};
+use skein_traceql::{FieldExpr, FieldRef, Intrinsic, Pipeline};
 
 use super::{
     ChunkParts, SECOND_NANOS,
@@ -41,6 +42,31 @@ impl StartGrid {
         self.bounds.0.map_or(0, second)..self.bounds.1.map_or(u64::MAX, |it| second(it) + 1)
     }
 
+    /// Adds up the rows of a key and class that no bucket or cut separates.
+    fn merge(&self, rows: &mut Vec<Row>) {
+        let mut cuts: Vec<u64> =
+            self.cuts.iter().map(|&it| it.max(0) as u64 / SECOND_NANOS).collect();
+        cuts.sort_unstable();
+        let bucket_seconds = self.bucket_nanos / SECOND_NANOS;
+        let (mut places, mut len) = (HashMap::new(), 0);
+        for at in 0..rows.len() {
+            let (row, mut place) = (rows[at], len);
+            // Spans that start exactly at the end of their slot may lie on a cut.
+            if row.exact_offset == 0 {
+                let interval = cuts.partition_point(|&cut| cut <= row.second);
+                let cell = (row.key, row.class, row.second / bucket_seconds, interval);
+                place = *places.entry(cell).or_insert(len);
+            }
+            if place == len {
+                rows[len] = row;
+                len += 1;
+            } else {
+                rows[place].add(&row);
+            }
+        }
+        rows.truncate(len);
+    }
+
     /// Returns ranges of seconds without a cut inside. They may exceed the bounds: the first instant of
     /// `start_time >= t` is in the slot before `t`.
     fn intervals(&self) -> Vec<Range<u64>> {
@@ -72,6 +98,8 @@ pub struct RowQuery {
     grid: StartGrid,
     /// False without a filter. Then the span table is no faster than the scan that it would replace.
     is_selective: bool,
+    /// False if nothing reads [`WeightedSpan::duration_nanos`].
+    pub reads_durations: bool,
 }
 
 impl RowQuery {
@@ -98,6 +126,7 @@ impl RowQuery {
             fields,
             grid,
             is_selective,
+            reads_durations: true,
         })
     }
 
@@ -120,7 +149,7 @@ impl RowQuery {
             bucket_seconds: self.grid.bucket_nanos / SECOND_NANOS,
             seconds: ranges_of(self.grid.seconds()),
             parts: ChunkParts { durations: !self.filter.only_counts, exemplars: false },
-            has_classes: true,
+            has_classes: self.reads_durations || self.filter.tests_duration(),
         }
     }
 
@@ -135,6 +164,9 @@ impl RowQuery {
             }
             Ok(())
         })?;
+        if !self.fields.contains(&FieldRef::Intrinsic(Intrinsic::Duration)) {
+            self.grid.merge(&mut rows);
+        }
         rows.shrink_to_fit();
         let mut columns: Vec<(FieldRef, Arc<[Value]>)> = Vec::new();
         for field in &self.fields {
@@ -215,4 +247,25 @@ fn durations_of(row: &Row) -> [(u64, u64); 4] {
         (mean, inner - longer),
         (mean.saturating_add(1), longer),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_are_merged_within_buckets_and_cuts() {
+        let grid = StartGrid {
+            bounds: (None, None),
+            trace_window: None,
+            bucket_nanos: 60 * SECOND_NANOS,
+            cuts: vec![30_000_000_000],
+        };
+        let starts = [(10, 0), (30, 0), (20, 0), (20, 10), (50, 0), (60, 0)];
+        let row = |(second, exact_offset)| Row { second, exact_offset, count: 1, ..Row::default() };
+        let mut rows = starts.map(row).to_vec();
+        grid.merge(&mut rows);
+        let counts: Vec<_> = rows.iter().map(|it| (it.second, it.count)).collect();
+        assert_eq!(counts, [(10, 2), (30, 2), (20, 1), (60, 1)]);
+    }
 }
