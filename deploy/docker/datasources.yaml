@@ -5,7 +5,10 @@ datasources:
     type: tempo
     url: http://skein:3200
     isDefault: true
+    secureJsonData: { httpHeaderValue1: "true" }
     jsonData:
+      # Marks estimates in streamed results.
+      httpHeaderName1: X-Skein-Warning-Series
       # Results appear while a query runs.
       streamingEnabled: { search: true, metrics: true }
       nodeGraph: { enabled: true }

@@ -41,9 +41,9 @@ use crate::{
     progress::{PartSender, ReadSoFar},
     service::{
         SearchInput,
-        legend_warning::is_from_panel,
         metrics_query::MetricsInput,
         tags::{NamesInput, ValuesInput},
+        warning_series::is_from_panel,
     },
     threads,
     window::{Times, metrics_window},

@@ -4,9 +4,9 @@
 //! This file has searches and traces by id. [`metrics_query`] has TraceQL metrics, and [`tags`] has
 //! the names and values of attributes.
 
-pub(crate) mod legend_warning;
 pub(crate) mod metrics_query;
 pub(crate) mod tags;
+pub(crate) mod warning_series;
 
 use std::time::Duration;
 

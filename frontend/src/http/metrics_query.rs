@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     Frontend,
-    service::{legend_warning::is_from_panel, metrics_query::MetricsInput},
+    service::{metrics_query::MetricsInput, warning_series::is_from_panel},
     window::{Times, metrics_window, read_time},
 };
 

@@ -18,10 +18,7 @@ use skein_traceql::{Hint, Static, ast::QueryBody};
 use crate::{
     Frontend, merge,
     progress::{ClientProgress, PartSender, ReadSoFar},
-    service::{
-        legend_warning::{has_legend, legend_warning},
-        own_or,
-    },
+    service::{own_or, warning_series::warning_series},
 };
 
 const SECOND: u64 = 1_000_000_000;
@@ -51,7 +48,7 @@ pub(crate) struct MetricsInput {
     /// The most exemplars, unless the query has a hint. 0 means as many as the settings allow.
     /// Instant queries have none.
     pub(crate) exemplars: u32,
-    /// True if an inexact result gets a [warning series](super::legend_warning).
+    /// True if an inexact result gets a [warning series](super::warning_series).
     pub(crate) is_from_panel: bool,
 }
 
@@ -260,13 +257,14 @@ impl Frontend {
         client: Option<ClientProgress<MetricsResult>>,
     ) -> Result<(MetricsResult, String)> {
         let (max_series, end) = (request.max_series, request.intervals.end());
-        let shows_warning = is_from_panel && has_legend(&request.query);
+        let panel_query = is_from_panel.then(|| request.query.clone());
         let progress = client.as_ref().map(ClientProgress::of_all_tenants);
         let _slot = self.queue.admit(&tenants.name()).await?;
         let mut result =
             self.queries.metrics_of_tenants(tenants.ids(), request, progress.as_ref()).await?;
-        if shows_warning && let Some(warning) = legend_warning(&result, end) {
-            result.series.push(warning);
+        if let Some(query) = panel_query {
+            let warning = warning_series(&query, &result, end);
+            result.series.extend(warning);
         }
         let of_limit = result.truncated.then(|| {
             format!(

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fs, path::Path};
 
 use serde_json::{Value, json};
+use skein_proto::tempo::{QueryInstantRequest, streaming_querier_client::StreamingQuerierClient};
 use skein_spans::sample_rate::SampleRate;
 
 use super::{Skein, id};
@@ -21,6 +22,8 @@ const WHOLE: &str = "{ status = error } || { trace:duration > 2s }";
 /// Counts all spans, but no rollup can answer it.
 const SCANNED: &str = "{ trace:duration >= 0s } | count_over_time()";
 const BY_ROLLUP: &str = "{ } | rate() by (resource.service.name, status)";
+const PANEL: (&str, &str) = ("X-Datasource-Uid", "skein");
+const WARNING_SWITCH: &str = "x-skein-warning-series";
 
 fn rules(block_retention: &str) -> Value {
     json!({ "compaction": { "block_retention": block_retention, "keep": [
@@ -46,6 +49,47 @@ fn metrics_with(skein: &Skein, query: &str, headers: &[(&str, &str)]) -> Value {
         series["exemplars"].take();
     }
     answer
+}
+
+/// Checks that only Grafana's panels get the warning of an estimate as a series.
+fn check_warning_series(skein: &Skein, tenant: &str) {
+    let has_warning = |query: &str, headers: &[(&str, &str)]| {
+        let headers = [headers, &[("X-Scope-OrgID", tenant)]].concat();
+        metrics_with(skein, query, &headers)["series"].to_string().contains("Estimated")
+    };
+    for function in ["rate()", "histogram_over_time(duration)", "compare({ status = error }, 1)"] {
+        assert!(
+            has_warning(&SCANNED.replace("count_over_time()", function), &[PANEL]),
+            "{function}"
+        );
+    }
+    for headers in [
+        [("User-Agent", "grpc-go/1.76.0"), ("Accept", "application/json")],
+        [PANEL, (WARNING_SWITCH, "false")],
+        [PANEL, ("X-Grafana-From-Expr", "true")],
+        [(WARNING_SWITCH, "true"), ("FromAlert", "true")],
+        [(WARNING_SWITCH, "true"), ("X-Rule-Uid", "a")],
+    ] {
+        assert!(!has_warning(SCANNED, &headers), "{headers:?}");
+    }
+    let mut request = tonic::Request::new(QueryInstantRequest {
+        query: SCANNED.to_owned(),
+        start: 1_654_041_600_000_000_000,
+        end: 1_767_225_600_000_000_000,
+    });
+    request.metadata_mut().insert("x-scope-orgid", tenant.parse().unwrap());
+    request.metadata_mut().insert(WARNING_SWITCH, "true".parse().unwrap());
+    wait(async {
+        let address = format!("http://{}", skein.client.addresses.http);
+        let mut querier = StreamingQuerierClient::connect(address).await.unwrap();
+        let mut stream = querier.metrics_query_instant(request).await.unwrap().into_inner();
+        // Of an instant query, Grafana keeps only the last message.
+        let mut last = Vec::new();
+        while let Some(message) = stream.message().await.unwrap() {
+            last = message.series;
+        }
+        assert!(last[0].value > 0.0 && last[1].labels[0].key == "__warning", "{last:?}");
+    });
 }
 
 fn total(answer: &Value) -> f64 {
@@ -132,16 +176,13 @@ impl Before {
         );
         assert!(spans_of_some(skein, tenant, &self.whole) == self.spans, "{tenant}: spans differ");
 
-        let grafana =
-            [("X-Scope-OrgID", tenant), ("User-Agent", "Grafana/12.3.0"), ("FromAlert", "true")];
-        let rates = metrics_with(skein, BY_ROLLUP, &grafana[..2]);
+        let rates = metrics_with(skein, BY_ROLLUP, &[("X-Scope-OrgID", tenant), PANEL]);
         assert!(
             total(&rates) > 0.0 && rates["series"] == self.rates["series"],
             "{tenant}: rates differ"
         );
-        for (headers, has_warning) in [(1, false), (2, true), (3, false)] {
-            let series = metrics_with(skein, SCANNED, &grafana[..headers])["series"].to_string();
-            assert_eq!(series.contains("Estimated:"), has_warning, "{series}");
+        if tenant == RECORDINGS[0] {
+            check_warning_series(skein, tenant);
         }
         let scanned = metrics(skein, tenant, SCANNED);
         let message = scanned["message"].as_str().unwrap_or_default();
