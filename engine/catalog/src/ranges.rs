@@ -119,7 +119,8 @@ impl Ranges {
 impl FromIterator<Range<u64>> for Ranges {
     fn from_iter<I: IntoIterator<Item = Range<u64>>>(ranges: I) -> Self {
         let mut ranges: Vec<Range<u64>> = ranges.into_iter().filter(|it| !it.is_empty()).collect();
-        ranges.sort_unstable_by_key(|range| range.start);
+        // The input is often a few sorted deletion vectors, which the stable sort only merges.
+        ranges.sort_by_key(|range| range.start);
         ranges.dedup_by(|next, merged| {
             let touches = next.start <= merged.end;
             if touches {
