@@ -44,10 +44,15 @@ pub async fn changes(source: &dyn Source, window: Window, spans_max: usize) -> R
     let mut sample = Sample::read(source, window, window.start_seconds, spans_max).await?;
     let mut history = History::read(source, window, &sample.counts).await?;
     let mut outcome = analyse(source, &sample, window, &mut history).await?;
-    if sample.spans.lacks_attributes && outcome.incidents.len() + outcome.harmless.len() > 0 {
-        sample =
-            sample.with_all_attributes(source, window, window.start_seconds, spans_max).await?;
-        outcome = analyse(source, &sample, window, &mut history).await?;
+    let needs_evidence =
+        !outcome.incidents.is_empty() || outcome.harmless.iter().any(|it| !it.traces.is_empty());
+    if sample.spans.lacks_attributes && needs_evidence {
+        let full =
+            sample.with_all_attributes(source, window, window.start_seconds, spans_max).await;
+        // An answer with less evidence is better than none.
+        if let Some(full) = within_limits(full)? {
+            outcome = analyse(source, &full, window, &mut history).await?;
+        }
     }
     let (spans, mut sampled) = (sample.spans_in_window, sample.share < 1.0);
     let widest = history.widest_window(source, &sample.counts).await?;

@@ -69,12 +69,14 @@ pub(crate) enum Purpose<'a> {
 impl Sample {
     /// Candidates that ended before the Unix second `since` get no reads of their own. If a large
     /// window has no candidate, the sample may have only the attributes that detection needs.
+    /// Earlier samples must have been dropped.
     pub(crate) async fn read(
         source: &dyn Source,
         window: Window,
         since: u32,
         spans_max: usize,
     ) -> Result<Self> {
+        source.release_traces()?;
         let counted = zoom(source, window, spans_max).await?;
         // A wider window is read only for a fault.
         let needs_evidence = window.start_seconds < since;
@@ -82,15 +84,18 @@ impl Sample {
     }
 
     /// Reads the same traces again, with all attributes. The arguments are those of [`read`](Self::read).
+    /// This sample loses its spans, to make room.
     pub(crate) async fn with_all_attributes(
-        self,
+        &mut self,
         source: &dyn Source,
         window: Window,
         since: u32,
         spans_max: usize,
     ) -> Result<Self> {
-        drop(self.spans);
-        Self::of_counts(source, (self.counts, self.times), window, since, spans_max, true).await
+        self.spans = Spans::default();
+        source.release_traces()?;
+        let counted = (self.counts.clone(), self.times.clone());
+        Self::of_counts(source, counted, window, since, spans_max, true).await
     }
 
     async fn of_counts(

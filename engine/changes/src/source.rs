@@ -29,6 +29,11 @@ pub trait Source: Send + Sync {
         self.traces(selection, spans_max).await
     }
 
+    /// Is called when all traces that were read so far have been dropped.
+    fn release_traces(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Is called, at most once, before reads leave [`windows_read`](crate::windows_read) for
     /// [`longest_window_read`](crate::longest_window_read).
     async fn open_older(&self) -> Result<()> {

@@ -53,6 +53,8 @@ impl Stored {
 
 #[derive(Default)]
 pub(super) struct Store {
+    /// True if memory suffices only for a first read, of some attributes.
+    pub(super) has_little_memory: bool,
     pub(super) traces: Vec<(TraceId, Vec<Stored>)>,
     /// The spans that all reads have returned.
     pub(super) spans_read: AtomicUsize,
@@ -160,7 +162,23 @@ impl Source for Store {
         Ok(series.collect())
     }
 
+    async fn traces_with(
+        &self,
+        selection: &Selection,
+        spans_max: usize,
+        _: Vec<Key<'static>>,
+    ) -> Result<Spans> {
+        let mut spans = self.traces(selection, spans_max).await?;
+        if self.has_little_memory {
+            spans.set_lacks_attributes();
+        }
+        Ok(spans)
+    }
+
     async fn traces(&self, selection: &Selection, spans_max: usize) -> Result<Spans> {
+        if self.has_little_memory && self.spans_read.load(Relaxed) > 0 {
+            return Err(Error::exhausted("query memory limit exceeded"));
+        }
         let within = |slices: &[Range<u64>], time: u64| {
             let slice = slices.get(slices.partition_point(|slice| slice.end <= time));
             slice.is_some_and(|slice| slice.contains(&time))

@@ -92,6 +92,15 @@ fn a_service_is_silent_only_after_its_spans_could_have_arrived() {
 }
 
 #[test]
+fn an_incident_is_reported_without_memory_for_its_evidence() {
+    let spans = (0..6000).map(|at| ("a", at)).chain((0..4000).map(|at| ("b", at)));
+    let mut store = store(spans.map(|(service, at)| span(service, f64::from(at) / 5.0, false)));
+    store.has_little_memory = true;
+    let changes = store.changes(START..START + 1200, 4000);
+    assert_eq!(changes.incidents.iter().map(|it| &it.id).collect::<Vec<_>>(), ["traffic:b:"]);
+}
+
+#[test]
 fn incidents_beyond_the_limit_are_counted() {
     let services = (0..25).map(|at| &*format!("service-{at}").leak());
     let spans = services

@@ -122,8 +122,9 @@ pub struct Analysis {
     context: Arc<TaskContext>,
     partitions: usize,
     metrics: Arc<ScanMetrics>,
-    /// The memory of all counts and samples so far. The analysis may keep them to its end.
+    /// The memory of all counts so far. The analysis may keep them to its end.
     memory: Reservation,
+    sample_memory: Reservation,
 }
 
 impl Analysis {
@@ -135,7 +136,16 @@ impl Analysis {
         metrics: Arc<ScanMetrics>,
     ) -> Self {
         let memory = Reservation::new("analysis counts and traces", &pool_of(&context));
-        Self { sources, unmerged: OnceCell::new(), context, partitions, metrics, memory }
+        let sample_memory = memory.another();
+        Self {
+            sources,
+            unmerged: OnceCell::new(),
+            context,
+            partitions,
+            metrics,
+            memory,
+            sample_memory,
+        }
     }
 
     /// Finds the incidents of `window`. The sources must cover [`times_of_changes`], and without
@@ -221,7 +231,7 @@ impl Analysis {
     async fn sample(&self, wanted: Wanted, spans_max: usize) -> Result<Spans> {
         let sampler = Sampler::new(self, wanted, spans_max).await?;
         let spans = sampler.read(self.reads_at_once()).await?;
-        self.memory.grow(WORKING_FACTOR * spans.bytes())?;
+        self.sample_memory.grow(WORKING_FACTOR * spans.bytes())?;
         Ok(spans)
     }
 }
@@ -296,6 +306,11 @@ impl Source for Reads<'_> {
 
     async fn counts(&self, steps: Steps) -> Result<Vec<CountSeries>> {
         self.counter.read(&self.current().analysis, steps).await
+    }
+
+    fn release_traces(&self) -> Result<()> {
+        self.recent.analysis.sample_memory.settle(0)?;
+        self.current().analysis.sample_memory.settle(0)
     }
 
     fn complete_since(&self, window: Window) -> u32 {
