@@ -451,9 +451,10 @@ fn check_large(server: &Server, spans: u64, phase: &str) {
     until("all memory to be given back", PATIENCE, || {
         client.metric("skein_engine_memory_reserved_bytes") == Some(0.0)
     });
-    println!(
-        "{phase}: pool: {:?} bytes at the peak",
-        client.metric("skein_engine_memory_peak_bytes")
+    let used = client.metric("skein_engine_memory_peak_bytes").unwrap() as u64;
+    assert!(
+        used <= POOL_BYTES + spans * POOL_BYTES_PER_SPAN,
+        "{phase}: queries reserved {used} bytes"
     );
     // Measured: while the process answers with the trace, it needs about 800 bytes of memory per
     // span.
@@ -476,7 +477,10 @@ fn reserved(client: &Client) -> Option<f64> {
 #[test]
 fn a_client_that_leaves_in_the_middle_of_a_large_answer_frees_its_memory() {
     let spans = 100_000;
-    let server = Server::start(nothing_is_cut());
+    // The default depends on the machine, and a low limit would make the trace oversized.
+    let mut settings = nothing_is_cut();
+    merge(&mut settings, json!({ "query_frontend": { "max_memory_bytes": 512 << 20 } }));
+    let server = Server::start(settings);
     for first in (1..=spans).step_by(REQUEST_SPANS as usize) {
         send(
             server.client(),
@@ -501,7 +505,8 @@ mod soak {
     fn a_large_trace_is_answered() {
         let spans = LARGE_TRACE_SPANS;
         let mut settings = nothing_is_cut();
-        let pool = (POOL_BYTES + spans * POOL_BYTES_PER_SPAN) as i64;
+        // With a lower limit, the trace would be oversized. `check_large` bounds the memory in use.
+        let pool = spans * 4096;
         merge(
             &mut settings,
             json!({ "query_frontend": { "max_memory_bytes": pool, "search": { "max_spans_per_span_set": 100 } } }),
@@ -527,16 +532,22 @@ mod soak {
 
     #[test]
     fn queries_too_large_for_memory_are_refused_and_others_go_on() {
-        let spans = 50_000;
+        // A trace with more spans would be truncated instead of refused. A second trace adds series.
+        let (spans, series) = (20_000, 50_000);
+        let attributes = ["a", "b", "c", "d", "e", "f", "g", "h"]
+            .map(|key| otlp::attribute(key, otlp::text("value")));
+        let span = |id: u64| {
+            if id <= spans {
+                Span { attributes: attributes.to_vec(), ..large_span(id, spans) }
+            } else {
+                otlp::span([6; 16], id, 1, "wide", START + id, 1)
+            }
+        };
         let mut settings = nothing_is_cut();
         merge(&mut settings, json!({ "query_frontend": { "max_memory_bytes": SMALL_POOL } }));
         let mut server = Server::start(settings);
-        for first in (1..=spans).step_by(REQUEST_SPANS as usize) {
-            send(
-                server.client(),
-                TENANT,
-                (first..first + REQUEST_SPANS).map(|id| large_span(id, spans)).collect(),
-            );
+        for first in (1..=series).step_by(REQUEST_SPANS as usize) {
+            send(server.client(), TENANT, (first..first + REQUEST_SPANS).map(span).collect());
         }
         send(
             server.client(),

@@ -378,8 +378,8 @@ mod soak {
             let oldest: Vec<u128> = world.search("{ }").await.into_keys().take(2).collect();
             assert!(oldest[0] == 1 && (4 * 60..=6 * 60 + 10).contains(&oldest[1]), "{oldest:?}");
 
-            // The first cycle lists the tenants too.
-            for _ in 0..3 {
+            // The third cycle also lists the tenants, and the fourth the retention records.
+            for _ in 0..4 {
                 process.pass(2 * MINUTE).await;
             }
             let counted = || ["GET", "PUT", "LIST"].map(|kind| requests.requests(kind));

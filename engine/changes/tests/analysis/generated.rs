@@ -1,6 +1,7 @@
 //! Generated systems: a planted fault is found in 9 of 10, and a healthy system has no incident.
 
 use skein_changes::{Changes, IncidentKind, SPANS_MAX};
+use skein_testkit::effort::sample_or_all;
 
 use super::{
     store::{describe, explain},
@@ -105,8 +106,8 @@ fn planted_faults_are_found_in_a_sample() {
 
 #[test]
 fn healthy_systems_raise_no_alarm() {
-    assert_quiet(20, 800, false);
-    assert_quiet(10, 3200, true);
+    assert_quiet(sample_or_all(12, 20), 800, false);
+    assert_quiet(sample_or_all(4, 10), 3200, true);
 }
 
 #[cfg(feature = "soak")]
