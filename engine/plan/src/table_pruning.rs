@@ -78,7 +78,7 @@ pub(super) async fn holders_of_missing_durations(
     Ok(serials_of(&blocks))
 }
 
-fn serials_of(blocks: &[ChosenBlock]) -> Ranges {
+pub(super) fn serials_of(blocks: &[ChosenBlock]) -> Ranges {
     Ranges::of(blocks.iter().map(|it| it.visible.block.serial))
 }
 

@@ -35,8 +35,8 @@ use skein_source::{
 use skein_summary::{
     rollup::QueriedMinutes,
     tables::{
-        ChunkParts, Cover, Demand, Member, ResourceKeys, RowQuery, StoredChunk, TableDirectory,
-        TableQuery, TableReader, absent_from_spans,
+        ChunkParts, Cover, Demand, Member, OrScan, ResourceKeys, RowQuery, StoredChunk,
+        TableDirectory, TableQuery, TableReader, absent_from_spans,
     },
 };
 
@@ -121,7 +121,7 @@ struct CoveredSegment {
 }
 
 impl TableScan {
-    /// Returns None if tables would cost more than the `alternative`. Cost: two rounds of requests for
+    /// Returns a reason if tables would cost more than the `alternative`. Cost: two rounds of requests for
     /// sections that are not cached. Errors: those of index segments.
     pub(super) async fn plan(
         sources: &SourceSet,
@@ -131,7 +131,8 @@ impl TableScan {
         required: &Required,
         alternative: Alternative<'_>,
         discarded: Option<&DiscardedScan>,
-    ) -> Result<Option<Self>> {
+    ) -> Result<OrScan<Self>> {
+        let unused = || UNUSED_TABLES.to_owned();
         let seconds = seconds_of(Some(intervals.window()));
         let mut within = part.segments.clone();
         within.retain(|it| it.times.overlaps(&seconds));
@@ -144,7 +145,7 @@ impl TableScan {
             .filter(|it| !it.is_cut)
             .any(|it| it.has_weights || it.has_gaps || !it.downsampled.is_empty());
         if usable.is_empty() || has_rollup && is_downsampled {
-            return Ok(None);
+            return Ok(Err(unused()));
         }
         let (all, is_within) =
             (part.all_segments(), |it: &IndexedBlock| it.times.overlaps(&seconds));
@@ -182,7 +183,7 @@ impl TableScan {
             && not_in_rollup <= rows_of_rollup
             && intervals.step() < HOUR_NANOS
         {
-            return Ok(None);
+            return Ok(Err(unused()));
         }
         let demand = &|longest_nanos| query.demand(longest_nanos);
         let unweighted = discarded.map(|it| it.exact.clone()).unwrap_or_default();
@@ -192,7 +193,9 @@ impl TableScan {
             spans,
         )
         .await?;
-        let Some(scan) = scan else { return Ok(None) };
+        if !scan.is_useful() {
+            return Ok(Err(scan.pages.obstacle.map_or_else(unused, |it| format!("none: {it}"))));
+        }
         let rows: u64 = scan.segments.iter().map(CoveredSegment::rows).sum();
         let of_aggregated = scan.spared_spans - scan.pages.spared_spans;
         let scanned = (spans + scan.pages.left_spans)
@@ -206,7 +209,7 @@ impl TableScan {
             },
             Alternative::Scan => true,
         };
-        Ok(is_cheaper.then_some(scan))
+        Ok(is_cheaper.then_some(scan).ok_or_else(unused))
     }
 
     /// Plans the tables of a SQL scan over `window`. Returns None if they save nothing. Cost: two rounds
@@ -238,14 +241,14 @@ impl TableScan {
             spans,
         )
         .await
+        .map(|scan| scan.is_useful().then_some(scan))
     }
 
-    /// Returns None if the tables of no segment in `usable` save anything.
     async fn of(
         planning: Planning<'_>,
         usable: Vec<Arc<IndexSegment>>,
         spans: u64,
-    ) -> Result<Option<Self>> {
+    ) -> Result<Self> {
         let (all, demand) = (planning.part.all_segments(), (planning.demand)(0));
         let aggregated = usable.iter().filter(|it| demand.fits(it));
         let covering: Vec<_> =
@@ -265,7 +268,11 @@ impl TableScan {
             scan = Self { pages, spans, ..Self::default() };
         }
         scan.spared_spans += scan.pages.spared_spans;
-        Ok((!scan.segments.is_empty() || scan.pages.spared_spans > 0).then_some(scan))
+        Ok(scan)
+    }
+
+    fn is_useful(&self) -> bool {
+        !self.segments.is_empty() || self.pages.spared_spans > 0
     }
 
     /// Returns the names of the tables that are read.
@@ -398,7 +405,11 @@ impl fmt::Display for TableScan {
         let names = self.names();
         let outside: u64 = self.segments.iter().map(|it| it.outside_spans).sum();
         let [spared, all] = [self.spared_spans, self.spans].map(|it| it.saturating_sub(outside));
-        write!(f, "tables {names}, in place of {spared} of {all} indexed spans")
+        write!(f, "tables {names}, in place of {spared} of {all} indexed spans")?;
+        if let rows @ 1.. = self.pages.rows() {
+            write!(f, ", from {rows} span table rows")?;
+        }
+        self.pages.obstacle.as_ref().map_or(Ok(()), |it| write!(f, "; elsewhere {it}"))
     }
 }
 

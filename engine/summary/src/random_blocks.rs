@@ -51,7 +51,7 @@ pub(crate) fn pair(key: &str, value: Value) -> KeyValue {
     KeyValue { key: key.into(), value: Some(AnyValue { value: Some(value) }), ..Default::default() }
 }
 
-fn random_value(random: &mut Random, kind: u64) -> Value {
+pub(crate) fn random_value(random: &mut Random, kind: u64) -> Value {
     match kind {
         0 | 1 => Value::StringValue(random.pick(&TEXTS).into()),
         2 => Value::IntValue(random.pick(&INTS)),

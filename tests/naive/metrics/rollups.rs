@@ -143,6 +143,55 @@ impl Variant for OfTables {
     }
 }
 
+/// Fields and thresholds that only the span table has.
+#[derive(Clone)]
+struct OfSpanTable;
+
+impl Variant for OfSpanTable {
+    fn case(random: &mut StdRng, world: &Dataset) -> MetricsCase {
+        const FIELDS: [&str; 5] =
+            ["event:name", "event.exception.type", "statusMessage", "rootName", "rootServiceName"];
+        let term = |random: &mut StdRng| {
+            let op = one(random, &["=", "!=", "!=", "<", "<=", ">", ">="]);
+            match random.random_range(0..6) {
+                0 | 1 => {
+                    format!("duration {op} {}", one(random, &["3ns", "7ms", "250ms", "999ms"]))
+                }
+                2 => format!("event.exception.message {} nil", one(random, &["=", "!="])),
+                _ => format!("{} {op} `{}`", one(random, &FIELDS), one(random, &["a", "log", ""])),
+            }
+        };
+        let terms: Vec<String> = (0..one(random, &[1, 2, 2])).map(|_| term(random)).collect();
+        let filters = terms.join(one(random, &[" && ", " || ", " } | { ", " } || { "]));
+        let (function, key) = (one(random, &FUNCTIONS), one(random, &FIELDS));
+        let mut text = format!("{{ {filters} }} | {function} by ({key})");
+        if text.contains("root") && !once_in(random, 8) {
+            text = format!("{{ nestedSetParent < 0 }} | {text}");
+        }
+        let QueryBody::Metrics(query) = parse(&text).unwrap().body else { panic!("{text}") };
+        let (spelling, times) = (random.random(), times(random));
+        MetricsCase { world: world.clone(), query, refused: false, spelling, times, copies: once }
+    }
+}
+
+fn with_exceptions(mut world: Dataset) -> Dataset {
+    for event in world.spans.iter_mut().flat_map(|(span, _)| &mut span.events) {
+        for (pair, key) in event.attributes.iter_mut().zip(["exception.type", "exception.message"])
+        {
+            pair.0 = key.to_owned();
+        }
+    }
+    world.over_minutes()
+}
+
+#[test]
+fn span_tables_agree_with_the_naive_evaluator() {
+    let (seed, count) = (harness::seed("span tables"), scaled(QUERIES) / 2);
+    let seen = run::<VariantCase<OfSpanTable>>(seed, count, with_exceptions, engines)
+        .unwrap_or_else(|report| panic!("{report}"));
+    assert!(seen.selective * 8 > seen.queries, "too few queries have values: {seen:?}");
+}
+
 /// Gives each trace one place. Otherwise nearly all seconds of the tables would be stale.
 fn with_whole_traces(mut world: Dataset) -> Dataset {
     world.spans.iter_mut().for_each(|(span, places)| *places = 1 << (span.trace % 3));

@@ -93,6 +93,8 @@ fn draw_metrics(random: &mut Random, time: u64) -> (String, Intervals) {
         "duration > 1s",
         "duration > 1234ms",
         "statusMessage != `x`",
+        "nestedSetParent < 0 && rootName = name",
+        "!(event:name = `exception`)",
     ]);
     let function = random.pick(&[
         "count_over_time()",

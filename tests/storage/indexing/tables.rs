@@ -17,7 +17,7 @@ use skein_engine::{
     service::engine::{Engine, EngineSettings},
 };
 use skein_flight::{cluster::coordinator::Coordinator, metrics::CoordinatorMetrics};
-use skein_proto::otlp::trace::v1::Span;
+use skein_proto::otlp::trace::v1::{Span, span::Event};
 use skein_query::{MetricsRequest, QueryService, SearchRequest, TagValuesRequest};
 use skein_source::live::NoLiveSpans;
 use skein_spans::{
@@ -504,6 +504,60 @@ fn a_small_service_skips_the_aggregated_keys_of_the_others() {
             let plan = engine.explain_metrics(&tenant(), request(&query, 60), true).await.unwrap();
             assert!(plan.contains(&format!("tables {table},")), "{plan}");
             assert_eq!(ask(&engine, &query, 60).await.0.len(), series);
+        }
+    });
+}
+
+#[test]
+fn roots_exceptions_and_health_checks_need_no_scan() {
+    wait(async {
+        let store = Arc::new(InMemory::new());
+        let indexer = Indexer::new(store.clone(), HABITS);
+        indexer.clock.advance(2 * HOUR);
+        // Each trace has two roots and a child.
+        let span = |id: u64| {
+            let (trace, name) = (u128::from(id / 3).to_be_bytes(), format!("get {}", id % 4));
+            let (parent, start) =
+                (if id % 3 == 2 { id - 1 } else { 0 }, (FIRST_SECOND + id) * SECOND);
+            let mut span = otlp::span(trace, id, parent, &name, start, id * MILLI);
+            let path = if id.is_multiple_of(25) { "/health".to_owned() } else { format!("/{id}") };
+            span.attributes.push(key_value("url.path", &Value::from(&*path)));
+            if id.is_multiple_of(7) {
+                span.attributes.push(key_value("prompt", &Value::from(&*"x".repeat(600))));
+                let attributes = vec![key_value("exception.type", &Value::from("Timeout"))];
+                span.events.push(Event {
+                    name: "exception".into(),
+                    attributes,
+                    ..Event::default()
+                });
+                span.events.push(Event { name: "retry".into(), ..Event::default() });
+            }
+            (if id.is_multiple_of(5) { "small" } else { "large" }, span)
+        };
+        write_spans(&indexer, (3..300).map(span).collect()).await;
+        indexer.run_indexing(&tenant()).await;
+        let (tables, scans) =
+            (engine(&store).await, engine(&without_tables(&store, &indexer).await).await);
+        for query in [
+            "{ nestedSetParent < 0 && rootName != nil } | rate() by (rootName, rootServiceName)",
+            "{ nestedSetParent < 0 && rootServiceName = `small` } | rate() by (name)",
+            "{ event:name = `exception` } | rate() by (event.exception.type)",
+            "{ } | rate() by (event:name)",
+            "{ .url.path != `/health` } | rate() by (resource.service.name)",
+            "{ span.prompt != nil } | max_over_time(duration)",
+            "{ duration > 123ms && duration <= 250ms } | sum_over_time(duration)",
+        ] {
+            let expected = ask(&scans, query, 60).await.0;
+            assert!(!expected.is_empty(), "{query}");
+            assert_eq!(ask(&tables, query, 60).await, (expected, 0), "{query}");
+        }
+        for (field, expected) in [
+            ("span.url.path", "none: the span table lacks span.url.path of service large"),
+            ("rootName", "only with nestedSetParent < 0"),
+        ] {
+            let request = request(&format!("{{ }} | rate() by ({field})"), 60);
+            let plan = tables.explain_metrics(&tenant(), request, true).await.unwrap();
+            assert!(plan.contains(expected), "{plan}");
         }
     });
 }

@@ -327,6 +327,11 @@ impl IndexSegments {
         object
     }
 
+    /// Returns the capacity of the cache.
+    pub fn cache_bytes(&self) -> u64 {
+        self.cache_bytes
+    }
+
     /// Returns the content that `fetch` derives from `segment`, unless it is cached. `fetch` also returns its
     /// size. `place` must identify it among the contents of its type. Errors: those of `fetch`.
     pub async fn cached<T: Send + Sync + 'static>(

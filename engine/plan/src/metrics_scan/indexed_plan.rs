@@ -33,7 +33,7 @@ use crate::{
     rollup_scan::RollupScan,
     sampled_blocks::stride_of,
     scan::{Partition, ScanWork},
-    table_scan::{Alternative, DiscardedScan, TableScan, UNUSED_TABLES, resource_keys_in},
+    table_scan::{Alternative, DiscardedScan, TableScan, resource_keys_in},
 };
 
 /// The facts about indexed blocks that one partition finds out for all.
@@ -42,7 +42,7 @@ pub(super) struct IndexedPlan {
     /// The query for rollup tables, or the reason why they cannot answer it.
     table_query: OnceCell<OrScan<TableQuery>>,
     /// If tables are used, neither rollups nor a sample are.
-    tables: OnceCell<Option<TableScan>>,
+    tables: OnceCell<OrScan<TableScan>>,
     rollups: OnceCell<RollupScan>,
     /// If these tables are used, rollups are not.
     discarded: OnceCell<Option<DiscardedScan>>,
@@ -127,7 +127,7 @@ impl MetricsWork {
             )
             .boxed()
         };
-        Ok(self.indexed.tables.get_or_try_init(plan).await?.as_ref())
+        Ok(self.indexed.tables.get_or_try_init(plan).await?.as_ref().ok())
     }
 
     /// Decides once whether the tables of discarded spans are used. Returns None in a scan batch.
@@ -156,7 +156,7 @@ impl MetricsWork {
 
     /// Returns the result of [`plan_tables`](Self::plan_tables), which runs before any scan batch.
     pub(super) fn tables(&self) -> Option<&TableScan> {
-        self.indexed.tables.get()?.as_ref()
+        self.indexed.tables.get()?.as_ref().ok()
     }
 
     /// If rollup tables count some spans of a row group, returns the seconds in which these start.
@@ -209,13 +209,13 @@ impl MetricsWork {
     fn describe_rollups_for(&self, part: &IndexedPart, query: &OrScan<TableQuery>) -> String {
         let has_rollup = part.segments.iter().any(|it| it.rollup.is_some() && !it.is_cut);
         match (self.indexed.tables.get(), self.rollup().filter(|_| has_rollup), query) {
-            (Some(Some(tables)), ..) => tables.to_string(),
+            (Some(Ok(tables)), ..) => tables.to_string(),
             (None, Some(_), Ok(_)) => "whole minutes from rollups, or tables if cheaper".to_owned(),
             (_, Some(_), _) => "whole minutes from rollups".to_owned(),
             (_, None, Err(reason)) => format!("none: {reason}"),
-            (planned, None, Ok(query)) => match query.describe(&part.segments) {
-                text if planned.is_none() || text.starts_with("none") => text,
-                _ => UNUSED_TABLES.to_owned(),
+            (planned, None, Ok(query)) => match (planned, query.describe(&part.segments)) {
+                (Some(Err(reason)), text) if !text.starts_with("none") => reason.clone(),
+                (_, text) => text,
             },
         }
     }

@@ -16,10 +16,15 @@ use skein_source::{
     indexed::{ChosenBlock, IndexedPart},
     set::{DeletedGroups, SourceSet},
 };
-use skein_summary::tables::{ChosenPage, Cover, SpanBatch, SpanQuery, TableReader, WantedRows};
+use skein_summary::tables::{
+    ChosenPage, Cover, SpanBatch, SpanQuery, TableFilter, TableReader, WantedRows,
+};
 
 use super::{CHEAP_ROWS, FetchedChunk, HELD, Planning, TableScan};
-use crate::scan::Partition;
+use crate::{
+    scan::Partition,
+    table_pruning::{Pruning, serials_of},
+};
 
 /// The heads of a segment's batches that are fetched at the same time.
 const HEADS_AT_ONCE: usize = 16;
@@ -30,6 +35,8 @@ const PAGE_BYTES: usize = 512 << 10;
 const ROW_BYTES: usize = 48;
 /// If the exact duration is a dimension, each row also has a key of its own.
 const KEYED_ROW_BYTES: usize = 256;
+/// All pages of a query are cached if the cache has this much room per row. A row takes 1 to 10 bytes.
+const CACHE_BYTES_PER_ROW: u64 = 16;
 
 /// The pages of a query.
 #[derive(Debug, Default)]
@@ -44,6 +51,8 @@ pub(super) struct SpanPages {
     pub(super) left_spans: u64,
     /// The work of reading the pages, as a number of scanned spans.
     pub(super) cost: u64,
+    /// The reason why one of the batches cannot serve the query.
+    pub(super) obstacle: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -84,7 +93,17 @@ impl SpanPages {
         let whole = IndexedPart { shard: (0, 1), ..planning.part.clone() };
         let plans: Vec<_> =
             usable.map(|it| Self::of_segment(planning, &whole, it, tables).boxed()).collect();
-        Ok(try_join_all(plans).await?.into_iter().fold(Self::default(), Self::plus))
+        let mut all = try_join_all(plans).await?.into_iter().fold(Self::default(), Self::plus);
+        // Unlike row groups, pages have no cached series from which a panel could be refreshed.
+        if all.rows() <= planning.sources.segments()?.cache_bytes() / CACHE_BYTES_PER_ROW {
+            all.pages.iter_mut().for_each(|it| it.page.is_cached = true);
+        }
+        Ok(all)
+    }
+
+    /// Returns the rows of the services that may match.
+    pub(super) fn rows(&self) -> u64 {
+        self.pages.iter().map(|it| it.page.rows).sum()
     }
 
     /// Returns pages that serve the whole query with less work than `tables`, if there are some. An aggregated
@@ -149,6 +168,12 @@ impl SpanPages {
         let demand = (planning.demand)(
             blocks.iter().map(|it| it.visible.block.longest_trace_nanos).max().unwrap_or(0),
         );
+        let pruned = match demand.pruning_filter().filter(|_| !demand.fits(segment)) {
+            Some(filter) => {
+                Self::pruned(planning.sources, own, &mut blocks, &filter).boxed().await?
+            }
+            None => Self::default(),
+        };
         let (query, seconds) = demand.of_spans();
         let covered = blocks
             .iter()
@@ -177,9 +202,28 @@ impl SpanPages {
         let plans: Vec<_> =
             directory.0.iter().map(|batch| remainder.pages_of(batch).boxed()).collect();
         let plans: Vec<Self> = stream::iter(plans).buffered(HEADS_AT_ONCE).try_collect().await?;
-        let all = plans.into_iter().fold(Self::default(), Self::plus);
+        let all = plans.into_iter().fold(pruned, Self::plus);
         let left_spans = remainder.blocks.values().map(|it| all.spans_left_in(&it.0)).sum();
         Ok(Self { offered_spans, left_spans, ..all })
+    }
+
+    /// Takes the row groups out of `blocks` in which aggregated tables count no match. They need no pages.
+    async fn pruned(
+        sources: &SourceSet,
+        segments: &[Arc<IndexSegment>],
+        blocks: &mut [ChosenBlock],
+        filter: &TableFilter,
+    ) -> Result<Self> {
+        let serials = serials_of(blocks);
+        let pruning = Pruning::read(sources, segments, &serials, filter).await?;
+        let mut own = Self::default();
+        for block in blocks {
+            let (serial, before) = (block.visible.block.serial, own.groups_left_in(block));
+            pruning.keep_matching(block);
+            let gone = before.into_iter().filter(|&it| !block.has_group(it as usize));
+            own.groups.extend(gone.map(|it| (serial, it)));
+        }
+        Ok(own)
     }
 
     /// Returns the row groups of `block` that the pages do not replace.
@@ -205,6 +249,7 @@ impl SpanPages {
             offered_spans: self.offered_spans + other.offered_spans,
             left_spans: self.left_spans + other.left_spans,
             cost: self.cost + other.cost,
+            obstacle: self.obstacle.or(other.obstacle),
             ..self
         }
     }
@@ -230,11 +275,9 @@ impl Remainder<'_> {
         if own.spared_spans == 0 {
             return Ok(own);
         }
-        let pages = self.reader.choose_pages(batch, &self.query).await?;
-        let Some(pages) =
-            pages.filter(|it| self.query.cost_of(it) <= own.spared_spans.max(CHEAP_ROWS))
-        else {
-            return Ok(SpanPages::default());
+        let pages = match self.reader.choose_pages(batch, &self.query).await? {
+            Ok(pages) if self.query.cost_of(&pages) <= own.spared_spans.max(CHEAP_ROWS) => pages,
+            other => return Ok(SpanPages { obstacle: other.err(), ..SpanPages::default() }),
         };
         let wanted = Arc::new(wanted);
         let read = |page| PageRead {

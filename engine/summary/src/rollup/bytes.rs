@@ -1,15 +1,21 @@
 //! Writes and reads the numbers and byte strings of which rollups are made.
 
 use skein_base::error::{Error, Result};
-use skein_spans::otlp::wire::read_varint;
-pub(crate) use skein_spans::otlp::wire::write_varint;
+use skein_spans::otlp::wire::{self, read_varint};
 
 /// Returns the error for bytes that are no rollup.
 pub(crate) fn corrupt() -> Error {
     Error::data("a rollup is corrupt")
 }
 
+/// Appends a number. Most take one byte, which is not worth a call.
+#[inline]
+pub(crate) fn write_varint(out: &mut Vec<u8>, number: u64) {
+    if number < 0x80 { out.push(number as u8) } else { wire::write_varint(out, number) }
+}
+
 /// Appends a number so that small negative ones are short too.
+#[inline]
 pub(crate) fn write_signed(out: &mut Vec<u8>, number: i64) {
     write_varint(out, (number << 1 ^ number >> 63) as u64);
 }

@@ -15,8 +15,8 @@ const SERVICE_NAME: &str = "service.name";
 /// The code of a kind or status that is missing.
 pub(super) const NO_CODE: u8 = u8::MAX;
 
-const NIL: u8 = 0;
-const TEXT: u8 = 1;
+pub(crate) const NIL: u8 = 0;
+pub(crate) const TEXT: u8 = 1;
 const INT: u8 = 2;
 const FLOAT: u8 = 3;
 const BOOL: u8 = 4;

@@ -1,12 +1,13 @@
 //! The rows of a table, and their format. A chunk has three parts with a checksum each, so that a query
 //! fetches only those that it needs. See "Rollup tables" in `engine/FORMAT.md`.
 
-use std::sync::Arc;
+use std::{cell::RefCell, sync::Arc};
 
 use hashbrown::HashMap;
 use skein_base::error::{Error, Result};
 use skein_series::observe::ExampleSpan;
 use skein_spans::{TraceId, value::Value};
+use zstd::{bulk::Decompressor, zstd_safe};
 
 use super::{
     SECOND_NANOS,
@@ -194,7 +195,26 @@ pub(crate) fn compressed(bytes: &[u8]) -> Result<Vec<u8>> {
 }
 
 pub(crate) fn decompressed(bytes: &[u8]) -> Result<Vec<u8>> {
-    zstd::decode_all(bytes).map_err(|e| corrupt().with_source(e))
+    thread_local! {
+        // For the small parts of a span table, a new context costs more than decompressing.
+        static CONTEXT: RefCell<Decompressor<'static>> = RefCell::default();
+    }
+    match small_content_size(bytes) {
+        Some(size) => CONTEXT.with_borrow_mut(|it| it.decompress(bytes, size)),
+        None => zstd::decode_all(bytes),
+    }
+    .map_err(|e| corrupt().with_source(e))
+}
+
+/// Returns the size that some zstd `frames` declare, unless it is too large to allocate unchecked.
+fn small_content_size(mut frames: &[u8]) -> Option<usize> {
+    const BYTES_MAX: u64 = 4 << 20;
+    let mut size = 0_u64;
+    while !frames.is_empty() {
+        size = size.checked_add(zstd_safe::get_frame_content_size(frames).ok()??)?;
+        frames = frames.get(zstd_safe::find_frame_compressed_size(frames).ok()?..)?;
+    }
+    (1..=BYTES_MAX).contains(&size).then_some(size as usize)
 }
 
 /// The parts of a chunk that are read besides its counts.

@@ -1,17 +1,7 @@
-//! Decides which conditions tables can evaluate, and evaluates them with the ordinary evaluator.
+//! Decides which conditions tables can evaluate, and which dimensions these need.
 
-use std::sync::Arc;
-
-use skein_base::error::{Error, Result};
+use skein_base::error::Result;
 use skein_catalog::{manifest::IndexSegment, ranges::Ranges};
-use skein_eval::{
-    Frame,
-    mask::Env,
-    matcher::Matcher,
-    scalar::evaluate,
-    value::is_true,
-    vector::{Vector, kind_of, status_of},
-};
 use skein_spans::value::Value;
 use skein_traceql::{AttributeScope, CompareOp, FieldExpr, FieldRef, Intrinsic, Static};
 
@@ -19,10 +9,13 @@ use super::{
     chunk::{StoredChunk, value_of},
     classes::{class_of, is_threshold, longest_of, shortest_of},
     directory::TableDirectory,
+    key_span::{KeySpan, field_value, is_of_events, reads_events},
     layout::{
-        COUNTS_TABLE, DURATION, DimensionSet, INSTRUMENTATION, KIND, NAME, PARENT, RESOURCE,
-        ROOT_TABLE, SCOPE_NAME, SCOPE_VERSION, SERVICE, SPAN, STATUS, STATUS_MESSAGE, TABLES,
+        COUNTS_TABLE, DURATION, DimensionSet, EVENT_KEYS, EVENT_NAME, INSTRUMENTATION, KIND, NAME,
+        PARENT, RESOURCE, ROOT_NAME, ROOT_SERVICE, ROOT_TABLE, SCOPE_NAME, SCOPE_VERSION, SERVICE,
+        SPAN, STATUS, STATUS_MESSAGE, TABLES,
     },
+    precision::Precision,
     rounded_out,
     unscoped::ResourceKeys,
 };
@@ -30,6 +23,7 @@ use crate::rollup::query::asks_for_sign;
 
 pub(super) const DURATION_FIELD: FieldRef = FieldRef::Intrinsic(Intrinsic::Duration);
 pub(super) const PARENT_FIELD: FieldRef = FieldRef::Intrinsic(Intrinsic::NestedSetParent);
+pub(super) const EVENT_NAME_FIELD: FieldRef = FieldRef::Intrinsic(Intrinsic::EventName);
 
 /// A value, or the reason why a query needs a scan.
 pub type OrScan<T> = std::result::Result<T, String>;
@@ -41,7 +35,9 @@ pub struct TableFilter {
     by_key: Vec<FieldExpr>,
     by_duration: Vec<FieldExpr>,
     /// The fields that are read from keys.
-    fields: Vec<FieldRef>,
+    pub(super) fields: Vec<FieldRef>,
+    /// How much is needed of each of `fields`.
+    precisions: Vec<Precision>,
     resource_keys: ResourceKeys,
     /// The sets that have all of `fields`. Never empty.
     pub(super) sets: Vec<DimensionSet>,
@@ -59,6 +55,7 @@ impl TableFilter {
             by_key,
             by_duration,
             fields,
+            precisions: Vec::new(),
             resource_keys: ResourceKeys::new(),
             sets: DimensionSet::FIXED.to_vec(),
             needs_custom: None,
@@ -74,8 +71,18 @@ impl TableFilter {
         resource_keys: ResourceKeys,
     ) -> OrScan<Self> {
         let mut own = Self { resource_keys, ..Self::without_conditions() };
-        for condition in filters.iter().flat_map(|&filter| conditions_of(filter)) {
-            own.add_condition(condition)?;
+        for filter in filters {
+            // One event must pass all conditions of a filter.
+            let (on_events, others): (Vec<_>, Vec<_>) =
+                conditions_of(filter).into_iter().partition(|it| reads_events(it));
+            others.into_iter().try_for_each(|it| own.add_condition(it))?;
+            if let Some(condition) = all_of(&on_events) {
+                own.add_condition(&condition)?;
+                // Only the names show the events that lack an attribute.
+                if tests_absence(&condition) {
+                    own.add_field(&EVENT_NAME_FIELD)?;
+                }
+            }
         }
         for field in shown {
             if is_rounded(field) {
@@ -101,6 +108,11 @@ impl TableFilter {
         (!own.fields.is_empty() || own.tests_duration()).then_some(own)
     }
 
+    /// Works like [`superset_of`](Self::superset_of) for the own conditions.
+    pub(super) fn superset(&self) -> Option<Self> {
+        Self::superset_of(&all_of(&Vec::from_iter(self.by_duration.iter().chain(&self.by_key)))?)
+    }
+
     /// Returns true if a condition reads the duration.
     pub fn tests_duration(&self) -> bool {
         !self.by_duration.is_empty()
@@ -120,7 +132,7 @@ impl TableFilter {
             if *field == DURATION_FIELD && fits_classes {
                 has_duration = true;
             } else {
-                self.add_field(field)?;
+                self.add_field_with(field, Precision::of(condition, field))?;
             }
         }
         let list = if has_duration { &mut self.by_duration } else { &mut self.by_key };
@@ -129,12 +141,19 @@ impl TableFilter {
     }
 
     pub(super) fn add_field(&mut self, field: &FieldRef) -> OrScan<()> {
+        self.add_field_with(field, Precision::Values)
+    }
+
+    fn add_field_with(&mut self, field: &FieldRef, precision: Precision) -> OrScan<()> {
         let dimensions = dimensions_of(field, &self.resource_keys);
         let unknown = || format!("{field} is not a rollup dimension");
         if dimensions.is_empty() {
             return Err(unknown());
         }
-        if !self.fields.contains(field) {
+        if let Some(at) = self.fields.iter().position(|it| it == field) {
+            self.precisions[at] = precision.with(&self.precisions[at]);
+        } else {
+            self.precisions.push(precision);
             self.fields.push(field.clone());
         }
         let has_field = |set: &DimensionSet| dimensions.iter().all(|it| set.has(it, &[]));
@@ -160,9 +179,25 @@ impl TableFilter {
         tables
     }
 
+    /// Returns a field of events or of the trace's root, if the filter has one. Tables have these only in
+    /// the form in which metrics queries see them.
+    pub(super) fn event_or_root_field(&self) -> Option<&FieldRef> {
+        self.fields.iter().find(|it| is_of_events(it) || is_of_root(it))
+    }
+
+    /// Checks that fields of the trace's root are read only from root spans.
+    pub(super) fn check_root_fields(&self) -> OrScan<()> {
+        match self.fields.iter().find(|it| is_of_root(it)) {
+            Some(field) if !self.matches_only_roots() => {
+                Err(format!("{field} is a rollup dimension only with nestedSetParent < 0"))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn matches_only_roots(&self) -> bool {
         let (fields, columns) = ([PARENT_FIELD], [vec![Value::Int(0)]]);
-        let child = KeySpan { fields: &fields, columns: &columns, key: 0, duration_nanos: None };
+        let child = KeySpan::new(&fields, &columns, 0);
         let on_parent = self.by_key.iter().filter(|it| fields_of(it) == [&fields[0]]);
         child.passes(on_parent).is_ok_and(|passes| !passes)
     }
@@ -178,6 +213,31 @@ impl TableFilter {
 
     pub(super) fn dimensions(&self) -> Vec<String> {
         self.fields.iter().flat_map(|it| dimensions_of(it, &self.resource_keys)).collect()
+    }
+
+    /// For each of the [`dimensions`](Self::dimensions), returns the position of its field, and the
+    /// conditions on keys that need it but no later one.
+    pub(super) fn conditions_by_dimension(&self) -> Vec<(usize, Vec<&FieldExpr>)> {
+        let mut all: Vec<(usize, Vec<&FieldExpr>)> = Vec::new();
+        for (at, field) in self.fields.iter().enumerate() {
+            all.extend(dimensions_of(field, &self.resource_keys).iter().map(|_| (at, Vec::new())));
+        }
+        for condition in &self.by_key {
+            let (own, on_events) = (fields_of(condition), reads_events(condition));
+            let needs = |it: &FieldRef| own.contains(&it) || on_events && *it == EVENT_NAME_FIELD;
+            if let Some(last) = all.iter_mut().rfind(|it| needs(&self.fields[it.0])) {
+                last.1.push(condition);
+            }
+        }
+        all
+    }
+
+    /// Returns how much all fields together need of one of their dimensions.
+    pub(super) fn precision_of(&self, dimension: &str) -> Precision {
+        let fields = self.fields.iter().zip(&self.precisions);
+        fields
+            .filter(|it| dimensions_of(it.0, &self.resource_keys).iter().any(|it| it == dimension))
+            .fold(Precision::Presence, |all, it| all.with(it.1))
     }
 
     /// Returns the slots in which a table cannot evaluate the filter: it lacks rows, or a service that
@@ -230,6 +290,9 @@ impl TableFilter {
     ) -> Result<bool> {
         let (mut fields, mut columns) = (Vec::new(), Vec::new());
         for field in &self.fields {
+            if is_of_events(field) && known(EVENT_NAME).is_none() {
+                continue;
+            }
             let dimensions = dimensions_of(field, &self.resource_keys);
             let first = dimensions.iter().map(|it| known(it)).find(|it| *it != Some(Value::Nil));
             if let Some(value) = first.unwrap_or(Some(Value::Nil)) {
@@ -237,7 +300,7 @@ impl TableFilter {
                 columns.push(vec![value]);
             }
         }
-        let span = KeySpan { fields: &fields, columns: &columns, key: 0, duration_nanos: None };
+        let span = KeySpan::new(&fields, &columns, 0);
         self.by_key
             .iter()
             .chain(&self.by_duration)
@@ -278,84 +341,7 @@ impl Matches<'_> {
     }
 
     pub(super) fn span(&self, key: u32, duration_nanos: Option<i64>) -> KeySpan<'_> {
-        KeySpan {
-            fields: &self.filter.fields,
-            columns: &self.columns,
-            key: key as usize,
-            duration_nanos,
-        }
-    }
-}
-
-/// A span that stands for those of a row.
-#[derive(Clone, Copy)]
-pub(super) struct KeySpan<'a> {
-    fields: &'a [FieldRef],
-    columns: &'a [Vec<Value>],
-    key: usize,
-    duration_nanos: Option<i64>,
-}
-
-impl KeySpan<'_> {
-    /// Returns None for a field that the filter has not read.
-    pub(super) fn get(&self, field: &FieldRef) -> Option<Value> {
-        match self.fields.iter().position(|it| it == field) {
-            Some(at) => Some(self.columns[at][self.key].clone()),
-            None => (*field == DURATION_FIELD)
-                .then(|| self.duration_nanos.map_or(Value::Nil, Value::Duration)),
-        }
-    }
-
-    /// Evaluates the terms of `condition` whose fields the span has, and asks `may_hold` about the others.
-    fn may_pass(
-        &self,
-        condition: &FieldExpr,
-        may_hold: &dyn Fn(&FieldExpr) -> bool,
-    ) -> Result<bool> {
-        Ok(match condition {
-            FieldExpr::And(lhs, rhs) => {
-                self.may_pass(lhs, may_hold)? && self.may_pass(rhs, may_hold)?
-            }
-            FieldExpr::Or(lhs, rhs) => {
-                self.may_pass(lhs, may_hold)? || self.may_pass(rhs, may_hold)?
-            }
-            term if fields_of(term).iter().all(|it| self.fields.contains(it)) => {
-                is_true(&evaluate(term, self, 0)?)
-            }
-            term => may_hold(term),
-        })
-    }
-
-    fn passes<'c>(&self, conditions: impl Iterator<Item = &'c FieldExpr>) -> Result<bool> {
-        for condition in conditions {
-            if !is_true(&evaluate(condition, self, 0)?) {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-}
-
-impl Env for KeySpan<'_> {
-    fn len(&self) -> usize {
-        1
-    }
-
-    fn vector(&self, field: &FieldRef) -> Result<Vector> {
-        let unread = || Error::internal(format!("{field} was not read from the rollup table"));
-        Ok(Vector::Const(self.get(field).ok_or_else(unread)?, 1))
-    }
-
-    fn frame(&self) -> Option<&Frame> {
-        None
-    }
-
-    fn is_bound(&self, _: &FieldExpr, _: usize) -> bool {
-        true
-    }
-
-    fn matcher(&self, _: &FieldExpr, pattern: &str) -> Result<Arc<Matcher>> {
-        Matcher::of(pattern)
+        KeySpan::new(&self.filter.fields, &self.columns, key as usize).with_duration(duration_nanos)
     }
 }
 
@@ -387,6 +373,15 @@ fn dimensions_of(field: &FieldRef, resource_keys: &ResourceKeys) -> Vec<String> 
         FieldRef::Attribute { scope: AttributeScope::Instrumentation, name } => {
             return vec![format!("{INSTRUMENTATION}.{name}")];
         }
+        FieldRef::Intrinsic(Intrinsic::RootName) => return vec![ROOT_NAME.into(), NAME.into()],
+        FieldRef::Intrinsic(Intrinsic::RootService) => {
+            return vec![ROOT_SERVICE.into(), SERVICE.into()];
+        }
+        FieldRef::Intrinsic(Intrinsic::EventName) => return vec![EVENT_NAME.to_owned()],
+        FieldRef::Attribute { scope: AttributeScope::Event, name } => {
+            let stored = EVENT_KEYS.iter().filter(|it| it.0 == name.as_str());
+            return stored.map(|it| it.1.to_owned()).collect();
+        }
         _ => return Vec::new(),
     };
     prefixes.iter().map(|prefix| format!("{prefix}{name}")).collect()
@@ -402,11 +397,7 @@ fn column_of(
     for dimension in dimensions_of(field, resource_keys) {
         for (known, value) in column.iter_mut().zip(chunk.column(&dimension)?) {
             if matches!(known, Value::Nil) {
-                *known = match (dimension.as_str(), value) {
-                    (KIND, Value::Int(code)) => Value::Kind(kind_of(code as i32)),
-                    (STATUS, Value::Int(code)) => Value::Status(status_of(code as i32)),
-                    (_, value) => value,
-                };
+                *known = field_value(field, value);
             }
         }
     }
@@ -420,7 +411,35 @@ fn conditions_of(filter: &FieldExpr) -> Vec<&FieldExpr> {
     }
 }
 
-fn fields_of(expr: &FieldExpr) -> Vec<&FieldRef> {
+/// Combines `conditions` with `&&`, in a balanced tree.
+fn all_of(conditions: &[&FieldExpr]) -> Option<FieldExpr> {
+    if conditions.len() < 2 {
+        return conditions.first().copied().cloned();
+    }
+    let (lhs, rhs) = conditions.split_at(conditions.len() / 2);
+    Some(FieldExpr::And(Box::new(all_of(lhs)?), Box::new(all_of(rhs)?)))
+}
+
+fn tests_absence(expr: &FieldExpr) -> bool {
+    match expr {
+        FieldExpr::Missing(_) => true,
+        FieldExpr::Literal(_) | FieldExpr::Field(_) => false,
+        FieldExpr::Exists(inner)
+        | FieldExpr::Not(inner)
+        | FieldExpr::Negate(inner)
+        | FieldExpr::Match { lhs: inner, .. } => tests_absence(inner),
+        FieldExpr::Compare { lhs, rhs, .. }
+        | FieldExpr::Arith { lhs, rhs, .. }
+        | FieldExpr::And(lhs, rhs)
+        | FieldExpr::Or(lhs, rhs) => tests_absence(lhs) || tests_absence(rhs),
+    }
+}
+
+fn is_of_root(field: &FieldRef) -> bool {
+    matches!(field, FieldRef::Intrinsic(Intrinsic::RootName | Intrinsic::RootService))
+}
+
+pub(super) fn fields_of(expr: &FieldExpr) -> Vec<&FieldRef> {
     let mut fields = Vec::new();
     expr.visit_fields(&mut |field| fields.push(field));
     fields

@@ -21,6 +21,14 @@ pub(super) const STATUS_MESSAGE: &str = "statusMessage";
 pub(super) const INSTRUMENTATION: &str = "instrumentation";
 pub(super) const SCOPE_NAME: &str = "instrumentation:name";
 pub(super) const SCOPE_VERSION: &str = "instrumentation:version";
+// A root span has these only if they differ from its own name and service. Other spans never do.
+pub(super) const ROOT_NAME: &str = "rootName";
+pub(super) const ROOT_SERVICE: &str = "rootServiceName";
+// The values of these are lists with one element per event.
+pub(super) const EVENT_NAME: &str = "event:name";
+/// Keys of event attributes, each with its dimension.
+pub(super) const EVENT_KEYS: [(&str, &str); 2] =
+    [("exception.type", "event:exceptionType"), ("exception.message", "event:exceptionMessage")];
 
 /// The resource attributes that the instances of a service usually share.
 pub(super) const SERVICE_KEYS: &[&str] = &[

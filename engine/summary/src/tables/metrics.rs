@@ -22,6 +22,7 @@ use super::{
     cover::{Cover, Demand},
     filter::{DURATION_FIELD, Matches, OrScan, PARENT_FIELD, TableFilter},
     layout::TABLES,
+    precision::PLACEHOLDER,
     ranges_of, second_of,
     unscoped::ResourceKeys,
 };
@@ -73,6 +74,7 @@ impl TableQuery {
             filter.add_field(field)?;
             filter.add_condition(&FieldExpr::Exists(Box::new(FieldExpr::Field(field.clone()))))?;
         }
+        filter.check_root_fields()?;
         filter.only_counts = cells != CellKind::Numbers || value.is_some();
         Ok(Self {
             filter,
@@ -93,7 +95,8 @@ impl TableQuery {
         let has_spans = segments.iter().any(|it| it.span_directory().is_some());
         if fits && step >= finest * SECOND_NANOS {
             if self.intervals.count() == 1 || step.is_multiple_of(finest * SECOND_NANOS) {
-                return format!("{set} tables, where they exist");
+                let other = if has_spans { ", or span tables" } else { "" };
+                return format!("{set} tables, where they exist{other}");
             }
             let rest = if has_spans { "span tables for" } else { "a scan of" };
             return format!(
@@ -101,7 +104,9 @@ impl TableQuery {
             );
         }
         match &self.filter.needs_custom {
-            _ if has_spans => "span tables, where they have these fields".to_owned(),
+            _ if has_spans => {
+                "span tables, or a scan if they lack a field: see explain=analyze".to_owned()
+            }
             _ if fits => {
                 format!("none: the step is below {finest}s, the resolution for these fields")
             }
@@ -208,6 +213,7 @@ impl TableQuery {
             let value_of = move |field: &FieldRef| match span.get(field) {
                 // A key does not know the parent number of a span that is no root.
                 Some(Value::Int(0)) if *field == PARENT_FIELD => Value::Nil,
+                Some(Value::String(text)) if &*text == PLACEHOLDER => Value::Nil,
                 value => value.unwrap_or(Value::Nil),
             };
             let spans =

@@ -21,7 +21,9 @@
 //! | `builder` | writes the tables of an index segment |
 //! | `spans` | the span table, which has a row per span and is sorted by service |
 //! | `discarded` | the tables of the spans that downsampling has dropped |
-//! | `filter` | decides which conditions tables can evaluate, and evaluates them |
+//! | `filter` | decides which conditions tables can evaluate |
+//! | `precision` | decides how much a condition must know about a field |
+//! | `key_span` | evaluates conditions for a key |
 //! | `unscoped` | finds the unscoped attributes that only resources have |
 //! | `cover` | chooses the table for each second of a query |
 //! | `metrics` | turns rows into series |
@@ -37,8 +39,10 @@ mod directory;
 mod discarded;
 mod extraction;
 mod filter;
+mod key_span;
 mod layout;
 mod metrics;
+mod precision;
 mod reader;
 mod rows;
 mod spans;

@@ -120,6 +120,9 @@ impl RowQuery {
         for field in &fields {
             filter.add_field(field).ok()?;
         }
+        if filter.event_or_root_field().is_some() {
+            return None;
+        }
         let is_selective = !filters.is_empty();
         grid.bucket_nanos.is_multiple_of(SECOND_NANOS).then_some(Self {
             filter,

@@ -216,7 +216,11 @@ impl SpanTableBuilder {
                 fields.sort_by_key(|field| field.0);
                 service.add(first_position + row as u64, span, &fields, &mut known)?;
                 if service.rows == PAGE_ROWS_MAX {
-                    sealed.push(std::mem::take(service).seal(name.clone(), names)?);
+                    sealed.push(std::mem::take(service).seal(
+                        name.clone(),
+                        names,
+                        &HashSet::new(),
+                    )?);
                     known.clear();
                 }
             }
@@ -229,8 +233,10 @@ impl SpanTableBuilder {
     /// that is not enough. Errors: `Data`, `Internal`.
     pub fn close_batch(&mut self) -> Result<()> {
         let OpenBatch { batch, names, services, mut sealed } = std::mem::take(&mut self.open);
+        let with_ids: HashSet<u32> =
+            services.values().flat_map(ServiceRows::columns_with_ids).collect();
         for (name, rows) in services.into_iter().filter(|it| it.1.rows > 0) {
-            sealed.push(rows.seal(name, &names)?);
+            sealed.push(rows.seal(name, &names, &with_ids)?);
         }
         let lost: HashSet<u32> = sealed.iter().flat_map(|it| &it.entry.dropped).copied().collect();
         let mut pages = pages_of(sealed)?;
@@ -284,7 +290,10 @@ enum Priority {
     Attribute(usize),
     /// By page. The small services in the last pages gain most from avoiding a scan.
     Duration(Reverse<usize>),
-    /// By size. These columns identify requests or threads, and panels rarely use them.
+    /// By name, then by page, since a query over all services needs a column in all pages. Panels rarely
+    /// use threads.
+    Thread(String, Reverse<usize>),
+    /// By size. These columns identify requests.
     Id(usize),
 }
 
@@ -296,8 +305,9 @@ fn shrink(pages: &mut [PackedPage], lost: &HashSet<u32>, budget_bytes: usize) ->
         for (part, name, bytes) in page.optional_parts() {
             let priority = match name {
                 DURATION => Priority::Duration(Reverse(at)),
-                _ if name.starts_with("span.thread.") || lost.contains(&dimension_hash(name)) => {
-                    Priority::Id(bytes)
+                _ if lost.contains(&dimension_hash(name)) => Priority::Id(bytes),
+                _ if name.starts_with("span.thread.") => {
+                    Priority::Thread(name.to_owned(), Reverse(at))
                 }
                 _ => Priority::Attribute(bytes),
             };

@@ -4,37 +4,24 @@
 use std::{
     collections::BTreeMap,
     hash::{Hash, Hasher},
-    iter::repeat_n,
 };
 
-use hashbrown::HashMap;
 use skein_base::error::Result;
 use skein_series::observe::ExampleSpan;
-use skein_spans::{TraceId, value::Value};
+use skein_spans::TraceId;
 use twox_hash::XxHash64;
 
 use super::{
-    CLASSES, EXEMPLARS, POSITIONS, RESOURCES, SCOPES, SECONDS, SHAPE,
+    CLASSES, EXEMPLARS, POSITIONS, SECONDS,
     builder::PAGE_ROWS_MAX,
-    column_of,
-    fields::decode_shared,
-    page::{INLINE, ServiceHeader, StoredShape, VARYING},
+    cursors::{Positions, Seconds},
+    durations::Durations,
+    page::{ServiceHeader, StoredShape},
 };
 use crate::{
-    rollup::{
-        bytes::{Reader, corrupt},
-        key::read_value,
-    },
-    tables::{
-        SECOND_NANOS,
-        chunk::value_of,
-        classes::{NO_DURATION, shortest_of},
-        layout::{DURATION, SERVICE},
-    },
+    rollup::bytes::{Reader, corrupt},
+    tables::{SECOND_NANOS, layout::DURATION},
 };
-
-/// The values of a dimension, and for each row the position of its value.
-pub(super) type Coded = (Vec<Value>, Vec<u32>);
 
 /// Returns the key under which the columns that `description` names are cached.
 pub(super) fn cache_key(description: impl Hash) -> u64 {
@@ -88,26 +75,35 @@ impl ServiceColumns {
         size_of::<Self>() + columns.chain(shapes).sum::<usize>()
     }
 
-    fn position_of(&self, column: &str) -> Option<usize> {
+    pub(super) fn position_of(&self, column: &str) -> Option<usize> {
         self.columns.iter().position(|it| &*it.0 == column)
     }
 
-    fn reader(&self, column: &str) -> Result<Reader<'_>> {
+    pub(super) fn reader(&self, column: &str) -> Result<Reader<'_>> {
         self.position_of(column).map(|at| Reader(&self.columns[at].1)).ok_or_else(corrupt)
     }
 
     /// Returns the exemplars, each with its row. Takes the result of [`seconds`](Self::seconds).
     pub(super) fn exemplars(&self, seconds: &[u64]) -> Result<Vec<(usize, ExampleSpan)>> {
+        self.exemplars_where(|row| seconds.get(row).map(|&it| Some((row, it))).ok_or_else(corrupt))
+    }
+
+    /// `choose` gets ascending rows. For those that it wants, it returns a label and their entry in
+    /// [`seconds`](Self::seconds).
+    pub(super) fn exemplars_where<T>(
+        &self,
+        mut choose: impl FnMut(usize) -> Result<Option<(T, u64)>>,
+    ) -> Result<Vec<(T, ExampleSpan)>> {
         let (mut from, mut row, mut all) = (self.reader(EXEMPLARS)?, 0_usize, Vec::new());
         while !from.0.is_empty() {
             row = row.saturating_add(from.number()?);
-            let (second, trace) =
-                (*seconds.get(row).ok_or_else(corrupt)? >> 1, TraceId(from.array()?));
-            let start_unix_nano = second.wrapping_mul(SECOND_NANOS).wrapping_add(from.number()?);
-            let trace_start_unix_nano = (start_unix_nano as i64).wrapping_sub(from.signed()?);
-            let duration_nanos = from.signed()?;
+            let (trace, nanos) = (TraceId(from.array()?), from.number::<u64>()?);
+            let (since_trace_start, duration_nanos) = (from.signed()?, from.signed()?);
+            let Some((label, second)) = choose(row)? else { continue };
+            let start_unix_nano = (second >> 1).wrapping_mul(SECOND_NANOS).wrapping_add(nanos);
+            let trace_start_unix_nano = (start_unix_nano as i64).wrapping_sub(since_trace_start);
             all.push((
-                row,
+                label,
                 ExampleSpan { trace, trace_start_unix_nano, start_unix_nano, duration_nanos },
             ));
         }
@@ -118,113 +114,18 @@ impl ServiceColumns {
         Some(self.reader(CLASSES)?.0).filter(|it| it.len() == self.rows).ok_or_else(corrupt)
     }
 
-    /// Returns the duration of each row, and 0 for a span without one.
-    pub(super) fn durations(&self) -> Result<Vec<u64>> {
-        let mut from = self.reader(DURATION)?;
-        self.classes()?
-            .iter()
-            .map(|&class| Ok((shortest_of(class) as u64).saturating_add(from.number()?)))
-            .collect()
+    pub(super) fn durations(&self, is_packed: bool) -> Result<Durations<'_>> {
+        Durations::new(self.reader(DURATION)?, self.classes()?, is_packed)
     }
 
     /// Returns twice the second of each row, plus 1 if the span starts exactly at its end.
     pub(super) fn seconds(&self) -> Result<Vec<u64>> {
-        let (mut from, mut last, mut seconds) =
-            (self.reader(SECONDS)?, 0_u64, Vec::with_capacity(self.rows));
-        for _ in 0..self.rows {
-            last = last.wrapping_add_signed(from.signed()?);
-            seconds.push(last);
-        }
-        Ok(seconds)
+        let mut seconds = Seconds::new(self.reader(SECONDS)?);
+        (0..self.rows).map(|row| seconds.at(row)).collect()
     }
 
     pub(super) fn positions(&self) -> Result<Vec<u64>> {
-        let (mut from, mut positions) = (self.reader(POSITIONS)?, Vec::with_capacity(self.rows));
-        for (rows, _) in &self.shapes {
-            let mut last = 0_u64;
-            for _ in 0..*rows {
-                last = last.saturating_add(from.number()?);
-                positions.push(last);
-            }
-        }
-        Ok(positions)
-    }
-
-    pub(super) fn dimension(&self, dimension: &str, service: &Value) -> Result<Coded> {
-        Ok(match (dimension, self.position_of(column_of(dimension))) {
-            (SERVICE, _) => (vec![service.clone()], vec![0; self.rows]),
-            (SHAPE, _) => {
-                let names: Vec<Value> = self.columns.iter().map(|it| Value::from(&*it.0)).collect();
-                let list = |shape: &StoredShape| {
-                    Value::Array(
-                        Vec::from_iter(shape.1.iter().map(|it| names[it.0].clone())).into(),
-                    )
-                };
-                let codes =
-                    self.shapes.iter().zip(0..).flat_map(|(shape, at)| repeat_n(at, shape.0));
-                (self.shapes.iter().map(list).collect(), codes.collect())
-            }
-            (DURATION, _) => {
-                let value = |(nanos, &class): (u64, &u8)| {
-                    if class == NO_DURATION { Value::Nil } else { Value::Duration(nanos as i64) }
-                };
-                (
-                    self.durations()?.into_iter().zip(self.classes()?).map(value).collect(),
-                    (0..self.rows as u32).collect(),
-                )
-            }
-            (_, Some(column)) => self.coded_column(dimension, column)?,
-            (_, None) => (vec![Value::Nil], vec![0; self.rows]),
-        })
-    }
-
-    fn coded_column<'a>(&'a self, dimension: &str, column: usize) -> Result<Coded> {
-        let mut from = self.reader(column_of(dimension))?;
-        // Resources share the values of a dimension, and inline numbers repeat.
-        let (mut values, mut numbers) = (vec![Value::Nil], HashMap::<&[u8], u32>::new());
-        let mut number_of = |bytes: &'a [u8]| -> Result<u32> {
-            let number = *numbers.entry(bytes).or_insert(values.len() as u32);
-            if number as usize == values.len() {
-                values.push(match dimension {
-                    RESOURCES | SCOPES => Value::Array(
-                        Vec::from_iter(decode_shared(bytes)?.iter().map(|it| Value::from(it.0)))
-                            .into(),
-                    ),
-                    _ => value_of(bytes)?.unwrap_or(Value::Nil),
-                });
-            }
-            Ok(number)
-        };
-        let mut by_code = vec![0];
-        for _ in 0..from.number::<usize>()? {
-            let mut bytes = from.bytes()?;
-            if column_of(dimension) != dimension {
-                bytes = decode_shared(bytes)?
-                    .iter()
-                    .find(|it| it.0 == dimension)
-                    .map_or(&[], |it| it.1);
-            }
-            by_code.push(number_of(bytes)?);
-        }
-        let of_code = |code: u32| by_code.get(code as usize).copied().ok_or_else(corrupt);
-        let mut codes = Vec::with_capacity(self.rows);
-        for (rows, columns) in &self.shapes {
-            match columns.binary_search_by_key(&column, |it| it.0).map(|at| columns[at].1) {
-                Err(_) => codes.extend(repeat_n(0, *rows)),
-                Ok(VARYING) => {
-                    for _ in 0..*rows {
-                        codes.push(match (from.number()?, from.0) {
-                            (INLINE, before) => {
-                                read_value(&mut from, 0)?;
-                                number_of(&before[..before.len() - from.0.len()])?
-                            }
-                            (code, _) => of_code(code)?,
-                        });
-                    }
-                }
-                Ok(code) => codes.extend(repeat_n(of_code(code)?, *rows)),
-            }
-        }
-        Ok((values, codes))
+        let mut positions = Positions::new(self.reader(POSITIONS)?, &self.shapes);
+        (0..self.rows).map(|row| positions.at(row)).collect()
     }
 }

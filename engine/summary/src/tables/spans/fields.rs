@@ -3,7 +3,10 @@
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
-use arrow::array::{Array, AsArray, ListArray};
+use arrow::{
+    array::{Array, AsArray, ListArray},
+    buffer::BooleanBuffer,
+};
 use hashbrown::HashMap;
 use skein_base::error::{Error, Result};
 use skein_eval::{Frame, vector::Vector};
@@ -18,33 +21,60 @@ use skein_spans::{
     shared::SharedSnapshot,
     value::{Value, value_of_any},
 };
+use skein_traceql::{AttributeScope, FieldRef};
 
 use super::{RESOURCES, SCOPES};
 use crate::{
     rollup::{
         bytes::{Reader, write_bytes},
-        key::{write_text, write_value},
+        key::{TEXT, write_text, write_value},
     },
     scalars::{columns_of, rest_of},
     tables::{
         chunk::{Label, VALUE_BYTES_MAX},
         extraction::{NO_CODE, code_of, roots_of},
-        layout::{KIND, NAME, PARENT, SPAN, STATUS, STATUS_MESSAGE},
+        filter::EVENT_NAME_FIELD,
+        layout::{
+            EVENT_KEYS, EVENT_NAME, KIND, NAME, PARENT, ROOT_NAME, ROOT_SERVICE, SPAN, STATUS,
+            STATUS_MESSAGE,
+        },
     },
 };
 
 /// The first columns of every [`ColumnNames`].
-const FIXED: [&str; 7] = [NAME, STATUS, KIND, PARENT, STATUS_MESSAGE, RESOURCES, SCOPES];
+const FIXED: [&str; 12] = [
+    NAME,
+    STATUS,
+    KIND,
+    PARENT,
+    STATUS_MESSAGE,
+    RESOURCES,
+    SCOPES,
+    ROOT_NAME,
+    ROOT_SERVICE,
+    EVENT_NAME,
+    EVENT_KEYS[0].1,
+    EVENT_KEYS[1].1,
+];
 pub(super) const NAME_COLUMN: u32 = 0;
 pub(super) const STATUS_COLUMN: u32 = 1;
 const KIND_COLUMN: u32 = 2;
 /// The last column whose value is part of a shape.
 pub(super) const PARENT_COLUMN: u32 = 3;
-const MESSAGE_COLUMN: u32 = 4;
+pub(super) const MESSAGE_COLUMN: u32 = 4;
 pub(super) const RESOURCE_COLUMN: u32 = 5;
 pub(super) const SCOPE_COLUMN: u32 = 6;
+const ROOT_NAME_COLUMN: u32 = 7;
+const ROOT_SERVICE_COLUMN: u32 = 8;
+pub(super) const EVENT_COLUMNS: Range<u32> = 9..FIRST_ATTRIBUTE_COLUMN;
+pub(super) const FIRST_ATTRIBUTE_COLUMN: u32 = FIXED.len() as u32;
 
-/// The prefixes of the attribute columns. Of events and links, only the keys are stored.
+/// In place of a stored text that is too long.
+pub(super) const LONG_TEXT: &[u8] = &[TEXT];
+/// The type and the length of such a text take three bytes.
+const TEXT_BYTES_MAX: usize = VALUE_BYTES_MAX - 3;
+
+/// The prefixes of the attribute columns. Those of events and links have no values.
 const ATTRIBUTES: [(RestScope, &str); 3] =
     [(RestScope::Span, SPAN), (RestScope::Event, "event."), (RestScope::Link, "link.")];
 
@@ -75,8 +105,8 @@ impl ColumnNames {
     }
 }
 
-/// A column, a stored value, and a number that no other such pair of the frame has. The value is empty
-/// if it is too long.
+/// A column, a stored value, and a number that no other such pair of the frame has. A value that is
+/// too long is [`LONG_TEXT`] or empty.
 pub(super) type Field<'a> = (u32, &'a [u8], u32);
 
 /// Integers below this are written once per column and frame.
@@ -100,6 +130,7 @@ impl FrameFields {
     pub(super) fn of(frame: &Frame, names: &mut ColumnNames) -> Result<Self> {
         let mut all = Self::default();
         all.add_intrinsics(frame)?;
+        all.add_events(frame)?;
         all.add_attributes(frame, names, 0, None)?;
         let links = frame.column(Column::Links).ok().and_then(|it| it.as_list_opt::<i32>());
         for (scope, list) in [(1, frame.loaded_events()), (2, links)] {
@@ -182,8 +213,10 @@ impl FrameFields {
 
     fn add_text(&mut self, row: usize, column: u32, text: &str) {
         self.add(row, column, |out| {
-            if text.len() <= VALUE_BYTES_MAX {
+            if text.len() <= TEXT_BYTES_MAX {
                 write_text(out, text)
+            } else {
+                out.extend_from_slice(LONG_TEXT)
             }
         });
     }
@@ -198,6 +231,58 @@ impl FrameFields {
         self.add_codes(rows, KIND_COLUMN, |row| code_of(kinds, row, 5));
         self.add_codes(rows, PARENT_COLUMN, |row| -i8::from(roots.value(row)));
         self.add_texts(0..rows, MESSAGE_COLUMN, &messages);
+        self.add_root_fields(frame, &roots, &names)
+    }
+
+    /// Adds the root fields that differ from a root span's own, as in a trace with two roots.
+    fn add_root_fields(
+        &mut self,
+        frame: &Frame,
+        roots: &BooleanBuffer,
+        names: &Texts,
+    ) -> Result<()> {
+        let services = frame.texts(Column::Service)?;
+        let services = frame.source().resources().has_text_services().then_some(&services);
+        for (column, of_root, own) in [
+            (ROOT_NAME_COLUMN, frame.texts(Column::RootName)?, Some(names)),
+            (ROOT_SERVICE_COLUMN, frame.texts(Column::RootService)?, services),
+        ] {
+            let differs =
+                |&row: &usize| own.and_then(|it| it.get(row)) != of_root.get(row).or(Some(""));
+            self.add_texts(roots.set_indices().filter(differs), column, &of_root);
+        }
+        Ok(())
+    }
+
+    /// Adds the lists of [`EVENT_COLUMNS`], without the missing values at their ends.
+    fn add_events(&mut self, frame: &Frame) -> Result<()> {
+        let Some(list) = frame.loaded_events().filter(|it| !it.values().is_empty()) else {
+            return Ok(());
+        };
+        let [types, messages] = EVENT_KEYS.map(|(key, _)| {
+            frame.vector(&FieldRef::Attribute { scope: AttributeScope::Event, name: key.into() })
+        });
+        let vectors = [frame.vector(&EVENT_NAME_FIELD)?, types?, messages?];
+        let is_repeated = |it: &Value| matches!(it, Value::Array(all) if all.are_of_repeated_key());
+        let mut events: Vec<[Value; 3]> = Vec::new();
+        for row in (0..list.len()).filter(|&row| !entries(list, row).is_empty()) {
+            events.clear();
+            events.extend(entries(list, row).map(|at| vectors.each_ref().map(|it| it.get(at))));
+            // No query can count events, and a stream has one for each of its messages.
+            events.dedup();
+            for (at, column) in EVENT_COLUMNS.enumerate() {
+                let Some(last) = events.iter().rposition(|it| it[at] != Value::Nil) else {
+                    continue;
+                };
+                let values: Vec<Value> = events[..=last].iter().map(|it| it[at].clone()).collect();
+                if values.iter().any(is_repeated) {
+                    // Its lists would be nested too deeply for the format.
+                    self.add(row, column, |_| ());
+                } else {
+                    self.add_value(row, column, &Value::Array(values.into()));
+                }
+            }
+        }
         Ok(())
     }
 
@@ -240,7 +325,9 @@ impl FrameFields {
                     (names.number_of(scope, pair.key), pair.value.unwrap_or_default());
                 match (owners, AnyValue::parse(value)) {
                     (Some(owners), _) => self.add_value(owners[at], column, &Value::Nil),
-                    (None, _) if value.len() > VALUE_BYTES_MAX => self.add(at, column, |_| ()),
+                    (None, Ok(AnyValue::String(text))) if text.len() > TEXT_BYTES_MAX => {
+                        self.add(at, column, |out| out.extend_from_slice(LONG_TEXT))
+                    }
                     (None, Ok(AnyValue::String(text))) => self.add_text(at, column, &utf8(text)),
                     (None, _) => self.add_value(at, column, &value_of_any(value)),
                 }

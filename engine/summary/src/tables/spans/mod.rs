@@ -11,17 +11,23 @@
 //! Within a service, rows are grouped by **shape**: their name, kind, status and set of attribute keys.
 //! So a column has values only for the shapes with its key, and none where the value is constant.
 //!
+//! If a service loses the values of an attribute, shapes still show which spans have it. Its **plain
+//! column** has the values that [cannot be ids](super::precision::is_plain), and a placeholder for the others.
+//!
 //! Each row has its **position** among the rows of the batch's row groups. A reader applies the current
 //! deletion vectors to these, so late spans never make this table stale.
 //!
 //! | module | job |
 //! |---|---|
 //! | `fields` | lists the fields of each span of a frame |
+//! | `dictionary` | codes the values of a column, within a cardinality limit |
 //! | `service` | collects the rows of one service, and turns them into columns |
 //! | `builder` | packs services into pages and batches, within a size budget |
 //! | `directory`, `page` | the stored form |
 //! | `selection` | chooses the pages of a query |
-//! | `columns` | decodes the columns of one service |
+//! | `columns` | cuts the columns of one service out of a page |
+//! | `cursors`, `durations` | read columns at ascending rows |
+//! | `keys`, `grouping` | group rows by one dimension after another, and drop those that cannot match |
 //! | `wanted` | applies deletion vectors and time ranges to rows |
 //! | `projection` | turns a page into the rows that an aggregated table would have |
 //! | `tags` | finds filtered tag names and values |
@@ -30,8 +36,13 @@
 mod attributes;
 mod builder;
 mod columns;
+mod cursors;
+mod dictionary;
 mod directory;
+mod durations;
 mod fields;
+mod grouping;
+mod keys;
 mod page;
 mod projection;
 mod selection;
@@ -59,6 +70,8 @@ const CLASSES: &str = "#class";
 const EXEMPLARS: &str = "#sample";
 const RESOURCES: &str = "#resource";
 const SCOPES: &str = "#scope";
+/// The prefix of a plain column.
+const PLAIN: &str = "#plain:";
 /// A dimension that is not stored: the list of the columns in a row's shape.
 const SHAPE: &str = "#shape";
 
@@ -69,6 +82,16 @@ fn column_of(dimension: &str) -> &str {
         _ if dimension.starts_with(INSTRUMENTATION) => SCOPES,
         _ => dimension,
     }
+}
+
+fn plain_column_of(column: &str) -> String {
+    format!("{PLAIN}{column}")
+}
+
+/// Returns the dimension that a service loses if some spans have `column` with a value that TraceQL
+/// does not see.
+fn presence_of(column: &str) -> String {
+    format!("#presence:{column}")
 }
 
 fn dimension_hash(dimension: &str) -> u32 {

@@ -13,6 +13,7 @@ use skein_catalog::segment::Section;
 use super::{
     CLASSES, EXEMPLARS, POSITIONS, SECONDS, dimension_hash,
     directory::{PageEntry, read_section, term_of, write_section},
+    plain_column_of,
     service::SealedService,
 };
 use crate::{
@@ -100,10 +101,14 @@ impl PackedPage {
 
     /// Drops one of the [`optional_parts`](Self::optional_parts).
     pub(super) fn drop_part(&mut self, part: usize) {
-        let (_, name) = std::mem::take(&mut self.parts[part]);
-        for service in &mut self.services {
-            let own = service.columns.iter().filter(|it| Some(&it.0) == name.as_ref());
-            service.entry.dropped.extend(own.map(|it| dimension_hash(&it.0)));
+        let (_, Some(name)) = std::mem::take(&mut self.parts[part]) else { return };
+        let plain = plain_column_of(&name);
+        for SealedService { entry, columns, .. } in &mut self.services {
+            let has = |column: &str| columns.iter().any(|it| &*it.0 == column);
+            if has(&name) {
+                entry.dropped.insert(dimension_hash(&name));
+                entry.dropped.extend((!has(&plain)).then(|| dimension_hash(&plain)));
+            }
         }
     }
 
@@ -125,6 +130,7 @@ impl PackedPage {
             header,
             services: self.services.into_iter().map(|it| it.entry).collect(),
             terms: Vec::from_iter(terms),
+            is_extended: true,
         })
     }
 }

@@ -1,19 +1,23 @@
 //! Turns the columns of a page into a chunk whose keys have only the dimensions of one query. From
 //! there on, the span table is read like an aggregated one.
 
-use hashbrown::HashMap;
 use skein_base::{error::Result, stop};
 use skein_catalog::ranges::Ranges;
-use skein_spans::value::Value;
 
 use super::{
-    SpanQuery,
-    columns::{Coded, ServiceColumns},
+    POSITIONS, SECONDS, SpanQuery,
+    columns::ServiceColumns,
+    cursors::{Positions, Seconds},
+    grouping::{Grouping, Run},
+    keys::KeyTree,
+    selection::ChosenService,
     wanted::RowTester,
 };
 use crate::tables::{
     StoredChunk,
     chunk::{ProjectedRows, Row},
+    layout::DURATION,
+    precision::Precision,
 };
 
 /// The size of the direct-mapped table that finds the row of a key, class and slot. A miss adds a row.
@@ -26,108 +30,118 @@ pub(super) enum Counted<'a> {
     ByPosition(RowTester<'a>),
 }
 
+/// Tests ascending rows of a service.
+enum CountedRows<'a> {
+    StartingIn(Seconds<'a>, &'a Ranges),
+    ByPosition(Seconds<'a>, Positions<'a>, &'a RowTester<'a>),
+}
+
+impl<'a> CountedRows<'a> {
+    fn new(counted: &'a Counted<'a>, service: &'a ServiceColumns) -> Result<Self> {
+        let seconds = Seconds::new(service.reader(SECONDS)?);
+        Ok(match counted {
+            Counted::StartingIn(wanted) => Self::StartingIn(seconds, wanted),
+            Counted::ByPosition(tester) => {
+                let positions = Positions::new(service.reader(POSITIONS)?, &service.shapes);
+                Self::ByPosition(seconds, positions, tester)
+            }
+        })
+    }
+
+    /// If a row counts, returns the result of [`Seconds::at`].
+    #[inline]
+    fn start_of(&mut self, row: usize) -> Result<Option<u64>> {
+        Ok(match self {
+            Self::StartingIn(seconds, wanted) => {
+                Some(seconds.at(row)?).filter(|it| wanted.contains(it >> 1))
+            }
+            Self::ByPosition(seconds, positions, tester) => {
+                let start = seconds.at(row)?;
+                tester.has(positions.at(row)?, start >> 1).then_some(start)
+            }
+        })
+    }
+}
+
 /// Collects the matching spans of a page.
 pub(super) struct Projection<'a> {
     query: &'a SpanQuery,
     counted: Counted<'a>,
+    /// See [`PageEntry`](super::directory::PageEntry).
+    is_extended: bool,
+    duration_precision: Precision,
+    tree: KeyTree<'a>,
     out: ProjectedRows,
     recent: Vec<usize>,
 }
 
 impl<'a> Projection<'a> {
-    pub(super) fn new(query: &'a SpanQuery, counted: Counted<'a>) -> Self {
-        let columns = query.dimensions.iter().map(|it| (it.clone(), Vec::new())).collect();
+    pub(super) fn new(query: &'a SpanQuery, counted: Counted<'a>, is_extended: bool) -> Self {
         Self {
             query,
             counted,
-            out: ProjectedRows { columns, ..ProjectedRows::default() },
+            is_extended,
+            duration_precision: query.filter.precision_of(DURATION),
+            tree: KeyTree::new(query),
+            out: ProjectedRows::default(),
             recent: vec![0; RECENT_ROWS],
         }
     }
 
     /// Adds a service. Errors: `Data`, `Cancelled`.
-    pub(super) fn add_service(&mut self, name: &Value, service: &ServiceColumns) -> Result<()> {
+    pub(super) fn add_service(
+        &mut self,
+        chosen: &ChosenService,
+        service: &'a ServiceColumns,
+    ) -> Result<()> {
         stop::check()?;
-        let mut rows = self.add_keys(service, name)?;
-        if rows.is_empty() {
-            return Ok(());
-        }
-        let seconds = service.seconds()?;
-        match &self.counted {
-            Counted::StartingIn(wanted) => {
-                rows.retain(|it| wanted.contains(seconds[it.0 as usize] >> 1))
+        let mut runs = Run::of_shapes(&service.shapes);
+        for (level, dimension) in self.query.dimensions.iter().enumerate() {
+            let out = Vec::with_capacity(runs.len());
+            let mut grouping = Grouping { tree: &mut self.tree, level, service, runs: &runs, out };
+            if dimension != DURATION {
+                grouping.by(dimension, chosen)?;
+            } else if let Precision::Thresholds(nanos) = &self.duration_precision {
+                grouping.by_thresholds(nanos, service.durations(self.is_extended)?)?;
+            } else {
+                grouping.by_duration(service.durations(self.is_extended)?)?;
             }
-            Counted::ByPosition(tester) => {
-                let positions = service.positions()?;
-                rows.retain(|it| tester.has(positions[it.0 as usize], seconds[it.0 as usize] >> 1));
+            runs = grouping.out;
+            if runs.is_empty() {
+                return Ok(());
             }
         }
-        self.add_rows(service, &rows, &seconds)?;
+        self.add_rows(service, &runs)?;
         if self.query.parts.exemplars {
-            for (row, span) in service.exemplars(&seconds)? {
-                if let Ok(at) = rows.binary_search_by_key(&row, |it| it.0 as usize) {
-                    self.out.exemplars.push((rows[at].1, span));
-                }
-            }
+            let mut counted = CountedRows::new(&self.counted, service)?;
+            self.out.exemplars.extend(service.exemplars_where(|row| {
+                let run = runs.get(runs.partition_point(|it| it.rows().end <= row));
+                let Some(run) = run.filter(|it| it.rows().contains(&row)) else { return Ok(None) };
+                Ok(counted.start_of(row)?.map(|start| (run.node, start)))
+            })?);
         }
         Ok(())
     }
 
-    /// Adds the keys that pass the filter. Returns their rows, ascending, each with its key.
-    fn add_keys(&mut self, service: &ServiceColumns, name: &Value) -> Result<Vec<(u32, u32)>> {
-        let coded = self
-            .query
-            .dimensions
-            .iter()
-            .map(|it| service.dimension(it, name))
-            .collect::<Result<Vec<Coded>>>()?;
-        let (keys, first_rows) = distinct_rows(&coded, service.rows);
-        let value = |(values, codes): &Coded, row: usize| values[codes[row] as usize].clone();
-        let columns = coded.iter().map(|it| first_rows.iter().map(|&row| value(it, row)).collect());
-        let columns = self.query.dimensions.iter().cloned().zip(columns).collect();
-        let all = StoredChunk::projected(ProjectedRows {
-            keys: first_rows.len(),
-            columns,
-            ..ProjectedRows::default()
-        });
-        let mut numbers = Vec::with_capacity(first_rows.len());
-        for (passes, row) in self.query.filter.matches_in(&all)?.keys.into_iter().zip(first_rows) {
-            numbers.push(passes.then_some(self.out.keys as u32));
-            if passes {
-                self.out.keys += 1;
-                self.out
-                    .columns
-                    .iter_mut()
-                    .zip(&coded)
-                    .for_each(|(out, own)| out.1.push(value(own, row)));
-            }
-        }
-        Ok(keys
-            .into_iter()
-            .zip(0_u32..)
-            .filter_map(|(key, row)| Some((row, numbers[key as usize]?)))
-            .collect())
-    }
-
-    fn add_rows(
-        &mut self,
-        service: &ServiceColumns,
-        rows: &[(u32, u32)],
-        seconds: &[u64],
-    ) -> Result<()> {
+    fn add_rows(&mut self, service: &ServiceColumns, runs: &[Run]) -> Result<()> {
         let classes = self.query.has_classes.then(|| service.classes()).transpose()?;
-        let durations = self.query.parts.durations.then(|| service.durations()).transpose()?;
+        let mut durations =
+            self.query.parts.durations.then(|| service.durations(self.is_extended)).transpose()?;
+        let mut counted = CountedRows::new(&self.counted, service)?;
         let (length, mut slot) = (self.query.slot_seconds, 0..0);
-        for (row, key) in rows.iter().map(|it| (it.0 as usize, it.1)) {
-            let second = seconds[row] >> 1;
+        for (row, key) in runs.iter().flat_map(|run| run.rows().map(move |row| (row, run.node))) {
+            let Some(start) = counted.start_of(row)? else { continue };
+            let second = start >> 1;
             if !slot.contains(&second) {
                 slot.start = second - second % length;
                 slot.end = slot.start + length;
             }
             let exact_offset =
-                if seconds[row] & 1 == 1 && second + 1 == slot.end { length as u16 } else { 0 };
-            let (class, nanos) =
-                (classes.map_or(0, |it| it[row]), durations.as_ref().map_or(0, |it| it[row]));
+                if start & 1 == 1 && second + 1 == slot.end { length as u16 } else { 0 };
+            let (class, nanos) = (
+                classes.map_or(0, |it| it[row]),
+                durations.as_mut().map_or(Ok(0), |it| it.at(row))?,
+            );
             let span = Row {
                 key,
                 class,
@@ -158,31 +172,7 @@ impl<'a> Projection<'a> {
     }
 
     pub(super) fn finish(self) -> StoredChunk {
-        StoredChunk::projected(self.out)
+        let (keys, columns) = self.tree.finish();
+        StoredChunk::projected(ProjectedRows { keys, columns, ..self.out })
     }
-}
-
-/// Numbers the distinct combinations of values. Returns the number of each row, and the first row of each
-/// number.
-fn distinct_rows(columns: &[Coded], rows: usize) -> (Vec<u32>, Vec<usize>) {
-    let (mut keys, mut first_rows) = (vec![0_u32; rows], vec![0]);
-    for (values, codes) in columns.iter().filter(|(values, _)| values.len() > 1) {
-        // Mostly the table has room for all pairs of key and code, and nothing is hashed.
-        let mut table = vec![u32::MAX; rows.min(first_rows.len() * values.len())];
-        let mut others = HashMap::<usize, u32>::new();
-        first_rows.clear();
-        for (row, (key, &code)) in keys.iter_mut().zip(codes).enumerate() {
-            let pair = *key as usize * values.len() + code as usize;
-            let number = match table.get_mut(pair) {
-                Some(number) => number,
-                None => others.entry(pair).or_insert(u32::MAX),
-            };
-            if *number == u32::MAX {
-                *number = first_rows.len() as u32;
-                first_rows.push(row);
-            }
-            *key = *number;
-        }
-    }
-    (keys, first_rows)
 }

@@ -13,21 +13,23 @@ use skein_spans::value::Value;
 use skein_traceql::{CompareOp, FieldExpr, FieldRef, Intrinsic};
 
 use super::{
-    CLASSES, EXEMPLARS, POSITIONS, SECONDS, SHAPE, WantedRows, column_of,
+    CLASSES, EXEMPLARS, PLAIN, POSITIONS, SECONDS, SHAPE, WantedRows, column_of,
     columns::{ServiceColumns, cache_key},
     dimension_hash,
     directory::{BatchHead, PageEntry, ServiceEntry, SpanBatch, SpanDirectory, term_of},
     name_hash,
     page::PageHeader,
+    plain_column_of, presence_of,
     projection::{Counted, Projection},
 };
 use crate::{
     rollup::bytes::corrupt,
     tables::{
-        ChunkParts, StoredChunk, TableFilter, TableReader,
+        ChunkParts, OrScan, StoredChunk, TableFilter, TableReader,
         chunk::{Label, value_of},
         decompressed,
-        layout::{DURATION, NAME, SERVICE},
+        layout::{DURATION, NAME, SERVICE, SPAN, STATUS_MESSAGE},
+        precision::Precision,
     },
 };
 
@@ -57,12 +59,45 @@ pub struct ChosenPage {
     /// The offset of its batch's body, and the rows of that batch.
     batch: (u64, u64),
     header: Section,
-    /// The position in the page and the name of each of these services.
-    services: Vec<(usize, Value)>,
+    is_extended: bool,
+    services: Vec<ChosenService>,
     /// The number of their rows.
     pub rows: u64,
-    /// The rows of all services of the page.
-    page_rows: u64,
+    /// True if their columns are worth keeping in the cache.
+    pub is_cached: bool,
+}
+
+/// A service that may match.
+#[derive(Debug, Clone)]
+pub(super) struct ChosenService {
+    /// Its position in the page.
+    at: usize,
+    pub(super) name: Value,
+    /// By the columns that it has lost.
+    substitutes: Vec<(String, Substitute)>,
+}
+
+/// What a query reads in place of a lost column.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Substitute {
+    /// The shapes.
+    Presence,
+    /// The plain column.
+    Plain,
+}
+
+impl ChosenService {
+    pub(super) fn substitute_for(&self, column: &str) -> Option<Substitute> {
+        self.substitutes.iter().find(|it| it.0 == column).map(|it| it.1)
+    }
+
+    /// Returns true if the bytes of `column` are needed for a query that asks for `columns`.
+    fn reads(&self, column: &str, columns: &BTreeSet<&str>) -> bool {
+        match column.strip_prefix(PLAIN) {
+            Some(lost) => self.substitute_for(lost) == Some(Substitute::Plain),
+            None => columns.contains(column) && self.substitute_for(column).is_none(),
+        }
+    }
 }
 
 impl SpanQuery {
@@ -75,6 +110,7 @@ impl SpanQuery {
     /// Returns true if the exact duration is a dimension, so that no spans are added up.
     pub fn has_key_per_row(&self) -> bool {
         self.has_dimension(DURATION)
+            && !matches!(self.filter.precision_of(DURATION), Precision::Thresholds(_))
     }
 
     fn has_dimension(&self, dimension: &str) -> bool {
@@ -90,6 +126,19 @@ impl SpanQuery {
         columns.extend((self.has_classes || columns.contains(DURATION)).then_some(CLASSES));
         columns.extend(self.parts.exemplars.then_some(EXEMPLARS));
         columns
+    }
+
+    /// Returns what can serve the query although `service`, in an extended page, has lost `column`.
+    fn substitute_for(&self, column: &str, service: &ServiceEntry) -> Option<Substitute> {
+        let has = |name: String| !service.dropped.contains(&dimension_hash(&name));
+        match self.filter.precision_of(column) {
+            _ if !column.starts_with(SPAN) && column != STATUS_MESSAGE => None,
+            Precision::Presence if has(presence_of(column)) => Some(Substitute::Presence),
+            Precision::Presence | Precision::Plain => {
+                has(plain_column_of(column)).then_some(Substitute::Plain)
+            }
+            _ => None,
+        }
     }
 
     /// Returns false if the head shows that no span of `service` in `page` matches.
@@ -131,20 +180,25 @@ impl TableReader<'_> {
         self.segments.section(self.tenant, self.segment, section).await
     }
 
-    /// Returns the pages of `batch` that may have a match. Returns None if a service that may match has
-    /// lost a column which `query` needs. Cost: one request, unless the head is cached.
+    /// Returns the pages of `batch` that may have a match, unless a service that may match has lost a
+    /// column which `query` needs. Cost: one request, unless the head is cached.
     pub async fn choose_pages(
         self,
         batch: &SpanBatch,
         query: &SpanQuery,
-    ) -> Result<Option<Vec<ChosenPage>>> {
+    ) -> Result<OrScan<Vec<ChosenPage>>> {
         let head: Arc<BatchHead> =
             self.segments.section(self.tenant, self.segment, batch.head).await?;
-        let needed: Vec<u32> = query
+        if let Some(field) = query.filter.event_or_root_field()
+            && head.0.iter().any(|it| !it.is_extended)
+        {
+            return Ok(Err(format!("the span table lacks {field}")));
+        }
+        let needed: BTreeMap<&str, u32> = query
             .columns()
             .into_iter()
             .chain(query.dimensions.iter().map(String::as_str))
-            .map(dimension_hash)
+            .map(|it| (it, dimension_hash(it)))
             .collect();
         let required =
             query.filter.required_service().map(|it| Label::new(&Arc::default(), &it).value);
@@ -162,25 +216,34 @@ impl TableReader<'_> {
                 if !query.may_match(page, service, name.as_ref())? {
                     continue;
                 }
-                if needed.iter().any(|it| service.dropped.contains(it))
-                    || name.is_none() && query.has_dimension(SERVICE)
-                {
-                    return Ok(None);
+                if name.is_none() && query.has_dimension(SERVICE) {
+                    return Ok(Err("a service name is too long for the span table".to_owned()));
                 }
-                services.push((at, name.unwrap_or(Value::Nil)));
+                let (name, mut substitutes) = (name.unwrap_or(Value::Nil), Vec::new());
+                for (&lost, _) in needed.iter().filter(|it| service.dropped.contains(it.1)) {
+                    let found = query.substitute_for(lost, service).filter(|_| page.is_extended);
+                    let Some(substitute) = found else {
+                        let lost = lost.trim_start_matches('#');
+                        return Ok(Err(format!("the span table lacks {lost} of service {name}")));
+                    };
+                    substitutes.push((lost.to_owned(), substitute));
+                }
+                services.push(ChosenService { at, name, substitutes });
                 rows = rows.saturating_add(service.rows);
             }
             if !services.is_empty() {
+                let page_rows: u64 = page.services.iter().map(|it| it.rows).sum();
                 chosen.push(ChosenPage {
                     batch: (batch.body.offset, batch.rows()),
                     header: page.header,
+                    is_extended: page.is_extended,
                     services,
                     rows,
-                    page_rows: page.services.iter().map(|it| it.rows).sum(),
+                    is_cached: rows <= page_rows / CACHED_ONE_IN,
                 });
             }
         }
-        Ok(Some(chosen))
+        Ok(Ok(chosen))
     }
 
     /// Returns the matching spans among the `wanted` rows of a page as a chunk, and the size of each
@@ -196,8 +259,8 @@ impl TableReader<'_> {
         columns.extend(seconds.is_none().then_some(POSITIONS));
         let mut sizes = Vec::new();
         let fetch = Box::pin(self.fetch_columns(page, &columns, &mut sizes));
-        let services = if page.rows * CACHED_ONE_IN <= page.page_rows {
-            let places: Vec<usize> = page.services.iter().map(|it| it.0).collect();
+        let services = if page.is_cached {
+            let places: Vec<_> = page.services.iter().map(|it| (it.at, &it.substitutes)).collect();
             let key = cache_key((page.batch.0, page.header.offset, places, &columns));
             let with_size = async move {
                 let services = fetch.await?;
@@ -210,9 +273,9 @@ impl TableReader<'_> {
         };
         let counted = seconds
             .map_or_else(|| Counted::ByPosition(wanted.tester(page.rows)), Counted::StartingIn);
-        let mut projection = Projection::new(query, counted);
-        for ((_, name), service) in page.services.iter().zip(services.iter()) {
-            projection.add_service(name, service)?;
+        let mut projection = Projection::new(query, counted, page.is_extended);
+        for (chosen, service) in page.services.iter().zip(services.iter()) {
+            projection.add_service(chosen, service)?;
         }
         Ok((projection.finish(), sizes))
     }
@@ -234,9 +297,9 @@ impl TableReader<'_> {
         let header = decompressed(&fetch(page.header).await?)?;
         let header = PageHeader::decode(&header)?;
         let mut needed = BTreeSet::new();
-        for (at, _) in &page.services {
-            let places = header.services.get(*at).ok_or_else(corrupt)?.columns.iter();
-            needed.extend(places.filter(|it| columns.contains(it.name)).map(|it| it.part));
+        for service in &page.services {
+            let places = header.services.get(service.at).ok_or_else(corrupt)?.columns.iter();
+            needed.extend(places.filter(|it| service.reads(it.name, columns)).map(|it| it.part));
         }
         let runs = runs_of(&needed, &header.parts);
         let fetched = try_join_all(
@@ -255,11 +318,12 @@ impl TableReader<'_> {
             }
         }
         let has_shapes = columns.contains(SHAPE);
-        let is_wanted = |name: &str| has_shapes || columns.contains(name);
-        page.services
-            .iter()
-            .map(|it| ServiceColumns::of(&header.services[it.0], &parts, is_wanted))
-            .collect()
+        let cut_out = |service: &ChosenService| {
+            let is_wanted =
+                |name: &str| has_shapes || columns.contains(name) || service.reads(name, columns);
+            ServiceColumns::of(&header.services[service.at], &parts, is_wanted)
+        };
+        page.services.iter().map(cut_out).collect()
     }
 }
 

@@ -8,37 +8,33 @@ use skein_series::observe::ExampleSpan;
 use skein_spans::value::Value;
 
 use super::{
-    CLASSES, EXEMPLARS, POSITIONS, SECONDS, dimension_hash,
+    CLASSES, EXEMPLARS, POSITIONS, SECONDS,
+    cursors::take_value,
+    dictionary::{Dictionary, Kept, encode_values, is_shared},
+    dimension_hash,
     directory::ServiceEntry,
+    durations,
     fields::{
-        ColumnNames, Field, NAME_COLUMN, PARENT_COLUMN, RESOURCE_COLUMN, SCOPE_COLUMN,
-        STATUS_COLUMN, decode_shared,
+        ColumnNames, Field, LONG_TEXT, NAME_COLUMN, PARENT_COLUMN, STATUS_COLUMN, decode_shared,
     },
     name_hash,
     page::{INLINE, VARYING},
+    plain_column_of, presence_of,
 };
 use crate::{
     rollup::{
-        bytes::{Reader, write_bytes, write_signed, write_varint},
-        key::{is_number, read_value, write_value},
+        bytes::{Reader, write_signed, write_varint},
+        key::write_value,
     },
     tables::{
         SECOND_NANOS,
         chunk::value_of,
-        classes::{NO_DURATION, band_of, class_of, shortest_of},
-        layout::DURATION,
+        classes::{band_of, class_of},
+        layout::{DURATION, SPAN},
         second_of,
     },
 };
 
-/// The most distinct values of a column, other than numbers.
-const VALUES_MAX: usize = 1_024;
-/// The most distinct resources or scopes.
-const SHARED_MAX: usize = 4_096;
-/// A column with this many values is dropped if nine in ten of its rows have a new one, as ids do.
-const UNIQUE_VALUES_MAX: usize = 128;
-/// Further numbers are stored inline. The codes up to this one take a single byte.
-const CODED_NUMBERS_MAX: usize = 127;
 /// One in this many rows is an exemplar, whatever its values.
 const ROWS_PER_EXEMPLAR: u64 = 512;
 /// A row with a new value is an exemplar while there are fewer than one per this many rows.
@@ -46,60 +42,111 @@ const ROWS_PER_VALUE_EXEMPLAR: u64 = 128;
 /// The memory of a column, a shape or a dictionary entry, besides its content.
 const ENTRY_BYTES: usize = 64;
 
-#[derive(Debug, Default)]
-struct Dictionary {
-    /// The code of each value. Codes begin at 1.
-    codes: HashMap<Box<[u8]>, u32>,
-    rows: usize,
-    is_dropped: bool,
-}
-
-impl Dictionary {
-    /// Returns the code of a value or [`INLINE`], and whether the code is new. All values of a dropped
-    /// column have the code 1. `known` is an earlier result for the same value.
-    #[inline]
-    fn code_of(&mut self, value: &[u8], known: Option<u32>, is_shared: bool) -> (u32, bool) {
-        self.rows += 1;
-        if self.is_dropped {
-            return (1, false);
-        }
-        if let Some(code) = known.or_else(|| self.codes.get(value).copied()) {
-            return (code, false);
-        }
-        let count = self.codes.len();
-        if !is_shared && count >= CODED_NUMBERS_MAX && is_number(value) {
-            return (INLINE, false);
-        }
-        let is_unique = count >= UNIQUE_VALUES_MAX && 10 * count > 9 * self.rows;
-        let is_full = if is_shared {
-            count >= SHARED_MAX
-        } else {
-            value.is_empty() || is_unique || count >= VALUES_MAX
-        };
-        if is_full {
-            *self = Self { is_dropped: true, ..Self::default() };
-            return (1, false);
-        }
-        self.codes.insert(value.into(), count as u32 + 1);
-        (count as u32 + 1, true)
-    }
-
-    fn values(&self) -> Vec<&[u8]> {
-        let mut values = vec![&[][..]; self.codes.len()];
-        self.codes.iter().for_each(|(value, &code)| values[code as usize - 1] = value);
-        values
-    }
-}
-
+/// The rows of a shape. The less memory they take, the more of them share the dictionaries of a batch.
 #[derive(Debug, Default)]
 struct Shape {
     rows: u64,
     /// For each column, the code that all rows have, or [`VARYING`].
     constants: Vec<u32>,
-    /// Row after row: the position, the second, the duration, and a code per column.
+    /// By column: the number of first rows that have the same code, and this code.
+    beginnings: Vec<(u32, u32)>,
+    /// Row after row: the changes of the position and the second, the duration, and a code for each
+    /// column that is past its beginning.
     bytes: Vec<u8>,
+    /// The value for each code that is [`INLINE`].
+    inline: Vec<u8>,
+    last_position: u64,
+    last_second: i64,
     /// Each with its row in the shape.
     exemplars: Vec<(u64, ExampleSpan)>,
+}
+
+impl Shape {
+    /// Appends a row without counting it. Returns the memory that this has allocated.
+    #[inline]
+    fn write_row(
+        &mut self,
+        position: u64,
+        span: &ExampleSpan,
+        codes: &[u32],
+        inline: &[u8],
+    ) -> usize {
+        let capacity = self.bytes.capacity() + self.inline.capacity();
+        let is_at_end = span.start_unix_nano.is_multiple_of(SECOND_NANOS);
+        let second = 2 * second_of(span.start_unix_nano) as i64 + i64::from(is_at_end);
+        write_varint(&mut self.bytes, position - self.last_position);
+        write_signed(&mut self.bytes, second - self.last_second);
+        write_signed(&mut self.bytes, span.duration_nanos);
+        (self.last_position, self.last_second) = (position, second);
+        for (at, (constant, &code)) in self.constants.iter_mut().zip(codes).enumerate() {
+            if *constant != VARYING {
+                if *constant == code {
+                    continue;
+                }
+                self.beginnings[at] = (self.rows as u32, std::mem::replace(constant, VARYING));
+            }
+            write_varint(&mut self.bytes, code.into());
+        }
+        if !inline.is_empty() {
+            self.inline.extend_from_slice(inline);
+        }
+        self.bytes.capacity() + self.inline.capacity() - capacity
+    }
+
+    /// Appends the rows to the columns. `places` has the position in `coded` of each own column.
+    fn write_columns(
+        &self,
+        places: &[usize],
+        coded: &mut [CodedColumn],
+        fixed: &mut FixedColumns,
+    ) -> Result<()> {
+        let mut varying = Vec::new();
+        for ((&at, &code), &beginning) in places.iter().zip(&self.constants).zip(&self.beginnings) {
+            if code == VARYING {
+                varying.push((at, beginning));
+            } else if let Some((out, codes)) = &mut coded[at].plain {
+                (0..self.rows).for_each(|_| write_varint(out, codes[code as usize].into()));
+            }
+        }
+        let (mut from, mut inline, mut second) = (Reader(&self.bytes), Reader(&self.inline), 0);
+        fixed.add_exemplars(self);
+        for row in 0..self.rows as u32 {
+            write_varint(&mut fixed.positions, from.number()?);
+            second += from.signed()?;
+            fixed.add_times(second, from.signed()?);
+            for &(at, (first_rows, first_code)) in &varying {
+                let code = if row < first_rows { first_code } else { from.number()? };
+                coded[at].add(code, (code == INLINE).then(|| take_value(&mut inline)).transpose()?);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A column with a dictionary, while it is written.
+struct CodedColumn {
+    /// None if it is dropped.
+    bytes: Option<Vec<u8>>,
+    /// Its plain column, and the code there for each own code.
+    plain: Option<(Vec<u8>, Vec<u32>)>,
+}
+
+impl CodedColumn {
+    #[inline]
+    fn add(&mut self, code: u32, inline: Option<&[u8]>) {
+        let write = |out: &mut Vec<u8>, code: u32| {
+            write_varint(out, code.into());
+            if let Some(value) = inline {
+                out.extend_from_slice(value);
+            }
+        };
+        if let Some(out) = &mut self.bytes {
+            write(out, code);
+        }
+        if let Some((out, codes)) = &mut self.plain {
+            write(out, codes[code as usize]);
+        }
+    }
 }
 
 /// The codes that one [`ServiceRows`] has given to the fields of a frame, so that a repeated value is
@@ -128,13 +175,13 @@ pub(super) struct ServiceRows {
     dictionaries: Vec<Dictionary>,
     /// The position of each column's dictionary.
     columns: HashMap<u32, u32>,
-    /// By the list of their columns, each with its code up to [`PARENT_COLUMN`], and then with 0.
-    shapes: HashMap<Vec<(u32, u32)>, Shape>,
+    /// By the codes of the columns up to [`PARENT_COLUMN`], followed by the numbers of the other columns.
+    shapes: HashMap<Vec<u32>, Shape>,
     /// The pairs of name and status that have an exemplar, and a bit per duration band that has one.
     with_exemplars: (HashSet<[u32; 2]>, u64),
     exemplars: u64,
-    /// Buffers for one row: the key of its shape, its codes, and their stored form.
-    scratch: (Vec<(u32, u32)>, Vec<u32>, Vec<u8>),
+    /// Buffers for one row: the key of its shape, its codes, and its inline values.
+    scratch: (Vec<u32>, Vec<u32>, Vec<u8>),
 }
 
 /// The columns of a service before compression.
@@ -158,14 +205,10 @@ impl ServiceRows {
         fields: &[Field<'_>],
         known: &mut KnownCodes,
     ) -> Result<()> {
-        let (key, codes, row) = &mut self.scratch;
+        let (key, codes, inline) = &mut self.scratch;
         key.clear();
         codes.clear();
-        row.clear();
-        write_varint(row, position);
-        let is_at_end = span.start_unix_nano.is_multiple_of(SECOND_NANOS);
-        write_varint(row, second_of(span.start_unix_nano) << 1 | u64::from(is_at_end));
-        write_signed(row, span.duration_nanos);
+        inline.clear();
         let mut has_new_value = false;
         for same in fields.chunk_by(|a, b| a.0 == b.0) {
             let (column, mut value, number) = same[0];
@@ -183,34 +226,30 @@ impl ServiceRows {
                     self.dictionaries.len() as u32 - 1
                 });
             }
-            let (code, is_new) =
-                self.dictionaries[at as usize].code_of(value, earlier, is_shared(column));
+            let (code, is_new) = self.dictionaries[at as usize].code_of(value, earlier, column);
             *entry = [known.generation, at, code];
-            write_varint(row, code.into());
             if code == INLINE {
-                row.extend_from_slice(value);
+                inline.extend_from_slice(value);
             } else if is_new {
                 self.memory_bytes += ENTRY_BYTES + value.len();
                 has_new_value = true;
             }
-            key.push((column, if column <= PARENT_COLUMN { code } else { 0 }));
+            key.push(if column <= PARENT_COLUMN { code } else { column });
             codes.push(code);
         }
         let shape = match self.shapes.get_mut(key.as_slice()) {
             Some(shape) => shape,
             None => {
-                self.memory_bytes += 3 * ENTRY_BYTES + size_of_val(&**key) + size_of_val(&**codes);
-                self.shapes
-                    .entry(key.clone())
-                    .or_insert(Shape { constants: codes.clone(), ..Shape::default() })
+                self.memory_bytes += 4 * (ENTRY_BYTES + size_of_val(&**key));
+                let (constants, beginnings) = (codes.clone(), vec![(0, VARYING); codes.len()]);
+                self.shapes.entry(key.clone()).or_insert(Shape {
+                    constants,
+                    beginnings,
+                    ..Shape::default()
+                })
             }
         };
-        for (constant, code) in shape.constants.iter_mut().zip(&*codes) {
-            *constant = if constant == code { *code } else { VARYING };
-        }
-        let capacity = shape.bytes.capacity();
-        shape.bytes.extend_from_slice(row);
-        self.memory_bytes += shape.bytes.capacity() - capacity;
+        self.memory_bytes += shape.write_row(position, &span, codes, inline);
 
         let ((operations, bands), band) =
             (&mut self.with_exemplars, 1 << band_of(span.duration_nanos));
@@ -231,18 +270,32 @@ impl ServiceRows {
         Ok(())
     }
 
-    /// Turns the rows into columns. `name` is the stored name of the service. Errors: `Data`.
-    pub(super) fn seal(self, name: Arc<[u8]>, names: &ColumnNames) -> Result<SealedService> {
+    /// Returns the columns that have kept only their plain values.
+    pub(super) fn columns_with_ids(&self) -> impl Iterator<Item = u32> {
+        let has_ids = move |at: u32| matches!(self.dictionaries[at as usize].kept, Kept::Plain(_));
+        self.columns.iter().filter(move |it| has_ids(*it.1)).map(|it| *it.0)
+    }
+
+    /// Turns the rows into columns. `name` is the stored name of the service. The columns `with_ids` in
+    /// other services are the first to be dropped, so they get a plain column too. Errors: `Data`.
+    pub(super) fn seal(
+        self,
+        name: Arc<[u8]>,
+        names: &ColumnNames,
+        with_ids: &HashSet<u32>,
+    ) -> Result<SealedService> {
         let numbers = Vec::from_iter(self.columns.keys().copied().collect::<BTreeSet<u32>>());
         let entry = ServiceEntry { name, rows: self.rows, dropped: BTreeSet::new() };
         let mut sealed =
             SealedService { entry, terms: Vec::new(), shapes: Vec::new(), columns: Vec::new() };
+        let mut coded = Vec::new();
         for &column in &numbers {
-            sealed.begin_column(
+            coded.push(sealed.begin_column(
                 column,
                 &names.list[column as usize],
                 &self.dictionaries[self.columns[&column] as usize],
-            )?;
+                with_ids.contains(&column),
+            )?);
         }
         let mut shapes = Vec::from_iter(self.shapes);
         shapes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
@@ -250,33 +303,27 @@ impl ServiceRows {
         for (key, shape) in shapes {
             write_varint(&mut sealed.shapes, shape.rows);
             write_varint(&mut sealed.shapes, key.len() as u64);
-            let (mut varying, mut last) = (Vec::new(), 0);
-            for (&(column, _), &code) in key.iter().zip(&shape.constants) {
+            let columns =
+                (0..=PARENT_COLUMN).chain(key.into_iter().skip(PARENT_COLUMN as usize + 1));
+            let mut places: Vec<usize> = Vec::with_capacity(shape.constants.len());
+            for (column, &code) in columns.zip(&shape.constants) {
                 let at = numbers.partition_point(|&it| it < column);
-                write_varint(&mut sealed.shapes, (at - last) as u64);
-                write_varint(
-                    &mut sealed.shapes,
-                    if sealed.columns[at].1.is_some() { code } else { VARYING }.into(),
-                );
-                varying.push((code == VARYING).then_some(at));
-                last = at;
+                let code = if coded[at].bytes.is_some() { code } else { VARYING };
+                write_varint(&mut sealed.shapes, (at - places.last().unwrap_or(&0)) as u64);
+                write_varint(&mut sealed.shapes, code.into());
+                places.push(at);
             }
-            let mut from = Reader(&shape.bytes);
-            fixed.begin_shape(&shape);
-            for _ in 0..shape.rows {
-                fixed.add_row(from.number()?, from.number()?, from.signed()?);
-                for at in &varying {
-                    let before = from.0;
-                    if from.number::<u32>()? == INLINE {
-                        read_value(&mut from, 0)?;
-                    }
-                    if let Some(out) = at.and_then(|at| sealed.columns[at].1.as_mut()) {
-                        out.extend_from_slice(&before[..before.len() - from.0.len()]);
-                    }
-                }
+            shape.write_columns(&places, &mut coded, &mut fixed)?;
+        }
+        for (at, CodedColumn { bytes, plain }) in coded.into_iter().enumerate() {
+            sealed.columns[at].1 = bytes;
+            if let Some((bytes, _)) = plain {
+                let name = plain_column_of(&sealed.columns[at].0);
+                sealed.columns.push((name.into(), Some(bytes)));
             }
         }
         let FixedColumns { positions, seconds, classes, durations, exemplars, .. } = fixed;
+        let durations = durations::pack(&durations, &classes);
         let fixed = [
             (POSITIONS, positions),
             (SECONDS, seconds),
@@ -300,19 +347,29 @@ impl SealedService {
                 .sum::<usize>()
     }
 
-    /// Adds a column with its dictionary, and its terms.
+    /// Adds the name and the terms of a column. Returns the column, which has only its dictionary so far.
     fn begin_column(
         &mut self,
         column: u32,
         name: &Arc<str>,
         dictionary: &Dictionary,
-    ) -> Result<()> {
+        wants_plain: bool,
+    ) -> Result<CodedColumn> {
         self.terms.push(dimension_hash(name));
-        self.entry.dropped.extend(dictionary.is_dropped.then(|| dimension_hash(name)));
-        let mut bytes = Vec::new();
-        write_varint(&mut bytes, dictionary.codes.len() as u64);
-        for value in dictionary.values() {
-            write_bytes(&mut bytes, value);
+        self.columns.push((name.clone(), None));
+        if dictionary.has_nil && name.starts_with(SPAN) {
+            self.entry.dropped.insert(dimension_hash(&presence_of(name)));
+        }
+        if dictionary.kept != Kept::All {
+            let plain = (dictionary.kept != Kept::Nothing).then(|| dictionary.begin_plain_column());
+            self.entry.dropped.insert(dimension_hash(name));
+            self.entry
+                .dropped
+                .extend(plain.is_none().then(|| dimension_hash(&plain_column_of(name))));
+            return Ok(CodedColumn { bytes: None, plain });
+        }
+        let values = dictionary.values();
+        for value in &values {
             if column == NAME_COLUMN {
                 self.terms.push(name_hash(value));
             } else if is_shared(column) {
@@ -322,8 +379,8 @@ impl SealedService {
                 }
             }
         }
-        self.columns.push((name.clone(), (!dictionary.is_dropped).then_some(bytes)));
-        Ok(())
+        let plain = wants_plain.then(|| dictionary.begin_plain_column());
+        Ok(CodedColumn { bytes: Some(encode_values(&values)), plain })
     }
 }
 
@@ -333,16 +390,15 @@ struct FixedColumns {
     positions: Vec<u8>,
     seconds: Vec<u8>,
     classes: Vec<u8>,
-    durations: Vec<u8>,
+    durations: Vec<i64>,
     exemplars: Vec<u8>,
-    last_position: u64,
     last_second: i64,
     last_exemplar: u64,
 }
 
 impl FixedColumns {
-    fn begin_shape(&mut self, shape: &Shape) {
-        self.last_position = 0;
+    /// Must precede the rows of `shape`.
+    fn add_exemplars(&mut self, shape: &Shape) {
         for (row, span) in &shape.exemplars {
             let (row, start) = (self.classes.len() as u64 + row, span.start_unix_nano);
             write_varint(&mut self.exemplars, row - self.last_exemplar);
@@ -359,25 +415,20 @@ impl FixedColumns {
 
     /// `second` is doubled, and odd if the span starts exactly at its end.
     #[inline]
-    fn add_row(&mut self, position: u64, second: i64, duration_nanos: i64) {
-        write_varint(&mut self.positions, position - self.last_position);
+    fn add_times(&mut self, second: i64, duration_nanos: i64) {
         write_signed(&mut self.seconds, second - self.last_second);
-        (self.last_position, self.last_second) = (position, second);
-        let class = class_of(duration_nanos);
-        self.classes.push(class);
-        let excess = if class == NO_DURATION { 0 } else { duration_nanos - shortest_of(class) };
-        write_varint(&mut self.durations, excess as u64);
+        self.last_second = second;
+        self.classes.push(class_of(duration_nanos));
+        self.durations.push(duration_nanos);
     }
-}
-
-fn is_shared(column: u32) -> bool {
-    matches!(column, RESOURCE_COLUMN | SCOPE_COLUMN)
 }
 
 /// Returns the stored value of a key that a span has more than once.
 fn of_repeated_key(fields: &[Field<'_>]) -> Result<Vec<u8>> {
-    let values: Option<Vec<Value>> =
-        fields.iter().map(|it| value_of(it.1)).collect::<Result<_>>()?;
+    let values: Option<Vec<Value>> = fields
+        .iter()
+        .map(|it| if it.1 == LONG_TEXT { Ok(None) } else { value_of(it.1) })
+        .collect::<Result<_>>()?;
     let mut out = Vec::new();
     if let Some(mut values) = values {
         values.retain(|value| *value != Value::Nil);

@@ -85,7 +85,7 @@ impl TableReader<'_> {
         groups: Vec<&'g BatchGroup>,
         query: &TagQuery<'_>,
     ) -> Result<(Vec<&'g BatchGroup>, Tags)> {
-        let Some(pages) = self.choose_pages(batch, &query.spans).await? else {
+        let Ok(pages) = self.choose_pages(batch, &query.spans).await? else {
             return Ok(Default::default());
         };
         // Rows under a deletion vector have copies in a patch block, so they add no tags.
@@ -112,6 +112,9 @@ impl<'a> TagQuery<'a> {
         }
         let filter =
             TableFilter::exact(&[filter], field.cloned().as_slice(), ResourceKeys::new()).ok()?;
+        if filter.event_or_root_field().is_some() {
+            return None;
+        }
         let mut dimensions = filter.dimensions();
         dimensions.extend(NAME_LISTS.into_iter().filter(|_| field.is_none()).map(String::from));
         // A window without an end only selects blocks.

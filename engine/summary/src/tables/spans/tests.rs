@@ -15,7 +15,7 @@ use skein_traceql::{FieldExpr, QueryBody};
 
 use super::*;
 use crate::{
-    random_blocks::{KEYS, TEXTS, TestSpan, block_of, frames_of, pair, random_block},
+    random_blocks::{KEYS, TEXTS, TestSpan, block_of, frames_of, pair, random_block, random_value},
     tables::{
         ChunkParts, TableFilter, TableLimits, TableReader, metrics::as_span_filters, ranges_of,
     },
@@ -57,12 +57,16 @@ impl Table {
         let (mut fields, mut expected, mut found, mut rows) =
             (Vec::new(), Vec::new(), Vec::new(), 0);
         condition.visit_fields(&mut |it| fields.push(it));
+        // The table has placeholders for these.
+        fields.retain(|it| !it.to_string().starts_with("span.lost"));
         for frame in &self.3 {
             let all = arrow::buffer::BooleanBuffer::new_set(frame.len());
             for row in mask(&condition, frame, &all).unwrap().set_indices() {
                 expected.push(format!(
                     "{:?}",
-                    Vec::from_iter(fields.iter().map(|it| frame.vector(it).unwrap().get(row)))
+                    Vec::from_iter(
+                        fields.iter().map(|it| frame.vector_of_spans(it).unwrap().get(row))
+                    )
                 ));
             }
         }
@@ -82,7 +86,7 @@ impl Table {
         for batch in &reader.span_directory().await.unwrap().0 {
             let (mut wanted, always) = (WantedRows::default(), ranges_of(0..u64::MAX).into());
             batch.groups.iter().for_each(|it| wanted.add(it, &Default::default(), &always));
-            for page in reader.choose_pages(batch, &query).await.unwrap()? {
+            for page in reader.choose_pages(batch, &query).await.unwrap().ok()? {
                 let chunk = reader.read_page(&page, &query, &wanted).await.unwrap().0;
                 let matches = query.filter.matches_in(&chunk).unwrap();
                 chunk
@@ -157,5 +161,69 @@ async fn only_a_service_with_ids_loses_their_column_and_numbers_go_only_for_the_
         assert_eq!(table.check("{ span.user = `3` }").await, None);
         assert_eq!(table.check("{ .service.name =~ `s.*` && span.user = `3` }").await, Some(200));
         assert_eq!(table.check("{ span.absent = 1 || name = `absent` }").await, Some(0));
+    }
+}
+
+#[tokio::test]
+async fn a_column_of_ids_keeps_its_presence_and_its_plain_values() {
+    let mut random = Random::new(3);
+    let span = |at: u64| {
+        let path = match random.below(40) {
+            0 => StringValue("/v1/health".into()),
+            1 => StringValue("x".repeat(if at > 300 { 507 + at as usize % 7 } else { 128 })),
+            kind @ 2..8 if at > 200 => random_value(&mut random, kind),
+            _ => StringValue(format!("/orders/{at}")),
+        };
+        let word = at.to_string().bytes().map(|it| char::from(it + 49)).collect();
+        let mut attributes = vec![
+            pair("n", IntValue(at as i64)),
+            pair("lost.path", path),
+            pair("lost.word", StringValue(word)),
+        ];
+        attributes.truncate(1 + random.below(9) as usize);
+        TestSpan { second: 100 + at % 90, attributes, ..TestSpan::default() }
+    };
+    let block = block_of(&Vec::from_iter((0..700).map(span))).await;
+    let table = Table::of(vec![block], TableLimits::ALWAYS, 1 << 30).await;
+    for (term, is_served) in [
+        ("span.lost.path != nil", true),
+        ("span.lost.path = nil", true),
+        ("span.lost.path = `/v1/health`", true),
+        ("span.lost.path != `/v1/health`", true),
+        ("span.lost.path != `/absent`", true),
+        ("span.lost.path =~ `.+`", true),
+        ("span.lost.path != `/orders/600`", false),
+        ("span.lost.path =~ `/o.*`", false),
+        ("span.lost.word != nil", true),
+        ("span.lost.word != `b`", false),
+    ] {
+        for text in
+            [format!("{{ {term} && span.n > 9 }}"), format!("{{ span.n % 11 = 0 && {term} }}")]
+        {
+            assert_eq!(table.check(&text).await.is_some(), is_served, "{text}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn one_event_must_pass_all_conditions() {
+    const KEYS: [&str; 2] = ["exception.type", "exception.message"];
+    let mut random = Random::new(4);
+    let event = |random: &mut Random| {
+        let attribute = |key| {
+            let kind = random.pick(&[0, 0, 0, 2, 5, 6]);
+            random.one_in(2).then(|| pair(key, random_value(random, kind)))
+        };
+        Vec::from_iter(KEYS.into_iter().filter_map(attribute))
+    };
+    let span = |_| TestSpan { second: 100, events: random.list(3, event), ..TestSpan::default() };
+    let block = block_of(&Vec::from_iter((0..100).map(span))).await;
+    let table = Table::of(vec![block], TableLimits::ALWAYS, 1 << 30).await;
+    for _ in 0..60 {
+        let [a, b] = [(); 2].map(|()| {
+            let test = random.pick(&["!= nil", "= nil", "= `x`", "!= `x`", "> 0"]);
+            format!("{}(event.{} {test})", random.pick(&["", "", "!"]), random.pick(&KEYS))
+        });
+        table.check(&format!("{{ {a} {} {b} }}", random.pick(&["&&", "||"]))).await.unwrap();
     }
 }

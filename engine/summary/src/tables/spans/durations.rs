@@ -1,0 +1,122 @@
+//! The column of exact durations. Within their classes they are random, so each takes just the bits
+//! that the width of its class needs.
+
+use std::sync::LazyLock;
+
+use skein_base::error::Result;
+
+use super::cursors::skip_numbers;
+use crate::{
+    rollup::bytes::{Reader, corrupt},
+    tables::classes::{longest_of, shortest_of},
+};
+
+/// The resolutions of the clocks of SDKs.
+const UNITS_NANOS: [u64; 3] = [1, 1_000, 1_000_000];
+
+/// By class: the shortest duration in some unit, and the bits for the excess over it.
+type Widths = [(u64, u32); 256];
+
+static WIDTHS: LazyLock<[Widths; 3]> = LazyLock::new(|| {
+    UNITS_NANOS.map(|unit| {
+        std::array::from_fn(|class| {
+            let shortest = (shortest_of(class as u8) as u64).div_ceil(unit);
+            let longest = longest_of(class as u8).unwrap_or(0) as u64 / unit;
+            (shortest, u64::BITS - longest.saturating_sub(shortest).leading_zeros())
+        })
+    })
+});
+
+/// Returns the column. A negative duration stands for none.
+pub(super) fn pack(durations: &[i64], classes: &[u8]) -> Vec<u8> {
+    let nanos = || durations.iter().map(|&it| it.max(0) as u64);
+    let divides_all = |&unit: &u64| unit == 1 || nanos().all(|it| it.is_multiple_of(unit));
+    let unit = UNITS_NANOS.iter().rposition(divides_all).unwrap_or(0);
+    let (widths, mut out, mut pending, mut count) =
+        (&WIDTHS[unit], vec![unit as u8], 0_u128, 0_u32);
+    for (nanos, &class) in nanos().zip(classes) {
+        let (shortest, bits) = widths[usize::from(class)];
+        pending |= u128::from(nanos / UNITS_NANOS[unit] - shortest) << count;
+        count += bits;
+        if count >= u64::BITS {
+            out.extend_from_slice(&(pending as u64).to_le_bytes());
+            (pending, count) = (pending >> u64::BITS, count - u64::BITS);
+        }
+    }
+    out.extend_from_slice(&pending.to_le_bytes()[..count.div_ceil(8) as usize]);
+    out
+}
+
+/// Reads the column at ascending rows. All errors are `Data`.
+pub(super) struct Durations<'a> {
+    from: Reader<'a>,
+    classes: &'a [u8],
+    /// The unit in nanoseconds. None if the column has varints.
+    packing: Option<(u64, &'static Widths)>,
+    next_row: usize,
+    next_bit: usize,
+}
+
+impl<'a> Durations<'a> {
+    pub(super) fn new(mut from: Reader<'a>, classes: &'a [u8], is_packed: bool) -> Result<Self> {
+        let mut packing = None;
+        if is_packed {
+            let unit: usize = from.number()?;
+            packing = Some((*UNITS_NANOS.get(unit).ok_or_else(corrupt)?, &WIDTHS[unit]));
+        }
+        Ok(Self { from, classes, packing, next_row: 0, next_bit: 0 })
+    }
+
+    /// Returns 0 for a span without a duration.
+    #[inline]
+    pub(super) fn at(&mut self, row: usize) -> Result<u64> {
+        let (skipped, class) = (&self.classes[self.next_row..row], self.classes[row]);
+        self.next_row = row + 1;
+        let Some((unit, widths)) = self.packing else {
+            skip_numbers(&mut self.from, skipped.len())?;
+            return Ok((shortest_of(class) as u64).saturating_add(self.from.number()?));
+        };
+        let (shortest, bits) = widths[usize::from(class)];
+        let first =
+            skipped.iter().fold(self.next_bit, |at, &it| at + widths[usize::from(it)].1 as usize);
+        self.next_bit = first + bits as usize;
+        let bytes = self.from.0.get(first / 8..self.next_bit.div_ceil(8)).ok_or_else(corrupt)?;
+        let word = match self.from.0[first / 8..].first_chunk() {
+            Some(word) => u128::from_le_bytes(*word),
+            None => bytes.iter().rfold(0_u128, |word, &byte| (word << 8) | u128::from(byte)),
+        };
+        let excess = (word >> (first % 8)) as u64 & ((1_u64 << bits) - 1);
+        Ok((shortest + excess).saturating_mul(unit))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_testkit::random::Random;
+
+    use super::*;
+    use crate::{rollup::bytes::write_varint, tables::classes::class_of};
+
+    #[test]
+    fn both_encodings_return_the_durations_of_any_rows() -> Result<()> {
+        let mut random = Random::new(1);
+        for unit in UNITS_NANOS {
+            let nanos = |at: u64| ((random.bits() >> (at % 64)) / unit * unit) as i64;
+            let durations: Vec<i64> = (0..1_000).map(nanos).collect();
+            let classes: Vec<u8> = durations.iter().map(|&it| class_of(it)).collect();
+            let mut varints = Vec::new();
+            for (&nanos, &class) in durations.iter().zip(&classes) {
+                write_varint(&mut varints, (nanos.max(0) - shortest_of(class)) as u64);
+            }
+            for (bytes, is_packed) in [(pack(&durations, &classes), true), (varints, false)] {
+                for step in [1, 37] {
+                    let mut column = Durations::new(Reader(&bytes), &classes, is_packed)?;
+                    for (row, &nanos) in durations.iter().enumerate().step_by(step) {
+                        assert_eq!(column.at(row)?, nanos.max(0) as u64);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
