@@ -257,7 +257,9 @@ fn run<Q: Question>(
             if let Some(misread) = question.misread() {
                 return Err(format!("SKEIN_TEST_SEED={own_seed}\n{misread}"));
             }
-            let asked: Engines = in_turns(&engines, turn, engines.len().min(2)).cloned().collect();
+            // The other engines are also compared with the first one.
+            let asked: Engines =
+                engines[..1].iter().chain(in_turns(&engines[1..], turn, 2)).cloned().collect();
             if question.disagrees(&asked) {
                 let smallest = shrink::shrink(question, |question| {
                     question.disagrees(&engines_of(question.world()))

@@ -31,11 +31,11 @@ fn recorded_answers_agree_live_flushed_and_restarted() {
         server.client().load(Transport::HttpProtobuf, dataset);
     }
     let mut findings = Findings::new();
-    // These searches return thousands of spans each, so the three phases share them.
+    // These searches return thousands of spans each, so the first two phases share them.
     let (large, small): (Vec<&Value>, Vec<&Value>) =
         entries.iter().partition(|it| it["kind"] == "search" && it["dataset"] == "shellci");
     let of_phase = |turn| -> Vec<Value> {
-        in_turns(&large, turn, 3).chain(&small).map(|&it| it.clone()).collect()
+        in_turns(&large, turn, 2).chain(&small).map(|&it| it.clone()).collect()
     };
     check(&mut findings, "live", server.client(), &of_phase(0), Standard::Complete);
     server.client().flush();
@@ -43,7 +43,7 @@ fn recorded_answers_agree_live_flushed_and_restarted() {
     server.stop();
     server.configure(json!({ "query_frontend": { "tempo_parity": true } }));
     server.restart();
-    check(&mut findings, "restarted for parity", server.client(), &of_phase(2), Standard::Parity);
+    check(&mut findings, "restarted for parity", server.client(), &entries, Standard::Parity);
     findings.finish();
 }
 

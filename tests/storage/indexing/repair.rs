@@ -145,7 +145,7 @@ fn any_one_segment_or_the_manifest_may_be_lost_or_corrupt() {
                 cases.push((path.clone(), Damage::Flip(offset + random.below(bytes))));
                 cases.push((path, random.pick(&[Damage::Remove, Damage::Empty])));
             }
-            for (path, how) in in_turns(cases, merges.into(), 3) {
+            for (path, how) in in_turns(cases, merges.into(), 2) {
                 let (world, when) =
                     (first.fork(false), format!("{how:?} {path}, merges: {merges}"));
                 damage(&world, &path, how).await;
