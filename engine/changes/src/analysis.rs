@@ -13,6 +13,7 @@ use crate::{
     origin, recovery, releases, report, same_cause,
     sample::Sample,
     source::Source,
+    spans::Spans,
     visits::Visits,
     widespread,
 };
@@ -52,9 +53,13 @@ pub async fn changes(source: &dyn Source, window: Window, spans_max: usize) -> R
         // An answer with less evidence is better than none.
         if let Some(full) = within_limits(full)? {
             outcome = analyse(source, &full, window, &mut history).await?;
+        } else {
+            history.is_partial = true;
         }
     }
     let (spans, mut sampled) = (sample.spans_in_window, sample.share < 1.0);
+    sample.spans = Spans::default();
+    source.release_traces()?;
     let widest = history.widest_window(source, &sample.counts).await?;
     drop(sample);
     // A sample of days is too thin for a fault of the last hours, so each has its own.

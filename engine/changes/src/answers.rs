@@ -20,7 +20,7 @@ pub struct Changes {
     pub spans: u64,
     /// Whether only a sample of the traces was read.
     pub sampled: bool,
-    /// Whether a query limit cut the history short, so that older faults may be missing.
+    /// Whether a query limit was reached, so that older faults or evidence may be missing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial_history: bool,
     /// The most important incident comes first.

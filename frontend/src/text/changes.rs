@@ -56,7 +56,7 @@ pub fn render(changes: &Changes, style: &Style<'_>) -> String {
     }
     out.extend(changes.downsampled_until.map(downsampled_note));
     if changes.partial_history {
-        out.push_str("A query limit was reached: faults that began earlier may be missing.\n");
+        out.push_str("A query limit was reached: older faults or evidence may be missing.\n");
     }
     let shown = (all - changes.omitted).min(style.shown_max);
     for (incident, number) in

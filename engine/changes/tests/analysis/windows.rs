@@ -97,6 +97,7 @@ fn an_incident_is_reported_without_memory_for_its_evidence() {
     let mut store = store(spans.map(|(service, at)| span(service, f64::from(at) / 5.0, false)));
     store.has_little_memory = true;
     let changes = store.changes(START..START + 1200, 4000);
+    assert!(changes.partial_history);
     assert_eq!(changes.incidents.iter().map(|it| &it.id).collect::<Vec<_>>(), ["traffic:b:"]);
 }
 
