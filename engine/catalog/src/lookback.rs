@@ -24,7 +24,7 @@ pub const LISTED_MAX: usize = 1_000;
 /// Segments within this many seconds of a trace are always in the lookback window.
 pub const NEAR_SECONDS: u64 = 3_600;
 /// With at most this many hashes, a look-up needs little memory, and all segments are asked at once.
-const FEW_HASHES: usize = 4;
+pub(crate) const FEW_HASHES: usize = 4;
 const SEGMENTS_AT_ONCE: usize = 16;
 
 /// A trace that is looked for.

@@ -21,13 +21,14 @@ use skein_base::{
 };
 use skein_spans::BlockId;
 use skein_store::{Uncached, corruption};
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
 use super::{
     Blocks, DeletionVectors, IndexedBlock, LoadedPostings, Posting, PostingCursor, Postings,
     Section, VisibleBlock, segment_path,
 };
 use crate::{
+    lookback::FEW_HASHES,
     manifest::{IndexSegment, manifest_path},
     ranges::Ranges,
     replicas::segment_replica_path,
@@ -37,6 +38,8 @@ use crate::{
 const SMALL_POSTINGS_BYTES: u64 = 128 << 10;
 /// The most buckets of one section that are fetched one by one.
 const SINGLE_BUCKETS_MAX: usize = 64;
+/// Each may hold whole postings, of up to half the size of the cache.
+const LARGE_LOOK_UPS_AT_ONCE: usize = 4;
 /// The most corrupt segments that are remembered.
 const CORRUPT_MAX: usize = 1_000;
 /// Reads of an unreadable segment fail without a request for this long, since each takes many retries.
@@ -84,6 +87,7 @@ pub struct IndexSegments {
     cache_bytes: u64,
     /// The sections that are being fetched. A second query waits for the same request.
     fetching: Mutex<HashMap<Key, Arc<OnceCell<Entry>>>>,
+    large_look_ups: Semaphore,
     corrupt: Corrupt,
     unreadable: Unreadable,
     reads_replicas: bool,
@@ -270,6 +274,7 @@ impl IndexSegments {
             cache,
             cache_bytes,
             fetching: Mutex::default(),
+            large_look_ups: Semaphore::new(LARGE_LOOK_UPS_AT_ONCE),
             corrupt: Arc::default(),
             unreadable: Arc::default(),
             reads_replicas: false,
@@ -447,6 +452,11 @@ impl IndexSegments {
             }
         }
         Ok(visible)
+    }
+
+    /// Waits for a turn to look up many hashes, for a caller that asks all its segments concurrently.
+    pub async fn look_up_permit(&self, hashes: usize) -> Option<SemaphorePermit<'_>> {
+        if hashes <= FEW_HASHES { None } else { self.large_look_ups.acquire().await.ok() }
     }
 
     /// Returns the postings that have one of `hashes`, which must ascend. Cost: for few hashes two

@@ -51,6 +51,7 @@ impl SourceSet {
             return Ok(Arc::new(DeletedGroups(std::iter::once(0..u64::MAX).collect())));
         }
         let look_up = async {
+            let _permit = reader.look_up_permit(traces).await;
             let mut hashes: Vec<u64> = hidden.lists().flatten().copied().map(trace_hash).collect();
             hashes.sort_unstable();
             hashes.dedup();
