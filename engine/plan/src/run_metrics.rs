@@ -171,7 +171,7 @@ pub async fn run_operands(
             stats = stats.plus_of_same_blocks(&runner.cost(&plan));
         }
         last.map_or(Ok(()), |it| sum.merge_batch(&it))?;
-        omitted_attributes += fit_answer(&mut sum, &function, &pool);
+        omitted_attributes += fit_answer(&mut sum, &function, request, &pool);
         let series = evaluate::finish_partial(&query, &function, request, &detail, sum, &values)?;
         operands.insert(key, series);
     }

@@ -19,7 +19,7 @@ use skein_query::{
     progress::{PartialAnswer, Progress},
 };
 use skein_series::{
-    compare::budget::fit_answer,
+    compare::budget::{fit_answer, fit_sum},
     evaluate::{self, Operands, distinct_operands},
     partial::Partial,
 };
@@ -94,10 +94,10 @@ pub fn sum_of_tenants<'a>(
                 Partial::new(detail.cell_kind(function), intervals, held.another())
             })
             .collect();
-        let stats = add_up(readings, &mut sums, progress).await?;
+        let stats = add_up(readings, &mut sums, &pool, progress).await?;
         let (mut finished, mut omitted_attributes) = (Operands::new(), 0);
         for ((key, (_, function)), mut sum) in operands.into_iter().zip(sums) {
-            omitted_attributes += fit_answer(&mut sum, function, &pool);
+            omitted_attributes += fit_answer(&mut sum, function, request, &pool);
             let series = evaluate::finish_partial(&query, function, request, &detail, sum, &held)?;
             finished.insert(key, series);
         }
@@ -112,6 +112,7 @@ pub fn sum_of_tenants<'a>(
 async fn add_up(
     readings: Vec<BoxFuture<'_, Result<TenantSeries>>>,
     sums: &mut [Partial],
+    pool: &Pool,
     progress: Option<&Progress<MetricsResult>>,
 ) -> Result<ScanStats> {
     let (tenants, mut done, mut stats) = (readings.len() as u64, 0, ScanStats::default());
@@ -122,6 +123,7 @@ async fn add_up(
         let series = series?;
         for (sum, batches) in sums.iter_mut().zip(series.operands) {
             batches.iter().try_for_each(|batch| sum.merge_batch(batch))?;
+            fit_sum(sum, pool)?;
         }
         (done, stats) = (done + 1, stats.plus(&series.stats));
         running.extend(waiting.next());

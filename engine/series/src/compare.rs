@@ -126,7 +126,7 @@ impl Compared {
         })
     }
 
-    /// Counts only the fields that depend on [trees](skein_source::set::Trees), without exemplars.
+    /// Counts only the fields that depend on [trees](skein_source::set::Trees), and picks exemplars.
     pub fn count_only_trees(&mut self) {
         self.counted = Counted::OnlyTrees;
     }

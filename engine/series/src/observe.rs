@@ -385,11 +385,7 @@ impl Observer {
                 }
             }
         }
-        match self
-            .picker
-            .as_ref()
-            .filter(|_| !matches!(compared.counted, compare::Counted::OnlyTrees))
-        {
+        match &self.picker {
             Some(picker) => picker.pick_compared(&mut self.partial, frame, compared),
             None => Ok(()),
         }

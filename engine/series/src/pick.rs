@@ -18,7 +18,7 @@ use skein_traceql::{
 use super::{
     chosen::Chosen,
     codes::Codes,
-    compare::{Compared, labels_of_value},
+    compare::{Compared, Counted, labels_of_value},
     detail::Detail,
     exemplars::{Candidate, Stretches},
     numbers::{Bucketing, Numbers, value_field},
@@ -190,9 +190,15 @@ impl Picker {
             .map(|(&code, &selected)| code * 2 + u32::from(selected))
             .collect();
         let mut chosen = compared.chosen.clone();
-        if let Some(timed) = &compared.timed {
-            let kept =
-                Vec::from_iter(timed.iter().filter_map(|row| chosen.rows.binary_search(row).ok()));
+        let mut kept: Option<Vec<usize>> = compared.timed.as_ref().map(|timed| {
+            timed.iter().filter_map(|row| chosen.rows.binary_search(row).ok()).collect()
+        });
+        // The choice depends on the start of the whole trace, which a part does not know.
+        if let Counted::TreesOf(whole) = &compared.counted {
+            let all = kept.get_or_insert_with(|| (0..within.rows.len()).collect());
+            all.retain(|&at| whole.value(within.rows[at] as usize));
+        }
+        if let Some(kept) = kept {
             if kept.is_empty() {
                 return Ok(());
             }

@@ -253,9 +253,10 @@ impl SqlMetrics {
         pool: &Pool,
     ) -> Result<RecordBatch> {
         let watch = Stopwatch::start();
+        let request =
+            MetricsRequest { max_series: usize::MAX, ..MetricsRequest::clone(&self.request) };
         let FoundSeries { mut series, stats, omitted_attributes, memory: _series_memory, .. } =
-            metrics_over(self.sources.clone(), &self.request, None, self.partitions, &context)
-                .await?;
+            metrics_over(self.sources.clone(), &request, None, self.partitions, &context).await?;
         metrics.add(&stats);
         // The warnings of a statement are sent before it runs.
         if omitted_attributes > 0 {

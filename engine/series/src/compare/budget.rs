@@ -5,6 +5,7 @@
 //! Partitions omit nothing: they send their counts early. So cached series are always complete.
 
 use skein_base::{error::Result, memory::Pool};
+use skein_query::MetricsRequest;
 use skein_traceql::MetricsFunction;
 
 use crate::{cells::CellKind, partial::Partial, result::answer_bytes, value_counts::ValueCounts};
@@ -45,11 +46,18 @@ pub fn fit_sum(sum: &mut Partial, pool: &Pool) -> Result<()> {
 
 /// Omits the attributes of a complete `sum` for which the answer has no room. Returns the number of
 /// all omitted ones, which is 0 for other functions.
-pub fn fit_answer(sum: &mut Partial, function: &MetricsFunction, pool: &Pool) -> usize {
+pub fn fit_answer(
+    sum: &mut Partial,
+    function: &MetricsFunction,
+    request: &MetricsRequest,
+    pool: &Pool,
+) -> usize {
     let MetricsFunction::Compare { top_n, .. } = function else { return 0 };
     let (top_n, intervals) = (usize::try_from(*top_n).unwrap_or(usize::MAX), sum.intervals());
     let mut attributes = sum.attributes();
-    fit(&mut attributes, budget(pool, ANSWER_DIVISOR), |key, counts| {
+    let room =
+        if request.max_series == usize::MAX { usize::MAX } else { budget(pool, ANSWER_DIVISOR) };
+    fit(&mut attributes, room, |key, counts| {
         let of_group = |selected: bool| {
             let values = counts.values(selected).count();
             let text_bytes: usize = counts.values(selected).map(|it| it.0.len()).sum();
