@@ -95,6 +95,9 @@ pub struct Incident {
     /// The services that show the fault or suffer from it, in alphabetical order.
     #[serde(default)]
     pub services: Vec<String>,
+    /// The consumers whose messages wait because of the fault, unless its kind is `waiting`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backlogs: Vec<Operation>,
     /// The measure of `before` and `after` over time.
     #[serde(default)]
     pub series: TimeSeries,
@@ -105,9 +108,6 @@ pub struct Incident {
 
 /// Two analyses of one fault may disagree about its start by this much.
 const START_TOLERANCE_SECONDS: u32 = 300;
-
-/// Introduces the backlog in the summary of the fault that causes it.
-pub(crate) const BACKLOG_CLAUSE: &str = "; messages wait";
 
 impl Incident {
     /// Returns the impact in words. The requests that a stopped consumer fails have seen no error.
@@ -166,8 +166,11 @@ impl Incident {
         (self.kind, self.unit) == (IncidentKind::Waiting, Unit::Seconds)
             && self.before > WAIT_NOISE_SECONDS
             && self.start >= cause.start
-            && cause.summary.contains(BACKLOG_CLAUSE)
-            && cause.services.contains(&self.origin.service)
+            && cause.backlogs.iter().any(|it| {
+                let own = &self.origin.operation;
+                it.service == self.origin.service
+                    && (it.operation == *own || it.operation.is_empty() || own.is_empty())
+            })
     }
 
     /// Returns whether this incident of `window` is a new fault, although `old` has the same origin: it

@@ -7,8 +7,7 @@ use skein_base::time::Window;
 
 use crate::{
     answers::{
-        BACKLOG_CLAUSE, Difference, Group, Impact, Incident, IncidentKind, Operation, Origin,
-        OriginType, Release,
+        Difference, Group, Impact, Incident, IncidentKind, Operation, Origin, OriginType, Release,
     },
     find::{Detail, Finding, named},
     forest::Forest,
@@ -84,12 +83,17 @@ pub(crate) fn incident(
             .filter(|it| !releases::was_rolled_back(it, visits, &fault.period()));
         (format!("{kind}:{}:{}", origin.service, origin.operation), release.cloned())
     };
+    let backlogs: BTreeSet<Operation> = (fault.symptoms.iter())
+        .filter(|it| kind != IncidentKind::Waiting && matches!(it.detail, Detail::Waiting))
+        .map(|it| it.origin.clone())
+        .collect();
     Incident {
         id,
         origin,
         impact,
         release,
         services: services(fault, forest),
+        backlogs: backlogs.into_iter().collect(),
         series: finding.series.clone(),
         kind,
         start: within(fault.period().start),
@@ -255,7 +259,7 @@ fn summary(fault: &Fault, visits: &Visits<'_>) -> String {
             }
             (Detail::Silence { .. }, Detail::Unconsumed) => Some(format!("; {}", symptom.summary)),
             (Detail::Waiting, _) => None,
-            (_, Detail::Waiting) => Some(format!("{BACKLOG_CLAUSE} {after} instead of {before}")),
+            (_, Detail::Waiting) => Some(format!("; messages wait {after} instead of {before}")),
             (Detail::Errors, Detail::Latency(_)) if is_own => {
                 // The slow calls need not be those that fail.
                 let calls = named(&symptom.origin);

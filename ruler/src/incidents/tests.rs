@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use skein_base::tenant::TenantId;
-use skein_changes::{Impact, IncidentKind, Origin, OriginType, TimeSeries, Unit};
+use skein_changes::{Impact, IncidentKind, Operation, Origin, OriginType, TimeSeries, Unit};
 
 use super::*;
 use crate::{
@@ -28,6 +28,7 @@ fn shop(kind: IncidentKind, fault: Range<u32>) -> Answers {
         },
         services: vec!["pay".into()],
         series: TimeSeries::default(),
+        backlogs: Vec::new(),
         release: None,
         kind,
         start,
@@ -386,7 +387,7 @@ async fn the_backlog_behind_a_slow_host_does_not_fire_once_only_its_growth_is_li
             return backlog(window).into_iter().map(growth).collect::<Vec<_>>();
         };
         (cause.origin.origin_type, cause.origin.name) = (OriginType::Host, "bank".into());
-        cause.summary.push_str("; messages wait 40 s instead of 5 ms");
+        cause.backlogs.push(Operation { service: "pay".into(), operation: "charge".into() });
         vec![cause]
     };
     let answers =

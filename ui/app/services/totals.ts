@@ -45,6 +45,7 @@ export function withTotals(totals: Row[], graph: Pair[], targets: Row[]): [Pair[
     if (row.is_target) {
       const db = row.connection_type === "database";
       const sampled = targets.filter((it, at) => it.client === client && names[at] === server && !!it.db === db);
+      sampled.sort((a, b) => Number(b.calls) - Number(a.calls));
       // Rollups count by host, so one caller's calls to several of its servers cannot be divided.
       const isSum = ["port", "db"].some((key) => new Set(sampled.map((it) => it[key]).filter(Boolean)).size > 1);
       const systems = new Set(sampled.map((it) => [it.db, it.port].filter(Boolean).join(" ")));

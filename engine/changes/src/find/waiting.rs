@@ -27,6 +27,39 @@ fn partition<'a>(visits: &Visits<'a>, node: usize) -> Option<Partition<'a>> {
     Some((visits.label(node, Label::Queue), number))
 }
 
+/// Messages that others have overtaken were not stuck, but scheduled or replayed, so their wait counts
+/// only from the last prompt message. The exception is a stuck partition: most late messages are then
+/// overtaken only by those of other partitions.
+fn discount_overtaken<'a>(
+    sizes: &mut [Size],
+    partitions: impl Iterator<Item = Option<Partition<'a>>>,
+    usual_seconds: f64,
+) {
+    let (mut last_prompt, mut by_partition) = (0.0_f64, HashMap::<Partition<'a>, f64>::new());
+    let (mut stuck, mut late) = (Vec::<(usize, f64)>::new(), 0_usize);
+    for (at, (size, own)) in sizes.iter_mut().zip(partitions).enumerate() {
+        let waited = size.waited;
+        size.waited = waited.min(size.time - last_prompt);
+        if size.ratio < 2.0 {
+            last_prompt = size.time;
+            if let Some(own) = own {
+                by_partition.insert(own, size.time);
+            }
+        } else {
+            late += 1;
+            let since = own.and_then(|it| by_partition.get(&it).copied());
+            if since.is_some_and(|it| it <= size.time - waited + usual_seconds) {
+                stuck.push((at, waited));
+            }
+        }
+    }
+    if 2 * stuck.len() > late {
+        for (at, waited) in stuck {
+            sizes[at].waited = waited;
+        }
+    }
+}
+
 pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) -> Vec<Finding> {
     let nodes = &visits.forest.nodes;
     let messages = series.traces.iter().filter_map(|trace| {
@@ -52,19 +85,10 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
             cause: None,
         })
         .collect();
-    // Messages that others of their partition have overtaken were not stuck, but scheduled or replayed.
-    let (mut last_prompt, mut by_partition) = (0.0, HashMap::<Partition<'_>, f64>::new());
-    for (size, &((consumer, producer), _)) in sizes.iter_mut().zip(&messages) {
-        let own = partition(visits, consumer).or_else(|| partition(visits, producer));
-        let since = own.and_then(|it| by_partition.get(&it).copied()).unwrap_or(last_prompt);
-        size.waited = size.waited.min(size.time - since);
-        if size.ratio < 2.0 {
-            last_prompt = size.time;
-            if let Some(own) = own {
-                by_partition.insert(own, size.time);
-            }
-        }
-    }
+    let partitions = messages.iter().map(|&((consumer, producer), _)| {
+        partition(visits, consumer).or_else(|| partition(visits, producer))
+    });
+    discount_overtaken(&mut sizes, partitions, usual);
 
     let finding = |rise: &Rise| {
         let hits: Vec<usize> = rise.hits.iter().map(|&at| consumers[at]).collect();

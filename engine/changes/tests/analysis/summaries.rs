@@ -259,11 +259,20 @@ fn the_first_timeouts_of_a_slowdown_are_failed_requests() {
 
 #[test]
 fn jobs_that_were_scheduled_for_one_moment_are_no_backlog() {
-    let changes = analyse(|second| {
-        let is_scheduled = (200..800).contains(&second) && second.is_multiple_of(5);
-        message(&[("mailer", if is_scheduled { (850 - second) * 1000 } else { 5 })])
-    });
-    assert_eq!(changes.incidents, []);
+    for partitions in [0, 4, 64] {
+        let changes = analyse(|second| {
+            let is_scheduled = (200..800).contains(&second) && second.is_multiple_of(5);
+            let mut spans =
+                message(&[("mailer", if is_scheduled { (850 - second) * 1000 } else { 5 })]);
+            if let Some(number) = second.checked_rem(partitions) {
+                spans[2]
+                    .attributes
+                    .push((Key::Span("messaging.kafka.partition"), Value::Int(number as i64)));
+            }
+            spans
+        });
+        assert_eq!(changes.incidents, [], "{partitions} partitions");
+    }
 }
 
 #[test]
