@@ -12,7 +12,7 @@ use skein_traceql::{FieldExpr, FieldRef, Intrinsic};
 use super::{scan::ScanWork, table_scan::keep_groups_in};
 
 /// The segments whose tables are read at the same time.
-const SEGMENTS_AT_ONCE: usize = 4;
+pub(super) const SEGMENTS_AT_ONCE: usize = 4;
 /// The most filters of a scan for which tables are read.
 const FILTERS_MAX: usize = 3;
 

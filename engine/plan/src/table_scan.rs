@@ -272,7 +272,9 @@ impl TableScan {
     }
 
     fn is_useful(&self) -> bool {
-        !self.segments.is_empty() || self.pages.spared_spans > 0
+        !self.segments.is_empty()
+            || self.pages.spared_spans > 0
+            || self.pages.is_pruned && self.pages.left_spans == 0
     }
 
     /// Returns the names of the tables that are read.
@@ -280,6 +282,7 @@ impl TableScan {
         let mut names: BTreeSet<String> =
             self.segments.iter().flat_map(|it| it.cover.table_names()).collect();
         names.extend((self.pages.spared_spans > 0).then(|| "span/1s".to_owned()));
+        names.extend(self.pages.is_pruned.then(|| "(pruning by duration)".to_owned()));
         Vec::from_iter(names).join(" ")
     }
 

@@ -78,6 +78,11 @@ impl ScanMetrics {
         self.spans.fetch_add(spans, Relaxed);
     }
 
+    /// Counts spans that were read from a span table.
+    pub fn table_spans(&self, spans: u64) {
+        self.spans.fetch_add(spans, Relaxed);
+    }
+
     /// Counts a row group whose result was in a cache.
     pub fn row_group_cached(&self) {
         self.row_groups_cached.fetch_add(1, Relaxed);

@@ -23,7 +23,7 @@ use skein_summary::tables::{
 use super::{CHEAP_ROWS, FetchedChunk, HELD, Planning, TableScan};
 use crate::{
     scan::Partition,
-    table_pruning::{Pruning, serials_of},
+    table_pruning::{Pruning, SEGMENTS_AT_ONCE, serials_of},
 };
 
 /// The heads of a segment's batches that are fetched at the same time.
@@ -53,6 +53,8 @@ pub(super) struct SpanPages {
     pub(super) cost: u64,
     /// The reason why one of the batches cannot serve the query.
     pub(super) obstacle: Option<String>,
+    /// True if aggregated tables have ruled out some of `groups`.
+    pub(super) is_pruned: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -93,7 +95,10 @@ impl SpanPages {
         let whole = IndexedPart { shard: (0, 1), ..planning.part.clone() };
         let plans: Vec<_> =
             usable.map(|it| Self::of_segment(planning, &whole, it, tables).boxed()).collect();
-        let mut all = try_join_all(plans).await?.into_iter().fold(Self::default(), Self::plus);
+        let may_prune = (planning.demand)(0).pruning_filter().is_some();
+        let at_once = if may_prune { SEGMENTS_AT_ONCE } else { plans.len().max(1) };
+        let plans: Vec<Self> = stream::iter(plans).buffered(at_once).try_collect().await?;
+        let mut all = plans.into_iter().fold(Self::default(), Self::plus);
         // Unlike row groups, pages have no cached series from which a panel could be refreshed.
         if all.rows() <= planning.sources.segments()?.cache_bytes() / CACHE_BYTES_PER_ROW {
             all.pages.iter_mut().for_each(|it| it.page.is_cached = true);
@@ -223,6 +228,7 @@ impl SpanPages {
             let gone = before.into_iter().filter(|&it| !block.has_group(it as usize));
             own.groups.extend(gone.map(|it| (serial, it)));
         }
+        own.is_pruned = !own.groups.is_empty();
         Ok(own)
     }
 
@@ -249,6 +255,7 @@ impl SpanPages {
             offered_spans: self.offered_spans + other.offered_spans,
             left_spans: self.left_spans + other.left_spans,
             cost: self.cost + other.cost,
+            is_pruned: self.is_pruned || other.is_pruned,
             obstacle: self.obstacle.or(other.obstacle),
             ..self
         }
@@ -316,6 +323,7 @@ impl PageRead {
             let (chunk, requests) =
                 reader.read_page(&own.page, &own.query, &own.wanted).boxed().await?;
             requests.into_iter().for_each(|bytes| partition.metrics.read(bytes));
+            partition.metrics.table_spans(own.page.rows);
             held.settle(chunk.projected_bytes())?;
             Ok(FetchedChunk { cover: Arc::new(Cover::of_projected()), chunk, held })
         }))

@@ -41,10 +41,10 @@ impl Demand {
         self.filter.tests_service()
     }
 
-    /// Returns a filter by which aggregated tables can rule out times, if the query tests the durations of
-    /// all services. Long spans are rare, and then a few row groups are cheaper than the span table.
+    /// Returns a filter by which aggregated tables can rule out times, if the query wants the long spans of
+    /// all services. These can be rare, and then a few row groups are cheaper than the span table.
     pub fn pruning_filter(&self) -> Option<TableFilter> {
-        self.filter.superset().filter(|it| it.tests_duration() && !self.selects_services())
+        self.filter.superset().filter(|it| it.has_minimum_duration() && !self.selects_services())
     }
 
     fn tables(&self) -> Vec<usize> {

@@ -113,6 +113,13 @@ impl TableFilter {
         Self::superset_of(&all_of(&Vec::from_iter(self.by_duration.iter().chain(&self.by_key)))?)
     }
 
+    /// Returns true if a condition on duration classes fails for the shortest spans.
+    pub(super) fn has_minimum_duration(&self) -> bool {
+        let (fields, columns) = ([DURATION_FIELD], [vec![Value::Duration(1)]]);
+        let shortest = KeySpan::new(&fields, &columns, 0);
+        self.by_duration.iter().any(|it| matches!(shortest.may_pass(it, &|_| true), Ok(false)))
+    }
+
     /// Returns true if a condition reads the duration.
     pub fn tests_duration(&self) -> bool {
         !self.by_duration.is_empty()

@@ -20,7 +20,7 @@ use super::{
     chunk::{ChunkParts, StoredChunk},
     classes::{class_of, longest_of},
     cover::{Cover, Demand},
-    filter::{DURATION_FIELD, Matches, OrScan, PARENT_FIELD, TableFilter},
+    filter::{DURATION_FIELD, EVENT_NAME_FIELD, Matches, OrScan, PARENT_FIELD, TableFilter},
     layout::TABLES,
     precision::PLACEHOLDER,
     ranges_of, second_of,
@@ -214,6 +214,9 @@ impl TableQuery {
                 // A key does not know the parent number of a span that is no root.
                 Some(Value::Int(0)) if *field == PARENT_FIELD => Value::Nil,
                 Some(Value::String(text)) if &*text == PLACEHOLDER => Value::Nil,
+                Some(Value::String(text)) if text.is_empty() && *field == EVENT_NAME_FIELD => {
+                    Value::Nil
+                }
                 value => value.unwrap_or(Value::Nil),
             };
             let spans =

@@ -73,6 +73,8 @@ pub(super) const FIRST_ATTRIBUTE_COLUMN: u32 = FIXED.len() as u32;
 pub(super) const LONG_TEXT: &[u8] = &[TEXT];
 /// The type and the length of such a text take three bytes.
 const TEXT_BYTES_MAX: usize = VALUE_BYTES_MAX - 3;
+/// The limit for a list with a value of each event of a span.
+const EVENTS_BYTES_MAX: usize = 8 << 10;
 
 /// The prefixes of the attribute columns. Those of events and links have no values.
 const ATTRIBUTES: [(RestScope, &str); 3] =
@@ -160,7 +162,9 @@ impl FrameFields {
     fn add(&mut self, row: usize, column: u32, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.bytes.len();
         write(&mut self.bytes);
-        if self.bytes.len() - start > VALUE_BYTES_MAX {
+        let bytes_max =
+            if EVENT_COLUMNS.contains(&column) { EVENTS_BYTES_MAX } else { VALUE_BYTES_MAX };
+        if self.bytes.len() - start > bytes_max {
             self.bytes.truncate(start);
         }
         self.unsorted.push((row as u32, self.next_number()));
