@@ -1272,7 +1272,7 @@ components:
             operation: { type: string }
             type: { type: string, enum: [operation, service, version, pod, node, zone, database, host, queue] }
             name: { type: string }
-        backlogs: { type: array, items: { type: object } }
+        backlogs: { type: array, items: { $ref: "#/components/schemas/Operation" } }
         impact: { type: object, properties: { failed: { type: integer }, slowed: { type: integer }, requests: { type: integer }, estimated: { type: boolean } } }
         services: { type: array, items: { type: string } }
         series: { type: object, properties: { start: { type: number }, step: { type: number }, values: { type: array, items: { type: [number, "null"] } } } }
