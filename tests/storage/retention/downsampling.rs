@@ -51,8 +51,13 @@ fn metrics_with(skein: &Skein, query: &str, headers: &[(&str, &str)]) -> Value {
     answer
 }
 
-/// Checks that only Grafana's panels get the warning of an estimate as a series.
-fn check_warning_series(skein: &Skein, tenant: &str) {
+#[test]
+fn only_grafana_panels_get_a_warning_series() {
+    let (skein, tenant) = (&Skein::single(), "shop");
+    skein.send_shop(tenant);
+    skein.run_indexing();
+    skein.limit(&json!({ "shop": rules("1s") }));
+    wait_for_downsampling(skein, tenant);
     let has_warning = |query: &str, headers: &[(&str, &str)]| {
         let headers = [headers, &[("X-Scope-OrgID", tenant)]].concat();
         metrics_with(skein, query, &headers)["series"].to_string().contains("Estimated")
@@ -181,9 +186,6 @@ impl Before {
             total(&rates) > 0.0 && rates["series"] == self.rates["series"],
             "{tenant}: rates differ"
         );
-        if tenant == RECORDINGS[0] {
-            check_warning_series(skein, tenant);
-        }
         let scanned = metrics(skein, tenant, SCANNED);
         let message = scanned["message"].as_str().unwrap_or_default();
         assert!(scanned["status"] == "PARTIAL" && message.starts_with("Estimated:"), "{message}");
