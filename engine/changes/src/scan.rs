@@ -507,12 +507,15 @@ impl<'a> Scan<'a> {
         let first = self.cells[0].time;
         let width = ((self.cells[self.cells.len() - 1].time - first) / parts as f64).max(1e-3);
         let part = |cell: &Cell| ((cell.time - first) / width) as usize;
-        let inside = self.taken.iter().map(|range| (range.clone(), self.tally(range)));
+        let inner = |range: Range<usize>| {
+            if range.len() > 2 * margin { range.start + margin..range.end - margin } else { 0..0 }
+        };
+        let inside = self.taken.iter().cloned().map(inner).map(|it| (it.clone(), self.tally(&it)));
+        let rest = self.free().fold(Tally::default(), |sum, it| sum.plus(self.tally(&inner(it))));
         let (mut deviance, mut count) = (0.0, 0_usize);
-        for (range, whole) in inside.chain(self.free().map(|range| (range, self.rest))) {
+        for (range, whole) in inside.chain(self.free().map(|range| (inner(range), rest))) {
             let share = whole.share();
-            let inner = self.cells.get(range.start + margin..range.end.saturating_sub(margin));
-            for cells in inner.unwrap_or_default().chunk_by(|a, b| part(a) == part(b)) {
+            for cells in self.cells[range].chunk_by(|a, b| part(a) == part(b)) {
                 let Tally { hits, all } =
                     cells.iter().fold(Tally::default(), |sum, cell| sum.plus(cell.tally));
                 deviance += surprise(hits, all * share) + surprise(all - hits, all * (1.0 - share));
