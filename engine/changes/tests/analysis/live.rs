@@ -65,11 +65,14 @@ impl Case {
         // An incident starts with its first hit, which may be seconds after the change.
         let requests = Truth::of(store, incident.start..changes.end).requests;
         let is_near = |(found, real): (u64, u64)| found.abs_diff(real) <= (real / 5).max(3);
-        let is_slowdown =
-            matches!(incident.kind, IncidentKind::Latency | IncidentKind::RepeatedCalls);
+        let slowed = match incident.kind {
+            IncidentKind::Latency => Some(truth.slowed),
+            IncidentKind::RepeatedCalls => Some(requests_with_more_calls(store, self.change)),
+            _ => None,
+        };
         let is_right = is_near(hit)
             && is_near((impact.requests, requests))
-            && (!is_slowdown || is_near((impact.slowed, truth.slowed)));
+            && slowed.is_none_or(|it| is_near((impact.slowed, it)));
         (!is_right).then(|| format!("{truth:?}"))
     }
 
@@ -141,6 +144,26 @@ impl Truth {
         }
         truth
     }
+}
+
+/// Counts the server spans from a Unix second on that have over twice as many children as any earlier one
+/// of their operation. The added calls need not lift a request above its usual 99th percentile.
+fn requests_with_more_calls(store: &Store, since: u32) -> u64 {
+    let (mut most, mut later) = (HashMap::<(&str, &str), usize>::new(), Vec::new());
+    for (_, spans) in &store.traces {
+        for span in spans.iter().filter(|it| it.kind == Kind::Server) {
+            let operation = (span.service, span.name);
+            let calls = spans.iter().filter(|it| it.parent == span.id).count();
+            if span.start < u64::from(since) * 1_000_000_000 {
+                let known = most.entry(operation).or_default();
+                *known = calls.max(*known);
+            } else {
+                later.push((operation, calls));
+            }
+        }
+    }
+    later.retain(|(operation, calls)| most.get(operation).is_some_and(|&it| *calls > 2 * it));
+    later.len() as u64
 }
 
 /// Returns the 99th percentile of the duration of each root and consumer operation before a Unix second.
