@@ -42,7 +42,7 @@ pub(super) struct Counter {
     traffic: OnceLock<Traffic>,
 }
 
-/// What the counts of the window mean for later reads.
+/// The volume and folded services of the analysed window, which later counts reuse.
 #[derive(Clone, Default)]
 struct Traffic {
     is_busy: bool,

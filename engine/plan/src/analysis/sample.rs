@@ -91,7 +91,7 @@ impl Piece {
 pub(super) struct Sampler {
     /// The sources that are searched.
     sources: Arc<SourceSet>,
-    /// The same sources with all split traces.
+    /// `sources` including all split traces.
     whole: Arc<SourceSet>,
     wanted: Wanted,
     spans_max: usize,

@@ -15,7 +15,7 @@ use skein_changes::CountSeries;
 
 /// The most operations that are counted apart. Services with ids in their span names would have millions.
 const OPERATIONS_MAX: usize = 2000;
-/// The same while spans are still being added. The first ones may not show which service has most names.
+/// The limit during the scan. It is higher, since the first spans may not show which service has most names.
 const INTERIM_OPERATIONS_MAX: usize = 4 * OPERATIONS_MAX;
 /// The memory of an operation besides its name and cells.
 const OPERATION_BYTES: usize = 128;

@@ -20,7 +20,7 @@ use crate::tables::{
     precision::Precision,
 };
 
-/// The size of the direct-mapped table that finds the row of a key, class and slot. A miss adds a row.
+/// The entries of the cache of output rows, by key, duration class and time slot. A miss adds a row.
 const RECENT_ROWS: usize = 1 << 12;
 const HASH_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
