@@ -73,7 +73,10 @@ fn sampling() -> TenantCompaction {
 
 /// Returns a world with the traces 1 to 60 of two spans each, two of them split.
 async fn shop(own: TenantCompaction) -> Compactors {
-    let world = Compactors::new(own);
+    shop_in(Compactors::new(own)).await
+}
+
+async fn shop_in(world: Compactors) -> Compactors {
     world.write(&[spans(1..=30, 1), spans(1..=28, 2)]).await;
     world.write(&[spans(31..=60, 1), spans(29..=60, 2)]).await;
     let process = world.start();
@@ -253,7 +256,11 @@ fn an_undo_reports_that_it_skips_traces_past_the_retention() {
 fn erased_data_leaves_again_after_a_backup_was_copied_over_the_store() {
     for action in [Action::Delete, mask()] {
         wait(async {
-            let world = shop(TenantCompaction::default()).await;
+            // If the store's clock were less than two hours behind, queries would hide the erased
+            // traces even without a restore.
+            let world = Compactors::new(TenantCompaction::default());
+            world.clock.advance(3 * HOUR);
+            let world = shop_in(world).await;
             let (backup, files) = (backup_of(&world), world.objects("").await);
             let id = request(&world, action.clone(), &LISTED).await;
             pass_until_erased(&world, &world.start(), id).await;
