@@ -67,7 +67,7 @@ const VALUE_COUNTS: usize = 16;
 
 /// The size of a row without labels, exemplar and counts of values, in bytes.
 pub const ROW_BYTES: usize = 4 + 4 + 4 + 8 + 4 * 8 + 16 + 4 + 18 * 8 + 8;
-/// The same without weights.
+/// The size of a row that also has no sampling weights, in bytes.
 pub const PLAIN_ROW_BYTES: usize = 136;
 
 /// A batch with more rows takes much more memory than its series, so it is packed or divided.

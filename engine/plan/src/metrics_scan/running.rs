@@ -45,7 +45,7 @@ impl Running {
         let timer = timer_of(&partition.context);
         let scan = Arc::new(Scan::new(work, partition, &observer));
         // `compare()` has no partial answers, and its series are large. So the partitions add them
-        // up side by side and send them once.
+        // up concurrently and send them once.
         let whole_only = scan.hints.is_some();
         Self { scan, units: None, observer, timer, whole_only, observed: 0, ended: false }
     }

@@ -38,7 +38,7 @@ pub(super) fn field_value(field: &FieldRef, stored: Value) -> Value {
     }
 }
 
-/// A span that stands for those of a row.
+/// A synthetic span that represents the spans of one table row.
 #[derive(Clone, Copy, Default)]
 pub(super) struct KeySpan<'a> {
     fields: &'a [FieldRef],

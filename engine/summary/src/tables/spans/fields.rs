@@ -73,7 +73,7 @@ pub(super) const FIRST_ATTRIBUTE_COLUMN: u32 = FIXED.len() as u32;
 pub(super) const LONG_TEXT: &[u8] = &[TEXT];
 /// The type and the length of such a text take three bytes.
 const TEXT_BYTES_MAX: usize = VALUE_BYTES_MAX - 3;
-/// The limit for a list with a value of each event of a span.
+/// The maximum size of one span's list of event values.
 const EVENTS_BYTES_MAX: usize = 8 << 10;
 
 /// The prefixes of the attribute columns. Those of events and links have no values.

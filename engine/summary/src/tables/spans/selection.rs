@@ -77,7 +77,7 @@ pub(super) struct ChosenService {
     substitutes: Vec<(String, Substitute)>,
 }
 
-/// What a query reads in place of a lost column.
+/// The fallback for a column that the span table has dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Substitute {
     /// The shapes.
